@@ -86,6 +86,11 @@ impl Client {
         }
     }
 
+    /// The connection, for a protocol of another kind. All replies must have been received.
+    pub fn into_connection(self) -> Connection {
+        self.connection
+    }
+
     /// Sends a request and waits for its reply.
     pub fn call(&mut self, arguments: &[impl AsRef<[u8]>]) -> io::Result<Reply> {
         self.push(arguments);

@@ -54,6 +54,7 @@ pub use line::quoted;
 pub use page::{page, reference};
 pub use parse::{Kept, Loaded, Mode, ParseError, Place, Rename, Source, load};
 pub use profile::Profile;
+pub use quantity::parse_memory;
 pub use rewrite::{Scope, UserLines, rewrite, rewritten};
 pub use sentinel_lines::{rewrite_sentinel, sentinel_rewritten};
 pub use spec::{Apply, Meaning, Origin, Refusal, Spec};

@@ -103,7 +103,7 @@ impl Bounds {
 }
 
 /// A size in bytes; `None` if the text is not a size, or if the size does not fit in 64 bits.
-pub(crate) fn parse_memory(text: &[u8]) -> Option<u64> {
+pub fn parse_memory(text: &[u8]) -> Option<u64> {
     let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let (digits, unit) = text.split_at(digits);
     let unit: u64 = match unit.to_ascii_lowercase().as_slice() {

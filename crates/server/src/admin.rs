@@ -14,6 +14,7 @@ pub mod gateway;
 mod help;
 pub mod hot_keys;
 pub mod info;
+pub mod journal;
 pub mod latency;
 pub mod lease;
 pub mod lolwut;
@@ -50,6 +51,7 @@ pub fn table() -> Vec<Entry> {
     table.extend(gateway::RUNS);
     table.extend(hot_keys::RUNS);
     table.extend(info::RUNS);
+    table.extend(journal::RUNS);
     table.extend(process::RUNS);
     table.extend(latency::RUNS);
     table.extend(lolwut::RUNS);

@@ -3,6 +3,7 @@
 pub mod clients;
 pub mod drivers;
 pub mod forward;
+pub mod journal;
 pub mod knobs;
 pub mod lock_quarantine;
 pub mod memory;

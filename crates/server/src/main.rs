@@ -98,6 +98,8 @@ fn run(invocation: Invocation) -> ExitCode {
         Invocation::Lock(words) => quorate_lock::run(&words),
         Invocation::Cluster(words) => quorate_operator::run(&words),
         Invocation::Migrate(words) => quorate_operator::migration::run(&words, &ThisServer),
+        Invocation::Backup(words) => quorate_link::backup::run(&words),
+        Invocation::Link(words) => quorate_link::link::run(&words),
         Invocation::Pod(words) => quorate_pod::run(&words),
         Invocation::View(command, words) => quorate_console::run(&command, &words),
         Invocation::Manual(folder) => match quorate_server::program::manual::write_pages(&folder) {

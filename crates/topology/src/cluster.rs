@@ -120,7 +120,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Reads both replies. Invalid lines are left out.
-    pub(crate) fn read(nodes: &Reply, state: &Reply) -> Cluster {
+    pub fn read(nodes: &Reply, state: &Reply) -> Cluster {
         let state = Info::read(state);
         let balance = state.get("cluster_balance_state").map(|balance| Balance {
             state: balance.to_owned(),

@@ -48,7 +48,7 @@ impl Watched {
     }
 
     /// Reads the reply to SENTINEL MASTERS. The other replies are added later.
-    pub(crate) fn list(masters: &Reply) -> Vec<Watched> {
+    pub fn list(masters: &Reply) -> Vec<Watched> {
         Pairs::list(masters).iter().filter_map(Watched::read).collect()
     }
 

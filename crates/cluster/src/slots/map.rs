@@ -149,6 +149,11 @@ impl Map {
         !self.held.is_empty() && self.held.has(slot)
     }
 
+    /// The slots whose writes have to wait.
+    pub fn held(&self) -> &Slots {
+        &self.held
+    }
+
     /// Whether writes to any slot have to wait.
     pub fn holds_any(&self) -> bool {
         !self.held.is_empty()

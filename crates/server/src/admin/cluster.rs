@@ -14,6 +14,7 @@ mod stats;
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec, Special};
 
+pub(super) use self::flush::remove_keys;
 pub(super) use self::order::rejoin;
 use crate::admin::help::reply_help;
 use crate::control::cluster::Node;

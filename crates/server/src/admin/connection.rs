@@ -70,6 +70,9 @@ fn ping(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     {
         cx.data.txn.follow(cx.data, record);
     }
+    if let Some(text) = args.get(1) {
+        super::journal::on_ping(cx, text);
+    }
     // A Sentinel's first PING arrives before its connection is set aside. A PONG would end the failover.
     if cx.session.observes
         && let Some(error) = cx.data.commit_point.complaint(cx.data)

@@ -317,7 +317,7 @@ impl Node {
                 }
             }
             Output::DropEverything => {
-                server.txn.replace(server, &[]);
+                server.replace_records(&[], Default::default());
                 for number in 0..server.space.databases() {
                     server.space.reclaim().tables(everyone.exclusive().flush(Db(number as u16)));
                 }

@@ -183,7 +183,7 @@ pub(super) fn exit_in_script(server: &Server) {
 }
 
 fn report_replicas(server: &Server, lagging: &[String]) {
-    let replicas = server.replicas.all().len();
+    let replicas = server.replicas.count();
     for line in lagging {
         log::warning(line);
     }

@@ -103,6 +103,10 @@ pub struct Published {
     pub measures_load: bool,
     /// `import-mode`: keys neither expire actively nor are evicted, because their source decides that.
     pub imports: bool,
+    /// This primary takes writes only from a journal. Its keys neither expire nor are evicted.
+    pub is_standby: bool,
+    /// A journal records this primary outside of a cluster, and may be played into any shards.
+    pub logs_by_slot: bool,
     /// Whether nothing at all can refuse a command of an authenticated client: `gates_open`, and outside a cluster.
     /// It is also false while HOTKEYS or `import-mode` needs a look at each request.
     pub fast_path: bool,
@@ -225,6 +229,8 @@ impl Published {
             measures_keys: false,
             measures_load: false,
             imports: false,
+            is_standby: false,
+            logs_by_slot: false,
             fast_path: true,
         };
         published.follow(config);
@@ -305,6 +311,17 @@ impl Published {
         self.clock == Trust::Waiting && self.role == Role::Primary
     }
 
+    /// Whether this is a primary with its data, which is not about to follow another node.
+    pub fn leads(&self) -> bool {
+        let follows = self.cluster.as_ref().is_some_and(|routing| !routing.map.is_of_primary());
+        self.role == Role::Primary && self.loading == Loading::No && !follows
+    }
+
+    /// Whether the source of an import or a journal decides which keys expire or are evicted.
+    pub fn keeps_keys(&self) -> bool {
+        self.imports || self.is_standby
+    }
+
     /// Whether the clock may be wrong, so that it must not remove keys.
     pub fn doubts_clock(&self) -> bool {
         matches!(self.clock, Trust::Waiting | Trust::Guessing)
@@ -320,6 +337,7 @@ impl Published {
             && self.pause.is_none()
             && !self.handover
             && !self.held
+            && !self.is_standby
             && !self.doubts_clock()
             && self.append_failure.is_none()
             && !self.refuses_writes_after_failed_save();
@@ -350,8 +368,7 @@ impl Published {
     pub fn expiry(&self) -> Expiry {
         match self.role {
             // While writes wait, nothing may change, so that a replica can catch up.
-            // During an import, its source decides when keys expire.
-            Role::Primary if !self.is_paused(true) && !self.imports && !self.doubts_clock() => Expiry::Remove,
+            Role::Primary if !self.is_paused(true) && !self.keeps_keys() && !self.doubts_clock() => Expiry::Remove,
             Role::Primary => Expiry::Defer,
             Role::Replica(_) => Expiry::Hide,
         }

@@ -17,6 +17,7 @@ use crate::data::clients::client::{Client, ClientId, Peer, Socket};
 use crate::data::clients::handoff::{OBSERVERS, UpstreamHandle};
 use crate::data::clients::mail::{Mail, Mailbox};
 use crate::data::drivers::Drivers;
+use crate::data::journal::Journal;
 use crate::data::knobs::Knobs;
 use crate::data::lock_quarantine::Quarantine;
 use crate::data::memory::Memory;
@@ -149,6 +150,7 @@ pub struct Data {
     pub migrations: Migrations,
     /// Transactions over shards.
     pub txn: Transactions,
+    pub journal: Journal,
 }
 
 impl Data {
@@ -174,6 +176,7 @@ impl Data {
             own_expiries: OwnExpiries::default(),
             migrations: Migrations::default(),
             txn: Transactions::default(),
+            journal: Journal::default(),
             ttl_clock: ttl_clock::Clock::default(),
             lock_quarantine: Quarantine::default(),
             replicas: Replicas::default(),
@@ -227,13 +230,15 @@ impl Data {
     pub fn publish(&self, change: impl FnOnce(&mut Published)) {
         let mut next = Published::clone(&self.published.load());
         change(&mut next);
-        next.settle();
         let map_of = |published: &Published| published.cluster.as_ref().map(|routing| Arc::as_ptr(&routing.map));
         if let Some(routing) = next.cluster.as_ref().filter(|_| map_of(&next) != map_of(&self.published.load())) {
             // The target of a slot whose writes wait may have got our last changes already.
             let is_foreign = |slot| routing.map.is_foreign(slot) || routing.map.is_held(slot);
             self.space.set_foreign(|slot| is_foreign(slot.index() as u16));
+            self.journal.lock().follow_map(&routing.map);
         }
+        self.settle_journal(&mut next);
+        next.settle();
         self.memory.forget_survey();
         if next.memory.max > 0 {
             // Eviction must not begin with the figure of an old sample.
@@ -242,6 +247,27 @@ impl Data {
         self.published.store(Arc::new(next));
         self.generation.fetch_add(1, Ordering::Release);
         self.on_change();
+    }
+
+    /// A replica only follows the journal's records. They take effect here, when it becomes a primary.
+    fn settle_journal(&self, next: &mut Published) {
+        let mut journal = self.journal.lock();
+        let is_primary = next.role == Role::Primary;
+        if is_primary && self.published.load().role != Role::Primary {
+            journal.promoted = Some((self.mono(), self.replog.end()));
+        }
+        next.is_standby = is_primary && journal.is_standby();
+        next.logs_by_slot = is_primary && !self.is_clustered && journal.is_recorded();
+        // During a handover, the log must stand still.
+        if next.leads() && !next.handover {
+            journal.log_slots(&self.replog);
+        }
+    }
+
+    /// Takes the state of a snapshot that has replaced the data.
+    pub fn replace_records(&self, transactions: &[quorate_txn::Record], journal: quorate_journal::LogState) {
+        self.txn.replace(self, transactions);
+        self.journal.lock().logged = journal;
     }
 
     /// Ends the idle backoff of the polling threads.

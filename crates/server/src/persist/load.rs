@@ -56,6 +56,7 @@ pub struct Loaded {
     pub libraries: LibrarySet,
     /// The open records of transactions over shards.
     pub records: Vec<quorate_txn::Record>,
+    pub journal: quorate_journal::LogState,
 }
 
 /// Why a snapshot could not be loaded. Entries that were inserted before the error remain.
@@ -209,10 +210,11 @@ impl<'a, 'b> Loader<'a, 'b> {
             match reader.next()? {
                 Item::Aux { key, value } => self.note(&key, &value),
                 Item::SelectDb(number) => self.db = self.database(number, at)?,
-                // The writes of an open transaction must meet the keys that it has read.
+                // The writes of an open transaction must meet the keys that it has read. So must those of a journal.
                 Item::Entry(entry)
                     if drop_expired
                         && self.loaded.records.is_empty()
+                        && !self.loaded.journal.has_positions()
                         && entry.expire_at.is_some_and(|at| at <= self.scope.now) =>
                 {
                     self.loaded.expired += 1;
@@ -275,6 +277,9 @@ impl<'a, 'b> Loader<'a, 'b> {
             }
             _ if key == super::replication::LINEAGE.as_bytes() => loaded.lineage = Lineage::parse(value),
             b"quorate-txn" => loaded.records.extend(quorate_txn::Record::parse(value)),
+            _ if key == quorate_journal::Record::FIELD.as_bytes() => {
+                quorate_journal::Record::parse(value).iter().for_each(|record| _ = loaded.journal.follow(record));
+            }
             b"repl-stream-db" => loaded.stream_db = number().and_then(|n| u16::try_from(n).ok()).unwrap_or(0),
             _ => {}
         }

@@ -484,6 +484,9 @@ fn preamble(storage: &Storage, options: &WriteOptions, aof_base: bool) -> Vec<u8
     storage.txn.with_ledger(|ledger| {
         ledger.records().for_each(|record| rdb::write_aux(&mut head, "quorate-txn", &record.to_text()))
     });
+    for record in storage.journal.lock().logged.records() {
+        rdb::write_aux(&mut head, quorate_journal::Record::FIELD, &record.to_text());
+    }
     for library in storage.libraries.library_set().libraries() {
         rdb::write_function(&mut head, &library.source, options);
     }

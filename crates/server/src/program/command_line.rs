@@ -33,6 +33,10 @@ pub enum Invocation {
     Cluster(Vec<OsString>),
     /// Run `quorate migrate` with these arguments.
     Migrate(Vec<OsString>),
+    /// Run `quorate backup` with these arguments.
+    Backup(Vec<OsString>),
+    /// Run `quorate link` with these arguments.
+    Link(Vec<OsString>),
     /// Run `quorate pod` with these arguments.
     Pod(Vec<OsString>),
     /// Run this command of `quorate_console` with these arguments.
@@ -141,6 +145,8 @@ fn dispatch(what: &str, rest: &[Vec<u8>]) -> Invocation {
         "lock" => Invocation::Lock(os_words(rest)),
         "cluster" => Invocation::Cluster(os_words(rest)),
         "migrate" => Invocation::Migrate(os_words(rest)),
+        "backup" => Invocation::Backup(os_words(rest)),
+        "link" => Invocation::Link(os_words(rest)),
         "pod" => Invocation::Pod(os_words(rest)),
         view if quorate_console::COMMANDS.contains(&view) => Invocation::View(view.to_owned(), os_words(rest)),
         "-v" | "--version" => Invocation::Say(version()),
@@ -235,6 +241,8 @@ fn usage() -> String {
      \x20      quorate lock --nodes HOST:PORT,HOST:PORT,HOST:PORT RESOURCE [--ttl 30s] [--wait 10s] -- command ...\n\
      \x20      quorate lock status RESOURCE --nodes HOST:PORT,...\n\
      \x20      quorate cluster create|check|info|fix|reshard|rebalance|add-node|del-node|... HOST:PORT ...\n\
+     \x20      quorate backup run | take | list | check | restore | forget ...\n\
+     \x20      quorate link serve | status | switch | promote | rejoin | verify | end ...\n\
      \x20      quorate migrate check HOST:PORT\n\
      \x20      quorate up replication | sentinel | cluster | redlock [--dashboard PORT]\n\
      \x20      quorate down | quorate chaos kill | pause | partition | heal NODE\n\

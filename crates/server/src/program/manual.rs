@@ -49,6 +49,8 @@ pub fn command() -> Command {
         quorate_lock::command(),
         quorate_operator::command(),
         quorate_operator::migration::command(),
+        quorate_link::backup::command(),
+        quorate_link::link::command(),
         quorate_pod::command(),
     ];
     for other in others.into_iter().chain(quorate_console::commands()) {

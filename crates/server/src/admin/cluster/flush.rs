@@ -50,7 +50,7 @@ pub(super) fn trim_slots(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     {
         return Err(error(format!("the slot {slot} is served by this node")));
     }
-    slots.iter().filter_map(|slot| Slot::new(slot.into())).for_each(|slot| remove_keys(cx, slot, true));
+    slots.iter().filter_map(|slot| Slot::new(slot.into())).for_each(|slot| remove_keys(cx, slot, databases(cx), true));
     cx.reply().ok();
     Ok(())
 }
@@ -71,21 +71,24 @@ pub(super) fn flush_slot(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         _ if args.is(3, "SYNC") => false,
         _ => return Err(CommandError::Syntax),
     };
-    remove_keys(cx, slot, lazily);
+    remove_keys(cx, slot, databases(cx), lazily);
     cx.reply().ok();
     Ok(())
 }
 
-/// Removes the keys of a slot from all databases.
-fn remove_keys(cx: &mut Cx<'_, '_>, slot: Slot, lazily: bool) {
+fn databases(cx: &Cx<'_, '_>) -> impl Iterator<Item = Db> + use<> {
+    (0..cx.data.space.databases()).map(|number| Db(number as u16))
+}
+
+/// Removes the keys of a slot from these databases.
+pub(in crate::admin) fn remove_keys(cx: &mut Cx<'_, '_>, slot: Slot, dbs: impl Iterator<Item = Db>, lazily: bool) {
     // The source of an import would hand the slot over although its keys are gone here.
     if let Some(routing) = &cx.local.published.cluster {
         let imports = routing.map.imports().filter(|id| routing.map.may_import(*id, slot.index() as u16));
         imports.for_each(|id| cx.data.drivers().on_import_closed(id));
     }
     let mut view = cx.access.exclusive().view(cx.scope);
-    for number in 0..cx.data.space.databases() {
-        let db = Db(number as u16);
+    for db in dbs {
         for keys in view.keys_in(db, slot, usize::MAX).chunks(BITE) {
             let mut words: Vec<&[u8]> = vec![b"DEL"];
             for key in keys {

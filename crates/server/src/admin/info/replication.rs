@@ -3,7 +3,7 @@
 use quorate_config::Config;
 use quorate_replication::lease::Standing;
 use quorate_replication::{LinkView, PeerState, PrimaryView, RoleView, View};
-use quorate_stdx::{Offset, ReplId};
+use quorate_stdx::{Mono, Offset, ReplId};
 use quorate_syncset::View as SyncSetView;
 
 use super::{Lines, Subject};
@@ -50,6 +50,23 @@ pub(super) fn section(lines: &mut Lines, &Subject { server, ref config, now, .. 
     }
     if let Some(set) = &server.sync_set {
         sync_set(lines, server, set);
+    }
+    journal(lines, server, now);
+}
+
+/// Writes the fields of backups and links. docs/journal.md explains them.
+fn journal(lines: &mut Lines, server: &Server, now: Mono) {
+    let journal = server.journal.lock();
+    if journal.is_standby() {
+        lines.flag("journal_read_only", true);
+    }
+    for (index, (name, kind)) in journal.logged.registered.iter().enumerate() {
+        let report = journal.reports.get(name);
+        let silent = now.since(report.map_or(Mono(0), |report| report.at));
+        let lag = report.map_or(-1, |report| (report.lag + silent).as_millis() as i64);
+        let (silent, problem) = (silent.as_millis(), report.map_or("", |report| &report.problem));
+        let value = format_args!("name={name},kind={kind},lag_ms={lag},silent_ms={silent},problem={problem}");
+        lines.named(format_args!("journal{index}"), value);
     }
 }
 

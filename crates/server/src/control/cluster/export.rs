@@ -18,6 +18,7 @@
 
 mod copy;
 mod database;
+mod journal;
 mod libraries;
 mod list;
 mod stream;
@@ -361,6 +362,8 @@ struct Work<'a> {
     options: WriteOptions,
     payload: Vec<u8>,
     drain: Option<Offset>,
+    /// The target has been sent the records of the journal.
+    is_marked: bool,
     /// The target may own the slots, and then refuses further requests for them.
     is_granted: bool,
     said: Instant,
@@ -404,6 +407,7 @@ fn run(server: &Arc<Server>, job: Job, orders: &Receiver<Go>) -> Result<(), End>
         options,
         payload: Vec::new(),
         drain: None,
+        is_marked: false,
         is_granted: false,
         said: Instant::now(),
         copied: None,
@@ -485,6 +489,7 @@ impl Work<'_> {
             self.tail.position.set(self.server.replog.end());
         } else {
             self.follow_log(self.server.replog.end())?;
+            self.mark_for_journal();
         }
         self.mark_if_due();
         if !self.pipe.out.is_empty() {
@@ -522,6 +527,15 @@ impl Work<'_> {
             self.pipe.valkey = Some(next);
         } else if self.pipe.marked.elapsed() > HEARTBEAT {
             self.pipe.say("ACK");
+        }
+    }
+
+    /// Sends the journal's records behind the last write. The target must confirm them like the copy.
+    fn mark_for_journal(&mut self) {
+        let is_drained = self.drain.is_some_and(|upto| self.tail.position.get() >= upto) && self.progress.is_complete();
+        if is_drained && self.pipe.valkey.is_none() && !std::mem::replace(&mut self.is_marked, true) {
+            journal::give(self.server, &mut self.member, &self.job, &mut self.pipe.out);
+            self.copied = Some(self.pipe.sent + self.pipe.out.len() as u64);
         }
     }
 

@@ -48,7 +48,7 @@ impl Node {
 /// How far our replicas are. Connections that never acknowledge anything (SYNC) don't count.
 pub(super) fn followers(server: &Server) -> Followers {
     let (written, links) = (server.replog.written(), server.replicas.all());
-    let online = links.iter().filter(|link| link.is_online());
+    let online = links.iter().filter(|link| link.counts());
     let reports = online.filter_map(|link| Some((link.acked(), link.heard()?)));
     quorate_node::cluster::followers(reports, written, server.idle.is_idle())
 }

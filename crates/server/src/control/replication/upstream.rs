@@ -542,7 +542,7 @@ fn replace(
         allocator::purge();
     }
     server.libraries.flush();
-    server.txn.replace(server, &[]);
+    server.replace_records(&[], Default::default());
     let result = load(&mut member);
     let flushed = member.exclusively(|exclusive| {
         let flushed = result.is_err().then(|| flush_all(server, exclusive));

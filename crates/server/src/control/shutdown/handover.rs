@@ -100,7 +100,7 @@ fn has_successor(server: &Server) -> bool {
     let is_ready = published.role == Role::Primary
         && published.loading == Loading::No
         && published.cluster.as_ref().is_none_or(|routing| has_slots(&routing.map))
-        && !server.replicas.all().is_empty();
+        && server.replicas.count() > 0;
     is_ready || published.handover
 }
 

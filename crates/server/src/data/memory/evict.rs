@@ -172,7 +172,7 @@ fn make_room_slowly(data: &Arc<Data>, locker: &mut Locker, local: &mut Local, sc
         if left == 0 {
             break Room::Enough;
         }
-        if published.memory.policy == Policy::NoEviction || published.imports {
+        if published.memory.policy == Policy::NoEviction || published.keeps_keys() {
             break Room::None;
         }
         data.evictor.note(&mut state, true, began);

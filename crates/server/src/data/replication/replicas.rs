@@ -36,6 +36,8 @@ pub struct Link {
     sync_disk: bool,
     /// It is a server, but no cluster node of ours.
     pub may_be_valkey: bool,
+    /// It records the stream for a journal, and is no replica.
+    is_recorder: bool,
     /// A copy of the client's socket.
     socket: Socket,
     /// Position in the log up to which it was written to the socket; set once it is known where the stream starts.
@@ -78,6 +80,7 @@ impl Link {
             member: introduction.member,
             sync_disk: introduction.sync_disk,
             may_be_valkey: !introduction.names_node && introduction.port != 0,
+            is_recorder: introduction.is_recorder,
             socket,
             position: OnceLock::new(),
             has_lines: AtomicBool::new(!pending.is_empty()),
@@ -101,6 +104,11 @@ impl Link {
     /// Whether the replica gets the stream.
     pub fn is_online(&self) -> bool {
         self.online.load(Ordering::Acquire)
+    }
+
+    /// Whether it gets the stream, and its acknowledgements mean that a server has the data.
+    pub fn counts(&self) -> bool {
+        self.is_online() && !self.is_recorder
     }
 
     /// Whether the socket is closed or the link was given up.
@@ -309,6 +317,11 @@ impl Replicas {
         self.all().iter().any(|link| link.may_be_valkey)
     }
 
+    /// Number of links without those of recorders.
+    pub fn count(&self) -> usize {
+        self.links.load().iter().filter(|link| !link.is_recorder).count()
+    }
+
     pub fn all(&self) -> Arc<Vec<Arc<Link>>> {
         self.links.load_full()
     }
@@ -363,11 +376,11 @@ impl Replicas {
 
     /// Number of replicas that have applied the stream up to `goal`.
     pub fn count_acked(&self, goal: Offset) -> usize {
-        self.links.load().iter().filter(|link| link.is_online() && link.acked() >= goal).count()
+        self.links.load().iter().filter(|link| link.counts() && link.acked() >= goal).count()
     }
 
     /// Number of replicas that have the stream up to `goal` on disk.
     pub fn count_fsynced(&self, goal: Offset) -> usize {
-        self.links.load().iter().filter(|link| link.is_online() && link.fsynced() >= goal).count()
+        self.links.load().iter().filter(|link| link.counts() && link.fsynced() >= goal).count()
     }
 }

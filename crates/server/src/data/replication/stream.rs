@@ -237,13 +237,17 @@ pub enum Matter {
 impl Matter {
     pub fn of(command: &Command, args: Args<'_>) -> Matter {
         match command.spec.special {
-            Special::Ping if args.get(1).is_some_and(quorate_txn::Record::is_text) => Matter::Data,
+            Special::Ping if args.get(1).is_some_and(is_record) => Matter::Data,
             Special::Ping | Special::ReplConf => Matter::Aside,
             _ if matches!(command.spec.split, Split::Message { .. }) => Matter::Aside,
             Special::Select => Matter::Select,
             _ => Matter::Data,
         }
     }
+}
+
+fn is_record(text: &[u8]) -> bool {
+    quorate_txn::Record::is_text(text) || quorate_journal::Record::is_text(text)
 }
 
 fn is_getack(words: &[&[u8]]) -> bool {

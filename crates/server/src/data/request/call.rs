@@ -360,7 +360,7 @@ pub enum End {
 pub fn run_data(view: &mut KeyView<'_>, local: &mut Local, job: &Job<'_>, out: &mut Vec<u8>) -> End {
     view.set_writes(job.spec.flags.has(Flags::WRITE));
     let end = run_lending(view, local, job, out, (None, local.by_slot));
-    if local.by_slot {
+    if local.by_slot || local.published.logs_by_slot {
         crate::data::forward::by_slot::rewrite(view, &mut local.effects, job.spec, job.db, job.args);
     }
     end

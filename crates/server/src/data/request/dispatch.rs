@@ -205,7 +205,13 @@ fn run_exclusively(thread: &mut Thread, client: &Arc<Client>, request: Request<'
         thread.data.scripts.end_all();
     }
     let ran = thread.exclusively(!ends_scripts, |parts, everyone| {
-        let (session, exclusive) = everyone.split(client);
+        let (mut session, exclusive) = everyone.split(client);
+        // The server may have become a standby since the request passed the gates.
+        if parts.local.published.is_standby
+            && gates::changes_standby(parts.data, &session, request.command, request.args)
+        {
+            return refuse(parts.local, &mut session, Some(request.command), &gates::STANDBY);
+        }
         run(parts, client, session, Access::Exclusive(exclusive), Request { place: None, ..request });
     });
     ran.is_some()

@@ -30,6 +30,7 @@ const ABOUT_THE_SERVER: &[&str] = &[
     "failover",
     "gateway",
     "info",
+    "journal|report",
     "latency",
     "lease",
     "lolwut",

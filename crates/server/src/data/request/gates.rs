@@ -29,6 +29,10 @@ const STRANGERS_TOTAL: u64 = 4 << 20;
 const HTTP_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 pub const OUT_OF_MEMORY: CommandError = CommandError::text("OOM command not allowed when used memory > 'maxmemory'.");
+pub const STANDBY: CommandError = CommandError::text(
+    "READONLY You can't write against a standby, or during a restore. quorate status shows the reason",
+);
+
 pub const VALKEY_IGNORES_SWAP: &str =
     "ERR A replica runs Valkey, which would ignore SWAPDB in a cluster. Nothing was done";
 
@@ -234,13 +238,16 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
     {
         return Gate::Refused(CommandError::text("ERR Replica can't interact with the keyspace"));
     }
+    if published.is_standby && changes_standby(data, session, command, args) {
+        return Gate::Refused(STANDBY);
+    }
     if no_room && has(Flags::DENY_OOM) && !runs_nothing(session, command) {
         return Gate::Refused(OUT_OF_MEMORY);
     }
     let only_listens = || session.protocol == quorate_resp::Protocol::Resp2 && session.is_subscriber();
     // On a replica, and while loading, the plain port lets only requests without data get this far.
     let is_beside = || session.plain.is_some() && (published.role != Role::Primary || published.loading != Loading::No);
-    if let Some(error) = refuse_write(data, published, command, writes)
+    if let Some(error) = refuse_any_write(data, published, command, writes)
         && !(is_beside() && only_listens())
     {
         return relay::divert(data, published, session, command, args).unwrap_or(Gate::Refused(error));
@@ -350,7 +357,31 @@ fn always_has(session: &Session, command: &Command, flags: Flags, flag: Flags) -
         && queued.is_none_or(|transaction| transaction.queue.iter().all(|one| one.command.spec.flags.has(flag)))
 }
 
+/// Whether a standby must refuse a request. A slot that moved key by key would leave its position behind.
+#[cold]
+pub(crate) fn changes_standby(data: &Data, session: &Session, command: &Command, args: Args<'_>) -> bool {
+    match command.spec.special {
+        _ if matches!(session.kind, Kind::Importer | Kind::Primary) => false,
+        Special::SetSlot => args.is(3, "migrating") || args.is(3, "importing"),
+        _ => {
+            flags_of(data, command, args).unwrap_or(command.spec.flags).has(Flags::WRITE)
+                || sets_off(data, session, command, Flags::WRITE)
+        }
+    }
+}
+
+/// The error if a client may not write now.
 pub(crate) fn refuse_write(
+    data: &Data,
+    published: &Published,
+    command: &Command,
+    writes: bool,
+) -> Option<CommandError> {
+    (writes && published.is_standby).then_some(STANDBY).or_else(|| refuse_any_write(data, published, command, writes))
+}
+
+/// The same for a journal or a slot migration.
+pub(crate) fn refuse_any_write(
     data: &Data,
     published: &Published,
     command: &Command,

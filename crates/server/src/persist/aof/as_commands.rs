@@ -27,6 +27,7 @@ pub(in crate::persist) fn head(storage: &Storage) -> Vec<u8> {
     storage.txn.with_ledger(|ledger| {
         ledger.records().for_each(|record| encode_request(&mut head, &[b"PING", &record.to_text()[..]]))
     });
+    head.extend(storage.journal.lock().logged.records().iter().flat_map(crate::data::journal::request));
     head
 }
 

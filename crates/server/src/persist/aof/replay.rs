@@ -205,7 +205,7 @@ impl<'a, 'b> Player<'a, 'b> {
             other => Trouble::Snapshot(other),
         })?;
         storage.libraries.set(loaded.libraries.clone());
-        storage.txn.replace(storage, &loaded.records);
+        storage.replace_records(&loaded.records, loaded.journal.clone());
         let bytes = loaded.bytes;
         self.standing.position = loaded.replication;
         self.standing.stream_db = loaded.stream_db;

@@ -53,7 +53,8 @@ fn judge(reply: &Reply) -> Result<(), End> {
     if matches!(error.split(' ').next(), Some("OOM" | "BUSY" | "LOADING" | "NOAUTH" | "NOREPLICAS" | "MISCONF")) {
         return Err(End::Failed(refused(&error)));
     }
-    if !error.contains("already exists") {
+    // The nodes of a standby get their libraries from its link.
+    if !error.contains("already exists") && !error.starts_with("READONLY") {
         log::warning(&format!(
             "The target of a migration refuses a function library, so FCALL may fail there: {error}"
         ));

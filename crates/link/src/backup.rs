@@ -1,0 +1,153 @@
+//! `quorate backup`: stores journals in an archive, and restores any of their instants.
+
+mod inspection;
+mod listing;
+mod plan;
+mod restore;
+mod retention;
+mod service;
+mod upload;
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use clap::{CommandFactory as _, Parser};
+use quorate_archive::Archive;
+use quorate_stdx::UnixMs;
+
+use crate::connection::AccessOptions;
+use crate::deployment::Deployment;
+use crate::player::catalog::KeptUsers;
+use crate::units::{self, Seeds};
+
+const EXAMPLES: &str = "Examples:
+  quorate backup run db1:6379 s3://bucket/shop --dir spool --keep 7d
+  quorate backup list s3://bucket/shop
+  quorate backup restore s3://bucket/shop new1:6379 --before-flush";
+
+/// Back up a deployment continuously, and restore any instant
+#[derive(Parser)]
+#[command(name = "quorate backup", after_help = EXAMPLES)]
+enum Line {
+    /// Record all writes until the process is stopped
+    Run(Run),
+    /// Save one consistent instant, and end
+    Take {
+        #[command(flatten)]
+        source: Source,
+        /// Folder for writes that wait for their upload (default: a temporary one).
+        #[arg(long, value_name = "FOLDER")]
+        dir: Option<PathBuf>,
+    },
+    /// Show the times that can be restored
+    List {
+        /// A folder, or s3://BUCKET/PREFIX.
+        location: String,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Read the whole backup, and name each damaged or missing object
+    Check {
+        /// A folder, or s3://BUCKET/PREFIX.
+        location: String,
+    },
+    /// Fill an empty deployment of any shape, or resume doing so
+    Restore(Restore),
+    /// Tell the servers that a stopped backup is no longer expected
+    Forget(Source),
+}
+
+#[derive(clap::Args)]
+struct Source {
+    /// Any server or Sentinel of the deployment, or several with commas.
+    #[arg(value_name = "HOST:PORT", value_parser = units::seeds)]
+    servers: Seeds,
+    /// A folder, or s3://BUCKET/PREFIX.
+    location: String,
+    #[command(flatten)]
+    access: AccessOptions,
+}
+
+#[derive(clap::Args)]
+struct Run {
+    /// Folder for writes that wait for their upload. With it, a restart needs no new copy.
+    #[arg(long, value_name = "FOLDER")]
+    dir: PathBuf,
+    /// Delete what no restore to an instant within this time needs (default: delete nothing).
+    #[arg(long, value_name = "DURATION", value_parser = units::duration)]
+    keep: Option<Duration>,
+    /// Time between two full copies. A restore replays the writes since the last one.
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = units::duration)]
+    full_every: Duration,
+    /// Longest time between two uploads.
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = units::duration)]
+    upload_every: Duration,
+    /// Pause recording while this much waits for its upload.
+    #[arg(long, value_name = "SIZE", default_value = "10gb", value_parser = units::spool_size)]
+    max_journal: u64,
+    #[command(flatten)]
+    source: Source,
+}
+
+#[derive(clap::Args)]
+struct Restore {
+    /// A folder, or s3://BUCKET/PREFIX.
+    location: String,
+    /// Any server or Sentinel of the target, or several with commas.
+    #[arg(value_name = "HOST:PORT", value_parser = units::seeds)]
+    servers: Seeds,
+    /// Restore this instant, such as 2026-12-30T14:05:00Z, and not the latest. A time without a zone is local.
+    #[arg(long, value_name = "TIME", value_parser = units::time)]
+    at: Option<UnixMs>,
+    /// Restore the instant before the last FLUSHALL or FLUSHDB; with --at, before the last one up to then.
+    #[arg(long)]
+    before_flush: bool,
+    #[command(flatten)]
+    users: KeptUsers,
+    #[command(flatten)]
+    access: AccessOptions,
+}
+
+/// Follows the name of a backup while `take` runs, which must not end a `run` to the same location.
+const TAKING: &str = "#take";
+
+impl Source {
+    /// The servers know the backup by its location, in a form that fits into INFO.
+    fn open(&self, suffix: &str, file: Option<&std::path::Path>) -> Result<(Arc<Archive>, Arc<Deployment>)> {
+        let archive = Archive::open(&self.location)?;
+        let escaped = |byte: u8| {
+            if byte.is_ascii_graphic() && byte != b',' { char::from(byte).into() } else { format!("%{byte:02X}") }
+        };
+        let name = archive.to_string().bytes().map(escaped).collect::<String>() + suffix;
+        Ok((Arc::new(archive), Deployment::watch(&self.servers, self.access.access()?, &name, file)))
+    }
+}
+
+pub fn command() -> clap::Command {
+    Line::command()
+}
+
+pub fn run(words: &[OsString]) -> ExitCode {
+    crate::process::run("quorate backup", words, |line| match line {
+        Line::Run(options) => service::run(&options),
+        Line::Take { source, dir } => service::take(&source, dir),
+        Line::List { location, json } => inspection::list(&Archive::open(&location)?, json),
+        Line::Check { location } => inspection::check(&Archive::open(&location)?),
+        Line::Restore(options) => restore::run(&options),
+        Line::Forget(source) => forget(&source),
+    })
+}
+
+fn forget(source: &Source) -> Result<()> {
+    let (archive, servers) = source.open("", None)?;
+    servers.await_primaries()?;
+    let was_known = servers.forget(&servers.name)? | servers.forget(&(servers.name.clone() + TAKING))?;
+    ensure!(was_known, "the servers know no backup to {archive}. quorate status shows those that they expect");
+    println!("The servers no longer expect a backup to {archive}. Its files are unchanged.");
+    Ok(())
+}

@@ -1,0 +1,93 @@
+//! Deletes the journals that no restore within `--keep` needs. A journal is deleted as a whole, and only if a later one can be read.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use quorate_archive::Archive;
+use quorate_stdx::UnixMs;
+
+use super::inspection::problems;
+use super::listing::{EXPIRED, Journal, PIN, path, start_of};
+use crate::process::log;
+use crate::timing::{DAY, age};
+use crate::units::shown_time;
+
+fn is_pinned(journal: &Journal) -> bool {
+    journal.objects.iter().filter_map(|name| name.strip_prefix(PIN)?.parse().ok()).any(|time| age(UnixMs(time)) < DAY)
+}
+
+/// The journal that has the oldest instant to keep, and those that end before it does. Journals from `running` on may still grow.
+fn expired(journals: &[Journal], keep: Duration, running: u64) -> Option<(&Journal, Vec<&Journal>)> {
+    let is_old = |time| age(time) > keep;
+    let begins_early =
+        |journal: &&Journal| !journal.has(EXPIRED) && journal.span().is_some_and(|(from, _)| is_old(from));
+    let end = |journal: &Journal| journal.span().map_or(start_of(journal.id), |(_, to)| to);
+    let heir = journals.iter().filter(begins_early).max_by_key(|journal| end(journal))?;
+    let is_needless = |old: &&Journal| old.id < running && end(old) < end(heir) && is_old(end(old)) && !is_pinned(old);
+    Some((heir, journals.iter().filter(is_needless).collect()))
+}
+
+pub(super) fn apply(archive: &Archive, keep: Duration, running: u64) -> Result<()> {
+    let journals = Journal::list(archive, None)?;
+    journals.iter().filter(|journal| journal.has(EXPIRED)).try_for_each(|journal| delete(archive, journal.id))?;
+    let Some((heir, old)) = expired(&journals, keep, running).filter(|(_, old)| !old.is_empty()) else { return Ok(()) };
+    if let Some(problem) = problems(archive, heir).first() {
+        bail!("{problem}");
+    }
+    old.into_iter().try_for_each(|journal| delete(archive, journal.id))
+}
+
+/// The mark comes first and goes last, so a journal that is half deleted doesn't look damaged.
+fn delete(archive: &Archive, id: u64) -> Result<()> {
+    let Some(journal) =
+        Journal::list(archive, Some(id))?.pop().filter(|journal| journal.has(EXPIRED) || !is_pinned(journal))
+    else {
+        return Ok(());
+    };
+    archive.put(&path(id, EXPIRED), b"")?;
+    journal.objects.iter().filter(|name| *name != EXPIRED).try_for_each(|name| archive.delete(&path(id, name)))?;
+    archive.delete(&path(id, EXPIRED))?;
+    log(format_args!("Deleted the journal that began at {}", shown_time(start_of(id))));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_stdx::{Rng, seeds};
+
+    use super::super::listing::Part;
+    use super::super::plan::choose;
+    use super::*;
+    use crate::timing::now;
+
+    #[test]
+    fn retention_changes_no_restore_within_the_kept_time_and_spares_a_running_one() {
+        let (start, mut deleted) = (now().unix, 0);
+        let hours_ago = |hours: u64| start + -(hours as i64 * 3_600_000);
+        for seed in seeds(500) {
+            let mut rng = Rng::new(seed);
+            let mut journals = Vec::from_iter((0..rng.below(8)).map(|index| {
+                let (to, length) = (rng.below(100), rng.below(3) * rng.below(20));
+                let whole = (rng.below(6) > 0).then(|| (hours_ago(to + length), hours_ago(to)));
+                let (part, pin) =
+                    (Part { first: 1, last: 9, whole, flush: None }, format!("{PIN}{}", hours_ago(rng.below(200)).0));
+                let id = (hours_ago(to + length).0 as u64) << 20 | index;
+                Journal { id, parts: vec![part], objects: vec![part.to_string(), pin], ..Journal::default() }
+            }));
+            let keep = rng.below(80);
+            let restored = |journals: &[Journal]| {
+                let times = (0..=keep).map(|hours| Some(hours_ago(hours))).chain([None]);
+                Vec::from_iter(times.map(|at| Some(choose(journals, at).ok()?.span()?.1.min(at.unwrap_or(start)))))
+            };
+            let (before, old) =
+                (restored(&journals), expired(&journals, Duration::from_secs(keep * 3600 + 1800), u64::MAX));
+            let old = Vec::from_iter(
+                old.into_iter().flat_map(|(_, old)| old).inspect(|old| assert!(!is_pinned(old))).map(|old| old.id),
+            );
+            journals.retain(|journal| !old.contains(&journal.id));
+            assert_eq!(restored(&journals), before, "seed {seed}");
+            deleted += old.len();
+        }
+        assert!(deleted > 0);
+    }
+}

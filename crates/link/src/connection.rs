@@ -1,0 +1,192 @@
+//! Connections to servers, with the options and passwords for them. Each error names the server.
+
+use std::net::{Shutdown, TcpStream, ToSocketAddrs as _};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use quorate_client::{Client, Reply};
+use quorate_stdx::codec::Wire;
+use quorate_tls::{Encryption, Outgoing};
+use quorate_topology::Address;
+
+use crate::timing::{Lasting, SILENCE};
+
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct AccessOptions {
+    /// User name for the servers. The password is in QUORATE_AUTH, and that of Sentinels in QUORATE_SENTINEL_AUTH.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) user: Option<String>,
+    /// Name of the primary, if the Sentinels watch several.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) master_name: Option<String>,
+    #[command(flatten)]
+    pub(crate) encryption: Encryption,
+}
+
+#[derive(Clone)]
+pub(crate) struct Access {
+    pub(crate) user: Option<String>,
+    pub(crate) master_name: Option<String>,
+    /// The variable of the password, for errors.
+    variable: &'static str,
+    password: Option<String>,
+    sentinel_password: Option<String>,
+    pub(crate) tls: Option<Outgoing>,
+}
+
+pub(crate) fn secret(variable: &str) -> Option<String> {
+    std::env::var(variable).ok().filter(|value| !value.is_empty())
+}
+
+impl AccessOptions {
+    pub(crate) fn access(&self) -> Result<Access> {
+        self.access_by(&["QUORATE_AUTH", "REDISCLI_AUTH"], "QUORATE_SENTINEL_AUTH")
+    }
+
+    /// With the passwords in these variables.
+    pub(crate) fn access_by(&self, variables: &[&'static str], for_sentinels: &str) -> Result<Access> {
+        Ok(Access {
+            user: self.user.clone(),
+            master_name: self.master_name.clone(),
+            variable: variables[0],
+            password: variables.iter().find_map(|variable| secret(variable)),
+            sentinel_password: secret(for_sentinels),
+            tls: self.encryption.outgoing()?,
+        })
+    }
+}
+
+pub(crate) fn dial(address: &Address) -> Result<TcpStream> {
+    let mut result = Err(std::io::ErrorKind::AddrNotAvailable.into());
+    for place in (&*address.host, address.port).to_socket_addrs().with_context(|| format!("can't resolve {address}"))? {
+        result = result.or_else(|_| TcpStream::connect_timeout(&place, SILENCE));
+    }
+    let socket = result.with_context(|| format!("can't connect to {address}"))?;
+    socket.set_nodelay(true)?;
+    Ok(socket)
+}
+
+/// Ends a connection when it is dropped, even if another thread waits on it.
+pub(crate) struct Closer(TcpStream);
+
+impl Drop for Closer {
+    fn drop(&mut self) {
+        // It may be closed already.
+        let _ = self.0.shutdown(Shutdown::Both);
+    }
+}
+
+pub(crate) struct Connection {
+    pub(crate) address: Address,
+    pub(crate) client: Client,
+    socket: TcpStream,
+    variable: &'static str,
+}
+
+impl Access {
+    /// Connects and logs in. No later wait takes longer than `limit`.
+    pub(crate) fn connect(&self, address: &Address, limit: Duration) -> Result<Connection> {
+        let (socket, tls) = (dial(address)?, self.tls.clone().map(|tls| tls.named(&address.host)));
+        let client = Client::over(socket.try_clone()?, tls.as_ref(), SILENCE)
+            .with_context(|| format!("TLS with {address} fails"))?;
+        let mut connection = Connection { address: address.clone(), client, socket, variable: self.variable };
+        self.log_in(&mut connection)?;
+        connection.client.set_limit(limit)?;
+        Ok(connection)
+    }
+
+    fn log_in(&self, connection: &mut Connection) -> Result<()> {
+        let (user, password) = (self.user.as_deref(), self.password.as_deref());
+        let login = ["AUTH", user.unwrap_or("default"), password.unwrap_or_default()];
+        if user.or(password).is_some() && connection.accepts(&login)? {
+            return Ok(());
+        }
+        // A Sentinel has users of its own, or none.
+        if let Some(password) = &self.sentinel_password {
+            let _ = connection.accepts(&["AUTH", login[1], password])? || connection.accepts(&["AUTH", password])?;
+        }
+        if user.or(password).is_some() && !connection.accepts(&["SENTINEL", "MASTERS"])? {
+            connection.call(&login)?;
+        }
+        Ok(())
+    }
+}
+
+impl Connection {
+    pub(crate) fn closer(&self) -> Result<Closer> {
+        Ok(Closer(self.socket.try_clone()?))
+    }
+
+    pub(crate) fn send(&mut self, words: &[impl AsRef<[u8]>]) -> Result<()> {
+        self.client.push(words);
+        self.client.flush().map_err(|error| self.broken(&error))
+    }
+
+    /// The reply, which may be an error.
+    pub(crate) fn ask(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Reply> {
+        self.client.call(words).map_err(|error| self.broken(&error))
+    }
+
+    pub(crate) fn accepts(&mut self, words: &[&str]) -> Result<bool> {
+        Ok(!matches!(self.ask(words)?, Reply::Error(_)))
+    }
+
+    pub(crate) fn call(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Reply> {
+        let reply = self.ask(words)?;
+        self.judge(reply)
+    }
+
+    /// `None` if the server doesn't have the command.
+    pub(crate) fn call_if_known(&mut self, words: &[&str]) -> Result<Option<Reply>> {
+        match self.ask(words)? {
+            Reply::Error(error) if error.starts_with(b"ERR unknown command") => Ok(None),
+            reply => self.judge(reply).map(Some),
+        }
+    }
+
+    /// Sends a subcommand of JOURNAL, and decodes its reply.
+    pub(crate) fn journal<T: Wire>(&mut self, subcommand: &str) -> Result<T> {
+        T::decode(&bytes(self.call(&["JOURNAL", subcommand])?)).ok_or_else(|| {
+            anyhow!("{} answers JOURNAL {subcommand} in an unknown form. Upgrade this program", self.address)
+        })
+    }
+
+    /// Turns an error reply into an error.
+    pub(crate) fn judge(&self, reply: Reply) -> Result<Reply> {
+        let Reply::Error(error) = reply else { return Ok(reply) };
+        Err(refusal(&self.address, &String::from_utf8_lossy(&error), self.variable))
+    }
+
+    pub(crate) fn broken(&self, error: &std::io::Error) -> anyhow::Error {
+        use std::io::ErrorKind::{ConnectionReset, InvalidData, TimedOut, UnexpectedEof, WouldBlock};
+        match error.kind() {
+            TimedOut | WouldBlock => anyhow!("{} doesn't answer", self.address),
+            UnexpectedEof | ConnectionReset | InvalidData => {
+                anyhow!("{} has closed the connection. If it keeps doing so, check --tls", self.address)
+            }
+            _ => anyhow!("the connection to {} is broken: {error}", self.address),
+        }
+    }
+}
+
+pub(crate) fn refusal(address: &Address, error: &str, variable: &str) -> anyhow::Error {
+    let text = format!("{address} answers: {}", error.trim_end_matches('.'));
+    match error.split(' ').next() {
+        Some("NOAUTH" | "WRONGPASS") => {
+            Lasting(format!("{text}. Put the password into {variable}, and check the user")).into()
+        }
+        Some("NOPERM") => Lasting(format!("{text}. Give the user this right")).into(),
+        Some("ERR" | "OOM" | "DIVERGED" | "DENIED") => Lasting(text).into(),
+        _ => anyhow!(text),
+    }
+}
+
+/// Empty unless the reply is a string.
+pub(crate) fn bytes(reply: Reply) -> Vec<u8> {
+    if let Reply::Bulk(bytes) | Reply::Simple(bytes) = reply { bytes } else { Vec::new() }
+}
+
+pub(crate) fn items(reply: Reply) -> Result<Vec<Reply>> {
+    let Reply::Array(items) = reply else { bail!("a server has sent something else in place of a list") };
+    Ok(items)
+}

@@ -1,0 +1,160 @@
+//! Decides from the answers of all servers which of them are the primaries, and which addresses still matter.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Instant;
+
+use quorate_stdx::Slots;
+use quorate_topology::Address;
+
+use super::Facts;
+use crate::timing::{PATIENCE, SILENCE};
+
+/// Most addresses that get a thread.
+const MOST: usize = 2000;
+
+struct Node {
+    /// Its last answer, even if it has failed since.
+    facts: Option<Arc<Facts>>,
+    failure: Option<String>,
+    /// When a server last named this address.
+    named: Instant,
+}
+
+impl Node {
+    fn new() -> Node {
+        Node { facts: None, failure: None, named: Instant::now() }
+    }
+
+    fn present(&self) -> Option<&Arc<Facts>> {
+        self.facts.as_ref().filter(|facts| self.failure.is_none() && facts.at.elapsed() < SILENCE)
+    }
+}
+
+pub(super) struct Picture {
+    seeds: Vec<Address>,
+    nodes: BTreeMap<Address, Node>,
+    /// The IDs of the cluster's nodes. Another cluster may get the address of one that is gone.
+    members: BTreeSet<String>,
+    /// Outside of a cluster: the process that was last taken for the primary.
+    chosen: Option<String>,
+}
+
+fn line<'a>(addresses: impl IntoIterator<Item = &'a Address>) -> String {
+    Vec::from_iter(addresses.into_iter().map(Address::to_string)).join(" ")
+}
+
+impl Picture {
+    /// `remembered` is an earlier [`Picture::to_text`]. It counts only for the same seeds.
+    pub(super) fn new(seeds: &[Address], remembered: &str) -> Picture {
+        let others =
+            remembered.split_once('\n').filter(|(first, _)| *first == line(seeds)).map_or("", |(_, others)| others);
+        let addresses = others.split_whitespace().filter_map(Address::parse).take(MOST).chain(seeds.to_vec());
+        let nodes = addresses.map(|address| (address, Node::new())).collect();
+        Picture { seeds: seeds.to_vec(), nodes, members: BTreeSet::new(), chosen: None }
+    }
+
+    pub(super) fn to_text(&self) -> String {
+        format!("{}\n{}\n", line(&self.seeds), line(self.nodes.keys()))
+    }
+
+    pub(super) fn addresses(&self) -> Vec<Address> {
+        self.nodes.keys().cloned().collect()
+    }
+
+    /// Takes an answer. Returns the addresses that are new.
+    pub(super) fn note(&mut self, address: &Address, answer: Result<Facts, String>) -> Vec<Address> {
+        let answer = answer.and_then(|facts| match self.seeds.contains(address) || self.is_member(&facts) {
+            true => Ok(Arc::new(facts)),
+            false => Err(format!("{address} belongs to another deployment")),
+        });
+        let node = self.nodes.entry(address.clone()).or_insert_with(Node::new);
+        node.failure = answer.as_ref().err().cloned();
+        let Ok(facts) = answer else { return Vec::new() };
+        node.facts = Some(Arc::clone(&facts));
+        self.members.extend(facts.cluster.iter().flat_map(|cluster| &cluster.members).map(|member| member.id.clone()));
+        let mut new = Vec::new();
+        for other in facts.others.iter().filter(|other| *other != address) {
+            if self.nodes.len() < MOST && !self.nodes.contains_key(other) {
+                self.nodes.insert(other.clone(), Node::new());
+                new.push(other.clone());
+            }
+            self.nodes.entry(other.clone()).and_modify(|node| node.named = facts.at);
+        }
+        new
+    }
+
+    fn is_member(&self, facts: &Facts) -> bool {
+        match facts.cluster.as_ref().and_then(|cluster| cluster.myself()) {
+            Some(_) if self.members.is_empty() => facts.kind.is_some() || !facts.is_ours,
+            Some(myself) => self.members.contains(&myself.id),
+            None => self.members.is_empty(),
+        }
+    }
+
+    /// Forgets an address that a working deployment has not named for a while. Returns whether it stays.
+    pub(super) fn keeps(&mut self, address: &Address) -> bool {
+        if self.seeds.contains(address) || self.nodes[address].named.elapsed() < PATIENCE {
+            return true;
+        }
+        let others = self.primaries().into_iter().filter(|primary| primary.address != *address);
+        let is_needless = others.fold(Slots::none(), |slots, primary| slots.and(&primary.slots)) == Slots::all();
+        !is_needless || self.nodes.remove(address).is_none()
+    }
+
+    pub(super) fn servers(&self) -> Vec<Arc<Facts>> {
+        let mut servers = Vec::from_iter(self.present().filter(|facts| facts.watched.is_none()).cloned());
+        // A server may have several addresses.
+        servers.sort_by(|left, right| (&left.process, right.at).cmp(&(&right.process, left.at)));
+        servers.dedup_by(|left, right| left.process == right.process);
+        servers
+    }
+
+    pub(super) fn primaries(&mut self) -> Vec<Arc<Facts>> {
+        let mut claimants = self.servers();
+        claimants.retain(|facts| facts.is_primary);
+        if !self.members.is_empty() {
+            let epoch = |facts: &Facts| facts.cluster.as_ref()?.myself().map(|myself| myself.epoch);
+            let is_replaced = |old: &Facts| {
+                !old.slots.is_empty()
+                    && claimants.iter().any(|new| epoch(new) > epoch(old) && old.slots.are_in(&new.slots))
+            };
+            return claimants.iter().filter(|facts| facts.cluster.is_some() && !is_replaced(facts)).cloned().collect();
+        }
+        if let Some(watched) =
+            self.present().filter_map(|facts| facts.watched.as_ref()).max_by_key(|watched| watched.epoch)
+        {
+            let named = self.nodes.get(&watched.primary).and_then(Node::present);
+            claimants.retain(|facts| named.is_some_and(|named| named.process == facts.process));
+        }
+        // A primary that waits for the confirmation of Sentinels may be a former one.
+        claimants.retain(|facts| facts.info.get("tenure") != Some("held"));
+        let best = claimants.into_iter().max_by_key(|facts| {
+            let is_chosen = self.chosen.as_ref() == Some(&facts.process);
+            (facts.info.number("connected_slaves") > 0, is_chosen, facts.info.number("master_repl_offset"))
+        });
+        self.chosen = best.as_ref().map(|facts| facts.process.clone()).or(self.chosen.take());
+        best.into_iter().collect()
+    }
+
+    /// The error of the first seed, if every address has failed.
+    pub(super) fn refusal(&self) -> Option<String> {
+        self.nodes[self.seeds.first()?]
+            .failure
+            .clone()
+            .filter(|_| self.nodes.values().all(|node| node.failure.is_some()))
+    }
+
+    /// The error of a server that may have these slots.
+    pub(super) fn failure(&self, slots: &Slots) -> Option<String> {
+        let may_have = |facts: &Arc<Facts>| facts.is_primary && !facts.slots.common(slots).is_empty();
+        self.nodes
+            .values()
+            .filter(|node| node.facts.as_ref().is_none_or(may_have))
+            .find_map(|node| node.failure.clone())
+    }
+
+    fn present(&self) -> impl Iterator<Item = &Arc<Facts>> {
+        self.nodes.values().filter_map(Node::present)
+    }
+}

@@ -1,0 +1,175 @@
+//! A batch as it is stored and sent: numbered, compressed, and chained to the one before it. docs/journal.md has the format.
+
+use std::io::Read as _;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use quorate_journal::{Header, Position};
+use quorate_stdx::codec::Wire;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Begins an object of a backup, and a file of a spool. The number is the version of the format.
+pub const MAGIC: &[u8] = b"QUORATE-JOURNAL 1\n";
+/// Most bytes of a batch's entries. A server takes no longer request, unless `client-query-buffer-limit` is raised.
+pub(crate) const LONGEST: usize = 2 << 30;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Frame {
+    pub position: Position,
+    /// The checksum of the batch before it.
+    pub previous: u64,
+    pub header: Header,
+    pub checksum: u64,
+    /// Bytes of the entries before their compression.
+    pub(crate) length: u32,
+    compressed: Vec<u8>,
+}
+
+/// Appends `payload` between its length and its checksum.
+pub(crate) fn seal(payload: &[u8], out: &mut Vec<u8>) {
+    u32::try_from(payload.len()).expect("a batch is shorter than 4 GiB").put(out);
+    out.extend_from_slice(payload);
+    xxh3_64(payload).put(out);
+}
+
+/// The inverse of [`seal`]; also returns the checksum.
+pub(crate) fn unseal<'i>(input: &mut &'i [u8]) -> Option<(&'i [u8], u64)> {
+    let length = u32::take(input)? as usize;
+    let (payload, checksum) = (input.split_off(..length)?, u64::take(input)?);
+    (xxh3_64(payload) == checksum).then_some((payload, checksum))
+}
+
+impl Frame {
+    /// # Errors
+    /// The entries are too long.
+    pub fn new(position: Position, previous: u64, header: Header, entries: &[u8]) -> Result<Frame> {
+        ensure!(entries.len() <= LONGEST, "a batch has more than 2 GiB");
+        let compressed = if entries.is_empty() { Vec::new() } else { zstd::bulk::compress(entries, 1)? };
+        let mut frame = Frame { position, previous, header, checksum: 0, length: entries.len() as u32, compressed };
+        frame.checksum = xxh3_64(&frame.payload());
+        Ok(frame)
+    }
+
+    fn payload(&self) -> Vec<u8> {
+        let mut payload = (self.position, self.previous).encode();
+        self.header.put(&mut payload);
+        self.length.put(&mut payload);
+        payload.extend_from_slice(&self.compressed);
+        payload
+    }
+
+    /// # Errors
+    /// They don't have the announced length.
+    pub fn entries(&self) -> Result<Vec<u8>> {
+        // Memory grows only with the bytes that really come out.
+        let mut entries = Vec::with_capacity((self.length as usize).min(2 * quorate_journal::Batch::USUAL));
+        if !self.compressed.is_empty() {
+            zstd::Decoder::with_buffer(&self.compressed[..])?
+                .take(u64::from(self.length) + 1)
+                .read_to_end(&mut entries)?;
+        }
+        ensure!(entries.len() == self.length as usize, "batch {} has a wrong length", self.position.batch);
+        Ok(entries)
+    }
+
+    /// The frames of a backup's object.
+    ///
+    /// # Errors
+    /// It is damaged, or of a later version.
+    pub fn parse_object(object: &[u8]) -> Result<Vec<Frame>> {
+        let (mut rest, mut frames) = (strip_magic(object)?, Vec::new());
+        while !rest.is_empty() {
+            let at = object.len() - rest.len();
+            frames
+                .push(Frame::take(&mut rest).with_context(|| format!("the batch at byte {at} is cut off or changed"))?);
+        }
+        Ok(frames)
+    }
+}
+
+pub(crate) fn strip_magic(bytes: &[u8]) -> Result<&[u8]> {
+    match bytes.strip_prefix(MAGIC) {
+        Some(rest) => Ok(rest),
+        None if bytes.starts_with(b"QUORATE-JOURNAL ") => {
+            bail!("its format has an unknown version. Use a later Quorate")
+        }
+        None => bail!("it doesn't begin like a journal"),
+    }
+}
+
+impl Wire for Frame {
+    fn put(&self, out: &mut Vec<u8>) {
+        seal(&self.payload(), out);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Frame> {
+        let (mut payload, checksum) = unseal(input)?;
+        let ((position, previous), (header, length)): ((Position, _), (_, u32)) = Wire::take(&mut payload)?;
+        let is_valid = length as usize <= LONGEST && (1..u64::MAX).contains(&position.batch);
+        is_valid.then(|| Frame { position, previous, header, checksum, length, compressed: payload.to_vec() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_journal::{Catalog, Entry, Kind};
+    use quorate_stdx::{Rng, Slots, UnixMs, seeds};
+
+    use super::*;
+
+    fn drawn(rng: &mut Rng) -> (Frame, Vec<u8>) {
+        let (mut entries, slots) = (Vec::new(), Slots::from_iter((0..rng.below(9)).map(|_| rng.below(16384) as u16)));
+        for _ in 0..rng.below(6) {
+            let (request, db) = (Vec::from_iter((0..rng.below(300)).map(|_| rng.below(4) as u8)), rng.below(16) as u16);
+            let entry = match rng.below(4) {
+                0 => Entry::Clear { slots: slots.clone(), db: db.checked_sub(4) },
+                1 => Entry::Swap { dbs: (db, 1) },
+                _ => Entry::Write { slot: rng.below(16384) as u16, db, request: &request },
+            };
+            entry.put(&mut entries);
+            assert_eq!(Entry::parse_all(&entries).unwrap().last(), Some(&entry));
+        }
+        let catalog =
+            (rng.below(2) == 0).then(|| Catalog { functions: vec![b"f".to_vec()], users: vec![b"user a".to_vec()] });
+        let header = Header {
+            time: UnixMs(rng.below(1 << 42) as i64),
+            kind: Kind::Whole,
+            flushed: slots,
+            catalog,
+            ..Header::default()
+        };
+        let position = Position { journal: rng.next_u64(), batch: 1 + rng.below(99) };
+        (Frame::new(position, rng.next_u64(), header, &entries).unwrap(), entries)
+    }
+
+    #[test]
+    fn an_object_is_read_as_it_was_written_and_any_damage_is_found() {
+        for seed in seeds(500) {
+            let rng = &mut Rng::new(seed);
+            let (frame, mut entries) = drawn(rng);
+            let mut object = [MAGIC, &frame.encode()].concat();
+            assert_eq!(Frame::parse_object(&object).unwrap(), std::slice::from_ref(&frame), "seed {seed}");
+            assert_eq!(frame.entries().unwrap(), entries, "seed {seed}");
+            let at = rng.below(object.len() as u64) as usize;
+            assert!(at == MAGIC.len() || Frame::parse_object(&object[..at]).is_err(), "seed {seed}");
+            object[at] ^= 1 << rng.below(8);
+            assert!(Frame::parse_object(&object).is_err(), "seed {seed}");
+
+            // Behind a right checksum, any bytes are refused, or written again as they were.
+            let (mut payload, mut forged) = (frame.payload(), Vec::new());
+            for bytes in [&mut payload, &mut entries].into_iter().filter(|bytes| !bytes.is_empty()) {
+                let at = rng.below(bytes.len() as u64) as usize;
+                bytes[at] = rng.below(256) as u8;
+            }
+            seal(&payload, &mut forged);
+            assert!(
+                Frame::decode(&forged).is_none_or(|read| (read.entries(), read.encode()).1 == forged),
+                "seed {seed}"
+            );
+            if let Some(read) = Entry::parse_all(&entries) {
+                let mut again = Vec::new();
+                read.iter().for_each(|entry| entry.put(&mut again));
+                assert_eq!(again, entries, "seed {seed}");
+            }
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! `quorate link`: keeps a standby at another site, or follows a deployment that is to be replaced.
+//!
+//! One thread does the work of the site's role (`roles.rs`). Others talk to the other link (`peer.rs`), and take the operator's
+//! orders (`orders.rs`). They meet in `state.rs`.
+
+mod channel;
+mod fence;
+mod message;
+mod orders;
+mod peer;
+mod roles;
+mod serve;
+mod set_aside;
+mod state;
+mod verify;
+
+use std::ffi::OsString;
+use std::io::IsTerminal as _;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::{Result, bail, ensure};
+use clap::{CommandFactory as _, Parser};
+use quorate_stdx::codec::Wire as _;
+use quorate_tls::Encryption;
+use quorate_topology::Address;
+use serde_json::json;
+
+use self::channel::Security;
+use self::message::{Order, Report};
+pub(crate) use self::state::STATE;
+use crate::connection::AccessOptions;
+use crate::player::catalog::KeptUsers;
+use crate::units::{self, Seeds, shown_size, shown_time};
+
+const EXAMPLES: &str = "Both links, and all commands, need the same secret in QUORATE_LINK_SECRET.
+
+Examples:
+  quorate link serve east-1:6379 --dir link --peer west:7400
+  quorate link serve west-1:6379 --dir link --peer east:7400 --standby
+  quorate link switch west:7400
+  quorate link serve new-1:6379 --dir link --from redis-1:6379";
+
+/// Keep a standby at another site, or migrate from Redis or Valkey
+#[derive(Parser)]
+#[command(name = "quorate link", after_help = EXAMPLES)]
+enum Line {
+    /// Run the link of one site
+    Serve(Box<Serve>),
+    /// Show the role and the lag; exit with 1 if there is a problem
+    Status {
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        link: Remote,
+    },
+    /// Let the standby take the writes, without loss; the source becomes the standby
+    Switch(Remote),
+    /// Let this site take writes, because the other one is lost
+    Promote {
+        /// Don't ask.
+        #[arg(long)]
+        yes: bool,
+        /// Apply all that has arrived, even if that is no consistent state.
+        #[arg(long)]
+        partial: bool,
+        #[command(flatten)]
+        link: Remote,
+    },
+    /// Make a fenced site the standby; its data are replaced by a new copy
+    Rejoin(Remote),
+    /// Compare the keys, functions and users of both sides while they run
+    Verify(Remote),
+    /// Stop this link for good
+    End {
+        /// Let a standby accept writes afterwards, as a deployment of its own.
+        #[arg(long)]
+        open: bool,
+        #[command(flatten)]
+        link: Remote,
+    },
+}
+
+#[derive(clap::Args)]
+struct Remote {
+    /// The address at which a link listens.
+    #[arg(value_name = "HOST:PORT", value_parser = units::address)]
+    address: Address,
+    #[command(flatten)]
+    encryption: Encryption,
+}
+
+#[derive(clap::Args)]
+struct Serve {
+    /// Any server or Sentinel of this site, or several with commas.
+    #[arg(value_name = "HOST:PORT", value_parser = units::seeds)]
+    servers: Seeds,
+    /// Folder for the role and the journal.
+    #[arg(long, value_name = "FOLDER")]
+    dir: PathBuf,
+    /// The link of the other site.
+    #[arg(long, value_name = "HOST:PORT", value_parser = units::address, required_unless_present = "from")]
+    peer: Option<Address>,
+    /// Begin as the standby, which must be empty. Later starts take the role from --dir.
+    #[arg(long)]
+    standby: bool,
+    /// Listen here for the other link and for commands.
+    #[arg(long, value_name = "HOST:PORT", default_value = "0.0.0.0:7400", value_parser = units::address)]
+    listen: Address,
+    /// Pause recording while this much waits for the standby.
+    #[arg(long, value_name = "SIZE", default_value = "10gb", value_parser = units::spool_size)]
+    max_journal: u64,
+    /// PEM file with this link's certificate. With it, the link uses only TLS.
+    #[arg(long, value_name = "FILE", requires_all = ["link_key", "link_cacert"])]
+    link_cert: Option<String>,
+    /// PEM file with the private key of that certificate.
+    #[arg(long, value_name = "FILE", requires = "link_cert")]
+    link_key: Option<String>,
+    /// PEM file with the CA certificate of the other link.
+    #[arg(long, value_name = "FILE", requires = "link_cert")]
+    link_cacert: Option<String>,
+    #[command(flatten)]
+    users: KeptUsers,
+    #[command(flatten)]
+    access: AccessOptions,
+    #[command(flatten)]
+    migration: Migration,
+}
+
+#[derive(clap::Args)]
+#[command(next_help_heading = "Migration")]
+struct Migration {
+    /// Follow this server, Sentinel or cluster in place of another link. Passwords: QUORATE_FROM_AUTH, QUORATE_FROM_SENTINEL_AUTH.
+    #[arg(long, value_name = "HOST:PORT", value_parser = units::seeds, conflicts_with = "peer")]
+    from: Option<Seeds>,
+    /// As --user, for the source.
+    #[arg(long, value_name = "NAME", requires = "from")]
+    from_user: Option<String>,
+    /// As --master-name, for the source.
+    #[arg(long, value_name = "NAME", requires = "from")]
+    from_master_name: Option<String>,
+    /// As --tls, for the source.
+    #[arg(long, requires = "from")]
+    from_tls: bool,
+    /// As --cacert, for the source.
+    #[arg(long, value_name = "FILE", requires = "from_tls")]
+    from_cacert: Option<PathBuf>,
+    /// As --cert, for the source.
+    #[arg(long, value_name = "FILE", requires = "from_key")]
+    from_cert: Option<PathBuf>,
+    /// As --key, for the source.
+    #[arg(long, value_name = "FILE", requires = "from_cert")]
+    from_key: Option<PathBuf>,
+}
+
+pub fn command() -> clap::Command {
+    Line::command()
+}
+
+pub fn run(words: &[OsString]) -> ExitCode {
+    crate::process::run("quorate link", words, |line| match line {
+        Line::Serve(options) => serve::run(*options),
+        Line::Status { json, link } => status(&link.report()?, json),
+        Line::Switch(link) => link.tell(Order::Switch),
+        Line::Promote { yes, partial, link } => {
+            if !yes {
+                confirm(&link.report()?)?;
+            }
+            link.tell(Order::Promote { partial })
+        }
+        Line::Rejoin(link) => link.tell(Order::Rejoin),
+        Line::Verify(link) => link.tell(Order::Verify),
+        Line::End { open, link } => link.tell(Order::End { open }),
+    })
+}
+
+impl Remote {
+    fn ask(&self, order: Order) -> Result<Vec<u8>> {
+        Security::new(self.encryption.outgoing()?, None)?.dial(&self.address)?.order(order)
+    }
+
+    fn tell(&self, order: Order) -> Result<()> {
+        println!("{}", String::from_utf8_lossy(&self.ask(order)?));
+        Ok(())
+    }
+
+    fn report(&self) -> Result<Report> {
+        let Some(report) = Report::decode(&self.ask(Order::Status)?) else { bail!("the link runs another release") };
+        Ok(report)
+    }
+}
+
+fn status(report: &Report, as_json: bool) -> Result<()> {
+    let Report { site, other, time, lag_ms, copies, journal_bytes, problem } = report;
+    let (role, term) = (site.role.name(), site.term);
+    if as_json {
+        let json = json!({
+            "role": role, "term": term, "other": other, "lag_ms": lag_ms, "time_ms": time.map(|time| time.0),
+            "copies": copies, "journal_bytes": journal_bytes, "problem": problem,
+        });
+        println!("{json}");
+    } else {
+        println!("role     {role}, in term {term}\nother    {other}");
+        if let Some((lag, time)) = lag_ms.zip(*time) {
+            println!("lag      {:.2} s: the standby has all writes before {}", lag as f64 / 1000.0, shown_time(time));
+        }
+        println!(
+            "journal  {} on disk\ncopies   {copies} shards since this link has started",
+            shown_size(*journal_bytes)
+        );
+    }
+    problem.clone().map_or(Ok(()), |problem| bail!(problem))
+}
+
+fn confirm(report: &Report) -> Result<()> {
+    println!("The other site is {}. It accepts writes until it hears of the promotion.", report.other);
+    report.time.into_iter().for_each(|time| println!("Its writes after {} may be missing here.", shown_time(time)));
+    let (input, mut answer) = (std::io::stdin(), String::new());
+    eprint!("Promote this site? (yes/no) ");
+    input.read_line(&mut answer)?;
+    let hint = if input.is_terminal() { "" } else { ". --yes skips the question" };
+    ensure!(["y", "yes"].contains(&&*answer.trim().to_lowercase()), "nothing was changed{hint}");
+    Ok(())
+}

@@ -1,0 +1,154 @@
+//! A connection to a link. Both ends prove that they know the secret, without sending it.
+//!
+//! Each end sends a greeting with a random number. The secret and both greetings give one key for each direction. Every message has an
+//! HMAC of its count and its bytes, so none can be changed or repeated. Only TLS hides them.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use aws_lc_rs::hmac;
+use quorate_stdx::codec::Wire;
+use quorate_tls::{Blocking, Connection, Contexts, Outgoing};
+use quorate_topology::Address;
+
+use super::message::{Message, Order};
+use crate::connection::{dial, secret};
+use crate::timing::{DAY, GRACE, PATIENCE, SILENCE};
+
+/// The number is the version of the messages.
+const GREETING: &[u8] = b"QUORATE-LINK 1\r\n";
+/// Bytes of a random number, and of an HMAC.
+const TAG: usize = 32;
+const VARIABLE: &str = "QUORATE_LINK_SECRET";
+
+pub(super) struct Security {
+    secret: hmac::Key,
+    outgoing: Option<Outgoing>,
+    incoming: Option<Contexts>,
+}
+
+/// One direction of a channel.
+struct Signer {
+    key: hmac::Key,
+    count: u64,
+}
+
+impl Signer {
+    fn sign(&mut self, bytes: &[u8]) -> hmac::Tag {
+        let mut context = hmac::Context::with_key(&self.key);
+        self.count += 1;
+        context.update(&self.count.to_le_bytes());
+        context.update(bytes);
+        context.sign()
+    }
+}
+
+pub(super) struct Channel {
+    connection: Connection,
+    sent: Signer,
+    received: Signer,
+}
+
+impl Security {
+    pub(super) fn new(outgoing: Option<Outgoing>, incoming: Option<Contexts>) -> Result<Security> {
+        let secret = secret(VARIABLE).filter(|secret| !secret.trim().is_empty());
+        let secret = secret.with_context(|| {
+            format!("set {VARIABLE} to a long random text, the same for both links and all commands")
+        })?;
+        Ok(Security { secret: hmac::Key::new(hmac::HMAC_SHA256, secret.trim().as_bytes()), outgoing, incoming })
+    }
+
+    pub(super) fn dial(&self, address: &Address) -> Result<Channel> {
+        let connection = Connection::over(
+            dial(address)?,
+            self.outgoing.clone().map(|tls| tls.named(&address.host)).as_ref(),
+            SILENCE,
+        );
+        let connection = connection.with_context(|| format!("TLS with {address} fails"))?;
+        let mut channel = self
+            .greet(connection, true)
+            .with_context(|| format!("{address} doesn't answer as a link. Check the port, and TLS"))?;
+        let proven = channel.write(b"").and_then(|()| channel.read(0));
+        proven.map_err(|_| anyhow!("the link at {address} has another {VARIABLE}"))?;
+        channel.connection.set_timeout(GRACE)?;
+        Ok(channel)
+    }
+
+    /// A stranger learns nothing that would help to guess the secret, and can't make us hold a long message.
+    pub(super) fn accept(&self, socket: TcpStream) -> Result<Channel> {
+        socket.set_nodelay(true)?;
+        let connection = match &self.incoming {
+            Some(contexts) => {
+                Connection::Encrypted(Box::new(Blocking::over(contexts.accept()?, socket, Some(SILENCE))?))
+            }
+            None => Connection::over(socket, None, SILENCE)?,
+        };
+        let mut channel = self.greet(connection, false)?;
+        channel.read(0)?;
+        channel.write(b"")?;
+        Ok(channel)
+    }
+
+    fn greet(&self, mut connection: Connection, has_dialled: bool) -> Result<Channel> {
+        let own = [GREETING, &rand::random::<[u8; TAG]>()].concat();
+        let mut other = vec![0; own.len()];
+        connection.write_all(&own)?;
+        connection.read_exact(&mut other)?;
+        ensure!(other.starts_with(GREETING), "its greeting is unknown");
+        let signer = |from: &[u8], to: &[u8], is_dialler: bool| {
+            let key = hmac::sign(&self.secret, &[from, to, &[is_dialler.into()]].concat());
+            Signer { key: hmac::Key::new(hmac::HMAC_SHA256, key.as_ref()), count: 0 }
+        };
+        Ok(Channel {
+            connection,
+            sent: signer(&own, &other, has_dialled),
+            received: signer(&other, &own, !has_dialled),
+        })
+    }
+}
+
+impl Channel {
+    pub(super) fn send(&mut self, message: &Message) -> Result<()> {
+        self.write(&message.encode())
+    }
+
+    pub(super) fn receive(&mut self) -> Result<Message> {
+        Message::decode(&self.read(u32::MAX)?).context("the other end runs another release")
+    }
+
+    /// Sends an order, and waits for its result.
+    pub(super) fn order(&mut self, order: Order) -> Result<Vec<u8>> {
+        self.connection.set_timeout(if matches!(order, Order::Status) { GRACE } else { DAY })?;
+        self.send(&Message::Order { order })?;
+        match self.receive().context("the link has not answered; quorate link status shows what it has done")? {
+            Message::Reply { is_done: true, bytes } => Ok(bytes),
+            Message::Reply { bytes, .. } => bail!("{}", String::from_utf8_lossy(&bytes)),
+            _ => bail!("the link has sent no reply"),
+        }
+    }
+
+    /// The next order may take a while.
+    pub(super) fn reply(&mut self, result: Result<Vec<u8>>) -> Result<()> {
+        self.connection.set_timeout(PATIENCE * 2)?;
+        self.send(&Message::Reply {
+            is_done: result.is_ok(),
+            bytes: result.unwrap_or_else(|error| format!("{error:#}").into()),
+        })
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> Result<()> {
+        let length = u32::try_from(bytes.len())?.to_le_bytes();
+        Ok(self.connection.write_all(&[&length, bytes, self.sent.sign(bytes).as_ref()].concat())?)
+    }
+
+    fn read(&mut self, most: u32) -> Result<Vec<u8>> {
+        let (mut length, mut bytes, mut tag) = ([0; 4], Vec::new(), [0; TAG]);
+        self.connection.read_exact(&mut length)?;
+        ensure!(u32::from_le_bytes(length) <= most, "a message is too long");
+        (&mut self.connection).take(u32::from_le_bytes(length).into()).read_to_end(&mut bytes)?;
+        self.connection.read_exact(&mut tag)?;
+        let verified = aws_lc_rs::constant_time::verify_slices_are_equal(self.received.sign(&bytes).as_ref(), &tag);
+        verified.map(|()| bytes).map_err(|_| anyhow!("a message has a wrong signature"))
+    }
+}

@@ -1,0 +1,109 @@
+//! The messages between two links, and between a command and a link.
+
+use quorate_journal::Site;
+use quorate_stdx::{UnixMs, wire};
+
+use crate::frame::Frame;
+
+pub(super) enum Message {
+    Standing {
+        standing: Standing,
+    },
+    Batches {
+        frames: Vec<Frame>,
+    },
+    Order {
+        order: Order,
+    },
+    /// The result of an order, or the text of its error.
+    Reply {
+        is_done: bool,
+        bytes: Vec<u8>,
+    },
+}
+
+wire!(enum Message { 1 => Standing { standing }, 2 => Batches { frames }, 3 => Order { order }, 4 => Reply { is_done, bytes } });
+
+/// All that a link tells the other one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Standing {
+    pub(super) site: Site,
+    /// Whether the other link is connected to it.
+    pub(super) hears: bool,
+    /// The number and the checksum of the last batch on a standby's disk.
+    pub(super) received: (u64, u64),
+    pub(super) progress: Progress,
+    pub(super) problem: Option<String>,
+    /// Its servers, and the name under which they know it.
+    pub(super) servers: Servers,
+}
+
+pub(super) type Servers = (Vec<String>, String);
+
+wire!(struct Standing { site, hears, received, progress, problem, servers });
+
+/// How far a standby has played the journal of its term.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct Progress {
+    /// The last batch that all slots have, and the time of the last whole one.
+    pub(super) played: Option<u64>,
+    pub(super) time: Option<UnixMs>,
+    /// It can't go on without a base behind this batch.
+    pub(super) wants_base: Option<u64>,
+}
+
+wire!(struct Progress { played, time, wants_base });
+
+#[derive(Debug, Clone)]
+pub(super) enum Order {
+    Status,
+    Switch,
+    Promote {
+        partial: bool,
+    },
+    Rejoin,
+    Verify,
+    End {
+        open: bool,
+    },
+    /// The others are the questions of `verify` to the source. This one asks for the number of a batch with all writes up to now.
+    Cut,
+    Catalog,
+    /// The next keys of a scan that belongs to the connection.
+    Scan,
+    /// Data that expire before `horizon` count as absent.
+    Digests {
+        keys: Vec<Key>,
+        horizon: UnixMs,
+    },
+}
+
+/// A database and a name.
+pub(super) type Key = (u16, Vec<u8>);
+
+wire!(enum Order {
+    1 => Status {},
+    2 => Switch {},
+    3 => Promote { partial },
+    4 => Rejoin {},
+    5 => Verify {},
+    6 => End { open },
+    7 => Cut {},
+    8 => Catalog {},
+    9 => Scan {},
+    10 => Digests { keys, horizon },
+});
+
+/// The reply to [`Order::Status`].
+pub(super) struct Report {
+    pub(super) site: Site,
+    /// The other side, for people.
+    pub(super) other: String,
+    pub(super) time: Option<UnixMs>,
+    pub(super) lag_ms: Option<u64>,
+    pub(super) copies: u64,
+    pub(super) journal_bytes: u64,
+    pub(super) problem: Option<String>,
+}
+
+wire!(struct Report { site, other, time, lag_ms, copies, journal_bytes, problem });

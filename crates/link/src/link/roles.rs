@@ -1,0 +1,293 @@
+//! The thread that does the work of the site's role, and alone changes it. [`Site`] decides what follows from the other link's role.
+//!
+//! Each step looks at the servers, and does what is missing. So a step can fail at any point, and a restart needs no code of its own.
+
+mod changes;
+mod standby;
+
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Instant;
+
+use anyhow::{Result, bail, ensure};
+use crossbeam_channel::{Receiver, Sender};
+use quorate_journal::{Origin, Position, Role, Site};
+
+use self::standby::Standby;
+use super::message::{Order, Progress};
+use super::state::{Link, Saved};
+use super::{fence, set_aside};
+use crate::player::Player;
+use crate::process::{log, spawn};
+use crate::recording::{Options, Recording};
+use crate::spool::Spool;
+use crate::timing::{CLOSING, GRACE, HEARTBEAT, Lasting, RETRY, SILENCE, pause, retry};
+
+pub(super) struct Request {
+    pub(super) order: Order,
+    pub(super) reply: Sender<Result<String>>,
+}
+
+pub(super) struct Worker {
+    link: Arc<Link>,
+    saved: Saved,
+    player: Player,
+    standby: Standby,
+    /// When the checks of each second were last done.
+    checked: Option<Instant>,
+    fence: Option<JoinHandle<()>>,
+    /// After a migration: the last batch that was searched for writes, and their number.
+    late: (u64, u64),
+}
+
+impl Worker {
+    pub(super) fn new(link: Arc<Link>, saved: Saved) -> Worker {
+        Worker {
+            player: Player::new(&link.local),
+            link,
+            saved,
+            standby: Standby::default(),
+            checked: None,
+            fence: None,
+            late: (0, 0),
+        }
+    }
+
+    pub(super) fn run(mut self, requests: &Receiver<Request>) {
+        let mut failing = None;
+        while !self.saved.is_ended {
+            let spool = self.spool();
+            let version = spool.version();
+            if let Ok(Request { order, reply }) = requests.try_recv() {
+                // The operator may have stopped waiting.
+                let _ = reply.send(self.obey(&order));
+                continue;
+            }
+            let error = self.step().err();
+            failing = error.is_some().then(|| failing.unwrap_or_else(Instant::now));
+            let time = failing.map(|since| since.elapsed());
+            let problem =
+                error.filter(|error| error.is::<Lasting>() || time > Some(SILENCE)).map(|error| format!("{error:#}"));
+            let problem = problem.or(self.standby.refused.clone().map(|(_, why)| why));
+            if self.link.state().problem != problem {
+                self.link.change(|state| state.problem = problem);
+            }
+            match time {
+                Some(time) => pause((time / 20).clamp(RETRY, HEARTBEAT / 2)),
+                None => spool.wait(version, HEARTBEAT),
+            }
+        }
+        // The process ends with this thread, and the operator still needs the reply.
+        pause(HEARTBEAT / 5);
+    }
+
+    fn spool(&self) -> Arc<Spool> {
+        Arc::clone(&self.link.state().spool)
+    }
+
+    fn save(&mut self, change: impl FnOnce(&mut Saved)) -> Result<()> {
+        let mut next = self.saved.clone();
+        change(&mut next);
+        if next != self.saved {
+            next.store(&self.link.options.dir)?;
+            self.saved = next;
+        }
+        Ok(())
+    }
+
+    fn take_role(&mut self, role: Role) -> Result<()> {
+        self.enter(Site { role, ..self.saved.site })
+    }
+
+    /// Stores the next state, and only then shows it to others.
+    fn enter(&mut self, site: Site) -> Result<()> {
+        let (link, mut spool) = (Arc::clone(&self.link), self.spool());
+        let journal = Saved { site, ..self.saved.clone() }.journal();
+        let is_new = journal != spool.journal;
+        if is_new {
+            spool = Spool::open(&link.options.dir, journal, link.options.max_journal)?;
+        }
+        self.save(|saved| (saved.site, saved.catalog) = (site, saved.catalog.take().filter(|_| !is_new)))?;
+        log(format_args!("This site is now: {}, in term {}", site.role.name(), site.term));
+        let mut ended = None;
+        link.change(|state| {
+            (state.site, state.spool, state.progress) = (site, spool, Progress::default());
+            (state.problem, state.unstored) = (None, None);
+            ended = state.recording.take_if(|_| is_new || matches!(site.role, Role::Fencing { .. }));
+            state.copies += ended.as_ref().map_or(0, |recording| recording.status().copies);
+        });
+        ended.into_iter().for_each(|recording| recording.stop());
+        (self.standby, self.checked) = (Standby::default(), None);
+        Ok(())
+    }
+
+    fn step(&mut self) -> Result<()> {
+        let (peer, played) = {
+            let state = self.link.state();
+            (state.peer.clone(), state.progress.played)
+        };
+        if let Some(peer) = peer {
+            let next = self.saved.site.meet(&peer.site, played);
+            if next != self.saved.site {
+                return self.enter(next);
+            }
+            if peer.site.pair == next.pair && peer.servers != self.saved.others {
+                self.save(|saved| saved.others = peer.servers)?;
+            }
+        }
+        let worked = match self.saved.site.role {
+            Role::Source if self.saved.is_migration => self.watch_old_source(),
+            Role::Source | Role::Closed { .. } => self.lead(),
+            Role::Standby => self.follow(),
+            Role::Closing => return self.close(),
+            Role::Opening => return self.open(),
+            Role::Fencing { batch, .. } => return self.set_aside(batch),
+            Role::Fenced => Err(Lasting(self.fenced()).into()),
+        };
+        worked.and(self.check())
+    }
+
+    /// Repairs what a failover or a restart of a server may have undone.
+    fn check(&mut self) -> Result<()> {
+        if self.checked.is_some_and(|at| at.elapsed() < HEARTBEAT) {
+            return Ok(());
+        }
+        let (site, link) = (self.saved.site, Arc::clone(&self.link));
+        self.fence_other_site();
+        match site.role {
+            Role::Source if link.local.primaries().iter().any(|primary| primary.info.flag("journal_read_only")) => {
+                self.release()?
+            }
+            Role::Fenced | Role::Closed { .. } => {
+                self.player.refresh()?;
+                self.player.shift(|position| position.or(Some(Position::VOID)))?;
+            }
+            _ => {}
+        }
+        link.local.register(if site.role.leads() { "link" } else { "standby" })?;
+        let old = Spool::list(&link.options.dir)?.into_iter().filter(|journal| *journal != self.saved.journal());
+        old.into_iter().try_for_each(|journal| Spool::remove(&link.options.dir, journal))?;
+        self.checked = Some(Instant::now());
+        Ok(())
+    }
+
+    /// Opens the slots that this link has closed. A fence of the other site stays, and so does a restore.
+    fn release(&mut self) -> Result<()> {
+        let site = self.saved.site;
+        let is_ours = |journal| (site.term.saturating_sub(1)..=site.term + 1).any(|term| site.journal(term) == journal);
+        self.player.refresh()?;
+        self.player.shift(|position| position.filter(|position| !is_ours(position.journal)))?;
+        let is_fenced = self.player.positions()?.contains(&Some(Position::VOID));
+        ensure!(
+            !is_fenced,
+            Lasting("the other site was promoted, and has fenced these servers. Connect the links again".to_owned())
+        );
+        Ok(())
+    }
+
+    /// After a promotion, it keeps calling the old servers until their link knows.
+    fn fence_other_site(&mut self) {
+        let (site, link, others) = (self.saved.site, Arc::clone(&self.link), self.saved.others.clone());
+        let knows = link.state().peer.as_ref().is_some_and(|peer| peer.site.term >= site.term);
+        let is_promoted = site.role == Role::Source && site.term > 1 && site.origin != Origin::Switch;
+        if is_promoted && !knows && self.fence.as_ref().is_none_or(JoinHandle::is_finished) {
+            self.fence = Some(spawn(move || fence::close_all(&link.local.access, &others)));
+        }
+    }
+
+    fn record(&mut self) -> Arc<Recording> {
+        let (mut state, site) = (self.link.state(), self.saved.site);
+        let skips_copy = site.role == Role::Opening && site.origin == Origin::Switch;
+        let options = Options { kind: "link", skips_copy, is_limited: !matches!(site.role, Role::Fencing { .. }) };
+        let spool = Arc::clone(&state.spool);
+        Arc::clone(
+            state.recording.get_or_insert_with(|| Arc::new(Recording::start(self.link.source(), &spool, options))),
+        )
+    }
+
+    /// A journal begins only when there is a standby for it.
+    fn lead(&mut self) -> Result<()> {
+        let (spool, standby) = (self.spool(), self.link.state().standby().cloned());
+        if standby.is_some() || spool.index().end().0 > 0 {
+            self.record();
+        }
+        let Some(standby) = standby else { return Ok(()) };
+        // A promotion may leave batches unplayed, which must then be set aside here. But they must not block a large copy.
+        let is_full = spool.index().bytes > spool.limit / 2;
+        spool.trim(if is_full { standby.received.0 } else { standby.progress.played.unwrap_or(0) })
+    }
+
+    fn close(&mut self) -> Result<()> {
+        let (site, recording, start) = (self.saved.site, self.record(), Instant::now());
+        let closed = Some(Position { journal: site.journal(site.term + 1), batch: 0 });
+        let (player, spool) = (&mut self.player, Arc::clone(&self.link.state().spool));
+        let last = retry(CLOSING, || {
+            player.refresh()?;
+            player.shift(|position| position.or(closed))?;
+            player.await_replicas()?;
+            let last = recording.cut(CLOSING.saturating_sub(start.elapsed()))?;
+            player.refresh()?;
+            ensure!(player.positions()? == [closed], "a shard has failed over, or is being restored");
+            spool.sync().map(|_| last)
+        });
+        match last.and_then(|last| self.take_role(Role::Closed { last })) {
+            Ok(()) => Ok(()),
+            Err(error) => {
+                self.take_role(Role::Source)?;
+                let released = self.release();
+                self.link.change(|state| state.abandoned = Some(format!("{error:#}")));
+                released
+            }
+        }
+    }
+
+    fn open(&mut self) -> Result<()> {
+        let site = self.saved.site;
+        // With this position in the replicas, a failover loses none of the played batches, and `release` repairs the rest.
+        self.player.refresh()?;
+        self.player.shift(|position| position.and(Some(Position { journal: site.journal(site.term), batch: 0 })))?;
+        self.player.await_replicas()?;
+        if site.origin == Origin::Switch {
+            self.record().cut(GRACE)?;
+            self.spool().sync()?;
+        }
+        self.player.shift(|_| None)?;
+        self.take_role(Role::Source)
+    }
+
+    fn set_aside(&mut self, after: u64) -> Result<()> {
+        // Each primary is closed by itself, because other shards may be gone.
+        let (local, folder) = (Arc::clone(&self.link.local), self.link.options.dir.clone());
+        local
+            .primaries()
+            .iter()
+            .for_each(|primary| _ = local.connect(primary, SILENCE).and_then(|mut server| fence::close(&mut server)));
+        self.player.refresh()?;
+        self.player.shift(|_| Some(Position::VOID))?;
+        let last = self.record().cut(GRACE)?;
+        set_aside::write(&self.spool(), after, last, &folder)?;
+        self.take_role(Role::Fenced)
+    }
+
+    fn fenced(&self) -> String {
+        let folder = self.link.options.dir.join(set_aside::FOLDER);
+        format!(
+            "the servers are fenced, because their standby was promoted. Writes that it lacks are in {}. quorate link rejoin makes \
+             them the standby",
+            std::path::absolute(&folder).unwrap_or(folder).display()
+        )
+    }
+
+    /// The source of a migration can't be fenced.
+    fn watch_old_source(&mut self) -> Result<()> {
+        let (Origin::Promotion { batch, .. }, spool) = (self.saved.site.origin, self.spool()) else { return Ok(()) };
+        self.record();
+        for frame in spool.read(self.late.0.max(batch), u64::MAX, usize::MAX)? {
+            self.late = (frame.position.batch, self.late.1 + set_aside::count_writes(&frame)?);
+        }
+        if self.late.1 > 0 {
+            bail!(Lasting("the old servers have taken writes since the switch. Stop their clients; quorate link end sets these writes aside".to_owned()));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,163 @@
+//! `quorate link serve`: the start of a link, and its threads.
+
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use anyhow::{Context as _, Result, ensure};
+use crossbeam_channel::Sender;
+use parking_lot::{Condvar, Mutex};
+use quorate_config::{ClientAuthentication, Text, Tls};
+use quorate_journal::{Position, Role, Site};
+use quorate_tls::{Contexts, Encryption};
+
+use super::channel::{Channel, Security};
+use super::message::Message;
+use super::roles::{Request, Worker};
+use super::state::{Link, Saved, State};
+use super::{Serve, orders, peer};
+use crate::connection::AccessOptions;
+use crate::deployment::Deployment;
+use crate::player::Player;
+use crate::process::{lock_folder, log, log_change, spawn, stop_flag};
+use crate::spool::Spool;
+use crate::timing::{GRACE, HEARTBEAT, now, pause, retry};
+
+/// Most connections that have not proven the secret yet.
+const STRANGERS: usize = 256;
+
+pub(super) fn run(options: Serve) -> Result<()> {
+    let (security, folder, listen) = (security(&options)?, options.dir.clone(), &options.listen);
+    let (_lock, stop, found) = (lock_folder(&folder)?, stop_flag()?, Saved::load(&folder)?);
+    let saved = found.clone().unwrap_or_else(|| first_state(&options));
+    let is_ours =
+        saved.is_migration == options.migration.from.is_some() && (found.is_some() || Spool::list(&folder)?.is_empty());
+    ensure!(
+        is_ours && !saved.is_ended,
+        "{} belongs to a link that has ended, or to another task. Use an empty --dir",
+        folder.display()
+    );
+    let listener = TcpListener::bind((&*listen.host, listen.port))
+        .with_context(|| format!("can't listen at {listen}; see --listen"))?;
+    let local =
+        Deployment::watch(&options.servers, options.access.access()?, &saved.name, Some(&folder.join("servers")));
+    let foreign = foreign(&options, &saved.name)?;
+    // A first start shows mistakes at once. A later one must outlast an outage.
+    if found.is_none() {
+        prepare(&local, foreign.as_deref(), saved.site.role)?;
+        saved.store(&folder)?;
+    }
+    log(format_args!("Listening at {listen} as the {}, in term {}", saved.site.role.name(), saved.site.term));
+    let (site, spool) = (saved.site, Spool::open(&folder, saved.journal(), options.max_journal)?);
+    let (recording, progress, problem, broken, unstored, abandoned, peer) = Default::default();
+    let state = State {
+        site,
+        spool,
+        recording,
+        progress,
+        problem,
+        broken,
+        unstored,
+        abandoned,
+        peer,
+        connections: 0,
+        copies: 0,
+    };
+    let link = Arc::new(Link { options, security, local, foreign, state: Mutex::new(state), changed: Condvar::new() });
+    let ((requests, receiver), [listening, sending]) =
+        (crossbeam_channel::unbounded(), [(); 2].map(|()| Arc::clone(&link)));
+    let worker = Worker::new(Arc::clone(&link), saved);
+    let worker = spawn(move || worker.run(&receiver));
+    spawn(move || accept(&listening, &listener, &requests));
+    spawn(move || peer::keep_sending(&sending));
+    let (mut safe, mut reported) = (now().unix, Some(String::new()));
+    // All state is on disk before it counts, so the threads need no orderly end.
+    while !stop.load(Ordering::Relaxed) && !worker.is_finished() {
+        pause(HEARTBEAT / 5);
+        let report = link.report();
+        safe = report.time.unwrap_or(if report.problem.is_none() { now().unix } else { safe });
+        [&link.local, link.source()].iter().for_each(|servers| servers.report(safe, report.problem.as_deref()));
+        log_change(&reported, &report.problem);
+        reported = report.problem;
+    }
+    Ok(())
+}
+
+fn first_state(options: &Serve) -> Saved {
+    let (source, is_migration) = (Site::new_source(rand::random()), options.migration.from.is_some());
+    let site = match (is_migration, options.standby) {
+        (true, _) => Site { role: Role::Standby, ..source },
+        (false, true) => Site::NEW_STANDBY,
+        (false, false) => source,
+    };
+    let (name, (others, catalog, users)) = (format!("link-{:08x}", rand::random::<u32>()), Default::default());
+    Saved { site, name, is_migration, is_ended: false, others, catalog, users }
+}
+
+/// Checks that the servers fit the role, and closes those of a standby.
+fn prepare(local: &Arc<Deployment>, foreign: Option<&Deployment>, role: Role) -> Result<()> {
+    let primaries = local.await_primaries()?;
+    let sources = foreign.map(Deployment::await_primaries).transpose().context("can't use --from")?.unwrap_or_default();
+    let is_own = sources.iter().any(|source| primaries.iter().any(|primary| primary.process == source.process));
+    ensure!(!is_own, "--from names the target itself");
+    if role == Role::Source {
+        let is_open = primaries.iter().all(|primary| !primary.info.flag("journal_read_only"));
+        ensure!(
+            is_open,
+            "these servers are a standby. Add --standby, or open them with JOURNAL RELEASE at each primary"
+        );
+        return Ok(());
+    }
+    let mut player = Player::new(local);
+    retry(GRACE, || player.require_empty().and_then(|()| player.claim(Position::VOID)))
+}
+
+fn security(options: &Serve) -> Result<Security> {
+    let text = |path: &Option<String>| path.as_ref().map(|path| Text::from(path.as_bytes()));
+    let (certificate, key, authorities) =
+        (text(&options.link_cert), text(&options.link_key), text(&options.link_cacert));
+    // The secret proves who calls.
+    let settings =
+        Tls { certificate, key, authorities, client_authentication: ClientAuthentication::No, ..Tls::default() };
+    let contexts = options.link_cert.is_some().then(|| Contexts::load(&settings)).transpose()?;
+    Security::new(contexts.as_ref().map(|contexts| contexts.outgoing().clone()), contexts)
+}
+
+fn foreign(options: &Serve, name: &str) -> Result<Option<Arc<Deployment>>> {
+    let (from, file) = (&options.migration, options.dir.join("from-servers"));
+    let Some(seeds) = &from.from else { return Ok(None) };
+    let (cacert, cert, key) = (from.from_cacert.clone(), from.from_cert.clone(), from.from_key.clone());
+    let encryption = Encryption { tls: from.from_tls, cacert, cert, key, ..Encryption::default() };
+    let master_name = from.from_master_name.clone().or(options.access.master_name.clone());
+    let access = AccessOptions { user: from.from_user.clone(), master_name, encryption };
+    Ok(Some(Deployment::watch(
+        seeds,
+        access.access_by(&["QUORATE_FROM_AUTH"], "QUORATE_FROM_SENTINEL_AUTH")?,
+        name,
+        Some(&file),
+    )))
+}
+
+fn accept(link: &Arc<Link>, listener: &TcpListener, requests: &Sender<Request>) {
+    let strangers = Arc::new(());
+    for socket in listener.incoming() {
+        let Some(socket) = socket.ok().filter(|_| Arc::strong_count(&strangers) <= STRANGERS) else {
+            pause(HEARTBEAT / 10);
+            continue;
+        };
+        let (link, requests, stranger) = (Arc::clone(link), requests.clone(), Arc::clone(&strangers));
+        spawn(move || {
+            let channel = link.security.accept(socket);
+            drop(stranger);
+            // The other end reports why its connection has failed.
+            let _ = channel.and_then(|channel| answer(&link, channel, &requests));
+        });
+    }
+}
+
+fn answer(link: &Link, mut channel: Channel, requests: &Sender<Request>) -> Result<()> {
+    match channel.receive()? {
+        Message::Standing { standing } if link.options.peer.is_some() => peer::receive(link, channel, standing),
+        first => orders::serve(link, channel, first, requests),
+    }
+}

@@ -1,0 +1,215 @@
+//! Applies batches to the primaries of a target.
+//!
+//! The positions are at the target, and each JOURNAL APPLY names the one that it expects. So the player keeps nothing: after any
+//! error it asks again, and goes on from the lowest position.
+
+pub(crate) mod catalog;
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use quorate_journal::{Batch, Entry, Position};
+use quorate_stdx::Slots;
+use quorate_stdx::codec::Wire;
+
+use crate::connection::Connection;
+use crate::deployment::{Deployment, Facts};
+use crate::frame::Frame;
+use crate::timing::{HEARTBEAT, Lasting, PATIENCE};
+
+pub(crate) const SPANS_SLOTS: &str = "the source has run a command on keys of several slots, which only a target with one shard \
+                                      can replay. Use one shard, and add the others afterwards";
+
+struct Shard {
+    primary: Arc<Facts>,
+    connection: Connection,
+    databases: u32,
+    /// `None` for slots that clients may write to.
+    positions: Vec<(Option<Position>, Slots)>,
+}
+
+/// A JOURNAL APPLY for the slots of a shard that are at `from`.
+struct Step {
+    shard: usize,
+    from: Option<Position>,
+    to: Option<Position>,
+    entries: Vec<u8>,
+}
+
+pub(crate) struct Player {
+    target: Arc<Deployment>,
+    /// They have all slots. Empty after an error.
+    shards: Vec<Shard>,
+}
+
+impl Player {
+    pub(crate) fn new(target: &Arc<Deployment>) -> Player {
+        Player { target: Arc::clone(target), shards: Vec::new() }
+    }
+
+    /// Asks the target for the positions again.
+    pub(crate) fn refresh(&mut self) -> Result<()> {
+        let (mut before, mut shards) = (std::mem::take(&mut self.shards), Vec::new());
+        for primary in self.target.all_primaries()? {
+            let address = &primary.address;
+            ensure!(
+                primary.is_ours,
+                Lasting(format!("{address} lacks the command JOURNAL. It must run this release of Quorate"))
+            );
+            let kept = before.extract_if(.., |shard| shard.primary.process == primary.process).next();
+            let mut connection =
+                kept.map_or_else(|| self.target.connect(&primary, PATIENCE), |shard| Ok(shard.connection))?;
+            connection.send(&["JOURNAL", "POSITIONS"])?;
+            let reply = receive(&self.target, &primary, &mut connection)?;
+            let (databases, positions) = Wire::decode(&reply).context("JOURNAL POSITIONS has an unknown form")?;
+            shards.push(Shard { primary, connection, databases, positions });
+        }
+        self.target.require_all(&shards.iter().flat_map(|shard| &shard.positions).map(|(_, slots)| slots).sum())?;
+        self.shards = shards;
+        Ok(())
+    }
+
+    /// The positions that slots have, in ascending order. There is at least one.
+    pub(crate) fn positions(&mut self) -> Result<Vec<Option<Position>>> {
+        if self.shards.is_empty() {
+            self.refresh()?;
+        }
+        let mut positions =
+            Vec::from_iter(self.shards.iter().flat_map(|shard| &shard.positions).map(|(position, _)| *position));
+        positions.sort();
+        positions.dedup();
+        Ok(positions)
+    }
+
+    /// Fails if the target can't take batches with these needs.
+    pub(crate) fn require(&mut self, databases: u32, spans_slots: bool) -> Result<()> {
+        self.positions()?;
+        ensure!(!spans_slots || self.shards.len() == 1, Lasting(SPANS_SLOTS.to_owned()));
+        let Some(Shard { primary, .. }) = self.shards.iter().find(|shard| shard.databases < databases) else {
+            return Ok(());
+        };
+        let directive = if primary.cluster.is_some() { "cluster-databases" } else { "databases" };
+        bail!(Lasting(format!(
+            "{} has too few databases. Start the target with `{directive} {databases}` or more",
+            primary.address
+        )))
+    }
+
+    /// Fails if a shard is open, and has keys.
+    pub(crate) fn require_empty(&mut self) -> Result<()> {
+        self.positions()?;
+        let is_used = |shard: &&Shard| matches!(shard.positions[..], [(None, _)]) && shard.primary.keys() > 0;
+        if let Some(Shard { primary, .. }) = self.shards.iter().find(is_used) {
+            bail!(Lasting(format!("{} has {} keys, and the target must be empty", primary.address, primary.keys())));
+        }
+        Ok(())
+    }
+
+    /// Closes the open slots at `position`, unless they have keys.
+    pub(crate) fn claim(&mut self, position: Position) -> Result<()> {
+        self.positions()?;
+        self.apply(self.steps(|from| from.or(Some(position))), "EMPTY")
+    }
+
+    /// Gives slots another position without changing their keys.
+    pub(crate) fn shift(&mut self, to: impl Fn(Option<Position>) -> Option<Position>) -> Result<()> {
+        self.positions()?;
+        self.apply(self.steps(to), "OPEN")
+    }
+
+    /// Applies consecutive batches to the slots that stand right before them. It stops where other slots stand, so that all go on together.
+    pub(crate) fn play(&mut self, frames: &[Frame]) -> Result<()> {
+        let Some(first) = frames.first().map(|frame| frame.position) else { return Ok(()) };
+        let (from, positions) = (Some(Position { batch: first.batch - 1, ..first }), self.positions()?);
+        let last =
+            frames.iter().position(|frame| positions.contains(&Some(frame.position))).unwrap_or(frames.len() - 1);
+        let mut steps = self.steps(|position| if position == from { Some(frames[last].position) } else { position });
+        let slots = Vec::from_iter(steps.iter().map(|step| self.shards[step.shard].slots_at(from)));
+        for frame in &frames[..=last] {
+            self.require(frame.header.databases, frame.header.spans_slots)?;
+            let entries = frame.entries()?;
+            for entry in Entry::parse_all(&entries).context(Lasting("a batch has an unknown entry".to_owned()))? {
+                let is_for = |slots: &Slots| !matches!(entry, Entry::Write { slot, .. } if !slots.has(slot));
+                steps
+                    .iter_mut()
+                    .zip(&slots)
+                    .filter(|(_, slots)| is_for(slots))
+                    .for_each(|(step, _)| entry.put(&mut step.entries));
+            }
+        }
+        self.apply(steps, "OPEN")
+    }
+
+    /// Gives the replicas a moment to get all that this player has applied.
+    pub(crate) fn await_replicas(&mut self) -> Result<()> {
+        let (mut shards, limit) = (std::mem::take(&mut self.shards), (HEARTBEAT / 2).as_millis().to_string());
+        for Shard { primary, connection, .. } in &mut shards {
+            let online = primary.info.numbered("slave").filter(|(_, replica)| replica.contains("state=online")).count();
+            connection.send(&["WAIT", &online.to_string(), &limit])?;
+        }
+        shards
+            .iter_mut()
+            .try_for_each(|shard| receive(&self.target, &shard.primary, &mut shard.connection).map(drop))?;
+        self.shards = shards;
+        Ok(())
+    }
+
+    fn steps(&self, to: impl Fn(Option<Position>) -> Option<Position>) -> Vec<Step> {
+        let all = self
+            .shards
+            .iter()
+            .enumerate()
+            .flat_map(|(index, shard)| shard.positions.iter().map(move |(from, _)| (index, *from)));
+        all.map(|(shard, from)| Step { shard, from, to: to(from), entries: Vec::new() })
+            .filter(|step| step.from != step.to)
+            .collect()
+    }
+
+    /// The shards work at the same time. `open` is the word for slots without a position.
+    fn apply(&mut self, steps: Vec<Step>, open: &str) -> Result<()> {
+        let mut shards = std::mem::take(&mut self.shards);
+        for Step { shard, from, to, entries } in &steps {
+            let [from_word, to_word] =
+                [from, to].map(|position| position.map_or(open.to_owned(), |position| position.to_string()));
+            let slots = shards[*shard].slots_at(*from).encode();
+            let mut words = vec![b"JOURNAL".as_slice(), b"APPLY", &slots, from_word.as_bytes(), to_word.as_bytes()];
+            // No server has a lower `proto-max-bulk-len`.
+            words.extend(entries.chunks(Batch::USUAL));
+            shards[*shard].connection.send(&words)?;
+        }
+        for step in &steps {
+            let shard = &mut shards[step.shard];
+            receive(&self.target, &shard.primary, &mut shard.connection)?;
+            let slots = shard.slots_at(step.from).and(&shard.slots_at(step.to));
+            shard.positions.retain(|(position, _)| ![step.from, step.to].contains(position));
+            shard.positions.push((step.to, slots));
+        }
+        self.shards = shards;
+        Ok(())
+    }
+}
+
+impl Shard {
+    fn slots_at(&self, position: Option<Position>) -> Slots {
+        self.positions.iter().filter(|(at, _)| *at == position).map(|(_, slots)| slots).sum()
+    }
+}
+
+/// Waits for a reply, but not for a primary that has been replaced.
+fn receive(target: &Deployment, primary: &Facts, connection: &mut Connection) -> Result<Vec<u8>> {
+    let start = Instant::now();
+    loop {
+        let reply = connection.client.receive_within(HEARTBEAT / 4).map_err(|error| connection.broken(&error));
+        if let Some(reply) = reply
+            .and_then(|reply| reply.map(|reply| connection.judge(reply)).transpose())
+            .inspect_err(|_| target.hurry())?
+        {
+            return Ok(crate::connection::bytes(reply));
+        }
+        target.hurry();
+        let is_replaced =
+            target.all_primaries().is_ok_and(|all| all.iter().all(|other| other.process != primary.process));
+        ensure!(!is_replaced && start.elapsed() < PATIENCE, "{} doesn't answer", primary.address);
+    }
+}

@@ -1,0 +1,86 @@
+//! The process around a command: its arguments, its exit status, its log, its signals and its folder.
+
+use std::ffi::OsString;
+use std::fs::{DirBuilder, File};
+use std::io::Write as _;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use anyhow::{Context as _, Result, anyhow};
+use signal_hook::consts::{SIGINT, SIGTERM};
+
+use crate::timing::now;
+use crate::units::shown_time;
+
+/// The exit status for a wrong command line.
+const USAGE: u8 = 2;
+
+pub(crate) fn run<L: clap::Parser>(name: &str, words: &[OsString], perform: fn(L) -> Result<()>) -> ExitCode {
+    match L::try_parse_from([name.into()].iter().chain(words)).map(perform) {
+        Ok(Ok(())) => ExitCode::SUCCESS,
+        Ok(Err(error)) => {
+            eprintln!("{name}: {error:#}");
+            ExitCode::FAILURE
+        }
+        Err(error) => {
+            // If this can't be printed, there is no other way to report it.
+            let _ = error.print();
+            ExitCode::from(if error.use_stderr() { USAGE } else { 0 })
+        }
+    }
+}
+
+/// A closed or full log must not end a backup.
+pub(crate) fn log(text: impl std::fmt::Display) {
+    let line = format!("{} {text}", shown_time(now().unix));
+    let _ = writeln!(std::io::stderr(), "{}", quorate_stdx::printable::lines(&line));
+}
+
+/// Logs a problem when it begins, changes or ends.
+pub(crate) fn log_change(before: &Option<String>, now: &Option<String>) {
+    match now {
+        _ if before == now => {}
+        Some(problem) => log(format_args!("Behind: {problem}")),
+        None => log("Up to date"),
+    }
+}
+
+/// A panic ends the process, so that it is restarted and doesn't run on without the thread.
+pub(crate) fn spawn(work: impl FnOnce() + Send + 'static) -> std::thread::JoinHandle<()> {
+    std::thread::spawn(|| {
+        if std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)).is_err() {
+            std::process::abort();
+        }
+    })
+}
+
+/// A flag that SIGTERM and SIGINT set. A second signal ends the process at once.
+pub(crate) fn stop_flag() -> Result<Arc<AtomicBool>> {
+    let flag = Arc::new(AtomicBool::new(false));
+    for signal in [SIGTERM, SIGINT] {
+        signal_hook::flag::register_conditional_shutdown(signal, 1, Arc::clone(&flag))?;
+        signal_hook::flag::register(signal, Arc::clone(&flag))?;
+    }
+    Ok(flag)
+}
+
+/// Creates a folder that only this user can read, if it is missing.
+pub(crate) fn create_folder(path: &Path) -> Result<()> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
+    let synced = created.and_then(|()| quorate_stdx::file::sync_folder(&path.join("..")));
+    synced.with_context(|| format!("can't create the folder {}", path.display()))
+}
+
+/// Creates the folder, and keeps other processes out while the result lives.
+pub(crate) fn lock_folder(path: &Path) -> Result<File> {
+    if !path.is_dir() {
+        create_folder(path)?;
+    }
+    let lock = File::create(path.join("lock")).with_context(|| format!("can't write to {}", path.display()))?;
+    lock.try_lock()
+        .map_err(|_| anyhow!("another process uses {}. Give each one a --dir of its own", path.display()))?;
+    Ok(lock)
+}

@@ -1,0 +1,187 @@
+//! Turns the requests of a replication stream, and the keys of a snapshot, into the recorder's events.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::LazyLock;
+
+use anyhow::ensure;
+use quorate_commands::{Args, Keys, Spec, Split, TABLE};
+use quorate_formats::{dump, rdb};
+use quorate_journal::{Event, Op, Place};
+use quorate_keyspace::Slot;
+use quorate_resp::{Limits, Parsed, RequestParser, encode_request};
+use quorate_stdx::{SLOTS, Slots};
+use quorate_values::ValueRef;
+
+use crate::timing::Lasting;
+
+/// Most bytes of one command or value.
+const LONGEST: usize = crate::frame::LONGEST / 2;
+
+pub(super) struct Decoder {
+    place: Place,
+    is_clustered: bool,
+    /// The beginning of a request.
+    input: Vec<u8>,
+    parser: RequestParser,
+    ops: VecDeque<Op>,
+    is_in_transaction: bool,
+    pub(super) has_changed_functions: bool,
+}
+
+fn spec_of(words: &[&[u8]]) -> Option<&'static Spec> {
+    static SPECS: LazyLock<HashMap<&[u8], &Spec>> =
+        LazyLock::new(|| TABLE.iter().map(|spec| (spec.name.as_bytes(), *spec)).collect());
+    let spec = *SPECS.get(&*words.first()?.to_ascii_lowercase())?;
+    let spec = if spec.subcommands.is_empty() { spec } else { spec.subcommand(words.get(1)?)? };
+    spec.arity.accepts(words.len()).then_some(spec)
+}
+
+/// The keys that a write of the journal names.
+pub(crate) fn keys_of<'w>(words: &'w [&'w [u8]]) -> impl Iterator<Item = &'w [u8]> {
+    spec_of(words).into_iter().flat_map(|spec| spec.keys_of(Args::new(words)))
+}
+
+fn slot_of(key: &[u8]) -> u16 {
+    Slot::of(key).index() as u16
+}
+
+/// A write whose first argument is its only key, and its bytes.
+fn write(db: u16, words: &[&[u8]]) -> (Op, usize) {
+    let mut request = Vec::with_capacity(words.iter().map(|word| word.len() + 16).sum());
+    encode_request(&mut request, words);
+    let length = request.len();
+    (Op::Write { slot: slot_of(words[1]), db, request, spans_slots: false }, length)
+}
+
+/// The write that creates a key of a snapshot, and its bytes.
+pub(super) fn write_of(entry: &rdb::Entry<'_>, db: u16) -> anyhow::Result<(Op, usize)> {
+    let (key, expiry) = (entry.key, entry.expire_at.map(|at| at.0.max(1).to_string()));
+    let (op, length) = match (entry.value.as_ref(), expiry) {
+        (ValueRef::Str(text), None) => write(db, &[b"SET", key, &text.to_cow()]),
+        (ValueRef::Str(text), Some(at)) => write(db, &[b"SET", key, &text.to_cow(), b"PXAT", at.as_bytes()]),
+        (value, at) => {
+            let mut payload = Vec::new();
+            dump::encode(
+                &mut payload,
+                value,
+                &rdb::WriteOptions { version: rdb::Version::Eleven, compress: false, checksum: true },
+            );
+            write(db, &[b"RESTORE", key, at.as_deref().unwrap_or("0").as_bytes(), &payload, b"REPLACE", b"ABSTTL"])
+        }
+    };
+    ensure!(length <= LONGEST, Lasting(format!("the key {} has more than 1 GiB. Divide it", key.escape_ascii())));
+    Ok((op, length))
+}
+
+impl Decoder {
+    pub(super) fn new(place: Place, is_clustered: bool) -> Decoder {
+        let (input, parser, ops) = Default::default();
+        Decoder { place, is_clustered, input, parser, ops, is_in_transaction: false, has_changed_functions: false }
+    }
+
+    /// The events that these bytes complete. The error says what the primary has sent.
+    pub(super) fn read(&mut self, bytes: &[u8]) -> Result<Vec<Event>, String> {
+        let (mut input, mut parser) = (std::mem::take(&mut self.input), std::mem::take(&mut self.parser));
+        let (mut events, mut at) = (Vec::new(), 0);
+        input.extend_from_slice(bytes);
+        loop {
+            let length = match parser.parse(&input[at..], &Limits::authenticated(LONGEST)) {
+                Parsed::Request(length) if length <= LONGEST => length,
+                Parsed::Incomplete(_) if input.len() - at <= LONGEST => break,
+                Parsed::Error(error) => return Err(format!("bytes that are no command: {error}")),
+                _ => return Err("a command of more than 1 GiB".to_owned()),
+            };
+            let request = &input[at..at + length];
+            let words = Vec::from_iter(parser.arguments(request));
+            if !words.is_empty() && self.follow(&words, request).is_none() {
+                return Err(format!(
+                    "the command {}, which Quorate can't replay",
+                    words[0][..words[0].len().min(64)].escape_ascii()
+                ));
+            }
+            parser.clear();
+            (at, self.place.offset) = (at + length, self.place.offset.advance(length));
+            if !self.is_in_transaction {
+                events.push(Event { end: self.place.offset, db: self.place.db, ops: std::mem::take(&mut self.ops) });
+            }
+        }
+        (self.input, self.parser) = (if at == 0 { input } else { input[at..].to_vec() }, parser);
+        Ok(events)
+    }
+
+    fn follow(&mut self, words: &[&[u8]], request: &[u8]) -> Option<()> {
+        let Some(spec) = spec_of(words) else { return self.follow_other(words) };
+        let (args, db) = (Args::new(words), self.place.db);
+        let mut slots = spec.keys_of(args).map(slot_of);
+        let slot = slots.next()?;
+        let spans_slots = slots.any(|other| other != slot)
+            || (!self.is_clustered && spec.reaches.is_some_and(|reaches| reaches(args)));
+        if spans_slots && spec.split == Split::Sum {
+            self.ops.extend(words[1..].iter().map(|key| write(db, &[words[0], key]).0));
+        } else if spans_slots && matches!(spec.keys, [(Keys::Span { step: 2, .. }, _)]) {
+            self.ops.extend(words[1..].chunks_exact(2).map(|pair| write(db, &[b"SET", pair[0], pair[1]]).0));
+        } else {
+            // Most events have one write, and a first push would make room for four.
+            self.ops.reserve_exact(usize::from(self.ops.is_empty()));
+            self.ops.push_back(Op::Write { slot, db, request: request.to_vec(), spans_slots });
+        }
+        Some(())
+    }
+
+    /// Follows a command that names no keys.
+    fn follow_other(&mut self, words: &[&[u8]]) -> Option<()> {
+        let number = |at: usize| std::str::from_utf8(words.get(at)?).ok()?.parse::<u16>().ok();
+        let trim =
+            |first, last| Some(Op::Trim(Slots::of_range(number(first)?, number(last).filter(|last| *last < SLOTS)?)));
+        match &words[0].to_ascii_lowercase()[..] {
+            b"select" => self.place.db = number(1)?,
+            b"multi" => self.is_in_transaction = true,
+            b"exec" => self.is_in_transaction = false,
+            b"ping" => self.ops.extend(words.get(1).and_then(|text| Op::of_record(text))),
+            b"flushall" => self.ops.push_back(Op::Flush(None)),
+            b"flushdb" => self.ops.push_back(Op::Flush(Some(self.place.db))),
+            b"swapdb" => self.ops.push_back(Op::Swap(number(1)?, number(2)?)),
+            b"function" => self.has_changed_functions = true,
+            b"trimslots" => {
+                self.ops.extend((3..words.len()).step_by(2).map(|at| trim(at, at + 1)).collect::<Option<Vec<_>>>()?)
+            }
+            b"cluster" if words.get(1)?.eq_ignore_ascii_case(b"flushslot") => self.ops.push_back(trim(2, 2)?),
+            b"cluster" | b"publish" | b"spublish" | b"replconf" | b"script" => {}
+            _ => return None,
+        }
+        Some(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_stdx::{Offset, ReplId};
+
+    use super::*;
+
+    fn read(requests: &str, piece: usize) -> Result<Vec<Vec<Op>>, String> {
+        let mut bytes = Vec::new();
+        requests.split("; ").for_each(|request| encode_request(&mut bytes, &Vec::from_iter(request.split(' '))));
+        let mut decoder = Decoder::new(Place { history: ReplId::NONE, offset: Offset(5), db: 0 }, false);
+        let events = bytes.chunks(piece).map(|piece| decoder.read(piece)).collect::<Result<Vec<_>, _>>()?.concat();
+        assert_eq!(events.last().unwrap().end, Offset(5).advance(bytes.len()));
+        Ok(events.into_iter().map(|event| event.ops.into()).collect())
+    }
+
+    #[test]
+    fn a_transaction_is_one_event_and_simple_commands_are_split_by_slots_however_the_bytes_arrive() {
+        let op = |db, request: &str| write(db, &Vec::from_iter(request.split(' ').map(str::as_bytes))).0;
+        let transaction = vec![op(0, "SET a 1"), op(0, "SET b 2"), op(3, "del a"), op(3, "del b")];
+        for piece in 1..40 {
+            let events = read("MULTI; MSET a 1 b 2; SELECT 3; del a b; EXEC; PUBLISH c m; FLUSHDB", piece);
+            assert_eq!(events, Ok(vec![transaction.clone(), vec![], vec![Op::Flush(Some(3))]]));
+        }
+    }
+
+    #[test]
+    fn other_commands_on_several_slots_are_marked_and_unknown_ones_are_named() {
+        assert!(matches!(read("RENAME a b", 99).unwrap()[0][..], [Op::Write { spans_slots: true, .. }]));
+        assert!(matches!(read("RENAME {a}1 {a}2", 99).unwrap()[0][..], [Op::Write { spans_slots: false, .. }]));
+        assert!(read("JSON.SET a . 1", 99).unwrap_err().contains("JSON.SET"));
+    }
+}

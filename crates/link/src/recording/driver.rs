@@ -1,0 +1,354 @@
+//! Feeds the recorder, keeps a follower at each primary, and stores the batches.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use crossbeam_channel::{Receiver, Sender};
+use quorate_journal::{Checkpoint, Kind, Position, Recorder, StreamId};
+use quorate_stdx::codec::Wire;
+use quorate_stdx::{Mono, ReplId, Slots};
+
+use super::follower::{self, Follower, News};
+use super::poller::Question;
+use super::{Options, Shared};
+use crate::connection::Closer;
+use crate::deployment::{Deployment, Facts};
+use crate::frame::Frame;
+use crate::process::log;
+use crate::spool::Spool;
+use crate::timing::{HEARTBEAT, Lasting, PATIENCE, POLL, REPLAY, RETRY, SILENCE, now, pause};
+use crate::units::shown_size;
+
+pub(super) enum Input {
+    /// From the threads of the feed with this number.
+    Feed(u64, News),
+    Cut,
+    WantBase {
+        after: u64,
+    },
+    Stop,
+}
+
+/// The connections to one primary. They end when it is dropped.
+struct Feed {
+    primary: Arc<Facts>,
+    history: ReplId,
+    stream: Option<StreamId>,
+    questions: Sender<Question>,
+    closers: Vec<Closer>,
+    /// Whether the primary has begun a snapshot for it.
+    has_copied: bool,
+    /// The time and the offset from which the rate of writes is measured; `None` once that is done.
+    measured: Option<(Instant, u64)>,
+}
+
+/// The last failure of a primary's feeds.
+struct Failure {
+    at: Instant,
+    error: anyhow::Error,
+    /// It doubles with each snapshot in a row that fails, because those are expensive for the source.
+    pause: Duration,
+}
+
+pub(super) struct Driver {
+    source: Arc<Deployment>,
+    spool: Arc<Spool>,
+    options: Options,
+    inputs: Sender<Input>,
+    status: Shared,
+    recorder: Recorder,
+    feeds: BTreeMap<u64, Feed>,
+    last_feed: u64,
+    /// By the primary's process.
+    failures: BTreeMap<String, Failure>,
+    polled: Mono,
+    /// The time of the last request for a cut, or of the last change of functions.
+    urged: Mono,
+    /// A base must get a higher number than this.
+    floor: u64,
+}
+
+impl Driver {
+    pub(super) fn new(
+        source: Arc<Deployment>,
+        spool: Arc<Spool>,
+        options: Options,
+        inputs: Sender<Input>,
+        status: Shared,
+    ) -> Driver {
+        let (recorder, feeds, failures, polled, urged) = Default::default();
+        Driver {
+            source,
+            spool,
+            options,
+            inputs,
+            status,
+            recorder,
+            feeds,
+            last_feed: 0,
+            failures,
+            polled,
+            urged,
+            floor: 0,
+        }
+    }
+
+    /// After an error of the disk, it resumes from the spool as a new process would.
+    pub(super) fn run(mut self, inputs: &Receiver<Input>) {
+        while let Err(error) = self.record(inputs) {
+            self.feeds.clear();
+            self.publish(Some(&error));
+            let deadline = Instant::now() + SILENCE;
+            if std::iter::from_fn(|| inputs.recv_deadline(deadline).ok()).any(|input| matches!(input, Input::Stop)) {
+                return;
+            }
+        }
+    }
+
+    fn record(&mut self, inputs: &Receiver<Input>) -> Result<()> {
+        self.await_room(self.spool.limit / 4 * 3, Duration::ZERO)?;
+        let (checkpoint, start) = (self.spool.index().checkpoint.clone(), now().mono);
+        self.recorder = Recorder::default();
+        if !checkpoint.is_empty() {
+            self.recorder =
+                Recorder::resume(Checkpoint::decode(&checkpoint).context("the spool is of a later version")?);
+        } else if !self.options.skips_copy {
+            self.recorder.start_over(now());
+        }
+        let mut reviewed = None;
+        loop {
+            if reviewed.is_none_or(|at: Instant| at.elapsed() >= POLL) {
+                reviewed = Some(Instant::now());
+                self.review(start);
+            }
+            let wait = self.poll();
+            for input in inputs.recv_timeout(wait).into_iter().chain(inputs.try_iter().take(super::QUEUE)) {
+                match input {
+                    Input::Feed(number, news) => self.on_news(number, news),
+                    Input::Cut => self.urged = now().mono,
+                    Input::WantBase { after } => self.on_want_base(after)?,
+                    Input::Stop => return Ok(()),
+                }
+            }
+            self.recorder.advance(now());
+            self.store()?;
+            self.await_room(self.spool.limit, SILENCE)?;
+        }
+    }
+
+    /// Lets a copy go no faster than the spool empties. A longer wait would fill the memory of the primaries.
+    fn await_room(&self, most: u64, limit: Duration) -> Result<()> {
+        let (start, size) = (Instant::now(), self.spool.limit);
+        while self.options.is_limited && self.spool.index().surplus() > most {
+            let is_waiting = start.elapsed() < limit;
+            ensure!(is_waiting, "the journal has reached --max-journal ({}), so recording pauses", shown_size(size));
+            pause(RETRY);
+        }
+        Ok(())
+    }
+
+    /// Asks all primaries if that is due. Returns the time until the next poll.
+    fn poll(&mut self) -> Duration {
+        let is_urged = self.recorder.whole_as_of() < Some(self.urged);
+        let (now, interval) =
+            (now(), if is_urged || self.recorder.wants_poll() || self.is_behind() { POLL } else { HEARTBEAT });
+        if now.mono.since(self.polled) >= interval {
+            self.polled = now.mono;
+            self.recorder.poll(now);
+            // A poller that has ended has said so.
+            self.feeds
+                .values()
+                .for_each(|feed| _ = feed.questions.send(Question { asked: now.mono, urged: self.urged }));
+        }
+        (self.polled + interval).since(now.mono)
+    }
+
+    fn is_behind(&self) -> bool {
+        !self.recorder.missing().is_empty()
+            || self.recorder.oldest_poll().is_some_and(|at| now().mono.since(at) > HEARTBEAT / 4)
+    }
+
+    fn on_want_base(&mut self, after: u64) -> Result<()> {
+        self.store()?;
+        if self.spool.index().base <= after {
+            self.feeds.clear();
+            self.floor = after;
+            self.recorder.start_over(now());
+        }
+        self.store()
+    }
+
+    fn on_news(&mut self, number: u64, news: News) {
+        let Some(feed) = self.feeds.get_mut(&number) else { return };
+        match (news, feed.stream) {
+            (News::Connected(closer), _) => feed.closers.push(closer),
+            (News::Failed(error), _) => self.end_feed(number, error),
+            (News::Snapshot(snapshot), _) => {
+                if let Some(keys) = snapshot.keys {
+                    log(format_args!("Copying about {keys} keys from {}", feed.primary.address));
+                    self.status.0.lock().copies += 1;
+                }
+                (feed.history, feed.has_copied) = (snapshot.place.history, true);
+                feed.stream = Some(self.recorder.on_snapshot(now(), *snapshot));
+            }
+            (_, None) => {}
+            (News::Continued(history), Some(id)) => {
+                log(format_args!("Continuing at {}", feed.primary.address));
+                feed.history = history;
+                self.recorder.on_continued(id, history, feed.primary.fork());
+            }
+            (News::Keys(writes), Some(id)) => self.recorder.on_keys(id, writes),
+            (News::Copied, Some(id)) => self.recorder.on_copied(now(), id),
+            (News::Events(events), Some(id)) => self.recorder.on_events(id, events),
+            (News::Functions, _) => self.urged = now().mono,
+            (News::Unreadable(error), Some(id)) => {
+                feed.has_copied = true;
+                self.recorder.remove(id);
+                self.end_feed(number, error);
+            }
+            (News::Answer(answer), Some(id)) => {
+                feed.check_backlog(answer.offset.0);
+                self.recorder.on_answer(now(), id, *answer);
+            }
+        }
+    }
+
+    fn end_feed(&mut self, number: u64, error: anyhow::Error) {
+        let Some(feed) = self.feeds.remove(&number) else { return };
+        feed.stream.into_iter().for_each(|id| self.recorder.on_disconnected(id));
+        let before = self.failures.get(&feed.primary.process).map_or(Duration::ZERO, |failure| failure.pause);
+        let (least, most) = match (feed.has_copied, error.is::<Lasting>()) {
+            (true, true) => (PATIENCE, REPLAY),
+            (true, false) => (POLL, PATIENCE),
+            (false, _) => (POLL, HEARTBEAT),
+        };
+        let pause = (before * 2).clamp(least, most);
+        self.failures.insert(feed.primary.process.clone(), Failure { at: Instant::now(), error, pause });
+        self.source.hurry();
+    }
+
+    /// Ends the feeds of former primaries, and starts those of new ones.
+    fn review(&mut self, start: Mono) {
+        let primaries = self.source.primaries();
+        for number in Vec::from_iter(self.feeds.keys().copied()) {
+            let feed = self.feeds.get_mut(&number).expect("it was just listed");
+            let succeeds = |new: &Arc<Facts>| {
+                !new.slots.common(&feed.primary.slots).is_empty() || new.histories()[1] == feed.history
+            };
+            let present = primaries.iter().find(|primary| primary.process == feed.primary.process);
+            let is_replaced = present.is_none() && primaries.iter().any(succeeds);
+            feed.primary = Arc::clone(present.unwrap_or(&feed.primary));
+            if is_replaced || feed.stream.is_some_and(|id| !self.recorder.has(id)) {
+                let error = anyhow!("{} has other slots now", feed.primary.address);
+                self.end_feed(number, error);
+            }
+        }
+        self.failures.retain(|_, failure| failure.at.elapsed() < failure.pause + PATIENCE);
+        primaries.iter().for_each(|primary| self.start_feed(primary));
+        if self.is_behind() {
+            self.source.hurry();
+        }
+        self.publish(self.judge(&primaries, start).as_ref().err());
+    }
+
+    fn start_feed(&mut self, primary: &Arc<Facts>) {
+        // The target of a first slot migration is followed early, so that it needs no copy when it takes the slots.
+        let is_needed = !primary.slots.is_empty() || (primary.is_ours && primary.keys() > 0);
+        let is_due = self.failures.get(&primary.process).is_none_or(|failure| primary.at > failure.at + failure.pause);
+        if !is_needed || !is_due || self.feeds.values().any(|feed| feed.primary.process == primary.process) {
+            return;
+        }
+        let histories = primary.histories();
+        if primary.slots.is_empty() && self.feeds.values().any(|feed| feed.history == histories[1]) {
+            return;
+        }
+        let (stream, place) = self.recorder.reconnect(&histories).unzip();
+        let ((questions, receiver), inputs) = (crossbeam_channel::unbounded(), self.inputs.clone());
+        self.last_feed += 1;
+        let (number, primary) = (self.last_feed, Arc::clone(primary));
+        let follower = Follower {
+            source: Arc::clone(&self.source),
+            primary: Arc::clone(&primary),
+            kind: self.options.kind,
+            skips_copy: self.options.skips_copy && self.spool.index().end().0 == 0,
+            tell: Arc::new(move |news| {
+                inputs.send(Input::Feed(number, news)).map_err(|_| anyhow!("the recording has ended"))
+            }),
+        };
+        follower::start(follower, place, receiver);
+        let (history, measured) = (histories[0], Some((primary.at, primary.info.number("master_repl_offset"))));
+        self.feeds.insert(
+            number,
+            Feed { primary, history, stream, questions, closers: Vec::new(), has_copied: false, measured },
+        );
+    }
+
+    /// The reason why there is no recent whole batch.
+    fn judge(&self, primaries: &[Arc<Facts>], start: Mono) -> Result<()> {
+        let missing = self.recorder.missing();
+        let lacking = primaries.iter().filter(|primary| !primary.slots.common(&missing).is_empty());
+        let failure =
+            lacking.filter_map(|primary| self.failures.get(&primary.process)).next().map(|failure| &failure.error);
+        match failure {
+            Some(error) if error.is::<Lasting>() => bail!(Lasting(format!("{error:#}"))),
+            _ if self.recorder.is_copying() && self.spool.index().whole.is_none() => {
+                bail!("the first copy is under way")
+            }
+            _ if now().mono.since(self.recorder.whole_as_of().unwrap_or(start)) < SILENCE => return Ok(()),
+            Some(error) => bail!("{error:#}"),
+            None => self.source.require_all(&Slots::all().without(&missing))?,
+        }
+        ensure!(!self.recorder.is_copying(), "a shard is copied again");
+        self.source.all_primaries()?;
+        bail!("a primary doesn't commit its writes, or they come faster than they can be recorded")
+    }
+
+    fn publish(&self, problem: Option<&anyhow::Error>) {
+        let mut status = self.status.0.lock();
+        status.problem = problem.map(|problem| format!("{problem:#}"));
+        status.is_lasting = problem.is_some_and(anyhow::Error::is::<Lasting>);
+        status.is_copying = self.recorder.is_copying();
+        self.status.1.notify_all();
+    }
+
+    fn store(&mut self) -> Result<()> {
+        let ((mut number, mut previous), mut frames, mut whole) = (self.spool.index().end(), Vec::new(), None);
+        for batch in self.recorder.take_batches() {
+            number = if batch.header.kind == Kind::Base { number.max(self.floor) } else { number } + 1;
+            whole = if batch.header.kind == Kind::Whole { Some(number) } else { whole };
+            let frame = Frame::new(
+                Position { journal: self.spool.journal, batch: number },
+                previous,
+                batch.header,
+                &batch.entries,
+            )?;
+            previous = frame.checksum;
+            frames.push(frame);
+            if let Some(checkpoint) = batch.checkpoint {
+                self.spool.append(&std::mem::take(&mut frames), checkpoint.encode())?;
+            }
+        }
+        if let Some(whole) = self.recorder.whole_as_of().zip(whole) {
+            self.failures.retain(|_, failure| failure.error.is::<Lasting>() || failure.at.elapsed() < SILENCE);
+            self.status.0.lock().whole = Some(whole);
+            self.status.1.notify_all();
+        }
+        Ok(())
+    }
+}
+
+impl Feed {
+    /// Warns once if the primary's backlog would not cover a restart of this process.
+    fn check_backlog(&mut self, offset: u64) {
+        let Some((_, start)) = self.measured.take_if(|(at, _)| at.elapsed() > PATIENCE) else { return };
+        let (written, address) = (offset.saturating_sub(start), &self.primary.address);
+        if written > self.primary.info.number("repl_backlog_size") {
+            let size = shown_size(written);
+            log(format_args!(
+                "{address} writes {size} a minute. Raise its repl-backlog-size to that, or a short break costs a new copy"
+            ));
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! Follows one primary as a replica does: PSYNC, a snapshot if there is no other way, and then the stream.
+
+use std::io::{BufRead, BufReader, Read as _, Write as _};
+use std::sync::Arc;
+use std::time::Instant;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use crossbeam_channel::Receiver;
+use quorate_formats::rdb::{self, Item, ReadOptions, Sanitize};
+use quorate_journal::{Answer, Batch, Event, Op, Place, Snapshot};
+use quorate_resp::encode_request;
+use quorate_stdx::{Offset, ReplId, Slots};
+use quorate_tls::Connection;
+
+use super::decoder::{Decoder, write_of};
+use super::poller::{Poller, Question};
+use crate::connection::{Closer, refusal};
+use crate::deployment::{Deployment, Facts};
+use crate::process::spawn;
+use crate::timing::{HEARTBEAT, Lasting, PATIENCE, POLL, pause};
+
+/// Bytes to read at a time.
+const PIECE: usize = 256 << 10;
+/// Offset 0 keeps a server without `capa journal` from counting us for WAIT.
+const ACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$3\r\nACK\r\n$1\r\n0\r\n";
+
+pub(super) enum News {
+    Connected(Closer),
+    Continued(ReplId),
+    Snapshot(Box<Snapshot>),
+    Keys(Vec<Op>),
+    Copied,
+    Events(Vec<Event>),
+    /// The stream has changed a function library.
+    Functions,
+    Answer(Box<Answer>),
+    /// Only a new copy gets past this part of the stream.
+    Unreadable(anyhow::Error),
+    Failed(anyhow::Error),
+}
+
+pub(super) type Tell = Arc<dyn Fn(News) -> Result<()> + Send + Sync>;
+
+pub(super) struct Follower {
+    pub(super) source: Arc<Deployment>,
+    pub(super) primary: Arc<Facts>,
+    pub(super) kind: &'static str,
+    pub(super) skips_copy: bool,
+    pub(super) tell: Tell,
+}
+
+/// Runs `work` on a thread of its own, and tells its error.
+fn start_thread(tell: Tell, work: impl FnOnce() -> Result<()> + Send + 'static) {
+    // If the driver is gone, nobody needs the error.
+    spawn(move || _ = work().or_else(|error| tell(News::Failed(error))));
+}
+
+pub(super) fn start(follower: Follower, place: Option<Place>, questions: Receiver<Question>) {
+    start_thread(Arc::clone(&follower.tell), move || follower.run(place, questions));
+}
+
+impl Follower {
+    fn run(&self, place: Option<Place>, questions: Receiver<Question>) -> Result<()> {
+        // A wrong role or a missing right must show before the primary takes a snapshot.
+        let first = Poller::connect(&self.source, &self.primary, &self.tell)?.probe()?;
+        let mut input = BufReader::with_capacity(PIECE, self.ask_for_stream(place)?);
+        let (address, answer) = (&self.primary.address, read_line(&mut input).context("PSYNC got no answer")?);
+        let history = |word: &str| ReplId::parse(word.as_bytes()).context("PSYNC names an invalid replication ID");
+        let place = match (&Vec::from_iter(answer.split(' '))[..], place) {
+            (["+CONTINUE", id], Some(place)) => {
+                (self.tell)(News::Continued(history(id)?))?;
+                Place { history: history(id)?, ..place }
+            }
+            (["+FULLRESYNC", id, offset], _) => {
+                let place = Place { history: history(id)?, offset: Offset(offset.parse()?), db: 0 };
+                self.copy(&mut input, place, first).with_context(|| format!("can't copy {address}"))?
+            }
+            _ => return Err(refusal(address, answer.trim_start_matches('-'), "QUORATE_AUTH")),
+        };
+        let (source, primary, tell) = (Arc::clone(&self.source), Arc::clone(&self.primary), Arc::clone(&self.tell));
+        start_thread(Arc::clone(&tell), move || {
+            Poller::connect(&source, &primary, &tell)?.run(place.history, &questions, &tell)
+        });
+        self.follow(input, place).with_context(|| format!("the stream of {address} has ended"))
+    }
+
+    fn ask_for_stream(&self, place: Option<Place>) -> Result<Connection> {
+        let mut connection = self.source.connect(&self.primary, PATIENCE)?;
+        (self.tell)(News::Connected(connection.closer()?))?;
+        if self.primary.is_ours {
+            connection.call(&["JOURNAL", "REGISTER", &self.source.name, self.kind])?;
+        }
+        connection.call(&["REPLCONF", "capa", "eof", "capa", "psync2", "capa", "journal"])?;
+        // Valkey chooses the format of its snapshot by this. Redis refuses it.
+        connection.ask(&["REPLCONF", "version", "9.0.0"])?;
+        if self.skips_copy {
+            connection.call(&["REPLCONF", "rdb-filter-only", "functions"])?;
+        }
+        let (id, next) =
+            place.map_or(("?".to_owned(), -1), |place| (place.history.to_string(), place.offset.0 as i64 + 1));
+        let (mut request, mut connection) = (Vec::new(), connection.client.into_connection());
+        encode_request(&mut request, &["PSYNC", &id, &next.to_string()]);
+        connection.write_all(&request)?;
+        Ok(connection)
+    }
+
+    /// Reads the snapshot. Returns the place at which the stream begins.
+    fn copy(&self, input: &mut impl BufRead, mut place: Place, first: Answer) -> Result<Place> {
+        let framing = read_line(input)?;
+        ensure!(framing.starts_with('$'), "it answers {framing}");
+        let options = ReadOptions { sanitize: Sanitize::No, ..ReadOptions::default() };
+        let mut reader = rdb::Reader::new(&mut *input, options).map_err(unreadable)?;
+        let (mut owns, mut ledger) = (if first.logs_slots { Slots::none() } else { first.service.serves }, Vec::new());
+        let mut item = reader.next().map_err(unreadable)?;
+        while let Item::Aux { key, value } = item {
+            match Op::of_record(&value) {
+                Some(Op::Owns(slots)) => owns = slots,
+                None if key == b"repl-stream-db" => place.db = String::from_utf8_lossy(&value).parse().unwrap_or(0),
+                record => ledger.extend(record),
+            }
+            item = reader.next().map_err(unreadable)?;
+        }
+        let (previous, keys) = (Some(self.primary.histories()[1]), (!self.skips_copy).then_some(first.keys));
+        (self.tell)(News::Snapshot(Box::new(Snapshot { place, previous, owns, ledger, keys })))?;
+        let (mut db, mut writes, mut bytes) = (0, Vec::new(), 0);
+        loop {
+            match item {
+                Item::SelectDb(number) => db = u16::try_from(number).context("it has more than 65,536 databases")?,
+                Item::Entry(entry) => {
+                    let (write, length) = write_of(&entry, db)?;
+                    writes.push(write);
+                    bytes += length;
+                }
+                Item::End { .. } => break,
+                _ => {}
+            }
+            if bytes >= Batch::USUAL {
+                (self.tell)(News::Keys(std::mem::take(&mut writes)))?;
+                bytes = 0;
+            }
+            item = reader.next().map_err(unreadable)?;
+        }
+        if let Some(mark) = framing.strip_prefix("$EOF:") {
+            input.read_exact(&mut vec![0; mark.len()])?;
+        }
+        (self.tell)(News::Keys(writes))?;
+        (self.tell)(News::Copied)?;
+        Ok(place)
+    }
+
+    fn follow(&self, input: BufReader<Connection>, place: Place) -> Result<()> {
+        let (mut piece, mut count) = (input.buffer().to_vec(), input.buffer().len());
+        let (mut connection, mut decoder) = (input.into_inner(), Decoder::new(place, self.primary.cluster.is_some()));
+        let (mut acknowledged, mut heard) = (None, Instant::now());
+        piece.resize(PIECE, 0);
+        loop {
+            if acknowledged.is_none_or(|at: Instant| at.elapsed() >= HEARTBEAT) {
+                connection.write_all(ACK)?;
+                acknowledged = Some(Instant::now());
+            }
+            let events = match decoder.read(&piece[..count]) {
+                Ok(events) => events,
+                Err(why) => {
+                    return (self.tell)(News::Unreadable(
+                        Lasting(format!("{} has sent {why}", self.primary.address)).into(),
+                    ));
+                }
+            };
+            if std::mem::take(&mut decoder.has_changed_functions) {
+                (self.tell)(News::Functions)?;
+            }
+            if !events.is_empty() {
+                (self.tell)(News::Events(events))?;
+                // Each wake-up of this thread costs the primary, so bytes may gather for a moment.
+                if count < PIECE / 16 {
+                    pause(POLL / 5);
+                }
+            }
+            count = match connection.read_within(&mut piece, HEARTBEAT)? {
+                Some(0) => bail!("the connection is closed"),
+                None if heard.elapsed() > PATIENCE => bail!("it is silent"),
+                count => count.inspect(|_| heard = Instant::now()).unwrap_or(0),
+            };
+        }
+    }
+}
+
+/// Another attempt helps only if the connection was at fault.
+fn unreadable(error: rdb::Error) -> anyhow::Error {
+    if matches!(error, rdb::Error::Io { .. } | rdb::Error::Truncated { .. }) {
+        error.into()
+    } else {
+        Lasting(error.to_string()).into()
+    }
+}
+
+/// Skips the empty lines with which a primary shows that it is alive.
+fn read_line(input: &mut impl BufRead) -> Result<String> {
+    let mut line = String::new();
+    while line.trim().is_empty() {
+        line.clear();
+        ensure!(input.take(1024).read_line(&mut line)? > 0, "the connection is closed");
+    }
+    Ok(line.trim().to_owned())
+}

@@ -1,0 +1,101 @@
+//! Asks one primary for its offset and its slots. The owner of slot 0 also tells its functions and users.
+
+use anyhow::{Context as _, Result, ensure};
+use crossbeam_channel::Receiver;
+use quorate_client::Reply;
+use quorate_formats::dump;
+use quorate_journal::{Answer, Catalog, Service};
+use quorate_stdx::{Mono, Offset, ReplId, Slots};
+use quorate_topology::{Cluster, Info};
+
+use super::follower::{News, Tell};
+use crate::connection::{Connection, bytes, items};
+use crate::deployment::{Deployment, Facts, count_keys, own_slots};
+use crate::timing::{HEARTBEAT, PATIENCE, now};
+
+#[derive(Clone, Copy)]
+pub(super) struct Question {
+    pub(super) asked: Mono,
+    /// The catalog must be newer than this.
+    pub(super) urged: Mono,
+}
+
+/// The reply to JOURNAL POLL. A promotion has its age in microseconds.
+type Polled = (((ReplId, Offset), Option<(u64, Offset)>), (Service, u64));
+
+pub(super) struct Poller {
+    connection: Connection,
+    is_ours: bool,
+    is_clustered: bool,
+}
+
+impl Poller {
+    pub(super) fn connect(source: &Deployment, primary: &Facts, tell: &Tell) -> Result<Poller> {
+        let connection = source.connect(primary, PATIENCE)?;
+        tell(News::Connected(connection.closer()?))?;
+        Ok(Poller { connection, is_ours: primary.is_ours, is_clustered: primary.cluster.is_some() })
+    }
+
+    /// Asks everything once.
+    pub(super) fn probe(mut self) -> Result<Answer> {
+        let _closer = self.connection.closer()?;
+        read_catalog(&mut self.connection)?;
+        Ok(self.ask(now().mono)?.1)
+    }
+
+    pub(super) fn run(mut self, history: ReplId, questions: &Receiver<Question>, tell: &Tell) -> Result<()> {
+        let mut catalog_at = None;
+        while let Ok(first) = questions.recv() {
+            let question = questions.try_iter().last().unwrap_or(first);
+            let (present, mut answer) = self.ask(question.asked)?;
+            ensure!(present == history, "{} has a new replication ID", self.connection.address);
+            let is_old = |at: Mono| at < question.urged || question.asked.since(at) >= HEARTBEAT;
+            if answer.service.serves.has(0) && catalog_at.is_none_or(is_old) {
+                (answer.catalog, catalog_at) = (Some(read_catalog(&mut self.connection)?), Some(question.asked));
+            }
+            tell(News::Answer(Box::new(answer)))?;
+        }
+        Ok(())
+    }
+
+    fn ask(&mut self, asked: Mono) -> Result<(ReplId, Answer)> {
+        let sent = now().mono;
+        let polled = if self.is_ours { self.connection.journal("POLL")? } else { self.ask_foreign()? };
+        let (((history, offset), promoted), (service, keys)): Polled = polled;
+        let promoted = promoted.map(|(age, offset)| (Mono(sent.0.saturating_sub(age)), offset));
+        Ok((history, Answer { asked, offset, service, keys, promoted, logs_slots: self.is_ours, catalog: None }))
+    }
+
+    /// The slots are read last, so a slot that has left before the offset is not among them.
+    fn ask_foreign(&mut self) -> Result<Polled> {
+        let connection = &mut self.connection;
+        let info = Info::read(&connection.call(&["INFO", "replication"])?);
+        ensure!(info.get("role") == Some("master"), "{} is no primary now", connection.address);
+        let history = info
+            .get("master_replid")
+            .and_then(|id| ReplId::parse(id.as_bytes()))
+            .context("INFO has no replication ID")?;
+        let keys = count_keys(&Info::read(&connection.call(&["INFO", "keyspace"])?));
+        let serves = match self.is_clustered {
+            true => own_slots(&Cluster::read(&connection.call(&["CLUSTER", "NODES"])?, &Reply::Null)),
+            false => Slots::all(),
+        };
+        Ok((
+            ((history, Offset(info.number("master_repl_offset"))), None),
+            (Service { serves, imports: Slots::none() }, keys),
+        ))
+    }
+}
+
+pub(crate) fn read_catalog(connection: &mut Connection) -> Result<Catalog> {
+    let mut catalog = Catalog::default();
+    if let Some(payload) = connection.call_if_known(&["FUNCTION", "DUMP"])? {
+        catalog.functions = dump::decode_functions(&bytes(payload), &Default::default())?;
+    }
+    if let Some(lines) = connection.call_if_known(&["ACL", "LIST"])? {
+        catalog.users = items(lines)?.into_iter().map(bytes).collect();
+    }
+    catalog.functions.sort();
+    catalog.users.sort();
+    Ok(catalog)
+}

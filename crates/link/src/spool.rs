@@ -1,0 +1,360 @@
+//! The recent batches of one journal, in files on the local disk.
+//!
+//! A file has frames, each followed by the recorder's checkpoint if it has one. Batches are appended in groups that end with a
+//! checkpoint, and a crash keeps whole groups. Readers sync the file, so the recorder doesn't wait for the disk, and no batch is used
+//! before it is durable.
+
+use std::collections::VecDeque;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use quorate_journal::Kind;
+use quorate_stdx::UnixMs;
+use quorate_stdx::codec::Wire;
+
+use crate::frame::{Frame, MAGIC, seal, strip_magic, unseal};
+use crate::process::create_folder;
+
+/// Bytes after which the next file begins, unless the spool is small.
+const FILE: u64 = 8 << 20;
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Stored {
+    pub(crate) number: u64,
+    pub(crate) time: UnixMs,
+    pub(crate) kind: Kind,
+    pub(crate) checksum: u64,
+    /// The number of its file's first batch, and its place in that file.
+    file: u64,
+    start: u64,
+    end: u64,
+    /// Bytes of its entries before their compression.
+    length: u32,
+}
+
+#[derive(Default)]
+pub(crate) struct Index {
+    /// Their numbers have no gaps.
+    batches: VecDeque<Stored>,
+    pub(crate) bytes: u64,
+    /// That of the last batch; empty for batches that another site has recorded.
+    pub(crate) checkpoint: Vec<u8>,
+    /// The number of the last base that this process has seen; 0 if there is none.
+    pub(crate) base: u64,
+    /// The same of the last flush.
+    pub(crate) flush: u64,
+    pub(crate) whole: Option<Stored>,
+    /// The numbers of the batches of the kind `Loss`.
+    pub(crate) losses: Vec<u64>,
+    open: Option<Arc<File>>,
+    synced: u64,
+}
+
+impl Index {
+    /// The number before the first batch.
+    pub(crate) fn start(&self) -> u64 {
+        self.batches.front().map_or(0, |first| first.number - 1)
+    }
+
+    /// The number and the checksum of the last batch; zeros if there is none.
+    pub(crate) fn end(&self) -> (u64, u64) {
+        self.batches.back().map_or((0, 0), |last| (last.number, last.checksum))
+    }
+
+    /// Whether it has all batches that follow this one.
+    pub(crate) fn continues(&self, number: u64) -> bool {
+        (self.start()..=self.end().0).contains(&number)
+    }
+
+    /// The bytes of all files but the last one, which can't be removed.
+    pub(crate) fn surplus(&self) -> u64 {
+        self.bytes.saturating_sub(self.batches.back().map_or(0, |last| last.end))
+    }
+
+    pub(crate) fn get(&self, number: u64) -> Option<&Stored> {
+        self.batches.get(number.checked_sub(self.start() + 1)? as usize)
+    }
+
+    /// The last whole batch up to `number`.
+    pub(crate) fn whole_until(&self, number: u64) -> Option<Stored> {
+        let count = self.batches.partition_point(|batch| batch.number <= number);
+        self.batches.range(..count).rfind(|batch| batch.kind == Kind::Whole).copied()
+    }
+
+    /// The number of the last batch before `time`.
+    pub(crate) fn before(&self, time: UnixMs) -> u64 {
+        self.start() + self.batches.partition_point(|batch| batch.time < time) as u64
+    }
+
+    fn add(&mut self, frame: &Frame, file: u64, (start, end): (u64, u64)) {
+        let (number, header) = (frame.position.batch, &frame.header);
+        let (time, kind, checksum, length) = (header.time, header.kind, frame.checksum, frame.length);
+        let stored = Stored { number, time, kind, checksum, file, start, end, length };
+        match kind {
+            Kind::Base => self.base = number,
+            Kind::Whole => self.whole = Some(stored),
+            Kind::Loss => self.losses.push(number),
+            Kind::Partial | Kind::Copy => {}
+        }
+        self.flush = if header.flushed.is_empty() { self.flush } else { number };
+        self.bytes += end - start;
+        self.batches.push_back(stored);
+    }
+}
+
+pub(crate) struct Spool {
+    pub(crate) journal: u64,
+    /// The bytes at which a recorder stops.
+    pub(crate) limit: u64,
+    folder: PathBuf,
+    index: Mutex<Index>,
+    version: Mutex<u64>,
+    changed: Condvar,
+}
+
+/// The numbers that name the entries of a folder, in ascending order.
+fn numbered(folder: &Path, prefix: &str) -> Result<Vec<u64>> {
+    let names = fs::read_dir(folder).with_context(|| format!("can't read {}", folder.display()))?.flatten();
+    let mut numbers = Vec::from_iter(
+        names.filter_map(|entry| u64::from_str_radix(entry.file_name().to_str()?.strip_prefix(prefix)?, 16).ok()),
+    );
+    numbers.sort_unstable();
+    Ok(numbers)
+}
+
+fn folder_of(parent: &Path, journal: u64) -> PathBuf {
+    parent.join(format!("journal-{journal:016x}"))
+}
+
+impl Spool {
+    /// The journals that have a spool in this folder.
+    pub(crate) fn list(parent: &Path) -> Result<Vec<u64>> {
+        numbered(parent, "journal-")
+    }
+
+    /// The oldest file goes first, so a crash leaves no gap.
+    pub(crate) fn remove(parent: &Path, journal: u64) -> Result<()> {
+        let spool = Spool::at(parent, journal, 0);
+        spool.clear(&mut spool.index())?;
+        fs::remove_dir_all(&spool.folder).with_context(|| format!("can't remove {}", spool.folder.display()))
+    }
+
+    fn at(parent: &Path, journal: u64, limit: u64) -> Spool {
+        Spool {
+            journal,
+            limit,
+            folder: folder_of(parent, journal),
+            index: Mutex::default(),
+            version: Mutex::new(0),
+            changed: Condvar::new(),
+        }
+    }
+
+    pub(crate) fn open(parent: &Path, journal: u64, limit: u64) -> Result<Arc<Spool>> {
+        let spool = Spool::at(parent, journal, limit);
+        create_folder(&spool.folder)?;
+        let files = numbered(&spool.folder, "batch-")?;
+        for file in &files {
+            spool.load(*file, Some(file) == files.last()).with_context(|| {
+                format!("can't use {}. Remove its folder, and the data are copied again", spool.path(*file).display())
+            })?;
+        }
+        Ok(Arc::new(spool))
+    }
+
+    fn load(&self, file: u64, is_last: bool) -> Result<()> {
+        let (bytes, mut index) = (fs::read(self.path(file))?, self.index());
+        let is_torn = is_last && (MAGIC.starts_with(&bytes) || bytes[0] == 0);
+        let mut rest = if is_torn { &[] } else { strip_magic(&bytes)? };
+        let (mut group, mut start, mut kept) = (Vec::new(), MAGIC.len() as u64, 0);
+        while let Some((frame, checkpoint)) = take_stored(&mut rest) {
+            let end = (bytes.len() - rest.len()) as u64;
+            group.push((frame, (std::mem::replace(&mut start, end), end)));
+            let Some(checkpoint) = checkpoint else { continue };
+            ensure!(
+                index.batches.is_empty() || group[0].0.position.batch == index.end().0 + 1,
+                "a file before it is missing"
+            );
+            group.drain(..).for_each(|(frame, place)| index.add(&frame, file, place));
+            (index.checkpoint, kept) = (checkpoint, end);
+        }
+        ensure!(is_last || kept == bytes.len() as u64, "it is damaged at byte {kept}");
+        if kept == 0 {
+            return Ok(fs::remove_file(self.path(file))?);
+        }
+        let open = File::options().write(true).open(self.path(file))?;
+        open.set_len(kept)?;
+        index.open = Some(Arc::new(open));
+        Ok(())
+    }
+
+    fn path(&self, file: u64) -> PathBuf {
+        self.folder.join(format!("batch-{file:016x}"))
+    }
+
+    pub(crate) fn index(&self) -> MutexGuard<'_, Index> {
+        self.index.lock()
+    }
+
+    /// Appends a group, or nothing. It must continue the spool, or begin with a base; then it replaces what it doesn't continue.
+    pub(crate) fn append(&self, frames: &[Frame], checkpoint: Vec<u8>) -> Result<()> {
+        let (Some(first), mut index) = (frames.first(), self.index()) else { return Ok(()) };
+        if (first.position.batch - 1, first.previous) != index.end() {
+            ensure!(first.header.kind == Kind::Base, "batch {} doesn't continue the journal", first.position.batch);
+            self.clear(&mut index)?;
+        }
+        let last = index.batches.back().filter(|last| last.end < FILE.min(self.limit / 16));
+        let (file, at) = last.map_or((first.position.batch, 0), |last| (last.file, last.end));
+        let (mut bytes, mut places) = (if at == 0 { MAGIC.to_vec() } else { Vec::new() }, Vec::new());
+        for (count, frame) in (1..).zip(frames) {
+            let start = at + bytes.len() as u64;
+            frame.put(&mut bytes);
+            seal(&(count == frames.len()).then(|| checkpoint.clone()).encode(), &mut bytes);
+            places.push((start, at + bytes.len() as u64));
+        }
+        let written = self.write(index.open.clone(), file, at, &bytes);
+        index.open = Some(written.with_context(|| format!("can't write to {}", self.folder.display()))?);
+        frames.iter().zip(places).for_each(|(frame, place)| index.add(frame, file, place));
+        index.checkpoint = checkpoint;
+        self.wake();
+        Ok(())
+    }
+
+    fn write(&self, last: Option<Arc<File>>, file: u64, at: u64, bytes: &[u8]) -> std::io::Result<Arc<File>> {
+        let open = match last {
+            Some(last) if at > 0 => last,
+            last => {
+                last.map_or(Ok(()), |last| last.sync_data())?;
+                let new = File::create(self.path(file))?;
+                quorate_stdx::file::sync_folder(&self.folder)?;
+                Arc::new(new)
+            }
+        };
+        open.write_all_at(bytes, at).or_else(|error| open.set_len(at).and(Err(error)))?;
+        Ok(open)
+    }
+
+    /// Makes all batches durable. Returns [`Index::end`].
+    pub(crate) fn sync(&self) -> Result<(u64, u64)> {
+        let mut index = self.index();
+        let end = index.end();
+        if let Some(open) = index.open.clone().filter(|_| index.synced < end.0) {
+            MutexGuard::unlocked(&mut index, || open.sync_data())
+                .with_context(|| format!("can't sync {}", self.folder.display()))?;
+            index.synced = index.synced.max(end.0);
+        }
+        Ok(end)
+    }
+
+    /// The batches behind `after`, up to `last`. It stops when they have `enough` bytes, and at the end of a file.
+    pub(crate) fn read(&self, after: u64, last: u64, enough: usize) -> Result<Vec<Frame>> {
+        let last = last.min(self.sync()?.0);
+        let index = self.index();
+        ensure!(index.continues(after), "the batches after {after} are no longer in {}", self.folder.display());
+        let Some(&first) = index.get(after + 1).filter(|first| first.number <= last) else { return Ok(Vec::new()) };
+        let (mut end, mut length) = (first, first.length as usize);
+        while let Some(next) =
+            index.get(end.number + 1).filter(|next| next.file == first.file && next.number <= last && length < enough)
+        {
+            (end, length) = (*next, length + next.length as usize);
+        }
+        let (path, mut bytes) = (self.path(first.file), vec![0; (end.end - first.start) as usize]);
+        let file = File::open(&path);
+        drop(index);
+        file.and_then(|file| file.read_exact_at(&mut bytes, first.start))
+            .with_context(|| format!("can't read {}", path.display()))?;
+        let mut rest = &bytes[..];
+        let frames: Option<Vec<Frame>> = (first.number..=end.number).map(|_| Some(take_stored(&mut rest)?.0)).collect();
+        frames.with_context(|| format!("{} is damaged. Stop this process, and remove that folder", path.display()))
+    }
+
+    /// It rises with each append, and with [`Spool::wake`].
+    pub(crate) fn version(&self) -> u64 {
+        *self.version.lock()
+    }
+
+    /// Waits for a later version, or for `limit`.
+    pub(crate) fn wait(&self, seen: u64, limit: Duration) {
+        self.changed.wait_while_for(&mut self.version.lock(), |version| *version == seen, limit);
+    }
+
+    pub(crate) fn wake(&self) {
+        *self.version.lock() += 1;
+        self.changed.notify_all();
+    }
+
+    /// Removes the files that have only batches before `number`. The last file stays, because it has the checkpoint.
+    pub(crate) fn trim(&self, number: u64) -> Result<()> {
+        let mut index = self.index();
+        let Some(kept) = index.get(number.min(index.synced)).map(|batch| batch.file) else { return Ok(()) };
+        while let Some(file) = index.batches.front().map(|first| first.file).filter(|file| *file < kept) {
+            fs::remove_file(self.path(file)).with_context(|| format!("can't remove {}", self.path(file).display()))?;
+            while let Some(batch) = index.batches.pop_front_if(|batch| batch.file == file) {
+                index.bytes -= batch.end - batch.start;
+            }
+        }
+        Ok(())
+    }
+
+    fn clear(&self, index: &mut Index) -> Result<()> {
+        *index = Index::default();
+        Ok(numbered(&self.folder, "batch-")?.into_iter().try_for_each(|file| fs::remove_file(self.path(file)))?)
+    }
+}
+
+fn take_stored(input: &mut &[u8]) -> Option<(Frame, Option<Vec<u8>>)> {
+    Some((Frame::take(input)?, Wire::decode(unseal(input)?.0)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_journal::{Header, Position};
+
+    use super::*;
+
+    fn append(spool: &Spool, count: u64, checkpoint: u8) {
+        let (last, mut previous) = spool.index().end();
+        let frames = Vec::from_iter((last + 1..=last + count).map(|batch| {
+            let frame = Frame::new(Position { journal: 1, batch }, previous, Header::default(), b"entries").unwrap();
+            previous = frame.checksum;
+            frame
+        }));
+        spool.append(&frames, vec![checkpoint]).unwrap();
+    }
+
+    #[test]
+    fn a_file_that_is_cut_anywhere_keeps_whole_groups_with_their_checkpoint() {
+        let folder = tempfile::tempdir().unwrap();
+        let open = || Spool::open(folder.path(), 1, 1 << 20).unwrap();
+        let spool = open();
+        append(&spool, 1, 7);
+        let first = spool.index().get(1).unwrap().end as usize;
+        append(&spool, 2, 8);
+        let bytes = fs::read(spool.path(1)).unwrap();
+        for length in (0..bytes.len()).step_by(7) {
+            fs::write(spool.path(1), &bytes[..length]).unwrap();
+            let (spool, kept) = (open(), usize::from(length >= first));
+            assert_eq!(spool.index().checkpoint, vec![7; kept]);
+            append(&spool, 1, 9);
+            assert_eq!(open().read(0, u64::MAX, usize::MAX).unwrap().len(), kept + 1);
+        }
+    }
+
+    #[test]
+    fn trimming_keeps_the_named_batch_and_a_missing_file_is_noticed() {
+        let folder = tempfile::tempdir().unwrap();
+        let spool = Spool::open(folder.path(), 1, 16).unwrap();
+        (0..5).for_each(|_| append(&spool, 2, 0));
+        spool.sync().unwrap();
+        spool.trim(4).unwrap();
+        assert_eq!(spool.index().start(), 2);
+        assert!(spool.read(1, 9, 1).is_err());
+        fs::remove_file(spool.path(5)).unwrap();
+        assert!(Spool::open(folder.path(), 1, 16).is_err());
+    }
+}

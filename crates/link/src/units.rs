@@ -1,0 +1,79 @@
+//! Reads and writes times, durations, sizes and addresses as people do.
+
+use std::time::Duration;
+
+use jiff::tz::TimeZone;
+use jiff::{Span, SpanRelativeTo, Timestamp, civil};
+use quorate_stdx::UnixMs;
+use quorate_topology::Address;
+
+pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+    let signed = text
+        .trim()
+        .to_lowercase()
+        .parse::<Span>()
+        .and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
+    let duration =
+        signed.ok().and_then(|signed| Duration::try_from(signed).ok()).filter(|duration| !duration.is_zero());
+    duration.ok_or_else(|| "expected a duration such as 500ms, 10s, 30m, 24h, 7d or 4w".to_owned())
+}
+
+/// A spool needs room for several of its files.
+pub(crate) fn spool_size(text: &str) -> Result<u64, String> {
+    let size = quorate_config::parse_memory(text.to_lowercase().replace(' ', "").replace("ib", "b").as_bytes());
+    size.filter(|size| *size >= 1 << 20).ok_or_else(|| "expected a size of at least 1mb, such as 10gb".to_owned())
+}
+
+/// A time without an offset is local.
+pub(crate) fn time(text: &str) -> Result<UnixMs, String> {
+    let text = text.trim().to_uppercase().replace(" UTC", "Z");
+    let local = || text.parse::<civil::DateTime>().ok().and_then(|time| TimeZone::system().to_timestamp(time).ok());
+    let milliseconds = match text.trim_start_matches('@').parse::<f64>() {
+        Ok(seconds) if (1e9..1e11).contains(&seconds) => Some((seconds * 1000.0).round() as i64),
+        Ok(milliseconds) if (1e12..1e14).contains(&milliseconds) => Some(milliseconds as i64),
+        _ => text.parse::<Timestamp>().ok().or_else(local).map(Timestamp::as_millisecond),
+    };
+    milliseconds
+        .map(UnixMs)
+        .ok_or_else(|| "expected a time such as 2026-12-30T14:05:00Z, or seconds since 1970".to_owned())
+}
+
+pub(crate) fn address(text: &str) -> Result<Address, String> {
+    let address = Address::parse(text).filter(|address| !address.host.contains(['/', '@']));
+    address.ok_or_else(|| "expected HOST:PORT, such as 127.0.0.1:6379".to_owned())
+}
+
+/// Servers of one deployment.
+#[derive(Debug, Clone)]
+pub(crate) struct Seeds(pub(crate) Vec<Address>);
+
+pub(crate) fn seeds(text: &str) -> Result<Seeds, String> {
+    text.split(',').map(address).collect::<Result<_, _>>().map(Seeds)
+}
+
+/// In the form that [`time`] reads.
+pub(crate) fn shown_time(time: UnixMs) -> String {
+    Timestamp::from_millisecond(time.0).map_or_else(|_| time.0.to_string(), |time| format!("{time:.3}"))
+}
+
+pub(crate) fn shown_size(bytes: u64) -> String {
+    let (unit, name) =
+        [(1 << 30, "GiB"), (1 << 20, "MiB")].into_iter().find(|(unit, _)| bytes >= *unit).unwrap_or((1 << 10, "KiB"));
+    format!("{:.1} {name}", bytes as f64 / unit as f64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_read_as_people_write_them() {
+        let noon = UnixMs(1_798_632_000_250);
+        let forms = ["2026-12-30 13:00:00.25+01:00", "2026-12-30 12:00:00.250 utc", "1798632000.25", "1798632000250"];
+        forms.into_iter().chain([&*shown_time(noon)]).for_each(|text| assert_eq!(time(text), Ok(noon), "{text}"));
+        assert!(["", "noon", "NaN", "12"].into_iter().all(|text| time(text).is_err()));
+        assert!(["7d", "1W", "168 hours"].into_iter().all(|text| duration(text) == Ok(Duration::from_secs(7 * 86400))));
+        assert!(["7", "0s", "-1h", "1mo"].into_iter().all(|text| duration(text).is_err()));
+        assert!(["2gb", "2 GiB"].into_iter().all(|text| spool_size(text) == Ok(2 << 30)) && spool_size("5").is_err());
+    }
+}

@@ -1,0 +1,167 @@
+//! JOURNAL: the requests of `quorate backup` and `quorate link`. Slots and entries have the binary form of `quorate-journal`.
+
+mod apply;
+
+use std::time::Duration;
+
+use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
+use quorate_journal::Record;
+use quorate_keyspace::Db;
+use quorate_stdx::codec::Wire as _;
+
+use crate::admin::help::reply_help;
+use crate::data::clients::client::Kind;
+use crate::data::journal::Report;
+use crate::data::request::call::Cx;
+use crate::data::request::table::{Entry, ServerRun};
+
+/// Most backups and links of one deployment.
+const MOST_NAMES: usize = 64;
+/// Most bytes of a name, and most characters of a problem.
+const LONGEST_TEXT: usize = 1000;
+
+const LOOKS: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::NO_MULTI);
+const LOGS: Flags = LOOKS.and(Flags::EXCLUSIVE).and(Flags::MAY_REPLICATE);
+
+const fn sub(name: &'static str, arity: Arity, flags: Flags, summary: &'static str) -> Spec {
+    Spec { name, group: Group::Server, arity, flags, since: "7.2.0", summary, run: Run::Server, ..Spec::BLANK }
+}
+
+/// It waits until no transaction over shards has a lock here. It lacks the flag WRITE, so that `+@write` doesn't grant it.
+const fn writing(name: &'static str, arity: Arity, summary: &'static str) -> Spec {
+    Spec { reaches: Some(|_| true), ..sub(name, arity, LOGS.and(Flags::SKIP_SLOWLOG), summary) }
+}
+
+static APPLY: Spec = writing("apply", Arity::AtLeast(5), "Applies batches of a journal to slots, exactly once.");
+static FORGET: Spec = sub("forget", Arity::Exactly(3), LOGS, "Makes this shard forget a backup or a link.");
+static FUNCTIONS: Spec = writing("functions", Arity::Exactly(3), "Replaces the function libraries of a standby.");
+static HELP: Spec = sub("help", Arity::Exactly(2), Flags::LOADING.and(Flags::STALE), "Explains the subcommands.");
+static POLL: Spec = sub("poll", Arity::Exactly(2), LOOKS, "Returns the offset and the slots of this primary.");
+static POSITIONS: Spec = sub("positions", Arity::Exactly(2), LOOKS, "Returns the last batch that each slot has got.");
+static REGISTER: Spec = sub("register", Arity::Exactly(4), LOGS, "Makes this shard expect a backup or a link.");
+static RELEASE: Spec = writing("release", Arity::Exactly(2), "Lets clients write to this shard of a standby.");
+static REPORT: Spec = sub(
+    "report",
+    Arity::Exactly(5),
+    LOOKS.and(Flags::LOADING).and(Flags::STALE),
+    "Tells this server the lag of a backup or a link.",
+);
+
+pub static JOURNAL: Spec = Spec {
+    name: "journal",
+    group: Group::Server,
+    arity: Arity::AtLeast(2),
+    since: "7.2.0",
+    subcommands: &[&APPLY, &FORGET, &FUNCTIONS, &HELP, &POLL, &POSITIONS, &REGISTER, &RELEASE, &REPORT],
+    complexity: "Depends on subcommand.",
+    summary: "A container for the commands of backups and standbys.",
+    ..Spec::BLANK
+};
+
+pub(super) static RUNS: [Entry; 1] = [(&JOURNAL, &SUBCOMMANDS)];
+
+static SUBCOMMANDS: [(&str, ServerRun); 9] = [
+    ("apply", apply::apply),
+    ("forget", register),
+    ("functions", apply::functions),
+    ("help", help),
+    ("poll", poll),
+    ("positions", positions),
+    ("register", register),
+    ("release", apply::release),
+    ("report", report),
+];
+
+/// Follows a record from our primary, or from the source of a slot migration.
+pub(super) fn on_ping(cx: &mut Cx<'_, '_>, text: &[u8]) {
+    match Record::parse(text) {
+        Some(record) if cx.origin == Origin::Replication => _ = cx.data.journal.lock().logged.follow(&record),
+        Some(record @ (Record::Take { .. } | Record::Reach { .. })) if cx.session.kind == Kind::Importer => {
+            cx.data.journal.lock().log(&cx.data.replog, &record);
+        }
+        _ => {}
+    }
+}
+
+/// A request may have waited for exclusive access since it passed the gates.
+fn require_lead(cx: &Cx<'_, '_>, writes: bool) -> Outcome {
+    match cx.local.published.leads() && !(writes && cx.local.published.is_paused(true)) {
+        true => Ok(()),
+        false => Err(CommandError::text("TRYAGAIN This server is no primary now")),
+    }
+}
+
+/// With `sync-replication`, the reply waits until the offset is committed. So a journal has no write that can be lost.
+fn poll(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
+    require_lead(cx, false)?;
+    let (data, history) = (cx.data, cx.server().history.load().id());
+    let journal = data.journal.lock();
+    let keys: usize = (0..data.space.databases()).map(|db| data.space.len(Db(db as u16))).sum();
+    let promoted = journal.promoted.map(|(at, offset)| (data.mono().since(at).as_micros() as u64, offset));
+    let place = (history, data.replog.end());
+    cx.reply().bulk(&((place, promoted), (journal.service.clone(), keys as u64)).encode());
+    Ok(())
+}
+
+fn positions(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
+    require_lead(cx, false)?;
+    let journal = cx.data.journal.lock();
+    let (databases, positions) =
+        (cx.data.space.databases() as u32, journal.logged.positions_of(&journal.service.serves));
+    cx.reply().bulk(&(databases, positions).encode());
+    Ok(())
+}
+
+/// A word that can stand in a line of INFO.
+fn word(bytes: &[u8]) -> Result<String, CommandError> {
+    let is_valid =
+        (1..=LONGEST_TEXT).contains(&bytes.len()) && bytes.iter().all(|byte| byte.is_ascii_graphic() && *byte != b',');
+    let error = CommandError::text("ERR A name has 1 to 1000 printable characters, without spaces and commas");
+    is_valid.then(|| String::from_utf8_lossy(bytes).into_owned()).ok_or(error)
+}
+
+/// REGISTER name kind, and FORGET name. The reply is 1 if the name was known.
+fn register(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    require_lead(cx, true)?;
+    let (name, kind) = (word(args.at(2))?, args.get(3).map(word).transpose()?);
+    let mut journal = cx.data.journal.lock();
+    let is_known = journal.logged.registered.contains_key(&name);
+    if kind.is_some() && !is_known && journal.logged.registered.len() >= MOST_NAMES {
+        return Err(CommandError::text(
+            "ERR 64 backups and links are registered. Remove one with quorate backup forget",
+        ));
+    }
+    if kind.is_some() && !is_known {
+        journal.reports.insert(name.clone(), Report { at: cx.now.mono, lag: Duration::ZERO, problem: String::new() });
+    }
+    journal.log(&cx.data.replog, &Record::Register { name, kind });
+    drop(journal);
+    cx.data.publish(|_| {});
+    cx.reply().int(is_known.into());
+    Ok(())
+}
+
+/// REPORT name lag-ms problem
+fn report(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    let (name, lag) = (word(args.at(2))?, args.int_within(3, 0, 1 << 50, CommandError::NotInteger)?);
+    let problem = String::from_utf8_lossy(args.at(4));
+    let problem = problem.chars().take(LONGEST_TEXT).map(|c| if c.is_control() { ' ' } else { c }).collect();
+    let journal = &mut *cx.data.journal.lock();
+    journal.reports.insert(name, Report { at: cx.now.mono, lag: Duration::from_millis(lag as u64), problem });
+    journal.reports.retain(|name, _| journal.logged.registered.contains_key(name));
+    cx.reply().ok();
+    Ok(())
+}
+
+fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
+    let lines = [
+        "RELEASE",
+        "    Let clients write to this primary of a standby or of an unfinished restore, with the data that it has.",
+        "FORGET <name>",
+        "    Stop expecting the backup or link that INFO REPLICATION shows under this name.",
+        "APPLY, FUNCTIONS, POLL, POSITIONS, REGISTER, REPORT",
+        "    Used by quorate backup and quorate link.",
+    ];
+    reply_help(cx, "JOURNAL", &lines);
+    Ok(())
+}
