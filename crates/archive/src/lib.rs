@@ -5,6 +5,8 @@
 mod credentials;
 mod folder;
 mod s3;
+#[cfg(test)]
+mod tests;
 mod web;
 
 use std::fmt;

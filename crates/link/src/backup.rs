@@ -34,8 +34,10 @@ const EXAMPLES: &str = "Examples:
 #[command(name = "quorate backup", after_help = EXAMPLES)]
 enum Line {
     /// Record all writes until the process is stopped
+    #[command(after_help = "Examples:\n  quorate backup run db1:6379 s3://bucket/shop --dir spool --keep 7d")]
     Run(Run),
     /// Save one consistent instant, and end
+    #[command(after_help = "Examples:\n  quorate backup take db1:6379 backups")]
     Take {
         #[command(flatten)]
         source: Source,
@@ -44,6 +46,7 @@ enum Line {
         dir: Option<PathBuf>,
     },
     /// Show the times that can be restored
+    #[command(after_help = "Examples:\n  quorate backup list s3://bucket/shop")]
     List {
         /// A folder, or s3://BUCKET/PREFIX.
         location: String,
@@ -52,13 +55,16 @@ enum Line {
         json: bool,
     },
     /// Read the whole backup, and name each damaged or missing object
+    #[command(after_help = "Examples:\n  quorate backup check s3://bucket/shop")]
     Check {
         /// A folder, or s3://BUCKET/PREFIX.
         location: String,
     },
     /// Fill an empty deployment of any shape, or resume doing so
+    #[command(after_help = "Examples:\n  quorate backup restore s3://bucket/shop new1:6379 --before-flush")]
     Restore(Restore),
     /// Tell the servers that a stopped backup is no longer expected
+    #[command(after_help = "Examples:\n  quorate backup forget db1:6379 s3://bucket/shop")]
     Forget(Source),
 }
 

@@ -46,8 +46,10 @@ Examples:
 #[command(name = "quorate link", after_help = EXAMPLES)]
 enum Line {
     /// Run the link of one site
+    #[command(after_help = "Examples:\n  quorate link serve east-1:6379 --dir link --peer west:7400")]
     Serve(Box<Serve>),
     /// Show the role and the lag; exit with 1 if there is a problem
+    #[command(after_help = "Examples:\n  quorate link status west:7400")]
     Status {
         /// Print JSON.
         #[arg(long)]
@@ -56,8 +58,10 @@ enum Line {
         link: Remote,
     },
     /// Let the standby take the writes, without loss; the source becomes the standby
+    #[command(after_help = "Examples:\n  quorate link switch west:7400")]
     Switch(Remote),
     /// Let this site take writes, because the other one is lost
+    #[command(after_help = "Examples:\n  quorate link promote west:7400")]
     Promote {
         /// Don't ask.
         #[arg(long)]
@@ -69,10 +73,13 @@ enum Line {
         link: Remote,
     },
     /// Make a fenced site the standby; its data are replaced by a new copy
+    #[command(after_help = "Examples:\n  quorate link rejoin east:7400")]
     Rejoin(Remote),
     /// Compare the keys, functions and users of both sides while they run
+    #[command(after_help = "Examples:\n  quorate link verify west:7400")]
     Verify(Remote),
     /// Stop this link for good
+    #[command(after_help = "Examples:\n  quorate link end west:7400")]
     End {
         /// Let a standby accept writes afterwards, as a deployment of its own.
         #[arg(long)]

@@ -1,5 +1,4 @@
-//! Records a deployment into a spool. One thread drives the [`Recorder`](quorate_journal::Recorder); each primary has one for its stream, and one
-//! for its polls.
+//! Records a deployment into a spool. One thread drives the recorder; each primary has one for its stream, and one for its polls.
 
 mod decoder;
 mod driver;

@@ -55,6 +55,7 @@ mod http_requests;
 mod idle;
 mod idle_clients;
 mod jepsen;
+mod journal;
 mod kubernetes;
 mod late_messages;
 mod libraries;

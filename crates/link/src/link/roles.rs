@@ -286,7 +286,8 @@ impl Worker {
             self.late = (frame.position.batch, self.late.1 + set_aside::count_writes(&frame)?);
         }
         if self.late.1 > 0 {
-            bail!(Lasting("the old servers have taken writes since the switch. Stop their clients; quorate link end sets these writes aside".to_owned()));
+            let remedy = "Stop their clients; quorate link end sets these writes aside";
+            bail!(Lasting(format!("the old servers have taken writes since the switch. {remedy}")));
         }
         Ok(())
     }

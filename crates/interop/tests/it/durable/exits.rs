@@ -76,7 +76,7 @@ fn exempt() -> Vec<String> {
     let manual = include_str!("../../../../../docs/durable.md");
     let section = manual.split("### Commands that never wait").nth(1).unwrap().split("\n#").next().unwrap();
     let cells = section.lines().filter_map(|line| line.strip_prefix('|')?.split('|').nth(1)).skip(2);
-    cells.flat_map(|cell| cell.split(',')).map(|name| name.trim().to_lowercase()).collect()
+    cells.flat_map(|cell| cell.split(',')).map(|name| name.trim().to_lowercase().replace(' ', "|")).collect()
 }
 
 #[test]
@@ -87,8 +87,10 @@ fn no_command_of_the_table_answers_early_unless_the_manual_lists_it() {
     let all: Vec<&str> = all.split(' ').collect();
     assert!(exempt.iter().all(|name| all.contains(&name.as_str())), "the manual lists an unknown command: {exempt:?}");
     let is_container = |name: &str| all.iter().any(|other| other.starts_with(&format!("{name}|")));
-    let is_exempt =
-        |name: &str| name != "cluster|flushslot" && exempt.iter().any(|listed| name.split('|').next() == Some(listed));
+    let is_exempt = |name: &str| {
+        name != "cluster|flushslot"
+            && exempt.iter().any(|listed| name == listed || name.split('|').next() == Some(listed))
+    };
     let request = |name: &&str| {
         let Some(Reply::Array(about)) = primary.call(&["COMMAND", "INFO", name]) else { panic!("{name}") };
         let Reply::Array(fields) = &about[0] else { panic!("{name}") };

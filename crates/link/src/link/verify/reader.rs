@@ -8,11 +8,11 @@ use quorate_client::Reply;
 use quorate_journal::Catalog;
 use quorate_keyspace::Slot;
 use quorate_stdx::{Slots, UnixMs};
-use quorate_topology::Info;
+use quorate_topology::{Cluster, Info};
 
 use super::digest::digest;
 use crate::connection::{Connection, bytes, items};
-use crate::deployment::{Deployment, Facts};
+use crate::deployment::{Deployment, Facts, own_slots};
 use crate::link::message::Key;
 use crate::player::catalog::KeptUsers;
 use crate::recording::read_catalog;
@@ -110,8 +110,18 @@ impl Reader {
                 scan.cursor = bytes(cursor);
                 scan.dbs.pop_if(|_| scan.cursor == b"0");
             }
-            let still: Slots =
-                primaries.iter().filter(|now| now.process == scan.primary.process).map(|now| &now.slots).sum();
+            // The slots that we know may be a second old, and their keys may have left meanwhile.
+            let still = match scan.dbs.is_empty() && scan.primary.cluster.is_some() {
+                true => {
+                    let nodes = self.at(&scan.primary, |connection| connection.call(&["CLUSTER", "NODES"]))?;
+                    own_slots(&Cluster::read(&nodes, &Reply::Null))
+                }
+                false => Slots::all(),
+            };
+            if wanted.common(&still).is_empty() {
+                self.servers.hurry();
+                bail!("{} has other slots now", scan.primary.address);
+            }
             match scan.dbs.is_empty() {
                 true => self.scanned = self.scanned.and(&wanted.common(&still)),
                 false => self.scan = Some(scan),

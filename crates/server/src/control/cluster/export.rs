@@ -534,7 +534,7 @@ impl Work<'_> {
     fn mark_for_journal(&mut self) {
         let is_drained = self.drain.is_some_and(|upto| self.tail.position.get() >= upto) && self.progress.is_complete();
         if is_drained && self.pipe.valkey.is_none() && !std::mem::replace(&mut self.is_marked, true) {
-            journal::give(self.server, &mut self.member, &self.job, &mut self.pipe.out);
+            journal::give(self.server, &mut self.member, self.job.id, &self.job.slots, &mut self.pipe.out);
             self.copied = Some(self.pipe.sent + self.pipe.out.len() as u64);
         }
     }

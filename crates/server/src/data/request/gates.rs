@@ -29,6 +29,9 @@ const STRANGERS_TOTAL: u64 = 4 << 20;
 const HTTP_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 pub const OUT_OF_MEMORY: CommandError = CommandError::text("OOM command not allowed when used memory > 'maxmemory'.");
+const PRIMARY_DOWN: CommandError =
+    CommandError::text("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.");
+
 pub const STANDBY: CommandError = CommandError::text(
     "READONLY You can't write against a standby, or during a restore. quorate status shows the reason",
 );
@@ -263,9 +266,7 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
             return diverted;
         }
         if !replica.link_up && !replica.serves_stale && !always_has(session, command, flags, Flags::STALE) {
-            return Gate::Refused(CommandError::text(
-                "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.",
-            ));
+            return Gate::Refused(PRIMARY_DOWN);
         }
     }
     if is_kept_by_loading(published, session, command, flags) && !is_beside() {
