@@ -277,6 +277,7 @@ mod tests {
             }
             Invocation::Demo(words) => panic!("{words:?}"),
             Invocation::Migrate(words) | Invocation::Pod(words) => panic!("{words:?}"),
+            Invocation::Backup(words) | Invocation::Link(words) => panic!("{words:?}"),
             Invocation::Lock(words) | Invocation::Cluster(words) | Invocation::View(_, words) => panic!("{words:?}"),
             Invocation::Say(text) | Invocation::Refuse(text) => panic!("{text}"),
         }
