@@ -12,20 +12,23 @@ use crate::{await_that, crash, deadline, free_port, http, peers};
 pub const ACCESS_KEY: &str = "AKIAOFTHETEST";
 pub const SECRET_KEY: &str = "secret/of+the/test";
 const BUCKET: &str = "backups";
-/// The servers within the one process.
+/// The servers of SeaweedFS.
 const PARTS: [&str; 4] = ["s3", "filer", "master", "volume"];
 
 /// A server that runs until it is dropped.
 pub struct S3 {
     program: PathBuf,
+    /// All parts that hold objects.
     child: Option<Child>,
+    /// It only assigns volumes, and is never killed: after each start it refuses uploads for 15 s.
+    master: Option<Child>,
     /// The ports for HTTP and gRPC of each part.
     ports: [[u16; 2]; 4],
     place: tempfile::TempDir,
 }
 
 impl S3 {
-    /// Returns when the server takes objects, after about 3 s. Without SeaweedFS, prints a line and returns `None`.
+    /// Returns when the server takes objects, after about 15 s. Without SeaweedFS, prints a line and returns `None`.
     ///
     /// # Panics
     /// If the server does not come up.
@@ -37,7 +40,8 @@ impl S3 {
         let users =
             json!({ "identities": [{ "name": "test", "credentials": keys, "actions": ["Read", "Write", "List"] }] });
         fs::write(place.path().join("s3.json"), users.to_string()).expect("the file can be written");
-        let mut s3 = S3 { program, child: None, ports: PARTS.map(|_| [free_port(), free_port()]), place };
+        let mut s3 = S3 { program, child: None, master: None, ports: PARTS.map(|_| [free_port(), free_port()]), place };
+        s3.master = Some(s3.spawn(&["-volume=false", "-master.peers=none"]));
         s3.restart();
         Some(s3)
     }
@@ -70,34 +74,32 @@ impl S3 {
 
     /// Ends the server with SIGKILL. It keeps the objects that it has acknowledged.
     pub fn kill(&mut self) {
-        let Some(mut child) = self.child.take() else { return };
-        // The process may have ended already.
-        let _ = child.kill();
-        let _ = child.wait();
-        for (part, [_, grpc]) in PARTS.iter().zip(self.ports) {
-            // No option moves these sockets.
-            let _ = fs::remove_file(format!("/tmp/seaweedfs-{part}-grpc-{grpc}.sock"));
-        }
+        end(self.child.take());
     }
 
-    /// Kills the server if it runs, and starts it with the same ports and objects.
+    fn spawn(&self, parts: &[&str]) -> Child {
+        let mut command = Command::new(&self.program);
+        command.args(["-logtostderr", "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1"]).args(parts);
+        command.args(["-master.telemetry=false", "-volume.max=1000", "-volume.minFreeSpace=0"]);
+        command.args(["-s3.config=s3.json", "-s3.iam=false", "-s3.port.iceberg=0"]);
+        command.args(["-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock"]);
+        for (part, [port, grpc]) in PARTS.iter().zip(self.ports) {
+            command.args([format!("-{part}.port={port}"), format!("-{part}.port.grpc={grpc}")]);
+        }
+        let log = File::options().create(true).append(true).open(self.place.path().join("log"));
+        command.current_dir(&self.place).env_clear().env("HOME", self.place.path());
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.expect("the log can be opened"));
+        command.spawn().expect("SeaweedFS can be started")
+    }
+
+    /// Kills the server if it runs, and starts it with the same ports and objects. That takes about 3 s.
     ///
     /// # Panics
     /// If it does not come up.
     pub fn restart(&mut self) {
         self.kill();
-        let mut command = Command::new(&self.program);
-        command.args(["-logtostderr", "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1"]);
-        command.args(["-master.telemetry=false", "-master.peers=none", "-volume.max=1000", "-volume.minFreeSpace=0"]);
-        command.args(["-s3", "-s3.config=s3.json", "-s3.iam=false", "-s3.port.iceberg=0"]);
-        command.args(["-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock"]);
-        for (part, [port, grpc]) in PARTS.iter().zip(self.ports) {
-            command.args([format!("-{part}.port={port}"), format!("-{part}.port.grpc={grpc}")]);
-        }
-        let log = File::create(self.place.path().join("log")).expect("the log can be created");
-        command.current_dir(&self.place).env_clear().env("HOME", self.place.path());
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-        self.child = Some(command.spawn().expect("SeaweedFS can be started"));
+        let [master, grpc] = self.ports[2];
+        self.child = Some(self.spawn(&["-s3", "-master=false", &format!("-master.peers=127.0.0.1:{master}.{grpc}")]));
         let [[port, _], [filer, _], ..] = self.ports;
         await_that("SeaweedFS takes objects", || {
             if self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(Some(_)))) {
@@ -114,9 +116,19 @@ impl S3 {
     }
 }
 
+fn end(child: Option<Child>) {
+    // The process may have ended already.
+    let _ = child.map(|mut child| (child.kill(), child.wait()));
+}
+
 impl Drop for S3 {
     fn drop(&mut self) {
         self.kill();
+        end(self.master.take());
+        for (part, [_, grpc]) in PARTS.iter().zip(self.ports) {
+            // No option moves these sockets.
+            let _ = fs::remove_file(format!("/tmp/seaweedfs-{part}-grpc-{grpc}.sock"));
+        }
         if std::thread::panicking() {
             crash::show_log("SeaweedFS", &self.log());
         }
