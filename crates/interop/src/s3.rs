@@ -125,9 +125,9 @@ impl Drop for S3 {
     fn drop(&mut self) {
         self.kill();
         end(self.master.take());
-        for (part, [_, grpc]) in PARTS.iter().zip(self.ports) {
-            // No option moves these sockets.
-            let _ = fs::remove_file(format!("/tmp/seaweedfs-{part}-grpc-{grpc}.sock"));
+        // No option moves these sockets into our folder.
+        for (_, path) in self.log().lines().filter_map(|line| line.split_once("gRPC also listening on Unix socket ")) {
+            let _ = fs::remove_file(path);
         }
         if std::thread::panicking() {
             crash::show_log("SeaweedFS", &self.log());
