@@ -107,6 +107,7 @@ mod shared_settings;
 mod soak;
 mod socket_io;
 mod spanning;
+mod stalls;
 mod states;
 mod status;
 mod stored_text;
