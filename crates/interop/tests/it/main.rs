@@ -63,6 +63,7 @@ mod lineage;
 mod linearizability;
 mod local;
 mod local_resize;
+mod local_sites;
 mod lock_command;
 mod lock_node;
 mod lock_signals;
