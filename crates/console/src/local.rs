@@ -12,7 +12,6 @@ mod plan_file;
 mod readiness;
 mod resize;
 mod roster;
-mod sites;
 mod up;
 
 use std::path::PathBuf;

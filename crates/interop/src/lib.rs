@@ -35,7 +35,6 @@ mod nodes;
 pub mod peers;
 pub mod pseudo_terminal;
 pub mod router;
-pub mod s3;
 mod server;
 mod signal;
 pub mod soak;

@@ -110,7 +110,6 @@ pub(super) const LAYERS: &[Layer] = &[
     layer(
         "quorate-interop",
         Only(&[
-            "quorate-archive",
             "quorate-client",
             "quorate-redlock",
             "quorate-cluster",
