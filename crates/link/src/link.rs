@@ -1,4 +1,4 @@
-//! `quorate link`: keeps a standby at another site, or follows a deployment that is to be replaced.
+//! `quorate link`: keeps a standby at another site, or migrates from Redis or Valkey.
 //!
 //! One thread does the work of the site's role (`roles.rs`). Others talk to the other link (`peer.rs`), and take the operator's
 //! orders (`orders.rs`). They meet in `state.rs`.

@@ -1,4 +1,4 @@
-//! Stops the writes of single primaries: those of this site, and after a promotion those of the other one, whose link may be dead.
+//! Stops the writes of single primaries. A promoted link also does this at the other site, because the link there may be dead.
 
 use anyhow::Result;
 use quorate_journal::Position;

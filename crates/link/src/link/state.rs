@@ -1,4 +1,4 @@
-//! What the threads of a link share, and the part of it that survives a restart.
+//! The state that the threads of a link share, and the part of it that survives a restart.
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Write as _};
