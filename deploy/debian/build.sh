@@ -22,7 +22,7 @@ done
 install -Dm640 "$root/deploy/debian/main.conf" "$tree/etc/quorate/main.conf"
 doc=$tree/usr/share/doc/quorate
 install -Dm644 -t "$doc" "$root/README.md" "$root/deploy/debian/copyright"
-install -Dm644 -t "$doc/examples" "$root"/deploy/debian/examples/*.conf
+install -Dm644 -t "$doc/examples" "$root"/deploy/debian/examples/*
 if [ -n "${SBOM:-}" ]; then
     install -Dm644 "$SBOM" "$doc/sbom.cdx.json"
 fi
@@ -50,7 +50,7 @@ Architecture: $arch
 Maintainer: The Quorate developers <quorate@example.invalid>
 Installed-Size: $(du -sk "$tree/usr" | cut -f1)
 Depends: libc6 (>= 2.34), libstdc++6, adduser
-Recommends: redis-tools
+Recommends: redis-tools, ca-certificates
 Section: database
 Priority: optional
 Description: Redis-compatible server, Sentinel, cluster and majority locks

@@ -31,7 +31,8 @@ FROM docker.io/library/debian:bookworm-slim
 RUN groupadd --system --gid 999 quorate && useradd --system --uid 999 --gid quorate --home-dir /data quorate \
  && mkdir /data && chown quorate:quorate /data
 # The chart of commit 582cc95 asks Kubernetes with curl, and users may update the image before the chart.
-RUN apt-get update && apt-get install -y --no-install-recommends curl && rm -rf /var/lib/apt/lists/*
+# Backups in S3 need the public CAs.
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates curl && rm -rf /var/lib/apt/lists/*
 COPY --from=build /quorate /usr/local/bin/quorate
 # Existing scripts and Helm charts start Redis' programs by these names.
 RUN cd /usr/local/bin && for name in redis-server redis-sentinel redis-check-rdb redis-check-aof; do ln -s quorate "$name"; done
@@ -39,7 +40,7 @@ COPY deploy/docker/entrypoint.sh /usr/local/bin/entrypoint.sh
 VOLUME /data
 WORKDIR /data
 USER quorate
-EXPOSE 6379 16379 26379 7379 9121
+EXPOSE 6379 16379 26379 7379 7400 9121
 STOPSIGNAL SIGTERM
 # Tests this process alone: a fault of another node must not restart it.
 HEALTHCHECK --interval=5s --timeout=3s --start-period=30s CMD ["sh", "-c", "quorate status --live --quiet 127.0.0.1:${PORT:-6379}"]

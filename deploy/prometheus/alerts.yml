@@ -107,6 +107,41 @@ groups:
         annotations:
           summary: "{{ $value }} slots have a failed owner, according to {{ $labels.instance }}"
           description: "No replica has taken over these slots. Start the failed nodes."
+      - alert: QuorateBackupStalled
+        # Each server repeats the last report that it got, so the lowest figure of a deployment counts.
+        expr: min by (job, namespace, app_kubernetes_io_instance, name) (quorate_backup_age_seconds) > 60
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The backup {{ $labels.name }} is {{ $value | humanizeDuration }} old"
+          description: >-
+            Newer writes can't be restored. Read the log of quorate backup run.
+            {{ with printf "quorate_journal_problem{job=%q,namespace=%q,name=%q}" $labels.job $labels.namespace $labels.name | query
+            }}It reports: {{ . | first | label "problem" }}{{ end }}
+      - alert: QuorateLinkStalled
+        expr: min by (job, namespace, app_kubernetes_io_instance, name, kind) (quorate_link_lag_seconds) > 30
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The standby of {{ $labels.name }} is {{ $value | humanizeDuration }} behind"
+          description: >-
+            A promotion would lose the newer writes. Run quorate link status at both sites.
+            {{ with printf "quorate_journal_problem{job=%q,namespace=%q,name=%q}" $labels.job $labels.namespace $labels.name | query
+            }}It reports: {{ . | first | label "problem" }}{{ end }}
+      - alert: QuorateJournalSilent
+        expr: min by (job, namespace, app_kubernetes_io_instance, name, kind) (quorate_journal_silent_seconds) > 15
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The {{ $labels.kind }} {{ $labels.name }} has not reported for {{ $value | humanizeDuration }}"
+          description: "Its process has ended, hangs, or reaches no server. Start quorate backup run or quorate link serve."
+      - alert: QuorateReadOnly
+        expr: quorate_journal_read_only{reason!="standby"} == 1
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} refuses writes, and is no standby ({{ $labels.reason }})"
+          description: "A restore is unfinished, or the other site has taken over. quorate status names the way out."
       - alert: SentinelFindsPrimaryDown
         expr: redis_sentinel_master_status{master_status=~"odown|sdown"} == 0
         for: 1m

@@ -4,7 +4,7 @@
 //! | --- | --- | --- |
 //! | apt | Debian's Redis 7.0.15, Tcl, HAProxy, valgrind, Chromium, promtool, systemd-nspawn | the system |
 //! | debootstrap | a minimal Debian with systemd | `target/peers/debian` |
-//! | micromamba | [`ENVIRONMENTS`]: newer servers, Kubernetes, Helm, cargo-deny, oxlint | `target/peers/<environment>` |
+//! | micromamba | [`ENVIRONMENTS`]: newer servers, Kubernetes, Helm, SeaweedFS, cargo-deny, oxlint | `target/peers/<environment>` |
 //! | pip | client libraries, Prometheus' parser, PyYAML, the schemas of Kubernetes, Ruff | `target/peers/py` |
 //! | npm | client libraries, axe-core, the schemas of the Prometheus Operator | `target/peers/node` |
 //!
@@ -72,6 +72,7 @@ const ENVIRONMENTS: &[(&str, &[(&str, &str)])] = &[
     ("redis-8.8", &[("redis-server", "8.8.0")]),
     ("valkey-9.1", &[("valkey-server", "9.1.0")]),
     ("kubernetes", &[("etcd", "3.4.16"), ("kubernetes-client", "1.34.3"), ("kubernetes-server", "1.34.3")]),
+    ("seaweedfs", &[("seaweedfs", "4.18")]),
     (TOOLS, &[("cargo-deny", "0.19.0"), ("kubernetes-helm", "4.1.3"), ("oxlint", "1.2.0")]),
 ];
 const TOOLS: &str = "tools";
@@ -141,6 +142,7 @@ const PEERS: &[Peer] = &[
     Peer { name: "redis-server", find: of_conda, from: Origin::Conda("redis-8.8") },
     Peer { name: "valkey-server", find: of_conda, from: Origin::Conda("valkey-9.1") },
     Peer { name: "kube-apiserver", find: of_conda, from: Origin::Conda("kubernetes") },
+    Peer { name: "weed", find: of_conda, from: Origin::Conda("seaweedfs") },
     Peer { name: "cargo-deny", find: of_conda, from: Origin::Conda(TOOLS) },
     Peer { name: "helm", find: of_conda, from: Origin::Conda(TOOLS) },
     Peer { name: "oxlint", find: of_conda, from: Origin::Conda(TOOLS) },

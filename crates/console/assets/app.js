@@ -58,6 +58,7 @@ function render() {
     draw();
   });
   panels.jobs(state, draw);
+  panels.journals(state);
   panels.balance(state, actions.request);
   by("actions").hidden = !state.actions;
   views.allow(state.actions);

@@ -18,6 +18,14 @@ export function problems(state, all, toggle) {
     rest > 0 && h("div", { class: "problem more" }, h("button", { class: "link-button", type: "button", onclick: toggle }, all ? "Show fewer" : `Show ${rest} more`)));
 }
 
+// The age of each backup and the lag of each link, and why they grow.
+export function journals(state) {
+  const all = state.journals ?? [];
+  by("journals").hidden = !all.length;
+  by("journals-note").textContent = state.read_only ? `read-only: ${state.read_only}` : "";
+  show(by("journals-list"), all, all.map((one) => [h("dt", {}, `${one.kind} ${one.name}`), h("dd", { class: one.stalled && "bad" }, one.summary)]));
+}
+
 // The automatic balance, as its coordinator reports it. `request` plans an action.
 export function balance(state, request) {
   const reports = state.nodes.filter((node) => node.state === "up").map((node) => node.cluster?.balance).filter(Boolean);

@@ -1,8 +1,8 @@
 //! A topology as JSON, for `quorate status --json` and the page. Fields may be added, but never removed.
 
 use quorate_topology::{
-    Address, Cluster, Facts, Group, Health, HealthVerdict, Make, Node, Part, Problem, Role, State, Topology, Watched,
-    Work,
+    Address, Cluster, Facts, Group, Health, HealthVerdict, Journal, Make, Node, Part, Problem, ReadOnly, Role, State,
+    Topology, Watched, Work,
 };
 use serde_json::{Value, json};
 
@@ -20,6 +20,20 @@ pub(crate) fn topology(topology: &Topology, health: &Health) -> Value {
         })).collect::<Vec<_>>(),
         "nodes": topology.nodes.values().map(|one| node(topology, one)).collect::<Vec<_>>(),
         "groups": topology.groups().iter().map(group).collect::<Vec<_>>(),
+        "read_only": topology.read_only().map(ReadOnly::word),
+        "journals": topology.journals().into_iter().map(journal).collect::<Vec<_>>(),
+    })
+}
+
+fn journal(journal: &Journal) -> Value {
+    json!({
+        "name": journal.name,
+        "kind": journal.kind.word(),
+        "lag_seconds": journal.lag.map(|lag| lag.as_secs_f64()),
+        "silent_seconds": journal.silence.as_secs_f64(),
+        "problem": journal.problem,
+        "stalled": journal.is_stalled(),
+        "summary": journal.summary(),
     })
 }
 

@@ -12,6 +12,7 @@ mod plan_file;
 mod readiness;
 mod resize;
 mod roster;
+mod sites;
 mod up;
 
 use std::path::PathBuf;

@@ -9,7 +9,7 @@ mod endpoint;
 mod table;
 
 use quorate_topology::recovery::Copy;
-use quorate_topology::{Info, Watched};
+use quorate_topology::{Info, Journal, JournalKind, ReadOnly, Watched};
 
 pub use endpoint::{Told, start};
 
@@ -51,6 +51,7 @@ pub fn page(said: &Said, format: Format) -> String {
         fixed(info, field, &mut page);
     }
     sync_set(info, &mut page);
+    journals(info, &mut page);
     keyspace(info, &mut page);
     replicas(info, &mut page);
     commands(info, &mut page);
@@ -122,6 +123,36 @@ fn sync_set(info: &Info, page: &mut Encoder) {
         let help = "Whether writes wait because of sync-replication, with the reason as a label.";
         page.family("quorate_sync_repl_writes_wait", Kind::Gauge, help)
             .sample(&[("reason", reason)], f64::from(reason != "none"));
+    }
+}
+
+/// Writes the state of backups and links. Their age or lag is absent until this server has had a report.
+fn journals(info: &Info, page: &mut Encoder) {
+    let journals = Journal::list(info);
+    let lags = || journals.iter().filter_map(|it| Some((it, it.lag?.as_secs_f64())));
+    let mut family = page.family("quorate_backup_age_seconds", Kind::Gauge, "Age of the backup's newest instant.");
+    for (it, age) in lags().filter(|(it, _)| it.kind == JournalKind::Backup) {
+        family.sample(&[("name", &it.name)], age);
+    }
+    let mut family = page.family("quorate_link_lag_seconds", Kind::Gauge, "Age of the standby's newest instant.");
+    for (it, lag) in lags().filter(|(it, _)| it.kind != JournalKind::Backup) {
+        family.sample(&[("name", &it.name), ("kind", it.kind.word())], lag);
+    }
+    let mut family =
+        page.family("quorate_journal_silent_seconds", Kind::Gauge, "Time since the backup or link reported.");
+    for it in &journals {
+        family.sample(&[("name", &it.name), ("kind", it.kind.word())], it.silence.as_secs_f64());
+    }
+    let mut family =
+        page.family("quorate_journal_problem", Kind::Gauge, "Why the age or lag grows, as a label; always 1.");
+    for (it, problem) in journals.iter().filter_map(|it| Some((it, it.problem.as_ref()?))) {
+        // This port needs no password, so the text ends before the name of a key.
+        let problem = problem.split_inclusive("the key ").next().unwrap_or_default();
+        family.sample(&[("name", &it.name), ("kind", it.kind.word()), ("problem", problem)], 1.0);
+    }
+    if let Some(reason) = ReadOnly::of(info) {
+        page.family("quorate_journal_read_only", Kind::Gauge, "Why clients can't write, as a label; always 1.")
+            .sample(&[("reason", reason.word())], 1.0);
     }
 }
 

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use quorate_topology::{
-    Address, Facts, Group, Health, HealthVerdict, Node, Part, Role, Shard, SlotRange, State, Topology,
+    Address, Facts, Group, Health, HealthVerdict, Journal, Node, Part, ReadOnly, Role, Shard, SlotRange, State,
+    Topology,
 };
 
 use crate::json;
@@ -45,6 +46,7 @@ pub(crate) fn report(topology: &Topology, health: &Health) -> String {
     if !strangers.is_empty() {
         add(&mut text, "unknown", &strangers);
     }
+    add_journals(&mut text, &topology.journals());
     if !health.problems.is_empty() {
         let rows: Vec<Vec<String>> = health
             .problems
@@ -77,11 +79,24 @@ pub(crate) fn report(topology: &Topology, health: &Health) -> String {
 pub(crate) fn conclusion(topology: &Topology, health: &Health) -> String {
     let (all, live) = (topology.nodes.len(), topology.live().count());
     let nodes = if all == live { counted(all as u64, "node") } else { format!("{live} of {all} nodes answer") };
+    let nodes = match topology.read_only() {
+        Some(ReadOnly::Standby) => format!("{nodes}, a read-only standby"),
+        Some(_) => format!("{nodes}, read-only"),
+        None => nodes,
+    };
     match (health.verdict, health.problems.len()) {
         (HealthVerdict::Healthy, _) if !health.warnings.is_empty() => format!("healthy: {nodes}, with warnings"),
         (HealthVerdict::Healthy, _) => format!("healthy: {nodes}, nothing is wrong"),
         (verdict, 1) => format!("{}: {nodes}, one problem", json::verdict(verdict)),
         (verdict, count) => format!("{}: {nodes}, {count} problems", json::verdict(verdict)),
+    }
+}
+
+fn add_journals(text: &mut String, journals: &[&Journal]) {
+    let row =
+        |journal: &&Journal| vec![journal.kind.word().to_owned(), plain(&journal.name), plain(&journal.summary())];
+    if !journals.is_empty() {
+        add(text, "backups and links", &Vec::from_iter(journals.iter().map(row)));
     }
 }
 

@@ -49,6 +49,9 @@ pub(crate) struct Options {
     /// Test only whether these processes answer, even with an error; the exit status is 0 or 3.
     #[arg(long, conflicts_with = "json")]
     live: bool,
+    /// Leave backups, restores and links out of the verdict, for scripts that wait between restarts.
+    #[arg(long, conflicts_with = "live")]
+    nodes_only: bool,
     #[command(flatten)]
     folder: RosterFolder,
     #[command(flatten)]
@@ -66,7 +69,7 @@ pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
     let explored = watch.until("exploring the deployment", Explorer::is_settled);
     let is_whole = tokio::time::timeout(timeout, explored).await.is_ok();
     let topology = watch.explorer().topology();
-    let health = topology.health();
+    let health = if options.nodes_only { topology.health_of_nodes() } else { topology.health() };
     if options.json {
         println!("{:#}", json::topology(topology, &health));
     } else if !options.quiet {

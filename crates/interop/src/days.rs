@@ -9,6 +9,7 @@
 //! | `site.rs` | the operator's means: start, stop, tools, waiting |
 //! | `planned.rs`, `membership.rs`, `restore.rs`, `accidents.rs` | the steps |
 //! | `checks.rs`, `survival.rs`, `oracles.rs` | observe the deployment, and judge the observations |
+//! | `offsite.rs`, `services.rs` | the backup and the standby, and their processes |
 //! | `play.rs`, `shrink.rs` | play one day, and make a failed one smaller |
 //!
 //! The model, the oracles, the drawing and the shrinking are pure functions.
@@ -22,11 +23,13 @@ mod directives;
 mod draw;
 mod membership;
 mod model;
+mod offsite;
 mod oracles;
 mod outage;
 mod planned;
 mod play;
 mod restore;
+mod services;
 mod shrink;
 mod site;
 mod survival;

@@ -35,6 +35,7 @@ mod nodes;
 pub mod peers;
 pub mod pseudo_terminal;
 pub mod router;
+pub mod s3;
 mod server;
 mod signal;
 pub mod soak;

@@ -11,7 +11,7 @@ use crate::server::{binary, free_port};
 pub struct Ports {
     /// Port of the first server.
     pub base: u16,
-    _given: Vec<UdpSocket>,
+    _given: Vec<Vec<UdpSocket>>,
 }
 
 impl Ports {
@@ -20,12 +20,18 @@ impl Ports {
     /// # Panics
     /// If 1000 tries find none.
     pub fn find() -> Ports {
+        Ports::find_at(&[0])
+    }
+
+    /// Finds a free range at each of these distances from the base.
+    fn find_at(offsets: &[u16]) -> Ports {
         for _ in 0..1000 {
             let base = free_port() / 100 * 100;
             // The test of the tutorials replaces ports such as 7000 in their text, so no port here may contain one. The
             // bus ports, which are 10000 higher, must stay below the ports of outgoing connections.
             let is_apart = !matches!(base / 1000 % 10, 6..=8) && base < 22_000;
-            if let Some(given) = is_apart.then(|| taken(base)).flatten() {
+            let take = |offset| is_apart.then(|| taken(base + offset)).flatten();
+            if let Some(given) = offsets.iter().map(take).collect() {
                 return Ports { base, _given: given };
             }
         }
@@ -56,6 +62,13 @@ impl Local {
     /// If there is no room for the folder, or no range of ports is free.
     pub fn empty() -> Local {
         Local { place: tempfile::tempdir().expect("a temporary directory can be created"), ports: Ports::find() }
+    }
+
+    /// Like [`Local::empty`], with ports for a second site and both links.
+    pub fn for_two_sites() -> Local {
+        let mut local = Local::empty();
+        local.ports = Ports::find_at(&[0, 100, 400, 500]);
+        local
     }
 
     /// Starts a deployment with `quorate up` and `words`, and waits until it works.
@@ -97,7 +110,11 @@ impl Local {
 
 impl Drop for Local {
     fn drop(&mut self) {
-        let homes = std::fs::read_dir(self.place().join("quorate-local")).into_iter().flatten().flatten();
+        let homes = ["quorate-local", "quorate-local/site-2"]
+            .into_iter()
+            .flat_map(|site| std::fs::read_dir(self.place().join(site)))
+            .flatten()
+            .flatten();
         let logs: Vec<_> =
             homes.map(|home| (home.file_name(), std::fs::read_to_string(home.path().join("log")))).collect();
         // This fails if nothing runs there.

@@ -1,9 +1,11 @@
 //! `quorate migrate check`: examines a running Redis or Valkey deployment, and lists what would block its migration.
 //!
 //! It sends only commands that read. `discovery` finds the servers, and `examination` asks each of them.
+//! `link` adds the needs of `quorate link serve --from`. They have a verdict of their own, because a replica can migrate without them.
 
 mod discovery;
 mod examination;
+mod link;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -11,6 +13,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::{CommandFactory as _, Parser, Subcommand};
 use serde::Serialize;
+use serde_json::json;
 
 use crate::node::{AccessOptions, address};
 
@@ -69,6 +72,9 @@ enum Command {
         /// Look at no more than about NUM keys of each database (default: all).
         #[arg(long, value_name = "NUM")]
         max_keys: Option<u64>,
+        /// Let the exit status say whether quorate link serve --from will work with this login.
+        #[arg(long)]
+        link: bool,
     },
 }
 
@@ -87,7 +93,8 @@ enum Severity {
 struct Finding {
     severity: Severity,
     server: String,
-    /// `keys`, `commands`, `directives`, `users`, `functions`, `modules` or `server`.
+    /// `keys`, `commands`, `directives`, `users`, `functions`, `modules` or `server`. For a link also `rights`, `slots`,
+    /// `databases` and `backlog`.
     topic: &'static str,
     text: String,
 }
@@ -113,24 +120,39 @@ pub fn run(words: &[OsString], target: &dyn Target) -> ExitCode {
 
 /// Prints the findings, and returns the worst severity.
 fn check(line: CommandLine, target: &dyn Target) -> Result<Option<Severity>> {
-    let Command::Check { server, max_keys } = line.command;
-    let (servers, mut findings) = discovery::find(address(&server)?, &line.access.credentials()?)?;
+    let Command::Check { server, max_keys, link: is_for_link } = line.command;
+    let credentials = line.access.credentials()?;
+    let (mut servers, mut findings) = discovery::find(address(&server)?, &credentials)?;
     let names: Vec<String> = servers.iter().map(|server| server.node.address.to_string()).collect();
+    // This comes first, because a server may close an idle connection during the scan of another one.
+    let mut of_link = link::examine(&mut servers, credentials.user.as_deref().unwrap_or("default"));
     for mut server in servers {
         findings.extend(examination::examine(&mut server, target, max_keys.unwrap_or(u64::MAX)));
     }
-    findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
-    let worst = findings.first().map(|finding| finding.severity);
+    for list in [&mut findings, &mut of_link] {
+        list.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+    }
+    // A link carries no directives.
+    let shared = findings.iter().filter(|finding| finding.topic != "directives");
+    let worst_of_link = shared.chain(&of_link).map(|finding| finding.severity).max();
+    let worst = if is_for_link { worst_of_link } else { findings.first().map(|finding| finding.severity) };
     if line.json {
-        let is_ready = worst <= Some(Severity::Note);
-        println!("{:#}", serde_json::json!({ "ready": is_ready, "servers": names, "findings": findings }));
+        let is_ready = |worst| worst <= Some(Severity::Note);
+        let link = json!({ "ready": is_ready(worst_of_link), "findings": of_link });
+        println!("{:#}", json!({ "ready": is_ready(worst), "servers": names, "findings": findings, "link": link }));
         return Ok(worst);
     }
     println!(">>> Checked {}", names.join(", "));
-    for Finding { severity, server, topic, text } in &findings {
-        let label = format!("{severity:?}").to_uppercase();
+    let all = findings.iter().map(|it| ("", it)).chain(of_link.iter().map(|it| ("LINK ", it)));
+    for (way, Finding { severity, server, topic, text }) in all {
+        let label = format!("{way}{severity:?}").to_uppercase();
         // Names come from the servers' clients, and must not control the terminal.
         println!("[{label}] {server} {topic}: {}", text.replace(char::is_control, " "));
+    }
+    match worst_of_link {
+        None | Some(Severity::Note) => println!(">>> quorate link serve --from can follow this deployment."),
+        Some(Severity::Unchecked) => println!(">>> The check for quorate link serve --from is incomplete."),
+        Some(Severity::Blocker) => println!(">>> quorate link serve --from needs the blockers removed."),
     }
     match worst {
         None | Some(Severity::Note) => println!("[OK] Nothing blocks the migration."),

@@ -8,6 +8,7 @@ use crate::activity::{Totals, Work};
 use crate::address::Address;
 use crate::cluster::{Cluster, MOST_TEXTS};
 use crate::info::{Info, part};
+use crate::journal::{Journal, ReadOnly};
 use crate::question::Question;
 use crate::recovery::Copy;
 use crate::refusal::Refusal;
@@ -151,6 +152,9 @@ pub struct Facts {
     /// It runs with `sync-replication`.
     pub is_durable: bool,
     pub copy: Copy,
+    /// The backups and links that it expects.
+    pub journals: Vec<Journal>,
+    pub read_only: Option<ReadOnly>,
     /// Subscribers to the hellos of Sentinels. Most of them are Sentinels.
     pub listeners: u64,
     /// The primaries that a Sentinel watches. Empty for a server.
@@ -199,6 +203,8 @@ impl Facts {
             sync_lagging: info.number("sync_repl_lagging_members"),
             sync_members: info.get("sync_repl_members").map(|_| info.number("sync_repl_members")),
             copy: Copy::read(&info),
+            journals: Journal::list(&info),
+            read_only: ReadOnly::of(&info),
             listeners: listeners(answers),
             watched: if part == Part::Sentinel { watched(answers) } else { Vec::new() },
             cluster: (part == Part::ClusterNode).then(|| {

@@ -8,6 +8,7 @@ use crate::address::Address;
 use crate::cluster::{Cluster, SLOTS};
 use crate::facts::{Attached, Facts, Make, Part, Role};
 use crate::groups::{Group, Shard};
+use crate::journal::{Journal, ReadOnly};
 use crate::node::{Fault, Node, State, Topology};
 use crate::recovery;
 use crate::sentinel::Watched;
@@ -70,6 +71,14 @@ impl Findings {
         self.0.insert(Problem { verdict, node: node.cloned(), text: text.into() });
     }
 
+    fn into_health(self) -> Health {
+        let (warnings, mut problems): (Vec<Problem>, Vec<Problem>) =
+            self.0.into_iter().partition(|problem| problem.verdict == HealthVerdict::Healthy);
+        problems.sort_by(|a, b| b.verdict.cmp(&a.verdict).then_with(|| a.cmp(b)));
+        let verdict = problems.first().map_or(HealthVerdict::Healthy, |worst| worst.verdict);
+        Health { verdict, problems, warnings }
+    }
+
     fn add_danger(&mut self, Danger { text, is_of_placement, breaks_promise }: Danger) {
         match is_of_placement {
             true => {
@@ -84,8 +93,24 @@ impl Findings {
 }
 
 impl Topology {
-    /// Finds the problems of the deployment.
+    /// Finds the problems of the deployment, with those of its backups and links.
     pub fn health(&self) -> Health {
+        let mut found = self.judge_nodes();
+        for text in self.journals().into_iter().filter_map(Journal::complaint) {
+            found.add(HealthVerdict::Degraded, None, text);
+        }
+        if let Some(text) = self.read_only().and_then(ReadOnly::complaint) {
+            found.add(HealthVerdict::Down, None, text);
+        }
+        found.into_health()
+    }
+
+    /// Leaves out backups, restores and links. Operations wait for this, so that a broken bucket or a lost site can't hold them up.
+    pub fn health_of_nodes(&self) -> Health {
+        self.judge_nodes().into_health()
+    }
+
+    fn judge_nodes(&self) -> Findings {
         let mut found = Findings::default();
         for node in self.nodes.values() {
             self.judge_node(node, &mut found);
@@ -110,11 +135,7 @@ impl Topology {
             let text = if self.nodes.is_empty() { "there is no node to ask" } else { "no node answered" };
             found.add(HealthVerdict::Unreachable, None, text);
         }
-        let (warnings, mut problems): (Vec<Problem>, Vec<Problem>) =
-            found.0.into_iter().partition(|problem| problem.verdict == HealthVerdict::Healthy);
-        problems.sort_by(|a, b| b.verdict.cmp(&a.verdict).then_with(|| a.cmp(b)));
-        let verdict = problems.first().map_or(HealthVerdict::Healthy, |worst| worst.verdict);
-        Health { verdict, problems, warnings }
+        found
     }
 
     fn judge_node(&self, node: &Node, found: &mut Findings) {

@@ -67,6 +67,51 @@ networkPolicy:
   # Pods that may connect as clients.
   clients:
     - podSelector: { matchLabels: { quorate-client: "true" } }
+  # Addresses or pods that may connect to the link, such as `- ipBlock: { cidr: 203.0.113.0/24 }` for the other site.
+  links: []
+
+# A pod that records all writes, so that any instant can be restored.
+backup:
+  enabled: false
+  # s3://BUCKET/PREFIX, or with `claim` a folder such as /backup/shop.
+  location: ""
+  # Name of a Secret whose keys become variables, such as AWS_REGION, and files in /etc/quorate-secret.
+  secret: ""
+  # Name of a service account that has a role in AWS, in place of keys.
+  serviceAccount: ""
+  # Name of a PersistentVolumeClaim to mount at /backup, in place of a bucket.
+  claim: ""
+  # How far back a restore can go. If it is empty, nothing is deleted.
+  keep: 7d
+  # More options of `quorate backup run`, such as [--full-every, 12h].
+  options: []
+  # The most data that wait for the upload. The pod's volume needs more than twice that. An upgrade can't change `size`.
+  maxJournal: 10gb
+  size: 25Gi
+  # If it is empty, those of a server.
+  resources: {}
+
+# A pod that connects this deployment with a standby at another site, or fills it from Redis or Valkey.
+link:
+  enabled: false
+  # HOST:PORT of the other site's link.
+  peer: ""
+  # Begin as the standby. Afterwards the pod's volume remembers the role.
+  standby: false
+  # In place of `peer`: HOST:PORT of a server or Sentinel to migrate from.
+  from: ""
+  # Name of a Secret with QUORATE_LINK_SECRET, and QUORATE_FROM_AUTH if `from` needs it. Its keys are also files in /etc/quorate-secret.
+  secret: ""
+  # Name of a Secret with `tls.crt`, `tls.key`, and the CAs of both sites in `ca.crt`. If it is empty, `tls.secret`.
+  tlsSecret: ""
+  # The Service at which the other site reaches port 7400.
+  service: { type: ClusterIP, annotations: {} }
+  # More options of `quorate link serve`, such as [--from-user, NAME].
+  options: []
+  # As for the backup.
+  maxJournal: 10gb
+  size: 25Gi
+  resources: {}
 
 dashboard:
   enabled: true

@@ -110,6 +110,7 @@ pub(super) const LAYERS: &[Layer] = &[
     layer(
         "quorate-interop",
         Only(&[
+            "quorate-archive",
             "quorate-client",
             "quorate-redlock",
             "quorate-cluster",

@@ -1,5 +1,7 @@
 //! `quorate chaos` and `quorate down`: disturb and end the processes of a local deployment.
 
+use std::path::{Path, PathBuf};
+
 use anyhow::{Result, bail, ensure};
 use quorate_resp::Reply;
 use quorate_topology::Fault;
@@ -7,7 +9,7 @@ use rustix::process::Signal;
 
 use super::deployment::{self, BUS};
 use super::folder::{Folder, Process};
-use super::{DeploymentFolder, Down};
+use super::{DeploymentFolder, Down, sites};
 use crate::connection::NodeConnection;
 
 #[derive(clap::Parser)]
@@ -42,10 +44,11 @@ pub(crate) enum Chaos {
             can't simulate a slow or lossy network. Only nodes of Quorate support it.\n\n\
             Examples:\n  \
             quorate chaos partition server-1                 cuts off one node\n  \
-            quorate chaos partition server-1 sentinel-1      cuts off two nodes together"
+            quorate chaos partition server-1 sentinel-1      cuts off two nodes together\n  \
+            quorate chaos partition site-1                   with --sites 2: neither link reaches the other site"
     )]
     Partition {
-        /// Names or ports of the nodes.
+        /// Names or ports of the nodes, or the name of a site.
         #[arg(required = true)]
         nodes: Vec<String>,
         #[command(flatten)]
@@ -58,23 +61,33 @@ pub(crate) enum Chaos {
 
 #[derive(clap::Args)]
 pub(crate) struct Node {
-    /// Name or port of the node, or `primary` for the first server that is one.
+    /// Name or port of the node, or `primary` for the first server that is one. With two sites also `site-1`, or `site-2/NODE`.
     node: String,
     #[command(flatten)]
     folder: DeploymentFolder,
 }
 
-pub(crate) async fn play(chaos: Chaos) -> Result<u8> {
-    match chaos {
-        Chaos::List { folder } => {
-            let folder = Folder::open(&folder.dir)?;
-            let row = |process: &Process| {
-                let address = format!("127.0.0.1:{}", process.port);
-                vec![process.name.clone(), address, state(&folder, process).to_owned()]
-            };
-            let rows: Vec<Vec<String>> = folder.processes.iter().map(row).collect();
-            crate::text::table(&rows).iter().for_each(|line| println!("{line}"));
+pub(crate) async fn play(mut chaos: Chaos) -> Result<u8> {
+    let (names, dir) = match &mut chaos {
+        Chaos::List { folder } => (&mut [][..], &mut folder.dir),
+        Chaos::Partition { nodes, folder } => (&mut nodes[..], &mut folder.dir),
+        Chaos::Kill(it) | Chaos::Pause(it) | Chaos::Heal(it) => {
+            (std::slice::from_mut(&mut it.node), &mut it.folder.dir)
         }
+    };
+    let paths = sites::paths(dir);
+    for (site, path) in sites::NAMES.into_iter().zip(&paths).filter(|_| paths.len() > 1) {
+        if names == [site] {
+            return play_site(&chaos, site, path, &paths[0]).await.map(|()| 0);
+        }
+        let prefix = format!("{site}/");
+        if names.iter().all(|name| name.starts_with(&prefix)) {
+            names.iter_mut().for_each(|name| name.replace_range(..prefix.len(), ""));
+            dir.clone_from(path);
+        }
+    }
+    match chaos {
+        Chaos::List { .. } => list(&paths)?,
         Chaos::Kill(node) => signal(&node, Signal::KILL, "was killed").await?,
         Chaos::Pause(node) => signal(&node, Signal::STOP, "is paused").await?,
         Chaos::Partition { nodes, folder } => {
@@ -98,13 +111,64 @@ pub(crate) async fn play(chaos: Chaos) -> Result<u8> {
     Ok(0)
 }
 
+/// Disturbs or heals the whole site in the folder `path`. `first` is the folder of the first site.
+async fn play_site(chaos: &Chaos, name: &str, path: &Path, first: &Path) -> Result<()> {
+    let mut site = Folder::open(path)?;
+    let signal_all =
+        |signal| site.processes.iter().filter(|it| site.runs(it)).try_for_each(|it| site.signal(it, signal));
+    match chaos {
+        Chaos::List { .. } => {}
+        Chaos::Kill(_) => {
+            signal_all(Signal::KILL)?;
+            site.processes.iter().try_for_each(Process::await_end)?;
+            println!("{name} was killed");
+        }
+        Chaos::Pause(_) => {
+            signal_all(Signal::STOP)?;
+            println!("{name} is paused");
+        }
+        Chaos::Partition { .. } => {
+            sites::set_cut_off(first, true)?;
+            println!("{name} is cut off from the other site; clients still reach both");
+        }
+        Chaos::Heal(_) => {
+            sites::set_cut_off(first, false)?;
+            heal_all(&mut site).await?;
+            println!("{name} is running, and reaches the other site");
+        }
+    }
+    Ok(())
+}
+
+/// Starts, resumes and reconnects all processes of one site.
+pub(super) async fn heal_all(site: &mut Folder) -> Result<()> {
+    site.revive().await?;
+    site.processes.iter_mut().for_each(|process| process.side = 0);
+    site.save()?;
+    require_all(&divide(site).await?)
+}
+
+fn list(paths: &[PathBuf]) -> Result<()> {
+    let mut rows = Vec::new();
+    for (site, path) in sites::NAMES.into_iter().zip(paths) {
+        let folder = Folder::open(path)?;
+        for process in &folder.processes {
+            let name = if paths.len() > 1 { format!("{site}/{}", process.name) } else { process.name.clone() };
+            rows.push(vec![name, format!("127.0.0.1:{}", process.port), state(&folder, process).to_owned()]);
+        }
+    }
+    crate::text::table(&rows).iter().for_each(|line| println!("{line}"));
+    Ok(())
+}
+
 fn state(folder: &Folder, process: &Process) -> &'static str {
-    match (folder.runs(process), folder.is_paused(process), process.side) {
+    let is_cut_off = process.side != 0 || process.name == sites::LINK && sites::is_cut_off(&folder.path);
+    match (folder.runs(process), folder.is_paused(process), is_cut_off) {
         (false, ..) => "is down",
-        (true, true, 0) => "is paused",
-        (true, true, _) => "is paused and cut off",
-        (true, false, 0) => "runs",
-        (true, false, _) => "is cut off",
+        (true, true, false) => "is paused",
+        (true, true, true) => "is paused and cut off",
+        (true, false, false) => "runs",
+        (true, false, true) => "is cut off",
     }
 }
 
@@ -134,10 +198,11 @@ async fn signal(node: &Node, signal: Signal, what: &str) -> Result<()> {
 }
 
 pub(crate) async fn down(options: Down) -> Result<u8> {
-    let folder = Folder::open(&options.folder.dir)?;
-    println!("{} processes were stopped", folder.end_all()?);
+    let mut all =
+        sites::paths(&options.folder.dir).iter().map(|path| Folder::open(path)).collect::<Result<Vec<_>>>()?;
+    println!("{} processes were stopped", sites::end_all(all.iter())?);
     if options.delete {
-        folder.delete()?;
+        all.remove(0).delete()?;
     }
     Ok(0)
 }

@@ -11,6 +11,8 @@ use quorate_operator::ProgressBar;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
+use super::sites;
+
 const LIST: &str = "nodes.json";
 /// How long a process may take to end after SIGTERM.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -67,6 +69,11 @@ impl Folder {
         Ok(Folder { path, processes: Vec::new() })
     }
 
+    /// Whether a process has ever been started in this folder.
+    pub(super) fn exists(path: &Path) -> bool {
+        path.join(LIST).is_file()
+    }
+
     /// Opens the folder of an existing deployment.
     pub(super) fn open(path: &Path) -> Result<Folder> {
         let list = path.join(LIST);
@@ -110,7 +117,7 @@ impl Folder {
     }
 
     pub(super) fn delete(self) -> Result<()> {
-        ensure!(self.path.join(LIST).is_file(), "can't delete {}: it is not a deployment", self.path.display());
+        ensure!(Folder::exists(&self.path), "can't delete {}: it is not a deployment", self.path.display());
         fs::remove_dir_all(&self.path).with_context(|| format!("can't delete {}", self.path.display()))
     }
 
@@ -135,6 +142,9 @@ impl Folder {
         let (program, arguments) = argv.split_first().context("the list of processes names no program")?;
         let mut command = Command::new(program);
         command.args(arguments).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
+        if name == sites::LINK {
+            sites::log_in(self, &mut command)?;
+        }
         let child = command.spawn().with_context(|| format!("can't start {program}"))?;
         let pid = i32::try_from(child.id()).context("the PID is out of range")?;
         self.processes.retain(|process| process.name != name);
@@ -143,6 +153,26 @@ impl Folder {
         self.processes.push(Process { name: name.to_owned(), port, pid, started, argv, source, side: 0 });
         self.processes.sort_by_key(|process| process.port);
         self.save()
+    }
+
+    /// Starts each process that has ended, and resumes the others. A link needs its servers, so it starts when they answer.
+    pub(super) async fn revive(&mut self) -> Result<()> {
+        let (nodes, others): (Vec<_>, Vec<_>) = self.processes.iter().cloned().partition(|it| it.source.is_some());
+        nodes.iter().try_for_each(|node| self.revive_one(node))?;
+        for node in &nodes {
+            super::deployment::ask(self, node.port, &["INFO", "server"]).await?;
+        }
+        others.iter().try_for_each(|other| self.revive_one(other))
+    }
+
+    fn revive_one(&mut self, process: &Process) -> Result<()> {
+        let Process { name, port, argv, source, .. } = process;
+        if self.runs(process) {
+            return self.signal(process, Signal::CONT);
+        }
+        std::net::TcpListener::bind(("127.0.0.1", *port))
+            .with_context(|| format!("can't listen at port {port}, which {name} needs"))?;
+        self.start(name, *port, argv.clone(), source.clone())
     }
 
     /// The password that the servers were started with.
@@ -201,7 +231,7 @@ impl Folder {
         self.end_each([process].into_iter()).map(drop)
     }
 
-    fn end_each<'a>(&self, processes: impl Iterator<Item = &'a Process>) -> Result<usize> {
+    pub(super) fn end_each<'a>(&self, processes: impl Iterator<Item = &'a Process>) -> Result<usize> {
         let running: Vec<&Process> = processes.filter(|process| self.runs(process)).collect();
         let mut refusal = None;
         for process in &running {

@@ -4,7 +4,8 @@ use quorate_topology::{Facts, Topology};
 
 /// Whether the deployment has no problem, and no change is under way. Without `needs_replicas`, a primary may lack one.
 pub(super) fn is_ready(topology: &Topology, needs_replicas: bool) -> bool {
-    let is_well = topology.health().problems.iter().all(|problem| !needs_replicas && problem.lacks_only_a_replica());
+    let is_well =
+        topology.health_of_nodes().problems.iter().all(|problem| !needs_replicas && problem.lacks_only_a_replica());
     is_well
         && topology
             .live()

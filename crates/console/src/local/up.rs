@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail, ensure};
+use quorate_topology::Explorer;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::deployment::{Deployment, Plan, Strategy};
+use super::deployment::{Deployment, Plan, Strategy, here};
 use super::resize::{MOST_SERVERS, Resize, resize};
-use super::{DeploymentFolder, FOLDER};
+use super::{DeploymentFolder, FOLDER, chaos, sites};
 
 /// Milliseconds of silence after which a node counts as failed.
 const SILENCE: u32 = 5000;
@@ -31,6 +32,7 @@ const USUAL_PORT: u16 = 6379;
                   quorate up sentinel --nodes 5        a primary, four replicas and three Sentinels\n  \
                   quorate up sentinel --durable        no acknowledged write is lost\n  \
                   quorate up cluster -- --hz 50        with a directive for each server\n  \
+                  quorate up --sites 2                 with a standby, and the links between both\n  \
                   quorate up redlock --foreground      until Ctrl+C\n  \
                   quorate up add --nodes 2             adds servers to the deployment that runs\n  \
                   quorate up remove server-4           takes one out\n  \
@@ -46,6 +48,9 @@ pub(crate) struct Up {
     /// Number of servers (default: 6 for cluster, 5 for redlock, otherwise 3).
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(MOST_SERVERS)))]
     nodes: Option<u16>,
+    /// Number of sites; the second one is a standby of the same kind, 100 ports higher.
+    #[arg(long, default_value_t = 1, conflicts_with = "binary", value_parser = clap::value_parser!(u16).range(1..=2))]
+    sites: u16,
     /// Port of the first server; the others follow, and Sentinels begin 1000 ports higher.
     #[arg(long, default_value_t = FIRST_PORT, value_parser = clap::value_parser!(u16).range(1..=50_000))]
     port: u16,
@@ -81,6 +86,49 @@ pub(crate) async fn up(mut options: Up) -> Result<u8> {
     if let Some(order) = options.resize.take() {
         return resize(order).await;
     }
+    let mut signals = [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?];
+    let earlier = sites::open(&options.folder.dir);
+    let resumes = earlier.is_some();
+    let mut all = earlier.map_or_else(|| create(&mut options), Ok)?;
+    ensure!(
+        options.strategy.is_none_or(|strategy| strategy == all[0].plan.strategy),
+        "{} has another kind of deployment; set another --dir or run quorate down --delete",
+        options.folder.dir.display()
+    );
+    let start = async {
+        match &mut all[..] {
+            [deployment] => launch(&options, deployment).await,
+            both if resumes => resume_sites(&options, both).await,
+            both => launch_sites(&options, both).await,
+        }
+    };
+    let launched = tokio::select! {
+        launched = start => launched,
+        () = interrupted(&mut signals) => Err(anyhow!("interrupted")),
+    };
+    let folder = &all[0].folder;
+    if let Err(error) = launched {
+        // The sites have data, and their repair needs running nodes.
+        ensure!(!resumes, "{error:#}. The processes keep running; quorate down stops them");
+        let outcome = match sites::end_all(all.iter().map(|site| &site.folder)) {
+            Ok(_) => "All nodes were stopped".to_owned(),
+            Err(why) => format!("Some nodes may still run ({why:#})"),
+        };
+        let [.., (down, _)] = commands(&options.folder.dir);
+        bail!("{error:#}. {outcome}; their logs are in {}. Before you try again: {down}", folder.path.display())
+    }
+    if options.foreground {
+        println!("\nCtrl+C stops all nodes");
+        interrupted(&mut signals).await;
+        // Other commands may have restarted processes meanwhile.
+        let now = sites::open(&options.folder.dir).unwrap_or(all);
+        println!("{} processes were stopped", sites::end_all(now.iter().map(|site| &site.folder))?);
+    }
+    Ok(0)
+}
+
+/// Checks the options, and creates the folder of each site.
+fn create(options: &mut Up) -> Result<Vec<Deployment>> {
     if options.strategy.is_none() {
         ensure!(
             options.binary.is_none(),
@@ -113,34 +161,22 @@ pub(crate) async fn up(mut options: Up) -> Result<u8> {
         silence: Some(SILENCE),
         is_self_forming: options.self_forming,
     };
-    let mut signals = [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?];
-    let plain_port = plain_port(&options, strategy)?;
-    let mut deployment = Deployment::create(plan, &options.folder.dir)?;
-    deployment.plain_port = plain_port;
-    let launched = tokio::select! {
-        launched = launch(&options, count, &mut deployment) => launched,
-        () = interrupted(&mut signals) => Err(anyhow!("interrupted")),
-    };
-    let folder = deployment.folder;
-    if let Err(error) = launched {
-        let outcome = match folder.end_all() {
-            Ok(_) => "All nodes were stopped".to_owned(),
-            Err(why) => format!("Some nodes may still run ({why:#})"),
-        };
-        let [.., (down, _)] = commands(&options.folder.dir);
-        bail!("{error:#}. {outcome}; their logs are in {}. Before you try again: {down}", folder.path.display())
+    let plain_port = plain_port(options, strategy)?;
+    let path = &options.folder.dir;
+    let mut all = if options.sites == 1 { vec![Deployment::create(plan, path)?] } else { sites::create(plan, path)? };
+    for (site, index) in all.iter_mut().zip(0..) {
+        site.plain_port = plain_port.and_then(|port| port.checked_add(index));
     }
-    if options.foreground {
-        println!("\nCtrl+C stops all nodes");
-        interrupted(&mut signals).await;
-        println!("{} processes were stopped", folder.end_all()?);
-    }
-    Ok(0)
+    Ok(all)
 }
 
 /// The plain port that the servers share. A deployment at other ports may run beside another one, and leaves the usual port to that.
 fn plain_port(options: &Up, strategy: Strategy) -> Result<Option<u16>> {
-    let listen = |port| std::net::TcpListener::bind(("127.0.0.1", port));
+    // A second site takes the next port.
+    let listen = |first: u16| {
+        let bind = |port| std::net::TcpListener::bind(("127.0.0.1", port)).map(drop).map_err(|error| (port, error));
+        (first..=u16::MAX).take(options.sites.into()).try_for_each(bind)
+    };
     let Some(port) = options.plain_port else {
         let fits = strategy != Strategy::Redlock && options.binary.is_none() && options.port == FIRST_PORT;
         let is_free = || options.dashboard != Some(USUAL_PORT) && listen(USUAL_PORT).is_ok();
@@ -148,7 +184,7 @@ fn plain_port(options: &Up, strategy: Strategy) -> Result<Option<u16>> {
             (fits && !super::directives::may_define_users(&options.directives) && is_free()).then_some(USUAL_PORT)
         );
     };
-    if let (1.., Err(error)) = (port, listen(port)) {
+    if let (1.., Err((port, error))) = (port, listen(port)) {
         bail!("can't listen at port {port}: {error}; choose another with --plain-port");
     }
     Ok(Some(port).filter(|port| *port > 0))
@@ -168,9 +204,9 @@ fn durable_directives(strategy: Strategy, nodes: u16) -> Result<Vec<&'static str
 }
 
 /// Starts all processes, and waits until the deployment is healthy.
-async fn launch(options: &Up, count: u16, deployment: &mut Deployment) -> Result<()> {
+async fn launch(options: &Up, deployment: &mut Deployment) -> Result<()> {
     if deployment.plan.strategy == Strategy::Cluster {
-        println!("Forming a cluster of {count} nodes");
+        println!("Forming a cluster of {} nodes", deployment.plan.nodes);
     }
     deployment.launch().await?;
     let (is_healthy, state) = deployment.await_health(Duration::from_secs(options.within)).await;
@@ -193,6 +229,75 @@ async fn launch(options: &Up, count: u16, deployment: &mut Deployment) -> Result
     }
     let rows = commands(&options.folder.dir).map(|(command, effect)| vec![command, format!("# {effect}")]);
     println!("\n{}", crate::text::table(&rows).join("\n"));
+    Ok(())
+}
+
+async fn launch_sites(options: &Up, both: &mut [Deployment]) -> Result<()> {
+    println!("Starting two sites");
+    for site in &mut *both {
+        site.launch().await?;
+    }
+    await_sites(options, both).await?;
+    sites::link(both, Duration::from_secs(options.within)).await?;
+    present_sites(options, both).await
+}
+
+async fn resume_sites(options: &Up, both: &mut [Deployment]) -> Result<()> {
+    println!("Resuming the two sites in {}, with the options of their first start", options.folder.dir.display());
+    sites::set_cut_off(&options.folder.dir, false)?;
+    for site in &mut *both {
+        chaos::heal_all(&mut site.folder).await?;
+    }
+    await_sites(options, both).await?;
+    // A fenced site keeps its problem until the user lets it rejoin.
+    sites::await_links(both, Duration::from_secs(options.within), |_| true).await?;
+    present_sites(options, both).await
+}
+
+async fn await_sites(options: &Up, both: &[Deployment]) -> Result<()> {
+    for (name, site) in sites::NAMES.into_iter().zip(both) {
+        let (is_healthy, state) = site.await_health(Duration::from_secs(options.within)).await;
+        if !is_healthy {
+            print!("{state}");
+            bail!("{name} is not healthy after {} s; on a slow machine, raise --within", options.within);
+        }
+    }
+    Ok(())
+}
+
+/// Prints the state of both sites, and the steps through the loss of the one that takes writes.
+async fn present_sites(options: &Up, both: &mut [Deployment]) -> Result<()> {
+    let mut source = 0;
+    for (index, site) in both.iter_mut().enumerate() {
+        let (_, topology) = site.explore(Duration::from_secs(options.within), Explorer::is_settled).await;
+        print!("\n{}: {}", sites::NAMES[index], crate::report::report(&topology, &topology.health()));
+        println!("\n{}", how_to_connect(&site.plan));
+        if let Some(port) = topology.live().map(|(_, facts)| facts.plain_ports[0]).find(|port| *port > 0) {
+            println!("As one server, for any client: redis://127.0.0.1:{port}");
+        }
+        if let Some(line) = site.serve_dashboard().await? {
+            println!("{line}");
+        }
+        if topology.read_only().is_none() {
+            source = index;
+        }
+    }
+    let (folder, old) = (&options.folder.dir, sites::NAMES[source]);
+    let (name, more) = invocation(folder);
+    let [of_source, of_standby] = [source, 1 - source].map(|index| here(sites::link_port(&both[index].plan)));
+    let steps = [
+        (format!("status --dir {}", quoted(&folder.join(sites::NAMES[1]))), "shows site-2 again"),
+        (format!("link status {of_standby}"), "shows the standby's lag"),
+        (format!("chaos partition {old}{more}"), "separates the sites"),
+        (format!("link promote {of_standby} --yes"), "lets the standby take writes"),
+        (format!("chaos heal {old}{more}"), "the old site returns, and is fenced"),
+        (format!("link rejoin {of_source}"), "makes it the standby"),
+        (format!("link switch {of_source}"), "reverses the direction without loss"),
+        (format!("down --delete{more}"), "stops both sites and deletes their data"),
+    ];
+    let rows = steps.map(|(words, effect)| vec![format!("{name} {words}"), format!("# {effect}")]);
+    println!("\nexport QUORATE_LINK_SECRET=$(cat {})", quoted(&folder.join(sites::SECRET)));
+    println!("{}", crate::text::table(&rows).join("\n"));
     Ok(())
 }
 
@@ -222,17 +327,23 @@ async fn interrupted([interrupt, terminate]: &mut [Signal; 2]) {
 
 /// The commands to continue with, and their effects. They work as they are, also if this program is not on the PATH.
 fn commands(folder: &Path) -> [(String, &'static str); 4] {
-    let name = match std::env::current_exe().and_then(|own| own.canonicalize()) {
-        Ok(own) if !is_on_path(&own) => quoted(&own),
-        _ => "quorate".to_owned(),
-    };
-    let more = if folder == Path::new(FOLDER) { String::new() } else { format!(" --dir {}", quoted(folder)) };
+    let (name, more) = invocation(folder);
     [
         (format!("{name} status{more}"), "shows this report again"),
         (format!("{name} up add{more}"), "adds a server"),
         (format!("{name} chaos kill server-1{more}"), "kills a node"),
         (format!("{name} down --delete{more}"), "stops all nodes and deletes their data"),
     ]
+}
+
+/// The word that starts this program, and the option for the folder if it needs one.
+fn invocation(folder: &Path) -> (String, String) {
+    let name = match std::env::current_exe().and_then(|own| own.canonicalize()) {
+        Ok(own) if !is_on_path(&own) => quoted(&own),
+        _ => "quorate".to_owned(),
+    };
+    let more = if folder == Path::new(FOLDER) { String::new() } else { format!(" --dir {}", quoted(folder)) };
+    (name, more)
 }
 
 /// Whether a shell starts this program when it reads `quorate`.

@@ -141,6 +141,9 @@ impl Site {
             if Instant::now() > deadline {
                 return Ok(Some(violation));
             }
+            if matches!(truth, Truth::Healthy) {
+                self.obey_link()?;
+            }
             self.sleep(Duration::from_secs(1))?;
         }
         Ok(None)
@@ -311,18 +314,26 @@ impl Site {
     /// Judges the memory, the descriptors and the log of each process.
     pub(super) fn judge_processes(&self, age: Duration) -> Done {
         let hosts = &self.deployment.hosts;
-        let judge = |host: &usize| {
-            let folder = format!("/proc/{}", hosts.pid(*host)?);
+        let usage = |pid: u32, log| {
+            let folder = format!("/proc/{pid}");
             let status = std::fs::read_to_string(format!("{folder}/status")).ok()?;
             let kibibytes = |name| {
                 status.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse::<u64>().ok())
             };
             let memory = kibibytes("VmHWM:")?.saturating_sub(kibibytes("RssFile:")?) << 10;
             let descriptors = std::fs::read_dir(format!("{folder}/fd")).ok()?.count();
-            oracles::process(*host, &Usage { memory, descriptors, log: hosts.log(*host) }, age)
-                .or_else(|| oracles::resident(*host, memory).filter(|_| self.model.has(Setting::Cache)))
+            Some(Usage { memory, descriptors, log })
         };
-        self.deployment.nodes.keys().find_map(judge).map_or(Ok(()), Err)
+        let judge = |host: &usize| {
+            let usage = usage(hosts.pid(*host)?, hosts.log(*host))?;
+            oracles::process(&format!("the process on host {host}"), &usage, age)
+                .or_else(|| oracles::resident(*host, usage.memory).filter(|_| self.model.has(Setting::Cache)))
+        };
+        let of_service = self
+            .services
+            .iter()
+            .find_map(|(name, it)| oracles::process(name, &usage(it.child.id(), self.log_of(name))?, age));
+        self.deployment.nodes.keys().find_map(judge).or(of_service).map_or(Ok(()), Err)
     }
 
     /// Stops the clients, and judges the copies.

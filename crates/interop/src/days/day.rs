@@ -83,6 +83,10 @@ pub enum Setting {
     Databases,
     /// `primary-lease-wait 90`, as in the chart.
     LongLeaseWait,
+    /// `quorate backup run` records the day, which ends with a restore.
+    Backup,
+    /// Two links keep a standby at a second site.
+    Standby,
     /// A cache at `maxmemory`. A client keeps writing to it, with values of changing sizes.
     Cache,
     /// `timeout 2`, and workers that wait longer for their jobs.

@@ -11,6 +11,9 @@ use crate::faults::deployment::{PLAIN_OFFSET, Role};
 
 /// The user of clients and tools, if there are several users.
 pub(super) const ADMIN: &str = "admin";
+/// The users of a backup and of a link.
+pub(super) const RECORDER: &str = "recorder";
+pub(super) const LINK: &str = "link";
 pub(super) const SENTINEL_PASSWORD: &str = "password-of-sentinels";
 /// The directive `timeout`.
 pub(super) const IDLE: Duration = Duration::from_secs(2);
@@ -22,6 +25,16 @@ pub(super) fn persistence(kind: Option<Setting>) -> [(&'static str, &'static str
         ("appendfsync", if kind == Some(Always) { "always" } else { "everysec" }),
         ("appendonly", if matches!(kind, Some(Everysec | Always)) { "yes" } else { "no" }),
     ]
+}
+
+/// backup.md and standby.md: the users of the day's backup and links, with their least rights. Other servers than this
+/// build refuse a rule for JOURNAL.
+pub(super) fn offsite_users(model: &Model, has_journal: bool) -> Vec<(&'static str, String)> {
+    let journal = if has_journal { " +journal" } else { "" };
+    let records = format!("+psync +replconf +info +ping{journal} +cluster|nodes +acl|list +function|dump");
+    let links = format!("{records} +acl|setuser +acl|deluser +acl|save +config|get +config|rewrite +wait");
+    let users = [(Backup, (RECORDER, records)), (Standby, (LINK, links))].into_iter();
+    users.filter(|(setting, _)| model.has(*setting) && model.has(Users)).map(|(_, user)| user).collect()
 }
 
 /// What the directives of one process depend on.
@@ -43,6 +56,13 @@ impl Process<'_> {
     pub(super) fn lines(&self) -> String {
         let mut lines = if self.role == Role::Sentinel { self.of_sentinel() } else { self.of_server() };
         lines.extend(self.of_tls());
+        for (user, rights) in offsite_users(self.model, self.is_quorate && !self.is_released) {
+            let is_sentinel = self.role == Role::Sentinel;
+            let password =
+                if is_sentinel && self.model.has(SentinelPassword) { SENTINEL_PASSWORD } else { self.password };
+            let rights = if is_sentinel { "+ping +info +sentinel" } else { &rights };
+            lines.push(format!("user {user} on >{password} {rights}"));
+        }
         lines.into_iter().map(|line| line + "\n").collect()
     }
 

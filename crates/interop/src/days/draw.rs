@@ -15,6 +15,8 @@ use crate::faults::Topology;
 
 /// Attempts to draw a day, or a step, before the restrictions count as impossible.
 const ATTEMPTS: usize = 1000;
+/// These fit every day. They are drawn last, so a seed gives the same day with and without them.
+const OFFSITE: [Setting; 2] = [Setting::Backup, Setting::Standby];
 
 /// Limits what is drawn.
 #[derive(Debug, Clone, clap::Args)]
@@ -78,7 +80,10 @@ pub fn draw(seed: u64, restrictions: &Restrictions) -> Result<Day, String> {
         let steps = steps(&mut rng, model.clone(), restrictions)?;
         Some(Day { topology: model.topology, settings: model.settings, steps })
     });
-    day.ok_or_else(|| "no day fits these options; allow more topologies, settings or actions".to_owned())
+    let mut day = day.ok_or("no day fits these options; allow more topologies, settings or actions")?;
+    let drawn = OFFSITE.into_iter().filter(|setting| rng.below(100) < percent(*setting, restrictions.pressure));
+    day.settings.extend(drawn.filter(|setting| !restrictions.without.contains(setting)));
+    Ok(day)
 }
 
 /// A seed that follows from the present commit.
@@ -135,6 +140,7 @@ fn deployment(rng: &mut Rng, restrictions: &Restrictions) -> Option<Model> {
     let is_single = |setting: &&Setting| !ALTERNATIVES.iter().any(|group| group.contains(setting));
     let singles = Setting::value_variants().iter().filter(is_single).map(std::slice::from_ref);
     let mut groups: Vec<&[Setting]> = singles.chain(ALTERNATIVES).collect();
+    groups.retain(|group| !OFFSITE.contains(&group[0]));
     // Of two settings that exclude each other, the earlier one stays.
     groups.sort_by_key(|group| group[0].is_pressure() != restrictions.pressure);
     for group in groups {

@@ -33,6 +33,10 @@ pub enum Oracle {
     Process,
     /// A cache evicts only what its writes need, and `maxmemory` bounds its resident memory.
     Cache,
+    /// The backup is intact, and its restore equals the deployment.
+    Backup,
+    /// The standby equals the deployment and refuses writes, also after a switch.
+    Standby,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -170,6 +174,18 @@ pub(super) fn copies(shards: &[Vec<Copy>]) -> Option<Violation> {
     })
 }
 
+/// All that a deployment holds, whatever its shape: a description of each key, and one of the functions.
+pub(super) type Contents = BTreeMap<String, String>;
+
+/// Compares a restore or a standby with its original. The error names the first difference.
+pub(super) fn equality(original: &Contents, copy: &Contents) -> Result<(), String> {
+    let differs = |name: &&String| original.get(*name) != copy.get(*name);
+    let differing: BTreeSet<&String> = original.keys().chain(copy.keys()).filter(differs).collect();
+    let Some(first) = differing.first() else { return Ok(()) };
+    let [wanted, found] = [original, copy].map(|contents| contents.get(*first).map_or("absent", String::as_str));
+    Err(format!("{} of {} items differ: {first} is {found} instead of {wanted}", differing.len(), original.len()))
+}
+
 /// The state of a deployment, as the other oracles see it.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Truth<'a> {
@@ -206,7 +222,7 @@ pub(super) struct Usage {
 }
 
 /// Judges a process after this much of the day.
-pub(super) fn process(host: usize, usage: &Usage, age: Duration) -> Option<Violation> {
+pub(super) fn process(name: &str, usage: &Usage, age: Duration) -> Option<Violation> {
     let text = match usage.log.lines().find(|line| line.contains("panicked at")) {
         Some(line) => format!("has a panic in its log: {line}"),
         None if usage.memory > MEMORY_MAX => format!("uses {} MiB", usage.memory >> 20),
@@ -216,7 +232,7 @@ pub(super) fn process(host: usize, usage: &Usage, age: Duration) -> Option<Viola
         }
         None => return None,
     };
-    violated(Oracle::Process, format!("the process on host {host} {text}"))
+    violated(Oracle::Process, format!("{name} {text}"))
 }
 
 /// Judges the peak of a server's resident memory, in bytes, in a day with a cache.
@@ -305,6 +321,14 @@ mod tests {
     }
 
     #[test]
+    fn a_restore_may_neither_lack_nor_add_nor_change_a_key() {
+        let [one, other] = ["1", "2"].map(|value| Contents::from([("k".to_owned(), value.to_owned())]));
+        assert_eq!(equality(&one, &one), Ok(()));
+        assert!(equality(&one, &other).unwrap_err().ends_with("k is 2 instead of 1"));
+        assert!(equality(&one, &Contents::new()).is_err() && equality(&Contents::new(), &one).is_err());
+    }
+
+    #[test]
     fn status_must_agree_with_the_truth_and_give_a_reason() {
         let (dead, problem) = (Truth::Lacks(["10.0.0.1:6379", "n0.test"]), ["n0.test:6379 does not answer".to_owned()]);
         assert_eq!((status(Truth::Healthy, Some(0), &[]), status(dead, Some(1), &problem)), (None, None));
@@ -329,7 +353,7 @@ mod tests {
 
     #[test]
     fn a_panic_and_growth_are_violations() {
-        let judge = |usage| oracle(process(0, &usage, Duration::from_secs(10)));
+        let judge = |usage| oracle(process("backup", &usage, Duration::from_secs(10)));
         assert_eq!(judge(Usage::default()), None);
         for usage in [
             Usage { memory: 1 << 30, ..Usage::default() },

@@ -4,7 +4,7 @@ use quorate_client::Reply;
 
 use super::clients::LIMITS;
 use super::day::{Setting, Step, Target};
-use super::directives::{SENTINEL_PASSWORD, persistence};
+use super::directives::{SENTINEL_PASSWORD, offsite_users, persistence};
 use super::site::{Done, Site};
 use crate::deployment::NAME;
 use crate::faults::Topology;
@@ -150,8 +150,13 @@ impl Site {
             site.deployment.nodes.entry(host).and_modify(|node| node.1 = new.clone());
             if was_foreign {
                 site.adopt(host)?;
-            } else if site.deployment.role(host) == Role::Server && site.model.needs_login_at_sentinels() {
-                site.edit(host, "sentinel-login-pass", SENTINEL_PASSWORD)?;
+            } else if site.deployment.role(host) == Role::Server {
+                if site.model.needs_login_at_sentinels() {
+                    site.edit(host, "sentinel-login-pass", SENTINEL_PASSWORD)?;
+                }
+                for (user, rights) in offsite_users(&site.model, true) {
+                    site.edit(host, &format!("user {user}"), &format!("on >{} {rights}", site.password))?;
+                }
             }
             Ok(())
         })

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::day::{Action, Day, Setting, Step};
 use super::model::Loss;
+use super::offsite::Plan;
 use super::oracles::{Oracle, Violation};
 use super::site::{Builds, Done, Site};
 
@@ -101,7 +102,8 @@ pub fn play(day: &Day, builds: &Builds, folder: &Path) -> Result<Outcome, String
         reported = site.violations.len();
         failure.is_none()
     };
-    let done = begin(&mut site);
+    let plan = Plan::of(day);
+    let done = begin(&mut site, plan);
     let mut goes_on = conclude(&mut site, None, done);
     let set_up = site.deployment.hosts.lan.journal.script().len();
     for (index, step) in day.steps.iter().copied().enumerate() {
@@ -113,6 +115,13 @@ pub fn play(day: &Day, builds: &Builds, folder: &Path) -> Result<Outcome, String
     }
     if goes_on {
         let done = site.judge_copies();
+        goes_on = conclude(&mut site, None, done);
+    }
+    if goes_on {
+        // The backup comes last, so that it also records a switch.
+        let done = site.judge_standby(plan).map_err(|failure| Violation { oracle: Oracle::Standby, ..failure });
+        conclude(&mut site, None, done);
+        let done = site.judge_backup(plan).map_err(|failure| Violation { oracle: Oracle::Backup, ..failure });
         conclude(&mut site, None, done);
     }
     let script = site.deployment.hosts.lan.journal.script();
@@ -133,7 +142,7 @@ pub fn play(day: &Day, builds: &Builds, folder: &Path) -> Result<Outcome, String
     })
 }
 
-fn begin(site: &mut Site) -> Done {
+fn begin(site: &mut Site, plan: Plan) -> Done {
     site.open()?;
     site.fill()?;
     let hosts: Vec<String> = (0..site.deployment.client_host())
@@ -142,6 +151,7 @@ fn begin(site: &mut Site) -> Done {
         .collect();
     site.note(format!("write {} &", hosts.join(" ")));
     site.clients.start(&site.deployment, &site.model);
+    site.open_offsite(plan)?;
     site.await_clients()?;
     site.clients.record().notices.clear();
     Ok(())
@@ -162,6 +172,11 @@ fn take(site: &mut Site, step: Step, day: &Day) -> Done {
     site.has_accident =
         step.action.is_accident() && step.action != Action::NewAddresses || step.accident == Some(Action::LoseData);
     step.accident.inspect(|accident| site.schedule(step, *accident));
+    site.may_have_shrunk |= site.has_accident
+        || step.accident.is_some()
+        || step.action == Action::Restore
+        || promise.loss == Loss::Everything;
+    site.schedule_kills(step);
     act(site, step)?;
     site.model = after;
     // Clients must not notice a planned step, so there the cut comes afterwards.

@@ -21,6 +21,13 @@ start() {
     echo $! > "host$1.pid"
 }
 
+# serve NAME HOST COMMAND... starts or restarts a further process on a host. `signal` and `ended` take its name.
+serve() {
+    [ -e "host$1.pid" ] && { signal KILL "$1"; ended "$1"; }
+    ip netns exec "$NET-$2" unshare -m sh -c "$NAMED" "$D/hosts" "${@:3}" >> "$1.log" 2>&1 &
+    echo $! > "host$1.pid"
+}
+
 # signal NAME HOST
 signal() { kill "-$1" "$(cat "host$2.pid")"; }
 

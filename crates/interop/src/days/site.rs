@@ -16,11 +16,13 @@ use super::day::{Day, Setting, Step, Target};
 use super::directives::{ADMIN, Process, SENTINEL_PASSWORD};
 use super::model::{Model, spare_hosts};
 use super::oracles::{Oracle, Violation};
+use super::services::Services;
 use crate::certificates::Authority;
 use crate::faults::Topology;
 use crate::faults::deployment::{Deployment, Layout, Program, Role};
 use crate::faults::fault::Fault;
 use crate::faults::journal::quoted;
+use crate::router::Directory;
 
 /// Time limit for a tool, and for each condition that is awaited. The balance replaces a dead replica after 30 s.
 pub(super) const LIMIT: Duration = Duration::from_secs(45);
@@ -54,6 +56,11 @@ pub(super) struct Interruption {
 
 pub(super) struct Site {
     pub(super) clients: Clients,
+    pub(super) services: Services,
+    /// The servers of the second site.
+    pub(super) standby: Option<Directory>,
+    /// Whether a step so far may have started a server without most of its keys.
+    pub(super) may_have_shrunk: bool,
     pub(super) deployment: Deployment,
     pub(super) model: Model,
     pub(super) builds: Builds,
@@ -98,6 +105,9 @@ impl Site {
         };
         let mut site = Site {
             clients: Clients::default(),
+            services: Services::new(),
+            standby: None,
+            may_have_shrunk: false,
             deployment: Deployment::create(layout)?,
             authority: model.has_tls().then(Authority::new),
             model,
@@ -163,7 +173,9 @@ impl Site {
     pub(super) fn issue_certificate(&self) -> Result<(), String> {
         let Some(authority) = &self.authority else { return Ok(()) };
         authority.issue("node");
-        for name in ["ca.crt", "node.crt", "node.key"] {
+        let names = vec![self.deployment.name(self.deployment.client_host())];
+        authority.issue_for("link", names);
+        for name in ["ca.crt", "node.crt", "node.key", "link.crt", "link.key"] {
             fs::copy(authority.file(name), self.file(name)).map_err(|error| format!("{name}: {error}"))?;
         }
         self.deployment.directory.lock().tls = Some(authority.client(Some("node")));
@@ -174,6 +186,12 @@ impl Site {
         let folder = self.deployment.hosts.path().display();
         let options = format!(" --tls --cacert {folder}/ca.crt --cert {folder}/node.crt --key {folder}/node.key");
         if self.model.has_tls() { options } else { String::new() }
+    }
+
+    /// The options with which a tool reaches the servers. It logs in as `user` if the day has users.
+    pub(super) fn access(&self, user: &str) -> String {
+        let user = if self.model.has(Setting::Users) { format!(" --user {user}") } else { String::new() };
+        user + &self.tls_options()
     }
 
     /// Gives clients and tools the present password.
@@ -196,10 +214,13 @@ impl Site {
     }
 
     /// The variables with the passwords for tools.
-    fn passwords(&self, login: &[String]) -> Vec<(&'static str, String)> {
+    pub(super) fn passwords(&self, login: &[String]) -> Vec<(&'static str, String)> {
         let of_sentinels =
             self.model.has(Setting::SentinelPassword).then(|| ("QUORATE_SENTINEL_AUTH", SENTINEL_PASSWORD.to_owned()));
-        login.last().map(|password| ("REDISCLI_AUTH", password.clone())).into_iter().chain(of_sentinels).collect()
+        let of_links =
+            self.model.has(Setting::Standby).then(|| ("QUORATE_LINK_SECRET", "the-secret-of-these-links".to_owned()));
+        let of_servers = login.last().map(|password| ("REDISCLI_AUTH", password.clone()));
+        [of_servers, of_sentinels, of_links].into_iter().flatten().collect()
     }
 
     /// Writes a new configuration file for a process that joins `primary`.
@@ -267,9 +288,10 @@ impl Site {
         Ok(())
     }
 
-    /// Sleeps, and lets the interruption begin or end if it is due.
+    /// Sleeps, and lets the interruption and the kills of services begin or end if they are due.
     pub(super) fn sleep(&mut self, time: Duration) -> Done {
         std::thread::sleep(time);
+        self.tend_services()?;
         let now = Instant::now();
         match &mut self.interruption {
             Some(accident) if accident.ends.is_none() && now >= accident.begins => {
@@ -362,15 +384,19 @@ impl Site {
     }
 
     fn tool_words(&self, line: &str) -> Vec<String> {
-        let user = if self.model.has(Setting::Users) { format!(" --user {ADMIN}") } else { String::new() };
         let (tool, rest) = match line.strip_prefix("set-aside replay ") {
             Some(rest) => ("set-aside replay", rest),
-            // The other actions on files connect to no server.
-            None if line.starts_with("set-aside ") => return super::dataset::words(line),
+            None if line.starts_with("backup restore ") => {
+                return super::dataset::words(&format!("{line}{}", self.access(ADMIN)));
+            }
+            // The other actions on files and links connect to no server.
+            None if ["set-aside ", "backup ", "link "].iter().any(|tool| line.starts_with(tool)) => {
+                return super::dataset::words(line);
+            }
             None => line.split_once(' ').unwrap_or((line, "")),
         };
         let yes = if tool == "cluster" { " --yes" } else { "" };
-        super::dataset::words(&format!("{tool}{yes}{user}{} {rest}", self.tls_options()))
+        super::dataset::words(&format!("{tool}{yes}{} {rest}", self.access(ADMIN)))
     }
 
     /// The shell command that runs a tool.

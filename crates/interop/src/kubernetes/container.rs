@@ -120,6 +120,11 @@ impl Parts<'_> {
             ("KUBERNETES_SERVICE_PORT", "443"),
         ];
         let mut variables: Vec<(String, String)> = fixed.map(|(name, value)| (name.into(), value.into())).into();
+        for source in list(&container["envFrom"]) {
+            for (name, value) in self.files(SECRETS, &source["secretRef"])? {
+                variables.push((name, String::from_utf8(value).ok()?));
+            }
+        }
         for variable in list(&container["env"]) {
             let from = &variable["valueFrom"];
             let value = if from.is_null() {

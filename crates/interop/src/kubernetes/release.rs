@@ -108,9 +108,16 @@ impl<'a> Release<'a> {
     pub fn quorate(&self, pod: &str, command: &str, port: u16) -> Result<(), String> {
         let tls: &[&str] = if self.tls.is_some() { &["--tls", "--cacert", "/etc/quorate/tls/ca.crt"] } else { &[] };
         let address = format!("127.0.0.1:{port}");
-        let words = [&["quorate", command, &address], tls].concat();
+        self.exec(pod, &[&["quorate", command, &address], tls].concat())
+    }
+
+    /// Runs any command in a pod.
+    ///
+    /// # Errors
+    /// The output, if the command fails.
+    pub fn exec(&self, pod: &str, words: &[&str]) -> Result<(), String> {
         let entrance = lock(&self.kubernetes.containers).get(&(self.namespace.clone(), pod.to_owned())).cloned();
-        let command = entrance.and_then(|entrance| entrance.command(&words));
+        let command = entrance.and_then(|entrance| entrance.command(words));
         let output =
             command.and_then(|mut command| command.output().ok()).ok_or_else(|| format!("{pod} does not run"))?;
         let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();

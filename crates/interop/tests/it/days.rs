@@ -50,6 +50,12 @@ fn a_store_gets_a_new_password_and_survives_a_host_whenever_status_says_so() {
     ends_well("store durable,always,password,voting-replicas,plain-client change-password:0,kill:0");
 }
 
+/// The standby and the restore have two shards, and the day ends with a switch.
+#[test]
+fn a_backup_and_a_standby_with_the_least_rights_follow_a_handover() {
+    ends_well("replication users,tls,types,expiries,functions,databases,backup,standby handover:1");
+}
+
 /// A primary returns with old data and without its sync set.
 #[test]
 fn status_names_the_way_out_of_an_outage_of_a_durable_cluster() {

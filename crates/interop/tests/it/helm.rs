@@ -1,8 +1,15 @@
 //! Checks the manifests of the Helm chart, and the alerts for its pods. `kubernetes.rs` runs them.
 
+use std::process::Command;
+
+use quorate_client::Client;
+use quorate_interop::certificates::Authority;
 use quorate_interop::chart::{self, render};
-use quorate_interop::{alerts, peers};
+use quorate_interop::s3::S3;
+use quorate_interop::{Server, TIMEOUT, Talk as _, alerts, await_data, await_that, binary, free_port, peers, signal};
 use serde_json::{Value, json};
+
+use crate::packaging::Running;
 
 /// The manifests of a release. `None` if Helm is not installed.
 fn manifests(release: &str, options: &[&str]) -> Option<Vec<Value>> {
@@ -40,10 +47,14 @@ fn all_examples_fit_kubernetes_and_restrict_their_pods() {
                 });
                 assert_eq!(container["securityContext"], expected, "{pod}");
                 assert!(container["resources"]["limits"]["memory"].is_string(), "{pod}");
+                assert_eq!(container["imagePullPolicy"], "IfNotPresent", "{pod}");
+                // A backup has no port. The servers report its age.
+                if container["name"] == "backup" {
+                    continue;
+                }
                 assert!(container["livenessProbe"].is_object() && container["readinessProbe"].is_object(), "{pod}");
                 // A hung process would get the grace period of its pod, which may be an hour.
                 assert_eq!(container["livenessProbe"]["terminationGracePeriodSeconds"], 10, "{pod}");
-                assert_eq!(container["imagePullPolicy"], "IfNotPresent", "{pod}");
             }
             seen += 1;
         }
@@ -134,6 +145,10 @@ fn values_that_can_not_work_are_refused_with_a_reason() {
         ("config=Plain-Port 0", "remove it from config"),
         ("joins=my.db", "use no dots"),
         ("mode=replication,joins=quorate", "set mode to cluster"),
+        ("backup.enabled=true,backup.location=/backup/db", "with backup.claim"),
+        ("link.enabled=true", "either link.peer or link.from"),
+        ("link.enabled=true,link.from=old:6379", "link.secret"),
+        ("link.enabled=true,link.peer=west:7400,link.secret=link", "networkPolicy.links"),
     ] {
         let Some(rendered) = render("quorate", &["--set", options]) else { return };
         let refusal = rendered.unwrap_err();
@@ -151,6 +166,74 @@ fn texts_that_look_like_other_values_stay_texts_and_the_volume_grows_with_the_me
     assert_eq!(set["template"]["spec"]["containers"][0]["imagePullPolicy"], "Always", "the image has no tag");
     assert_eq!(set["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"], "22Gi");
     manifests("on", &["--set", "mode=sentinel,serviceMonitor.enabled=true"]).unwrap();
+}
+
+/// Starts the command of a pod on this machine. `places` replaces the beginnings of its words, and `secrets` has the Secrets by name.
+fn start_pod(documents: &[Value], name: &str, places: &[(&str, String)], secrets: &Value) -> Running {
+    let container = pods(documents).map(|pod| &pod["spec"]["containers"][0]).find(|it| it["name"] == name).unwrap();
+    let mut command = Command::new(binary());
+    for word in container["command"].as_array().unwrap()[1..].iter().map(|word| word.as_str().unwrap()) {
+        let moved = places.iter().find_map(|(old, new)| Some(format!("{new}{}", word.strip_prefix(old)?)));
+        let mut mounts = container["volumeMounts"].as_array().unwrap().iter();
+        let is_mounted = mounts.any(|mount| word.starts_with(&format!("{}/", mount["mountPath"].as_str().unwrap())));
+        assert!(!(word.starts_with('/') || word.contains(".svc.")) || moved.is_some(), "{word} has no place here");
+        assert!(!word.starts_with('/') || is_mounted, "{word} is on no volume");
+        command.arg(moved.as_deref().unwrap_or(word));
+    }
+    let secret = |reference: &Value| secrets[reference["name"].as_str().unwrap()].as_object().unwrap();
+    let variables = secret(&container["envFrom"][0]["secretRef"]);
+    command.env_clear().envs(variables.iter().map(|(name, value)| (name, value.as_str().unwrap())));
+    for variable in container["env"].as_array().unwrap() {
+        let from = &variable["valueFrom"]["secretKeyRef"];
+        command.env(variable["name"].as_str().unwrap(), secret(from)[from["key"].as_str().unwrap()].as_str().unwrap());
+    }
+    Running(command.spawn().unwrap())
+}
+
+#[test]
+fn the_pods_of_a_backup_and_of_links_work_with_the_password_tls_and_secrets_of_their_release() {
+    let Some(s3) = S3::start() else { return };
+    let (authority, place, links) = (Authority::new(), tempfile::tempdir().unwrap(), [free_port(), free_port()]);
+    authority.issue("tls");
+    let keys = Value::from_iter(s3.environment());
+    let secrets = json!({ "db": { "password": "word" }, "link": { "QUORATE_LINK_SECRET": "shared" }, "s3": keys });
+    let (mut servers, mut clients, mut running) = (Vec::new(), Vec::new(), Vec::new());
+    let example = chart::folder().join("ci/standby.yaml");
+    for (site, names) in [&["backup", "link"][..], &["link"]].into_iter().enumerate() {
+        let values =
+            format!("mode=replication,replicas=1,link.standby={},link.peer=127.0.0.1:{}", site == 1, links[1 - site]);
+        let Some(documents) = manifests("db", &["-n", "shop", "--values", example.to_str().unwrap(), "--set", &values])
+        else {
+            return;
+        };
+        let policy = documents.iter().find(|it| it["kind"] == "NetworkPolicy").unwrap();
+        assert_eq!(policy["spec"]["ingress"][2]["ports"], json!([{ "port": 7400 }]));
+        let port = free_port();
+        let server = Server::start(&Vec::from_iter(authority.options("tls", Some(port)).iter().map(String::as_str)));
+        assert_eq!(server.ask("CONFIG SET tls-replication yes requirepass word"), "OK");
+        clients.push(Client::connect(server.address(), TIMEOUT).unwrap());
+        assert_eq!(clients[site].ask("AUTH word"), "OK");
+        servers.push(server);
+        for name in names {
+            let places = [
+                ("db-0.db-nodes.shop.svc.cluster.local:6379", format!("127.0.0.1:{port}")),
+                ("[::]:7400", format!("127.0.0.1:{}", links[site])),
+                ("/data/", format!("{}/{name}-{site}-", place.path().display())),
+                ("/etc/quorate/tls/", authority.path("")),
+                ("/etc/quorate-link/", authority.path("")),
+            ];
+            running.push(start_pod(&documents, name, &places, &secrets));
+        }
+    }
+    await_that("the servers know the backup", || clients[0].ask("INFO replication").contains("kind=backup"));
+    assert_eq!(clients[0].ask("SET key value"), "OK");
+    await_data("the standby has the write", || clients[1].ask("GET key") == "value");
+    signal(running[0].0.id(), "-TERM");
+    await_that("the backup has stopped", || running[0].0.try_wait().unwrap().is_some());
+    let (new, mut restore) = (Server::start(&[]), Command::new(binary()));
+    restore.args(["backup", "restore", &s3.location("shop"), &new.address().to_string()]).envs(s3.environment());
+    assert!(running[0].0.wait().unwrap().success() && restore.status().unwrap().success());
+    assert_eq!(new.ask("GET key"), "value");
 }
 
 /// The labels that the Prometheus Operator gives the target of a pod behind this Service.

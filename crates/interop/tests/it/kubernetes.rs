@@ -68,6 +68,10 @@ fn all_runs() -> Vec<Run> {
         has_tls: true,
         ..runs[0].clone()
     });
+    for (name, mode) in [("sentinel-standby", Mode::Sentinel), ("store-standby", Mode::Store)] {
+        let steps = vec![Step::Install, Step::AddStandby];
+        runs.push(Run { name: name.to_owned(), mode, has_tls: true, steps, ..runs[0].clone() });
+    }
     runs.into_iter().chain(upgrades).collect()
 }
 

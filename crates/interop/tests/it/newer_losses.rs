@@ -203,11 +203,41 @@ fn the_check_examines_every_node_of_a_cluster() {
     let (Some(first), Some(second)) = (start(), start()) else { return };
     form(&first, &second);
     let check = || quorate(&["migrate", "check", &second.address().to_string(), "--json"]);
+    assert_eq!(ask_in(&first, 1, "SET {b} 1"), "OK");
+    open_slot(&first, &second);
     let output = check();
     assert!(output.status.success(), "{}", told(&output));
+    for part in ["slot 3300 is being moved", "'cluster-databases' above 1"] {
+        assert!(told(&output).contains(part), "{part}: {}", told(&output));
+    }
     assert_eq!(first.ask("ACL SETUSER tenant on nopass db=1 +@all"), "OK");
     let report: serde_json::Value = serde_json::from_slice(&check().stdout).unwrap();
     assert_eq!(report["ready"], false);
     assert_eq!(report["findings"][0]["server"], first.address().to_string());
     assert_eq!(report["findings"][0]["topic"], "users");
+}
+
+#[test]
+fn the_check_predicts_whether_a_link_works_and_starts_no_sync() {
+    let check = |server: &Server, options: &[&str], code, parts: &[&str]| {
+        let output = quorate(&[&["migrate", "check", &server.address().to_string()], options].concat());
+        let said = told(&output);
+        assert!(output.status.code() == Some(code) && parts.iter().all(|part| said.contains(part)), "{said}");
+        assert_eq!(server.figure("sync_full"), 0);
+    };
+    let Some(server) = Server::of(Make::Redis88, &["--repl-backlog-size", "16kb"]) else { return };
+    let mut client = server.connect();
+    client.ask("SELECT 3; MSET a 1 b 2; RENAME a c; DEL a b");
+    std::thread::scope(|scope| {
+        let parts = ["have called RENAME. ", "'databases 4'", "repl-backlog-size lasts", "can follow"];
+        let server = &server;
+        let checking = scope.spawn(move || check(server, &["--link"], 0, &parts));
+        await_that("the check ends", || client.ask(&format!("SET a {:09000}", 0)) == "OK" && checking.is_finished());
+    });
+    server.ask("ACL SETUSER default -psync -replconf -function|dump");
+    check(&server, &[], 0, &["needs PSYNC", "needs REPLCONF", "needs FUNCTION DUMP"]);
+    server.ask("ACL SETUSER default +@all -acl|dryrun");
+    check(&server, &["--link"], 2, &["has +psync"]);
+    let Some(managed) = Server::of(Make::Valkey, &["--rename-command", "psync", "hidden"]) else { return };
+    check(&managed, &["--link"], 1, &["needs PSYNC"]);
 }

@@ -28,7 +28,7 @@ fn is_there(program: &str, option: &str) -> bool {
     there
 }
 
-struct Running(Child);
+pub(crate) struct Running(pub(crate) Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
@@ -185,7 +185,13 @@ fn verify_units(root: &Path) {
     }
     // The package lacks this file, because operators have to write it.
     std::fs::write(root.join("etc/quorate/dashboard.env"), "WATCH=127.0.0.1:6379\n").unwrap();
-    for unit in ["quorate@main.service", "quorate-sentinel@main.service", "quorate-dashboard.service"] {
+    for unit in [
+        "quorate@main.service",
+        "quorate-sentinel@main.service",
+        "quorate-backup@main.service",
+        "quorate-link@main.service",
+        "quorate-dashboard.service",
+    ] {
         let template = unit.replace("main", "");
         let mut verify = Command::new("systemd-analyze");
         verify.args(["verify", "--man=no", "--recursive-errors=no"]);

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use quorate_client::{Client, Reply};
 use quorate_interop::router::{text, texts};
 use quorate_interop::systemd::Container;
-use quorate_interop::{TIMEOUT, await_data, await_that, binary, http, peers};
+use quorate_interop::{TIMEOUT, Talk as _, await_data, await_that, binary, http, peers};
 
 const UNITS: &str = "quorate@main quorate@second quorate-sentinel@watch quorate@left quorate@right quorate-dashboard";
 
@@ -25,6 +25,22 @@ chown quorate:quorate watch.conf left.conf right.conf
 chown root:quorate second.conf
 chmod 660 second.conf
 ";
+
+/// Three servers with a password that a shell would change. The backup and the links use the package's examples.
+const CONFIGURE_SITES: &str = r#"
+cd /etc/quorate
+port=6379
+for name in east west new; do
+    printf 'port %s\nrequirepass a$b#c\nrepl-diskless-sync-delay 0\n' $port > $name.conf
+    port=$((port + 1))
+done
+example() { sed "s/'SECRET'/'a\$b#c'/; s/LINK_SECRET=/&shared/; $2" /usr/share/doc/quorate/examples/$1.env; }
+umask 077
+example backup > backup-east.env
+example link 's/OTHER-SITE:7400/127.0.0.1:7401/' > link-east.env
+example link 's/6379/6380/; s/OTHER-SITE:7400/127.0.0.1:7400 --standby --listen 127.0.0.1:7401/' > link-west.env
+systemctl enable --now quorate@east quorate@west quorate@new quorate-backup@east quorate-link@east quorate-link@west
+"#;
 
 fn ask(port: u16, words: &[&str]) -> Option<Reply> {
     Client::connect(([127, 0, 0, 1], port).into(), TIMEOUT).ok()?.call(words).ok()
@@ -47,16 +63,20 @@ fn restart_primary(container: &Container, unit: &str, [primary, replica]: [u16; 
     await_data("the new primary has the write", || says(replica, &["GET", "key"], "value"));
 }
 
+/// Boots a container, and installs the package.
+fn installed(place: &Path) -> Option<Container> {
+    let container = peers::has_program("dpkg-deb").then(|| Container::boot(place))??;
+    let mut build = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/debian/build.sh"));
+    build.arg(binary()).arg(place).env("COMPRESSION", "none").stdout(Stdio::null());
+    assert!(build.status().unwrap().success());
+    container.run("dpkg --install /media/quorate_*.deb");
+    Some(container)
+}
+
 #[test]
 fn the_units_of_the_installed_package_rewrite_their_files_fail_over_and_restart() {
     let place = tempfile::tempdir().unwrap();
-    let Some(container) = peers::has_program("dpkg-deb").then(|| Container::boot(place.path())).flatten() else {
-        return;
-    };
-    let mut build = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/debian/build.sh"));
-    build.arg(binary()).arg(place.path()).env("COMPRESSION", "none").stdout(Stdio::null());
-    assert!(build.status().unwrap().success());
-    container.run("dpkg --install /media/quorate_*.deb");
+    let Some(container) = installed(place.path()) else { return };
     container.run(CONFIGURE);
     container.run("systemctl enable --now quorate@main quorate@second");
     container.within(|| {
@@ -96,6 +116,39 @@ fn the_units_of_the_installed_package_rewrite_their_files_fail_over_and_restart(
         });
     });
     container.run("dpkg --purge quorate; test -s /var/lib/quorate/second/dump.rdb");
+    assert_eq!(container.run("systemctl list-units --state active --no-legend 'quorate*.service'"), "");
+}
+
+#[test]
+fn the_units_of_a_backup_and_of_links_resume_after_a_kill_and_stop_without_loss() {
+    let place = tempfile::tempdir().unwrap();
+    let Some(container) = installed(place.path()) else { return };
+    container.run(CONFIGURE_SITES);
+    container.within(|| {
+        let [mut east, mut west, mut new] = [6379, 6380, 6381].map(|port| {
+            let mut client = Client::connect(([127, 0, 0, 1], port).into(), TIMEOUT).unwrap();
+            assert_eq!(client.ask("AUTH a$b#c"), "OK");
+            client
+        });
+        let units = "quorate-backup@east quorate-link@east quorate-link@west";
+        let starts = || container.run("journalctl --unit quorate-backup@east").matches("Backing up").count();
+        for round in 1..=2 {
+            if round == 2 {
+                container.run(&format!("systemctl kill --signal KILL {units}"));
+            }
+            let count = east.ask("INCR count");
+            await_data("the standby has the write", || west.ask("GET count") == count);
+            await_that("the backup runs", || starts() == round);
+        }
+        let restarts = container.run(&format!("systemctl show --value --property NRestarts {units}"));
+        assert_eq!(restarts.split_whitespace().collect::<String>(), "111");
+        assert!(west.ask("INCR count").contains("READONLY"));
+        east.ask("INCR count");
+        container.run("systemctl stop quorate@east quorate-backup@east; ! systemctl is-failed quorate-backup@east");
+        container.run("QUORATE_AUTH='a$b#c' quorate backup restore /var/backups/quorate/db 127.0.0.1:6381");
+        assert_eq!(new.ask("GET count"), "3");
+    });
+    container.run("dpkg --purge quorate; test -d /var/backups/quorate/db");
     assert_eq!(container.run("systemctl list-units --state active --no-legend 'quorate*.service'"), "");
 }
 

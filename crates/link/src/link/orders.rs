@@ -25,16 +25,14 @@ pub(super) fn serve(link: &Link, mut channel: Channel, mut message: Message, req
         let result = match (&order, &link.options.peer) {
             (Order::Status, _) => Ok(link.report().encode()),
             (Order::Switch, Some(other)) if has_source => {
-                let source = link
-                    .security
-                    .dial(other)
-                    .context("a switch needs both links. If the other site is lost, use promote");
+                let source =
+                    link.dial(other).context("a switch needs both links. If the other site is lost, use promote");
                 let switched = source.and_then(|mut source| source.order(order));
                 // The other link has answered when its role is stored, and its word may arrive here a moment later.
                 switched.inspect(|_| _ = link.await_state(HEARTBEAT, |state| state.standby()?.progress.time))
             }
             (Order::Verify, Some(other)) if has_standby => {
-                link.security.dial(other).and_then(|mut standby| standby.order(order))
+                link.dial(other).and_then(|mut standby| standby.order(order))
             }
             (Order::Switch, Some(_)) => switch(link, requests).map(Vec::from),
             (Order::Switch | Order::Promote { .. }, _) => open(link, requests, order).map(Vec::from),

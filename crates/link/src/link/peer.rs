@@ -16,7 +16,7 @@ use crate::timing::{HEARTBEAT, RETRY, SILENCE, pause};
 pub(super) fn keep_sending(link: &Link) {
     let Some(address) = &link.options.peer else { return };
     loop {
-        let channel = link.security.dial(address).context("the other link can't be reached");
+        let channel = link.dial(address).context("the other link can't be reached");
         let ended =
             channel.and_then(|channel| send(link, channel).context("the connection to the other link has ended"));
         link.change(|state| state.broken = ended.err().map(|error| format!("{error:#}")));
@@ -91,7 +91,7 @@ fn resume_at(spool: &Spool, standby: &Standing) -> Option<u64> {
 pub(super) fn receive(link: &Link, mut channel: Channel, first: Standing) -> Result<()> {
     ensure!(first.servers.1 != link.local.name, "--peer names this link itself");
     link.change(|state| (state.connections, state.peer) = (state.connections + 1, Some(first)));
-    let mut next = || match channel.receive()? {
+    let mut next = || match channel.receive().and_then(|message| link.require_network().map(|()| message))? {
         Message::Standing { standing } => {
             link.change(|state| state.peer = Some(standing));
             Ok(())

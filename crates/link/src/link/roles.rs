@@ -190,7 +190,11 @@ impl Worker {
         let (site, link, others) = (self.saved.site, Arc::clone(&self.link), self.saved.others.clone());
         let knows = link.state().peer.as_ref().is_some_and(|peer| peer.site.term >= site.term);
         let is_promoted = site.role == Role::Source && site.term > 1 && site.origin != Origin::Switch;
-        if is_promoted && !knows && self.fence.as_ref().is_none_or(JoinHandle::is_finished) {
+        if is_promoted
+            && !knows
+            && link.require_network().is_ok()
+            && self.fence.as_ref().is_none_or(JoinHandle::is_finished)
+        {
             self.fence = Some(spawn(move || fence::close_all(&link.local.access, &others)));
         }
     }

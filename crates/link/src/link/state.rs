@@ -7,14 +7,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use quorate_journal::{Catalog, Role, Site};
 use quorate_stdx::codec::Wire;
 use quorate_stdx::wire;
+use quorate_topology::Address;
 
 use super::Serve;
-use super::channel::Security;
+use super::channel::{Channel, Security};
 use super::message::{Progress, Report, Servers, Standing};
 use crate::deployment::Deployment;
 use crate::frame::{MAGIC, seal, strip_magic, unseal};
@@ -122,6 +123,16 @@ pub(super) struct Link {
 impl Link {
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock()
+    }
+
+    /// Fails while `quorate chaos partition` separates the sites, which it does with a file in `--dir`.
+    pub(super) fn require_network(&self) -> Result<()> {
+        ensure!(!self.options.dir.join("cut-off").exists(), "quorate chaos has separated the sites");
+        Ok(())
+    }
+
+    pub(super) fn dial(&self, other: &Address) -> Result<Channel> {
+        self.require_network().and_then(|()| self.security.dial(other))
     }
 
     /// The deployment that is recorded here.

@@ -58,7 +58,7 @@ struct Comparison<'l> {
 pub(super) fn run(link: &Link) -> Result<String> {
     ensure!(link.state().site.role == Role::Standby, "there is no standby to compare; see quorate link status");
     let source = match &link.options.peer {
-        Some(other) => Source::Remote(Box::new(link.security.dial(other)?)),
+        Some(other) => Source::Remote(Box::new(link.dial(other)?)),
         None => Source::Local(Reader::new(link.source())),
     };
     let (standby, lines) = (Reader::new(&link.local), String::new());

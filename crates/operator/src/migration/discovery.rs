@@ -57,7 +57,7 @@ pub(super) fn find(first: SocketAddr, credentials: &Credentials) -> Result<(Vec<
     Ok((servers, findings))
 }
 
-fn field<'i>(info: &'i str, name: &str) -> Option<&'i str> {
+pub(super) fn field<'i>(info: &'i str, name: &str) -> Option<&'i str> {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
 }
 

@@ -18,7 +18,7 @@ const SHOWN: usize = 80;
 /// Lists the indexes of the search module. This check sends it, so it does not count as in use.
 const INDEXES: &str = "ft._list";
 
-type Found = Result<Vec<(Severity, String)>>;
+pub(super) type Found = Result<Vec<(Severity, String)>>;
 
 /// Examines a server. Of each database it looks at about `max_keys` keys.
 pub(super) fn examine(server: &mut Server, target: &dyn Target, max_keys: u64) -> Vec<Finding> {
@@ -34,6 +34,11 @@ pub(super) fn examine(server: &mut Server, target: &dyn Target, max_keys: u64) -
         topics.push(("functions", functions(node, target)));
         topics.push(("keys", keys(node, server.is_cluster_node, max_keys)));
     }
+    findings(node, topics)
+}
+
+/// A topic whose questions have failed counts as unchecked.
+pub(super) fn findings(node: &Node, topics: Vec<(&'static str, Found)>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (topic, found) in topics {
         let found = found.unwrap_or_else(|error| vec![(Severity::Unchecked, format!("{error:#}"))]);
@@ -130,8 +135,8 @@ fn keys(node: &mut Node, is_cluster_node: bool, max_keys: u64) -> Found {
     for db in node.databases()? {
         if is_cluster_node && db > 0 {
             found.push((
-                Severity::Blocker,
-                format!("database {db} has keys, but a Quorate cluster has only database 0"),
+                Severity::Note,
+                format!("database {db} has keys, so each Quorate node needs 'cluster-databases' above {db}"),
             ));
         }
         found.extend(node.in_database(db, |node| types(node, db, max_keys))?);

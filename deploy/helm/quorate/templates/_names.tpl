@@ -24,6 +24,19 @@
 {{ .Release.Name }}-sentinel.{{ include "quorate.domain" . }}
 {{- end }}
 
+{{/* The addresses at which a command of `quorate` finds the deployment, with commas. */}}
+{{- define "quorate.seeds" -}}
+{{- $seeds := list }}
+{{- range $index := until 3 }}
+{{- if eq $.Values.mode "sentinel" }}
+{{- $seeds = printf "%s-sentinel-%d.%s:26379" $.Release.Name $index (include "quorate.sentinels" $) | append $seeds }}
+{{- else if lt $index (int $.Values.replicas) }}
+{{- $seeds = printf "%s-%d.%s:6379" $.Release.Name $index (include "quorate.nodes" $) | append $seeds }}
+{{- end }}
+{{- end }}
+{{- join "," $seeds }}
+{{- end }}
+
 {{- define "quorate.secret" -}}
 {{ .Values.auth.secret | default (include "quorate.cluster" .) }}
 {{- end }}

@@ -1,14 +1,6 @@
 {{- include "quorate.profile" . -}}
 {{- if and .Values.dashboard.enabled (not .Values.joins) }}
-{{- $seeds := list }}
-{{- range $index := until 3 }}
-{{- if eq $.Values.mode "sentinel" }}
-{{- $seeds = printf "%s-sentinel-%d.%s:26379" $.Release.Name $index (include "quorate.sentinels" $) | append $seeds }}
-{{- else if lt $index (int $.Values.replicas) }}
-{{- $seeds = printf "%s-%d.%s:6379" $.Release.Name $index (include "quorate.nodes" $) | append $seeds }}
-{{- end }}
-{{- end }}
-{{- $command := list "quorate" "dashboard" "--listen" "[::]:7379" "--watch" (join "," $seeds) }}
+{{- $command := list "quorate" "dashboard" "--listen" "[::]:7379" "--watch" (include "quorate.seeds" .) }}
 {{- range .Values.dashboard.names }}
 {{- $command = concat $command (list "--name" .) }}
 {{- end }}

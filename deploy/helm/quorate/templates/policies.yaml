@@ -32,6 +32,10 @@ spec:
             matchLabels: {{- include "quorate.selector" (dict "root" .) | nindent 14 }}
     - from: {{- toYaml .Values.networkPolicy.clients | nindent 8 }}
       ports: [{ port: 6379 }, { port: 6400 }, { port: 26379 }]
+    {{- with .Values.networkPolicy.links }}
+    - from: {{- toYaml . | nindent 8 }}
+      ports: [{ port: 7400 }]
+    {{- end }}
     # Metrics and probes contain no data, so Prometheus may read them from any namespace.
     - ports: [{ port: 9121 }]
 {{- end }}

@@ -55,6 +55,8 @@ pub(super) enum Step {
     /// After `kubectl scale`, onto the volume of a pod that has left.
     ScaleWithHelm,
     SwitchDurable,
+    /// A backup, and a second release behind a link. Their pods are killed once. The standby is removed again.
+    AddStandby,
     Uninstall,
 }
 
@@ -178,6 +180,7 @@ impl Operator<'_> {
                 self.release.helm(&["uninstall", "db-b"]);
                 self.servers -= self.run.servers();
             }
+            Step::AddStandby => self.add_standby(),
             Step::DeleteShard => self.delete(&self.shard(), None),
             Step::Hang => self.hang(),
             Step::PowerFailure => {
@@ -222,7 +225,8 @@ impl Operator<'_> {
     fn judge(&self, step: Step, service: &str, load: &Load) -> String {
         let (name, report) = (format!("{} at {service}", self.run.name), load.report());
         assert!(report.lost.is_empty(), "{name} {step:?} has lost acknowledged writes: {report:?}");
-        let rough = [Step::Upgrade, Step::LoseVolume, Step::Hang, Step::PowerFailure, Step::SwitchDurable];
+        let rough =
+            [Step::Upgrade, Step::LoseVolume, Step::Hang, Step::PowerFailure, Step::SwitchDurable, Step::AddStandby];
         let is_smooth = !rough.contains(&step);
         if is_smooth && self.run.mode != Mode::Replication && is_measurement() {
             assert_in_time!(report.longest_wait < LONGEST_WAIT, "{name} {step:?} has held writes back: {report:?}");
@@ -320,6 +324,36 @@ impl Operator<'_> {
             values["config"] = json!(format!("{FIRST_CONFIG}sync-replication yes\nappendfsync always\n"));
         }
         self.helm("install", NAME, place.path(), &values, &[]);
+    }
+
+    fn add_standby(&mut self) {
+        self.release.kubectl(&["create", "secret", "generic", "link", "--from-literal=QUORATE_LINK_SECRET=shared"]);
+        let spec = json!({ "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "1Gi" } } });
+        let claim = json!({ "metadata": { "name": "shelf" }, "spec": spec });
+        self.release.send("POST", "api/v1", "persistentvolumeclaims", Some(claim)).unwrap();
+        self.values["networkPolicy"] = json!({ "links": [{ "podSelector": {} }] });
+        self.values["link"] = json!({ "enabled": true, "secret": "link", "peer": "db-link:7400", "standby": true });
+        self.helm("install", "west", &chart::folder(), &self.values, &["--wait"]);
+        self.values["link"] = json!({ "enabled": true, "secret": "link", "peer": "west-link:7400" });
+        self.values["backup"] = json!({ "enabled": true, "claim": "shelf", "location": "/backup/db" });
+        self.upgrade();
+        let run = |pod: &str, line: &str| {
+            self.release.await_that(line, || self.release.exec(pod, &Vec::from_iter(line.split(' '))));
+        };
+        let link = |verb: &str| format!("quorate link {verb} 127.0.0.1:7400 --tls --cacert /etc/quorate-link/ca.crt");
+        run("west-link-0", &link("status"));
+        run("db-backup-0", "quorate backup check /backup/db");
+        self.kill(&["db-backup-0", "db-link-0", "west-link-0"].map(str::to_owned));
+        run("west-link-0", &link("status"));
+        let _pauses: Vec<_> = self.loads.iter().map(|(_, load)| load.pause()).collect();
+        run("west-link-0", &link("verify"));
+        run("db-link-0", &link("end"));
+        self.helm("upgrade", NAME, &chart::folder(), &self.values, &["--set", "link.enabled=false"]);
+        self.release.helm(&["uninstall", "west"]);
+        self.release.await_that("the links have ended", || none(&self.release.names("link")));
+        // A link exits until its servers are ready, and after its end.
+        let warnings = self.release.warnings();
+        assert!(warnings.iter().all(|warning| warning.contains("-link-0")), "{warnings:?}");
     }
 
     fn evict(&self) {

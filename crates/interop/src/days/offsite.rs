@@ -1,0 +1,237 @@
+//! Keeps a backup and a standby during a day, and compares both with the deployment at its end.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use quorate_client::Reply;
+use serde_json::Value;
+
+use super::dataset::key;
+use super::day::{Day, Setting};
+use super::directives::{LINK, RECORDER};
+use super::oracles::{self, Contents, Oracle, Violation};
+use super::services::SOURCE;
+use super::site::{Done, LIMIT, Site};
+use crate::router::{Directory, texts};
+
+/// Ports on the clients' host.
+const STANDBY: u16 = 7000;
+const RESTORED: u16 = 7100;
+const SOURCE_LINK: u16 = 7400;
+const STANDBY_LINK: u16 = 7401;
+
+/// The choices that a day's text does not name. They follow from the sum of its steps' numbers.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Plan {
+    standby_shards: u16,
+    switches: bool,
+    restored_shards: u16,
+    /// Whether the backup takes new full copies during the day, and deletes old ones.
+    rotates: bool,
+}
+
+impl Plan {
+    /// Each command of a day is about one slot. So several shards can also follow a single server of Redis.
+    pub(super) fn of(day: &Day) -> Plan {
+        let sum: usize = day.steps.iter().map(|step| usize::from(step.pick)).sum();
+        Plan {
+            standby_shards: [1, 2][sum % 2],
+            switches: sum % 4 < 2,
+            restored_shards: [1, 2, 4][sum % 3],
+            rotates: sum % 5 == 4,
+        }
+    }
+}
+
+impl Site {
+    fn path(&self, name: &str) -> String {
+        self.file(name).display().to_string()
+    }
+
+    fn addresses(&self, target: &Directory) -> String {
+        Vec::from_iter(target.seeds.iter().map(|seed| self.endpoint_beside(seed.port()))).join(",")
+    }
+
+    /// Starts the backup and the standby that the day has, and waits for their first copies.
+    pub(super) fn open_offsite(&mut self, plan: Plan) -> Done {
+        if self.model.has(Setting::Backup) {
+            self.run_backup(plan)?;
+        }
+        if self.model.has(Setting::Standby) {
+            let standby = self.open_target("standby", STANDBY, plan.standby_shards)?;
+            self.run_link("source-link", SOURCE, [SOURCE_LINK, STANDBY_LINK])?;
+            let servers = format!("{} --standby", self.addresses(&standby));
+            self.run_link("standby-link", &servers, [STANDBY_LINK, SOURCE_LINK])?;
+            self.standby = Some(standby);
+            self.await_link(STANDBY_LINK, "standby")?;
+        }
+        if self.model.has(Setting::Backup) {
+            let line = format!("backup list {} --json", self.path("archive"));
+            self.await_report(&line, |report| report["ranges"][0].is_object())?;
+        }
+        Ok(())
+    }
+
+    fn run_backup(&mut self, plan: Plan) -> Done {
+        let (archive, spool, access) = (self.path("archive"), self.path("spool"), self.access(RECORDER));
+        let rotation = if plan.rotates { " --full-every 20s --keep 30s" } else { "" };
+        self.serve(
+            "backup",
+            &format!("backup run {SOURCE} {archive} --dir {spool} --upload-every 2s{rotation}{access}"),
+        )
+    }
+
+    fn run_link(&mut self, name: &str, servers: &str, [own, peer]: [u16; 2]) -> Done {
+        let (own, peer, access) = (self.beside(own), self.endpoint_beside(peer), self.access(LINK));
+        let mut line = format!("link serve {servers} --dir {} --listen {own} --peer {peer}{access}", self.path(name));
+        if self.model.has_tls() {
+            let [certificate, key, authority] = ["link.crt", "link.key", "ca.crt"].map(|name| self.path(name));
+            line += &format!(" --link-cert {certificate} --link-key {key} --link-cacert {authority}");
+        }
+        self.serve(name, &line)
+    }
+
+    fn link_line(&self, action: &str, port: u16) -> String {
+        let tls = if self.model.has_tls() { format!(" --tls --cacert {}", self.path("ca.crt")) } else { String::new() };
+        format!("link {action} {}{tls}", self.endpoint_beside(port))
+    }
+
+    /// Repeats a check until it succeeds. Meanwhile the operator does what the link asks for.
+    fn persist(&mut self, check: impl Fn(&mut Site) -> Done) -> Done {
+        let begun = Instant::now();
+        loop {
+            match check(self) {
+                Err(failure) if failure.oracle != Oracle::Healing => return Err(failure),
+                Err(_) if begun.elapsed() < LIMIT => self.obey_link()?,
+                done => return done,
+            }
+            self.sleep(Duration::from_millis(200) + begun.elapsed() / 8)?;
+        }
+    }
+
+    /// Repeats a tool until it succeeds with the wanted JSON.
+    fn await_report(&mut self, line: &str, is_wanted: impl Fn(&Value) -> bool) -> Done {
+        self.note(format!("retry {}", self.tool_line(line)));
+        self.persist(|site| match site.run_tool(line)? {
+            (Some(0), output) if is_wanted(&serde_json::from_str(&output).unwrap_or_default()) => Ok(()),
+            (_, output) => {
+                Err(format!("waited {} s, but quorate {line} says {}", LIMIT.as_secs(), output.trim()).into())
+            }
+        })
+    }
+
+    fn await_link(&mut self, port: u16, role: &str) -> Done {
+        self.await_report(&self.link_line("status --json", port), |report| report["role"] == role)
+    }
+
+    /// standby.md: if a shard returns without most of its keys, the standby keeps them until its operator decides.
+    pub(super) fn obey_link(&mut self) -> Done {
+        let status = self.link_line("status --json", STANDBY_LINK);
+        if self.standby.is_none() || !self.run_tool(&status)?.1.contains("quorate link rejoin follows the source") {
+            return Ok(());
+        }
+        if !self.may_have_shrunk {
+            let text = "the link asks for rejoin, although no server has lost data".to_owned();
+            return Err(Violation { oracle: Oracle::Standby, text });
+        }
+        self.has_needed_operator = true;
+        let line = self.link_line("rejoin", STANDBY_LINK);
+        self.note(self.tool_line(&line));
+        // A link may be killed just now. Then it asks again.
+        self.run_tool(&line).map(drop)
+    }
+
+    /// The deployment, with its primaries as seeds.
+    fn source(&self) -> Directory {
+        let seeds = self.deployment.primaries().into_iter().map(|host| self.deployment.address(host)).collect();
+        Directory { seeds, ..self.deployment.directory.get() }
+    }
+
+    /// Reads all keys and functions of the seeds. It does not rely on `link verify`, which is under test itself.
+    fn contents(&self, place: &Directory) -> Result<Contents, String> {
+        let (mut contents, mut functions) = (Contents::new(), BTreeSet::new());
+        for seed in 0..place.seeds.len() {
+            let Reply::Array(libraries) = self.ask_at(place, seed, &["FUNCTION LIST WITHCODE".into()])?.remove(0)
+            else {
+                return Err("FUNCTION LIST answers with no list".to_owned());
+            };
+            functions.insert(BTreeSet::from_iter(libraries.into_iter().map(texts)));
+            let keyspace = self.say_at(place, seed, "INFO keyspace")?;
+            for (db, _) in keyspace.lines().filter_map(|line| line.strip_prefix("db")?.split_once(':')) {
+                let select = format!("SELECT {db}");
+                let keys = texts(self.ask_at(place, seed, &[select.clone(), "KEYS *".into()])?.remove(1));
+                // Larger portions would hold a server up for longer than its lease.
+                for keys in keys.chunks(100) {
+                    let mut lines = vec![select.clone(), format!("DEBUG DIGEST-VALUE {}", keys.join(" "))];
+                    lines.extend(keys.iter().map(|key| format!("PEXPIRETIME {key}")));
+                    let mut replies = self.ask_at(place, seed, &lines)?;
+                    for ((key, expiry), digest) in keys.iter().zip(replies.split_off(2)).zip(texts(replies.remove(1))) {
+                        contents.insert(format!("{key} in database {db}"), format!("{digest} with expiry {expiry:?}"));
+                    }
+                }
+            }
+        }
+        contents.insert("the code of the functions".to_owned(), format!("{functions:?}"));
+        Ok(contents)
+    }
+
+    /// Waits until the copy equals the original. It must refuse writes.
+    fn await_equal(&mut self, places: impl Fn(&Site) -> [Directory; 2]) -> Done {
+        self.persist(|site| {
+            let [original, copy] = places(site);
+            Ok(oracles::equality(&site.contents(&original)?, &site.contents(&copy)?)?)
+        })?;
+        let ([_, copy], write) = (places(self), format!("SET {} 1", key(0, "refused")));
+        let replies = Vec::from_iter((0..copy.seeds.len()).map(|seed| self.say_at(&copy, seed, &write)));
+        let is_refused = replies.iter().any(|reply| reply.as_ref().is_err_and(|error| error.contains("READONLY")));
+        if is_refused { Ok(()) } else { Err(format!("a write to the standby gets {replies:?}").into()) }
+    }
+
+    /// Compares the standby with the deployment, and perhaps switches to it. The clients must have stopped.
+    pub(super) fn judge_standby(&mut self, plan: Plan) -> Done {
+        let Some(standby) = self.standby.clone() else { return Ok(()) };
+        self.await_services()?;
+        self.await_link(STANDBY_LINK, "standby")?;
+        self.await_link(SOURCE_LINK, "source")?;
+        self.await_equal(|site| [site.source(), standby.clone()])?;
+        // standby.md: other servers can't become a standby.
+        if !plan.switches || !self.model.has_only_this_build() {
+            return Ok(());
+        }
+        self.may_have_shrunk = false;
+        self.tool(&self.link_line("switch", STANDBY_LINK))?;
+        // The first and the last tag are in the first and the last shard.
+        for (seed, tag) in [(0, 0), (standby.seeds.len() - 1, 7)] {
+            self.say_at(&standby, seed, &format!("INCR {}", key(tag, "switched")))?;
+        }
+        self.await_link(SOURCE_LINK, "standby")?;
+        self.await_equal(|site| [standby.clone(), site.source()])
+    }
+
+    /// Ends the backup, checks it, and restores it. The clients must have stopped.
+    pub(super) fn judge_backup(&mut self, plan: Plan) -> Done {
+        if !self.model.has(Setting::Backup) {
+            return Ok(());
+        }
+        let original = self.end_backup(plan)?;
+        self.tool(&format!("backup check {}", self.path("archive")))?;
+        let target = self.open_target("restored", RESTORED, plan.restored_shards)?;
+        self.tool(&format!("backup restore {} {}", self.path("archive"), self.addresses(&target)))?;
+        oracles::equality(&original, &self.contents(&target)?)?;
+        Ok(self.say_at(&target, 0, &format!("SET {} 1", key(0, "restored"))).map(drop)?)
+    }
+
+    /// Returns the contents at the backup's end. They are unknown if a key expires or is evicted just then.
+    fn end_backup(&mut self, plan: Plan) -> Done<Contents> {
+        let read = |site: &mut Site| site.wait("the deployment returns its data", |site| site.contents(&site.source()));
+        for _ in 0..5 {
+            let before = read(self)?;
+            self.end_service("backup")?;
+            if read(self)? == before {
+                return Ok(before);
+            }
+            self.run_backup(plan)?;
+        }
+        Err("the data keep changing without clients".to_owned().into())
+    }
+}

@@ -1,0 +1,73 @@
+//! Tests the archive against a real S3 server. `S3_KILLS` chooses how often that is killed, and `S3_MIB` the largest object.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+
+use quorate_archive::Archive;
+use quorate_interop::s3::{ACCESS_KEY, S3};
+use quorate_interop::{await_that, setting};
+
+/// One test, because the server is slow to start.
+#[test]
+fn a_bucket_stores_objects_and_keeps_them_when_its_server_is_killed() {
+    let Some(mut s3) = S3::start() else { return };
+    check_operations_and_refusals(&s3);
+    kill_during_uploads(&mut s3);
+}
+
+fn check_operations_and_refusals(s3: &S3) {
+    let (archive, large) = (s3.archive("a b+ü/shop"), vec![7; (setting("S3_MIB", 9) as usize) << 20]);
+    s3.archive("a b+ü/shop2").put("other", b"").unwrap();
+    assert_eq!((archive.list("").unwrap(), archive.get("1/a").unwrap()), (vec![], None));
+    for content in [&b""[..], &large, b"small"] {
+        archive.put("1/a", content).unwrap();
+        assert!(archive.get("1/a").unwrap().unwrap() == content);
+        assert_eq!(archive.list("1").unwrap()[0].bytes, content.len() as u64);
+    }
+    // A page has 1,000 names.
+    let names: Vec<String> = (0..1001).map(|index| format!("10/{index:04}")).collect();
+    names.iter().for_each(|name| archive.put(name, b"").unwrap());
+    (0..2).for_each(|_| archive.delete("1/a").unwrap());
+    assert_eq!(archive.list("1").unwrap(), []);
+    assert_eq!(Vec::from_iter(archive.list("").unwrap().into_iter().map(|object| object.name)), names);
+
+    let wrong = s3.environment().into_iter().chain([("AWS_SECRET_ACCESS_KEY".into(), "wrong".into())]);
+    let denied = Archive::open_with(&s3.location("shop"), wrong).unwrap();
+    let missing = Archive::open_with("s3://missing/shop", s3.environment()).unwrap();
+    for (error, remedy) in [
+        (denied.put("a", &large).err(), "Check the access key"),
+        (denied.get("a").err(), "Check the access key"),
+        (missing.list("").err(), "Create the bucket"),
+        (missing.get("a").err(), "Create the bucket"),
+        (missing.put("a", b"").err(), "bucket"),
+    ] {
+        let text = format!("{error:?}");
+        assert!(text.contains(remedy) && !text.contains(ACCESS_KEY), "{remedy}: {text}");
+    }
+}
+
+fn kill_during_uploads(s3: &mut S3) {
+    let (archive, next) = (s3.archive("shop"), AtomicUsize::new(0));
+    let content = |index: usize| index.to_le_bytes().repeat(1 << (index % 18));
+    for _ in 0..setting("S3_KILLS", 1) {
+        let (first, is_killed) = (next.load(Relaxed), AtomicBool::new(false));
+        let upload = || {
+            while !is_killed.load(Relaxed) && next.load(Relaxed) < first + 1000 {
+                let index = next.fetch_add(1, Relaxed);
+                archive.put(&format!("1/{index}"), &content(index)).unwrap();
+            }
+        };
+        std::thread::scope(|scope| {
+            (0..4).for_each(|_| drop(scope.spawn(upload)));
+            await_that("uploads are under way", || next.load(Relaxed) > first + 50);
+            s3.kill();
+            is_killed.store(true, Relaxed);
+            s3.restart();
+        });
+    }
+    let count = next.into_inner();
+    println!("{count} objects");
+    assert_eq!(archive.list("").unwrap().len(), count);
+    for index in 0..count {
+        assert!(archive.get(&format!("1/{index}")).unwrap() == Some(content(index)), "object {index} is lost");
+    }
+}

@@ -1,0 +1,71 @@
+//! Tests that a backup or a link that stalls is shown everywhere, and holds no operation up.
+
+use std::process::Command;
+
+use quorate_interop::browser::Browser;
+use quorate_interop::dashboard::{Dashboard, barriers, picture};
+use quorate_interop::local::Local;
+use quorate_interop::{Server, TIMEOUT, Talk, alerts, binary, free_port, http, peers};
+use serde_json::Value;
+
+#[test]
+fn each_view_shows_the_age_and_its_reason_as_text() {
+    const REASON: &str = "<b>the bucket</b> says \"no\", twice";
+    let port = free_port();
+    let server = Server::start(&["--metrics-port", &port.to_string()]);
+    assert_eq!(server.ask("JOURNAL REGISTER s3://shop backup; JOURNAL REGISTER link-1 link"), "OK; OK");
+    server.call(&["JOURNAL", "REPORT", "s3://shop", "1000000", REASON]);
+    server.call(&["JOURNAL", "REPORT", "link-1", "31000", "\x1b[2J can't copy: the key private is too large"]);
+    let page = http::get(port, "/metrics").unwrap().1;
+    assert!(page.contains(&format!("problem={REASON:?}}} 1")) && !page.contains("private"), "{page}");
+    assert!(page.contains("quorate_backup_age_seconds{name=\"s3://shop\"} 10"), "{page}");
+    if peers::has_program("promtool") {
+        alerts::check(&[("a".to_owned(), Some(page))], &["QuorateBackupStalled", "QuorateLinkStalled"], false).unwrap();
+    }
+    let status = |options: &[&str]| {
+        let output =
+            Command::new(binary()).args(["status", &server.address().to_string()]).args(options).output().unwrap();
+        (output.status.code(), String::from_utf8(output.stdout).unwrap())
+    };
+    let (code, text) = status(&[]);
+    assert!(code == Some(1) && text.contains(REASON) && text.contains(" s behind") && !text.contains('\x1b'), "{text}");
+    assert_eq!(status(&["--nodes-only"]).0, Some(0));
+    let backup = &serde_json::from_str::<Value>(&status(&["--json"]).1).unwrap()["journals"][1];
+    assert!(backup["problem"] == REASON && backup["lag_seconds"].as_f64() >= Some(1000.0), "{backup}");
+
+    let Some(browser) = Browser::start(1440, 1000) else { return };
+    let dashboard = Dashboard::watch(&[server.address()], &[]);
+    browser.open(&dashboard.url());
+    browser.await_that(&format!(
+        "return document.querySelector('#journals:not([hidden])')?.innerText.includes({REASON:?})"
+    ));
+    browser.save_screenshot(&picture("stalls.png"));
+    assert_eq!(barriers(&browser).unwrap_or_default(), [""; 0]);
+}
+
+#[test]
+fn alerts_judge_each_deployment_by_its_newest_report() {
+    if !peers::has_program("promtool") {
+        return;
+    }
+    let server = |labels: &str, seconds: [u32; 3], reason: &str| {
+        let names = ["backup_age", "link_lag", "journal_silent"];
+        let line = |(name, value)| format!("quorate_{name}_seconds{{{labels},name='n'}} {value}");
+        let read_only = format!("quorate_journal_read_only{{{labels},reason='{reason}'}} 1");
+        Vec::from_iter(names.into_iter().zip(seconds).map(line).chain([read_only]))
+    };
+    let all = ["QuorateBackupStalled", "QuorateLinkStalled", "QuorateJournalSilent", "QuorateReadOnly"];
+    for (other, reason, firing) in [("job='a',instance='2'", "standby", &[][..]), ("job='b'", "restore", &all)] {
+        let lines = [server("job='a'", [60, 30, 15], "standby"), server(other, [61, 31, 16], reason)].concat();
+        alerts::check_series(&lines, firing, !firing.is_empty()).unwrap();
+    }
+}
+
+#[test]
+fn a_primary_hands_over_and_leaves_while_a_backup_stalls() {
+    let local = Local::up(&["replication"]);
+    let mut primary = quorate_client::Client::connect(([127, 0, 0, 1], local.ports.base).into(), TIMEOUT).unwrap();
+    assert_eq!(primary.ask("JOURNAL REGISTER /b backup; JOURNAL REPORT /b 99000 full"), "OK; OK");
+    assert_eq!(local.run(&["status"]).status.code(), Some(1));
+    local.must(&["up", "remove", "server-1"]);
+}
