@@ -24,8 +24,8 @@ use self::writer::Writer;
 use crate::mistake::Mistake;
 use crate::{Catalog, Entry, Kind, Service};
 
-/// How long a poll waits for a shard. That outlasts a quick failover, which then leaves no gap between whole batches.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// How long a poll waits for a shard: twice the default of `cluster-node-timeout`. So a failover leaves no gap between whole batches.
+const PATIENCE: Duration = Duration::from_secs(30);
 /// How long the set of slots that need a copy must stay the same. Otherwise a resharding key by key would cost a copy for each slot.
 const CALM: Duration = Duration::from_millis(500);
 /// Most bytes of all streams that wait for a cut.
@@ -234,10 +234,13 @@ impl Recorder {
     }
 
     pub fn on_answer(&mut self, now: Now, id: StreamId, answer: Answer) {
-        let Some(Stream { saved, .. }) = self.streams.get_mut(&id) else { return };
+        let Some(Stream { saved, service, .. }) = self.streams.get_mut(&id) else { return };
         saved.keys = answer.keys;
+        if *service != answer.service {
+            *service = answer.service;
+        }
         if !answer.logs_slots {
-            saved.follows = saved.follows.common(&answer.service.serves);
+            saved.follows = saved.follows.common(&service.serves);
         }
         let mut first = answer.asked;
         for poll in
@@ -248,7 +251,7 @@ impl Recorder {
                 _ => answer.offset,
             };
             poll.until = now.mono;
-            poll.answers.insert(id, (offset, answer.service.clone()));
+            poll.answers.insert(id, (offset, service.clone()));
             first = first.min(poll.asked.mono);
         }
         if let Some(catalog) = answer.catalog.filter(|catalog| self.catalogs.1.as_ref() != Some(catalog)) {
@@ -272,7 +275,7 @@ impl Recorder {
         if is_full {
             self.force(now, self.streams.iter().map(|(id, stream)| (*id, stream.received())).collect());
         } else if self.polls.front().is_some_and(is_stuck) {
-            self.force(now, self.polls.iter().flat_map(Poll::ends).collect());
+            self.stop_waiting(now);
         }
         let is_spent = |stream: &Stream| stream.phase == Phase::Disconnected && stream.is_spent();
         while let Some((&id, _)) = self.streams.iter().find(|(_, stream)| is_spent(stream)) {
@@ -311,6 +314,10 @@ impl Recorder {
     /// Whether every primary has answered that may have taken a write.
     fn is_complete(&self, poll: &Poll) -> bool {
         let services = || poll.answers.values().map(|(_, service)| service);
+        // Thousands of polls may wait for one shard, and counting spares them the work on sets.
+        if services().map(|service| service.serves.len() + service.imports.len()).sum::<usize>() < usize::from(SLOTS) {
+            return false;
+        }
         let imported: Slots = services().map(|service| &service.imports).sum();
         let moving = imported.without(&self.followed_by(|id, _| !poll.answers.contains_key(&id)));
         // A shard that has given its last slots away still has to deliver their `Give`.
@@ -339,6 +346,11 @@ impl Recorder {
         }
         self.whole_as_of = Some(poll.asked.mono);
         self.seal(Kind::Whole);
+    }
+
+    /// Gives up all polls, and journals the writes that they have found.
+    pub(crate) fn stop_waiting(&mut self, now: Now) {
+        self.force(now, self.polls.iter().flat_map(Poll::ends).collect());
     }
 
     /// Goes on without the shards or records that are missing.

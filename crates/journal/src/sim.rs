@@ -117,13 +117,14 @@ impl World {
 
     fn fault(&mut self) {
         let at = self.rng.below(SHARDS as u64) as usize;
-        match self.rng.below(12) {
+        match self.rng.below(14) {
             0..4 => {
                 self.source.shards[at].is_up = false;
                 self.disconnect(at);
             }
             4..7 => self.disconnect(at),
             7 => _ = self.source.migrate(&mut self.rng, true),
+            8..10 => self.recorder.stop_waiting(self.now),
             _ => {
                 self.recorder = Recorder::resume(Checkpoint::decode(&self.checkpoint).unwrap());
                 self.connections = Default::default();

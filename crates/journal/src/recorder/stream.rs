@@ -7,7 +7,7 @@ use quorate_stdx::{Offset, ReplId, Slots, wire};
 use quorate_txn::TxnId;
 
 use super::Snapshot;
-use crate::record::{Record, remove_from_all};
+use crate::record::{Record, Service, remove_from_all};
 
 /// A stream lasts through failovers, until its shard is copied again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -175,6 +175,8 @@ pub(super) enum Phase {
 pub(super) struct Stream {
     pub(super) saved: Saved,
     pub(super) phase: Phase,
+    /// That of its last answer. Waiting polls share its sets while they stay the same.
+    pub(super) service: Service,
     events: VecDeque<Event>,
     /// All that is no write in these events, each with the end of its event.
     records: VecDeque<(Offset, Op)>,
@@ -182,7 +184,7 @@ pub(super) struct Stream {
 
 impl Stream {
     pub(super) fn new(saved: Saved, phase: Phase) -> Stream {
-        Stream { saved, phase, events: VecDeque::new(), records: VecDeque::new() }
+        Stream { saved, phase, service: Service::default(), events: VecDeque::new(), records: VecDeque::new() }
     }
 
     pub(super) fn push(&mut self, event: Event) {
