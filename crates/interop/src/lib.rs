@@ -14,6 +14,7 @@ pub mod certificates;
 pub mod chart;
 mod checker;
 pub mod cluster;
+pub mod contents;
 pub mod crash;
 pub mod dashboard;
 pub mod dataset;

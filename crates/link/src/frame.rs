@@ -25,7 +25,7 @@ pub struct Frame {
 }
 
 /// Appends `payload` between its length and its checksum.
-pub(crate) fn seal(payload: &[u8], out: &mut Vec<u8>) {
+pub fn seal(payload: &[u8], out: &mut Vec<u8>) {
     u32::try_from(payload.len()).expect("a batch is shorter than 4 GiB").put(out);
     out.extend_from_slice(payload);
     xxh3_64(payload).put(out);

@@ -30,9 +30,13 @@ pub(super) fn persistence(kind: Option<Setting>) -> [(&'static str, &'static str
 /// backup.md and standby.md: the users of the day's backup and links, with their least rights. Other servers than this
 /// build refuse a rule for JOURNAL.
 pub(super) fn offsite_users(model: &Model, has_journal: bool) -> Vec<(&'static str, String)> {
-    let journal = if has_journal { " +journal" } else { "" };
-    let records = format!("+psync +replconf +info +ping{journal} +cluster|nodes +acl|list +function|dump");
-    let links = format!("{records} +acl|setuser +acl|deluser +acl|save +config|get +config|rewrite +wait");
+    let follows = "+psync +replconf +info +cluster|nodes +acl|list +function|dump";
+    let plays = "+acl|setuser +acl|deluser +acl|save +config|get +config|rewrite +wait";
+    let [reads, writes] = match has_journal {
+        true => [" +journal|help +journal|poll +journal|register +journal|report +journal|forget", " +journal"],
+        false => ["", ""],
+    };
+    let (records, links) = (format!("{follows}{reads}"), format!("{follows} {plays}{writes}"));
     let users = [(Backup, (RECORDER, records)), (Standby, (LINK, links))].into_iter();
     users.filter(|(setting, _)| model.has(*setting) && model.has(Users)).map(|(_, user)| user).collect()
 }

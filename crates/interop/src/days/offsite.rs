@@ -1,18 +1,17 @@
 //! Keeps a backup and a standby during a day, and compares both with the deployment at its end.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use quorate_client::Reply;
 use serde_json::Value;
 
 use super::dataset::key;
 use super::day::{Day, Setting};
 use super::directives::{LINK, RECORDER};
-use super::oracles::{self, Contents, Oracle, Violation};
+use super::oracles::{Oracle, Violation};
 use super::services::SOURCE;
 use super::site::{Done, LIMIT, Site};
-use crate::router::{Directory, texts};
+use crate::contents::Contents;
+use crate::router::Directory;
 
 /// Ports on the clients' host.
 const STANDBY: u16 = 7000;
@@ -147,39 +146,16 @@ impl Site {
         Directory { seeds, ..self.deployment.directory.get() }
     }
 
-    /// Reads all keys and functions of the seeds. It does not rely on `link verify`, which is under test itself.
+    /// The seeds must be the primaries.
     fn contents(&self, place: &Directory) -> Result<Contents, String> {
-        let (mut contents, mut functions) = (Contents::new(), BTreeSet::new());
-        for seed in 0..place.seeds.len() {
-            let Reply::Array(libraries) = self.ask_at(place, seed, &["FUNCTION LIST WITHCODE".into()])?.remove(0)
-            else {
-                return Err("FUNCTION LIST answers with no list".to_owned());
-            };
-            functions.insert(BTreeSet::from_iter(libraries.into_iter().map(texts)));
-            let keyspace = self.say_at(place, seed, "INFO keyspace")?;
-            for (db, _) in keyspace.lines().filter_map(|line| line.strip_prefix("db")?.split_once(':')) {
-                let select = format!("SELECT {db}");
-                let keys = texts(self.ask_at(place, seed, &[select.clone(), "KEYS *".into()])?.remove(1));
-                // Larger portions would hold a server up for longer than its lease.
-                for keys in keys.chunks(100) {
-                    let mut lines = vec![select.clone(), format!("DEBUG DIGEST-VALUE {}", keys.join(" "))];
-                    lines.extend(keys.iter().map(|key| format!("PEXPIRETIME {key}")));
-                    let mut replies = self.ask_at(place, seed, &lines)?;
-                    for ((key, expiry), digest) in keys.iter().zip(replies.split_off(2)).zip(texts(replies.remove(1))) {
-                        contents.insert(format!("{key} in database {db}"), format!("{digest} with expiry {expiry:?}"));
-                    }
-                }
-            }
-        }
-        contents.insert("the code of the functions".to_owned(), format!("{functions:?}"));
-        Ok(contents)
+        Contents::read(place.seeds.len(), |seed, lines| self.ask_at(place, seed, lines))
     }
 
     /// Waits until the copy equals the original. It must refuse writes.
     fn await_equal(&mut self, places: impl Fn(&Site) -> [Directory; 2]) -> Done {
         self.persist(|site| {
             let [original, copy] = places(site);
-            Ok(oracles::equality(&site.contents(&original)?, &site.contents(&copy)?)?)
+            Ok(site.contents(&original)?.compare(&site.contents(&copy)?)?)
         })?;
         let ([_, copy], write) = (places(self), format!("SET {} 1", key(0, "refused")));
         let replies = Vec::from_iter((0..copy.seeds.len()).map(|seed| self.say_at(&copy, seed, &write)));
@@ -217,7 +193,7 @@ impl Site {
         self.tool(&format!("backup check {}", self.path("archive")))?;
         let target = self.open_target("restored", RESTORED, plan.restored_shards)?;
         self.tool(&format!("backup restore {} {}", self.path("archive"), self.addresses(&target)))?;
-        oracles::equality(&original, &self.contents(&target)?)?;
+        original.compare(&self.contents(&target)?)?;
         Ok(self.say_at(&target, 0, &format!("SET {} 1", key(0, "restored"))).map(drop)?)
     }
 

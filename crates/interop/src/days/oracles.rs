@@ -174,18 +174,6 @@ pub(super) fn copies(shards: &[Vec<Copy>]) -> Option<Violation> {
     })
 }
 
-/// All that a deployment holds, whatever its shape: a description of each key, and one of the functions.
-pub(super) type Contents = BTreeMap<String, String>;
-
-/// Compares a restore or a standby with its original. The error names the first difference.
-pub(super) fn equality(original: &Contents, copy: &Contents) -> Result<(), String> {
-    let differs = |name: &&String| original.get(*name) != copy.get(*name);
-    let differing: BTreeSet<&String> = original.keys().chain(copy.keys()).filter(differs).collect();
-    let Some(first) = differing.first() else { return Ok(()) };
-    let [wanted, found] = [original, copy].map(|contents| contents.get(*first).map_or("absent", String::as_str));
-    Err(format!("{} of {} items differ: {first} is {found} instead of {wanted}", differing.len(), original.len()))
-}
-
 /// The state of a deployment, as the other oracles see it.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Truth<'a> {
@@ -318,14 +306,6 @@ mod tests {
         assert!(
             copies(&[vec![copy("a")], vec![Copy { libraries: 0, ..copy("b") }]]).unwrap().text.contains("functions")
         );
-    }
-
-    #[test]
-    fn a_restore_may_neither_lack_nor_add_nor_change_a_key() {
-        let [one, other] = ["1", "2"].map(|value| Contents::from([("k".to_owned(), value.to_owned())]));
-        assert_eq!(equality(&one, &one), Ok(()));
-        assert!(equality(&one, &other).unwrap_err().ends_with("k is 2 instead of 1"));
-        assert!(equality(&one, &Contents::new()).is_err() && equality(&Contents::new(), &one).is_err());
     }
 
     #[test]

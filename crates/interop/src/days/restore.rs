@@ -1,4 +1,4 @@
-//! Takes a backup and restores it, with the steps of docs/backup.md. The application is stopped meanwhile.
+//! Takes a backup and restores it, with the steps of docs/snapshots.md. The application is stopped meanwhile.
 
 use std::fs;
 use std::path::Path;

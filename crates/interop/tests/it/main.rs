@@ -95,7 +95,6 @@ mod refusals;
 mod released;
 mod renamed_commands;
 mod replication;
-mod s3;
 mod sentinel;
 mod sentinel_busy_primary;
 mod sentinel_connections;

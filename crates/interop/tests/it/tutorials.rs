@@ -85,12 +85,12 @@ fn backups_are_restored_with_and_without_an_append_only_file_and_never_lost() {
     // Keeps a copy of the backup as soon as there is one, and compares the two from then on.
     const UNCHANGED: &str = "if [ -f kept ]; then cmp kept backup/dump.rdb; \
         elif [ -f backup/dump.rdb ]; then cp backup/dump.rdb kept; fi";
-    let Some(text) = read("backup.md") else { return };
-    require_success("backup.md", &follow(&text, UNCHANGED).1);
+    let Some(text) = read("snapshots.md") else { return };
+    require_success("snapshots.md", &follow(&text, UNCHANGED).1);
     let (of_server, _) = text.split_once("\n## A cluster").unwrap();
     let without = of_server.replace("appendonly yes", "appendonly no");
     assert_ne!(without, of_server);
-    require_success("backup.md without an append-only file", &follow(&without, UNCHANGED).1);
+    require_success("snapshots.md without an append-only file", &follow(&without, UNCHANGED).1);
     // The operator forgets an option. The server starts empty, and keeps what it did not load.
     let forgotten = of_server.replace(" --appendonly no", "");
     assert_ne!(forgotten, of_server);

@@ -1,4 +1,4 @@
-//! Tests the archive against a real S3 server. `S3_KILLS` chooses how often that is killed, and `S3_MIB` the largest object.
+//! Checks the archive against a real S3 server. `S3_KILLS` chooses how often that is killed, and `S3_MIB` the largest object.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
@@ -6,15 +6,7 @@ use quorate_archive::Archive;
 use quorate_interop::s3::{ACCESS_KEY, S3};
 use quorate_interop::{await_that, setting};
 
-/// One test, because the server is slow to start.
-#[test]
-fn a_bucket_stores_objects_and_keeps_them_when_its_server_is_killed() {
-    let Some(mut s3) = S3::start() else { return };
-    check_operations_and_refusals(&s3);
-    kill_during_uploads(&mut s3);
-}
-
-fn check_operations_and_refusals(s3: &S3) {
+pub(super) fn check_operations_and_refusals(s3: &S3) {
     let (archive, large) = (s3.archive("a b+ü/shop"), vec![7; (setting("S3_MIB", 9) as usize) << 20]);
     s3.archive("a b+ü/shop2").put("other", b"").unwrap();
     assert_eq!((archive.list("").unwrap(), archive.get("1/a").unwrap()), (vec![], None));
@@ -45,7 +37,7 @@ fn check_operations_and_refusals(s3: &S3) {
     }
 }
 
-fn kill_during_uploads(s3: &mut S3) {
+pub(super) fn kill_during_uploads(s3: &mut S3) {
     let (archive, next) = (s3.archive("shop"), AtomicUsize::new(0));
     let content = |index: usize| index.to_le_bytes().repeat(1 << (index % 18));
     for _ in 0..setting("S3_KILLS", 1) {

@@ -1,0 +1,173 @@
+//! Backups that run through faults, and their restores.
+
+use std::time::Duration;
+
+use quorate_interop::delay::distant;
+use quorate_interop::s3::{S3, SECRET_KEY};
+use quorate_interop::{Server, Talk as _, await_that};
+
+use super::bank::{Bank, Layout::Spread, audit, require};
+use super::site::{Site, await_equal};
+use super::tools::{Service, Tools};
+use super::{drawn, now, size};
+
+/// A restore has every write that was acknowledged this many milliseconds before its instant.
+const EXACT: i64 = 50;
+
+/// The first and the last time that can be restored.
+pub(super) fn span(tools: &Tools, location: &str) -> Option<(i64, i64)> {
+    let list = tools.json(&format!("backup list {location}"));
+    let ranges = list["ranges"].as_array()?;
+    ranges.first()?["from_ms"].as_i64().zip(ranges.last()?["to_ms"].as_i64())
+}
+
+/// Waits until the backup has all writes up to now.
+#[track_caller]
+pub(super) fn await_upload(tools: &Tools, location: &str) {
+    let asked = now();
+    await_that("the backup is up to date", || span(tools, location).is_some_and(|(_, last)| last > asked));
+}
+
+fn start(tools: &Tools, source: &Site, location: &str, options: &str) -> Service {
+    let backup = tools.start(&format!("backup run {} {location} --dir spool{options}", source.address()));
+    await_upload(tools, location);
+    backup
+}
+
+/// Restores drawn instants of a bank. `disturb` runs between the source's faults.
+fn restore_instants(tools: &Tools, location: &str, mut disturb: impl FnMut()) {
+    let (mut rng, mut source) = (drawn(), Site::start(3, 1).filled());
+    let mut backup = start(tools, &source, location, " --upload-every 100ms");
+    let (bank, first, phase) = (Bank::open(&source.directory(), Spread), now(), size(40, 400));
+    for _ in 0..size(1, 2) {
+        bank.go_on(phase);
+        source.kill_primary(&mut rng);
+        bank.go_on(phase);
+        disturb();
+        source.move_slots(&mut rng);
+    }
+    bank.go_on(phase);
+    let (transfers, last) = (bank.close(), now());
+    backup.stop();
+    tools.must(&format!("backup check {location}"));
+    assert!(!backup.log().contains(SECRET_KEY));
+
+    let instants = Vec::from_iter((0..size(3, 50)).map(|_| first + rng.below((last - first) as u64) as i64));
+    for shards in [5, 2, 1] {
+        let target = Site::start(shards, 0);
+        let restore = format!("backup restore {location} {}", target.address());
+        for at in &instants {
+            let said = tools.must(&format!("{restore} --at {at}"));
+            let present = audit(&target.directory(), Spread);
+            require(&present, transfers.iter().filter(|it| it.acknowledged < at - EXACT), &format!("{said}at {at}"));
+            // A slow machine delays the answers to a poll, and the journal has no sharper bound.
+            let late = transfers.iter().find(|it| it.sent > at + size(2000, 200) && present.contains(&it.id));
+            assert!(late.is_none(), "the restore of {at} has {late:?}");
+            assert_eq!(target.connect(0).ask("FLUSHALL"), "OK");
+        }
+        tools.must(&restore);
+        await_equal(|| source.contents(), &target);
+        assert_eq!(target.connect(0).ask("AUTH app password; GET app:1"), "OK; nil");
+    }
+    println!("{} instants of {} transfers are restored into 5, 2 and 1 shards", instants.len(), transfers.len());
+}
+
+#[test]
+fn any_instant_through_a_failover_and_a_slot_migration_is_restored_into_any_shape() {
+    restore_instants(&Tools::new(), "archive", || {});
+}
+
+/// The restore is killed when the target has some keys.
+fn resume_restore(tools: &Tools, location: &str) {
+    const KEYS: u64 = 100_000;
+    let (source, target) = (Site::start(1, 0), Site::start(1, 0));
+    assert_eq!(source.node(0).ask(&format!("DEBUG POPULATE {KEYS} key 100")), "OK");
+    tools.must(&format!("backup take {} {location}", source.address()));
+    let slow = distant(target.node(0).address(), Duration::from_millis(100));
+    let mut restore = tools.start(&format!("backup restore {location} {slow}"));
+    await_that("keys arrive", || target.node(0).ask("DBSIZE") != "0");
+    restore.kill();
+    assert!(target.node(0).ask("SET early 1").starts_with("READONLY"));
+    assert!(tools.must(&format!("backup restore {location} {}", target.address())).contains("Resuming"));
+    assert_eq!(target.node(0).ask("DEBUG DIGEST"), source.node(0).ask("DEBUG DIGEST"));
+    assert_eq!(target.node(0).ask("DBSIZE; SET late 1"), format!("{KEYS}; OK"));
+}
+
+/// The recorder is killed while it takes full copies and deletes old ones.
+fn keep_recent(tools: &Tools, location: &str) {
+    const KEEP: i64 = 3000;
+    let (source, target) = (Site::start(3, 0), Site::start(1, 0));
+    let mut backup = start(tools, &source, location, &format!(" --upload-every 100ms --full-every 1s --keep {KEEP}ms"));
+    let bank = Bank::open(&source.directory(), Spread);
+    for deletions in 1..=size(2, 10) {
+        await_that("a journal is deleted", || backup.log().matches("Deleted the journal").count() >= deletions);
+        backup.restart();
+        await_upload(tools, location);
+    }
+    let transfers = bank.close();
+    backup.stop();
+    let oldest = now() - KEEP;
+    tools.must(&format!("backup check {location}"));
+    let restore = format!("backup restore {location} {}", target.address());
+    tools.must(&format!("{restore} --at {oldest}"));
+    assert!(!audit(&target.directory(), Spread).is_empty());
+    assert_eq!(target.connect(0).ask("FLUSHALL"), "OK");
+    tools.must(&restore);
+    require(&audit(&target.directory(), Spread), &transfers, "the last instant");
+}
+
+#[test]
+fn a_killed_restore_resumes() {
+    resume_restore(&Tools::new(), "archive");
+}
+
+#[test]
+fn retention_keeps_the_oldest_promised_instant() {
+    keep_recent(&Tools::new(), "archive");
+}
+
+/// One test, because the server is slow to start.
+#[test]
+fn a_bucket_does_all_that_while_its_server_is_killed() {
+    let Some(mut s3) = S3::start() else { return };
+    let tools = |s3: &S3| {
+        let mut tools = Tools::new();
+        tools.environment.extend(s3.environment());
+        tools
+    };
+    super::bucket::check_operations_and_refusals(&s3);
+    super::bucket::kill_during_uploads(&mut s3);
+    restore_instants(&tools(&s3), &s3.location("bank"), || s3.restart());
+    if quorate_interop::is_measurement() {
+        resume_restore(&tools(&s3), &s3.location("resumed"));
+        keep_recent(&tools(&s3), &s3.location("kept"));
+    }
+}
+
+#[test]
+fn a_killed_backup_resumes_and_undoes_a_flush_and_a_damaged_one_is_refused() {
+    let (tools, source, target) = (Tools::new(), Site::start(3, 0), Server::start(&[]));
+    let mut client = source.connect(0);
+    assert_eq!(client.ask("MSET a 1 b 2 c 3; ACL SETUSER app on"), "OK; OK");
+    let mut backup = start(&tools, &source, "archive", " --upload-every 100ms");
+    backup.kill();
+    assert_eq!(client.ask("MULTI; INCR a; DECR b; EXEC; RPUSH list x"), "OK; QUEUED; QUEUED; [2 1]; 1");
+    backup.restart();
+    await_upload(&tools, "archive");
+    assert!(source.running().all(|node| node.figure("sync_full") == 1));
+    assert_eq!(client.ask("FLUSHALL"), "OK");
+    backup.stop();
+
+    let restore = format!("backup restore archive {} --before-flush", target.address());
+    tools.must(&restore);
+    assert_eq!(target.ask("MGET a b c; LPOP list; ACL USERS"), "[2 1 3]; x; [app default]");
+    assert!(tools.run(&restore).unwrap_err().contains("must be empty"));
+
+    let object = &tools.files(tools.files("archive")[0].to_str().unwrap())[0];
+    std::fs::write(object, &std::fs::read(object).unwrap()[..40]).unwrap();
+    assert_eq!(target.ask("FLUSHALL"), "OK");
+    for line in ["backup check archive", &restore] {
+        assert!(tools.run(line).unwrap_err().contains(object.file_name().unwrap().to_str().unwrap()));
+    }
+    assert_eq!(target.ask("DBSIZE; SET a 1"), "0; OK");
+}

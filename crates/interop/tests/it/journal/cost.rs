@@ -1,0 +1,100 @@
+//! The cost of a backup, the writes that it can lose, and the time of a restore.
+
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use quorate_interop::idle::cpu;
+use quorate_interop::{Server, await_that, field, is_measurement, peers};
+
+use super::backup::{await_upload, span};
+use super::bank::{Bank, Layout::Spread, audit};
+use super::site::Site;
+use super::tools::Tools;
+use super::{now, size};
+
+#[test]
+fn the_loss_of_the_source_and_its_recorder_costs_at_most_the_time_between_uploads() {
+    let (tools, source, target) = (Tools::new(), Site::start(3, 0), Site::start(1, 0));
+    let (option, seconds) = size((" --upload-every 1s", 2), ("", 45));
+    let mut backup = tools.start(&format!("backup run {} archive --dir spool{option}", source.address()));
+    await_upload(&tools, "archive");
+    let (bank, start, mut oldest) = (Bank::open(&source.directory(), Spread), now(), 0);
+    while now() < start + seconds * 1000 {
+        bank.go_on(20);
+        oldest = oldest.max(now() - span(&tools, "archive").unwrap().1);
+    }
+    backup.kill();
+    let (end, transfers) = (now(), bank.close());
+    drop(source);
+    tools.must(&format!("backup restore archive {}", target.address()));
+    let present = audit(&target.directory(), Spread);
+    let first_lost = transfers.iter().filter(|it| !present.contains(&it.id)).map(|it| it.acknowledged).min();
+    let lost = end - first_lost.unwrap_or(end);
+    println!("the backup was at most {oldest} ms old, and the last {lost} ms are lost");
+    assert!(!present.is_empty() && lost.max(oldest) <= 15_000);
+}
+
+/// Sends small writes as fast as possible. Returns the writes a second, and the server's processor time for each in nanoseconds.
+fn write(server: &Server, count: u64) -> (f64, f64) {
+    let line = format!("-p {} -n {count} -c 8 -P 32 -r 1000000 -d 32 -t set -q", server.port());
+    let (start, used) = (Instant::now(), cpu(server.pid()));
+    assert!(Command::new("redis-benchmark").args(line.split(' ')).output().unwrap().status.success());
+    (count as f64 / start.elapsed().as_secs_f64(), (cpu(server.pid()) - used).as_nanos() as f64 / count as f64)
+}
+
+fn median(mut figures: Vec<f64>) -> f64 {
+    figures.sort_by(f64::total_cmp);
+    figures[figures.len() / 2]
+}
+
+#[test]
+fn a_recorder_keeps_up_in_bounded_memory_and_costs_its_source_what_a_replica_does() {
+    if !peers::has_program("redis-benchmark") {
+        return;
+    }
+    let options = ["--enable-debug-command", "yes", "--network-threads", "1", "--repl-diskless-sync-delay", "0"];
+    let (tools, [recorded, replicated]) = (Tools::new(), [(); 2].map(|()| Server::start(&options)));
+    let replica =
+        Server::start(&[&options[..], &["--replicaof", "127.0.0.1", &replicated.port().to_string()]].concat());
+    let mut backup =
+        tools.start(&format!("backup run {} archive --dir spool --upload-every 500ms", recorded.address()));
+    replica.await_link();
+    await_upload(&tools, "archive");
+    let (mut rates, mut ratios, count) = (Vec::new(), Vec::new(), size(50_000, 3_000_000));
+    for _ in 0..size(1, 7) {
+        let start = Instant::now();
+        let (_, with_recorder) = write(&recorded, count);
+        await_upload(&tools, "archive");
+        rates.push(count as f64 / start.elapsed().as_secs_f64());
+        let (_, with_replica) = write(&replicated, count);
+        await_that("the replica has caught up", || {
+            replica.figure("master_repl_offset") >= replicated.figure("master_repl_offset")
+        });
+        ratios.push(with_recorder / with_replica);
+    }
+    let status = std::fs::read_to_string(format!("/proc/{}/status", backup.pid())).unwrap();
+    let peak = field(&status, "VmHWM").trim_end_matches("kB").trim().parse::<u64>().unwrap() >> 10;
+    backup.stop();
+    let (rate, ratio) = (median(rates), median(ratios));
+    println!("{rate:.0} writes a second in {peak} MiB; the source needs {ratio:.2} times its time with a replica");
+    assert!(peak < 256 && recorded.figure("sync_full") == 1);
+    assert!(!is_measurement() || (rate >= 200_000.0 && ratio <= 1.03));
+}
+
+#[test]
+fn a_restore_takes_time_in_proportion_to_its_keys() {
+    let restore = |keys: u64| {
+        let (tools, source, target) = (Tools::new(), Site::start(1, 0), Site::start(1, 0));
+        assert_eq!(source.node(0).ask(&format!("DEBUG POPULATE {keys} key 64")), "OK");
+        tools.must(&format!("backup take {} archive", source.address()));
+        drop(source);
+        let start = Instant::now();
+        tools.must(&format!("backup restore archive {}", target.address()));
+        let time = start.elapsed();
+        assert_eq!(target.node(0).ask("DBSIZE"), keys.to_string());
+        println!("{keys} keys are restored in {time:.1?}");
+        time
+    };
+    let [few, many] = [1, 10].map(|factor| restore(factor * size(2000, 1_000_000)));
+    assert!(!is_measurement() || (few <= Duration::from_secs(10) && many <= few * 12));
+}

@@ -1,0 +1,129 @@
+//! A deployment of any shape, and the faults that it has to survive.
+
+use std::ops::Deref;
+
+use quorate_client::Reply;
+use quorate_interop::contents::Contents;
+use quorate_interop::router::{Directory, Discovery};
+use quorate_interop::{Nodes, Server, Talk as _, await_data, await_that, dataset};
+use quorate_stdx::Rng;
+
+pub(super) struct Site {
+    nodes: Nodes,
+    shards: usize,
+}
+
+impl Deref for Site {
+    type Target = Nodes;
+
+    fn deref(&self) -> &Nodes {
+        &self.nodes
+    }
+}
+
+impl Site {
+    /// One shard is a server outside of a cluster, which has an append-only file in place of replicas.
+    pub(super) fn start(shards: usize, replicas: usize) -> Site {
+        let options = ["--enable-debug-command", "yes", "--network-threads", "1"];
+        let nodes = match shards {
+            1 => Nodes::replicated(0, &[&options[..], &["--appendonly", ["no", "yes"][replicas]]].concat()),
+            _ => Nodes::cluster(shards, replicas, &[&options[..], &["--cluster-node-timeout", "3000"]].concat()),
+        };
+        Site { nodes, shards }
+    }
+
+    /// Adds keys of every type, a second database, a function and a user.
+    pub(super) fn filled(self) -> Site {
+        let mut client = self.connect(0);
+        dataset::fill(&mut client, 100, 1).unwrap();
+        let library = "#!lua name=answers\nredis.register_function('answer', function() return 42 end)";
+        assert_eq!(client.call(&["FUNCTION", "LOAD", library]).unwrap(), Reply::Bulk(b"answers".to_vec()));
+        assert_eq!(client.ask("ACL SETUSER app on >password ~app:* +get"), "OK");
+        self
+    }
+
+    /// The address that an operator would name.
+    pub(super) fn address(&self) -> String {
+        self.plain_address(0).to_string()
+    }
+
+    /// For clients, which use any plain port.
+    pub(super) fn directory(&self) -> Directory {
+        Directory::new(Discovery::Nodes, (0..self.plain_ports.len()).map(|index| self.plain_address(index)).collect())
+    }
+
+    pub(super) fn primaries(&self) -> Vec<&Server> {
+        self.running().filter(|node| node.info("role") == "master").collect()
+    }
+
+    pub(super) fn contents(&self) -> Contents {
+        contents(&self.primaries())
+    }
+
+    /// Kills a primary. It returns as a replica if it had one, and otherwise from its files.
+    pub(super) fn kill_primary(&mut self, rng: &mut Rng) {
+        let port = self.primaries()[rng.below(self.shards as u64) as usize].port();
+        let index = self.running().position(|node| node.port() == port).unwrap();
+        if self.shards == 1 {
+            return self.nodes.restart(index);
+        }
+        let heir = self.running().position(|node| node.info("master_port") == port.to_string()).unwrap();
+        self.nodes.nodes[index].as_mut().unwrap().kill();
+        // One of two primaries is no majority.
+        if self.shards == 2 {
+            assert_eq!(self.node(heir).ask("CLUSTER FAILOVER TAKEOVER"), "OK");
+        }
+        await_that("the replica leads", || self.node(heir).info("role") == "master");
+        self.nodes.restart(index);
+        self.node(index).await_link();
+    }
+
+    /// Moves up to 2000 slots from the primary with the most to another one.
+    pub(super) fn move_slots(&self, rng: &mut Rng) {
+        let mut primaries = self.primaries();
+        primaries.sort_by_key(|primary| own_slots(primary).len());
+        let (source, others) = primaries.split_last().unwrap();
+        let Some(target) = others.get(rng.below(others.len().max(1) as u64) as usize) else { return };
+        let slots = own_slots(source);
+        let first = slots[0];
+        let last = (first..first + 2000).zip(slots).take_while(|(next, slot)| next == slot).last().unwrap().0;
+        let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {}", target.ask("CLUSTER MYID"));
+        await_that("the slots have moved", || {
+            source.ask(&order);
+            own_slots(target).contains(&last) && !own_slots(source).contains(&last)
+        });
+    }
+}
+
+fn own_slots(node: &Server) -> Vec<u16> {
+    let nodes = node.ask("CLUSTER NODES");
+    let ranges = nodes.lines().find(|line| line.contains("myself")).unwrap().split(' ').skip(8);
+    let slots = |range: &str| {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        Some(first.parse().ok()?..=last.parse().ok()?)
+    };
+    ranges.filter_map(slots).flatten().collect()
+}
+
+pub(super) fn contents(primaries: &[&Server]) -> Contents {
+    let ask = |index: usize, lines: &[String]| {
+        let mut client = primaries[index].connect();
+        client.send(&lines.join("; "));
+        Ok(lines.iter().map(|_| client.receive().unwrap()).collect())
+    };
+    Contents::read(primaries.len(), ask).unwrap()
+}
+
+/// Waits, because writes may be on their way, and keys may expire between the two reads.
+#[track_caller]
+pub(super) fn await_equal(original: impl Fn() -> Contents, copy: &Site) {
+    let mut reported = Ok(());
+    await_data("the copy equals the original", || {
+        let compared = original().compare(&copy.contents());
+        if compared != reported {
+            println!("{compared:?}");
+        }
+        reported = compared;
+        reported.is_ok()
+    });
+}

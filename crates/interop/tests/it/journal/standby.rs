@@ -1,0 +1,253 @@
+//! Two linked sites: faults on both sides, promotions, switches and partitions.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use quorate_interop::delay::Network;
+use quorate_interop::{Talk as _, await_data, await_that, free_port, is_measurement, pause};
+use serde_json::Value;
+
+use super::bank::{Bank, Layout::Spread, Transfer, audit, entry, require};
+use super::site::{Site, await_equal};
+use super::tools::{Service, Tools};
+use super::{drawn, now, size};
+
+const ONE_WAY: Duration = Duration::from_millis(50);
+
+/// Site 0 begins as the source.
+struct Pair {
+    links: [Service; 2],
+    sites: [Site; 2],
+    addresses: [SocketAddr; 2],
+    network: Network,
+    tools: Tools,
+}
+
+impl Pair {
+    fn start(sites: [Site; 2], delay: Duration) -> Pair {
+        let (tools, network) = (Tools::new(), Network::with_delay(delay));
+        let addresses = [(); 2].map(|()| SocketAddr::from(([127, 0, 0, 1], free_port())));
+        let links = [(0, ""), (1, " --standby")].map(|(at, role)| {
+            let (servers, own, peer) = (sites[at].address(), addresses[at], network.relay(addresses[1 - at]));
+            tools.start(&format!("link serve {servers} --dir site-{at} --listen {own} --peer {peer}{role}"))
+        });
+        let pair = Pair { links, sites, addresses, network, tools };
+        assert_eq!(pair.await_source(), 0);
+        pair
+    }
+
+    fn line(&self, order: &str, at: usize) -> String {
+        format!("link {order} {}", self.addresses[at])
+    }
+
+    fn status(&self, at: usize) -> Value {
+        self.tools.json(&self.line("status", at))
+    }
+
+    /// Waits until one site follows the other without a problem, and has all writes up to now. Returns the source.
+    #[track_caller]
+    fn await_source(&self) -> usize {
+        let (asked, mut source) = (now(), None);
+        await_that("one site follows the other", || {
+            let both = [0, 1].map(|at| self.status(at));
+            source = (0..2).find(|at| both[*at]["role"] == "source" && both[1 - at]["role"] == "standby");
+            source.is_some() && both.iter().all(|it| it["problem"].is_null() && it["time_ms"].as_i64() > Some(asked))
+        });
+        source.unwrap()
+    }
+
+    /// The number of shards that the links have copied since their first start.
+    fn copies(&self) -> usize {
+        self.links.iter().map(|link| link.log().matches("Copying about").count()).sum()
+    }
+
+    #[track_caller]
+    fn require_equal(&self, source: usize, transfers: &[Transfer]) {
+        await_equal(|| self.sites[source].contents(), &self.sites[1 - source]);
+        require(&audit(&self.sites[1 - source].directory(), Spread), transfers, "the standby");
+    }
+}
+
+fn follow_through_faults(shards: usize) {
+    let (mut rng, mut pair) =
+        (drawn(), Pair::start([Site::start(3, 1).filled(), Site::start(shards, 1)], Duration::ZERO));
+    let bank = Bank::open(&pair.sites[0].directory(), Spread);
+    let mut faults = Vec::from_iter((0..size(6, 36)).map(|fault| (rng.next_u64(), fault % 2, fault % 3)));
+    faults.sort_unstable();
+    for (_, at, kind) in &faults {
+        bank.go_on(10 + rng.below(40));
+        match kind {
+            0 => pair.sites[*at].kill_primary(&mut rng),
+            1 => pair.sites[*at].move_slots(&mut rng),
+            _ => pair.links[*at].restart(),
+        }
+    }
+    bank.go_on(20);
+    let transfers = bank.close();
+    pair.await_source();
+    pair.require_equal(0, &transfers);
+    assert!(pair.tools.must(&pair.line("verify", 1)).contains("No differences"));
+    assert_eq!(pair.sites[1].connect(0).ask("AUTH app password; GET app:1"), "OK; nil");
+    let (faults, copies) = (faults.len(), pair.copies());
+    println!(
+        "{shards} shards equal the source after {} transfers, {faults} faults and {copies} copies",
+        transfers.len()
+    );
+}
+
+#[test]
+fn a_standby_of_any_shape_gets_each_write_once_through_faults_on_both_sides() {
+    size(&[2][..], &[5, 2, 1]).iter().copied().for_each(follow_through_faults);
+}
+
+#[test]
+fn a_promotion_leaves_no_half_transfer_and_the_old_site_sets_the_rest_aside() {
+    let (mut rng, mut pair) = (drawn(), Pair::start([Site::start(3, 0), Site::start(2, 0)], ONE_WAY / 10));
+    let (rounds, mut set_aside) = (size(2, 50), 0);
+    for round in 0..rounds {
+        let (old, new) = (round % 2, 1 - round % 2);
+        let bank = Bank::open(&pair.sites[old].directory(), Spread);
+        bank.go_on(20 + rng.below(100));
+        // The old site loses its network, its link, or nothing.
+        let loss = (round as u64 + rng.below(2)) % 3;
+        match loss {
+            0 => pair.network.set_cut(true),
+            1 => pair.links[old].kill(),
+            _ => {}
+        }
+        bank.go_on(rng.below(20));
+        let said = pair.tools.must(&format!("{} --yes", pair.line("promote", new)));
+        let kept = audit(&pair.sites[new].directory(), Spread);
+        await_that("the old servers are fenced", || pair.sites[old].connect(0).ask("DEL none").starts_with("READONLY"));
+        let transfers = bank.close();
+        let safe = said.split("acknowledged before ").nth(1).unwrap().split(".\n").next().unwrap();
+        let safe = safe.parse::<jiff::Timestamp>().unwrap().as_millisecond();
+        require(&kept, transfers.iter().filter(|transfer| transfer.acknowledged < safe), &said);
+
+        pair.network.set_cut(false);
+        if loss == 1 {
+            pair.links[old].restart();
+        }
+        await_that("the old link knows", || pair.status(old)["role"] == "fenced");
+        let files = pair.tools.files(&format!("site-{old}/set-aside"));
+        let saved: String = files.iter().map(|file| std::fs::read_to_string(file).unwrap()).collect();
+        for transfer in &transfers {
+            let is_saved = saved.contains(&entry(transfer.id));
+            assert!(is_saved != kept.contains(&transfer.id), "{transfer:?} is set aside: {is_saved}");
+            set_aside += usize::from(is_saved);
+        }
+        pair.tools.must(&pair.line("rejoin", old));
+        assert_eq!(pair.await_source(), new);
+        pair.require_equal(new, &[]);
+    }
+    assert!(set_aside > 0);
+    println!("{rounds} promotions have set {set_aside} transfers aside, and lost none");
+}
+
+/// Switches while clients write to both sites. `disturb` runs meanwhile. Returns the transfers at the old and at the new source.
+fn switch(pair: &mut Pair, old: usize, disturb: impl FnOnce(&mut Pair)) -> [Vec<Transfer>; 2] {
+    let banks = [old, 1 - old].map(|at| Bank::open(&pair.sites[at].directory(), Spread));
+    banks[0].go_on(20);
+    let mut order = pair.tools.start(&pair.line("switch", 1 - old));
+    disturb(pair);
+    let has_succeeded = order.wait();
+    // A kill before the decision leaves the old source as it was.
+    if pair.await_source() == old {
+        assert!(!has_succeeded, "{}", order.log());
+        pair.tools.must(&pair.line("switch", old));
+    }
+    banks[1].go_on(20);
+    let [before, after] = banks.map(Bank::close);
+    let opened = after.iter().map(|transfer| transfer.acknowledged).min().unwrap();
+    assert!(before.iter().all(|transfer| transfer.sent <= opened), "both sites have accepted writes");
+    assert_eq!(pair.await_source(), 1 - old);
+    pair.require_equal(1 - old, &[&before[..], &after].concat());
+    [before, after]
+}
+
+#[test]
+fn a_switch_loses_nothing_and_never_opens_both_sites_whichever_link_dies_at_whichever_step() {
+    let (mut rng, mut pair) = (drawn(), Pair::start([Site::start(3, 0), Site::start(1, 0)], ONE_WAY));
+    let steps = [(0, "closing"), (0, "closed"), (1, "opening"), (1, "source"), (0, "standby")];
+    let (rounds, first) = (size(2, 20), rng.below(20) as usize);
+    for round in 0..rounds {
+        // The three cycles have the lengths 2, 4 and 5, so 20 rounds have each combination.
+        let (old, victim, (taker, step)) = (round % 2, (first + round) / 2 % 2, steps[(first + round) % 5]);
+        let taken = |pair: &Pair| pair.links[old ^ taker].log().matches(&format!("is now: {step}")).count();
+        let before = taken(&pair);
+        switch(&mut pair, old, |pair| {
+            await_that("the switch takes its step", || taken(pair) > before);
+            pair.links[victim].restart();
+        });
+    }
+    assert_eq!(pair.copies(), 3);
+    println!("{rounds} switches with a killed link have lost nothing, and copied nothing");
+}
+
+#[test]
+fn a_distant_standby_is_close_behind_and_takes_over_quickly() {
+    let mut pair = Pair::start([Site::start(3, 0), Site::start(2, 0)], ONE_WAY);
+    let (bank, [mut writer, mut reader]) =
+        (Bank::open(&pair.sites[0].directory(), Spread), [0, 1].map(|at| pair.sites[at].connect(0)));
+    let mut lags = Vec::from_iter((0..size(10, 500)).map(|number| {
+        assert_eq!(writer.ask(&format!("SET mark:{number} 1")), "OK");
+        let acknowledged = Instant::now();
+        await_data("the standby has the write", || reader.ask(&format!("GET mark:{number}")) == "1");
+        acknowledged.elapsed()
+    }));
+    drop(bank);
+    lags.sort();
+    let mut pauses = Vec::from_iter((0..size(1, 10)).map(|round| {
+        let times = switch(&mut pair, round % 2, |_| {}).map(|all| all.into_iter().map(|it| it.acknowledged));
+        let [before, after] = times;
+        after.min().unwrap() - before.max().unwrap()
+    }));
+    pauses.sort_unstable();
+    let (median, p99) = (lags[lags.len() / 2], lags[lags.len() * 99 / 100]);
+    println!("lag: median {median:.0?}, p99 {p99:.0?}; the switches paused writes for {pauses:?} ms");
+    assert!(!is_measurement() || (p99 <= Duration::from_millis(200) && pauses.iter().all(|pause| *pause < 1000)));
+}
+
+#[test]
+fn a_partition_shows_as_lag_and_needs_no_new_copy() {
+    let pair = Pair::start([Site::start(3, 0), Site::start(2, 0)], Duration::ZERO);
+    let (bank, length) = (Bank::open(&pair.sites[0].directory(), Spread), Duration::from_secs(size(0, 600)));
+    bank.go_on(20);
+    pair.network.set_cut(true);
+    let cut = Instant::now();
+    for at in [0, 1] {
+        await_that("the link names the reason", || {
+            pair.status(at)["problem"].as_str().is_some_and(|problem| problem.contains("other link"))
+        });
+    }
+    while cut.elapsed() < length {
+        bank.go_on(100);
+        pause();
+    }
+    let status = pair.status(1);
+    assert!(status["lag_ms"].as_u64() >= Some(length.as_millis() as u64), "{status}");
+    pair.network.set_cut(false);
+    let (healed, transfers) = (Instant::now(), bank.close());
+    pair.await_source();
+    println!(
+        "after {:.0?} and {} transfers, it has caught up in {:.1?}",
+        healed - cut,
+        transfers.len(),
+        healed.elapsed()
+    );
+    pair.require_equal(0, &transfers);
+    assert_eq!(pair.copies(), 3);
+}
+
+#[test]
+fn a_switch_reverses_the_direction_also_for_commands_on_several_slots() {
+    let pair = Pair::start([Site::start(3, 0), Site::start(1, 0)], Duration::ZERO);
+    let [mut east, mut west] = [0, 1].map(|at| pair.sites[at].connect(0));
+    assert_eq!(east.ask("MSET a 1 b 2 c 3"), "OK");
+    assert!(west.ask("SET a 0").starts_with("READONLY"));
+    pair.tools.must(&pair.line("switch", 1));
+    assert!(east.ask("SET a 0").starts_with("READONLY"));
+    assert_eq!(west.ask("MGET a b c; RENAME a b"), "[1 2 3]; OK");
+    await_data("the write flows back", || east.ask("MGET a b c") == "[nil 1 3]");
+    assert_eq!(pair.copies(), 3);
+}
