@@ -17,6 +17,6 @@ mod sim;
 mod site;
 
 pub use batch::{Catalog, Entry, Header, Kind};
-pub use record::{LogState, Position, Record, Service};
+pub use record::{LogState, Position, Record, Registration, Service};
 pub use recorder::{Answer, Batch, Checkpoint, Event, Op, Place, Recorder, Snapshot, StreamId};
 pub use site::{Origin, Role, Site};

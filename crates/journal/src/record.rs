@@ -46,6 +46,17 @@ pub struct Service {
 
 wire!(struct Service { serves, imports });
 
+/// A backup or a link that a shard expects.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Registration {
+    /// `backup`, `link` or `standby`.
+    pub kind: String,
+    /// The term of a link's site; 0 for a backup.
+    pub term: u64,
+}
+
+wire!(struct Registration { kind, term });
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Record {
     /// From here on, the log has all writes to these slots. Its commands on other slots only import or drop keys.
@@ -57,7 +68,7 @@ pub enum Record {
     /// `None` opens the slots for clients.
     Reach { slots: Slots, position: Option<Position> },
     /// A backup or a link relies on this shard. `None` ends that.
-    Register { name: String, kind: Option<String> },
+    Register { name: String, registration: Option<Registration> },
 }
 
 wire!(enum Record {
@@ -65,7 +76,7 @@ wire!(enum Record {
     2 => Give { transfer, slots },
     3 => Take { transfer, slots },
     4 => Reach { slots, position },
-    5 => Register { name, kind },
+    5 => Register { name, registration },
 });
 
 impl Record {
@@ -92,8 +103,7 @@ pub struct LogState {
     /// Empty while nothing is registered.
     pub owns: Slots,
     positions: BTreeMap<Position, Slots>,
-    /// The kind of each name.
-    pub registered: BTreeMap<String, String>,
+    pub registered: BTreeMap<String, Registration>,
 }
 
 impl LogState {
@@ -112,11 +122,18 @@ impl LogState {
                 }
                 true
             }
-            Record::Register { name, kind: None } => self.registered.remove(name).is_some(),
-            Record::Register { name, kind: Some(kind) } => {
-                self.registered.insert(name.clone(), kind.clone()).as_ref() != Some(kind)
+            Record::Register { name, registration: None } => self.registered.remove(name).is_some(),
+            Record::Register { name, registration: Some(new) } => {
+                self.registered.insert(name.clone(), new.clone()).as_ref() != Some(new)
             }
         }
+    }
+
+    /// Whether a site that was promoted in `term` may stop the writes of this shard. `name` is the link of the site that it replaces.
+    ///
+    /// A link that returns after an outage may not know that it has been replaced itself. So only a higher term counts.
+    pub fn yields_to(&self, name: &str, term: u64) -> bool {
+        self.registered.get(name).is_some_and(|link| link.term < term)
     }
 
     pub fn has_positions(&self) -> bool {
@@ -135,7 +152,8 @@ impl LogState {
         let owns = (!self.owns.is_empty()).then(|| Record::Owns { slots: self.owns.clone() });
         let positions =
             self.positions.clone().into_iter().map(|(at, slots)| Record::Reach { slots, position: Some(at) });
-        let names = self.registered.clone().into_iter().map(|(name, kind)| Record::Register { name, kind: Some(kind) });
+        let names =
+            self.registered.clone().into_iter().map(|(name, it)| Record::Register { name, registration: Some(it) });
         owns.into_iter().chain(positions).chain(names).collect()
     }
 }

@@ -14,6 +14,8 @@
 
 use quorate_stdx::{Rng, wire};
 
+use crate::Registration;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Site {
     /// A random number of the first source, which both sites share. 0 until a new standby has met its source.
@@ -104,6 +106,17 @@ impl Site {
         self.role == Role::Standby && peer.role.leads() && (self.pair, self.term) == (peer.pair, peer.term)
     }
 
+    /// The entry that this site's servers keep for its link. It must be there before they accept writes in a new term.
+    pub fn registration(&self) -> Registration {
+        Registration { kind: if self.role.leads() { "link" } else { "standby" }.to_owned(), term: self.term }
+    }
+
+    /// Whether this site must stop the other site's servers itself. `peer` is the last state that it has heard of.
+    pub fn fences(&self, peer: Option<&Site>) -> bool {
+        let is_promoted = self.role == Role::Source && self.term > 1 && self.origin != Origin::Switch;
+        is_promoted && peer.is_none_or(|peer| peer.term < self.term)
+    }
+
     /// The next state, given a state that the other site has had. `played` is the last batch that all slots here have.
     pub fn meet(self, peer: &Site, played: Option<u64>) -> Site {
         let is_newer = self.pair == peer.pair && peer.term > self.term;
@@ -139,6 +152,14 @@ impl Site {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{LogState, Record};
+
+    /// Whether the servers of `site` would obey a fence of this term.
+    fn yields(site: Site, term: u64) -> bool {
+        let mut servers = LogState::default();
+        servers.follow(&Record::Register { name: "link".to_owned(), registration: Some(site.registration()) });
+        servers.yields_to("link", term)
+    }
 
     /// A step that a link takes without the other one.
     fn work(site: Site, succeeds: bool) -> Site {
@@ -171,6 +192,10 @@ mod tests {
                 let may_write = |past| matches!(now(past).role, Role::Source | Role::Closing | Role::Opening);
                 assert!(promotes || !pasts.iter().all(may_write), "seed {seed}");
                 assert!(promotes || !matches!(now(&pasts[at]).role, Role::Fencing { .. }), "seed {seed}");
+                // A link that has restarted has heard nothing.
+                let (site, other) = (now(&pasts[at]), now(&pasts[1 - at]));
+                assert!(!site.fences(None) || yields(other, site.term) == (other.term < site.term), "seed {seed}");
+                assert!(promotes || !site.fences(None), "seed {seed}");
             }
             let [mut east, mut west] = [now(&pasts[0]), now(&pasts[1])];
             for _ in 0..8 {

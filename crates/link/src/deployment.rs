@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use parking_lot::{Condvar, Mutex};
 use quorate_client::Reply;
+use quorate_journal::Registration;
 use quorate_stdx::{Slots, UnixMs};
 use quorate_topology::Address;
 
@@ -111,14 +112,22 @@ impl Deployment {
     }
 
     /// Makes the shards expect our reports, as far as they don't.
-    pub(crate) fn register(&self, kind: &str) -> Result<()> {
+    pub(crate) fn register(&self, registration: &Registration) -> Result<()> {
         let lacks = |primary: &&Arc<Facts>| {
-            primary.is_ours && !primary.slots.is_empty() && primary.kind.as_deref() != Some(kind)
+            primary.is_ours && !primary.slots.is_empty() && primary.registration.as_ref() != Some(registration)
         };
         for primary in self.primaries().iter().filter(lacks) {
-            self.connect(primary, SILENCE)?.call(&["JOURNAL", "REGISTER", &self.name, kind])?;
+            self.register_at(&mut self.connect(primary, SILENCE)?, registration)?;
         }
         Ok(())
+    }
+
+    pub(crate) fn register_at(
+        &self,
+        primary: &mut Connection,
+        Registration { kind, term }: &Registration,
+    ) -> Result<()> {
+        primary.call(&["JOURNAL", "REGISTER", &self.name, kind, &term.to_string()]).map(drop)
     }
 
     /// Returns whether a shard has known the name.
@@ -126,8 +135,9 @@ impl Deployment {
         let mut was_known = false;
         retry(GRACE, || {
             self.all_primaries()?;
-            let may_know =
-                |primary: &&Arc<Facts>| primary.is_ours && (primary.kind.is_some() || !primary.slots.is_empty());
+            let may_know = |primary: &&Arc<Facts>| {
+                primary.is_ours && (primary.registration.is_some() || !primary.slots.is_empty())
+            };
             for primary in self.primaries().iter().filter(may_know) {
                 was_known |= self.connect(primary, SILENCE)?.call(&["JOURNAL", "FORGET", name])? == Reply::Int(1);
             }

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use crossbeam_channel::Sender;
 use parking_lot::{Condvar, Mutex};
+use quorate_journal::Registration;
 use quorate_stdx::Mono;
 
 pub(crate) use self::decoder::keys_of;
@@ -25,10 +26,9 @@ use crate::timing::{Lasting, now};
 /// Messages that may wait for the driver. One has up to a batch of keys, so this bounds the memory.
 const QUEUE: usize = 16;
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) struct Options {
-    /// The kind under which the servers know the recording.
-    pub(crate) kind: &'static str,
+    pub(crate) registration: Registration,
     /// The readers of a new journal have the data already, and nobody writes before its first whole batch.
     pub(crate) skips_copy: bool,
     /// Whether it stops while the spool is full.

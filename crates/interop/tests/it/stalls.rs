@@ -13,7 +13,7 @@ fn each_view_shows_the_age_and_its_reason_as_text() {
     const REASON: &str = "<b>the bucket</b> says \"no\", twice";
     let port = free_port();
     let server = Server::start(&["--metrics-port", &port.to_string()]);
-    assert_eq!(server.ask("JOURNAL REGISTER s3://shop backup; JOURNAL REGISTER link-1 link"), "0; 0");
+    assert_eq!(server.ask("JOURNAL REGISTER s3://shop backup 0; JOURNAL REGISTER link-1 link 1"), "0; 0");
     server.call(&["JOURNAL", "REPORT", "s3://shop", "1000000", REASON]);
     server.call(&["JOURNAL", "REPORT", "link-1", "31000", "\x1b[2J can't copy: the key private is too large"]);
     let page = http::get(port, "/metrics").unwrap().1;
@@ -65,7 +65,7 @@ fn alerts_judge_each_deployment_by_its_newest_report() {
 fn a_primary_hands_over_and_leaves_while_a_backup_stalls() {
     let local = Local::up(&["replication"]);
     let mut primary = quorate_client::Client::connect(([127, 0, 0, 1], local.ports.base).into(), TIMEOUT).unwrap();
-    assert_eq!(primary.ask("JOURNAL REGISTER /b backup; JOURNAL REPORT /b 99000 full"), "0; OK");
+    assert_eq!(primary.ask("JOURNAL REGISTER /b backup 0; JOURNAL REPORT /b 99000 full"), "0; OK");
     assert_eq!(local.run(&["status"]).status.code(), Some(1));
     local.must(&["up", "remove", "server-1"]);
 }

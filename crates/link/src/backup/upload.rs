@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use quorate_archive::Archive;
-use quorate_journal::Kind;
+use quorate_journal::{Kind, Registration};
 use quorate_stdx::UnixMs;
 use quorate_stdx::codec::Wire as _;
 
@@ -40,8 +40,8 @@ pub(super) struct Upload {
 impl Upload {
     pub(super) fn start(source: &Arc<Deployment>, folder: &Path, journal: u64, limit: u64) -> Result<Upload> {
         let spool = Spool::open(folder, journal, limit)?;
-        let recording =
-            Recording::start(source, &spool, Options { kind: "backup", skips_copy: false, is_limited: true });
+        let registration = Registration { kind: "backup".to_owned(), term: 0 };
+        let recording = Recording::start(source, &spool, Options { registration, skips_copy: false, is_limited: true });
         Ok(Upload { recording, spool, uploaded: 0, newest: None, uploaded_at: Instant::now(), listed_at: None })
     }
 

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use quorate_client::Reply;
+use quorate_journal::Registration;
 use quorate_stdx::{Offset, ReplId, Slots};
 use quorate_topology::{Address, Cluster, Info, Watched};
 
@@ -23,8 +24,8 @@ pub(crate) struct Facts {
     pub(crate) is_primary: bool,
     /// All slots outside of a cluster. In a cluster, its own without those that move key by key.
     pub(crate) slots: Slots,
-    /// The kind under which it knows our name.
-    pub(crate) kind: Option<String>,
+    /// Its entry for our name.
+    pub(crate) registration: Option<Registration>,
     pub(crate) cluster: Option<Cluster>,
     /// Set for a Sentinel.
     pub(crate) watched: Option<Watched>,
@@ -92,8 +93,10 @@ impl Observer {
         let (connection, at) = (&mut self.connection, Instant::now());
         let info = Info::read(&connection.call(&["INFO"])?);
         let entry = info.numbered("journal").find(|(_, value)| part(value, "name") == Some(name));
-        let kind = entry.and_then(|(_, value)| part(value, "kind")).map(str::to_owned);
-        if let Some((lag, problem)) = report.filter(|_| kind.is_some()) {
+        let registration = entry.and_then(|(_, value)| {
+            Some(Registration { kind: part(value, "kind")?.to_owned(), term: part(value, "term")?.parse().ok()? })
+        });
+        if let Some((lag, problem)) = report.filter(|_| registration.is_some()) {
             connection.ask(&["JOURNAL", "REPORT", name, &lag.as_millis().to_string(), &problem])?;
         }
         let (mut cluster, mut watched) = (None, None);
@@ -123,7 +126,7 @@ impl Observer {
             slots: cluster.as_ref().map_or_else(Slots::all, own_slots),
             plain: info.get(ports(access).0).and_then(|port| Address::of(&connection.address.host, port)),
             info,
-            kind,
+            registration,
             cluster,
             watched,
             others,

@@ -86,7 +86,7 @@ impl Picture {
 
     fn is_member(&self, facts: &Facts) -> bool {
         match facts.cluster.as_ref().and_then(|cluster| cluster.myself()) {
-            Some(_) if self.members.is_empty() => facts.kind.is_some() || !facts.is_ours,
+            Some(_) if self.members.is_empty() => facts.registration.is_some() || !facts.is_ours,
             Some(myself) => self.members.contains(&myself.id),
             None => self.members.is_empty(),
         }

@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use anyhow::{Result, bail, ensure};
 use crossbeam_channel::{Receiver, Sender};
-use quorate_journal::{Origin, Position, Role, Site};
+use quorate_journal::{Origin, Position, Registration, Role, Site};
 
 use self::standby::Standby;
 use super::message::{Order, Progress};
@@ -164,7 +164,7 @@ impl Worker {
             }
             _ => {}
         }
-        link.local.register(if site.role.leads() { "link" } else { "standby" })?;
+        link.local.register(&site.registration())?;
         let old = Spool::list(&link.options.dir)?.into_iter().filter(|journal| *journal != self.saved.journal());
         old.into_iter().try_for_each(|journal| Spool::remove(&link.options.dir, journal))?;
         self.checked = Some(Instant::now());
@@ -188,21 +188,18 @@ impl Worker {
     /// After a promotion, it keeps calling the old servers until their link knows.
     fn fence_other_site(&mut self) {
         let (site, link, others) = (self.saved.site, Arc::clone(&self.link), self.saved.others.clone());
-        let knows = link.state().peer.as_ref().is_some_and(|peer| peer.site.term >= site.term);
-        let is_promoted = site.role == Role::Source && site.term > 1 && site.origin != Origin::Switch;
-        if is_promoted
-            && !knows
-            && link.require_network().is_ok()
-            && self.fence.as_ref().is_none_or(JoinHandle::is_finished)
-        {
-            self.fence = Some(spawn(move || fence::close_all(&link.local.access, &others)));
+        let is_due = site.fences(link.state().peer.as_ref().map(|peer| &peer.site));
+        if is_due && link.require_network().is_ok() && self.fence.as_ref().is_none_or(JoinHandle::is_finished) {
+            self.fence = Some(spawn(move || fence::close_all(&link.local.access, &others, site.term)));
         }
     }
 
     fn record(&mut self) -> Arc<Recording> {
         let (mut state, site) = (self.link.state(), self.saved.site);
         let skips_copy = site.role == Role::Opening && site.origin == Origin::Switch;
-        let options = Options { kind: "link", skips_copy, is_limited: !matches!(site.role, Role::Fencing { .. }) };
+        let is_limited = !matches!(site.role, Role::Fencing { .. });
+        let options =
+            Options { registration: Registration { kind: "link".to_owned(), term: site.term }, skips_copy, is_limited };
         let spool = Arc::clone(&state.spool);
         Arc::clone(
             state.recording.get_or_insert_with(|| Arc::new(Recording::start(self.link.source(), &spool, options))),
@@ -249,6 +246,7 @@ impl Worker {
         let site = self.saved.site;
         // With this position in the replicas, a failover loses none of the played batches, and `release` repairs the rest.
         self.player.refresh()?;
+        self.link.local.register(&site.registration())?;
         self.player.shift(|position| position.and(Some(Position { journal: site.journal(site.term), batch: 0 })))?;
         self.player.await_replicas()?;
         if site.origin == Origin::Switch {
@@ -261,15 +259,14 @@ impl Worker {
 
     fn set_aside(&mut self, after: u64) -> Result<()> {
         // Each primary is closed by itself, because other shards may be gone.
-        let (local, folder) = (Arc::clone(&self.link.local), self.link.options.dir.clone());
-        local
-            .primaries()
-            .iter()
-            .for_each(|primary| _ = local.connect(primary, SILENCE).and_then(|mut server| fence::close(&mut server)));
+        let (local, term) = (&self.link.local, self.saved.site.term);
+        for primary in local.primaries() {
+            let _ = fence::close(&local.access, &primary.address, &local.name, term);
+        }
         self.player.refresh()?;
         self.player.shift(|_| Some(Position::VOID))?;
         let last = self.record().cut(GRACE)?;
-        set_aside::write(&self.spool(), after, last, &folder)?;
+        set_aside::write(&self.spool(), after, last, &self.link.options.dir)?;
         self.take_role(Role::Fenced)
     }
 

@@ -172,6 +172,9 @@ impl Link {
         };
         let is_migrated = self.foreign.is_some() && state.site.role.leads();
         let behind = match time.map(age) {
+            _ if matches!(state.site.role, Role::Fencing { .. }) => {
+                Some("the other site was promoted, and this one sets its further writes aside")
+            }
             None if !is_migrated => Some("the first copy is under way"),
             Some(lag) if lag > GRACE => {
                 Some("the standby catches up. If the lag grows, the network or the standby is too slow")

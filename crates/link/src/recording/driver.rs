@@ -271,7 +271,7 @@ impl Driver {
         let follower = Follower {
             source: Arc::clone(&self.source),
             primary: Arc::clone(&primary),
-            kind: self.options.kind,
+            registration: self.options.registration.clone(),
             skips_copy: self.options.skips_copy && self.spool.index().end().0 == 0,
             tell: Arc::new(move |news| {
                 inputs.send(Input::Feed(number, news)).map_err(|_| anyhow!("the recording has ended"))

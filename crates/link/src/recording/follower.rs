@@ -7,7 +7,7 @@ use std::time::Instant;
 use anyhow::{Context as _, Result, bail, ensure};
 use crossbeam_channel::Receiver;
 use quorate_formats::rdb::{self, Item, ReadOptions, Sanitize};
-use quorate_journal::{Answer, Batch, Event, Op, Place, Snapshot};
+use quorate_journal::{Answer, Batch, Event, Op, Place, Registration, Snapshot};
 use quorate_resp::encode_request;
 use quorate_stdx::{Offset, ReplId, Slots};
 use quorate_tls::Connection;
@@ -44,7 +44,7 @@ pub(super) type Tell = Arc<dyn Fn(News) -> Result<()> + Send + Sync>;
 pub(super) struct Follower {
     pub(super) source: Arc<Deployment>,
     pub(super) primary: Arc<Facts>,
-    pub(super) kind: &'static str,
+    pub(super) registration: Registration,
     pub(super) skips_copy: bool,
     pub(super) tell: Tell,
 }
@@ -88,7 +88,7 @@ impl Follower {
         let mut connection = self.source.connect(&self.primary, PATIENCE)?;
         (self.tell)(News::Connected(connection.closer()?))?;
         if self.primary.is_ours {
-            connection.call(&["JOURNAL", "REGISTER", &self.source.name, self.kind])?;
+            self.source.register_at(&mut connection, &self.registration)?;
         }
         connection.call(&["REPLCONF", "capa", "eof", "capa", "psync2", "capa", "journal"])?;
         // Valkey chooses the format of its snapshot by this. Redis refuses it.

@@ -5,7 +5,7 @@ mod apply;
 use std::time::Duration;
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
-use quorate_journal::Record;
+use quorate_journal::{Record, Registration};
 use quorate_keyspace::Db;
 use quorate_stdx::codec::Wire as _;
 
@@ -33,12 +33,13 @@ const fn writing(name: &'static str, arity: Arity, summary: &'static str) -> Spe
 }
 
 static APPLY: Spec = writing("apply", Arity::AtLeast(5), "Applies batches of a journal to slots, exactly once.");
+static FENCE: Spec = writing("fence", Arity::Exactly(4), "Stops the writes of a site whose standby was promoted.");
 static FORGET: Spec = sub("forget", Arity::Exactly(3), LOGS, "Makes this shard forget a backup or a link.");
 static FUNCTIONS: Spec = writing("functions", Arity::Exactly(3), "Replaces the function libraries of a standby.");
 static HELP: Spec = sub("help", Arity::Exactly(2), Flags::LOADING.and(Flags::STALE), "Explains the subcommands.");
 static POLL: Spec = sub("poll", Arity::Exactly(2), LOOKS, "Returns the offset and the slots of this primary.");
 static POSITIONS: Spec = sub("positions", Arity::Exactly(2), LOOKS, "Returns the last batch that each slot has got.");
-static REGISTER: Spec = sub("register", Arity::Exactly(4), LOGS, "Makes this shard expect a backup or a link.");
+static REGISTER: Spec = sub("register", Arity::Exactly(5), LOGS, "Makes this shard expect a backup or a link.");
 static RELEASE: Spec = writing("release", Arity::Exactly(2), "Lets clients write to this shard of a standby.");
 static REPORT: Spec = sub(
     "report",
@@ -52,7 +53,7 @@ pub static JOURNAL: Spec = Spec {
     group: Group::Server,
     arity: Arity::AtLeast(2),
     since: "7.2.0",
-    subcommands: &[&APPLY, &FORGET, &FUNCTIONS, &HELP, &POLL, &POSITIONS, &REGISTER, &RELEASE, &REPORT],
+    subcommands: &[&APPLY, &FENCE, &FORGET, &FUNCTIONS, &HELP, &POLL, &POSITIONS, &REGISTER, &RELEASE, &REPORT],
     complexity: "Depends on subcommand.",
     summary: "A container for the commands of backups and standbys.",
     ..Spec::BLANK
@@ -60,8 +61,9 @@ pub static JOURNAL: Spec = Spec {
 
 pub(super) static RUNS: [Entry; 1] = [(&JOURNAL, &SUBCOMMANDS)];
 
-static SUBCOMMANDS: [(&str, ServerRun); 9] = [
+static SUBCOMMANDS: [(&str, ServerRun); 10] = [
     ("apply", apply::apply),
+    ("fence", apply::fence),
     ("forget", register),
     ("functions", apply::functions),
     ("help", help),
@@ -120,21 +122,28 @@ fn word(bytes: &[u8]) -> Result<String, CommandError> {
     is_valid.then(|| String::from_utf8_lossy(bytes).into_owned()).ok_or(error)
 }
 
-/// REGISTER name kind, and FORGET name. The reply is 1 if the name was known.
+fn term(args: Args<'_>, at: usize) -> Result<u64, CommandError> {
+    Ok(args.int_within(at, 0, i64::MAX, CommandError::NotInteger)? as u64)
+}
+
+/// REGISTER name kind term, and FORGET name. The reply is 1 if the name was known.
 fn register(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     require_lead(cx, true)?;
-    let (name, kind) = (word(args.at(2))?, args.get(3).map(word).transpose()?);
+    let (name, registration) = match args.get(3) {
+        Some(kind) => (word(args.at(2))?, Some(Registration { kind: word(kind)?, term: term(args, 4)? })),
+        None => (word(args.at(2))?, None),
+    };
     let mut journal = cx.data.journal.lock();
     let is_known = journal.logged.registered.contains_key(&name);
-    if kind.is_some() && !is_known && journal.logged.registered.len() >= MOST_NAMES {
+    if registration.is_some() && !is_known && journal.logged.registered.len() >= MOST_NAMES {
         return Err(CommandError::text(
             "ERR 64 backups and links are registered. Remove one with quorate backup forget",
         ));
     }
-    if kind.is_some() && !is_known {
+    if registration.is_some() && !is_known {
         journal.reports.insert(name.clone(), Report { at: cx.now.mono, lag: Duration::ZERO, problem: String::new() });
     }
-    journal.log(&cx.data.replog, &Record::Register { name, kind });
+    journal.log(&cx.data.replog, &Record::Register { name, registration });
     drop(journal);
     cx.data.publish(|_| {});
     cx.reply().int(is_known.into());
@@ -159,7 +168,7 @@ fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         "    Let clients write to this primary of a standby or of an unfinished restore, with the data that it has.",
         "FORGET <name>",
         "    Stop expecting the backup or link that INFO REPLICATION shows under this name.",
-        "APPLY, FUNCTIONS, POLL, POSITIONS, REGISTER, REPORT",
+        "APPLY, FENCE, FUNCTIONS, POLL, POSITIONS, REGISTER, REPORT",
         "    Used by quorate backup and quorate link.",
     ];
     reply_help(cx, "JOURNAL", &lines);

@@ -1,6 +1,7 @@
 //! INFO replication, from the state of the replication machine.
 
 use quorate_config::Config;
+use quorate_journal::Registration;
 use quorate_replication::lease::Standing;
 use quorate_replication::{LinkView, PeerState, PrimaryView, RoleView, View};
 use quorate_stdx::{Mono, Offset, ReplId};
@@ -60,12 +61,13 @@ fn journal(lines: &mut Lines, server: &Server, now: Mono) {
     if journal.is_standby() {
         lines.flag("journal_read_only", true);
     }
-    for (index, (name, kind)) in journal.logged.registered.iter().enumerate() {
+    for (index, (name, Registration { kind, term })) in journal.logged.registered.iter().enumerate() {
         let report = journal.reports.get(name);
         let silent = now.since(report.map_or(Mono(0), |report| report.at));
         let lag = report.map_or(-1, |report| (report.lag + silent).as_millis() as i64);
         let (silent, problem) = (silent.as_millis(), report.map_or("", |report| &report.problem));
-        let value = format_args!("name={name},kind={kind},lag_ms={lag},silent_ms={silent},problem={problem}");
+        let value =
+            format_args!("name={name},kind={kind},term={term},lag_ms={lag},silent_ms={silent},problem={problem}");
         lines.named(format_args!("journal{index}"), value);
     }
 }

@@ -8,7 +8,7 @@ use quorate_resp::{Protocol, Requests};
 use quorate_stdx::Slots;
 use quorate_stdx::codec::Wire as _;
 
-use super::require_lead;
+use super::{require_lead, term, word};
 use crate::admin::cluster::remove_keys;
 use crate::data::journal;
 use crate::data::request::call::{Cx, End, Job, gather, gather_effects, gather_notices, log_total, run_data};
@@ -51,6 +51,22 @@ pub(super) fn release(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     require_lead(cx, true)?;
     reach(cx, Slots::all(), None);
     cx.reply().ok();
+    Ok(())
+}
+
+/// FENCE name term
+///
+/// Closes the open slots, if the shard knows this link from an earlier term. The reply is their number.
+pub(super) fn fence(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    require_lead(cx, true)?;
+    let (name, term, journal) = (word(args.at(2))?, term(args, 3)?, cx.data.journal.lock());
+    let served = if journal.logged.yields_to(&name, term) { journal.service.serves.clone() } else { Slots::none() };
+    let positions = journal.logged.positions_of(&served);
+    drop(journal);
+    let open: Slots = positions.iter().filter(|(position, _)| position.is_none()).map(|(_, slots)| slots).sum();
+    let count = open.len();
+    reach(cx, open, Some(Position::VOID));
+    cx.reply().int(count as i64);
     Ok(())
 }
 
