@@ -81,7 +81,8 @@ fn build(targets: &[String]) -> Result<PathBuf> {
         host,
     ]);
     for target in targets {
-        command.args(["--bin", target]).args(["--features", target].iter().filter(|_| target == "connection"));
+        let has_feature = ["connection", "journal"].contains(&target.as_str());
+        command.args(["--bin", target]).args(["--features", target].iter().filter(|_| has_feature));
     }
     let built = command.arg("--target-dir").arg(&place).status().context("can't start cargo")?.success();
     ensure!(built, "the build of the fuzz targets failed");
