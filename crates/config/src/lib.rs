@@ -1,14 +1,15 @@
 //! The directives of redis.conf: their values, the files that hold them, and CONFIG GET, SET and REWRITE.
 //!
-//! Read in this order: `spec` (one directive), `directives/` (their tables), `config` (the values), `parse` (a file or
-//! a command line becomes values), `change` (CONFIG SET), `rewrite` (CONFIG REWRITE), `page` (the generated
-//! documentation). This crate does not know the server. [`Apply`] names the work that a change needs; the server does
-//! it.
+//! Read in this order: `spec` (one directive), `declaration` (how it is written), `directives/` (their tables),
+//! `config` (the values), `parse` (a file or a command line becomes values), `change` (CONFIG SET), `rewrite` (CONFIG
+//! REWRITE), `page` (the generated documentation). This crate does not know the server. [`Apply`] names the work that a
+//! change needs; the server does it.
 
 mod change;
 mod choice;
 mod command_line;
 mod config;
+mod declaration;
 pub mod directives;
 mod idle;
 mod include;

@@ -49,7 +49,7 @@ pub fn page() -> String {
     }
     page.push_str("\n## Only in Quorate\n\n| directive | default | meaning |\n| --- | --- | --- |\n");
     for spec in directives::all().filter(|spec| spec.origin == Origin::Quorate) {
-        let _ = writeln!(page, "| `{}` | {} | {} |", spec.name, default(spec, &defaults), spec.summary);
+        let _ = writeln!(page, "| `{}` | {} | {} |", spec.name, default(spec, &defaults), spec.summary());
     }
     page
 }
@@ -151,7 +151,7 @@ fn meaning(spec: &Spec) -> String {
                 Origin::Later => " *Not in Redis 7.2.*",
                 Origin::Redis => "",
             };
-            [spec.summary, restart, protected, origin].concat()
+            [&spec.summary(), restart, protected, origin].concat()
         }
     }
 }
@@ -187,7 +187,7 @@ mod tests {
     fn each_directive_with_an_effect_has_a_meaning_and_a_unit_or_form() {
         for spec in directives::all().filter(|spec| spec.meaning == Meaning::Live) {
             let name = spec.name;
-            assert!(spec.summary.ends_with('.'), "{name} needs .means() with a sentence");
+            assert!(spec.summary().ends_with('.'), "{name} needs a sentence in its doc comment or in .means()");
             let needs_more = match &spec.kind {
                 Kind::Number { bounds, .. } => bounds.notation == Notation::Decimal,
                 kind => matches!(kind, Kind::Text { .. } | Kind::Special { .. }),

@@ -31,8 +31,8 @@ pub struct Spec {
     pub origin: Origin,
     pub(crate) flags: Flags,
     pub(crate) kind: Kind,
-    /// The effect, in sentences for the reference. A directive without an effect has its reason in `meaning` instead.
-    pub(crate) summary: &'static str,
+    /// The effect, in sentences. The reference shows only [`Spec::summary`].
+    description: &'static str,
     /// The part of the value's description that `kind` lacks: the unit of a decimal number, or the form of a text.
     pub(crate) takes: Option<&'static str>,
     /// Values of later versions of Redis or Valkey, each with the value that it stands for here.
@@ -218,6 +218,13 @@ impl Spec {
         [self.name].into_iter().chain(self.aliases.iter().copied())
     }
 
+    /// The text of the reference: the first paragraph of the description, in one line. For a directive without an
+    /// effect, the reference shows the reason in `meaning` instead.
+    pub(crate) fn summary(&self) -> String {
+        let lines = self.description.lines().map(str::trim);
+        lines.take_while(|line| !line.is_empty()).collect::<Vec<_>>().join(" ")
+    }
+
     /// Whether patterns of CONFIG GET skip the directive.
     pub fn is_hidden(&self) -> bool {
         self.flags.has(Flags::HIDDEN)
@@ -376,7 +383,7 @@ const fn spec(name: &'static str, kind: Kind) -> Spec {
         origin: Origin::Redis,
         flags: Flags::NONE,
         kind,
-        summary: "",
+        description: "",
         takes: None,
         synonyms: &[],
     }
@@ -434,8 +441,8 @@ impl Spec {
         self
     }
 
-    pub(crate) const fn means(mut self, summary: &'static str) -> Spec {
-        self.summary = summary;
+    pub(crate) const fn means(mut self, description: &'static str) -> Spec {
+        self.description = description;
         self
     }
 

@@ -85,6 +85,44 @@ impl fmt::Debug for Secret {
     }
 }
 
+/// The type of a field that holds a text. An `Option` is `None` for the empty text: "not set" in redis.conf.
+pub(crate) trait TextField {
+    /// The text as CONFIG GET shows it; empty if it is not set.
+    fn shown(&self) -> &[u8];
+
+    fn from_bytes(bytes: &[u8]) -> Self;
+}
+
+impl TextField for Text {
+    fn shown(&self) -> &[u8] {
+        self.as_bytes()
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Text {
+        bytes.into()
+    }
+}
+
+impl TextField for Secret {
+    fn shown(&self) -> &[u8] {
+        self.reveal()
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Secret {
+        Secret(bytes.into())
+    }
+}
+
+impl<T: TextField> TextField for Option<T> {
+    fn shown(&self) -> &[u8] {
+        self.as_ref().map_or(b"", T::shown)
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<T> {
+        (!bytes.is_empty()).then(|| T::from_bytes(bytes))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,89 +2,138 @@
 
 use crate::choice::Choice;
 use crate::config::Config;
+use crate::declaration::directives;
 use crate::profile::Profile;
 use crate::quantity::{INT, decimal};
-use crate::spec::{
-    Apply, Flags, Form, Lines, Refusal, Spec, checked_text, choice, kept, number, special, switch, text,
-};
-use crate::text::{Text, shown};
+use crate::spec::{Apply, Flags, Form, Lines, Refusal, kept};
+use crate::text::{Text, TextField};
 
-#[derive(Debug, Clone, PartialEq)]
-pub struct General {
-    /// `profile`
-    pub profile: Profile,
-    /// `daemonize`: run in the background.
-    pub daemonize: bool,
-    /// `supervised`: the supervisor to notify when the server is ready.
-    pub supervised: Supervised,
-    /// `pidfile`. A daemon without one writes `/var/run/redis.pid`.
-    pub pid_file: Option<Text>,
-    /// `loglevel`: the lowest level that is logged.
-    pub log_level: LogLevel,
-    /// `logfile`. Empty means standard output.
-    pub log_file: Text,
-    /// `log-format`: the format of log lines.
-    pub log_format: LogFormat,
-    /// `log-timestamp-format`: the format of times in the log.
-    pub log_time: LogTime,
-    /// `syslog-enabled`.
-    pub syslog: bool,
-    /// `syslog-ident`: the name of this server in the system log.
-    pub syslog_ident: Text,
-    /// `syslog-facility`.
-    pub syslog_facility: SyslogFacility,
-    /// `crash-log-enabled`: write a report before the process dies of a fault.
-    pub crash_log: bool,
-    /// `databases`: the number of databases that SELECT accepts.
-    pub databases: u32,
-    /// `always-show-logo`: show the logo even if the log is not a terminal.
-    pub always_show_logo: bool,
-    /// `set-proc-title`.
-    pub set_process_title: bool,
-    /// `proc-title-template`: the title in process lists. May contain `{title}`, `{listen-addr}`, `{server-mode}`,
-    /// `{port}`, `{tls-port}`, `{unixsocket}` and `{config-file}`.
-    pub process_title: Text,
-    /// `dir`: the working directory. `None` until a file names one or the server sets it to the current directory.
-    pub directory: Option<Text>,
-    /// `hz`: timer runs each second, 1 to 500. The timers remove expired keys and close idle clients, for example.
-    pub timer_frequency: u32,
-    /// `enable-protected-configs`: clients that may change directives that name files.
-    pub protected_configs: Permission,
-    /// `enable-debug-command`: clients that may call DEBUG.
-    pub debug_command: Permission,
-    /// `enable-module-command`: clients that may call MODULE.
-    pub module_command: Permission,
-    /// `availability-zone`: shown by INFO and HELLO, for clients that prefer a replica nearby.
-    pub availability_zone: Text,
-}
+directives! {
+    pub struct General in Config.general;
 
-impl Default for General {
-    fn default() -> General {
-        General {
-            profile: Profile::None,
-            daemonize: false,
-            supervised: Supervised::No,
-            pid_file: None,
-            log_level: LogLevel::Notice,
-            log_file: "".into(),
-            log_format: LogFormat::Legacy,
-            log_time: LogTime::Legacy,
-            syslog: false,
-            syslog_ident: "redis".into(),
-            syslog_facility: SyslogFacility::Local(0),
-            crash_log: true,
-            databases: 16,
-            always_show_logo: false,
-            set_process_title: true,
-            process_title: "{title} {listen-addr} {server-mode}".into(),
-            directory: None,
-            timer_frequency: 10,
-            protected_configs: Permission::No,
-            debug_command: Permission::No,
-            module_command: Permission::No,
-            availability_zone: "".into(),
-        }
-    }
+    /// Take [the defaults for production](production.md#profiles). Each directive can still be set.
+    pub profile: Profile = Profile::None,
+        choice("profile").is(Flags::IMMUTABLE).ours();
+
+    /// Run in the background.
+    pub daemonize: bool = false,
+        switch("daemonize").is(Flags::IMMUTABLE);
+
+    /// Tell this service manager when the server is ready. `auto` finds it in the environment.
+    pub supervised: Supervised = Supervised::No,
+        choice("supervised").is(Flags::IMMUTABLE);
+
+    /// Write the process ID into this file. A daemon without one writes `/var/run/redis.pid`.
+    pub pid_file: Option<Text> = None,
+        text("pidfile").is(Flags::IMMUTABLE).takes("path");
+
+    /// The least important messages that are logged.
+    pub log_level: LogLevel = LogLevel::Notice,
+        choice("loglevel").applies(Apply::Log);
+
+    /// The file of the log. Without one, the log goes to standard output.
+    ///
+    /// Empty means standard output.
+    pub log_file: Text = "".into(),
+        text("logfile").is(Flags::IMMUTABLE).takes("path");
+
+    /// The format of log lines. `legacy` is that of Redis.
+    pub log_format: LogFormat = LogFormat::Legacy,
+        choice("log-format").applies(Apply::Log).later();
+
+    /// The format of times in the log.
+    pub log_time: LogTime = LogTime::Legacy,
+        choice("log-timestamp-format").applies(Apply::Log).later();
+
+    /// Write the log to syslog, too.
+    pub syslog: bool = false,
+        switch("syslog-enabled").is(Flags::IMMUTABLE);
+
+    /// The name of this server in syslog.
+    pub syslog_ident: Text = "redis".into(),
+        text("syslog-ident").is(Flags::IMMUTABLE).takes("name");
+
+    /// The facility in syslog.
+    pub syslog_facility: SyslogFacility = SyslogFacility::Local(0),
+        choice("syslog-facility").is(Flags::IMMUTABLE);
+
+    kept("hide-user-data-from-log", Form::Switch, "no", "log lines never contain keys or values").later();
+
+    /// Write a report before the process dies of a fault.
+    pub crash_log: bool = true,
+        switch("crash-log-enabled").applies(Apply::CrashLog).not_yet("the server writes no crash report yet");
+
+    kept("crash-memcheck-enabled", Form::Switch, "yes", "the server does not test the memory after a crash");
+    kept("debug-context", Form::Text, "", "reports of a crash do not contain it").is(Flags::HIDDEN).later();
+
+    /// The number of databases for SELECT. A cluster node uses `cluster-databases` instead.
+    pub databases: u32 = 16,
+        number("databases", decimal(1, INT)).is(Flags::IMMUTABLE).takes("databases");
+
+    /// Begin the log with the banner, even if the output is no terminal.
+    pub always_show_logo: bool = false,
+        switch("always-show-logo").is(Flags::IMMUTABLE);
+
+    /// Show `proc-title-template` in process lists.
+    pub set_process_title: bool = true,
+        switch("set-proc-title").is(Flags::IMMUTABLE).not_yet(NO_TITLE);
+
+    /// The title in process lists. May contain `{title}`, `{listen-addr}`, `{server-mode}`, `{port}`, `{tls-port}`,
+    /// `{unixsocket}` and `{config-file}`.
+    pub process_title: Text = "{title} {listen-addr} {server-mode}".into(),
+        checked_text("proc-title-template", check_title).applies(Apply::ProcessTitle).not_yet(NO_TITLE);
+
+    kept("locale-collate", Form::Text, "", "SORT ALPHA and Lua compare bytes, whatever the locale");
+
+    /// The working directory, which has the snapshot, the append-only files and all other state. In a file,
+    /// `$CONFIG_DIR` is the folder of that file.
+    ///
+    /// `None` until a file names one or the server sets it to the current directory.
+    pub directory: Option<Text> = None,
+        special("dir", |c| c.general.directory.shown().to_vec(), set_directory, Lines::As(directory_lines))
+            .is(Flags::PROTECTED.and(Flags::NOT_WHILE_LOADING))
+            .applies(Apply::Directory)
+            .takes("path");
+
+    /// The frequency of periodic work, such as expiry. Values outside of 1 to 500 count as the nearest one.
+    ///
+    /// Runs each second, 1 to 500. The timers also close idle clients.
+    pub timer_frequency: u32 = 10,
+        number(
+            "hz",
+            decimal(0, INT),
+            |c| c.general.timer_frequency.into(),
+            |c, n| c.general.timer_frequency = n.clamp(1, 500) as u32,
+        )
+        .applies(Apply::Timers)
+        .takes("runs per second");
+
+    kept("dynamic-hz", Form::Switch, "yes", "the number of clients does not change the timers");
+
+    /// The clients that may change `dir` and `dbfilename`. `local` are those on this host.
+    pub protected_configs: Permission = Permission::No,
+        choice("enable-protected-configs").is(Flags::IMMUTABLE);
+
+    /// The clients that may call DEBUG. `local` are those on this host.
+    pub debug_command: Permission = Permission::No,
+        choice("enable-debug-command").is(Flags::IMMUTABLE);
+
+    /// The clients that may call MODULE. `local` are those on this host. No module can be loaded.
+    pub module_command: Permission = Permission::No,
+        choice("enable-module-command").is(Flags::IMMUTABLE);
+
+    /// The zone of this server. INFO and HELLO show it, and a cluster places replicas in other zones.
+    ///
+    /// For clients that prefer a replica nearby.
+    pub availability_zone: Text = "".into(),
+        text("availability-zone").later().takes("name");
+
+    kept("ignore-warnings", Form::Text, "", "warnings at the start are logged, and never stop the server");
+    kept("server_cpulist", Form::Text, "", PLACED).is(Flags::IMMUTABLE).also(&["server-cpulist"]);
+    kept("bio_cpulist", Form::Text, "", PLACED).is(Flags::IMMUTABLE).also(&["bio-cpulist"]);
+    kept("aof_rewrite_cpulist", Form::Text, "", PLACED).is(Flags::IMMUTABLE).also(&["aof-rewrite-cpulist"]);
+    kept("bgsave_cpulist", Form::Text, "", PLACED).is(Flags::IMMUTABLE).also(&["bgsave-cpulist"]);
+    kept("extended-redis-compatibility", Form::Switch, "no", "replies always use the names of Redis").later();
 }
 
 /// The supervisor to notify when the server is ready.
@@ -212,161 +261,6 @@ impl Choice for Permission {
 
 const NO_TITLE: &str = "process lists show the original command line";
 const PLACED: &str = "the kernel distributes the threads; `taskset` or a cpuset can restrict the process";
-
-pub(super) static TABLE: &[Spec] = &[
-    choice(
-        "profile",
-        Profile::words,
-        |c| c.general.profile.as_word(),
-        |c, word| c.general.profile = Choice::named(word),
-    )
-    .is(Flags::IMMUTABLE)
-    .ours()
-    .means("Take [the defaults for production](production.md#profiles). Each directive can still be set."),
-    switch("daemonize", |c| c.general.daemonize, |c, on| c.general.daemonize = on)
-        .is(Flags::IMMUTABLE)
-        .means("Run in the background."),
-    choice(
-        "supervised",
-        Supervised::words,
-        |c| c.general.supervised.as_word(),
-        |c, word| c.general.supervised = Choice::named(word),
-    )
-    .is(Flags::IMMUTABLE)
-    .means("Tell this service manager when the server is ready. `auto` finds it in the environment."),
-    text("pidfile", |c| shown(&c.general.pid_file), |c, text| c.general.pid_file = Text::unless_empty(text))
-        .is(Flags::IMMUTABLE)
-        .takes("path")
-        .means("Write the process ID into this file. A daemon without one writes `/var/run/redis.pid`."),
-    choice(
-        "loglevel",
-        LogLevel::words,
-        |c| c.general.log_level.as_word(),
-        |c, word| c.general.log_level = Choice::named(word),
-    )
-    .applies(Apply::Log)
-    .means("The least important messages that are logged."),
-    text("logfile", |c| c.general.log_file.as_bytes(), |c, text| c.general.log_file = text.into())
-        .is(Flags::IMMUTABLE)
-        .takes("path")
-        .means("The file of the log. Without one, the log goes to standard output."),
-    choice(
-        "log-format",
-        LogFormat::words,
-        |c| c.general.log_format.as_word(),
-        |c, word| c.general.log_format = Choice::named(word),
-    )
-    .applies(Apply::Log)
-    .later()
-    .means("The format of log lines. `legacy` is that of Redis."),
-    choice(
-        "log-timestamp-format",
-        LogTime::words,
-        |c| c.general.log_time.as_word(),
-        |c, word| c.general.log_time = Choice::named(word),
-    )
-    .applies(Apply::Log)
-    .later()
-    .means("The format of times in the log."),
-    switch("syslog-enabled", |c| c.general.syslog, |c, on| c.general.syslog = on)
-        .is(Flags::IMMUTABLE)
-        .means("Write the log to syslog, too."),
-    text("syslog-ident", |c| c.general.syslog_ident.as_bytes(), |c, text| c.general.syslog_ident = text.into())
-        .is(Flags::IMMUTABLE)
-        .takes("name")
-        .means("The name of this server in syslog."),
-    choice(
-        "syslog-facility",
-        SyslogFacility::words,
-        |c| c.general.syslog_facility.as_word(),
-        |c, word| c.general.syslog_facility = Choice::named(word),
-    )
-    .is(Flags::IMMUTABLE)
-    .means("The facility in syslog."),
-    kept("hide-user-data-from-log", Form::Switch, "no", "log lines never contain keys or values").later(),
-    switch("crash-log-enabled", |c| c.general.crash_log, |c, on| c.general.crash_log = on)
-        .applies(Apply::CrashLog)
-        .not_yet("the server writes no crash report yet"),
-    kept("crash-memcheck-enabled", Form::Switch, "yes", "the server does not test the memory after a crash"),
-    kept("debug-context", Form::Text, "", "reports of a crash do not contain it").is(Flags::HIDDEN).later(),
-    number("databases", decimal(1, INT), |c| c.general.databases.into(), |c, n| c.general.databases = n as u32)
-        .is(Flags::IMMUTABLE)
-        .takes("databases")
-        .means("The number of databases for SELECT. A cluster node uses `cluster-databases` instead."),
-    switch("always-show-logo", |c| c.general.always_show_logo, |c, on| c.general.always_show_logo = on)
-        .is(Flags::IMMUTABLE)
-        .means("Begin the log with the banner, even if the output is no terminal."),
-    switch("set-proc-title", |c| c.general.set_process_title, |c, on| c.general.set_process_title = on)
-        .is(Flags::IMMUTABLE)
-        .not_yet(NO_TITLE),
-    checked_text(
-        "proc-title-template",
-        check_title,
-        |c| c.general.process_title.as_bytes(),
-        |c, text| c.general.process_title = text.into(),
-    )
-    .applies(Apply::ProcessTitle)
-    .not_yet(NO_TITLE),
-    kept("locale-collate", Form::Text, "", "SORT ALPHA and Lua compare bytes, whatever the locale"),
-    special("dir", |c| shown(&c.general.directory).to_vec(), set_directory, Lines::As(directory_lines))
-        .is(Flags::PROTECTED.and(Flags::NOT_WHILE_LOADING))
-        .applies(Apply::Directory)
-        .takes("path")
-        .means(
-            "The working directory, which has the snapshot, the append-only files and all other state. \
-            In a file, `$CONFIG_DIR` is the folder of that file.",
-        ),
-    number(
-        "hz",
-        decimal(0, INT),
-        |c| c.general.timer_frequency.into(),
-        |c, n| {
-            c.general.timer_frequency = n.clamp(1, 500) as u32;
-        },
-    )
-    .applies(Apply::Timers)
-    .takes("runs per second")
-    .means("The frequency of periodic work, such as expiry. Values outside of 1 to 500 count as the nearest one."),
-    kept("dynamic-hz", Form::Switch, "yes", "the number of clients does not change the timers"),
-    choice(
-        "enable-protected-configs",
-        Permission::words,
-        |c| c.general.protected_configs.as_word(),
-        |c, word| c.general.protected_configs = Choice::named(word),
-    )
-    .is(Flags::IMMUTABLE)
-    .means("The clients that may change `dir` and `dbfilename`. `local` are those on this host."),
-    choice(
-        "enable-debug-command",
-        Permission::words,
-        |c| c.general.debug_command.as_word(),
-        |c, word| c.general.debug_command = Choice::named(word),
-    )
-    .is(Flags::IMMUTABLE)
-    .means("The clients that may call DEBUG. `local` are those on this host."),
-    choice(
-        "enable-module-command",
-        Permission::words,
-        |c| c.general.module_command.as_word(),
-        |c, word| c.general.module_command = Choice::named(word),
-    )
-    .is(Flags::IMMUTABLE)
-    .means("The clients that may call MODULE. `local` are those on this host. No module can be loaded."),
-    text(
-        "availability-zone",
-        |c| c.general.availability_zone.as_bytes(),
-        |c, text| c.general.availability_zone = text.into(),
-    )
-    .later()
-    .takes("name")
-    .means("The zone of this server. INFO and HELLO show it, and a cluster places replicas in other zones."),
-    kept("ignore-warnings", Form::Text, "", "warnings at the start are logged, and never stop the server"),
-    kept("server_cpulist", Form::Text, "", PLACED).is(Flags::IMMUTABLE).also(&["server-cpulist"]),
-    kept("bio_cpulist", Form::Text, "", PLACED).is(Flags::IMMUTABLE).also(&["bio-cpulist"]),
-    kept("aof_rewrite_cpulist", Form::Text, "", PLACED).is(Flags::IMMUTABLE).also(&["aof-rewrite-cpulist"]),
-    kept("bgsave_cpulist", Form::Text, "", PLACED).is(Flags::IMMUTABLE).also(&["bgsave-cpulist"]),
-    kept("extended-redis-compatibility", Form::Switch, "no", "replies always use the names of Redis").later(),
-];
 
 fn check_title(template: &[u8]) -> Result<(), Refusal> {
     if is_title_template(template) {
