@@ -5,126 +5,285 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use crate::choice::Choice;
-use crate::config::{Config, from_millis, millis};
+use crate::config::Config;
+use crate::declaration::directives;
 use crate::quantity::{INT, LONG, decimal, memory};
-use crate::spec::{
-    Apply, Flags, Form, How, Lines, NO_UNIT, Refusal, Spec, checked_text, choice, kept, number, special, switch, text,
-};
-use crate::text::{Secret, Text, shown};
+use crate::spec::{Apply, Flags, Form, How, Lines, Refusal, kept};
+use crate::text::{Secret, Text, TextField};
 
-#[derive(Debug, Clone, PartialEq)]
-pub struct Cluster {
-    /// `cluster-enabled`.
-    pub enabled: bool,
-    /// `cluster-config-file`: the file with this node's view of the cluster (nodes.conf).
-    pub file: Text,
-    /// `cluster-port`: the port of the cluster bus; 0 for the data port plus 10000.
-    pub port: u16,
-    /// `cluster-databases`: the number of databases that SELECT accepts in a cluster.
-    pub databases: u32,
-    /// `cluster-node-timeout`: time after which a silent node may be down.
-    pub node_timeout: Duration,
-    /// `cluster-replica-validity-factor`: limits how stale the data of a candidate in an election may be; 0 is no
-    /// limit.
-    pub replica_validity_factor: u32,
-    /// `cluster-migration-barrier`: replicas that a primary must keep when one of them moves to another primary.
-    pub migration_barrier: u32,
-    /// `cluster-allow-replica-migration`.
-    pub replica_migration: bool,
-    /// `cluster-require-full-coverage`: serve no slot while any slot is uncovered.
-    pub full_coverage: bool,
-    /// `cluster-replica-no-failover`: never stand for election.
-    pub no_failover: bool,
-    /// `cluster-allow-reads-when-down`.
-    pub reads_when_down: bool,
-    /// `cluster-allow-pubsubshard-when-down`.
-    pub pubsub_when_down: bool,
-    /// `cluster-link-sendbuf-limit`: size limit of a link's send buffer, in bytes; 0 is no limit.
-    pub link_limit: u64,
-    /// `cluster-join`: where this node looks for others, to form a cluster with them or to join theirs.
-    pub join: Vec<JoinAddress>,
-    /// `cluster-shards`: number of primaries in a cluster that forms by itself.
-    pub shards: u16,
-    /// `cluster-replicas`: number of replicas of each primary in a cluster that forms by itself.
-    pub replicas: u16,
-    /// `cluster-secret`: proves to other nodes that this one belongs to the cluster. Of several words, the first one
-    /// seals packets, and each is accepted.
-    pub secret: Option<Secret>,
-    /// `cluster-announce-ip`.
-    pub announce_ip: Option<Text>,
-    /// `cluster-announce-port`; 0 for the port that the node listens on.
-    pub announce_port: u16,
-    /// `cluster-announce-tls-port`.
-    pub announce_tls_port: u16,
-    /// `cluster-announce-bus-port`.
-    pub announce_bus_port: u16,
-    /// `cluster-announce-client-ipv4`: the address for clients that use IPv4; `None` for that of the node.
-    pub client_ipv4: Option<Ipv4Addr>,
-    /// `cluster-announce-client-ipv6`: the address for clients that use IPv6; `None` for that of the node.
-    pub client_ipv6: Option<Ipv6Addr>,
-    /// `cluster-announce-client-port`: the port for clients without TLS; 0 for that of the node.
-    pub client_port: u16,
-    /// `cluster-announce-client-tls-port`: the port for clients with TLS; 0 for that of the node.
-    pub client_tls_port: u16,
-    /// `cluster-announce-hostname`.
-    pub announce_hostname: Option<Text>,
-    /// `cluster-announce-human-nodename`.
-    pub announce_name: Option<Text>,
-    /// `cluster-slot-stats-enabled`: count the resources that each slot uses.
-    pub slot_stats: SlotStats,
-    /// `cluster-preferred-endpoint-type`: the kind of address that redirections contain.
-    pub endpoint: EndpointKind,
-    /// `cluster-vote`
-    pub vote: Vote,
-    /// `cluster-quick-failover`
-    pub quick_failover: bool,
-    /// `cluster-balance`: the cluster gives its nodes their work by itself.
-    pub balance: bool,
-    /// `cluster-balance-by`
-    pub balance_by: BalanceBy,
-    /// `cluster-balance-evicts`
-    pub balance_evicts: bool,
-}
+directives! {
+    pub struct Cluster in Config.cluster;
 
-impl Default for Cluster {
-    fn default() -> Cluster {
-        Cluster {
-            enabled: false,
-            file: "nodes.conf".into(),
-            port: 0,
-            databases: 1,
-            node_timeout: Duration::from_secs(15),
-            replica_validity_factor: 10,
-            migration_barrier: 1,
-            replica_migration: true,
-            full_coverage: true,
-            no_failover: false,
-            reads_when_down: false,
-            pubsub_when_down: true,
-            link_limit: 0,
-            join: Vec::new(),
-            shards: 3,
-            replicas: 1,
-            secret: None,
-            announce_ip: None,
-            announce_port: 0,
-            announce_tls_port: 0,
-            announce_bus_port: 0,
-            client_ipv4: None,
-            client_ipv6: None,
-            client_port: 0,
-            client_tls_port: 0,
-            announce_hostname: None,
-            announce_name: None,
-            slot_stats: SlotStats::default(),
-            endpoint: EndpointKind::Ip,
-            vote: Vote::Primary,
-            quick_failover: false,
-            balance: false,
-            balance_by: BalanceBy::Slots,
-            balance_evicts: false,
-        }
-    }
+    /// Run as a node of a cluster.
+    pub enabled: bool = false,
+        switch("cluster-enabled").is(Flags::IMMUTABLE);
+
+    /// The file in which the node stores its ID and its view of the cluster. Each node needs its own.
+    pub file: Text = "nodes.conf".into(),
+        text("cluster-config-file").is(Flags::IMMUTABLE).takes("path");
+
+    /// The port of the cluster bus. 0 is the clients' port plus 10000.
+    pub port: u16 = 0,
+        port("cluster-port").is(Flags::IMMUTABLE);
+
+    /// Suspect a node that is silent for this time. A node whose process has died is suspected at once.
+    pub node_timeout: Duration = Duration::from_secs(15),
+        milliseconds("cluster-node-timeout", 0, LONG);
+
+    /// A replica does not stand for election if its link has been down for longer than this. 0 is no limit.
+    ///
+    /// In node timeouts. It limits how stale the data of a candidate may be.
+    pub replica_validity_factor: u32 = 10,
+        number("cluster-replica-validity-factor", decimal(0, INT))
+            .also(&["cluster-slave-validity-factor"])
+            .takes("node timeouts");
+
+    /// A replica moves to a primary without replicas only if its own primary keeps this many.
+    pub migration_barrier: u32 = 1,
+        number("cluster-migration-barrier", decimal(0, INT)).takes("replicas");
+
+    /// Let this node move by itself: to a primary without replicas, or to the primary that took its last slot.
+    pub replica_migration: bool = true,
+        switch("cluster-allow-replica-migration");
+
+    /// Serve no slot while any slot has no working primary.
+    pub full_coverage: bool = true,
+        switch("cluster-require-full-coverage");
+
+    /// Never take over from the primary, except after CLUSTER FAILOVER. `if-empty` of Valkey means `no`.
+    pub no_failover: bool = false,
+        switch("cluster-replica-no-failover")
+            .also(&["cluster-slave-no-failover"])
+            .applies(Apply::ClusterFailover)
+            .reads(&[("if-empty", "no")]);
+
+    kept(
+        "cluster-replica-priority",
+        Form::Number(decimal(0, LONG)),
+        "0",
+        "the replica with the most data asks for votes first",
+    )
+    .later();
+
+    /// Answer reads of this node's slots while the cluster is down.
+    pub reads_when_down: bool = false,
+        switch("cluster-allow-reads-when-down");
+
+    /// Serve sharded Pub/Sub of this node's slots while the cluster is down.
+    pub pubsub_when_down: bool = true,
+        switch("cluster-allow-pubsubshard-when-down");
+
+    /// Close a link of the bus whose unsent packets need more. 0 is no limit.
+    ///
+    /// In bytes.
+    pub link_limit: u64 = 0,
+        number("cluster-link-sendbuf-limit", memory(0, LONG));
+
+    /// Form a cluster with the nodes at these addresses, or join theirs. A name may have several addresses.
+    pub join: Vec<JoinAddress> = Vec::new(),
+        special(
+            "cluster-join",
+            |c| c.cluster.join.iter().map(|address| address.text.as_bytes()).collect::<Vec<_>>().join(&b' '),
+            set_join,
+            Lines::Words,
+        )
+        .is(Flags::MANY)
+        .ours()
+        .takes("`HOST[:PORT[@BUSPORT]]` ...");
+
+    /// The number of shards of a cluster that `cluster-join` forms.
+    pub shards: u16 = 3,
+        number("cluster-shards", decimal(1, 16384)).ours().takes("primaries");
+
+    /// The replicas of each shard of a cluster that `cluster-join` forms.
+    pub replicas: u16 = 1,
+        number("cluster-replicas", decimal(0, 100)).ours().takes("replicas");
+
+    /// Refuse nodes that don't know this secret. Of several words, the first one proves this node, and each is
+    /// accepted.
+    ///
+    /// The first word seals the packets.
+    pub secret: Option<Secret> = None,
+        text(
+            "cluster-secret",
+            |c| c.cluster.secret.shown(),
+            |c, text| c.cluster.secret = TextField::from_bytes(text.trim_ascii()),
+        )
+        .is(Flags::SENSITIVE)
+        .ours()
+        .takes("words");
+
+    kept(
+        "cluster-bus-port-protected-mode",
+        Form::Switch,
+        "no",
+        "`cluster-secret` and `tls-cluster` authenticate the nodes",
+    )
+    .later();
+
+    /// The address at which clients and nodes reach this node, for example behind NAT.
+    pub announce_ip: Option<Text> = None,
+        checked_text(
+            "cluster-announce-ip",
+            |name| check_name(name, "%", "cluster-announce-ip contains invalid character"),
+        )
+        .applies(Apply::ClusterAnnounce)
+        .takes("IP address");
+
+    /// The port at which others reach `port`. 0 is `port` itself.
+    pub announce_port: u16 = 0,
+        port("cluster-announce-port").applies(Apply::ClusterAnnounce);
+
+    /// The port at which others reach `tls-port`. 0 is `tls-port` itself.
+    pub announce_tls_port: u16 = 0,
+        port("cluster-announce-tls-port").applies(Apply::ClusterAnnounce);
+
+    /// The port at which other nodes reach the bus. 0 is the port of the bus itself.
+    pub announce_bus_port: u16 = 0,
+        port("cluster-announce-bus-port").applies(Apply::ClusterAnnounce);
+
+    /// The address for clients that use IPv4, if it differs from that for nodes.
+    ///
+    /// `None` for the address of the node.
+    pub client_ipv4: Option<Ipv4Addr> = None,
+        special(
+            "cluster-announce-client-ipv4",
+            |c| shown_address(c.cluster.client_ipv4),
+            |c, arguments, _| parse_address(arguments, "Invalid IPv4 address").map(|ip| c.cluster.client_ipv4 = ip),
+            Lines::Words,
+        )
+        .applies(Apply::ClusterAnnounce)
+        .later()
+        .takes("IPv4 address");
+
+    /// The address for clients that use IPv6, if it differs from that for nodes.
+    ///
+    /// `None` for the address of the node.
+    pub client_ipv6: Option<Ipv6Addr> = None,
+        special(
+            "cluster-announce-client-ipv6",
+            |c| shown_address(c.cluster.client_ipv6),
+            |c, arguments, _| parse_address(arguments, "Invalid IPv6 address").map(|ip| c.cluster.client_ipv6 = ip),
+            Lines::Words,
+        )
+        .applies(Apply::ClusterAnnounce)
+        .later()
+        .takes("IPv6 address");
+
+    /// The port for clients without TLS. 0 is the one that nodes use.
+    pub client_port: u16 = 0,
+        port("cluster-announce-client-port").applies(Apply::ClusterAnnounce).later();
+
+    /// The port for clients with TLS. 0 is the one that nodes use.
+    pub client_tls_port: u16 = 0,
+        port("cluster-announce-client-tls-port").applies(Apply::ClusterAnnounce).later();
+
+    /// The name of this node's host in CLUSTER SLOTS, SHARDS and NODES.
+    pub announce_hostname: Option<Text> = None,
+        checked_text("cluster-announce-hostname", check_host_name).applies(Apply::ClusterAnnounce).takes("host name");
+
+    /// A name by which people recognize this node.
+    pub announce_name: Option<Text> = None,
+        checked_text(
+            "cluster-announce-human-nodename",
+            |name| check_name(name, "", "Announced human node name contained invalid character"),
+        )
+        .applies(Apply::ClusterAnnounce)
+        .takes("name");
+
+    /// The kind of address in redirections and CLUSTER SLOTS. With `unknown-endpoint`, clients keep their host.
+    pub endpoint: EndpointKind = EndpointKind::Ip,
+        choice("cluster-preferred-endpoint-type");
+
+    /// The number of databases that SELECT accepts in a cluster. Give all nodes the same number.
+    pub databases: u32 = 1,
+        number("cluster-databases", decimal(1, INT)).is(Flags::IMMUTABLE).later().takes("databases");
+
+    kept("cluster-ping-interval", Form::Number(decimal(0, LONG)), "1000", EACH_SECOND).is(Flags::HIDDEN).later();
+    kept(
+        "cluster-message-gossip-perc",
+        Form::Number(decimal(1, 100)),
+        "10",
+        "a heartbeat describes a tenth of the nodes, and all that may be down",
+    )
+    .is(Flags::HIDDEN)
+    .later();
+    kept(
+        "cluster-blacklist-ttl",
+        Form::Number(decimal(i64::MIN as i128, LONG)),
+        "60",
+        "CLUSTER FORGET always keeps a node away for 60 s",
+    )
+    .later();
+    kept(
+        "cluster-config-save-behavior",
+        Form::Choice(&["sync", "best-effort"]),
+        "sync",
+        "a node never votes before its vote is on disk",
+    )
+    .later();
+    kept(
+        "cluster-manual-failover-timeout",
+        Form::Number(decimal(1, INT)),
+        "5000",
+        "a replica gives up a manual failover after 5 s",
+    )
+    .later();
+    kept(
+        "cluster-compatibility-sample-ratio",
+        Form::Number(decimal(0, 100)),
+        "0",
+        "the server does not count requests that a cluster would refuse",
+    )
+    .later();
+    kept(
+        "cluster-slot-migration-log-max-len",
+        Form::Number(decimal(0, LONG)),
+        "1000",
+        "a node remembers the last 1000 migrations",
+    )
+    .later();
+    kept(
+        "cluster-slot-migration-max-archived-tasks",
+        Form::Number(decimal(1, INT)),
+        "32",
+        "a node remembers the last 1000 migrations",
+    )
+    .is(Flags::HIDDEN)
+    .later();
+    kept("slot-migration-max-failover-repl-bytes", Form::Number(memory(-1, LONG)), "0", NEAR).later();
+    kept("cluster-slot-migration-handoff-max-lag-bytes", Form::Number(memory(0, LONG)), "1048576", NEAR).later();
+    kept("cluster-slot-migration-write-pause-timeout", Form::Number(decimal(0, LONG)), "10000", HOLDS).later();
+    kept("cluster-slot-migration-sync-buffer-drain-timeout", Form::Number(decimal(0, LONG)), "60000", HOLDS)
+        .is(Flags::HIDDEN)
+        .later();
+
+    /// Count the CPU time and the traffic of each slot, for CLUSTER SLOT-STATS and for a balance by load.
+    pub slot_stats: SlotStats = SlotStats::default(),
+        special("cluster-slot-stats-enabled", |c| c.cluster.slot_stats.text(), set_slot_stats, Lines::Words)
+            .is(Flags::MANY)
+            .later()
+            .takes("`yes`, `no`, or some of `cpu` `net` `mem`");
+
+    /// When this node votes in failovers: while it has slots, also as a replica, or as a witness without data.
+    pub vote: Vote = Vote::Primary,
+        choice("cluster-vote").ours();
+
+    /// Replace a silent primary within a fraction of a second, without the node timeout. It needs `sync-replication`.
+    pub quick_failover: bool = false,
+        switch("cluster-quick-failover").ours();
+
+    /// Let the cluster give this node its role and its slots.
+    pub balance: bool = false,
+        switch("cluster-balance").ours();
+
+    /// The measure by which `cluster-balance` shares out the slots. `load` is CPU time.
+    pub balance_by: BalanceBy = BalanceBy::Slots,
+        choice("cluster-balance-by").ours();
+
+    /// Evict keys by `maxmemory-policy` to make room for slots that move here. A full cache needs it to shrink.
+    pub balance_evicts: bool = false,
+        switch("cluster-balance-evicts").ours();
 }
 
 /// An element of `cluster-join`: `host[:port[@bus port]]`. Brackets stand around an IPv6 address with a port.
@@ -216,7 +375,6 @@ impl Choice for EndpointKind {
 const EACH_SECOND: &str = "a node pings one node per second, and others depending on `cluster-node-timeout`";
 const HOLDS: &str = "a migration holds writes back for at most 2 s at a time";
 const NEAR: &str = "a migration holds writes back when the target is at most 256 KiB behind";
-const PORT: crate::quantity::Bounds = decimal(0, 65535);
 
 /// The resources that `cluster-slot-stats-enabled` names. Valkey has only `yes` and `no`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -252,324 +410,6 @@ fn set_slot_stats(config: &mut Config, arguments: &[&[u8]], _: How) -> Result<()
     config.cluster.slot_stats = stats;
     Ok(())
 }
-
-pub(super) static TABLE: &[Spec] = &[
-    switch("cluster-enabled", |c| c.cluster.enabled, |c, on| c.cluster.enabled = on)
-        .is(Flags::IMMUTABLE)
-        .means("Run as a node of a cluster."),
-    text("cluster-config-file", |c| c.cluster.file.as_bytes(), |c, text| c.cluster.file = text.into())
-        .is(Flags::IMMUTABLE)
-        .takes("path")
-        .means("The file in which the node stores its ID and its view of the cluster. Each node needs its own."),
-    number("cluster-port", PORT, |c| c.cluster.port.into(), |c, n| c.cluster.port = n as u16)
-        .is(Flags::IMMUTABLE)
-        .takes(NO_UNIT)
-        .means("The port of the cluster bus. 0 is the clients' port plus 10000."),
-    number(
-        "cluster-node-timeout",
-        decimal(0, LONG),
-        |c| millis(c.cluster.node_timeout),
-        |c, n| c.cluster.node_timeout = from_millis(n),
-    )
-    .takes("milliseconds")
-    .means("Suspect a node that is silent for this time. A node whose process has died is suspected at once."),
-    number(
-        "cluster-replica-validity-factor",
-        decimal(0, INT),
-        |c| c.cluster.replica_validity_factor.into(),
-        |c, n| {
-            c.cluster.replica_validity_factor = n as u32;
-        },
-    )
-    .also(&["cluster-slave-validity-factor"])
-    .takes("node timeouts")
-    .means("A replica does not stand for election if its link has been down for longer than this. 0 is no limit."),
-    number(
-        "cluster-migration-barrier",
-        decimal(0, INT),
-        |c| c.cluster.migration_barrier.into(),
-        |c, n| {
-            c.cluster.migration_barrier = n as u32;
-        },
-    )
-    .takes("replicas")
-    .means("A replica moves to a primary without replicas only if its own primary keeps this many."),
-    switch(
-        "cluster-allow-replica-migration",
-        |c| c.cluster.replica_migration,
-        |c, on| c.cluster.replica_migration = on,
-    )
-    .means("Let this node move by itself: to a primary without replicas, or to the primary that took its last slot."),
-    switch("cluster-require-full-coverage", |c| c.cluster.full_coverage, |c, on| c.cluster.full_coverage = on)
-        .means("Serve no slot while any slot has no working primary."),
-    switch("cluster-replica-no-failover", |c| c.cluster.no_failover, |c, on| c.cluster.no_failover = on)
-        .also(&["cluster-slave-no-failover"])
-        .applies(Apply::ClusterFailover)
-        .reads(&[("if-empty", "no")])
-        .means("Never take over from the primary, except after CLUSTER FAILOVER. `if-empty` of Valkey means `no`."),
-    kept(
-        "cluster-replica-priority",
-        Form::Number(decimal(0, LONG)),
-        "0",
-        "the replica with the most data asks for votes first",
-    )
-    .later(),
-    switch("cluster-allow-reads-when-down", |c| c.cluster.reads_when_down, |c, on| c.cluster.reads_when_down = on)
-        .means("Answer reads of this node's slots while the cluster is down."),
-    switch(
-        "cluster-allow-pubsubshard-when-down",
-        |c| c.cluster.pubsub_when_down,
-        |c, on| c.cluster.pubsub_when_down = on,
-    )
-    .means("Serve sharded Pub/Sub of this node's slots while the cluster is down."),
-    number(
-        "cluster-link-sendbuf-limit",
-        memory(0, LONG),
-        |c| c.cluster.link_limit.into(),
-        |c, n| {
-            c.cluster.link_limit = n as u64;
-        },
-    )
-    .means("Close a link of the bus whose unsent packets need more. 0 is no limit."),
-    special(
-        "cluster-join",
-        |c| c.cluster.join.iter().map(|address| address.text.as_bytes()).collect::<Vec<_>>().join(&b' '),
-        set_join,
-        Lines::Words,
-    )
-    .is(Flags::MANY)
-    .ours()
-    .takes("`HOST[:PORT[@BUSPORT]]` ...")
-    .means("Form a cluster with the nodes at these addresses, or join theirs. A name may have several addresses."),
-    number("cluster-shards", decimal(1, 16384), |c| c.cluster.shards.into(), |c, n| c.cluster.shards = n as u16)
-        .ours()
-        .takes("primaries")
-        .means("The number of shards of a cluster that `cluster-join` forms."),
-    number("cluster-replicas", decimal(0, 100), |c| c.cluster.replicas.into(), |c, n| c.cluster.replicas = n as u16)
-        .ours()
-        .takes("replicas")
-        .means("The replicas of each shard of a cluster that `cluster-join` forms."),
-    text(
-        "cluster-secret",
-        |c| Secret::shown(&c.cluster.secret),
-        |c, text| c.cluster.secret = Secret::unless_empty(text.trim_ascii()),
-    )
-    .is(Flags::SENSITIVE)
-    .ours()
-    .takes("words")
-    .means(
-        "Refuse nodes that don't know this secret. Of several words, the first one proves this node, and each is \
-         accepted.",
-    ),
-    kept(
-        "cluster-bus-port-protected-mode",
-        Form::Switch,
-        "no",
-        "`cluster-secret` and `tls-cluster` authenticate the nodes",
-    )
-    .later(),
-    checked_text(
-        "cluster-announce-ip",
-        |name| check_name(name, "%", "cluster-announce-ip contains invalid character"),
-        |c| shown(&c.cluster.announce_ip),
-        |c, text| c.cluster.announce_ip = Text::unless_empty(text),
-    )
-    .applies(Apply::ClusterAnnounce)
-    .takes("IP address")
-    .means("The address at which clients and nodes reach this node, for example behind NAT."),
-    number(
-        "cluster-announce-port",
-        PORT,
-        |c| c.cluster.announce_port.into(),
-        |c, n| {
-            c.cluster.announce_port = n as u16;
-        },
-    )
-    .applies(Apply::ClusterAnnounce)
-    .takes(NO_UNIT)
-    .means("The port at which others reach `port`. 0 is `port` itself."),
-    number(
-        "cluster-announce-tls-port",
-        PORT,
-        |c| c.cluster.announce_tls_port.into(),
-        |c, n| {
-            c.cluster.announce_tls_port = n as u16;
-        },
-    )
-    .applies(Apply::ClusterAnnounce)
-    .takes(NO_UNIT)
-    .means("The port at which others reach `tls-port`. 0 is `tls-port` itself."),
-    number(
-        "cluster-announce-bus-port",
-        PORT,
-        |c| c.cluster.announce_bus_port.into(),
-        |c, n| {
-            c.cluster.announce_bus_port = n as u16;
-        },
-    )
-    .applies(Apply::ClusterAnnounce)
-    .takes(NO_UNIT)
-    .means("The port at which other nodes reach the bus. 0 is the port of the bus itself."),
-    special(
-        "cluster-announce-client-ipv4",
-        |c| shown_address(c.cluster.client_ipv4),
-        |c, arguments, _| parse_address(arguments, "Invalid IPv4 address").map(|ip| c.cluster.client_ipv4 = ip),
-        Lines::Words,
-    )
-    .applies(Apply::ClusterAnnounce)
-    .later()
-    .takes("IPv4 address")
-    .means("The address for clients that use IPv4, if it differs from that for nodes."),
-    special(
-        "cluster-announce-client-ipv6",
-        |c| shown_address(c.cluster.client_ipv6),
-        |c, arguments, _| parse_address(arguments, "Invalid IPv6 address").map(|ip| c.cluster.client_ipv6 = ip),
-        Lines::Words,
-    )
-    .applies(Apply::ClusterAnnounce)
-    .later()
-    .takes("IPv6 address")
-    .means("The address for clients that use IPv6, if it differs from that for nodes."),
-    number(
-        "cluster-announce-client-port",
-        PORT,
-        |c| c.cluster.client_port.into(),
-        |c, n| {
-            c.cluster.client_port = n as u16;
-        },
-    )
-    .applies(Apply::ClusterAnnounce)
-    .later()
-    .takes(NO_UNIT)
-    .means("The port for clients without TLS. 0 is the one that nodes use."),
-    number(
-        "cluster-announce-client-tls-port",
-        PORT,
-        |c| c.cluster.client_tls_port.into(),
-        |c, n| {
-            c.cluster.client_tls_port = n as u16;
-        },
-    )
-    .applies(Apply::ClusterAnnounce)
-    .later()
-    .takes(NO_UNIT)
-    .means("The port for clients with TLS. 0 is the one that nodes use."),
-    checked_text(
-        "cluster-announce-hostname",
-        check_host_name,
-        |c| shown(&c.cluster.announce_hostname),
-        |c, text| c.cluster.announce_hostname = Text::unless_empty(text),
-    )
-    .applies(Apply::ClusterAnnounce)
-    .takes("host name")
-    .means("The name of this node's host in CLUSTER SLOTS, SHARDS and NODES."),
-    checked_text(
-        "cluster-announce-human-nodename",
-        |name| check_name(name, "", "Announced human node name contained invalid character"),
-        |c| shown(&c.cluster.announce_name),
-        |c, text| c.cluster.announce_name = Text::unless_empty(text),
-    )
-    .applies(Apply::ClusterAnnounce)
-    .takes("name")
-    .means("A name by which people recognize this node."),
-    choice(
-        "cluster-preferred-endpoint-type",
-        EndpointKind::words,
-        |c| c.cluster.endpoint.as_word(),
-        |c, word| c.cluster.endpoint = Choice::named(word),
-    )
-    .means("The kind of address in redirections and CLUSTER SLOTS. With `unknown-endpoint`, clients keep their host."),
-    number("cluster-databases", decimal(1, INT), |c| c.cluster.databases.into(), |c, n| c.cluster.databases = n as u32)
-        .is(Flags::IMMUTABLE)
-        .later()
-        .takes("databases")
-        .means("The number of databases that SELECT accepts in a cluster. Give all nodes the same number."),
-    kept("cluster-ping-interval", Form::Number(decimal(0, LONG)), "1000", EACH_SECOND).is(Flags::HIDDEN).later(),
-    kept(
-        "cluster-message-gossip-perc",
-        Form::Number(decimal(1, 100)),
-        "10",
-        "a heartbeat describes a tenth of the nodes, and all that may be down",
-    )
-    .is(Flags::HIDDEN)
-    .later(),
-    kept(
-        "cluster-blacklist-ttl",
-        Form::Number(decimal(i64::MIN as i128, LONG)),
-        "60",
-        "CLUSTER FORGET always keeps a node away for 60 s",
-    )
-    .later(),
-    kept(
-        "cluster-config-save-behavior",
-        Form::Choice(&["sync", "best-effort"]),
-        "sync",
-        "a node never votes before its vote is on disk",
-    )
-    .later(),
-    kept(
-        "cluster-manual-failover-timeout",
-        Form::Number(decimal(1, INT)),
-        "5000",
-        "a replica gives up a manual failover after 5 s",
-    )
-    .later(),
-    kept(
-        "cluster-compatibility-sample-ratio",
-        Form::Number(decimal(0, 100)),
-        "0",
-        "the server does not count requests that a cluster would refuse",
-    )
-    .later(),
-    kept(
-        "cluster-slot-migration-log-max-len",
-        Form::Number(decimal(0, LONG)),
-        "1000",
-        "a node remembers the last 1000 migrations",
-    )
-    .later(),
-    kept(
-        "cluster-slot-migration-max-archived-tasks",
-        Form::Number(decimal(1, INT)),
-        "32",
-        "a node remembers the last 1000 migrations",
-    )
-    .is(Flags::HIDDEN)
-    .later(),
-    kept("slot-migration-max-failover-repl-bytes", Form::Number(memory(-1, LONG)), "0", NEAR).later(),
-    kept("cluster-slot-migration-handoff-max-lag-bytes", Form::Number(memory(0, LONG)), "1048576", NEAR).later(),
-    kept("cluster-slot-migration-write-pause-timeout", Form::Number(decimal(0, LONG)), "10000", HOLDS).later(),
-    kept("cluster-slot-migration-sync-buffer-drain-timeout", Form::Number(decimal(0, LONG)), "60000", HOLDS)
-        .is(Flags::HIDDEN)
-        .later(),
-    special("cluster-slot-stats-enabled", |c| c.cluster.slot_stats.text(), set_slot_stats, Lines::Words)
-        .is(Flags::MANY)
-        .later()
-        .takes("`yes`, `no`, or some of `cpu` `net` `mem`")
-        .means("Count the CPU time and the traffic of each slot, for CLUSTER SLOT-STATS and for a balance by load."),
-    choice("cluster-vote", Vote::words, |c| c.cluster.vote.as_word(), |c, word| c.cluster.vote = Choice::named(word))
-        .ours()
-        .means(
-            "When this node votes in failovers: while it has slots, also as a replica, or as a witness without data.",
-        ),
-    switch("cluster-quick-failover", |c| c.cluster.quick_failover, |c, on| c.cluster.quick_failover = on)
-        .ours()
-        .means("Replace a silent primary within a fraction of a second, without the node timeout. It needs `sync-replication`."),
-    switch("cluster-balance", |c| c.cluster.balance, |c, on| c.cluster.balance = on)
-        .ours()
-        .means("Let the cluster give this node its role and its slots."),
-    choice(
-        "cluster-balance-by",
-        BalanceBy::words,
-        |c| c.cluster.balance_by.as_word(),
-        |c, word| c.cluster.balance_by = Choice::named(word),
-    )
-    .ours()
-    .means("The measure by which `cluster-balance` shares out the slots. `load` is CPU time."),
-    switch("cluster-balance-evicts", |c| c.cluster.balance_evicts, |c, on| c.cluster.balance_evicts = on)
-        .ours()
-        .means("Evict keys by `maxmemory-policy` to make room for slots that move here. A full cache needs it to shrink."),
-];
 
 impl Config {
     /// Whether this node makes room for the keys of slots that it gets, as it does for the writes of clients.
