@@ -4,8 +4,9 @@ use quorate_values::Limits;
 use quorate_values::stream::Window;
 
 use crate::config::Config;
+use crate::declaration::row;
 use crate::quantity::{INT, LONG, decimal, memory};
-use crate::spec::{Flags, Form, How, Lines, Refusal, Spec, kept, number, special};
+use crate::spec::{Flags, Form, How, Lines, Refusal, Spec, kept, special};
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Encodings {
@@ -22,55 +23,25 @@ const COUNT: crate::quantity::Bounds = decimal(0, LONG);
 const SIZE: crate::quantity::Bounds = memory(0, LONG);
 
 pub(super) static TABLE: &[Spec] = &[
-    number(
-        "hash-max-listpack-entries",
-        COUNT,
-        |c| c.encodings.limits.hash_max_listpack_entries as i128,
-        |c, n| c.encodings.limits.hash_max_listpack_entries = n as usize,
-    )
-    .also(&["hash-max-ziplist-entries"])
-    .takes("fields")
-    .means("A hash with more fields leaves its compact encoding."),
-    number(
-        "hash-max-listpack-value",
-        SIZE,
-        |c| c.encodings.limits.hash_max_listpack_value as i128,
-        |c, n| c.encodings.limits.hash_max_listpack_value = n as usize,
-    )
-    .also(&["hash-max-ziplist-value"])
-    .means("A hash with a longer field or value leaves its compact encoding."),
-    number(
-        "list-max-listpack-size",
-        decimal(i32::MIN as i128, INT),
-        |c| c.encodings.limits.list_max_listpack_size.into(),
-        |c, n| c.encodings.limits.list_max_listpack_size = n as i32,
-    )
-    .also(&["list-max-ziplist-size"])
-    .takes("elements")
-    .means("The most elements in one node of a list. -1 to -5 limit its size instead: to 4, 8, 16, 32 or 64 KiB."),
-    number(
-        "list-compress-depth",
-        decimal(0, INT),
-        |c| c.encodings.limits.list_compress_depth.into(),
-        |c, n| c.encodings.limits.list_compress_depth = n as i32,
-    )
-    .without_effect("inner nodes of long lists are never compressed in memory"),
-    number(
-        "set-max-intset-entries",
-        COUNT,
-        |c| c.encodings.limits.set_max_intset_entries as i128,
-        |c, n| c.encodings.limits.set_max_intset_entries = n as usize,
-    )
-    .takes("members")
-    .means("A set of integers with more members leaves its compact encoding."),
-    number(
-        "set-max-listpack-entries",
-        COUNT,
-        |c| c.encodings.limits.set_max_listpack_entries as i128,
-        |c, n| c.encodings.limits.set_max_listpack_entries = n as usize,
-    )
-    .takes("members")
-    .means("A set of strings with more members leaves its compact encoding."),
+    row!(encodings.limits.hash_max_listpack_entries, number("hash-max-listpack-entries", COUNT))
+        .also(&["hash-max-ziplist-entries"])
+        .takes("fields")
+        .means("A hash with more fields leaves its compact encoding."),
+    row!(encodings.limits.hash_max_listpack_value, number("hash-max-listpack-value", SIZE))
+        .also(&["hash-max-ziplist-value"])
+        .means("A hash with a longer field or value leaves its compact encoding."),
+    row!(encodings.limits.list_max_listpack_size, number("list-max-listpack-size", decimal(i32::MIN as i128, INT)))
+        .also(&["list-max-ziplist-size"])
+        .takes("elements")
+        .means("The most elements in one node of a list. -1 to -5 limit its size instead: to 4, 8, 16, 32 or 64 KiB."),
+    row!(encodings.limits.list_compress_depth, number("list-compress-depth", decimal(0, INT)))
+        .without_effect("inner nodes of long lists are never compressed in memory"),
+    row!(encodings.limits.set_max_intset_entries, number("set-max-intset-entries", COUNT))
+        .takes("members")
+        .means("A set of integers with more members leaves its compact encoding."),
+    row!(encodings.limits.set_max_listpack_entries, number("set-max-listpack-entries", COUNT))
+        .takes("members")
+        .means("A set of strings with more members leaves its compact encoding."),
     special(
         "set-max-listpack-value",
         |c| c.encodings.limits.set_max_listpack_value.to_string().into_bytes(),
@@ -79,63 +50,33 @@ pub(super) static TABLE: &[Spec] = &[
     )
     .takes("0 or more bytes")
     .means("A set with a longer member leaves its compact encoding."),
-    number(
-        "zset-max-listpack-entries",
-        COUNT,
-        |c| c.encodings.limits.zset_max_listpack_entries as i128,
-        |c, n| c.encodings.limits.zset_max_listpack_entries = n as usize,
-    )
-    .also(&["zset-max-ziplist-entries"])
-    .takes("members")
-    .means("A sorted set with more members leaves its compact encoding."),
-    number(
-        "zset-max-listpack-value",
-        SIZE,
-        |c| c.encodings.limits.zset_max_listpack_value as i128,
-        |c, n| c.encodings.limits.zset_max_listpack_value = n as usize,
-    )
-    .also(&["zset-max-ziplist-value"])
-    .means("A sorted set with a longer member leaves its compact encoding."),
-    number(
-        "hll-sparse-max-bytes",
-        SIZE,
-        |c| c.encodings.limits.hll_sparse_max_bytes as i128,
-        |c, n| c.encodings.limits.hll_sparse_max_bytes = n as usize,
-    )
-    .means("A larger HyperLogLog changes to the dense encoding of 12 KiB."),
-    number(
-        "stream-node-max-bytes",
-        SIZE,
-        |c| c.encodings.limits.stream_node_max_bytes as i128,
-        |c, n| c.encodings.limits.stream_node_max_bytes = n as usize,
-    )
-    .means("The size of one node of a stream. 0 is no limit."),
-    number(
-        "stream-node-max-entries",
-        COUNT,
-        |c| c.encodings.limits.stream_node_max_entries as i128,
-        |c, n| c.encodings.limits.stream_node_max_entries = n as usize,
-    )
-    .takes("entries")
-    .means("The most entries in one node of a stream. 0 is no limit."),
-    number(
-        "stream-idmp-duration",
-        decimal(1, *Window::SECONDS.end() as i128),
-        |c| c.encodings.limits.stream_idmp.seconds.into(),
-        |c, n| c.encodings.limits.stream_idmp.seconds = n as u32,
+    row!(encodings.limits.zset_max_listpack_entries, number("zset-max-listpack-entries", COUNT))
+        .also(&["zset-max-ziplist-entries"])
+        .takes("members")
+        .means("A sorted set with more members leaves its compact encoding."),
+    row!(encodings.limits.zset_max_listpack_value, number("zset-max-listpack-value", SIZE))
+        .also(&["zset-max-ziplist-value"])
+        .means("A sorted set with a longer member leaves its compact encoding."),
+    row!(encodings.limits.hll_sparse_max_bytes, number("hll-sparse-max-bytes", SIZE))
+        .means("A larger HyperLogLog changes to the dense encoding of 12 KiB."),
+    row!(encodings.limits.stream_node_max_bytes, number("stream-node-max-bytes", SIZE))
+        .means("The size of one node of a stream. 0 is no limit."),
+    row!(encodings.limits.stream_node_max_entries, number("stream-node-max-entries", COUNT))
+        .takes("entries")
+        .means("The most entries in one node of a stream. 0 is no limit."),
+    row!(
+        encodings.limits.stream_idmp.seconds,
+        number("stream-idmp-duration", decimal(1, *Window::SECONDS.end() as i128))
     )
     .later()
     .takes("seconds")
     .means("The time for which a stream remembers an ID of XADD IDMP, unless XCFGSET sets another."),
-    number(
-        "stream-idmp-maxsize",
-        decimal(1, *Window::IDS.end() as i128),
-        |c| c.encodings.limits.stream_idmp.ids.into(),
-        |c, n| c.encodings.limits.stream_idmp.ids = n as u32,
-    )
-    .later()
-    .takes("IDs")
-    .means("The most IDs of XADD IDMP that a stream remembers for each producer, unless XCFGSET sets another number."),
+    row!(encodings.limits.stream_idmp.ids, number("stream-idmp-maxsize", decimal(1, *Window::IDS.end() as i128)))
+        .later()
+        .takes("IDs")
+        .means(
+            "The most IDs of XADD IDMP that a stream remembers for each producer, unless XCFGSET sets another number.",
+        ),
     kept("hash-seed", Form::Text, "", "each process draws its own seed, so that clients can't prepare colliding keys")
         .is(Flags::IMMUTABLE)
         .later(),

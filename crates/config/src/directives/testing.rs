@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::declaration::row;
 use crate::quantity::{INT, decimal};
 use crate::spec::{Flags, Form, Spec, kept, number};
 
@@ -46,7 +47,7 @@ pub(crate) static TABLE: &[Spec] = &[
     .is(Flags::HIDDEN)
     .takes("microseconds")
     .means("Pause after each loaded key."),
-    number("wall-clock-offset", INT_RANGE, |c| c.testing.wall_offset.into(), |c, n| c.testing.wall_offset = n as i64)
+    row!(testing.wall_offset, number("wall-clock-offset", INT_RANGE))
         .is(Flags::HIDDEN)
         .ours()
         .takes("milliseconds")
