@@ -86,25 +86,3 @@ impl Config {
         config
     }
 }
-
-/// Whole seconds, as CONFIG GET shows them. A fraction is cut off, but no directive can set one.
-pub(crate) fn seconds(duration: Duration) -> i128 {
-    duration.as_secs().into()
-}
-
-pub(crate) fn from_seconds(seconds: i128) -> Duration {
-    Duration::from_secs(seconds as u64)
-}
-
-pub(crate) fn millis(duration: Duration) -> i128 {
-    duration.as_millis() as i128
-}
-
-pub(crate) fn from_millis(millis: i128) -> Duration {
-    Duration::from_millis(millis as u64)
-}
-
-/// `None` for a duration of zero, which means "never".
-pub(crate) fn unless_zero(duration: Duration) -> Option<Duration> {
-    (!duration.is_zero()).then_some(duration)
-}

@@ -1,7 +1,7 @@
 //! The tables of directives, one file for each area, in the order of redis.conf.
 //!
-//! Each file has the typed values of its area with their defaults, and below them the entries of its table. To add a
-//! directive, add a field, its default and an entry with its meaning. There is no other list of directives.
+//! Each file declares the directives of its area, with their fields and defaults; `declaration.rs` explains the syntax.
+//! To add a directive, add one declaration. There is no other list of directives.
 
 pub(crate) mod append_only;
 pub(crate) mod clients;

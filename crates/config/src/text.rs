@@ -24,16 +24,6 @@ impl Text {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
-
-    /// `None` for an empty text, which means "not set" in redis.conf.
-    pub(crate) fn unless_empty(bytes: &[u8]) -> Option<Text> {
-        (!bytes.is_empty()).then(|| Text::from(bytes))
-    }
-}
-
-/// The text as CONFIG GET shows it; empty if it is not set.
-pub(crate) fn shown(text: &Option<Text>) -> &[u8] {
-    text.as_ref().map_or(b"", Text::as_bytes)
 }
 
 impl From<&[u8]> for Text {
@@ -68,14 +58,6 @@ impl Secret {
     /// The bytes, for code that must compare or send them.
     pub fn reveal(&self) -> &[u8] {
         self.0.as_bytes()
-    }
-
-    pub(crate) fn unless_empty(bytes: &[u8]) -> Option<Secret> {
-        Text::unless_empty(bytes).map(Secret)
-    }
-
-    pub(crate) fn shown(secret: &Option<Secret>) -> &[u8] {
-        secret.as_ref().map_or(b"", Secret::reveal)
     }
 }
 
@@ -129,15 +111,15 @@ mod tests {
 
     #[test]
     fn the_empty_text_is_unset() {
-        assert_eq!(Text::unless_empty(b""), None);
-        assert_eq!(shown(&Text::unless_empty(b"a\xff")), b"a\xff");
-        assert_eq!(shown(&None), b"");
+        assert_eq!(Option::<Text>::from_bytes(b""), None);
+        assert_eq!(Option::<Text>::from_bytes(b"a\xff").shown(), b"a\xff");
+        assert_eq!(None::<Text>.shown(), b"");
     }
 
     #[test]
     fn a_secret_is_not_shown_by_debug() {
-        let secret = Secret::unless_empty(b"hunter2");
+        let secret = Option::<Secret>::from_bytes(b"hunter2");
         assert_eq!(format!("{secret:?}"), "Some((secret))");
-        assert_eq!(Secret::shown(&secret), b"hunter2");
+        assert_eq!(secret.shown(), b"hunter2");
     }
 }

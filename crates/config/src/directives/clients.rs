@@ -5,36 +5,56 @@ use std::time::Duration;
 use quorate_values::parse_u64;
 
 use crate::config::Config;
+use crate::declaration::directives;
 use crate::quantity::{LONG, decimal, memory, memory_or_percent, parse_memory};
-use crate::spec::{Apply, Flags, Form, How, Lines, Refusal, Spec, kept, number, special};
+use crate::spec::{Apply, Flags, Form, How, Lines, Refusal, kept};
 
-#[derive(Debug, Clone, PartialEq)]
-pub struct Clients {
-    /// `maxclients`: connected clients.
-    pub max: u32,
-    /// `maxmemory-clients`: memory that all clients together may use.
-    pub memory_max: ClientMemory,
-    /// `client-query-buffer-limit`: unprocessed input of one client, in bytes.
-    pub query_buffer_max: u64,
-    /// `proto-max-bulk-len`: size of an argument or a string value, in bytes.
-    pub bulk_len_max: u64,
-    /// `client-output-buffer-limit`: unread output of one client, for each class of clients.
-    pub output_buffer: OutputBufferLimits,
-    /// `tracking-table-max-keys`: keys that are remembered for client-side caching; 0 is no limit.
-    pub tracked_keys_max: u64,
-}
+directives! {
+    pub struct Clients in Config.clients;
 
-impl Default for Clients {
-    fn default() -> Clients {
-        Clients {
-            max: 10000,
-            memory_max: ClientMemory::Unlimited,
-            query_buffer_max: 1 << 30,
-            bulk_len_max: 512 << 20,
-            output_buffer: OutputBufferLimits::default(),
-            tracked_keys_max: 1_000_000,
-        }
-    }
+    /// Refuse further clients. The server lowers the value if it can't open enough files.
+    ///
+    /// The most clients that are connected at a time.
+    pub max: u32 = 10000,
+        number("maxclients", decimal(1, u32::MAX as i128)).applies(Apply::MaxClients).takes("connections");
+
+    /// Close the largest client while the buffers of all clients need more. 0 is no limit.
+    pub memory_max: ClientMemory = ClientMemory::Unlimited,
+        number("maxmemory-clients", memory_or_percent(LONG), get_client_memory, set_client_memory)
+            .applies(Apply::ClientMemory);
+
+    /// Close a client whose unprocessed requests need more.
+    ///
+    /// In bytes.
+    pub query_buffer_max: u64 = 1 << 30,
+        number("client-query-buffer-limit", memory(MEGABYTE, LONG)).is(Flags::DEBUG);
+
+    /// The largest argument of a request, and the longest string value.
+    ///
+    /// In bytes.
+    pub bulk_len_max: u64 = 512 << 20,
+        number("proto-max-bulk-len", memory(MEGABYTE, LONG)).is(Flags::DEBUG);
+
+    /// Close a client whose unread replies exceed HARD bytes, or SOFT bytes for SECONDS. The classes are `normal`,
+    /// `replica` and `pubsub`. 0 is no limit.
+    pub output_buffer: OutputBufferLimits = OutputBufferLimits::default(),
+        special("client-output-buffer-limit", get_output_buffer, set_output_buffer, Lines::As(output_buffer_lines))
+            .is(Flags::MANY)
+            .takes("`CLASS HARD SOFT SECONDS` ...");
+
+    /// The most keys that CLIENT TRACKING remembers. Beyond that, it invalidates some. 0 is no limit.
+    pub tracked_keys_max: u64 = 1_000_000,
+        number("tracking-table-max-keys", decimal(0, LONG)).takes("keys");
+
+    kept("priority-subnets", Form::Words, "", ALL_ALIKE).is(Flags::MANY).later();
+    kept("maxclients-reserved", Form::Number(decimal(0, LONG)), "0", ALL_ALIKE).later();
+    kept(
+        "priority-preemptive-poll-interval-us",
+        Form::Number(decimal(0, LONG)),
+        "2000",
+        "the cluster bus has a thread of its own",
+    )
+    .later();
 }
 
 /// The limit of the memory that all clients together use.
@@ -92,60 +112,6 @@ impl Default for OutputBufferLimits {
 }
 
 const MEGABYTE: i128 = 1 << 20;
-
-pub(super) static TABLE: &[Spec] = &[
-    number("maxclients", decimal(1, u32::MAX as i128), |c| c.clients.max.into(), |c, n| c.clients.max = n as u32)
-        .applies(Apply::MaxClients)
-        .takes("connections")
-        .means("Refuse further clients. The server lowers the value if it can't open enough files."),
-    number("maxmemory-clients", memory_or_percent(LONG), get_client_memory, set_client_memory)
-        .applies(Apply::ClientMemory)
-        .means("Close the largest client while the buffers of all clients need more. 0 is no limit."),
-    number(
-        "client-query-buffer-limit",
-        memory(MEGABYTE, LONG),
-        |c| c.clients.query_buffer_max.into(),
-        |c, n| {
-            c.clients.query_buffer_max = n as u64;
-        },
-    )
-    .is(Flags::DEBUG)
-    .means("Close a client whose unprocessed requests need more."),
-    number(
-        "proto-max-bulk-len",
-        memory(MEGABYTE, LONG),
-        |c| c.clients.bulk_len_max.into(),
-        |c, n| c.clients.bulk_len_max = n as u64,
-    )
-    .is(Flags::DEBUG)
-    .means("The largest argument of a request, and the longest string value."),
-    special("client-output-buffer-limit", get_output_buffer, set_output_buffer, Lines::As(output_buffer_lines))
-        .is(Flags::MANY)
-        .takes("`CLASS HARD SOFT SECONDS` ...")
-        .means(
-            "Close a client whose unread replies exceed HARD bytes, or SOFT bytes for SECONDS. The classes are \
-         `normal`, `replica` and `pubsub`. 0 is no limit.",
-        ),
-    number(
-        "tracking-table-max-keys",
-        decimal(0, LONG),
-        |c| c.clients.tracked_keys_max.into(),
-        |c, n| {
-            c.clients.tracked_keys_max = n as u64;
-        },
-    )
-    .takes("keys")
-    .means("The most keys that CLIENT TRACKING remembers. Beyond that, it invalidates some. 0 is no limit."),
-    kept("priority-subnets", Form::Words, "", ALL_ALIKE).is(Flags::MANY).later(),
-    kept("maxclients-reserved", Form::Number(decimal(0, LONG)), "0", ALL_ALIKE).later(),
-    kept(
-        "priority-preemptive-poll-interval-us",
-        Form::Number(decimal(0, LONG)),
-        "2000",
-        "the cluster bus has a thread of its own",
-    )
-    .later(),
-];
 
 const ALL_ALIKE: &str = "all clients have the same priority";
 

@@ -4,45 +4,36 @@ use std::time::Duration;
 
 use quorate_values::parse_double;
 
-use crate::config::{Config, from_millis, millis, unless_zero};
+use crate::config::Config;
+use crate::declaration::directives;
 use crate::quantity::{LONG, decimal};
-use crate::spec::{Flags, Form, How, Lines, Refusal, Spec, kept, number, special, switch};
+use crate::spec::{Flags, Form, How, Lines, Refusal, kept};
 
-#[derive(Debug, Clone, PartialEq)]
-pub struct Latency {
-    /// `latency-monitor-threshold` in whole milliseconds: longer events are recorded; `None` disables this.
-    pub monitor_threshold: Option<Duration>,
-    /// `latency-tracking`: keep a histogram for each command.
-    pub tracking: bool,
-    /// `latency-tracking-info-percentiles`: the percentiles in INFO latencystats, each from 0 to 100.
-    pub percentiles: Vec<f64>,
+directives! {
+    pub struct Latency in Config.latency;
+
+    /// Record events that take this long, for LATENCY. 0 is off.
+    ///
+    /// In whole milliseconds; `None` is off.
+    pub monitor_threshold: Option<Duration> = None,
+        milliseconds("latency-monitor-threshold", 0, LONG);
+
+    /// Keep a histogram of each command's latency.
+    pub tracking: bool = true,
+        switch("latency-tracking");
+
+    /// The percentiles in INFO latencystats.
+    ///
+    /// Each from 0 to 100.
+    pub percentiles: Vec<f64> = vec![50.0, 99.0, 99.9],
+        special("latency-tracking-info-percentiles", get_percentiles, set_percentiles, Lines::Words)
+            .is(Flags::MANY)
+            .takes("numbers from 0 to 100");
+
+    kept("hotkeys-top-k", Form::Number(decimal(0, LONG)), "0", BY_COMMAND).later();
+    kept("hotkeys-sampling-percentage", Form::Number(decimal(0, 100)), "1", BY_COMMAND).later();
+    kept("hotkeys-window-seconds", Form::Number(decimal(0, LONG)), "1", BY_COMMAND).later();
 }
-
-impl Default for Latency {
-    fn default() -> Latency {
-        Latency { monitor_threshold: None, tracking: true, percentiles: vec![50.0, 99.0, 99.9] }
-    }
-}
-
-pub(super) static TABLE: &[Spec] = &[
-    number(
-        "latency-monitor-threshold",
-        decimal(0, LONG),
-        |c| c.latency.monitor_threshold.map_or(0, millis),
-        |c, n| c.latency.monitor_threshold = unless_zero(from_millis(n)),
-    )
-    .takes("milliseconds")
-    .means("Record events that take this long, for LATENCY. 0 is off."),
-    switch("latency-tracking", |c| c.latency.tracking, |c, on| c.latency.tracking = on)
-        .means("Keep a histogram of each command's latency."),
-    special("latency-tracking-info-percentiles", get_percentiles, set_percentiles, Lines::Words)
-        .is(Flags::MANY)
-        .takes("numbers from 0 to 100")
-        .means("The percentiles in INFO latencystats."),
-    kept("hotkeys-top-k", Form::Number(decimal(0, LONG)), "0", BY_COMMAND).later(),
-    kept("hotkeys-sampling-percentage", Form::Number(decimal(0, 100)), "1", BY_COMMAND).later(),
-    kept("hotkeys-window-seconds", Form::Number(decimal(0, LONG)), "1", BY_COMMAND).later(),
-];
 
 const BY_COMMAND: &str = "HOTKEYS START measures keys, as in Redis";
 

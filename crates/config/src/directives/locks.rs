@@ -3,16 +3,19 @@
 use std::time::Duration;
 
 use crate::choice::Choice;
-use crate::quantity::{INT, decimal};
-use crate::spec::{Spec, choice, number};
+use crate::declaration::directives;
+use crate::quantity::INT;
 
-#[derive(Debug, Clone, PartialEq, Default)]
-pub struct Locks {
-    /// `lock-quarantine`, in milliseconds in the file: time after a start during which no lock is granted, unless it is
-    /// proven that no data was lost. Zero disables this.
-    pub quarantine: Duration,
-    /// `ttl-clock`.
-    pub clock: TtlClock,
+directives! {
+    pub struct Locks in Config.locks;
+
+    /// Grant no locks for this time after a start that may have lost some. Choose the longest TTL of a lock. 0 is off.
+    pub quarantine: Duration = Duration::ZERO,
+        milliseconds("lock-quarantine", 0, INT).ours();
+
+    /// The clock by which keys expire. `steady` follows a jump of the wall clock slowly, so that no lock ends early.
+    pub clock: TtlClock = TtlClock::Wall,
+        choice("ttl-clock").ours();
 }
 
 /// `ttl-clock`: the clock that decides when keys expire.
@@ -29,24 +32,3 @@ pub enum TtlClock {
 impl Choice for TtlClock {
     const WORDS: &'static [(&'static str, TtlClock)] = &[("wall", TtlClock::Wall), ("steady", TtlClock::Steady)];
 }
-
-pub(super) static TABLE: &[Spec] = &[
-    number(
-        "lock-quarantine",
-        decimal(0, INT),
-        |c| c.locks.quarantine.as_millis() as i128,
-        |c, n| c.locks.quarantine = Duration::from_millis(n as u64),
-    )
-    .ours()
-    .takes("milliseconds")
-    .means(
-        "Grant no locks for this time after a start that may have lost some. Choose the longest TTL of a lock. 0 \
-         is off.",
-    ),
-    choice("ttl-clock", TtlClock::words, |c| c.locks.clock.as_word(), |c, word| c.locks.clock = Choice::named(word))
-        .ours()
-        .means(
-            "The clock by which keys expire. `steady` follows a jump of the wall clock slowly, so that no lock ends \
-         early.",
-        ),
-];

@@ -1,43 +1,63 @@
 //! The memory limit, the eviction of keys, and the effort for the removal of expired keys.
 
 use crate::choice::Choice;
-use crate::config::Config;
+use crate::declaration::directives;
 use crate::quantity::{INT, LONG, decimal, memory, memory_or_percent};
-use crate::spec::{Apply, Flags, Form, NO_UNIT, Spec, choice, kept, number, switch};
+use crate::spec::{Apply, Flags, Form, NO_UNIT, kept};
 
-#[derive(Debug, Clone, PartialEq)]
-pub struct Memory {
-    /// `maxmemory` in bytes; 0 is no limit.
-    pub max: u64,
-    /// `maxmemory-policy`: the keys that are evicted first.
-    pub policy: Policy,
-    /// `maxmemory-samples`: keys that are compared for each eviction, 1 to 64.
-    pub samples: u32,
-    /// `maxmemory-eviction-tenacity`: time that eviction may delay a client, from 0 (almost none) to 100 (no limit).
-    pub eviction_tenacity: u32,
-    /// `replica-ignore-maxmemory`: a replica evicts no keys itself, but follows its primary.
-    pub replica_ignores_max: bool,
-    /// `active-expire-effort`: share of time for the search for expired keys, 1 to 10.
-    pub expire_effort: u32,
-    /// `lfu-log-factor`: the higher it is, the more accesses it takes to increment a key's counter.
-    pub lfu_log_factor: u32,
-    /// `lfu-decay-time`: minutes after which a key's counter decreases by one; 0 means never.
-    pub lfu_decay_minutes: u32,
-}
+directives! {
+    pub struct Memory in Config.memory;
 
-impl Default for Memory {
-    fn default() -> Memory {
-        Memory {
-            max: 0,
-            policy: Policy::NoEviction,
-            samples: 5,
-            eviction_tenacity: 10,
-            replica_ignores_max: true,
-            expire_effort: 1,
-            lfu_log_factor: 10,
-            lfu_decay_minutes: 1,
-        }
-    }
+    /// Evict keys or refuse writes when the server uses more memory. 0 is no limit.
+    ///
+    /// In bytes.
+    pub max: u64 = 0,
+        number("maxmemory", memory(0, u64::MAX as i128)).applies(Apply::MaxMemory);
+
+    /// The keys to evict. `volatile` considers only keys that expire. `lru` is least recently used, `lfu` least
+    /// frequently used, `lrm` least recently modified, and `ttl` next to expire.
+    pub policy: Policy = Policy::NoEviction,
+        choice("maxmemory-policy");
+
+    /// The candidates that are compared for each eviction. More are more exact, and slower.
+    ///
+    /// 1 to 64.
+    pub samples: u32 = 5,
+        number("maxmemory-samples", decimal(1, 64)).takes("keys");
+
+    /// How long eviction may delay a command: 0 is hardly at all, 10 about 0.5 ms, and 100 without a limit.
+    pub eviction_tenacity: u32 = 10,
+        number("maxmemory-eviction-tenacity", decimal(0, 100)).takes(NO_UNIT);
+
+    /// A replica evicts no keys itself, but follows the evictions of its primary.
+    pub replica_ignores_max: bool = true,
+        switch("replica-ignore-maxmemory").also(&["slave-ignore-maxmemory"]);
+
+    /// The CPU time for the search for expired keys: from at most 25 % of a core to at most 43 %.
+    ///
+    /// 1 to 10.
+    pub expire_effort: u32 = 1,
+        number("active-expire-effort", decimal(1, 10)).takes(NO_UNIT);
+
+    kept(
+        "lazyexpire-nested-arbitrary-keys",
+        Form::Switch,
+        "yes",
+        "SCAN, KEYS and RANDOMKEY never remove expired keys in a transaction or script",
+    )
+    .is(Flags::HIDDEN)
+    .later();
+
+    /// The higher it is, the more accesses a key needs to raise its LFU counter.
+    pub lfu_log_factor: u32 = 10,
+        number("lfu-log-factor", decimal(0, INT)).takes(NO_UNIT);
+
+    /// The idle time after which a key's LFU counter falls by one. 0 is never.
+    pub lfu_decay_minutes: u32 = 1,
+        number("lfu-decay-time", decimal(0, INT)).takes("minutes");
+
+    kept("maxmemory-scripts", Form::Number(memory_or_percent(LONG)), "0", "the cache of scripts has no limit in bytes")
+        .later();
 }
 
 /// The keys that are evicted first.
@@ -98,79 +118,3 @@ impl Memory {
         self.policy.as_word()
     }
 }
-
-pub(super) static TABLE: &[Spec] = &[
-    number("maxmemory", memory(0, u64::MAX as i128), |c| c.memory.max.into(), |c, n| c.memory.max = n as u64)
-        .applies(Apply::MaxMemory)
-        .means("Evict keys or refuse writes when the server uses more memory. 0 is no limit."),
-    choice(
-        "maxmemory-policy",
-        Policy::words,
-        |c| c.memory.policy.as_word(),
-        |c, word| c.memory.policy = Choice::named(word),
-    )
-    .means(
-        "The keys to evict. `volatile` considers only keys that expire. `lru` is least recently used, `lfu` least \
-         frequently used, `lrm` least recently modified, and `ttl` next to expire.",
-    ),
-    number("maxmemory-samples", decimal(1, 64), |c| c.memory.samples.into(), |c, n| c.memory.samples = n as u32)
-        .takes("keys")
-        .means("The candidates that are compared for each eviction. More are more exact, and slower."),
-    number(
-        "maxmemory-eviction-tenacity",
-        decimal(0, 100),
-        |c| c.memory.eviction_tenacity.into(),
-        |c, n| {
-            c.memory.eviction_tenacity = n as u32;
-        },
-    )
-    .takes(NO_UNIT)
-    .means("How long eviction may delay a command: 0 is hardly at all, 10 about 0.5 ms, and 100 without a limit."),
-    switch(
-        "replica-ignore-maxmemory",
-        |c| c.memory.replica_ignores_max,
-        |c: &mut Config, on| c.memory.replica_ignores_max = on,
-    )
-    .also(&["slave-ignore-maxmemory"])
-    .means("A replica evicts no keys itself, but follows the evictions of its primary."),
-    number(
-        "active-expire-effort",
-        decimal(1, 10),
-        |c| c.memory.expire_effort.into(),
-        |c, n| {
-            c.memory.expire_effort = n as u32;
-        },
-    )
-    .takes(NO_UNIT)
-    .means("The CPU time for the search for expired keys: from at most 25 % of a core to at most 43 %."),
-    kept(
-        "lazyexpire-nested-arbitrary-keys",
-        Form::Switch,
-        "yes",
-        "SCAN, KEYS and RANDOMKEY never remove expired keys in a transaction or script",
-    )
-    .is(Flags::HIDDEN)
-    .later(),
-    number(
-        "lfu-log-factor",
-        decimal(0, INT),
-        |c| c.memory.lfu_log_factor.into(),
-        |c, n| {
-            c.memory.lfu_log_factor = n as u32;
-        },
-    )
-    .takes(NO_UNIT)
-    .means("The higher it is, the more accesses a key needs to raise its LFU counter."),
-    number(
-        "lfu-decay-time",
-        decimal(0, INT),
-        |c| c.memory.lfu_decay_minutes.into(),
-        |c, n| {
-            c.memory.lfu_decay_minutes = n as u32;
-        },
-    )
-    .takes("minutes")
-    .means("The idle time after which a key's LFU counter falls by one. 0 is never."),
-    kept("maxmemory-scripts", Form::Number(memory_or_percent(LONG)), "0", "the cache of scripts has no limit in bytes")
-        .later(),
-];

@@ -4,23 +4,35 @@ use quorate_values::parse_i64;
 
 use crate::choice::Choice;
 use crate::config::Config;
-use crate::spec::{Apply, Flags, Form, How, Lines, Refusal, Spec, choice, kept, parse_yes_or_no, special};
+use crate::declaration::directives;
+use crate::spec::{Apply, Flags, Form, How, Lines, Refusal, kept, parse_yes_or_no};
 
-#[derive(Debug, Clone, PartialEq)]
-pub struct Process {
-    /// `oom-score-adj`: whether and how the server sets its score.
-    pub oom_score: OomScore,
-    /// `oom-score-adj-values`: the values for a primary, a replica and a background task, each from -2000 to 2000.
-    pub oom_scores: [i32; 3],
-    /// `disable-thp`: use no transparent huge pages. `None` unless it was set. CONFIG GET shows Redis' default `yes` then, but that is
-    /// meant for a process that forks.
-    pub disables_huge_pages: Option<bool>,
-}
+directives! {
+    pub struct Process in Config.process;
 
-impl Default for Process {
-    fn default() -> Process {
-        Process { oom_score: OomScore::No, oom_scores: [0, 200, 800], disables_huge_pages: None }
-    }
+    /// Set the process' score for the kernel's OOM killer: relative to its score at the start (`yes`), or absolute.
+    pub oom_score: OomScore = OomScore::No,
+        choice("oom-score-adj").applies(Apply::OomScore);
+
+    /// The scores of a primary, of a replica, and of a child process. The server has no child with data.
+    ///
+    /// Each from -2000 to 2000.
+    pub oom_scores: [i32; 3] = [0, 200, 800],
+        special("oom-score-adj-values", get_scores, set_scores, Lines::Words)
+            .is(Flags::MANY)
+            .applies(Apply::OomScore)
+            .takes("3 numbers from -2000 to 2000");
+
+    /// Use no transparent huge pages. Only a `yes` that you have set counts. Huge pages that exist by then stay.
+    ///
+    /// `None` unless it was set. CONFIG GET shows Redis' default `yes` then, but that is meant for a process that
+    /// forks.
+    pub disables_huge_pages: Option<bool> = None,
+        special("disable-thp", get_thp, set_thp, Lines::As(thp_lines)).takes("`yes`, `no`");
+
+    kept("jemalloc-bg-thread", Form::Switch, "yes", "a background thread always returns unused memory");
+    kept("watchdog-period", Form::Number(crate::quantity::decimal(0, crate::quantity::INT)), "0", NO_WATCHDOG)
+        .is(Flags::HIDDEN);
 }
 
 /// The meaning of `oom-score-adj-values`.
@@ -42,31 +54,6 @@ impl Choice for OomScore {
         ("absolute", OomScore::Absolute),
     ];
 }
-
-pub(super) static TABLE: &[Spec] = &[
-    choice(
-        "oom-score-adj",
-        OomScore::words,
-        |c| c.process.oom_score.as_word(),
-        |c, word| c.process.oom_score = Choice::named(word),
-    )
-    .applies(Apply::OomScore)
-    .means(
-        "Set the process' score for the kernel's OOM killer: relative to its score at the start (`yes`), or \
-         absolute.",
-    ),
-    special("oom-score-adj-values", get_scores, set_scores, Lines::Words)
-        .is(Flags::MANY)
-        .applies(Apply::OomScore)
-        .takes("3 numbers from -2000 to 2000")
-        .means("The scores of a primary, of a replica, and of a child process. The server has no child with data."),
-    special("disable-thp", get_thp, set_thp, Lines::As(thp_lines)).takes("`yes`, `no`").means(
-        "Use no transparent huge pages. Only a `yes` that you have set counts. Huge pages that exist by then stay.",
-    ),
-    kept("jemalloc-bg-thread", Form::Switch, "yes", "a background thread always returns unused memory"),
-    kept("watchdog-period", Form::Number(crate::quantity::decimal(0, crate::quantity::INT)), "0", NO_WATCHDOG)
-        .is(Flags::HIDDEN),
-];
 
 const NO_WATCHDOG: &str = "the server does not interrupt slow commands to log their stack";
 

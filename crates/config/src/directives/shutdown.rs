@@ -3,38 +3,52 @@
 use std::time::Duration;
 
 use crate::choice;
-use crate::config::{Config, from_seconds, seconds};
-use crate::quantity::{INT, decimal};
-use crate::spec::{Flags, How, Lines, Refusal, Spec, number, special, text};
-use crate::text::{Secret, Text, shown};
+use crate::declaration::directives;
+use crate::quantity::INT;
+use crate::spec::{Flags, Lines, Refusal};
+use crate::text::{Secret, Text};
 
-#[derive(Debug, Clone, PartialEq)]
-pub struct Shutdown {
-    /// `shutdown-timeout`: maximum wait for replicas that lag behind; zero for none.
-    pub timeout: Duration,
-    /// `shutdown-handover-timeout`: maximum time for a replica to take over before a primary stops; zero for none.
-    pub handover_timeout: Duration,
-    /// `sentinel-login-user`: the user as which this server asks Sentinels for a failover or a vote.
-    pub sentinel_user: Option<Text>,
-    /// `sentinel-login-pass`: the password of that user.
-    pub sentinel_password: Option<Secret>,
-    /// `shutdown-on-sigint`.
-    pub on_sigint: ShutdownOptions,
-    /// `shutdown-on-sigterm`.
-    pub on_sigterm: ShutdownOptions,
-}
+directives! {
+    pub struct Shutdown in Config.shutdown;
 
-impl Default for Shutdown {
-    fn default() -> Shutdown {
-        Shutdown {
-            timeout: Duration::from_secs(10),
-            handover_timeout: Duration::from_secs(10),
-            sentinel_user: None,
-            sentinel_password: None,
-            on_sigint: ShutdownOptions::default(),
-            on_sigterm: ShutdownOptions::default(),
-        }
-    }
+    /// At a shutdown, wait this long for replicas that lack writes. 0 does not wait.
+    pub timeout: Duration = Duration::from_secs(10),
+        seconds("shutdown-timeout", 0, INT);
+
+    /// At a shutdown, a replica has this time to take over. 0 stops a primary without a handover.
+    pub handover_timeout: Duration = Duration::from_secs(10),
+        seconds("shutdown-handover-timeout", 0, INT).ours();
+
+    /// The user as which this server asks Sentinels for a failover or a vote, if its own logins don't work there.
+    pub sentinel_user: Option<Text> = None,
+        text("sentinel-login-user").is(Flags::SENSITIVE).ours().takes("user name");
+
+    /// The password of that user.
+    pub sentinel_password: Option<Secret> = None,
+        text("sentinel-login-pass").is(Flags::SENSITIVE).ours().takes("password");
+
+    /// The options of SHUTDOWN with which SIGINT stops the server.
+    pub on_sigint: ShutdownOptions = ShutdownOptions::default(),
+        special(
+            "shutdown-on-sigint",
+            |c| show(c.shutdown.on_sigint),
+            |c, arguments, _| parse(arguments).map(|options| c.shutdown.on_sigint = options),
+            Lines::Words,
+        )
+        .is(Flags::MANY)
+        .takes("`default`, or some of `save` `nosave` `now` `force` `safe` `failover`");
+
+    /// The options of SHUTDOWN with which SIGTERM stops the server. `failover` hands over even without Sentinels or a
+    /// cluster.
+    pub on_sigterm: ShutdownOptions = ShutdownOptions::default(),
+        special(
+            "shutdown-on-sigterm",
+            |c| show(c.shutdown.on_sigterm),
+            |c, arguments, _| parse(arguments).map(|options| c.shutdown.on_sigterm = options),
+            Lines::Words,
+        )
+        .is(Flags::MANY)
+        .takes("`default`, or some of `save` `nosave` `now` `force` `safe` `failover`");
 }
 
 /// The options of SHUTDOWN.
@@ -60,67 +74,6 @@ pub enum Saving {
     Always,
     Never,
 }
-
-pub(super) static TABLE: &[Spec] = &[
-    number(
-        "shutdown-timeout",
-        decimal(0, INT),
-        |c| seconds(c.shutdown.timeout),
-        |c, n| c.shutdown.timeout = from_seconds(n),
-    )
-    .takes("seconds")
-    .means("At a shutdown, wait this long for replicas that lack writes. 0 does not wait."),
-    number(
-        "shutdown-handover-timeout",
-        decimal(0, INT),
-        |c| seconds(c.shutdown.handover_timeout),
-        |c, n| c.shutdown.handover_timeout = from_seconds(n),
-    )
-    .ours()
-    .takes("seconds")
-    .means("At a shutdown, a replica has this time to take over. 0 stops a primary without a handover."),
-    text(
-        "sentinel-login-user",
-        |c| shown(&c.shutdown.sentinel_user),
-        |c, text| c.shutdown.sentinel_user = Text::unless_empty(text),
-    )
-    .is(Flags::SENSITIVE)
-    .ours()
-    .takes("user name")
-    .means(
-        "The user as which this server asks Sentinels for a failover or a vote, if its own logins don't work there.",
-    ),
-    text(
-        "sentinel-login-pass",
-        |c| Secret::shown(&c.shutdown.sentinel_password),
-        |c, text| c.shutdown.sentinel_password = Secret::unless_empty(text),
-    )
-    .is(Flags::SENSITIVE)
-    .ours()
-    .takes("password")
-    .means("The password of that user."),
-    special(
-        "shutdown-on-sigint",
-        |c| show(c.shutdown.on_sigint),
-        |c, arguments, _| parse(arguments).map(|options| c.shutdown.on_sigint = options),
-        Lines::Words,
-    )
-    .is(Flags::MANY)
-    .takes("`default`, or some of `save` `nosave` `now` `force` `safe` `failover`")
-    .means("The options of SHUTDOWN with which SIGINT stops the server."),
-    special(
-        "shutdown-on-sigterm",
-        |c| show(c.shutdown.on_sigterm),
-        |c: &mut Config, arguments, _: How| parse(arguments).map(|options| c.shutdown.on_sigterm = options),
-        Lines::Words,
-    )
-    .is(Flags::MANY)
-    .takes("`default`, or some of `save` `nosave` `now` `force` `safe` `failover`")
-    .means(
-        "The options of SHUTDOWN with which SIGTERM stops the server. `failover` hands over even without \
-         Sentinels or a cluster.",
-    ),
-];
 
 const WORDS: &[&str] = &["default", "save", "nosave", "now", "force", "safe", "failover"];
 

@@ -5,38 +5,63 @@ use std::time::Duration;
 use quorate_values::parse_u64;
 
 use crate::config::Config;
+use crate::declaration::directives;
 use crate::quantity::{LONG, decimal};
-use crate::spec::{Flags, Form, How, Lines, Refusal, Spec, checked_text, kept, special, switch};
+use crate::spec::{Flags, Form, How, Lines, Refusal, kept};
 use crate::text::Text;
 
-#[derive(Debug, Clone, PartialEq)]
-pub struct Snapshots {
-    /// `save`: a snapshot is due when any rule applies. Without rules, there are no automatic snapshots.
-    pub save: Vec<SaveRule>,
-    /// `stop-writes-on-bgsave-error`: refuse writes after a failed snapshot, until one succeeds.
-    pub stop_writes_on_error: bool,
-    /// `rdbcompression`: compress strings.
-    pub compression: bool,
-    /// `rdbchecksum`: write a checksum, and check it when a file is loaded.
-    pub checksum: bool,
-    /// `dbfilename`: the name of the file in `dir`.
-    pub file_name: Text,
-    /// `rdb-save-incremental-fsync`: sync the file every few megabytes while it is written.
-    pub incremental_fsync: bool,
-}
+directives! {
+    pub struct Snapshots in Config.snapshots;
 
-impl Default for Snapshots {
-    fn default() -> Snapshots {
-        let rule = |seconds, changes| SaveRule { within: Duration::from_secs(seconds), changes };
-        Snapshots {
-            save: vec![rule(3600, 1), rule(300, 100), rule(60, 10000)],
-            stop_writes_on_error: true,
-            compression: true,
-            checksum: true,
-            file_name: "dump.rdb".into(),
-            incremental_fsync: true,
-        }
-    }
+    /// Take a snapshot when the last one is SECONDS old and there are CHANGES since. `""` takes none.
+    ///
+    /// A snapshot is due when any rule applies.
+    pub save: Vec<SaveRule> = vec![rule(3600, 1), rule(300, 100), rule(60, 10000)],
+        special("save", get_save, set_save, Lines::As(save_lines)).is(Flags::MANY).takes("`SECONDS CHANGES` ...");
+
+    /// Refuse writes after a failed snapshot, until one succeeds.
+    pub stop_writes_on_error: bool = true,
+        switch("stop-writes-on-bgsave-error");
+
+    /// Compress strings in snapshots with LZF. `lzf`, `lz4` and `zstd` of Valkey mean `yes`.
+    pub compression: bool = true,
+        switch("rdbcompression").reads(&[("lzf", "yes"), ("lz4", "yes"), ("zstd", "yes")]);
+
+    /// Write a checksum into snapshots, and check it when one is loaded.
+    pub checksum: bool = true,
+        switch("rdbchecksum").is(Flags::IMMUTABLE);
+
+    kept(
+        "sanitize-dump-payload",
+        Form::Choice(&["no", "yes", "clients"]),
+        "no",
+        "the server always checks loaded and restored data in full",
+    )
+    .is(Flags::DEBUG);
+
+    /// The name of the snapshot, inside of `dir`.
+    pub file_name: Text = "dump.rdb".into(),
+        checked_text("dbfilename", check_file_name).is(Flags::PROTECTED).takes("file name");
+
+    kept("rdb-del-sync-files", Form::Switch, "no", "a full sync leaves no RDB file behind");
+
+    /// Sync a snapshot every few megabytes, and not all at its end.
+    pub incremental_fsync: bool = true,
+        switch("rdb-save-incremental-fsync");
+
+    kept(
+        "rdb-version-check",
+        Form::Choice(&["strict", "relaxed"]),
+        "strict",
+        "the server always refuses files of unknown RDB versions",
+    )
+    .later();
+    kept("forkless-infrastructure-enabled", Form::Switch, "no", NO_FORK).later();
+    kept("forkless-policy", Form::Text, "require-fork", NO_FORK).later();
+    kept("bgsave-default-method", Form::Choice(&["fork", "forkless"]), "fork", NO_FORK).later();
+    kept("backupdirname", Form::Text, "backupdir", NO_BACKUP).later();
+    kept("backup-sealed-ttl", Form::Number(decimal(0, LONG)), "0", NO_BACKUP).later();
+    kept("preload-file", Form::Empty, "", "the server loads only its own files, so it refuses a name").later();
 }
 
 /// A snapshot is due when the last one is at least `within` old and at least `changes` keys have changed since.
@@ -48,56 +73,9 @@ pub struct SaveRule {
     pub changes: u64,
 }
 
-pub(super) static TABLE: &[Spec] = &[
-    special("save", get_save, set_save, Lines::As(save_lines))
-        .is(Flags::MANY)
-        .takes("`SECONDS CHANGES` ...")
-        .means("Take a snapshot when the last one is SECONDS old and there are CHANGES since. `\"\"` takes none."),
-    switch(
-        "stop-writes-on-bgsave-error",
-        |c| c.snapshots.stop_writes_on_error,
-        |c, on| c.snapshots.stop_writes_on_error = on,
-    )
-    .means("Refuse writes after a failed snapshot, until one succeeds."),
-    switch("rdbcompression", |c| c.snapshots.compression, |c, on| c.snapshots.compression = on)
-        .reads(&[("lzf", "yes"), ("lz4", "yes"), ("zstd", "yes")])
-        .means("Compress strings in snapshots with LZF. `lzf`, `lz4` and `zstd` of Valkey mean `yes`."),
-    switch("rdbchecksum", |c| c.snapshots.checksum, |c, on| c.snapshots.checksum = on)
-        .is(Flags::IMMUTABLE)
-        .means("Write a checksum into snapshots, and check it when one is loaded."),
-    kept(
-        "sanitize-dump-payload",
-        Form::Choice(&["no", "yes", "clients"]),
-        "no",
-        "the server always checks loaded and restored data in full",
-    )
-    .is(Flags::DEBUG),
-    checked_text(
-        "dbfilename",
-        check_file_name,
-        |c| c.snapshots.file_name.as_bytes(),
-        |c, text| c.snapshots.file_name = text.into(),
-    )
-    .is(Flags::PROTECTED)
-    .takes("file name")
-    .means("The name of the snapshot, inside of `dir`."),
-    kept("rdb-del-sync-files", Form::Switch, "no", "a full sync leaves no RDB file behind"),
-    switch("rdb-save-incremental-fsync", |c| c.snapshots.incremental_fsync, |c, on| c.snapshots.incremental_fsync = on)
-        .means("Sync a snapshot every few megabytes, and not all at its end."),
-    kept(
-        "rdb-version-check",
-        Form::Choice(&["strict", "relaxed"]),
-        "strict",
-        "the server always refuses files of unknown RDB versions",
-    )
-    .later(),
-    kept("forkless-infrastructure-enabled", Form::Switch, "no", NO_FORK).later(),
-    kept("forkless-policy", Form::Text, "require-fork", NO_FORK).later(),
-    kept("bgsave-default-method", Form::Choice(&["fork", "forkless"]), "fork", NO_FORK).later(),
-    kept("backupdirname", Form::Text, "backupdir", NO_BACKUP).later(),
-    kept("backup-sealed-ttl", Form::Number(decimal(0, LONG)), "0", NO_BACKUP).later(),
-    kept("preload-file", Form::Empty, "", "the server loads only its own files, so it refuses a name").later(),
-];
+fn rule(seconds: u64, changes: u64) -> SaveRule {
+    SaveRule { within: Duration::from_secs(seconds), changes }
+}
 
 const NO_FORK: &str = "no snapshot needs a fork";
 const NO_BACKUP: &str = "there is no command BACKUP";
