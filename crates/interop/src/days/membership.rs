@@ -103,7 +103,7 @@ impl Site {
         for sentinel in self.deployment.sentinels() {
             self.outlast_interruption()?;
             self.wait("the Sentinels know the primary", |site| site.deployment.check_roles())?;
-            // migrate.md: in the middle of its failover, a Sentinel of Redis would go back to the old primary for good.
+            // howto/replace.md: in the middle of its failover, a Sentinel of Redis would keep the old primary for good.
             self.wait("the failover has ended", |site| {
                 let fields =
                     site.deployment.ask(sentinel, &["SENTINEL", "MASTER", NAME]).ok_or("it does not answer")?;

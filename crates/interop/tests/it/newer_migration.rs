@@ -306,7 +306,7 @@ fn fail_over(from: &Server, to: &Server) {
     await_that("the failover begins", || from.ask(&order) == "OK");
 }
 
-/// Lets a Sentinel of the primary's make promote the replica, in the steps of docs/migrate.md.
+/// Lets a Sentinel of the primary's make promote the replica, in the steps of docs/howto/replace.md.
 fn ask_sentinel(make: Make, from: &Server, to: &Server) {
     to.await_link();
     let sentinel = start_sentinel(make, from);
