@@ -1,5 +1,6 @@
 //! Backups that run through faults, and their restores.
 
+use std::process::Command;
 use std::time::Duration;
 
 use quorate_interop::delay::distant;
@@ -170,4 +171,20 @@ fn a_killed_backup_resumes_and_undoes_a_flush_and_a_damaged_one_is_refused() {
         assert!(tools.run(line).unwrap_err().contains(object.file_name().unwrap().to_str().unwrap()));
     }
     assert_eq!(target.ask("DBSIZE; SET a 1"), "0; OK");
+}
+
+/// Backups are kept for years, so the files of this test must never be made anew.
+#[test]
+fn a_backup_of_the_first_format_is_restored() {
+    let (tools, target) = (Tools::new(), Server::start(&[]));
+    let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/backup-0.2.0");
+    assert!(Command::new("cp").args(["-r", stored]).arg(tools.path("archive")).status().unwrap().success());
+    tools.must("backup check archive");
+    for (option, flushed, last) in [(" --before-flush", "1", "nil"), ("", "nil", "1")] {
+        tools.must(&format!("backup restore archive {}{option}", target.address()));
+        let keys = "MGET a b c last; LRANGE list 0 -1; HGET hash f; PEXPIRETIME later";
+        assert_eq!(target.ask(keys), format!("[2 1 3 {last}]; [x y]; v; 4102444800000"));
+        assert_eq!(target.ask("SELECT 2; GET moved; SELECT 3; GET flushed"), format!("OK; 1; OK; {flushed}"));
+        assert_eq!(target.ask("FCALL answer 0; FLUSHALL; AUTH app password"), "42; OK; OK");
+    }
 }
