@@ -15,20 +15,6 @@ use crate::talk::{Talk, field, shown};
 pub(crate) use crate::{TIMEOUT, await_that, binary, pause};
 use crate::{assert_in_time, crash};
 
-/// Whether `QUORATE_MEASURE` is set. Tests then use their full load, and require limits of time that only an idle machine
-/// can keep.
-pub fn is_measurement() -> bool {
-    std::env::var_os("QUORATE_MEASURE").is_some()
-}
-
-/// A number from the environment, by which long runs choose their seeds and their size.
-///
-/// # Panics
-/// If the variable is no number.
-pub fn setting(variable: &str, otherwise: u64) -> u64 {
-    std::env::var(variable).map_or(otherwise, |text| text.parse().expect("the variable is a number"))
-}
-
 /// Whether Debian's Redis is installed. If not, the test is skipped.
 pub fn is_redis_installed() -> bool {
     has_program("redis-server")

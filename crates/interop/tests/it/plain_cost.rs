@@ -1,4 +1,4 @@
-//! Measures the cost of the plain port. Only the test of memory runs without `QUORATE_MEASURE`, and then with fewer clients.
+//! Measures the cost of the plain port. Without `QUORATE_MEASURE`, the tests use a light load, and check all but the times.
 
 use std::io::Write as _;
 use std::net::TcpStream;
@@ -6,18 +6,13 @@ use std::process::{Command, Stdio};
 
 use quorate_interop::idle::cpu;
 use quorate_interop::libraries::{ALL, Rounds};
-use quorate_interop::{Nodes, Server, Talk, await_that, is_measurement};
+use quorate_interop::{Nodes, Server, Talk, await_that, is_measurement, median, size};
 
 const ONE_THREAD: [&str; 2] = ["--network-threads", "1"];
 
-fn median(mut figures: Vec<f64>) -> f64 {
-    figures.sort_by(f64::total_cmp);
-    figures[figures.len() / 2]
-}
-
 /// The processor time of all nodes for a GET of `key`, in µs. The load runs on another core than they do.
 fn cost_of_get(nodes: &Nodes, port: u16, key: &str, pipeline: usize) -> f64 {
-    let requests = if pipeline == 1 { 40_000 } else { 320_000 };
+    let requests = size(800, if pipeline == 1 { 40_000 } else { 320_000 });
     let used = || (0..3).map(|node| cpu(nodes.node(node).pid()).as_secs_f64()).sum::<f64>();
     let (before, options) =
         (used(), format!("-c 1 redis-benchmark -p {port} -c 50 -P {pipeline} -n {requests} -r 100000 GET {key}"));
@@ -27,9 +22,6 @@ fn cost_of_get(nodes: &Nodes, port: u16, key: &str, pipeline: usize) -> f64 {
 
 #[test]
 fn a_get_costs_little_more_on_its_own_node_and_about_twice_as_much_from_another_one() {
-    if !is_measurement() {
-        return;
-    }
     let nodes = Nodes::cluster(3, 0, &[&ONE_THREAD[..], &["--plain-pipeline-order", "key"]].concat());
     for node in 0..3 {
         let pinned =
@@ -39,7 +31,7 @@ fn a_get_costs_little_more_on_its_own_node_and_about_twice_as_much_from_another_
     let (normal, plain) = (nodes.node(0).port(), nodes.plain_ports[0]);
     let [own, other, any] = ["{b}:__rand_int__", "{a}:__rand_int__", "key:__rand_int__"];
     for key in [own, other, any] {
-        let options = format!("-p {plain} -P 64 -n 300000 -r 100000 SET {key} value");
+        let options = format!("-p {plain} -P 64 -n {} -r 100000 SET {key} value", size(3200, 300_000));
         assert!(Command::new("redis-benchmark").args(options.split(' ')).output().unwrap().status.success());
     }
 
@@ -51,11 +43,13 @@ fn a_get_costs_little_more_on_its_own_node_and_about_twice_as_much_from_another_
         ("all shards", any, 16, 3.0),
     ] {
         let pair = |_| (cost_of_get(&nodes, normal, own, pipeline), cost_of_get(&nodes, plain, key, pipeline));
-        let pairs = Vec::from_iter((0..11).map(pair));
+        let forwarded = nodes.figure(0, "plain_forwarded_requests");
+        let pairs = Vec::from_iter((0..size(1, 11)).map(pair));
+        assert_eq!(nodes.figure(0, "plain_forwarded_requests") > forwarded, key != own, "{case}");
         let ratio = median(pairs.iter().map(|(normal, plain)| plain / normal).collect());
         let base = median(pairs.iter().map(|(normal, _)| *normal).collect());
         println!("{case}, pipeline {pipeline}: {ratio:.2} times the {base:.2} µs of the normal port");
-        missed.extend((ratio > most).then_some((case, pipeline)));
+        missed.extend((is_measurement() && ratio > most).then_some((case, pipeline)));
     }
     assert_eq!(missed, []);
 }
@@ -63,50 +57,49 @@ fn a_get_costs_little_more_on_its_own_node_and_about_twice_as_much_from_another_
 /// `QUORATE_BINARY` lets it compare two builds, and `QUORATE_LIBRARIES` names some libraries.
 #[test]
 fn each_library_does_its_jobs_on_three_shards() {
-    const JOBS: usize = 100;
-    let chosen = std::env::var("QUORATE_LIBRARIES").unwrap_or_else(|_| ALL.join(","));
-    for library in chosen.split(',').filter(|_| is_measurement()) {
+    let jobs = size(10, 100);
+    let chosen = std::env::var("QUORATE_LIBRARIES").unwrap_or_else(|_| size("huey".to_owned(), ALL.join(",")));
+    for library in chosen.split(',') {
         let nodes = Nodes::cluster(3, 0, &ONE_THREAD);
-        let Some(mut rounds) = Rounds::start(library, [nodes.plain_ports[0], nodes.plain_ports[1]], JOBS, false) else {
+        let Some(mut rounds) = Rounds::start(library, [nodes.plain_ports[0], nodes.plain_ports[1]], jobs, false) else {
             continue;
         };
-        let seconds = median((0..7).map(|_| rounds.next_round().unwrap()).collect());
-        println!("{library}: {:.0} jobs/s", JOBS as f64 / seconds);
+        let seconds = median((0..size(1, 7)).map(|_| rounds.next_round().unwrap()).collect());
+        println!("{library}: {:.0} jobs/s", jobs as f64 / seconds);
     }
 }
 
 #[test]
 fn after_the_balance_job_queues_reach_half_of_their_rate_on_one_server() {
-    const JOBS: usize = 200;
-    if !is_measurement() {
-        return;
-    }
-    let rate = |rounds: &mut Rounds| JOBS as f64 / median((0..9).map(|_| rounds.next_round().unwrap()).collect());
+    let jobs = size(40, 200);
+    let rate =
+        |rounds: &mut Rounds| jobs as f64 / median((0..size(1, 9)).map(|_| rounds.next_round().unwrap()).collect());
     let share = |library: &str| {
         let server = Server::start(&ONE_THREAD);
-        let alone = rate(&mut Rounds::start(library, [server.port(); 2], JOBS, false)?);
+        let alone = rate(&mut Rounds::start(library, [server.port(); 2], jobs, false)?);
 
         let nodes = Nodes::cluster(3, 0, &[&ONE_THREAD[..], &["--cluster-balance", "yes"]].concat());
         assert_eq!(nodes.node(0).ask("CLUSTER SETBALANCE PAUSE"), "OK");
-        let mut rounds = Rounds::start(library, [nodes.plain_ports[0], nodes.plain_ports[1]], JOBS, false)?;
+        let mut rounds = Rounds::start(library, [nodes.plain_ports[0], nodes.plain_ports[1]], jobs, false)?;
         let before = rate(&mut rounds);
         assert_eq!(nodes.node(0).ask("CLUSTER SETBALANCE RESUME"), "OK");
         let spanning = || (0..2).map(|node| nodes.figure(node, "plain_spanning_requests")).sum::<u64>();
         await_that("hardly any request spans shards", || {
             let earlier = spanning();
             (0..2).for_each(|_| _ = rounds.next_round().unwrap());
-            spanning() - earlier < JOBS as u64 / 20
+            spanning() - earlier < jobs as u64 / 20
         });
         let after = rate(&mut rounds);
         println!("{library}: {alone:.0} jobs/s on one server, {before:.0} before the balance, {after:.0} after it");
         Some(after / alone)
     };
-    assert!(["celery", "sidekiq"].map(share).into_iter().flatten().all(|share| share >= 0.5));
+    let shares = Vec::from_iter(size(&["celery"][..], &["celery", "sidekiq"]).iter().copied().filter_map(share));
+    assert!(!is_measurement() || shares.iter().all(|share| *share >= 0.5));
 }
 
 #[test]
 fn clients_of_a_shard_that_hangs_take_a_bounded_part_of_the_memory() {
-    let count: u64 = if is_measurement() { 10_000 } else { 400 };
+    let count: u64 = size(400, 10_000);
     let nodes = Nodes::cluster(3, 0, &[&ONE_THREAD[..], &["--maxclients", "6000"]].concat());
     assert_eq!(nodes.connect(0).ask("MSET k{a} 1 k{b} 2 k{c} 3"), "OK");
     let resident = || (nodes.node(0).peak_memory() >> 10) + (nodes.node(1).peak_memory() >> 10);

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_interop::idle::cpu;
-use quorate_interop::{Server, await_that, field, is_measurement, peers};
+use quorate_interop::{Server, await_that, field, is_measurement, median, peers};
 
 use super::backup::{await_upload, span};
 use super::bank::{Bank, Layout::Spread, audit};
@@ -40,11 +40,6 @@ fn write(server: &Server, count: u64) -> (f64, f64) {
     let (start, used) = (Instant::now(), cpu(server.pid()));
     assert!(Command::new("redis-benchmark").args(line.split(' ')).output().unwrap().status.success());
     (count as f64 / start.elapsed().as_secs_f64(), (cpu(server.pid()) - used).as_nanos() as f64 / count as f64)
-}
-
-fn median(mut figures: Vec<f64>) -> f64 {
-    figures.sort_by(f64::total_cmp);
-    figures[figures.len() / 2]
 }
 
 #[test]
