@@ -2,6 +2,8 @@
 
 mod inspection;
 mod listing;
+mod objects;
+mod ownership;
 mod plan;
 mod restore;
 mod retention;
@@ -22,6 +24,7 @@ use quorate_stdx::UnixMs;
 use crate::connection::AccessOptions;
 use crate::deployment::Deployment;
 use crate::player::catalog::KeptUsers;
+use crate::timing::{SILENCE, retry};
 use crate::units::{self, Seeds};
 
 const EXAMPLES: &str = "Examples:
@@ -152,6 +155,11 @@ pub fn run(words: &[OsString]) -> ExitCode {
 fn forget(source: &Source) -> Result<()> {
     let (archive, servers) = source.open("", None)?;
     servers.await_primaries()?;
+    retry(SILENCE * 2, || {
+        let is_running = servers.servers().iter().any(|server| server.hears_from(&servers.name));
+        ensure!(!is_running, "the backup to {archive} is running. Stop it first");
+        Ok(())
+    })?;
     let was_known = servers.forget(&servers.name)? | servers.forget(&(servers.name.clone() + TAKING))?;
     ensure!(was_known, "the servers know no backup to {archive}. quorate status shows those that they expect");
     println!("The servers no longer expect a backup to {archive}. Its files are unchanged.");

@@ -7,6 +7,7 @@ use quorate_stdx::UnixMs;
 use serde_json::json;
 
 use super::listing::{HEAD, Journal, path};
+use super::objects::Objects;
 use super::upload::is_gap;
 use crate::frame::Frame;
 use crate::timing::age;
@@ -59,9 +60,10 @@ pub(super) fn problems(archive: &Archive, journal: &Journal) -> Vec<String> {
         (!journal.has(HEAD) && journal.parts.len() > 1).then(|| format!("{} is missing", path(journal.id, HEAD))),
     );
     let decode = |frame: &Frame| Entry::parse_all(&frame.entries()?).map(drop).context("an entry is malformed");
-    for part in &journal.parts {
+    let mut objects = Objects::of(archive, journal);
+    for (index, part) in journal.parts.iter().enumerate() {
         end.take_if(|(number, _)| *number + 1 < part.first);
-        let read = journal.read(archive, part, &mut end).and_then(|frames| {
+        let read = objects.read(index, &mut end).and_then(|frames| {
             frames.iter().try_for_each(decode).with_context(|| format!("{} is damaged", path(journal.id, part)))
         });
         problems.extend(read.err().map(|error| format!("{error:#}")).filter(|problem| !problems.contains(problem)));

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, ensure};
 use quorate_archive::Archive;
-use quorate_journal::{Kind, Position};
+use quorate_journal::Kind;
 use quorate_stdx::UnixMs;
 
 use crate::frame::Frame;
@@ -154,21 +154,5 @@ impl Journal {
     /// The first and the last time that it has recorded.
     pub(super) fn span(&self) -> Option<(UnixMs, UnixMs)> {
         self.parts.iter().filter_map(|part| part.whole).reduce(|all, part| (all.0, all.1.max(part.1)))
-    }
-
-    /// The batches of a part that follow the one with the number and checksum in `end`, which moves on.
-    pub(super) fn read(&self, archive: &Archive, part: &Part, end: &mut Option<(u64, u64)>) -> Result<Vec<Frame>> {
-        let name = path(self.id, part);
-        let Some(object) = archive.get(&name)? else { bail!("{name} is missing") };
-        let mut frames = Frame::parse_object(&object).with_context(|| format!("{name} is damaged"))?;
-        ensure!(Part::of(&frames) == Some(*part), "{name} is damaged: it has other batches than its name says");
-        frames.retain(|frame| end.is_none_or(|(number, _)| frame.position.batch > number));
-        for frame in &frames {
-            let (number, checksum) = end.unwrap_or((frame.position.batch - 1, frame.previous));
-            let fits = (frame.position, frame.previous) == (Position { journal: self.id, batch: number + 1 }, checksum);
-            ensure!(fits, "{name} is damaged: batch {} doesn't continue the journal", frame.position.batch);
-            *end = Some((frame.position.batch, frame.checksum));
-        }
-        Ok(frames)
     }
 }

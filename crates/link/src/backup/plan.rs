@@ -6,6 +6,7 @@ use quorate_journal::{Header, Kind};
 use quorate_stdx::{Slots, UnixMs};
 
 use super::listing::{Journal, start_of};
+use super::objects::Objects;
 use crate::timing::PATIENCE;
 use crate::units::shown_time;
 
@@ -24,7 +25,11 @@ pub(super) fn choose(journals: &[Journal], at: Option<UnixMs>) -> Result<&Journa
     let newest = spans().map(|span| span.1).max().context("no full copy is complete yet")?;
     let at = at.unwrap_or(newest);
     if at > newest {
-        bail!("the backup ends at {}. Name an earlier time, or leave --at out", shown_time(newest));
+        bail!(
+            "the backup ends at {}, before {}. Name an earlier time, or leave --at out",
+            shown_time(newest),
+            shown_time(at)
+        );
     }
     // A journal with a gap may have had the instant, and must not silently give way to an older one.
     let rank = |journal: &Journal| {
@@ -36,7 +41,8 @@ pub(super) fn choose(journals: &[Journal], at: Option<UnixMs>) -> Result<&Journa
         }
     };
     let best = journals.iter().filter(|journal| rank(journal).is_some()).max_by_key(|journal| rank(journal));
-    best.ok_or_else(|| anyhow!("the backup begins at {}", shown_time(spans().min().unwrap_or_default().0)))
+    let first = shown_time(spans().min().unwrap_or_default().0);
+    best.ok_or_else(|| anyhow!("the backup begins at {first}, after {}. Name a later time", shown_time(at)))
 }
 
 /// The plan for the last whole batch up to `at`, or for the one before the last flush up to then.
@@ -44,16 +50,19 @@ pub(super) fn make(archive: &Archive, journal: &Journal, at: UnixMs, before_flus
     let (mut read, mut whole, mut catalogs) = (Plan::default(), None::<Plan>, Vec::new());
     // A tool flushes a cluster shard by shard. The slots of such a series, its time, and the state before it.
     let mut flush = (Slots::none(), UnixMs(0), None);
-    let (gap, mut end) = (journal.gaps().next(), Some((0, 0)));
+    let (gap, mut end, mut objects) = (journal.gaps().next(), Some((0, 0)), Objects::of(archive, journal));
     let last_flush = journal.parts.iter().rposition(|part| part.flush.is_some()).filter(|_| before_flush);
-    for (index, part) in journal.parts.iter().enumerate().take(last_flush.map_or(usize::MAX, |index| index + 1)) {
+    for index in 0..last_flush.map_or(journal.parts.len(), |index| index + 1) {
         let advice = || match &whole {
             Some(whole) => format!("only times up to {} can be restored, with --at", shown_time(whole.header.time)),
-            None => format!("only times before {} can be restored, with --at", shown_time(start_of(journal.id))),
+            None => format!(
+                "the full copy of {} can't be restored, but earlier ones may be",
+                shown_time(start_of(journal.id))
+            ),
         };
         let frames = match &gap {
             Some((first, gap)) if index == *first => Err(anyhow!("{gap}")),
-            _ => journal.read(archive, part, &mut end),
+            _ => objects.read(index, &mut end),
         };
         if frames.is_err() && whole.as_ref().is_some_and(|whole| whole.header.time == at) {
             break;

@@ -9,6 +9,7 @@ use quorate_stdx::UnixMs;
 
 use super::Restore;
 use super::listing::{Journal, PIN, path, start_of};
+use super::objects::Objects;
 use super::plan::{self, Plan};
 use super::upload::is_gap;
 use crate::deployment::Deployment;
@@ -49,7 +50,8 @@ pub(super) fn run(options: &Restore) -> Result<()> {
         if positions.is_empty() { "Restoring" } else { "Resuming" },
         shown_size(plan.bytes)
     );
-    let mut replay = Replay { archive: &archive, journal, plan: &plan, frames: Vec::new(), shown: Instant::now() };
+    let objects = Objects::of(&archive, journal);
+    let mut replay = Replay { objects, journal, plan: &plan, frames: Vec::new(), shown: Instant::now() };
     let catalog = plan.header.catalog.clone().unwrap_or_default();
     let mut step = || {
         let is_done = replay.step(&mut player)?;
@@ -108,7 +110,7 @@ fn open(player: &mut Player, journal: u64) -> Result<()> {
 }
 
 struct Replay<'r> {
-    archive: &'r Archive,
+    objects: Objects<'r>,
     journal: &'r Journal,
     plan: &'r Plan,
     /// The batches of the object that was read last.
@@ -129,9 +131,8 @@ impl Replay<'_> {
             return Ok(true);
         }
         if !self.frames.iter().any(|frame| frame.position.batch == next) {
-            let part = self.journal.parts.iter().find(|part| part.last >= next).expect("the plan has read these parts");
-            self.frames =
-                self.journal.read(self.archive, part, &mut None).map_err(|error| Lasting(format!("{error:#}")))?;
+            let index = self.journal.parts.iter().position(|part| part.last >= next).expect("the plan has read it");
+            self.frames = self.objects.read(index, &mut None).map_err(|error| Lasting(format!("{error:#}")))?;
         }
         let (frames, mut bytes) = (&self.frames[(next - self.frames[0].position.batch) as usize..], 0);
         let fits = |frame: &&Frame| {

@@ -11,6 +11,7 @@ use quorate_archive::Archive;
 use quorate_stdx::UnixMs;
 
 use super::listing::{new_journal, start_of};
+use super::ownership::Owner;
 use super::upload::Upload;
 use super::{Run, Source, TAKING, retention};
 use crate::deployment::Deployment;
@@ -26,6 +27,7 @@ struct Service<'s> {
     options: &'s Run,
     archive: Arc<Archive>,
     source: Arc<Deployment>,
+    owner: Owner,
     /// The oldest first. A journal runs until the next one can be restored.
     uploads: Vec<Upload>,
     /// The last run of retention.
@@ -33,20 +35,22 @@ struct Service<'s> {
 }
 
 pub(super) fn run(options: &Run) -> Result<()> {
-    let (_lock, stop) = (lock_folder(&options.dir)?, stop_flag()?);
+    let _lock = lock_folder(&options.dir)?;
     ensure!(
         !options.dir.join(crate::link::STATE).exists(),
         "{} belongs to a link. Choose another --dir",
         options.dir.display()
     );
     let (archive, source) = options.source.open("", Some(&options.dir.join("servers")))?;
-    let mut service = Service { options, archive, source, uploads: Vec::new(), retention: None };
+    let mut service =
+        Service { options, archive, source, owner: Owner::default(), uploads: Vec::new(), retention: None };
     let journals = Spool::list(&options.dir)?;
     // A first start shows mistakes at once. A later one must outlast an outage.
     if journals.is_empty() {
         service.source.await_primaries()?;
-        probe(&service.archive)?;
+        service.owner.claim(&service.archive, &service.source)?;
     }
+    let stop = stop_flag()?;
     log(format_args!("Backing up to {}", service.archive));
     journals.into_iter().try_for_each(|journal| service.start(journal))?;
     let (mut safe, mut reported) = (None, Some(String::new()));
@@ -64,17 +68,12 @@ pub(super) fn run(options: &Run) -> Result<()> {
         log_change(&reported, &problem);
         reported = problem;
     }
+    service.keep_location()?;
     let upload = service.uploads.first_mut().context("nothing was recorded")?;
     let cut = upload.recording.cut(GRACE);
     upload.upload_all(&service.archive).and(cut).context("the last writes are not in the backup")?;
     log(format_args!("Stopped. The backup ends at {}", shown_time(upload.newest.unwrap_or_default())));
     Ok(())
-}
-
-/// Fails unless objects can be listed and written.
-fn probe(archive: &Archive) -> Result<()> {
-    archive.list("0")?;
-    archive.put("README", b"This is a backup of Quorate. `quorate backup list` shows what it can restore.\n")
 }
 
 impl Service<'_> {
@@ -88,7 +87,13 @@ impl Service<'_> {
         Spool::remove(&self.options.dir, journal)
     }
 
+    fn keep_location(&mut self) -> Result<()> {
+        let own = self.uploads.last().map_or(0, |upload| upload.spool.journal);
+        self.owner.keep(&self.archive, &self.source, own)
+    }
+
     fn step(&mut self) -> Result<()> {
+        self.keep_location()?;
         let is_old =
             |upload: &Upload| upload.newest.is_some() && age(start_of(upload.spool.journal)) > self.options.full_every;
         if self.uploads.len() < 2 && self.uploads.iter().all(is_old) {
@@ -130,7 +135,7 @@ impl Service<'_> {
 pub(super) fn take(options: &Source, folder: Option<PathBuf>) -> Result<()> {
     let (archive, source) = options.open(TAKING, None)?;
     source.await_primaries()?;
-    probe(&archive)?;
+    Owner::default().claim(&archive, &source)?;
     let folder = folder.unwrap_or_else(std::env::temp_dir).join(format!("quorate-take-{:016x}", rand::random::<u64>()));
     create_folder(&folder)?;
     let upload = Upload::start(&source, &folder, new_journal(now().unix), TAKE_LIMIT);

@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use quorate_client::Reply;
 use quorate_journal::Registration;
 use quorate_stdx::{Offset, ReplId, Slots};
-use quorate_topology::{Address, Cluster, Info, Watched};
+use quorate_topology::{Address, Cluster, Info, Journal, Watched};
 
 use crate::connection::{Access, Connection};
 use crate::timing::SILENCE;
@@ -43,6 +43,11 @@ impl Facts {
     /// The end of the previous history.
     pub(crate) fn fork(&self) -> Offset {
         Offset(self.info.number("second_repl_offset").saturating_sub(1))
+    }
+
+    /// Whether the backup or link with this name has just reported to it.
+    pub(crate) fn hears_from(&self, name: &str) -> bool {
+        Journal::list(&self.info).iter().any(|it| it.name == name && it.lag.is_some() && it.silence < SILENCE)
     }
 
     pub(crate) fn keys(&self) -> u64 {

@@ -38,7 +38,7 @@ fn start(tools: &Tools, source: &Site, location: &str, options: &str) -> Service
 /// Restores drawn instants of a bank. `disturb` runs between the source's faults.
 fn restore_instants(tools: &Tools, location: &str, mut disturb: impl FnMut()) {
     let (mut rng, mut source) = (drawn(), Site::start(3, 1).filled());
-    let mut backup = start(tools, &source, location, " --upload-every 100ms");
+    let mut backup = start(tools, &source, location, " --upload-every 500ms");
     let (bank, first, phase) = (Bank::open(&source.directory(), Spread), now(), size(40, 400));
     for _ in 0..size(1, 2) {
         bank.go_on(phase);
@@ -171,6 +171,29 @@ fn a_killed_backup_resumes_and_undoes_a_flush_and_a_damaged_one_is_refused() {
         assert!(tools.run(line).unwrap_err().contains(object.file_name().unwrap().to_str().unwrap()));
     }
     assert_eq!(target.ask("DBSIZE; SET a 1"), "0; OK");
+}
+
+#[test]
+fn a_running_backup_keeps_its_location_and_is_not_forgotten() {
+    let (tools, [first, second]) = (Tools::new(), [(); 2].map(|()| Site::start(1, 0)));
+    let mut backup = start(&tools, &first, "archive", " --upload-every 100ms");
+    tools.must(&format!("backup take {} archive", first.address()));
+    for line in ["take SERVER archive", "run SERVER archive --dir other"] {
+        let said = tools.run(&format!("backup {}", line.replace("SERVER", &second.address()))).unwrap_err();
+        assert!(said.contains("another deployment writes to"), "{said}");
+    }
+    let forget = format!("backup forget {} archive", first.address());
+    assert!(tools.run(&forget).unwrap_err().contains("is running"));
+    backup.stop();
+    tools.must(&forget);
+    assert_eq!(first.node(0).info("journal0"), "");
+
+    // The second deployment takes the location over. The test spares it the wait by naming it as the owner.
+    std::fs::write(tools.path("archive/source"), second.node(0).info("run_id")).unwrap();
+    let _heir = tools.start(&format!("backup run {} archive --dir other --upload-every 100ms", second.address()));
+    await_upload(&tools, "archive");
+    backup.restart();
+    await_that("the first backup keeps out", || backup.log().contains("another deployment writes to"));
 }
 
 /// Backups are kept for years, so the files of this test must never be made anew.

@@ -1,0 +1,85 @@
+//! Keeps two deployments from sharing a location. Their instants would mix, and the retention of each would delete those of the other.
+//!
+//! An object names the servers whose backup writes here. Another deployment may take the location over once that backup has stopped
+//! writing, as after a restore. The first backup may return later, so a running one keeps checking.
+
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
+use quorate_archive::Archive;
+use quorate_stdx::UnixMs;
+
+use super::listing::{Journal, start_of};
+use crate::deployment::Deployment;
+use crate::process::log;
+use crate::timing::{ABANDONED, GRACE, HEARTBEAT, age, pause};
+
+/// Has the `run_id` of each server, one in a line.
+const OWNER: &str = "source";
+
+#[derive(Default)]
+pub(super) struct Owner {
+    /// The servers that this process has last named in the object.
+    noted: Vec<String>,
+    /// The time of the last check, and whether the location was ours.
+    checked: Option<(Instant, bool)>,
+}
+
+fn processes(source: &Deployment) -> Vec<String> {
+    source.servers().iter().map(|server| server.process.clone()).collect()
+}
+
+fn refusal(archive: &Archive) -> String {
+    format!("the backup of another deployment writes to {archive}. Choose another location, or stop that backup")
+}
+
+impl Owner {
+    /// Takes the location for a new backup. Also fails unless objects can be listed and written.
+    pub(super) fn claim(&mut self, archive: &Archive, source: &Deployment) -> Result<()> {
+        archive.list("0")?;
+        if let Some(time) = self.rival(archive, source, 0)? {
+            log(format_args!("Other servers have just written to {archive}. Waiting to see whether they go on"));
+            for _ in age(time).as_secs()..ABANDONED.as_secs() {
+                pause(HEARTBEAT);
+                ensure!(self.rival(archive, source, 0)?.is_none_or(|newest| newest == time), refusal(archive));
+            }
+        }
+        archive.put("README", b"This is a backup of Quorate. `quorate backup list` shows what it can restore.\n")?;
+        self.note(archive, processes(source))
+    }
+
+    /// Fails while another deployment has the location. `own` is the last journal that this backup has begun.
+    pub(super) fn keep(&mut self, archive: &Archive, source: &Deployment, own: u64) -> Result<()> {
+        // While no server answers, nothing new is recorded.
+        if self.checked.is_none_or(|(at, _)| at.elapsed() > GRACE) && !source.servers().is_empty() {
+            let is_ours = self.rival(archive, source, own)?.is_none();
+            if is_ours {
+                self.note(archive, processes(source))?;
+            }
+            self.checked = Some((Instant::now(), is_ours));
+        }
+        ensure!(self.checked.is_none_or(|(_, is_ours)| is_ours), refusal(archive));
+        Ok(())
+    }
+
+    /// The newest instant of another deployment, if that has taken the location since the journal `own` began.
+    fn rival(&mut self, archive: &Archive, source: &Deployment, own: u64) -> Result<Option<UnixMs>> {
+        let object = archive.get(OWNER)?.unwrap_or_default();
+        let named = Vec::from_iter(String::from_utf8_lossy(&object).lines().map(str::to_owned));
+        if processes(source).iter().chain(&self.noted).any(|process| named.contains(process)) {
+            return Ok(None);
+        }
+        self.noted.clear();
+        let end = |journal: &Journal| journal.span().map_or(start_of(journal.id), |(_, to)| to);
+        let others = Journal::list(archive, None)?.into_iter().filter(|journal| journal.id > own);
+        Ok(others.map(|journal| end(&journal)).max().filter(|newest| age(*newest) < ABANDONED))
+    }
+
+    fn note(&mut self, archive: &Archive, present: Vec<String>) -> Result<()> {
+        if present != self.noted {
+            archive.put(OWNER, (present.join("\n") + "\n").as_bytes())?;
+            self.noted = present;
+        }
+        Ok(())
+    }
+}
