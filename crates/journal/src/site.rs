@@ -108,7 +108,7 @@ impl Site {
 
     /// The entry that this site's servers keep for its link. It must be there before they accept writes in a new term.
     pub fn registration(&self) -> Registration {
-        Registration { kind: if self.role.leads() { "link" } else { "standby" }.to_owned(), term: self.term }
+        Registration { kind: if self.role == Role::Standby { "standby" } else { "link" }.to_owned(), term: self.term }
     }
 
     /// Whether this site must stop the other site's servers itself. `peer` is the last state that it has heard of.

@@ -88,7 +88,7 @@ impl Access {
     pub(crate) fn connect(&self, address: &Address, limit: Duration) -> Result<Connection> {
         let (socket, tls) = (dial(address)?, self.tls.clone().map(|tls| tls.named(&address.host)));
         let client = Client::over(socket.try_clone()?, tls.as_ref(), SILENCE)
-            .with_context(|| format!("TLS with {address} fails"))?;
+            .with_context(|| format!("TLS with {address} fails. Check --cacert, and the port"))?;
         let mut connection = Connection { address: address.clone(), client, socket, variable: self.variable };
         self.log_in(&mut connection)?;
         connection.client.set_limit(limit)?;

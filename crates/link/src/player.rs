@@ -101,7 +101,9 @@ impl Player {
         self.positions()?;
         let is_used = |shard: &&Shard| matches!(shard.positions[..], [(None, _)]) && shard.primary.keys() > 0;
         if let Some(Shard { primary, .. }) = self.shards.iter().find(is_used) {
-            bail!(Lasting(format!("{} has {} keys, and the target must be empty", primary.address, primary.keys())));
+            let (address, keys) = (&primary.address, primary.keys());
+            let remedy = "Name another deployment, or run FLUSHALL there if nobody needs these keys";
+            bail!(Lasting(format!("{address} has {keys} keys, and the target must be empty. {remedy}")));
         }
         Ok(())
     }

@@ -100,7 +100,10 @@ impl Journal {
                 ("the backup", "Start quorate backup run, or give the backup up with quorate backup forget")
             }
             (JournalKind::Backup, false) => ("the backup", "Read the log of quorate backup run"),
-            (_, true) => ("the standby of", "Start quorate link serve. To give the link up, then run quorate link end"),
+            (_, true) => (
+                "the standby of",
+                "Start quorate link serve. If that link is gone for good, send JOURNAL FORGET with its name to each primary",
+            ),
             (_, false) => ("the standby of", "Run quorate link status at both sites"),
         };
         self.is_stalled().then(|| format!("{subject} {} is {}. {remedy}", self.name, self.summary()))
@@ -113,6 +116,7 @@ pub enum ReadOnly {
     Standby,
     /// The site was a link's source, and is no standby yet.
     Fenced,
+    /// Also a former standby that was not opened.
     Restore,
 }
 
@@ -145,7 +149,8 @@ impl ReadOnly {
                 "the deployment is read-only: the other site takes over. Send clients there, and run quorate link status",
             ),
             ReadOnly::Restore => Some(
-                "the deployment is read-only: a restore is unfinished. If quorate backup restore has stopped, run it again",
+                "the deployment is read-only: a restore is unfinished, or it was the standby of a link that has ended. Run quorate \
+                 backup restore again, or open it with JOURNAL RELEASE at each primary",
             ),
         }
     }

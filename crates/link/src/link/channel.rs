@@ -65,7 +65,8 @@ impl Security {
             self.outgoing.clone().map(|tls| tls.named(&address.host)).as_ref(),
             SILENCE,
         );
-        let connection = connection.with_context(|| format!("TLS with {address} fails"))?;
+        let connection =
+            connection.with_context(|| format!("TLS with {address} fails. Check its certificate and the CA"))?;
         let mut channel = self
             .greet(connection, true)
             .with_context(|| format!("{address} doesn't answer as a link. Check the port, and TLS"))?;

@@ -14,6 +14,8 @@ use super::state::{Link, State};
 use super::verify::{self, Reader};
 use crate::timing::{GRACE, HEARTBEAT, PATIENCE, age};
 
+const NEEDS_BOTH: &str = "a switch needs both links. If the other site is lost, use quorate link promote";
+
 pub(super) fn serve(link: &Link, mut channel: Channel, mut message: Message, requests: &Sender<Request>) -> Result<()> {
     let mut reader = Reader::new(link.source());
     while let Message::Order { order } = message {
@@ -25,8 +27,7 @@ pub(super) fn serve(link: &Link, mut channel: Channel, mut message: Message, req
         let result = match (&order, &link.options.peer) {
             (Order::Status, _) => Ok(link.report().encode()),
             (Order::Switch, Some(other)) if has_source => {
-                let source =
-                    link.dial(other).context("a switch needs both links. If the other site is lost, use promote");
+                let source = link.dial(other).context(NEEDS_BOTH);
                 let switched = source.and_then(|mut source| source.order(order));
                 // The other link has answered when its role is stored, and its word may arrive here a moment later.
                 switched.inspect(|_| _ = link.await_state(HEARTBEAT, |state| state.standby()?.progress.time))
@@ -68,7 +69,8 @@ fn open(link: &Link, requests: &Sender<Request>, order: Order) -> Result<String>
 
 fn switch(link: &Link, requests: &Sender<Request>) -> Result<String> {
     let site = link.state().site;
-    ensure!(site.role == Role::Source, "this site is {}, and has no standby: {}", site.role.name(), why(link));
+    ensure!(site.role != Role::Standby, "{NEEDS_BOTH}: {}", why(link));
+    ensure!(site.role == Role::Source, "nothing was changed: the role of this site is {}", site.role.name());
     // Writes stop only when the standby has shown that it can follow quickly.
     let is_ready = |state: &mut State| {
         let standby =

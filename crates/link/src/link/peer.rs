@@ -49,7 +49,7 @@ fn send(link: &Link, mut channel: Channel) -> Result<()> {
         if standing.hears && state.peer.as_ref().is_some_and(|peer| peer.hears) {
             heard = Instant::now();
         }
-        ensure!(heard.elapsed() < SILENCE, "it doesn't answer. Check its --peer, and the network");
+        ensure!(heard.elapsed() < SILENCE, "it doesn't answer. Check that it runs, its --peer, and the network");
         let (standby, recording) = (state.standby().cloned(), state.recording.clone());
         drop(state);
         if told.as_ref().is_none_or(|(before, at)| *before != standing || at.elapsed() >= HEARTBEAT / 2) {

@@ -175,7 +175,7 @@ impl Link {
             _ if matches!(state.site.role, Role::Fencing { .. }) => {
                 Some("the other site was promoted, and this one sets its further writes aside")
             }
-            None if !is_migrated => Some("the first copy is under way"),
+            None if !is_migrated => Some("the standby has reported no complete state yet"),
             Some(lag) if lag > GRACE => {
                 Some("the standby catches up. If the lag grows, the network or the standby is too slow")
             }
@@ -210,12 +210,14 @@ fn between(state: &State, peer: Option<&Standing>) -> Option<String> {
         None if matches!(site.role, Role::Closed { .. }) => {
             "a switch waits for the other link, and this site refuses writes. If the other site is lost, run quorate link promote here"
         }
-        None => broken.unwrap_or("the other link doesn't connect to this one. Check its --peer, and the network"),
+        None => broken
+            .unwrap_or("the other link doesn't connect to this one. Check that it runs, its --peer, and the network"),
         Some(other) if other.role.leads() && site.role.leads() && other.pair != site.pair => {
             "both links have begun as a source. Start one with --standby and an empty --dir"
         }
         Some(other) if other.pair != site.pair && other.pair != 0 && site.pair != 0 => {
-            "the source's link has begun anew, so the standby keeps its data. quorate link rejoin at the standby replaces them"
+            "the source's link has begun anew, so the standby keeps its data. If that link has a wrong --dir, correct it. Otherwise \
+             quorate link rejoin at the standby replaces the data"
         }
         Some(other) if other.role == Role::Standby && site.role == Role::Standby => {
             "both links are standbys. Promote one, or start it without --standby"

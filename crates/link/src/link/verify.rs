@@ -70,10 +70,12 @@ pub(super) fn run(link: &Link) -> Result<String> {
     while let Some(keys) = comparison.standby.scan()? {
         comparison.compare(keys, false)?;
     }
-    comparison.compare_catalogs()?;
+    let own_users = comparison.compare_catalogs()?;
     let Comparison { equal, changing, differences, lines, .. } = comparison;
-    let counts = format!("{equal} keys are equal, and {changing} changed too often or expire too soon to be compared.");
-    ensure!(differences == 0, "{differences} differences\n{lines}{counts}");
+    let mut counts =
+        format!("{equal} keys are equal, and {changing} changed too often or expire too soon to be compared.");
+    counts.extend(own_users.iter().map(|name| format!("\nOnly the standby has the user {name}, and keeps it.")));
+    ensure!(differences == 0, "differences: {differences}\n{lines}{counts}");
     Ok(format!("No differences: {counts}"))
 }
 
@@ -152,7 +154,8 @@ impl Comparison<'_> {
         Ok(Some(written))
     }
 
-    fn compare_catalogs(&mut self) -> Result<()> {
+    /// Returns the users that were created at the standby.
+    fn compare_catalogs(&mut self) -> Result<Vec<String>> {
         let theirs: Catalog = self.ask(Order::Catalog)?;
         self.catch_up()?;
         let (ours, kept) = (self.standby.catalog()?, self.standby.kept_users(&self.link.options.users)?);
@@ -166,13 +169,14 @@ impl Comparison<'_> {
             };
             BTreeSet::from_iter(rules.iter().filter(|rule| !is_default(rule)).map(|rule| rule.to_vec()))
         };
-        let ours = users(&ours);
-        for (name, wanted) in users(&theirs).into_iter().filter(|(name, _)| !kept.contains(*name)) {
-            if ours.get(name).map(|present| rules(present)) != Some(rules(&wanted)) {
+        let (ours, theirs) = (users(&ours), users(&theirs));
+        for (name, wanted) in theirs.iter().filter(|(name, _)| !kept.contains(**name)) {
+            if ours.get(name).map(|present| rules(present)) != Some(rules(wanted)) {
                 self.note(format_args!("the user {} is missing, or has other rules", name.escape_ascii()));
             }
         }
-        Ok(())
+        let own = ours.into_keys().filter(|name| !theirs.contains_key(name) && !kept.contains(*name));
+        Ok(own.map(|name| name.escape_ascii().to_string()).collect())
     }
 
     fn note(&mut self, difference: std::fmt::Arguments<'_>) {

@@ -298,11 +298,15 @@ impl Driver {
             }
             _ if now().mono.since(self.recorder.whole_as_of().unwrap_or(start)) < SILENCE => return Ok(()),
             Some(error) => bail!("{error:#}"),
-            None => self.source.require_all(&Slots::all().without(&missing))?,
+            None => {}
         }
+        if let Some(Feed { primary, .. }) = self.feeds.values().find(|feed| feed.stream.is_none()) {
+            bail!("{} has not begun its snapshot yet", primary.address);
+        }
+        self.source.require_all(&Slots::all().without(&missing))?;
         ensure!(!self.recorder.is_copying(), "a shard is copied again");
         self.source.all_primaries()?;
-        bail!("a primary doesn't commit its writes, or they come faster than they can be recorded")
+        bail!("a primary is slow to confirm its writes, or they come faster than they can be recorded")
     }
 
     fn publish(&self, problem: Option<&anyhow::Error>) {

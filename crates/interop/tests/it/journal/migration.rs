@@ -40,7 +40,7 @@ fn migrate(servers: &mut [Server], clients: &Directory, layout: Layout, fail_ove
         let script = |call| format!("redis.set_repl(redis.REPL_NONE) redis.call({call}) return 1");
         assert_eq!(ask(&["EVAL", &script(change), "1", "planted"]), "1");
         let said = tools.run(&verify).unwrap_err();
-        assert!(said.contains("1 differences") && said.contains("planted") && said.contains(words), "{said}");
+        assert!(said.contains("differences: 1\n") && said.contains("planted") && said.contains(words), "{said}");
         assert_eq!(ask(&["EVAL", &script(reversal), "1", "planted"]), "1");
     }
 

@@ -108,8 +108,8 @@ fn a_promotion_leaves_no_half_transfer_and_the_old_site_sets_the_rest_aside() {
         let (old, new) = (round % 2, 1 - round % 2);
         let bank = Bank::open(&pair.sites[old].directory(), Spread);
         bank.go_on(20 + rng.below(100));
-        // The old site loses its network, its link, or nothing.
-        let loss = (round as u64 + rng.below(2)) % 3;
+        // The old site loses its network, its link, or nothing. In the second round, a link returns that was promoted itself.
+        let loss = if round < 2 { round as u64 } else { rng.below(3) };
         match loss {
             0 => pair.network.set_cut(true),
             1 => pair.links[old].kill(),
@@ -237,6 +237,24 @@ fn a_partition_shows_as_lag_and_needs_no_new_copy() {
     );
     pair.require_equal(0, &transfers);
     assert_eq!(pair.copies(), 3);
+}
+
+#[test]
+fn a_fenced_site_counts_as_down_and_loses_its_late_users_when_it_rejoins() {
+    let mut pair = Pair::start([Site::start(1, 0), Site::start(1, 0)], Duration::ZERO);
+    pair.links[0].kill();
+    assert_eq!(pair.sites[0].connect(0).ask("ACL SETUSER late on"), "OK");
+    pair.tools.must(&format!("{} --yes", pair.line("promote", 1)));
+    pair.links[0].restart();
+    await_that("the servers know the new term", || pair.sites[0].node(0).info("journal0").contains("term=2"));
+    await_that("the old link knows", || pair.status(0)["role"] == "fenced");
+    let status = pair.tools.json(&format!("status {}", pair.sites[0].node(0).address()));
+    assert_eq!(status["read_only"], "fenced", "{status}");
+
+    pair.tools.must(&pair.line("rejoin", 0));
+    await_data("the late user is gone", || pair.sites[0].connect(0).ask("ACL USERS") == "[default]");
+    assert_eq!(pair.sites[0].connect(0).ask("ACL SETUSER own on"), "OK");
+    assert!(pair.tools.must(&pair.line("verify", 0)).contains("Only the standby has the user own"));
 }
 
 #[test]

@@ -6,6 +6,8 @@ use quorate_journal::{Origin, Position, Role, Site};
 use super::Worker;
 use crate::link::message::Order;
 use crate::link::set_aside;
+use crate::link::verify::Reader;
+use crate::player::catalog::users;
 use crate::spool::Spool;
 use crate::timing::{GRACE, Lasting, retry};
 use crate::units::shown_time;
@@ -93,6 +95,11 @@ impl Worker {
         retry(GRACE, || {
             self.player.refresh().and_then(|()| self.player.shift(|position| position.or(Some(Position::VOID))))
         })?;
+        // The users of a fenced site have come from its own time as the source, so the new source decides about them.
+        if site.role == Role::Fenced {
+            let catalog = Reader::new(&self.link.local).catalog()?;
+            self.save(|saved| saved.users.extend(users(&catalog).into_keys().map(<[u8]>::to_vec)))?;
+        }
         self.enter(if is_stranger { Site::NEW_STANDBY } else { Site { role: Role::Standby, ..site } })?;
         self.standby.accepted = self.spool().index().end().0;
         Ok("This site is the standby, and takes the data of the source. quorate link status shows when it has them."
@@ -120,7 +127,8 @@ impl Worker {
             }
             retry(GRACE, || self.player.shift(|_| None))?;
         } else if !site.role.leads() {
-            text += " The servers refuse writes until each primary gets JOURNAL RELEASE.";
+            text += " The servers refuse writes. To open them, send JOURNAL RELEASE to each primary, at the port that \
+                     quorate status shows.";
         }
         let recording = link.state().recording.take();
         recording.into_iter().for_each(|recording| recording.stop());

@@ -69,7 +69,7 @@ impl Reader {
         })
     }
 
-    pub(super) fn catalog(&mut self) -> Result<Catalog> {
+    pub(in crate::link) fn catalog(&mut self) -> Result<Catalog> {
         self.at_first(|_, connection| read_catalog(connection))
     }
 
