@@ -265,7 +265,11 @@ fn xadd(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let (origin, now) = (cx.origin, cx.now.0);
     let marked = options.mark_at.and_then(|(at, _)| Mark::parse(args, at)).map(|(mark, _)| mark.resolve(pairs));
-    // Our primary has decided with its own clock that the entry is new.
+    // Our primary has decided with its own clock whether the entry is new. Redis also sends its duplicates, without an ID.
+    if marked.is_some() && origin == Origin::Replication && wanted == Wanted::Any {
+        cx.reply.null();
+        return Ok(());
+    }
     if let Some(marked) = marked.as_ref().filter(|_| origin != Origin::Replication)
         && let Some(first) = with_stream(cx, key, |stream, _| marked.find_duplicate(stream, now))?.flatten()
     {

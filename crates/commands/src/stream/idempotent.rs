@@ -192,4 +192,17 @@ mod tests {
         bench.check("XADD s IDMP p 1 * f v", "1000000-3").now += 1;
         bench.check("XADD s IDMP p 1 * f v", "1001000-0");
     }
+
+    #[test]
+    fn a_duplicate_that_redis_replicates_adds_nothing_however_late_it_is_replayed() {
+        let mut bench = Bench::new();
+        bench.origin = crate::Origin::Replication;
+        bench.script(
+            "XADD s IDMP p 1 5-0 f v => 5-0
+             XADD s IDMPAUTO p 6-0 f v => 6-0
+             XADD s IDMP p 1 * f v => nil
+             XADD s IDMPAUTO p * f v => nil
+             XLEN s => 2",
+        );
+    }
 }
