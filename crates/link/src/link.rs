@@ -21,6 +21,7 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail, ensure};
 use clap::{CommandFactory as _, Parser};
+use quorate_journal::Role;
 use quorate_stdx::codec::Wire as _;
 use quorate_tls::Encryption;
 use quorate_topology::Address;
@@ -213,7 +214,7 @@ fn status(report: &Report, as_json: bool) -> Result<()> {
             println!("lag      {:.2} s: the standby has all writes before {}", lag as f64 / 1000.0, shown_time(time));
         }
         println!(
-            "journal  {} on disk\ncopies   {copies} of single shards, since this link has started",
+            "journal  {} on disk\ncopies   {copies} (full copies of a shard since this link has started)",
             shown_size(*journal_bytes)
         );
     }
@@ -221,8 +222,7 @@ fn status(report: &Report, as_json: bool) -> Result<()> {
 }
 
 fn confirm(report: &Report) -> Result<()> {
-    let role = report.site.role.name();
-    ensure!(report.site.promote(0).is_some(), "nothing was changed: the role of this site is {role}");
+    ensure!(report.site.role != Role::Source, "nothing was changed: this site is the source already");
     println!("The other site is {}. It accepts writes until it hears of the promotion.", report.other);
     report.time.into_iter().for_each(|time| println!("Its writes after {} may be missing here.", shown_time(time)));
     let (input, mut answer) = (std::io::stdin(), String::new());

@@ -8,11 +8,12 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Instant;
 
 use anyhow::{Context as _, Result, anyhow};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-use crate::timing::now;
+use crate::timing::{SILENCE, now};
 use crate::units::shown_time;
 
 /// The exit status for a wrong command line.
@@ -40,11 +41,19 @@ pub(crate) fn log(text: impl std::fmt::Display) {
 }
 
 /// Logs a problem when it begins, changes or ends.
-pub(crate) fn log_change(before: &Option<String>, now: &Option<String>) {
-    match now {
-        _ if before == now => {}
-        Some(problem) => log(format_args!("Behind: {problem}")),
-        None => log("Up to date"),
+#[derive(Default)]
+pub(crate) struct ProblemLog(Option<(Option<String>, Instant)>);
+
+impl ProblemLog {
+    /// The text of a problem may change with each slot that moves, so such changes are logged only now and then.
+    pub(crate) fn note(&mut self, problem: Option<String>) {
+        match (&self.0, &problem) {
+            (Some((before, _)), _) if *before == problem => return,
+            (Some((Some(_), at)), Some(_)) if at.elapsed() < SILENCE => return,
+            (_, Some(problem)) => log(format_args!("Behind: {problem}")),
+            (_, None) => log("Up to date"),
+        }
+        self.0 = Some((problem, Instant::now()));
     }
 }
 

@@ -62,9 +62,7 @@ pub(super) fn run(options: &Restore) -> Result<()> {
         Ok(is_done
             && player.await_replicas().and_then(|()| player.refresh()).and_then(|()| replay.step(&mut player))?)
     };
-    while !retry(PATIENCE, &mut step)
-        .context("the restore is not complete, and the target refuses writes. The same command resumes it")?
-    {}
+    while !retry(PATIENCE, &mut step).context("the restore is not complete. The same command resumes it")? {}
     open(&mut player, journal.id)?;
     // A restore needs no right to write, and a mark that stays ends after a day.
     let _ = archive.delete(&pin);

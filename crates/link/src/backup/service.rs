@@ -15,7 +15,7 @@ use super::ownership::Owner;
 use super::upload::Upload;
 use super::{Run, Source, TAKING, retention};
 use crate::deployment::Deployment;
-use crate::process::{create_folder, lock_folder, log, log_change, spawn, stop_flag};
+use crate::process::{ProblemLog, create_folder, lock_folder, log, spawn, stop_flag};
 use crate::spool::Spool;
 use crate::timing::{GRACE, HEARTBEAT, Lasting, PATIENCE, REPLAY, RETRY, age, now, pause};
 use crate::units::shown_time;
@@ -53,7 +53,7 @@ pub(super) fn run(options: &Run) -> Result<()> {
     let stop = stop_flag()?;
     log(format_args!("Backing up to {}", service.archive));
     journals.into_iter().try_for_each(|journal| service.start(journal))?;
-    let (mut safe, mut reported) = (None, Some(String::new()));
+    let (mut safe, mut reported) = (None, ProblemLog::default());
     while !stop.load(Ordering::Relaxed) {
         let failure = service.step().err().map(|error| format!("{error:#}"));
         pause(if failure.is_some() { HEARTBEAT } else { RETRY.max(options.upload_every / 100).min(HEARTBEAT) });
@@ -65,8 +65,7 @@ pub(super) fn run(options: &Run) -> Result<()> {
             safe.or(oldest.map(|upload| start_of(upload.spool.journal))).unwrap_or(now().unix),
             problem.as_deref(),
         );
-        log_change(&reported, &problem);
-        reported = problem;
+        reported.note(problem);
     }
     service.keep_location()?;
     let upload = service.uploads.first_mut().context("nothing was recorded")?;

@@ -128,6 +128,9 @@ impl Worker {
         };
         if let Some(peer) = peer {
             let next = self.saved.site.meet(&peer.site, played);
+            if self.saved.site.pair == 0 && next.pair != 0 {
+                self.require_nothing_to_lose(&next)?;
+            }
             if next != self.saved.site {
                 return self.enter(next);
             }
@@ -162,6 +165,7 @@ impl Worker {
                 self.player.refresh()?;
                 self.player.shift(|position| position.or(Some(Position::VOID)))?;
             }
+            Role::Standby => self.player.refresh()?,
             _ => {}
         }
         link.local.register(&site.registration())?;

@@ -19,7 +19,7 @@ use super::{Serve, orders, peer};
 use crate::connection::AccessOptions;
 use crate::deployment::Deployment;
 use crate::player::Player;
-use crate::process::{lock_folder, log, log_change, spawn, stop_flag};
+use crate::process::{ProblemLog, lock_folder, log, spawn, stop_flag};
 use crate::spool::Spool;
 use crate::timing::{GRACE, HEARTBEAT, now, pause, retry};
 
@@ -70,15 +70,14 @@ pub(super) fn run(options: Serve) -> Result<()> {
     let worker = spawn(move || worker.run(&receiver));
     spawn(move || accept(&listening, &listener, &requests));
     spawn(move || peer::keep_sending(&sending));
-    let (mut safe, mut reported) = (now().unix, Some(String::new()));
+    let (mut safe, mut reported) = (now().unix, ProblemLog::default());
     // All state is on disk before it counts, so the threads need no orderly end.
     while !stop.load(Ordering::Relaxed) && !worker.is_finished() {
         pause(HEARTBEAT / 5);
         let report = link.report();
         safe = report.time.unwrap_or(if report.problem.is_none() { now().unix } else { safe });
         [&link.local, link.source()].iter().for_each(|servers| servers.report(safe, report.problem.as_deref()));
-        log_change(&reported, &report.problem);
-        reported = report.problem;
+        reported.note(report.problem);
     }
     Ok(())
 }

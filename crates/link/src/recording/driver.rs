@@ -18,7 +18,7 @@ use crate::deployment::{Deployment, Facts};
 use crate::frame::Frame;
 use crate::process::log;
 use crate::spool::Spool;
-use crate::timing::{HEARTBEAT, Lasting, PATIENCE, POLL, REPLAY, RETRY, SILENCE, now, pause};
+use crate::timing::{GRACE, HEARTBEAT, Lasting, PATIENCE, POLL, REPLAY, RETRY, SILENCE, now, pause};
 use crate::units::shown_size;
 
 pub(super) enum Input {
@@ -220,7 +220,7 @@ impl Driver {
         feed.stream.into_iter().for_each(|id| self.recorder.on_disconnected(id));
         let before = self.failures.get(&feed.primary.process).map_or(Duration::ZERO, |failure| failure.pause);
         let (least, most) = match (feed.has_copied, error.is::<Lasting>()) {
-            (true, true) => (PATIENCE, REPLAY),
+            (true, true) => (GRACE, REPLAY),
             (true, false) => (POLL, PATIENCE),
             (false, _) => (POLL, HEARTBEAT),
         };

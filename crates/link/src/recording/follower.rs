@@ -24,6 +24,8 @@ const PIECE: usize = 256 << 10;
 /// Offset 0 keeps a server without `capa journal` from counting us for WAIT.
 const ACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$3\r\nACK\r\n$1\r\n0\r\n";
 
+const AFTER_UNREADABLE: &str = "Stop such writes, and delete their keys. A new copy is tried within ten minutes";
+
 pub(super) enum News {
     Connected(Closer),
     Continued(ReplId),
@@ -162,7 +164,7 @@ impl Follower {
                 Ok(events) => events,
                 Err(why) => {
                     return (self.tell)(News::Unreadable(
-                        Lasting(format!("{} has sent {why}", self.primary.address)).into(),
+                        Lasting(format!("{} has sent {why}. {AFTER_UNREADABLE}", self.primary.address)).into(),
                     ));
                 }
             };

@@ -5,7 +5,7 @@ use std::ops::Deref;
 use quorate_client::Reply;
 use quorate_interop::contents::Contents;
 use quorate_interop::router::{Directory, Discovery};
-use quorate_interop::{Nodes, Server, Talk as _, await_data, await_that, dataset};
+use quorate_interop::{Make, Nodes, Server, Talk as _, await_data, await_that, dataset};
 use quorate_stdx::Rng;
 
 pub(super) struct Site {
@@ -76,6 +76,11 @@ impl Site {
         await_that("the replica leads", || self.node(heir).info("role") == "master");
         self.nodes.restart(index);
         self.node(index).await_link();
+    }
+
+    /// Replaces a single server by an empty one.
+    pub(super) fn restart_with_databases(&mut self, count: usize) {
+        self.nodes.nodes[0].as_mut().unwrap().restart_as(Make::Ours, &["--databases", &count.to_string()]);
     }
 
     /// Moves up to 2000 slots from the primary with the most to another one.

@@ -28,7 +28,7 @@ impl Pair {
         let (tools, network) = (Tools::new(), Network::with_delay(delay));
         let addresses = [(); 2].map(|()| SocketAddr::from(([127, 0, 0, 1], free_port())));
         let links = [(0, ""), (1, " --standby")].map(|(at, role)| {
-            let (servers, own, peer) = (sites[at].address(), addresses[at], network.relay(addresses[1 - at]));
+            let (servers, own, peer) = (sites[at].node(0).address(), addresses[at], network.relay(addresses[1 - at]));
             tools.start(&format!("link serve {servers} --dir site-{at} --listen {own} --peer {peer}{role}"))
         });
         let pair = Pair { links, sites, addresses, network, tools };
@@ -255,6 +255,37 @@ fn a_fenced_site_counts_as_down_and_loses_its_late_users_when_it_rejoins() {
     await_data("the late user is gone", || pair.sites[0].connect(0).ask("ACL USERS") == "[default]");
     assert_eq!(pair.sites[0].connect(0).ask("ACL SETUSER own on"), "OK");
     assert!(pair.tools.must(&pair.line("verify", 0)).contains("Only the standby has the user own"));
+}
+
+#[test]
+fn a_link_without_its_folder_replaces_only_keys_of_its_own_source() {
+    let mut pair = Pair::start([Site::start(1, 0), Site::start(1, 0)], Duration::ZERO);
+    let lose_folder = |pair: &mut Pair, at: usize| {
+        pair.links[at].kill();
+        std::fs::remove_dir_all(pair.tools.path(&format!("site-{at}"))).unwrap();
+    };
+    assert_eq!(pair.sites[0].connect(0).ask("SET last copy"), "OK");
+    pair.await_source();
+    lose_folder(&mut pair, 1);
+    pair.links[1].restart();
+    pair.await_source();
+
+    (0..2).for_each(|at| lose_folder(&mut pair, at));
+    assert_eq!(pair.sites[0].connect(0).ask("FLUSHALL"), "OK");
+    pair.links.iter_mut().for_each(Service::restart);
+    await_that("the standby refuses", || pair.status(1)["problem"].to_string().contains("keys of another source"));
+    pair.tools.must(&format!("{} --yes --partial", pair.line("promote", 1)));
+    assert_eq!(pair.sites[1].connect(0).ask("GET last; SET next 1"), "copy; OK");
+}
+
+#[test]
+fn a_standby_goes_on_when_it_has_got_the_databases_that_it_lacked() {
+    let mut pair = Pair::start([Site::start(1, 0), Site::start(1, 0)], Duration::ZERO);
+    pair.sites[1].restart_with_databases(4);
+    assert_eq!(pair.sites[0].connect(0).ask("SELECT 9; SET key 1"), "OK; OK");
+    await_that("the link says so", || pair.status(1)["problem"].to_string().contains("too few databases"));
+    pair.sites[1].restart_with_databases(16);
+    await_data("the write arrives", || pair.sites[1].node(0).ask("SELECT 9; GET key") == "OK; 1");
 }
 
 #[test]

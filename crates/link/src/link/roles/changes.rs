@@ -72,6 +72,8 @@ impl Worker {
         let batch =
             if site.role == Role::Standby { self.catch_up(partial).context("nothing was changed")? } else { 0 };
         let time = self.spool().index().whole_until(batch).map(|whole| shown_time(whole.time));
+        // A standby that has never met its source begins a pair of its own.
+        let site = if site.pair == 0 { Site { role: site.role, ..Site::new_source(rand::random()) } } else { site };
         self.enter(
             site.promote(batch)
                 .with_context(|| format!("nothing was changed: the role of this site is {}", site.role.name()))?,
@@ -90,8 +92,8 @@ impl Worker {
 
     fn rejoin(&mut self) -> Result<String> {
         let site = self.saved.site;
-        let is_stranger =
-            self.link.state().peer.as_ref().is_some_and(|peer| peer.site.pair != site.pair && peer.site.role.leads());
+        let peer = self.link.state().peer.as_ref().map(|peer| peer.site);
+        let stranger = peer.filter(|peer| peer.pair != site.pair && peer.role.leads());
         retry(GRACE, || {
             self.player.refresh().and_then(|()| self.player.shift(|position| position.or(Some(Position::VOID))))
         })?;
@@ -100,7 +102,7 @@ impl Worker {
             let catalog = Reader::new(&self.link.local).catalog()?;
             self.save(|saved| saved.users.extend(users(&catalog).into_keys().map(<[u8]>::to_vec)))?;
         }
-        self.enter(if is_stranger { Site::NEW_STANDBY } else { Site { role: Role::Standby, ..site } })?;
+        self.enter(Site { role: Role::Standby, ..stranger.unwrap_or(site) })?;
         self.standby.accepted = self.spool().index().end().0;
         Ok("This site is the standby, and takes the data of the source. quorate link status shows when it has them."
             .to_owned())

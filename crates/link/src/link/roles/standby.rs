@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use anyhow::{Context as _, Result, bail};
-use quorate_journal::{Batch, Position};
+use anyhow::{Context as _, Result, bail, ensure};
+use quorate_journal::{Batch, Position, Site};
 use quorate_stdx::ReplId;
 
 use super::Worker;
@@ -16,6 +16,8 @@ use crate::timing::{GRACE, Lasting, REPLAY};
 
 const HAS_WRITES: &str =
     "a shard of the standby is open, and has keys. quorate link rejoin replaces them with a new copy";
+const HAS_OTHER_KEYS: &str = "this link has an empty --dir, and the standby has keys of another source, so it keeps them. \
+                              quorate link promote --partial uses them, and quorate link rejoin replaces them";
 const SOURCE_HAS_LOST: &str = "a shard of the source has come back with less than half of its keys, so the standby keeps its data. \
                                At the standby, quorate link promote uses them, and quorate link rejoin follows the source";
 
@@ -52,6 +54,15 @@ impl Worker {
         if is_stopped && played >= last {
             bail!(Lasting(SOURCE_HAS_LOST.to_owned()));
         }
+        Ok(())
+    }
+
+    /// A link without its folder knows nothing of the keys that it finds. They may be the last copy, unless they are of this source.
+    pub(super) fn require_nothing_to_lose(&mut self, site: &Site) -> Result<()> {
+        self.player.refresh()?;
+        let is_of_source = self.player.positions()?.iter().flatten().any(|at| at.journal == site.journal(site.term));
+        let is_empty = self.link.local.all_primaries()?.iter().all(|primary| primary.keys() == 0);
+        ensure!(is_of_source || is_empty, Lasting(HAS_OTHER_KEYS.to_owned()));
         Ok(())
     }
 
