@@ -432,3 +432,35 @@ impl Recorder {
         self.polls.iter_mut().for_each(|poll| _ = poll.answers.remove(&id));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate_stdx::Rng;
+
+    use super::*;
+
+    #[test]
+    fn each_poll_during_a_failover_at_the_default_node_timeout_becomes_an_instant() {
+        let at = |seconds: u64| Now { mono: Mono(seconds * 1_000_000), unix: UnixMs(seconds as i64 * 1000) };
+        let (mut recorder, mut rng) = (Recorder::default(), Rng::new(1));
+        let [healthy, frozen] = [Slots::of_range(0, 99), Slots::of_range(100, SLOTS - 1)].map(|owns| {
+            let place = Place { history: ReplId::random(&mut rng), offset: Offset(0), db: 0 };
+            let snapshot = Snapshot { place, previous: None, owns: owns.clone(), ledger: Vec::new(), keys: None };
+            let id = recorder.on_snapshot(at(0), snapshot);
+            recorder.on_copied(at(0), id);
+            (id, Service { serves: owns, imports: Slots::none() })
+        });
+        for second in 1..=20 {
+            recorder.poll(at(second));
+            for (id, service) in [&healthy, &frozen].into_iter().take(if second < 20 { 1 } else { 2 }).cloned() {
+                let (asked, offset) = (at(second).mono, Offset(0));
+                let answer =
+                    Answer { asked, offset, service, keys: 0, promoted: None, logs_slots: true, catalog: None };
+                recorder.on_answer(at(second), id, answer);
+            }
+            recorder.advance(at(second));
+        }
+        let instants = recorder.take_batches().into_iter().filter(|batch| batch.header.kind == Kind::Whole);
+        assert!(instants.map(|batch| batch.header.time).eq((1..=20).map(|second| at(second).unix)));
+    }
+}

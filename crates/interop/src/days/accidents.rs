@@ -73,7 +73,7 @@ impl Site {
         Ok(hosts.iter().try_for_each(|host| self.deployment.hosts.hardware.slow_disk(*host, delay))?)
     }
 
-    /// backup.md: a server takes a snapshot, which the operator moves away. Its disk is slow meanwhile, or all disks are.
+    /// snapshots.md: a server takes a snapshot, which the operator moves away. Meanwhile its disk is slow, or all are.
     pub(super) fn slow_disk(&mut self, step: Step) -> Done {
         let server = self.target(step, true)?;
         let hosts = if step.is_quick() { vec![server] } else { self.deployment.nodes.keys().copied().collect() };
