@@ -105,7 +105,8 @@ fn an_empty_replica_is_not_promoted_while_another_one_loads() {
     }
     let [_, empty, saver] = &deployment.servers[..] else { unreachable!() };
     await_that("the replica with the data leads", || {
-        assert_eq!(empty.info("role"), "slave");
+        // A Sentinel closes the connections of a server that it reconfigures, so there may be no reply.
+        assert_ne!(empty.info("role"), "master");
         saver.info("role") == "master"
     });
     assert!(value(saver).is_some());

@@ -144,7 +144,8 @@ fn the_units_of_a_backup_and_of_links_resume_after_a_kill_and_stop_without_loss(
         assert_eq!(restarts.split_whitespace().collect::<String>(), "111");
         assert!(west.ask("INCR count").contains("READONLY"));
         east.ask("INCR count");
-        container.run("systemctl stop quorate@east quorate-backup@east; ! systemctl is-failed quorate-backup@east");
+        // Each name is a transaction of its own. The server's job must find that of the backup, to wait for it.
+        container.run("systemctl stop quorate-backup@east quorate@east; ! systemctl is-failed quorate-backup@east");
         container.run("QUORATE_AUTH='a$b#c' quorate backup restore /var/backups/quorate/db 127.0.0.1:6381");
         assert_eq!(new.ask("GET count"), "3");
     });
