@@ -274,7 +274,7 @@ fn a_link_without_its_folder_replaces_only_keys_of_its_own_source() {
     assert_eq!(pair.sites[0].connect(0).ask("FLUSHALL"), "OK");
     pair.links.iter_mut().for_each(Service::restart);
     await_that("the standby refuses", || pair.status(1)["problem"].to_string().contains("keys of another source"));
-    pair.tools.must(&format!("{} --yes --partial", pair.line("promote", 1)));
+    assert!(pair.tools.must(&format!("{} --yes --partial", pair.line("promote", 1))).contains("can't fence it"));
     assert_eq!(pair.sites[1].connect(0).ask("GET last; SET next 1"), "copy; OK");
 }
 

@@ -73,7 +73,8 @@ impl Worker {
             if site.role == Role::Standby { self.catch_up(partial).context("nothing was changed")? } else { 0 };
         let time = self.spool().index().whole_until(batch).map(|whole| shown_time(whole.time));
         // A standby that has never met its source begins a pair of its own.
-        let site = if site.pair == 0 { Site { role: site.role, ..Site::new_source(rand::random()) } } else { site };
+        let is_alone = site.pair == 0;
+        let site = if is_alone { Site { role: site.role, ..Site::new_source(rand::random()) } } else { site };
         self.enter(
             site.promote(batch)
                 .with_context(|| format!("nothing was changed: the role of this site is {}", site.role.name()))?,
@@ -85,6 +86,7 @@ impl Worker {
         };
         let next = match self.saved.is_migration {
             true => "The old servers still accept writes, and quorate link status reports any.",
+            false if is_alone => "This link has never met the other site, and can't fence it. Stop that site yourself.",
             false => "The other site accepts writes until this link reaches it.",
         };
         Ok(format!("This site accepts writes now.{kept}\n{next}"))
