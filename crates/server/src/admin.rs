@@ -33,7 +33,7 @@ pub mod sync_set;
 pub mod transactions;
 pub mod txn;
 
-use crate::data::request::table::Entry;
+use crate::data::request::call::functions::Entry;
 
 /// All commands that need the server.
 pub fn table() -> Vec<Entry> {

@@ -63,7 +63,7 @@ const OUTPUT_CLOSED: u8 = 141;
 
 fn main() -> ExitCode {
     quorate_values::set_page_size(allocator::page_size());
-    quorate_server::data::request::table::set_server_commands(quorate_server::admin::table());
+    quorate_server::data::request::call::functions::set_server_commands(quorate_server::admin::table());
     let arguments: Vec<Vec<u8>> = std::env::args_os().map(std::os::unix::ffi::OsStringExt::into_vec).collect();
     let invocation = command_line::read(&arguments);
     if !matches!(invocation, Invocation::Server(_)) {

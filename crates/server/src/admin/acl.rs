@@ -1,4 +1,4 @@
-//! ACL: manages users and their rights. `quorate-acl` interprets the rules, and `users.rs` puts changes into force.
+//! ACL: manages users and their rights. `quorate-acl` interprets the rules, and `user_changes.rs` puts changes into force.
 
 pub(crate) mod change;
 pub(crate) mod show;
@@ -8,9 +8,9 @@ use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Sp
 
 use crate::admin::help::reply_help;
 use crate::data::request::call::Cx;
+use crate::data::request::call::functions::{Entry, ServerRun};
 use crate::data::request::dispatch::bad_subcommand;
-use crate::data::request::table::Entry;
-use crate::data::request::table::{ServerRun, table};
+use crate::data::table::table;
 
 const TELLS: Flags = Flags::NO_SCRIPT.and(Flags::LOADING).and(Flags::STALE);
 const HELPS: Flags = Flags::LOADING.and(Flags::STALE);

@@ -13,8 +13,7 @@ use crate::control::observers;
 use crate::data::clients::client::{ReplyMode, Session};
 use crate::data::clients::client_list::{describe, is_printable};
 use crate::data::request::call::Cx;
-use crate::data::request::table::Entry;
-use crate::data::request::table::ServerRun;
+use crate::data::request::call::functions::{Entry, ServerRun};
 
 const OWN: Flags = Flags::NO_SCRIPT.and(Flags::LOADING).and(Flags::STALE);
 const OTHERS: Flags = OWN.and(Flags::ADMIN).and(Flags::EXCLUSIVE);
@@ -197,7 +196,7 @@ fn import_source(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn sync_replication(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let waits = on_or_off(args, 2)?;
-    cx.session.choose_waits(Some(waits), cx.data.commit_point.is_on());
+    cx.session.durability.choose_waits(Some(waits), cx.data.commit_point.is_on());
     if waits {
         // The next sweep counts exactly.
         cx.local.stats.gauges.cautious.add(1);
@@ -224,7 +223,7 @@ fn reply(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn capa(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     // Unknown capabilities are ignored, because other servers may know them.
-    cx.session.redirect |= (2..args.len()).any(|index| args.is(index, "redirect"));
+    cx.session.routing.redirect |= (2..args.len()).any(|index| args.is(index, "redirect"));
     cx.reply().ok();
     Ok(())
 }

@@ -20,7 +20,7 @@ use crate::admin::help::reply_help;
 use crate::control::cluster::Node;
 use crate::control::server::Server;
 use crate::data::request::call::Cx;
-use crate::data::request::table::Entry;
+use crate::data::request::call::functions::Entry;
 
 const LOOK: Flags = Flags::LOADING.and(Flags::STALE);
 const ORDER: Flags = Flags::ADMIN.and(Flags::STALE).and(Flags::NO_ASYNC_LOADING).and(Flags::EXCLUSIVE);
@@ -186,14 +186,14 @@ pub(super) fn slot(args: Args<'_>, index: usize) -> Result<u16, CommandError> {
 
 fn asking(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     node(cx.server())?;
-    cx.session.asking = true;
+    cx.session.routing.asking = true;
     cx.reply().ok();
     Ok(())
 }
 
 /// READONLY and READWRITE. Outside of a cluster they concern clients that have sent CLIENT CAPA redirect.
 fn set_readonly(cx: &mut Cx<'_, '_>, on: bool) -> Outcome {
-    cx.session.readonly = on;
+    cx.session.routing.readonly = on;
     cx.reply().ok();
     Ok(())
 }

@@ -9,8 +9,8 @@ use quorate_values::{Case, glob_matches};
 
 use crate::admin::help::reply_help;
 use crate::data::request::call::Cx;
-use crate::data::request::table::Entry;
-use crate::data::request::table::{Command, ServerRun, table};
+use crate::data::request::call::functions::{Entry, ServerRun};
+use crate::data::table::{Command, table};
 
 const ANYTIME: Flags = Flags::LOADING.and(Flags::STALE).and(Flags::SENTINEL);
 

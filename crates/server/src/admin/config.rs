@@ -7,11 +7,10 @@ use quorate_config::{Change, Conditions, Scope, directives};
 use crate::admin::help::reply_help;
 use crate::admin::{config_file, shared_settings};
 use crate::control::apply;
-use crate::data::clients::users;
 use crate::data::published::Loading;
 use crate::data::request::call::Cx;
-use crate::data::request::table::Entry;
-use crate::data::request::table::ServerRun;
+use crate::data::request::call::functions::{Entry, ServerRun};
+use crate::data::request::user_changes;
 
 const ANYTIME: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE);
 const HELPS: Flags = Flags::LOADING.and(Flags::STALE);
@@ -91,7 +90,7 @@ fn set(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         .map_err(|error| CommandError::Bytes(error.to_string().into_bytes()))?;
     if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"requirepass")) {
         let (server, own) = (cx.server(), cx.client.id);
-        users::bring_up_to_date(server, &mut cx.everyone(), own);
+        user_changes::bring_up_to_date(server, &mut cx.everyone(), own);
     }
     let names = pairs.iter().filter_map(|(name, _)| directives::find(name)).map(|spec| spec.name.into());
     shared_settings::share(cx, names.map(Subject::Directive));

@@ -12,8 +12,8 @@ use quorate_commands::{CommandError, Outcome};
 use quorate_config::{Config, Mode, Scope, Source};
 
 use crate::control::server::Server;
-use crate::data::clients::users::{self, KeptLines};
 use crate::data::replication::disk_watch::DiskState;
+use crate::data::users::{self, KeptLines};
 use crate::os::log;
 use crate::os::process::plain;
 

@@ -11,9 +11,9 @@ use crate::data::clients::client_list::is_printable;
 use crate::data::forward::login::{NODE_USER, Secrets};
 use crate::data::push::{pubsub, tracking};
 use crate::data::request::call::Cx;
+use crate::data::request::call::functions::Entry;
 use crate::data::request::guard;
 use crate::data::request::route;
-use crate::data::request::table::Entry;
 
 const ANYTIME: Flags = Flags::LOADING.and(Flags::STALE).and(Flags::FAST);
 const FIRST: Flags = ANYTIME.and(Flags::NO_SCRIPT).and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY);
@@ -236,7 +236,7 @@ fn reset(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     tracking::end(cx.data, &mut cx.session);
     cx.data.maintenance.listen(&mut cx.session, None);
     let session = &mut *cx.session;
-    session.choose_waits(None, cx.data.commit_point.is_on());
+    session.durability.choose_waits(None, cx.data.commit_point.is_on());
     session.transaction = None;
     session.db = Db(0);
     session.protocol = Protocol::Resp2;
@@ -245,8 +245,8 @@ fn reset(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     session.no_evict = false;
     session.no_touch = false;
     session.is_import_source = false;
-    session.readonly = false;
-    session.asking = false;
+    session.routing.readonly = false;
+    session.routing.asking = false;
     if session.kind == Kind::Monitor {
         session.kind = Kind::Normal;
         cx.data.monitors.remove(cx.client.id);

@@ -17,10 +17,10 @@ use quorate_values::{Case, glob_matches, parse_double, parse_i64};
 
 use crate::admin::help::reply_help;
 use crate::data::request::call::Cx;
+use crate::data::request::call::functions::Entry;
 use crate::data::request::dispatch::bad_subcommand;
 use crate::data::request::gates;
 pub use crate::data::request::gates::DEBUG_NOT_ALLOWED as NOT_ALLOWED;
-use crate::data::request::table::Entry;
 use crate::os::allocator;
 use crate::os::log;
 use crate::os::partition::{self, Peer};

@@ -8,10 +8,10 @@ use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome,
 use quorate_keyspace::{Db, Flushed, SlotSet};
 
 use crate::data::published::Role;
+use crate::data::request::call::functions::Entry;
 use crate::data::request::call::{Cx, gather_notices, log_notices};
 use crate::data::request::gates::VALKEY_IGNORES_SWAP;
 use crate::data::request::route::swapped_databases;
-use crate::data::request::table::Entry;
 
 const FLUSHING: Spec = Spec {
     group: Group::Server,

@@ -12,9 +12,8 @@ use quorate_values::{Case, glob_matches};
 use crate::admin::help::reply_help;
 use crate::admin::script::{self, Program};
 use crate::data::request::call::Cx;
+use crate::data::request::call::functions::{Entry, ServerRun};
 use crate::data::request::dispatch::bad_subcommand;
-use crate::data::request::table::Entry;
-use crate::data::request::table::ServerRun;
 use crate::data::scripts::Kind;
 use crate::data::scripts::functions::{LibrarySet, Reader, Taken, options};
 

@@ -4,12 +4,11 @@ use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Sp
 
 use crate::admin::help::reply_help;
 use crate::admin::shared_settings::{adopt, settings};
-use crate::data::clients::client::NodeLogin;
-use crate::data::clients::client::{Blocked, Kind};
-use crate::data::clients::mail::Mail;
+use crate::data::clients::client::{Blocked, Kind, NodeLogin};
 use crate::data::forward::login::{Prover, Secrets, VERSION};
+use crate::data::mail::Mail;
 use crate::data::request::call::Cx;
-use crate::data::request::table::Entry;
+use crate::data::request::call::functions::Entry;
 
 const ANYTIME: Flags = Flags::NO_SCRIPT.and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST);
 const OF_NODES: Flags = ANYTIME.and(Flags::ADMIN).and(Flags::NO_MULTI).and(Flags::SKIP_SLOWLOG);

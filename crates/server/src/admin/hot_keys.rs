@@ -11,7 +11,7 @@ use quorate_resp::ReplyWriter;
 
 use crate::admin::help::reply_help;
 use crate::data::request::call::Cx;
-use crate::data::request::table::Entry;
+use crate::data::request::call::functions::Entry;
 use crate::data::stats::hot_keys::{HotKeys, Plan, Ranking, Total};
 
 const READING: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT);

@@ -32,7 +32,7 @@ pub(crate) use stats::{denials, kilobytes};
 use crate::control::server::Server;
 use crate::data::clients::client::Peer;
 use crate::data::request::call::Cx;
-use crate::data::request::table::Entry;
+use crate::data::request::call::functions::Entry;
 use crate::data::stats::Statistics;
 use crate::os::process::{self, CpuTime};
 

@@ -13,7 +13,7 @@ use crate::admin::help::reply_help;
 use crate::data::clients::client::Kind;
 use crate::data::journal::Report;
 use crate::data::request::call::Cx;
-use crate::data::request::table::{Entry, ServerRun};
+use crate::data::request::call::functions::{Entry, ServerRun};
 
 /// Most backups and links of one deployment.
 const MOST_NAMES: usize = 64;

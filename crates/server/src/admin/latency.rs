@@ -8,11 +8,11 @@ use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Sp
 
 use crate::admin::help::reply_help;
 use crate::data::request::call::Cx;
-use crate::data::request::table::Entry;
-use crate::data::request::table::{Command, table};
+use crate::data::request::call::functions::Entry;
 use crate::data::state::Data;
 use crate::data::stats::histogram::Sum;
 use crate::data::stats::latency::{Sample, Series};
+use crate::data::table::{Command, table};
 use crate::os::clock::unix_now;
 
 const ASKING: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE);

@@ -12,8 +12,7 @@ use quorate_stdx::{Mono, ReplId};
 use crate::admin::help::reply_help;
 use crate::control::server::Server;
 use crate::data::request::call::Cx;
-use crate::data::request::table::Entry;
-use crate::data::request::table::ServerRun;
+use crate::data::request::call::functions::{Entry, ServerRun};
 
 const ANYTIME: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST);
 

@@ -3,7 +3,7 @@
 use quorate_commands::{Args, Arity, Flags, Group, Outcome, Run, Spec};
 
 use crate::data::request::call::Cx;
-use crate::data::request::table::Entry;
+use crate::data::request::call::functions::Entry;
 
 /// LOLWUT [VERSION version] [voters]
 pub static LOLWUT: Spec = Spec {

@@ -7,8 +7,8 @@ use quorate_keyspace::{Slot, SlotSet};
 
 use crate::admin::help::reply_help;
 use crate::data::memory::Survey;
+use crate::data::request::call::functions::Entry;
 use crate::data::request::call::{After, Cx};
-use crate::data::request::table::Entry;
 use crate::data::txn::intents;
 use crate::os::allocator::{self, Allocator};
 
@@ -141,7 +141,7 @@ fn report(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let data = cx.data;
     cx.local.meter.tell(&data.memory);
     let Survey { allocator: memory, resident: process, .. } = data.memory.survey(&data.trackers);
-    let clients = data.clients.lock().len() as u64 * size_of::<crate::data::clients::client::Session>() as u64;
+    let clients = data.clients.count() as u64 * size_of::<crate::data::clients::client::Session>() as u64;
     let scripts = data.scripts.cache.bytes() + data.scripts.vm_bytes();
     let functions = data.libraries.library_set().bytes() + data.scripts.function_vm_bytes();
     let backlog = data.replog.heap_bytes() as u64;
@@ -153,7 +153,7 @@ fn report(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         .collect();
     let keys: u64 = databases.iter().map(|(_, keys, _)| keys).sum();
     let tables: u64 = databases.iter().map(|(_, keys, _)| keys * 12).sum();
-    let startup = data.memory_at_start.load(Ordering::Relaxed);
+    let startup = data.memory.at_start.load(Ordering::Relaxed);
     let overhead = startup + backlog + clients + scripts + functions + tables;
     let dataset = memory.allocated.saturating_sub(overhead);
     let grown = memory.allocated.saturating_sub(startup);

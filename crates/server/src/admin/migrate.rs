@@ -24,9 +24,8 @@ use quorate_keyspace::{Db, KeyView, SlotSet};
 use quorate_stdx::{Mono, UnixMs};
 
 use crate::data::clients::client::{Blocked, Session};
-use crate::data::memory::own_expiries;
+use crate::data::request::call::functions::Entry;
 use crate::data::request::call::{self, After, Cx, Local};
-use crate::data::request::table::Entry;
 use crate::data::state::Data;
 use crate::data::stats::secrets::{FIRST_MIGRATE_OPTION, credentials_len};
 use crate::data::txn::intents;
@@ -134,7 +133,7 @@ fn migrate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if cx.data.is_clustered {
         request.restore = b"RESTORE-ASKING";
     }
-    let (db, deadline) = (cx.session.db, cx.session.export_deadline.take());
+    let (db, deadline) = (cx.session.db, cx.session.durability.export_deadline.take());
     let (data, local) = (cx.data, &mut *cx.local);
     let slots = || SlotSet::of_keys(request.keys.iter().copied());
     let gives_up = || cx.origin == Origin::Client && data.scripts.is_busy();
@@ -173,7 +172,7 @@ fn migrate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if cx.origin == Origin::Client {
         // The changes must be in the log before the slots are unlocked.
         call::log_effects(data, &mut view, local, db, args, None);
-        own_expiries::note(data, local, &view, cx.origin, db, request.keys.iter().copied());
+        data.own_expiries.note(&local.published, &view, cx.origin, db, request.keys.iter().copied());
         local.effects.clear();
     } else {
         call::gather_notices(&mut view, local);
@@ -210,7 +209,7 @@ fn is_committed(
 ) -> Result<bool, CommandError> {
     const UNCONFIRMED: CommandError =
         CommandError::text("TRYAGAIN The replicas have not confirmed all writes yet, so no key was sent");
-    if !data.commit_point.is_on() || session.waits == Some(false) {
+    if !data.commit_point.is_on() || session.durability.waits == Some(false) {
         return Ok(true);
     }
     if origin != Origin::Client {
@@ -225,7 +224,8 @@ fn is_committed(
     if data.mono() >= deadline {
         return Err(UNCONFIRMED);
     }
-    (session.export_deadline, session.blocked, local.after) = (Some(deadline), Some(Blocked::OnPause), After::Again);
+    (session.durability.export_deadline, session.blocked, local.after) =
+        (Some(deadline), Some(Blocked::OnPause), After::Again);
     Ok(false)
 }
 

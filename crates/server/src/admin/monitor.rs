@@ -5,7 +5,7 @@ use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome,
 use crate::data::clients::client::Kind;
 use crate::data::push::pubsub::Listener;
 use crate::data::request::call::Cx;
-use crate::data::request::table::Entry;
+use crate::data::request::call::functions::Entry;
 
 pub static MONITOR: Spec = Spec {
     name: "monitor",

@@ -16,9 +16,9 @@ use crate::data::replication::disk_watch::DiskState;
 use crate::data::request::dispatch::resolve;
 use crate::data::request::gates::refuse_write;
 use crate::data::request::guard;
-use crate::data::request::table::Command;
 use crate::data::scripts::Kind;
 use crate::data::stats::Verdict;
+use crate::data::table::Command;
 use crate::os::ticks::nanos;
 
 /// Answers a request. Returns false, and does nothing, if a network thread has to run it.

@@ -3,7 +3,7 @@
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec, Special};
 
 use crate::data::request::call::Cx;
-use crate::data::request::table::Entry;
+use crate::data::request::call::functions::Entry;
 use crate::persist::aof::rewriter::Asked;
 
 const SAVING: Spec = Spec {

@@ -7,8 +7,8 @@ use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome,
 use crate::control::shutdown;
 use crate::data::clients::client::Blocked;
 use crate::data::request::call::Cx;
+use crate::data::request::call::functions::Entry;
 use crate::data::request::shutdown::Order;
-use crate::data::request::table::Entry;
 use crate::os::log;
 
 /// SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [FAILOVER] [ABORT]

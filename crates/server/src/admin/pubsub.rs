@@ -7,10 +7,11 @@ use quorate_values::{Case, glob_matches};
 use crate::admin::help::reply_help;
 use crate::admin::observed;
 use crate::data::clients::client::Session;
-use crate::data::push::pubsub::{Kind, Listener, leave, names};
+use crate::data::clients::subscriptions::Kind;
+use crate::data::push::pubsub::{Listener, leave};
 use crate::data::request::call::Cx;
+use crate::data::request::call::functions::Entry;
 use crate::data::request::dispatch::bad_subcommand;
-use crate::data::request::table::Entry;
 
 const SUBSCRIBING: Flags = Flags::PUBSUB.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE);
 const PUBLISHING: Flags =
@@ -131,22 +132,17 @@ fn words(kind: Kind) -> (&'static [u8], &'static [u8]) {
 
 /// The count in replies: channels and patterns together, or only sharded channels.
 fn count(session: &Session, kind: Kind) -> usize {
-    match kind {
-        Kind::Channel | Kind::Pattern => session.channels.len() + session.patterns.len(),
-        Kind::Shard => session.shard_channels.len(),
-    }
+    let sharded = session.subscriptions.of(Kind::Shard).len();
+    if kind == Kind::Shard { sharded } else { session.subscriptions.len() - sharded }
 }
 
 fn subscribe(cx: &mut Cx<'_, '_>, args: Args<'_>, kind: Kind) -> Outcome {
     if kind == Kind::Shard && cx.origin == Origin::Transaction {
         return Err(CommandError::text("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
     }
+    let listener = Listener { client: cx.client.id, worker: cx.client.worker };
     for name in args.from(1) {
-        if names(&mut cx.session, kind).insert((*name).into()) {
-            let listener = Listener { client: cx.client.id, worker: cx.client.worker };
-            cx.session.subscribed_bytes += name.len();
-            cx.data.pubsub.subscribe(kind, name, listener);
-        }
+        cx.data.pubsub.subscribe(&mut cx.session, kind, name, listener);
         let count = count(&cx.session, kind);
         let mut reply = cx.reply();
         reply.push(3);
@@ -160,7 +156,7 @@ fn subscribe(cx: &mut Cx<'_, '_>, args: Args<'_>, kind: Kind) -> Outcome {
 fn unsubscribe(cx: &mut Cx<'_, '_>, args: Args<'_>, kind: Kind) -> Outcome {
     let mut leaving: Vec<Box<[u8]>> = args.from(1).iter().map(|name| Box::from(*name)).collect();
     if leaving.is_empty() {
-        leaving = names(&mut cx.session, kind).iter().cloned().collect();
+        leaving = cx.session.subscriptions.of(kind).iter().cloned().collect();
         if leaving.is_empty() {
             let count = count(&cx.session, kind);
             let mut reply = cx.reply();
@@ -187,7 +183,7 @@ fn publish(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if cx.session.observes && args.at(1) == CHANNEL.as_bytes() {
         observed::hear(cx.server(), args.at(2));
     }
-    cx.session.shows_data |= args.at(1) != CHANNEL.as_bytes();
+    cx.session.durability.shows_data |= args.at(1) != CHANNEL.as_bytes();
     let count = cx.data.pubsub.publish(cx.data, args.at(1), args.at(2));
     pass_on(cx, args, false);
     cx.reply().count(count);
@@ -204,7 +200,7 @@ fn spublish(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 /// Forwards a message to our replicas, or in a cluster to the other nodes.
 fn pass_on(cx: &mut Cx<'_, '_>, args: Args<'_>, sharded: bool) {
     match cx.data.is_clustered {
-        true => cx.local.publish_to_cluster(cx.data, cx.session.waits, sharded, args.at(1), args.at(2)),
+        true => cx.local.publish_to_cluster(cx.data, cx.session.durability.waits, sharded, args.at(1), args.at(2)),
         // Sentinels also send their hellos to each replica.
         false if args.at(1) == CHANNEL.as_bytes() && cx.server().is_closed() => {}
         false => cx.local.effects.tell(),

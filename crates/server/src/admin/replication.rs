@@ -22,7 +22,7 @@ use crate::data::published::Role;
 use crate::data::replication::appender::BUFFERED;
 use crate::data::replication::replicas::Link;
 use crate::data::request::call::Cx;
-use crate::data::request::table::Entry;
+use crate::data::request::call::functions::Entry;
 use crate::persist::aof::Phase;
 
 const ORDER: Flags =

@@ -11,17 +11,17 @@ use quorate_scripting::{Call, Flags as Declared, Outcome as End, ScriptId};
 use crate::admin::help::reply_help;
 use crate::data::published::Role;
 use crate::data::request::blocked;
+use crate::data::request::call::functions::{Entry, ServerRun};
 use crate::data::request::call::{Access, After, Cx, log_total};
-use crate::data::request::table::Entry;
-use crate::data::request::table::ServerRun;
+use crate::data::request::script_host::{Keys, Own, Rules, ScriptHost};
 use crate::data::request::trial;
 pub(super) use crate::data::scripts::Program;
 use crate::data::scripts::cache::Retention;
 use crate::data::scripts::functions::options;
-use crate::data::scripts::script_host::{Keys, Own, Rules, ScriptHost};
 use crate::data::scripts::{Interpreter, Kill, Kind};
 use crate::data::state::Data;
 use crate::data::txn::intents;
+use crate::data::waiters;
 
 const RUNNING: Flags =
     Flags::SCRIPT.and(Flags::NO_SCRIPT).and(Flags::STALE).and(Flags::SKIP_MONITOR).and(Flags::MOVABLE_KEYS);
@@ -291,7 +291,7 @@ enum Finished {
     /// The script's changes were undone. It has to run again, with exclusive access or on several shards.
     Again { spans: bool },
     /// The script is done. These clients wait for keys that it has changed, in slots that it did not lock.
-    Done { later: Vec<blocked::Late> },
+    Done { later: Vec<waiters::Late> },
 }
 
 /// Ends a script while its slots are still locked. Its effects are logged as one transaction, or undone.

@@ -3,7 +3,7 @@
 use quorate_commands::{Args, CommandError, Outcome};
 use quorate_config::shared::{Setting, Subject};
 
-use crate::data::clients::client_memory;
+use crate::data::memory::client_memory;
 use crate::data::push::tracking;
 use crate::data::request::call::Cx;
 

@@ -4,8 +4,8 @@ use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Sp
 
 use crate::admin::help::reply_help;
 use crate::data::request::call::Cx;
+use crate::data::request::call::functions;
 use crate::data::request::dispatch::bad_subcommand;
-use crate::data::request::table;
 use crate::data::stats::slowlog::Entry;
 
 const ASKING: Flags = Flags::ADMIN.and(Flags::LOADING).and(Flags::STALE);
@@ -66,7 +66,7 @@ pub static COMMANDLOG: Spec = Spec {
     ..CONTAINER
 };
 
-pub(super) static RUNS: [table::Entry; 2] = [
+pub(super) static RUNS: [functions::Entry; 2] = [
     (&SLOWLOG, &[("get", get), ("len", len), ("reset", reset), ("help", help)]),
     (&COMMANDLOG, &[("get", get_of_kind), ("len", len_of_kind), ("reset", reset_of_kind), ("help", help_of_kinds)]),
 ];
@@ -101,7 +101,7 @@ fn get(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(bad_subcommand(args));
     }
     let most = if args.len() == 3 { most(args, 2)? } else { 10 };
-    let entries = cx.data.slow_log.latest(cx.data, most);
+    let entries = cx.data.slow_log.latest(&cx.data.config.load(), most);
     write(cx, &entries);
     Ok(())
 }
@@ -109,7 +109,7 @@ fn get(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 fn get_of_kind(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let most = most(args, 2)?;
     let entries = match Kind::parse(args.at(3))? {
-        Kind::Slow => cx.data.slow_log.latest(cx.data, most),
+        Kind::Slow => cx.data.slow_log.latest(&cx.data.config.load(), most),
         Kind::Large => Vec::new(),
     };
     write(cx, &entries);
@@ -134,7 +134,7 @@ fn write(cx: &mut Cx<'_, '_>, entries: &[Entry]) {
 }
 
 fn len(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let len = cx.data.slow_log.len(cx.data);
+    let len = cx.data.slow_log.len(&cx.data.config.load());
     cx.reply().count(len);
     Ok(())
 }

@@ -16,11 +16,10 @@ use crate::control::replication::settings;
 use crate::control::server::Server;
 use crate::control::sync_set::{SyncSetThread, UNKNOWN_HOST, reason};
 use crate::data::clients::client::Blocked;
-use crate::data::clients::mail::Mail;
+use crate::data::mail::Mail;
 use crate::data::published::{Loading, Role};
 use crate::data::request::call::Cx;
-use crate::data::request::table::Entry;
-use crate::data::request::table::ServerRun;
+use crate::data::request::call::functions::{Entry, ServerRun};
 
 const ANYTIME: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE).and(Flags::NO_MULTI);
 

@@ -15,18 +15,18 @@ use crate::data::clients::transaction::{Queued, Transaction};
 use crate::data::push::monitors;
 use crate::data::push::tracking;
 use crate::data::request::blocked;
+use crate::data::request::call::functions::Entry;
 use crate::data::request::call::{
     After, Cx, End, Job, Local, gather_effects, log_notices, log_total, run_data, write_error,
 };
 use crate::data::request::guard;
 use crate::data::request::nested::run_nested;
-use crate::data::request::table::Entry;
-use crate::data::request::table::{Command, Runner};
+use crate::data::request::slow;
 use crate::data::request::trial;
 use crate::data::state::Data;
 use crate::data::stats::Verdict;
 use crate::data::stats::slot_load::TransactionLoad;
-use crate::data::stats::slowlog;
+use crate::data::table::{Command, Runner};
 use crate::data::txn::intents;
 
 const BASE: Flags = Flags::NO_SCRIPT.and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST).and(Flags::ALLOW_BUSY);
@@ -181,7 +181,7 @@ fn exec(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let is_exempt = |transaction: &Transaction| {
         transaction.broken || (cx.session.watch.is_none() && only_changes_role(&transaction.queue))
     };
-    cx.session.shows_data |= !cx.session.transaction.as_deref().is_some_and(is_exempt);
+    cx.session.durability.shows_data |= !cx.session.transaction.as_deref().is_some_and(is_exempt);
     let Some(transaction) = cx.session.transaction.take() else {
         return Err(CommandError::text("ERR EXEC without MULTI"));
     };
@@ -282,7 +282,7 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
         if local.published.measures_load {
             local.published.note_load(job.spec, args, load.next(job.spec, args, elapsed, cx.out.len()));
         }
-        slowlog::note(data, session, local, queued.command, args, elapsed);
+        slow::note(data, session, local, queued.command, args, elapsed);
         monitors::show(data, session, queued.command, args, Origin::Transaction);
         local.stats.dirty.add(local.effects.dirty() as i64);
         gather_effects(&mut view, local, session.db, args);

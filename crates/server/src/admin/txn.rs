@@ -3,7 +3,7 @@
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 
 use crate::data::request::call::Cx;
-use crate::data::request::table::Entry;
+use crate::data::request::call::functions::Entry;
 use crate::data::txn::{Event, Sender};
 
 pub static TXN: Spec = Spec {

@@ -47,13 +47,12 @@ use quorate_replication as replication;
 use quorate_stdx::{Mono, Now};
 
 use crate::control::server::Server;
-use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::Everyone;
-use crate::data::published::Loading;
-use crate::data::published::Role;
+use crate::data::mail::Mail;
+use crate::data::published::{Loading, Role};
 use crate::data::push::maintenance::Event;
 use crate::data::replication::disk_watch::DiskState;
-use crate::data::request::route::Routing;
+use crate::data::routing::Routing;
 use crate::os::log;
 
 pub use bus::start;
@@ -350,7 +349,7 @@ impl Inner {
         };
         let facts = Facts {
             state: server.node_state(),
-            streamed_at: Some(server.streamed_at.load(Ordering::Relaxed)).filter(|at| *at > 0).map(Mono),
+            streamed_at: Some(server.stream.changed_at.load(Ordering::Relaxed)).filter(|at| *at > 0).map(Mono),
             end: server.replog.backlog().map(|held| held.end).unwrap_or_default(),
             has_keys: !server.space.is_empty(),
             saves: config.append_only.enabled || !config.snapshots.save.is_empty(),
@@ -381,7 +380,7 @@ fn disk_health(server: &Server) -> DiskHealth {
 
 fn memory_use(server: &Server) -> MemoryUse {
     let used = server.memory.used();
-    let grown = used.saturating_sub(server.memory_at_start.load(Ordering::Relaxed));
+    let grown = used.saturating_sub(server.memory.at_start.load(Ordering::Relaxed));
     let backlog = server.replog.backlog().map_or(0, |held| held.end.0 - held.start.0);
     let dataset = if server.space.is_empty() { 0 } else { grown.saturating_sub(backlog) };
     MemoryUse { used, dataset, limit: server.published().memory.max, evicts: server.config.load().evicts_for_slots() }

@@ -14,7 +14,7 @@
 //! and the few parts of the session that the answers depend on. For any other request, the connection goes back to its
 //! network thread, which runs the request as usual. Afterwards the connection is set aside again.
 //!
-//! This thread also watches the data plane ([`crate::data::network::progress`]) and the disk ([`disk_watch`]). While either
+//! This thread also watches the data plane ([`crate::data::stats::progress`]) and the disk ([`disk_watch`]). While either
 //! keeps writes from being answered, PING returns an error.
 
 use std::cell::Cell;
@@ -35,7 +35,7 @@ use smallvec::SmallVec;
 use crate::control::server::Server;
 use crate::data::clients::client::{Client, ClientId, Socket};
 use crate::data::clients::handoff::{ObserverHandoff, ReturnHandoff};
-use crate::data::clients::mail::Mail;
+use crate::data::mail::Mail;
 use crate::data::network::worker::Worker;
 use crate::data::push::pubsub::Message;
 use crate::data::replication::disk_watch::{self, DiskState};

@@ -34,7 +34,7 @@ use self::link::{Link, Progress};
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
 use crate::data::clients::handoff::{Batch, BatchEnd, RelayPhase};
-use crate::data::clients::mail::Mail;
+use crate::data::mail::Mail;
 use crate::os::dial;
 use crate::os::log;
 

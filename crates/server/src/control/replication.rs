@@ -43,8 +43,8 @@ use quorate_stdx::{Lineage, Machine, Mono, Offset};
 
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
-use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::Everyone;
+use crate::data::mail::Mail;
 use crate::data::replication::replicas::Replicas;
 use crate::persist::Loaded;
 use crate::persist::tail::Tail;
@@ -142,7 +142,7 @@ impl Control {
     /// Replaces the machine by one that continues from the loaded dataset. Call it before [`Control::begin`].
     pub fn loaded(&self, server: &Server, loaded: &mut Loaded, seed: u64) {
         if loaded.replication.is_some() {
-            server.set_stream_db(Db(loaded.stream_db));
+            server.stream.select(Db(loaded.stream_db));
         }
         let mut inner = self.inner.lock();
         assert!(inner.upstream.is_none() && inner.snapshots.is_empty(), "a server starts once");
@@ -377,7 +377,7 @@ impl Control {
                 && primary.has_history
             {
                 primary.offset = held.end;
-                primary.read = Offset(held.end.0 + server.stream_unapplied.load(Ordering::Relaxed));
+                primary.read = Offset(held.end.0 + server.stream.unapplied.load(Ordering::Relaxed));
             }
         }
         view

@@ -20,8 +20,9 @@ use crate::control::apply;
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
 use crate::data::clients::sessions::Everyone;
-use crate::data::clients::users;
 use crate::data::published::Loading;
+use crate::data::request::user_changes;
+use crate::data::users;
 use crate::os::clock::unix_now;
 use crate::os::log;
 
@@ -167,7 +168,7 @@ impl Shared {
         if due.iter().any(|setting| matches!(setting.subject, Subject::User(_))) {
             let mut users = Users::clone(&server.published().users);
             refused.extend(set_users(&due, &mut users, users::terms(&server.config.load())));
-            users::put_in_force(server, everyone, own, users);
+            user_changes::put_in_force(server, everyone, own, users);
         }
         for Setting { subject, .. } in due {
             match refused.iter().find(|(other, _)| *other == subject) {

@@ -17,7 +17,7 @@ use quorate_stdx::UnixMs;
 
 use crate::control::server::Server;
 use crate::data::clients::client::Client;
-use crate::data::clients::mail::Mail;
+use crate::data::mail::Mail;
 use crate::data::published::{Loading, Pause};
 use crate::data::push::maintenance::Event;
 use crate::os::clock::unix_now;

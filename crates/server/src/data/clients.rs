@@ -1,15 +1,20 @@
-//! The state of clients and their users, and the messages by which threads pass work to each other.
+//! The state of clients. A feature that keeps something in each session has its part of that state here.
 
+pub mod apply_buffer;
 pub mod client;
 pub mod client_list;
-pub mod client_memory;
 pub mod client_table;
+pub mod durability;
 pub mod handoff;
 pub mod id;
-pub mod mail;
 pub mod output_limit;
 pub mod permit;
+pub mod plain;
+pub mod prefixes;
+pub mod registry;
 pub mod relay_state;
 pub mod sessions;
+pub mod subscriptions;
+pub mod tracking;
 pub mod transaction;
-pub mod users;
+pub mod upstream;

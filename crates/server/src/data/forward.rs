@@ -26,7 +26,6 @@ pub mod placement;
 mod replies;
 mod scatter;
 pub mod spanning;
-pub mod state;
 pub mod topology;
 mod turn;
 pub mod walks;

@@ -6,11 +6,11 @@
 //! count. The upkeep thread samples this rest.
 
 pub mod active_expiry;
+pub mod client_memory;
 pub mod defrag;
 pub mod evict;
 pub mod own_expiries;
 pub mod ttl_clock;
-pub mod upkeep;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
@@ -60,6 +60,8 @@ pub struct Memory {
     surveyed: Mutex<Option<Surveyed>>,
     /// Bytes of keys that were evicted since the last regular sample or [`Memory::recheck`].
     evicted: AtomicU64,
+    /// Bytes in use when the server had started and held no data.
+    pub at_start: AtomicU64,
     /// Bytes that the current snapshot holds: its buffer, and the names of the keys that writers have saved.
     pub snapshot: Arc<AtomicUsize>,
 }

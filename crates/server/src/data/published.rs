@@ -11,9 +11,10 @@ use quorate_replication::clock::Trust;
 use quorate_stdx::{Mono, Rng, UnixMs};
 use quorate_values::Limits;
 
-use crate::data::request::route::Routing;
+use crate::data::routing::Routing;
 use crate::data::stats::hot_keys::HotKeys;
 use crate::data::stats::slot_load::{Load, SlotLoad};
+use crate::data::users;
 use crate::os::clock::unix_now;
 use crate::os::ticks::nanos;
 
@@ -138,7 +139,7 @@ pub enum Role {
 }
 
 /// The state of a replica, as far as its clients depend on it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Following {
     /// `replica-read-only`
     pub read_only: bool,
@@ -161,6 +162,14 @@ pub struct Following {
     pub relays_until: Option<Mono>,
     /// Whether the link is up and no client was ever relayed. Then a read needs no other check.
     pub gates_open: bool,
+}
+
+impl Following {
+    /// The state of a replica whose primary has not answered yet.
+    pub fn new(config: &Config) -> Following {
+        let (read_only, serves_stale) = (config.replication.read_only, config.replication.serve_stale_data);
+        Following { read_only, serves_stale, ..Following::default() }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -198,7 +207,7 @@ impl Published {
             tracked_keys_max: 0,
             role: Role::Primary,
             loading: Loading::No,
-            users: Arc::new(crate::data::clients::users::of(config, crate::data::clients::users::terms(config))),
+            users: Arc::new(users::of(config, users::terms(config))),
             needs_auth: false,
             lazy: Lazy::default(),
             lazy_eviction: false,

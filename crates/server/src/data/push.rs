@@ -2,7 +2,6 @@
 
 pub mod maintenance;
 pub mod monitors;
-pub mod prefixes;
 pub mod pubsub;
 pub mod trackers;
 pub mod tracking;

@@ -1,9 +1,8 @@
-//! The replication stream as network threads use it: sent to our replicas, and applied from our primary.
+//! The replication stream as network threads use it, and the offsets for which replies wait.
 
 pub mod appender;
-pub mod apply_buffer;
 pub mod commit_point;
 pub mod disk_marks;
 pub mod disk_watch;
 pub mod replicas;
-pub mod stream;
+pub mod stream_position;

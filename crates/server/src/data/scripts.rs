@@ -27,22 +27,21 @@
 //! compiled some more.
 
 pub mod cache;
-
 pub mod functions;
 pub mod script_flags;
-pub mod script_host;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
-use parking_lot::{ArcRwLockReadGuard, Mutex, RawRwLock, RwLock};
+use parking_lot::{Mutex, RwLock};
 use quorate_commands::CommandError;
 use quorate_scripting::{
     Call, Engine, Flags, Functions, Held, Host, LibraryError, LoadError, Options, Outcome, ScriptId,
 };
 
+use crate::data::clients::sessions::StillBusy;
 use crate::data::memory::{Memory, Meter};
 use crate::data::push::trackers::Trackers;
 use crate::data::scripts::cache::{Cache, Retention, Usage};
@@ -134,9 +133,7 @@ impl Scripts {
 
     /// Returns a guard if a script is busy. While the guard lives, the script stays busy.
     pub fn while_busy(&self) -> Option<StillBusy> {
-        // Don't queue behind a waiting writer: the thread of the busy script also serves its clients this way.
-        let busy = self.busy.read_arc_recursive();
-        (*busy > 0).then(|| StillBusy { _busy: busy })
+        StillBusy::of(&self.busy)
     }
 
     /// Ends all running scripts once they are overdue, even those that have written, because the server shuts down.
@@ -169,11 +166,6 @@ impl Scripts {
             (false, false) => Kill::NoneRuns,
         }
     }
-}
-
-/// Proof that a script is busy. The script's end waits until it is dropped.
-pub struct StillBusy {
-    _busy: ArcRwLockReadGuard<RawRwLock, usize>,
 }
 
 /// The result of SCRIPT KILL or FUNCTION KILL.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::{Mutex, MutexGuard};
@@ -11,23 +11,24 @@ use quorate_keyspace::{Db, Keyspace, WriteFence};
 use quorate_replication::History;
 use quorate_replication::clock::{Facts, GroupClock};
 use quorate_replog::ReplicationLog;
-use quorate_stdx::{Mono, Now, Offset, ReplId, Rng, UnixMs};
+use quorate_stdx::{Mono, Now, Offset, ReplId, Rng};
 
-use crate::data::clients::client::{Client, ClientId, Peer, Socket};
+use crate::data::clients::client::{ClientId, Peer, Socket};
 use crate::data::clients::handoff::{OBSERVERS, UpstreamHandle};
-use crate::data::clients::mail::{Mail, Mailbox};
+use crate::data::clients::registry::Registry;
 use crate::data::drivers::Drivers;
+use crate::data::idle::IdleBackoff;
 use crate::data::journal::Journal;
 use crate::data::knobs::Knobs;
 use crate::data::lock_quarantine::Quarantine;
+use crate::data::mail::{Mail, Mailbox};
 use crate::data::memory::Memory;
 use crate::data::memory::active_expiry::ActiveExpiry;
 use crate::data::memory::defrag::Defrag;
 use crate::data::memory::evict::Evictor;
 use crate::data::memory::own_expiries::OwnExpiries;
 use crate::data::memory::ttl_clock;
-use crate::data::network::idle::IdleBackoff;
-use crate::data::network::progress::{Pace, Progress};
+use crate::data::migrations::Migrations;
 use crate::data::published::{Following, Loading, Published, Role};
 use crate::data::push::maintenance::Maintenance;
 use crate::data::push::monitors::Monitors;
@@ -36,15 +37,16 @@ use crate::data::push::trackers::Trackers;
 use crate::data::replication::commit_point::CommitPoint;
 use crate::data::replication::disk_marks::DiskMarks;
 use crate::data::replication::replicas::Replicas;
-use crate::data::request::blocked::Waiters;
-use crate::data::request::migrations::Migrations;
+use crate::data::replication::stream_position::StreamPosition;
 use crate::data::scripts::Scripts;
 use crate::data::scripts::functions::Libraries;
 use crate::data::stats::Statistics;
 use crate::data::stats::latency::Latency;
+use crate::data::stats::progress::{Pace, Progress};
 use crate::data::stats::slowlog::SlowLog;
 use crate::data::txn::{self, Transactions};
-use crate::os::clock::{Uptime, unix_now};
+use crate::data::waiters::Waiters;
+use crate::os::clock::Uptime;
 use crate::os::socket;
 
 /// A network thread, as other threads see it.
@@ -86,13 +88,10 @@ pub struct Data {
     /// The TLS settings from which encrypted connections are made; `None` without TLS.
     pub tls: ArcSwapOption<quorate_tls::Contexts>,
     config_listeners: Mutex<Vec<ConfigListener>>,
-    pub clients: Mutex<std::collections::BTreeMap<ClientId, Arc<Client>>>,
-    next_client: AtomicU64,
+    pub clients: Registry,
     published: ArcSwap<Published>,
     /// Number of changes of `published`.
     pub generation: AtomicU64,
-    /// Time at which our primary's stream last began or ended, in microseconds of the server's clock; 0 for never.
-    pub streamed_at: AtomicU64,
     pub workers: OnceLock<Vec<WorkerHandle>>,
     /// The thread that serves the connections of Sentinels.
     pub observers: OnceLock<WorkerHandle>,
@@ -107,14 +106,10 @@ pub struct Data {
     /// The idle backoff of the polling threads.
     pub idle: IdleBackoff,
     pub started: Uptime,
-    /// The start time by the wall clock.
-    pub started_unix: UnixMs,
     /// 40 hexadecimal digits, new at each start.
     pub run_id: ReplId,
     /// Set when all threads must end.
     pub stopping: AtomicBool,
-    /// Bytes in use when the server had started and held no data.
-    pub memory_at_start: AtomicU64,
     pub memory: Memory,
     /// Evicts keys when the memory limit is exceeded.
     pub evictor: Evictor,
@@ -129,21 +124,13 @@ pub struct Data {
     /// Whether this server is a node of a cluster.
     pub is_clustered: bool,
     drivers: OnceLock<Box<dyn Drivers>>,
-    /// Number of accepted connections, including those that were then refused.
-    pub connections: AtomicU64,
-    /// Number of refused connections.
-    pub rejected_connections: AtomicU64,
-    /// Number of connections closed because of `maxmemory-clients` (`evicted_clients`).
-    pub evicted_clients: AtomicU64,
     /// Number of changes up to the last save.
     pub saved_dirty: AtomicI64,
     /// The statistics of active expiry.
     pub expiry: ActiveExpiry,
     pub defrag: Defrag,
-    /// The database that our primary's stream has selected.
-    stream_db: AtomicU16,
-    /// Number of bytes of that stream that were read but not applied yet.
-    pub stream_unapplied: AtomicU64,
+    /// The stream of our primary.
+    pub stream: StreamPosition,
     /// Keys with an expiry that clients have written to this replica.
     pub own_expiries: OwnExpiries,
     /// The connections of MIGRATE.
@@ -172,7 +159,7 @@ impl Data {
             waiters: Waiters::default(),
             trackers: Trackers::default(),
             maintenance: Maintenance::default(),
-            stream_db: AtomicU16::new(0),
+            stream: StreamPosition::default(),
             own_expiries: OwnExpiries::default(),
             migrations: Migrations::default(),
             txn: Transactions::default(),
@@ -183,11 +170,9 @@ impl Data {
             config: ArcSwap::from_pointee(config),
             tls: ArcSwapOption::empty(),
             config_listeners: Mutex::default(),
-            clients: Mutex::default(),
-            next_client: AtomicU64::new(0),
+            clients: Registry::default(),
             published: ArcSwap::from_pointee(published),
             generation: AtomicU64::new(1),
-            streamed_at: AtomicU64::new(0),
             workers: OnceLock::new(),
             observers: OnceLock::new(),
             fence: Arc::default(),
@@ -196,10 +181,8 @@ impl Data {
             progress: Mutex::default(),
             idle: IdleBackoff::default(),
             started: Uptime::start(),
-            started_unix: unix_now(),
             run_id: ReplId::random(&mut Rng::new(seed)),
             stopping: AtomicBool::new(false),
-            memory_at_start: AtomicU64::new(0),
             memory: Memory::default(),
             evictor: Evictor::default(),
             defrag: Defrag::default(),
@@ -208,10 +191,6 @@ impl Data {
             disk: Arc::default(),
             history: ArcSwap::from_pointee(history),
             drivers: OnceLock::new(),
-            connections: AtomicU64::new(0),
-            rejected_connections: AtomicU64::new(0),
-            evicted_clients: AtomicU64::new(0),
-            stream_unapplied: AtomicU64::new(0),
             saved_dirty: AtomicI64::new(0),
             expiry: ActiveExpiry::default(),
         }
@@ -283,10 +262,6 @@ impl Data {
         self.published.load_full()
     }
 
-    pub fn next_client_id(&self) -> ClientId {
-        ClientId(self.next_client.fetch_add(1, Ordering::Relaxed) + 1)
-    }
-
     /// A number that differs between processes.
     pub fn process_tag(&self) -> u64 {
         u64::from_str_radix(&self.run_id.as_str()[..15], 16).unwrap_or(0)
@@ -295,7 +270,7 @@ impl Data {
     /// The ID for a client of the plain port. Its high bits tell the nodes apart, and a double can still hold it.
     pub fn next_plain_id(&self) -> ClientId {
         const TAGS: u64 = 1 << 19;
-        ClientId(((TAGS + self.process_tag() % TAGS) << 32) + self.next_client_id().0)
+        ClientId(((TAGS + self.process_tag() % TAGS) << 32) + self.clients.next_id().0)
     }
 
     /// Sends mail to a network thread and wakes it.
@@ -310,18 +285,24 @@ impl Data {
 
     /// Asks the thread that owns a client to close it.
     pub fn condemn(&self, client: ClientId) {
-        let found = self.clients.lock().get(&client).cloned();
-        if let Some(found) = found {
+        if let Some(found) = self.clients.get(client) {
             found.condemn();
             self.mail(found.worker, Mail::Look(client));
         }
     }
 
+    /// Removes clients from the list, and lets their threads close them.
+    pub fn dismiss(&self, victims: Vec<ClientId>) {
+        for id in victims {
+            let Some(client) = self.clients.remove(id) else { continue };
+            self.mail(client.worker, Mail::Look(id));
+        }
+    }
+
     /// Sends mail to the thread of a client; does nothing if the client is gone.
     pub fn mail_client(&self, client: ClientId, mail: impl FnOnce(ClientId) -> Mail) {
-        let worker = self.clients.lock().get(&client).map(|client| client.worker);
-        if let Some(worker) = worker {
-            self.mail(worker, mail(client));
+        if let Some(found) = self.clients.get(client) {
+            self.mail(found.worker, mail(client));
         }
     }
 
@@ -409,7 +390,7 @@ impl Data {
         }
         self.replicas.traffic.reset();
         let of_clients =
-            [&self.connections, &self.rejected_connections, &self.evicted_clients, &self.scripts.cache.evicted];
+            [&self.clients.accepted, &self.clients.rejected, &self.clients.evicted, &self.scripts.cache.evicted];
         for count in of_clients.into_iter().chain([&self.replicas.overflows]) {
             count.store(0, Ordering::Relaxed);
         }
@@ -430,19 +411,9 @@ impl Data {
         (0..self.space.databases()).map(|number| self.space.len(Db(number as u16)) as u64).sum()
     }
 
-    /// The database that our primary's stream has selected.
-    pub fn stream_db(&self) -> Db {
-        Db(self.stream_db.load(Ordering::Relaxed))
-    }
-
-    pub fn set_stream_db(&self, db: Db) {
-        self.stream_db.store(db.0, Ordering::Relaxed);
-    }
-
     /// The state that clients of a replica see before its primary has answered.
     pub fn following(&self) -> Following {
         let config = self.config.load();
-        let (read_only, serves_stale) = (config.replication.read_only, config.replication.serve_stale_data);
         let published = self.published();
         // Only a primary that hands over becomes a replica while writes wait.
         let has_handed_over = published.handover;
@@ -451,18 +422,7 @@ impl Data {
             Role::Primary => has_handed_over.then(|| self.mono() + config.replication.relay_time),
             Role::Replica(before) => before.relays_until,
         };
-        let (link_up, has_history, gates_open) = (false, false, false);
-        Following {
-            read_only,
-            serves_stale,
-            link_up,
-            has_history,
-            is_stuck: false,
-            refuses: false,
-            has_handed_over,
-            relays_until,
-            gates_open,
-        }
+        Following { has_handed_over, relays_until, ..Following::new(&config) }
     }
 
     /// Lets a network thread apply our primary's stream. `early` contains the bytes that were already read.
@@ -501,7 +461,7 @@ impl Data {
             published.follow(config);
             if is_password_new {
                 let password = config.security.password.as_ref().map(quorate_config::Secret::reveal);
-                crate::data::clients::users::set_password(Arc::make_mut(&mut published.users), password);
+                crate::data::users::set_password(Arc::make_mut(&mut published.users), password);
             }
         });
         for listener in &*self.config_listeners.lock() {
@@ -520,21 +480,7 @@ impl Data {
 fn published_at_start(config: &Config) -> Published {
     let mut published = Published::of(config);
     if config.replication.primary.is_some() {
-        let replication = &config.replication;
-        let (read_only, serves_stale) = (replication.read_only, replication.serve_stale_data);
-        let (link_up, has_history, relays_until, gates_open) = (false, false, None, false);
-        let has_handed_over = false;
-        published.role = Role::Replica(Following {
-            read_only,
-            serves_stale,
-            link_up,
-            has_history,
-            is_stuck: false,
-            refuses: false,
-            has_handed_over,
-            relays_until,
-            gates_open,
-        });
+        published.role = Role::Replica(Following::new(config));
         published.settle();
     }
     published

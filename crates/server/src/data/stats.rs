@@ -4,6 +4,7 @@
 pub mod histogram;
 pub mod hot_keys;
 pub mod latency;
+pub mod progress;
 pub mod secrets;
 pub mod slot_load;
 pub mod slowlog;
@@ -16,8 +17,8 @@ use parking_lot::Mutex;
 use quorate_keyspace::Tally;
 use quorate_stdx::Mono;
 
-use crate::data::request::table::{Command, table};
 use crate::data::stats::histogram::Histogram;
+use crate::data::table::{Command, table};
 use crate::os::process::CPU_TIME_LASTS;
 
 /// The outcome of a command, for the statistics.
@@ -48,7 +49,7 @@ pub struct Statistics {
     commands: Box<[CommandStats]>,
     /// Number of error replies by error code.
     errors: Mutex<BTreeMap<String, u64>>,
-    /// Shows that the thread makes progress; see `data/network/progress.rs`.
+    /// Shows that the thread makes progress; see `data/stats/progress.rs`.
     pub steps: Tally,
     /// 1 while the thread waits for its clients, else 0.
     pub idles: Tally,

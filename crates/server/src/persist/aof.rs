@@ -46,7 +46,7 @@ use quorate_stdx::{Mono, Offset};
 
 use self::folder::Folder;
 use self::writer::Writer;
-use crate::data::clients::mail::Mail;
+use crate::data::mail::Mail;
 use crate::data::published::Role;
 use crate::data::replication::disk_marks::DiskMarks;
 use crate::data::replication::disk_watch::DiskCall;

@@ -40,7 +40,7 @@ pub fn point(storage: &Storage) -> Option<ReplicationPoint> {
     let selected = match storage.published().role {
         // A primary's next write begins with a SELECT if it needs one.
         Role::Primary => storage.replog.selected().unwrap_or_default(),
-        Role::Replica(_) => storage.stream_db(),
+        Role::Replica(_) => storage.stream.db(),
     };
     Some(ReplicationPoint { selected_db: u32::from(selected.0), id, offset })
 }

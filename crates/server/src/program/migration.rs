@@ -3,9 +3,9 @@
 use quorate_config::{Config, Meaning, directives};
 use quorate_operator::migration::Target;
 
-use crate::data::clients::users;
-use crate::data::request::table::table;
 use crate::data::scripts::functions;
+use crate::data::table::table;
+use crate::data::users;
 
 /// This program as the target of a migration.
 pub struct ThisServer;

@@ -14,14 +14,14 @@ use crate::control::acceptor::Acceptor;
 use crate::control::server::Server;
 use crate::control::shared_settings::Stored;
 use crate::data::clients::handoff::OBSERVERS;
-use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::Everyone;
-use crate::data::clients::users;
+use crate::data::mail::Mail;
 use crate::data::network::worker::Worker;
 use crate::data::published::Loading;
-use crate::data::request::table;
 use crate::data::state::{Data, WorkerHandle};
 use crate::data::stats::Statistics;
+use crate::data::table;
+use crate::data::users;
 use crate::os::allocator;
 use crate::os::clock::set_wall_offset;
 use crate::os::descriptors::{self, Process};
@@ -170,9 +170,8 @@ fn serve_in_place(options: &Options, config: Config, mut besides: Besides) -> an
     process::write_pid_file(&server.config.load());
     server.shared.restore(besides.shared);
     let (mut threads, only_poll) = start_workers(&server.data, threads, seed)?;
-    threads.push(crate::data::memory::upkeep::start(&server.data, !seed).context("can't start the upkeep thread")?);
-    threads
-        .push(crate::data::memory::upkeep::start_reclaiming(&server.data).context("can't start the freeing thread")?);
+    threads.push(crate::data::upkeep::start(&server.data, !seed).context("can't start the upkeep thread")?);
+    threads.push(crate::data::upkeep::start_reclaiming(&server.data).context("can't start the freeing thread")?);
     threads.push(crate::data::memory::defrag::start(&server.data).context("can't start the defragmenting thread")?);
     threads.push(persist::saver::start(&server.storage).context("can't start the saving thread")?);
     threads.push(
@@ -182,7 +181,7 @@ fn serve_in_place(options: &Options, config: Config, mut besides: Besides) -> an
     threads.push(persist::aof::syncer::start(&server.storage).context("can't start the syncing thread")?);
     threads.push(persist::aof::rewriter::start(&server.storage).context("can't start the rewriting thread")?);
     server.memory.sample(&server.trackers);
-    server.memory_at_start.store(server.memory.used(), Ordering::Relaxed);
+    server.memory.at_start.store(server.memory.used(), Ordering::Relaxed);
     crate::program::metrics::of_server(&server)?;
     crate::program::dashboard::start(&server.config.load())?;
     say_hello(&server);

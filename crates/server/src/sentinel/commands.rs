@@ -21,7 +21,7 @@ use super::clients::Client;
 use super::shell::Shell;
 use super::users::catalog;
 use crate::data::request::gates;
-use crate::data::request::table::table;
+use crate::data::table::table;
 
 /// A request, and the state that it can access.
 struct Cx<'a> {

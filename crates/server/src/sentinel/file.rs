@@ -11,7 +11,7 @@ use quorate_sentinel::settings::Periods;
 
 use super::shell::Mail;
 use super::users::terms;
-use crate::data::clients::users::KeptLines;
+use crate::data::users::KeptLines;
 use crate::os::log;
 use crate::os::process::plain;
 use crate::os::writer::Writer;

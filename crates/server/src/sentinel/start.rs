@@ -106,8 +106,7 @@ fn serve_in_place(
     lines: &[Kept],
     saved: Saved,
 ) -> anyhow::Result<()> {
-    let users =
-        crate::data::clients::users::configured(&config, lines, users::terms(&config)).map_err(anyhow::Error::msg)?;
+    let users = crate::data::users::configured(&config, lines, users::terms(&config)).map_err(anyhow::Error::msg)?;
     let file = options.file.clone().context("a Sentinel needs a configuration file")?;
     let tls = crate::program::start::contexts(&config)?;
     // Other Sentinels connect as we do, so announce the TLS port with `tls-replication`.

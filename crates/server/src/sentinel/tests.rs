@@ -13,7 +13,7 @@ use quorate_sentinel::{Addr, RunId};
 use quorate_stdx::{Rng, seeds};
 
 use super::users::terms;
-use crate::data::clients::users::{KeptLines, tests::change};
+use crate::data::users::{KeptLines, tests::change};
 
 const LINES: [&str; 12] = [
     "",
@@ -70,7 +70,7 @@ fn start(path: &Path) -> (Config, Saved, Users) {
     let loaded = quorate_config::load(Mode::Sentinel, &[Source::File(path.to_owned())]).unwrap();
     let lines: Vec<&[Vec<u8>]> = loaded.sentinel.iter().map(|kept| kept.arguments.as_slice()).collect();
     let saved = saved::parse(&lines, &Periods::default()).unwrap();
-    let users = crate::data::clients::users::configured(&loaded.config, &loaded.users, terms(&loaded.config)).unwrap();
+    let users = crate::data::users::configured(&loaded.config, &loaded.users, terms(&loaded.config)).unwrap();
     (loaded.config, saved, users)
 }
 

@@ -9,8 +9,9 @@ use quorate_config::Config;
 use quorate_config::shared::Subject;
 
 use crate::admin::shared_settings::share;
-use crate::data::clients::users;
 use crate::data::request::call::Cx;
+use crate::data::request::user_changes;
+use crate::data::users;
 use crate::os::log;
 use crate::os::process::plain;
 
@@ -24,10 +25,10 @@ fn error(parts: &[&[u8]]) -> CommandError {
     CommandError::Bytes(parts.concat())
 }
 
-/// Puts other users in force; see [`users::put_in_force`].
+/// Puts other users in force; see [`user_changes::put_in_force`].
 fn put_in_force(cx: &mut Cx<'_, '_>, users: Users) {
     let (data, own) = (cx.data, cx.client.id);
-    users::put_in_force(data, &mut cx.everyone(), own, users);
+    user_changes::put_in_force(data, &mut cx.everyone(), own, users);
 }
 
 pub(super) fn setuser(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {

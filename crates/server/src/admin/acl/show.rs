@@ -7,7 +7,7 @@ use quorate_resp::ReplyWriter;
 use crate::data::request::call::Cx;
 use crate::data::request::dispatch::{bad_subcommand, resolve};
 use crate::data::request::guard;
-use crate::data::request::table::table;
+use crate::data::table::table;
 use crate::os::clock::unix_now;
 
 /// Number of entries that ACL LOG returns by default.

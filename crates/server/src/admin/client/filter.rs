@@ -180,7 +180,7 @@ impl<'a> Property<'a> {
                 let flags = shown("flags");
                 wanted.iter().all(|letter| flags.as_bytes().contains(letter))
             }
-            Property::Capabilities(wanted) => wanted.is_empty() || session.redirect,
+            Property::Capabilities(wanted) => wanted.is_empty() || session.routing.redirect,
             Property::Database(db) => session.db == db,
             Property::Age(seconds) => now.mono.since(session.since).as_secs() >= seconds,
             Property::Idle(seconds) => shown("idle").parse::<u64>().is_ok_and(|idle| idle >= seconds),

@@ -7,7 +7,6 @@ use quorate_commands::{Args, CommandError, Outcome};
 use super::filter::{Filter, INVALID_ID};
 use crate::data::clients::client::{Client, ClientId, Closing, Session};
 use crate::data::clients::client_list::describe;
-use crate::data::clients::users;
 use crate::data::request::call::Cx;
 
 /// Calls `work` for each connection to which `filter` applies, in the order of their IDs. The calling thread has
@@ -16,7 +15,7 @@ fn each(cx: &mut Cx<'_, '_>, filter: &Filter<'_>, mut work: impl FnMut(&Arc<Clie
     let (now, is_plain) = (cx.now, cx.session.plain.is_some());
     // A Sentinel closes clients so that they look for the new primary. Those of the plain port need not.
     let sees_fronts = is_plain || !cx.session.observes;
-    let clients: Vec<Arc<Client>> = cx.data.clients.lock().values().cloned().collect();
+    let clients = cx.data.clients.all();
     let mut everyone = cx.everyone();
     for client in clients {
         let mut session = everyone.session(&client);
@@ -81,6 +80,6 @@ fn end(cx: &mut Cx<'_, '_>, filter: &Filter<'_>, spares_me: bool) -> usize {
         }
     });
     // They leave all lists now, before their threads close them.
-    users::dismiss(cx.data, victims);
+    cx.data.dismiss(victims);
     killed
 }

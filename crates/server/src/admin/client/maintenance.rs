@@ -3,7 +3,7 @@
 use quorate_commands::{Args, Arity, CommandError, Outcome, Spec};
 use quorate_resp::Protocol;
 
-use crate::data::push::maintenance::Endpoint;
+use crate::data::clients::client::Endpoint;
 use crate::data::request::call::Cx;
 
 pub(super) static MAINT_NOTIFICATIONS: Spec =

@@ -4,7 +4,7 @@ use quorate_commands::{Args, CommandError, Outcome};
 use quorate_stdx::UnixMs;
 
 use crate::data::clients::client::{ClientId, Session};
-use crate::data::clients::mail::Mail;
+use crate::data::mail::Mail;
 use crate::data::published::Pause;
 use crate::data::request::call::Cx;
 use crate::os::clock::unix_now;
@@ -56,7 +56,7 @@ pub(super) fn unblock(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// The guest that waits on this node for a client of a plain port.
 fn blocked_guest(cx: &mut Cx<'_, '_>, front: ClientId) -> Option<ClientId> {
-    let clients: Vec<_> = cx.data.clients.lock().values().cloned().collect();
+    let clients = cx.data.clients.all();
     let mut everyone = cx.everyone();
     let waits =
         |session: &Session| session.blocked.is_some() && session.guest().is_some_and(|guest| guest.front == front.0);

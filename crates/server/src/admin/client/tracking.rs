@@ -3,8 +3,9 @@
 use quorate_commands::{Args, CommandError, Outcome};
 
 use crate::data::clients::client::ClientId;
-use crate::data::push::prefixes::Prefixes;
-use crate::data::push::tracking::{Mode, Tracking, end, redirect};
+use crate::data::clients::prefixes::Prefixes;
+use crate::data::clients::tracking::{Mode, Tracking, redirect};
+use crate::data::push::tracking::end;
 use crate::data::request::call::{Access, After, Cx};
 
 /// The options of CLIENT TRACKING.
@@ -31,7 +32,7 @@ impl Options {
                 }
                 let id = ClientId(args.int(at)? as u64);
                 // The client must exist now. It may still disconnect later.
-                if !cx.data.clients.lock().contains_key(&id) {
+                if cx.data.clients.get(id).is_none() {
                     return Err(CommandError::text("ERR The client ID you want redirect to does not exist"));
                 }
                 options.redirect = Some(id);

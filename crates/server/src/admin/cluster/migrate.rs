@@ -122,7 +122,7 @@ pub(super) fn sync(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Ok(());
     }
     if args.is(2, "mark") && args.len() == 3 {
-        if cx.session.import.is_none() {
+        if cx.session.routing.import.is_none() {
             return Err(error("There is no such migration"));
         }
         cx.reply().ok();
@@ -160,14 +160,14 @@ fn establish(cx: &mut Cx<'_, '_>, id: TransferId, from: NodeId, slots: Slots) ->
     drop(view);
     give(cx, Order::ImportSlots { id, from, slots, is_empty })?;
     cx.session.kind = Kind::Importer;
-    cx.session.import = Some(id);
+    cx.session.routing.import = Some(id);
     cx.session.replies = ReplyMode::Off;
     Ok(())
 }
 
 /// Claims the slots. On success there is no reply: the whole cluster hears of it when the claim is on disk.
 fn take(cx: &mut Cx<'_, '_>, id: TransferId, epoch: Epoch) -> Outcome {
-    if cx.session.import != Some(id) {
+    if cx.session.routing.import != Some(id) {
         return Err(error("There is no such migration"));
     }
     match node(cx.server())?.order_later(cx.server(), Order::Granted { id, epoch }) {

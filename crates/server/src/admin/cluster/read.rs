@@ -14,7 +14,7 @@ use crate::control::cluster::Node;
 use crate::control::server::Server;
 use crate::data::clients::client::{Peer, Session};
 use crate::data::request::call::Cx;
-use crate::data::request::route::Routing;
+use crate::data::routing::Routing;
 
 pub(super) fn my_id(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let id = node(cx.server())?.look(|machine| machine.id());
@@ -37,7 +37,7 @@ pub(super) fn key_slot(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 /// Lets the reply wait for replicas. A primary that has never had a replica has accepted no write, and tools must be able to
 /// see that it is empty.
 fn note_keys_shown(cx: &mut Cx<'_, '_>) {
-    cx.session.shows_data |= cx.data.commit_point.closed() != Some(quorate_syncset::Closed::NeedsReplica);
+    cx.session.durability.shows_data |= cx.data.commit_point.closed() != Some(quorate_syncset::Closed::NeedsReplica);
 }
 
 pub(super) fn count_keys(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -187,7 +187,7 @@ fn routing(server: &Server) -> Result<std::sync::Arc<Routing>, CommandError> {
 
 fn reach(routing: &Routing, session: &Session) -> Reach {
     let uses_ipv6 = matches!(&session.peer, Peer::Inet { remote, .. } if remote.ip().to_canonical().is_ipv6());
-    Reach { uses_tls: session.socket.is_encrypted(), uses_ipv6, otherwise: routing.speaks_otherwise(session) }
+    Reach { uses_tls: session.socket.is_encrypted(), uses_ipv6, otherwise: routing.speaks_otherwise(&session.socket) }
 }
 
 /// The address of a node for a client; empty if unknown.

@@ -180,7 +180,7 @@ impl Argument {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::request::table::{Command, table};
+    use crate::data::table::{Command, table};
     use quorate_commands::{Arity, Run};
 
     #[test]

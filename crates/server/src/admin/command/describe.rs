@@ -5,7 +5,7 @@ use quorate_resp::{Protocol, ReplyWriter};
 
 use super::arguments;
 use crate::data::request::route;
-use crate::data::request::table::Command;
+use crate::data::table::Command;
 
 /// The names of flags in COMMAND's replies.
 static WORDS: [(Flags, &str); 19] = [
@@ -261,7 +261,7 @@ pub(crate) fn documentation(reply: &mut ReplyWriter<'_>, name: &str, spec: &Spec
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::request::table::table;
+    use crate::data::table::table;
 
     #[test]
     fn clients_learn_where_shard_channels_and_the_keys_of_migrate_are() {

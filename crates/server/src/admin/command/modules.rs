@@ -4,7 +4,7 @@ use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Sp
 
 use crate::admin::help::reply_help;
 use crate::data::request::call::Cx;
-use crate::data::request::table::ServerRun;
+use crate::data::request::call::functions::ServerRun;
 
 const LISTING: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT);
 const CHANGING: Flags = LISTING.and(Flags::NO_ASYNC_LOADING);

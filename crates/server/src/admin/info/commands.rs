@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::{Lines, Subject};
-use crate::data::request::table::{Command, table};
 use crate::data::stats::CommandStats;
 use crate::data::stats::histogram::Sum;
+use crate::data::table::{Command, table};
 
 /// Every command and subcommand that can be run.
 fn all_commands() -> impl Iterator<Item = &'static Command> {

@@ -18,7 +18,7 @@ pub(super) fn memory(lines: &mut Lines, subject: &Subject<'_>) {
     let peak = server.memory.peak().max(used);
     let clients = subject.sum(|stats| stats.gauges.client_bytes.get()).max(0) as u64;
     let replog = server.replog.heap_bytes() as u64;
-    let startup = server.memory_at_start.load(Ordering::Relaxed);
+    let startup = server.memory.at_start.load(Ordering::Relaxed);
     let overhead = (startup + clients + replog).min(used);
     lines.section("Memory");
     lines.bytes("used_memory", used);

@@ -133,7 +133,7 @@ pub(super) fn clients(lines: &mut Lines, subject: &Subject<'_>) {
     let server = subject.server;
     let replicas = server.replicas.all().len();
     let guests = subject.sum(|stats| stats.gateway.guests.get()) as usize;
-    let connected = server.clients.lock().len().saturating_sub(replicas + guests);
+    let connected = server.clients.count().saturating_sub(replicas + guests);
     let largest = |pick: fn(&crate::data::stats::Gauges) -> &quorate_keyspace::Tally| {
         let workers = server.workers.get().into_iter().flatten();
         workers.map(|worker| pick(&worker.stats.gauges).get()).max().unwrap_or(0)

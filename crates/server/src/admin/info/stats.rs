@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use super::parts::Decimal;
 use super::{Lines, Subject};
 use crate::control::server::Server;
-use crate::data::push::pubsub::Kind;
+use crate::data::clients::subscriptions::Kind;
 
 pub(super) fn stats(lines: &mut Lines, subject: &Subject<'_>) {
     let server = subject.server;
@@ -67,7 +67,7 @@ fn network(lines: &mut Lines, subject: &Subject<'_>) {
     let [received_now, sent_now] = traffic.a_second.each_ref().map(|count| count.load(Ordering::Relaxed));
     let received_by_all = subject.sum(|stats| stats.gauges.bytes_in_a_second.get()) + received_now;
     let sent_by_all = subject.sum(|stats| stats.gauges.bytes_out_a_second.get()) + sent_now;
-    lines.field("total_connections_received", server.connections.load(Ordering::Relaxed));
+    lines.field("total_connections_received", server.clients.accepted.load(Ordering::Relaxed));
     lines.field("total_commands_processed", subject.sum(|stats| stats.processed.get()));
     lines.field("instantaneous_ops_per_sec", subject.sum(|stats| stats.gauges.commands_a_second.get()));
     lines.field("total_net_input_bytes", subject.sum(|stats| stats.bytes_in.get()) + received);
@@ -78,7 +78,7 @@ fn network(lines: &mut Lines, subject: &Subject<'_>) {
     lines.field("instantaneous_output_kbps", kilobytes(sent_by_all));
     lines.field("instantaneous_input_repl_kbps", kilobytes(received_now));
     lines.field("instantaneous_output_repl_kbps", kilobytes(sent_now));
-    lines.field("rejected_connections", server.rejected_connections.load(Ordering::Relaxed));
+    lines.field("rejected_connections", server.clients.rejected.load(Ordering::Relaxed));
 }
 
 /// Formats a number of bytes in units of 1024.
@@ -97,7 +97,7 @@ fn keys(lines: &mut Lines, server: &Arc<Server>) {
     lines.field("expired_time_cap_reached_count", server.expiry.cut_short.load(Ordering::Relaxed));
     lines.field("expire_cycle_cpu_milliseconds", server.expiry.nanos.load(Ordering::Relaxed) / 1_000_000);
     lines.field("evicted_keys", evicted);
-    lines.field("evicted_clients", server.evicted_clients.load(Ordering::Relaxed));
+    lines.field("evicted_clients", server.clients.evicted.load(Ordering::Relaxed));
     lines.field("evicted_scripts", server.scripts.cache.evicted.load(Ordering::Relaxed));
     lines.field("total_eviction_exceeded_time", exceeded.as_millis());
     lines.field("current_eviction_exceeded_time", exceeded_now.as_millis());

@@ -13,8 +13,9 @@ use crate::admin::cluster::remove_keys;
 use crate::data::journal;
 use crate::data::request::call::{Cx, End, Job, gather, gather_effects, gather_notices, log_total, run_data};
 use crate::data::request::nested::run_nested;
-use crate::data::request::table::Runner;
-use crate::data::request::{blocked, dispatch, gates};
+use crate::data::request::{dispatch, gates};
+use crate::data::table::Runner;
+use crate::data::waiters;
 
 const CHANGED: CommandError = CommandError::text("TRYAGAIN The slots have another owner or position");
 
@@ -124,7 +125,7 @@ fn reach(cx: &mut Cx<'_, '_>, slots: Slots, position: Option<Position>) {
         cx.local.stats.dirty.add(1);
         cx.data.publish(|_| {});
         // A blocked client would take the elements that the journal brings.
-        blocked::redirect(cx.data, |_, _| is_standby.then_some(gates::STANDBY));
+        waiters::redirect(cx.data, |_, _| is_standby.then_some(gates::STANDBY));
     }
 }
 

@@ -12,7 +12,7 @@ use quorate_formats::rdb::Version;
 use quorate_tls::Outgoing;
 
 use super::{Parcel, Request};
-use crate::data::request::migrations::{Connection, Migrations};
+use crate::data::migrations::{Connection, Migrations};
 use crate::os::dial;
 
 /// A connection to another server.

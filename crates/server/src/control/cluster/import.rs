@@ -15,7 +15,7 @@ use quorate_stdx::Mono;
 use super::Node;
 use crate::control::server::Server;
 use crate::data::clients::client::{ClientId, Closing, Kind, ReplyMode};
-use crate::data::clients::mail::Mail;
+use crate::data::mail::Mail;
 use crate::data::request::call::Cx;
 
 /// How often the source hears from us. It gives up after its `repl-timeout`.
@@ -41,7 +41,7 @@ pub fn sync(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Option<Outcome> {
     if answer.is_none() && !is("failover-granted") {
         return None;
     }
-    let Some(id) = cx.session.import else { return Some(Err(error("There is no such migration"))) };
+    let Some(id) = cx.session.routing.import else { return Some(Err(error("There is no such migration"))) };
     let Some(answer) = answer else { return Some(take(cx, id)) };
     if is("snapshot-eof") {
         // The writes that follow the copy begin in database 0, without a SELECT.
@@ -119,7 +119,7 @@ fn establish(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(error(why));
     }
     cx.session.kind = Kind::Importer;
-    cx.session.import = Some(id);
+    cx.session.routing.import = Some(id);
     cx.session.replies = ReplyMode::Off;
     cx.reply().ok();
     Ok(())

@@ -12,7 +12,7 @@ use quorate_replication::{Input, primary};
 
 use super::Node;
 use crate::control::server::Server;
-use crate::data::clients::mail::Mail;
+use crate::data::mail::Mail;
 
 /// Adopts the machine's decision. This never releases writes.
 pub(super) fn follow(fence: &WriteFence, machine: &Cluster) {

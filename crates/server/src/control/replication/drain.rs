@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::data::clients::mail::Mail;
+use crate::data::mail::Mail;
 use crate::data::state::Data;
 
 /// Interval between two looks at the network threads. Clients wait meanwhile.

@@ -8,7 +8,7 @@ use quorate_replication::lease::{Input, Lease, Output, Standing, Timer};
 use quorate_stdx::{Machine, Mono};
 
 use crate::control::server::Server;
-use crate::data::clients::mail::Mail;
+use crate::data::mail::Mail;
 use crate::data::state::Data;
 use crate::os::log;
 

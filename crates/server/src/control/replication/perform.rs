@@ -13,8 +13,8 @@ use super::Inner;
 use super::upstream::{self, Go};
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
-use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::Everyone;
+use crate::data::mail::Mail;
 use crate::data::published::Role as PublishedRole;
 use crate::data::push::maintenance::Event as Planned;
 use crate::os::log;
@@ -49,7 +49,7 @@ impl Inner {
                 server.commit_point.on_new_log();
                 let tail = std::mem::take(&mut self.tail);
                 let backlog = server.config.load().replication.backlog_size;
-                server.replog.open_behind(at, server.stream_db(), tail.into_past(), backlog);
+                server.replog.open_behind(at, server.stream.db(), tail.into_past(), backlog);
                 server.aof.after_restart(server);
             }
             Output::CloseLog => {
@@ -105,7 +105,7 @@ impl Inner {
         server.own_expiries.clear();
         self.note_primary(server, role);
         if !leads {
-            crate::data::request::blocked::release_all(server);
+            crate::data::waiters::release_all(server);
         }
     }
 
@@ -214,7 +214,7 @@ impl Inner {
                 server.mail_client(ClientId(id.0), |client| Mail::Repeat { client, request });
                 return;
             }
-            WaitEnd::RoleChanged => crate::data::request::blocked::UNBLOCKED.to_vec(),
+            WaitEnd::RoleChanged => crate::data::waiters::UNBLOCKED.to_vec(),
             WaitEnd::NoFile => {
                 b"-ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.\r\n".to_vec()
             }
@@ -292,7 +292,7 @@ impl Inner {
 /// Records that our primary's stream starts or ends now. At this moment we hold its data, however briefly the stream
 /// has flowed.
 fn note_streaming(server: &Server) {
-    server.streamed_at.fetch_max(server.mono().0.max(1), Ordering::Relaxed);
+    server.stream.changed_at.fetch_max(server.mono().0.max(1), Ordering::Relaxed);
 }
 
 fn announce(server: &Server, event: &Event) {

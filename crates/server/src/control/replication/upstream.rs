@@ -1,5 +1,5 @@
 //! The link to our primary until its stream flows: a thread connects, reads lines, receives a snapshot and loads it.
-//! Then a network thread gets the socket and applies the stream as it runs any client's requests (`data/replication/stream.rs`),
+//! Then a network thread gets the socket and applies the stream as it runs any client's requests (`data/request/stream.rs`),
 //! and this thread ends.
 //!
 //! ```text
@@ -33,10 +33,10 @@ use super::clock;
 use crate::control::server::Server;
 use crate::data::clients::client::{Closing, Socket};
 use crate::data::clients::handoff::UpstreamHandle;
-use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::Everyone;
+use crate::data::mail::Mail;
 use crate::data::published::Loading;
-use crate::data::replication::stream;
+use crate::data::request::stream;
 use crate::data::stats::Traffic;
 use crate::os::clock::unix_now;
 use crate::os::{allocator, log, process};
@@ -360,7 +360,7 @@ fn synchronise(
     };
     let Some(loaded) = loaded else { return Ok(false) };
     server.took_over(&loaded);
-    server.set_stream_db(Db(loaded.stream_db));
+    server.stream.select(Db(loaded.stream_db));
     tell(
         server,
         replica::Input::Loaded { link: job.upstream.link, has_keys: loaded.keys > 0, lineage: loaded.lineage },

@@ -14,7 +14,7 @@ use quorate_config::{Change, Conditions, Config, Loaded, Mode, Source, replace};
 
 use super::{State, set_directives, set_users, value_of};
 use crate::control::server::Server;
-use crate::data::clients::users;
+use crate::data::users;
 use crate::os::log;
 use crate::os::process::plain;
 

@@ -19,8 +19,8 @@ use quorate_console::{Login, StepDown};
 use quorate_replication::lease::Standing;
 
 use crate::control::server::Server;
-use crate::data::clients::mail::Mail;
 use crate::data::forward::login::Credentials;
+use crate::data::mail::Mail;
 use crate::data::published::{Loading, Role};
 use crate::os::log;
 use crate::os::process;

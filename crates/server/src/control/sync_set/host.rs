@@ -19,8 +19,8 @@ use super::voters::Voters;
 use crate::control::replication::settings;
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
-use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::Everyone;
+use crate::data::mail::Mail;
 use crate::data::replication::replicas::Link;
 use crate::os::log;
 

@@ -18,7 +18,7 @@ use super::links::Purpose;
 use super::query::{Key, Message, Version, Wait, borrowed, error_reply, number_of};
 use super::runner::exec;
 use super::work::{Attempt, Product, Work};
-use crate::data::clients::mail::Mail;
+use crate::data::mail::Mail;
 use crate::data::txn::{JobKind, Spanned};
 
 /// The interval at which a waiting request renews its wait. That finds new owners, and clients that are gone.

@@ -20,8 +20,8 @@ use super::runner::{Results, Runners};
 use super::sequence::Sequence;
 use super::store::Store;
 use super::work::{Attempt, Product, Work};
-use crate::data::clients::mail::Mail;
 use crate::data::forward::topology::address_of;
+use crate::data::mail::Mail;
 use crate::data::txn::{self, DRIVER, Event, Inbox, Postponed, Turn, slot_of};
 use crate::persist::Storage;
 

@@ -27,9 +27,9 @@ use crate::data::clients::sessions::Private;
 use crate::data::published::{Published, Role};
 use crate::data::request::call::{Access, Cx, Local};
 use crate::data::request::nested::run_nested;
-use crate::data::request::table::table;
 use crate::data::state::Data;
 use crate::data::stats::Verdict;
+use crate::data::table::table;
 use crate::data::txn::{DRIVER, Inbox, Job, JobKind, RUNNERS};
 
 struct Task {
@@ -164,7 +164,7 @@ impl Runner {
     }
 }
 
-pub(super) fn exec() -> &'static crate::data::request::table::Command {
+pub(super) fn exec() -> &'static crate::data::table::Command {
     table().by_own_name("exec")
 }
 

@@ -13,7 +13,7 @@ use quorate_route::Reads;
 use quorate_txn::Query;
 
 use super::query::{Action, Answer, Gate, Key, MALFORMED, REPLY_TOO_LONG, Step, Version, Write, borrowed, error_reply};
-use crate::data::request::table::{Command, Runner};
+use crate::data::table::{Command, Runner};
 use crate::data::txn::{Call, Watched};
 
 /// Most keys of one request that the balance learns of.

@@ -1,7 +1,6 @@
 //! The state of a client: its socket, its buffers and everything that its earlier commands have set. `sessions.rs`
 //! decides which thread may use it.
 
-use std::collections::HashSet;
 use std::io::{ErrorKind, Write};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,22 +11,22 @@ use quorate_acl::User;
 use quorate_cluster::TransferId;
 use quorate_commands::Spec;
 use quorate_keyspace::{Db, SlotSet, Ticket, WatchFlag};
-use quorate_replication::{Introduction, LinkId};
+use quorate_replication::Introduction;
 use quorate_resp::{Lent, Protocol, ReplyWriter, RequestParser};
 use quorate_stdx::{Mono, Offset};
 
+use crate::data::clients::durability::Durability;
 pub use crate::data::clients::id::ClientId;
 use crate::data::clients::permit::ConnectionPermit;
+use crate::data::clients::plain::{Front, Guest, Plain};
 use crate::data::clients::relay_state::RelayState;
 use crate::data::clients::sessions::{Owner, SessionCell};
+use crate::data::clients::subscriptions::{self, Subscriptions};
+use crate::data::clients::tracking::Tracking;
 use crate::data::clients::transaction::Transaction;
-use crate::data::forward::state::{Front, Guest, Plain};
+use crate::data::clients::upstream::Upstream;
 use crate::data::published::Published;
-use crate::data::push::maintenance::Endpoint;
-use crate::data::push::tracking::Tracking;
-use crate::data::replication::apply_buffer::ApplyBuffer;
-use crate::data::replication::commit_point::Held;
-use crate::data::request::table::Command;
+use crate::data::table::Command;
 pub use crate::os::socket::Socket;
 
 /// Overhead of a subscribed or watched name in the lists of the server and of the client, bytes.
@@ -210,30 +209,45 @@ pub struct Traffic {
     pub served_at: Mono,
 }
 
+/// The kind of address that a client wants in MOVING (`moving-endpoint-type`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Endpoint {
+    Ip,
+    Name,
+    /// No address: the client connects again as it did before.
+    None,
+}
+
+impl Endpoint {
+    /// Parses the value of `moving-endpoint-type`. There is no separate address for external clients.
+    pub fn named(word: &[u8]) -> Option<Endpoint> {
+        match word.to_ascii_lowercase().as_slice() {
+            b"internal-ip" | b"external-ip" => Some(Endpoint::Ip),
+            b"internal-fqdn" | b"external-fqdn" => Some(Endpoint::Name),
+            b"none" => Some(Endpoint::None),
+            _ => None,
+        }
+    }
+}
+
+/// How a client wants to be routed.
+#[derive(Default)]
+pub struct RoutingState {
+    /// Set by READONLY, in a cluster.
+    pub readonly: bool,
+    /// Set by ASKING, in a cluster; holds for the next request.
+    pub asking: bool,
+    /// The slot migration that a connection of kind [`Kind::Importer`] serves.
+    pub import: Option<TransferId>,
+    /// Set by CLIENT CAPA redirect.
+    pub redirect: bool,
+}
+
 /// Set by CLIENT SETINFO.
 #[derive(Default)]
 pub struct ClientLibrary {
     pub name: Vec<u8>,
     pub version: Vec<u8>,
-}
-
-/// The state that only the connection to our primary has.
-pub struct Upstream {
-    /// ID of the link in the replication machine.
-    pub link: LinkId,
-    /// Requests of an incomplete transaction. They enter the replication log together with the rest, because a broken
-    /// link resumes at the log's end.
-    pub held: Vec<u8>,
-    /// Offsets of the SELECT requests in `held`.
-    pub selects: Vec<usize>,
-    /// When the replication machine last heard that the primary is alive.
-    pub noted_at: Mono,
-    /// Bytes of the stream that were read and not applied yet.
-    pub unapplied: ApplyBuffer,
-    /// The primary has closed the connection: no more bytes come.
-    pub ended: bool,
-    /// The last offset that was acknowledged for `sync-replication`.
-    pub acked: Offset,
 }
 
 pub struct Session {
@@ -261,23 +275,7 @@ pub struct Session {
     /// The socket is full; epoll reports when it takes more.
     pub write_blocked: bool,
     pub excess: Excess,
-    /// What its replies wait for.
-    pub held: Option<Held>,
-    /// Its unsent replies may show data, or confirm a change.
-    pub shows_data: bool,
-    /// One of its unsent replies is about a change of this session.
-    pub has_changed: bool,
-    /// The output up to this value of `bytes_out` may be sent. It is kept up to date only while replies may be held back.
-    pub cleared: u64,
-    /// Its MIGRATE waits for a commit until then.
-    pub export_deadline: Option<Mono>,
-    /// Whether its replies wait for replicas (CLIENT SYNC-REPLICATION); `None` does as the directive says.
-    pub waits: Option<bool>,
-    /// Whether unsent replies from before its last choice wait for replicas all the same. They wait for the disk in any case.
-    /// `None` if none of them may show data.
-    pub still_waits: Option<bool>,
-    /// Number of changes of our role when it connected or last got data (`CommitPoint::may_serve`).
-    pub roles: u64,
+    pub durability: Durability,
     /// The client has closed its side, which no further event will report. Its input and its socket may hold requests to run.
     pub has_ended: bool,
     /// Set when the connection is to end.
@@ -310,14 +308,7 @@ pub struct Session {
     pub tracking: Option<Box<Tracking>>,
     /// Bytes by which `out` has grown for invalidation messages that were not sent yet.
     pub stale_bytes: usize,
-    /// Subscriptions by SUBSCRIBE.
-    pub channels: HashSet<Box<[u8]>>,
-    /// Subscriptions by PSUBSCRIBE.
-    pub patterns: HashSet<Box<[u8]>>,
-    /// Subscriptions by SSUBSCRIBE.
-    pub shard_channels: HashSet<Box<[u8]>>,
-    /// Bytes of the names in these three sets.
-    pub subscribed_bytes: usize,
+    pub subscriptions: Subscriptions,
     /// The description that a replica gives of itself (REPLCONF).
     pub introduction: Option<Box<Introduction>>,
     /// Set for connections of kind [`Kind::Primary`].
@@ -331,14 +322,7 @@ pub struct Session {
     pub no_touch: bool,
     /// CLIENT IMPORT-SOURCE: with `import-mode`, it reads and changes keys whose time has passed.
     pub is_import_source: bool,
-    /// Set by READONLY, in a cluster.
-    pub readonly: bool,
-    /// Set by ASKING, in a cluster; holds for the next request.
-    pub asking: bool,
-    /// The slot migration that a connection of kind [`Kind::Importer`] serves.
-    pub import: Option<TransferId>,
-    /// Set by CLIENT CAPA redirect.
-    pub redirect: bool,
+    pub routing: RoutingState,
     /// Set by CLIENT MAINT_NOTIFICATIONS ON.
     pub maintenance: Option<Endpoint>,
     /// It was told to connect to another server (MOVING).
@@ -397,14 +381,7 @@ impl Session {
             queued_for_write: false,
             write_blocked: false,
             excess: Excess::None,
-            held: None,
-            shows_data: false,
-            has_changed: false,
-            cleared: 0,
-            export_deadline: None,
-            waits: None,
-            still_waits: None,
-            roles: 0,
+            durability: Durability::default(),
             has_ended: false,
             closing: None,
             protocol: Protocol::Resp2,
@@ -424,10 +401,7 @@ impl Session {
             blocked: None,
             tracking: None,
             stale_bytes: 0,
-            channels: HashSet::new(),
-            patterns: HashSet::new(),
-            shard_channels: HashSet::new(),
-            subscribed_bytes: 0,
+            subscriptions: Subscriptions::default(),
             introduction: None,
             upstream: None,
             written: Offset(0),
@@ -435,10 +409,7 @@ impl Session {
             no_evict: false,
             no_touch: false,
             is_import_source: false,
-            readonly: false,
-            asking: false,
-            import: None,
-            redirect: false,
+            routing: RoutingState::default(),
             maintenance: None,
             is_moving: false,
             relay: None,
@@ -472,13 +443,6 @@ impl Session {
     /// The words of the blocking request with which a client of the plain port waits elsewhere; none if it doesn't.
     pub fn awaited(&self) -> &[Vec<u8>] {
         self.front().filter(|front| front.is_blocked() || self.spanning.is_some()).map_or(&[], |front| &front.blocking)
-    }
-
-    /// Lets a client of the plain port stay after a change of our role, unless it has output from before. It reads no replica's keys.
-    pub fn outlast_role(&mut self, roles: u64) {
-        if !self.shows_data {
-            self.roles = roles;
-        }
     }
 
     /// Whether INFO counts it as blocked. A front doesn't count, because its guest does.
@@ -531,7 +495,7 @@ impl Session {
     /// Whether it has any subscription.
     #[inline]
     pub fn is_subscriber(&self) -> bool {
-        !(self.channels.is_empty() && self.patterns.is_empty() && self.shard_channels.is_empty())
+        !self.subscriptions.is_empty()
     }
 
     /// Number of keys that it watches.
@@ -548,7 +512,6 @@ impl Session {
     /// Bytes of memory that it takes (`tot-mem` of CLIENT LIST).
     pub fn heap_bytes(&self) -> usize {
         let entry = size_of::<Box<[u8]>>() + NAME_OVERHEAD;
-        let names = self.channels.len() + self.patterns.len() + self.shard_channels.len();
         let watched = self.watch.as_ref().map_or(0, |watch| watch.bytes + watch.keys.len() * (entry + size_of::<Db>()));
         size_of::<Session>()
             + allocated(self.input.capacity())
@@ -558,8 +521,8 @@ impl Session {
             + self.transaction.as_ref().map_or(0, |transaction| transaction.bytes)
             + watched
             + self.tracking.as_ref().map_or(0, |tracking| tracking.heap_bytes())
-            + self.subscribed_bytes
-            + names * entry
+            + self.subscriptions.name_bytes()
+            + self.subscriptions.len() * entry
     }
 
     /// Whether its requests may be found without the parser: the parser is not within a request, and the client is not
@@ -580,40 +543,22 @@ impl Session {
             && !self.is_subscriber()
     }
 
-    /// Whether its unsent replies wait for replicas. `by_default` is `sync-replication`.
-    #[inline]
-    pub fn awaits_replicas(&self, by_default: bool) -> bool {
-        self.shows_data && (self.still_waits == Some(true) || self.waits.unwrap_or(by_default))
-    }
-
-    /// Chooses whether its replies wait for replicas. Earlier requests of the same pipeline are answered as before.
-    pub fn choose_waits(&mut self, waits: Option<bool>, by_default: bool) {
-        if self.shows_data {
-            self.shows_data = self.awaits_replicas(by_default);
-            self.still_waits = Some(self.shows_data);
-        }
-        self.waits = waits;
-    }
-
     /// Records that all present output may be sent.
     pub fn clear_output(&mut self) {
-        self.cleared = self.traffic.bytes_out + self.pending() as u64;
-        (self.shows_data, self.still_waits, self.has_changed) = (false, None, false);
+        let cleared = self.traffic.bytes_out + self.pending() as u64;
+        self.durability.clear(cleared);
     }
 
     /// Removes the output that has come since [`Session::clear_output`], and returns it.
     pub fn take_uncleared(&mut self) -> Vec<u8> {
-        let cleared = (self.cleared.saturating_sub(self.traffic.bytes_out) as usize).min(self.pending());
+        let cleared = (self.durability.cleared.saturating_sub(self.traffic.bytes_out) as usize).min(self.pending());
         self.out.split_off(self.sent + cleared)
     }
 
     /// Whether it is a Sentinel's connection that gets no messages but hellos. These show no data.
     pub fn hears_only_hellos(&self) -> bool {
-        let is_hello = |channel: &[u8]| channel == quorate_sentinel::hello::CHANNEL.as_bytes();
-        self.observes
-            && self.patterns.is_empty()
-            && self.shard_channels.is_empty()
-            && self.channels.iter().all(|channel| is_hello(channel))
+        let hello = (subscriptions::Kind::Channel, quorate_sentinel::hello::CHANNEL.as_bytes());
+        self.observes && self.subscriptions.iter().all(|subscription| subscription == hello)
     }
 
     /// Bytes of output that were not sent yet.

@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering;
 use quorate_stdx::Now;
 
 use crate::data::clients::client::{Blocked, Client, Kind, Peer, Session};
-use crate::data::push::tracking::{self, Mode};
+use crate::data::clients::subscriptions;
+use crate::data::clients::tracking::{self, Mode};
 
 /// Whether `name` has only characters that CLIENT LIST can show.
 pub fn is_printable(name: &[u8]) -> bool {
@@ -47,9 +48,9 @@ pub fn describe(client: &Client, session: &Session, now: Now, under_way: usize) 
         now.mono.since(active_at).as_secs(),
         flags(session),
         session.db.0,
-        session.channels.len(),
-        session.patterns.len(),
-        session.shard_channels.len(),
+        session.subscriptions.of(subscriptions::Kind::Channel).len(),
+        session.subscriptions.of(subscriptions::Kind::Pattern).len(),
+        session.subscriptions.of(subscriptions::Kind::Shard).len(),
         session.watched_keys(),
         (session.input.len() - session.parser.parsed().min(session.input.len())) + under_way,
         session.input.capacity() - session.input.len(),
@@ -114,7 +115,7 @@ fn flags(session: &Session) -> String {
     if matches!(session.peer, Peer::Unix(_)) {
         flags.push('U');
     }
-    if session.readonly {
+    if session.routing.readonly {
         flags.push('r');
     }
     if session.no_evict {

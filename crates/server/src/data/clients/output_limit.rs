@@ -10,9 +10,9 @@ use quorate_stdx::Now;
 
 use crate::data::clients::client::{Client, Closing, Excess, Kind, Session};
 use crate::data::clients::client_list::describe;
+use crate::data::clients::registry::Registry;
 use crate::data::published::{OutputLimit, Published};
-use crate::data::request::call::Local;
-use crate::data::state::Data;
+use crate::data::stats::Statistics;
 use crate::os::log;
 
 /// Whether the limits for clients apply. Replicas, our primary and other nodes have limits of their own.
@@ -64,14 +64,21 @@ pub fn on_cut(session: &mut Session, kept: usize) {
 
 /// Counts and logs a client that is closed for its output.
 #[cold]
-pub fn report(data: &Data, local: &Local, client: &Client, session: &Session, now: Now) {
-    let (published, described) = (&local.published, describe(client, session, now, 0));
+pub fn report(
+    clients: &Registry,
+    published: &Published,
+    stats: &Statistics,
+    client: &Client,
+    session: &Session,
+    now: Now,
+) {
+    let described = describe(client, session, now, 0);
     let was_cut = session.closing == Some(Closing::Now);
     if was_cut && most_pending(published, session) < of_class(published, session).at_once(None) {
-        data.evicted_clients.fetch_add(1, Ordering::Relaxed);
+        clients.evicted.fetch_add(1, Ordering::Relaxed);
         log::notice(&format!("Evicting client: {described}"));
     } else {
-        local.stats.output_overflows.add(1);
+        stats.output_overflows.add(1);
         log::warning(&format!(
             "Client {described} scheduled to be closed ASAP for overcoming of output buffer limits."
         ));

@@ -24,10 +24,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
+use parking_lot::{ArcRwLockReadGuard, RawRwLock, RwLock};
 use quorate_keyspace::{Exclusive, Locker, Member};
 
 use crate::data::clients::client::{Client, ClientId, Session};
-use crate::data::scripts::StillBusy;
 
 /// Identifies the [`Presence`] that gives access to a client's session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -203,6 +203,20 @@ impl Neighbours<'_> {
         // thread has exclusive access. This thread uses only sessions that were lent, and the one that borrows this
         // token.
         (!cell.is_lent.load(Ordering::Relaxed)).then(|| unsafe { cell.get() })
+    }
+}
+
+/// Proof that a script is busy. The script's end waits until it is dropped.
+pub struct StillBusy {
+    _busy: ArcRwLockReadGuard<RawRwLock, usize>,
+}
+
+impl StillBusy {
+    /// `busy` is the number of busy scripts.
+    pub fn of(busy: &Arc<RwLock<usize>>) -> Option<StillBusy> {
+        // Don't queue behind a waiting writer: the thread of the busy script also serves its clients this way.
+        let busy = busy.read_arc_recursive();
+        (*busy > 0).then(|| StillBusy { _busy: busy })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use smallvec::SmallVec;
 
-use crate::data::request::table::Command;
+use crate::data::table::Command;
 
 /// A transaction between MULTI and EXEC or DISCARD.
 #[derive(Default)]

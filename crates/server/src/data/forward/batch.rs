@@ -10,11 +10,11 @@ use quorate_route::{Batch, End, Message, Policy, Stop};
 use quorate_scripting::ScriptId;
 
 use crate::data::clients::client::{Closing, ReplyMode, Session};
+use crate::data::clients::plain::{GuestHandle, Outcome, SentBatch, Task};
 use crate::data::forward::gateway::Gateway;
 use crate::data::forward::placement::{self, Placement, is_repeatable, policy};
-use crate::data::forward::state::{GuestHandle, Outcome, SentBatch, Task};
 use crate::data::request::dispatch::resolve;
-use crate::data::request::table::Command;
+use crate::data::table::Command;
 
 /// No further request joins a batch of this size, in bytes.
 pub(super) const BATCH_MAX: usize = 256 << 10;

@@ -6,10 +6,10 @@ use quorate_commands::Args;
 use quorate_resp::{Limits, Request, Requests};
 
 use crate::data::clients::client::Closing;
+use crate::data::clients::plain::Task;
 use crate::data::forward::batch::BATCH_MAX;
 use crate::data::forward::gateway::Gateway;
 use crate::data::forward::spanning;
-use crate::data::forward::state::Task;
 use crate::data::txn::{Call, JobKind, Spanned};
 
 /// Most requests of one transaction.

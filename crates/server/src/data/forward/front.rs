@@ -9,19 +9,19 @@ use quorate_route::{Needs, Policy, is_about_one_node};
 use quorate_scripting::ScriptId;
 
 use crate::data::clients::client::{Client, Excess, Kind, ReplyMode};
+use crate::data::clients::plain::{Outcome, Target, Task};
 use crate::data::forward::gateway::{self, Gateway};
 use crate::data::forward::links::Reach;
 use crate::data::forward::placement::{self, Placement, policy};
 use crate::data::forward::spanning;
-use crate::data::forward::state::{Outcome, Target, Task};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::data::request::call::Request;
 use crate::data::request::dispatch::{self, Step};
 use crate::data::request::gates;
 use crate::data::request::guard::{self, Refusal};
-use crate::data::request::table::{Command, table};
 use crate::data::scripts::cache::Retention;
+use crate::data::table::{Command, table};
 use crate::data::txn::intents::has_other_shards;
 
 const NOT_IN_MULTI: &str = "ERR This command goes to several nodes, so the plain port refuses it inside a transaction";
@@ -92,7 +92,7 @@ impl Worker {
                 && command.spec.arity.accepts(args.len())
                 && policy(data.is_clustered, command, args) == Policy::Keys
         })?;
-        session.outlast_role(data.commit_point.roles());
+        session.durability.outlast_role(data.commit_point.roles());
         Some(command)
     }
 

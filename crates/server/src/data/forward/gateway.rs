@@ -9,9 +9,10 @@ use quorate_route::{Batch, Message, Profile, Reads, Span, Topic};
 use quorate_stdx::Mono;
 
 use crate::data::clients::client::{Blocked, Client, Kind, ReplyMode, Session};
+use crate::data::clients::plain::{Attempt, Front, GuestHandle, Outcome, Plain, Target, Task};
+use crate::data::clients::subscriptions;
 use crate::data::forward::links::{Dialer, Links, OWN, Reach};
 use crate::data::forward::placement::basis;
-use crate::data::forward::state::{Attempt, Front, GuestHandle, Outcome, Plain, Target, Task};
 use crate::data::network::thread::Thread;
 use crate::data::push::tracking;
 use crate::data::request::call::Local;
@@ -50,7 +51,7 @@ pub(super) fn with<R>(thread: &mut Thread, client: &Client, work: impl FnOnce(&m
             if front.attempt.request != session.commands {
                 front.attempt = Attempt { request: session.commands, ..Attempt::default() };
             }
-            session.outlast_role(data.commit_point.roles());
+            session.durability.outlast_role(data.commit_point.roles());
             let dialer = Dialer { data, registry: net.poll.registry(), worker: net.index, now };
             Some(work(&mut Gateway { data, links, dialer, local, now, client, session: &mut session, front }))
         }
@@ -162,10 +163,10 @@ impl Gateway<'_> {
         }
         // The front itself is the listener on this node.
         if known.is_none() && link != OWN {
-            let Session { channels, patterns, shard_channels, kind, .. } = &*self.session;
-            let topics =
-                [(Topic::Channel, channels), (Topic::Pattern, patterns), (Topic::ShardChannel, shard_channels)];
-            for (topic, names) in topics.into_iter().filter(|(_, names)| !names.is_empty()) {
+            let Session { subscriptions, kind, .. } = &*self.session;
+            let names = subscriptions::Kind::ALL.map(|kind| subscriptions.of(kind));
+            let topics = [Topic::Channel, Topic::Pattern, Topic::ShardChannel].into_iter().zip(names);
+            for (topic, names) in topics.filter(|(_, names)| !names.is_empty()) {
                 let names = names.iter().map(|name| &**name).collect();
                 wire.send(guest.number, &Message::Listen { topic, is_on: true, names });
             }
@@ -214,7 +215,7 @@ impl Gateway<'_> {
             db: session.db.0,
             is_resp3: session.protocol == Protocol::Resp3,
             no_touch: session.no_touch,
-            waits: session.waits,
+            waits: session.durability.waits,
             caches: session.tracking.as_ref().is_some_and(|tracking| tracking.remembers()),
             watch: if session.watch.is_some() { self.front.watch } else { 0 },
             ..Batch::default()

@@ -8,11 +8,11 @@ use quorate_resp::encode_request;
 use quorate_route::{Answer, Batch, Coverage, End, Merge, Message, Needs, Policy, Stop};
 use quorate_stdx::Offset;
 
+use crate::data::clients::plain::{Gather, GatherKind, Listen, Outcome, Part, PartState, Target, Task};
 use crate::data::forward::gateway::Gateway;
 use crate::data::forward::links::{OWN, Reach};
 use crate::data::forward::placement::{Placement, leads};
-use crate::data::forward::state::{Gather, GatherKind, Listen, Outcome, Part, PartState, Target, Task};
-use crate::data::request::table::Command;
+use crate::data::table::Command;
 
 fn part(target: Target) -> Part {
     let node = match &target {

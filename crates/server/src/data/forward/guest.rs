@@ -18,24 +18,26 @@ use quorate_route::{Batch, End, Malformed, Message, Profile, Stop, Topic};
 use quorate_stdx::Offset;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Peer, Session, Socket};
+use crate::data::clients::plain::{Guest, Plain};
+use crate::data::clients::prefixes::Prefixes;
+use crate::data::clients::subscriptions;
+use crate::data::clients::tracking::{Mode, Tracking};
 use crate::data::clients::transaction::Transaction;
-use crate::data::clients::users;
 use crate::data::forward::batch::scripts_of;
 use crate::data::forward::placement::leads;
 use crate::data::forward::spanning;
-use crate::data::forward::state::{Guest, Plain};
 use crate::data::forward::topology::{address_of, followed};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::data::published::{Published, Role};
-use crate::data::push::prefixes::Prefixes;
 use crate::data::push::pubsub::{self, Listener};
-use crate::data::push::tracking::{self, Mode, Tracking};
+use crate::data::push::tracking;
 use crate::data::request::call::Access;
 use crate::data::request::dispatch::{self, Step};
-use crate::data::request::table::{Command, Runner};
 use crate::data::request::trial::is_here;
 use crate::data::state::Data;
+use crate::data::table::{Command, Runner};
+use crate::data::users;
 
 /// An empty output buffer of a guest keeps at most this much memory, in bytes. A client may have a guest on each shard.
 const KEPT: usize = 4 << 10;
@@ -222,7 +224,7 @@ impl Worker {
         let Thread { data, presence, net, .. } = &mut self.thread;
         let mut session = presence.session(&client);
         let has_run = session.input.is_empty() && session.blocked.is_none();
-        let is_flushed = session.pending() == 0 && session.held.is_none() && session.closing.is_none();
+        let is_flushed = session.pending() == 0 && session.durability.held.is_none() && session.closing.is_none();
         let db = session.db.0;
         let Some(guest) = session.guest_mut() else { return };
         if !guest.is_running || !is_flushed || !(has_run || guest.stop.is_some()) {
@@ -281,7 +283,7 @@ fn obstacle(data: &Data, published: &Published, session: &Session, command: &Com
         let has_left = watch.keys.iter().any(|(_, key, _)| !is_settled(Slot::of(key).index() as u16));
         watch.flag.fetch_or(has_left, Ordering::AcqRel);
     }
-    let may_lack = !guest.has_scripts && matches!(command.runner, Runner::Server(_));
+    let may_lack = !guest.has_scripts && matches!(command.runner, Runner::Server);
     (may_lack && !scripts_of(session, command, args).iter().all(|id| data.scripts.exists(id))).then_some(Stop::NoScript)
 }
 
@@ -309,21 +311,20 @@ fn listen(thread: &mut Thread, client: &Client, topic: Topic, is_on: bool, names
     let Some(guest) = session.guest_mut() else { return };
     guest.has_pushes = true;
     let kind = match topic {
-        Topic::Channel => pubsub::Kind::Channel,
-        Topic::Pattern => pubsub::Kind::Pattern,
-        Topic::ShardChannel => pubsub::Kind::Shard,
+        Topic::Channel => subscriptions::Kind::Channel,
+        Topic::Pattern => subscriptions::Kind::Pattern,
+        Topic::ShardChannel => subscriptions::Kind::Shard,
         Topic::Commands if std::mem::replace(&mut guest.is_monitor, true) => return,
         Topic::Commands => return data.monitors.add(listener),
     };
     let mut names: Vec<Box<[u8]>> = names.iter().map(|name| Box::from(*name)).collect();
     if names.is_empty() {
-        names.extend(pubsub::names(&mut session, kind).iter().cloned());
+        names.extend(session.subscriptions.of(kind).iter().cloned());
     }
     for name in names {
-        if is_on && pubsub::names(&mut session, kind).insert(name.clone()) {
-            session.subscribed_bytes += name.len();
-            data.pubsub.subscribe(kind, &name, listener);
-        } else if !is_on {
+        if is_on {
+            data.pubsub.subscribe(&mut session, kind, &name, listener);
+        } else {
             pubsub::leave(data, client.id, &mut session, kind, &name);
         }
     }
@@ -351,11 +352,11 @@ fn begin(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Result<(), 
     }
     session.db = Db(batch.db);
     session.protocol = if batch.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-    (session.no_touch, session.asking, session.active_at) = (batch.no_touch, batch.is_asking, now.mono);
+    (session.no_touch, session.routing.asking, session.active_at) = (batch.no_touch, batch.is_asking, now.mono);
     let written = if batch.written == u64::MAX { data.replog.end() } else { Offset(batch.written) };
     session.written = session.written.max(written);
-    if session.waits != batch.waits {
-        session.choose_waits(batch.waits, data.commit_point.is_on());
+    if session.durability.waits != batch.waits {
+        session.durability.choose_waits(batch.waits, data.commit_point.is_on());
         // The next sweep counts exactly.
         local.stats.gauges.cautious.add(i64::from(batch.waits == Some(true)));
     }

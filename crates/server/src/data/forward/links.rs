@@ -13,11 +13,11 @@ use quorate_route::{Address, Health, Liveness, Malformed, Message};
 use quorate_stdx::Mono;
 
 use crate::data::clients::client::ClientId;
-use crate::data::clients::mail::Mail;
+use crate::data::clients::plain::Target;
 use crate::data::forward::login::{Login, Next, Purpose};
-use crate::data::forward::state::Target;
 use crate::data::forward::topology::Topology;
 use crate::data::forward::wire::Wire;
+use crate::data::mail::Mail;
 use crate::data::state::Data;
 use crate::os::link::Link;
 use crate::os::{dial, log};

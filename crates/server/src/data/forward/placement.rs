@@ -10,12 +10,12 @@ use quorate_route::{Destination, Needs, Policy, destination, policy_of, slot_of_
 use quorate_values::parse_u64_leniently;
 
 use crate::data::clients::client::Session;
+use crate::data::clients::plain::Target;
 use crate::data::forward::gateway::Gateway;
-use crate::data::forward::state::Target;
 use crate::data::forward::topology::Basis;
 use crate::data::published::{Loading, Published, Role};
 use crate::data::request::route;
-use crate::data::request::table::{Command, Runner, table};
+use crate::data::table::{Command, Runner, table};
 use crate::data::txn::intents::has_other_shards;
 
 /// Subcommands of DEBUG whose argument is a key.
@@ -116,7 +116,7 @@ pub(super) fn needs(session: &Session, command: &Command, args: Args<'_>) -> Nee
         let all_shards = matches!(command.spec.split, Split::Shards(_))
             || matches!(policy(true, command, Args::new(&words)), Policy::ReadShards(_) | Policy::EachShard(_))
             || command.has_patterns(Args::new(&words));
-        let primary = matches!((command.runner, command.spec.split), (Runner::Server(_), Split::None));
+        let primary = matches!((command.runner, command.spec.split), (Runner::Server, Split::None));
         Needs {
             all_shards: needs.all_shards || all_shards,
             primary: needs.primary || primary,

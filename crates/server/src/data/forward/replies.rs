@@ -4,8 +4,9 @@ use quorate_resp::{Framer, Reply, ReplyWriter, parse_reply};
 use quorate_route::{Malformed, Message};
 
 use crate::data::clients::client::{Closing, Kind};
+use crate::data::clients::plain::{PartState, Task};
+use crate::data::clients::subscriptions;
 use crate::data::forward::gateway::Gateway;
-use crate::data::forward::state::{PartState, Task};
 
 impl Gateway<'_> {
     /// # Errors
@@ -64,9 +65,11 @@ impl Gateway<'_> {
             }
             ([b"invalidate"], _) => return self.invalidate_all(),
             ([b"monitor", line], _) if session.kind == Kind::Monitor => return session.out.extend_from_slice(line),
-            ([b"message", channel, _], _) => session.channels.contains(*channel),
-            ([b"pmessage", pattern, _, _], _) => session.patterns.contains(*pattern),
-            ([b"smessage", channel, _], _) => session.shard_channels.contains(*channel),
+            ([b"message", channel, _], _) => session.subscriptions.of(subscriptions::Kind::Channel).contains(*channel),
+            ([b"pmessage", pattern, _, _], _) => {
+                session.subscriptions.of(subscriptions::Kind::Pattern).contains(*pattern)
+            }
+            ([b"smessage", channel, _], _) => session.subscriptions.of(subscriptions::Kind::Shard).contains(*channel),
             _ => false,
         };
         if is_wanted {

@@ -10,13 +10,13 @@ use quorate_resp::{Framer, Limits, Request, Requests};
 use quorate_route::{Batch, End, Message, Policy, Stop};
 
 use crate::data::clients::client::Closing;
+use crate::data::clients::plain::{Scatter, Scattered, Share, Target, Task};
 use crate::data::forward::batch::BATCH_MAX;
 use crate::data::forward::gateway::Gateway;
 use crate::data::forward::links::Reach;
 use crate::data::forward::placement::{self, is_repeatable, policy};
-use crate::data::forward::state::{Scatter, Scattered, Share, Target, Task};
 use crate::data::request::dispatch::resolve;
-use crate::data::request::table::{Command, Runner};
+use crate::data::table::{Command, Runner};
 
 impl Gateway<'_> {
     /// Begins with the requests at the start of the input. Returns false, with nothing done, unless they are for several shards.

@@ -11,8 +11,8 @@ use quorate_route::Span;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Closing, Session};
 use crate::data::clients::output_limit;
+use crate::data::clients::plain::{Plain, Task};
 use crate::data::clients::transaction::Queued;
-use crate::data::forward::state::{Plain, Task};
 use crate::data::forward::{gateway, placement};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
@@ -20,9 +20,9 @@ use crate::data::published::Published;
 use crate::data::request::call::write_error;
 use crate::data::request::dispatch::{self, Step};
 use crate::data::request::guard;
-use crate::data::request::table::Command;
 use crate::data::request::trial::is_here;
 use crate::data::state::Data;
+use crate::data::table::Command;
 use crate::data::txn::intents::has_other_shards;
 use crate::data::txn::{Asker, Call, Event, Job, JobKind, Spanned, Watched};
 

@@ -7,7 +7,7 @@ use quorate_config::Config;
 use quorate_keyspace::Slot;
 use quorate_route::Address;
 
-use crate::data::forward::state::Target;
+use crate::data::clients::plain::Target;
 
 /// The entry of a slot without an owner.
 const NOBODY: u16 = u16::MAX;

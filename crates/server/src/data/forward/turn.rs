@@ -11,9 +11,9 @@ use std::time::Duration;
 use quorate_route::{End, Health, Malformed, Message, Stop, short_wait};
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Peer, Socket};
+use crate::data::clients::plain::{Plain, Task};
 use crate::data::forward::links::{Dialer, Incoming, Links, OWN, State};
 use crate::data::forward::placement::basis;
-use crate::data::forward::state::{Plain, Task};
 use crate::data::forward::{gateway, guest};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
@@ -262,7 +262,10 @@ impl Worker {
         }
         let is_wanted = local.published.pause.is_some_and(|pause| unix_now() < pause.until);
         // MIGRATE holds other writes back while it waits, and has a limit of its own.
-        if matches!(session.blocked, Some(Blocked::OnPause)) && !is_wanted && session.export_deadline.is_none() {
+        if matches!(session.blocked, Some(Blocked::OnPause))
+            && !is_wanted
+            && session.durability.export_deadline.is_none()
+        {
             local.stats.gauges.blocked.add(-1);
             guest::hand_back(&mut session, Stop::Wait);
         }

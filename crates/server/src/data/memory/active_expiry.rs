@@ -30,7 +30,7 @@ impl ActiveExpiry {
     }
 
     /// Adds a sample's mean to a database's average. `None` means that no key has an expiry.
-    pub(super) fn note_ttl(&self, db: Db, mean: Option<i64>) {
+    pub fn note_ttl(&self, db: Db, mean: Option<i64>) {
         let mut ttls = self.ttls.lock();
         match mean {
             Some(mean) => _ = ttls.entry(db).and_modify(|average| *average += (mean - *average) / 50).or_insert(mean),
@@ -45,7 +45,7 @@ impl ActiveExpiry {
     }
 
     /// Adds one round's estimate to the average.
-    pub(super) fn estimate(&self, share: f64) {
+    pub fn estimate(&self, share: f64) {
         let before = self.stale_millionths.load(Ordering::Relaxed) as f64;
         let after = share.clamp(0.0, 1.0) * 1e6 * 0.05 + before * 0.95;
         self.stale_millionths.store(after as u64, Ordering::Relaxed);

@@ -9,20 +9,19 @@
 //! the log, its invalidation messages. If that counted, each eviction would cause the next one, until no key is left.
 //! [`uncounted`] lists such memory. For the same reason, the number of bytes to free is decided once, at the beginning.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use quorate_commands::Class;
+use quorate_commands::{Class, Events};
 use quorate_config::Policy;
 use quorate_keyspace::{Db, Locker, Place, Record, Scope, SlotSet};
 use quorate_stdx::UnixMs;
 
+use crate::data::memory::Meter;
 use crate::data::published::{Published, Role};
 use crate::data::push::pubsub;
 use crate::data::push::tracking;
-use crate::data::request::call::Local;
 use crate::data::state::Data;
 
 /// Candidates to keep from draw to draw.
@@ -143,19 +142,17 @@ impl Evictor {
     }
 }
 
-/// Makes room before a command runs, if memory is over the limit. The thread must be active and hold no slot.
-#[inline]
-pub fn make_room(data: &Arc<Data>, locker: &mut Locker, local: &mut Local, scope: &Scope) -> Room {
-    let limit = local.published.memory.max;
-    if limit == 0 || local.meter.used(&data.memory) <= limit {
-        return Room::Enough;
-    }
-    make_room_slowly(data, locker, local, scope)
+/// The state of the thread that evicts.
+pub struct Caller<'a> {
+    pub published: &'a Published,
+    pub meter: &'a mut Meter,
+    pub events: &'a mut Events,
 }
 
+/// Evicts keys until memory is within the limit. The thread must be active and hold no slot.
 #[cold]
-fn make_room_slowly(data: &Arc<Data>, locker: &mut Locker, local: &mut Local, scope: &Scope) -> Room {
-    let published = Arc::clone(&local.published);
+pub fn make_room(data: &Data, locker: &mut Locker, caller: &mut Caller<'_>, scope: &Scope) -> Room {
+    let published = caller.published;
     if published.role != Role::Primary && published.memory.replica_ignores_max {
         return Room::Enough;
     }
@@ -168,7 +165,7 @@ fn make_room_slowly(data: &Arc<Data>, locker: &mut Locker, local: &mut Local, sc
     let time_limit = time_limit(published.memory.eviction_tenacity);
     let (mut left, mut freed) = (u64::MAX, 0);
     let room = loop {
-        left = left.min(checked_excess(data, local, &published, &mut state));
+        left = left.min(checked_excess(data, caller, &mut state));
         if left == 0 {
             break Room::Enough;
         }
@@ -178,10 +175,10 @@ fn make_room_slowly(data: &Arc<Data>, locker: &mut Locker, local: &mut Local, sc
         data.evictor.note(&mut state, true, began);
         let mut evicted = false;
         for _ in 0..BATCH {
-            let Some(bytes) = evict_one(data, locker, local, scope, &published, &mut state) else { break };
+            let Some(bytes) = evict_one(data, locker, caller, scope, &mut state) else { break };
             (evicted, freed) = (true, freed + bytes as u64);
             data.memory.evicted.fetch_add(bytes as u64, Ordering::Relaxed);
-            left = left.saturating_sub(bytes as u64).min(excess(data, local, &published));
+            left = left.saturating_sub(bytes as u64).min(excess(data, caller));
             if left == 0 {
                 break;
             }
@@ -196,9 +193,9 @@ fn make_room_slowly(data: &Arc<Data>, locker: &mut Locker, local: &mut Local, sc
     };
     data.evictor.note(&mut state, room != Room::Enough, began);
     // Events hold keys' names. If this thread kept them, the next one would evict keys to make up for that memory.
-    if !local.events.is_empty() {
-        pubsub::publish_events(data, &mut local.events);
-        local.meter.tell(&data.memory);
+    if !caller.events.is_empty() {
+        pubsub::publish_events(data, caller.events);
+        caller.meter.tell(&data.memory);
     }
     tracking::pass_on(data);
     drop(state);
@@ -222,38 +219,37 @@ pub fn uncounted(data: &Data, maxmemory: u64) -> u64 {
 }
 
 /// Bytes in use over the limit.
-fn excess(data: &Data, local: &mut Local, published: &Published) -> u64 {
-    let uncounted = uncounted(data, published.memory.max);
-    local.meter.used(&data.memory).saturating_sub(uncounted).saturating_sub(published.memory.max)
+fn excess(data: &Data, caller: &mut Caller<'_>) -> u64 {
+    let uncounted = uncounted(data, caller.published.memory.max);
+    caller.meter.used(&data.memory).saturating_sub(uncounted).saturating_sub(caller.published.memory.max)
 }
 
 /// As [`excess`], but asks the allocator before much is evicted. Background threads free the uncounted memory without a
 /// report. So until the next sample, it would still seem to be in use, and would count.
-fn checked_excess(data: &Data, local: &mut Local, published: &Published, state: &mut State) -> u64 {
-    let bytes = excess(data, local, published);
+fn checked_excess(data: &Data, caller: &mut Caller<'_>, state: &mut State) -> u64 {
+    let bytes = excess(data, caller);
     let unchecked = data.memory.evicted.load(Ordering::Relaxed) + bytes;
-    let is_much = bytes > 0 && unchecked > published.memory.max / UNCHECKED_PART;
+    let is_much = bytes > 0 && unchecked > caller.published.memory.max / UNCHECKED_PART;
     if !is_much || state.rechecked_at.is_some_and(|at| at.elapsed() < RECHECK_PAUSE) {
         return bytes;
     }
-    local.meter.tell(&data.memory);
-    data.defrag.on_sample(published.memory.max, &data.memory.recheck(&data.trackers));
+    caller.meter.tell(&data.memory);
+    data.defrag.on_sample(caller.published.memory.max, &data.memory.recheck(&data.trackers));
     state.rechecked_at = Some(Instant::now());
-    excess(data, local, published)
+    excess(data, caller)
 }
 
 /// Evicts one key. Returns its size in bytes, or `None` if there is no key to evict.
 fn evict_one(
     data: &Data,
     locker: &mut Locker,
-    local: &mut Local,
+    caller: &mut Caller<'_>,
     scope: &Scope,
-    published: &Published,
     State { pool, drawn, .. }: &mut State,
 ) -> Option<usize> {
-    let (among, by) = meaning(published.memory.policy)?;
+    let (among, by) = meaning(caller.published.memory.policy)?;
     // For a random choice, one entry is as good as the best of many.
-    let samples = if by == By::Random { 1 } else { published.memory.samples.max(1) as usize };
+    let samples = if by == By::Random { 1 } else { caller.published.memory.samples.max(1) as usize };
     for _ in 0..DRAWS_MAX {
         match drawn.as_mut().filter(|(at, _)| *at == scope.now) {
             Some((_, left @ 1..)) if !pool.is_empty() => *left -= 1,
@@ -274,10 +270,10 @@ fn evict_one(
                 score.is_some_and(|score| score >= candidate.score)
                     && (among == Among::AllKeys || entry.expiry().is_some())
             };
-            let lazily = published.lazy_eviction;
+            let lazily = caller.published.lazy_eviction;
             let bytes = view.peek_raw(candidate.db, &candidate.key).map_or(0, Record::heap_bytes);
             if view.evict(candidate.db, &candidate.key, lazily, still) {
-                pass_on(data, local, published, candidate.db, &candidate.key);
+                pass_on(data, caller, candidate.db, &candidate.key);
                 return Some(bytes);
             }
         }
@@ -288,14 +284,14 @@ fn evict_one(
 }
 
 /// Reports an eviction to replicas and subscribers. The key's slot is still locked.
-fn pass_on(data: &Data, local: &mut Local, published: &Published, db: Db, key: &[u8]) {
-    if published.role == Role::Primary && data.replog.is_on() {
-        let name: &[u8] = if published.lazy_eviction { b"UNLINK" } else { b"DEL" };
+fn pass_on(data: &Data, caller: &mut Caller<'_>, db: Db, key: &[u8]) {
+    if caller.published.role == Role::Primary && data.replog.is_on() {
+        let name: &[u8] = if caller.published.lazy_eviction { b"UNLINK" } else { b"DEL" };
         let mut wire = Vec::new();
         quorate_resp::encode_request(&mut wire, &[name, key]);
         data.replog.append(db, &wire);
     }
-    local.events.note(Class::EVICTED, "evicted", db, key);
+    caller.events.note(Class::EVICTED, "evicted", db, key);
 }
 
 /// The databases with keys that the policy covers.

@@ -11,9 +11,7 @@ use parking_lot::Mutex;
 use quorate_commands::Origin;
 use quorate_keyspace::{Db, KeyView, Member, Scope, SlotSet};
 
-use crate::data::published::Role;
-use crate::data::request::call::Local;
-use crate::data::state::Data;
+use crate::data::published::{Published, Role};
 
 /// Keys to check in one sweep.
 const BITE: usize = 256;
@@ -37,6 +35,27 @@ impl OwnExpiries {
 
     pub fn is_empty(&self) -> bool {
         !self.any.load(Ordering::Relaxed)
+    }
+
+    /// Records the keys that a command has written, if this is a replica and the command is not from its primary.
+    #[cold]
+    pub fn note<'k>(
+        &self,
+        published: &Published,
+        view: &KeyView<'_>,
+        origin: Origin,
+        db: Db,
+        keys: impl Iterator<Item = &'k [u8]>,
+    ) {
+        if origin == Origin::Replication || published.role == Role::Primary {
+            return;
+        }
+        for key in keys {
+            if view.peek_raw(db, key).is_some_and(|entry| entry.expiry().is_some()) {
+                self.keys.lock().insert((db, key.into()));
+                self.any.store(true, Ordering::Relaxed);
+            }
+        }
     }
 
     /// Forgets all keys, because the dataset was replaced or the role has changed.
@@ -76,27 +95,6 @@ impl OwnExpiries {
         }
         if self.keys.lock().is_empty() {
             self.any.store(false, Ordering::Relaxed);
-        }
-    }
-}
-
-/// Records the keys that a command has written, if this is a replica and the command is not from its primary.
-#[cold]
-pub fn note<'k>(
-    data: &Data,
-    local: &Local,
-    view: &KeyView<'_>,
-    origin: Origin,
-    db: Db,
-    keys: impl Iterator<Item = &'k [u8]>,
-) {
-    if origin == Origin::Replication || local.published.role == Role::Primary {
-        return;
-    }
-    for key in keys {
-        if view.peek_raw(db, key).is_some_and(|entry| entry.expiry().is_some()) {
-            data.own_expiries.keys.lock().insert((db, key.into()));
-            data.own_expiries.any.store(true, Ordering::Relaxed);
         }
     }
 }

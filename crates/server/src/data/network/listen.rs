@@ -22,8 +22,8 @@ use rustix::event::{PollFd, PollFlags, Timespec, epoll};
 use socket2::{Domain, Protocol, SockRef, Socket as RawSocket, TcpKeepalive, Type};
 
 use crate::data::clients::client::{Peer, Socket};
-use crate::data::clients::mail::Mail;
 use crate::data::clients::permit::ConnectionPermit;
+use crate::data::mail::Mail;
 use crate::data::state::Data;
 use crate::os::descriptors;
 use crate::os::log;
@@ -264,16 +264,16 @@ impl Listeners {
     /// Passes a connection of the listener with this index to a network thread, or refuses it.
     fn admit(&mut self, data: &Data, (socket, peer): (Socket, Peer), index: usize, by: By) {
         let config = data.config.load();
-        data.connections.fetch_add(1, Ordering::Relaxed);
+        data.clients.accepted.fetch_add(1, Ordering::Relaxed);
         let permit = ConnectionPermit::take(&self.taken, config.clients.max as usize);
         let Some(permit) = permit.filter(|_| descriptors::is_for_clients(&socket)) else {
-            data.rejected_connections.fetch_add(1, Ordering::Relaxed);
+            data.clients.rejected.fetch_add(1, Ordering::Relaxed);
             refuse(&socket, "-ERR max number of clients reached\r\n");
             return;
         };
         let is_denied = is_denied(&config, &data.published().users, &peer);
         if is_denied {
-            data.rejected_connections.fetch_add(1, Ordering::Relaxed);
+            data.clients.rejected.fetch_add(1, Ordering::Relaxed);
             if !socket.is_shaking_hands() {
                 return refuse(&socket, DENIED);
             }
@@ -536,11 +536,11 @@ mod tests {
             let address = SocketAddr::from((ip, 1));
             Peer::Inet { remote: address, local: address }
         };
-        let mut users = crate::data::clients::users::of(&config, crate::data::clients::users::terms(&config));
+        let mut users = crate::data::users::of(&config, crate::data::users::terms(&config));
         assert!(is_denied(&config, &users, &peer([192, 0, 2, 1])));
         assert!(!is_denied(&config, &users, &peer([127, 0, 0, 1])));
         // As ACL SETUSER does, without requirepass.
-        crate::data::clients::users::set_password(&mut users, Some(b"secret"));
+        crate::data::users::set_password(&mut users, Some(b"secret"));
         assert!(!is_denied(&config, &users, &peer([192, 0, 2, 1])));
     }
 

@@ -26,24 +26,26 @@ use smallvec::SmallVec;
 use crate::data::clients::client::{Blocked, Client, ClientId, Closing, Kind, Peer, ReplyMode, Session, Socket};
 use crate::data::clients::client_table::ClientTable;
 use crate::data::clients::handoff::UpstreamHandle;
-use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::{Neighbours, Owner, SessionMut};
+use crate::data::clients::upstream::Upstream;
+use crate::data::mail::Mail;
 
+use crate::data::clients::durability::Held;
+use crate::data::clients::plain::Plain;
 use crate::data::forward::links::Links;
-use crate::data::forward::state::Plain;
 use crate::data::network::inbox::Inbox;
 use crate::data::published::Role;
 use crate::data::push::tracking;
-use crate::data::replication::commit_point::{Fate, Held};
-use crate::data::replication::stream;
+use crate::data::replication::commit_point::Fate;
 use crate::data::request::call::{Access, Cx, Local, write_error};
 use crate::data::request::dispatch::{refuse, refuse_unresolved, resolve};
 use crate::data::request::gates;
 use crate::data::request::guard;
 use crate::data::request::shutdown::ends_scripts;
-use crate::data::request::table::{Command, Runner};
+use crate::data::request::stream;
 use crate::data::state::Data;
 use crate::data::stats::Statistics;
+use crate::data::table::{Command, Runner};
 
 /// Bytes to read from one client before the others have their turn.
 const READ: usize = 16 << 10;
@@ -103,8 +105,8 @@ impl Net {
             Kind::Primary => session.trust(),
             _ => session.greet(&data.published()),
         }
-        session.roles = data.commit_point.roles();
-        let id = if session.front().is_some() { data.next_plain_id() } else { data.next_client_id() };
+        session.durability.roles = data.commit_point.roles();
+        let id = if session.front().is_some() { data.next_plain_id() } else { data.clients.next_id() };
         if session.guest().is_none()
             && let Err(error) = self.listen_to(id, &mut session)
         {
@@ -112,7 +114,7 @@ impl Net {
             return None;
         }
         let client = Client::new(id, self.index, self.owner, session);
-        data.clients.lock().insert(id, Arc::clone(&client));
+        data.clients.add(&client);
         self.clients.insert(client.id, &client);
         Some(client)
     }
@@ -142,8 +144,8 @@ impl Net {
         session.kind = Kind::Primary;
         session.authenticated = true;
         session.replies = ReplyMode::Off;
-        session.db = data.stream_db();
-        session.upstream = Some(stream::upstream(upstream.link, now.mono, early));
+        session.db = data.stream.db();
+        session.upstream = Some(Upstream::new(upstream.link, now.mono, early));
         let client = self.register(data, session)?;
         // This succeeds: a link's socket is given away only once.
         let _ = upstream.client.set(Arc::clone(&client));
@@ -207,14 +209,16 @@ impl Net {
                 stream::read_ahead(data, &mut session, local, now, &mut vec![0; READ], false);
                 self.follows_on = Some(Arc::clone(client));
             }
-            let is_current = || session.roles == data.commit_point.roles() || local.published.role == Role::Primary;
-            let may_flush = is_on_disk && (!session.awaits_replicas(by_default) || (is_committed && is_current()));
+            let is_current =
+                || session.durability.roles == data.commit_point.roles() || local.published.role == Role::Primary;
+            let may_flush =
+                is_on_disk && (!session.durability.awaits_replicas(by_default) || (is_committed && is_current()));
             if session.kind != Kind::Normal || session.aside || session.closing == Some(Closing::Now) {
                 continue;
             }
             let takes_requests = session.blocked.is_none() && session.closing.is_none();
             let goes_on = (!takes_requests || serve(data, client, &mut session, local, scope, now))
-                && (!may_flush || session.held.is_some() || flush(&local.stats, &mut session));
+                && (!may_flush || session.durability.held.is_some() || flush(&local.stats, &mut session));
             if !goes_on {
                 // The thread closes it after the script.
                 client.condemn();
@@ -227,8 +231,8 @@ impl Net {
 fn release_if_free(data: &Data, session: &mut Session) {
     // Output that has come since, such as a message, must wait for later writes.
     let is_free = |held: Held| held.output == session.out.len() && data.commit_point.judge(data, held) == Fate::Send;
-    if session.held.is_some_and(is_free) {
-        session.held = None;
+    if session.durability.held.is_some_and(is_free) {
+        session.durability.held = None;
         session.clear_output();
         session.blocked.take_if(|blocked| matches!(blocked, Blocked::OnDisk));
     }
@@ -327,10 +331,9 @@ fn answer(
     };
     session.commands += 1;
     session.last_command = Some(command);
-    let run = match command.runner {
-        Runner::Server(run) if is_possible(data, session, command, args) => run,
-        _ => return refuse(local, session, Some(command), &data.scripts.busy_error()),
-    };
+    if !matches!(command.runner, Runner::Server) || !is_possible(data, session, command, args) {
+        return refuse(local, session, Some(command), &data.scripts.busy_error());
+    }
     if !session.unrestricted {
         if let Some(error) = gates::turn_away(&local.published, session, command) {
             return refuse(local, session, Some(command), &error);
@@ -361,7 +364,7 @@ fn answer(
         origin: Origin::Client,
         command,
     };
-    if let Err(error) = run(&mut cx, args) {
+    if let Err(error) = cx.run_function(args) {
         write_error(&mut out, start, &error, &local.stats);
     }
     session.out = out;

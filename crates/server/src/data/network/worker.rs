@@ -40,19 +40,19 @@ use quorate_keyspace::{SlotSet, Ticket};
 use quorate_stdx::Mono;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Kind, Peer, Session, Socket};
-use crate::data::clients::mail::{Mail, Mailbox};
 use crate::data::clients::output_limit;
 use crate::data::clients::permit::ConnectionPermit;
+use crate::data::mail::{Mail, Mailbox};
 use crate::data::network::listen::FIRST_LISTENER;
 use crate::data::network::thread::Thread;
 use crate::data::push::tracking;
 use crate::data::replication::appender::BUFFERED;
 use crate::data::request::ahead::{Ahead, TOGETHER};
-use crate::data::request::blocked;
 use crate::data::request::dispatch;
 use crate::data::request::route;
 use crate::data::state::Data;
 use crate::data::stats::Rate;
+use crate::data::waiters;
 use crate::os::log;
 
 use ring::Ring;
@@ -296,7 +296,7 @@ impl Worker {
             Mail::Redirected { client, keys } => {
                 let data = Arc::clone(&self.thread.data);
                 self.with(client, |session| {
-                    session.shows_data = true;
+                    session.durability.shows_data = true;
                     tracking::tell_redirected(&data, session, keys.as_deref());
                 });
             }
@@ -409,7 +409,7 @@ impl Worker {
     fn served(&mut self, client: ClientId, ticket: Ticket, reply: &[u8]) {
         let Some(client) = self.thread.client(client) else { return };
         if self.thread.presence.session(&client).guest().is_some()
-            && [&b"-MOVED "[..], b"-CLUSTERDOWN ", blocked::UNBLOCKED].iter().any(|start| reply.starts_with(start))
+            && [&b"-MOVED "[..], b"-CLUSTERDOWN ", waiters::UNBLOCKED].iter().any(|start| reply.starts_with(start))
             && let Some(waiter) = self.thread.data.waiters.get(ticket)
         {
             // Its keys have another primary now, so the request goes back to its gateway.
@@ -427,8 +427,8 @@ impl Worker {
             }
         }
         let mut session = self.thread.presence.session(&client);
-        session.shows_data = true;
-        let redirection = (session.redirect && reply == blocked::UNBLOCKED)
+        session.durability.shows_data = true;
+        let redirection = (session.routing.redirect && reply == waiters::UNBLOCKED)
             .then(|| route::to_primary(&self.thread.data))
             .flatten()
             .map(|error| [b"-", &*error.wire(), b"\r\n"].concat());

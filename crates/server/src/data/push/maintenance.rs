@@ -34,37 +34,16 @@ use quorate_cluster::Slots;
 use quorate_commands::Flags;
 use quorate_resp::{Protocol, ReplyWriter};
 
-use crate::data::clients::client::{Peer, Session};
-use crate::data::clients::mail::Mail;
+use crate::data::clients::client::{Endpoint, Peer, Session};
+use crate::data::mail::Mail;
 use crate::data::published::{Published, Role};
-use crate::data::request::route::Routing;
+use crate::data::routing::Routing;
 use crate::data::state::Data;
 
 /// The duration that messages announce, seconds. Clients use it as an upper limit only.
 const DURATION: i64 = 10;
 /// The time that clients have for a move, seconds. New connections of redis-py go to the new server for this time.
 const MOVE: i64 = 30;
-
-/// The kind of address that a client wants in MOVING (`moving-endpoint-type`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Endpoint {
-    Ip,
-    Name,
-    /// No address: the client connects again as it did before.
-    None,
-}
-
-impl Endpoint {
-    /// Parses the value of `moving-endpoint-type`. There is no separate address for external clients.
-    pub fn named(word: &[u8]) -> Option<Endpoint> {
-        match word.to_ascii_lowercase().as_slice() {
-            b"internal-ip" | b"external-ip" => Some(Endpoint::Ip),
-            b"internal-fqdn" | b"external-fqdn" => Some(Endpoint::Name),
-            b"none" => Some(Endpoint::None),
-            _ => None,
-        }
-    }
-}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {

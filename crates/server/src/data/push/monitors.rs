@@ -10,11 +10,11 @@ use quorate_commands::{Args, Flags, Origin};
 use quorate_keyspace::Db;
 
 use crate::data::clients::client::{ClientId, Peer, Session};
-use crate::data::clients::mail::Mail;
+use crate::data::mail::Mail;
 use crate::data::push::pubsub::Listener;
-use crate::data::request::table::Command;
 use crate::data::state::Data;
 use crate::data::stats::secrets::is_secret;
+use crate::data::table::Command;
 
 /// The clients that use MONITOR. Without any, this costs one load per command.
 #[derive(Default)]

@@ -5,7 +5,7 @@
 //! protocol. So all subscribers get the messages of one publisher in order.
 
 use std::cell::LazyCell;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
@@ -15,8 +15,9 @@ use quorate_values::{Case, glob_matches};
 use smallvec::SmallVec;
 
 use crate::data::clients::client::{ClientId, Session};
-use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::Everyone;
+use crate::data::clients::subscriptions::Kind;
+use crate::data::mail::Mail;
 use crate::data::published::{Published, Role};
 use crate::data::state::Data;
 
@@ -25,9 +26,8 @@ type Name = Box<[u8]>;
 /// All subscriptions: the subscribers of each channel and pattern, sorted by their IDs.
 #[derive(Default)]
 pub struct PubSub {
-    channels: RwLock<HashMap<Name, Vec<Listener>>>,
-    patterns: RwLock<HashMap<Name, Vec<Listener>>>,
-    shard_channels: RwLock<HashMap<Name, Vec<Listener>>>,
+    /// By [`Kind`].
+    tables: [RwLock<HashMap<Name, Vec<Listener>>>; 3],
 }
 
 /// A subscriber.
@@ -36,16 +36,6 @@ pub struct Listener {
     pub client: ClientId,
     /// Index of its network thread.
     pub worker: usize,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
-    /// By SUBSCRIBE.
-    Channel,
-    /// By PSUBSCRIBE.
-    Pattern,
-    /// By SSUBSCRIBE.
-    Shard,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -110,15 +100,14 @@ impl Message {
 
 impl PubSub {
     fn table(&self, kind: Kind) -> &RwLock<HashMap<Name, Vec<Listener>>> {
-        match kind {
-            Kind::Channel => &self.channels,
-            Kind::Pattern => &self.patterns,
-            Kind::Shard => &self.shard_channels,
-        }
+        &self.tables[kind as usize]
     }
 
-    /// Adds a subscription, which the client must not have yet.
-    pub fn subscribe(&self, kind: Kind, name: &[u8], listener: Listener) {
+    /// Adds a subscription, unless the client has it already.
+    pub fn subscribe(&self, session: &mut Session, kind: Kind, name: &[u8], listener: Listener) {
+        if !session.subscriptions.insert(kind, name) {
+            return;
+        }
         let mut table = self.table(kind).write();
         let listeners = table.entry(name.into()).or_default();
         let (Ok(place) | Err(place)) = place_of(listeners, listener.client);
@@ -127,24 +116,16 @@ impl PubSub {
 
     /// Sends the messages for this client to another thread from now on.
     pub fn relocate(&self, session: &Session, listener: Listener) {
-        let names = [
-            (Kind::Channel, &session.channels),
-            (Kind::Pattern, &session.patterns),
-            (Kind::Shard, &session.shard_channels),
-        ];
-        for (kind, names) in names {
-            let mut table = self.table(kind).write();
-            for name in names {
-                if let Some(listeners) = table.get_mut(name)
-                    && let Ok(place) = place_of(listeners, listener.client)
-                {
-                    listeners[place] = listener;
-                }
+        for (kind, name) in session.subscriptions.iter() {
+            if let Some(listeners) = self.table(kind).write().get_mut(name)
+                && let Ok(place) = place_of(listeners, listener.client)
+            {
+                listeners[place] = listener;
             }
         }
     }
 
-    pub fn unsubscribe(&self, kind: Kind, name: &[u8], client: ClientId) {
+    fn unsubscribe(&self, kind: Kind, name: &[u8], client: ClientId) {
         let mut table = self.table(kind).write();
         if let Some(listeners) = table.get_mut(name)
             && let Ok(place) = place_of(listeners, client)
@@ -163,10 +144,10 @@ impl PubSub {
 
     fn publish_from(&self, source: Source, data: &Data, channel: &[u8], payload: &[u8]) -> usize {
         let (mut count, payload) = (0, LazyCell::new(|| Arc::from(payload)));
-        if let Some(listeners) = self.channels.read().get(channel) {
+        if let Some(listeners) = self.table(Kind::Channel).read().get(channel) {
             count += send(data, listeners, None, channel, &payload, source);
         }
-        let patterns = self.patterns.read();
+        let patterns = self.table(Kind::Pattern).read();
         for (pattern, listeners) in patterns.iter() {
             if glob_matches(pattern, channel, Case::Sensitive) {
                 count += send(data, listeners, Some(pattern), channel, &payload, source);
@@ -177,7 +158,7 @@ impl PubSub {
 
     /// Publishes to the subscribers of a shard channel. Returns the number of receivers.
     pub fn publish_to_shard(&self, data: &Data, channel: &[u8], payload: &[u8]) -> usize {
-        match self.shard_channels.read().get(channel) {
+        match self.table(Kind::Shard).read().get(channel) {
             Some(listeners) => send(data, listeners, None, channel, &payload.into(), Source::Shard),
             None => 0,
         }
@@ -193,7 +174,7 @@ impl PubSub {
         if shard {
             return self.listeners(Kind::Shard, channel);
         }
-        let patterns = self.patterns.read();
+        let patterns = self.table(Kind::Pattern).read();
         let matching = patterns.iter().filter(|(pattern, _)| glob_matches(pattern, channel, Case::Sensitive));
         self.listeners(Kind::Channel, channel) + matching.map(|(_, listeners)| listeners.len()).sum::<usize>()
     }
@@ -243,20 +224,10 @@ fn send(
     listeners.len()
 }
 
-/// The names to which a client has subscribed.
-pub fn names(session: &mut Session, kind: Kind) -> &mut HashSet<Box<[u8]>> {
-    match kind {
-        Kind::Channel => &mut session.channels,
-        Kind::Pattern => &mut session.patterns,
-        Kind::Shard => &mut session.shard_channels,
-    }
-}
-
 /// Ends one subscription of a client. Returns false if the client does not have it.
 pub fn leave(data: &Data, client: ClientId, session: &mut Session, kind: Kind, name: &[u8]) -> bool {
-    let was_subscribed = names(session, kind).remove(name);
+    let was_subscribed = session.subscriptions.remove(kind, name);
     if was_subscribed {
-        session.subscribed_bytes -= name.len();
         data.pubsub.unsubscribe(kind, name, client);
     }
     was_subscribed
@@ -264,12 +235,9 @@ pub fn leave(data: &Data, client: ClientId, session: &mut Session, kind: Kind, n
 
 /// Ends all subscriptions of a client that disconnects or is reset.
 pub fn forget(data: &Data, client: ClientId, session: &mut Session) {
-    for kind in [Kind::Channel, Kind::Pattern, Kind::Shard] {
-        for name in names(session, kind).drain() {
-            data.pubsub.unsubscribe(kind, &name, client);
-        }
+    for (kind, name) in std::mem::take(&mut session.subscriptions).iter() {
+        data.pubsub.unsubscribe(kind, name, client);
     }
-    session.subscribed_bytes = 0;
 }
 
 /// Ends the subscriptions to shard channels that another node serves now, and informs their subscribers.
@@ -277,13 +245,13 @@ pub fn end_shard_channels(data: &Data, everyone: &mut Everyone<'_, '_>, is_elsew
     if data.pubsub.len(Kind::Shard) == 0 {
         return;
     }
-    let clients: Vec<_> = data.clients.lock().values().cloned().collect();
+    let clients = data.clients.all();
     for client in clients {
         let session = everyone.session(&client);
         if session.plain.is_some() {
             continue;
         }
-        for name in session.shard_channels.iter().filter(|name| is_elsewhere(name)) {
+        for name in session.subscriptions.of(Kind::Shard).iter().filter(|name| is_elsewhere(name)) {
             // The session keeps the name until its thread has written the messages that are under way.
             data.pubsub.unsubscribe(Kind::Shard, name, client.id);
             data.mail(client.worker, Mail::ShardChannelMoved { client: client.id, name: name.clone() });

@@ -1,91 +1,15 @@
 //! The clients that track keys, and the invalidation messages on their way to each of them.
-//!
-//! Any thread may add a message to a client's [`Queue`]. Only the client's own thread takes messages from there.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use quorate_keyspace::{Holder, Stale};
 
 use crate::data::clients::id::ClientId;
-use crate::data::push::prefixes::{self, Prefixes};
-
-/// Bytes that a queued message takes besides its keys, rounded up: its allocation and its place in the queue.
-const NOTE_BYTES: usize = 128;
-
-/// An invalidation message: stale keys, each with the ID of the client that changed it. The ID is 0 if that is unknown
-/// or there is none.
-#[derive(Debug)]
-pub enum Note {
-    /// A key that the client has read.
-    Read(Box<[u8]>, u64),
-    /// Changed keys, for clients in broadcast mode.
-    Changed(Vec<(Box<[u8]>, u64)>),
-    /// All keys.
-    All,
-}
-
-impl Note {
-    fn queued_bytes(&self) -> usize {
-        let keys = match self {
-            Note::Read(key, _) => key.len(),
-            Note::Changed(keys) => keys.iter().map(|key| size_of_val(key) + key.0.len()).sum(),
-            Note::All => 0,
-        };
-        NOTE_BYTES + keys
-    }
-}
-
-/// The contents of a queue.
-#[derive(Debug, Default)]
-pub struct Notes {
-    pub notes: Vec<Arc<Note>>,
-    /// Their share of [`Trackers::unsent`]. The thread that takes them releases it.
-    pub bytes: usize,
-}
-
-/// The messages for one client that are not in its output yet.
-#[derive(Debug)]
-pub struct Queue {
-    pub client: ClientId,
-    /// Index of the client's network thread.
-    pub thread: usize,
-    /// Changes only under the lock of `notes`. It spares each request that lock.
-    has_notes: AtomicBool,
-    notes: Mutex<Notes>,
-}
-
-impl Queue {
-    #[inline]
-    pub fn has_notes(&self) -> bool {
-        self.has_notes.load(Ordering::Acquire)
-    }
-
-    /// Returns true if the queue was empty.
-    fn push(&self, note: Arc<Note>, bytes: usize) -> bool {
-        let mut queued = self.notes.lock();
-        queued.notes.push(note);
-        queued.bytes += bytes;
-        self.has_notes.store(true, Ordering::Release);
-        queued.notes.len() == 1
-    }
-
-    pub fn take(&self) -> Notes {
-        self.take_unless(|| false).unwrap_or_default()
-    }
-
-    /// Takes the messages unless they must wait. No message can arrive between the question and the taking.
-    pub fn take_unless(&self, must_wait: impl FnOnce() -> bool) -> Option<Notes> {
-        let mut queued = self.notes.lock();
-        if must_wait() {
-            return None;
-        }
-        self.has_notes.store(false, Ordering::Relaxed);
-        Some(std::mem::take(&mut queued))
-    }
-}
+use crate::data::clients::prefixes::{self, Prefixes};
+use crate::data::clients::tracking::{Note, Queue};
 
 type Queues = BTreeMap<ClientId, Arc<Queue>>;
 
@@ -130,7 +54,7 @@ impl Trackers {
 
     /// Registers a client of this network thread, and adds to its prefixes. A known client keeps its queue.
     pub fn begin(&self, client: ClientId, thread: usize, added: &Prefixes) -> Arc<Queue> {
-        let new = || Arc::new(Queue { client, thread, has_notes: AtomicBool::new(false), notes: Mutex::default() });
+        let new = || Arc::new(Queue::new(client, thread));
         let queue = Arc::clone(self.clients.lock().entry(client).or_insert_with(new));
         let mut known = self.prefixes.write();
         for prefix in added.iter() {

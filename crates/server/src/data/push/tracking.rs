@@ -3,7 +3,7 @@
 //! The keyspace records which client has read which key, and which copies are stale (`keyspace/tracking.rs`). It does
 //! so under the lock under which the key is read or changed. This file passes the invalidation messages on: at the end
 //! of each network thread's turn, before any reply of that turn is sent, and also from the upkeep thread and after
-//! evictions. Each message goes to its client's queue (`trackers.rs`). The client's thread empties that queue before and
+//! evictions. Each message goes to its client's queue (`clients/tracking.rs`). The client's thread empties that queue before and
 //! after each request of the client, and when mail wakes it.
 //!
 //! So the place of a message does not depend on the thread that passes it on:
@@ -19,82 +19,20 @@
 //!
 //! The records of a closed client stay, as in Redis. They are dropped when their keys change.
 
-use std::sync::Arc;
-
 use quorate_commands::{Args, Flags, Group};
 use quorate_keyspace::{Holder, KeyView, Locker, Scope, SlotSet};
 use quorate_resp::{Protocol, ReplyWriter};
 
 use crate::data::clients::client::{Client, ClientId, Session};
-use crate::data::clients::mail::Mail;
-use crate::data::push::prefixes::Prefixes;
-use crate::data::push::trackers::{Note, Queue};
-use crate::data::request::table::Command;
+use crate::data::clients::tracking::{Note, Queue};
+use crate::data::mail::Mail;
 use crate::data::state::Data;
+use crate::data::table::Command;
 
 /// The Pub/Sub channel on which a RESP2 client gets invalidation messages for another client.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
 /// Most keys whose records are dropped in one go.
 const MOST_FORGOTTEN: usize = 100;
-
-/// The keys about which a client gets invalidation messages.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mode {
-    /// Keys that it has read.
-    Read,
-    /// Keys that it has read just after CLIENT CACHING yes (OPTIN).
-    OptIn,
-    /// Keys that it has read, but not just after CLIENT CACHING no (OPTOUT).
-    OptOut,
-    /// All keys with one of its prefixes (BCAST).
-    Broadcast,
-}
-
-/// The CLIENT TRACKING state of a connection.
-#[derive(Debug)]
-pub struct Tracking {
-    pub mode: Mode,
-    /// The client that gets the messages in its place.
-    pub redirect: Option<ClientId>,
-    /// The client of `redirect` is gone.
-    pub broken: bool,
-    /// It gets no messages about its own changes (NOLOOP).
-    pub noloop: bool,
-    /// It has sent CLIENT CACHING, which applies to the next command.
-    pub caching: bool,
-    /// The prefixes of broadcast mode.
-    pub prefixes: Prefixes,
-    pub queue: Arc<Queue>,
-}
-
-impl Tracking {
-    /// Whether to record the keys that the client reads now.
-    pub fn remembers(&self) -> bool {
-        match self.mode {
-            Mode::Read => true,
-            Mode::OptIn => self.caching,
-            Mode::OptOut => !self.caching,
-            Mode::Broadcast => false,
-        }
-    }
-
-    pub fn heap_bytes(&self) -> usize {
-        size_of::<Tracking>() + size_of::<Queue>() + self.prefixes.heap_bytes()
-    }
-
-    /// The keys of a message that this client gets; `None` means all keys.
-    fn keys_of<'n>(&self, note: &'n Note) -> Option<Vec<&'n [u8]>> {
-        let minds = |by: u64| !(self.noloop && by == self.queue.client.0);
-        match note {
-            // The key may have been recorded before the client switched to broadcast mode.
-            Note::Read(..) if self.mode == Mode::Broadcast => Some(Vec::new()),
-            Note::Read(key, by) => Some(if minds(*by) { vec![key] } else { Vec::new() }),
-            Note::Changed(_) if self.mode != Mode::Broadcast => Some(Vec::new()),
-            Note::Changed(keys) => Some(keys.iter().filter(|(_, by)| minds(*by)).map(|(key, _)| &**key).collect()),
-            Note::All => None,
-        }
-    }
-}
 
 /// Ends a client's tracking, if it has any.
 pub fn end(data: &Data, session: &mut Session) {
@@ -149,7 +87,7 @@ pub fn tell(data: &Data, session: &mut Session, note: &Note) {
     let Some(tracking) = session.tracking.as_ref().filter(|_| session.front().is_none()) else { return };
     let keys = tracking.keys_of(note);
     if !keys.as_ref().is_some_and(Vec::is_empty) {
-        session.shows_data = true;
+        session.durability.shows_data = true;
         tell_keys(data, session, keys.as_deref());
     }
 }
@@ -161,8 +99,7 @@ pub fn tell_keys(data: &Data, session: &mut Session, keys: Option<&[&[u8]]>) {
     let Some(target) = tracking.redirect else {
         return write(data, session, false, keys);
     };
-    let target = data.clients.lock().get(&target).cloned();
-    match target {
+    match data.clients.get(target) {
         Some(target) => {
             let keys = keys.map(|keys| keys.iter().copied().map(Box::from).collect());
             data.mail(target.worker, Mail::Redirected { client: target.id, keys });
@@ -252,11 +189,6 @@ pub fn limit_exclusively(data: &Data, exclusive: &mut quorate_keyspace::Exclusiv
         let mut view = exclusive.view(scope);
         forget(data, scope, most, |slot| view.forget_some(slot));
     }
-}
-
-/// The ID of the client that gets the invalidation messages; 0 if they are not redirected, -1 without tracking.
-pub fn redirect(tracking: Option<&Tracking>) -> i64 {
-    tracking.map_or(-1, |tracking| tracking.redirect.map_or(0, |id| id.0 as i64))
 }
 
 #[cfg(test)]

@@ -25,7 +25,8 @@ use quorate_node::leadership::{Leadership, UNKNOWN_AFTER};
 use quorate_stdx::{Mono, Offset, ReplId};
 use quorate_syncset::{Closed, Rule};
 
-use crate::data::clients::mail::Mail;
+use crate::data::clients::durability::Held;
+use crate::data::mail::Mail;
 use crate::data::state::Data;
 
 /// The value of `committed` while no replica is needed.
@@ -59,20 +60,6 @@ pub struct CommitPoint {
     has_postponed: AtomicBool,
     /// Network threads that keep replies.
     waiting: Mutex<Vec<usize>>,
-}
-
-/// Replies that are held back.
-#[derive(Debug, Clone, Copy)]
-pub struct Held {
-    /// The disk must have the replication log up to this mark (`persist::aof`).
-    pub disk: Option<u64>,
-    /// The log must be committed up to here.
-    pub committed: Option<Offset>,
-    /// The length of the output when it was held back. Everything behind it has come later.
-    pub output: usize,
-    /// [`CommitPoint::roles`] when the replies were made.
-    roles: u64,
-    pub since: Mono,
 }
 
 /// What to do with replies that were held back.

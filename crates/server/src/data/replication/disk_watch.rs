@@ -6,7 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_stdx::Mono;
 
-use crate::data::network::progress::LOOKED_AWAY;
+use crate::data::stats::progress::LOOKED_AWAY;
 
 /// A call that takes this long hangs. After each call of a slow disk, a Sentinel has this time for a good PING, and it asks once a
 /// second.

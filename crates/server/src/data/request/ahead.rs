@@ -8,7 +8,7 @@ use quorate_keyspace::{Db, Place};
 use quorate_resp::{Span, find_whole};
 use smallvec::SmallVec;
 
-use crate::data::request::table::{Command, table};
+use crate::data::table::{Command, table};
 
 /// Requests to look at together: enough to hide one wait for memory, few enough to stay in the L1 cache.
 pub(crate) const TOGETHER: usize = 16;

@@ -4,6 +4,7 @@
 //! All commands run through this file: those of requests, transactions, scripts, blocked clients and the replication
 //! stream.
 
+pub mod functions;
 mod general;
 
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use quorate_stdx::Now;
 use crate::data::clients::client::{Client, Session};
 use crate::data::clients::output_limit;
 use crate::data::clients::sessions::{Everyone, SessionMut};
+use crate::data::memory::evict::{self, Caller, Room};
 use crate::data::memory::{Memory, Meter};
 use crate::data::network::net::Net;
 use crate::data::published::Published;
@@ -23,11 +25,11 @@ use crate::data::push::monitors;
 use crate::data::replication::appender::Appender;
 use crate::data::request::blocked;
 use crate::data::request::held_back::Trial;
-use crate::data::request::table::{Command, DataRun};
+use crate::data::request::slow;
 use crate::data::scripts::Interpreter;
 use crate::data::state::Data;
-use crate::data::stats::slowlog;
 use crate::data::stats::{Statistics, Verdict};
+use crate::data::table::{Command, DataRun};
 use crate::os::log;
 use crate::os::ticks::{Tick, Ticker};
 
@@ -194,9 +196,23 @@ impl Local {
             appender: Appender::default(),
         }
     }
-}
 
-impl Local {
+    /// Makes room before a command runs, if memory is over the limit. The thread must be active and hold no slot.
+    #[inline]
+    pub fn make_room(&mut self, data: &Data, locker: &mut Locker, scope: &Scope) -> Room {
+        let limit = self.published.memory.max;
+        if limit == 0 || self.meter.used(&data.memory) <= limit {
+            return Room::Enough;
+        }
+        self.evict(data, locker, scope)
+    }
+
+    #[cold]
+    fn evict(&mut self, data: &Data, locker: &mut Locker, scope: &Scope) -> Room {
+        let Local { published, meter, events, .. } = self;
+        evict::make_room(data, locker, &mut Caller { published, meter, events }, scope)
+    }
+
     /// Reports freed memory. Call it before the count of unsent messages falls: otherwise another thread takes the free
     /// memory for memory in use, and evicts keys.
     #[cold]
@@ -572,7 +588,7 @@ fn account(
         session.written = local.appender.last;
     }
     monitors::show(data, session, command, args, origin);
-    slowlog::note(data, session, local, command, args, nanos);
+    slow::note(data, session, local, command, args, nanos);
     if !local.events.is_empty() {
         crate::data::push::pubsub::publish_events(data, &mut local.events);
     }
@@ -608,7 +624,7 @@ pub fn call_plain(
     if !is_ordinary || !local.effects.is_none() {
         log_effects(data, &mut view, local, db, args, raw);
     }
-    session.shows_data = true;
+    session.durability.shows_data = true;
     if is_ordinary {
         view.end();
     } else {

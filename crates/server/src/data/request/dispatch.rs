@@ -8,20 +8,20 @@ use quorate_commands::{Args, CommandError, Flags, Origin, Special};
 use quorate_keyspace::{Place, Scope, SlotSet};
 
 use crate::data::clients::client::{Blocked, Client, Closing, Kind, ReplyMode, Session, Watch};
-use crate::data::clients::mail::Mail;
 use crate::data::clients::output_limit;
 use crate::data::clients::sessions::SessionMut;
 use crate::data::clients::transaction::Queued;
-use crate::data::memory::evict::{self, Room};
+use crate::data::mail::Mail;
+use crate::data::memory::evict::Room;
 use crate::data::network::thread::Thread;
-use crate::data::replication::stream;
 use crate::data::request::call::{Access, After, Cx, Local, Parts, Request};
 use crate::data::request::gates::{self, Asked, Gate};
 use crate::data::request::guard;
 use crate::data::request::route;
 use crate::data::request::shutdown::ends_scripts;
-use crate::data::request::table::{Command, Runner, table};
+use crate::data::request::stream;
 use crate::data::state::Data;
+use crate::data::table::{Command, Runner, table};
 use crate::data::txn::intents;
 
 pub use replicated::{apply, replicated};
@@ -72,7 +72,7 @@ pub fn resolved(thread: &mut Thread, client: &Arc<Client>, request: Request<'_>)
     {
         return reject(local, &mut session, command, &error);
     }
-    let no_room = evict::make_room(data, locker, local, scope) == Room::None;
+    let no_room = local.make_room(data, locker, scope) == Room::None;
     local.no_room = no_room;
     let if_present = match admit(data, client, local, &mut session, command, args) {
         Ok(if_present) => if_present,
@@ -331,7 +331,7 @@ fn answered_importer(session: &mut Session, command: &Command, out: &[u8], start
 
 /// Appends the reply of a client that was blocked, unless CLIENT REPLY forbids it.
 pub fn append_reply(session: &mut Session, reply: &[u8]) {
-    session.shows_data |= session.last_command.is_some_and(|command| command.shows_data);
+    session.durability.shows_data |= session.last_command.is_some_and(|command| command.shows_data);
     append_committed_reply(session, reply);
 }
 

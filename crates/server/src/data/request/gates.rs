@@ -15,10 +15,11 @@ use crate::data::clients::transaction::Queued;
 use crate::data::published::{Loading, Published, Role};
 use crate::data::request::guard::{self, Refusal};
 use crate::data::request::route::relay;
-use crate::data::request::route::{self, Routing, Verdict};
-use crate::data::request::table::Command;
+use crate::data::request::route::{self, Verdict};
+use crate::data::routing::Routing;
 use crate::data::scripts::script_flags::flags_of;
 use crate::data::state::Data;
+use crate::data::table::Command;
 use crate::os::clock::unix_now;
 
 /// Bytes sent to an unauthenticated client before it is disconnected. That is enough for about a hundred thousand
@@ -103,7 +104,7 @@ pub fn pass(data: &Data, published: &Published, session: &mut Session, command: 
     {
         return pass_in_cluster(data, published, routing, session, command, asked);
     }
-    if session.redirect {
+    if session.routing.redirect {
         match route::judge_on_replica(data, published, session, command, asked.args) {
             Verdict::Refused(error) => return Gate::Elsewhere(error),
             Verdict::Held => return Gate::Wait,
@@ -276,14 +277,14 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
     let is_hello = session.observes && command.spec.split == Split::Message { is_sharded: false };
     let may_write = writes || has(Flags::MAY_REPLICATE);
     // Clients whose replies don't wait may read old data.
-    let reads = session.waits != Some(false) && has(Flags::READONLY);
+    let reads = session.durability.waits != Some(false) && has(Flags::READONLY);
     if published.held
         && let Some(gate) = pass_sync_set(data, may_write && !is_hello, reads)
     {
         return gate;
     }
     // A change of roles would make the outcome of a read unknown whose reply waits for replicas.
-    let may_be_held = published.handover && reads && session.waits.unwrap_or(data.commit_point.is_on());
+    let may_be_held = published.handover && reads && session.durability.waits.unwrap_or(data.commit_point.is_on());
     // A primary that has returned empty would deny keys that its replicas have.
     let may_lack_data = published.held && reads && data.is_unconfirmed.load(Ordering::Relaxed) && data.space.is_empty();
     let may_hide_keys = published.awaits_clock() && has(Flags::READONLY);
@@ -316,7 +317,7 @@ fn pass_sync_set(data: &Data, writes: bool, reads: bool) -> Option<Gate> {
 
 /// Whether writes are held back only for the MIGRATE of this client.
 fn is_awaited(data: &Data, published: &Published, session: &Session) -> bool {
-    session.export_deadline.is_some()
+    session.durability.export_deadline.is_some()
         && session.last_command.is_some_and(|command| command.spec.special == Special::Migrate)
         && !published.handover
         && published.pause.is_none_or(|pause| unix_now() >= pause.until)

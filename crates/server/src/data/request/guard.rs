@@ -1,7 +1,7 @@
 //! Checks the ACL rules of a client's user before a request runs. A session whose user may do everything skips this.
 //!
 //! `quorate-acl` has the rules. This file turns a command and its arguments into the form that rules check. It turns a
-//! refusal into an error and an entry of ACL LOG. `users.rs` changes the users.
+//! refusal into an error and an entry of ACL LOG. `user_changes.rs` changes the users.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use smallvec::SmallVec;
 
 use crate::data::clients::client::{Client, Session};
 use crate::data::clients::client_list::describe;
-use crate::data::request::table::{Command, table};
 use crate::data::state::Data;
+use crate::data::table::{Command, table};
 use crate::os::clock::unix_now;
 
 /// The reason why a request is refused.

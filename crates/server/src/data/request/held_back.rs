@@ -6,9 +6,9 @@ use smallvec::SmallVec;
 
 use crate::data::published::Published;
 use crate::data::request::call::Local;
-use crate::data::request::table::Command;
 use crate::data::state::Data;
 use crate::data::stats::Verdict;
+use crate::data::table::Command;
 
 /// Most calls whose statistics are held back. If a script with more calls runs again, some calls count twice.
 const MOST_CALLS: usize = 4096;

@@ -7,10 +7,10 @@ use crate::data::forward::placement;
 use crate::data::push::monitors;
 use crate::data::push::tracking;
 use crate::data::request::call::{After, Cx, End, Job, gather, gather_effects, run_data, write_error};
-use crate::data::request::table::{Command, DataRun, Runner, ServerRun};
+use crate::data::request::slow;
 use crate::data::request::trial;
 use crate::data::stats::Verdict;
-use crate::data::stats::slowlog;
+use crate::data::table::{Command, DataRun, Runner};
 
 /// Runs a command within the context of another one. Its effects are added to those of the whole.
 pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>, origin: Origin, readers: Readers) {
@@ -33,11 +33,11 @@ pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>
             cx.reply().count(count);
             Verdict::Done
         }
-        (Runner::Server(run), ..) => run_on_server(cx, (command, run), args, origin, readers),
+        (Runner::Server, ..) => run_on_server(cx, command, args, origin, readers),
         (Runner::Container, ..) => unreachable!("a container is resolved to its subcommand before it is queued"),
     };
     let elapsed = cx.local.ticker.since(started);
-    slowlog::note(cx.data, &cx.session, cx.local, command, args, elapsed);
+    slow::note(cx.data, &cx.session, cx.local, command, args, elapsed);
     let Some(mut trial) = cx.local.trial.take() else {
         cx.local.called(command, elapsed, verdict);
         return monitors::show(cx.data, &cx.session, command, args, origin);
@@ -84,7 +84,7 @@ fn run_on_keys(
 #[inline]
 fn run_on_server(
     cx: &mut Cx<'_, '_>,
-    (command, run): (&'static Command, ServerRun),
+    command: &'static Command,
     args: Args<'_>,
     origin: Origin,
     readers: Readers,
@@ -92,8 +92,8 @@ fn run_on_server(
     let (start, db) = (cx.out.len(), cx.session.db);
     cx.local.effects.clear();
     let outer = (std::mem::replace(&mut cx.command, command), std::mem::replace(&mut cx.origin, origin));
-    cx.session.has_changed |= command.changes_session && origin != Origin::Script;
-    let outcome = run(cx, args);
+    cx.session.durability.has_changed |= command.changes_session && origin != Origin::Script;
+    let outcome = cx.run_function(args);
     (cx.command, cx.origin) = outer;
     if let Err(error) = &outcome {
         write_error(cx.out, start, error, &cx.local.stats);

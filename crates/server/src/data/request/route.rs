@@ -9,104 +9,19 @@ pub mod relay;
 
 use std::borrow::Cow;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use quorate_cluster::{Address, Asked, Map, NodeEndpoint, Route};
+use quorate_cluster::{Asked, Route};
 use quorate_commands::{Args, CommandError, Flags, Indices, Keys, Origin, Spec, Special};
-use quorate_config::{Config, EndpointKind};
 use quorate_keyspace::{Db, KeyView, Scope, Slot, SlotSet};
 
 use crate::data::clients::client::{Kind, Session};
 use crate::data::published::{Published, Role};
 use crate::data::request::call::{Access, Local};
-use crate::data::request::table::{Command, Runner};
+use crate::data::routing::{Routing, TRY_AGAIN, error};
 use crate::data::scripts::script_flags::flags_of;
 use crate::data::state::Data;
-
-/// The slot map, with the settings for its use.
-#[derive(Debug)]
-pub struct Routing {
-    pub map: Arc<Map>,
-    /// This node has every slot, and none is moving.
-    pub has_all: bool,
-    reads_when_down: bool,
-    pubsub_when_down: bool,
-    endpoint: EndpointKind,
-    /// `cluster-balance`. Imports then end before they fill the memory, because no operator may be watching.
-    pub is_balanced: bool,
-    /// Nodes use TLS among themselves. The first port in each address is then the one for TLS.
-    encrypted: bool,
-    /// After CLUSTER RESET: the last map of the cluster that this node has left, and until when it redirects by this map.
-    former: Option<(Arc<Map>, Instant)>,
-}
-
-/// Time for clients to learn that a node has left its cluster.
-const AFTER_RESET: Duration = Duration::from_secs(60);
-
-impl Routing {
-    pub fn new(map: Arc<Map>, config: &Config) -> Routing {
-        Routing {
-            has_all: !map.has_moving() && !map.holds_any() && (0..quorate_cluster::SLOTS).all(|slot| map.is_ours(slot)),
-            map,
-            reads_when_down: config.cluster.reads_when_down,
-            is_balanced: config.cluster.balance,
-            pubsub_when_down: config.cluster.pubsub_when_down,
-            endpoint: config.cluster.endpoint,
-            encrypted: config.tls.cluster,
-            former: None,
-        }
-    }
-
-    /// Makes this routing the successor of `before`.
-    pub fn after(mut self, before: Option<&Routing>) -> Routing {
-        if let Some(before) = before.filter(|_| self.map.is_blank()) {
-            let left = before.map.is_ok.then(|| (Arc::clone(&before.map), Instant::now() + AFTER_RESET));
-            self.former = left.or_else(|| before.former.clone());
-        }
-        self
-    }
-
-    /// The error for a slot without an owner.
-    #[cold]
-    fn unserved(&self, slot: u16, otherwise: bool) -> CommandError {
-        let former = self.former.as_ref().filter(|(map, until)| !map.is_ours(slot) && Instant::now() < *until);
-        match former.and_then(|(map, _)| map.owner(slot)) {
-            Some(owner) => error(self, slot, Route::Moved(owner), otherwise),
-            None => CommandError::text("CLUSTERDOWN Hash slot not served"),
-        }
-    }
-
-    /// The host that redirections name (`cluster-preferred-endpoint-type`).
-    pub fn endpoint<'p>(&self, node: &'p NodeEndpoint) -> &'p str {
-        match self.endpoint {
-            EndpointKind::Ip => &node.ip,
-            EndpointKind::Hostname if node.hostname.is_empty() => "?",
-            EndpointKind::Hostname => &node.hostname,
-            EndpointKind::Unknown => "",
-        }
-    }
-
-    /// The address of a node in redirections, for clients with or without TLS.
-    pub fn address_for(&self, node: &NodeEndpoint, uses_tls: bool) -> String {
-        format!("{}:{}", self.endpoint(node), node.port_for(uses_tls != self.encrypted))
-    }
-
-    /// Whether the client uses TLS and the cluster's nodes don't, or the other way round. Then redirections name the
-    /// other port.
-    pub fn speaks_otherwise(&self, session: &Session) -> bool {
-        session.socket.is_encrypted() != self.encrypted
-    }
-
-    /// The ports of a node: without TLS, and with TLS. 0 means that there is none.
-    pub fn ports(&self, address: &Address) -> (u16, u16) {
-        let Address { port, second_port, .. } = *address;
-        if self.encrypted { (second_port, port) } else { (port, second_port) }
-    }
-
-    pub fn endpoint_kind(&self) -> EndpointKind {
-        self.endpoint
-    }
-}
+use crate::data::table::{Command, Runner};
+use crate::data::waiters;
 
 /// The result of routing a request.
 pub enum Verdict {
@@ -120,7 +35,6 @@ pub enum Verdict {
 }
 
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
-const TRY_AGAIN: &str = "TRYAGAIN Multiple keys request during rehashing of slot";
 /// While a slot moves key by key, the keys of one name may be at two nodes.
 pub const ONE_DATABASE: CommandError =
     CommandError::text("TRYAGAIN A request can use only one database during rehashing of slot");
@@ -132,15 +46,15 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
         return Verdict::Held;
     }
     let spec = command.spec;
-    let was_asking = session.asking;
+    let was_asking = session.routing.asking;
     let asking = was_asking || spec.flags.has(Flags::ASKING);
     let ends_transaction = spec.special.ends_transaction();
     if session.transaction.is_none() && spec.special != Special::Multi || ends_transaction {
-        session.asking = false;
+        session.routing.asking = false;
     }
     let mut asked = Asked {
         writes: writes(data, command, args),
-        readonly: session.readonly,
+        readonly: session.routing.readonly,
         asking,
         moves_keys: spec.special == Special::Migrate,
     };
@@ -172,7 +86,7 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
     let may_write = asked.writes || spec.flags.has(Flags::MAY_REPLICATE);
     // The target may have the slot already. Durable writes promise that no read is old.
     let may_wait = may_write || data.commit_point.is_on();
-    let verdict = match decide(routing, command, slot, asked, routing.speaks_otherwise(session)) {
+    let verdict = match decide(routing, command, slot, asked, routing.speaks_otherwise(&session.socket)) {
         Verdict::Refused(_) if session.plain.is_some() => judge_plain(routing, session, command, args),
         // A node that has sent the client here may know the next map already. Both would redirect it to each other.
         Verdict::Refused(_) if data.drivers().await_newer_map() => Verdict::Held,
@@ -185,7 +99,7 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
         verdict => verdict,
     };
     // A request that waits is routed again.
-    session.asking |= was_asking && matches!(verdict, Verdict::Held);
+    session.routing.asking |= was_asking && matches!(verdict, Verdict::Held);
     verdict
 }
 
@@ -268,7 +182,7 @@ pub fn judge_on_replica(
         return Verdict::Here;
     }
     let belongs_there = |command: &Command, args: Args<'_>| {
-        writes(data, command, args) || (command.spec.flags.has(Flags::READONLY) && !session.readonly)
+        writes(data, command, args) || (command.spec.flags.has(Flags::READONLY) && !session.routing.readonly)
     };
     let is_for_primary = match &session.transaction {
         Some(transaction) if command.spec.special == Special::Exec => transaction.queue.iter().any(|queued| {
@@ -308,7 +222,7 @@ pub fn refuse_import(routing: &Routing, session: &Session, command: &Command, ar
     if command.spec.special == Special::SyncSlots {
         return None;
     }
-    let id = session.import.filter(|id| routing.map.has_import(*id));
+    let id = session.routing.import.filter(|id| routing.map.has_import(*id));
     let takes = |key: &[u8]| id.is_some_and(|id| routing.map.may_import(id, Slot::of(key).index() as u16));
     (id.is_none() || !command.spec.keys_of(args).all(takes))
         .then(|| CommandError::text("ERR The slot migration has ended, or the key belongs to another slot"))
@@ -359,20 +273,6 @@ fn decide(routing: &Routing, command: &Command, slot: Slot, asked: Asked, otherw
     }
 }
 
-fn error(routing: &Routing, slot: u16, route: Route<'_>, otherwise: bool) -> CommandError {
-    let told = |word: &str, node: &NodeEndpoint| {
-        let text = format!("{word} {slot} {}:{}", routing.endpoint(node), node.port_for(otherwise));
-        CommandError::Text(Cow::Owned(text))
-    };
-    match route {
-        Route::Moved(node) => told("MOVED", node),
-        Route::Ask(node) => told("ASK", node),
-        Route::TryAgain => CommandError::text(TRY_AGAIN),
-        Route::Unserved => CommandError::text("CLUSTERDOWN Hash slot not served"),
-        Route::Here | Route::HereIfPresent => unreachable!("a request that runs here needs no redirection"),
-    }
-}
-
 /// The redirection if some of a request's keys are not here because their slot is being migrated. The view must cover
 /// the keys.
 pub fn absent<'k>(
@@ -392,7 +292,7 @@ pub fn absent<'k>(
     }
     match routing.map.route_moving(slot, count, present) {
         Route::Here => None,
-        elsewhere => Some(error(routing, slot, elsewhere, routing.speaks_otherwise(session))),
+        elsewhere => Some(error(routing, slot, elsewhere, routing.speaks_otherwise(&session.socket))),
     }
 }
 
@@ -484,7 +384,7 @@ pub fn elsewhere_for_script(
         return Some(CROSS);
     }
     let writes = command.spec.flags.has(Flags::WRITE);
-    let readonly = session.readonly || command.spec.flags.has(Flags::PUBSUB);
+    let readonly = session.routing.readonly || command.spec.flags.has(Flags::PUBSUB);
     let asked = Asked { writes, readonly, asking: true, moves_keys: false };
     if !routing.map.is_ok {
         let text = match routing.reads_when_down {
@@ -513,7 +413,7 @@ pub fn after_change(data: &Arc<Data>) {
     // A primary that is about to follow its successor redirects all. The change of role would end them with an error.
     let stays =
         |slot| if published.role == Role::Primary { routing.map.is_ours(slot) } else { routing.map.is_held_here(slot) };
-    crate::data::request::blocked::redirect(data, |slots, is_encrypted| {
+    waiters::redirect(data, |slots, is_encrypted| {
         if is_down {
             return Some(CommandError::text("CLUSTERDOWN The cluster is down"));
         }

@@ -3,8 +3,8 @@
 use quorate_commands::{Args, CommandError, Special};
 use quorate_config::{Saving, ShutdownOptions};
 
-use crate::data::request::table::Command;
 use crate::data::state::Data;
+use crate::data::table::Command;
 
 pub enum Order {
     Begin(ShutdownOptions),

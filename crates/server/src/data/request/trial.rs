@@ -10,7 +10,7 @@ use quorate_keyspace::{Slot, SlotSet, Undo};
 use crate::data::published::{Published, Role};
 use crate::data::request::call::{After, Cx};
 use crate::data::request::held_back::{HeldBack, Obstacle, Trial};
-use crate::data::request::table::{Command, Runner};
+use crate::data::table::{Command, Runner};
 use crate::data::txn::intents;
 
 /// Begins a trial if the request needs one. It has a script and exclusive access.
@@ -36,7 +36,7 @@ fn conclude(cx: &mut Cx<'_, '_>, Trial { undo, slots, obstacle, mut held_back, s
     view.resume_undo(undo.expect("each command returns it"));
     let Some(obstacle) = obstacle else {
         view.keep_changes();
-        held_back.reveal(cx.data, cx.local, cx.session.waits);
+        held_back.reveal(cx.data, cx.local, cx.session.durability.waits);
         return true;
     };
     view.take_back();

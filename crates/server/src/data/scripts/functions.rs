@@ -210,7 +210,7 @@ impl Host for LoadDeadline {
 }
 
 /// Writes a script's message to the server's log.
-pub(super) fn write_log(level: LogLevel, message: &[u8]) {
+pub fn write_log(level: LogLevel, message: &[u8]) {
     let text = String::from_utf8_lossy(message);
     match level {
         LogLevel::Debug => log::debug(&text),

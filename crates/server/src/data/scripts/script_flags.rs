@@ -5,8 +5,8 @@ use std::sync::Arc;
 use quorate_commands::{Args, Flags, Special};
 use quorate_scripting::{Flags as Declared, ScriptId};
 
-use crate::data::request::table::Command;
 use crate::data::state::Data;
+use crate::data::table::Command;
 
 /// The flags of EVAL, EVALSHA and FCALL, changed by the script's first line or by the function's own flags. `None` for
 /// other commands, and for scripts without such a line.

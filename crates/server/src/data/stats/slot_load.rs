@@ -93,7 +93,7 @@ pub fn request_bytes(args: Args<'_>) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::request::table::table;
+    use crate::data::table::table;
 
     #[test]
     fn a_command_costs_its_keys_slot_and_one_without_keys_none() {

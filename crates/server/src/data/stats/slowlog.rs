@@ -5,13 +5,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_commands::{Args, Flags};
+use quorate_config::Config;
 use quorate_stdx::UnixMs;
 
-use crate::data::clients::client::{Blocked, Session};
-use crate::data::request::call::Local;
-use crate::data::request::table::Command;
-use crate::data::state::Data;
 use crate::data::stats::secrets::is_secret;
+use crate::data::table::Command;
 use crate::os::clock::unix_now;
 
 /// Most arguments to keep of a command.
@@ -48,16 +46,32 @@ struct List {
 
 impl SlowLog {
     /// The latest entries, at most `most`.
-    pub fn latest(&self, data: &Data, most: usize) -> Vec<Entry> {
+    pub fn latest(&self, config: &Config, most: usize) -> Vec<Entry> {
         let mut list = self.0.lock();
-        list.catch_up(longest(data));
+        list.catch_up(longest(config));
         list.entries.iter().take(most).cloned().collect()
     }
 
     /// Number of entries.
-    pub fn len(&self, data: &Data) -> usize {
+    pub fn len(&self, config: &Config) -> usize {
         let list = self.0.lock();
-        (list.entries.len() + list.late.len()).min(longest(data))
+        (list.entries.len() + list.late.len()).min(longest(config))
+    }
+
+    /// Adds the entry of a command, and then those of the requests that the command has served.
+    pub fn add(&self, config: &Config, entry: Entry) {
+        let mut list = self.0.lock();
+        list.push(entry, longest(config));
+        list.catch_up(longest(config));
+    }
+
+    /// Adds the entry of a request that had waited.
+    pub fn add_served(&self, config: &Config, entry: Entry) {
+        let mut list = self.0.lock();
+        list.late.push(entry);
+        if list.late.len() > longest(config) {
+            list.catch_up(longest(config));
+        }
     }
 
     pub fn clear(&self) {
@@ -95,68 +109,27 @@ pub struct Entry {
     pub name: Vec<u8>,
 }
 
-/// Records a command for SLOWLOG and LATENCY, if it was slow. `nanos` is its duration in nanoseconds.
-#[inline]
-pub fn note(data: &Data, session: &Session, local: &Local, command: &Command, args: Args<'_>, nanos: u64) {
-    if nanos >= local.published.notable {
-        note_slow(data, session, command, args, Duration::from_nanos(nanos));
-    }
-}
-
-#[cold]
-fn note_slow(data: &Data, session: &Session, command: &Command, args: Args<'_>, elapsed: Duration) {
-    // A command that begins to wait is recorded when it has been served.
-    if matches!(session.blocked, Some(Blocked::OnKeys { .. })) {
-        return;
-    }
-    let whose = (session.peer.remote(), session.name.clone());
-    let Some(entry) = slow(data, command, args, elapsed, whose) else { return };
-    let mut list = data.slow_log.0.lock();
-    let most = longest(data);
-    list.push(entry, most);
-    list.catch_up(most);
-}
-
-/// Records a request that had waited, if serving it was slow. `whose` contains the client's address and name.
-pub fn note_served(
-    data: &Data,
-    local: &Local,
-    (command, args): (&Command, Args<'_>),
-    nanos: u64,
-    whose: &(String, Vec<u8>),
-) {
-    if nanos < local.published.notable {
-        return;
-    }
-    let Some(entry) = slow(data, command, args, Duration::from_nanos(nanos), whose.clone()) else { return };
-    let mut list = data.slow_log.0.lock();
-    list.late.push(entry);
-    let most = longest(data);
-    if list.late.len() > most {
-        list.catch_up(most);
+impl Entry {
+    /// The entry of a command, with its client's address and name; `None` if the log doesn't keep it.
+    pub fn of(
+        config: &Config,
+        command: &Command,
+        args: Args<'_>,
+        elapsed: Duration,
+        (address, name): (String, Vec<u8>),
+    ) -> Option<Entry> {
+        let is_slow = config.slow_log.slower_than.is_some_and(|limit| elapsed >= limit);
+        let is_routine =
+            name == quorate_console::OBSERVER.as_bytes() && QUESTIONS.contains(&command.full_name.as_str());
+        let is_kept =
+            is_slow && !is_routine && !command.spec.flags.has(Flags::SKIP_SLOWLOG) && config.slow_log.len_max > 0;
+        is_kept.then(|| Entry { id: 0, at: unix_now(), elapsed, words: cut(command, args), address, name })
     }
 }
 
 /// Most entries to keep.
-fn longest(data: &Data) -> usize {
-    usize::try_from(data.config.load().slow_log.len_max).unwrap_or(usize::MAX)
-}
-
-/// Records the latency of a command. Returns its entry if it was slow.
-fn slow(
-    data: &Data,
-    command: &Command,
-    args: Args<'_>,
-    elapsed: Duration,
-    (address, name): (String, Vec<u8>),
-) -> Option<Entry> {
-    let event = if command.spec.flags.has(Flags::FAST) { "fast-command" } else { "command" };
-    data.latency.note(&data.config.load(), event, elapsed);
-    let config = data.config.load();
-    let is_slow = config.slow_log.slower_than.is_some_and(|limit| elapsed >= limit);
-    let is_routine = name == quorate_console::OBSERVER.as_bytes() && QUESTIONS.contains(&command.full_name.as_str());
-    let is_kept = is_slow && !is_routine && !command.spec.flags.has(Flags::SKIP_SLOWLOG) && config.slow_log.len_max > 0;
-    is_kept.then(|| Entry { id: 0, at: unix_now(), elapsed, words: cut(command, args), address, name })
+fn longest(config: &Config) -> usize {
+    usize::try_from(config.slow_log.len_max).unwrap_or(usize::MAX)
 }
 
 /// Shortens the arguments for the log, and removes secrets.

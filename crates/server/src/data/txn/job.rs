@@ -11,7 +11,7 @@ use quorate_route::Reads;
 use quorate_stdx::wire;
 
 use crate::data::clients::client::{ClientId, Peer};
-use crate::data::request::table::Command;
+use crate::data::table::Command;
 
 #[derive(Clone)]
 pub struct Job {

@@ -403,8 +403,8 @@ fn moment(
         match storage.published().role {
             // A file is always read from database 0 on.
             Role::Primary => storage.replog.force_select(),
-            Role::Replica(_) if storage.stream_db().0 != 0 => {
-                writer.select(storage.stream_db().0, &storage.position_lines());
+            Role::Replica(_) if storage.stream.db().0 != 0 => {
+                writer.select(storage.stream.db().0, &storage.position_lines());
             }
             Role::Replica(_) => {}
         }

@@ -254,9 +254,9 @@ pub fn open(storage: &Storage, exclusive: &mut Exclusive<'_>, standing: Option<&
 fn follow(storage: &Storage, mut writer: Writer, standing: Option<&Standing>) {
     if storage.published().role == Role::Primary {
         storage.replog.force_select();
-    } else if writer.is_empty() && storage.stream_db().0 != 0 {
+    } else if writer.is_empty() && storage.stream.db().0 != 0 {
         // A file is always read from database 0 on.
-        writer.select(storage.stream_db().0, &storage.position_lines());
+        writer.select(storage.stream.db().0, &storage.position_lines());
     }
     // Nothing needs to be written if the file already ends at this position.
     if standing.is_some_and(|standing| standing.position != storage.position()) {

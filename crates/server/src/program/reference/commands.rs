@@ -5,7 +5,7 @@ use quorate_commands::{Group, Spec};
 use super::{head, row};
 use crate::admin::command::arguments::syntax;
 use crate::admin::debug;
-use crate::data::request::table::table;
+use crate::data::table::table;
 use crate::sentinel;
 
 const INTRODUCTION: &str = "# Every command

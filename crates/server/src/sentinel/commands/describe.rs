@@ -5,7 +5,7 @@ use quorate_commands::{Arity, Flags, Group, Run, Spec};
 
 use super::{COMMANDS, Cx, Outcome, unknown_subcommand};
 use crate::admin::command::describe::{documentation, entry, full_name};
-use crate::data::request::table::table;
+use crate::data::table::table;
 
 use Arity::{AtLeast, Exactly};
 

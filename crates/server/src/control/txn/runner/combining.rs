@@ -22,7 +22,7 @@ use crate::control::txn::sequence::Setting;
 use crate::control::txn::store;
 use crate::data::request::call::Cx;
 use crate::data::request::route::named_destination;
-use crate::data::request::table::Command;
+use crate::data::table::Command;
 use quorate_stdx::codec::Wire as _;
 
 /// The keyspace for copies. It is empty between two commands, and no thread waits for an owner while it has it.

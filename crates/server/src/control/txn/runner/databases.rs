@@ -13,7 +13,7 @@ use crate::control::txn::query::{Action, Answer, MALFORMED, Step, Write, error_r
 use crate::control::txn::sequence::Setting;
 use crate::data::request::call::{Cx, write_error};
 use crate::data::request::route::swapped_databases;
-use crate::data::request::table::Command;
+use crate::data::table::Command;
 
 /// SCAN locks this number of slots first. It goes on with twice as many while they have too few keys.
 const FIRST_SLOTS: usize = 256;

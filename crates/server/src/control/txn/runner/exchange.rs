@@ -18,9 +18,10 @@ use crate::control::txn::sequence::{self, Notes, Sequence, Setting, Source};
 use crate::data::forward::placement::saves_all;
 use crate::data::request::call::{After, Cx, Remote, write_error};
 use crate::data::request::route::named_destination;
-use crate::data::request::table::{Command, Runner, ServerRun};
+use crate::data::request::slow;
 use crate::data::scripts::script_flags::flags_of;
-use crate::data::stats::{Verdict, slowlog};
+use crate::data::stats::Verdict;
+use crate::data::table::{Command, Runner};
 use crate::data::txn::{Call, Watched};
 
 /// The reason why an attempt runs no further command.
@@ -269,8 +270,8 @@ impl Remote for Mutex<Exchange> {
         let is_script = command.spec.flags.has(Flags::SCRIPT);
         let source = is_script.then(|| self.lock().begin_script(cx, command, args));
         match command.runner {
-            Runner::Server(run) if !self.is_over() && (is_script || only_reports(command, args)) => {
-                run_here(cx, command, run, args, origin);
+            Runner::Server if !self.is_over() && (is_script || only_reports(command, args)) => {
+                run_here(cx, command, args, origin);
             }
             _ => {
                 let name = command.full_name.to_uppercase();
@@ -299,10 +300,10 @@ impl Remote for Mutex<Exchange> {
     }
 }
 
-fn run_here(cx: &mut Cx<'_, '_>, command: &'static Command, run: ServerRun, args: Args<'_>, origin: Origin) {
+fn run_here(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>, origin: Origin) {
     let (start, started) = (cx.out.len(), cx.local.ticker.now());
     let outer = (std::mem::replace(&mut cx.command, command), std::mem::replace(&mut cx.origin, origin));
-    let outcome = run(cx, args);
+    let outcome = cx.run_function(args);
     (cx.command, cx.origin) = outer;
     let has_failed = std::mem::take(&mut cx.local.after) == After::Failed || outcome.is_err();
     match (outcome, command.spec.special) {
@@ -316,7 +317,7 @@ fn run_here(cx: &mut Cx<'_, '_>, command: &'static Command, run: ServerRun, args
     }
     let nanos = cx.local.ticker.since(started);
     cx.local.called(command, nanos, if has_failed { Verdict::Failed } else { Verdict::Done });
-    slowlog::note(cx.data, &cx.session, cx.local, command, args, nanos);
+    slow::note(cx.data, &cx.session, cx.local, command, args, nanos);
 }
 
 /// Whether a command of the server may run in several attempts, and needs neither keys nor the client's own session.

@@ -18,8 +18,8 @@ use crate::data::published::{Loading, Published, Role};
 use crate::data::request::call::{Access, Cx, Job, Local, run_data, write_error};
 use crate::data::request::dispatch;
 use crate::data::request::nested::run_nested;
-use crate::data::request::table::Runner;
 use crate::data::state::Data;
+use crate::data::table::Runner;
 use crate::os::log;
 
 /// Most tries of a command whose drafts another thread drops meanwhile, or that picks keys of other shards.
@@ -64,7 +64,7 @@ impl Store {
                     view.keep_undo();
                     walk(&mut view, &mut self.local, (order, kind), slots, self.data.process_tag())
                 }
-                (Runner::Server(run), _)
+                (Runner::Server, _)
                     if order.command.spec.only_reads() && !order.command.spec.needs_exclusive(order.args) =>
                 {
                     let (client, mut session) = self.client.get_or_insert_with(|| private_client(&self.data)).split();
@@ -87,7 +87,7 @@ impl Store {
                         origin: Origin::Transaction,
                         command,
                     };
-                    run(&mut cx, order.args).unwrap_or_else(|error| write_error(cx.out, 0, &error, &cx.local.stats));
+                    cx.run_function(order.args).unwrap_or_else(|error| write_error(cx.out, 0, &error, &cx.local.stats));
                     reply
                 }
                 _ => return Err(MALFORMED),

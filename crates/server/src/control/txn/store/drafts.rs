@@ -26,13 +26,14 @@ use crate::control::txn::query::{
     error_reply, number_of,
 };
 use crate::control::txn::runner::exec;
-use crate::data::memory::evict::{self, Room};
+use crate::data::memory::evict::Room;
 use crate::data::push::{monitors, pubsub};
 use crate::data::request::call::{Local, gather_notices, log_notices};
 use crate::data::request::held_back::HeldBack;
-use crate::data::request::table::{Command, Runner, table};
+use crate::data::request::slow;
 use crate::data::request::{dispatch, gates};
-use crate::data::stats::{Verdict, slowlog};
+use crate::data::stats::Verdict;
+use crate::data::table::{Command, Runner, table};
 use crate::data::txn::{Asker, slot_of};
 
 /// Most bytes of the answers of one round, whatever the client's limits are. The lengths on the wire have 32 bits.
@@ -256,7 +257,7 @@ impl Store {
             return None;
         }
         let is_full = *draft.is_full.get_or_insert_with(|| {
-            let room = evict::make_room(&self.data, &mut self.member, &mut self.local, &self.scope);
+            let room = self.local.make_room(&self.data, &mut self.member, &self.scope);
             pubsub::publish_events(&self.data, &mut self.local.events);
             room == Room::None
         });
@@ -311,7 +312,7 @@ impl Store {
         let (nanos, address) =
             (self.local.ticker.since(started), || String::from_utf8_lossy(&draft.asker.address).into_owned());
         if nanos >= self.local.published.notable {
-            slowlog::note_served(&self.data, &self.local, (command, args), nanos, &(address(), Vec::new()));
+            slow::note_served(&self.data, &self.local, (command, args), nanos, &(address(), Vec::new()));
         }
         if self.data.monitors.any() {
             let source = if origin == Origin::Script { "lua".to_owned() } else { address() };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::data::clients::client::{Client, ClientId, Kind, ReplyMode, Session};
 use crate::data::clients::handoff::{OBSERVERS, ObserverHandoff, ReturnHandoff};
-use crate::data::clients::mail::Mail;
+use crate::data::mail::Mail;
 use crate::data::network::worker::Worker;
 use crate::data::push::pubsub::Listener;
 use crate::data::request::guard;

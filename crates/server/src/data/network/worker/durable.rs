@@ -20,11 +20,12 @@ use quorate_replication::{Input, primary};
 use quorate_resp::{Protocol, Reply, parse_reply};
 
 use crate::data::clients::client::{Blocked, Closing, Excess, Session};
-use crate::data::clients::mail::Mail;
+use crate::data::clients::durability::Held;
+use crate::data::mail::Mail;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::data::published::Role;
-use crate::data::replication::commit_point::{Fate, Held};
+use crate::data::replication::commit_point::Fate;
 use crate::data::request::route::relay;
 use crate::data::stats::Statistics;
 
@@ -69,23 +70,27 @@ impl Worker {
         for client in std::mem::take(&mut self.writes) {
             let mut session = self.thread.presence.session(&client);
             session.copy_lent();
-            if session.awaits_replicas(by_default)
-                && !data.commit_point.may_serve(&mut session.roles, leads)
+            if session.durability.awaits_replicas(by_default)
+                && !data.commit_point.may_serve(&mut session.durability.roles, leads)
                 && !relay::keeps(&data, &self.thread.local.published, &session)
             {
                 disclaim(&self.thread.local.stats, &mut session);
                 session.closing.get_or_insert(Closing::AfterReplies);
             }
             // A reply without data may be part of what the replicas need to come back.
-            let end = if may_wait && session.awaits_replicas(by_default) { *end } else { None };
+            let end = if may_wait && session.durability.awaits_replicas(by_default) { *end } else { None };
             // Nor does it wait for the disk: a late vote lets a lease expire, and operators must be able to ask about a hung disk.
-            let mark = mark.filter(|_| session.shows_data || session.still_waits.is_some() || session.waits.is_some());
+            let mark = mark.filter(|_| {
+                session.durability.shows_data
+                    || session.durability.still_waits.is_some()
+                    || session.durability.waits.is_some()
+            });
             let must_wait = mark.is_some() || end.is_some();
             if must_wait && session.closing == Some(Closing::Now) {
                 session.take_uncleared();
             }
             if !must_wait || session.closing == Some(Closing::Now) {
-                if session.held.is_none() {
+                if session.durability.held.is_none() {
                     session.clear_output();
                 }
                 goes.push(client);
@@ -94,8 +99,8 @@ impl Worker {
             session.queued_for_write = false;
             session.blocked.get_or_insert(Blocked::OnDisk);
             // Output that comes while a client waits is held back again when the first part has been sent.
-            if session.held.is_none() {
-                session.held = Some(data.commit_point.hold(now, mark, end, session.out.len()));
+            if session.durability.held.is_none() {
+                session.durability.held = Some(data.commit_point.hold(now, mark, end, session.out.len()));
                 self.held.push(Arc::clone(&client));
                 asks |= end.is_some() && !by_default;
             }
@@ -132,7 +137,7 @@ impl Worker {
         let Thread { data, presence, .. } = &mut self.thread;
         self.held_messages.front().is_some_and(|(held, _)| data.commit_point.judge(data, *held) != Fate::Wait)
             || self.held.iter().any(|client| {
-                let held = presence.session(client).held;
+                let held = presence.session(client).durability.held;
                 held.is_none_or(|held| data.commit_point.judge(data, held) != Fate::Wait)
             })
     }
@@ -166,7 +171,7 @@ impl Worker {
                 continue;
             }
             let (stats, mut session) = (&self.thread.local.stats, self.thread.presence.session(&client));
-            let (held, mut later) = (session.held, Vec::new());
+            let (held, mut later) = (session.durability.held, Vec::new());
             match held.map(|held| data.commit_point.judge(&data, held)) {
                 Some(Fate::Wait) => {
                     latest = latest.max(held.and_then(|held| held.disk));
@@ -184,7 +189,7 @@ impl Worker {
                 stats.replica_waits.add(1);
                 stats.replica_wait_micros.add(now.since(held.since).as_micros() as i64);
             }
-            session.held = None;
+            session.durability.held = None;
             session.clear_output();
             if matches!(session.blocked, Some(Blocked::OnDisk)) {
                 session.blocked = None;
@@ -196,7 +201,7 @@ impl Worker {
             } else if self.send_part(&client) {
                 let mut session = self.thread.presence.session(&client);
                 session.out.extend_from_slice(&later);
-                session.shows_data = !session.hears_only_hellos();
+                session.durability.shows_data = !session.hears_only_hellos();
             }
             if self.thread.net.clients.contains(client.id) {
                 self.go_on(&client);
@@ -212,7 +217,7 @@ impl Worker {
 /// Removes the output that has come since the rest was held back, and returns it. It waits for later writes. If the rest
 /// waited with it, a client that gets messages all the time would never get any.
 fn take_later(session: &mut Session) -> Vec<u8> {
-    match session.held {
+    match session.durability.held {
         Some(held) if held.output < session.out.len() => session.out.split_off(held.output),
         _ => Vec::new(),
     }
@@ -231,7 +236,7 @@ fn disclaim(stats: &Statistics, session: &mut Session) {
         stats.error(UNCOMMITTED.as_bytes());
         session.reply().error(UNCOMMITTED.as_bytes());
     }
-    if count.is_none() || session.has_changed || session.transaction.is_some() || session.watch.is_some() {
+    if count.is_none() || session.durability.has_changed || session.transaction.is_some() || session.watch.is_some() {
         session.closing.get_or_insert(Closing::AfterReplies);
     }
     session.clear_output();

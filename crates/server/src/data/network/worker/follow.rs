@@ -7,8 +7,8 @@ use crate::data::clients::client::Client;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::inbox::is_condemned;
 use crate::data::network::worker::{READ, Worker};
-use crate::data::replication::stream;
 use crate::data::request::ahead::Ahead;
+use crate::data::request::stream;
 
 /// Bytes of the stream to apply before the thread reads from the socket again.
 const PIECE: usize = 64 << 10;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::data::clients::client::{Client, Session};
-use crate::data::clients::client_memory;
+use crate::data::memory::client_memory;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::data::stats::Gauges;
@@ -38,7 +38,8 @@ impl Worker {
             let interest = session.interest();
             subscribers += i64::from(interest.listens);
             watchers += i64::from(interest.watches);
-            cautious += i64::from(session.waits == Some(true) || session.still_waits == Some(true));
+            cautious +=
+                i64::from(session.durability.waits == Some(true) || session.durability.still_waits == Some(true));
             session.counted = interest;
             client_memory::weigh(data, client, &mut session);
         }

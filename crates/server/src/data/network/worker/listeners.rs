@@ -8,8 +8,9 @@ use quorate_resp::{Protocol, ReplyWriter};
 
 use crate::data::clients::client::{ClientId, Kind};
 use crate::data::clients::handoff::OBSERVERS;
-use crate::data::clients::mail::Mail;
-use crate::data::forward::state::Plain;
+use crate::data::clients::plain::Plain;
+use crate::data::clients::subscriptions;
+use crate::data::mail::Mail;
 use crate::data::network::worker::Worker;
 use crate::data::published::Role;
 use crate::data::push::pubsub::{self, Message};
@@ -33,10 +34,10 @@ impl Worker {
                 continue;
             }
             if session.front().is_some() {
-                session.outlast_role(self.thread.data.commit_point.roles());
+                session.durability.outlast_role(self.thread.data.commit_point.roles());
             }
             // The message may tell of a change.
-            session.shows_data |= !session.hears_only_hellos();
+            session.durability.shows_data |= !session.hears_only_hellos();
             message.write(&mut session.out, protocol);
             self.on_output(&found);
         }
@@ -46,12 +47,12 @@ impl Worker {
     pub(super) fn end_shard_channel(&mut self, client: ClientId, name: &[u8]) {
         let data = Arc::clone(&self.thread.data);
         self.with(client, |session| {
-            if pubsub::leave(&data, client, session, pubsub::Kind::Shard, name) {
+            if pubsub::leave(&data, client, session, subscriptions::Kind::Shard, name) {
                 let mut push = ReplyWriter::new(&mut session.out, session.protocol);
                 push.push(3);
                 push.bulk(b"sunsubscribe");
                 push.bulk(name);
-                push.count(session.shard_channels.len());
+                push.count(session.subscriptions.of(subscriptions::Kind::Shard).len());
             }
         });
     }

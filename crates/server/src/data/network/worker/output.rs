@@ -6,8 +6,8 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use crate::data::clients::client::{Client, Closing, Excess, Kind, Session};
-use crate::data::clients::mail::Mail;
 use crate::data::clients::output_limit;
+use crate::data::mail::Mail;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::ring::BATCH;
 use crate::data::network::worker::{READ, Worker, lent};
@@ -121,7 +121,7 @@ impl Worker {
         if !session.lent.is_empty() {
             lent::send(&self.thread.local, &mut session);
         }
-        if !session.write_blocked && session.held.is_none() && !write(&mut self.thread, client) {
+        if !session.write_blocked && session.durability.held.is_none() && !write(&mut self.thread, client) {
             self.on_write_error(client);
             return false;
         }
@@ -131,7 +131,7 @@ impl Worker {
             self.close(client);
             return false;
         }
-        if session.pending() > 0 && session.held.is_none() && session.guest().is_some() {
+        if session.pending() > 0 && session.durability.held.is_none() && session.guest().is_some() {
             self.pass_output(client);
         }
         true
@@ -197,7 +197,7 @@ impl Worker {
 /// Whether all of a client's output may go to its socket as it is, with one write.
 #[inline]
 pub(super) fn may_write_whole(published: &Published, session: &Session) -> bool {
-    let may_write = session.may_write() && session.held.is_none() && !session.socket.is_encrypted();
+    let may_write = session.may_write() && session.durability.held.is_none() && !session.socket.is_encrypted();
     let is_whole = session.sent == 0 && (1..=WRITE).contains(&session.out.len());
     may_write && is_whole && !is_over_hard_limit(published, session)
 }

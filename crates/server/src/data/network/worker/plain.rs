@@ -5,13 +5,13 @@
 //! key, and changes neither its client nor the published state. Both paths run the same function of the command, and
 //! report the same statistics and events. If anything is in doubt, the long path runs the request.
 //!
-//! [`Command::plain`]: crate::data::request::table::Command::plain
+//! [`Command::plain`]: crate::data::table::Command::plain
 
 use quorate_commands::Args;
 use quorate_keyspace::Locker;
 
 use crate::data::clients::client::Session;
-use crate::data::memory::evict::{self, Room};
+use crate::data::memory::evict::Room;
 use crate::data::request::ahead::Next;
 use crate::data::request::call::{self, Parts, Request};
 
@@ -30,7 +30,7 @@ pub(super) fn run_plain(parts: Parts<'_>, session: &mut Session, locker: &mut Lo
     let Some(words) = words.get_mut(..next.len()) else { return false };
     next.write_to(words);
     let args = Args::new(words);
-    if evict::make_room(parts.data, locker, parts.local, parts.scope) == Room::None {
+    if parts.local.make_room(parts.data, locker, parts.scope) == Room::None {
         return false;
     }
     let request = Request { command, args, raw: Some(next.raw), place: Some(place) };

@@ -11,8 +11,8 @@ use crate::data::clients::client::{Blocked, Client, ClientId, Closing, ReplyMode
 use crate::data::clients::handoff::{BatchEnd, RelayPhase};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
-use crate::data::request::blocked::Waiter;
 use crate::data::request::dispatch;
+use crate::data::waiters::Waiter;
 
 impl Worker {
     /// Sends the requests at the start of a client's input to the new primary.
@@ -40,7 +40,7 @@ impl Worker {
         let Some(client) = self.thread.client(id) else { return };
         let mut session = self.thread.presence.session(&client);
         // The new primary has held them as long as the client needs. A command that has blocked here has shown nothing.
-        if session.pending() == 0 && session.held.is_none() {
+        if session.pending() == 0 && session.durability.held.is_none() {
             session.clear_output();
         }
         dispatch::append_committed_reply(&mut session, replies);

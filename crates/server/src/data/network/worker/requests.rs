@@ -16,10 +16,10 @@ use crate::data::network::worker::deadline::Deadline;
 use crate::data::network::worker::inbox::SHARE;
 use crate::data::network::worker::plain::run_plain;
 use crate::data::network::worker::{READ, Worker};
-use crate::data::replication::stream;
 use crate::data::request::ahead::{Ahead, Next, Words};
 use crate::data::request::call::Parts;
 use crate::data::request::dispatch::{self, Step};
+use crate::data::request::stream;
 
 /// Bytes to reserve at once for the missing part of a request. It is more only if more has come already.
 const AHEAD: usize = 1 << 20;

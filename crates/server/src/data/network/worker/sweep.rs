@@ -78,11 +78,18 @@ impl Worker {
         if !self.thread.net.clients.remove(client.id) {
             return;
         }
-        self.thread.data.clients.lock().remove(&client.id);
+        self.thread.data.clients.remove(client.id);
         let Thread { data, presence, local, now, .. } = &mut self.thread;
         let has_overflowed = presence.session(client).excess == Excess::Fatal;
         if has_overflowed {
-            output_limit::report(data, local, client, &presence.session(client), *now);
+            output_limit::report(
+                &data.clients,
+                &local.published,
+                &local.stats,
+                client,
+                &presence.session(client),
+                *now,
+            );
         }
         if let Some(blocked) = self.thread.presence.session(client).blocked.take() {
             self.unblock(client, blocked);
@@ -110,11 +117,11 @@ impl Worker {
             let left = primary::Input::Left { replica: quorate_replication::PeerId(client.id.0) };
             data.drivers().submit(Input::Primary(left));
         }
-        if let Some(id) = session.import.take() {
+        if let Some(id) = session.routing.import.take() {
             data.drivers().on_import_closed(id);
         }
         if let Some(upstream) = session.upstream.take() {
-            data.stream_unapplied.store(0, Ordering::Relaxed);
+            data.stream.unapplied.store(0, Ordering::Relaxed);
             let down = replica::Input::LinkDown { link: upstream.link, why: "closed".to_owned() };
             data.drivers().submit(Input::Replica(down));
         }

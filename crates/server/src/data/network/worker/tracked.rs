@@ -6,12 +6,11 @@ use quorate_commands::Args;
 use quorate_keyspace::Place;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Session};
-use crate::data::clients::mail::Mail;
-use crate::data::memory::evict;
+use crate::data::clients::tracking::{Mode, Notes};
+use crate::data::mail::Mail;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
-use crate::data::push::trackers::Notes;
-use crate::data::push::tracking::{self, Mode};
+use crate::data::push::tracking;
 use crate::data::request::call::Local;
 use crate::data::request::dispatch;
 use crate::data::state::Data;
@@ -56,7 +55,7 @@ impl Worker {
         let Thread { data, presence, local, scope, .. } = &mut self.thread;
         if local.published.memory.max > 0 {
             // Evictions come before the request, and so must their messages, whichever thread makes the room.
-            evict::make_room(data, presence.locker(), local, scope);
+            local.make_room(data, presence.locker(), scope);
             data.evictor.wait();
         }
         let mut session = presence.session(client);

@@ -1,10 +1,10 @@
-//! Enforces `maxmemory-clients` on a network thread; see [`crate::data::clients::client_memory`].
+//! Enforces `maxmemory-clients` on a network thread; see [`crate::data::memory::client_memory`].
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::data::clients::client::Client;
-use crate::data::clients::client_memory::{self, STEP};
+use crate::data::memory::client_memory::{self, STEP};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::data::network::worker::output::is_over_hard_limit;

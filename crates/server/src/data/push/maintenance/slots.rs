@@ -11,7 +11,7 @@ use quorate_cluster::{NodeId, SLOTS, Slots};
 use quorate_stdx::Mono;
 
 use super::{Event, SlotMove};
-use crate::data::request::route::Routing;
+use crate::data::routing::Routing;
 
 /// Shortest time between two SMIGRATED.
 const INTERVAL: Duration = Duration::from_secs(1);

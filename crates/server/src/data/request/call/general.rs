@@ -5,13 +5,13 @@ use quorate_keyspace::{Expired, Place, SlotSet};
 use quorate_resp::FEW_WORDS;
 
 use super::{Access, After, Began, Cx, End, Job, account, log_effects, log_notices, run_data, write_error};
-use crate::data::memory::own_expiries;
 use crate::data::push::tracking;
-use crate::data::request::table::Runner;
 use crate::data::request::{blocked, route};
 use crate::data::stats::Verdict;
 use crate::data::stats::slot_load::{self, Load};
+use crate::data::table::Runner;
 use crate::data::txn::intents;
+use crate::data::waiters;
 
 impl Cx<'_, '_> {
     /// Runs one data command of a client, or blocks the client.
@@ -62,10 +62,10 @@ impl Cx<'_, '_> {
         }
         log_effects(self.data, &mut view, self.local, db, args, raw);
         if !self.local.published.fast_path && self.local.effects.dirty() > 0 {
-            own_expiries::note(self.data, self.local, &view, self.origin, db, spec.keys_of(args));
+            self.data.own_expiries.note(&self.local.published, &view, self.origin, db, spec.keys_of(args));
         }
         if let End::Blocks(block) = &end {
-            blocked::begin(self.data, self.client, &mut self.session, self.command, args, block, &mut view);
+            waiters::begin(self.data, self.client, &mut self.session, self.command, args, block, &mut view);
         }
         let later = blocked::serve(self.data, self.local, &mut view);
         let overdue = if spec.keys.is_empty() { view.take_overdue() } else { Vec::new() };
@@ -117,14 +117,14 @@ impl Cx<'_, '_> {
         let started = self.local.ended.take().unwrap_or_else(|| ticker.now());
         let appends = self.local.appender.appends;
         let start = self.out.len();
-        self.session.shows_data |= self.command.shows_data;
+        self.session.durability.shows_data |= self.command.shows_data;
         let verdict = match self.command.runner {
             Runner::Data(run) => match self.call_data(run, args, raw, place) {
                 End::Failed if self.local.after == After::Again => Verdict::Again,
                 End::Failed => Verdict::Failed,
                 End::Replied | End::Blocks(_) => Verdict::Done,
             },
-            Runner::Server(run) => self.call_server(run, args, raw),
+            Runner::Server => self.call_server(args, raw),
             Runner::Container => unreachable!("a container is resolved to its subcommand before it is called"),
         };
         if verdict == Verdict::Again {
@@ -151,20 +151,15 @@ impl Cx<'_, '_> {
         tracking::remember(&mut view, self.client, &self.session, self.command, args);
     }
 
-    fn call_server(
-        &mut self,
-        run: crate::data::request::table::ServerRun,
-        args: Args<'_>,
-        raw: Option<&[u8]>,
-    ) -> Verdict {
+    fn call_server(&mut self, args: Args<'_>, raw: Option<&[u8]>) -> Verdict {
         let start = self.out.len();
         self.local.effects.clear();
         let db = self.session.db;
         if self.session.tracking.is_some() && self.origin == Origin::Client {
             self.remember_before(args);
         }
-        self.session.has_changed |= self.command.changes_session;
-        let outcome = run(self, args);
+        self.session.durability.has_changed |= self.command.changes_session;
+        let outcome = self.run_function(args);
         let verdict = match outcome {
             Ok(()) => match std::mem::take(&mut self.local.after) {
                 After::Nothing => Verdict::Done,

@@ -9,8 +9,8 @@ use super::{Step, is_queued, needs_exclusive, queue};
 use crate::data::clients::client::Client;
 use crate::data::clients::sessions::SessionMut;
 use crate::data::network::thread::Thread;
-use crate::data::replication::stream;
 use crate::data::request::call::{Access, After, Cx, Parts, Request};
+use crate::data::request::stream;
 
 /// Applies one request of our primary's stream and appends it to the replication log. No gate can refuse it. It is
 /// postponed if a busy script is in the way.

@@ -29,8 +29,8 @@ use crate::data::clients::client::{Kind, Session};
 use crate::data::clients::transaction::Transaction;
 use crate::data::published::{Following, Published, Role};
 use crate::data::request::gates::Gate;
-use crate::data::request::table::Command;
 use crate::data::state::Data;
+use crate::data::table::Command;
 
 /// The server that runs a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,8 +59,8 @@ pub fn divert(
     let is_misled = !is_relayed
         && !session.observes
         && data.commit_point.is_on()
-        && session.waits != Some(false)
-        && session.roles != data.commit_point.roles();
+        && session.durability.waits != Some(false)
+        && session.durability.roles != data.commit_point.roles();
     let shows_data = command.shows_data || command.spec.special == Special::Exec;
     if destination(session, command, args) == Destination::Here && !(is_misled && shows_data) {
         return None;
@@ -116,7 +116,7 @@ pub fn destination(session: &Session, command: &Command, args: Args<'_>) -> Dest
         _ if flags.any(Flags::WRITE.and(Flags::MAY_REPLICATE)) && !flags.has(Flags::READONLY) => {
             return Destination::Primary;
         }
-        _ if session.readonly || !flags.has(Flags::READONLY) => return Destination::Here,
+        _ if session.routing.readonly || !flags.has(Flags::READONLY) => return Destination::Here,
         "scan" => args.at(1),
         "hscan" | "sscan" | "zscan" => args.at(2),
         _ => return Destination::Primary,

@@ -17,8 +17,8 @@ use crate::data::request::dispatch::resolve;
 use crate::data::request::gates::Gate;
 use crate::data::request::guard;
 use crate::data::request::route::relay::{self, Destination};
-use crate::data::request::table::Command;
 use crate::data::state::Data;
+use crate::data::table::Command;
 
 /// No further request joins a batch of this size, in bytes. It is an eighth of the input if that is more, because the rest
 /// of the input is moved after each batch.
@@ -125,7 +125,8 @@ fn is_watching(session: &Session) -> bool {
 }
 
 fn settings_of(data: &Data, session: &Session) -> ConnectionSettings {
-    let Session { protocol, db, no_touch, waits, .. } = *session;
+    let Session { protocol, db, no_touch, .. } = *session;
+    let waits = session.durability.waits;
     let as_replication = session.user_name() == relay::login(&data.config.load());
     ConnectionSettings { as_replication, protocol, db, no_touch, waits, name: session.name.clone() }
 }

@@ -1,22 +1,11 @@
-//! The users of a running server: where they are defined, how a change takes effect, and where they are stored.
-//!
-//! They are published state ([`Published::users`](crate::data::published::Published)). Each session also has its user, and a
-//! flag that says whether any check is necessary. So a request of an unrestricted user costs one look at the session.
-//! The thread that changes users has exclusive access, and updates every session before another thread continues.
+//! The users of a running server: where they are defined, and where they are stored.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use quorate_acl::{Terms, User, Users};
-use quorate_commands::Args;
 use quorate_config::{Config, DefaultChannels, Kept, ParseError, UserLines, replace};
 
-use crate::data::clients::client::{Client, ClientId, Closing, Session};
-use crate::data::clients::mail::Mail;
-use crate::data::clients::sessions::Everyone;
-use crate::data::request::guard;
-use crate::data::request::table::table;
-use crate::data::state::Data;
+use crate::data::table::table;
 use crate::os::process::plain;
 
 /// The context of ACL rules on this server.
@@ -143,79 +132,6 @@ pub fn load(config: &Config, terms: Terms<'_>) -> Result<Users, String> {
 pub fn save(config: &Config, users: &Users) -> std::io::Result<()> {
     let Some((path, _)) = file(config) else { return Ok(()) };
     replace::write(&path, &quorate_acl::file_text(users))
-}
-
-/// Puts changed users in force. `own` is the client whose command does it.
-///
-/// This closes all clients whose user no longer exists, and those with a subscription that their user may no longer have.
-/// On the plain port, the same holds for a blocked request.
-pub fn put_in_force(data: &Data, everyone: &mut Everyone<'_, '_>, own: ClientId, users: Users) {
-    let users = Arc::new(users);
-    data.publish(|published| published.users = Arc::clone(&users));
-    bring_up_to_date(data, everyone, own);
-}
-
-/// Updates every session to the users in force; see [`put_in_force`].
-pub fn bring_up_to_date(data: &Data, everyone: &mut Everyone<'_, '_>, own: ClientId) {
-    let published = data.published();
-    let update = |client: &Client, session: &mut Session| {
-        // The gateway decides about the user of a guest.
-        let Some(before) = session.user.clone().filter(|_| session.guest().is_none()) else { return false };
-        let user = published.users.get(before.name());
-        if user.is_some_and(|user| Arc::ptr_eq(user, &before)) {
-            // Another user has changed. That may still decide whether clients must log in.
-            session.judge(published.needs_auth);
-            *client.limits.lock() = guard::limits_of(session);
-            return false;
-        }
-        if user.is_none_or(|user| listens_to_more(session, user) || awaits_more(session, user)) {
-            return true;
-        }
-        session.user = user.cloned();
-        session.judge(published.needs_auth);
-        *client.limits.lock() = guard::limits_of(session);
-        data.waiters.set_user(client.id, session.user.as_ref());
-        false
-    };
-    let clients: Vec<Arc<Client>> = data.clients.lock().values().cloned().collect();
-    let mut victims = Vec::new();
-    for client in &clients {
-        let mut session = everyone.session(client);
-        if !update(client, &mut session) {
-            continue;
-        }
-        if client.id == own {
-            session.closing = Some(Closing::AfterReplies);
-            continue;
-        }
-        client.condemn();
-        // Its thread may be unable to close it now, but the other end must learn of it at once.
-        session.socket.shut();
-        victims.push(client.id);
-    }
-    dismiss(data, victims);
-}
-
-/// Removes clients from the list, and lets their threads close them.
-pub fn dismiss(data: &Data, victims: Vec<ClientId>) {
-    for id in victims {
-        let Some(client) = data.clients.lock().remove(&id) else { continue };
-        data.mail(client.worker, Mail::Look(id));
-    }
-}
-
-/// Whether a client of the plain port waits elsewhere with a request that this user may not send.
-fn awaits_more(session: &Session, user: &User) -> bool {
-    let words: Vec<&[u8]> = session.awaited().iter().map(Vec::as_slice).collect();
-    let command = words.first().and_then(|name| table().find(name));
-    command.is_some_and(|command| guard::check(user, command, Args::new(&words)).is_err())
-}
-
-/// Whether a client has a subscription that this user may not have.
-fn listens_to_more(session: &Session, user: &User) -> bool {
-    let channels = session.channels.iter().chain(&session.shard_channels).map(|name| (name, false));
-    let patterns = session.patterns.iter().map(|name| (name, true));
-    channels.chain(patterns).any(|(name, is_pattern)| !user.may_listen(name, is_pattern))
 }
 
 #[cfg(test)]

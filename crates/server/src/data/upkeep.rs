@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use quorate_keyspace::{Counters, Db, Expiry, Member, Scope, SlotSet, Sweep};
 use quorate_stdx::{Rng, UnixMs};
 
-use crate::data::clients::mail::Mail;
-use crate::data::memory::evict::{self, Room};
+use crate::data::mail::Mail;
+use crate::data::memory::evict::Room;
 use crate::data::published::{Loading, Role};
 use crate::data::push::tracking;
 use crate::data::request::blocked;
@@ -208,7 +208,7 @@ impl Upkeep {
     fn make_room(&mut self) {
         let mut room = Room::Soon;
         while room == Room::Soon && !self.data.stopping.load(Ordering::Acquire) {
-            self.active(|this| room = evict::make_room(&this.data, &mut this.member, &mut this.local, &this.scope));
+            self.active(|this| room = this.local.make_room(&this.data, &mut this.member, &this.scope));
             if room == Room::Soon && self.data.space.reclaim().pending() > 0 {
                 // Give the freeing thread time to work.
                 std::thread::sleep(BITE);

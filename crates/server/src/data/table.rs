@@ -1,45 +1,38 @@
 //! The command table: joins the data commands with those of the server, and finds them by name.
 
+mod exemptions;
+
 use std::sync::OnceLock;
 
 use quorate_acl::{Catalog, Listed};
 use quorate_commands::{Args, CATEGORIES, Flags, Keys, Outcome, Run, Spec, categories};
 
-use crate::data::request::call::Cx;
-use crate::data::request::exemptions;
-
-/// The function of a command that needs the server.
-pub type ServerRun = fn(&mut Cx<'_, '_>, Args<'_>) -> Outcome;
-
 /// The function of a command that needs only keys.
 pub type DataRun = fn(&mut quorate_commands::Exec<'_, '_>, Args<'_>) -> Outcome;
 
-/// A command that needs the server, and the functions of it and its subcommands, by name ("" is the command itself).
-pub type Entry = (&'static Spec, &'static [(&'static str, ServerRun)]);
-
 /// The commands that need the server. They are defined above this module, so the program passes them in.
-static SERVER_COMMANDS: OnceLock<Vec<Entry>> = OnceLock::new();
+static SERVER_COMMANDS: OnceLock<Vec<&'static Spec>> = OnceLock::new();
 
-/// Sets the commands that need the server. The program does this first of all.
-pub fn set_server_commands(commands: Vec<Entry>) {
-    assert!(SERVER_COMMANDS.set(commands).is_ok(), "the program starts once");
+pub(super) fn set_server_specs(specs: Vec<&'static Spec>) {
+    assert!(SERVER_COMMANDS.set(specs).is_ok(), "the program starts once");
 }
 
 #[cfg(not(test))]
-fn server_commands() -> &'static [Entry] {
+fn server_commands() -> &'static [&'static Spec] {
     SERVER_COMMANDS.get().expect("the program sets them when it starts")
 }
 
 /// Unit tests begin in the middle of the program.
 #[cfg(test)]
-fn server_commands() -> &'static [Entry] {
-    SERVER_COMMANDS.get_or_init(crate::admin::table)
+fn server_commands() -> &'static [&'static Spec] {
+    SERVER_COMMANDS.get_or_init(|| crate::admin::table().iter().map(|(spec, _)| *spec).collect())
 }
 
 #[derive(Clone, Copy)]
 pub enum Runner {
     Data(DataRun),
-    Server(ServerRun),
+    /// `request/call/functions.rs` has its function.
+    Server,
     /// Not at all: only its subcommands can run.
     Container,
 }
@@ -116,7 +109,7 @@ impl Names {
     /// # Errors
     /// In Redis' words: there is no such command, or the new name is taken.
     pub fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<(), &'static str> {
-        let own = || quorate_commands::TABLE.iter().copied().chain(server_commands().iter().map(|(spec, _)| *spec));
+        let own = || quorate_commands::TABLE.iter().chain(server_commands()).copied();
         let is_renamed = |spec: &Spec| self.renames.iter().any(|(old, _)| *old == spec.name);
         let spec = own().find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(from) && !is_renamed(spec));
         let Some(spec) = spec else { return Err("No such command in rename-command") };
@@ -139,15 +132,9 @@ impl Names {
 }
 
 impl Table {
-    fn build(data: &[&'static Spec], server: &[Entry], renames: &[(&'static str, String)]) -> Table {
+    fn build(data: &[&'static Spec], server: &[&'static Spec], renames: &[(&'static str, String)]) -> Table {
         let mut count = 0;
-        let mut commands: Vec<&'static Command> = Vec::new();
-        for spec in data {
-            commands.push(join(spec, None, &[], &mut count));
-        }
-        for (spec, runs) in server {
-            commands.push(join(spec, None, runs, &mut count));
-        }
+        let mut commands: Vec<_> = data.iter().chain(server).map(|spec| join(spec, None, &mut count)).collect();
         let (catalog, originals) = (catalog(&commands), commands.clone());
         for command in &mut commands {
             if let Some((_, name)) = renames.iter().find(|(old, _)| *old == command.spec.name) {
@@ -240,19 +227,10 @@ fn catalog(commands: &[&'static Command]) -> Catalog {
     Catalog::new(CATEGORIES, list)
 }
 
-fn join(
-    spec: &'static Spec,
-    parent: Option<&'static Spec>,
-    runs: &'static [(&'static str, ServerRun)],
-    count: &mut usize,
-) -> &'static Command {
+fn join(spec: &'static Spec, parent: Option<&'static Spec>, count: &mut usize) -> &'static Command {
     let runner = match spec.run {
         Run::Data(run) => Runner::Data(run),
-        Run::Server => {
-            let name = if parent.is_some() { spec.name } else { "" };
-            let run = runs.iter().find(|(of, _)| *of == name);
-            Runner::Server(run.unwrap_or_else(|| panic!("the table names no function for {}", spec.name)).1)
-        }
+        Run::Server => Runner::Server,
         Run::Container => Runner::Container,
     };
     let full_name = match parent {
@@ -261,7 +239,7 @@ fn join(
     };
     let index = *count;
     *count += 1;
-    let subcommands = spec.subcommands.iter().map(|sub| join(sub, Some(spec), runs, count)).collect();
+    let subcommands = spec.subcommands.iter().map(|sub| join(sub, Some(spec), count)).collect();
     let is_first = |keys: &Keys| matches!(keys, Keys::At(1) | Keys::Span { first: 1, last: 1, .. });
     let has_one_key_first = matches!(runner, Runner::Data(_))
         && matches!(spec.keys, [(keys, _)] if is_first(keys))

@@ -16,7 +16,6 @@ use quorate_stdx::{Mono, Now};
 use crate::data::clients::client::{Client, Session};
 use crate::data::clients::sessions::SessionMut;
 use crate::data::network::net::Net;
-use crate::data::network::progress;
 use crate::data::published::Role;
 use crate::data::push::monitors;
 use crate::data::push::tracking;
@@ -27,13 +26,14 @@ use crate::data::request::guard;
 use crate::data::request::held_back::HeldBack;
 use crate::data::request::nested::run_nested;
 use crate::data::request::route;
-use crate::data::request::table::{Command, Runner};
+use crate::data::request::slow;
 use crate::data::request::trial;
 use crate::data::scripts::functions::write_log;
 use crate::data::scripts::{Busy, BusyScript, Kind, MOST_UNDO, Run};
 use crate::data::state::Data;
 use crate::data::stats::Verdict;
-use crate::data::stats::slowlog;
+use crate::data::stats::progress;
+use crate::data::table::{Command, Runner};
 use crate::data::txn::intents;
 
 /// A script may read more than its client may get: more by all memory in use, and by this many bytes. A buffer that
@@ -222,7 +222,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
 
     /// Publishes everything that was held back.
     pub fn reveal(&mut self) {
-        self.state.held_back.reveal(self.data, self.local, self.session.waits);
+        self.state.held_back.reveal(self.data, self.local, self.session.durability.waits);
     }
 
     /// Marks a slow script as busy, and regularly serves the other clients of this thread.
@@ -365,7 +365,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
                     view.undo_weight(db, spec.keys_of(args)) <= MOST_UNDO
                 }
             }
-            Runner::Server(_) => {
+            Runner::Server => {
                 (spec.flags.has(Flags::NO_EFFECT) && spec.keys.is_empty())
                     || matches!(spec.split, Split::Message { .. })
             }
@@ -400,11 +400,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
                 self.publish_later(args, is_sharded, reply);
                 Ok(())
             }
-            _ => {
-                let Runner::Server(run) = command.runner else { unreachable!("the caller has checked") };
-                let mut cx = self.context(command, reply);
-                run(&mut cx, args)
-            }
+            _ => self.context(command, reply).run_function(args),
         };
         let verdict = match outcome {
             Ok(()) => Verdict::Done,
@@ -428,7 +424,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
 
     fn context<'c>(&'c mut self, command: &'static Command, out: &'c mut Vec<u8>) -> Cx<'c, 'b> {
         let now = match command.runner {
-            Runner::Server(_) => *self.now.get_or_insert_with(|| self.data.now()),
+            Runner::Server => *self.now.get_or_insert_with(|| self.data.now()),
             _ => Now { mono: self.state.began, unix: self.scope.now },
         };
         let access = match &mut self.keys {
@@ -466,11 +462,11 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         let started = self.local.ticker.now();
         let verdict = match command.runner {
             Runner::Data(_) => self.run_held(command, args, reply),
-            Runner::Server(_) | Runner::Container => self.run_without_data(command, args, reply),
+            Runner::Server | Runner::Container => self.run_without_data(command, args, reply),
         };
         let elapsed = self.local.ticker.since(started);
         self.state.held_back.count(self.local, command, elapsed, verdict);
-        slowlog::note(self.data, &self.session, self.local, command, args, elapsed);
+        slow::note(self.data, &self.session, self.local, command, args, elapsed);
         if monitors::shows(self.data, command) {
             self.state.held_back.lines.push(monitors::line(&self.session, command, args, Origin::Script));
         }

@@ -15,9 +15,9 @@ use quorate_stdx::Now;
 
 use crate::data::clients::client::{Client, Closing, Session};
 use crate::data::clients::client_list::describe;
-use crate::data::clients::mail::Mail;
 use crate::data::clients::output_limit;
 use crate::data::clients::sessions::Everyone;
+use crate::data::mail::Mail;
 use crate::data::published::Published;
 use crate::data::state::Data;
 use crate::os::log;
@@ -45,7 +45,7 @@ pub fn exceeds(data: &Data, published: &Published) -> bool {
 /// Closes clients until the others fit the limit. Returns whether that was possible.
 pub fn make_room(data: &Data, published: &Published, everyone: &mut Everyone<'_, '_>, now: Now) -> bool {
     let Some(limit) = published.client_memory else { return true };
-    let clients: Vec<Arc<Client>> = data.clients.lock().values().cloned().collect();
+    let clients = data.clients.all();
     let mut victims = Vec::new();
     for client in &clients {
         let mut session = everyone.session(client);
@@ -72,9 +72,9 @@ fn evict(data: &Data, client: &Arc<Client>, session: &mut Session, now: Now) {
     weigh(data, client, session);
     client.condemn();
     session.socket.shut();
-    data.evicted_clients.fetch_add(1, Ordering::Relaxed);
+    data.clients.evicted.fetch_add(1, Ordering::Relaxed);
     // Remove it from the list now, before its thread has closed it.
-    data.clients.lock().remove(&client.id);
+    data.clients.remove(client.id);
     data.mail(client.worker, Mail::Look(client.id));
 }
 

@@ -13,8 +13,8 @@ use crate::data::clients::handoff::{BatchEnd, ObserverHandoff, ReturnHandoff, Up
 use crate::data::clients::permit::ConnectionPermit;
 use crate::data::push::maintenance::Notice;
 use crate::data::push::pubsub::Message;
-use crate::data::request::blocked::Waiter;
 use crate::data::txn::{Spanned, Turn};
+use crate::data::waiters::Waiter;
 
 /// A message to a network thread. "Its clients" are those of the receiving thread.
 pub enum Mail {

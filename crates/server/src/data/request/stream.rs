@@ -21,18 +21,18 @@ use quorate_keyspace::Expiry;
 use quorate_replication::wire::Request as ToPrimary;
 use quorate_replication::{Input, replica};
 use quorate_resp::{Limits, Parsed, RequestParser};
-use quorate_stdx::{Now, Offset, Rng};
+use quorate_stdx::{Now, Rng};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use crate::data::clients::client::{Blocked, Client, Closing, Kind, Session, Socket, Upstream};
+use crate::data::clients::client::{Blocked, Client, Closing, Kind, Session, Socket};
 use crate::data::clients::sessions::Everyone;
+use crate::data::clients::upstream::Upstream;
 use crate::data::network::thread::Thread;
-use crate::data::replication::apply_buffer::ApplyBuffer;
 use crate::data::request::call::{Access, Local, Parts, Request};
 use crate::data::request::dispatch::{self, Step};
 use crate::data::request::gates;
-use crate::data::request::table::Command;
 use crate::data::state::Data;
+use crate::data::table::Command;
 use crate::os::log;
 
 pub use failure::{Failure, of_reply};
@@ -288,7 +288,7 @@ pub fn append(data: &Data, session: &mut Session, raw: &[u8], matter: Matter) {
         data.replog.append_selecting(&upstream.held, &upstream.selects, db);
         (upstream.held, upstream.selects) = (Vec::new(), Vec::new());
     }
-    data.set_stream_db(db);
+    data.stream.select(db);
 }
 
 /// Reads the stream from the socket until it is empty or enough is buffered; `ended` is true if the primary has closed
@@ -358,13 +358,7 @@ pub fn acknowledge(data: &Data, session: &mut Session) {
 
 /// Publishes for INFO how many bytes of the stream were read and not applied yet.
 pub fn note_unapplied(data: &Data, upstream: &Upstream) {
-    data.stream_unapplied.store(upstream.unapplied.len() as u64, Ordering::Relaxed);
-}
-
-/// The initial state of a link; `early` is the beginning of the stream, which has been read already.
-pub fn upstream(link: quorate_replication::LinkId, now: quorate_stdx::Mono, early: Vec<u8>) -> Box<Upstream> {
-    let (held, selects, unapplied) = (Vec::new(), Vec::new(), ApplyBuffer::new(early));
-    Box::new(Upstream { link, held, selects, noted_at: now, unapplied, ended: false, acked: Offset(0) })
+    data.stream.unapplied.store(upstream.unapplied.len() as u64, Ordering::Relaxed);
 }
 
 /// How keys expire for requests of the stream: only the primary decides that.

@@ -12,7 +12,7 @@ use quorate_commands::{Args, CommandError, Flags, Special};
 use quorate_resp::{Reply, Request, Requests, parse_reply};
 
 use crate::data::request::dispatch;
-use crate::data::request::table::{Command, table};
+use crate::data::table::{Command, table};
 
 /// Characters of an error to report.
 const TOLD: usize = 300;

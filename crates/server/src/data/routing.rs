@@ -1,0 +1,113 @@
+//! The slot map as network threads see it, and the redirections that follow from it.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorate_cluster::{Address, Map, NodeEndpoint, Route};
+use quorate_commands::CommandError;
+use quorate_config::{Config, EndpointKind};
+
+use crate::os::socket::Socket;
+
+/// The slot map, with the settings for its use.
+#[derive(Debug)]
+pub struct Routing {
+    pub map: Arc<Map>,
+    /// This node has every slot, and none is moving.
+    pub has_all: bool,
+    pub reads_when_down: bool,
+    pub pubsub_when_down: bool,
+    endpoint: EndpointKind,
+    /// `cluster-balance`. Imports then end before they fill the memory, because no operator may be watching.
+    pub is_balanced: bool,
+    /// Nodes use TLS among themselves. The first port in each address is then the one for TLS.
+    pub encrypted: bool,
+    /// After CLUSTER RESET: the last map of the cluster that this node has left, and until when it redirects by this map.
+    former: Option<(Arc<Map>, Instant)>,
+}
+
+pub const TRY_AGAIN: &str = "TRYAGAIN Multiple keys request during rehashing of slot";
+
+/// Time for clients to learn that a node has left its cluster.
+const AFTER_RESET: Duration = Duration::from_secs(60);
+
+impl Routing {
+    pub fn new(map: Arc<Map>, config: &Config) -> Routing {
+        Routing {
+            has_all: !map.has_moving() && !map.holds_any() && (0..quorate_cluster::SLOTS).all(|slot| map.is_ours(slot)),
+            map,
+            reads_when_down: config.cluster.reads_when_down,
+            is_balanced: config.cluster.balance,
+            pubsub_when_down: config.cluster.pubsub_when_down,
+            endpoint: config.cluster.endpoint,
+            encrypted: config.tls.cluster,
+            former: None,
+        }
+    }
+
+    /// Makes this routing the successor of `before`.
+    pub fn after(mut self, before: Option<&Routing>) -> Routing {
+        if let Some(before) = before.filter(|_| self.map.is_blank()) {
+            let left = before.map.is_ok.then(|| (Arc::clone(&before.map), Instant::now() + AFTER_RESET));
+            self.former = left.or_else(|| before.former.clone());
+        }
+        self
+    }
+
+    /// The error for a slot without an owner.
+    #[cold]
+    pub fn unserved(&self, slot: u16, otherwise: bool) -> CommandError {
+        let former = self.former.as_ref().filter(|(map, until)| !map.is_ours(slot) && Instant::now() < *until);
+        match former.and_then(|(map, _)| map.owner(slot)) {
+            Some(owner) => error(self, slot, Route::Moved(owner), otherwise),
+            None => CommandError::text("CLUSTERDOWN Hash slot not served"),
+        }
+    }
+
+    /// The host that redirections name (`cluster-preferred-endpoint-type`).
+    pub fn endpoint<'p>(&self, node: &'p NodeEndpoint) -> &'p str {
+        match self.endpoint {
+            EndpointKind::Ip => &node.ip,
+            EndpointKind::Hostname if node.hostname.is_empty() => "?",
+            EndpointKind::Hostname => &node.hostname,
+            EndpointKind::Unknown => "",
+        }
+    }
+
+    /// The address of a node in redirections, for clients with or without TLS.
+    pub fn address_for(&self, node: &NodeEndpoint, uses_tls: bool) -> String {
+        format!("{}:{}", self.endpoint(node), node.port_for(uses_tls != self.encrypted))
+    }
+
+    /// Whether the client uses TLS and the cluster's nodes don't, or the other way round. Then redirections name the
+    /// other port.
+    pub fn speaks_otherwise(&self, socket: &Socket) -> bool {
+        socket.is_encrypted() != self.encrypted
+    }
+
+    /// The ports of a node: without TLS, and with TLS. 0 means that there is none.
+    pub fn ports(&self, address: &Address) -> (u16, u16) {
+        let Address { port, second_port, .. } = *address;
+        if self.encrypted { (second_port, port) } else { (port, second_port) }
+    }
+
+    pub fn endpoint_kind(&self) -> EndpointKind {
+        self.endpoint
+    }
+}
+
+/// The error for a request that may not run here. `otherwise` is [`Routing::speaks_otherwise`].
+pub fn error(routing: &Routing, slot: u16, route: Route<'_>, otherwise: bool) -> CommandError {
+    let told = |word: &str, node: &NodeEndpoint| {
+        let text = format!("{word} {slot} {}:{}", routing.endpoint(node), node.port_for(otherwise));
+        CommandError::Text(Cow::Owned(text))
+    };
+    match route {
+        Route::Moved(node) => told("MOVED", node),
+        Route::Ask(node) => told("ASK", node),
+        Route::TryAgain => CommandError::text(TRY_AGAIN),
+        Route::Unserved => CommandError::text("CLUSTERDOWN Hash slot not served"),
+        Route::Here | Route::HereIfPresent => unreachable!("a request that runs here needs no redirection"),
+    }
+}
