@@ -147,7 +147,7 @@ impl Observers {
         match (std::mem::replace(&mut self.disk_hangs, hangs), hangs) {
             (false, true) => log::warning(&format!(
                 "The disk has not ended a write for {} s. Check the device and the kernel's log",
-                disk_watch::TIMEOUT.as_secs()
+                disk_watch::HUNG_AFTER.as_secs()
             )),
             (true, false) => log::notice("The disk works again"),
             _ => {}

@@ -28,11 +28,11 @@ pub const OWN: usize = 0;
 const OUTGOING: usize = 1 << 62;
 const INCOMING: usize = 1 << 61;
 /// Longest time for the connection and the login.
-const OPENING: Duration = Duration::from_secs(3);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay before the next try doubles with each failure, between these bounds.
 const RETRY: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
 /// The place of a link that nobody has wanted for this long is used again.
-const FORGOTTEN: Duration = Duration::from_secs(60);
+const REUSED_AFTER: Duration = Duration::from_secs(60);
 /// No reply of a login is longer, in bytes.
 const LOGIN_MAX: usize = 16 << 10;
 
@@ -134,7 +134,7 @@ impl Outgoing {
     }
 
     pub fn takes_too_long(&self, now: Mono) -> bool {
-        matches!(self.state, State::Opening(_)) && now.since(self.since) > OPENING
+        matches!(self.state, State::Opening(_)) && now.since(self.since) > LOGIN_TIMEOUT
     }
 
     /// Closes the link. The caller tells the fronts of its guests.
@@ -250,7 +250,7 @@ impl Links {
     }
 
     fn add(&mut self, target: &Target, now: Mono) -> usize {
-        let is_forgotten = |link: &Outgoing| matches!(link.state, State::Down) && now.since(link.since) > FORGOTTEN;
+        let is_forgotten = |link: &Outgoing| matches!(link.state, State::Down) && now.since(link.since) > REUSED_AFTER;
         let link = Outgoing::new(target.clone(), now);
         let index = self.outgoing.iter().position(is_forgotten).unwrap_or(self.outgoing.len());
         match self.outgoing.get_mut(index) {

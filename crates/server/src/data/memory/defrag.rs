@@ -31,7 +31,7 @@ use crate::os::allocator::{self, Allocator};
 use crate::os::process;
 
 /// Interval at which the thread checks whether there is work.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Entries to move under a slot's lock before it is released.
 const ENTRIES: usize = 64;
 /// The next pass waits this many times as long as the last one took, unless over 10 % more is wasted by then.
@@ -249,7 +249,8 @@ impl Mover {
                 self.data.defrag.running.store(effort, Ordering::Relaxed);
                 let began = Instant::now();
                 let is_done = self.move_all(effort);
-                self.settled = is_done.then(|| (wasted(), Instant::now() + TRUST * began.elapsed().max(LOOK)));
+                self.settled =
+                    is_done.then(|| (wasted(), Instant::now() + TRUST * began.elapsed().max(CHECK_INTERVAL)));
                 self.data.defrag.running.store(0, Ordering::Relaxed);
             }
             self.data.defrag.rounds.fetch_add(1, Ordering::Relaxed);
@@ -259,7 +260,7 @@ impl Mover {
             }
             match self.data.config.load().defrag.active {
                 _ if self.data.defrag.is_alerted.load(Ordering::Relaxed) => {}
-                true => _ = self.data.defrag.changed.wait_for(&mut since, LOOK),
+                true => _ = self.data.defrag.changed.wait_for(&mut since, CHECK_INTERVAL),
                 false => self.data.defrag.changed.wait(&mut since),
             }
         }

@@ -17,10 +17,10 @@ use crate::data::request::call::{Local, Parts};
 use crate::data::state::Data;
 
 /// How long a thread waits for its turn before it serves its clients beside a busy script.
-const TIMEOUT: Duration = Duration::from_millis(50);
+const TURN_WAIT: Duration = Duration::from_millis(50);
 
 /// The same for a thread that has to finish a client's request.
-const SHORTLY: Duration = Duration::from_millis(1);
+const TURN_WAIT_IN_REQUEST: Duration = Duration::from_millis(1);
 
 pub struct Thread {
     pub data: Arc<Data>,
@@ -69,7 +69,7 @@ impl Thread {
 
     /// Becomes active. While a busy script prevents that, the thread answers its clients with -BUSY.
     pub fn enter(&mut self) {
-        while !self.presence.enter_within(TIMEOUT) {
+        while !self.presence.enter_within(TURN_WAIT) {
             self.now = self.data.now();
             if let Some(busy) = self.data.scripts.while_busy() {
                 self.presence.rest_beside(busy);
@@ -164,7 +164,7 @@ impl Thread {
             self.enter();
             return true;
         }
-        while !self.presence.enter_within(SHORTLY) {
+        while !self.presence.enter_within(TURN_WAIT_IN_REQUEST) {
             if let Some(busy) = self.data.scripts.while_busy() {
                 self.presence.rest_beside(busy);
                 self.interrupted = true;

@@ -10,7 +10,7 @@ use crate::data::stats::progress::LOOKED_AWAY;
 
 /// A call that takes this long hangs. After each call of a slow disk, a Sentinel has this time for a good PING, and it asks once a
 /// second.
-pub const TIMEOUT: Duration = Duration::from_secs(2);
+pub const HUNG_AFTER: Duration = Duration::from_secs(2);
 
 /// The work for which a thread calls the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,7 +71,7 @@ impl DiskWatch {
             let before = pending.filter(|(before, _)| *before == ended && !looked_away);
             *pending =
                 (self.begun[call as usize].load(Ordering::Relaxed) > ended).then(|| before.unwrap_or((ended, now)));
-            if pending.is_some_and(|(_, since)| now.since(since) >= TIMEOUT) {
+            if pending.is_some_and(|(_, since)| now.since(since) >= HUNG_AFTER) {
                 let blocks =
                     matches!(call, DiskCall::Append | DiskCall::Store) || (call == DiskCall::Sync && syncs_each_write);
                 state = state.max(if blocks { DiskState::BlocksWrites } else { DiskState::Hangs });

@@ -42,7 +42,7 @@ pub use failure::{Failure, of_reply};
 const DRAINS_FOR: Duration = Duration::from_secs(1);
 /// If nothing arrives for this time, the stream is taken to be complete. A manual failover of a cluster needs no such
 /// wait: the old primary has held its writes back, and we have its whole stream.
-const MOMENT: Duration = Duration::from_millis(50);
+const DRAINED_AFTER: Duration = Duration::from_millis(50);
 /// Bytes to read at once from the rest of the stream.
 const PIECE: usize = 64 << 10;
 /// The least and the most bytes of the stream to read before they are applied.
@@ -50,7 +50,7 @@ const READ_AHEAD: (u64, u64) = (1 << 20, 64 << 20);
 /// They may take this part of `maxmemory`. Their buffer can be four times as large while it grows.
 const READ_AHEAD_PART: u64 = 32;
 /// Interval at which the replication machine hears that the stream flows.
-const NEWS: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Applies one request of the stream; `raw` is the request as it came, including blank lines. CLIENT PAUSE also pauses
 /// the stream: it is still read, and applied afterwards.
@@ -91,7 +91,7 @@ pub fn request(thread: &mut Thread, client: &Arc<Client>, words: &[&[u8]], raw: 
 /// It waits for more bytes if `more_may_come`. If the primary's process is dead, its system still sends the rest as
 /// soon as there is room for it here. A living primary would never stop sending, so `DRAINS_FOR` limits the whole.
 pub fn drain(data: &Arc<Data>, everyone: &mut Everyone<'_, '_>, client: &Arc<Client>, more_may_come: bool) {
-    let timeout = if more_may_come { MOMENT } else { Duration::ZERO };
+    let timeout = if more_may_come { DRAINED_AFTER } else { Duration::ZERO };
     let mut session = everyone.session(client);
     if session.kind != Kind::Primary || session.closing.is_some() {
         return;
@@ -330,7 +330,7 @@ pub fn read_ahead(
         session.traffic.bytes_in += came as u64;
         session.active_at = now.mono;
         data.replicas.traffic.received.fetch_add(came as u64, Ordering::Relaxed);
-        if now.mono.since(upstream.noted_at) >= NEWS {
+        if now.mono.since(upstream.noted_at) >= REPORT_INTERVAL {
             upstream.noted_at = now.mono;
             data.drivers().submit(Input::Replica(replica::Input::Heard { link: upstream.link, read: 0 }));
         }

@@ -3,7 +3,7 @@
 //! Each network thread counts its *steps*: turns of its loop, and the checks during a script. A thread takes none while
 //! it sleeps in a system call, waits for a slot, or is stuck in one command. A thread that *idles* waits for its
 //! clients, and would take a step if they sent a request. The data plane makes progress as long as any thread takes
-//! steps or idles. After [`TIMEOUT`] without that it hangs, and this server no longer claims to be healthy.
+//! steps or idles. After [`HUNG_AFTER`] without that it hangs, and this server no longer claims to be healthy.
 //!
 //! A long script takes steps, but they count only for [`SCRIPT_MAX`].
 
@@ -12,18 +12,18 @@ use std::time::Duration;
 use quorate_stdx::Mono;
 
 /// Time without a step after which the data plane hangs.
-pub const TIMEOUT: Duration = Duration::from_secs(1);
+pub const HUNG_AFTER: Duration = Duration::from_secs(1);
 /// Time after which a script's steps no longer count. While a script runs with exclusive access, no other client is
 /// served. A server that serves none for this long is as good as down.
 pub const SCRIPT_MAX: Duration = Duration::from_secs(60);
 /// Time without a step after which a thread gets no new connections, if another thread makes progress.
-const BUSY: Duration = Duration::from_millis(500);
+const PASSED_OVER_AFTER: Duration = Duration::from_millis(500);
 /// A process computes if it uses one in so many parts of the time. It may have to share its processor.
 const COMPUTING_SHARE: u32 = 16;
 /// How often to check while a thread is at work.
-const SOON: Duration = Duration::from_millis(100);
+const CHECK_AT_WORK: Duration = Duration::from_millis(100);
 /// How often to check while all threads idle.
-const LATER: Duration = Duration::from_millis(500);
+const CHECK_WHILE_IDLE: Duration = Duration::from_millis(500);
 /// If the last check was longer ago, the checking thread stood still itself. Then a missing step proves nothing.
 pub const LOOKED_AWAY: Duration = Duration::from_millis(900);
 
@@ -70,7 +70,7 @@ impl Progress {
 
     /// How soon the next check is due.
     pub fn timeout(&self) -> Duration {
-        if self.threads.iter().all(|thread| thread.idles) { LATER } else { SOON }
+        if self.threads.iter().all(|thread| thread.idles) { CHECK_WHILE_IDLE } else { CHECK_AT_WORK }
     }
 
     /// Time since any thread was last seen to take a step or to idle.
@@ -81,13 +81,13 @@ impl Progress {
     /// Like [`Progress::rests_for`], but a long command that computes counts as progress, for up to [`SCRIPT_MAX`].
     pub fn is_stuck_for(&mut self, now: Mono, processor_time: impl FnOnce() -> Duration) -> Duration {
         let rest = self.rests_for(now);
-        if rest < SOON || rest >= SCRIPT_MAX {
+        if rest < CHECK_AT_WORK || rest >= SCRIPT_MAX {
             self.computed = None;
             return rest;
         }
         let used = processor_time();
         let (at, before) = *self.computed.get_or_insert((now, used));
-        if used.saturating_sub(before) >= now.since(at).max(SOON) / COMPUTING_SHARE {
+        if used.saturating_sub(before) >= now.since(at).max(CHECK_AT_WORK) / COMPUTING_SHARE {
             self.computed = Some((now, used));
             return Duration::ZERO;
         }
@@ -95,13 +95,14 @@ impl Progress {
     }
 
     pub fn hangs(&self, now: Mono) -> bool {
-        self.rests_for(now) >= TIMEOUT
+        self.rests_for(now) >= HUNG_AFTER
     }
 
     /// The next thread after `last`, going round, that makes progress; simply the next one if none does.
     pub fn next_thread(&self, last: usize, count: usize, now: Mono) -> usize {
-        let takes_steps =
-            |index: &usize| self.threads.get(*index).is_none_or(|thread| now.since(thread.moved_at) < BUSY);
+        let takes_steps = |index: &usize| {
+            self.threads.get(*index).is_none_or(|thread| now.since(thread.moved_at) < PASSED_OVER_AFTER)
+        };
         let round = (1..=count).map(|step| (last + step) % count.max(1));
         round.clone().find(takes_steps).or_else(|| round.clone().next()).unwrap_or(0)
     }
@@ -120,7 +121,7 @@ mod tests {
                 progress.look(now, [Pace { steps: 1, idles: false }].into_iter());
                 longest = longest.max(progress.is_stuck_for(now, || Duration::from_millis(tenth * percent)));
             }
-            assert_eq!(longest >= TIMEOUT, expected, "{percent} %");
+            assert_eq!(longest >= HUNG_AFTER, expected, "{percent} %");
         }
     }
 
@@ -159,10 +160,10 @@ mod tests {
         let mut progress = Progress::default();
         for millis in (0..3000).step_by(500) {
             progress.look(at(millis), [Pace { steps: 3, idles: true }].into_iter());
-            assert_eq!((progress.hangs(at(millis)), progress.timeout()), (false, LATER), "{millis}");
+            assert_eq!((progress.hangs(at(millis)), progress.timeout()), (false, CHECK_WHILE_IDLE), "{millis}");
         }
         progress.look(at(3000), steps([4]));
-        assert_eq!(progress.timeout(), SOON);
+        assert_eq!(progress.timeout(), CHECK_AT_WORK);
         (3100..=4000).step_by(100).for_each(|millis| progress.look(at(millis), steps([4])));
         assert!(progress.hangs(at(4000)));
     }

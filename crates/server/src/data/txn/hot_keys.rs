@@ -13,7 +13,7 @@ const KEYS_OF_REQUEST: usize = 32;
 /// Bytes of a name that are kept.
 const NAME_MAX: usize = 100;
 /// The counts are those of the last whole interval.
-const INTERVAL: Duration = Duration::from_secs(10);
+const COUNTING_PERIOD: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HotKey {
@@ -54,8 +54,8 @@ impl HotKeys {
 
     fn turn(&mut self, now: Mono) {
         let age = now.since(self.since);
-        if age >= INTERVAL {
-            self.last = if age < 2 * INTERVAL { self.ranking() } else { Vec::new() };
+        if age >= COUNTING_PERIOD {
+            self.last = if age < 2 * COUNTING_PERIOD { self.ranking() } else { Vec::new() };
             self.counts.clear();
             self.since = now;
         }
@@ -82,8 +82,8 @@ mod tests {
             keys.count(start, [&b"queue"[..], format!("job:{job}").as_bytes()].into_iter());
         }
 
-        let hottest = keys.hottest(start + INTERVAL);
+        let hottest = keys.hottest(start + COUNTING_PERIOD);
         assert!(hottest.len() <= COUNTED && hottest[0].name == b"queue" && hottest[0].requests > 9800, "{hottest:?}");
-        assert_eq!(keys.hottest(start + 2 * INTERVAL), []);
+        assert_eq!(keys.hottest(start + 2 * COUNTING_PERIOD), []);
     }
 }

@@ -14,7 +14,7 @@ use super::{Event, SlotMove};
 use crate::data::routing::Routing;
 
 /// Shortest time between two SMIGRATED.
-const INTERVAL: Duration = Duration::from_secs(1);
+const ANNOUNCEMENT_PAUSE: Duration = Duration::from_secs(1);
 
 /// The moves of which clients know only a part.
 #[derive(Default)]
@@ -52,7 +52,7 @@ impl Moves {
 
     /// The event for the pending moves, if its time has come.
     pub(super) fn due(&mut self, now: Mono) -> Option<Event> {
-        if self.pending.is_empty() || self.announced_at.is_some_and(|at| now.since(at) < INTERVAL) {
+        if self.pending.is_empty() || self.announced_at.is_some_and(|at| now.since(at) < ANNOUNCEMENT_PAUSE) {
             return None;
         }
         self.announced_at = Some(now);
