@@ -9,6 +9,7 @@
 
 mod clients;
 mod commands;
+mod events;
 mod file;
 mod links;
 mod scripts;

@@ -17,7 +17,7 @@ use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Sp
 pub(super) use self::flush::remove_keys;
 pub(super) use self::order::rejoin;
 use crate::admin::help::reply_help;
-use crate::control::cluster::Node;
+use crate::control::cluster::state::Node;
 use crate::control::server::Server;
 use crate::data::request::call::Cx;
 use crate::data::request::table::Entry;

@@ -16,6 +16,7 @@ use quorate_replication::Order;
 use quorate_values::{Case, glob_matches, parse_double, parse_i64};
 
 use crate::admin::help::reply_help;
+use crate::control::replication;
 use crate::data::request::call::Cx;
 use crate::data::request::dispatch::bad_subcommand;
 use crate::data::request::gates;
@@ -274,7 +275,7 @@ fn sleep(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn change_history(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     log::notice("Changing replication IDs after receiving change-repl-id");
-    cx.server().control.order(cx.server(), &mut cx.everyone(), Order::Rename);
+    replication::order(cx.server(), &mut cx.everyone(), Order::Rename);
     accept(cx, args)
 }
 

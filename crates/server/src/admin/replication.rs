@@ -15,7 +15,7 @@ use quorate_replication::{
 use quorate_resp::ReplyWriter;
 use quorate_stdx::Offset;
 
-use crate::control::replication::clock;
+use crate::control::replication::{self, clock};
 use crate::control::server::Server;
 use crate::data::clients::client::{Blocked, Kind, Peer};
 use crate::data::published::Role;
@@ -138,7 +138,7 @@ fn address(args: Args<'_>, host: usize, port: usize) -> Result<Addr, CommandErro
 }
 
 fn give(cx: &mut Cx<'_, '_>, order: Order) -> Outcome {
-    let answer = cx.server().control.order(cx.server(), &mut cx.everyone(), order);
+    let answer = replication::order(cx.server(), &mut cx.everyone(), order);
     // The state of the dataset may have changed with the role. Later commands of this turn must see that.
     cx.local.published = cx.data.published();
     cx.out.extend_from_slice(answer.line().as_bytes());
@@ -277,7 +277,7 @@ fn synchronise(cx: &mut Cx<'_, '_>, asks: Asks) -> Outcome {
     cx.data.replicas.add(&link);
     cx.session.kind = Kind::Replica;
     let asked = primary::Input::Asked { replica: PeerId(cx.client.id.0), ip, asks, introduction };
-    cx.server().control.submit_exclusively(cx.server(), &mut cx.everyone(), Input::Primary(asked));
+    replication::submit_exclusively(cx.server(), &mut cx.everyone(), Input::Primary(asked));
     Ok(())
 }
 
@@ -328,7 +328,7 @@ fn replconf(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             link.acknowledge(applied, fsynced, cx.now.mono);
             cx.data.commit_point.on_acked(cx.server());
             let acked = primary::Input::Acked { replica: PeerId(cx.client.id.0), applied, fsynced };
-            cx.server().control.submit(cx.server(), Input::Primary(acked));
+            replication::submit(cx.server(), Input::Primary(acked));
         }
         // Only our primary may ask for this, and its stream is not run here.
         Ok(Replconf::AckWanted) => {}
@@ -419,5 +419,5 @@ fn timeout(cx: &Cx<'_, '_>, args: Args<'_>, index: usize) -> Result<Option<Durat
 fn block(cx: &mut Cx<'_, '_>, goal: Goal, timeout: Option<Duration>) {
     cx.session.blocked = Some(Blocked::OnAnswer { until: None });
     let deadline = timeout.map(|timeout| cx.data.mono() + timeout);
-    cx.server().control.wait(cx.server(), cx.client.id, goal, deadline);
+    replication::wait(cx.server(), cx.client.id, goal, deadline);
 }

@@ -12,7 +12,7 @@ use quorate_resp::{Protocol, ReplyWriter};
 use quorate_syncset::{Addr, Input, Request};
 
 use crate::admin::help::reply_help;
-use crate::control::replication::settings;
+use crate::control::replication::{self, settings};
 use crate::control::server::Server;
 use crate::control::sync_set::{SyncSetThread, UNKNOWN_HOST, reason};
 use crate::data::clients::client::Blocked;
@@ -142,7 +142,7 @@ fn leave(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     // The first role is not known before the dataset is loaded, and a cluster gives its own orders.
     let is_settled = !cx.data.is_clustered && !cx.server().node_state().is_loading;
     if let Some(to) = settings::primary(&cx.data.config.load()).filter(|_| is_settled) {
-        cx.server().control.order(cx.server(), &mut cx.everyone(), Order::Follow { to, by: Authority::Operator });
+        replication::order(cx.server(), &mut cx.everyone(), Order::Follow { to, by: Authority::Operator });
     }
     cx.reply().ok();
     Ok(())

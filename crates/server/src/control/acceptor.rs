@@ -2,22 +2,21 @@
 //!
 //! Most of the time it is no member of the keyspace. So no command can prevent it from handling a signal.
 
+pub mod state;
+
 use std::io;
 use std::sync::Arc;
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use mio::net::UnixStream;
 use mio::{Events, Poll, Registry, Token, Waker};
 use parking_lot::Mutex;
-use quorate_config::{ChangeError, Config};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::control::server::Server;
-use crate::control::shutdown::{self, Shutdown};
+use crate::control::shutdown;
 use crate::data::network::listen::{By, Listeners, Which};
-use crate::data::state::Data;
 use crate::os::log;
 
 const WAKE: Token = Token(0);
@@ -28,69 +27,6 @@ const INT: Token = Token(2);
 const RETRY: Duration = Duration::from_millis(100);
 /// Time between the steps of a shutdown.
 const SHUTDOWN_LOOK: Duration = Duration::from_millis(10);
-
-/// The part of the main thread that other threads use.
-#[derive(Default)]
-pub struct AcceptorHandle {
-    listeners: OnceLock<Mutex<Listeners>>,
-    waker: OnceLock<Waker>,
-    /// The shutdown in progress; `None` if there is none.
-    pub shutdown: Mutex<Option<Shutdown>>,
-}
-
-impl AcceptorHandle {
-    /// Wakes the main thread, so that it looks for work.
-    pub fn wake(&self) {
-        if let Some(waker) = self.waker.get() {
-            // Waking fails only if the descriptor is closed, and it stays open as long as the server runs.
-            let _ = waker.wake();
-        }
-    }
-
-    /// Accepts at this listener for the only network thread. After an error, the main thread tries again.
-    pub fn accept_for_network_thread(&self, data: &Data, listener: Token) {
-        let Some(mut listeners) = self.listeners.get().map(Mutex::lock) else { return };
-        let was_behind = listeners.is_behind();
-        listeners.accept(data, Some(listener), By::NetworkThread);
-        if listeners.is_behind() && !was_behind {
-            self.wake();
-        }
-    }
-
-    pub fn close_listeners(&self) {
-        if let Some(listeners) = self.listeners.get() {
-            listeners.lock().close();
-        }
-    }
-
-    /// Replaces the listeners in `which` by those of the new configuration. After an error, it opens the old ones
-    /// again.
-    ///
-    /// # Errors
-    /// A new address can't be bound. The error names `directive`.
-    pub fn listen_elsewhere(
-        &self,
-        (old, new): (&Config, &Config),
-        which: Which,
-        directive: &str,
-    ) -> Result<(), ChangeError> {
-        let Some(listeners) = self.listeners.get() else { return Ok(()) };
-        let mut listeners = listeners.lock();
-        listeners.close_some(which);
-        if listeners.open(new, which).is_ok() {
-            return Ok(());
-        }
-        if let Err((error, _)) = listeners.open(old, which) {
-            log::warning(&format!("Can't listen on the previous addresses again: {error}"));
-        }
-        let what = if directive == "bind" {
-            "Failed to bind to specified addresses."
-        } else {
-            "Unable to listen on this port. Check server logs."
-        };
-        Err(ChangeError::failed(directive, what))
-    }
-}
 
 /// The part of the main thread that only this thread uses.
 pub struct Acceptor {
@@ -140,11 +76,8 @@ impl Acceptor {
         let mut events = Events::with_capacity(64);
         let mut left_waiting = false;
         loop {
-            let timeout = if self.server.acceptor.shutdown.lock().is_some() {
-                Some(SHUTDOWN_LOOK)
-            } else {
-                left_waiting.then_some(RETRY)
-            };
+            let timeout =
+                if self.server.shutdown.lock().is_some() { Some(SHUTDOWN_LOOK) } else { left_waiting.then_some(RETRY) };
             if let Err(error) = self.poll.poll(&mut events, timeout) {
                 assert!(error.kind() == io::ErrorKind::Interrupted, "epoll fails for no other reason: {error}");
             }
@@ -175,7 +108,7 @@ impl Acceptor {
         while io::Read::read(&mut self.signals[index], &mut [0; 64]).is_ok_and(|count| count > 0) {}
         let config = self.server.config.load();
         let options = if index == 0 { shutdown::options_of_sigterm(&self.server) } else { config.shutdown.on_sigint };
-        if name == "SIGINT" && self.server.acceptor.shutdown.lock().is_some() {
+        if name == "SIGINT" && self.server.shutdown.lock().is_some() {
             log::warning("You insist... exiting now.");
             crate::persist::file::remove_unfinished();
             std::process::exit(1);

@@ -17,20 +17,21 @@
 //! A command that blocks is ended by the new primary, because only that knows whether it has just popped an element.
 
 mod link;
+pub mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
+use crossbeam_channel::{Receiver, unbounded};
 use mio::{Events, Poll, Token, Waker};
-use parking_lot::Mutex;
 use quorate_stdx::Offset;
 
 use self::link::{Link, Progress};
+use self::state::{FAREWELL, Handle, LOOK, Order};
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
 use crate::data::clients::handoff::{Batch, BatchEnd, RelayPhase};
@@ -41,91 +42,21 @@ use crate::os::log;
 const WAKE: Token = Token(usize::MAX);
 /// Time for the new primary to accept a client, and for this server to catch up before a scan.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Interval between two looks at clients that wait for something else than their socket.
-const LOOK: Duration = Duration::from_millis(1);
 /// While this server stops, a client that is silent for this long gets no last reply.
 const IDLE: Duration = Duration::from_millis(250);
-/// A client that always has requests under way can send further ones for this long.
-const LAST_CALL: Duration = Duration::from_secs(1);
-/// When this server stops, commands can block for this long.
-const FAREWELL: Duration = Duration::from_secs(2);
-/// Longest wait after that, for the new primary to answer them or to close their links.
-const LAST_REPLY: Duration = Duration::from_millis(500);
 
-/// The relay, as other threads see it. Its thread starts with the first client.
-#[derive(Default)]
-pub struct Relay {
-    thread: Mutex<Option<Handle>>,
-    /// Number of clients at this moment.
-    pub clients: AtomicUsize,
-    /// Number of clients so far.
-    pub total: AtomicU64,
-    /// Number of clients that the new primary has not accepted.
-    pub refused: AtomicU64,
-    /// Since when this server has been stopping.
-    ending_since: OnceLock<Instant>,
-}
-
-struct Handle {
-    orders: Sender<Order>,
-    waker: Waker,
-}
-
-enum Order {
-    Run(Box<Batch>),
-    /// The client's connection has closed.
-    Forget(ClientId),
-}
-
-impl Handle {
-    fn send(&self, order: Order) {
-        // The thread ends only with the process.
-        let _ = self.orders.send(order);
-        let _ = self.waker.wake();
-    }
-}
-
-impl Relay {
-    /// Runs a batch at the new primary. The client's thread gets the replies by mail.
-    pub fn run(&self, server: &Arc<Server>, batch: Batch) {
-        let mut thread = self.thread.lock();
-        if thread.is_none() {
-            match start(server) {
-                Ok(handle) => *thread = Some(handle),
-                Err(error) => log::warning(&format!("Can't start the relay to the new primary: {error}")),
-            }
-        }
-        match &*thread {
-            Some(handle) => handle.send(Order::Run(Box::new(batch))),
-            None => reply(server, &batch, Vec::new(), Some(BatchEnd::Refused)),
+/// Runs a batch at the new primary. The client's thread gets the replies by mail.
+pub fn run(server: &Arc<Server>, batch: Batch) {
+    let mut thread = server.relay.thread.lock();
+    if thread.is_none() {
+        match start(server) {
+            Ok(handle) => *thread = Some(handle),
+            Err(error) => log::warning(&format!("Can't start the relay to the new primary: {error}")),
         }
     }
-
-    /// Closes the link of a client that is gone.
-    pub fn forget(&self, client: ClientId) {
-        if let Some(handle) = &*self.thread.lock() {
-            handle.send(Order::Forget(client));
-        }
-    }
-
-    /// Has the relayed clients of a server that stops closed, each when it waits for no reply. Returns when all are closed
-    /// or idle, or after [`FAREWELL`] and [`LAST_REPLY`].
-    pub fn see_off(&self) {
-        let deadline = *self.ending_since.get_or_init(Instant::now) + FAREWELL + LAST_REPLY;
-        while self.clients.load(Ordering::Relaxed) > 0 && Instant::now() < deadline {
-            if let Some(handle) = &*self.thread.lock() {
-                let _ = handle.waker.wake();
-            }
-            std::thread::park_timeout(LOOK * 5);
-        }
-    }
-
-    fn phase(&self) -> RelayPhase {
-        match self.ending_since.get() {
-            None => RelayPhase::Running,
-            Some(since) if since.elapsed() < LAST_CALL => RelayPhase::Ending,
-            Some(_) => RelayPhase::Draining,
-        }
+    match &*thread {
+        Some(handle) => handle.send(Order::Run(Box::new(batch))),
+        None => reply(server, &batch, Vec::new(), Some(BatchEnd::Refused)),
     }
 }
 

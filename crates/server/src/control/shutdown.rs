@@ -5,10 +5,10 @@
 //! catch up, writes are paused and reads are answered.
 
 mod handover;
+pub mod state;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quorate_config::{Saving, ShutdownOptions};
@@ -26,24 +26,7 @@ use crate::os::process;
 use crate::persist::aof::Phase;
 
 pub use handover::options_of_sigterm;
-
-/// A shutdown in progress.
-pub struct Shutdown {
-    options: ShutdownOptions,
-    /// The time of the request.
-    since: Instant,
-    /// The end of the wait for replicas.
-    deadline: Instant,
-    handover: handover::Handover,
-    /// The earlier pause, which an abort restores.
-    pause_before: Option<Pause>,
-    /// Whether this shutdown has paused writes.
-    paused: bool,
-    /// The clients that requested it and wait for the result.
-    clients: Vec<Arc<Client>>,
-    /// The thread that saves the dataset, once it has started. It returns whether this succeeded.
-    saving: Option<JoinHandle<bool>>,
-}
+use state::{Handover, Shutdown};
 
 /// The next step of the main thread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,16 +41,9 @@ const FIRST_BASE: Duration = Duration::from_secs(1);
 /// The reply to clients whose shutdown has failed.
 pub const FAILED: &[u8] = b"-ERR Errors trying to SHUTDOWN. Check logs.\r\n";
 
-impl Shutdown {
-    /// The remaining time to wait for replicas: `shutdown_in_milliseconds`.
-    pub fn time_left(&self) -> Duration {
-        self.deadline.saturating_duration_since(Instant::now())
-    }
-}
-
 /// Requests a shutdown. A client that requests it gets a reply only if the shutdown fails or is aborted.
 pub fn begin(server: &Server, options: ShutdownOptions, client: Option<&Arc<Client>>) {
-    let mut shutdown = server.acceptor.shutdown.lock();
+    let mut shutdown = server.shutdown.lock();
     if let Some(under_way) = &mut *shutdown {
         // A later request may add options.
         under_way.options.now |= options.now;
@@ -81,7 +57,7 @@ pub fn begin(server: &Server, options: ShutdownOptions, client: Option<&Arc<Clie
             options,
             since: Instant::now(),
             deadline: Instant::now() + timeout,
-            handover: handover::Handover::Due,
+            handover: Handover::Due,
             pause_before: None,
             paused: false,
             clients: client.cloned().into_iter().collect(),
@@ -94,7 +70,7 @@ pub fn begin(server: &Server, options: ShutdownOptions, client: Option<&Arc<Clie
 
 /// Aborts a shutdown. Returns whether there was one. The calling thread must have exclusive access.
 pub fn abort(server: &Server) -> bool {
-    let Some(shutdown) = server.acceptor.shutdown.lock().take() else { return false };
+    let Some(shutdown) = server.shutdown.lock().take() else { return false };
     log::warning("Shutdown manually aborted.");
     if shutdown.paused {
         server.publish(|published| published.pause = shutdown.pause_before);
@@ -106,12 +82,12 @@ pub fn abort(server: &Server) -> bool {
 
 /// Continues a shutdown as far as possible now.
 pub fn step(server: &Arc<Server>) -> Step {
-    if server.acceptor.shutdown.lock().is_none() {
+    if server.shutdown.lock().is_none() {
         return Step::GoOn;
     }
     // This must not hold the lock: it may have to wait for a thread that wants the lock.
     let lagging = lagging_replicas(server);
-    let mut slot = server.acceptor.shutdown.lock();
+    let mut slot = server.shutdown.lock();
     let Some(shutdown) = &mut *slot else { return Step::GoOn };
     // A shutdown by signal counts as periodic work. Tests suspend it with DEBUG PAUSE-CRON, to abort the shutdown in
     // time.
@@ -130,7 +106,7 @@ pub fn step(server: &Arc<Server>) -> Step {
         // A handover and a pause of writes would wait for an endless script.
         server.scripts.end_all();
     }
-    if shutdown.handover.must_wait(server, shutdown.options) {
+    if handover::must_wait(&mut shutdown.handover, server, shutdown.options) {
         // The replicas have their own time afterwards.
         shutdown.deadline = Instant::now() + server.config.load().shutdown.timeout;
         return Step::GoOn;
@@ -227,7 +203,7 @@ fn saves(server: &Server, options: ShutdownOptions) -> bool {
 fn save(server: &Arc<Server>) -> bool {
     server.space.join().exclusively(|exclusive| {
         let is_saved = server.persistence.save_now(server, exclusive).is_ok();
-        if is_saved && let Some(shutdown) = &mut *server.acceptor.shutdown.lock() {
+        if is_saved && let Some(shutdown) = &mut *server.shutdown.lock() {
             if !shutdown.paused {
                 (shutdown.paused, shutdown.pause_before) = (true, server.published().pause);
             }
@@ -280,7 +256,7 @@ fn pause_writes(server: &Server) {
     let (mut member, gives_up) = (server.space.join(), || server.scripts.is_busy());
     let entered = member.exclusively_and_stay_unless(gives_up, |_| {
         // No other thread is active, so none holds this lock.
-        let mut slot = server.acceptor.shutdown.lock();
+        let mut slot = server.shutdown.lock();
         let Some(shutdown) = &mut *slot else { return };
         log::notice("Waiting for replicas before shutting down.");
         process::notify("STATUS=Waiting for replicas before shutting down");

@@ -1,4 +1,4 @@
-//! Runs the machine of the sync set on a thread of its own (`sync-replication`).
+//! The machine of the sync set runs on a thread of its own (`sync-replication`), in `driver.rs`. This file has the part that others use.
 //!
 //! ```text
 //!   our role, SYNCSET VOTE ───────────┐   inputs    ┌─────────┐  outputs  ┌─► sync-set.conf
@@ -8,7 +8,7 @@
 //!
 //! [`quorate_node::sync_set`] joins the machine to the others.
 
-mod driver;
+pub mod driver;
 mod events;
 mod file;
 mod host;
@@ -21,7 +21,6 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -32,8 +31,8 @@ use quorate_node::sync_set::{WITNESSES_MAX, has_all_writes};
 use quorate_stdx::{Mono, Offset, ReplId};
 use quorate_syncset::{Addr, Input, Request, RequestId, Saved, View, VoterView};
 
-use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
+use crate::persist::Storage;
 pub use events::reason;
 use file::VotesFile;
 use proof::Proof;
@@ -146,8 +145,8 @@ impl SyncSetThread {
     }
 
     /// The dataset is loaded, up to this position. Call it before the first role.
-    pub fn on_loaded(&self, server: &Server, loaded: Option<(ReplId, Offset)>) {
-        self.order(Input::Loaded { is_intact: self.proof.take(server, loaded) });
+    pub fn on_loaded(&self, storage: &Storage, loaded: Option<(ReplId, Offset)>) {
+        self.order(Input::Loaded { is_intact: self.proof.take(storage, loaded) });
     }
 
     /// The settings have changed. Call it before the append-only file follows them.
@@ -156,14 +155,14 @@ impl SyncSetThread {
     }
 
     /// The append-only file no longer follows the dataset.
-    pub fn on_log_closed(&self, server: &Server) {
-        self.proof.on_replaced(server);
+    pub fn on_log_closed(&self, storage: &Storage) {
+        self.proof.on_replaced(storage);
     }
 
     /// The process ends, and all its other threads have ended.
-    pub fn on_stopped(&self, server: &Server) {
+    pub fn on_stopped(&self, storage: &Storage) {
         if self.is_stored.load(Ordering::Acquire) && self.orders.lock().is_empty() {
-            self.proof.on_stopped(server);
+            self.proof.on_stopped(storage);
         }
     }
 
@@ -185,20 +184,4 @@ impl SyncSetThread {
             witnesses.insert(addr, now);
         }
     }
-}
-
-/// Starts the thread; returns `None` if `sync-replication` is off.
-pub fn start(server: &Arc<Server>, seed: u64) -> Option<std::io::Result<JoinHandle<()>>> {
-    let (file, saved) = server.sync_set.as_ref()?.saved.lock().take().expect("the thread starts once");
-    let store = match store::Store::start(&server.data, file) {
-        Ok(store) => store,
-        Err(error) => return Some(Err(error)),
-    };
-    let server = Arc::clone(server);
-    let run = move || {
-        if let Some(thread) = &server.sync_set {
-            driver::run(&server, thread, store, saved, seed);
-        }
-    };
-    Some(std::thread::Builder::new().name("sync-set".to_owned()).spawn(run))
 }

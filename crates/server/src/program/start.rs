@@ -13,6 +13,7 @@ use quorate_config::{Config, Kept, Mode, ParseError, Rename};
 use crate::control::acceptor::Acceptor;
 use crate::control::server::Server;
 use crate::control::shared_settings::Stored;
+use crate::control::{cluster, drivers, replication};
 use crate::data::clients::handoff::OBSERVERS;
 use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::Everyone;
@@ -155,7 +156,7 @@ fn serve_in_place(options: &Options, config: Config, mut besides: Besides) -> an
         users::configured(&config, &besides.user_lines, users::terms(&config)).map_err(anyhow::Error::msg)?;
     besides.shared.set_users(&mut users, &config);
     crate::data::forward::login::check(&config, &users).map_err(anyhow::Error::msg)?;
-    let server = Server::open(config, options.file.clone(), seed).map_err(anyhow::Error::msg)?;
+    let server = drivers::connect(Server::open(config, options.file.clone(), seed).map_err(anyhow::Error::msg)?);
     server.publish(|published| published.users = Arc::new(users));
     server.tls.store(contexts.map(Arc::new));
     protect_locks(&server);
@@ -165,7 +166,7 @@ fn serve_in_place(options: &Options, config: Config, mut besides: Besides) -> an
         log::warning("Server initialized");
         anyhow::Error::msg(error)
     })?;
-    let bus = crate::control::cluster::open(&server, seed)?;
+    let bus = cluster::open(&server, seed)?;
     let mut acceptor = Acceptor::open(&server)?;
     process::write_pid_file(&server.config.load());
     server.shared.restore(besides.shared);
@@ -188,9 +189,9 @@ fn serve_in_place(options: &Options, config: Config, mut besides: Besides) -> an
     say_hello(&server);
     log::warning("Server initialized");
     if let Some(bus) = bus {
-        threads.push(crate::control::cluster::start(bus).context("can't start the bus thread")?);
+        threads.push(cluster::start(bus).context("can't start the bus thread")?);
     }
-    if let Some(thread) = crate::control::sync_set::start(&server, seed) {
+    if let Some(thread) = crate::control::sync_set::driver::start(&server, seed) {
         threads.push(thread.context("can't start the thread of the sync set")?);
     }
     threads.push(lead_on(&server, source, seed).context("can't start the control thread")?);
@@ -246,7 +247,7 @@ fn wake_to_stop(server: &Arc<Server>) {
 ///
 /// With nothing to load, no gate holds requests back. Then this returns only when the server has its first role.
 fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u64) -> std::io::Result<JoinHandle<()>> {
-    crate::control::replication::attach(server);
+    replication::attach(server);
     let server = Arc::clone(server);
     let is_open = server.published().loading == Loading::No;
     let (starting, started) = std::sync::mpsc::channel::<()>();
@@ -273,9 +274,9 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
         if let Some(set) = &server.sync_set {
             set.on_loaded(&server, standing.as_ref().and_then(|found| found.loaded.replication));
         }
-        server.control.begin(&server, &left_out);
+        replication::begin(&server, &left_out);
         if let Some(node) = server.node() {
-            Everyone::run(&mut server.space.join(), |everyone| node.perform(&server, everyone));
+            Everyone::run(&mut server.space.join(), |everyone| cluster::perform(&server, node, everyone));
         }
         if server.config.load().append_only.enabled {
             let opened = server
@@ -291,7 +292,7 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
         crate::os::mappings::shed_clean_pages();
         say_ready(&server);
         drop(starting);
-        server.control.run(&server);
+        crate::control::thread::run(&server);
     })?;
     if is_open {
         // The only news is that the sender is gone.

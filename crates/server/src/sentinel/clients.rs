@@ -11,7 +11,7 @@ use quorate_acl::User;
 use quorate_resp::{Limits, Parsed, Protocol, ReplyWriter, RequestParser};
 use quorate_values::{Case, glob_matches};
 
-use super::shell::token_of_client;
+use super::events::token_of_client;
 use crate::data::stats::Rate;
 use crate::os::socket::Socket;
 

@@ -9,7 +9,7 @@ use quorate_sentinel::Input;
 use quorate_sentinel::saved::Saved;
 use quorate_sentinel::settings::Periods;
 
-use super::shell::Mail;
+use super::events::Mail;
 use super::users::terms;
 use crate::data::clients::users::KeptLines;
 use crate::os::log;

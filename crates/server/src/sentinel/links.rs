@@ -45,7 +45,7 @@ impl Links {
     pub(super) fn connect(&mut self, conn: ConnId, to: SocketAddr, inputs: &mut VecDeque<Input>) {
         let begun = begin_to_connect(to, self.source.as_ref()).and_then(|stream| {
             let socket = socket::outgoing(self.tls.as_ref(), stream, self.tls.is_some())?;
-            Link::new(socket, false, &self.registry, super::shell::token_of_link(conn))
+            Link::new(socket, false, &self.registry, super::events::token_of_link(conn))
         });
         match begun {
             Ok(link) => {

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use quorate_sentinel::{Input, JobId, ScriptEnd};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::shell::Mail;
+use super::events::Mail;
 
 /// The process ids of the running scripts.
 #[derive(Default)]

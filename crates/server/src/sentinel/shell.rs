@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender};
+use crossbeam_channel::Receiver;
 use mio::net::{TcpListener, UnixStream};
 use mio::{Events, Interest, Poll, Token, Waker};
 use quorate_config::Config;
@@ -17,6 +17,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::clients::{Clients, Found};
 use super::commands;
+use super::events::{CLIENT, INT, KINDS, LINK, LISTENER, Mail, TERM, WAKE};
 use super::file::{self, Content};
 use super::links::Links;
 use super::scripts::Scripts;
@@ -32,43 +33,8 @@ use crate::os::process::plain;
 use crate::os::socket;
 use crate::os::writer::Writer;
 
-/// The lowest two bits of a token say what kind of source it has.
-const KINDS: usize = 4;
-const LISTENER: usize = 0;
-const LINK: usize = 1;
-const CLIENT: usize = 2;
-const OTHER: usize = 3;
-
-const WAKE: Token = Token(OTHER);
-const TERM: Token = Token(OTHER + KINDS);
-const INT: Token = Token(OTHER + 2 * KINDS);
-
 /// Delay before accepting again after an error, such as a lack of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
-
-pub(super) fn token_of_link(conn: ConnId) -> Token {
-    Token(conn.0 as usize * KINDS + LINK)
-}
-
-pub(super) fn token_of_client(id: u64) -> Token {
-    Token(id as usize * KINDS + CLIENT)
-}
-
-/// Sends inputs from other threads to the loop.
-#[derive(Clone)]
-pub(super) struct Mail {
-    sender: Sender<Input>,
-    waker: Arc<Waker>,
-}
-
-impl Mail {
-    pub(super) fn send(&self, input: Input) {
-        // Sending fails only after the end of the loop, when no input matters any more.
-        if self.sender.send(input).is_ok() {
-            let _ = self.waker.wake();
-        }
-    }
-}
 
 /// The state besides the machine that commands read and change.
 pub(super) struct Context {

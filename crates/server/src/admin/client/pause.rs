@@ -3,6 +3,7 @@
 use quorate_commands::{Args, CommandError, Outcome};
 use quorate_stdx::UnixMs;
 
+use crate::control::replication;
 use crate::data::clients::client::{ClientId, Session};
 use crate::data::clients::mail::Mail;
 use crate::data::published::Pause;
@@ -48,8 +49,7 @@ pub(super) fn unblock(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let id = ClientId(u64::try_from(args.int(2)?).unwrap_or(0));
     let id = if cx.session.plain.is_some() { blocked_guest(cx, id).unwrap_or(ClientId(0)) } else { id };
     let error = with_error.then_some(UNBLOCKED);
-    let unblocked =
-        cx.data.waiters.unblock(cx.server(), id, error) || cx.server().control.end_wait(cx.server(), id, error);
+    let unblocked = cx.data.waiters.unblock(cx.server(), id, error) || replication::end_wait(cx.server(), id, error);
     cx.reply().int(i64::from(unblocked));
     Ok(())
 }

@@ -81,7 +81,7 @@ fn databases(cx: &Cx<'_, '_>) -> impl Iterator<Item = Db> + use<> {
 }
 
 /// Removes the keys of a slot from these databases.
-pub(in crate::admin) fn remove_keys(cx: &mut Cx<'_, '_>, slot: Slot, dbs: impl Iterator<Item = Db>, lazily: bool) {
+pub(crate) fn remove_keys(cx: &mut Cx<'_, '_>, slot: Slot, dbs: impl Iterator<Item = Db>, lazily: bool) {
     // The source of an import would hand the slot over although its keys are gone here.
     if let Some(routing) = &cx.local.published.cluster {
         let imports = routing.map.imports().filter(|id| routing.map.may_import(*id, slot.index() as u16));

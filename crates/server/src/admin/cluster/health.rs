@@ -4,7 +4,7 @@
 use quorate_config::{Profile, Vote};
 use quorate_formats::Digest;
 
-use crate::control::cluster::Node;
+use crate::control::cluster::state::Node;
 use crate::control::server::Server;
 use crate::data::forward::login;
 

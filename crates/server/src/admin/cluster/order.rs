@@ -5,10 +5,11 @@ use quorate_commands::{Args, CommandError, Outcome};
 use quorate_keyspace::Slot;
 
 use super::{error, node, slot};
+use crate::control::cluster;
 use crate::data::request::call::Cx;
 
 pub(super) fn give(cx: &mut Cx<'_, '_>, order: Order) -> Outcome {
-    let answer = node(cx.server())?.order(cx.server(), &mut cx.everyone(), order);
+    let answer = cluster::order(cx.server(), node(cx.server())?, &mut cx.everyone(), order);
     // Later commands of this turn must see the change.
     cx.local.published = cx.data.published();
     match answer {
@@ -21,7 +22,7 @@ pub(super) fn give(cx: &mut Cx<'_, '_>, order: Order) -> Outcome {
 }
 
 /// REJOIN in a cluster, where a replica knows its primary.
-pub(in crate::admin) fn rejoin(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+pub(crate) fn rejoin(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if args.len() > 1 {
         return Err(error("In a cluster, REJOIN takes no arguments. It follows the node's own primary"));
     }

@@ -10,7 +10,7 @@ use quorate_keyspace::Slot;
 use quorate_resp::ReplyWriter;
 
 use super::{error, node};
-use crate::control::cluster::Node;
+use crate::control::cluster::state::Node;
 use crate::control::server::Server;
 use crate::data::clients::client::{Peer, Session};
 use crate::data::request::call::Cx;

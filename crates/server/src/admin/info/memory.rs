@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use super::parts::{Decimal, Human};
 use super::{Lines, Subject};
-use crate::control::cluster::Node;
+use crate::control::cluster::state::Node;
 use crate::control::server::Server;
 use crate::data::memory::{Survey, evict};
 use crate::os::allocator::Allocator;

@@ -10,7 +10,7 @@ use rustix::system::uname;
 
 use super::parts::{Own, Part};
 use super::{Lines, Subject};
-use crate::control::cluster::Node;
+use crate::control::cluster::state::Node;
 use crate::data::published::Published;
 use crate::os::clock::unix_now;
 use crate::os::process::Supervisor;
@@ -98,7 +98,7 @@ pub(super) fn server(lines: &mut Lines, &Subject { server, ref config, now: mome
         lines.named(format!("config_warning{number}"), text);
     }
     lines.flag("io_threads_active", server.workers.get().is_some_and(|workers| workers.len() > 1));
-    if let Some(shutdown) = &*server.acceptor.shutdown.lock() {
+    if let Some(shutdown) = &*server.shutdown.lock() {
         lines.field("shutdown_in_milliseconds", shutdown.time_left().as_millis());
     }
     listeners(lines, config);

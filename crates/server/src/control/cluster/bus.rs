@@ -14,10 +14,13 @@ use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Token, Waker};
 use quorate_cluster::packet::{self, Packet};
 use quorate_cluster::{CloseReason, ExportNews, Input, Level, LinkId, NodeId, NodesConf, Output, TransferId};
+use quorate_replication::primary;
 use quorate_stdx::Machine as _;
 
 use super::clock::ClockExchange;
-use super::{Node, Waiting, export, import, isolation, load, lock, seeds, settings};
+use super::state::{Node, Waiting};
+use super::{export, import, load, seeds, settings, status};
+use crate::control::replication;
 use crate::control::server::Server;
 use crate::data::network::listen;
 use crate::data::replication::disk_watch::DiskCall;
@@ -47,6 +50,9 @@ pub struct Bus {
     resolved: (Sender<Resolved>, Receiver<Resolved>),
     /// Writes nodes.conf. Each content has the number of its `Persist`.
     file: Writer<(u64, Box<NodesConf>)>,
+    /// Slots that are being sent to other nodes.
+    exports: BTreeMap<TransferId, export::Export>,
+    rates: load::Rates,
 }
 
 struct Resolved {
@@ -106,6 +112,8 @@ impl Bus {
             next_token: FIRST_LINK,
             next_inbound: 0,
             resolved: unbounded(),
+            exports: BTreeMap::new(),
+            rates: load::Rates::default(),
         })
     }
 
@@ -126,7 +134,7 @@ impl Bus {
             for event in &events {
                 match event.token() {
                     // Keys may change again after a pause.
-                    WAKE => lock(Bus::node(&server)).tell_status(&server),
+                    WAKE => status::tell(&server, &mut Bus::node(&server).inner.lock()),
                     Token(index) if index < FIRST_LINK => self.accept(index - FIRST_LISTENER),
                     token => self.serve(token),
                 }
@@ -154,16 +162,16 @@ impl Bus {
     }
 
     fn timeout(&self) -> Duration {
-        let inner = lock(Bus::node(&self.server));
+        let inner = Bus::node(&self.server).inner.lock();
         let now = self.server.mono();
         inner.part.machine().poll_timeout().map_or(LONGEST_SLEEP, |(at, _)| at.since(now).min(LONGEST_SLEEP))
     }
 
     fn tick(&mut self) {
         let now = self.server.now();
-        let mut inner = lock(Bus::node(&self.server));
+        let mut inner = Bus::node(&self.server).inner.lock();
         if inner.part.machine().poll_timeout().is_some_and(|(at, _)| at <= now.mono) {
-            inner.tell_status(&self.server);
+            status::tell(&self.server, &mut inner);
             inner.handle(now, Input::Timeout);
         }
     }
@@ -171,9 +179,9 @@ impl Bus {
     /// Gives the machine an input. The bus thread performs the outputs after all inputs that have arrived. So
     /// nodes.conf is written once for all of them.
     fn hand(&mut self, input: Input) {
-        let mut inner = lock(Bus::node(&self.server));
+        let mut inner = Bus::node(&self.server).inner.lock();
         if matches!(input, Input::Received { .. } | Input::Closed { .. }) {
-            inner.tell_status(&self.server);
+            status::tell(&self.server, &mut inner);
         }
         inner.handle(self.server.now(), input);
     }
@@ -183,7 +191,7 @@ impl Bus {
     fn perform(&mut self) {
         loop {
             let node = Bus::node(&self.server);
-            let mut inner = lock(node);
+            let mut inner = node.inner.lock();
             if let Some(unsaved) = inner.part.take_unsaved() {
                 self.file.write(unsaved);
             }
@@ -219,9 +227,11 @@ impl Bus {
             Output::Drain { id, upto } => self.with_export(id, |export| export.drain(upto)),
             Output::Grant { id, epoch } => self.with_export(id, |export| export.grant(epoch)),
             Output::FindSeeds => seeds::find(&self.server),
-            Output::AskReplicas => isolation::ask_replicas(&self.server),
-            Output::MeasureLoad(measure, grouped) => load::report(&self.server, measure, grouped),
-            Output::EndExport { id } => drop(Bus::node(&self.server).exports.lock().remove(&id)),
+            Output::AskReplicas => {
+                replication::submit(&self.server, quorate_replication::Input::Primary(primary::Input::AcksWanted))
+            }
+            Output::MeasureLoad(measure, grouped) => load::report(&self.server, &mut self.rates, measure, grouped),
+            Output::EndExport { id } => drop(self.exports.remove(&id)),
             Output::Announce(event) => match event.level() {
                 Level::Verbose => log::verbose(&event.to_string()),
                 Level::Notice => log::notice(&event.to_string()),
@@ -232,13 +242,13 @@ impl Bus {
     }
 
     fn me(&self) -> NodeId {
-        lock(Bus::node(&self.server)).part.machine().id()
+        Bus::node(&self.server).inner.lock().part.machine().id()
     }
 
     fn start_export(&mut self, job: export::Job) {
         let id = job.id;
         match export::start(&self.server, job) {
-            Ok(export) => drop(Bus::node(&self.server).exports.lock().insert(id, export)),
+            Ok(export) => drop(self.exports.insert(id, export)),
             Err(error) => {
                 let news = ExportNews::Broken(format!("Can't start a thread: {error}"));
                 self.hand(Input::ExportProgress { id, news });
@@ -247,7 +257,7 @@ impl Bus {
     }
 
     fn with_export(&self, id: TransferId, order: impl FnOnce(&export::Export)) {
-        if let Some(export) = Bus::node(&self.server).exports.lock().get(&id) {
+        if let Some(export) = self.exports.get(&id) {
             order(export);
         }
     }

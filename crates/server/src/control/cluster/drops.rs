@@ -10,8 +10,8 @@ use quorate_cluster::Slots;
 use quorate_keyspace::{Db, Member, Scope, Slot, SlotSet};
 use quorate_stdx::Rng;
 
-use crate::control::server::Server;
 use crate::data::published::Role;
+use crate::data::state::Data;
 use crate::os::log;
 use crate::os::process::{self, Yielder};
 
@@ -21,8 +21,8 @@ const BITE: usize = 64;
 const HELD: std::time::Duration = std::time::Duration::from_millis(20);
 
 /// Slots whose keys are to be deleted.
-#[derive(Default)]
-pub(super) struct Drops(Mutex<Work>);
+#[derive(Default, Clone)]
+pub(super) struct Drops(Arc<Mutex<Work>>);
 
 #[derive(Default)]
 struct Work {
@@ -33,14 +33,14 @@ struct Work {
 
 impl Drops {
     /// Queues slots for deletion of their keys.
-    pub(super) fn add(&self, server: &Arc<Server>, slots: Slots) {
+    pub(super) fn add(&self, data: &Arc<Data>, slots: Slots) {
         let mut work = self.0.lock();
         work.slots.push_back(slots);
         if work.is_running {
             return;
         }
-        let server = Arc::clone(server);
-        let spawned = std::thread::Builder::new().name("drop".to_owned()).spawn(move || run(&server));
+        let (data, drops) = (Arc::clone(data), self.clone());
+        let spawned = std::thread::Builder::new().name("drop".to_owned()).spawn(move || run(&data, &drops));
         match spawned {
             Ok(_) => work.is_running = true,
             // The keys stay, invisible to clients, until the next call.
@@ -58,15 +58,15 @@ impl Drops {
     }
 }
 
-fn run(server: &Arc<Server>) {
+fn run(data: &Data, drops: &Drops) {
     process::step_back();
     let mut yielder = Yielder::begin();
-    let drops = &server.node().expect("only a node has slots").drops;
-    let mut member = server.space.join();
+
+    let mut member = data.space.join();
     while let Some(slots) = drops.next() {
         for slot in slots.iter().filter_map(|slot| Slot::new(usize::from(slot))) {
-            let goes_on = || !server.stopping.load(std::sync::atomic::Ordering::Acquire);
-            while goes_on() && drop_some(server, &mut member, slot) {
+            let goes_on = || !data.stopping.load(std::sync::atomic::Ordering::Acquire);
+            while goes_on() && drop_some(data, &mut member, slot) {
                 yielder.take();
             }
         }
@@ -74,15 +74,15 @@ fn run(server: &Arc<Server>) {
 }
 
 /// Deletes some keys of a slot if it belongs to another node. Returns whether there may be more.
-fn drop_some(server: &Arc<Server>, member: &mut Member, slot: Slot) -> bool {
-    let published = server.published();
-    let scope: Scope = published.scope(server.now().unix, Rng::new(0));
+fn drop_some(data: &Data, member: &mut Member, slot: Slot) -> bool {
+    let published = data.published();
+    let scope: Scope = published.scope(data.now().unix, Rng::new(0));
     if member.space().next_occupied_in_any(slot.index()) != Some(slot) {
         return false;
     }
     member.enter();
     // Read while active, so the map can't change until this member leaves.
-    let published = server.published();
+    let published = data.published();
     let is_elsewhere = published.cluster.as_ref().is_some_and(|routing| routing.map.may_drop(slot.index() as u16));
     if published.handover {
         // A replica takes over once it has exactly what we have, so the log must stand still.
@@ -99,15 +99,15 @@ fn drop_some(server: &Arc<Server>, member: &mut Member, slot: Slot) -> bool {
             if let Some(entry) = view.remove_raw(db, &key) {
                 view.discard(entry, true);
             }
-            if server.replog.is_on() {
+            if data.replog.is_on() {
                 let mut request = Vec::new();
                 quorate_resp::encode_request(&mut request, &[b"DEL", &*key]);
-                server.replog.append(db, &request);
+                data.replog.append(db, &request);
             }
             has_dropped = true;
         }
     }
     member.leave();
-    server.replicas.flush(&server.replog);
+    data.replicas.flush(&data.replog);
     has_dropped
 }

@@ -12,22 +12,14 @@ use quorate_keyspace::{Db, Slot};
 use quorate_resp::encode_request;
 use quorate_stdx::Mono;
 
-use super::Node;
+use super::state::{Node, Source};
 use crate::control::server::Server;
-use crate::data::clients::client::{ClientId, Closing, Kind, ReplyMode};
+use crate::data::clients::client::{Closing, Kind, ReplyMode};
 use crate::data::clients::mail::Mail;
 use crate::data::request::call::Cx;
 
 /// How often the source hears from us. It gives up after its `repl-timeout`.
 const PERIOD: Duration = Duration::from_secs(1);
-
-/// The connection of a source.
-pub(super) struct Source {
-    client: ClientId,
-    worker: usize,
-    /// When it was last told that we are alive.
-    told: Mono,
-}
 
 /// Processes a CLUSTER SYNCSLOTS of Valkey's protocol. Returns `None` if the request is one of ours.
 pub fn sync(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Option<Outcome> {
@@ -113,7 +105,7 @@ fn establish(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let is_empty = numbers.into_iter().all(|slot| view.count_in_all(slot) == 0);
     drop(view);
     let order = Order::ImportSlots { id, from, slots, is_empty };
-    let answer = node.order(cx.server(), &mut cx.everyone(), order);
+    let answer = super::order(cx.server(), node, &mut cx.everyone(), order);
     cx.local.published = cx.data.published();
     if let Answer::Refused(why) = answer {
         return Err(error(why));

@@ -48,12 +48,12 @@ impl Rates {
 }
 
 /// Reports the load to the machine, with the sizes of the slots in `grouped`. This may take a moment, and must not delay the bus.
-pub(super) fn report(server: &Arc<Server>, measure: Measure, grouped: Vec<u16>) {
+pub(super) fn report(server: &Arc<Server>, rates: &mut Rates, measure: Measure, grouped: Vec<u16>) {
     let load = match (measure, &server.published().slot_load) {
         // Without `cluster-slot-stats-enabled`, all slots weigh the same.
         (Measure::Slots | Measure::Keys, _) | (Measure::Load | Measure::Traffic, None) => NodeLoad::default(),
-        (Measure::Load, Some(loads)) => of_slots(server, loads, |load| load.nanos / 1000),
-        (Measure::Traffic, Some(loads)) => of_slots(server, loads, |load| load.bytes_in + load.bytes_out),
+        (Measure::Load, Some(loads)) => of_slots(server, rates, loads, |load| load.nanos / 1000),
+        (Measure::Traffic, Some(loads)) => of_slots(server, rates, loads, |load| load.bytes_in + load.bytes_out),
     };
     if measure != Measure::Keys && grouped.is_empty() {
         return tell(server, load);
@@ -86,11 +86,9 @@ fn tell(server: &Server, load: NodeLoad) {
     node.submit(server, Input::Load(NodeLoad { pairs, is_empty, strain, is_syncing, link_error, ..load }));
 }
 
-fn of_slots(server: &Server, loads: &SlotLoad, total: impl Fn(Load) -> u64) -> NodeLoad {
+fn of_slots(server: &Server, rates: &mut Rates, loads: &SlotLoad, total: impl Fn(Load) -> u64) -> NodeLoad {
     let totals = (0..usize::from(SLOTS)).filter_map(Slot::new).map(|slot| total(loads.of(slot))).collect();
-    let node = server.node().expect("only a node is asked for its load");
-    let weights = node.rates.lock().measure(server.mono(), totals);
-    NodeLoad { weights, ..NodeLoad::default() }
+    NodeLoad { weights: rates.measure(server.mono(), totals), ..NodeLoad::default() }
 }
 
 fn count_keys(server: &Server, member: &mut Member) -> Vec<u64> {

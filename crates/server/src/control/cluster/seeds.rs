@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use quorate_cluster::{Address, Input, Seed};
 use quorate_config::{Config, JoinAddress};
 
-use super::{Node, settings};
+use super::settings;
 use crate::control::server::Server;
 use crate::os::dial;
 use crate::os::log;
@@ -29,7 +29,7 @@ pub(super) fn find(server: &Arc<Server>) {
         let seeds = resolve(&config);
         // The server may have ended meanwhile.
         let Some(server) = listener.upgrade() else { return };
-        let node: &Node = server.node().expect("a node never leaves its server");
+        let node = server.node().expect("a node never leaves its server");
         node.finds_seeds.store(false, Ordering::Release);
         node.submit(&server, Input::Seeds(seeds));
     };

@@ -7,7 +7,6 @@ use quorate_keyspace::HoldReason;
 use quorate_replication::lease::{Input, Lease, Output, Standing, Timer};
 use quorate_stdx::{Machine, Mono};
 
-use crate::control::server::Server;
 use crate::data::clients::mail::Mail;
 use crate::data::state::Data;
 use crate::os::log;
@@ -39,10 +38,10 @@ impl LeaseDriver {
 
     /// Gives the machine an input, and performs its outputs.
     #[cold]
-    pub fn submit(&self, server: &Server, input: Input) {
+    pub fn submit(&self, data: &Data, input: Input) {
         let mut machine = self.machine.lock();
-        machine.handle(server.now(), input);
-        let mut held = server.fence.is_held_by(HoldReason::Lease);
+        machine.handle(data.now(), input);
+        let mut held = data.fence.is_held_by(HoldReason::Lease);
         while let Some(output) = machine.poll_output() {
             match output {
                 Output::Hold => held = true,
@@ -51,7 +50,7 @@ impl LeaseDriver {
                 Output::Forget => note(std::fs::remove_file(FILE)),
             }
         }
-        let before = server.fence.decide(HoldReason::Lease, held, machine.good_until());
+        let before = data.fence.decide(HoldReason::Lease, held, machine.good_until());
         drop(machine);
         if held == before {
             return;
@@ -60,8 +59,8 @@ impl LeaseDriver {
             log::warning("Writes are held back until Sentinels confirm that this server is the primary");
         } else {
             log::warning("Writes go on");
-            server.is_unconfirmed.store(false, Ordering::Relaxed);
-            server.mail_all(|| Mail::Resume);
+            data.is_unconfirmed.store(false, Ordering::Relaxed);
+            data.mail_all(|| Mail::Resume);
         }
     }
 

@@ -9,8 +9,9 @@ use quorate_replication::primary::{self, Goal, WaitEnd};
 use quorate_replication::wire::{continue_line, full_resync_line};
 use quorate_replication::{Event, FullReason, Input, Output, PeerEvent, Role, WaitId, replica};
 
-use super::Inner;
-use super::upstream::{self, Go};
+use super::link::Go;
+use super::state::Inner;
+use super::upstream;
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
 use crate::data::clients::mail::Mail;

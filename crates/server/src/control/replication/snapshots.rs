@@ -14,13 +14,14 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quorate_formats::rdb::Version;
-use quorate_keyspace::{Exclusive, Walk};
+use quorate_keyspace::Exclusive;
 use quorate_replication::primary::{self, Target};
 use quorate_replication::wire::Framing;
 use quorate_replication::{Format, Input, PeerId, SnapshotId};
 use quorate_stdx::Offset;
 
-use super::Inner;
+use super::state::Inner;
+use super::taking::{Begun, Taking};
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
 use crate::data::replication::replicas::Link;
@@ -28,61 +29,11 @@ use crate::os::log;
 use crate::os::process;
 use crate::persist::Snapshot;
 use crate::persist::save::without_keys;
-use quorate_replog::Position;
 
 /// How often to tell the machine that a snapshot makes progress.
 const NEWS: Duration = Duration::from_secs(1);
 /// Bytes of a file to send at a time.
 const PIECE: usize = 256 << 10;
-
-/// A snapshot that is being taken or sent.
-pub(super) struct Taking {
-    target: Target,
-    /// The snapshot's content, until its thread has started.
-    begun: Option<Begun>,
-    /// The replicas that get the snapshot while it is taken, and the mark that ends it.
-    live: Vec<Arc<Link>>,
-    mark: [u8; 40],
-    /// The file of a snapshot that is taken to disk. It has no name.
-    file: Option<Arc<File>>,
-    cancelled: Arc<AtomicBool>,
-    /// The walk, so that it can be cancelled.
-    walk: Option<Arc<Walk>>,
-    /// Holds the log from the snapshot's offset.
-    hold: Option<Arc<Position>>,
-}
-
-/// The content of a snapshot, for its thread.
-enum Begun {
-    /// The dataset at the moment when this walk began.
-    Walk(Snapshot),
-    /// An RDB file without keys, which needs no walk.
-    WithoutKeys(Vec<u8>),
-}
-
-impl Begun {
-    fn walk(&self) -> Option<Arc<Walk>> {
-        match self {
-            Begun::Walk(snapshot) => Some(Arc::clone(snapshot.walk())),
-            Begun::WithoutKeys(_) => None,
-        }
-    }
-
-    /// See [`Snapshot::bound`].
-    fn bound(&mut self, bound: usize, timeout: Duration) {
-        if let Begun::Walk(snapshot) = self {
-            snapshot.bound(bound, timeout);
-        }
-    }
-
-    /// Passes the bytes to `take`, piece by piece. A walk has ended when this returns.
-    fn run(self, server: &Server, take: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
-        match self {
-            Begun::Walk(snapshot) => snapshot.run(server, &mut server.space.join(), take),
-            Begun::WithoutKeys(bytes) => take(&bytes),
-        }
-    }
-}
 
 impl Inner {
     pub(super) fn take_snapshot(
@@ -383,7 +334,7 @@ fn send_file(server: &Arc<Server>, id: SnapshotId, link: &Link, file: &File, byt
 }
 
 fn news(server: &Arc<Server>, input: primary::Input) {
-    server.control.submit(server, Input::Primary(input));
+    super::submit(server, Input::Primary(input));
 }
 
 #[cfg(test)]

@@ -15,28 +15,24 @@ mod dry_run;
 use std::cell::Cell;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Seek, Write};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
-use parking_lot::Mutex;
+use crossbeam_channel::{Receiver, unbounded};
 use quorate_config::DisklessLoad;
 use quorate_formats::rdb;
 use quorate_keyspace::{Db, Keyspace, Member};
 use quorate_replication::wire::{Framing, Origin, PsyncReply, Reply, Request};
 use quorate_replication::{Addr, Input, LinkId, replica};
-use quorate_stdx::Offset;
 use rustix::event::{PollFd, PollFlags};
 
 use super::clock;
+use super::link::{Go, Upstream};
 use crate::control::server::Server;
-use crate::data::clients::client::{Closing, Socket};
-use crate::data::clients::handoff::UpstreamHandle;
-use crate::data::clients::mail::Mail;
-use crate::data::clients::sessions::Everyone;
+use crate::data::clients::client::Socket;
 use crate::data::published::Loading;
-use crate::data::replication::stream;
+
 use crate::data::stats::Traffic;
 use crate::os::clock::unix_now;
 use crate::os::{allocator, log, process};
@@ -53,48 +49,13 @@ const PIECE: usize = 256 << 10;
 /// How often to tell the machine that a snapshot makes progress.
 const NEWS: Duration = Duration::from_secs(1);
 
-/// The machine's next order for the link's thread.
-#[derive(Debug, Clone, Copy)]
-pub enum Go {
-    /// Receive the snapshot.
-    Receive(Framing),
-    /// Save the writes that the snapshot lacks: the log after this offset, or else all keys.
-    SetAside(Option<Offset>),
-    /// Replace our dataset by the snapshot.
-    Load { is_covered: bool },
-    /// Give the socket to a network thread.
-    Stream,
-}
-
-/// A link, as seen by the control plane.
-pub struct Upstream {
-    pub link: LinkId,
-    go: Mutex<Option<Sender<Go>>>,
-    socket: OnceLock<Socket>,
-    handle: Arc<UpstreamHandle>,
-    /// The machine has said that the stream begins.
-    streams: AtomicBool,
-    /// The reply to INFO is due, so the next bulk string is not a snapshot.
-    awaits_info: AtomicBool,
-    /// The thread that compares clocks with the primary, if that has offered it.
-    clock: OnceLock<std::thread::Thread>,
-}
-
 /// Starts the thread of a link.
 ///
 /// # Errors
 /// The operating system has no thread left.
 pub(super) fn connect(server: &Arc<Server>, link: LinkId, to: Addr) -> io::Result<Arc<Upstream>> {
     let (go, orders) = unbounded();
-    let upstream = Arc::new(Upstream {
-        link,
-        go: Mutex::new(Some(go)),
-        socket: OnceLock::new(),
-        handle: Arc::new(UpstreamHandle::new(link)),
-        streams: AtomicBool::new(false),
-        awaits_info: AtomicBool::new(false),
-        clock: OnceLock::new(),
-    });
+    let upstream = Arc::new(Upstream::new(link, go));
     let (server, shared) = (Arc::clone(server), Arc::clone(&upstream));
     let work = move || {
         if let Err(error) = run(&server, &shared, &orders, &to)
@@ -107,84 +68,8 @@ pub(super) fn connect(server: &Arc<Server>, link: LinkId, to: Addr) -> io::Resul
     Ok(upstream)
 }
 
-impl Upstream {
-    /// Whether the machine has started the stream.
-    pub fn streams(&self) -> bool {
-        self.streams.load(Ordering::Acquire)
-    }
-
-    /// The address at which the primary was reached; `None` before that, and after the end of the connection.
-    pub fn address(&self) -> Option<std::net::SocketAddr> {
-        self.socket.get()?.tcp()?.peer_addr().ok()
-    }
-
-    pub fn has_ended(&self) -> bool {
-        self.handle.has_ended()
-    }
-
-    /// Gives the thread its next order.
-    pub(super) fn go(&self, go: Go) {
-        if let Go::Stream = go {
-            self.streams.store(true, Ordering::Release);
-            self.clock.get().inspect(|thread| thread.unpark());
-        }
-        if let Some(sender) = &*self.go.lock() {
-            // The thread may have ended with an error, which is on its way to the machine.
-            let _ = sender.send(go);
-        }
-    }
-
-    /// Sends a request. Requests are small and the socket's buffer is almost always empty. So a link that doesn't take
-    /// one at once is broken.
-    pub(super) fn send(&self, request: &Request) {
-        let Some(socket) = self.socket.get() else { return };
-        if let Request::Info = request {
-            self.awaits_info.store(true, Ordering::Release);
-        }
-        let mut bytes = Vec::new();
-        request.encode(&mut bytes);
-        let mut to = socket;
-        if !matches!(to.write(&bytes), Ok(count) if count == bytes.len()) {
-            // The thread that reads from the socket notices.
-            socket.shut();
-        }
-    }
-
-    /// Whether the socket has received bytes that are not read yet.
-    pub(super) fn has_unread(&self) -> bool {
-        self.socket.get().is_some_and(|socket| rustix::io::ioctl_fionread(socket).is_ok_and(|count| count > 0))
-    }
-
-    /// Stops receiving or loading a snapshot.
-    pub(super) fn abort(&self) {
-        self.handle.end();
-    }
-
-    /// Applies the received and unread part of the stream, if it flows: see [`stream::drain`].
-    pub(super) fn drain(&self, server: &Arc<Server>, everyone: &mut Everyone<'_, '_>, more_may_come: bool) {
-        if let Some(client) = self.handle.client.get().filter(|_| self.streams() && !self.has_ended()) {
-            stream::drain(&server.data, everyone, client, more_may_come);
-        }
-    }
-
-    /// Ends the link. If the stream flows, this needs exclusive access. No byte is applied after this.
-    pub(super) fn end(&self, server: &Server, everyone: Option<&mut Everyone<'_, '_>>) {
-        self.handle.end();
-        *self.go.lock() = None;
-        if let Some(socket) = self.socket.get() {
-            socket.shut();
-        }
-        if let Some(client) = self.handle.client.get() {
-            let everyone = everyone.expect("a link whose stream flows is ended with exclusive access");
-            everyone.session(client).closing = Some(Closing::Now);
-            client.condemn();
-            server.mail(client.worker, Mail::Look(client.id));
-        }
-    }
-}
-
 fn tell(server: &Arc<Server>, input: replica::Input) {
-    server.control.submit(server, Input::Replica(input));
+    super::submit(server, Input::Replica(input));
 }
 
 /// The context of the link's thread.

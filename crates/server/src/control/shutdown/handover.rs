@@ -9,8 +9,7 @@
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use quorate_cluster::SLOTS;
@@ -18,6 +17,7 @@ use quorate_config::{Config, Secret, ShutdownOptions, Text};
 use quorate_console::{Login, StepDown};
 use quorate_replication::lease::Standing;
 
+use super::state::{Handover, Task};
 use crate::control::server::Server;
 use crate::data::clients::mail::Mail;
 use crate::data::forward::login::Credentials;
@@ -28,30 +28,6 @@ use crate::os::socket::Socket;
 
 /// Time for clients to find the new primary, before this server closes their connections.
 const FAREWELL: Duration = Duration::from_secs(1);
-
-/// The part of a shutdown that comes first.
-pub(super) enum Handover {
-    /// It was not considered yet.
-    Due,
-    UnderWay(Task),
-    /// A replica has taken over. Clients that don't know this yet still get an answer.
-    Farewell {
-        until: Instant,
-    },
-    Over,
-}
-
-/// The thread that hands over. It gives up at its timeout, or when this value is dropped, as by SHUTDOWN ABORT.
-pub(super) struct Task {
-    thread: JoinHandle<()>,
-    is_called_off: Arc<AtomicBool>,
-}
-
-impl Drop for Task {
-    fn drop(&mut self) {
-        self.is_called_off.store(true, Ordering::Relaxed);
-    }
-}
 
 /// The options of a shutdown by SIGTERM, from `shutdown-on-sigterm` and the state of this server.
 pub fn options_of_sigterm(server: &Server) -> ShutdownOptions {
@@ -66,30 +42,28 @@ fn is_coordinated(server: &Server) -> bool {
         || server.lease.has_heard_sentinel(server.mono())
 }
 
-impl Handover {
-    /// Continues. Returns whether the shutdown has to wait.
-    pub(super) fn must_wait(&mut self, server: &Arc<Server>, options: ShutdownOptions) -> bool {
-        let may_wait = options.failover && !options.now;
-        match self {
-            Handover::Due if may_wait && has_successor(server) => *self = begin(server),
-            Handover::UnderWay(task) if may_wait && !task.thread.is_finished() => {}
-            Handover::UnderWay(_) if !options.now && server.published().role != Role::Primary => {
-                *self = Handover::Farewell { until: Instant::now() + FAREWELL };
-            }
-            // An operator or a pod's hook may have handed over a moment ago.
-            Handover::Due if !options.now && server.published().role != Role::Primary => {
-                let until = server.maintenance.failed_over_at.lock().map(|at| at + FAREWELL);
-                *self = until
-                    .filter(|until| Instant::now() < *until)
-                    .map_or(Handover::Over, |until| Handover::Farewell { until });
-            }
-            Handover::Farewell { until } if !options.now && Instant::now() < *until => {}
-            // The thread's lines in the log say what has happened.
-            Handover::Due | Handover::UnderWay(_) | Handover::Farewell { .. } => *self = Handover::Over,
-            Handover::Over => {}
+/// Continues the handover. Returns whether the shutdown has to wait.
+pub(super) fn must_wait(handover: &mut Handover, server: &Arc<Server>, options: ShutdownOptions) -> bool {
+    let may_wait = options.failover && !options.now;
+    match handover {
+        Handover::Due if may_wait && has_successor(server) => *handover = begin(server),
+        Handover::UnderWay(task) if may_wait && !task.thread.is_finished() => {}
+        Handover::UnderWay(_) if !options.now && server.published().role != Role::Primary => {
+            *handover = Handover::Farewell { until: Instant::now() + FAREWELL };
         }
-        matches!(self, Handover::UnderWay(_) | Handover::Farewell { .. })
+        // An operator or a pod's hook may have handed over a moment ago.
+        Handover::Due if !options.now && server.published().role != Role::Primary => {
+            let until = server.maintenance.failed_over_at.lock().map(|at| at + FAREWELL);
+            *handover = until
+                .filter(|until| Instant::now() < *until)
+                .map_or(Handover::Over, |until| Handover::Farewell { until });
+        }
+        Handover::Farewell { until } if !options.now && Instant::now() < *until => {}
+        // The thread's lines in the log say what has happened.
+        Handover::Due | Handover::UnderWay(_) | Handover::Farewell { .. } => *handover = Handover::Over,
+        Handover::Over => {}
     }
+    matches!(handover, Handover::UnderWay(_) | Handover::Farewell { .. })
 }
 
 /// Whether this server is a primary with a replica that may take over, or is about to be replaced. A cluster node also

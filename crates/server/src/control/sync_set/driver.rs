@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
 
 use quorate_node::sync_set::SyncSetPart;
 use quorate_stdx::ReplId;
@@ -13,7 +14,23 @@ use super::{SyncSetThread, UNKNOWN_HOST};
 use crate::control::replication::settings;
 use crate::control::server::Server;
 
-pub(super) fn run(server: &Arc<Server>, thread: &SyncSetThread, store: Store, saved: Saved, seed: u64) {
+/// Starts the thread; returns `None` if `sync-replication` is off.
+pub fn start(server: &Arc<Server>, seed: u64) -> Option<std::io::Result<JoinHandle<()>>> {
+    let (file, saved) = server.sync_set.as_ref()?.saved.lock().take().expect("the thread starts once");
+    let store = match Store::start(&server.data, file) {
+        Ok(store) => store,
+        Err(error) => return Some(Err(error)),
+    };
+    let server = Arc::clone(server);
+    let work = move || {
+        if let Some(thread) = &server.sync_set {
+            run(&server, thread, store, saved, seed);
+        }
+    };
+    Some(std::thread::Builder::new().name("sync-set".to_owned()).spawn(work))
+}
+
+fn run(server: &Arc<Server>, thread: &SyncSetThread, store: Store, saved: Saved, seed: u64) {
     crate::os::log::never_wait();
     let mut part = SyncSetPart::new(SyncSet::new(settings_of(server, thread.member), saved, seed, server.now()));
     let host = &mut ServerHost::new(server, thread, store);

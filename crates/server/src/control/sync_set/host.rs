@@ -8,7 +8,7 @@ use quorate_keyspace::Member;
 use quorate_node::State;
 use quorate_node::leadership::Leadership;
 use quorate_node::sync_set::{Action, Candidates, Data, Host};
-use quorate_replication as replication;
+use quorate_replication::{Input, Order};
 use quorate_stdx::{Now, Offset, ReplId};
 use quorate_syncset::{Addr, Replica, Saved};
 
@@ -16,7 +16,7 @@ use super::SyncSetThread;
 use super::events::announce;
 use super::store::Store;
 use super::voters::Voters;
-use crate::control::replication::settings;
+use crate::control::replication::{self, settings};
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
 use crate::data::clients::mail::Mail;
@@ -43,9 +43,9 @@ impl<'a> ServerHost<'a> {
         ServerHost { server, thread, store, member: server.space.join(), voters, steps: Vec::new() }
     }
 
-    fn order(&mut self, order: replication::Order) {
+    fn order(&mut self, order: Order) {
         let server = self.server;
-        Everyone::run(&mut self.member, |everyone| server.control.order(server, everyone, order));
+        Everyone::run(&mut self.member, |everyone| replication::order(server, everyone, order));
     }
 }
 
@@ -147,11 +147,11 @@ impl Host for ServerHost<'_> {
             Action::Follow(order) => self.order(order),
             Action::Resume => {
                 log::warning("This server and its primary follow each other. It has led last, so it leads again");
-                self.order(replication::Order::Lead);
+                self.order(Order::Lead);
             }
             Action::Reconfigure => {
                 let settings = settings::of(&server.config.load(), server.commit_point.identity());
-                server.control.submit(server, replication::Input::Configure(Box::new(settings)));
+                replication::submit(server, Input::Configure(Box::new(settings)));
             }
             Action::Refuse => server.mail_all(|| Mail::Resume),
             Action::Announce(event) => announce(server, &event),

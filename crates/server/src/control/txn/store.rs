@@ -15,6 +15,7 @@ use quorate_stdx::{Now, Offset, Rng};
 use quorate_txn::{Piece, Record, TxnId};
 
 use self::drafts::Draft;
+
 pub(super) use self::drafts::version_of;
 use super::query::{Key, Write};
 use crate::data::clients::sessions::Private;

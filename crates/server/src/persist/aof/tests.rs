@@ -11,6 +11,7 @@ use quorate_stdx::Offset;
 
 use super::start;
 use super::{Aof, Phase};
+use crate::control::replication;
 use crate::control::server::Server;
 use crate::persist::save::write_exclusively;
 
@@ -34,7 +35,7 @@ fn start(server: &Arc<Server>) -> Result<(), String> {
     if let Some(standing) = &mut standing {
         server.control.loaded(server, &mut standing.loaded, 2);
     }
-    server.control.begin(server, &[]);
+    replication::begin(server, &[]);
     server.space.join().exclusively(|exclusive| start::open(server, exclusive, standing.as_ref()))
 }
 

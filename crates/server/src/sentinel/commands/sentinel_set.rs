@@ -13,7 +13,7 @@ use super::{Cx, Outcome};
 use crate::os::log;
 
 /// Whether a script exists and is executable.
-pub(in crate::sentinel) fn is_executable(path: &str) -> bool {
+pub(crate) fn is_executable(path: &str) -> bool {
     std::fs::metadata(path).is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
 }
 

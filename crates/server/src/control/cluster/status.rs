@@ -1,0 +1,64 @@
+//! The facts about this server that the machine of its cluster node reads.
+
+use std::sync::atomic::Ordering;
+
+use quorate_cluster::{DiskHealth, MemoryUse};
+use quorate_node::cluster::Facts;
+use quorate_stdx::Mono;
+
+use super::isolation;
+use super::state::{Inner, Node};
+use crate::control::server::Server;
+use crate::data::replication::disk_watch::DiskState;
+
+/// Tells the machine the state of our data.
+pub(super) fn tell(server: &Server, inner: &mut Inner) {
+    let (now, config, counts) = (server.now(), server.config.load(), &server.control.counts);
+    let lacks_writes = server.commit_point.is_on() && server.commit_point.leadership().lacks_writes(now.mono);
+    let rests_for = match config.cluster.quick_failover && config.replication.sync {
+        true => server.progress().is_stuck_for(now.mono, crate::os::process::processor_time),
+        false => server.progress().rests_for(now.mono),
+    };
+    let facts = Facts {
+        state: server.node_state(),
+        streamed_at: Some(server.streamed_at.load(Ordering::Relaxed)).filter(|at| *at > 0).map(Mono),
+        end: server.replog.backlog().map(|held| held.end).unwrap_or_default(),
+        has_keys: !server.space.is_empty(),
+        saves: config.append_only.enabled || !config.snapshots.save.is_empty(),
+        is_durable: server.sync_set.is_some(),
+        has_all_writes: server.sync_set.as_ref().is_some_and(|set| set.is_member()),
+        lacks_writes,
+        memory: memory_use(server),
+        rests_for,
+        disk: disk_health(server),
+        syncs: counts.full.load(Ordering::Relaxed) + counts.partial.load(Ordering::Relaxed),
+        followers: isolation::followers(server),
+    };
+    inner.change(|part| part.report(now, &facts));
+}
+
+/// Lets the machine decide again whether writes wait.
+pub fn decide_again(server: &Server, node: &Node) {
+    tell(server, &mut node.inner.lock());
+    node.wake();
+}
+
+fn disk_health(server: &Server) -> DiskHealth {
+    let published = server.published();
+    match server.disk.state(server.mono()) {
+        _ if published.append_failure.is_some() || published.refuses_writes_after_failed_save() => {
+            DiskHealth::StopsWrites
+        }
+        DiskState::BlocksWrites => DiskHealth::StopsWrites,
+        DiskState::Hangs => DiskHealth::Hangs,
+        DiskState::Works => DiskHealth::Works,
+    }
+}
+
+fn memory_use(server: &Server) -> MemoryUse {
+    let used = server.memory.used();
+    let grown = used.saturating_sub(server.memory_at_start.load(Ordering::Relaxed));
+    let backlog = server.replog.backlog().map_or(0, |held| held.end.0 - held.start.0);
+    let dataset = if server.space.is_empty() { 0 } else { grown.saturating_sub(backlog) };
+    MemoryUse { used, dataset, limit: server.published().memory.max, evicts: server.config.load().evicts_for_slots() }
+}

@@ -1,0 +1,83 @@
+//! The relay, as other threads see it.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::Sender;
+use mio::Waker;
+use parking_lot::Mutex;
+
+use crate::data::clients::client::ClientId;
+use crate::data::clients::handoff::{Batch, RelayPhase};
+
+/// Interval between two looks at clients that wait for something else than their socket.
+pub(super) const LOOK: Duration = Duration::from_millis(1);
+/// A client that always has requests under way can send further ones for this long.
+const LAST_CALL: Duration = Duration::from_secs(1);
+/// When this server stops, commands can block for this long.
+pub(super) const FAREWELL: Duration = Duration::from_secs(2);
+/// Longest wait after that, for the new primary to answer them or to close their links.
+const LAST_REPLY: Duration = Duration::from_millis(500);
+
+/// Its thread starts with the first client.
+#[derive(Default)]
+pub struct Relay {
+    pub(super) thread: Mutex<Option<Handle>>,
+    /// Number of clients at this moment.
+    pub clients: AtomicUsize,
+    /// Number of clients so far.
+    pub total: AtomicU64,
+    /// Number of clients that the new primary has not accepted.
+    pub refused: AtomicU64,
+    /// Since when this server has been stopping.
+    pub(super) ending_since: OnceLock<Instant>,
+}
+
+pub(super) struct Handle {
+    pub(super) orders: Sender<Order>,
+    pub(super) waker: Waker,
+}
+
+pub(super) enum Order {
+    Run(Box<Batch>),
+    /// The client's connection has closed.
+    Forget(ClientId),
+}
+
+impl Handle {
+    pub(super) fn send(&self, order: Order) {
+        // The thread ends only with the process.
+        let _ = self.orders.send(order);
+        let _ = self.waker.wake();
+    }
+}
+
+impl Relay {
+    /// Closes the link of a client that is gone.
+    pub fn forget(&self, client: ClientId) {
+        if let Some(handle) = &*self.thread.lock() {
+            handle.send(Order::Forget(client));
+        }
+    }
+
+    /// Has the relayed clients of a server that stops closed, each when it waits for no reply. Returns when all are closed
+    /// or idle, or after [`FAREWELL`] and [`LAST_REPLY`].
+    pub fn see_off(&self) {
+        let deadline = *self.ending_since.get_or_init(Instant::now) + FAREWELL + LAST_REPLY;
+        while self.clients.load(Ordering::Relaxed) > 0 && Instant::now() < deadline {
+            if let Some(handle) = &*self.thread.lock() {
+                let _ = handle.waker.wake();
+            }
+            std::thread::park_timeout(LOOK * 5);
+        }
+    }
+
+    pub(super) fn phase(&self) -> RelayPhase {
+        match self.ending_since.get() {
+            None => RelayPhase::Running,
+            Some(since) if since.elapsed() < LAST_CALL => RelayPhase::Ending,
+            Some(_) => RelayPhase::Draining,
+        }
+    }
+}
