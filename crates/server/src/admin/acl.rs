@@ -6,7 +6,7 @@ pub(crate) mod show;
 use quorate_acl::Catalog;
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 
-use crate::admin::help::reply_help;
+use crate::admin::reply::error;
 use crate::data::request::call::Cx;
 use crate::data::request::dispatch::bad_subcommand;
 use crate::data::request::table::Entry;
@@ -82,12 +82,7 @@ const MOST_BITS: i64 = 4096;
 
 fn cat(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let names = names(table().catalog(), args)?;
-    let mut reply = cx.reply();
-    reply.array(names.len());
-    for name in names {
-        reply.bulk(name.as_bytes());
-    }
-    Ok(())
+    cx.strings(&names)
 }
 
 /// The names that ACL CAT lists.
@@ -95,10 +90,9 @@ pub(crate) fn names<'c>(catalog: &'c Catalog, args: Args<'_>) -> Result<Vec<&'c 
     match args.get(2) {
         None => Ok(catalog.categories().to_vec()),
         Some(_) if args.len() > 3 => Err(bad_subcommand(args)),
-        Some(wanted) => catalog.names_in(wanted).ok_or_else(|| {
-            let text = format!("ERR Unknown category '{}'", String::from_utf8_lossy(wanted));
-            CommandError::Bytes(text.into_bytes())
-        }),
+        Some(wanted) => catalog
+            .names_in(wanted)
+            .ok_or_else(|| error(format!("Unknown category '{}'", String::from_utf8_lossy(wanted)))),
     }
 }
 
@@ -120,18 +114,11 @@ pub(crate) fn password(args: Args<'_>) -> Result<String, CommandError> {
             "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096",
         ));
     }
-    let digits = (bits as usize).div_ceil(4);
-    let mut password = String::with_capacity(digits + 1);
-    while password.len() < digits {
-        password.push_str(&format!("{:02x}", rand::random::<u8>()));
-    }
-    password.truncate(digits);
-    Ok(password)
+    Ok((0..(bits as usize).div_ceil(4)).map(|_| format!("{:x}", rand::random::<u8>() % 16)).collect())
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    reply_help(cx, "ACL", &HELP_LINES);
-    Ok(())
+    cx.help(&HELP_LINES)
 }
 
 /// The subcommands, for HELP.

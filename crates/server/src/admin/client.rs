@@ -8,7 +8,7 @@ mod tracking;
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 
-use crate::admin::help::reply_help;
+use crate::admin::reply::error;
 use crate::control::observers;
 use crate::data::clients::client::{ReplyMode, Session};
 use crate::data::clients::client_list::{describe, is_printable};
@@ -101,6 +101,9 @@ static SUBCOMMANDS: [(&str, ServerRun); 22] = [
     ("unpause", pause::unpause),
 ];
 
+pub(crate) const INVALID_NAME: CommandError =
+    CommandError::text("ERR Client names cannot contain spaces, newlines or special characters.");
+
 fn id(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let id = cx.client.id.0;
     cx.reply().int(id as i64);
@@ -120,14 +123,13 @@ fn getname(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 
 fn setname(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     set_name(&mut cx.session, args.at(2))?;
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 /// Names a connection. Fails if CLIENT LIST can't show the name.
 pub fn set_name(session: &mut Session, name: &[u8]) -> Outcome {
     if !is_printable(name) {
-        return Err(CommandError::text("ERR Client names cannot contain spaces, newlines or special characters."));
+        return Err(INVALID_NAME);
     }
     session.name = name.to_vec();
     session.observes = observers::is_name(name);
@@ -141,15 +143,13 @@ fn setinfo(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     } else if args.is(2, "LIB-VER") {
         &mut cx.session.library.version
     } else {
-        return Err(CommandError::Bytes(format!("ERR Unrecognized option '{field}'").into_bytes()));
+        return Err(error(format!("Unrecognized option '{field}'")));
     };
     if !is_printable(args.at(3)) {
-        let text = format!("ERR {field} cannot contain spaces, newlines or special characters.");
-        return Err(CommandError::Bytes(text.into_bytes()));
+        return Err(error(format!("{field} cannot contain spaces, newlines or special characters.")));
     }
     *place = args.at(3).to_vec();
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 /// Length of a request in bytes, encoded as an array of bulk strings.
@@ -161,8 +161,7 @@ fn wire_len(args: Args<'_>) -> usize {
 
 fn info(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let line = cx.with_output_in_place(|cx| describe(cx.client, &cx.session, cx.now, wire_len(args))) + "\n";
-    cx.reply().verbatim(b"txt", line.as_bytes());
-    Ok(())
+    cx.text(line)
 }
 
 /// Parses ON or OFF at `index`.
@@ -176,14 +175,12 @@ fn on_or_off(args: Args<'_>, index: usize) -> Result<bool, CommandError> {
 
 fn no_evict(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     cx.session.no_evict = on_or_off(args, 2)?;
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn no_touch(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     cx.session.no_touch = on_or_off(args, 2)?;
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn import_source(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -191,8 +188,7 @@ fn import_source(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(CommandError::text("ERR Server is not in import mode"));
     }
     cx.session.is_import_source = on_or_off(args, 2)?;
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn sync_replication(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -202,8 +198,7 @@ fn sync_replication(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         // The next sweep counts exactly.
         cx.local.stats.gauges.cautious.add(1);
     }
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn reply(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -225,74 +220,68 @@ fn reply(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 fn capa(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     // Unknown capabilities are ignored, because other servers may know them.
     cx.session.redirect |= (2..args.len()).any(|index| args.is(index, "redirect"));
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    reply_help(
-        cx,
-        "CLIENT",
-        &[
-            "CACHING (YES|NO)",
-            "    Track the keys of the next command (YES, with OPTIN), or ignore them (NO, with OPTOUT).",
-            "CAPA <option> [options...]",
-            "    Declare the capabilities of the client. The only known option is redirect.",
-            "GETNAME",
-            "    Return the connection's name.",
-            "GETREDIR",
-            "    Return the ID of the client that gets invalidation messages: 0 is this one, -1 means no tracking.",
-            "ID",
-            "    Return the connection's ID.",
-            "IMPORT-SOURCE (ON|OFF)",
-            "    With import-mode, let this connection read and change keys whose time has passed.",
-            "INFO",
-            "    Describe the connection in the format of LIST.",
-            "KILL <ip:port>",
-            "    Close the connection from this address.",
-            "KILL <filter> <value> [<filter> <value> ...]",
-            "    Close the connections that match all filters:",
-            "    * ADDR (<ip:port>|<unixsocket>:0), LADDR (<ip:port>|<unixsocket>:0), IP <ip>",
-            "    * ID <client-id> [<client-id> ...], NAME <name>, USER <username>, DB <number>",
-            "    * TYPE (NORMAL|PRIMARY|REPLICA|PUBSUB), FLAGS <letters>, CAPA <letters>: as LIST shows them",
-            "    * LIB-NAME <name>, LIB-VER <version>",
-            "    * MAXAGE <seconds>, IDLE <seconds>: connected, or without a request, for at least this time",
-            "    * NOT-<filter> <value>: the opposite of any filter except MAXAGE and IDLE",
-            "    * SKIPME (YES|NO): keep this connection open (default: YES).",
-            "LIST [<filter> <value> ...]",
-            "    List all connections, or those that match all filters. They are those of KILL (SKIPME default: NO).",
-            "MAINT_NOTIFICATIONS (ON|OFF) [MOVING-ENDPOINT-TYPE <type>]",
-            "    Announce planned operations with push messages, which need RESP3. The type of address in MOVING is",
-            "    internal-ip (default), external-ip, internal-fqdn, external-fqdn or none.",
-            "NO-EVICT (ON|OFF)",
-            "    Exempt the connection from client eviction (maxmemory-clients).",
-            "NO-TOUCH (ON|OFF)",
-            "    Keep this connection's reads from updating the access times of keys.",
-            "PAUSE <timeout> [WRITE|ALL]",
-            "    Delay all commands (default), or only writes, for <timeout> milliseconds.",
-            "REPLY (ON|OFF|SKIP)",
-            "    Turn replies on or off, or skip the reply to the next command.",
-            "SETINFO (LIB-NAME|LIB-VER) <value>",
-            "    Set the name or version of the client library.",
-            "SETNAME <name>",
-            "    Set the connection's name.",
-            "SYNC-REPLICATION (ON|OFF)",
-            "    Let this connection's replies wait until a replica has everything that they show, or send them at once.",
-            "    The default is the directive sync-replication, with which ON waits for all members of the sync set.",
-            "TRACKING (ON|OFF) [options ...]",
-            "    Send invalidation messages for keys that this connection has read. Options are:",
-            "    * REDIRECT <client-id>: send the messages to another connection.",
-            "    * BCAST: report all changed keys, or those with a prefix, even if they were not read.",
-            "    * PREFIX <prefix>: prefix of keys for BCAST. The option can be repeated.",
-            "    * OPTIN, OPTOUT: track only, or ignore, the keys of a command that follows CLIENT CACHING.",
-            "    * NOLOOP: ignore changes by this connection.",
-            "TRACKINGINFO",
-            "    Describe the connection's tracking.",
-            "UNBLOCK <client-id> [TIMEOUT|ERROR]",
-            "    Unblock a client, as after a timeout (default) or with an error.",
-            "UNPAUSE",
-            "    End CLIENT PAUSE.",
-        ],
-    );
-    Ok(())
+    cx.help(&[
+        "CACHING (YES|NO)",
+        "    Track the keys of the next command (YES, with OPTIN), or ignore them (NO, with OPTOUT).",
+        "CAPA <option> [options...]",
+        "    Declare the capabilities of the client. The only known option is redirect.",
+        "GETNAME",
+        "    Return the connection's name.",
+        "GETREDIR",
+        "    Return the ID of the client that gets invalidation messages: 0 is this one, -1 means no tracking.",
+        "ID",
+        "    Return the connection's ID.",
+        "IMPORT-SOURCE (ON|OFF)",
+        "    With import-mode, let this connection read and change keys whose time has passed.",
+        "INFO",
+        "    Describe the connection in the format of LIST.",
+        "KILL <ip:port>",
+        "    Close the connection from this address.",
+        "KILL <filter> <value> [<filter> <value> ...]",
+        "    Close the connections that match all filters:",
+        "    * ADDR (<ip:port>|<unixsocket>:0), LADDR (<ip:port>|<unixsocket>:0), IP <ip>",
+        "    * ID <client-id> [<client-id> ...], NAME <name>, USER <username>, DB <number>",
+        "    * TYPE (NORMAL|PRIMARY|REPLICA|PUBSUB), FLAGS <letters>, CAPA <letters>: as LIST shows them",
+        "    * LIB-NAME <name>, LIB-VER <version>",
+        "    * MAXAGE <seconds>, IDLE <seconds>: connected, or without a request, for at least this time",
+        "    * NOT-<filter> <value>: the opposite of any filter except MAXAGE and IDLE",
+        "    * SKIPME (YES|NO): keep this connection open (default: YES).",
+        "LIST [<filter> <value> ...]",
+        "    List all connections, or those that match all filters. They are those of KILL (SKIPME default: NO).",
+        "MAINT_NOTIFICATIONS (ON|OFF) [MOVING-ENDPOINT-TYPE <type>]",
+        "    Announce planned operations with push messages, which need RESP3. The type of address in MOVING is",
+        "    internal-ip (default), external-ip, internal-fqdn, external-fqdn or none.",
+        "NO-EVICT (ON|OFF)",
+        "    Exempt the connection from client eviction (maxmemory-clients).",
+        "NO-TOUCH (ON|OFF)",
+        "    Keep this connection's reads from updating the access times of keys.",
+        "PAUSE <timeout> [WRITE|ALL]",
+        "    Delay all commands (default), or only writes, for <timeout> milliseconds.",
+        "REPLY (ON|OFF|SKIP)",
+        "    Turn replies on or off, or skip the reply to the next command.",
+        "SETINFO (LIB-NAME|LIB-VER) <value>",
+        "    Set the name or version of the client library.",
+        "SETNAME <name>",
+        "    Set the connection's name.",
+        "SYNC-REPLICATION (ON|OFF)",
+        "    Let this connection's replies wait until a replica has everything that they show, or send them at once.",
+        "    The default is the directive sync-replication, with which ON waits for all members of the sync set.",
+        "TRACKING (ON|OFF) [options ...]",
+        "    Send invalidation messages for keys that this connection has read. Options are:",
+        "    * REDIRECT <client-id>: send the messages to another connection.",
+        "    * BCAST: report all changed keys, or those with a prefix, even if they were not read.",
+        "    * PREFIX <prefix>: prefix of keys for BCAST. The option can be repeated.",
+        "    * OPTIN, OPTOUT: track only, or ignore, the keys of a command that follows CLIENT CACHING.",
+        "    * NOLOOP: ignore changes by this connection.",
+        "TRACKINGINFO",
+        "    Describe the connection's tracking.",
+        "UNBLOCK <client-id> [TIMEOUT|ERROR]",
+        "    Unblock a client, as after a timeout (default) or with an error.",
+        "UNPAUSE",
+        "    End CLIENT PAUSE.",
+    ])
 }

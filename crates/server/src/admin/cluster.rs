@@ -11,12 +11,13 @@ mod order;
 pub(crate) mod read;
 mod scan;
 mod stats;
+mod valkey;
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec, Special};
 
 pub(super) use self::flush::remove_keys;
 pub(super) use self::order::rejoin;
-use crate::admin::help::reply_help;
+use crate::admin::reply::error;
 use crate::control::cluster::state::Node;
 use crate::control::server::Server;
 use crate::data::request::call::Cx;
@@ -174,28 +175,32 @@ fn node(server: &Server) -> Result<&Node, CommandError> {
     server.node().ok_or(DISABLED)
 }
 
-fn error(text: impl std::fmt::Display) -> CommandError {
-    CommandError::Bytes(format!("ERR {text}").into_bytes())
-}
-
 /// Parses a slot number.
 pub(super) fn slot(args: Args<'_>, index: usize) -> Result<u16, CommandError> {
     let number = args.int(index).ok().and_then(|number| u16::try_from(number).ok());
     number.filter(|&number| number < quorate_cluster::SLOTS).ok_or_else(|| error("Invalid or out of range slot"))
 }
 
+/// Parses the first and the last slot of a range.
+fn range(args: Args<'_>, index: usize) -> Result<(u16, u16), CommandError> {
+    match (slot(args, index)?, slot(args, index + 1)?) {
+        (first, last) if first > last => {
+            Err(error(format!("start slot number {first} is greater than end slot number {last}")))
+        }
+        range => Ok(range),
+    }
+}
+
 fn asking(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     node(cx.server())?;
     cx.session.asking = true;
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 /// READONLY and READWRITE. Outside of a cluster they concern clients that have sent CLIENT CAPA redirect.
 fn set_readonly(cx: &mut Cx<'_, '_>, on: bool) -> Outcome {
     cx.session.readonly = on;
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 /// DEBUG CLUSTERLINK KILL to|from|all node
@@ -205,14 +210,9 @@ pub(super) fn debug_link(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if !args.is(2, "kill") || !(to || from || all) {
         return Err(CommandError::Syntax);
     }
-    let unknown = || error(format!("Unknown node {}", String::from_utf8_lossy(args.at(4))));
-    let named = quorate_cluster::NodeId::parse(args.at(4)).ok_or_else(unknown)?;
-    let order = quorate_cluster::Order::KillLinks { node: named, to: to || all, from: from || all };
-    match node(cx.server())?.order_later(cx.server(), order) {
-        quorate_cluster::Answer::Refused(why) => return Err(error(why)),
-        _ => cx.reply().ok(),
-    }
-    Ok(())
+    let node = order::named(args, 4, "Unknown node")?;
+    order::give_later(cx, quorate_cluster::Order::KillLinks { node, to: to || all, from: from || all })?;
+    cx.ok()
 }
 
 /// DEBUG DROP-CLUSTER-PACKET-FILTER type. It has no effect outside a cluster.
@@ -221,8 +221,7 @@ pub(super) fn debug_drop(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if let Some(node) = cx.server().node() {
         node.dropped_type.store(kind, std::sync::atomic::Ordering::Relaxed);
     }
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
@@ -233,6 +232,5 @@ fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         lines.push(format!("    {}", spec.summary));
     }
     let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
-    reply_help(cx, "CLUSTER", &lines);
-    Ok(())
+    cx.help(&lines)
 }

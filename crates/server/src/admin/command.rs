@@ -7,7 +7,6 @@ mod modules;
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Indices, Keys, Outcome, Run, Spec, categories};
 use quorate_values::{Case, glob_matches};
 
-use crate::admin::help::reply_help;
 use crate::data::request::call::Cx;
 use crate::data::request::table::Entry;
 use crate::data::request::table::{Command, ServerRun, table};
@@ -80,14 +79,10 @@ static FUNCTIONS: [(&str, ServerRun); 8] = [
 ];
 
 fn all(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    info_of_all(cx);
-    Ok(())
-}
-
-fn info_of_all(cx: &mut Cx<'_, '_>) {
     let (commands, mut reply) = (table().commands(), cx.reply());
     reply.array(commands.len());
     commands.iter().for_each(|command| describe::info(&mut reply, command));
+    Ok(())
 }
 
 fn count(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
@@ -95,8 +90,18 @@ fn count(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     Ok(())
 }
 
+/// A command, followed by its subcommands.
+pub(super) fn family(command: &'static Command) -> impl Iterator<Item = &'static Command> {
+    std::iter::once(command).chain(command.subcommands.iter().copied())
+}
+
+/// Every command and subcommand.
+pub(super) fn every() -> impl Iterator<Item = &'static Command> {
+    table().commands().iter().copied().flat_map(family)
+}
+
 /// Finds a command, or a subcommand in the form `command|subcommand`.
-fn find(name: &[u8]) -> Option<&'static Command> {
+pub(super) fn find(name: &[u8]) -> Option<&'static Command> {
     match name.iter().position(|&byte| byte == b'|') {
         None => table().find(name),
         Some(bar) => table().find(&name[..bar])?.subcommand(&name[bar + 1..]),
@@ -105,8 +110,7 @@ fn find(name: &[u8]) -> Option<&'static Command> {
 
 fn info(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if args.len() == 2 {
-        info_of_all(cx);
-        return Ok(());
+        return all(cx, args);
     }
     let mut reply = cx.reply();
     reply.array(args.len() - 2);
@@ -148,15 +152,8 @@ fn list(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         }
         _ => return Err(CommandError::Syntax),
     };
-    let commands = table().commands().iter();
-    let commands = commands.flat_map(|command| std::iter::once(*command).chain(command.subcommands.iter().copied()));
-    let names: Vec<&str> = commands.filter(|command| wanted(command)).map(|command| &*command.full_name).collect();
-    let mut reply = cx.reply();
-    reply.array(names.len());
-    for name in names {
-        reply.bulk(name.as_bytes());
-    }
-    Ok(())
+    let names: Vec<&str> = every().filter(|command| wanted(command)).map(|command| &*command.full_name).collect();
+    cx.strings(&names)
 }
 
 /// Finds the keys of the command that is given from the second argument on. Returns the index of each, and the flags of
@@ -200,12 +197,7 @@ fn keys_of(args: Args<'_>) -> Result<Vec<(usize, &'static [&'static str])>, Comm
 
 fn getkeys(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let found = keys_of(args)?;
-    let mut reply = cx.reply();
-    reply.array(found.len());
-    for (index, _) in found {
-        reply.bulk(args.at(2 + index));
-    }
-    Ok(())
+    cx.strings(&Vec::from_iter(found.into_iter().map(|(index, _)| args.at(2 + index))))
 }
 
 fn getkeysandflags(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -221,25 +213,20 @@ fn getkeysandflags(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    reply_help(
-        cx,
-        "COMMAND",
-        &[
-            "(no subcommand)",
-            "    Describe all commands.",
-            "COUNT",
-            "    Return the number of commands.",
-            "LIST",
-            "    List the names of all commands.",
-            "INFO [<command-name> ...]",
-            "    Describe these commands (default: all).",
-            "DOCS [<command-name> ...]",
-            "    Return the documentation of these commands (default: all).",
-            "GETKEYS <full-command>",
-            "    Return the keys among the arguments of a command.",
-            "GETKEYSANDFLAGS <full-command>",
-            "    Return the keys among the arguments of a command, with their access flags.",
-        ],
-    );
-    Ok(())
+    cx.help(&[
+        "(no subcommand)",
+        "    Describe all commands.",
+        "COUNT",
+        "    Return the number of commands.",
+        "LIST",
+        "    List the names of all commands.",
+        "INFO [<command-name> ...]",
+        "    Describe these commands (default: all).",
+        "DOCS [<command-name> ...]",
+        "    Return the documentation of these commands (default: all).",
+        "GETKEYS <full-command>",
+        "    Return the keys among the arguments of a command.",
+        "GETKEYSANDFLAGS <full-command>",
+        "    Return the keys among the arguments of a command, with their access flags.",
+    ])
 }

@@ -4,7 +4,6 @@ use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Sp
 use quorate_config::shared::Subject;
 use quorate_config::{Change, Conditions, Scope, directives};
 
-use crate::admin::help::reply_help;
 use crate::admin::{config_file, shared_settings};
 use crate::control::apply;
 use crate::data::clients::users;
@@ -96,37 +95,29 @@ fn set(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let names = pairs.iter().filter_map(|(name, _)| directives::find(name)).map(|spec| spec.name.into());
     shared_settings::share(cx, names.map(Subject::Directive));
     shared_settings::enforce_limits(cx);
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn rewrite(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     config_file::rewrite(cx.server(), Scope::Changed)?;
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn resetstat(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     cx.data.reset_statistics();
     cx.server().control.counts.reset();
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    reply_help(
-        cx,
-        "CONFIG",
-        &[
-            "GET <pattern>",
-            "    Return the directives that match a glob pattern, with their values.",
-            "SET <directive> <value>",
-            "    Change a directive while the server runs.",
-            "RESETSTAT",
-            "    Reset the statistics of INFO to zero.",
-            "REWRITE",
-            "    Save the current configuration to the configuration file.",
-        ],
-    );
-    Ok(())
+    cx.help(&[
+        "GET <pattern>",
+        "    Return the directives that match a glob pattern, with their values.",
+        "SET <directive> <value>",
+        "    Change a directive while the server runs.",
+        "RESETSTAT",
+        "    Reset the statistics of INFO to zero.",
+        "REWRITE",
+        "    Save the current configuration to the configuration file.",
+    ])
 }

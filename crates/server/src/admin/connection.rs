@@ -4,8 +4,9 @@ use quorate_acl::{DEFAULT, Reason};
 use quorate_cluster::SlotStates;
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec, Special};
 use quorate_keyspace::Db;
-use quorate_resp::Protocol;
+use quorate_resp::{Protocol, ReplyWriter};
 
+use crate::admin::reply::{Compound, error};
 use crate::data::clients::client::{Closing, Kind, ReplyMode};
 use crate::data::clients::client_list::is_printable;
 use crate::data::forward::login::{NODE_USER, Secrets};
@@ -57,6 +58,17 @@ pub(super) static RUNS: [Entry; 7] = [
     (&RESET, &[("", reset)]),
 ];
 
+pub(crate) const WRONG_LOGIN: CommandError =
+    CommandError::text("WRONGPASS invalid username-password pair or user is disabled.");
+pub(crate) const NO_PASSWORD: CommandError = CommandError::text(
+    "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
+                 configuration is correct?",
+);
+pub(crate) const HELLO_BEFORE_LOGIN: CommandError = CommandError::text(
+    "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> \
+             <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",
+);
+
 fn ping(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if args.len() > 2 {
         return Err(CommandError::Arity("ping".to_owned()));
@@ -64,7 +76,7 @@ fn ping(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if cx.origin == Origin::Replication
         && let (Some(node), Some(states)) = (cx.server().node(), args.get(1).and_then(SlotStates::parse))
     {
-        node.note_slot_states(cx.server(), states);
+        node.submit(cx.data, quorate_cluster::Input::SlotStates(states));
     }
     if let Some(record) = args.get(1).filter(|_| cx.origin == Origin::Replication).and_then(quorate_txn::Record::parse)
     {
@@ -80,17 +92,17 @@ fn ping(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(error);
     }
     let in_subscription = cx.session.is_subscriber() && cx.session.protocol == Protocol::Resp2;
-    let mut reply = cx.reply();
-    match args.get(1) {
-        text if in_subscription => {
-            reply.array(2);
-            reply.bulk(b"pong");
-            reply.bulk(text.unwrap_or_default());
-        }
+    pong(&mut cx.reply(), in_subscription, args.get(1));
+    Ok(())
+}
+
+/// Writes the reply of PING. A client is `in_subscription` if it has subscriptions and speaks RESP2.
+pub(crate) fn pong(reply: &mut ReplyWriter<'_>, in_subscription: bool, text: Option<&[u8]>) {
+    match text {
+        text if in_subscription => reply.strings(&[b"pong", text.unwrap_or_default()]),
         Some(text) => reply.bulk(text),
         None => reply.simple("PONG"),
     }
-    Ok(())
 }
 
 fn echo(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -112,8 +124,7 @@ fn select(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         Ok(index) if index < cx.data.space.databases() => cx.session.db = Db(index as u16),
         _ => return Err(CommandError::text("ERR DB index is out of range")),
     }
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn quit(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
@@ -133,7 +144,7 @@ fn let_in(cx: &mut Cx<'_, '_>, word: &[u8], user: &[u8], password: &[u8]) -> Out
     let Some(known) = published.users.get(user).filter(|known| known.lets_in(password)) else {
         let what = (Reason::Auth, guard::context_of(&cx.session));
         guard::note(cx.data, cx.client, &cx.session, what, word, user);
-        return Err(CommandError::text("WRONGPASS invalid username-password pair or user is disabled."));
+        return Err(WRONG_LOGIN);
     };
     cx.session.let_in(known, &published);
     Ok(())
@@ -141,18 +152,37 @@ fn let_in(cx: &mut Cx<'_, '_>, word: &[u8], user: &[u8], password: &[u8]) -> Out
 
 fn auth(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     match args.len() {
-        2 if cx.local.published.users.default_user().has_no_password() => {
-            return Err(CommandError::text(
-                "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
-                 configuration is correct?",
-            ));
-        }
+        2 if cx.local.published.users.default_user().has_no_password() => return Err(NO_PASSWORD),
         2 => let_in(cx, args.at(0), DEFAULT, args.at(1))?,
         3 => let_in(cx, args.at(0), args.at(1), args.at(2))?,
         _ => return Err(CommandError::Syntax),
     }
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
+}
+
+/// The options of HELLO behind the protocol version.
+pub(crate) struct Greeting<'a> {
+    /// A user and its password.
+    pub(crate) credentials: Option<(&'a [u8], &'a [u8])>,
+    pub(crate) name: Option<&'a [u8]>,
+}
+
+impl<'a> Greeting<'a> {
+    pub(crate) fn parse(args: Args<'a>) -> Result<Greeting<'a>, CommandError> {
+        let (mut credentials, mut name, mut at) = (None, None, 2);
+        while at < args.len() {
+            if args.is(at, "AUTH") && at + 2 < args.len() {
+                credentials = Some((args.at(at + 1), args.at(at + 2)));
+                at += 3;
+            } else if args.is(at, "SETNAME") && at + 1 < args.len() {
+                name = Some(args.at(at + 1));
+                at += 2;
+            } else {
+                return Err(error(format!("Syntax error in HELLO option '{}'", String::from_utf8_lossy(args.at(at)))));
+            }
+        }
+        name.is_none_or(is_printable).then_some(Greeting { credentials, name }).ok_or(super::client::INVALID_NAME)
+    }
 }
 
 fn hello(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -165,32 +195,12 @@ fn hello(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             Err(_) => return Err(CommandError::text("ERR Protocol version is not an integer or out of range")),
         },
     };
-    let (mut credentials, mut name, mut at) = (None, None, 2);
-    while at < args.len() {
-        if args.is(at, "AUTH") && at + 2 < args.len() {
-            credentials = Some((args.at(at + 1), args.at(at + 2)));
-            at += 3;
-        } else if args.is(at, "SETNAME") && at + 1 < args.len() {
-            name = Some(args.at(at + 1));
-            at += 2;
-        } else {
-            let text = format!("ERR Syntax error in HELLO option '{}'", String::from_utf8_lossy(args.at(at)));
-            return Err(CommandError::Bytes(text.into_bytes()));
-        }
-    }
-    if let Some(name) = name
-        && !is_printable(name)
-    {
-        return Err(CommandError::text("ERR Client names cannot contain spaces, newlines or special characters."));
-    }
+    let Greeting { credentials, name } = Greeting::parse(args)?;
     if let Some((user, password)) = credentials {
         let_in(cx, args.at(0), user, password)?;
     }
     if cx.session.is_stranger(&cx.local.published) {
-        return Err(CommandError::text(
-            "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> \
-             <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",
-        ));
+        return Err(HELLO_BEFORE_LOGIN);
     }
     if let Some(name) = name {
         super::client::set_name(&mut cx.session, name)?;
@@ -204,30 +214,28 @@ fn hello(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 fn greet(cx: &mut Cx<'_, '_>) {
     let is_plain = cx.session.plain.is_some();
     let is_replica = !is_plain && matches!(cx.local.published.role, crate::data::published::Role::Replica(_));
-    let (id, protocol) = (cx.client.id.0, cx.session.protocol);
+    let id = cx.client.id.0;
     let mode: &[u8] = if cx.data.is_clustered && !is_plain { b"cluster" } else { b"standalone" };
     let config = cx.data.config.load();
     let zone = config.general.availability_zone.as_bytes();
     let mut reply = cx.reply();
     reply.map(7 + usize::from(!zone.is_empty()));
-    reply.bulk(b"server");
-    reply.bulk(b"redis");
-    reply.bulk(b"version");
-    reply.bulk(crate::REDIS_VERSION.as_bytes());
-    reply.bulk(b"proto");
-    reply.int(if protocol == Protocol::Resp3 { 3 } else { 2 });
-    reply.bulk(b"id");
-    reply.int(id as i64);
-    reply.bulk(b"mode");
-    reply.bulk(mode);
-    reply.bulk(b"role");
-    reply.bulk(if is_replica { b"replica" } else { b"master" });
-    reply.bulk(b"modules");
-    reply.array(0);
+    introduce(&mut reply, id, mode);
+    reply.field("role").bulk(if is_replica { b"replica" } else { b"master" });
+    reply.field("modules").array(0);
     if !zone.is_empty() {
-        reply.bulk(b"availability_zone");
-        reply.bulk(zone);
+        reply.field("availability_zone").bulk(zone);
     }
+}
+
+/// Writes the first five fields of HELLO's reply.
+pub(crate) fn introduce(reply: &mut ReplyWriter<'_>, id: u64, mode: &[u8]) {
+    let version = if reply.protocol() == Protocol::Resp3 { 3 } else { 2 };
+    reply.field("server").bulk(b"redis");
+    reply.field("version").bulk(crate::REDIS_VERSION.as_bytes());
+    reply.field("proto").int(version);
+    reply.field("id").int(id as i64);
+    reply.field("mode").bulk(mode);
 }
 
 fn reset(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {

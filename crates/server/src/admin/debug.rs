@@ -15,7 +15,6 @@ use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Sp
 use quorate_replication::Order;
 use quorate_values::{Case, glob_matches, parse_double, parse_i64};
 
-use crate::admin::help::reply_help;
 use crate::control::replication;
 use crate::data::request::call::Cx;
 use crate::data::request::dispatch::bad_subcommand;
@@ -89,16 +88,14 @@ static SUBCOMMANDS: &[Sub] = &[
 /// Writes all directives to the configuration file, including those with default values.
 fn rewrite_configuration(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     super::config_file::rewrite(cx.server(), quorate_config::Scope::All)?;
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 /// DEBUG AOF-FLUSH-SLEEP: delays each write to the append-only file by this number of microseconds.
 fn delay_writes(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let micros = u64::try_from(args.int(2)?).map_err(|_| CommandError::text("ERR value is out of range"))?;
     cx.server().aof.flush_sleep.store(micros, std::sync::atomic::Ordering::Relaxed);
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 /// DEBUG MALLCTL name [value]
@@ -117,8 +114,7 @@ fn order_allocator(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             "ERR the allocator has no such order; those that take no value have VOID in its place",
         ));
     }
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 /// DEBUG DROP-FROM [address[:port] ...]: drops everything that these peers send. Without arguments nothing is dropped
@@ -129,8 +125,7 @@ fn drop_from(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     partition::drop_from(&peers)
         .map_err(|error| CommandError::Bytes(format!("ERR {}", crate::os::process::plain(&error)).into_bytes()))?;
     log::warning(&format!("DEBUG DROP-FROM: dropping all data from {} peers", peers.len()));
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn debug(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -230,14 +225,12 @@ pub(crate) fn subcommands() -> impl Iterator<Item = &'static str> {
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    reply_help(cx, "DEBUG", HELP);
-    Ok(())
+    cx.help(HELP)
 }
 
 /// Replies OK. Settings of Redis that have no counterpart here do nothing else.
 fn accept(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 /// Whether the argument of a switch means "on". As in Redis, text that is no number means "off".
@@ -247,36 +240,36 @@ fn is_on(args: Args<'_>) -> bool {
 
 fn set_active_expire(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     cx.data.knobs.active_expire.store(is_on(args), Ordering::Relaxed);
-    accept(cx, args)
+    cx.ok()
 }
 
 fn pause_cron(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     cx.data.knobs.cron_paused.store(is_on(args), Ordering::Relaxed);
-    accept(cx, args)
+    cx.ok()
 }
 
 fn set_skip_checksums(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let skip = is_on(args);
     cx.data.knobs.skip_checksums.store(skip, Ordering::Relaxed);
     cx.data.publish(|next| next.settings.skip_checksums = skip);
-    accept(cx, args)
+    cx.ok()
 }
 
 fn set_disable_deny_scripts(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     cx.data.knobs.disable_deny_scripts.store(is_on(args), Ordering::Relaxed);
-    accept(cx, args)
+    cx.ok()
 }
 
 fn sleep(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let seconds = parse_double(args.at(2)).filter(|seconds| *seconds > 0.0).unwrap_or(0.0);
     std::thread::sleep(Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX));
-    accept(cx, args)
+    cx.ok()
 }
 
-fn change_history(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+fn change_history(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     log::notice("Changing replication IDs after receiving change-repl-id");
     replication::order(cx.server(), &mut cx.everyone(), Order::Rename);
-    accept(cx, args)
+    cx.ok()
 }
 
 fn error(_: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -285,7 +278,7 @@ fn error(_: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn write_log(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     log::warning(&format!("DEBUG LOG: {}", String::from_utf8_lossy(args.at(2))));
-    accept(cx, args)
+    cx.ok()
 }
 
 fn abort(_: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -307,7 +300,7 @@ fn replicate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         quorate_resp::encode_request(&mut wire, args.from(2));
         cx.data.replog.append(cx.session.db, &wire);
     }
-    accept(cx, args)
+    cx.ok()
 }
 
 fn reply_buffer(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -319,7 +312,7 @@ fn reply_buffer(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if !words {
         args.int(3)?;
     }
-    accept(cx, args)
+    cx.ok()
 }
 
 fn string_match(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -348,7 +341,7 @@ fn packed_threshold(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         None => Err(CommandError::text("ERR argument must be a memory value bigger than 1 and smaller than 4gb")),
         Some(size) => {
             cx.data.publish(|next| next.settings.limits.list_packed_threshold = size as usize);
-            accept(cx, args)
+            cx.ok()
         }
     }
 }
@@ -387,6 +380,5 @@ fn populate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         view.set_str(db, &key, &value, None);
     }
     drop(view);
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }

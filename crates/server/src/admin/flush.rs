@@ -97,8 +97,7 @@ fn flushdb(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     flush(cx, cx.session.db, lazily);
     // The command is propagated even if nothing was removed, because replicas may hold keys.
     cx.local.effects.force();
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn flushall(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -112,8 +111,7 @@ fn flushall(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         cx.data.saved_dirty.fetch_add(changed, std::sync::atomic::Ordering::Relaxed);
     }
     cx.local.effects.force();
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 /// Removes expired watched keys from both databases. Clients could not see them, so the exchange must not count as a
@@ -154,6 +152,5 @@ fn swapdb(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     // Clients that wait for a key may find it now. They are served after this command in the log.
     cx.local.ready.extend(exclusive.awaited_keys());
     cx.local.effects.changed(1);
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }

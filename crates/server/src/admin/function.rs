@@ -9,7 +9,7 @@ use quorate_resp::ReplyWriter;
 use quorate_scripting::Library;
 use quorate_values::{Case, glob_matches};
 
-use crate::admin::help::reply_help;
+use crate::admin::reply::{Compound, error};
 use crate::admin::script::{self, Program};
 use crate::data::request::call::Cx;
 use crate::data::request::dispatch::bad_subcommand;
@@ -88,13 +88,9 @@ fn fcall(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         let found = found.ok_or(CommandError::text("ERR Function not found"))?;
         let keys = args.int(2).map_err(|_| CommandError::text("ERR Bad number of keys provided"))?;
         let keys = script::check_key_count(keys, args)?;
-        interpreter.make_ready(&found).map_err(|error| CommandError::Bytes(format!("ERR {error}").into_bytes()))?;
+        interpreter.make_ready(&found).map_err(error)?;
         script::run(cx, interpreter, &Program::Function(found), args, keys)
     })
-}
-
-fn error(text: impl std::fmt::Display) -> CommandError {
-    CommandError::Bytes(format!("ERR {text}").into_bytes())
 }
 
 /// Replaces the libraries, and propagates the command.
@@ -124,8 +120,7 @@ fn delete(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(CommandError::text("ERR Library not found"));
     }
     change(cx, library_set);
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn flush(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -136,8 +131,7 @@ fn flush(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(CommandError::text("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
     }
     change(cx, LibrarySet::default());
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn dump_all(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
@@ -184,8 +178,7 @@ fn restore(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         })?;
     }
     change(cx, library_set);
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn list(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -217,30 +210,24 @@ fn list(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn describe(reply: &mut ReplyWriter<'_>, library: &Library, with_code: bool) {
     reply.map(if with_code { 4 } else { 3 });
-    reply.bulk(b"library_name");
-    reply.bulk(&library.name);
-    reply.bulk(b"engine");
-    reply.bulk(b"LUA");
-    reply.bulk(b"functions");
-    reply.array(library.functions.len());
+    reply.field("library_name").bulk(&library.name);
+    reply.field("engine").bulk(b"LUA");
+    reply.field("functions").array(library.functions.len());
     for function in &library.functions {
         reply.map(3);
-        reply.bulk(b"name");
-        reply.bulk(&function.name);
+        reply.field("name").bulk(&function.name);
         reply.bulk(b"description");
         match &function.description {
             Some(text) => reply.bulk(text),
             None => reply.null(),
         }
-        reply.bulk(b"flags");
-        reply.set(function.flags.names().count());
+        reply.field("flags").set(function.flags.names().count());
         for name in function.flags.names() {
             reply.simple(name);
         }
     }
     if with_code {
-        reply.bulk(b"library_code");
-        reply.bulk(&library.source);
+        reply.field("library_code").bulk(&library.source);
     }
 }
 
@@ -253,26 +240,16 @@ fn stats(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     match busy {
         Some(busy) => {
             reply.map(3);
-            reply.bulk(b"name");
-            reply.bulk(&busy.name);
-            reply.bulk(b"command");
-            reply.array(busy.words.len());
-            for word in &busy.words {
-                reply.bulk(word);
-            }
-            reply.bulk(b"duration_ms");
-            reply.int(busy.since.elapsed().as_millis() as i64);
+            reply.field("name").bulk(&busy.name);
+            reply.field("command").strings(&busy.words);
+            reply.field("duration_ms").int(busy.since.elapsed().as_millis() as i64);
         }
         None => reply.null(),
     }
-    reply.bulk(b"engines");
-    reply.map(1);
-    reply.bulk(b"LUA");
-    reply.map(2);
-    reply.bulk(b"libraries_count");
-    reply.int(library_set.libraries().len() as i64);
-    reply.bulk(b"functions_count");
-    reply.int(library_set.functions() as i64);
+    reply.field("engines").map(1);
+    reply.field("LUA").map(2);
+    reply.field("libraries_count").int(library_set.libraries().len() as i64);
+    reply.field("functions_count").int(library_set.functions() as i64);
     Ok(())
 }
 
@@ -281,28 +258,23 @@ fn kill(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    reply_help(
-        cx,
-        "FUNCTION",
-        &[
-            "DELETE <library>",
-            "    Remove a library.",
-            "DUMP",
-            "    Return all libraries as a payload for RESTORE.",
-            "FLUSH [ASYNC|SYNC]",
-            "    Remove all libraries.",
-            "KILL",
-            "    Kill running functions that have not written data.",
-            "LIST [LIBRARYNAME <pattern>] [WITHCODE]",
-            "    List the libraries with their functions. WITHCODE adds the source code.",
-            "LOAD [REPLACE] <source>",
-            "    Add a library. With REPLACE, it replaces one of the same name.",
-            "RESTORE <payload> [FLUSH|APPEND|REPLACE]",
-            "    Add the libraries in a payload of DUMP. FLUSH removes all existing libraries first. REPLACE replaces",
-            "    those of the same name. APPEND (default) fails if a library exists.",
-            "STATS",
-            "    Return the busy function, if any, and the numbers of libraries and functions.",
-        ],
-    );
-    Ok(())
+    cx.help(&[
+        "DELETE <library>",
+        "    Remove a library.",
+        "DUMP",
+        "    Return all libraries as a payload for RESTORE.",
+        "FLUSH [ASYNC|SYNC]",
+        "    Remove all libraries.",
+        "KILL",
+        "    Kill running functions that have not written data.",
+        "LIST [LIBRARYNAME <pattern>] [WITHCODE]",
+        "    List the libraries with their functions. WITHCODE adds the source code.",
+        "LOAD [REPLACE] <source>",
+        "    Add a library. With REPLACE, it replaces one of the same name.",
+        "RESTORE <payload> [FLUSH|APPEND|REPLACE]",
+        "    Add the libraries in a payload of DUMP. FLUSH removes all existing libraries first. REPLACE replaces",
+        "    those of the same name. APPEND (default) fails if a library exists.",
+        "STATS",
+        "    Return the busy function, if any, and the numbers of libraries and functions.",
+    ])
 }

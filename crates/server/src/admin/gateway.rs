@@ -2,7 +2,6 @@
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec, Special};
 
-use crate::admin::help::reply_help;
 use crate::admin::shared_settings::{adopt, settings};
 use crate::data::clients::client::NodeLogin;
 use crate::data::clients::client::{Blocked, Kind};
@@ -93,20 +92,15 @@ fn open(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    reply_help(
-        cx,
-        "GATEWAY",
-        &[
-            "HELLO <version>",
-            "    Return a challenge for OPEN.",
-            "OPEN (LINK|COMMANDS) <challenge> <proof>",
-            "    Log a node in. <proof> shows that it knows cluster-secret; without a secret, it must have sent AUTH.",
-            "    After LINK, the connection carries the requests of that node's plain port.",
-            "SETTINGS <digest>",
-            "    Return the directives and users that were changed on the plain port, unless they have this digest.",
-            "ADOPT <setting> [<setting> ...]",
-            "    Apply those of another node's settings that are newer than ours.",
-        ],
-    );
-    Ok(())
+    cx.help(&[
+        "HELLO <version>",
+        "    Return a challenge for OPEN.",
+        "OPEN (LINK|COMMANDS) <challenge> <proof>",
+        "    Log a node in. <proof> shows that it knows cluster-secret; without a secret, it must have sent AUTH.",
+        "    After LINK, the connection carries the requests of that node's plain port.",
+        "SETTINGS <digest>",
+        "    Return the directives and users that were changed on the plain port, unless they have this digest.",
+        "ADOPT <setting> [<setting> ...]",
+        "    Apply those of another node's settings that are newer than ours.",
+    ])
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 use quorate_resp::ReplyWriter;
 
-use crate::admin::help::reply_help;
+use crate::admin::reply::{Compound, error};
 use crate::data::request::call::Cx;
 use crate::data::request::table::Entry;
 use crate::data::stats::hot_keys::{HotKeys, Plan, Ranking, Total};
@@ -36,10 +36,6 @@ static HOTKEYS: Spec = Spec {
 
 pub(super) static RUNS: [Entry; 1] =
     [(&HOTKEYS, &[("get", get), ("help", help), ("reset", reset), ("start", start), ("stop", stop)])];
-
-fn error(text: impl std::fmt::Display) -> CommandError {
-    CommandError::Bytes(format!("ERR {text}").into_bytes())
-}
 
 /// Parses the number at `at`, from 1 to `most`. Errors call it `name`.
 fn number(args: Args<'_>, at: usize, name: &str, most: i64) -> Result<usize, CommandError> {
@@ -113,8 +109,7 @@ fn start(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let session = Arc::new(HotKeys::new(plan, cx.now.unix));
     cx.data.publish(|next| next.hot_keys = Some(session));
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn stop(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
@@ -132,8 +127,7 @@ fn reset(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         return Err(error("hotkey tracking session in progress, stop tracking first"));
     }
     cx.data.publish(|next| next.hot_keys = None);
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 /// The figures of a session that its options ask for, in the order of Redis.
@@ -168,10 +162,8 @@ fn get(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let (plan, figures) = (&session.plan, figures(session));
     reply.array(1);
     reply.map(3 + figures.len() + usize::from(plan.by_cpu) + usize::from(plan.by_net));
-    reply.bulk(b"tracking-active");
-    reply.int(session.is_active().into());
-    reply.bulk(b"sample-ratio");
-    reply.int(plan.ratio as i64);
+    reply.field("tracking-active").int(session.is_active().into());
+    reply.field("sample-ratio").int(plan.ratio as i64);
     reply.bulk(b"selected-slots");
     let is_served = |slot: &u16| published.cluster.as_ref().is_none_or(|routing| routing.map.is_held_here(*slot));
     let is_selected =
@@ -184,8 +176,7 @@ fn get(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         ends.iter().for_each(|slot| reply.int((*slot).into()));
     }
     for (name, figure) in figures {
-        reply.bulk(name.as_bytes());
-        reply.int(figure as i64);
+        reply.field(name).int(figure as i64);
     }
     if plan.by_cpu {
         ranking(&mut reply, "by-cpu-time-us", &session.cpu, plan.count, 1000);
@@ -199,8 +190,7 @@ fn get(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 /// Writes a name and the top keys, each before its sum in multiples of `unit`.
 fn ranking(reply: &mut ReplyWriter<'_>, name: &str, ranking: &Ranking, count: usize, unit: u64) {
     let top = ranking.top(count);
-    reply.bulk(name.as_bytes());
-    reply.array(2 * top.len());
+    reply.field(name).array(2 * top.len());
     for (key, sum) in top {
         reply.bulk(&key);
         reply.int(sum.div_ceil(unit) as i64);
@@ -208,10 +198,7 @@ fn ranking(reply: &mut ReplyWriter<'_>, name: &str, ranking: &Ranking, count: us
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    reply_help(
-        cx,
-        "HOTKEYS",
-        &[
+    cx.help(&[
             "START METRICS <count> [CPU] [NET] [COUNT <keys>] [DURATION <seconds>] [SAMPLE <ratio>] [SLOTS <count> <slot> ...]",
             "    Measure the CPU time or the traffic of each key. GET reports the <keys> heaviest ones (default: 10).",
             "    With SAMPLE, one in <ratio> commands counts. SLOTS selects slots of this cluster node.",
@@ -221,7 +208,5 @@ fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
             "    Return the result of the current or the last measurement.",
             "RESET",
             "    Forget the result.",
-        ],
-    );
-    Ok(())
+])
 }

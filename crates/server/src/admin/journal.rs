@@ -9,7 +9,6 @@ use quorate_journal::{Record, Registration};
 use quorate_keyspace::Db;
 use quorate_stdx::codec::Wire as _;
 
-use crate::admin::help::reply_help;
 use crate::data::clients::client::Kind;
 use crate::data::journal::Report;
 use crate::data::request::call::Cx;
@@ -158,19 +157,16 @@ fn report(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let journal = &mut *cx.data.journal.lock();
     journal.reports.insert(name, Report { at: cx.now.mono, lag: Duration::from_millis(lag as u64), problem });
     journal.reports.retain(|name, _| journal.logged.registered.contains_key(name));
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let lines = [
+    cx.help(&[
         "RELEASE",
         "    Let clients write to this primary of a standby or of an unfinished restore, with the data that it has.",
         "FORGET <name>",
         "    Stop expecting the backup or link that INFO REPLICATION shows under this name.",
         "APPLY, FENCE, FUNCTIONS, POLL, POSITIONS, REGISTER, REPORT",
         "    Used by quorate backup and quorate link.",
-    ];
-    reply_help(cx, "JOURNAL", &lines);
-    Ok(())
+    ])
 }

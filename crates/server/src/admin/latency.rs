@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
+use quorate_commands::{Args, Arity, Flags, Group, Outcome, Run, Spec};
 
-use crate::admin::help::reply_help;
+use crate::admin::command::{every, family, find};
+use crate::admin::reply::{Compound, error};
 use crate::data::request::call::Cx;
+use crate::data::request::table::Command;
 use crate::data::request::table::Entry;
-use crate::data::request::table::{Command, table};
-use crate::data::state::Data;
 use crate::data::stats::histogram::Sum;
 use crate::data::stats::latency::{Sample, Series};
 use crate::os::clock::unix_now;
@@ -106,12 +106,10 @@ fn reset(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn graph(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let Some(series) = cx.data.latency.find(args.at(2)) else {
-        let text = format!("ERR No samples available for event '{}'", String::from_utf8_lossy(args.at(2)));
-        return Err(CommandError::Bytes(text.into_bytes()));
+        return Err(error(format!("No samples available for event '{}'", String::from_utf8_lossy(args.at(2)))));
     };
     let text = draw(&String::from_utf8_lossy(args.at(2)), &series, unix_now().0 / 1000);
-    cx.reply().verbatim(b"txt", text.as_bytes());
-    Ok(())
+    cx.text(text)
 }
 
 /// Draws a bar for each of the latest 80 samples. The sample's age is written below it, from top to bottom.
@@ -160,8 +158,7 @@ fn doctor(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         None => "Latency monitoring is off. To start it, run CONFIG SET latency-monitor-threshold <ms>.\n".to_owned(),
         Some(threshold) => report(&cx.data.latency.events(), threshold, config.slow_log.slower_than),
     };
-    cx.reply().verbatim(b"txt", text.as_bytes());
-    Ok(())
+    cx.text(text)
 }
 
 fn report(events: &BTreeMap<&'static str, Series>, threshold: Duration, slow: Option<Duration>) -> String {
@@ -198,27 +195,13 @@ fn report(events: &BTreeMap<&'static str, Series>, threshold: Duration, slow: Op
 }
 
 fn histogram(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let mut wanted: Vec<&'static Command> = Vec::new();
-    if args.len() == 2 {
-        for command in table().commands() {
-            wanted.push(command);
-            wanted.extend(&command.subcommands);
-        }
-    }
-    for name in args.from(2) {
-        let mut parts = name.splitn(2, |&byte| byte == b'|');
-        let Some(command) = parts.next().and_then(|name| table().find(name)) else { continue };
-        match parts.next() {
-            Some(name) => wanted.extend(command.subcommand(name)),
-            None => {
-                wanted.push(command);
-                wanted.extend(&command.subcommands);
-            }
-        }
-    }
+    let wanted: Vec<&Command> = match args.from(2) {
+        [] => every().collect(),
+        names => names.iter().filter_map(|name| find(name)).flat_map(family).collect(),
+    };
     let mut found: Vec<(&Command, Sum)> = Vec::new();
     for command in wanted {
-        let sum = sum_of(cx.data, command);
+        let sum = Sum::of(cx.data.statistics().map(|stats| &stats.of(command).durations));
         if sum.total() > 0 && !found.iter().any(|(other, _)| other.index == command.index) {
             found.push((command, sum));
         }
@@ -228,8 +211,7 @@ fn histogram(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     for (command, sum) in found {
         reply.bulk(command.full_name.as_bytes());
         reply.map(2);
-        reply.bulk(b"calls");
-        reply.int(sum.total() as i64);
+        reply.field("calls").int(sum.total() as i64);
         reply.bulk(b"histogram_usec");
         let steps = sum.cumulative();
         reply.map(steps.len());
@@ -241,31 +223,21 @@ fn histogram(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The durations of a command, on all threads together.
-pub fn sum_of(data: &Data, command: &Command) -> Sum {
-    Sum::of(data.statistics().map(|stats| &stats.of(command).durations))
-}
-
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    reply_help(
-        cx,
-        "LATENCY",
-        &[
-            "DOCTOR",
-            "    Report latency problems, and suggest remedies.",
-            "GRAPH <event>",
-            "    Draw the samples of an event.",
-            "HISTORY <event>",
-            "    List the samples of an event: Unix time in seconds, and duration in milliseconds.",
-            "LATEST",
-            "    List the latest and the longest duration of each event.",
-            "RESET [<event> ...]",
-            "    Remove the samples of these events (default: all).",
-            "HISTOGRAM [<command> ...]",
-            "    Count the calls of each command that took at most 1, 2, 4 ... microseconds.",
-        ],
-    );
-    Ok(())
+    cx.help(&[
+        "DOCTOR",
+        "    Report latency problems, and suggest remedies.",
+        "GRAPH <event>",
+        "    Draw the samples of an event.",
+        "HISTORY <event>",
+        "    List the samples of an event: Unix time in seconds, and duration in milliseconds.",
+        "LATEST",
+        "    List the latest and the longest duration of each event.",
+        "RESET [<event> ...]",
+        "    Remove the samples of these events (default: all).",
+        "HISTOGRAM [<command> ...]",
+        "    Count the calls of each command that took at most 1, 2, 4 ... microseconds.",
+    ])
 }
 
 #[cfg(test)]

@@ -9,7 +9,6 @@ use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Sp
 use quorate_replication::lease::{Confirmation, Input};
 use quorate_stdx::{Mono, ReplId};
 
-use crate::admin::help::reply_help;
 use crate::control::server::Server;
 use crate::data::request::call::Cx;
 use crate::data::request::table::Entry;
@@ -48,12 +47,8 @@ static FUNCTIONS: [(&str, ServerRun); 2] = [("confirm", confirm), ("help", help)
 /// # Errors
 /// An argument is invalid.
 pub fn take_confirmation(server: &Server, args: Args<'_>) -> Result<(ReplId, Mono), CommandError> {
-    let by = sentinel(args)?;
-    let number = |index| {
-        let number =
-            args.int_within(index, 0, i64::MAX, CommandError::text("ERR value is not an integer or out of range"));
-        number.map(|number| number as u64)
-    };
+    let by = ReplId::parse(args.at(2)).ok_or(CommandError::text("ERR monitor-id must have 40 hexadecimal digits"))?;
+    let number = |index| args.int_within(index, 0, i64::MAX, CommandError::NotInteger).map(|number| number as u64);
     let confirmation = Confirmation {
         by,
         sentinels: u32::try_from(number(3)?).unwrap_or(u32::MAX),
@@ -65,10 +60,6 @@ pub fn take_confirmation(server: &Server, args: Args<'_>) -> Result<(ReplId, Mon
     Ok((by, server.mono()))
 }
 
-fn sentinel(args: Args<'_>) -> Result<ReplId, CommandError> {
-    ReplId::parse(args.at(2)).ok_or(CommandError::text("ERR monitor-id must have 40 hexadecimal digits"))
-}
-
 fn confirm(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let (_, stamp) = take_confirmation(cx.server(), args)?;
     cx.reply().int(stamp.0 as i64);
@@ -76,16 +67,10 @@ fn confirm(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let name = if cx.command.full_name.starts_with("tenure") { "TENURE" } else { "LEASE" };
-    reply_help(
-        cx,
-        name,
-        &[
-            "CONFIRM <monitor-id> <monitors> <term-ms> <timeout-ms> <stamp>",
-            "    Confirm this server as primary until <term-ms> after <stamp>.",
-            "    <stamp> is the reply to the sender's last CONFIRM, or 0. <monitors> is the number of Sentinels.",
-            "    The sender closes a silent connection only after <timeout-ms>.",
-        ],
-    );
-    Ok(())
+    cx.help(&[
+        "CONFIRM <monitor-id> <monitors> <term-ms> <timeout-ms> <stamp>",
+        "    Confirm this server as primary until <term-ms> after <stamp>.",
+        "    <stamp> is the reply to the sender's last CONFIRM, or 0. <monitors> is the number of Sentinels.",
+        "    The sender closes a silent connection only after <timeout-ms>.",
+    ])
 }

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use quorate_commands::{Access, Args, Arity, CommandError, Flags, Group, Keys, Origin, Outcome, Run, Spec};
 use quorate_keyspace::{Slot, SlotSet};
 
-use crate::admin::help::reply_help;
 use crate::data::memory::Survey;
 use crate::data::request::call::{After, Cx};
 use crate::data::request::table::Entry;
@@ -101,8 +100,7 @@ fn usage(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 fn purge(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     allocator::purge();
     cx.data.memory.forget_survey();
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn malloc_stats(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
@@ -112,8 +110,7 @@ fn malloc_stats(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     if tikv_jemalloc_ctl::stats_print::stats_print(&mut text, options).is_err() {
         return Err(CommandError::text("ERR the allocator does not answer"));
     }
-    cx.reply().verbatim(b"txt", &text);
-    Ok(())
+    cx.text(text)
 }
 
 /// A value of MEMORY STATS.
@@ -235,26 +232,20 @@ fn doctor(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
             text.push_str("No memory problems found.\n");
         }
     }
-    cx.reply().verbatim(b"txt", text.as_bytes());
-    Ok(())
+    cx.text(text)
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    reply_help(
-        cx,
-        "MEMORY",
-        &[
-            "DOCTOR",
-            "    Report memory problems, and suggest remedies.",
-            "MALLOC-STATS",
-            "    Return the allocator's statistics.",
-            "PURGE",
-            "    Return unused memory to the operating system.",
-            "STATS",
-            "    Return the memory usage by purpose, in bytes.",
-            "USAGE <key> [SAMPLES <count>]",
-            "    Return the memory usage of a key and its value, in bytes.",
-        ],
-    );
-    Ok(())
+    cx.help(&[
+        "DOCTOR",
+        "    Report memory problems, and suggest remedies.",
+        "MALLOC-STATS",
+        "    Return the allocator's statistics.",
+        "PURGE",
+        "    Return unused memory to the operating system.",
+        "STATS",
+        "    Return the memory usage by purpose, in bytes.",
+        "USAGE <key> [SAMPLES <count>]",
+        "    Return the memory usage of a key and its value, in bytes.",
+    ])
 }

@@ -193,10 +193,7 @@ fn migrate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             cx.reply().simple("NOKEY");
             Ok(())
         }
-        None => {
-            cx.reply().ok();
-            Ok(())
-        }
+        None => cx.ok(),
     }
 }
 

@@ -28,6 +28,5 @@ fn monitor(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         cx.session.kind = Kind::Monitor;
         cx.data.monitors.add(Listener { client: cx.client.id, worker: cx.client.worker });
     }
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }

@@ -8,7 +8,7 @@ use quorate_replication::lease::Input;
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_sentinel::hello::{self, CHANNEL};
 
-use crate::admin::{info, lease, replication, script};
+use crate::admin::{connection, info, lease, replication, script};
 use crate::control::observers::{Asked, refuse};
 use crate::control::server::Server;
 use crate::data::published::{Loading, Role};
@@ -89,13 +89,7 @@ fn ping(asked: &Asked<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Optio
     if let Some(error) = ailment(asked.server, args) {
         return Some(Err(error));
     }
-    if asked.is_subscriber && asked.protocol == Protocol::Resp2 {
-        reply.array(2);
-        reply.bulk(b"pong");
-        reply.bulk(b"");
-    } else {
-        reply.simple("PONG");
-    }
+    connection::pong(reply, asked.is_subscriber && asked.protocol == Protocol::Resp2, None);
     Some(Ok(()))
 }
 

@@ -69,8 +69,7 @@ fn save(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     }
     // The log has the reason. As in Redis, the client only learns that there was an error.
     cx.server().persistence.save_now(cx.server(), cx.access.exclusive()).map_err(|_| CommandError::text("ERR"))?;
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn bgsave(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {

@@ -51,8 +51,7 @@ fn shutdown(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         if !shutdown::abort(cx.server()) {
             return Err(CommandError::text("ERR No shutdown in progress."));
         }
-        cx.reply().ok();
-        return Ok(());
+        return cx.ok();
     };
     if options.safe && !options.force && !options.failover && owns_slots(cx) {
         log::warning("SHUTDOWN SAFE is refused, because this primary owns slots and votes in the cluster");

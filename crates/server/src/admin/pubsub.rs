@@ -1,10 +1,10 @@
 //! The commands of Pub/Sub.
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec, Split};
+use quorate_resp::ReplyWriter;
 use quorate_sentinel::hello::CHANNEL;
 use quorate_values::{Case, glob_matches};
 
-use crate::admin::help::reply_help;
 use crate::admin::observed;
 use crate::data::clients::client::Session;
 use crate::data::push::pubsub::{Kind, Listener, leave, names};
@@ -137,6 +137,17 @@ fn count(session: &Session, kind: Kind) -> usize {
     }
 }
 
+/// Confirms that a subscription has begun or ended. The client now has `count` of them.
+pub(crate) fn confirm(reply: &mut ReplyWriter<'_>, command: &[u8], name: Option<&[u8]>, count: usize) {
+    reply.push(3);
+    reply.bulk(command);
+    match name {
+        Some(name) => reply.bulk(name),
+        None => reply.null(),
+    }
+    reply.count(count);
+}
+
 fn subscribe(cx: &mut Cx<'_, '_>, args: Args<'_>, kind: Kind) -> Outcome {
     if kind == Kind::Shard && cx.origin == Origin::Transaction {
         return Err(CommandError::text("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
@@ -148,11 +159,7 @@ fn subscribe(cx: &mut Cx<'_, '_>, args: Args<'_>, kind: Kind) -> Outcome {
             cx.data.pubsub.subscribe(kind, name, listener);
         }
         let count = count(&cx.session, kind);
-        let mut reply = cx.reply();
-        reply.push(3);
-        reply.bulk(words(kind).0);
-        reply.bulk(name);
-        reply.count(count);
+        confirm(&mut cx.reply(), words(kind).0, Some(name), count);
     }
     Ok(())
 }
@@ -163,21 +170,13 @@ fn unsubscribe(cx: &mut Cx<'_, '_>, args: Args<'_>, kind: Kind) -> Outcome {
         leaving = names(&mut cx.session, kind).iter().cloned().collect();
         if leaving.is_empty() {
             let count = count(&cx.session, kind);
-            let mut reply = cx.reply();
-            reply.push(3);
-            reply.bulk(words(kind).1);
-            reply.null();
-            reply.count(count);
+            confirm(&mut cx.reply(), words(kind).1, None, count);
         }
     }
     for name in leaving {
         leave(cx.data, cx.client.id, &mut cx.session, kind, &name);
         let count = count(&cx.session, kind);
-        let mut reply = cx.reply();
-        reply.push(3);
-        reply.bulk(words(kind).1);
-        reply.bulk(&name);
-        reply.count(count);
+        confirm(&mut cx.reply(), words(kind).1, Some(&name), count);
     }
     Ok(())
 }
@@ -219,12 +218,7 @@ fn channels(cx: &mut Cx<'_, '_>, args: Args<'_>, kind: Kind) -> Outcome {
     if let Some(pattern) = args.get(2) {
         found.retain(|name| glob_matches(pattern, name, Case::Sensitive));
     }
-    let mut reply = cx.reply();
-    reply.array(found.len());
-    for name in found {
-        reply.bulk(&name);
-    }
-    Ok(())
+    cx.strings(&found)
 }
 
 fn numsub(cx: &mut Cx<'_, '_>, args: Args<'_>, kind: Kind) -> Outcome {
@@ -245,21 +239,16 @@ fn numpat(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    reply_help(
-        cx,
-        "PUBSUB",
-        &[
-            "CHANNELS [<pattern>]",
-            "    List the channels that have subscribers.",
-            "NUMPAT",
-            "    Count the patterns that have subscribers.",
-            "NUMSUB [<channel> ...]",
-            "    Count the subscribers of each channel, without those of patterns.",
-            "SHARDCHANNELS [<pattern>]",
-            "    List the shard channels that have subscribers.",
-            "SHARDNUMSUB [<shardchannel> ...]",
-            "    Count the subscribers of each shard channel.",
-        ],
-    );
-    Ok(())
+    cx.help(&[
+        "CHANNELS [<pattern>]",
+        "    List the channels that have subscribers.",
+        "NUMPAT",
+        "    Count the patterns that have subscribers.",
+        "NUMSUB [<channel> ...]",
+        "    Count the subscribers of each channel, without those of patterns.",
+        "SHARDCHANNELS [<pattern>]",
+        "    List the shard channels that have subscribers.",
+        "SHARDNUMSUB [<shardchannel> ...]",
+        "    Count the subscribers of each shard channel.",
+    ])
 }

@@ -15,6 +15,7 @@ use quorate_replication::{
 use quorate_resp::ReplyWriter;
 use quorate_stdx::Offset;
 
+use crate::admin::reply::Compound;
 use crate::control::replication::{self, clock};
 use crate::control::server::Server;
 use crate::data::clients::client::{Blocked, Kind, Peer};
@@ -207,10 +208,7 @@ pub fn write_role(reply: &mut ReplyWriter<'_>, view: &View) {
             reply.int(view.offset.0 as i64);
             reply.array(online.len());
             for replica in online {
-                reply.array(3);
-                reply.bulk(replica.addr.host.as_bytes());
-                reply.bulk(replica.addr.port.to_string().as_bytes());
-                reply.bulk(replica.offset.to_string().as_bytes());
+                reply.strings(&[&replica.addr.host, &replica.addr.port.to_string(), &replica.offset.to_string()]);
             }
         }
         RoleView::Replica(PrimaryView { addr, link, has_history, offset, .. }) => {
@@ -288,8 +286,7 @@ fn confirm_node(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let refusal = match id {
         Some(id) if args.is(2, &id) => {
             cx.session.introduction.get_or_insert_default().names_node = true;
-            cx.reply().ok();
-            return Ok(());
+            return cx.ok();
         }
         Some(id) => format!("WRONGNODE this is node {id}"),
         None => "WRONGNODE this server is no cluster node".to_owned(),

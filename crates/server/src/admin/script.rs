@@ -8,7 +8,7 @@ use quorate_commands::{
 use quorate_keyspace::SlotSet;
 use quorate_scripting::{Call, Flags as Declared, Outcome as End, ScriptId};
 
-use crate::admin::help::reply_help;
+use crate::admin::reply::error;
 use crate::data::published::Role;
 use crate::data::request::blocked;
 use crate::data::request::call::{Access, After, Cx, log_total};
@@ -133,9 +133,7 @@ fn eval(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     // Primaries before Redis 7 may go on with EVALSHA, and never learn that we have evicted a script.
     let retention = if cx.origin == Origin::Replication { Retention::Pinned } else { Retention::Evictable };
     with_interpreter(cx, |cx, interpreter| {
-        let id = interpreter
-            .load(&cx.data.scripts, args.at(1), retention)
-            .map_err(|error| CommandError::Bytes(format!("ERR {error}").into_bytes()))?;
+        let id = interpreter.load(&cx.data.scripts, args.at(1), retention).map_err(error)?;
         run(cx, interpreter, &Program::Script(id), args, keys)
     })
 }
@@ -342,9 +340,7 @@ fn answer(cx: &mut Cx<'_, '_>, end: End, reply: &[u8]) {
 
 fn load(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     with_interpreter(cx, |cx, interpreter| {
-        let id = interpreter
-            .load(&cx.data.scripts, args.at(2), Retention::Pinned)
-            .map_err(|error| CommandError::Bytes(format!("ERR {error}").into_bytes()))?;
+        let id = interpreter.load(&cx.data.scripts, args.at(2), Retention::Pinned).map_err(error)?;
         cx.reply().bulk(&id.hex());
         Ok(())
     })
@@ -373,8 +369,7 @@ fn flush(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(CommandError::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
     }
     cx.data.scripts.flush();
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn kill(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
@@ -384,8 +379,7 @@ fn kill(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 /// Answers SCRIPT KILL and FUNCTION KILL.
 pub(super) fn end_those(cx: &mut Cx<'_, '_>, kind: Kind) -> Outcome {
     end(cx.data, kind)?;
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 /// Ends the scripts of this kind that may be ended.
@@ -407,28 +401,22 @@ fn debug(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     } else if !args.is(2, "NO") {
         return Err(CommandError::text("ERR Use SCRIPT DEBUG YES/SYNC/NO"));
     }
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    reply_help(
-        cx,
-        "SCRIPT",
-        &[
-            "DEBUG (YES|SYNC|NO)",
-            "    Do nothing, because there is no debugger.",
-            "EXISTS <sha1> [<sha1> ...]",
-            "    Check which of these scripts are loaded.",
-            "FLUSH [ASYNC|SYNC]",
-            "    Remove all scripts.",
-            "KILL",
-            "    Kill running scripts that have not written data.",
-            "LOAD <script>",
-            "    Load a script without running it.",
-            "SHOW <sha1>",
-            "    Return the source of a script.",
-        ],
-    );
-    Ok(())
+    cx.help(&[
+        "DEBUG (YES|SYNC|NO)",
+        "    Do nothing, because there is no debugger.",
+        "EXISTS <sha1> [<sha1> ...]",
+        "    Check which of these scripts are loaded.",
+        "FLUSH [ASYNC|SYNC]",
+        "    Remove all scripts.",
+        "KILL",
+        "    Kill running scripts that have not written data.",
+        "LOAD <script>",
+        "    Load a script without running it.",
+        "SHOW <sha1>",
+        "    Return the source of a script.",
+    ])
 }

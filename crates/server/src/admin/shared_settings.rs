@@ -34,13 +34,9 @@ pub(super) fn settings(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let digest = quorate_values::parse_u64_leniently(args.at(2)).ok_or(CommandError::Syntax)?;
     let Some(lines) = cx.server().shared.lines_unless(cx.server(), digest) else {
-        cx.reply().ok();
-        return Ok(());
+        return cx.ok();
     };
-    let mut reply = cx.reply();
-    reply.array(lines.len());
-    lines.iter().for_each(|line| reply.bulk(line));
-    Ok(())
+    cx.strings(&lines)
 }
 
 pub(super) fn adopt(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -53,6 +49,5 @@ pub(super) fn adopt(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let adopted = server.shared.adopt(server, &mut cx.everyone(), own, &settings.ok_or(CommandError::Syntax)?);
     enforce_limits(cx);
     adopted.map_err(|error| CommandError::Bytes(error.into_bytes()))?;
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }

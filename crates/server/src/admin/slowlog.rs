@@ -2,7 +2,7 @@
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 
-use crate::admin::help::reply_help;
+use crate::admin::reply::Compound;
 use crate::data::request::call::Cx;
 use crate::data::request::dispatch::bad_subcommand;
 use crate::data::request::table;
@@ -71,21 +71,12 @@ pub(super) static RUNS: [table::Entry; 2] = [
     (&COMMANDLOG, &[("get", get_of_kind), ("len", len_of_kind), ("reset", reset_of_kind), ("help", help_of_kinds)]),
 ];
 
-/// The logs of COMMANDLOG.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    Slow,
-    /// Large requests, or large replies. These logs are always empty.
-    Large,
-}
-
-impl Kind {
-    fn parse(name: &[u8]) -> Result<Kind, CommandError> {
-        match name.to_ascii_lowercase().as_slice() {
-            b"slow" => Ok(Kind::Slow),
-            b"large-request" | b"large-reply" => Ok(Kind::Large),
-            _ => Err(CommandError::text("ERR type should be one of the following: slow, large-request, large-reply")),
-        }
+/// Whether COMMANDLOG names the slow log. Its logs of large requests and replies are always empty.
+fn is_slow(name: &[u8]) -> Result<bool, CommandError> {
+    match name.to_ascii_lowercase().as_slice() {
+        b"slow" => Ok(true),
+        b"large-request" | b"large-reply" => Ok(false),
+        _ => Err(CommandError::text("ERR type should be one of the following: slow, large-request, large-reply")),
     }
 }
 
@@ -101,22 +92,16 @@ fn get(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(bad_subcommand(args));
     }
     let most = if args.len() == 3 { most(args, 2)? } else { 10 };
-    let entries = cx.data.slow_log.latest(cx.data, most);
-    write(cx, &entries);
-    Ok(())
+    write(cx, &cx.data.slow_log.latest(cx.data, most))
 }
 
 fn get_of_kind(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let most = most(args, 2)?;
-    let entries = match Kind::parse(args.at(3))? {
-        Kind::Slow => cx.data.slow_log.latest(cx.data, most),
-        Kind::Large => Vec::new(),
-    };
-    write(cx, &entries);
-    Ok(())
+    let entries = if is_slow(args.at(3))? { cx.data.slow_log.latest(cx.data, most) } else { Vec::new() };
+    write(cx, &entries)
 }
 
-fn write(cx: &mut Cx<'_, '_>, entries: &[Entry]) {
+fn write(cx: &mut Cx<'_, '_>, entries: &[Entry]) -> Outcome {
     let mut reply = cx.reply();
     reply.array(entries.len());
     for entry in entries {
@@ -124,13 +109,11 @@ fn write(cx: &mut Cx<'_, '_>, entries: &[Entry]) {
         reply.int(entry.id as i64);
         reply.int(entry.at.0 / 1000);
         reply.int(i64::try_from(entry.elapsed.as_micros()).unwrap_or(i64::MAX));
-        reply.array(entry.words.len());
-        for word in &entry.words {
-            reply.bulk(word);
-        }
+        reply.strings(&entry.words);
         reply.bulk(entry.address.as_bytes());
         reply.bulk(&entry.name);
     }
+    Ok(())
 }
 
 fn len(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
@@ -140,60 +123,39 @@ fn len(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 }
 
 fn len_of_kind(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    match Kind::parse(args.at(2))? {
-        Kind::Slow => len(cx, args),
-        Kind::Large => {
-            cx.reply().count(0);
-            Ok(())
-        }
-    }
+    let len = if is_slow(args.at(2))? { cx.data.slow_log.len(cx.data) } else { 0 };
+    cx.reply().count(len);
+    Ok(())
 }
 
 fn reset(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     cx.data.slow_log.clear();
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn reset_of_kind(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    match Kind::parse(args.at(2))? {
-        Kind::Slow => reset(cx, args),
-        Kind::Large => {
-            cx.reply().ok();
-            Ok(())
-        }
-    }
+    if is_slow(args.at(2))? { reset(cx, args) } else { cx.ok() }
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    reply_help(
-        cx,
-        "SLOWLOG",
-        &[
-            "GET [<count>]",
-            "    Return the latest slow commands (default: 10, all: -1). An entry has an ID, the Unix time in seconds,",
-            "    the duration in microseconds, the arguments, and the client's address and name.",
-            "LEN",
-            "    Return the number of entries.",
-            "RESET",
-            "    Remove all entries.",
-        ],
-    );
-    Ok(())
+    cx.help(&[
+        "GET [<count>]",
+        "    Return the latest slow commands (default: 10, all: -1). An entry has an ID, the Unix time in seconds,",
+        "    the duration in microseconds, the arguments, and the client's address and name.",
+        "LEN",
+        "    Return the number of entries.",
+        "RESET",
+        "    Remove all entries.",
+    ])
 }
 
 fn help_of_kinds(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    reply_help(
-        cx,
-        "COMMANDLOG",
-        &[
-            "GET <count> (SLOW|LARGE-REQUEST|LARGE-REPLY)",
-            "    Return the latest entries of a log (all: -1), in the format of SLOWLOG GET.",
-            "LEN (SLOW|LARGE-REQUEST|LARGE-REPLY)",
-            "    Return the number of entries in a log.",
-            "RESET (SLOW|LARGE-REQUEST|LARGE-REPLY)",
-            "    Remove all entries of a log.",
-        ],
-    );
-    Ok(())
+    cx.help(&[
+        "GET <count> (SLOW|LARGE-REQUEST|LARGE-REPLY)",
+        "    Return the latest entries of a log (all: -1), in the format of SLOWLOG GET.",
+        "LEN (SLOW|LARGE-REQUEST|LARGE-REPLY)",
+        "    Return the number of entries in a log.",
+        "RESET (SLOW|LARGE-REQUEST|LARGE-REPLY)",
+        "    Remove all entries of a log.",
+    ])
 }

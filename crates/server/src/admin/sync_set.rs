@@ -11,7 +11,7 @@ use quorate_replication::{Authority, Order};
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_syncset::{Addr, Input, Request};
 
-use crate::admin::help::reply_help;
+use crate::admin::reply::Compound;
 use crate::control::replication::{self, settings};
 use crate::control::server::Server;
 use crate::control::sync_set::{SyncSetThread, UNKNOWN_HOST, reason};
@@ -129,8 +129,7 @@ fn force(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     // The gates let it pass during loading, because its flags are released.
     let order = forced_election(published.loading != Loading::No, published.role == Role::Primary);
     thread.order(order.map_err(CommandError::text)?);
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn leave(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
@@ -144,8 +143,7 @@ fn leave(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     if let Some(to) = settings::primary(&cx.data.config.load()).filter(|_| is_settled) {
         replication::order(cx.server(), &mut cx.everyone(), Order::Follow { to, by: Authority::Operator });
     }
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn retire(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -156,8 +154,7 @@ fn retire(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         name(addr).eq_ignore_ascii_case(&wanted)
     });
     thread.order(order.map_err(CommandError::text)?);
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn info(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
@@ -167,46 +164,34 @@ fn info(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let closed = cx.data.commit_point.closed();
     let mut reply = cx.reply();
     reply.map(8);
-    reply.bulk(b"id");
-    reply.bulk(own.as_bytes());
-    reply.bulk(b"waits");
-    reply.bulk(closed.map_or("", reason).as_bytes());
+    reply.field("id").bulk(own.as_bytes());
+    reply.field("waits").bulk(closed.map_or("", reason).as_bytes());
     let view = view.as_deref();
-    reply.bulk(b"shard");
-    reply.bulk(view.and_then(|view| view.shard).map_or(String::new(), |shard| shard.to_string()).as_bytes());
-    reply.bulk(b"term");
-    reply.int(view.map_or(0, |view| view.term as i64));
-    reply.bulk(b"leader");
-    reply.bulk(view.and_then(|view| view.leader).map_or(String::new(), |leader| leader.to_string()).as_bytes());
+    let shard = view.and_then(|view| view.shard).map_or(String::new(), |shard| shard.to_string());
+    let leader = view.and_then(|view| view.leader).map_or(String::new(), |leader| leader.to_string());
+    reply.field("shard").bulk(shard.as_bytes());
+    reply.field("term").int(view.map_or(0, |view| view.term as i64));
+    reply.field("leader").bulk(leader.as_bytes());
     let (sync, lagging) = view.map_or((&[][..], &[][..]), |view| (&view.sync[..], &view.lagging[..]));
     for (part, members) in [("sync-set", sync), ("lagging", lagging)] {
-        reply.bulk(part.as_bytes());
-        reply.array(members.len());
-        members.iter().for_each(|(_, addr)| reply.bulk(name(addr).as_bytes()));
+        reply.field(part).strings(&Vec::from_iter(members.iter().map(|(_, addr)| name(addr))));
     }
     let voters = view.map_or(&[][..], |view| &view.voters[..]);
-    reply.bulk(b"voters");
-    reply.array(voters.len());
-    voters.iter().for_each(|voter| reply.bulk(name(&voter.addr).as_bytes()));
+    reply.field("voters").strings(&Vec::from_iter(voters.iter().map(|voter| name(&voter.addr))));
     Ok(())
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    reply_help(
-        cx,
-        "SYNCSET",
-        &[
-            "FORCE",
-            "    Make this primary lead with the data that it has. Acknowledged writes that it lacks are lost.",
-            "INFO",
-            "    Return the members of the sync set, those that lag, the voters, and why writes wait.",
-            "LEAVE",
-            "    Make this replica give up its shard, so that any primary may replace its data.",
-            "RETIRE <host:port>",
-            "    Remove a server or a witness from the voters of this primary's shard.",
-            "VOTE <request>",
-            "    Ask this server for its vote. Members use it among themselves.",
-        ],
-    );
-    Ok(())
+    cx.help(&[
+        "FORCE",
+        "    Make this primary lead with the data that it has. Acknowledged writes that it lacks are lost.",
+        "INFO",
+        "    Return the members of the sync set, those that lag, the voters, and why writes wait.",
+        "LEAVE",
+        "    Make this replica give up its shard, so that any primary may replace its data.",
+        "RETIRE <host:port>",
+        "    Remove a server or a witness from the voters of this primary's shard.",
+        "VOTE <request>",
+        "    Ask this server for its vote. Members use it among themselves.",
+    ])
 }

@@ -108,8 +108,7 @@ fn multi(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         return Err(CommandError::text("ERR MULTI calls can not be nested"));
     }
     cx.session.transaction = Some(Box::<Transaction>::default());
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn discard(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
@@ -117,8 +116,7 @@ fn discard(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         return Err(CommandError::text("ERR DISCARD without MULTI"));
     }
     forget_watched(cx);
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn watch(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -153,14 +151,12 @@ fn watch(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         log_notices(cx.data, &mut view, cx.local);
     }
     drop(view);
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn unwatch(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     forget_watched(cx);
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 /// Ends the watching of all keys by this client.

@@ -120,7 +120,7 @@ impl Drivers for Arc<Server> {
 
     fn on_import_closed(&self, id: TransferId) {
         if let Some(node) = self.node() {
-            node.import_closed(self, id);
+            node.submit(self, quorate_cluster::Input::ImportClosed { id });
         }
     }
 }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use mio::{Interest, Registry};
 use quorate_acl::User;
 use quorate_resp::{Limits, Parsed, Protocol, ReplyWriter, RequestParser};
+use quorate_stdx::Mono;
 use quorate_values::{Case, glob_matches};
 
 use super::events::token_of_client;
@@ -148,7 +149,7 @@ pub(super) struct Clients {
 
 impl Clients {
     pub(super) fn new(registry: Registry) -> Clients {
-        Clients { registry, open: BTreeMap::new(), next: 1, counts: Counts::new() }
+        Clients { registry, open: BTreeMap::new(), next: 1, counts: Counts::default() }
     }
 
     /// Adds a connection.
@@ -304,6 +305,7 @@ pub(super) struct PerSecond {
 }
 
 /// The figures since the start. All are numbers of events, if nothing else is said.
+#[derive(Default)]
 pub(super) struct Counts {
     /// Accepted connections.
     pub(super) connections: i64,
@@ -328,35 +330,14 @@ pub(super) struct Counts {
     pub(super) in_commands: Duration,
     pub(super) per_second: PerSecond,
     rates: [Rate; 5],
-    sampled_at: Instant,
+    sampled_at: Mono,
 }
 
 impl Counts {
-    pub(super) fn new() -> Counts {
-        Counts {
-            connections: 0,
-            refused: 0,
-            commands: 0,
-            error_replies: 0,
-            bytes_in: 0,
-            bytes_out: 0,
-            reads: 0,
-            writes: 0,
-            input_overflows: 0,
-            output_overflows: 0,
-            turns: 0,
-            busy: Duration::ZERO,
-            in_commands: Duration::ZERO,
-            per_second: PerSecond::default(),
-            rates: Default::default(),
-            sampled_at: Instant::now(),
-        }
-    }
-
     /// Updates the figures per second if it is time. Called at the beginning of a turn, so that they include the time
     /// in which the loop had nothing to do.
-    pub(super) fn sample(&mut self, now: Instant) {
-        let elapsed = now.duration_since(self.sampled_at);
+    pub(super) fn sample(&mut self, now: Mono) {
+        let elapsed = now.since(self.sampled_at);
         if elapsed < SAMPLE {
             return;
         }
@@ -384,7 +365,7 @@ mod tests {
 
     #[test]
     fn figures_per_second_follow_the_counts_and_fall_when_nothing_happens() {
-        let mut counts = Counts::new();
+        let mut counts = Counts::default();
         let start = counts.sampled_at;
         for second in 1..=2 {
             counts.commands += 50;

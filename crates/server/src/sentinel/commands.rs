@@ -15,11 +15,14 @@ use std::time::Instant;
 
 use quorate_acl::Listed;
 use quorate_commands::{Arity, Spec, categories};
+use quorate_resp::ReplyWriter;
 
+use self::pubsub::Kind;
 pub(super) use self::sentinel_set::is_executable;
 use super::clients::Client;
 use super::shell::Shell;
 use super::users::catalog;
+use crate::admin::reply::Compound;
 use crate::data::request::gates;
 use crate::data::request::table::table;
 
@@ -28,19 +31,23 @@ struct Cx<'a> {
     shell: &'a mut Shell,
     /// The id of the client.
     id: u64,
-    words: &'a [Vec<u8>],
+    words: &'a [&'a [u8]],
 }
 
 /// The text of an error begins with its code.
 type Outcome = Result<(), String>;
 
-impl Cx<'_> {
+impl<'a> Cx<'a> {
     fn client(&mut self) -> &mut Client {
         self.shell.clients.get_mut(self.id).expect("a client that asks is there")
     }
 
-    fn word(&self, index: usize) -> &[u8] {
-        self.words.get(index).map_or(b"", Vec::as_slice)
+    fn reply(&mut self) -> ReplyWriter<'_> {
+        self.client().reply()
+    }
+
+    fn word(&self, index: usize) -> &'a [u8] {
+        self.words.get(index).copied().unwrap_or_default()
     }
 
     fn text(&self, index: usize) -> String {
@@ -57,20 +64,17 @@ impl Cx<'_> {
     }
 
     fn bulk(&mut self, text: impl AsRef<[u8]>) -> Outcome {
-        self.client().reply().bulk(text.as_ref());
+        self.reply().bulk(text.as_ref());
         Ok(())
     }
 
     fn ok(&mut self) -> Outcome {
-        self.client().reply().ok();
+        self.reply().ok();
         Ok(())
     }
 
-    fn lines(&mut self, lines: &[String]) -> Outcome {
-        let client = self.client();
-        let mut reply = client.reply();
-        reply.array(lines.len());
-        lines.iter().for_each(|line| reply.bulk(line.as_bytes()));
+    fn lines(&mut self, lines: &[impl AsRef<[u8]>]) -> Outcome {
+        self.reply().strings(lines);
         Ok(())
     }
 }
@@ -100,17 +104,17 @@ static COMMANDS: [Command; 19] = [
     first("hello", Arity::AtLeast(1), connection::hello),
     command("info", Arity::AtLeast(1), info::info),
     command("ping", Arity::AtLeast(1), connection::ping),
-    command("psubscribe", Arity::AtLeast(2), pubsub::psubscribe),
+    command("psubscribe", Arity::AtLeast(2), |cx| pubsub::begin(cx, Kind::Pattern)),
     command("publish", Arity::Exactly(3), pubsub::publish),
-    command("punsubscribe", Arity::AtLeast(1), pubsub::punsubscribe),
+    command("punsubscribe", Arity::AtLeast(1), |cx| pubsub::end(cx, Kind::Pattern)),
     first("quit", Arity::AtLeast(1), connection::quit),
     first("reset", Arity::Exactly(1), connection::reset),
     command("role", Arity::Exactly(1), info::role),
     command("sentinel", Arity::AtLeast(2), sentinel::sentinel),
     command("shutdown", Arity::AtLeast(1), connection::shutdown),
-    command("subscribe", Arity::AtLeast(2), pubsub::subscribe),
+    command("subscribe", Arity::AtLeast(2), |cx| pubsub::begin(cx, Kind::Channel)),
     command("syncset", Arity::AtLeast(2), syncset::syncset),
-    command("unsubscribe", Arity::AtLeast(1), pubsub::unsubscribe),
+    command("unsubscribe", Arity::AtLeast(1), |cx| pubsub::end(cx, Kind::Channel)),
 ];
 
 /// The commands that are allowed in RESP2 while the client has subscriptions.
@@ -118,10 +122,10 @@ const OF_SUBSCRIBERS: [&str; 7] = ["psubscribe", "subscribe", "unsubscribe", "pu
 
 /// Runs a request and writes its reply, unless the machine answers it.
 pub(super) fn run(shell: &mut Shell, id: u64, words: &[Vec<u8>]) {
-    let mut cx = Cx { shell, id, words };
+    let mut cx = Cx { shell, id, words: &Vec::from_iter(words.iter().map(Vec::as_slice)) };
     if let Err(error) = answer(&mut cx) {
         cx.shell.clients.counts.error_replies += 1;
-        cx.client().reply().error(error.as_bytes());
+        cx.reply().error(error.as_bytes());
     }
 }
 
@@ -131,7 +135,7 @@ fn answer(cx: &mut Cx<'_>) -> Outcome {
         return Err(wrong_number(command.name));
     }
     let needs_auth = cx.shell.context.doors.need_auth();
-    let full_name = catalog().name(acl::identify(command, cx.words.get(1).map(Vec::as_slice)));
+    let full_name = catalog().name(acl::identify(command, cx.words.get(1).copied()));
     let client = cx.client();
     client.command = full_name;
     if needs_auth && !client.is_authenticated && !command.is_first {

@@ -139,7 +139,7 @@ impl Shell {
                 return Err(error);
             }
             let began = Instant::now();
-            self.clients.counts.sample(began);
+            self.clients.counts.sample(self.context.started.now());
             if self.accept_at.is_some_and(|at| at <= Instant::now()) {
                 self.accept_at = None;
                 (0..self.listeners.len()).for_each(|index| self.accept(index));

@@ -20,7 +20,7 @@ const NO_FILE: CommandError = CommandError::text(
      configuration.",
 );
 
-fn error(parts: &[&[u8]]) -> CommandError {
+fn joined(parts: &[&[u8]]) -> CommandError {
     CommandError::Bytes(parts.concat())
 }
 
@@ -35,8 +35,7 @@ pub(super) fn setuser(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let users = with_user(&cx.data.published().users, args, terms)?;
     put_in_force(cx, users);
     share(cx, [Subject::User(args.at(2).to_vec())]);
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 pub(super) fn deluser(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -57,10 +56,10 @@ pub(crate) fn with_user(users: &Users, args: Args<'_>, terms: Terms<'_>) -> Resu
         return Err(CommandError::text("ERR Usernames can't contain spaces or null characters"));
     }
     let rules = quorate_acl::merge(words)
-        .map_err(|begun| error(&[b"ERR Unmatched parenthesis in acl selector starting at '", words[begun], b"'."]))?;
+        .map_err(|begun| joined(&[b"ERR Unmatched parenthesis in acl selector starting at '", words[begun], b"'."]))?;
     let user = users.get(name).map_or_else(|| User::new(name, terms), |user| User::clone(user));
     let user = user.with(&rules, terms).map_err(|(rule, why)| {
-        error(&[b"ERR Error in ACL SETUSER modifier '", rule, b"': ", why.to_string().as_bytes()])
+        joined(&[b"ERR Error in ACL SETUSER modifier '", rule, b"': ", why.to_string().as_bytes()])
     })?;
     let mut users = users.clone();
     users.insert(user);
@@ -91,8 +90,7 @@ pub(super) fn load(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         // The other nodes read their own files first. They get these users a moment later.
         server.shared.record(server, changed.into_iter().map(Subject::User));
     }
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 pub(super) fn save(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
@@ -100,8 +98,7 @@ pub(super) fn save(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let users = Arc::clone(&cx.data.published().users);
     write_file(&config, &users)?;
     cx.server().shared.on_new_sources();
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 /// Reads the users from the ACL file, for ACL LOAD.
@@ -111,7 +108,7 @@ pub(crate) fn read_file(config: &Config, terms: Terms<'_>) -> Result<Users, Comm
     }
     users::load(config, terms).map_err(|why| {
         log::warning(&why);
-        error(&[b"ERR ", why.as_bytes()])
+        joined(&[b"ERR ", why.as_bytes()])
     })
 }
 

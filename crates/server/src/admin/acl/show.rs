@@ -1,9 +1,10 @@
 //! ACL LIST, GETUSER, USERS, WHOAMI, DRYRUN and LOG: the commands that show users and their rights.
 
-use quorate_acl::{CommandId, Denied, Entry, Log, Selector, User, Users};
+use quorate_acl::{CommandId, Denied, Entry, Log, Selector, User};
 use quorate_commands::{Args, CommandError, Outcome};
 use quorate_resp::ReplyWriter;
 
+use crate::admin::reply::Compound;
 use crate::data::request::call::Cx;
 use crate::data::request::dispatch::{bad_subcommand, resolve};
 use crate::data::request::guard;
@@ -24,15 +25,11 @@ pub(super) fn whoami(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 }
 
 pub(super) fn users(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let users = cx.data.published().users.clone();
-    write_names(&mut cx.reply(), &users);
-    Ok(())
+    cx.strings(&Vec::from_iter(cx.data.published().users.iter().map(|user| user.name())))
 }
 
 pub(super) fn list(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let users = cx.data.published().users.clone();
-    write_lines(&mut cx.reply(), &users);
-    Ok(())
+    cx.strings(&Vec::from_iter(cx.data.published().users.lines()))
 }
 
 pub(super) fn getuser(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -41,40 +38,18 @@ pub(super) fn getuser(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Writes the reply of ACL USERS.
-pub(crate) fn write_names(reply: &mut ReplyWriter<'_>, users: &Users) {
-    reply.array(users.len());
-    for user in users.iter() {
-        reply.bulk(user.name());
-    }
-}
-
-/// Writes the reply of ACL LIST.
-pub(crate) fn write_lines(reply: &mut ReplyWriter<'_>, users: &Users) {
-    reply.array(users.len());
-    for line in users.lines() {
-        reply.bulk(&line);
-    }
-}
-
 /// Writes the reply of ACL GETUSER.
 pub(crate) fn write_user(reply: &mut ReplyWriter<'_>, user: Option<&User>) {
     let Some(user) = user else { return reply.null() };
     reply.map(6);
-    reply.bulk(b"flags");
     let flags = user.flags();
-    reply.set(flags.len());
+    reply.field("flags").set(flags.len());
     for flag in flags {
         reply.bulk(flag.as_bytes());
     }
-    reply.bulk(b"passwords");
-    reply.array(user.passwords().len());
-    for digest in user.passwords() {
-        reply.bulk(digest.to_string().as_bytes());
-    }
+    reply.field("passwords").strings(&Vec::from_iter(user.passwords().iter().map(ToString::to_string)));
     describe(reply, user.root());
-    reply.bulk(b"selectors");
-    reply.array(user.other_selectors().len());
+    reply.field("selectors").array(user.other_selectors().len());
     for selector in user.other_selectors() {
         reply.map(3);
         describe(reply, selector);
@@ -83,40 +58,41 @@ pub(crate) fn write_user(reply: &mut ReplyWriter<'_>, user: Option<&User>) {
 
 /// Writes the three fields of a selector.
 fn describe(reply: &mut ReplyWriter<'_>, selector: &Selector) {
-    let fields = [
-        ("commands", selector.command_rules()),
-        ("keys", selector.key_rules()),
-        ("channels", selector.channel_rules()),
-    ];
-    for (name, rules) in fields {
-        reply.bulk(name.as_bytes());
-        reply.bulk(&rules);
-    }
+    reply.field("commands").bulk(&selector.command_rules());
+    reply.field("keys").bulk(&selector.key_rules());
+    reply.field("channels").bulk(&selector.channel_rules());
 }
 
 pub(super) fn dryrun(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let Some(user) = cx.data.published().users.get(args.at(2)).cloned() else {
-        let text = [b"ERR User '", args.at(2), b"' not found"].concat();
-        return Err(CommandError::Bytes(text));
-    };
+    let user = cx.data.published().users.get(args.at(2)).cloned().ok_or_else(|| not_found("User", args.at(2)))?;
     let words = Args::new(args.from(3));
     let command = resolve(words).map_err(|error| match error {
         CommandError::Arity(name) => CommandError::Arity(name),
-        _ => CommandError::Bytes([b"ERR Command '", words.at(0), b"' not found"].concat()),
+        _ => not_found("Command", words.at(0)),
     })?;
-    let denied = guard::check(&user, command, words).err();
-    let mut reply = cx.reply();
-    let Some(denied) = denied else {
-        reply.ok();
-        return Ok(());
-    };
+    let name = table().catalog().name(CommandId(command.index));
+    write_verdict(&mut cx.reply(), &user, name, words, guard::check(&user, command, words).err());
+    Ok(())
+}
+
+pub(crate) fn not_found(kind: &str, name: &[u8]) -> CommandError {
+    CommandError::Bytes([format!("ERR {kind} '").as_bytes(), name, b"' not found"].concat())
+}
+
+/// Writes the reply of ACL DRYRUN for the request `words`. `name` is that of its command in ACL rules.
+pub(crate) fn write_verdict(
+    reply: &mut ReplyWriter<'_>,
+    user: &User,
+    name: &str,
+    words: Args<'_>,
+    denied: Option<Denied>,
+) {
+    let Some(denied) = denied else { return reply.ok() };
     let object = match denied {
         Denied::Command => None,
-        Denied::Key(index) | Denied::Channel(index) => Some(words.at(index)),
+        Denied::Key(index) | Denied::Channel(index) => words.get(index),
     };
-    let name = table().catalog().name(CommandId(command.index));
     reply.bulk(&guard::sentence(denied, user.name(), name, object));
-    Ok(())
 }
 
 pub(super) fn log(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -146,28 +122,16 @@ pub(crate) fn answer_log(reply: &mut ReplyWriter<'_>, log: &mut Log, args: Args<
 }
 
 fn write_entry(reply: &mut ReplyWriter<'_>, entry: &Entry) {
-    reply.map(10);
-    reply.bulk(b"count");
-    reply.int(entry.count as i64);
-    let fields: [(&str, &[u8]); 4] = [
-        ("reason", entry.reason.name().as_bytes()),
-        ("context", entry.context.name().as_bytes()),
-        ("object", &entry.object),
-        ("username", &entry.user),
-    ];
-    for (name, value) in fields {
-        reply.bulk(name.as_bytes());
-        reply.bulk(value);
-    }
-    reply.bulk(b"age-seconds");
     let age = u64::try_from(unix_now().0).unwrap_or(0).saturating_sub(entry.updated);
-    reply.double_text(format!("{}.{:03}", age / 1000, age % 1000).as_bytes());
-    reply.bulk(b"client-info");
-    reply.bulk(entry.client.as_bytes());
-    let numbers =
-        [("entry-id", entry.id), ("timestamp-created", entry.created), ("timestamp-last-updated", entry.updated)];
-    for (name, value) in numbers {
-        reply.bulk(name.as_bytes());
-        reply.int(value as i64);
-    }
+    reply.map(10);
+    reply.field("count").int(entry.count as i64);
+    reply.field("reason").bulk(entry.reason.name().as_bytes());
+    reply.field("context").bulk(entry.context.name().as_bytes());
+    reply.field("object").bulk(&entry.object);
+    reply.field("username").bulk(&entry.user);
+    reply.field("age-seconds").double_text(format!("{}.{:03}", age / 1000, age % 1000).as_bytes());
+    reply.field("client-info").bulk(entry.client.as_bytes());
+    reply.field("entry-id").int(entry.id as i64);
+    reply.field("timestamp-created").int(entry.created as i64);
+    reply.field("timestamp-last-updated").int(entry.updated as i64);
 }

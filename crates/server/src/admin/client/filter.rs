@@ -7,6 +7,7 @@ use quorate_keyspace::Db;
 use quorate_stdx::Now;
 use quorate_values::parse_i64;
 
+use crate::admin::reply::error;
 use crate::data::clients::client::{Client, Kind, Peer, Session};
 use crate::data::clients::client_list::describe;
 use crate::data::state::Data;
@@ -224,10 +225,6 @@ fn yes_or_no(value: &[u8]) -> Result<bool, CommandError> {
         b"no" => Ok(false),
         _ => Err(CommandError::Syntax),
     }
-}
-
-fn error(text: impl std::fmt::Display) -> CommandError {
-    CommandError::Bytes(format!("ERR {text}").into_bytes())
 }
 
 fn seconds(value: &[u8], name: &str) -> Result<u64, CommandError> {

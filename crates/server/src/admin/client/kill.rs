@@ -41,8 +41,7 @@ pub(super) fn list(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         text.push('\n');
     };
     cx.with_output_in_place(|cx| each(cx, &filter, &mut describe));
-    cx.reply().verbatim(b"txt", text.as_bytes());
-    Ok(())
+    cx.text(text)
 }
 
 pub(super) fn kill(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -52,13 +51,10 @@ pub(super) fn kill(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         false => Filter::parse(cx.data, args, 2, &INVALID_ID)?,
     };
     let killed = end(cx, &filter, filter.skips_me.unwrap_or(!old_form));
-    if !old_form {
-        cx.reply().count(killed);
-    } else if killed > 0 {
-        cx.reply().ok();
-    } else {
-        return Err(CommandError::text("ERR No such client"));
+    if old_form {
+        return if killed > 0 { cx.ok() } else { Err(CommandError::text("ERR No such client")) };
     }
+    cx.reply().count(killed);
     Ok(())
 }
 

@@ -22,6 +22,5 @@ pub(super) fn maint_notifications(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcom
         return Err(CommandError::text("ERR Maintenance notifications need RESP3: send HELLO 3 first"));
     }
     cx.data.maintenance.listen(&mut cx.session, on.then_some(endpoint));
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }

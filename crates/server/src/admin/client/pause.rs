@@ -26,17 +26,13 @@ pub(super) fn pause(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let until = unix_now().0.checked_add(millis).ok_or(CommandError::text("ERR timeout is out of range"))?;
     cx.data.publish(|published| published.pause = Some(Pause { until: UnixMs(until), all }));
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 pub(super) fn unpause(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     cx.data.publish(|published| published.pause = None);
-    for worker in 0..cx.data.workers.get().map_or(0, Vec::len) {
-        cx.data.mail(worker, Mail::Resume);
-    }
-    cx.reply().ok();
-    Ok(())
+    cx.data.mail_all(|| Mail::Resume);
+    cx.ok()
 }
 
 pub(super) fn unblock(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {

@@ -2,6 +2,7 @@
 
 use quorate_commands::{Args, CommandError, Outcome};
 
+use crate::admin::reply::Compound;
 use crate::data::clients::client::ClientId;
 use crate::data::push::prefixes::Prefixes;
 use crate::data::push::tracking::{Mode, Tracking, end, redirect};
@@ -118,8 +119,7 @@ pub(super) fn tracking(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let options = Options::parse(cx, args)?;
     if !super::on_or_off(args, 2)? {
         end(cx.data, &mut cx.session);
-        cx.reply().ok();
-        return Ok(());
+        return cx.ok();
     }
     let before = cx.session.tracking.as_deref();
     let mode = options.mode(before)?;
@@ -141,8 +141,7 @@ pub(super) fn tracking(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let (redirect, noloop) = (options.redirect, options.noloop);
     let queue = cx.data.trackers.begin(cx.client.id, cx.client.worker, &added);
     cx.session.tracking = Some(Box::new(Tracking { mode, redirect, broken: false, noloop, caching, prefixes, queue }));
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 pub(super) fn caching(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -165,8 +164,7 @@ pub(super) fn caching(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         }
         _ => return Err(CommandError::Syntax),
     }
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 pub(super) fn getredir(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
@@ -195,14 +193,10 @@ pub(super) fn trackinginfo(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let id = redirect(tracking);
     let mut reply = cx.reply();
     reply.map(3);
-    reply.bulk(b"flags");
-    reply.set(flags.len());
+    reply.field("flags").set(flags.len());
     flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
-    reply.bulk(b"redirect");
-    reply.int(id);
-    reply.bulk(b"prefixes");
-    reply.array(prefixes.len());
-    prefixes.iter().for_each(|prefix| reply.bulk(prefix));
+    reply.field("redirect").int(id);
+    reply.field("prefixes").strings(&prefixes);
     Ok(())
 }
 

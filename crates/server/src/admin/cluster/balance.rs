@@ -1,11 +1,11 @@
 //! The automatic balance: CLUSTER BALANCE shows it, CLUSTER SETBALANCE limits it, and CLUSTER LEAVE announces that this
 //! node will leave.
 
-use quorate_cluster::{Answer, BalanceView, ChangeKind, Order, Steering};
+use quorate_cluster::{BalanceView, ChangeKind, Order, Steering};
 use quorate_commands::{Args, CommandError, Outcome};
-use quorate_resp::ReplyWriter;
 
 use super::{error, node};
+use crate::admin::reply::Compound;
 use crate::data::request::call::Cx;
 
 /// Longest pause with an end, in seconds: about a hundred years.
@@ -17,33 +17,19 @@ pub(super) fn show(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let BalanceView { state, coordinator, paused_until, forbidden, departure, change, plan, lacks } = view;
     let mut reply = cx.reply();
     reply.map(8);
-    let mut text = |name: &str, value: &str| {
-        reply.bulk(name.as_bytes());
-        reply.bulk(value.as_bytes());
-    };
-    text("state", state);
-    text("coordinator", &coordinator.map(|id| id.to_string()).unwrap_or_default());
-    text("departure", departure);
-    text("change", &change.unwrap_or_default());
-    reply.bulk(b"paused-until");
-    reply.int(paused_until);
-    list(&mut reply, "forbidden", &forbidden);
-    list(&mut reply, "plan", &plan);
-    list(&mut reply, "lacks", &lacks);
+    reply.field("state").bulk(state.as_bytes());
+    reply.field("coordinator").bulk(coordinator.map(|id| id.to_string()).unwrap_or_default().as_bytes());
+    reply.field("departure").bulk(departure.as_bytes());
+    reply.field("change").bulk(change.unwrap_or_default().as_bytes());
+    reply.field("paused-until").int(paused_until);
+    reply.field("forbidden").strings(&forbidden);
+    reply.field("plan").strings(&plan);
+    reply.field("lacks").strings(&lacks);
     Ok(())
 }
 
-fn list(reply: &mut ReplyWriter<'_>, name: &str, items: &[impl AsRef<str>]) {
-    reply.bulk(name.as_bytes());
-    reply.array(items.len());
-    items.iter().for_each(|item| reply.bulk(item.as_ref().as_bytes()));
-}
-
-fn steer(cx: &Cx<'_, '_>, order: Steering) -> Result<(), CommandError> {
-    match node(cx.server())?.order_later(cx.server(), Order::Steer(order)) {
-        Answer::Refused(why) => Err(error(why)),
-        Answer::Ok | Answer::Word(_) | Answer::Outdated(_) => Ok(()),
-    }
+fn steer(cx: &Cx<'_, '_>, order: Steering) -> Outcome {
+    super::order::give_later(cx, Order::Steer(order))
 }
 
 /// SETBALANCE PAUSE [seconds], RESUME, FORBID kind [kind ...] or ALLOW kind [kind ...]
@@ -71,8 +57,7 @@ pub(super) fn set(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     } else {
         return Err(CommandError::Syntax);
     }
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 /// LEAVE [CANCEL]
@@ -83,6 +68,5 @@ pub(super) fn leave(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         _ => return Err(CommandError::Syntax),
     };
     steer(cx, Steering::Leave(leaves))?;
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }

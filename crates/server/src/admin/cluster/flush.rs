@@ -5,7 +5,7 @@ use quorate_cluster::Slots;
 use quorate_commands::{Args, Arity, Class, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
 use quorate_keyspace::{Db, Slot};
 
-use super::{error, node, slot};
+use super::{error, node, range, slot};
 use crate::data::request::call::Cx;
 use crate::data::request::dispatch::bad_subcommand;
 
@@ -38,10 +38,7 @@ pub(super) fn trim_slots(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let mut slots = Slots::none();
     for at in (3..args.len()).step_by(2) {
-        let (first, last) = (slot(args, at)?, slot(args, at + 1)?);
-        if first > last {
-            return Err(error(format!("start slot number {first} is greater than end slot number {last}")));
-        }
+        let (first, last) = range(args, at)?;
         slots = slots.and(&Slots::of_range(first, last));
     }
     // Our primary knows better than our map, which may be older than its stream.
@@ -51,8 +48,7 @@ pub(super) fn trim_slots(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(error(format!("the slot {slot} is served by this node")));
     }
     slots.iter().filter_map(|slot| Slot::new(slot.into())).for_each(|slot| remove_keys(cx, slot, databases(cx), true));
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 /// FLUSHSLOT slot [ASYNC | SYNC]
@@ -72,8 +68,7 @@ pub(super) fn flush_slot(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         _ => return Err(CommandError::Syntax),
     };
     remove_keys(cx, slot, databases(cx), lazily);
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn databases(cx: &Cx<'_, '_>) -> impl Iterator<Item = Db> + use<> {

@@ -6,7 +6,7 @@ use quorate_commands::{Args, CommandError, Outcome};
 use quorate_keyspace::Slot;
 
 use super::{error, node, order::give, slot};
-use crate::control::cluster::import;
+use crate::admin::reply::Compound;
 use crate::data::clients::client::{Kind, ReplyMode};
 use crate::data::request::call::Cx;
 
@@ -72,35 +72,19 @@ pub(super) fn list(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     for view in views {
         let ranges = view.slots.ranges().iter().map(|(first, last)| format!("{first}-{last}")).collect::<Vec<_>>();
         reply.map(12);
-        let mut text = |name: &str, value: &[u8]| {
-            reply.bulk(name.as_bytes());
-            reply.bulk(value);
-        };
-        text("name", &view.id.digits());
-        text("operation", if view.exports { b"EXPORT" } else { b"IMPORT" });
-        text("slot_ranges", ranges.join(" ").as_bytes());
-        text("target_node", &view.target.digits());
-        text("source_node", &view.source.digits());
-        let mut number = |name: &str, value: i64| {
-            reply.bulk(name.as_bytes());
-            reply.int(value);
-        };
-        number("create_time", view.created.seconds());
-        number("last_update_time", view.updated.seconds());
-        number("last_ack_time", view.heard.seconds());
-        let mut text = |name: &str, value: &[u8]| {
-            reply.bulk(name.as_bytes());
-            reply.bulk(value);
-        };
-        text("state", view.state.as_bytes());
-        text("message", view.message.as_bytes());
-        let mut number = |name: &str, value: i64| {
-            reply.bulk(name.as_bytes());
-            reply.int(value);
-        };
+        reply.field("name").bulk(&view.id.digits());
+        reply.field("operation").bulk(if view.exports { b"EXPORT" } else { b"IMPORT" });
+        reply.field("slot_ranges").bulk(ranges.join(" ").as_bytes());
+        reply.field("target_node").bulk(&view.target.digits());
+        reply.field("source_node").bulk(&view.source.digits());
+        reply.field("create_time").int(view.created.seconds());
+        reply.field("last_update_time").int(view.updated.seconds());
+        reply.field("last_ack_time").int(view.heard.seconds());
+        reply.field("state").bulk(view.state.as_bytes());
+        reply.field("message").bulk(view.message.as_bytes());
         // There is no fork, so nothing is copied on write.
-        number("cow_size", 0);
-        number("remaining_repl_size", i64::try_from(view.behind).unwrap_or(i64::MAX));
+        reply.field("cow_size").int(0);
+        reply.field("remaining_repl_size").int(i64::try_from(view.behind).unwrap_or(i64::MAX));
     }
     Ok(())
 }
@@ -113,20 +97,18 @@ pub(super) fn needs_exclusive(args: Args<'_>) -> bool {
 /// SYNCSLOTS ESTABLISH|VERDICT name source SLOTSRANGE ..., MARK, TAKE name epoch
 pub(super) fn sync(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     node(cx.server())?;
-    if let Some(outcome) = import::sync(cx, args) {
+    if let Some(outcome) = super::valkey::sync(cx, args) {
         return outcome;
     }
     // Redis tells its replicas the state of its own migrations. Ours need only the keys.
     if args.is(2, "conf") && cx.origin == quorate_commands::Origin::Replication {
-        cx.reply().ok();
-        return Ok(());
+        return cx.ok();
     }
     if args.is(2, "mark") && args.len() == 3 {
         if cx.session.import.is_none() {
             return Err(error("There is no such migration"));
         }
-        cx.reply().ok();
-        return Ok(());
+        return cx.ok();
     }
     let id = || args.get(3).and_then(TransferId::parse).ok_or(CommandError::Syntax);
     if args.is(2, "take") && args.len() == 5 {
@@ -150,7 +132,7 @@ pub(super) fn sync(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// Accepts an offer of slots. From now on this connection may write to them, and only its SYNCSLOTS requests get
 /// replies.
-fn establish(cx: &mut Cx<'_, '_>, id: TransferId, from: NodeId, slots: Slots) -> Outcome {
+pub(super) fn establish(cx: &mut Cx<'_, '_>, id: TransferId, from: NodeId, slots: Slots) -> Outcome {
     if cx.session.kind != Kind::Normal {
         return Err(error("This connection serves another purpose"));
     }

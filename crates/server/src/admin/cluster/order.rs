@@ -4,7 +4,7 @@ use quorate_cluster::{Address, Answer, NodeId, Order, SlotOrder, Slots};
 use quorate_commands::{Args, CommandError, Outcome};
 use quorate_keyspace::Slot;
 
-use super::{error, node, slot};
+use super::{error, node, range, slot};
 use crate::control::cluster;
 use crate::data::request::call::Cx;
 
@@ -21,6 +21,14 @@ pub(super) fn give(cx: &mut Cx<'_, '_>, order: Order) -> Outcome {
     Ok(())
 }
 
+/// Gives an order whose effect on clients may come later, and writes no reply.
+pub(super) fn give_later(cx: &Cx<'_, '_>, order: Order) -> Outcome {
+    match node(cx.server())?.order_later(cx.server(), order) {
+        Answer::Refused(why) => Err(error(why)),
+        Answer::Ok | Answer::Word(_) | Answer::Outdated(_) => Ok(()),
+    }
+}
+
 /// REJOIN in a cluster, where a replica knows its primary.
 pub(crate) fn rejoin(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if args.len() > 1 {
@@ -30,7 +38,7 @@ pub(crate) fn rejoin(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 /// Parses a node's ID. `otherwise` is the beginning of the error.
-fn named(args: Args<'_>, index: usize, otherwise: &str) -> Result<NodeId, CommandError> {
+pub(super) fn named(args: Args<'_>, index: usize, otherwise: &str) -> Result<NodeId, CommandError> {
     let name = args.at(index);
     NodeId::parse(name).ok_or_else(|| error(format!("{otherwise} {}", String::from_utf8_lossy(name))))
 }
@@ -49,10 +57,7 @@ pub(super) fn add_slots(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             return Err(CommandError::Arity(cx.command.full_name.clone()));
         }
         for index in (2..args.len()).step_by(2) {
-            let (first, last) = (slot(args, index)?, slot(args, index + 1)?);
-            if first > last {
-                return Err(error(format!("start slot number {first} is greater than end slot number {last}")));
-            }
+            let (first, last) = range(args, index)?;
             (first..=last).try_for_each(&mut add)?;
         }
     } else {

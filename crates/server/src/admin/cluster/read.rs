@@ -10,6 +10,7 @@ use quorate_keyspace::Slot;
 use quorate_resp::ReplyWriter;
 
 use super::{error, node};
+use crate::admin::reply::Compound;
 use crate::control::cluster::state::Node;
 use crate::control::server::Server;
 use crate::data::clients::client::{Peer, Session};
@@ -61,12 +62,7 @@ pub(super) fn get_keys(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     note_keys_shown(cx);
     let db = cx.session.db;
     let keys = cx.view(std::iter::empty()).keys_in(db, slot, most);
-    let mut reply = cx.reply();
-    reply.array(keys.len());
-    for key in keys {
-        reply.bulk(&key);
-    }
-    Ok(())
+    cx.strings(&keys)
 }
 
 pub(super) fn count_failure_reports(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -82,8 +78,7 @@ pub(super) fn nodes(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let lines = node(cx.server())?.look(|machine| machine.lines());
     let reach = reach(&*routing(cx.server())?, &cx.session);
     let text: String = lines.iter().map(|line| line.to_line_for(reach) + "\n").collect();
-    cx.reply().verbatim(b"txt", text.as_bytes());
-    Ok(())
+    cx.text(text)
 }
 
 pub(super) fn replicas(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -97,18 +92,12 @@ pub(super) fn replicas(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let reach = reach(&*routing(cx.server())?, &cx.session);
     let replicas = lines.iter().filter(|line| line.primary == Some(primary.id));
     let replicas: Vec<String> = replicas.map(|line| line.to_line_for(reach)).collect();
-    let mut reply = cx.reply();
-    reply.array(replicas.len());
-    for line in replicas {
-        reply.bulk(line.as_bytes());
-    }
-    Ok(())
+    cx.strings(&replicas)
 }
 
 pub(super) fn info(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let text = info_of(cx.server(), node(cx.server())?);
-    cx.reply().verbatim(b"txt", text.as_bytes());
-    Ok(())
+    cx.text(text)
 }
 
 /// The text of CLUSTER INFO.
@@ -164,18 +153,12 @@ pub(super) fn links(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     for link in links {
         let waits = waiting.get(&link.link).copied().unwrap_or_default();
         reply.map(6);
-        reply.bulk(b"direction");
-        reply.bulk(if matches!(link.link, LinkId::To(_)) { b"to" } else { b"from" });
-        reply.bulk(b"node");
-        reply.bulk(&link.node.digits());
-        reply.bulk(b"create-time");
-        reply.int(link.since);
-        reply.bulk(b"events");
-        reply.bulk(if waits.used > 0 { b"rw" } else { b"r" });
-        reply.bulk(b"send-buffer-allocated");
-        reply.count(waits.allocated);
-        reply.bulk(b"send-buffer-used");
-        reply.count(waits.used);
+        reply.field("direction").bulk(if matches!(link.link, LinkId::To(_)) { b"to" } else { b"from" });
+        reply.field("node").bulk(&link.node.digits());
+        reply.field("create-time").int(link.since);
+        reply.field("events").bulk(if waits.used > 0 { b"rw" } else { b"r" });
+        reply.field("send-buffer-allocated").count(waits.allocated);
+        reply.field("send-buffer-used").count(waits.used);
     }
     Ok(())
 }
@@ -240,17 +223,16 @@ fn write_place(reply: &mut ReplyWriter<'_>, routing: &Routing, view: &View, reac
     let port = view.client.port_or(view.address.port_for(reach.otherwise), reach.uses_tls);
     reply.count(usize::from(port));
     reply.bulk(&view.id.digits());
-    let mut more: Vec<(&[u8], &str)> = Vec::new();
+    let mut more = Vec::new();
     if kind != EndpointKind::Ip {
-        more.push((b"ip", ip));
+        more.push(("ip", ip));
     }
     if kind != EndpointKind::Hostname && !view.hostname.is_empty() {
-        more.push((b"hostname", &view.hostname));
+        more.push(("hostname", &view.hostname));
     }
     reply.map(more.len());
     for (name, value) in more {
-        reply.bulk(name);
-        reply.bulk(value.as_bytes());
+        reply.field(name).bulk(value.as_bytes());
     }
 }
 
@@ -269,8 +251,7 @@ pub(super) fn shards(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
             reply.count(usize::from(first));
             reply.count(usize::from(last));
         }
-        reply.bulk(b"nodes");
-        reply.array(nodes.len());
+        reply.field("nodes").array(nodes.len());
         for view in &nodes {
             write_member(&mut reply, &routing, view, reach);
         }
@@ -298,23 +279,16 @@ fn write_member(reply: &mut ReplyWriter<'_>, routing: &Routing, view: &View, rea
     }
     let (port, tls_port) = routing.ports(&view.address);
     let (port, tls_port) = (view.client.port_or(port, false), view.client.port_or(tls_port, true));
-    let ports = [(b"port".as_slice(), port), (b"tls-port".as_slice(), tls_port)];
-    let ports = ports.into_iter().filter(|(_, port)| *port > 0);
+    let ports = [("port", port), ("tls-port", tls_port)].into_iter().filter(|(_, port)| *port > 0);
     reply.map(texts.len() + 4 + ports.clone().count());
-    reply.bulk(b"id");
-    reply.bulk(&view.id.digits());
+    reply.field("id").bulk(&view.id.digits());
     for (name, port) in ports {
-        reply.bulk(name);
-        reply.count(usize::from(port));
+        reply.field(name).count(usize::from(port));
     }
     for (name, value) in texts {
-        reply.bulk(name.as_bytes());
-        reply.bulk(value.as_bytes());
+        reply.field(name).bulk(value.as_bytes());
     }
-    reply.bulk(b"role");
-    reply.bulk(if view.is_replica { b"replica" } else { b"master" });
-    reply.bulk(b"replication-offset");
-    reply.int(view.offset as i64);
-    reply.bulk(b"health");
-    reply.bulk(health.as_bytes());
+    reply.field("role").bulk(if view.is_replica { b"replica" } else { b"master" });
+    reply.field("replication-offset").int(view.offset as i64);
+    reply.field("health").bulk(health.as_bytes());
 }

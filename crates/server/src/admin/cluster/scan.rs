@@ -11,6 +11,7 @@ use quorate_keyspace::{Expiry, SLOTS, Slot, SlotSet, place_in_walk};
 use quorate_values::{Case, glob_matches, parse_u64};
 
 use super::{error, node, slot};
+use crate::admin::reply::Compound;
 use crate::data::request::call::Cx;
 
 /// CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]
@@ -155,8 +156,7 @@ pub(super) fn cluster_scan(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut reply = cx.reply();
     reply.array(2);
     reply.bulk(next.map_or_else(|| "0".to_owned(), Cursor::text).as_bytes());
-    reply.array(keys.len());
-    keys.iter().for_each(|key| reply.bulk(key));
+    reply.strings(&keys);
     Ok(())
 }
 

@@ -5,6 +5,7 @@ use quorate_commands::{Args, CommandError, Outcome};
 use quorate_keyspace::Slot;
 
 use super::{error, node, slot};
+use crate::admin::reply::Compound;
 use crate::data::request::call::Cx;
 
 /// The names of the metrics. Only the first is always available.
@@ -35,8 +36,7 @@ pub(super) fn slot_stats(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         reply.count(usize::from(slot));
         reply.map(kept);
         for (metric, count) in METRICS.iter().zip(counts).take(kept) {
-            reply.bulk(metric.as_bytes());
-            reply.int(i64::try_from(count).unwrap_or(i64::MAX));
+            reply.field(metric).int(i64::try_from(count).unwrap_or(i64::MAX));
         }
     }
     Ok(())

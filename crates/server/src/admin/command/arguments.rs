@@ -5,6 +5,8 @@ use std::sync::OnceLock;
 
 use quorate_resp::ReplyWriter;
 
+use crate::admin::reply::Compound;
+
 /// An argument, or a group of arguments.
 #[derive(Debug, Default, PartialEq)]
 struct Argument {
@@ -154,24 +156,19 @@ impl Argument {
         for (name, word) in
             [("name", self.name), ("type", self.kind)].into_iter().chain(shown.map(|text| ("display_text", text)))
         {
-            reply.bulk(name.as_bytes());
-            reply.bulk(word.as_bytes());
+            reply.field(name).bulk(word.as_bytes());
         }
         if let Some(key) = self.key {
-            reply.bulk(b"key_spec_index");
-            reply.int(key);
+            reply.field("key_spec_index").int(key);
         }
         for (name, word) in known() {
-            reply.bulk(name.as_bytes());
-            reply.bulk(word.as_bytes());
+            reply.field(name).bulk(word.as_bytes());
         }
         if !self.flags.is_empty() {
-            reply.bulk(b"flags");
-            super::describe::words(reply, &self.flags);
+            super::describe::words(reply.field("flags"), &self.flags);
         }
         if !self.parts.is_empty() {
-            reply.bulk(b"arguments");
-            reply.array(self.parts.len());
+            reply.field("arguments").array(self.parts.len());
             self.parts.iter().for_each(|part| part.write(reply));
         }
     }

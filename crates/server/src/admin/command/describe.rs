@@ -4,6 +4,7 @@ use quorate_commands::{Access, Flags, Keys, Spec, Special, categories};
 use quorate_resp::{Protocol, ReplyWriter};
 
 use super::arguments;
+use crate::admin::reply::Compound;
 use crate::data::request::route;
 use crate::data::request::table::Command;
 
@@ -147,15 +148,12 @@ fn legacy_range(specifications: &[(Place, Access)]) -> (i64, i64, i64) {
 
 fn key_specification(reply: &mut ReplyWriter<'_>, place: &Place, access: Access) {
     reply.map(3);
-    reply.bulk(b"flags");
-    words(reply, access.flags());
+    words(reply.field("flags"), access.flags());
     let keys = match *place {
         Place::Of(keys) => keys,
         Place::Behind(word) => {
-            reply.bulk(b"begin_search");
-            search_word(reply, word, -2);
-            reply.bulk(b"find_keys");
-            return search(reply, "range", &[("lastkey", -1), ("keystep", 1), ("limit", 0)]);
+            search_word(reply.field("begin_search"), word, -2);
+            return search(reply.field("find_keys"), "range", &[("lastkey", -1), ("keystep", 1), ("limit", 0)]);
         }
     };
     reply.bulk(b"begin_search");
@@ -187,25 +185,18 @@ fn key_specification(reply: &mut ReplyWriter<'_>, place: &Place, access: Access)
 /// it is negative.
 fn search_word(reply: &mut ReplyWriter<'_>, word: &str, from: i64) {
     reply.map(2);
-    reply.bulk(b"type");
-    reply.bulk(b"keyword");
-    reply.bulk(b"spec");
-    reply.map(2);
-    reply.bulk(b"keyword");
-    reply.bulk(word.as_bytes());
-    reply.bulk(b"startfrom");
-    reply.int(from);
+    reply.field("type").bulk(b"keyword");
+    reply.field("spec").map(2);
+    reply.field("keyword").bulk(word.as_bytes());
+    reply.field("startfrom").int(from);
 }
 
 fn search(reply: &mut ReplyWriter<'_>, kind: &str, numbers: &[(&str, i64)]) {
     reply.map(2);
-    reply.bulk(b"type");
-    reply.bulk(kind.as_bytes());
-    reply.bulk(b"spec");
-    reply.map(numbers.len());
+    reply.field("type").bulk(kind.as_bytes());
+    reply.field("spec").map(numbers.len());
     for (name, number) in numbers {
-        reply.bulk(name.as_bytes());
-        reply.int(*number);
+        reply.field(name).int(*number);
     }
 }
 
@@ -228,8 +219,7 @@ pub(crate) fn documentation(reply: &mut ReplyWriter<'_>, name: &str, spec: &Spec
     let of_deprecated = if spec.deprecated.is_some() { 2 } else { 0 };
     reply.map(fields.len() + of_deprecated + more.into_iter().filter(|more| *more).count());
     for (name, value) in fields {
-        reply.bulk(name.as_bytes());
-        reply.bulk(value.as_bytes());
+        reply.field(name).bulk(value.as_bytes());
     }
     if more[0] {
         reply.bulk(b"doc_flags");
@@ -239,17 +229,14 @@ pub(crate) fn documentation(reply: &mut ReplyWriter<'_>, name: &str, spec: &Spec
     }
     if let Some((since, other)) = spec.deprecated {
         for (name, value) in [("deprecated_since", since), ("replaced_by", other)] {
-            reply.bulk(name.as_bytes());
-            reply.bulk(value.as_bytes());
+            reply.field(name).bulk(value.as_bytes());
         }
     }
     if has_arguments {
-        reply.bulk(b"arguments");
-        arguments::write(reply, name);
+        arguments::write(reply.field("arguments"), name);
     }
     if !subcommands.is_empty() {
-        reply.bulk(b"subcommands");
-        reply.map(subcommands.len());
+        reply.field("subcommands").map(subcommands.len());
         for subcommand in subcommands {
             let name = full_name(spec, subcommand);
             reply.bulk(name.as_bytes());

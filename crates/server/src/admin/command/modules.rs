@@ -2,7 +2,6 @@
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 
-use crate::admin::help::reply_help;
 use crate::data::request::call::Cx;
 use crate::data::request::table::ServerRun;
 
@@ -51,15 +50,10 @@ fn unload(_: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    reply_help(
-        cx,
-        "MODULE",
-        &[
-            "LIST",
-            "    List the loaded modules. Modules are not supported, so there are none.",
-            "LOAD <path> [<arg> ...], LOADEX <path> [options ...], UNLOAD <name>",
-            "    Fail.",
-        ],
-    );
-    Ok(())
+    cx.help(&[
+        "LIST",
+        "    List the loaded modules. Modules are not supported, so there are none.",
+        "LOAD <path> [<arg> ...], LOADEX <path> [options ...], UNLOAD <name>",
+        "    Fail.",
+    ])
 }

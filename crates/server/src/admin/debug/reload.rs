@@ -45,8 +45,7 @@ pub(super) fn reload(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let loaded = loaded.map_err(|error| failed(error.to_string()))?;
     server.took_over(&loaded);
     log::warning("DB reloaded by DEBUG RELOAD");
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 /// DEBUG LOADAOF
@@ -57,6 +56,5 @@ pub(super) fn append_only_file(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         return Err(CommandError::text("ERR Error trying to load the AOF files, check server logs."));
     }
     log::warning("Append Only File loaded by DEBUG LOADAOF");
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }

@@ -157,8 +157,7 @@ pub(super) fn table_of_database(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome 
     let db = db.ok_or(CommandError::text("ERR Out of range database"))?;
     let (keys, volatile) = (cx.data.space.len(db), cx.data.space.volatile(db));
     let text = format!("[Dictionary HT]\n{}[Expires HT]\n{}", table_text(keys, None), table_text(volatile, None));
-    cx.reply().verbatim(b"txt", text.as_bytes());
-    Ok(())
+    cx.text(text)
 }
 
 /// DEBUG HTSTATS-KEY key
@@ -177,8 +176,7 @@ pub(super) fn table_of_key(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         }
         Ok(table_text(value.elements(), Some(value.heap_bytes())))
     })?;
-    cx.reply().verbatim(b"txt", text.as_bytes());
-    Ok(())
+    cx.text(text)
 }
 
 /// Describes a hash table. Tables here grow piece by piece, so there is never a second table, and they have no chains.

@@ -3,18 +3,13 @@
 use std::collections::BTreeMap;
 
 use super::{Lines, Subject};
-use crate::data::request::table::{Command, table};
+use crate::admin::command::every;
 use crate::data::stats::CommandStats;
 use crate::data::stats::histogram::Sum;
 
-/// Every command and subcommand that can be run.
-fn all_commands() -> impl Iterator<Item = &'static Command> {
-    table().commands().iter().flat_map(|command| std::iter::once(*command).chain(command.subcommands.iter().copied()))
-}
-
 pub(super) fn commandstats(lines: &mut Lines, subject: &Subject<'_>) {
     lines.section("Commandstats");
-    for command in all_commands() {
+    for command in every() {
         let sum = |pick: fn(&CommandStats) -> i64| subject.sum(|stats| pick(stats.of(command)));
         let (calls, nanos) = (sum(|stats| stats.calls.get()), sum(|stats| stats.nanos.get()));
         let (rejected, failed) = (sum(|stats| stats.rejected.get()), sum(|stats| stats.failed.get()));
@@ -51,7 +46,7 @@ pub(super) fn latencystats(lines: &mut Lines, subject: &Subject<'_>) {
     if !config.latency.tracking {
         return;
     }
-    for command in all_commands() {
+    for command in every() {
         if subject.sum(|stats| stats.of(command).calls.get()) == 0 {
             continue;
         }

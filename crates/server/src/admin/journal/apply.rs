@@ -43,15 +43,13 @@ pub(super) fn apply(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     cx.local.by_slot = false;
     reach(cx, slots, if played.is_ok() { to } else { Some(Position::VOID) });
     played.map_err(|why| CommandError::Bytes(format!("DIVERGED {}", why.trim_end()).into_bytes()))?;
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 pub(super) fn release(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     require_lead(cx, true)?;
     reach(cx, Slots::all(), None);
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 /// FENCE name term
@@ -77,8 +75,7 @@ pub(super) fn functions(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     cx.local.effects.clear();
     log_total(cx.data, cx.local);
     restored.map_err(|why| CommandError::Bytes(why.trim_end().into()))?;
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn each(slots: &Slots) -> impl Iterator<Item = Slot> {

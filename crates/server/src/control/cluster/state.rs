@@ -9,7 +9,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use quorate_cluster::packet::Published;
-use quorate_cluster::{Answer, Cluster, Input, LinkId, NodesConf, Order, Output, SlotStates, TransferId};
+use quorate_cluster::{Answer, Cluster, Input, LinkId, NodesConf, Order, Output, TransferId};
 use quorate_keyspace::{HoldReason, WriteFence};
 use quorate_node::cluster::ClusterPart;
 use quorate_stdx::{Mono, Now};
@@ -113,16 +113,6 @@ impl Node {
     pub fn publish(&self, data: &Data, sharded: bool, channel: &[u8], message: &[u8]) {
         let published = Published { sharded, channel: channel.to_vec(), message: message.to_vec() };
         self.submit(data, Input::Publish(published));
-    }
-
-    /// Gives the machine the slot states that our primary's stream has brought.
-    pub fn note_slot_states(&self, data: &Data, states: SlotStates) {
-        self.submit(data, Input::SlotStates(states));
-    }
-
-    /// Tells the machine that the connection of a slot import has closed.
-    pub fn import_closed(&self, data: &Data, id: TransferId) {
-        self.submit(data, Input::ImportClosed { id });
     }
 
     pub fn submit(&self, data: &Data, input: Input) {

@@ -6,41 +6,19 @@ use quorate_resp::ReplyWriter;
 
 use super::{Command, Cx, Outcome, client, unknown_subcommand, wrong_number};
 use crate::admin::acl::{HELP_LINES, change, names, password, show};
+use crate::admin::reply::Compound;
 use crate::data::request::guard;
+use crate::data::request::table::table;
 use crate::os::clock::unix_now;
 use crate::sentinel::users::{self, catalog, terms};
 
-/// The subcommands, each with its minimum and maximum number of words; `None` for no maximum.
-const SUBCOMMANDS: [(&str, usize, Option<usize>); 13] = [
-    ("cat", 2, None),
-    ("deluser", 3, None),
-    ("dryrun", 4, None),
-    ("genpass", 2, None),
-    ("getuser", 3, Some(3)),
-    ("help", 2, Some(2)),
-    ("list", 2, Some(2)),
-    ("load", 2, Some(2)),
-    ("log", 2, None),
-    ("save", 2, Some(2)),
-    ("setuser", 3, None),
-    ("users", 2, Some(2)),
-    ("whoami", 2, Some(2)),
-];
-
 pub(super) fn acl(cx: &mut Cx<'_>) -> Outcome {
-    let name = cx.text(1).to_lowercase();
-    let found = SUBCOMMANDS.iter().find(|(known, ..)| *known == name);
-    let Some((name, least, most)) = found else { return Err(unknown_subcommand(cx)) };
-    let count = cx.words.len();
-    if count < *least || most.is_some_and(|most| count > most) {
-        return Err(wrong_number(&format!("acl|{name}")));
+    // A Sentinel has all subcommands of a server.
+    let Some(sub) = table().by_own_name("acl").subcommand(cx.word(1)) else { return Err(unknown_subcommand(cx)) };
+    if !sub.spec.arity.accepts(cx.words.len()) {
+        return Err(wrong_number(&sub.full_name));
     }
-    let words: Vec<&[u8]> = cx.words.iter().map(Vec::as_slice).collect();
-    run(cx, name, Args::new(&words)).map_err(|error| text(&error))
-}
-
-fn text(error: &CommandError) -> String {
-    String::from_utf8_lossy(&error.wire()).into_owned()
+    run(cx, sub.spec.name, Args::new(cx.words)).map_err(|error| String::from_utf8_lossy(&error.wire()).into_owned())
 }
 
 fn run(cx: &mut Cx<'_>, name: &str, args: Args<'_>) -> Result<(), CommandError> {
@@ -66,8 +44,8 @@ fn run(cx: &mut Cx<'_>, name: &str, args: Args<'_>) -> Result<(), CommandError> 
     }
     match name {
         "whoami" => reply.bulk(client.user.name()),
-        "users" => show::write_names(&mut reply, &doors.users),
-        "list" => show::write_lines(&mut reply, &doors.users),
+        "users" => reply.strings(&Vec::from_iter(doors.users.iter().map(|user| user.name()))),
+        "list" => reply.strings(&Vec::from_iter(doors.users.lines())),
         "getuser" => show::write_user(&mut reply, doors.users.get(args.at(2)).map(|user| &**user)),
         "log" => show::answer_log(&mut reply, &mut doors.log, args)?,
         "genpass" => reply.bulk(password(args)?.as_bytes()),
@@ -75,11 +53,7 @@ fn run(cx: &mut Cx<'_>, name: &str, args: Args<'_>) -> Result<(), CommandError> 
             change::write_file(&cx.shell.context.config, &doors.users)?;
             reply.ok();
         }
-        "cat" => {
-            let names = names(catalog(), args)?;
-            reply.array(names.len());
-            names.iter().for_each(|name| reply.bulk(name.as_bytes()));
-        }
+        "cat" => reply.strings(&names(catalog(), args)?),
         "dryrun" => return dryrun(cx, args),
         _ => {
             reply.array(HELP_LINES.len());
@@ -90,31 +64,16 @@ fn run(cx: &mut Cx<'_>, name: &str, args: Args<'_>) -> Result<(), CommandError> 
 }
 
 fn dryrun(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), CommandError> {
-    let Some(user) = cx.shell.context.doors.users.get(args.at(2)).cloned() else {
-        return Err(CommandError::Bytes([b"ERR User '", args.at(2), b"' not found"].concat()));
-    };
+    let users = &cx.shell.context.doors.users;
+    let user = users.get(args.at(2)).cloned().ok_or_else(|| show::not_found("User", args.at(2)))?;
     let words = args.from(3);
-    let Some(command) = super::find(words[0]) else {
-        return Err(CommandError::Bytes([b"ERR Command '", words[0], b"' not found"].concat()));
-    };
+    let command = super::find(words[0]).ok_or_else(|| show::not_found("Command", words[0]))?;
     if !command.arity.accepts(words.len()) {
         return Err(CommandError::Arity(command.name.to_owned()));
     }
     let (name, checked) = check(&user, command, words);
-    let mut reply = cx.client().reply();
-    match checked {
-        Ok(()) => reply.ok(),
-        Err(denied) => reply.bulk(&guard::sentence(denied, user.name(), name, object(denied, words))),
-    }
+    show::write_verdict(&mut cx.reply(), &user, name, Args::new(words), checked.err());
     Ok(())
-}
-
-/// The channel that is denied. A Sentinel has no keys.
-fn object<'a>(denied: Denied, words: &[&'a [u8]]) -> Option<&'a [u8]> {
-    match denied {
-        Denied::Command => None,
-        Denied::Key(index) | Denied::Channel(index) => words.get(index).copied(),
-    }
 }
 
 /// The command of a request as ACL rules name it: with its subcommand, if it has one.
@@ -146,13 +105,12 @@ pub(super) fn denied(cx: &mut Cx<'_>, command: &Command) -> Option<String> {
     if user.is_unrestricted() {
         return None;
     }
-    let words: Vec<&[u8]> = cx.words.iter().map(Vec::as_slice).collect();
-    let (name, checked) = check(&user, command, &words);
+    let (name, checked) = check(&user, command, cx.words);
     let denied = checked.err()?;
     let (reason, object) = match denied {
         Denied::Command => (Reason::Command, name.as_bytes()),
-        Denied::Key(index) => (Reason::Key, words[index]),
-        Denied::Channel(index) => (Reason::Channel, words[index]),
+        Denied::Key(index) => (Reason::Key, cx.words[index]),
+        Denied::Channel(index) => (Reason::Channel, cx.words[index]),
     };
     note(cx, reason, object, user.name());
     let sentence = guard::sentence(denied, user.name(), name, None);

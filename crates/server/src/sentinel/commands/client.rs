@@ -1,6 +1,7 @@
 //! CLIENT: shows, names and closes connections.
 
 use super::{Cx, Outcome, unknown_subcommand, wrong_number};
+use crate::admin::client::INVALID_NAME;
 use crate::data::clients::client_list::is_printable;
 use crate::sentinel::clients::Client;
 
@@ -27,22 +28,22 @@ pub(super) fn client(cx: &mut Cx<'_>) -> Outcome {
     match (cx.text(1).to_lowercase().as_str(), count) {
         ("id", 2) => {
             let id = cx.id as i64;
-            cx.client().reply().int(id);
+            cx.reply().int(id);
             Ok(())
         }
         ("getname", 2) => {
             let name = cx.client().name.clone();
             match name.is_empty() {
-                true => cx.client().reply().null(),
-                false => cx.client().reply().bulk(&name),
+                true => cx.reply().null(),
+                false => cx.reply().bulk(&name),
             }
             Ok(())
         }
         ("setname", 3) => {
             if !is_printable(cx.word(2)) {
-                return Err("ERR Client names cannot contain spaces, newlines or special characters.".to_owned());
+                return Err(INVALID_NAME.to_string());
             }
-            cx.client().name = cx.words[2].clone();
+            cx.client().name = cx.word(2).to_vec();
             cx.ok()
         }
         ("setinfo", 4) => setinfo(cx),
@@ -56,7 +57,7 @@ pub(super) fn client(cx: &mut Cx<'_>) -> Outcome {
         }
         ("kill", 3..) => kill(cx),
         ("no-evict" | "no-touch" | "reply", 3) => cx.ok(),
-        ("help", 2) => cx.lines(&HELP.map(str::to_owned)),
+        ("help", 2) => cx.lines(&HELP),
         ("id" | "getname" | "setname" | "setinfo" | "info" | "kill", _) => {
             Err(wrong_number(&format!("client|{}", cx.text(1).to_lowercase())))
         }
@@ -74,7 +75,7 @@ fn setinfo(cx: &mut Cx<'_>) -> Outcome {
     if !is_printable(cx.word(3)) {
         return Err(format!("ERR {field} cannot contain spaces, newlines or special characters."));
     }
-    cx.client().library[index] = cx.words[3].clone();
+    cx.client().library[index] = cx.word(3).to_vec();
     cx.ok()
 }
 
@@ -131,7 +132,7 @@ fn kill(cx: &mut Cx<'_>) -> Outcome {
             ("type", Some("normal")) => listens = Some(false),
             ("type", Some("pubsub")) => listens = Some(true),
             ("type", Some("master" | "primary" | "slave" | "replica")) => {
-                cx.client().reply().int(0);
+                cx.reply().int(0);
                 return Ok(());
             }
             ("type", Some(value)) => return Err(format!("ERR Unknown client type '{value}'")),
@@ -151,6 +152,6 @@ fn kill(cx: &mut Cx<'_>) -> Outcome {
             count += 1;
         }
     }
-    cx.client().reply().int(count);
+    cx.reply().int(count);
     Ok(())
 }

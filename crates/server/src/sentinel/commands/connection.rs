@@ -1,10 +1,12 @@
 //! PING, AUTH, HELLO, RESET, QUIT, SHUTDOWN and DEBUG.
 
 use quorate_acl::{DEFAULT, Reason};
+use quorate_commands::Args;
 use quorate_resp::Protocol;
 
 use super::{Cx, Outcome, acl, unknown_subcommand, wrong_number};
-use crate::data::clients::client_list::is_printable;
+use crate::admin::connection::{Greeting, HELLO_BEFORE_LOGIN, NO_PASSWORD, WRONG_LOGIN, introduce, pong};
+use crate::admin::reply::Compound;
 use crate::os::log;
 use crate::os::partition::{self, Peer};
 
@@ -12,19 +14,9 @@ pub(super) fn ping(cx: &mut Cx<'_>) -> Outcome {
     if cx.words.len() > 2 {
         return Err(wrong_number("ping"));
     }
-    let text = cx.words.get(1).cloned();
-    let client = cx.client();
+    let (text, client) = (cx.words.get(1).copied(), cx.client());
     let listens = client.subscriptions() > 0 && client.protocol == Protocol::Resp2;
-    let mut reply = client.reply();
-    match text {
-        text if listens => {
-            reply.array(2);
-            reply.bulk(b"pong");
-            reply.bulk(&text.unwrap_or_default());
-        }
-        Some(text) => reply.bulk(&text),
-        None => reply.simple("PONG"),
-    }
+    pong(&mut client.reply(), listens, text);
     Ok(())
 }
 
@@ -48,9 +40,8 @@ fn let_in(cx: &mut Cx<'_>, name: &[u8], password: &[u8]) -> Outcome {
     let doors = &cx.shell.context.doors;
     let server = doors.find_server(name, password, cx.shell.machine.server_passwords());
     let Some(user) = server.or_else(|| doors.find(name, password)).cloned() else {
-        let word = cx.word(0).to_vec();
-        acl::note(cx, Reason::Auth, &word, name);
-        return Err("WRONGPASS invalid username-password pair or user is disabled.".to_owned());
+        acl::note(cx, Reason::Auth, cx.word(0), name);
+        return Err(WRONG_LOGIN.to_string());
     };
     let client = cx.client();
     (client.is_authenticated, client.user) = (true, user);
@@ -59,13 +50,7 @@ fn let_in(cx: &mut Cx<'_>, name: &[u8], password: &[u8]) -> Outcome {
 
 pub(super) fn auth(cx: &mut Cx<'_>) -> Outcome {
     match cx.words {
-        [_, _] if cx.shell.context.doors.users.default_user().has_no_password() => {
-            return Err(
-                "ERR AUTH <password> called without any password configured for the default user. Are you sure \
-                        your configuration is correct?"
-                    .to_owned(),
-            );
-        }
+        [_, _] if cx.shell.context.doors.users.default_user().has_no_password() => return Err(NO_PASSWORD.to_string()),
         [_, password] => let_in(cx, DEFAULT, password)?,
         [_, user, password] => let_in(cx, user, password)?,
         _ => return Err("ERR syntax error".to_owned()),
@@ -83,51 +68,23 @@ pub(super) fn hello(cx: &mut Cx<'_>) -> Outcome {
             Err(_) => return Err("ERR Protocol version is not an integer or out of range".to_owned()),
         },
     };
-    let (mut credentials, mut name, mut at) = (None, None, 2);
-    while at < cx.words.len() {
-        let left = cx.words.len() - at - 1;
-        if cx.is(at, "AUTH") && left >= 2 {
-            credentials = Some((&cx.words[at + 1], &cx.words[at + 2]));
-            at += 3;
-        } else if cx.is(at, "SETNAME") && left >= 1 {
-            name = Some(&cx.words[at + 1]);
-            at += 2;
-        } else {
-            return Err(format!("ERR Syntax error in HELLO option '{}'", cx.text(at)));
-        }
-    }
-    if name.is_some_and(|name| !is_printable(name)) {
-        return Err("ERR Client names cannot contain spaces, newlines or special characters.".to_owned());
-    }
+    let Greeting { credentials, name } = Greeting::parse(Args::new(cx.words)).map_err(|error| error.to_string())?;
     if let Some((user, password)) = credentials {
         let_in(cx, user, password)?;
     }
     if !cx.client().is_authenticated && cx.shell.context.doors.need_auth() {
-        return Err("NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH \
-                    <user> <pass> option can be used to authenticate the client and select the RESP protocol version at \
-                    the same time"
-            .to_owned());
+        return Err(HELLO_BEFORE_LOGIN.to_string());
     }
     let client = cx.client();
     if let Some(name) = name {
-        client.name.clone_from(name);
+        client.name = name.to_vec();
     }
     client.protocol = protocol;
     let id = client.id;
     let mut reply = client.reply();
     reply.map(6);
-    for (field, value) in [("server", "redis"), ("version", crate::REDIS_VERSION)] {
-        reply.bulk(field.as_bytes());
-        reply.bulk(value.as_bytes());
-    }
-    reply.bulk(b"proto");
-    reply.int(if protocol == Protocol::Resp3 { 3 } else { 2 });
-    reply.bulk(b"id");
-    reply.int(id as i64);
-    reply.bulk(b"mode");
-    reply.bulk(b"sentinel");
-    reply.bulk(b"modules");
-    reply.array(0);
+    introduce(&mut reply, id, b"sentinel");
+    reply.field("modules").array(0);
     Ok(())
 }
 
@@ -152,7 +109,7 @@ pub(super) fn reset(cx: &mut Cx<'_>) -> Outcome {
 }
 
 pub(super) fn shutdown(cx: &mut Cx<'_>) -> Outcome {
-    let is_known = |word: &Vec<u8>| {
+    let is_known = |word: &&[u8]| {
         ["nosave", "save", "now", "force"].iter().any(|known| word.eq_ignore_ascii_case(known.as_bytes()))
     };
     if !cx.words[1..].iter().all(is_known) {

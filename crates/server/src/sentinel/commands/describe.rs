@@ -115,14 +115,14 @@ pub(super) fn command(cx: &mut Cx<'_>) -> Outcome {
     match (sub.as_str(), words.get(2..).unwrap_or_default()) {
         ("" | "info", []) => {
             let commands = all();
-            let mut reply = cx.client().reply();
+            let mut reply = cx.reply();
             reply.array(commands.len());
             for (spec, subcommands) in &commands {
                 entry(&mut reply, spec.name, spec, subcommands);
             }
         }
         ("info", names) => {
-            let mut reply = cx.client().reply();
+            let mut reply = cx.reply();
             reply.array(names.len());
             for name in names {
                 match find(name) {
@@ -132,7 +132,7 @@ pub(super) fn command(cx: &mut Cx<'_>) -> Outcome {
             }
         }
         ("docs", names) => docs(cx, names),
-        ("count", _) => cx.client().reply().count(all().len()),
+        ("count", _) => cx.reply().count(all().len()),
         ("list", _) => {
             let with_subcommands = |(spec, subcommands): Listed| {
                 let subcommands = subcommands.into_iter().map(|sub| full_name(spec, sub));
@@ -140,7 +140,7 @@ pub(super) fn command(cx: &mut Cx<'_>) -> Outcome {
             };
             return cx.lines(&all().into_iter().flat_map(with_subcommands).collect::<Vec<_>>());
         }
-        ("help", _) => return cx.lines(&HELP.map(str::to_owned)),
+        ("help", _) => return cx.lines(&HELP),
         ("getkeys" | "getkeysandflags", _) => return Err("ERR The command has no key arguments".to_owned()),
         _ => return Err(unknown_subcommand(cx)),
     }
@@ -148,12 +148,12 @@ pub(super) fn command(cx: &mut Cx<'_>) -> Outcome {
 }
 
 /// Writes the documentation of these commands, or of all if there are no names.
-fn docs(cx: &mut Cx<'_>, names: &[Vec<u8>]) {
+fn docs(cx: &mut Cx<'_>, names: &[&[u8]]) {
     let commands: Vec<(String, Listed)> = match names {
         [] => all().into_iter().map(|(spec, subcommands)| (spec.name.to_owned(), (spec, subcommands))).collect(),
         names => names.iter().filter_map(|name| find(name)).collect(),
     };
-    let mut reply = cx.client().reply();
+    let mut reply = cx.reply();
     reply.map(commands.len());
     for (name, (spec, subcommands)) in commands {
         reply.bulk(name.as_bytes());

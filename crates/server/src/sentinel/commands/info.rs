@@ -5,6 +5,7 @@ use std::path::Path;
 
 use super::{Cx, Outcome};
 use crate::admin::info::{Identity, Lines, cpu, denials, identity, kilobytes, listeners};
+use crate::admin::reply::Compound;
 
 type Section = (&'static str, fn(&mut Lines, &Cx<'_>));
 
@@ -18,12 +19,10 @@ static SECTIONS: [Section; 5] = [
 
 pub(super) fn role(cx: &mut Cx<'_>) -> Outcome {
     let names: Vec<String> = cx.shell.machine.names().map(str::to_owned).collect();
-    let client = cx.client();
-    let mut reply = client.reply();
+    let mut reply = cx.reply();
     reply.array(2);
     reply.bulk(b"sentinel");
-    reply.array(names.len());
-    names.iter().for_each(|name| reply.bulk(name.as_bytes()));
+    reply.strings(&names);
     Ok(())
 }
 
@@ -38,7 +37,7 @@ pub(super) fn info(cx: &mut Cx<'_>) -> Outcome {
             write(&mut lines, cx);
         }
     }
-    cx.client().reply().verbatim(b"txt", lines.as_bytes());
+    cx.reply().verbatim(b"txt", lines.as_bytes());
     Ok(())
 }
 

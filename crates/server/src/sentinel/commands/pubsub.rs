@@ -1,62 +1,50 @@
 //! SUBSCRIBE and related commands for events, and PUBLISH for the hellos of other Sentinels.
 
+use std::collections::BTreeSet;
+
 use quorate_sentinel::{Input, hello};
 
 use super::{Cx, Outcome};
+use crate::admin::pubsub;
+use crate::sentinel::clients::Client;
 
-pub(super) fn subscribe(cx: &mut Cx<'_>) -> Outcome {
-    begin(cx, false)
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Kind {
+    Channel,
+    Pattern,
 }
 
-pub(super) fn psubscribe(cx: &mut Cx<'_>) -> Outcome {
-    begin(cx, true)
+fn names(client: &mut Client, kind: Kind) -> &mut BTreeSet<Vec<u8>> {
+    if kind == Kind::Pattern { &mut client.patterns } else { &mut client.channels }
 }
 
-pub(super) fn unsubscribe(cx: &mut Cx<'_>) -> Outcome {
-    end(cx, false)
-}
-
-pub(super) fn punsubscribe(cx: &mut Cx<'_>) -> Outcome {
-    end(cx, true)
-}
-
-fn begin(cx: &mut Cx<'_>, by_pattern: bool) -> Outcome {
-    let (words, kind) = (cx.words, if by_pattern { "psubscribe" } else { "subscribe" });
-    let client = cx.client();
-    for channel in &words[1..] {
-        let set = if by_pattern { &mut client.patterns } else { &mut client.channels };
-        set.insert(channel.clone());
-        confirm(client, kind, Some(channel));
+pub(super) fn begin(cx: &mut Cx<'_>, kind: Kind) -> Outcome {
+    for name in &cx.words[1..] {
+        names(cx.client(), kind).insert(name.to_vec());
+        confirm(cx, Some(name));
     }
     Ok(())
 }
 
-fn end(cx: &mut Cx<'_>, by_pattern: bool) -> Outcome {
-    let (words, kind) = (cx.words, if by_pattern { "punsubscribe" } else { "unsubscribe" });
-    let client = cx.client();
-    let set = if by_pattern { &mut client.patterns } else { &mut client.channels };
-    let named: Vec<Vec<u8>> = if words.len() > 1 { words[1..].to_vec() } else { set.iter().cloned().collect() };
-    if named.is_empty() {
-        confirm(client, kind, None);
+pub(super) fn end(cx: &mut Cx<'_>, kind: Kind) -> Outcome {
+    let leaving: Vec<Vec<u8>> = match &cx.words[1..] {
+        [] => names(cx.client(), kind).iter().cloned().collect(),
+        named => named.iter().map(|name| name.to_vec()).collect(),
+    };
+    if leaving.is_empty() {
+        confirm(cx, None);
     }
-    for channel in named {
-        let set = if by_pattern { &mut client.patterns } else { &mut client.channels };
-        set.remove(&channel);
-        confirm(client, kind, Some(&channel));
+    for name in leaving {
+        names(cx.client(), kind).remove(&name);
+        confirm(cx, Some(&name));
     }
     Ok(())
 }
 
-fn confirm(client: &mut crate::sentinel::clients::Client, kind: &str, channel: Option<&[u8]>) {
-    let count = client.subscriptions();
-    let mut reply = client.reply();
-    reply.push(3);
-    reply.bulk(kind.as_bytes());
-    match channel {
-        Some(channel) => reply.bulk(channel),
-        None => reply.null(),
-    }
-    reply.count(count);
+fn confirm(cx: &mut Cx<'_>, name: Option<&[u8]>) {
+    let client = cx.client();
+    let (command, count) = (client.command, client.subscriptions());
+    pubsub::confirm(&mut client.reply(), command.as_bytes(), name, count);
 }
 
 pub(super) fn publish(cx: &mut Cx<'_>) -> Outcome {
@@ -67,6 +55,6 @@ pub(super) fn publish(cx: &mut Cx<'_>) -> Outcome {
         Ok(hello) => cx.shell.tell(Input::Heard { conn: None, hello }),
         Err(error) => return Err(format!("ERR Invalid hello: {error}")),
     }
-    cx.client().reply().int(1);
+    cx.reply().int(1);
     Ok(())
 }

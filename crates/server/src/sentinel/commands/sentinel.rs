@@ -110,8 +110,7 @@ fn remove(cx: &mut Cx<'_>) -> Outcome {
 }
 
 fn reset(cx: &mut Cx<'_>) -> Outcome {
-    let pattern = cx.word(2).to_vec();
-    let matches = |name: &&str| glob_matches(&pattern, name.as_bytes(), Case::Sensitive);
+    let matches = |name: &&str| glob_matches(cx.word(2), name.as_bytes(), Case::Sensitive);
     let names = cx.shell.machine.names().filter(matches).map(str::to_owned).collect();
     order(cx, Order::Reset { names })
 }
@@ -122,7 +121,7 @@ fn failover(cx: &mut Cx<'_>) -> Outcome {
         3 => Order::Failover { name: name.clone(), is_coordinated: false },
         4 if cx.is(3, "COORDINATED") => Order::Failover { name: name.clone(), is_coordinated: true },
         6 if cx.is(3, "TO") => {
-            let replica = quorate_sentinel::Addr::parse(&cx.words[4], &cx.words[5]).ok_or("ERR Invalid address")?;
+            let replica = quorate_sentinel::Addr::parse(cx.word(4), cx.word(5)).ok_or("ERR Invalid address")?;
             Order::FailoverTo { name: name.clone(), replica }
         }
         _ => return Err("ERR syntax error".to_owned()),
@@ -157,7 +156,7 @@ fn simulate_failure(cx: &mut Cx<'_>) -> Outcome {
         match cx.text(index).to_lowercase().as_str() {
             "crash-after-election" => failpoints.after_election = true,
             "crash-after-promotion" => failpoints.after_promotion = true,
-            "help" => return cx.lines(&["crash-after-election".to_owned(), "crash-after-promotion".to_owned()]),
+            "help" => return cx.lines(&["crash-after-election", "crash-after-promotion"]),
             _ => return Err("ERR Unknown failure simulation specified".to_owned()),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use quorate_config::LogLevel;
+use quorate_config::{Config, Spec, directives};
 use quorate_sentinel::saved::{NotSet, set_global, set_watch};
 use quorate_sentinel::settings::{Globals, Periods, Watch};
 use quorate_sentinel::{Change, Order};
@@ -10,6 +10,7 @@ use quorate_values::{Case, glob_matches};
 
 use super::sentinel::{known, order};
 use super::{Cx, Outcome};
+use crate::admin::reply::Compound;
 use crate::os::log;
 
 /// Whether a script exists and is executable.
@@ -64,7 +65,7 @@ pub(super) fn set(cx: &mut Cx<'_>) -> Outcome {
 }
 
 /// The parameters of SENTINEL CONFIG, with their values.
-fn parameters(globals: &Globals) -> [(&'static str, Vec<u8>); 8] {
+fn parameters(globals: &Globals, config: &Config) -> [(&'static str, Vec<u8>); 8] {
     let yes_no = |value: bool| if value { "yes" } else { "no" }.into();
     let text = |value: &Option<String>| value.clone().unwrap_or_default().into_bytes();
     [
@@ -74,30 +75,13 @@ fn parameters(globals: &Globals) -> [(&'static str, Vec<u8>); 8] {
         ("announce-port", globals.announce_port.unwrap_or(0).to_string().into()),
         ("sentinel-user", globals.user.clone().unwrap_or_default()),
         ("sentinel-pass", globals.password.as_ref().map(|secret| secret.0.clone()).unwrap_or_default()),
-        ("loglevel", quorate_log_level().into()),
+        ("loglevel", log_level().get(config)),
         ("forget-after", globals.forget_after.map_or(0, |age| age.as_secs()).to_string().into()),
     ]
 }
 
-fn quorate_log_level() -> &'static str {
-    match log::level() {
-        log::Level::Debug => "debug",
-        log::Level::Verbose => "verbose",
-        log::Level::Notice => "notice",
-        log::Level::Warning => "warning",
-        log::Level::Nothing => "nothing",
-    }
-}
-
-fn log_level(name: &str) -> Option<LogLevel> {
-    Some(match name {
-        "debug" => LogLevel::Debug,
-        "verbose" => LogLevel::Verbose,
-        "notice" => LogLevel::Notice,
-        "warning" => LogLevel::Warning,
-        "nothing" => LogLevel::Nothing,
-        _ => return None,
-    })
+fn log_level() -> &'static Spec {
+    directives::find(b"loglevel").expect("it is a directive")
 }
 
 pub(super) fn config(cx: &mut Cx<'_>) -> Outcome {
@@ -116,14 +100,14 @@ fn get(cx: &mut Cx<'_>) -> Outcome {
     let patterns = &cx.words[3..];
     let is_asked =
         |name: &str| patterns.iter().any(|pattern| glob_matches(pattern, name.as_bytes(), Case::Insensitive));
-    let found: Vec<(&str, Vec<u8>)> =
-        parameters(cx.shell.machine.globals()).into_iter().filter(|(name, _)| is_asked(name)).collect();
-    let client = cx.client();
-    let mut reply = client.reply();
+    let found: Vec<(&str, Vec<u8>)> = parameters(cx.shell.machine.globals(), &cx.shell.context.config)
+        .into_iter()
+        .filter(|(name, _)| is_asked(name))
+        .collect();
+    let mut reply = cx.reply();
     reply.map(found.len());
     for (name, value) in &found {
-        reply.bulk(name.as_bytes());
-        reply.bulk(value);
+        reply.field(name).bulk(value);
     }
     Ok(())
 }
@@ -136,13 +120,13 @@ fn set_globals(cx: &mut Cx<'_>) -> Outcome {
         if seen.contains(&name) {
             return Err(format!("ERR Duplicate argument '{name}' to SENTINEL CONFIG SET"));
         }
-        if !parameters(&globals).iter().any(|(known, _)| *known == name) {
+        if !parameters(&globals, &cx.shell.context.config).iter().any(|(known, _)| *known == name) {
             return Err(format!("ERR Invalid argument '{}' to SENTINEL CONFIG SET", cx.text(at)));
         }
         let invalid =
             || format!("ERR Invalid value '{}' to SENTINEL CONFIG SET '{name}'", value.replace(['\r', '\n'], " "));
         if name == "loglevel" {
-            level = Some(log_level(&value.to_lowercase()).ok_or_else(invalid)?);
+            level = Some(log_level().try_value(cx.word(at + 1)).map_err(|_| invalid())?.general.log_level);
         } else {
             set_global(&mut globals, &name, cx.word(at + 1)).map_err(|_| invalid())?;
         }

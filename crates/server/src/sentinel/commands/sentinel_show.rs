@@ -5,6 +5,7 @@ use quorate_sentinel::view::Fields;
 
 use super::sentinel::{NO_SUCH, known};
 use super::{Cx, Outcome};
+use crate::admin::reply::Compound;
 
 pub(crate) const HELP: [&str; 61] = [
     "SENTINEL <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
@@ -71,26 +72,22 @@ pub(crate) const HELP: [&str; 61] = [
 ];
 
 pub(super) fn help(cx: &mut Cx<'_>) -> Outcome {
-    let lines: Vec<String> = HELP.iter().map(|line| (*line).to_owned()).collect();
-    let client = cx.client();
-    let mut reply = client.reply();
-    reply.array(lines.len());
-    lines.iter().for_each(|line| reply.simple(line));
+    let mut reply = cx.reply();
+    reply.array(HELP.len());
+    HELP.iter().for_each(|line| reply.simple(line));
     Ok(())
 }
 
 fn fields(cx: &mut Cx<'_>, fields: &Fields) {
-    let client = cx.client();
-    let mut reply = client.reply();
+    let mut reply = cx.reply();
     reply.map(fields.len());
     for (name, value) in fields {
-        reply.bulk(name.as_bytes());
-        reply.bulk(value.as_bytes());
+        reply.field(name).bulk(value.as_bytes());
     }
 }
 
 fn all(cx: &mut Cx<'_>, list: &[Fields]) -> Outcome {
-    cx.client().reply().array(list.len());
+    cx.reply().array(list.len());
     list.iter().for_each(|one| fields(cx, one));
     Ok(())
 }
@@ -119,15 +116,9 @@ pub(super) fn sentinels(cx: &mut Cx<'_>) -> Outcome {
 
 pub(super) fn address(cx: &mut Cx<'_>) -> Outcome {
     let found = cx.shell.machine.address_of(&cx.text(2)).ok().flatten();
-    let client = cx.client();
-    let mut reply = client.reply();
     match found {
-        Some(addr) => {
-            reply.array(2);
-            reply.bulk(addr.host.as_bytes());
-            reply.bulk(addr.port.to_string().as_bytes());
-        }
-        None => reply.null_array(),
+        Some(addr) => cx.reply().strings(&[addr.host, addr.port.to_string()]),
+        None => cx.reply().null_array(),
     }
     Ok(())
 }
@@ -139,7 +130,7 @@ pub(super) fn myid(cx: &mut Cx<'_>) -> Outcome {
 
 pub(super) fn tilt(cx: &mut Cx<'_>) -> Outcome {
     let time = cx.shell.machine.tilt().map_or(0, |since| since.as_millis().max(1));
-    cx.client().reply().int(time as i64);
+    cx.reply().int(time as i64);
     Ok(())
 }
 
@@ -154,62 +145,42 @@ pub(super) fn ckquorum(cx: &mut Cx<'_>) -> Outcome {
     let usable = quorum.usable;
     if quorum.is_quorum && quorum.is_majority {
         let text = format!("OK {usable} usable Sentinels. Quorum and failover authorization can be reached");
-        cx.client().reply().simple(&text);
+        cx.reply().simple(&text);
         return Ok(());
     }
-    let quorum_text = "Not enough available Sentinels to reach the specified quorum for this master";
-    let majority_text = "Not enough available Sentinels to reach the majority and authorize a failover";
-    let mut text = format!("NOQUORUM {usable} usable Sentinels. ");
-    if !quorum.is_quorum {
-        text.push_str(quorum_text);
-    }
-    if !quorum.is_majority {
-        if !quorum.is_quorum {
-            text.push_str(". ");
-        }
-        text.push_str(majority_text);
-    }
-    Err(text)
+    let lacks = [
+        (!quorum.is_quorum).then_some("Not enough available Sentinels to reach the specified quorum for this master"),
+        (!quorum.is_majority)
+            .then_some("Not enough available Sentinels to reach the majority and authorize a failover"),
+    ];
+    Err(format!("NOQUORUM {usable} usable Sentinels. {}", Vec::from_iter(lacks.into_iter().flatten()).join(". ")))
 }
 
 pub(super) fn periods(cx: &mut Cx<'_>) -> Outcome {
     let values = cx.shell.machine.periods().all();
-    let client = cx.client();
-    let mut reply = client.reply();
+    let mut reply = cx.reply();
     reply.map(values.len());
     for (name, value) in PERIOD_NAMES.iter().zip(values) {
-        reply.bulk(name.as_bytes());
-        reply.bulk(value.as_millis().to_string().as_bytes());
+        reply.field(name).bulk(value.as_millis().to_string().as_bytes());
     }
     Ok(())
 }
 
 pub(super) fn pending_scripts(cx: &mut Cx<'_>) -> Outcome {
     let scripts = cx.shell.machine.scripts();
-    let client = cx.client();
-    let mut reply = client.reply();
+    let mut reply = cx.reply();
     reply.array(scripts.len());
     for script in scripts {
         reply.map(5);
-        reply.bulk(b"argv");
-        reply.array(script.argv.len());
-        script.argv.iter().for_each(|word| reply.bulk(word.as_bytes()));
-        let (flags, run, delay) = match script.runs_for {
-            Some(time) => ("running", time.as_millis(), None),
-            None => ("scheduled", 0, Some(script.starts_in.as_millis())),
+        let (flags, name, time) = match script.runs_for {
+            Some(time) => ("running", "run-time", time),
+            None => ("scheduled", "run-delay", script.starts_in),
         };
-        for (name, value) in [
-            ("flags", flags.to_owned()),
-            ("pid", "0".to_owned()),
-            match delay {
-                Some(delay) => ("run-delay", delay.to_string()),
-                None => ("run-time", run.to_string()),
-            },
-            ("retry-num", script.tries.to_string()),
-        ] {
-            reply.bulk(name.as_bytes());
-            reply.bulk(value.as_bytes());
-        }
+        reply.field("argv").strings(&script.argv);
+        reply.field("flags").bulk(flags.as_bytes());
+        reply.field("pid").bulk(b"0");
+        reply.field(name).bulk(time.as_millis().to_string().as_bytes());
+        reply.field("retry-num").bulk(script.tries.to_string().as_bytes());
     }
     Ok(())
 }
@@ -217,15 +188,12 @@ pub(super) fn pending_scripts(cx: &mut Cx<'_>) -> Outcome {
 /// For each name: the age and the text of the last INFO of the primary and of its replicas.
 pub(super) fn info_cache(cx: &mut Cx<'_>) -> Outcome {
     let machine = &cx.shell.machine;
-    let mut names: Vec<String> = (2..cx.words.len()).map(|index| cx.text(index)).collect();
-    names.retain(|name| machine.names().any(|known| known == name));
+    let names: Vec<String> = (2..cx.words.len()).filter_map(|index| known(cx, index).ok()).collect();
     let caches: Vec<_> = names.iter().filter_map(|name| Some((name.clone(), machine.info_cache(name)?))).collect();
-    let client = cx.client();
-    let mut reply = client.reply();
+    let mut reply = cx.reply();
     reply.map(caches.len());
     for (name, cached) in caches {
-        reply.bulk(name.as_bytes());
-        reply.array(cached.len());
+        reply.field(&name).array(cached.len());
         for info in cached {
             reply.array(2);
             match info {

@@ -16,7 +16,7 @@ pub(super) fn syncset(cx: &mut Cx<'_>) -> Outcome {
     let sub = cx.text(1).to_lowercase();
     match (sub.as_str(), cx.words.len()) {
         ("vote", 3) => vote(cx),
-        ("help", 2) => cx.lines(&HELP.map(str::to_owned)),
+        ("help", 2) => cx.lines(&HELP),
         ("vote" | "help", _) => Err(wrong_number(&format!("syncset|{sub}"))),
         _ => Err(unknown_subcommand(cx)),
     }
