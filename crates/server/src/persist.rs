@@ -45,7 +45,9 @@ pub use load::{LoadError, Loaded, load};
 pub use save::Snapshot;
 
 use self::aof::Aof;
+use self::save::Progress;
 use self::set_aside::SetAside;
+use crate::data::published::Loading;
 use crate::data::state::Data;
 use crate::os::clock::unix_now;
 
@@ -55,7 +57,7 @@ pub(crate) fn path(config: &Config) -> PathBuf {
 }
 
 /// The format of snapshots, from the configuration.
-fn write_options(config: &Config) -> WriteOptions {
+pub fn write_options(config: &Config) -> WriteOptions {
     let snapshots = &config.snapshots;
     WriteOptions { compress: snapshots.compression, checksum: snapshots.checksum, ..WriteOptions::default() }
 }
@@ -70,6 +72,7 @@ pub struct Persistence {
     pub loading: LoadProgress,
 }
 
+#[derive(Default)]
 struct State {
     /// A snapshot that has begun and that the saver has yet to take over.
     begun: Option<saver::Begun>,
@@ -79,10 +82,7 @@ struct State {
     scheduled: bool,
     last_save: UnixMs,
     last_try: UnixMs,
-    last_failed: bool,
-    last_took: Option<Duration>,
-    last_old_bytes: u64,
-    saves: u64,
+    runs: Runs,
     expired_at_load: u64,
     loaded: u64,
 }
@@ -98,50 +98,38 @@ pub struct LoadProgress {
     pub loaded: AtomicU64,
 }
 
-/// Values for INFO, named by their fields there.
-#[derive(Debug, Clone, PartialEq)]
-#[allow(missing_docs, reason = "the names are those of INFO")]
+/// The record of one kind of job: saves, or rewrites of the append-only file.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Runs {
+    /// Number of those that have succeeded.
+    pub done: u64,
+    /// The duration of the last one that has ended in the background.
+    pub last_took: Option<Duration>,
+    pub last_failed: bool,
+    /// Bytes of old values that writers have saved for it. A fork would have copied these.
+    pub last_old_bytes: u64,
+}
+
+/// The state of saving at one moment, for INFO.
 pub struct Figures {
-    pub loading_start_time: i64,
-    pub loading_total_bytes: u64,
-    pub loading_loaded_bytes: u64,
-    /// Bytes of old values that the current snapshot has saved. A fork would have copied these.
-    pub current_cow_size: u64,
-    /// Percentage of keys saved.
-    pub current_fork_perc: f64,
-    pub current_save_keys_processed: u64,
-    pub current_save_keys_total: u64,
-    pub rdb_changes_since_last_save: i64,
-    pub rdb_bgsave_in_progress: bool,
-    pub rdb_last_save_time: i64,
-    pub rdb_last_bgsave_ok: bool,
-    /// -1 if there was none.
-    pub rdb_last_bgsave_time_sec: i64,
-    /// -1 if there is none.
-    pub rdb_current_bgsave_time_sec: i64,
-    pub rdb_saves: u64,
-    pub rdb_last_cow_size: u64,
-    pub rdb_last_load_keys_expired: u64,
-    pub rdb_last_load_keys_loaded: u64,
+    pub runs: Runs,
+    /// Whether a snapshot is under way, for the RDB file or for a replica.
+    pub is_saving: bool,
+    /// The age of the background save, if there is one.
+    pub running_for: Option<Duration>,
+    /// That of the background save, or of the rewrite.
+    pub progress: Option<Arc<Progress>>,
+    pub last_save: UnixMs,
+    /// Keys that the last loading has taken, and that it has left out.
+    pub loaded: u64,
+    pub expired_at_load: u64,
 }
 
 impl Default for Persistence {
     fn default() -> Persistence {
         Persistence {
             walking: AtomicBool::new(false),
-            state: Mutex::new(State {
-                begun: None,
-                current: None,
-                scheduled: false,
-                last_save: unix_now(),
-                last_try: UnixMs(0),
-                last_failed: false,
-                last_took: None,
-                last_old_bytes: 0,
-                saves: 0,
-                expired_at_load: 0,
-                loaded: 0,
-            }),
+            state: Mutex::new(State { last_save: unix_now(), ..State::default() }),
             wake: Condvar::new(),
             loading: LoadProgress::default(),
         }
@@ -149,11 +137,6 @@ impl Default for Persistence {
 }
 
 impl Persistence {
-    /// The format of snapshots, from the configuration.
-    pub fn write_options(&self, storage: &Storage) -> WriteOptions {
-        write_options(&storage.config.load())
-    }
-
     /// Whether a snapshot is under way, for a file, a replica or the append-only file.
     pub fn is_walking(&self) -> bool {
         self.walking.load(Ordering::Acquire)
@@ -174,26 +157,14 @@ impl Persistence {
         let walking = self.is_walking() && !storage.aof.has_current();
         let rewrite = storage.aof.progress();
         let state = self.state.lock();
-        let seconds = |duration: Duration| duration.as_secs() as i64;
-        let progress = state.current.as_ref().map(|current| &current.progress).or(rewrite.as_ref());
         Figures {
-            loading_start_time: self.loading.since.load(Ordering::Relaxed),
-            loading_total_bytes: self.loading.total.load(Ordering::Relaxed),
-            loading_loaded_bytes: self.loading.loaded.load(Ordering::Relaxed),
-            current_cow_size: progress.map_or(0, |progress| progress.old_bytes()),
-            current_fork_perc: progress.map_or(0.0, |progress| progress.percent()),
-            current_save_keys_processed: progress.map_or(0, |progress| progress.keys()),
-            current_save_keys_total: progress.map_or(0, |progress| progress.keys_total()),
-            rdb_changes_since_last_save: storage.changes_since_save(),
-            rdb_bgsave_in_progress: walking || state.begun.is_some() || state.current.is_some(),
-            rdb_last_save_time: state.last_save.seconds(),
-            rdb_last_bgsave_ok: !state.last_failed,
-            rdb_last_bgsave_time_sec: state.last_took.map_or(-1, seconds),
-            rdb_current_bgsave_time_sec: state.current.as_ref().map_or(-1, |current| seconds(current.since.elapsed())),
-            rdb_saves: state.saves,
-            rdb_last_cow_size: state.last_old_bytes,
-            rdb_last_load_keys_expired: state.expired_at_load,
-            rdb_last_load_keys_loaded: state.loaded,
+            runs: state.runs,
+            is_saving: walking || state.begun.is_some() || state.current.is_some(),
+            running_for: state.current.as_ref().map(|current| current.since.elapsed()),
+            progress: state.current.as_ref().map(|current| Arc::clone(&current.progress)).or(rewrite),
+            last_save: state.last_save,
+            loaded: state.loaded,
+            expired_at_load: state.expired_at_load,
         }
     }
 }
@@ -218,6 +189,21 @@ impl Storage {
     pub fn new(data: Arc<Data>) -> Storage {
         let aof = Aof::new(Arc::clone(&data.disk));
         Storage { persistence: Persistence::default(), aof, set_aside: SetAside::default(), data }
+    }
+
+    /// Publishes that `bytes` bytes are being loaded; 0 if that is unknown. The caller has exclusive access.
+    pub fn begin_loading(&self, bytes: u64, loading: Loading) {
+        let progress = &self.persistence.loading;
+        progress.total.store(bytes, Ordering::Relaxed);
+        progress.loaded.store(0, Ordering::Relaxed);
+        progress.since.store(unix_now().seconds().max(1), Ordering::Relaxed);
+        self.publish(|next| next.loading = loading);
+    }
+
+    /// Publishes that loading is over. The caller has exclusive access.
+    pub fn end_loading(&self) {
+        self.persistence.loading.since.store(0, Ordering::Relaxed);
+        self.publish(|next| next.loading = Loading::No);
     }
 
     /// Takes over the functions, the open transactions and the counters of a snapshot that has become the dataset.

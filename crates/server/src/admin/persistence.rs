@@ -64,7 +64,7 @@ const IN_PROGRESS: CommandError = CommandError::text("ERR Background save alread
 
 fn save(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     // A rewrite of the append-only file is no obstacle.
-    if cx.server().persistence.figures(cx.server()).rdb_bgsave_in_progress {
+    if cx.server().persistence.figures(cx.server()).is_saving {
         return Err(IN_PROGRESS);
     }
     // The log has the reason. As in Redis, the client only learns that there was an error.

@@ -51,7 +51,7 @@ use crate::data::published::Role;
 use crate::data::replication::disk_marks::DiskMarks;
 use crate::data::replication::disk_watch::DiskCall;
 use crate::os::log;
-use crate::persist::Storage;
+use crate::persist::{Runs, Storage};
 use quorate_formats::aof::Manifest;
 
 /// How long writes are postponed because of an fsync that is under way.
@@ -107,34 +107,34 @@ pub(super) struct State {
     /// Whether it waits for another snapshot (`aof_rewrite_scheduled`).
     scheduled: bool,
     current: Option<Arc<rewriter::Current>>,
-    last_took: Option<Duration>,
-    last_failed: bool,
+    runs: Runs,
+    /// Number of failures in a row.
     failures: u32,
     /// After repeated failures, no rewrite begins by itself before this.
     not_before: Option<Instant>,
-    rewrites: u64,
-    last_old_bytes: u64,
 }
 
-/// Values for INFO, named by their fields there.
-#[derive(Debug, Clone, PartialEq)]
-#[allow(missing_docs, reason = "the names are those of INFO")]
+impl State {
+    /// Whether a rewrite is under way or about to begin.
+    fn is_rewriting(&self) -> bool {
+        self.current.is_some() || (self.wanted && !self.scheduled)
+    }
+}
+
+/// The state of the append-only file at one moment, for INFO. Sizes are in bytes.
 pub struct Figures {
-    pub aof_enabled: bool,
-    pub aof_rewrite_in_progress: bool,
-    pub aof_rewrite_scheduled: bool,
-    pub aof_last_rewrite_time_sec: i64,
-    pub aof_current_rewrite_time_sec: i64,
-    pub aof_last_bgrewrite_ok: bool,
-    pub aof_rewrites: u64,
-    pub aof_rewrites_consecutive_failures: u32,
-    pub aof_last_write_ok: bool,
-    pub aof_last_cow_size: u64,
-    pub aof_current_size: u64,
-    pub aof_base_size: u64,
-    pub aof_buffer_length: u64,
-    pub aof_pending_bio_fsync: u64,
-    pub aof_delayed_fsync: u64,
+    pub runs: Runs,
+    pub failures: u32,
+    pub is_enabled: bool,
+    pub is_rewriting: bool,
+    pub is_scheduled: bool,
+    pub running_for: Option<Duration>,
+    pub has_write_error: bool,
+    pub size: u64,
+    pub base_size: u64,
+    pub buffered: u64,
+    pub is_syncing: bool,
+    pub delayed: u64,
 }
 
 impl Aof {
@@ -284,6 +284,14 @@ impl Aof {
         }
     }
 
+    /// Notes that the files have the log up to its present end, and follow it from there.
+    fn begin_following(&self, storage: &Storage) {
+        let mark = self.marks.mark(&storage.replog);
+        self.marks.written.store(mark, Ordering::Release);
+        self.marks.durable.store(mark, Ordering::Release);
+        self.marks.follows.store(true, Ordering::Release);
+    }
+
     fn stop_following(&self, storage: &Storage) {
         if let Some(current) = &self.state.lock().current {
             log::notice("Killing AOF child: the current rewrite is cancelled");
@@ -359,12 +367,6 @@ impl Aof {
         self.state.lock().phase
     }
 
-    /// Whether a rewrite is under way or about to begin.
-    pub fn is_rewriting(&self) -> bool {
-        let state = self.state.lock();
-        state.current.is_some() || (state.wanted && !state.scheduled)
-    }
-
     /// Writes and syncs the rest of the log before the process ends. Returns whether that worked; an error is logged.
     pub fn flush(&self, storage: &Storage) -> bool {
         if !self.marks.follows() {
@@ -376,30 +378,23 @@ impl Aof {
 
     pub fn figures(&self, storage: &Storage) -> Figures {
         let state = self.state.lock();
-        let seconds = |duration: Duration| duration.as_secs() as i64;
         let buffered = match self.marks.follows() {
             true => self.marks.mark(&storage.replog).saturating_sub(self.marks.written.load(Ordering::Acquire)),
             false => 0,
         };
         Figures {
-            aof_enabled: state.phase != Phase::Off,
-            aof_rewrite_in_progress: state.current.is_some() || (state.wanted && !state.scheduled),
-            aof_rewrite_scheduled: state.scheduled,
-            aof_last_rewrite_time_sec: state.last_took.map_or(-1, seconds),
-            aof_current_rewrite_time_sec: state
-                .current
-                .as_ref()
-                .map_or(-1, |current| seconds(current.since().elapsed())),
-            aof_last_bgrewrite_ok: !state.last_failed,
-            aof_rewrites: state.rewrites,
-            aof_rewrites_consecutive_failures: state.failures,
-            aof_last_write_ok: self.failure.lock().is_none(),
-            aof_last_cow_size: state.last_old_bytes,
-            aof_current_size: self.size.load(Ordering::Relaxed),
-            aof_base_size: self.base_size.load(Ordering::Relaxed),
-            aof_buffer_length: buffered,
-            aof_pending_bio_fsync: u64::from(self.syncing_since.load(Ordering::Relaxed) != 0),
-            aof_delayed_fsync: self.delayed.load(Ordering::Relaxed),
+            runs: state.runs,
+            failures: state.failures,
+            is_enabled: state.phase != Phase::Off,
+            is_rewriting: state.is_rewriting(),
+            is_scheduled: state.scheduled,
+            running_for: state.current.as_ref().map(|current| current.since.elapsed()),
+            has_write_error: self.failure.lock().is_some(),
+            size: self.size.load(Ordering::Relaxed),
+            base_size: self.base_size.load(Ordering::Relaxed),
+            buffered,
+            is_syncing: self.syncing_since.load(Ordering::Relaxed) != 0,
+            delayed: self.delayed.load(Ordering::Relaxed),
         }
     }
 

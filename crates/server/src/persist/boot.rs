@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use super::aof::replay::Standing;
 use super::aof::start::Files;
 use super::load::{LoadError, Loaded, load};
 use super::{aof, path};
@@ -42,7 +41,7 @@ pub fn prepare(storage: &Storage) -> Result<Option<Source>, String> {
     if storage.config.load().append_only.enabled {
         let files = aof::start::find(storage)?;
         // This also happens without files: no client may write before the append-only file is open.
-        begin(storage, files.as_ref().map_or(0, |files| files.bytes));
+        storage.begin_loading(files.as_ref().map_or(0, |files| files.bytes), Loading::Blocking);
         if files.is_none() {
             keep_unloaded(&path(&storage.config.load()))?;
         }
@@ -55,7 +54,7 @@ pub fn prepare(storage: &Storage) -> Result<Option<Source>, String> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(format!("Fatal error loading the DB: {}: {error}. Exiting.", path.display())),
     };
-    begin(storage, bytes);
+    storage.begin_loading(bytes, Loading::Blocking);
     Ok(Some(Source::Snapshot { file, bytes, path }))
 }
 
@@ -102,27 +101,11 @@ fn second_name(path: &Path) -> io::Result<PathBuf> {
     }
 }
 
-/// Publishes that `bytes` bytes are being loaded.
-fn begin(storage: &Storage, bytes: u64) {
-    let progress = &storage.persistence.loading;
-    progress.total.store(bytes, Ordering::Relaxed);
-    progress.loaded.store(0, Ordering::Relaxed);
-    progress.since.store(unix_now().seconds().max(1), Ordering::Relaxed);
-    storage.publish(|published| published.loading = Loading::Blocking);
-}
-
 /// Loads the dataset. Call [`open_doors`] afterwards. The error is a text for the log; the process then ends.
-pub fn finish(storage: &Arc<Storage>, source: Source) -> Result<Standing, String> {
+pub fn finish(storage: &Arc<Storage>, source: Source) -> Result<Loaded, String> {
     match source {
-        Source::AppendOnly(files) => {
-            let standing = files.load(storage)?;
-            storage.persistence.note_loaded(&standing.loaded);
-            Ok(standing)
-        }
-        Source::Snapshot { file, bytes, path } => {
-            let loaded = finish_snapshot(storage, file, bytes, &path)?;
-            Ok(Standing::of(loaded))
-        }
+        Source::AppendOnly(files) => files.load(storage).inspect(|loaded| storage.persistence.note_loaded(loaded)),
+        Source::Snapshot { file, bytes, path } => finish_snapshot(storage, file, bytes, &path),
     }
 }
 
@@ -158,10 +141,7 @@ fn finish_snapshot(storage: &Storage, file: File, bytes: u64, path: &Path) -> Re
 
 /// Lets clients in. Before this, it must be decided which history new writes continue.
 pub fn open_doors(storage: &Storage) {
-    storage.space.join().exclusively(|_| {
-        storage.persistence.loading.since.store(0, Ordering::Relaxed);
-        storage.publish(|published| published.loading = Loading::No);
-    });
+    storage.space.join().exclusively(|_| storage.end_loading());
 }
 
 /// Explains why the server does not start: the error and its place, that the file is unchanged, and the possible

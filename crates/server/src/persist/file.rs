@@ -88,7 +88,15 @@ impl Drop for Pending {
     }
 }
 
-fn folder(target: &Path) -> &Path {
+/// Shortens a file to `length` bytes, durably.
+pub(super) fn cut(path: &Path, length: u64) -> io::Result<()> {
+    let file = File::options().write(true).open(path)?;
+    file.set_len(length)?;
+    file.sync_all()
+}
+
+/// The directory that has this file.
+pub fn folder(target: &Path) -> &Path {
     target.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 

@@ -85,14 +85,13 @@ fn is_snapshot(name: &[u8]) -> bool {
 /// Removes the temporary files of failed attempts to replace a small text file; see `quorate_config::replace`.
 pub fn clean_beside(path: &Path) {
     let Some(name) = path.file_name().map(OsStr::as_bytes) else { return };
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let is_temporary = |other: &[u8]| {
         let Some(rest) = other.strip_prefix(name) else { return false };
         // Earlier versions wrote `.PID.tmp`.
         let number = rest.strip_prefix(b".tmp-").or_else(|| rest.strip_prefix(b".")?.strip_suffix(b".tmp"));
         number.is_some_and(|number| !number.is_empty() && number.iter().all(u8::is_ascii_digit))
     };
-    abandoned(folder, is_temporary).into_iter().for_each(Abandoned::remove);
+    abandoned(super::file::folder(path), is_temporary).into_iter().for_each(Abandoned::remove);
 }
 
 /// Removes the temporary files of failed rewrites of the append-only file. The manifest names every file that holds

@@ -3,7 +3,7 @@
 //! Entries are created without any lock, because reading may wait for a disk or a primary. A full batch is inserted
 //! under the locks of its slots, one slot after the other.
 
-use std::io::{self, BufRead};
+use std::io::BufRead;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -46,8 +46,6 @@ pub struct Loaded {
     pub writer: String,
     /// When the snapshot was written, if it says so.
     pub created: Option<UnixMs>,
-    /// Memory that its writer used, in bytes.
-    pub writer_memory: u64,
     /// Length of the snapshot in bytes.
     pub bytes: u64,
     /// The last bytes of the history before that position, as far as they are known.
@@ -116,7 +114,8 @@ pub enum Conflict {
 }
 
 /// The access that loading has to the keyspace.
-enum Place<'a, 'b> {
+pub(super) enum Place<'a, 'b> {
+    /// As a member, which is quiet.
     Member(&'a mut Member),
     Exclusive(&'a mut Exclusive<'b>),
 }
@@ -132,19 +131,8 @@ pub fn load<R: BufRead>(
     Loader::new(storage, Place::Member(member), Conflict::Refuse).run(input, drop_expired)
 }
 
-/// Like [`load`], with exclusive access.
+/// Like [`load`], with exclusive access. It adds to the existing `libraries`.
 pub fn load_exclusively<R: BufRead>(
-    storage: &Storage,
-    exclusive: &mut Exclusive<'_>,
-    input: R,
-    drop_expired: bool,
-    conflict: Conflict,
-) -> Result<Loaded, LoadError> {
-    load_beside(storage, exclusive, input, drop_expired, conflict, LibrarySet::default())
-}
-
-/// Like [`load_exclusively`], but adds to the existing `libraries`.
-pub fn load_beside<R: BufRead>(
     storage: &Storage,
     exclusive: &mut Exclusive<'_>,
     input: R,
@@ -268,7 +256,6 @@ impl<'a, 'b> Loader<'a, 'b> {
         match key {
             b"redis-ver" | b"valkey-ver" => loaded.writer = String::from_utf8_lossy(value).into_owned(),
             b"ctime" => loaded.created = number().and_then(|s| i64::try_from(s.saturating_mul(1000)).ok()).map(UnixMs),
-            b"used-mem" => loaded.writer_memory = number().unwrap_or(0),
             b"repl-id" => self.history = ReplId::parse(value),
             b"repl-offset" => {
                 if let (Some(id), Some(offset)) = (self.history, number()) {
@@ -358,10 +345,4 @@ fn make(item: rdb::Entry<'_>, now: UnixMs) -> Entry {
         None => {}
     }
     entry
-}
-
-impl From<LoadError> for io::Error {
-    fn from(error: LoadError) -> io::Error {
-        io::Error::other(error)
-    }
 }

@@ -27,12 +27,13 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use quorate_config::Policy;
+use quorate_config::{Config, Policy};
 use quorate_formats::Digest;
 use quorate_formats::rdb::{self, Access, Preamble, Version, WriteOptions};
 use quorate_keyspace::{AccessPolicy, Db, Exclusive, Member, Record, Sink, Step, Walk, decayed, idle_seconds};
 use quorate_stdx::{Rng, UnixMs};
 
+use super::file::Pending;
 use super::{delay, replication, write_options};
 use crate::data::published::Published;
 use crate::os::clock::unix_now;
@@ -149,12 +150,8 @@ fn bound_for(maxmemory: u64) -> usize {
 
 /// The number of entries, at most `most`, that take about [`BATCH`] bytes on average.
 fn entries_in_batch(storage: &Storage, most: usize) -> usize {
-    let mean = storage.memory.used() / count_keys(storage).max(1);
+    let mean = storage.memory.used() / storage.keys().max(1);
     (BATCH / mean.max(1) as usize).clamp(1, most)
-}
-
-fn count_keys(storage: &Storage) -> u64 {
-    (0..storage.space.databases() as u16).map(|number| storage.space.len(Db(number)) as u64).sum()
 }
 
 impl Pipe {
@@ -348,6 +345,12 @@ pub enum Base {
     Requests,
 }
 
+impl Base {
+    pub(super) fn of(config: &Config) -> Base {
+        if config.append_only.snapshot_first { Base::Snapshot } else { Base::Requests }
+    }
+}
+
 /// The format of entries.
 #[derive(Clone, Copy)]
 struct Form {
@@ -517,7 +520,7 @@ impl Snapshot {
         let options = WriteOptions { version, ..write_options(&config) };
         let gauge = &storage.memory.snapshot;
         let pipe = Arc::new(Pipe::new(bound_for(config.memory.max), Arc::clone(gauge)));
-        let progress = Arc::new(Progress { keys_total: count_keys(storage), ..Progress::default() });
+        let progress = Arc::new(Progress { keys_total: storage.keys(), ..Progress::default() });
         let sink = Collector {
             pipe: Arc::clone(&pipe),
             progress: Arc::clone(&progress),
@@ -591,6 +594,21 @@ impl Snapshot {
         result
     }
 
+    /// Like [`Snapshot::run`], into a file. The walk is ended even if the file could not be created. `check` sees each piece first.
+    pub(super) fn run_into(
+        self,
+        storage: &Storage,
+        member: &mut Member,
+        mut file: io::Result<Pending>,
+        mut check: impl FnMut(&[u8]) -> io::Result<()>,
+    ) -> io::Result<Pending> {
+        self.run(storage, member, &mut |bytes| {
+            check(bytes)?;
+            file.as_mut().map_err(|error| io::Error::new(error.kind(), error.to_string()))?.write_all(bytes)
+        })?;
+        file
+    }
+
     fn hand_out(&self, take: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
         let mut digest = (self.checksum && !self.spelled).then(Digest::new);
         let mut hand = |bytes: &[u8]| {
@@ -657,13 +675,21 @@ pub fn without_keys(storage: &Storage, version: Version) -> Vec<u8> {
     bytes
 }
 
-/// Writes the whole dataset at once, with exclusive access.
-pub fn write_exclusively(storage: &Storage, exclusive: &mut Exclusive<'_>, output: &mut dyn Write) -> io::Result<()> {
-    write_exclusively_as(storage, exclusive, output, None)
+/// Writes the whole dataset to a file at once, with exclusive access. `base` is the format for a base of the append-only file; `None` for
+/// an RDB file.
+pub(super) fn write_file(
+    storage: &Storage,
+    exclusive: &mut Exclusive<'_>,
+    file: Pending,
+    base: Option<Base>,
+) -> io::Result<()> {
+    let mut file = io::BufWriter::with_capacity(1 << 20, file);
+    write_exclusively(storage, exclusive, &mut file, base)?;
+    file.into_inner().map_err(io::IntoInnerError::into_error)?.finish()
 }
 
-/// Like [`write_exclusively`]. `base` is the format for a base of the append-only file; `None` for an RDB file.
-pub fn write_exclusively_as(
+/// Like [`write_file`], for any output.
+pub(super) fn write_exclusively(
     storage: &Storage,
     exclusive: &mut Exclusive<'_>,
     output: &mut dyn Write,

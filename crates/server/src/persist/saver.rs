@@ -5,7 +5,7 @@
 //! writes (`stop-writes-on-bgsave-error`). If the dataset was replaced meanwhile, the snapshot is dropped.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,7 +17,7 @@ use quorate_config::Config;
 use quorate_keyspace::{Exclusive, Member, Walk};
 
 use super::file::Pending;
-use super::save::{Progress, write_exclusively};
+use super::save::{Progress, write_file};
 use super::{Persistence, Snapshot, path};
 use crate::data::published::Loading;
 use crate::os::clock::unix_now;
@@ -127,29 +127,22 @@ impl Persistence {
     /// Saves while all clients wait (SAVE, SHUTDOWN, DEBUG RELOAD). A background save is cancelled.
     pub fn save_now(&self, storage: &Storage, exclusive: &mut Exclusive<'_>) -> io::Result<()> {
         self.drop_current();
-        let result = self.write_now(storage, exclusive);
+        let config = storage.config.load();
+        let result = create(&config).and_then(|file| write_file(storage, exclusive, file, None));
         match &result {
             Ok(()) => {
                 log::notice("DB saved on disk");
                 storage.saved_dirty.store(storage.changes(), Ordering::Relaxed);
                 let mut state = self.state.lock();
                 state.last_save = unix_now();
-                state.last_failed = false;
-                state.saves += 1;
+                state.runs.last_failed = false;
+                state.runs.done += 1;
                 drop(state);
                 note_outcome(storage, false);
             }
-            Err(error) => log::warning(&why(&storage.config.load(), error)),
+            Err(error) => log::warning(&why(&config, error)),
         }
         result
-    }
-
-    fn write_now(&self, storage: &Storage, exclusive: &mut Exclusive<'_>) -> io::Result<()> {
-        let config = storage.config.load();
-        let pending = Pending::create(&path(&config), config.snapshots.incremental_fsync)?;
-        let mut file = io::BufWriter::with_capacity(1 << 20, pending);
-        write_exclusively(storage, exclusive, &mut file)?;
-        file.into_inner().map_err(io::IntoInnerError::into_error)?.finish()
     }
 
     /// Cancels the background save and removes its file. This also happens when the process ends.
@@ -158,6 +151,11 @@ impl Persistence {
             current.drop_it();
         }
     }
+}
+
+/// Creates the file that becomes the RDB file.
+fn create(config: &Config) -> io::Result<Pending> {
+    Pending::create(&path(config), config.snapshots.incremental_fsync)
 }
 
 /// Publishes whether the last save has failed, for `stop-writes-on-bgsave-error`. The calling thread has exclusive
@@ -229,7 +227,7 @@ impl Saver {
         let now = unix_now();
         let since = |then: quorate_stdx::UnixMs| Duration::from_millis(u64::try_from(now.0 - then.0).unwrap_or(0));
         let state = self.storage.persistence.state.lock();
-        if state.last_failed && since(state.last_try) <= RETRY {
+        if state.runs.last_failed && since(state.last_try) <= RETRY {
             return false;
         }
         if state.scheduled {
@@ -257,13 +255,13 @@ impl Saver {
         let mut outcome = None;
         let mut state = storage.persistence.state.lock();
         state.current = None;
-        state.last_old_bytes = current.progress.old_bytes();
+        state.runs.last_old_bytes = current.progress.old_bytes();
         match result {
             Ok(()) => {
                 state.last_save = unix_now();
-                state.last_took = Some(current.since.elapsed());
-                state.last_failed = false;
-                state.saves += 1;
+                state.runs.last_took = Some(current.since.elapsed());
+                state.runs.last_failed = false;
+                state.runs.done += 1;
                 storage.saved_dirty.store(changes, Ordering::Relaxed);
                 outcome = Some(false);
                 log::notice("DB saved on disk");
@@ -276,8 +274,8 @@ impl Saver {
                 log::notice(&format!("Background saving cancelled: {error}{then}"));
             }
             Err(error) => {
-                state.last_took = Some(current.since.elapsed());
-                state.last_failed = true;
+                state.runs.last_took = Some(current.since.elapsed());
+                state.runs.last_failed = true;
                 outcome = Some(true);
                 log::warning(&why(&config, &error));
                 log::warning("Background saving error");
@@ -290,21 +288,8 @@ impl Saver {
     }
 
     fn write(&mut self, snapshot: Snapshot, current: &Current, config: &Config) -> io::Result<()> {
-        let pending = Pending::create(&path(config), config.snapshots.incremental_fsync);
-        let mut file = match pending {
-            Ok(pending) => {
-                current.fate.lock().temporary = Some(pending.temporary().to_owned());
-                Ok(pending)
-            }
-            Err(error) => Err(error),
-        };
-        // The walk must be ended even if there is no file.
-        let mut failure = file.as_ref().err().map(|error| io::Error::new(error.kind(), error.to_string()));
-        snapshot.run(&self.storage, &mut self.member, &mut |bytes| match &mut file {
-            Ok(file) => file.write_all(bytes),
-            Err(_) => Err(failure.take().unwrap_or_else(|| io::Error::other("the file could not be created"))),
-        })?;
-        let file = file?;
+        let file = create(config).inspect(|file| current.fate.lock().temporary = Some(file.temporary().to_owned()));
+        let file = snapshot.run_into(&self.storage, &mut self.member, file, |_| Ok(()))?;
         file.sync()?;
         let mut fate = current.fate.lock();
         if fate.dropped {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io;
+use std::io::{self, Write as _};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -46,6 +46,28 @@ fn fill(server: &Server, member: &mut Member, count: i64) {
         put(member, &scope, Db((number % 3) as u16), format!("key:{number}").as_bytes(), number);
     }
     member.leave();
+}
+
+/// A server without a file that has `count` keys, and a member of its keyspace.
+fn filled(count: i64) -> (Arc<Server>, Member) {
+    let server = server(Path::new("unused.rdb"));
+    let mut member = server.space.join();
+    fill(&server, &mut member, count);
+    (server, member)
+}
+
+/// The bytes of a snapshot that has begun.
+fn taken(snapshot: Snapshot, server: &Server, member: &mut Member) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    snapshot.run(server, member, &mut |piece| bytes.write_all(piece)).unwrap();
+    bytes
+}
+
+/// The bytes of a snapshot that is written at once.
+pub(super) fn written(server: &Server, base: Option<save::Base>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    server.space.join().exclusively(|exclusive| save::write_exclusively(server, exclusive, &mut bytes, base)).unwrap();
+    bytes
 }
 
 /// The numbers in a snapshot.
@@ -141,12 +163,7 @@ fn a_snapshot_is_the_state_of_its_moment_whatever_is_written_meanwhile() {
                 (Snapshot::begin(&server, exclusive), at)
             });
             let progress = Arc::clone(snapshot.progress());
-            let mut bytes = Vec::new();
-            let take = &mut |piece: &[u8]| {
-                bytes.extend_from_slice(piece);
-                Ok(())
-            };
-            snapshot.run(&server, &mut member, take).unwrap();
+            let bytes = taken(snapshot, &server, &mut member);
             let mut wanted = Dataset::new();
             at.iter().enumerate().for_each(|(writer, steps)| expected(writer as u64, *steps, &mut wanted));
             assert_eq!(dataset(&bytes), wanted, "round {round}");
@@ -179,19 +196,12 @@ fn a_large_value_is_written_in_small_pieces() {
 
 #[test]
 fn replicas_get_the_format_that_they_can_read() {
-    let server = server(Path::new("unused.rdb"));
-    let mut member = server.space.join();
-    fill(&server, &mut member, 50);
+    let (server, mut member) = filled(50);
     for (version, magic) in
         [(Version::Eleven, "REDIS0011"), (Version::Twelve, "REDIS0012"), (Version::Eighty, "VALKEY080")]
     {
         let snapshot = member.exclusively(|exclusive| Snapshot::begin_for_replicas(&server, exclusive, version));
-        let mut bytes = Vec::new();
-        let take = &mut |piece: &[u8]| {
-            bytes.extend_from_slice(piece);
-            Ok(())
-        };
-        snapshot.run(&server, &mut member, take).unwrap();
+        let bytes = taken(snapshot, &server, &mut member);
         assert!(bytes.starts_with(magic.as_bytes()), "{}", bytes[..9].escape_ascii());
         assert_eq!(dataset(&bytes).len(), 50);
         assert!(save::without_keys(&server, version).starts_with(magic.as_bytes()));
@@ -200,15 +210,12 @@ fn replicas_get_the_format_that_they_can_read() {
 
 #[test]
 fn writers_wait_for_a_slow_disk_and_lose_nothing() {
-    let server = server(Path::new("unused.rdb"));
-    let mut member = server.space.join();
-    fill(&server, &mut member, 20_000);
+    let (server, mut member) = filled(20_000);
     let mut snapshot = member.exclusively(|exclusive| Snapshot::begin(&server, exclusive));
     snapshot.bound(1000, Duration::from_secs(60));
     let progress = Arc::clone(snapshot.progress());
     let stop = AtomicBool::new(false);
-    let mut bytes = Vec::new();
-    std::thread::scope(|threads| {
+    let bytes = std::thread::scope(|threads| {
         threads.spawn(|| {
             let mut other = server.space.join();
             for number in (0..20_000).rev() {
@@ -223,11 +230,7 @@ fn writers_wait_for_a_slow_disk_and_lose_nothing() {
         });
         let _end = RaisedAtEnd(&stop);
         until("the writer has no room", || progress.old_bytes() > 1000);
-        let take = &mut |piece: &[u8]| {
-            bytes.extend_from_slice(piece);
-            Ok(())
-        };
-        snapshot.run(&server, &mut member, take).unwrap();
+        taken(snapshot, &server, &mut member)
     });
     let found = dataset(&bytes);
     assert_eq!(found.len(), 20_000);
@@ -236,9 +239,7 @@ fn writers_wait_for_a_slow_disk_and_lose_nothing() {
 
 #[test]
 fn a_snapshot_that_nobody_takes_is_given_up_and_writers_go_on() {
-    let server = server(Path::new("unused.rdb"));
-    let mut member = server.space.join();
-    fill(&server, &mut member, 5_000);
+    let (server, mut member) = filled(5_000);
     let mut snapshot = member.exclusively(|exclusive| Snapshot::begin(&server, exclusive));
     snapshot.bound(100, Duration::ZERO);
     // The writer finishes although nothing is taken. It runs before the walk, which might otherwise reach most keys
@@ -252,9 +253,7 @@ fn a_snapshot_that_nobody_takes_is_given_up_and_writers_go_on() {
 
 #[test]
 fn a_snapshot_of_a_dataset_that_is_replaced_is_no_snapshot() {
-    let server = server(Path::new("unused.rdb"));
-    let mut member = server.space.join();
-    fill(&server, &mut member, 5_000);
+    let (server, mut member) = filled(5_000);
     let snapshot = member.exclusively(|exclusive| Snapshot::begin(&server, exclusive));
     let mut other = server.space.join();
     let mut flushed = false;
@@ -292,7 +291,7 @@ impl Running {
     }
 
     fn finished(&self) -> Figures {
-        until("the save ends", || !self.figures().rdb_bgsave_in_progress);
+        until("the save ends", || !self.figures().is_saving);
         self.figures()
     }
 
@@ -320,21 +319,18 @@ fn a_background_save_becomes_the_file_and_is_loaded_again() {
     fill(&server, &mut running.member, 3_000);
     assert!(running.begin());
     let figures = running.finished();
-    assert!(figures.rdb_last_bgsave_ok && figures.rdb_saves == 1 && figures.rdb_last_bgsave_time_sec >= 0);
+    assert!(!figures.runs.last_failed && figures.runs.done == 1 && figures.runs.last_took.is_some());
     let saved = dataset(&fs::read(&file).unwrap());
     assert_eq!(saved.len(), 3_000);
 
     let second = self::server(&file);
     let source = boot::prepare(&second).unwrap().expect("there is a file");
     assert_ne!(second.published().loading, crate::data::published::Loading::No);
-    let loaded = boot::finish(&second.storage, source).unwrap().loaded;
+    let loaded = boot::finish(&second.storage, source).unwrap();
     assert_eq!((loaded.keys, loaded.expired), (3_000, 0));
     boot::open_doors(&second);
     assert_eq!(second.published().loading, crate::data::published::Loading::No);
-    let mut member = second.space.join();
-    let mut bytes = Vec::new();
-    member.exclusively(|exclusive| super::save::write_exclusively(&second, exclusive, &mut bytes)).unwrap();
-    assert_eq!(dataset(&bytes), saved);
+    assert_eq!(dataset(&written(&second, None)), saved);
 }
 
 #[test]
@@ -346,13 +342,13 @@ fn a_save_that_fails_is_reported_and_leaves_the_last_file() {
     let server = Arc::clone(&running.server);
     fill(&server, &mut running.member, 100);
     assert!(running.begin());
-    assert!(!running.finished().rdb_last_bgsave_ok);
+    assert!(running.finished().runs.last_failed);
     until("writes are held up", || server.published().save_failed);
     assert_eq!(fs::read(&file).unwrap(), b"the last one");
 
     running.configure(|config| config.snapshots.file_name = file.to_str().unwrap().into());
     assert!(running.begin());
-    assert!(running.finished().rdb_last_bgsave_ok);
+    assert!(!running.finished().runs.last_failed);
     until("writes are let through again", || !server.published().save_failed);
     assert_eq!(dataset(&fs::read(&file).unwrap()).len(), 100);
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "no temporary file is left");
@@ -375,14 +371,14 @@ fn flushall_ends_a_background_save_and_flushdb_has_it_begun_again() {
         (0..16).for_each(|db| drop(exclusive.flush(Db(db))));
         assert!(!server.persistence.flushed_all(&server, exclusive), "without rules nothing is saved");
     });
-    assert_eq!(running.finished().rdb_saves, 0);
+    assert_eq!(running.finished().runs.done, 0);
     assert!(!file.exists());
 
     fill(&server, &mut running.member, 300);
     assert!(running.begin());
     running.configure(|config| config.testing.key_save_delay = Duration::ZERO);
     running.member.exclusively(|exclusive| drop(exclusive.flush(Db(1))));
-    until("the save is begun again and ends", || running.figures().rdb_saves == 1);
+    until("the save is begun again and ends", || running.figures().runs.done == 1);
     assert_eq!(dataset(&fs::read(&file).unwrap()).len(), 200);
 }
 
@@ -397,7 +393,7 @@ fn a_foreground_save_takes_the_place_of_one_in_the_background() {
     assert!(running.begin());
     running.configure(|config| config.testing.key_save_delay = Duration::ZERO);
     running.member.exclusively(|exclusive| server.persistence.save_now(&server, exclusive)).unwrap();
-    assert_eq!(running.finished().rdb_saves, 1);
+    assert_eq!(running.finished().runs.done, 1);
     assert_eq!(dataset(&fs::read(&file).unwrap()).len(), 10);
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "no temporary file is left");
 }
@@ -429,33 +425,28 @@ fn a_file_that_is_cut_off_anywhere_or_altered_stops_the_start_with_an_explanatio
 
 #[test]
 fn a_key_that_is_there_already_is_refused_unless_it_may_be_replaced() {
-    let server = server(Path::new("unused.rdb"));
-    let mut member = server.space.join();
-    fill(&server, &mut member, 5);
-    let mut bytes = Vec::new();
-    member.exclusively(|exclusive| super::save::write_exclusively(&server, exclusive, &mut bytes)).unwrap();
+    let (server, mut member) = filled(5);
+    let bytes = written(&server, None);
     assert!(matches!(load(&server, &mut member, &bytes[..], true), Err(LoadError::Duplicate { .. })));
     member.enter();
     put(&mut member, &scope(&server), Db(0), b"key:0", 77);
     member.leave();
-    member.exclusively(|exclusive| load_exclusively(&server, exclusive, &bytes[..], true, Conflict::Replace)).unwrap();
-    let mut again = Vec::new();
-    member.exclusively(|exclusive| super::save::write_exclusively(&server, exclusive, &mut again)).unwrap();
+    member.exclusively(|exclusive| {
+        load_exclusively(&server, exclusive, &bytes[..], true, Conflict::Replace, Default::default()).unwrap();
+    });
+    let again = written(&server, None);
     assert_eq!(dataset(&again), dataset(&bytes));
 }
 
 #[test]
 fn a_primary_leaves_out_what_has_expired_and_a_replica_keeps_it() {
-    let server = server(Path::new("unused.rdb"));
-    let mut member = server.space.join();
-    fill(&server, &mut member, 2);
+    let (server, mut member) = filled(2);
     member.exclusively(|exclusive| {
         let mut entry = Entry::new(b"gone", Value::Int(1));
         entry.set_expiry(Some(UnixMs(1000)));
         exclusive.view(&scope(&server)).insert(Db(0), entry);
     });
-    let mut bytes = Vec::new();
-    member.exclusively(|exclusive| super::save::write_exclusively(&server, exclusive, &mut bytes)).unwrap();
+    let bytes = written(&server, None);
     for (drop_expired, keys, expired) in [(true, 2, 1), (false, 3, 0)] {
         let other = self::server(Path::new("unused.rdb"));
         let loaded = load(&other, &mut other.space.join(), &bytes[..], drop_expired).unwrap();

@@ -252,14 +252,14 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
     let is_open = server.published().loading == Loading::No;
     let (starting, started) = std::sync::mpsc::channel::<()>();
     let thread = std::thread::Builder::new().name("control".to_owned()).spawn(move || {
-        let (mut left_out, mut standing) = (Vec::new(), None);
+        let (mut left_out, mut loaded) = (Vec::new(), None);
         if let Some(source) = source {
             process::notify("STATUS=Redis is loading...");
             match persist::boot::finish(&server.storage, source) {
                 Ok(mut found) => {
-                    server.control.loaded(&server, &mut found.loaded, seed);
-                    left_out = std::mem::take(&mut found.loaded.left_out);
-                    standing = Some(found);
+                    server.control.loaded(&server, &mut found, seed);
+                    left_out = std::mem::take(&mut found.left_out);
+                    loaded = Some(found);
                 }
                 Err(error) => {
                     log::warning(&error);
@@ -272,7 +272,7 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
         }
         persist::leftovers::clean_snapshots(&server);
         if let Some(set) = &server.sync_set {
-            set.on_loaded(&server, standing.as_ref().and_then(|found| found.loaded.replication));
+            set.on_loaded(&server, loaded.as_ref().and_then(|found| found.replication));
         }
         replication::begin(&server, &left_out);
         if let Some(node) = server.node() {
@@ -282,7 +282,7 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
             let opened = server
                 .space
                 .join()
-                .exclusively(|exclusive| persist::aof::start::open(&server, exclusive, standing.as_ref()));
+                .exclusively(|exclusive| persist::aof::start::open(&server, exclusive, loaded.as_ref()));
             if let Err(error) = opened {
                 log::warning(&format!("{error}. Exiting."));
                 std::process::exit(1);

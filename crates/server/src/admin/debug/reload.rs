@@ -6,7 +6,7 @@ use quorate_keyspace::Db;
 use crate::data::request::call::Cx;
 use crate::data::scripts::functions::LibrarySet;
 use crate::os::log;
-use crate::persist::load::{Conflict, load_beside};
+use crate::persist::load::{Conflict, load_exclusively};
 use crate::persist::{aof, boot};
 
 /// DEBUG RELOAD [NOSAVE] [NOFLUSH] [MERGE]
@@ -41,7 +41,7 @@ pub(super) fn reload(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let drop_expired = cx.local.published.role == crate::data::published::Role::Primary;
     let libraries = if flush { LibrarySet::default() } else { LibrarySet::clone(&server.libraries.library_set()) };
-    let loaded = load_beside(server, exclusive, input, drop_expired, conflict, libraries);
+    let loaded = load_exclusively(server, exclusive, input, drop_expired, conflict, libraries);
     let loaded = loaded.map_err(|error| failed(error.to_string()))?;
     server.took_over(&loaded);
     log::warning("DB reloaded by DEBUG RELOAD");

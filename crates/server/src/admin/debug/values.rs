@@ -27,7 +27,7 @@ pub(super) fn object(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(bad_subcommand(args));
     }
     let now = cx.scope.now;
-    let options = cx.server().persistence.write_options(cx.server());
+    let options = crate::persist::write_options(&cx.data.config.load());
     let limits = cx.local.published.settings.limits;
     let text = look(cx, args.at(2), |entry| {
         let mut payload = Vec::new();

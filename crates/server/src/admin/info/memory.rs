@@ -48,7 +48,7 @@ pub(super) fn memory(lines: &mut Lines, subject: &Subject<'_>) {
     lines.field("mem_clients_normal", clients);
     let of_links = |node: &Node| node.links.waiting.lock().values().map(|waiting| waiting.allocated).sum::<usize>();
     lines.field("mem_cluster_links", server.node().map_or(0, of_links));
-    lines.field("mem_aof_buffer", server.aof.figures(server).aof_buffer_length);
+    lines.field("mem_aof_buffer", server.aof.figures(server).buffered);
     lines.word("mem_allocator", "jemalloc-5.3.1");
     // A table grows one small part at a time, so there is never a second one.
     lines.field("mem_overhead_db_hashtable_rehashing", 0);

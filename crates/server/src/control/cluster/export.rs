@@ -391,7 +391,7 @@ fn run(server: &Arc<Server>, job: Job, orders: &Receiver<Go>) -> Result<(), End>
         server.replog.force_select();
     }
     pipe.reached = from;
-    let mut options = WriteOptions { compress: false, ..server.persistence.write_options(server) };
+    let mut options = WriteOptions { compress: false, ..crate::persist::write_options(&server.config.load()) };
     if pipe.valkey.is_some() {
         options.version = Version::Eleven;
     }

@@ -34,7 +34,6 @@ use crate::data::clients::client::Socket;
 use crate::data::published::Loading;
 
 use crate::data::stats::Traffic;
-use crate::os::clock::unix_now;
 use crate::os::{allocator, log, process};
 use crate::persist::load;
 use crate::persist::peek::{self, Head};
@@ -335,7 +334,7 @@ fn beside(
     let mut member = server.space.join();
     log::notice("MASTER <-> REPLICA sync: Loading DB in memory, beside the current dataset");
     let loading = if related { Loading::Async } else { Loading::Blocking };
-    member.exclusively(|_| begin(server, total(framing), loading));
+    member.exclusively(|_| server.begin_loading(total(framing), loading));
     let staging = Arc::new(Keyspace::new(server.space.databases()));
     let mut builder = staging.join();
     let mut source = Watched::new(job, input);
@@ -418,7 +417,7 @@ fn replace(
 ) -> Result<load::Loaded, load::LoadError> {
     let mut member = server.space.join();
     let flushed = member.exclusively(|exclusive| {
-        begin(server, length, Loading::Blocking);
+        server.begin_loading(length, Loading::Blocking);
         flush_all(server, exclusive)
     });
     drop(flushed);
@@ -438,19 +437,9 @@ fn replace(
     result
 }
 
-/// Publishes that loading begins. The caller has exclusive access.
-fn begin(server: &Server, length: u64, loading: Loading) {
-    let progress = &server.persistence.loading;
-    progress.total.store(length, Ordering::Relaxed);
-    progress.loaded.store(0, Ordering::Relaxed);
-    progress.since.store(unix_now().seconds().max(1), Ordering::Relaxed);
-    server.publish(|next| next.loading = loading);
-}
-
 /// Publishes that loading is over. The caller has exclusive access.
 fn end(server: &Server) {
-    server.persistence.loading.since.store(0, Ordering::Relaxed);
-    server.publish(|next| next.loading = Loading::No);
+    server.end_loading();
     server.own_expiries.clear();
 }
 

@@ -74,8 +74,7 @@ fn remove(path: &Path) -> Result<(), String> {
     if !path.exists() {
         return Ok(());
     }
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    match fs::remove_file(path).and_then(|()| sync_folder(folder)) {
+    match fs::remove_file(path).and_then(|()| sync_folder(crate::persist::file::folder(path))) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             Err(format!("Can't remove {}: {}. Make the folder writable", path.display(), plain(&error)))
         }

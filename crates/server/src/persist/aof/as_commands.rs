@@ -41,19 +41,19 @@ pub(in crate::persist) fn entry(out: &mut Vec<u8>, selected: &mut Option<Db>, db
     match entry.value() {
         ValueRef::Str(string) => encode_request(out, &[b"SET", key, &string.to_cow()]),
         ValueRef::List(list) => {
-            spread(out, b"RPUSH", key, 1, list.iter().map(|item| text(&item)));
+            spread(out, b"RPUSH", key, 1, list.iter().map(|item| item.to_vec()));
         }
-        ValueRef::Set(set) => spread(out, b"SADD", key, 1, set.iter().map(|item| text(&item))),
+        ValueRef::Set(set) => spread(out, b"SADD", key, 1, set.iter().map(|item| item.to_vec())),
         ValueRef::ZSet(zset) => {
-            let words = zset.iter().flat_map(|(member, score)| [spelled(score), text(&member)]);
+            let words = zset.iter().flat_map(|(member, score)| [spelled(score), member.to_vec()]);
             spread(out, b"ZADD", key, 2, words);
         }
         ValueRef::Hash(hash) => {
-            let words = hash.iter_all().flat_map(|(field, value)| [text(&field), text(&value)]);
+            let words = hash.iter_all().flat_map(|(field, value)| [field.to_vec(), value.to_vec()]);
             spread(out, b"HMSET", key, 2, words);
             if hash.expiring() > 0 {
                 for (field, _) in hash.iter_all() {
-                    let field = text(&field);
+                    let field = field.to_vec();
                     let Some(at) = hash.expiry(&field) else { continue };
                     let at = at.0.to_string();
                     encode_request(out, &[b"HPEXPIREAT", key, at.as_bytes(), b"FIELDS", b"1", &field]);
@@ -73,27 +73,11 @@ pub(in crate::persist) fn entry(out: &mut Vec<u8>, selected: &mut Option<Db>, db
 
 /// Appends requests that add elements of `each` words.
 fn spread(out: &mut Vec<u8>, name: &[u8], key: &[u8], each: usize, words: impl Iterator<Item = Vec<u8>>) {
-    let mut some: Vec<Vec<u8>> = Vec::with_capacity(TOGETHER * each);
-    let mut put = |some: &mut Vec<Vec<u8>>| {
-        if !some.is_empty() {
-            let all: Vec<&[u8]> = [name, key].into_iter().chain(some.iter().map(Vec::as_slice)).collect();
-            encode_request(out, &all);
-            some.clear();
-        }
-    };
-    for word in words {
-        some.push(word);
-        if some.len() == TOGETHER * each {
-            put(&mut some);
-        }
+    let mut words = words.peekable();
+    while words.peek().is_some() {
+        let request = [name.to_vec(), key.to_vec()].into_iter().chain(words.by_ref().take(TOGETHER * each));
+        encode_request(out, &Vec::from_iter(request));
     }
-    put(&mut some);
-}
-
-fn text(item: &quorate_values::listpack::Item<'_>) -> Vec<u8> {
-    let mut text = Vec::new();
-    item.write_to(&mut text);
-    text
 }
 
 fn spelled(score: f64) -> Vec<u8> {

@@ -2,7 +2,7 @@
 //! manifest names. It reports the first error and how far the file is valid. It can also cut off the invalid end, or
 //! everything after a given time. The lines have the form of Redis' tool, for scripts that read them.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
@@ -13,6 +13,7 @@ use quorate_stdx::UnixMs;
 use super::folder::Folder;
 use crate::os::process::plain;
 use crate::persist::check::check_snapshot;
+use crate::persist::file::cut;
 
 /// The action that the command line selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -222,12 +223,6 @@ impl Check<'_> {
         writeln!(self.out, "Successfully truncated AOF {name} to timestamp {moment}")?;
         Ok(Verdict::Cut)
     }
-}
-
-fn cut(path: &Path, upto: u64) -> io::Result<()> {
-    let file = OpenOptions::new().write(true).open(path)?;
-    file.set_len(upto)?;
-    file.sync_all()
 }
 
 /// The result of reading a file's requests.

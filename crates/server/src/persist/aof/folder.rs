@@ -115,7 +115,7 @@ impl Folder {
     }
 
     fn sync_name(&self) -> io::Result<()> {
-        sync_folder(self.path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new(".")))
+        sync_folder(crate::persist::file::folder(&self.path))
     }
 
     /// Creates an empty file to append to. Its name is durable when this returns.

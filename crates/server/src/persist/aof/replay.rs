@@ -15,7 +15,7 @@ use mio::net::UnixStream;
 use quorate_commands::{Args, Origin};
 use quorate_formats::aof::{Annotation, Error, Item, Reader, Request, SELECT};
 use quorate_formats::rdb;
-use quorate_keyspace::{Exclusive, Member, Scope};
+use quorate_keyspace::Scope;
 use quorate_stdx::{Lineage, Now, Offset, ReplId, Rng};
 
 use crate::data::clients::client::{Kind, Peer, ReplyMode, Session, Socket};
@@ -29,7 +29,7 @@ use crate::data::stats::Statistics;
 use crate::os::log;
 use crate::persist::Storage;
 use crate::persist::delay;
-use crate::persist::load::{Conflict, LoadError, Loaded, load, load_exclusively};
+use crate::persist::load::{Conflict, LoadError, Loaded, Place, load, load_exclusively};
 use crate::persist::tail::Tail;
 
 /// Requests between two checks for other work.
@@ -78,31 +78,6 @@ impl Trouble {
     }
 }
 
-/// The result of loading so far.
-#[derive(Debug, Default)]
-pub struct Standing {
-    /// Data of the snapshot that the files begin with.
-    pub loaded: Loaded,
-    /// The dataset's position in a replication history, if it is known.
-    pub position: Option<(ReplId, Offset)>,
-    /// The database in which the next requests run.
-    pub stream_db: u16,
-    /// The last bytes of that history.
-    tail: Tail,
-    /// The end of the last write in that history.
-    written: Offset,
-    /// Bytes read from all files.
-    pub read: u64,
-}
-
-/// The access that loading has to the keyspace.
-pub enum Place<'a, 'b> {
-    /// As a member, which is quiet.
-    Member(&'a mut Member),
-    /// With exclusive access.
-    Exclusive(&'a mut Exclusive<'b>),
-}
-
 /// Loads files, one after the other.
 pub struct Player<'a, 'b> {
     storage: &'a Arc<Storage>,
@@ -120,12 +95,19 @@ pub struct Player<'a, 'b> {
     backlog: usize,
     /// Keeps the other end of the client's socket open.
     _other_end: UnixStream,
-    standing: Standing,
+    /// The snapshot that the files begin with. Its position and its database move on with each complete request.
+    loaded: Loaded,
+    /// The last bytes of the history.
+    tail: Tail,
+    /// The end of the last write in that history.
+    written: Offset,
+    /// Bytes read from all files.
+    read: u64,
 }
 
 impl<'a, 'b> Player<'a, 'b> {
     /// Creates an internal client that will run the requests.
-    pub fn new(storage: &'a Arc<Storage>, place: Place<'a, 'b>) -> io::Result<Player<'a, 'b>> {
+    pub(super) fn new(storage: &'a Arc<Storage>, place: Place<'a, 'b>) -> io::Result<Player<'a, 'b>> {
         let (socket, other_end) = UnixStream::pair()?;
         let mut session = Session::new(Socket::Unix(socket), Peer::Unix(String::new()), storage.mono());
         session.kind = Kind::Primary;
@@ -146,20 +128,20 @@ impl<'a, 'b> Player<'a, 'b> {
             pause: storage.config.load().testing.key_load_delay,
             backlog: usize::try_from(storage.config.load().replication.backlog_size).unwrap_or(usize::MAX),
             _other_end: other_end,
-            standing: Standing::default(),
+            loaded: Loaded::default(),
+            tail: Tail::default(),
+            written: Offset(0),
+            read: 0,
         })
     }
 
     /// Ends loading, and returns its result.
-    pub fn standing(mut self) -> Standing {
-        let standing = &mut self.standing;
-        standing.loaded.replication = standing.position;
-        standing.loaded.stream_db = standing.stream_db;
-        if let Some((_, end)) = standing.position {
-            standing.loaded.tail = std::mem::take(&mut standing.tail);
-            standing.loaded.lineage.iter_mut().for_each(|lineage| lineage.advance(end, standing.written));
+    pub(super) fn finish(mut self) -> Loaded {
+        if let Some((_, end)) = self.loaded.replication {
+            self.loaded.tail = self.tail;
+            self.loaded.lineage.iter_mut().for_each(|lineage| lineage.advance(end, self.written));
         }
-        self.standing
+        self.loaded
     }
 
     /// Loads one file, a base or an increment.
@@ -168,7 +150,7 @@ impl<'a, 'b> Player<'a, 'b> {
     /// The file can't be loaded completely. The part before the error is in the keyspace.
     pub fn play(&mut self, path: &Path, is_base: bool) -> Result<(), Trouble> {
         let mut input = BufReader::with_capacity(1 << 20, File::open(path).map_err(Trouble::Io)?);
-        let before = self.standing.read;
+        let before = self.read;
         let mut at = 0;
         if is_base && rdb::has_magic(input.fill_buf().map_err(Trouble::Io)?) {
             log::notice("Reading RDB base file on AOF loading...");
@@ -176,7 +158,7 @@ impl<'a, 'b> Player<'a, 'b> {
             if !input.fill_buf().map_err(Trouble::Io)?.is_empty() {
                 log::notice("Reading the remaining AOF tail...");
                 // The offsets of these requests in the snapshot's history are unknown.
-                (self.standing.position, self.standing.loaded.lineage) = (None, None);
+                (self.loaded.replication, self.loaded.lineage) = (None, None);
             }
         }
         let mut session = self.client.session();
@@ -184,7 +166,7 @@ impl<'a, 'b> Player<'a, 'b> {
         let length = input.get_ref().metadata().map_err(Trouble::Io)?.len();
         let filled = if is_base { length } else { filled_length(input.get_ref(), length).map_err(Trouble::Io)? };
         let result = self.play_requests(input.take(filled - at), at, is_base);
-        self.standing.read = before + length;
+        self.read = before + length;
         result.and(if filled < length {
             Err(Trouble::Truncated { valid: filled, in_transaction: false })
         } else {
@@ -198,19 +180,15 @@ impl<'a, 'b> Player<'a, 'b> {
         // Expired keys are loaded too: later requests may use them, and remove them.
         let loaded = match &mut self.place {
             Place::Member(member) => load(storage, member, &mut *input, false),
-            Place::Exclusive(exclusive) => load_exclusively(storage, exclusive, &mut *input, false, Conflict::Refuse),
+            Place::Exclusive(exclusive) => {
+                load_exclusively(storage, exclusive, &mut *input, false, Conflict::Refuse, Default::default())
+            }
         };
-        let loaded = loaded.map_err(|error| match error {
-            LoadError::Stopping => Trouble::Stopping,
-            other => Trouble::Snapshot(other),
-        })?;
+        let loaded = loaded.map_err(Trouble::Snapshot)?;
         storage.libraries.set(loaded.libraries.clone());
         storage.replace_records(&loaded.records, loaded.journal.clone());
-        let bytes = loaded.bytes;
-        self.standing.position = loaded.replication;
-        self.standing.stream_db = loaded.stream_db;
-        self.standing.loaded = loaded;
-        Ok(bytes)
+        self.loaded = loaded;
+        Ok(self.loaded.bytes)
     }
 
     fn play_requests(&mut self, input: io::Take<impl Read>, at: u64, is_base: bool) -> Result<(), Trouble> {
@@ -219,7 +197,7 @@ impl<'a, 'b> Player<'a, 'b> {
         let mut reader = Reader::new(BufReader::with_capacity(1 << 16, input), at);
         // End of the last complete request or transaction.
         let mut valid = at;
-        let (mut position, mut written) = (self.standing.position, self.standing.written);
+        let (mut position, mut written) = (self.loaded.replication, self.written);
         self.keep(position, &[], 0);
         let mut count = 0u64;
         // The requests since then.
@@ -240,14 +218,14 @@ impl<'a, 'b> Player<'a, 'b> {
                 Item::Annotation(Annotation::Position(id, offset)) => {
                     // A history that continues another one at the same offset has the same bytes before it.
                     if position.is_none_or(|(_, before)| before != offset) {
-                        self.standing.tail.clear();
+                        self.tail.clear();
                         fresh.clear();
                     }
                     position = Some((id, offset));
                     self.adopt(reader.take_lineage(), &mut written);
                 }
                 Item::Annotation(Annotation::Skipped(bytes)) => {
-                    self.standing.tail.skip(bytes, if valid > kept_from { self.backlog } else { 0 });
+                    self.tail.skip(bytes, if valid > kept_from { self.backlog } else { 0 });
                     advance(&mut position, bytes);
                 }
                 Item::Annotation(Annotation::Time(_) | Annotation::Other) => {}
@@ -263,11 +241,11 @@ impl<'a, 'b> Player<'a, 'b> {
             }
             if !self.is_in_transaction() {
                 valid = reader.position();
-                self.standing.written = written;
+                self.written = written;
                 self.keep(position, &fresh, if valid > kept_from { self.backlog } else { 0 });
                 fresh.clear();
                 if reader.position() > at {
-                    self.standing.stream_db = self.client.session().db.0;
+                    self.loaded.stream_db = self.client.session().db.0;
                 }
             }
             if reader.position() >= next_settling {
@@ -287,7 +265,7 @@ impl<'a, 'b> Player<'a, 'b> {
     /// An earlier release states no lineage with a position. Then the last one no longer fits, and is discarded after the replay.
     fn adopt(&mut self, stated: Option<Lineage>, written: &mut Offset) {
         if stated.is_some() {
-            (self.standing.loaded.lineage, *written) = (stated, Offset(0));
+            (self.loaded.lineage, *written) = (stated, Offset(0));
         }
     }
 
@@ -298,18 +276,18 @@ impl<'a, 'b> Player<'a, 'b> {
         match position {
             Some((_, end)) if !request.is("select") => *written = *end,
             Some(_) => {}
-            None => self.standing.loaded.lineage = None,
+            None => self.loaded.lineage = None,
         }
     }
 
     /// Adds complete requests to the tail, which keeps `most` bytes. They end at `position`.
     fn keep(&mut self, position: Option<(ReplId, Offset)>, requests: &[u8], most: usize) {
-        self.standing.position = position;
+        self.loaded.replication = position;
         if !requests.is_empty() {
-            self.standing.tail.append(requests, most);
+            self.tail.append(requests, most);
         }
         if let Some((_, end)) = position {
-            self.standing.tail.note_database(end, self.client.session().db);
+            self.tail.note_database(end, self.client.session().db);
         }
     }
 
@@ -349,7 +327,7 @@ impl<'a, 'b> Player<'a, 'b> {
 
     /// Updates the progress, lets other threads have their turn, and checks whether the server is stopping.
     fn look_around(&mut self, at: u64) -> Result<(), Trouble> {
-        self.storage.persistence.loading.loaded.store(self.standing.read + at, Ordering::Relaxed);
+        self.storage.persistence.loading.loaded.store(self.read + at, Ordering::Relaxed);
         crate::os::process::extend_timeout();
         let stops = || self.storage.stopping.load(Ordering::Acquire);
         if let Place::Member(member) = &mut self.place {
@@ -431,14 +409,6 @@ impl<'a, 'b> Player<'a, 'b> {
         debug_assert!(!again, "a command with exclusive access never runs again");
         self.local.flushed.clear();
         Ok(())
-    }
-}
-
-impl Standing {
-    /// The result of loading only a snapshot.
-    pub fn of(loaded: Loaded) -> Standing {
-        let (position, stream_db, read) = (loaded.replication, loaded.stream_db, loaded.bytes);
-        Standing { position, stream_db, read, loaded, ..Standing::default() }
     }
 }
 

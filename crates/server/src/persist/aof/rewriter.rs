@@ -6,7 +6,7 @@
 //! dataset. These are the old base with one more increment, which may be empty, or the new base with that increment.
 
 use std::fs;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,16 +37,12 @@ const DELAYS: (u32, u32) = (1, 60);
 
 /// The current rewrite, as seen by other threads.
 pub struct Current {
-    since: Instant,
+    pub(super) since: Instant,
     cancelled: AtomicBool,
     under_way: Mutex<Option<(Arc<Walk>, Arc<Progress>)>>,
 }
 
 impl Current {
-    pub fn since(&self) -> Instant {
-        self.since
-    }
-
     /// Cancels the rewrite.
     pub fn cancel(&self) {
         self.cancelled.store(true, Ordering::Release);
@@ -57,6 +53,11 @@ impl Current {
 
     fn is_cancelled(&self) -> bool {
         self.cancelled.load(Ordering::Acquire)
+    }
+
+    /// Fails if the rewrite is cancelled.
+    fn check(&self) -> io::Result<()> {
+        if self.is_cancelled() { Err(ErrorKind::Interrupted.into()) } else { Ok(()) }
     }
 }
 
@@ -76,7 +77,7 @@ impl Aof {
     pub fn ask(&self, storage: &Storage, later: bool) -> Asked {
         let is_walking = storage.persistence.is_walking();
         let mut state = self.state.lock();
-        if state.current.is_some() || (state.wanted && !state.scheduled) {
+        if state.is_rewriting() {
             return Asked::Already;
         }
         (state.wanted, state.nudged) = (true, true);
@@ -90,13 +91,7 @@ impl Aof {
 
     /// Cancels the current rewrite. Returns whether there was one.
     pub fn cancel_rewrite(&self) -> bool {
-        match &self.state.lock().current {
-            Some(current) => {
-                current.cancel();
-                true
-            }
-            None => false,
-        }
+        self.state.lock().current.as_ref().inspect(|current| current.cancel()).is_some()
     }
 
     /// Progress of the current rewrite.
@@ -172,7 +167,6 @@ impl Rewriter {
             state.wanted = true;
         }
         if !state.wanted || state.phase == Phase::Awaited || is_early {
-            drop(state);
             return None;
         }
         let is_put_off = state.scheduled && storage.knobs.cron_paused.load(Ordering::Relaxed);
@@ -216,13 +210,13 @@ impl Rewriter {
         let mut state = aof.state.lock();
         state.current = None;
         if let Some((_, progress)) = &*current.under_way.lock() {
-            state.last_old_bytes = progress.old_bytes();
+            state.runs.last_old_bytes = progress.old_bytes();
         }
         match result {
             Ok(()) => {
-                state.last_took = Some(current.since.elapsed());
-                (state.last_failed, state.failures, state.not_before) = (false, 0, None);
-                state.rewrites += 1;
+                state.runs.last_took = Some(current.since.elapsed());
+                (state.runs.last_failed, state.failures, state.not_before) = (false, 0, None);
+                state.runs.done += 1;
                 log::notice("Background AOF rewrite finished successfully");
             }
             Err(_) if current.is_cancelled() => log::notice("Background AOF rewrite cancelled"),
@@ -231,19 +225,18 @@ impl Rewriter {
                 log::notice(&format!("Background AOF rewrite was interrupted and starts again: {error}"));
             }
             Err(error) => {
-                state.last_took = Some(current.since.elapsed());
-                state.last_failed = true;
+                state.runs.last_took = Some(current.since.elapsed());
+                state.runs.last_failed = true;
                 log::warning(&format!("Background AOF rewrite terminated with error: {error}"));
                 note_failure(&mut state);
             }
         }
-        let is_fruitless = matches!(state.phase, Phase::Begun | Phase::Off | Phase::Awaited);
-        let is_begun = state.phase == Phase::Begun;
+        let phase = state.phase;
         drop(state);
-        if is_begun {
+        if phase == Phase::Begun {
             aof.stop_following(&storage);
         }
-        if is_fruitless {
+        if phase != Phase::On {
             remove_first_increment(&Aof::folder(&storage));
         }
     }
@@ -257,7 +250,8 @@ impl Rewriter {
         let begun = match phase {
             Phase::On => self.begin_another(&folder, current)?,
             Phase::Begun => self.begin_first(&folder, current)?,
-            Phase::Off => self.begin_exclusively(&folder, current)?,
+            // No increment follows this snapshot.
+            Phase::Off => self.read_manifest(&folder).and_then(|()| self.at_the_moment(current, |_, _| Ok(())))?,
             Phase::Awaited => return Err(io::Error::other("the dataset is being replaced")),
         };
         let snapshot_first = config.append_only.snapshot_first;
@@ -292,13 +286,7 @@ impl Rewriter {
 
     /// Begins the first snapshot. From its moment on, the log is written to a file.
     fn begin_first(&mut self, folder: &Folder, current: &Current) -> io::Result<Snapshot> {
-        let storage = Arc::clone(&self.storage);
-        let manifest = match folder.read() {
-            Ok(manifest) => manifest.unwrap_or_default(),
-            Err(Trouble::Io(error)) => return Err(error),
-            Err(Trouble::Manifest(error)) => return Err(io::Error::new(ErrorKind::InvalidData, error)),
-        };
-        storage.aof.state.lock().manifest = manifest;
+        self.read_manifest(folder)?;
         let mut file = Some(folder.create_file(&folder.first_increment())?);
         self.at_the_moment(current, |storage, writer| {
             let file = file.take().expect("the moment comes once");
@@ -308,23 +296,20 @@ impl Rewriter {
                 before.end(&storage.replog);
             }
             *writer = Some(next);
-            let mark = storage.disk.mark(&storage.replog);
-            storage.disk.written.store(mark, Ordering::Release);
-            storage.disk.durable.store(mark, Ordering::Release);
-            storage.disk.follows.store(true, Ordering::Release);
+            storage.aof.begin_following(storage);
             Ok(())
         })
     }
 
-    /// Begins a snapshot while the append-only file is off. No increment follows it.
-    fn begin_exclusively(&mut self, folder: &Folder, current: &Current) -> io::Result<Snapshot> {
+    /// Takes over the manifest of the files that are there, if any.
+    fn read_manifest(&self, folder: &Folder) -> io::Result<()> {
         let manifest = match folder.read() {
             Ok(manifest) => manifest.unwrap_or_default(),
             Err(Trouble::Io(error)) => return Err(error),
             Err(Trouble::Manifest(error)) => return Err(io::Error::new(ErrorKind::InvalidData, error)),
         };
         self.storage.aof.state.lock().manifest = manifest;
-        self.at_the_moment(current, |_, _| Ok(()))
+        Ok(())
     }
 
     /// Begins the snapshot. `turn` redirects the log at the same moment.
@@ -334,10 +319,7 @@ impl Rewriter {
         mut turn: impl FnMut(&Storage, &mut Option<Writer>) -> io::Result<()>,
     ) -> io::Result<Snapshot> {
         let storage = Arc::clone(&self.storage);
-        let base = match storage.config.load().append_only.snapshot_first {
-            true => Base::Snapshot,
-            false => Base::Requests,
-        };
+        let base = Base::of(&storage.config.load());
         let phase = storage.aof.phase();
         loop {
             let begun = self.member.exclusively(|exclusive| {
@@ -358,24 +340,13 @@ impl Rewriter {
 
     /// Writes the base. Returns its length in bytes.
     fn write(&mut self, snapshot: Snapshot, current: &Current, path: &Path, incremental: bool) -> io::Result<u64> {
-        let mut pending = Pending::create(path, incremental);
-        // The walk must be ended even if there is no file.
-        let mut failure = pending.as_ref().err().map(|error| io::Error::new(error.kind(), error.to_string()));
         let mut size = 0;
-        snapshot.run(&self.storage, &mut self.member, &mut |bytes| {
-            if current.is_cancelled() {
-                return Err(ErrorKind::Interrupted.into());
-            }
+        let file = snapshot.run_into(&self.storage, &mut self.member, Pending::create(path, incremental), |bytes| {
             size += bytes.len() as u64;
-            match &mut pending {
-                Ok(file) => file.write_all(bytes),
-                Err(_) => Err(failure.take().unwrap_or_else(|| io::Error::other("the file could not be created"))),
-            }
+            current.check()
         })?;
-        if current.is_cancelled() {
-            return Err(ErrorKind::Interrupted.into());
-        }
-        pending?.finish()?;
+        current.check()?;
+        file.finish()?;
         Ok(size)
     }
 }

@@ -12,17 +12,17 @@ use quorate_formats::aof::{Manifest, Part};
 use quorate_keyspace::Exclusive;
 
 use super::folder::{self, Folder};
-use super::replay::{Place, Player, Standing, Trouble};
+use super::replay::{Player, Trouble};
 use super::writer::Writer;
 use super::{Aof, Phase};
 use crate::data::published::Role;
 use crate::os::log;
 use crate::os::process::plain;
 use crate::persist::Storage;
-use crate::persist::file::Pending;
+use crate::persist::file::{Pending, cut};
 use crate::persist::leftovers;
-use crate::persist::load::LoadError;
-use crate::persist::save::{Base, write_exclusively_as};
+use crate::persist::load::{LoadError, Loaded, Place};
+use crate::persist::save::{Base, write_file};
 
 /// The files to load.
 pub struct Files {
@@ -99,12 +99,12 @@ fn upgrade(folder: &Folder, manifest: Manifest) -> Result<Manifest, String> {
 
 impl Files {
     /// Loads the files. Meanwhile clients get the error LOADING. The error is a text for the log.
-    pub fn load(&self, storage: &Arc<Storage>) -> Result<Standing, String> {
+    pub fn load(&self, storage: &Arc<Storage>) -> Result<Loaded, String> {
         let mut member = storage.space.join();
         self.play(storage, Place::Member(&mut member))
     }
 
-    fn play(&self, storage: &Arc<Storage>, place: Place<'_, '_>) -> Result<Standing, String> {
+    fn play(&self, storage: &Arc<Storage>, place: Place<'_, '_>) -> Result<Loaded, String> {
         let began = Instant::now();
         let mut player =
             Player::new(storage, place).map_err(|error| format!("Fatal error loading the AOF: {}", plain(&error)))?;
@@ -119,7 +119,7 @@ impl Files {
             log::notice(&format!("DB loaded from {kind} file {name}: {:.3} seconds", since.elapsed().as_secs_f64()));
         }
         log::notice(&format!("DB loaded from append only file: {:.3} seconds", began.elapsed().as_secs_f64()));
-        Ok(player.standing())
+        Ok(player.finish())
     }
 
     /// Decides whether to continue after loading a file. An incomplete end may be cut off.
@@ -136,7 +136,9 @@ impl Files {
             Err(trouble) => trouble,
         };
         Err(match trouble {
-            Trouble::Stopping => "Loading cancelled: the server is shutting down".to_owned(),
+            Trouble::Stopping | Trouble::Snapshot(LoadError::Stopping) => {
+                "Loading cancelled: the server is shutting down".to_owned()
+            }
             Trouble::Truncated { valid, in_transaction } => {
                 if in_transaction {
                     log::warning(&format!("Revert incomplete MULTI/EXEC transaction from AOF file {name}"));
@@ -164,7 +166,6 @@ impl Files {
             Trouble::Unknown(command) => {
                 format!("Unknown command '{command}' reading the append only file {name}")
             }
-            Trouble::Snapshot(LoadError::Stopping) => "Loading cancelled: the server is shutting down".to_owned(),
             Trouble::Snapshot(error) => {
                 format!("Error reading the RDB preamble of the AOF file {name}, AOF loading aborted: {error}")
             }
@@ -173,28 +174,19 @@ impl Files {
             }
         })
     }
-
-    pub fn folder(&self) -> &Path {
-        self.folder.path()
-    }
 }
 
 /// Cuts off the incomplete end of a file.
 fn shorten(path: &Path, name: &str, valid: u64) -> Result<(), String> {
     log::warning(&format!("!!! Warning: short read while loading the AOF file {name}!!!"));
     log::warning(&format!("AOF {name} loaded anyway because aof-load-truncated is enabled"));
-    let cut = || -> io::Result<()> {
-        let file = fs::OpenOptions::new().write(true).open(path)?;
-        file.set_len(valid)?;
-        file.sync_all()
-    };
     log::warning(&format!("Truncating the AOF {name} at offset {valid}"));
-    cut().map_err(|error| format!("Error truncating the AOF file {name}: {}", plain(&error)))
+    cut(path, valid).map_err(|error| format!("Error truncating the AOF file {name}: {}", plain(&error)))
 }
 
 /// Starts to write the log to the files, which hold the current dataset. Call it with exclusive access, after it is
 /// decided which history new writes continue. The error is a text for the log.
-pub fn open(storage: &Storage, exclusive: &mut Exclusive<'_>, standing: Option<&Standing>) -> Result<(), String> {
+pub fn open(storage: &Storage, exclusive: &mut Exclusive<'_>, loaded: Option<&Loaded>) -> Result<(), String> {
     let folder = Aof::folder(storage);
     let config = storage.config.load();
     let failed = |what: &str, error: io::Error| format!("Can't {what}: {}", plain(&error));
@@ -233,7 +225,7 @@ pub fn open(storage: &Storage, exclusive: &mut Exclusive<'_>, standing: Option<&
             .map_err(|error| failed("write the AOF manifest", error))?;
     }
     folder.sync_files(&manifest).map_err(|error| failed("sync the append-only files", error))?;
-    follow(storage, Writer::new(&storage.replog, file, size, total - size), standing);
+    follow(storage, Writer::new(&storage.replog, file, size, total - size), loaded);
     let base_size = manifest.base.as_ref().map_or(0, length);
     storage.aof.size.store(total, Ordering::Relaxed);
     storage.aof.base_size.store(base_size, Ordering::Relaxed);
@@ -251,7 +243,7 @@ pub fn open(storage: &Storage, exclusive: &mut Exclusive<'_>, standing: Option<&
     Ok(())
 }
 
-fn follow(storage: &Storage, mut writer: Writer, standing: Option<&Standing>) {
+fn follow(storage: &Storage, mut writer: Writer, loaded: Option<&Loaded>) {
     if storage.published().role == Role::Primary {
         storage.replog.force_select();
     } else if writer.is_empty() && storage.stream_db().0 != 0 {
@@ -259,25 +251,19 @@ fn follow(storage: &Storage, mut writer: Writer, standing: Option<&Standing>) {
         writer.select(storage.stream_db().0, &storage.position_lines());
     }
     // Nothing needs to be written if the file already ends at this position.
-    if standing.is_some_and(|standing| standing.position != storage.position()) {
+    if loaded.is_some_and(|loaded| loaded.replication != storage.position()) {
         writer.note_position(&storage.position_lines());
     }
     *storage.aof.writer.lock() = Some(writer);
-    let mark = storage.disk.mark(&storage.replog);
-    storage.disk.written.store(mark, Ordering::Release);
-    storage.disk.durable.store(mark, Ordering::Release);
-    storage.disk.follows.store(true, Ordering::Release);
+    storage.aof.begin_following(storage);
     storage.aof.write(storage);
 }
 
 /// Writes the first base, before any client writes to the dataset.
 fn write_base(storage: &Storage, exclusive: &mut Exclusive<'_>, folder: &Folder, part: &Part) -> io::Result<()> {
     let config = storage.config.load();
-    let base = if config.append_only.snapshot_first { Base::Snapshot } else { Base::Requests };
-    let pending = Pending::create(&folder.part(part), config.append_only.incremental_fsync)?;
-    let mut file = io::BufWriter::with_capacity(1 << 20, pending);
-    write_exclusively_as(storage, exclusive, &mut file, Some(base))?;
-    file.into_inner().map_err(io::IntoInnerError::into_error)?.finish()
+    let file = Pending::create(&folder.part(part), config.append_only.incremental_fsync)?;
+    write_file(storage, exclusive, file, Some(Base::of(&config)))
 }
 
 /// Replaces the dataset by the content of the files (DEBUG LOADAOF). The error is a text for the log.

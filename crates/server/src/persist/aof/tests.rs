@@ -13,7 +13,8 @@ use super::start;
 use super::{Aof, Phase};
 use crate::control::replication;
 use crate::control::server::Server;
-use crate::persist::save::write_exclusively;
+use crate::persist::save::Base;
+use crate::persist::tests::written;
 
 /// A server whose append-only file is in `folder`.
 fn server(folder: &Path, change: impl FnOnce(&mut Config)) -> Arc<Server> {
@@ -28,15 +29,18 @@ fn server(folder: &Path, change: impl FnOnce(&mut Config)) -> Arc<Server> {
 
 /// Starts as a server does: loads the files, and follows the log from there.
 fn start(server: &Arc<Server>) -> Result<(), String> {
-    let mut standing = match start::find(server)? {
-        Some(files) => Some(files.load(&server.storage)?),
-        None => None,
-    };
-    if let Some(standing) = &mut standing {
-        server.control.loaded(server, &mut standing.loaded, 2);
+    let mut loaded = start::find(server)?.map(|files| files.load(&server.storage)).transpose()?;
+    if let Some(loaded) = &mut loaded {
+        server.control.loaded(server, loaded, 2);
     }
     replication::begin(server, &[]);
-    server.space.join().exclusively(|exclusive| start::open(server, exclusive, standing.as_ref()))
+    server.space.join().exclusively(|exclusive| start::open(server, exclusive, loaded.as_ref()))
+}
+
+fn started(folder: &Path) -> Arc<Server> {
+    let server = server(folder, |_| {});
+    start(&server).unwrap();
+    server
 }
 
 /// Appends a request to the log, as if it had been run.
@@ -48,8 +52,7 @@ fn log(server: &Server, db: u16, words: &[&str]) {
 
 /// All keys with their values.
 fn dataset(server: &Server) -> Vec<String> {
-    let mut bytes = Vec::new();
-    server.space.join().exclusively(|exclusive| write_exclusively(server, exclusive, &mut bytes)).unwrap();
+    let bytes = written(server, None);
     let mut reader = quorate_formats::rdb::Reader::new(&bytes[..], Default::default()).unwrap();
     let (mut found, mut db) = (Vec::new(), 0);
     loop {
@@ -72,8 +75,7 @@ fn dataset(server: &Server) -> Vec<String> {
 /// Writes a few requests through the log, in several databases and a transaction. Returns the length of the increment
 /// after each step, and the dataset at that moment.
 fn sample(folder: &Path) -> Vec<(u64, Vec<String>)> {
-    let first = server(folder, |_| {});
-    start(&first).unwrap();
+    let first = started(folder);
     let path = folder.join("appendonly.aof.1.incr.aof");
     let mut states = vec![(0, Vec::new())];
     let mut note = |keys: &[&str]| {
@@ -99,26 +101,25 @@ fn sample(folder: &Path) -> Vec<(u64, Vec<String>)> {
     states
 }
 
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
+fn copy(from: &Path) -> tempfile::TempDir {
+    let to = tempfile::tempdir().unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
-        fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
+        fs::copy(entry.path(), to.path().join(entry.file_name())).unwrap();
     }
+    to
 }
 
 #[test]
 fn what_the_log_holds_comes_back_and_goes_on_behind_it() {
     let folder = tempfile::tempdir().unwrap();
     let states = sample(folder.path());
-    let second = server(folder.path(), |_| {});
-    start(&second).unwrap();
+    let second = started(folder.path());
     assert_eq!(dataset(&second), states.last().unwrap().1);
     log(&second, 0, &["SET", "e", "5"]);
     assert!(second.aof.write(&second) && second.aof.sync(&second));
     assert_eq!(second.aof.durable_offset(), Some(second.replog.end()));
-    let third = server(folder.path(), |_| {});
-    start(&third).unwrap();
+    let third = started(folder.path());
     assert_eq!(dataset(&third).len(), 5);
     // Its history continues the second server's where that ended, including the bytes of PINGs.
     let (previous, limit) = third.history.load().previous().expect("it continues a history");
@@ -130,21 +131,19 @@ fn what_another_server_has_written_behind_the_log_is_loaded_and_is_not_of_the_hi
     let folder = tempfile::tempdir().unwrap();
     sample(folder.path());
     let continues = |foreign: &[&[&str]]| {
-        let copied = tempfile::tempdir().unwrap();
-        copy(folder.path(), copied.path());
+        let copied = copy(folder.path());
         let path = copied.path().join("appendonly.aof.1.incr.aof");
         let mut bytes = fs::read(&path).unwrap();
         foreign.iter().for_each(|words| quorate_resp::encode_request(&mut bytes, words));
         fs::write(&path, bytes).unwrap();
-        let server = server(copied.path(), |_| {});
-        start(&server).unwrap();
+        let server = started(copied.path());
         let continues = server.history.load().previous().is_some();
         // After our next write, the position is known again, so that the lineage survives the next restart.
         log(&server, 2, &["SET", "y", "25"]);
         assert!(server.aof.write(&server));
-        let standing = start::find(&server).unwrap().unwrap();
+        let files = start::find(&server).unwrap().unwrap();
         let again = self::server(copied.path(), |_| {});
-        let position = standing.load(&again.storage).unwrap().position;
+        let position = files.load(&again.storage).unwrap().replication;
         assert_eq!(position, server.position());
         continues
     };
@@ -161,8 +160,7 @@ fn an_increment_that_is_cut_anywhere_is_taken_up_to_its_last_whole_request_or_re
     let states = sample(folder.path());
     let whole = fs::read(folder.path().join("appendonly.aof.1.incr.aof")).unwrap();
     for len in 0..whole.len() {
-        let cut = tempfile::tempdir().unwrap();
-        copy(folder.path(), cut.path());
+        let cut = copy(folder.path());
         let path = cut.path().join("appendonly.aof.1.incr.aof");
         fs::write(&path, &whole[..len]).unwrap();
         let strict = server(cut.path(), |config| config.append_only.load_truncated = false);
@@ -170,8 +168,7 @@ fn an_increment_that_is_cut_anywhere_is_taken_up_to_its_last_whole_request_or_re
         if refused.is_some() {
             assert_eq!(fs::read(&path).unwrap(), whole[..len], "a file that is refused is left as it is");
         }
-        let lenient = server(cut.path(), |_| {});
-        start(&lenient).unwrap();
+        let lenient = started(cut.path());
         let expected = states.iter().rev().find(|(end, _)| *end <= len as u64).unwrap();
         assert_eq!(dataset(&lenient), expected.1, "{len}");
         match refused {
@@ -200,7 +197,7 @@ fn a_file_that_is_not_the_last_and_a_base_must_be_whole() {
     let text = [&fs::read(&manifest).unwrap()[..], b"file appendonly.aof.2.incr.aof seq 2 type i\n"].concat();
     fs::write(&manifest, text).unwrap();
     fs::write(folder.path().join("appendonly.aof.2.incr.aof"), b"").unwrap();
-    start(&server(folder.path(), |_| {})).unwrap();
+    started(folder.path());
     let first = folder.path().join("appendonly.aof.1.incr.aof");
     let whole = fs::read(&first).unwrap();
     fs::write(&first, &whole[..whole.len() - 1]).unwrap();
@@ -215,8 +212,7 @@ fn a_byte_that_is_altered_anywhere_is_loaded_or_refused_and_nothing_else() {
     for name in ["appendonly.aof.1.incr.aof", "appendonly.aof.manifest"] {
         let whole = fs::read(folder.path().join(name)).unwrap();
         for at in 0..whole.len() {
-            let altered = tempfile::tempdir().unwrap();
-            copy(folder.path(), altered.path());
+            let altered = copy(folder.path());
             let mut bytes = whole.clone();
             bytes[at] ^= 1;
             fs::write(altered.path().join(name), &bytes).unwrap();
@@ -234,10 +230,8 @@ fn a_start_between_any_two_steps_of_a_rewrite_finds_the_dataset() {
     let states = sample(folder.path());
     let expected = &states.last().unwrap().1;
     let finds = |what: &str| {
-        let copied = tempfile::tempdir().unwrap();
-        copy(folder.path(), copied.path());
-        let server = server(copied.path(), |_| {});
-        start(&server).unwrap();
+        let copied = copy(folder.path());
+        let server = started(copied.path());
         assert_eq!(&dataset(&server), expected, "{what}");
         let names: Vec<_> = fs::read_dir(copied.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert!(names.iter().all(|name| !name.to_string_lossy().starts_with("temp-")), "{what}: {names:?}");
@@ -254,15 +248,9 @@ fn a_start_between_any_two_steps_of_a_rewrite_finds_the_dataset() {
     fs::write(at("temp-77.0.rdb"), b"REDIS0010").unwrap();
     finds("the base is half written");
     let complete = server(folder.path(), |config| config.append_only.snapshot_first = false);
-    let standing = start::find(&complete).unwrap().unwrap().load(&complete.storage).unwrap();
-    assert!(standing.position.is_some());
-    let mut base = Vec::new();
-    let spelled = Some(crate::persist::save::Base::Requests);
-    let write = |exclusive: &mut quorate_keyspace::Exclusive<'_>| {
-        crate::persist::save::write_exclusively_as(&complete, exclusive, &mut base, spelled)
-    };
-    complete.space.join().exclusively(write).unwrap();
-    fs::write(at("appendonly.aof.2.base.aof"), &base).unwrap();
+    let loaded = start::find(&complete).unwrap().unwrap().load(&complete.storage).unwrap();
+    assert!(loaded.replication.is_some());
+    fs::write(at("appendonly.aof.2.base.aof"), written(&complete, Some(Base::Requests))).unwrap();
     finds("the base is complete, and no manifest names it");
     let after = b"file appendonly.aof.2.base.aof seq 2 type b\nfile appendonly.aof.1.base.rdb seq 1 type h\n\
                   file appendonly.aof.1.incr.aof seq 1 type h\nfile appendonly.aof.2.incr.aof seq 2 type i\n";
@@ -275,8 +263,7 @@ fn a_start_between_any_two_steps_of_a_rewrite_finds_the_dataset() {
 #[test]
 fn marks_go_on_when_the_log_starts_over() {
     let folder = tempfile::tempdir().unwrap();
-    let server = server(folder.path(), |_| {});
-    start(&server).unwrap();
+    let server = started(folder.path());
     log(&server, 0, &["SET", "a", "1"]);
     let before = server.disk.mark(&server.replog);
     server.space.join().exclusively(|_| {
@@ -289,38 +276,34 @@ fn marks_go_on_when_the_log_starts_over() {
     assert!(server.aof.write(&server) && server.aof.sync(&server));
     assert_eq!(server.disk.durable(), server.disk.mark(&server.replog));
     assert_eq!(server.aof.durable_offset(), Some(server.replog.end()));
-    let again = self::server(folder.path(), |_| {});
-    start(&again).unwrap();
+    let again = started(folder.path());
     assert_eq!(dataset(&again), ["0/a=1", "0/b=2"]);
 }
 
 #[test]
 fn a_write_that_fails_is_undone_and_done_again() {
     let folder = tempfile::tempdir().unwrap();
-    let server = server(folder.path(), |_| {});
-    start(&server).unwrap();
+    let server = started(folder.path());
     log(&server, 0, &["SET", "a", "1"]);
     assert!(server.aof.write(&server));
     // Writing to a file that is open only for reading fails.
     let path = folder.path().join("appendonly.aof.1.incr.aof");
-    let broken = server.aof.writer.lock().as_mut().unwrap().exchange_file(fs::File::open(&path).unwrap());
+    let broken = server.aof.writer.lock().as_mut().unwrap().exchange_file(fs::File::open(&path).unwrap().into());
     log(&server, 0, &["SET", "b", "2"]);
     assert!(!server.aof.write(&server));
     assert!(server.aof.failure.lock().is_some());
     let length = fs::metadata(&path).unwrap().len();
-    server.aof.writer.lock().as_mut().unwrap().put_file_back(broken);
+    server.aof.writer.lock().as_mut().unwrap().exchange_file(broken);
     assert!(server.aof.write(&server));
     assert!(fs::metadata(&path).unwrap().len() > length);
-    let again = self::server(folder.path(), |_| {});
-    start(&again).unwrap();
+    let again = started(folder.path());
     assert_eq!(dataset(&again), ["0/a=1", "0/b=2"]);
 }
 
 #[test]
 fn a_dataset_that_is_replaced_leaves_the_files_as_they_are_until_there_is_another() {
     let folder = tempfile::tempdir().unwrap();
-    let server = server(folder.path(), |_| {});
-    start(&server).unwrap();
+    let server = started(folder.path());
     log(&server, 0, &["SET", "a", "1"]);
     let mut member = server.space.join();
     member.exclusively(|_| {

@@ -132,13 +132,8 @@ impl Writer {
 
     /// Replaces the file for a test, and returns it.
     #[cfg(test)]
-    pub(super) fn exchange_file(&mut self, file: File) -> Arc<File> {
-        std::mem::replace(&mut self.file, Arc::new(file))
-    }
-
-    #[cfg(test)]
-    pub(super) fn put_file_back(&mut self, file: Arc<File>) {
-        self.file = file;
+    pub(super) fn exchange_file(&mut self, file: Arc<File>) -> Arc<File> {
+        std::mem::replace(&mut self.file, file)
     }
 
     /// Writes the new part of the log. `now` is the time to record, if any.
