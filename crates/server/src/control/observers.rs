@@ -202,11 +202,7 @@ impl Observers {
     fn serve(&mut self, id: ClientId) {
         let stats = self.stats();
         let Some(connection) = self.connections.get_mut(&id) else { return };
-        let next = match connection.serve(&self.server, &stats, self.answer) {
-            Ok(next) => next,
-            Err(_) => Next::Ended,
-        };
-        match next {
+        match connection.serve(&self.server, &stats, self.answer).unwrap_or(Next::Ended) {
             Next::Stays => {}
             Next::Back => self.give_back(id, false),
             Next::Ended => self.give_back(id, true),

@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use quorate_keyspace::{Db, Member};
 use quorate_replication::primary::{self, Goal};
-use quorate_replication::{Answer, Input, Order, PeerId, WaitId};
+use quorate_replication::{Answer, Input, Order, WaitId};
 use quorate_stdx::{Machine, Mono};
 
 use crate::control::server::Server;
@@ -256,10 +256,5 @@ impl Inner {
                 return Left::Nothing;
             }
         }
-    }
-
-    /// The connection of a replica; None if it is gone.
-    fn peer(server: &Server, replica: PeerId) -> Option<Arc<crate::data::replication::replicas::Link>> {
-        server.replicas.get(ClientId(replica.0))
     }
 }

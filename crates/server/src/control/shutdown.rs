@@ -128,7 +128,6 @@ pub fn step(server: &Arc<Server>) -> Step {
         let ended = slot.take();
         drop(slot);
         if let Some(shutdown) = ended {
-            log::warning("Errors trying to shut down the server. Check the logs for more information.");
             give_up(server, shutdown);
         }
         return Step::GoOn;
@@ -226,13 +225,13 @@ fn saved(server: &Arc<Server>, mut shutdown: Shutdown) -> Step {
         return Step::End;
     }
     process::notify("STATUS=Error trying to save the DB, can't exit");
-    log::warning("Errors trying to shut down the server. Check the logs for more information.");
     give_up(server, shutdown);
     Step::GoOn
 }
 
 /// Ends the pause, and tells the waiting clients that the server continues.
 fn give_up(server: &Server, shutdown: Shutdown) {
+    log::warning("Errors trying to shut down the server. Check the logs for more information.");
     if shutdown.paused {
         let pause = shutdown.pause_before;
         server.space.join().exclusively(|_| server.publish(|published| published.pause = pause));
@@ -242,9 +241,7 @@ fn give_up(server: &Server, shutdown: Shutdown) {
 }
 
 fn tell_those_who_wait(server: &Server, shutdown: Shutdown) {
-    for worker in 0..server.workers.get().map_or(0, Vec::len) {
-        server.mail(worker, Mail::Resume);
-    }
+    server.mail_all(|| Mail::Resume);
     for client in shutdown.clients {
         server.mail(client.worker, Mail::Answer { client: client.id, reply: FAILED.to_vec() });
     }

@@ -16,6 +16,7 @@ use crate::program::manual;
 use crate::{COMMIT, REDIS_VERSION, VERSION};
 
 /// The task of this process.
+#[derive(Debug)]
 pub enum Invocation {
     /// Run a server.
     Server(Options),
@@ -98,11 +99,13 @@ pub fn read(arguments: &[Vec<u8>]) -> Invocation {
 }
 
 fn dispatch(what: &str, rest: &[Vec<u8>]) -> Invocation {
+    let asks_for_help = matches!(rest, [option] if is_help(option));
     match what {
-        "server" | "sentinel" if matches!(rest, [option] if is_help(option)) => Invocation::Say(manual::help(what)),
+        "server" | "sentinel" | "completions" | "manual" | "check-rdb" | "check-aof" if asks_for_help => {
+            Invocation::Say(manual::help(what))
+        }
         "server" => server(rest),
         "completions" => match rest {
-            [option] if is_help(option) => Invocation::Say(manual::help(what)),
             [shell] => manual::completions_for(&String::from_utf8_lossy(shell)).map_or_else(
                 || Invocation::Refuse(manual::help(what)),
                 |script| Invocation::Say(String::from_utf8_lossy(&script).into_owned()),
@@ -110,12 +113,10 @@ fn dispatch(what: &str, rest: &[Vec<u8>]) -> Invocation {
             _ => Invocation::Refuse(manual::help(what)),
         },
         "manual" => match rest {
-            [option] if is_help(option) => Invocation::Say(manual::help(what)),
             [folder] => Invocation::Manual(PathBuf::from(std::ffi::OsStr::from_bytes(folder))),
             _ => Invocation::Refuse(manual::help(what)),
         },
         "check-rdb" => match rest {
-            [option] if is_help(option) => Invocation::Say(manual::help(what)),
             [option] if option == b"-v" || option == b"--version" => {
                 Invocation::Say(format!("redis-check-rdb {REDIS_VERSION}"))
             }
@@ -127,7 +128,6 @@ fn dispatch(what: &str, rest: &[Vec<u8>]) -> Invocation {
             other => other,
         },
         "check-aof" => match rest {
-            [option] if is_help(option) => Invocation::Say(manual::help(what)),
             [option] if option == b"-v" || option == b"--version" => {
                 Invocation::Say(format!("redis-check-aof {REDIS_VERSION}"))
             }
@@ -271,15 +271,7 @@ mod tests {
         let arguments: Vec<Vec<u8>> = arguments.iter().map(|argument| argument.as_bytes().to_vec()).collect();
         match read(&arguments) {
             Invocation::Server(options) => options,
-            Invocation::Sentinel(options) => panic!("{options:?}"),
-            Invocation::CheckRdb(path) | Invocation::CheckAof(_, path) | Invocation::Manual(path) => {
-                panic!("{}", path.display())
-            }
-            Invocation::Demo(words) => panic!("{words:?}"),
-            Invocation::Migrate(words) | Invocation::Pod(words) => panic!("{words:?}"),
-            Invocation::Backup(words) | Invocation::Link(words) => panic!("{words:?}"),
-            Invocation::Lock(words) | Invocation::Cluster(words) | Invocation::View(_, words) => panic!("{words:?}"),
-            Invocation::Say(text) | Invocation::Refuse(text) => panic!("{text}"),
+            other => panic!("{other:?}"),
         }
     }
 

@@ -33,16 +33,18 @@ use crate::program::command_line::Options;
 
 /// Runs a server until it shuts down.
 pub fn run(options: &Options) -> ExitCode {
-    let (config, besides) = match configuration(options) {
-        Ok(read) => read,
-        Err(error) => {
-            eprintln!("\n*** FATAL CONFIG FILE ERROR (Redis {}) ***\n{error}", crate::REDIS_VERSION);
-            return ExitCode::FAILURE;
-        }
-    };
-    let ended = serve(options, config, besides).inspect_err(|error| log::fatal(&format!("{error:#}")));
+    conclude(configuration(options).map(|(config, besides)| serve(options, config, besides)))
+}
+
+/// Reports the end of a server or a Sentinel. An error in the configuration goes to the terminal, because the log is not open yet.
+pub(crate) fn conclude(ended: Result<anyhow::Result<()>, ParseError>) -> ExitCode {
+    match &ended {
+        Err(error) => eprintln!("\n*** FATAL CONFIG FILE ERROR (Redis {}) ***\n{error}", crate::REDIS_VERSION),
+        Ok(Err(error)) => log::fatal(&format!("{error:#}")),
+        Ok(Ok(())) => {}
+    }
     log::flush();
-    if ended.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if matches!(ended, Ok(Ok(()))) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// The users and shared settings that the server reads at its start, besides the directives.
@@ -63,21 +65,31 @@ fn configuration(options: &Options) -> Result<(Config, Besides), ParseError> {
         return Err(ParseError::at(module.place.clone(), "Modules are not supported; remove this line"));
     }
     rename_commands(&loaded.renames)?;
+    enter_directory(&mut config)?;
+    let (shared, notes) = Stored::read(sources, &mut config).map_err(ParseError::of)?;
+    if config.general.syslog {
+        log::set_syslog(&config.general.syslog_ident.to_string(), config.general.syslog_facility);
+    }
+    open_log(&config)?;
+    Ok((config, Besides { user_lines: loaded.users, shared, notes }))
+}
+
+/// Changes to `dir`, and makes that directive absolute.
+pub(crate) fn enter_directory(config: &mut Config) -> Result<(), ParseError> {
     if let Some(folder) = &config.general.directory {
         std::env::set_current_dir(folder.as_path())
             .map_err(|error| ParseError::of(format!("Can't chdir to '{folder}': {}", plain(&error))))?;
     }
     let here = std::env::current_dir().unwrap_or_default();
     config.general.directory = Some(std::os::unix::ffi::OsStrExt::as_bytes(here.as_os_str()).into());
-    let (shared, notes) = Stored::read(sources, &mut config).map_err(ParseError::of)?;
+    Ok(())
+}
+
+pub(crate) fn open_log(config: &Config) -> Result<(), ParseError> {
     log::set_level(config.general.log_level.into());
     log::set_form(config.general.log_format, config.general.log_time);
-    if config.general.syslog {
-        log::set_syslog(&config.general.syslog_ident.to_string(), config.general.syslog_facility);
-    }
     log::set_file(&config.general.log_file.to_string())
-        .map_err(|error| ParseError::of(format!("Can't open the log file: {}", plain(&error))))?;
-    Ok((config, Besides { user_lines: loaded.users, shared, notes }))
+        .map_err(|error| ParseError::of(format!("Can't open the log file: {}", plain(&error))))
 }
 
 /// The TLS settings from which encrypted connections are made; `None` without TLS.
@@ -225,10 +237,8 @@ fn protect_locks(data: &Data) {
 /// Tells all threads to end, and wakes them for it.
 fn wake_to_stop(server: &Arc<Server>) {
     server.stopping.store(true, Ordering::Release);
-    for worker in 0..server.workers.get().map_or(0, Vec::len) {
-        // The mail wakes the thread, and then it sees that it must end.
-        server.mail(worker, Mail::Resume);
-    }
+    // The mail wakes each network thread, and then it sees that it must end.
+    server.mail_all(|| Mail::Resume);
     server.wake_upkeep();
     server.space.reclaim().wake();
     server.defrag.wake();

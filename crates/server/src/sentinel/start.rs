@@ -1,6 +1,5 @@
 //! Starts a Sentinel: reads its configuration file, which also stores its state, opens the listeners and runs the loop.
 
-use std::os::unix::ffi::OsStrExt as _;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
@@ -17,22 +16,13 @@ use crate::data::network::listen::bind_name;
 use crate::os::clock::Uptime;
 use crate::os::descriptors::{self, Process};
 use crate::os::log;
-use crate::os::process::{self, Supervisor, plain};
+use crate::os::process::{self, Supervisor};
 use crate::program::command_line::Options;
+use crate::program::start::{conclude, enter_directory, open_log};
 
 /// Runs a Sentinel until it shuts down.
 pub fn run(options: &Options) -> ExitCode {
-    let read = configuration(options);
-    let (loaded, saved) = match read {
-        Ok(read) => read,
-        Err(error) => {
-            eprintln!("\n*** FATAL CONFIG FILE ERROR (Redis {}) ***\n{error}", crate::REDIS_VERSION);
-            return ExitCode::FAILURE;
-        }
-    };
-    let ended = serve(options, loaded, saved).inspect_err(|error| log::fatal(&format!("{error:#}")));
-    log::flush();
-    if ended.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    conclude(configuration(options).map(|(loaded, saved)| serve(options, loaded, saved)))
 }
 
 fn configuration(options: &Options) -> Result<(Loaded, Saved), ParseError> {
@@ -53,10 +43,7 @@ fn configuration(options: &Options) -> Result<(Loaded, Saved), ParseError> {
     let lines: Vec<&[Vec<u8>]> = loaded.sentinel.iter().map(|kept| kept.arguments.as_slice()).collect();
     let saved = saved::parse(&lines, &Periods::default())
         .map_err(|(index, why)| ParseError::at(loaded.sentinel[index].place.clone(), why))?;
-    if let Some(folder) = &loaded.config.general.directory {
-        std::env::set_current_dir(folder.as_path())
-            .map_err(|error| ParseError::of(format!("Can't chdir to '{folder}': {}", plain(&error))))?;
-    }
+    enter_directory(&mut loaded.config)?;
     // Relative paths of scripts refer to `dir`.
     for (name, primary) in &saved.primaries {
         let scripts = [&primary.watch.notification_script, &primary.watch.reconfig_script];
@@ -70,13 +57,7 @@ fn configuration(options: &Options) -> Result<(Loaded, Saved), ParseError> {
             )));
         }
     }
-    log::set_level(loaded.config.general.log_level.into());
-    let general = &loaded.config.general;
-    log::set_form(general.log_format, general.log_time);
-    log::set_file(&loaded.config.general.log_file.to_string())
-        .map_err(|error| ParseError::of(format!("Can't open the log file: {}", plain(&error))))?;
-    let here = std::env::current_dir().unwrap_or_default();
-    loaded.config.general.directory = Some(here.as_os_str().as_bytes().into());
+    open_log(&loaded.config)?;
     Ok((loaded, saved))
 }
 

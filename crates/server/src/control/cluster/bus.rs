@@ -284,9 +284,8 @@ impl Bus {
         let connected = address.and_then(|address| dial::begin_to_connect(address, source.as_ref()));
         let is_encrypted = self.server.config.load().tls.cluster;
         let connected = connected.and_then(|stream| self.server.outgoing(stream, is_encrypted));
-        match connected.and_then(|stream| self.add(link, stream, false)) {
-            Ok(()) => {}
-            Err(error) => self.hand(Input::Closed { link, why: reason(&error) }),
+        if let Err(error) = connected.and_then(|stream| self.add(link, stream, false)) {
+            self.hand(Input::Closed { link, why: reason(&error) });
         }
     }
 

@@ -7,7 +7,7 @@ use quorate_node::LinkState;
 use quorate_node::replication::Successor;
 use quorate_replication::primary::{self, Goal, WaitEnd};
 use quorate_replication::wire::{continue_line, full_resync_line};
-use quorate_replication::{Event, FullReason, Input, Output, PeerEvent, Role, WaitId, replica};
+use quorate_replication::{Event, FullReason, Input, Output, PeerEvent, PeerId, Role, WaitId, replica};
 
 use super::link::Go;
 use super::state::Inner;
@@ -146,14 +146,15 @@ impl Inner {
         output: primary::Output,
     ) {
         use primary::Output as P;
+        let peer = |replica: PeerId| server.replicas.get(ClientId(replica.0));
         match output {
             P::Continue { replica, id } => {
-                if let Some(link) = Inner::peer(server, replica) {
+                if let Some(link) = peer(replica) {
                     link.write_line(format!("{}\r\n", continue_line(id)).as_bytes());
                 }
             }
             P::FullResync { replica, id, at, line } => {
-                let Some(link) = Inner::peer(server, replica) else { return };
+                let Some(link) = peer(replica) else { return };
                 if !link.hold(&server.replog, at) {
                     return server.condemn(link.client);
                 }
@@ -167,13 +168,13 @@ impl Inner {
                 self.take_snapshot(server, everyone.exclusive(), output);
             }
             P::SendSnapshot { id, replica, framing } => {
-                if let Some(link) = Inner::peer(server, replica) {
+                if let Some(link) = peer(replica) {
                     self.send_snapshot(server, id, link, framing);
                 }
             }
             P::EndSnapshot { id } => self.end_snapshot(server, id),
             P::StreamFrom { replica, from } => {
-                let Some(link) = Inner::peer(server, replica) else { return };
+                let Some(link) = peer(replica) else { return };
                 // The log may have moved on since the decision. Then the replica reconnects and asks again.
                 match link.hold(&server.replog, from) {
                     true => link.go_online(&server.replog),
@@ -181,7 +182,7 @@ impl Inner {
                 }
             }
             P::KeepAlive { replica } => {
-                if let Some(link) = Inner::peer(server, replica) {
+                if let Some(link) = peer(replica) {
                     link.write_line(b"\n");
                 }
             }
@@ -240,6 +241,7 @@ impl Inner {
     ) {
         use replica::Output as R;
         let ours = |link| self.upstream.as_ref().filter(|upstream| upstream.link == link);
+        let go = |link, order| ours(link).into_iter().for_each(|upstream| upstream.go(order));
         match output {
             R::Connect { link, to } => match upstream::connect(server, link, to) {
                 Ok(upstream) => self.upstream = Some(upstream),
@@ -263,15 +265,9 @@ impl Inner {
                     upstream.send(&request);
                 }
             }
-            R::Receive { link, framing } => {
-                if let Some(upstream) = ours(link) {
-                    upstream.go(Go::Receive(framing));
-                }
-            }
-            R::SetAside { link, tail } => ours(link).into_iter().for_each(|upstream| upstream.go(Go::SetAside(tail))),
-            R::Load { link, is_covered } => {
-                ours(link).into_iter().for_each(|upstream| upstream.go(Go::Load { is_covered }));
-            }
+            R::Receive { link, framing } => go(link, Go::Receive(framing)),
+            R::SetAside { link, tail } => go(link, Go::SetAside(tail)),
+            R::Load { link, is_covered } => go(link, Go::Load { is_covered }),
             R::AbortLoad { link } => {
                 if let Some(upstream) = ours(link) {
                     upstream.abort();
@@ -282,9 +278,7 @@ impl Inner {
                 if server.sync_set.is_none() {
                     server.witness.leave_shard();
                 }
-                if let Some(upstream) = ours(link) {
-                    upstream.go(Go::Stream);
-                }
+                go(link, Go::Stream);
             }
         }
     }

@@ -49,7 +49,7 @@ impl Inner {
         }
         let file = match target {
             Target::Replicas => None,
-            Target::Disk => match unnamed_file(server) {
+            Target::Disk => match unnamed_file() {
                 Ok(file) => Some(Arc::new(file)),
                 Err(error) => {
                     log::warning(&format!("Can't create a file for a replica's snapshot: {error}"));
@@ -67,7 +67,6 @@ impl Inner {
             false => Begun::WithoutKeys(without_keys(server, version)),
         };
         let taking = Taking {
-            target,
             walk: begun.walk(),
             begun: Some(begun),
             live: Vec::new(),
@@ -138,13 +137,13 @@ impl Inner {
             let Some(snapshot) = taking.begun.take() else { continue };
             let cancelled = Arc::clone(&taking.cancelled);
             let taker = Arc::clone(server);
-            let started = match (&taking.file, taking.target) {
-                (Some(file), Target::Disk) => {
+            let started = match &taking.file {
+                Some(file) => {
                     let file = Arc::clone(file);
                     let work = move |snapshot| write_file(&taker, id, snapshot, &file, &cancelled);
                     start(named("save-for-replicas"), snapshot, work)
                 }
-                _ => {
+                None => {
                     let (links, mark) = (std::mem::take(&mut taking.live), taking.mark);
                     let work = move |snapshot| send_live(&taker, id, snapshot, links, &mark, &cancelled);
                     start(named("send-rdb"), snapshot, work)
@@ -156,14 +155,12 @@ impl Inner {
                 self.give_up_snapshot(id, &error);
                 return;
             }
-            if taking_is_over(self.snapshots.get(&id)) {
+            if taking.cancelled.load(Ordering::Acquire) {
                 self.snapshots.remove(&id);
             }
         }
     }
-}
 
-impl Inner {
     /// Reports that no thread can take this snapshot now. The machine drops its replicas, and they will ask again.
     fn give_up_snapshot(&mut self, id: SnapshotId, error: &io::Error) {
         let Some(taking) = self.snapshots.get(&id) else { return };
@@ -186,10 +183,6 @@ fn version(format: Format) -> Version {
         Format::Redis74 => Version::Twelve,
         Format::Valkey90 => Version::Eighty,
     }
-}
-
-fn taking_is_over(taking: Option<&Taking>) -> bool {
-    taking.is_some_and(|taking| taking.cancelled.load(Ordering::Acquire))
 }
 
 fn named(name: &str) -> Builder {
@@ -221,7 +214,7 @@ fn start<T: Send + 'static>(
 
 /// Creates a file without a name in the working directory. It disappears when it is closed, even if the process
 /// crashes.
-fn unnamed_file(_server: &Server) -> io::Result<File> {
+fn unnamed_file() -> io::Result<File> {
     let path = std::path::PathBuf::from(format!("temp-repl-{}-{}.rdb", std::process::id(), rand::random::<u32>()));
     let file = File::options().read(true).write(true).create_new(true).open(&path)?;
     std::fs::remove_file(&path)?;

@@ -7,7 +7,6 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use quorate_keyspace::Walk;
-use quorate_replication::primary::Target;
 
 use crate::data::replication::replicas::Link;
 use crate::persist::{Snapshot, Storage};
@@ -15,7 +14,6 @@ use quorate_replog::Position;
 
 /// A snapshot that is being taken or sent.
 pub(super) struct Taking {
-    pub(super) target: Target,
     /// The snapshot's content, until its thread has started.
     pub(super) begun: Option<Begun>,
     /// The replicas that get the snapshot while it is taken, and the mark that ends it.

@@ -14,7 +14,7 @@ mod dry_run;
 
 use std::cell::Cell;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Seek, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -122,23 +122,15 @@ fn run(server: &Arc<Server>, upstream: &Arc<Upstream>, orders: &Receiver<Go>, to
         // The sender is dropped when the link is ended.
         match orders.recv() {
             Ok(Go::Stream) => break,
-            Ok(Go::Receive(framing)) => {
-                match synchronise(&job, orders, &mut input, framing, related) {
-                    Ok(true) => {}
-                    Ok(false) => return Ok(()),
-                    Err(error) => {
-                        if !upstream.has_ended() {
-                            let (why, lasting) = (error.to_string(), !is_of_link(&error));
-                            tell(server, replica::Input::LoadFailed { link, why, lasting });
-                        }
-                        return Ok(());
-                    }
+            Ok(Go::Receive(framing)) => match synchronise(&job, orders, &mut input, framing, related) {
+                Ok(true) if matches!(orders.recv(), Ok(Go::Stream)) => break,
+                Err(error) if !upstream.has_ended() => {
+                    let (why, lasting) = (error.to_string(), !is_of_link(&error));
+                    tell(server, replica::Input::LoadFailed { link, why, lasting });
+                    return Ok(());
                 }
-                match orders.recv() {
-                    Ok(Go::Stream) => break,
-                    _ => return Ok(()),
-                }
-            }
+                Ok(_) | Err(_) => return Ok(()),
+            },
             Ok(Go::SetAside(_) | Go::Load { .. }) | Err(_) => return Ok(()),
         }
     }
@@ -281,7 +273,7 @@ fn from_file(
     input: &mut impl BufRead,
     framing: Framing,
 ) -> io::Result<Option<load::Loaded>> {
-    let mut received = Received::create(Path::new("."))?;
+    let mut received = Received::create()?;
     receive(job, input, framing, &mut received.file)?;
     received.file.rewind()?;
     let mut head = peek::head(BufReader::new(&received.file)).map_err(unreadable)?;
@@ -448,35 +440,18 @@ fn flush_all(server: &Server, exclusive: &mut quorate_keyspace::Exclusive<'_>) -
 }
 
 fn receive(job: &Job<'_>, input: &mut impl BufRead, framing: Framing, output: &mut impl Write) -> io::Result<()> {
-    let Job { server, upstream, .. } = *job;
-    let mut told = Instant::now();
-    let mut read = 0u64;
-    let mut end = match framing {
-        Framing::Length(bytes) => End::After(bytes),
-        Framing::Mark(mark) => End::Mark(Box::new(memchr::memmem::Finder::new(&mark).into_owned()), Vec::new()),
-    };
-    loop {
-        if upstream.has_ended() {
-            return Err(io::Error::other("the link was closed"));
-        }
-        if let End::After(0) = end {
-            return Ok(());
-        }
+    let (mut input, mut end) = (Watched::new(job, input), End::of(framing));
+    let mut finished = matches!(end, End::After(0));
+    while !finished {
         let available = input.fill_buf()?;
         if available.is_empty() {
             return Err(ErrorKind::UnexpectedEof.into());
         }
-        let (used, finished) = end.take(available, output).map_err(storage)?;
+        let used;
+        (used, finished) = end.take(available, output).map_err(storage)?;
         input.consume(used);
-        read += used as u64;
-        if told.elapsed() >= NEWS {
-            told = Instant::now();
-            tell(server, replica::Input::Heard { link: upstream.link, read });
-        }
-        if finished {
-            return Ok(());
-        }
     }
+    Ok(())
 }
 
 fn storage(error: io::Error) -> io::Error {
@@ -492,6 +467,13 @@ enum End {
 }
 
 impl End {
+    fn of(framing: Framing) -> End {
+        match framing {
+            Framing::Length(bytes) => End::After(bytes),
+            Framing::Mark(mark) => End::Mark(Box::new(memchr::memmem::Finder::new(&mark).into_owned()), Vec::new()),
+        }
+    }
+
     /// Stores the part of `available` that belongs to the snapshot. Returns the number of bytes used, and whether the
     /// snapshot is complete.
     fn take(&mut self, available: &[u8], output: &mut impl Write) -> io::Result<(usize, bool)> {
@@ -525,8 +507,8 @@ struct Received {
 }
 
 impl Received {
-    fn create(folder: &Path) -> io::Result<Received> {
-        let path = folder.join(format!("temp-{}-{}.rdb", std::process::id(), rand::random::<u32>()));
+    fn create() -> io::Result<Received> {
+        let path = PathBuf::from(format!("./temp-{}-{}.rdb", std::process::id(), rand::random::<u32>()));
         let file = std::fs::File::options().read(true).write(true).create_new(true).open(&path).map_err(storage)?;
         Ok(Received { file, path })
     }
@@ -584,10 +566,7 @@ mod tests {
     use super::*;
 
     fn split(framing: Framing, pieces: &[&[u8]]) -> (Vec<u8>, Vec<u8>, bool) {
-        let mut end = match framing {
-            Framing::Length(bytes) => End::After(bytes),
-            Framing::Mark(mark) => End::Mark(Box::new(memchr::memmem::Finder::new(&mark).into_owned()), Vec::new()),
-        };
+        let mut end = End::of(framing);
         let (mut snapshot, mut rest, mut finished) = (Vec::new(), Vec::new(), false);
         for piece in pieces {
             let mut piece = *piece;

@@ -223,12 +223,6 @@ fn expire(out: &mut Vec<u8>, key: &[u8], expiry: Option<UnixMs>) {
     }
 }
 
-pub(super) fn text(item: Item<'_>) -> Vec<u8> {
-    let mut text = Vec::new();
-    item.write_to(&mut text);
-    text
-}
-
 /// Requests that add elements to a value. Each has about the size of a piece, or one larger element.
 pub(super) struct Words<'o> {
     /// The command and the key, and then the elements of the next request.
@@ -245,7 +239,7 @@ impl<'o> Words<'o> {
 
     /// Adds the words of one element.
     pub(super) fn push(&mut self, element: &[Item<'_>]) {
-        for word in element.iter().copied().map(text) {
+        for word in element.iter().map(Item::to_vec) {
             self.bytes += word.len();
             self.words.push(word);
         }

@@ -11,7 +11,7 @@ use quorate_resp::encode_request;
 use quorate_values::listpack::Item;
 use quorate_values::stream::{Group, Owner, Stream, StreamId};
 
-use super::copy::{Forward, PIECE_BYTES, Pace, Words, text};
+use super::copy::{Forward, PIECE_BYTES, Pace, Words};
 
 #[derive(Debug, Default)]
 pub(super) struct StreamCopy {
@@ -30,7 +30,7 @@ impl StreamCopy {
             }
             self.add_placeholders(key, stream, entry.id.previous().unwrap_or_default(), out);
             let head = [b"XADD".to_vec(), key.to_vec(), entry.id.text().to_vec()];
-            let fields = entry.fields().flat_map(|(field, value)| [text(field), text(value)]);
+            let fields = entry.fields().flat_map(|(field, value)| [field.to_vec(), value.to_vec()]);
             encode_request(out, &head.into_iter().chain(fields).collect::<Vec<_>>());
             self.next = entry.id.next().unwrap_or(StreamId::MAX);
         }
