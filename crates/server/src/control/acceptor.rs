@@ -24,7 +24,7 @@ const TERM: Token = Token(1);
 const INT: Token = Token(2);
 
 /// Delay before it accepts again after an error, such as a lack of file descriptors.
-const RETRY: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// Time between the steps of a shutdown.
 const SHUTDOWN_LOOK: Duration = Duration::from_millis(10);
 
@@ -76,8 +76,11 @@ impl Acceptor {
         let mut events = Events::with_capacity(64);
         let mut left_waiting = false;
         loop {
-            let timeout =
-                if self.server.shutdown.lock().is_some() { Some(SHUTDOWN_LOOK) } else { left_waiting.then_some(RETRY) };
+            let timeout = if self.server.shutdown.lock().is_some() {
+                Some(SHUTDOWN_LOOK)
+            } else {
+                left_waiting.then_some(ACCEPT_RETRY)
+            };
             if let Err(error) = self.poll.poll(&mut events, timeout) {
                 assert!(error.kind() == io::ErrorKind::Interrupted, "epoll fails for no other reason: {error}");
             }

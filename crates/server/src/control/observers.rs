@@ -44,7 +44,7 @@ use crate::data::stats::Statistics;
 use crate::os::log;
 
 /// How often to check the data plane while connections are set aside.
-const TICK: Duration = Duration::from_millis(100);
+const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes to read at a time.
 const READ: usize = 16 << 10;
 /// Bytes of unread output above which a Sentinel is disconnected.
@@ -156,7 +156,8 @@ impl Observers {
 
     /// How long the thread may sleep. It checks the data plane more often while Sentinels are connected.
     fn timeout(&self) -> Duration {
-        let longest = if self.connections.is_empty() { self.server.progress().timeout() } else { TICK };
+        let longest =
+            if self.connections.is_empty() { self.server.progress().timeout() } else { PROGRESS_CHECK_INTERVAL };
         let due = self.server.lease.poll_timeout().map(|(at, _)| at.since(self.server.mono()));
         due.map_or(longest, |due| due.min(longest).max(Duration::from_millis(1)))
     }

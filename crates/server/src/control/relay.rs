@@ -31,7 +31,7 @@ use mio::{Events, Poll, Token, Waker};
 use quorate_stdx::Offset;
 
 use self::link::{Link, Progress};
-use self::state::{FAREWELL, Handle, LOOK, Order};
+use self::state::{BLOCKING_AT_END, Handle, Order, WAIT_CHECK_INTERVAL};
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
 use crate::data::clients::handoff::{Batch, BatchEnd, RelayPhase};
@@ -41,9 +41,9 @@ use crate::os::log;
 
 const WAKE: Token = Token(usize::MAX);
 /// Time for the new primary to accept a client, and for this server to catch up before a scan.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// While this server stops, a client that is silent for this long gets no last reply.
-const IDLE: Duration = Duration::from_millis(250);
+const IDLE_AT_END: Duration = Duration::from_millis(250);
 
 /// Runs a batch at the new primary. The client's thread gets the replies by mail.
 pub fn run(server: &Arc<Server>, batch: Batch) {
@@ -112,7 +112,7 @@ impl RelayThread {
     fn run(mut self) {
         let mut events = Events::with_capacity(256);
         while !self.server.stopping.load(Ordering::Acquire) {
-            if let Err(error) = self.poll.poll(&mut events, (!self.timed.is_empty()).then_some(LOOK)) {
+            if let Err(error) = self.poll.poll(&mut events, (!self.timed.is_empty()).then_some(WAIT_CHECK_INTERVAL)) {
                 assert!(error.kind() == ErrorKind::Interrupted, "epoll fails for no other reason: {error}");
                 continue;
             }
@@ -130,10 +130,11 @@ impl RelayThread {
             }
             if self.server.relay.phase() != RelayPhase::Running {
                 let watches = |client: &Relayed| client.link.as_ref().is_some_and(|(_, link)| link.watches());
-                self.clients
-                    .retain(|_, client| client.batch.is_some() || watches(client) || client.since.elapsed() < IDLE);
+                self.clients.retain(|_, client| {
+                    client.batch.is_some() || watches(client) || client.since.elapsed() < IDLE_AT_END
+                });
             }
-            if self.server.relay.ending_since.get().is_some_and(|since| since.elapsed() >= FAREWELL) {
+            if self.server.relay.ending_since.get().is_some_and(|since| since.elapsed() >= BLOCKING_AT_END) {
                 let links = self.clients.values_mut().filter_map(|client| client.link.as_mut());
                 links.for_each(|(_, link)| link.end_writing());
             }
@@ -194,7 +195,7 @@ impl Relayed {
             }
             (*stage, self.since) = (Stage::Unconnected, Instant::now());
         }
-        let is_late = self.since.elapsed() > TIMEOUT;
+        let is_late = self.since.elapsed() > ACCEPT_TIMEOUT;
         if *stage == Stage::Unconnected {
             let address = server.control.relay_address();
             // This server may follow another primary by now, and the link may have ended with its last reply.

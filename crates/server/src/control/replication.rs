@@ -45,9 +45,11 @@ use host::ServerHost;
 use state::Inner;
 
 /// How often to check the output limits of replicas while keys change.
-const TICK: Duration = Duration::from_millis(100);
+const OUTPUT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often to retry a snapshot that waits for the end of another walk.
-const SHORT_TICK: Duration = Duration::from_millis(5);
+const SNAPSHOT_RETRY: Duration = Duration::from_millis(5);
+/// How often either end tells its machine that a snapshot makes progress. `repl-timeout` counts in seconds.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why [`Inner::run`] has stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,13 +75,13 @@ pub fn begin(server: &Arc<Server>, left_out: &[(Db, Box<[u8]>)]) {
     }
 }
 
-/// How long the control thread may sleep: until the machine's next deadline, but at most [`TICK`], or [`SHORT_TICK`]
+/// How long the control thread may sleep: until the machine's next deadline, but at most [`OUTPUT_CHECK_INTERVAL`], or [`SNAPSHOT_RETRY`]
 /// while a snapshot waits for another walk.
 fn timeout(server: &Server) -> Duration {
-    let (now, rest) = (server.mono(), server.idle.period(TICK));
+    let (now, rest) = (server.mono(), server.idle.period(OUTPUT_CHECK_INTERVAL));
     let mut inner = server.control.inner.lock();
-    let tick = if inner.postponed.is_some() { SHORT_TICK } else { rest };
-    let tick = if inner.drain.is_some() { drain::LOOK } else { tick };
+    let tick = if inner.postponed.is_some() { SNAPSHOT_RETRY } else { rest };
+    let tick = if inner.drain.is_some() { drain::CHECK_INTERVAL } else { tick };
     let due = inner.part.machine.poll_timeout().map_or(tick, |(at, _)| at.since(now).min(tick));
     inner.sleeps_until = now + due;
     due

@@ -43,13 +43,13 @@ use crate::data::txn::{Event, Inbox, Job, Postponed};
 use crate::persist::Storage;
 
 /// The interval of the machines' timeouts.
-const TICK: Duration = Duration::from_millis(5);
+const TIMER_RESOLUTION: Duration = Duration::from_millis(5);
 /// The interval at which the waits of clients that are gone are ended.
-const SWEEP: Duration = Duration::from_millis(100);
+const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// Most events of one batch, after which another thread may have exclusive access.
 const BATCH: usize = 64;
 /// A migration's wait for open records ends after this time, well before the cluster's machine gives up its hold.
-const HOLD: Duration = Duration::from_secs(1);
+const LONGEST_HOLD: Duration = Duration::from_secs(1);
 
 /// How far an attempt on a runner's thread has come, and its result if it is complete.
 type Done = (RequestId, Ran, Option<Product>);
@@ -147,10 +147,10 @@ impl Driver {
             && self.node.store.is_idle()
             && !self.awaits.is_waking();
         if !is_idle || has_records() {
-            return Some(TICK);
+            return Some(TIMER_RESOLUTION);
         }
         let sweeps = !self.awaits.is_empty() || txn.is_polling.load(Ordering::SeqCst);
-        self.blocked.time_left(self.node.store.now.unix).into_iter().chain(sweeps.then_some(SWEEP)).min()
+        self.blocked.time_left(self.node.store.now.unix).into_iter().chain(sweeps.then_some(SWEEP_INTERVAL)).min()
     }
 
     fn follow_role(&mut self) {
@@ -191,7 +191,7 @@ impl Driver {
             Event::Pinned(work) => self.pinned.push(work),
             Event::Resumed(ticket) => self.participant.on_resumed(ticket),
             Event::Ready(ticket) => self.awaits.on_ready(&mut self.node, ticket),
-            Event::Hold(id) => self.holds.push((id, self.node.store.now.mono + HOLD)),
+            Event::Hold(id) => self.holds.push((id, self.node.store.now.mono + LONGEST_HOLD)),
             Event::Wake => {}
         }
     }
@@ -239,7 +239,7 @@ impl Driver {
 
     fn tick(&mut self) {
         let now = self.node.store.now.mono;
-        if now.since(self.ticked_at) >= TICK {
+        if now.since(self.ticked_at) >= TIMER_RESOLUTION {
             self.ticked_at = now;
             // A popped element would be lost with its client.
             let abandoned = self.node.works.iter().filter(|(_, work)| work.job.is_abandoned());
@@ -254,7 +254,7 @@ impl Driver {
                 self.node.resume(ticket);
             }
         }
-        if now.since(self.swept_at) >= SWEEP {
+        if now.since(self.swept_at) >= SWEEP_INTERVAL {
             self.swept_at = now;
             // From here on, a new record wakes this thread. `timeout` looks for earlier ones.
             self.node.server.txn.is_polling.store(false, Ordering::SeqCst);

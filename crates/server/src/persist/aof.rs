@@ -55,7 +55,7 @@ use crate::persist::{Runs, Storage};
 use quorate_formats::aof::Manifest;
 
 /// How long writes are postponed because of an fsync that is under way.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const LONGEST_POSTPONEMENT: Duration = Duration::from_secs(2);
 
 /// See the module's text.
 #[derive(Default)]
@@ -169,11 +169,11 @@ impl Aof {
     }
 
     /// Whether to write now. A write is postponed while it would have to wait for an fsync, but for at most
-    /// [`TIMEOUT`].
+    /// [`LONGEST_POSTPONEMENT`].
     fn may_write(&self, now: Mono) -> bool {
         match self.syncing_since.load(Ordering::Acquire) {
             0 => true,
-            since if now.since(Mono(since)) < TIMEOUT => false,
+            since if now.since(Mono(since)) < LONGEST_POSTPONEMENT => false,
             _ => {
                 self.delayed.fetch_add(1, Ordering::Relaxed);
                 true

@@ -9,7 +9,7 @@
 //! The walker and the writers add to the buffer under a slot's lock. The thread that called [`Snapshot::run`] empties
 //! it, and holds no lock meanwhile. The walker stops when the buffer holds a few megabytes. Writers save each key's
 //! value at most once. If the buffer still gets full, because the disk is slower than they are, they wait for room. If
-//! nothing is taken for [`TIMEOUT`] while a writer waits, the snapshot fails and the writers continue. So an unusable
+//! nothing is taken for [`STALL_TIMEOUT`] while a writer waits, the snapshot fails and the writers continue. So an unusable
 //! disk costs the snapshot, not the service. Memory is bounded by `bound_for`, the data being taken, and one value
 //! for each writer. It does not count for `maxmemory`, because each evicted key may add to it.
 //!
@@ -57,7 +57,7 @@ const AHEAD: usize = 4 << 20;
 /// Bytes above which writers wait, without a low `maxmemory`.
 const BOUND: usize = 64 << 20;
 /// How long writers wait while nothing is taken from the buffer.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Why the locks here are not poisoned.
 const SOUND: &str = "a panic ends the process";
 
@@ -162,7 +162,7 @@ impl Pipe {
             drained: Condvar::new(),
             bound: AtomicU64::new(bound as u64),
             ahead: AHEAD.min(bound / 4),
-            timeout: Mutex::new(TIMEOUT),
+            timeout: Mutex::new(STALL_TIMEOUT),
             gauge,
         }
     }

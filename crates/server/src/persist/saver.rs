@@ -26,9 +26,9 @@ use crate::os::process;
 use crate::persist::Storage;
 
 /// How often to check the rules while keys change.
-const TICK: Duration = Duration::from_millis(100);
+const RULE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait after a failed save.
-const RETRY: Duration = Duration::from_secs(5);
+const SAVE_RETRY: Duration = Duration::from_secs(5);
 
 /// A snapshot that has begun, for the saver.
 pub(super) struct Begun {
@@ -195,7 +195,7 @@ impl Saver {
             let begun = {
                 let mut state = persistence.state.lock();
                 if state.begun.is_none() {
-                    persistence.wake.wait_for(&mut state, storage.idle.period(TICK));
+                    persistence.wake.wait_for(&mut state, storage.idle.period(RULE_CHECK_INTERVAL));
                 }
                 state.begun.take()
             };
@@ -227,7 +227,7 @@ impl Saver {
         let now = unix_now();
         let since = |then: quorate_stdx::UnixMs| Duration::from_millis(u64::try_from(now.0 - then.0).unwrap_or(0));
         let state = self.storage.persistence.state.lock();
-        if state.runs.last_failed && since(state.last_try) <= RETRY {
+        if state.runs.last_failed && since(state.last_try) <= SAVE_RETRY {
             return false;
         }
         if state.scheduled {

@@ -23,7 +23,7 @@ use crate::os::dial::own_address;
 use crate::os::log;
 
 /// Time for a Sentinel to answer its own endpoint.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const SENTINEL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The user as which the endpoint reads the state of its Sentinel.
 pub(crate) const OWN_USER: &[u8] = b"quorate-metrics";
 
@@ -62,7 +62,7 @@ fn start(config: &Config, told: Arc<Told>) -> anyhow::Result<()> {
 }
 
 fn ask(address: SocketAddr, context: Option<&Outgoing>, password: &[u8]) -> io::Result<Said> {
-    let mut client = Client::connect_over(address, context, TIMEOUT)?;
+    let mut client = Client::connect_over(address, context, SENTINEL_TIMEOUT)?;
     client.call(&[b"AUTH".as_slice(), OWN_USER, password])?;
     let ask = |questions: &[Question]| -> Option<Vec<Reply>> {
         questions.iter().for_each(|question| client.push(&question.words()));

@@ -25,7 +25,7 @@ const INPUT_MAX: usize = 1 << 20;
 const GIVEN_UP: Duration = Duration::from_millis(400);
 
 /// Interval at which the figures per second are updated.
-const SAMPLE: Duration = Duration::from_millis(100);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A connection, and the facts that its client has sent about itself.
 pub(super) struct Client {
@@ -338,7 +338,7 @@ impl Counts {
     /// in which the loop had nothing to do.
     pub(super) fn sample(&mut self, now: Mono) {
         let elapsed = now.since(self.sampled_at);
-        if elapsed < SAMPLE {
+        if elapsed < SAMPLE_INTERVAL {
             return;
         }
         self.sampled_at = now;
@@ -372,7 +372,7 @@ mod tests {
             counts.sample(start + Duration::from_secs(second));
         }
         assert_eq!(counts.per_second.commands, 50);
-        counts.sample(start + Duration::from_secs(2) + SAMPLE / 2);
+        counts.sample(start + Duration::from_secs(2) + SAMPLE_INTERVAL / 2);
         assert_eq!(counts.per_second.commands, 50, "too little time has passed");
         counts.sample(start + Duration::from_secs(60));
         assert_eq!(counts.per_second.commands, 0);

@@ -23,9 +23,9 @@ use crate::os::log;
 const QUEUE_MAX: usize = 256;
 const TRIES: u32 = 3;
 /// Time limit for each step of a request: finding the host, connecting, sending and receiving.
-const TIMEOUT: Duration = Duration::from_secs(3);
+const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay before the second try. The delay before the third one is twice as long.
-const RETRY: Duration = Duration::from_millis(500);
+const POST_RETRY: Duration = Duration::from_millis(500);
 
 struct Post {
     url: String,
@@ -85,7 +85,7 @@ fn deliver(post: &Post, tls: &Tls) -> anyhow::Result<()> {
         match send(&post.url, &post.body, tls) {
             Ok(()) => return Ok(()),
             Err(error) if tries == TRIES => return Err(error),
-            Err(_) => std::thread::sleep(RETRY * tries),
+            Err(_) => std::thread::sleep(POST_RETRY * tries),
         }
         tries += 1;
     }
@@ -106,11 +106,11 @@ fn send(url: &str, body: &str, tls: &Tls) -> anyhow::Result<()> {
         .max_redirects(0)
         .http_status_as_error(false)
         .user_agent(format!("quorate/{}", crate::VERSION))
-        .timeout_resolve(Some(TIMEOUT))
-        .timeout_connect(Some(TIMEOUT))
-        .timeout_send_request(Some(TIMEOUT))
-        .timeout_send_body(Some(TIMEOUT))
-        .timeout_recv_response(Some(TIMEOUT))
+        .timeout_resolve(Some(STEP_TIMEOUT))
+        .timeout_connect(Some(STEP_TIMEOUT))
+        .timeout_send_request(Some(STEP_TIMEOUT))
+        .timeout_send_body(Some(STEP_TIMEOUT))
+        .timeout_recv_response(Some(STEP_TIMEOUT))
         .build()
         .into();
     let request = agent.post(uri).content_type("application/json").header("connection", "close");
@@ -244,7 +244,7 @@ mod tests {
         let server = std::thread::spawn(move || {
             let take = || {
                 let (socket, _) = listener.accept()?;
-                let mut stream = Blocking::over(contexts.accept().unwrap(), socket, Some(TIMEOUT * 10))?;
+                let mut stream = Blocking::over(contexts.accept().unwrap(), socket, Some(STEP_TIMEOUT * 10))?;
                 answer(&mut stream, "204 Yes")
             };
             [take(), take()]

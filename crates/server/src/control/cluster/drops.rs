@@ -18,7 +18,7 @@ use crate::os::process::{self, Yielder};
 /// Most keys to delete before other threads have their turn.
 const BITE: usize = 64;
 /// How often to check whether writes are still held.
-const HELD: std::time::Duration = std::time::Duration::from_millis(20);
+const HANDOVER_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(20);
 
 /// Slots whose keys are to be deleted.
 #[derive(Default, Clone)]
@@ -87,7 +87,7 @@ fn drop_some(data: &Data, member: &mut Member, slot: Slot) -> bool {
     if published.handover {
         // A replica takes over once it has exactly what we have, so the log must stand still.
         member.leave();
-        std::thread::park_timeout(HELD);
+        std::thread::park_timeout(HANDOVER_CHECK_INTERVAL);
         return true;
     }
     let mut has_dropped = false;

@@ -58,13 +58,13 @@ const WINDOW: u64 = 1 << 20;
 /// Bytes after which the target is asked to confirm.
 const STRIDE: u64 = 64 << 10;
 /// How often to report progress to the machine.
-const NEWS: Duration = Duration::from_millis(10);
+const REPORT_INTERVAL: Duration = Duration::from_millis(10);
 /// How long to wait for the target when there is nothing to send.
-const IDLE: Duration = Duration::from_millis(1);
+const IDLE_WAIT: Duration = Duration::from_millis(1);
 /// Longest time between two marks, which show the target that this node is alive.
 const HEARTBEAT: Duration = Duration::from_millis(500);
 /// Timeout for connecting, and for an answer of the target.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const TARGET_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to retry while the target still deletes keys of an earlier migration, or has yet to hear that the slots are
 /// ours.
 const TIDY_UP: Duration = Duration::from_secs(30);
@@ -224,10 +224,10 @@ struct Pipe {
 impl Pipe {
     fn open(server: &Server, job: &Job) -> io::Result<Pipe> {
         let config = server.config.load();
-        let socket = crate::os::dial::connect(&config, &job.ip, job.port, TIMEOUT)?;
+        let socket = crate::os::dial::connect(&config, &job.ip, job.port, TARGET_TIMEOUT)?;
         let tls = server.tls.load();
         let tls = tls.as_ref().filter(|_| config.tls.cluster).map(|contexts| contexts.outgoing());
-        let socket = Connection::over(socket, tls, TIMEOUT)?;
+        let socket = Connection::over(socket, tls, TARGET_TIMEOUT)?;
         let now = Instant::now();
         let mut pipe = Pipe {
             socket,
@@ -288,7 +288,7 @@ impl Pipe {
         if let Some(count) = self.socket.read_within(&mut chunk, timeout)? {
             self.input.read_from(&mut &chunk[..count])?;
             self.heard = Instant::now();
-        } else if (self.valkey.is_some() || !self.marks.is_empty()) && self.heard.elapsed() > TIMEOUT {
+        } else if (self.valkey.is_some() || !self.marks.is_empty()) && self.heard.elapsed() > TARGET_TIMEOUT {
             return Err(io::Error::from(ErrorKind::TimedOut).into());
         }
         while let Some((reply, _)) = self.input.take()? {
@@ -468,7 +468,7 @@ impl Work<'_> {
             if self.pipe.is_full() {
                 self.mark_if_due();
                 self.pipe.flush()?;
-                self.pipe.listen(NEWS)?;
+                self.pipe.listen(REPORT_INTERVAL)?;
             } else {
                 self.advance()?;
             }
@@ -497,7 +497,7 @@ impl Work<'_> {
         }
         // An empty slot is no reason to wait while other slots remain.
         let is_idle = self.progress.is_complete() && before == (self.pipe.sent, self.tail.position.get());
-        self.pipe.listen(if is_idle { IDLE } else { Duration::ZERO })
+        self.pipe.listen(if is_idle { IDLE_WAIT } else { Duration::ZERO })
     }
 
     fn mark_if_due(&mut self) {
@@ -508,9 +508,9 @@ impl Work<'_> {
         let marked = pipe.marks.back().map_or(pipe.confirmed, |(bytes, _)| *bytes);
         let unmarked = pipe.sent + pipe.out.len() as u64 - marked;
         let here = self.tail.position.get();
-        // Progress in the log without new requests for the target is confirmed only every `NEWS`, or at once during a
+        // Progress in the log without new requests for the target is confirmed only every `REPORT_INTERVAL`, or at once during a
         // drain.
-        let hurries = self.drain.is_some() || pipe.marked.elapsed() > NEWS;
+        let hurries = self.drain.is_some() || pipe.marked.elapsed() > REPORT_INTERVAL;
         let is_news = pipe.marks.is_empty() && (unmarked > 0 || (hurries && here != pipe.reached));
         if unmarked >= STRIDE || is_news || pipe.marked.elapsed() > HEARTBEAT {
             pipe.mark(here);
@@ -561,7 +561,7 @@ impl Work<'_> {
         if std::mem::replace(&mut self.contended, contended) != contended {
             self.say(ExportNews::Contended(contended.map(|slot| slot.index() as u16)));
         }
-        if self.said.elapsed() >= NEWS {
+        if self.said.elapsed() >= REPORT_INTERVAL {
             let backlog = self.progress.partial.as_ref().map_or(0, |partial| partial.backlog);
             self.say(ExportNews::Behind(self.server.replog.end().0.saturating_sub(reached.0) + backlog));
         }

@@ -12,7 +12,7 @@ use crate::data::clients::client::Client;
 use crate::data::clients::mail::Mail;
 
 /// How often the source hears from us. It gives up after its `repl-timeout`.
-const PERIOD: Duration = Duration::from_secs(1);
+const ACK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Notes the connection of a source, which gets an answer now.
 pub fn note_source(node: &Node, id: TransferId, client: &Client, now: Mono) {
@@ -27,7 +27,7 @@ pub(super) fn acknowledge(server: &Server, node: &Node, now: Mono) {
     }
     let routing = server.published().cluster.clone();
     sources.retain(|id, _| routing.as_ref().is_some_and(|routing| routing.map.has_import(*id)));
-    for source in sources.values_mut().filter(|source| now.since(source.told) >= PERIOD) {
+    for source in sources.values_mut().filter(|source| now.since(source.told) >= ACK_INTERVAL) {
         source.told = now;
         let mut bytes = Vec::new();
         encode_request(&mut bytes, &[b"CLUSTER".as_slice(), b"SYNCSLOTS", b"ACK"]);

@@ -12,11 +12,11 @@ use crate::data::clients::client::ClientId;
 use crate::data::clients::handoff::{Batch, RelayPhase};
 
 /// Interval between two looks at clients that wait for something else than their socket.
-pub(super) const LOOK: Duration = Duration::from_millis(1);
+pub(super) const WAIT_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 /// A client that always has requests under way can send further ones for this long.
 const LAST_CALL: Duration = Duration::from_secs(1);
 /// When this server stops, commands can block for this long.
-pub(super) const FAREWELL: Duration = Duration::from_secs(2);
+pub(super) const BLOCKING_AT_END: Duration = Duration::from_secs(2);
 /// Longest wait after that, for the new primary to answer them or to close their links.
 const LAST_REPLY: Duration = Duration::from_millis(500);
 
@@ -62,14 +62,14 @@ impl Relay {
     }
 
     /// Has the relayed clients of a server that stops closed, each when it waits for no reply. Returns when all are closed
-    /// or idle, or after [`FAREWELL`] and [`LAST_REPLY`].
+    /// or idle, or after [`BLOCKING_AT_END`] and [`LAST_REPLY`].
     pub fn see_off(&self) {
-        let deadline = *self.ending_since.get_or_init(Instant::now) + FAREWELL + LAST_REPLY;
+        let deadline = *self.ending_since.get_or_init(Instant::now) + BLOCKING_AT_END + LAST_REPLY;
         while self.clients.load(Ordering::Relaxed) > 0 && Instant::now() < deadline {
             if let Some(handle) = &*self.thread.lock() {
                 let _ = handle.waker.wake();
             }
-            std::thread::park_timeout(LOOK * 5);
+            std::thread::park_timeout(WAIT_CHECK_INTERVAL * 5);
         }
     }
 

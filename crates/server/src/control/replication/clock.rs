@@ -34,7 +34,7 @@ use crate::os::{dial, log};
 /// The reply to `REPLCONF capa clock`.
 pub const OFFER: &str = "OK clock";
 /// Time for connecting, and for each reply.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Answers REPLCONF CLOCK.
 pub fn answer(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -84,8 +84,8 @@ pub(super) fn start(
 fn compare(data: &Data, address: SocketAddr, streams: impl Fn() -> bool) -> io::Result<()> {
     let (config, contexts) = (data.config.load_full(), data.tls.load_full());
     let tls = contexts.as_ref().filter(|_| config.tls.replication).map(|contexts| contexts.outgoing());
-    let stream = dial::connect(&config, &address.ip().to_string(), address.port(), TIMEOUT)?;
-    let mut client = Client::over(stream, tls, TIMEOUT)?;
+    let stream = dial::connect(&config, &address.ip().to_string(), address.port(), EXCHANGE_TIMEOUT)?;
+    let mut client = Client::over(stream, tls, EXCHANGE_TIMEOUT)?;
     if let Some(credentials) = Credentials::of(&config) {
         client.call(&credentials.request())?;
     }

@@ -7,7 +7,7 @@ use crate::data::clients::mail::Mail;
 use crate::data::state::Data;
 
 /// Interval between two looks at the network threads. Clients wait meanwhile.
-pub(super) const LOOK: Duration = Duration::from_micros(500);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_micros(500);
 
 pub(super) struct Drain {
     /// For each network thread, the number of its turns when writes were paused.

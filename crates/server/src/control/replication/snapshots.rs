@@ -20,6 +20,7 @@ use quorate_replication::wire::Framing;
 use quorate_replication::{Format, Input, PeerId, SnapshotId};
 use quorate_stdx::Offset;
 
+use super::PROGRESS_INTERVAL;
 use super::state::Inner;
 use super::taking::{Begun, Taking};
 use crate::control::server::Server;
@@ -30,8 +31,6 @@ use crate::os::process;
 use crate::persist::Snapshot;
 use crate::persist::save::without_keys;
 
-/// How often to tell the machine that a snapshot makes progress.
-const NEWS: Duration = Duration::from_secs(1);
 /// Bytes of a file to send at a time.
 const PIECE: usize = 256 << 10;
 
@@ -238,7 +237,7 @@ fn send_live(
     let stop = || cancelled.load(Ordering::Acquire);
     // While the thread waits for one replica, the others count as making progress: only that one may be stuck.
     let moved = |links: &[Arc<Link>], waits_for: Option<ClientId>| {
-        if told.get().elapsed() >= NEWS {
+        if told.get().elapsed() >= PROGRESS_INTERVAL {
             told.set(Instant::now());
             for link in links.iter().filter(|link| Some(link.client) != waits_for) {
                 news(server, primary::Input::SnapshotMoved { replica: PeerId(link.client.0) });
@@ -318,7 +317,7 @@ fn send_file(server: &Arc<Server>, id: SnapshotId, link: &Link, file: &File, byt
                 return server.condemn(link.client);
             }
         }
-        if told.elapsed() >= NEWS {
+        if told.elapsed() >= PROGRESS_INTERVAL {
             told = Instant::now();
             news(server, primary::Input::SnapshotMoved { replica });
         }

@@ -27,8 +27,8 @@ use quorate_replication::wire::{Framing, Origin, PsyncReply, Reply, Request};
 use quorate_replication::{Addr, Input, LinkId, replica};
 use rustix::event::{PollFd, PollFlags};
 
-use super::clock;
 use super::link::{Go, Upstream};
+use super::{PROGRESS_INTERVAL, clock};
 use crate::control::server::Server;
 use crate::data::clients::client::Socket;
 use crate::data::published::Loading;
@@ -42,11 +42,9 @@ use crate::persist::peek::{self, Head};
 const LINE_MAX: usize = 64 << 10;
 const INFO_MAX: usize = 4 << 20;
 /// Timeout for connecting to our primary, and then for the TLS handshake.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes of a snapshot to read at a time.
 const PIECE: usize = 256 << 10;
-/// How often to tell the machine that a snapshot makes progress.
-const NEWS: Duration = Duration::from_secs(1);
 
 /// Starts the thread of a link.
 ///
@@ -88,7 +86,7 @@ fn run(server: &Arc<Server>, upstream: &Arc<Upstream>, orders: &Receiver<Go>, to
     if let Socket::Tls(stream, tls) = &socket
         && !upstream.has_ended()
     {
-        tls.shake_hands(stream, TIMEOUT)?;
+        tls.shake_hands(stream, CONNECT_TIMEOUT)?;
     }
     if upstream.has_ended() {
         return Ok(());
@@ -161,7 +159,7 @@ fn is_of_link(error: &io::Error) -> bool {
 /// to come.
 fn dial(server: &Server, to: &Addr) -> io::Result<Socket> {
     let config = server.config.load();
-    let socket = crate::os::dial::connect(&config, &to.host, to.port, TIMEOUT)?;
+    let socket = crate::os::dial::connect(&config, &to.host, to.port, CONNECT_TIMEOUT)?;
     socket.set_nonblocking(true)?;
     server.outgoing(mio::net::TcpStream::from_std(socket), config.tls.replication)
 }
@@ -252,7 +250,7 @@ fn is_wanted(job: &Job<'_>, orders: &Receiver<Go>, Head { keys, lineage }: Head)
     if let Ok(Go::SetAside(tail)) = order {
         let mut told = Instant::now();
         let saved = server.set_aside.save(server, tail, &mut || {
-            if told.elapsed() >= NEWS && !job.upstream.has_ended() {
+            if told.elapsed() >= PROGRESS_INTERVAL && !job.upstream.has_ended() {
                 told = Instant::now();
                 job.upstream.send(&Request::KeepAlive);
                 tell(server, replica::Input::Heard { link, read: 0 });
@@ -554,7 +552,7 @@ impl<R: BufRead> BufRead for Watched<'_, R> {
     fn consume(&mut self, count: usize) {
         self.input.consume(count);
         self.read += count as u64;
-        if self.told.elapsed() >= NEWS {
+        if self.told.elapsed() >= PROGRESS_INTERVAL {
             self.told = Instant::now();
             tell(self.job.server, replica::Input::Heard { link: self.job.upstream.link, read: self.read });
         }

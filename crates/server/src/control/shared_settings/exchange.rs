@@ -24,13 +24,13 @@ use crate::data::published::Loading;
 use crate::os::{dial, log};
 
 /// The thread looks for new nodes and changes at this interval.
-const TICK: Duration = Duration::from_millis(200);
+const PEER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The limit of each step of an exchange, and the pause after one has failed.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The gateway sends a change to all nodes that it reaches. They check each other this much later, once for a whole series of changes.
 const CHECK_DELAY: Duration = Duration::from_secs(3);
 /// The interval between attempts to apply a setting that this node has refused.
-const RETRY: Duration = Duration::from_secs(30);
+const APPLY_RETRY: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Peer {
@@ -67,7 +67,7 @@ pub(super) fn run(server: &Arc<Server>) {
                 Ok(()) => *contact = Contact { agreed: Some(digest), due: None },
                 Err(error) => {
                     log::verbose(&format!("Can't compare the shared settings with {}: {error}", peer.address));
-                    contact.due = Some(server.mono() + TIMEOUT);
+                    contact.due = Some(server.mono() + STEP_TIMEOUT);
                 }
             }
         }
@@ -76,9 +76,9 @@ pub(super) fn run(server: &Arc<Server>) {
             retry_at = Mono(0);
         } else if server.mono() >= retry_at {
             adopt(server, &server.shared.waiting());
-            retry_at = server.mono() + RETRY;
+            retry_at = server.mono() + APPLY_RETRY;
         }
-        std::thread::sleep(TICK);
+        std::thread::sleep(PEER_CHECK_INTERVAL);
     }
 }
 
@@ -147,7 +147,7 @@ fn connect(server: &Server, to: &Address) -> io::Result<Option<Client>> {
     let (config, contexts) = (server.config.load_full(), server.tls.load_full());
     let is_encrypted = if server.is_clustered { config.tls.cluster } else { config.tls.replication };
     let tls = contexts.as_ref().filter(|_| is_encrypted).map(|contexts| contexts.outgoing());
-    let mut client = Client::over(dial::connect(&config, &to.host, to.port, TIMEOUT)?, tls, TIMEOUT)?;
+    let mut client = Client::over(dial::connect(&config, &to.host, to.port, STEP_TIMEOUT)?, tls, STEP_TIMEOUT)?;
     let mut login = Login::new(&config, Purpose::Commands);
     client.push_bytes(login.first());
     loop {

@@ -20,7 +20,7 @@ use crate::os::process::plain;
 
 const FILE: &str = "shared-settings.conf";
 /// The pause after a write has failed.
-const RETRY: Duration = Duration::from_secs(5);
+const WRITE_RETRY: Duration = Duration::from_secs(5);
 /// The file is written anew when it has this many more lines than twice its settings.
 const SPARE_LINES: usize = 100;
 
@@ -142,7 +142,7 @@ pub(super) fn run(server: &Arc<Server>) {
             ));
             (state.is_saving, lines) = (false, None);
             shared.file_signal.notify_all();
-            parking_lot::MutexGuard::unlocked(&mut state, || std::thread::sleep(RETRY));
+            parking_lot::MutexGuard::unlocked(&mut state, || std::thread::sleep(WRITE_RETRY));
             state.is_outdated = true;
         }
     }

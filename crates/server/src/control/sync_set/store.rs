@@ -16,7 +16,7 @@ use crate::os::process::plain;
 use crate::os::writer::Writer;
 
 /// Time between two attempts to write the file.
-const RETRY: Duration = Duration::from_millis(100);
+const WRITE_RETRY: Duration = Duration::from_millis(100);
 
 pub(super) struct Store {
     shared: Arc<Shared>,
@@ -71,7 +71,7 @@ impl Shared {
         let Err(error) = written else { return true };
         let (name, error) = (self.file.lock().path().display().to_string(), plain(&error));
         log::warning(&format!("Can't write {name}: {error}. This server can't vote or lead until that works"));
-        std::thread::sleep(RETRY);
+        std::thread::sleep(WRITE_RETRY);
         false
     }
 }

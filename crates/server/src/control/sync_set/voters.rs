@@ -29,7 +29,7 @@ use crate::os::dial;
 use crate::os::log;
 
 /// Time for a connection attempt, and for each step of the login.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for a reply. The machine repeats its requests.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Requests without a reply on one connection. Later ones are dropped.
@@ -37,7 +37,7 @@ const UNANSWERED_MAX: usize = 128;
 /// The error of a voter of the first release for a request that it doesn't know.
 const UNKNOWN_REQUEST: &str = "ERR invalid request for a vote";
 /// Pause after a failed attempt. Requests that come meanwhile are dropped.
-const PAUSE: Duration = Duration::from_millis(50);
+const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 /// Pause after a refusal that only an operator can end.
 const REFUSED_PAUSE: Duration = Duration::from_secs(10);
 /// The beginnings of such refusals. Redis' Sentinels, for example, don't know SYNCSET.
@@ -45,7 +45,7 @@ const LASTING: [&str; 2] = ["ERR unknown command", "DENIED"];
 /// Those that are about our login.
 const NO_LOGIN: [&str; 3] = ["NOAUTH", "NOPERM", "WRONGPASS"];
 /// A connection without requests for this time is closed.
-const IDLE: Duration = Duration::from_secs(10);
+const IDLE_LIFETIME: Duration = Duration::from_secs(10);
 /// Requests that wait for the thread. More are dropped, and the machine repeats them.
 const QUEUE: usize = 8;
 /// Maximum number of connections.
@@ -120,7 +120,7 @@ impl From<io::Error> for Failure {
 fn talk(server: &Server, to: &Addr, requests: &Receiver<Request>, replies: &Sender<Input>) {
     log::never_wait();
     let (mut rests_until, mut told, mut login) = (Mono(0), String::new(), None);
-    while let Ok(request) = requests.recv_timeout(IDLE) {
+    while let Ok(request) = requests.recv_timeout(IDLE_LIFETIME) {
         if server.stopping.load(Ordering::Acquire) {
             return;
         }
@@ -138,7 +138,7 @@ fn talk(server: &Server, to: &Addr, requests: &Receiver<Request>, replies: &Send
             Ok(()) => return,
             Err(Failure::Lost(error)) => {
                 log::verbose(&format!("Voter {}:{} doesn't answer: {error}", to.host, to.port));
-                PAUSE
+                RECONNECT_PAUSE
             }
             Err(Failure::Refused(error)) => on_refused(server, to, error, &mut told),
         };
@@ -168,7 +168,7 @@ fn on_refused(server: &Server, to: &Addr, error: String, told: &mut String) -> D
         *set.refusal.lock() = Some((text.replace(char::is_control, " "), server.mono() + 2 * REFUSED_PAUSE));
         server.commit_point.leadership().explain(&text);
     }
-    if is_lasting { REFUSED_PAUSE } else { PAUSE }
+    if is_lasting { REFUSED_PAUSE } else { RECONNECT_PAUSE }
 }
 
 /// Connects as a replica does, with `tls-replication`, and logs in.
@@ -176,9 +176,9 @@ fn connect(server: &Server, to: &Addr) -> Result<Link, Failure> {
     let config = server.config.load();
     let contexts = server.tls.load();
     let tls = contexts.as_ref().filter(|_| config.tls.replication).map(|contexts| contexts.outgoing());
-    let stream = dial::connect(&config, &to.host, to.port, TIMEOUT)?;
+    let stream = dial::connect(&config, &to.host, to.port, LOGIN_TIMEOUT)?;
     let peer = stream.peer_addr()?;
-    let mut client = Client::over(stream, tls, TIMEOUT)?;
+    let mut client = Client::over(stream, tls, LOGIN_TIMEOUT)?;
     let refusal = log_in(&mut client, &config, is_sentinel(server, to))?;
     let own = own_address(peer)?;
     Ok(Link { client, own, peer: peer.ip(), refusal, unanswered: VecDeque::new(), is_basic: false })
@@ -243,7 +243,7 @@ impl Link {
     fn run(&mut self, server: &Server, requests: &Receiver<Request>, pass: impl Fn(Reply)) -> Result<(), Failure> {
         while !server.stopping.load(Ordering::Acquire) {
             let Some((_, sent)) = self.unanswered.front() else {
-                let Ok(request) = requests.recv_timeout(IDLE) else { break };
+                let Ok(request) = requests.recv_timeout(IDLE_LIFETIME) else { break };
                 self.send(server, request)?;
                 continue;
             };

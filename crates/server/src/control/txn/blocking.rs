@@ -24,7 +24,7 @@ use crate::data::txn::{JobKind, Spanned};
 /// The interval at which a waiting request renews its wait. That finds new owners, and clients that are gone.
 pub(super) const RENEWAL: Duration = Duration::from_secs(1);
 /// The interval at which a request runs again that the passing of time may serve.
-const POLL: Duration = Duration::from_millis(100);
+const RERUN_INTERVAL: Duration = Duration::from_millis(100);
 const TIMED_OUT: &str = "LOADING A shard was unavailable or its keys were locked for 4 seconds. Nothing was done";
 
 struct Waiting {
@@ -119,7 +119,7 @@ impl Blocked {
             self.waiting.remove(&request);
             return answer(node, request, Some(Ok(())));
         }
-        let renewal = UnixMs(now.0 + if waiting.polls { POLL } else { RENEWAL }.as_millis() as i64);
+        let renewal = UnixMs(now.0 + if waiting.polls { RERUN_INTERVAL } else { RENEWAL }.as_millis() as i64);
         let due = waiting.until.map_or(renewal, |until| until.min(renewal));
         (waiting.round, waiting.due) = (round, Some(due));
         self.timers.insert((due, request));

@@ -29,7 +29,7 @@ use crate::persist::file::Pending;
 use crate::persist::save::{Base, Progress};
 
 /// How often to check whether a rewrite is due, or can begin.
-const TICK: Duration = Duration::from_millis(100);
+const REWRITE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Failures in a row after which the next rewrite has to wait.
 const FAILURES: u32 = 3;
 /// Minutes to wait after that, at first and at most. The time doubles with each further failure.
@@ -147,7 +147,8 @@ impl Rewriter {
             if state.phase == Phase::Off && !state.wanted {
                 storage.aof.wake.wait(&mut state);
             } else {
-                let period = if state.wanted { TICK } else { storage.idle.period(TICK) };
+                let period =
+                    if state.wanted { REWRITE_CHECK_INTERVAL } else { storage.idle.period(REWRITE_CHECK_INTERVAL) };
                 storage.aof.wake.wait_for(&mut state, period);
             }
         }

@@ -16,9 +16,9 @@ use crate::os::log;
 use crate::persist::Storage;
 
 /// How often to check for unwritten parts of the log.
-const TICK: Duration = Duration::from_millis(100);
+const WRITE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The same while there is no append-only file.
-const IDLE: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL_WITHOUT_FILE: Duration = Duration::from_secs(1);
 
 /// Starts the thread. It ends soon after the server's `stopping` is set.
 pub fn start(storage: &Arc<Storage>) -> io::Result<JoinHandle<()>> {
@@ -47,7 +47,11 @@ impl Syncer {
             }
             let due = aof.marks.holds() && aof.marks.durable() < aof.marks.mark(&storage.replog);
             if !due {
-                std::thread::park_timeout(if aof.marks.follows() { TICK } else { IDLE });
+                std::thread::park_timeout(if aof.marks.follows() {
+                    WRITE_CHECK_INTERVAL
+                } else {
+                    CHECK_INTERVAL_WITHOUT_FILE
+                });
             }
         }
     }

@@ -7,7 +7,7 @@ use std::time::Instant;
 use quorate_formats::rdb::{Item, ReadOptions, Reader, Sanitize};
 use quorate_replication::wire::Request;
 
-use super::{Job, NEWS};
+use super::{Job, PROGRESS_INTERVAL};
 use crate::data::scripts::functions;
 use crate::persist::load::LoadError;
 
@@ -36,7 +36,7 @@ pub(super) fn check(job: &Job<'_>, input: impl BufRead) -> Result<u64, LoadError
             Item::End { .. } => return Ok(keys),
             _ => {}
         }
-        if told.elapsed() >= NEWS {
+        if told.elapsed() >= PROGRESS_INTERVAL {
             told = Instant::now();
             job.upstream.send(&Request::KeepAlive);
         }
