@@ -64,13 +64,12 @@ const IN_PROGRESS: CommandError = CommandError::text("ERR Background save alread
 
 fn save(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     // A rewrite of the append-only file is no obstacle.
-    if cx.server().persistence.figures(cx.server()).rdb_bgsave_in_progress {
+    if cx.server().persistence.figures(cx.server()).is_saving {
         return Err(IN_PROGRESS);
     }
     // The log has the reason. As in Redis, the client only learns that there was an error.
     cx.server().persistence.save_now(cx.server(), cx.access.exclusive()).map_err(|_| CommandError::text("ERR"))?;
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 fn bgsave(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {

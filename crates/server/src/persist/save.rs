@@ -9,7 +9,7 @@
 //! The walker and the writers add to the buffer under a slot's lock. The thread that called [`Snapshot::run`] empties
 //! it, and holds no lock meanwhile. The walker stops when the buffer holds a few megabytes. Writers save each key's
 //! value at most once. If the buffer still gets full, because the disk is slower than they are, they wait for room. If
-//! nothing is taken for [`TIMEOUT`] while a writer waits, the snapshot fails and the writers continue. So an unusable
+//! nothing is taken for [`STALL_TIMEOUT`] while a writer waits, the snapshot fails and the writers continue. So an unusable
 //! disk costs the snapshot, not the service. Memory is bounded by `bound_for`, the data being taken, and one value
 //! for each writer. It does not count for `maxmemory`, because each evicted key may add to it.
 //!
@@ -27,12 +27,13 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use quorate_config::Policy;
+use quorate_config::{Config, Policy};
 use quorate_formats::Digest;
 use quorate_formats::rdb::{self, Access, Preamble, Version, WriteOptions};
 use quorate_keyspace::{AccessPolicy, Db, Exclusive, Member, Record, Sink, Step, Walk, decayed, idle_seconds};
 use quorate_stdx::{Rng, UnixMs};
 
+use super::file::Pending;
 use super::{delay, replication, write_options};
 use crate::data::published::Published;
 use crate::os::clock::unix_now;
@@ -56,7 +57,7 @@ const AHEAD: usize = 4 << 20;
 /// Bytes above which writers wait, without a low `maxmemory`.
 const BOUND: usize = 64 << 20;
 /// How long writers wait while nothing is taken from the buffer.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Why the locks here are not poisoned.
 const SOUND: &str = "a panic ends the process";
 
@@ -149,12 +150,8 @@ fn bound_for(maxmemory: u64) -> usize {
 
 /// The number of entries, at most `most`, that take about [`BATCH`] bytes on average.
 fn entries_in_batch(storage: &Storage, most: usize) -> usize {
-    let mean = storage.memory.used() / count_keys(storage).max(1);
+    let mean = storage.memory.used() / storage.keys().max(1);
     (BATCH / mean.max(1) as usize).clamp(1, most)
-}
-
-fn count_keys(storage: &Storage) -> u64 {
-    (0..storage.space.databases() as u16).map(|number| storage.space.len(Db(number)) as u64).sum()
 }
 
 impl Pipe {
@@ -165,7 +162,7 @@ impl Pipe {
             drained: Condvar::new(),
             bound: AtomicU64::new(bound as u64),
             ahead: AHEAD.min(bound / 4),
-            timeout: Mutex::new(TIMEOUT),
+            timeout: Mutex::new(STALL_TIMEOUT),
             gauge,
         }
     }
@@ -348,6 +345,12 @@ pub enum Base {
     Requests,
 }
 
+impl Base {
+    pub(super) fn of(config: &Config) -> Base {
+        if config.append_only.snapshot_first { Base::Snapshot } else { Base::Requests }
+    }
+}
+
 /// The format of entries.
 #[derive(Clone, Copy)]
 struct Form {
@@ -517,7 +520,7 @@ impl Snapshot {
         let options = WriteOptions { version, ..write_options(&config) };
         let gauge = &storage.memory.snapshot;
         let pipe = Arc::new(Pipe::new(bound_for(config.memory.max), Arc::clone(gauge)));
-        let progress = Arc::new(Progress { keys_total: count_keys(storage), ..Progress::default() });
+        let progress = Arc::new(Progress { keys_total: storage.keys(), ..Progress::default() });
         let sink = Collector {
             pipe: Arc::clone(&pipe),
             progress: Arc::clone(&progress),
@@ -591,6 +594,21 @@ impl Snapshot {
         result
     }
 
+    /// Like [`Snapshot::run`], into a file. The walk is ended even if the file could not be created. `check` sees each piece first.
+    pub(super) fn run_into(
+        self,
+        storage: &Storage,
+        member: &mut Member,
+        mut file: io::Result<Pending>,
+        mut check: impl FnMut(&[u8]) -> io::Result<()>,
+    ) -> io::Result<Pending> {
+        self.run(storage, member, &mut |bytes| {
+            check(bytes)?;
+            file.as_mut().map_err(|error| io::Error::new(error.kind(), error.to_string()))?.write_all(bytes)
+        })?;
+        file
+    }
+
     fn hand_out(&self, take: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
         let mut digest = (self.checksum && !self.spelled).then(Digest::new);
         let mut hand = |bytes: &[u8]| {
@@ -657,13 +675,21 @@ pub fn without_keys(storage: &Storage, version: Version) -> Vec<u8> {
     bytes
 }
 
-/// Writes the whole dataset at once, with exclusive access.
-pub fn write_exclusively(storage: &Storage, exclusive: &mut Exclusive<'_>, output: &mut dyn Write) -> io::Result<()> {
-    write_exclusively_as(storage, exclusive, output, None)
+/// Writes the whole dataset to a file at once, with exclusive access. `base` is the format for a base of the append-only file; `None` for
+/// an RDB file.
+pub(super) fn write_file(
+    storage: &Storage,
+    exclusive: &mut Exclusive<'_>,
+    file: Pending,
+    base: Option<Base>,
+) -> io::Result<()> {
+    let mut file = io::BufWriter::with_capacity(1 << 20, file);
+    write_exclusively(storage, exclusive, &mut file, base)?;
+    file.into_inner().map_err(io::IntoInnerError::into_error)?.finish()
 }
 
-/// Like [`write_exclusively`]. `base` is the format for a base of the append-only file; `None` for an RDB file.
-pub fn write_exclusively_as(
+/// Like [`write_file`], for any output.
+pub(super) fn write_exclusively(
     storage: &Storage,
     exclusive: &mut Exclusive<'_>,
     output: &mut dyn Write,

@@ -13,6 +13,7 @@ use quorate_config::{Config, Kept, Mode, ParseError, Rename};
 use crate::control::acceptor::Acceptor;
 use crate::control::server::Server;
 use crate::control::shared_settings::Stored;
+use crate::control::{cluster, drivers, replication};
 use crate::data::clients::handoff::OBSERVERS;
 use crate::data::clients::sessions::Everyone;
 use crate::data::mail::Mail;
@@ -32,16 +33,18 @@ use crate::program::command_line::Options;
 
 /// Runs a server until it shuts down.
 pub fn run(options: &Options) -> ExitCode {
-    let (config, besides) = match configuration(options) {
-        Ok(read) => read,
-        Err(error) => {
-            eprintln!("\n*** FATAL CONFIG FILE ERROR (Redis {}) ***\n{error}", crate::REDIS_VERSION);
-            return ExitCode::FAILURE;
-        }
-    };
-    let ended = serve(options, config, besides).inspect_err(|error| log::fatal(&format!("{error:#}")));
+    conclude(configuration(options).map(|(config, besides)| serve(options, config, besides)))
+}
+
+/// Reports the end of a server or a Sentinel. An error in the configuration goes to the terminal, because the log is not open yet.
+pub(crate) fn conclude(ended: Result<anyhow::Result<()>, ParseError>) -> ExitCode {
+    match &ended {
+        Err(error) => eprintln!("\n*** FATAL CONFIG FILE ERROR (Redis {}) ***\n{error}", crate::REDIS_VERSION),
+        Ok(Err(error)) => log::fatal(&format!("{error:#}")),
+        Ok(Ok(())) => {}
+    }
     log::flush();
-    if ended.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if matches!(ended, Ok(Ok(()))) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// The users and shared settings that the server reads at its start, besides the directives.
@@ -62,21 +65,31 @@ fn configuration(options: &Options) -> Result<(Config, Besides), ParseError> {
         return Err(ParseError::at(module.place.clone(), "Modules are not supported; remove this line"));
     }
     rename_commands(&loaded.renames)?;
+    enter_directory(&mut config)?;
+    let (shared, notes) = Stored::read(sources, &mut config).map_err(ParseError::of)?;
+    if config.general.syslog {
+        log::set_syslog(&config.general.syslog_ident.to_string(), config.general.syslog_facility);
+    }
+    open_log(&config)?;
+    Ok((config, Besides { user_lines: loaded.users, shared, notes }))
+}
+
+/// Changes to `dir`, and makes that directive absolute.
+pub(crate) fn enter_directory(config: &mut Config) -> Result<(), ParseError> {
     if let Some(folder) = &config.general.directory {
         std::env::set_current_dir(folder.as_path())
             .map_err(|error| ParseError::of(format!("Can't chdir to '{folder}': {}", plain(&error))))?;
     }
     let here = std::env::current_dir().unwrap_or_default();
     config.general.directory = Some(std::os::unix::ffi::OsStrExt::as_bytes(here.as_os_str()).into());
-    let (shared, notes) = Stored::read(sources, &mut config).map_err(ParseError::of)?;
+    Ok(())
+}
+
+pub(crate) fn open_log(config: &Config) -> Result<(), ParseError> {
     log::set_level(config.general.log_level.into());
     log::set_form(config.general.log_format, config.general.log_time);
-    if config.general.syslog {
-        log::set_syslog(&config.general.syslog_ident.to_string(), config.general.syslog_facility);
-    }
     log::set_file(&config.general.log_file.to_string())
-        .map_err(|error| ParseError::of(format!("Can't open the log file: {}", plain(&error))))?;
-    Ok((config, Besides { user_lines: loaded.users, shared, notes }))
+        .map_err(|error| ParseError::of(format!("Can't open the log file: {}", plain(&error))))
 }
 
 /// The TLS settings from which encrypted connections are made; `None` without TLS.
@@ -155,7 +168,7 @@ fn serve_in_place(options: &Options, config: Config, mut besides: Besides) -> an
         users::configured(&config, &besides.user_lines, users::terms(&config)).map_err(anyhow::Error::msg)?;
     besides.shared.set_users(&mut users, &config);
     crate::data::forward::login::check(&config, &users).map_err(anyhow::Error::msg)?;
-    let server = Server::open(config, options.file.clone(), seed).map_err(anyhow::Error::msg)?;
+    let server = drivers::connect(Server::open(config, options.file.clone(), seed).map_err(anyhow::Error::msg)?);
     server.publish(|published| published.users = Arc::new(users));
     server.tls.store(contexts.map(Arc::new));
     protect_locks(&server);
@@ -165,7 +178,7 @@ fn serve_in_place(options: &Options, config: Config, mut besides: Besides) -> an
         log::warning("Server initialized");
         anyhow::Error::msg(error)
     })?;
-    let bus = crate::control::cluster::open(&server, seed)?;
+    let bus = cluster::open(&server, seed)?;
     let mut acceptor = Acceptor::open(&server)?;
     process::write_pid_file(&server.config.load());
     server.shared.restore(besides.shared);
@@ -187,9 +200,9 @@ fn serve_in_place(options: &Options, config: Config, mut besides: Besides) -> an
     say_hello(&server);
     log::warning("Server initialized");
     if let Some(bus) = bus {
-        threads.push(crate::control::cluster::start(bus).context("can't start the bus thread")?);
+        threads.push(cluster::start(bus).context("can't start the bus thread")?);
     }
-    if let Some(thread) = crate::control::sync_set::start(&server, seed) {
+    if let Some(thread) = crate::control::sync_set::driver::start(&server, seed) {
         threads.push(thread.context("can't start the thread of the sync set")?);
     }
     threads.push(lead_on(&server, source, seed).context("can't start the control thread")?);
@@ -223,10 +236,8 @@ fn protect_locks(data: &Data) {
 /// Tells all threads to end, and wakes them for it.
 fn wake_to_stop(server: &Arc<Server>) {
     server.stopping.store(true, Ordering::Release);
-    for worker in 0..server.workers.get().map_or(0, Vec::len) {
-        // The mail wakes the thread, and then it sees that it must end.
-        server.mail(worker, Mail::Resume);
-    }
+    // The mail wakes each network thread, and then it sees that it must end.
+    server.mail_all(|| Mail::Resume);
     server.wake_upkeep();
     server.space.reclaim().wake();
     server.defrag.wake();
@@ -245,19 +256,19 @@ fn wake_to_stop(server: &Arc<Server>) {
 ///
 /// With nothing to load, no gate holds requests back. Then this returns only when the server has its first role.
 fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u64) -> std::io::Result<JoinHandle<()>> {
-    crate::control::replication::attach(server);
+    replication::attach(server);
     let server = Arc::clone(server);
     let is_open = server.published().loading == Loading::No;
     let (starting, started) = std::sync::mpsc::channel::<()>();
     let thread = std::thread::Builder::new().name("control".to_owned()).spawn(move || {
-        let (mut left_out, mut standing) = (Vec::new(), None);
+        let (mut left_out, mut loaded) = (Vec::new(), None);
         if let Some(source) = source {
             process::notify("STATUS=Redis is loading...");
             match persist::boot::finish(&server.storage, source) {
                 Ok(mut found) => {
-                    server.control.loaded(&server, &mut found.loaded, seed);
-                    left_out = std::mem::take(&mut found.loaded.left_out);
-                    standing = Some(found);
+                    server.control.loaded(&server, &mut found, seed);
+                    left_out = std::mem::take(&mut found.left_out);
+                    loaded = Some(found);
                 }
                 Err(error) => {
                     log::warning(&error);
@@ -270,17 +281,17 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
         }
         persist::leftovers::clean_snapshots(&server);
         if let Some(set) = &server.sync_set {
-            set.on_loaded(&server, standing.as_ref().and_then(|found| found.loaded.replication));
+            set.on_loaded(&server, loaded.as_ref().and_then(|found| found.replication));
         }
-        server.control.begin(&server, &left_out);
+        replication::begin(&server, &left_out);
         if let Some(node) = server.node() {
-            Everyone::run(&mut server.space.join(), |everyone| node.perform(&server, everyone));
+            Everyone::run(&mut server.space.join(), |everyone| cluster::perform(&server, node, everyone));
         }
         if server.config.load().append_only.enabled {
             let opened = server
                 .space
                 .join()
-                .exclusively(|exclusive| persist::aof::start::open(&server, exclusive, standing.as_ref()));
+                .exclusively(|exclusive| persist::aof::start::open(&server, exclusive, loaded.as_ref()));
             if let Err(error) = opened {
                 log::warning(&format!("{error}. Exiting."));
                 std::process::exit(1);
@@ -290,7 +301,7 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
         crate::os::mappings::shed_clean_pages();
         say_ready(&server);
         drop(starting);
-        server.control.run(&server);
+        crate::control::thread::run(&server);
     })?;
     if is_open {
         // The only news is that the sender is gone.

@@ -9,9 +9,10 @@ use std::time::{Duration, Instant};
 use mio::{Interest, Registry};
 use quorate_acl::User;
 use quorate_resp::{Limits, Parsed, Protocol, ReplyWriter, RequestParser};
+use quorate_stdx::Mono;
 use quorate_values::{Case, glob_matches};
 
-use super::shell::token_of_client;
+use super::events::token_of_client;
 use crate::data::stats::Rate;
 use crate::os::socket::Socket;
 
@@ -24,7 +25,7 @@ const INPUT_MAX: usize = 1 << 20;
 const GIVEN_UP: Duration = Duration::from_millis(400);
 
 /// Interval at which the figures per second are updated.
-const SAMPLE: Duration = Duration::from_millis(100);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A connection, and the facts that its client has sent about itself.
 pub(super) struct Client {
@@ -148,7 +149,7 @@ pub(super) struct Clients {
 
 impl Clients {
     pub(super) fn new(registry: Registry) -> Clients {
-        Clients { registry, open: BTreeMap::new(), next: 1, counts: Counts::new() }
+        Clients { registry, open: BTreeMap::new(), next: 1, counts: Counts::default() }
     }
 
     /// Adds a connection.
@@ -304,6 +305,7 @@ pub(super) struct PerSecond {
 }
 
 /// The figures since the start. All are numbers of events, if nothing else is said.
+#[derive(Default)]
 pub(super) struct Counts {
     /// Accepted connections.
     pub(super) connections: i64,
@@ -328,36 +330,15 @@ pub(super) struct Counts {
     pub(super) in_commands: Duration,
     pub(super) per_second: PerSecond,
     rates: [Rate; 5],
-    sampled_at: Instant,
+    sampled_at: Mono,
 }
 
 impl Counts {
-    pub(super) fn new() -> Counts {
-        Counts {
-            connections: 0,
-            refused: 0,
-            commands: 0,
-            error_replies: 0,
-            bytes_in: 0,
-            bytes_out: 0,
-            reads: 0,
-            writes: 0,
-            input_overflows: 0,
-            output_overflows: 0,
-            turns: 0,
-            busy: Duration::ZERO,
-            in_commands: Duration::ZERO,
-            per_second: PerSecond::default(),
-            rates: Default::default(),
-            sampled_at: Instant::now(),
-        }
-    }
-
     /// Updates the figures per second if it is time. Called at the beginning of a turn, so that they include the time
     /// in which the loop had nothing to do.
-    pub(super) fn sample(&mut self, now: Instant) {
-        let elapsed = now.duration_since(self.sampled_at);
-        if elapsed < SAMPLE {
+    pub(super) fn sample(&mut self, now: Mono) {
+        let elapsed = now.since(self.sampled_at);
+        if elapsed < SAMPLE_INTERVAL {
             return;
         }
         self.sampled_at = now;
@@ -384,14 +365,14 @@ mod tests {
 
     #[test]
     fn figures_per_second_follow_the_counts_and_fall_when_nothing_happens() {
-        let mut counts = Counts::new();
+        let mut counts = Counts::default();
         let start = counts.sampled_at;
         for second in 1..=2 {
             counts.commands += 50;
             counts.sample(start + Duration::from_secs(second));
         }
         assert_eq!(counts.per_second.commands, 50);
-        counts.sample(start + Duration::from_secs(2) + SAMPLE / 2);
+        counts.sample(start + Duration::from_secs(2) + SAMPLE_INTERVAL / 2);
         assert_eq!(counts.per_second.commands, 50, "too little time has passed");
         counts.sample(start + Duration::from_secs(60));
         assert_eq!(counts.per_second.commands, 0);

@@ -3,6 +3,7 @@
 use quorate_commands::{Args, CommandError, Outcome};
 use quorate_stdx::UnixMs;
 
+use crate::control::replication;
 use crate::data::clients::client::{ClientId, Session};
 use crate::data::mail::Mail;
 use crate::data::published::Pause;
@@ -25,17 +26,13 @@ pub(super) fn pause(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let until = unix_now().0.checked_add(millis).ok_or(CommandError::text("ERR timeout is out of range"))?;
     cx.data.publish(|published| published.pause = Some(Pause { until: UnixMs(until), all }));
-    cx.reply().ok();
-    Ok(())
+    cx.ok()
 }
 
 pub(super) fn unpause(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     cx.data.publish(|published| published.pause = None);
-    for worker in 0..cx.data.workers.get().map_or(0, Vec::len) {
-        cx.data.mail(worker, Mail::Resume);
-    }
-    cx.reply().ok();
-    Ok(())
+    cx.data.mail_all(|| Mail::Resume);
+    cx.ok()
 }
 
 pub(super) fn unblock(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -48,8 +45,7 @@ pub(super) fn unblock(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let id = ClientId(u64::try_from(args.int(2)?).unwrap_or(0));
     let id = if cx.session.plain.is_some() { blocked_guest(cx, id).unwrap_or(ClientId(0)) } else { id };
     let error = with_error.then_some(UNBLOCKED);
-    let unblocked =
-        cx.data.waiters.unblock(cx.server(), id, error) || cx.server().control.end_wait(cx.server(), id, error);
+    let unblocked = cx.data.waiters.unblock(cx.server(), id, error) || replication::end_wait(cx.server(), id, error);
     cx.reply().int(i64::from(unblocked));
     Ok(())
 }

@@ -4,11 +4,12 @@ use quorate_cluster::{Address, Answer, NodeId, Order, SlotOrder, Slots};
 use quorate_commands::{Args, CommandError, Outcome};
 use quorate_keyspace::Slot;
 
-use super::{error, node, slot};
+use super::{error, node, range, slot};
+use crate::control::cluster;
 use crate::data::request::call::Cx;
 
 pub(super) fn give(cx: &mut Cx<'_, '_>, order: Order) -> Outcome {
-    let answer = node(cx.server())?.order(cx.server(), &mut cx.everyone(), order);
+    let answer = cluster::order(cx.server(), node(cx.server())?, &mut cx.everyone(), order);
     // Later commands of this turn must see the change.
     cx.local.published = cx.data.published();
     match answer {
@@ -20,8 +21,16 @@ pub(super) fn give(cx: &mut Cx<'_, '_>, order: Order) -> Outcome {
     Ok(())
 }
 
+/// Gives an order whose effect on clients may come later, and writes no reply.
+pub(super) fn give_later(cx: &Cx<'_, '_>, order: Order) -> Outcome {
+    match node(cx.server())?.order_later(cx.server(), order) {
+        Answer::Refused(why) => Err(error(why)),
+        Answer::Ok | Answer::Word(_) | Answer::Outdated(_) => Ok(()),
+    }
+}
+
 /// REJOIN in a cluster, where a replica knows its primary.
-pub(in crate::admin) fn rejoin(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+pub(crate) fn rejoin(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if args.len() > 1 {
         return Err(error("In a cluster, REJOIN takes no arguments. It follows the node's own primary"));
     }
@@ -29,7 +38,7 @@ pub(in crate::admin) fn rejoin(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 /// Parses a node's ID. `otherwise` is the beginning of the error.
-fn named(args: Args<'_>, index: usize, otherwise: &str) -> Result<NodeId, CommandError> {
+pub(super) fn named(args: Args<'_>, index: usize, otherwise: &str) -> Result<NodeId, CommandError> {
     let name = args.at(index);
     NodeId::parse(name).ok_or_else(|| error(format!("{otherwise} {}", String::from_utf8_lossy(name))))
 }
@@ -48,10 +57,7 @@ pub(super) fn add_slots(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             return Err(CommandError::Arity(cx.command.full_name.clone()));
         }
         for index in (2..args.len()).step_by(2) {
-            let (first, last) = (slot(args, index)?, slot(args, index + 1)?);
-            if first > last {
-                return Err(error(format!("start slot number {first} is greater than end slot number {last}")));
-            }
+            let (first, last) = range(args, index)?;
             (first..=last).try_for_each(&mut add)?;
         }
     } else {

@@ -14,13 +14,15 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quorate_formats::rdb::Version;
-use quorate_keyspace::{Exclusive, Walk};
+use quorate_keyspace::Exclusive;
 use quorate_replication::primary::{self, Target};
 use quorate_replication::wire::Framing;
 use quorate_replication::{Format, Input, PeerId, SnapshotId};
 use quorate_stdx::Offset;
 
-use super::Inner;
+use super::PROGRESS_INTERVAL;
+use super::state::Inner;
+use super::taking::{Begun, Taking};
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
 use crate::data::replication::replicas::Link;
@@ -28,61 +30,9 @@ use crate::os::log;
 use crate::os::process;
 use crate::persist::Snapshot;
 use crate::persist::save::without_keys;
-use quorate_replog::Position;
 
-/// How often to tell the machine that a snapshot makes progress.
-const NEWS: Duration = Duration::from_secs(1);
 /// Bytes of a file to send at a time.
 const PIECE: usize = 256 << 10;
-
-/// A snapshot that is being taken or sent.
-pub(super) struct Taking {
-    target: Target,
-    /// The snapshot's content, until its thread has started.
-    begun: Option<Begun>,
-    /// The replicas that get the snapshot while it is taken, and the mark that ends it.
-    live: Vec<Arc<Link>>,
-    mark: [u8; 40],
-    /// The file of a snapshot that is taken to disk. It has no name.
-    file: Option<Arc<File>>,
-    cancelled: Arc<AtomicBool>,
-    /// The walk, so that it can be cancelled.
-    walk: Option<Arc<Walk>>,
-    /// Holds the log from the snapshot's offset.
-    hold: Option<Arc<Position>>,
-}
-
-/// The content of a snapshot, for its thread.
-enum Begun {
-    /// The dataset at the moment when this walk began.
-    Walk(Snapshot),
-    /// An RDB file without keys, which needs no walk.
-    WithoutKeys(Vec<u8>),
-}
-
-impl Begun {
-    fn walk(&self) -> Option<Arc<Walk>> {
-        match self {
-            Begun::Walk(snapshot) => Some(Arc::clone(snapshot.walk())),
-            Begun::WithoutKeys(_) => None,
-        }
-    }
-
-    /// See [`Snapshot::bound`].
-    fn bound(&mut self, bound: usize, timeout: Duration) {
-        if let Begun::Walk(snapshot) = self {
-            snapshot.bound(bound, timeout);
-        }
-    }
-
-    /// Passes the bytes to `take`, piece by piece. A walk has ended when this returns.
-    fn run(self, server: &Server, take: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
-        match self {
-            Begun::Walk(snapshot) => snapshot.run(server, &mut server.space.join(), take),
-            Begun::WithoutKeys(bytes) => take(&bytes),
-        }
-    }
-}
 
 impl Inner {
     pub(super) fn take_snapshot(
@@ -98,7 +48,7 @@ impl Inner {
         }
         let file = match target {
             Target::Replicas => None,
-            Target::Disk => match unnamed_file(server) {
+            Target::Disk => match unnamed_file() {
                 Ok(file) => Some(Arc::new(file)),
                 Err(error) => {
                     log::warning(&format!("Can't create a file for a replica's snapshot: {error}"));
@@ -116,7 +66,6 @@ impl Inner {
             false => Begun::WithoutKeys(without_keys(server, version)),
         };
         let taking = Taking {
-            target,
             walk: begun.walk(),
             begun: Some(begun),
             live: Vec::new(),
@@ -187,13 +136,13 @@ impl Inner {
             let Some(snapshot) = taking.begun.take() else { continue };
             let cancelled = Arc::clone(&taking.cancelled);
             let taker = Arc::clone(server);
-            let started = match (&taking.file, taking.target) {
-                (Some(file), Target::Disk) => {
+            let started = match &taking.file {
+                Some(file) => {
                     let file = Arc::clone(file);
                     let work = move |snapshot| write_file(&taker, id, snapshot, &file, &cancelled);
                     start(named("save-for-replicas"), snapshot, work)
                 }
-                _ => {
+                None => {
                     let (links, mark) = (std::mem::take(&mut taking.live), taking.mark);
                     let work = move |snapshot| send_live(&taker, id, snapshot, links, &mark, &cancelled);
                     start(named("send-rdb"), snapshot, work)
@@ -205,14 +154,12 @@ impl Inner {
                 self.give_up_snapshot(id, &error);
                 return;
             }
-            if taking_is_over(self.snapshots.get(&id)) {
+            if taking.cancelled.load(Ordering::Acquire) {
                 self.snapshots.remove(&id);
             }
         }
     }
-}
 
-impl Inner {
     /// Reports that no thread can take this snapshot now. The machine drops its replicas, and they will ask again.
     fn give_up_snapshot(&mut self, id: SnapshotId, error: &io::Error) {
         let Some(taking) = self.snapshots.get(&id) else { return };
@@ -235,10 +182,6 @@ fn version(format: Format) -> Version {
         Format::Redis74 => Version::Twelve,
         Format::Valkey90 => Version::Eighty,
     }
-}
-
-fn taking_is_over(taking: Option<&Taking>) -> bool {
-    taking.is_some_and(|taking| taking.cancelled.load(Ordering::Acquire))
 }
 
 fn named(name: &str) -> Builder {
@@ -270,7 +213,7 @@ fn start<T: Send + 'static>(
 
 /// Creates a file without a name in the working directory. It disappears when it is closed, even if the process
 /// crashes.
-fn unnamed_file(_server: &Server) -> io::Result<File> {
+fn unnamed_file() -> io::Result<File> {
     let path = std::path::PathBuf::from(format!("temp-repl-{}-{}.rdb", std::process::id(), rand::random::<u32>()));
     let file = File::options().read(true).write(true).create_new(true).open(&path)?;
     std::fs::remove_file(&path)?;
@@ -294,7 +237,7 @@ fn send_live(
     let stop = || cancelled.load(Ordering::Acquire);
     // While the thread waits for one replica, the others count as making progress: only that one may be stuck.
     let moved = |links: &[Arc<Link>], waits_for: Option<ClientId>| {
-        if told.get().elapsed() >= NEWS {
+        if told.get().elapsed() >= PROGRESS_INTERVAL {
             told.set(Instant::now());
             for link in links.iter().filter(|link| Some(link.client) != waits_for) {
                 news(server, primary::Input::SnapshotMoved { replica: PeerId(link.client.0) });
@@ -374,7 +317,7 @@ fn send_file(server: &Arc<Server>, id: SnapshotId, link: &Link, file: &File, byt
                 return server.condemn(link.client);
             }
         }
-        if told.elapsed() >= NEWS {
+        if told.elapsed() >= PROGRESS_INTERVAL {
             told = Instant::now();
             news(server, primary::Input::SnapshotMoved { replica });
         }
@@ -383,7 +326,7 @@ fn send_file(server: &Arc<Server>, id: SnapshotId, link: &Link, file: &File, byt
 }
 
 fn news(server: &Arc<Server>, input: primary::Input) {
-    server.control.submit(server, Input::Primary(input));
+    super::submit(server, Input::Primary(input));
 }
 
 #[cfg(test)]

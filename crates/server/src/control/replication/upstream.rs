@@ -14,31 +14,26 @@ mod dry_run;
 
 use std::cell::Cell;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Seek, Write};
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
-use parking_lot::Mutex;
+use crossbeam_channel::{Receiver, unbounded};
 use quorate_config::DisklessLoad;
 use quorate_formats::rdb;
 use quorate_keyspace::{Db, Keyspace, Member};
 use quorate_replication::wire::{Framing, Origin, PsyncReply, Reply, Request};
 use quorate_replication::{Addr, Input, LinkId, replica};
-use quorate_stdx::Offset;
 use rustix::event::{PollFd, PollFlags};
 
-use super::clock;
+use super::link::{Go, Upstream};
+use super::{PROGRESS_INTERVAL, clock};
 use crate::control::server::Server;
-use crate::data::clients::client::{Closing, Socket};
-use crate::data::clients::handoff::UpstreamHandle;
-use crate::data::clients::sessions::Everyone;
-use crate::data::mail::Mail;
+use crate::data::clients::client::Socket;
 use crate::data::published::Loading;
-use crate::data::request::stream;
+
 use crate::data::stats::Traffic;
-use crate::os::clock::unix_now;
 use crate::os::{allocator, log, process};
 use crate::persist::load;
 use crate::persist::peek::{self, Head};
@@ -47,38 +42,9 @@ use crate::persist::peek::{self, Head};
 const LINE_MAX: usize = 64 << 10;
 const INFO_MAX: usize = 4 << 20;
 /// Timeout for connecting to our primary, and then for the TLS handshake.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes of a snapshot to read at a time.
 const PIECE: usize = 256 << 10;
-/// How often to tell the machine that a snapshot makes progress.
-const NEWS: Duration = Duration::from_secs(1);
-
-/// The machine's next order for the link's thread.
-#[derive(Debug, Clone, Copy)]
-pub enum Go {
-    /// Receive the snapshot.
-    Receive(Framing),
-    /// Save the writes that the snapshot lacks: the log after this offset, or else all keys.
-    SetAside(Option<Offset>),
-    /// Replace our dataset by the snapshot.
-    Load { is_covered: bool },
-    /// Give the socket to a network thread.
-    Stream,
-}
-
-/// A link, as seen by the control plane.
-pub struct Upstream {
-    pub link: LinkId,
-    go: Mutex<Option<Sender<Go>>>,
-    socket: OnceLock<Socket>,
-    handle: Arc<UpstreamHandle>,
-    /// The machine has said that the stream begins.
-    streams: AtomicBool,
-    /// The reply to INFO is due, so the next bulk string is not a snapshot.
-    awaits_info: AtomicBool,
-    /// The thread that compares clocks with the primary, if that has offered it.
-    clock: OnceLock<std::thread::Thread>,
-}
 
 /// Starts the thread of a link.
 ///
@@ -86,15 +52,7 @@ pub struct Upstream {
 /// The operating system has no thread left.
 pub(super) fn connect(server: &Arc<Server>, link: LinkId, to: Addr) -> io::Result<Arc<Upstream>> {
     let (go, orders) = unbounded();
-    let upstream = Arc::new(Upstream {
-        link,
-        go: Mutex::new(Some(go)),
-        socket: OnceLock::new(),
-        handle: Arc::new(UpstreamHandle::new(link)),
-        streams: AtomicBool::new(false),
-        awaits_info: AtomicBool::new(false),
-        clock: OnceLock::new(),
-    });
+    let upstream = Arc::new(Upstream::new(link, go));
     let (server, shared) = (Arc::clone(server), Arc::clone(&upstream));
     let work = move || {
         if let Err(error) = run(&server, &shared, &orders, &to)
@@ -107,84 +65,8 @@ pub(super) fn connect(server: &Arc<Server>, link: LinkId, to: Addr) -> io::Resul
     Ok(upstream)
 }
 
-impl Upstream {
-    /// Whether the machine has started the stream.
-    pub fn streams(&self) -> bool {
-        self.streams.load(Ordering::Acquire)
-    }
-
-    /// The address at which the primary was reached; `None` before that, and after the end of the connection.
-    pub fn address(&self) -> Option<std::net::SocketAddr> {
-        self.socket.get()?.tcp()?.peer_addr().ok()
-    }
-
-    pub fn has_ended(&self) -> bool {
-        self.handle.has_ended()
-    }
-
-    /// Gives the thread its next order.
-    pub(super) fn go(&self, go: Go) {
-        if let Go::Stream = go {
-            self.streams.store(true, Ordering::Release);
-            self.clock.get().inspect(|thread| thread.unpark());
-        }
-        if let Some(sender) = &*self.go.lock() {
-            // The thread may have ended with an error, which is on its way to the machine.
-            let _ = sender.send(go);
-        }
-    }
-
-    /// Sends a request. Requests are small and the socket's buffer is almost always empty. So a link that doesn't take
-    /// one at once is broken.
-    pub(super) fn send(&self, request: &Request) {
-        let Some(socket) = self.socket.get() else { return };
-        if let Request::Info = request {
-            self.awaits_info.store(true, Ordering::Release);
-        }
-        let mut bytes = Vec::new();
-        request.encode(&mut bytes);
-        let mut to = socket;
-        if !matches!(to.write(&bytes), Ok(count) if count == bytes.len()) {
-            // The thread that reads from the socket notices.
-            socket.shut();
-        }
-    }
-
-    /// Whether the socket has received bytes that are not read yet.
-    pub(super) fn has_unread(&self) -> bool {
-        self.socket.get().is_some_and(|socket| rustix::io::ioctl_fionread(socket).is_ok_and(|count| count > 0))
-    }
-
-    /// Stops receiving or loading a snapshot.
-    pub(super) fn abort(&self) {
-        self.handle.end();
-    }
-
-    /// Applies the received and unread part of the stream, if it flows: see [`stream::drain`].
-    pub(super) fn drain(&self, server: &Arc<Server>, everyone: &mut Everyone<'_, '_>, more_may_come: bool) {
-        if let Some(client) = self.handle.client.get().filter(|_| self.streams() && !self.has_ended()) {
-            stream::drain(&server.data, everyone, client, more_may_come);
-        }
-    }
-
-    /// Ends the link. If the stream flows, this needs exclusive access. No byte is applied after this.
-    pub(super) fn end(&self, server: &Server, everyone: Option<&mut Everyone<'_, '_>>) {
-        self.handle.end();
-        *self.go.lock() = None;
-        if let Some(socket) = self.socket.get() {
-            socket.shut();
-        }
-        if let Some(client) = self.handle.client.get() {
-            let everyone = everyone.expect("a link whose stream flows is ended with exclusive access");
-            everyone.session(client).closing = Some(Closing::Now);
-            client.condemn();
-            server.mail(client.worker, Mail::Look(client.id));
-        }
-    }
-}
-
 fn tell(server: &Arc<Server>, input: replica::Input) {
-    server.control.submit(server, Input::Replica(input));
+    super::submit(server, Input::Replica(input));
 }
 
 /// The context of the link's thread.
@@ -204,7 +86,7 @@ fn run(server: &Arc<Server>, upstream: &Arc<Upstream>, orders: &Receiver<Go>, to
     if let Socket::Tls(stream, tls) = &socket
         && !upstream.has_ended()
     {
-        tls.shake_hands(stream, TIMEOUT)?;
+        tls.shake_hands(stream, CONNECT_TIMEOUT)?;
     }
     if upstream.has_ended() {
         return Ok(());
@@ -238,23 +120,15 @@ fn run(server: &Arc<Server>, upstream: &Arc<Upstream>, orders: &Receiver<Go>, to
         // The sender is dropped when the link is ended.
         match orders.recv() {
             Ok(Go::Stream) => break,
-            Ok(Go::Receive(framing)) => {
-                match synchronise(&job, orders, &mut input, framing, related) {
-                    Ok(true) => {}
-                    Ok(false) => return Ok(()),
-                    Err(error) => {
-                        if !upstream.has_ended() {
-                            let (why, lasting) = (error.to_string(), !is_of_link(&error));
-                            tell(server, replica::Input::LoadFailed { link, why, lasting });
-                        }
-                        return Ok(());
-                    }
+            Ok(Go::Receive(framing)) => match synchronise(&job, orders, &mut input, framing, related) {
+                Ok(true) if matches!(orders.recv(), Ok(Go::Stream)) => break,
+                Err(error) if !upstream.has_ended() => {
+                    let (why, lasting) = (error.to_string(), !is_of_link(&error));
+                    tell(server, replica::Input::LoadFailed { link, why, lasting });
+                    return Ok(());
                 }
-                match orders.recv() {
-                    Ok(Go::Stream) => break,
-                    _ => return Ok(()),
-                }
-            }
+                Ok(_) | Err(_) => return Ok(()),
+            },
             Ok(Go::SetAside(_) | Go::Load { .. }) | Err(_) => return Ok(()),
         }
     }
@@ -285,7 +159,7 @@ fn is_of_link(error: &io::Error) -> bool {
 /// to come.
 fn dial(server: &Server, to: &Addr) -> io::Result<Socket> {
     let config = server.config.load();
-    let socket = crate::os::dial::connect(&config, &to.host, to.port, TIMEOUT)?;
+    let socket = crate::os::dial::connect(&config, &to.host, to.port, CONNECT_TIMEOUT)?;
     socket.set_nonblocking(true)?;
     server.outgoing(mio::net::TcpStream::from_std(socket), config.tls.replication)
 }
@@ -376,7 +250,7 @@ fn is_wanted(job: &Job<'_>, orders: &Receiver<Go>, Head { keys, lineage }: Head)
     if let Ok(Go::SetAside(tail)) = order {
         let mut told = Instant::now();
         let saved = server.set_aside.save(server, tail, &mut || {
-            if told.elapsed() >= NEWS && !job.upstream.has_ended() {
+            if told.elapsed() >= PROGRESS_INTERVAL && !job.upstream.has_ended() {
                 told = Instant::now();
                 job.upstream.send(&Request::KeepAlive);
                 tell(server, replica::Input::Heard { link, read: 0 });
@@ -397,7 +271,7 @@ fn from_file(
     input: &mut impl BufRead,
     framing: Framing,
 ) -> io::Result<Option<load::Loaded>> {
-    let mut received = Received::create(Path::new("."))?;
+    let mut received = Received::create()?;
     receive(job, input, framing, &mut received.file)?;
     received.file.rewind()?;
     let mut head = peek::head(BufReader::new(&received.file)).map_err(unreadable)?;
@@ -450,7 +324,7 @@ fn beside(
     let mut member = server.space.join();
     log::notice("MASTER <-> REPLICA sync: Loading DB in memory, beside the current dataset");
     let loading = if related { Loading::Async } else { Loading::Blocking };
-    member.exclusively(|_| begin(server, total(framing), loading));
+    member.exclusively(|_| server.begin_loading(total(framing), loading));
     let staging = Arc::new(Keyspace::new(server.space.databases()));
     let mut builder = staging.join();
     let mut source = Watched::new(job, input);
@@ -533,7 +407,7 @@ fn replace(
 ) -> Result<load::Loaded, load::LoadError> {
     let mut member = server.space.join();
     let flushed = member.exclusively(|exclusive| {
-        begin(server, length, Loading::Blocking);
+        server.begin_loading(length, Loading::Blocking);
         flush_all(server, exclusive)
     });
     drop(flushed);
@@ -553,19 +427,9 @@ fn replace(
     result
 }
 
-/// Publishes that loading begins. The caller has exclusive access.
-fn begin(server: &Server, length: u64, loading: Loading) {
-    let progress = &server.persistence.loading;
-    progress.total.store(length, Ordering::Relaxed);
-    progress.loaded.store(0, Ordering::Relaxed);
-    progress.since.store(unix_now().seconds().max(1), Ordering::Relaxed);
-    server.publish(|next| next.loading = loading);
-}
-
 /// Publishes that loading is over. The caller has exclusive access.
 fn end(server: &Server) {
-    server.persistence.loading.since.store(0, Ordering::Relaxed);
-    server.publish(|next| next.loading = Loading::No);
+    server.end_loading();
     server.own_expiries.clear();
 }
 
@@ -574,35 +438,18 @@ fn flush_all(server: &Server, exclusive: &mut quorate_keyspace::Exclusive<'_>) -
 }
 
 fn receive(job: &Job<'_>, input: &mut impl BufRead, framing: Framing, output: &mut impl Write) -> io::Result<()> {
-    let Job { server, upstream, .. } = *job;
-    let mut told = Instant::now();
-    let mut read = 0u64;
-    let mut end = match framing {
-        Framing::Length(bytes) => End::After(bytes),
-        Framing::Mark(mark) => End::Mark(Box::new(memchr::memmem::Finder::new(&mark).into_owned()), Vec::new()),
-    };
-    loop {
-        if upstream.has_ended() {
-            return Err(io::Error::other("the link was closed"));
-        }
-        if let End::After(0) = end {
-            return Ok(());
-        }
+    let (mut input, mut end) = (Watched::new(job, input), End::of(framing));
+    let mut finished = matches!(end, End::After(0));
+    while !finished {
         let available = input.fill_buf()?;
         if available.is_empty() {
             return Err(ErrorKind::UnexpectedEof.into());
         }
-        let (used, finished) = end.take(available, output).map_err(storage)?;
+        let used;
+        (used, finished) = end.take(available, output).map_err(storage)?;
         input.consume(used);
-        read += used as u64;
-        if told.elapsed() >= NEWS {
-            told = Instant::now();
-            tell(server, replica::Input::Heard { link: upstream.link, read });
-        }
-        if finished {
-            return Ok(());
-        }
     }
+    Ok(())
 }
 
 fn storage(error: io::Error) -> io::Error {
@@ -618,6 +465,13 @@ enum End {
 }
 
 impl End {
+    fn of(framing: Framing) -> End {
+        match framing {
+            Framing::Length(bytes) => End::After(bytes),
+            Framing::Mark(mark) => End::Mark(Box::new(memchr::memmem::Finder::new(&mark).into_owned()), Vec::new()),
+        }
+    }
+
     /// Stores the part of `available` that belongs to the snapshot. Returns the number of bytes used, and whether the
     /// snapshot is complete.
     fn take(&mut self, available: &[u8], output: &mut impl Write) -> io::Result<(usize, bool)> {
@@ -651,8 +505,8 @@ struct Received {
 }
 
 impl Received {
-    fn create(folder: &Path) -> io::Result<Received> {
-        let path = folder.join(format!("temp-{}-{}.rdb", std::process::id(), rand::random::<u32>()));
+    fn create() -> io::Result<Received> {
+        let path = PathBuf::from(format!("./temp-{}-{}.rdb", std::process::id(), rand::random::<u32>()));
         let file = std::fs::File::options().read(true).write(true).create_new(true).open(&path).map_err(storage)?;
         Ok(Received { file, path })
     }
@@ -698,7 +552,7 @@ impl<R: BufRead> BufRead for Watched<'_, R> {
     fn consume(&mut self, count: usize) {
         self.input.consume(count);
         self.read += count as u64;
-        if self.told.elapsed() >= NEWS {
+        if self.told.elapsed() >= PROGRESS_INTERVAL {
             self.told = Instant::now();
             tell(self.job.server, replica::Input::Heard { link: self.job.upstream.link, read: self.read });
         }
@@ -710,10 +564,7 @@ mod tests {
     use super::*;
 
     fn split(framing: Framing, pieces: &[&[u8]]) -> (Vec<u8>, Vec<u8>, bool) {
-        let mut end = match framing {
-            Framing::Length(bytes) => End::After(bytes),
-            Framing::Mark(mark) => End::Mark(Box::new(memchr::memmem::Finder::new(&mark).into_owned()), Vec::new()),
-        };
+        let mut end = End::of(framing);
         let (mut snapshot, mut rest, mut finished) = (Vec::new(), Vec::new(), false);
         for piece in pieces {
             let mut piece = *piece;
