@@ -4,14 +4,21 @@
 use super::Findings;
 use super::imports::Imports;
 
-/// The layers from the top, each with its folders.
-const LAYERS: &[&[&str]] = &[&["program", "sentinel"], &["admin"], &["control"], &["persist"], &["data"], &["os"]];
+/// The layers from the top, each with its modules. A module that is listed itself leaves the layer of its folder.
+const LAYERS: &[&[&str]] = &[
+    &["program", "sentinel"],
+    &["admin"],
+    &["control"],
+    &["persist"],
+    &["data/network", "data/forward", "data/request", "data/upkeep"],
+    &["data"],
+    &["data/clients"],
+    &["data/published", "data/routing", "data/users", "data/stats", "data/table"],
+    &["os"],
+];
 
-/// Most files in one import cycle of `data/`, where the request path is.
-const DATA_CYCLE_MAX: usize = 45;
-
-/// Most files in an import cycle of another layer.
-const CYCLE_MAX: usize = 30;
+/// Most files in one import cycle.
+const CYCLE_MAX: usize = 20;
 
 pub(super) fn check(imports: &Imports<'_>, found: &mut Findings) {
     for file in imports.files() {
@@ -31,11 +38,9 @@ pub(super) fn check(imports: &Imports<'_>, found: &mut Findings) {
     }
     for cycle in imports.cycles() {
         let modules: Vec<&str> = cycle.iter().map(|file| file.module).collect();
-        let is_data = modules.iter().all(|module| layer(module) == layer("data"));
-        let limit = if is_data { DATA_CYCLE_MAX } else { CYCLE_MAX };
-        if cycle.len() > limit {
+        if cycle.len() > CYCLE_MAX {
             let what =
-                format!("is in an import cycle of {} files, at most {limit}: {}", cycle.len(), modules.join(" "));
+                format!("is in an import cycle of {} files, at most {CYCLE_MAX}: {}", cycle.len(), modules.join(" "));
             found.push(cycle[0].path, 0, what);
         }
     }
@@ -43,8 +48,8 @@ pub(super) fn check(imports: &Imports<'_>, found: &mut Findings) {
 
 /// The index of a module's layer in [`LAYERS`].
 fn layer(module: &str) -> Option<usize> {
-    let folder = module.split('/').next()?;
-    LAYERS.iter().position(|folders| folders.contains(&folder))
+    let listed = LAYERS.iter().position(|modules| modules.contains(&module));
+    listed.or_else(|| layer(module.rsplit_once('/')?.0))
 }
 
 #[cfg(test)]
@@ -89,12 +94,20 @@ mod tests {
 
     #[test]
     fn a_cycle_above_the_limit_is_found() {
-        for (folder, limit) in [("data", DATA_CYCLE_MAX), ("admin", CYCLE_MAX)] {
-            let file =
-                |at: usize, size: usize| (format!("{folder}/f{at}"), format!("use super::f{}::A;", (at + 1) % size));
-            let ring = |size: usize| Vec::from_iter((0..size).map(|at| file(at, size)));
-            assert!(places(&ring(limit)).is_empty());
-            assert_eq!(places(&ring(limit + 1)).len(), 1);
+        let file = |at: usize, size: usize| (format!("data/f{at}"), format!("use super::f{}::A;", (at + 1) % size));
+        let ring = |size: usize| Vec::from_iter((0..size).map(|at| file(at, size)));
+        assert!(places(&ring(CYCLE_MAX)).is_empty());
+        assert_eq!(places(&ring(CYCLE_MAX + 1)).len(), 1);
+    }
+
+    #[test]
+    fn the_request_path_has_layers_of_its_own() {
+        let importing = |from: &str, to: &str| {
+            let text = format!("use crate::data::{}::A;", to.replace('/', "::"));
+            places(&[(format!("data/{from}"), text), (format!("data/{to}"), String::new())]).len()
+        };
+        for pair in ["request/call", "memory/evict", "clients/client", "stats/slowlog"].windows(2) {
+            assert_eq!((importing(pair[0], pair[1]), importing(pair[1], pair[0])), (0, 1), "{pair:?}");
         }
     }
 }
