@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
 use crate::peers::has_program;
@@ -137,7 +138,8 @@ impl Browser {
             return;
         }
         let picture = self.ask("GET", &format!("/session/{}/screenshot", self.session), &Value::Null);
-        std::fs::write(path, decode(picture.as_str().unwrap_or_default())).expect("the screenshot can be written");
+        let picture = BASE64_STANDARD.decode(picture.as_str().unwrap_or_default()).expect("the driver sends Base64");
+        std::fs::write(path, picture).expect("the screenshot can be written");
     }
 
     /// Emulates a phone with a screen of 390 x 844 pixels.
@@ -161,31 +163,5 @@ impl Drop for Browser {
         let _ = self.try_ask("DELETE", &format!("/session/{}", self.session), &Value::Null);
         let _ = self.driver.kill();
         let _ = self.driver.wait();
-    }
-}
-
-/// Decodes Base64.
-fn decode(text: &str) -> Vec<u8> {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let digits = text.bytes().filter_map(|byte| DIGITS.iter().position(|digit| *digit == byte));
-    let digits: Vec<u32> = digits.filter_map(|digit| u32::try_from(digit).ok()).collect();
-    let mut bytes = Vec::with_capacity(text.len());
-    for four in digits.chunks(4) {
-        let bits = four.iter().fold(0, |bits, digit| bits << 6 | digit) << (6 * (4 - four.len()));
-        bytes.extend_from_slice(&bits.to_be_bytes()[1..four.len()]);
-    }
-    bytes
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn base_64_is_read() {
-        for (text, bytes) in [("", &b""[..]), ("Zg==", b"f"), ("Zm8=", b"fo"), ("Zm9v", b"foo"), ("Zm9vYmE=", b"fooba")]
-        {
-            assert_eq!(decode(text), bytes);
-        }
     }
 }

@@ -2,9 +2,12 @@
 
 use std::path::PathBuf;
 
+use quorate_client::Client;
 use quorate_config::{Text, Tls};
 use quorate_tls::Outgoing;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+
+use crate::{Make, Server, TIMEOUT, free_port, localhost};
 
 /// A CA. Its files are removed with it.
 pub struct Authority {
@@ -26,6 +29,34 @@ impl Authority {
         let certificate = params.self_signed(&key).expect("the key can sign");
         std::fs::write(place.path().join("ca.crt"), certificate.pem()).expect("the file can be written");
         Authority { issuer: Issuer::new(params, key), place }
+    }
+
+    /// Creates a CA with the certificates `server` and `client`.
+    pub fn with_both() -> Authority {
+        let authority = Authority::new();
+        ["server", "client"].into_iter().for_each(|name| authority.issue(name));
+        authority
+    }
+
+    /// Starts a server with the certificate `server`, and returns it with its TLS port. `None` as for [`Server::of`].
+    pub fn start(&self, make: Make, more: &[&str]) -> Option<(Server, u16)> {
+        let port = free_port();
+        let options = self.options("server", Some(port));
+        Some((Server::of(make, &[&Vec::from_iter(options.iter().map(String::as_str)), more].concat())?, port))
+    }
+
+    /// Connects with the certificate `client`.
+    ///
+    /// # Errors
+    /// The connection or the handshake fails.
+    pub fn connect(&self, port: u16) -> std::io::Result<Client> {
+        Client::connect_over(localhost(port), Some(&self.client(Some("client"))), TIMEOUT)
+    }
+
+    /// The options with which redis-cli and our tools present the certificate `client`.
+    pub fn flags(&self) -> String {
+        let [authority, certificate, key] = ["ca.crt", "client.crt", "client.key"].map(|name| self.path(name));
+        format!("--tls --cacert {authority} --cert {certificate} --key {key}")
     }
 
     /// Creates a key and a certificate for localhost: `NAME.key` and `NAME.crt`.

@@ -1,9 +1,10 @@
-//! Forms a cluster with ordinary CLUSTER commands.
+//! Forms a cluster with ordinary CLUSTER commands, and asks its nodes.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 pub use crate::router::Router;
-use crate::{Make, Server, await_that, free_port};
+use crate::{Make, Server, Talk as _, await_that, fields, free_port, items, shown, tool};
 
 /// The slots of three primaries with equal shares.
 pub const EVEN: [&str; 3] = ["0 5460", "5461 10922", "10923 16383"];
@@ -11,13 +12,34 @@ pub const EVEN: [&str; 3] = ["0 5460", "5461 10922", "10923 16383"];
 /// Starts a node that knows no other node, and returns it with its bus port. `None` as for [`Server::of`].
 pub fn start(make: Make, options: &[&str]) -> Option<(Server, u16)> {
     let bus = free_port();
-    Some((
-        Server::of(make, &[&["--cluster-enabled", "yes", "--cluster-port", &bus.to_string()], options].concat())?,
-        bus,
-    ))
+    let own = ["--cluster-enabled", "yes", "--cluster-port", &bus.to_string(), "--repl-diskless-sync-delay", "0"];
+    Some((Server::of(make, &[&own, options].concat())?, bus))
 }
 
-/// The same with one thread, and a node timeout of 5 s.
+/// Like [`start`], for one node of ours.
+///
+/// # Panics
+/// If it does not start.
+pub fn lone(options: &[&str]) -> Server {
+    start(Make::Ours, options).expect("our server is built").0
+}
+
+/// Like [`start`], for a node of each of these makes.
+pub fn start_all(makes: &[Make], options: &[&str]) -> Option<Vec<Server>> {
+    makes.iter().map(|make| Some(start(*make, options)?.0)).collect()
+}
+
+/// Forms a cluster of running nodes with `quorate cluster create`, and returns its output.
+#[track_caller]
+pub fn create(nodes: &[Server], replicas: usize) -> String {
+    tool(&format!("cluster create --yes --replicas {replicas} {}", addresses(nodes).join(" "))).must()
+}
+
+pub fn addresses<'s>(nodes: impl IntoIterator<Item = &'s Server>) -> Vec<String> {
+    nodes.into_iter().map(|node| node.address().to_string()).collect()
+}
+
+/// Like [`start`], with one thread and a node timeout of 5 s.
 pub fn node(make: Make) -> Option<(Server, u16)> {
     let threads: &[&str] = if make == Make::Ours { &["--network-threads", "1"] } else { &[] };
     start(make, &[&["--cluster-node-timeout", "5000"], threads].concat())
@@ -86,6 +108,102 @@ pub(crate) fn assemble(
         (0..count).all(|index| ask(index, "CLUSTER INFO").contains("cluster_state:ok"))
             && (slots.len()..count).all(|index| ask(index, "INFO replication").contains("master_link_status:up"))
     })
+}
+
+/// The reply of the first node that neither redirects a request nor reports the cluster as down; empty if there is none.
+pub fn ask_any<'s>(nodes: impl IntoIterator<Item = &'s Server>, request: &str) -> String {
+    let is_answer = |reply: &String| !reply.starts_with("MOVED ") && !reply.starts_with("CLUSTERDOWN ");
+    nodes.into_iter().map(|node| node.ask(request)).find(is_answer).unwrap_or_default()
+}
+
+/// Sends a request to the owner of its second word. The reply is as by [`shown`].
+pub fn ask_owner(router: &mut Router, request: &str) -> String {
+    let words = Vec::from_iter(request.split(' ').map(str::as_bytes));
+    shown(&router.call(words[1], &words))
+}
+
+/// Requests to a node of a cluster. They panic if it refuses.
+impl Server {
+    pub fn id(&self) -> String {
+        self.ask("CLUSTER MYID")
+    }
+
+    pub fn is_cluster_ok(&self) -> bool {
+        self.cluster_info("cluster_state") == "ok"
+    }
+
+    /// The words of its own line in CLUSTER NODES.
+    fn myself(&self) -> Vec<String> {
+        let nodes = self.ask("CLUSTER NODES");
+        let line = nodes.lines().find(|line| line.contains("myself")).expect("a node knows itself");
+        line.split(' ').map(str::to_owned).collect()
+    }
+
+    /// The slots that it owns, in ascending order.
+    pub fn own_slots(&self) -> Vec<u16> {
+        let slots = |range: &String| {
+            let (first, last) = range.split_once('-').unwrap_or((range, range));
+            Some(first.parse().ok()?..=last.parse().ok()?)
+        };
+        self.myself()[8..].iter().filter_map(slots).flatten().collect()
+    }
+
+    #[track_caller]
+    pub fn meet(&self, other: &Server) {
+        let place = other.myself().swap_remove(1);
+        let bus = place.split(['@', ',']).nth(1).expect("a node has a bus port");
+        self.order(&format!("CLUSTER MEET {} {} {bus}", other.address().ip(), other.port()));
+    }
+
+    /// Makes it a replica, as soon as it knows the primary.
+    #[track_caller]
+    pub fn replicate(&self, primary: &Server) {
+        let order = format!("CLUSTER REPLICATE {}", primary.id());
+        await_that("the replica knows its primary", || self.ask(&order) == "OK");
+    }
+
+    /// Begins to move a range of slots as a whole.
+    #[track_caller]
+    pub fn migrate_slots(&self, first: u16, last: u16, target: &Server) {
+        self.order(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {}", target.id()));
+    }
+
+    /// The fields of its slot migrations, the newest first.
+    pub fn migrations(&self) -> Vec<BTreeMap<String, String>> {
+        items(&self.connect().reply("CLUSTER GETSLOTMIGRATIONS")).iter().map(fields).collect()
+    }
+
+    /// Marks a slot on both nodes, so that it can move key by key.
+    #[track_caller]
+    pub fn open_slot(&self, slot: u16, target: &Server) {
+        target.order(&format!("CLUSTER SETSLOT {slot} IMPORTING {}", self.id()));
+        self.order(&format!("CLUSTER SETSLOT {slot} MIGRATING {}", target.id()));
+    }
+
+    /// Creates a cluster client that asks this node first.
+    pub fn router(&self) -> Router {
+        Router::new(self.address(), None)
+    }
+
+    /// Writes so many keys to its cluster, from `key:0` on. The value of each is its name.
+    #[track_caller]
+    pub fn write_keys(&self, count: usize) {
+        let mut router = self.router();
+        for number in 0..count {
+            assert_eq!(ask_owner(&mut router, &format!("SET key:{number} key:{number}")), "OK", "key:{number}");
+        }
+    }
+
+    /// The keys of [`Server::write_keys`] that lack their value.
+    pub fn lost_keys(&self, count: usize) -> Vec<String> {
+        let (mut router, keys) = (self.router(), (0..count).map(|number| format!("key:{number}")));
+        keys.filter(|key| ask_owner(&mut router, &format!("GET {key}")) != *key).collect()
+    }
+}
+
+/// Numbers as keys, whose slots are in this range.
+pub fn keys_in(slots: std::ops::Range<u16>) -> impl Iterator<Item = String> {
+    (0_u32..).map(|number| number.to_string()).filter(move |key| slots.contains(&slot(key.as_bytes())))
 }
 
 /// Computes the slot of a key: CRC16 (XMODEM) of its hash tag, or of the whole key without one.

@@ -1,14 +1,12 @@
 //! Runs `quorate dashboard`, asks it over HTTP, and examines its page in a browser.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 
 use serde_json::{Value, json};
 
 use crate::browser::Browser;
-use crate::http;
-use crate::server::{await_that, binary, free_port};
+use crate::{Process, await_that, free_port, http, quorate, repository};
 
 /// The token of each dashboard with `--actions`.
 pub const TOKEN: &str = "a token for tests";
@@ -16,7 +14,7 @@ pub const TOKEN: &str = "a token for tests";
 /// A dashboard. It ends with the test.
 #[derive(Debug)]
 pub struct Dashboard {
-    child: Child,
+    _process: Process,
     port: u16,
 }
 
@@ -26,15 +24,16 @@ impl Dashboard {
     /// # Panics
     /// If it does not answer within 60 s.
     pub fn watch(addresses: &[SocketAddr], options: &[&str]) -> Dashboard {
-        let port = free_port();
-        let list: Vec<String> = addresses.iter().map(SocketAddr::to_string).collect();
-        let mut command = Command::new(binary());
-        command.args(["dashboard", "--watch", &list.join(","), "--listen", &format!("127.0.0.1:{port}")]);
         // Nodes on a busy machine may answer late.
-        command.args(["--timeout", "8000"]).args(options);
-        command.env("QUORATE_DASHBOARD_TOKEN", TOKEN).env_remove("REDISCLI_AUTH");
-        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().expect("the binary can be started");
-        let dashboard = Dashboard { child, port };
+        Dashboard::watch_with(addresses, &[&["--timeout", "8000"], options].concat(), None)
+    }
+
+    /// Like [`Dashboard::watch`], with the default time limit, and with a password for the nodes.
+    pub fn watch_with(addresses: &[SocketAddr], options: &[&str], password: Option<&str>) -> Dashboard {
+        let (port, list) = (free_port(), Vec::from_iter(addresses.iter().map(SocketAddr::to_string)));
+        let mut command = quorate(&format!("dashboard --watch {} --listen 127.0.0.1:{port}", list.join(",")));
+        command.env("QUORATE_DASHBOARD_TOKEN", TOKEN).envs(password.map(|password| ("QUORATE_AUTH", password)));
+        let dashboard = Dashboard { _process: Process::start(command.args(options).stdout(Stdio::null())), port };
         await_that("the dashboard answers", || dashboard.state().is_some());
         dashboard
     }
@@ -81,7 +80,7 @@ impl Dashboard {
 
     /// The answer to a GET request as JSON; `None` if there is none.
     pub fn json(&self, path: &str) -> Option<Value> {
-        serde_json::from_str(&http::get(self.port, path)?.1).ok()
+        http::json(self.port, path)
     }
 
     pub fn state(&self) -> Option<Value> {
@@ -115,37 +114,51 @@ impl Dashboard {
     }
 }
 
-impl Drop for Dashboard {
-    fn drop(&mut self) {
-        crate::crash::stop(&mut self.child, "the dashboard", String::new);
+/// Number of nodes that answer, in the JSON of the dashboard or of `quorate status`.
+pub fn count_up(state: &Value) -> usize {
+    state["nodes"].as_array().into_iter().flatten().filter(|node| node["state"] == "up").count()
+}
+
+/// Steps on the dashboard's page. Those that wait panic after 90 s.
+impl Browser {
+    /// Waits for an element, and clicks it.
+    pub fn click(&self, selector: &str) {
+        self.await_that(&format!("const found = document.querySelector({selector:?}); found?.click(); return !!found"));
     }
-}
 
-/// The path of a screenshot, in `target/dashboard`.
-///
-/// # Panics
-/// If the folder can't be created.
-pub fn picture(name: &str) -> PathBuf {
-    let place = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../target/dashboard");
-    std::fs::create_dir_all(&place).expect("the folder can be created");
-    place.join(name)
-}
+    pub fn await_count(&self, selector: &str, count: usize) {
+        self.await_that(&format!("return document.querySelectorAll({selector:?}).length === {count}"));
+    }
 
-/// The serious problems that axe-core finds on the page for people with disabilities. Without axe-core, prints a line and
-/// returns `None`.
-///
-/// # Panics
-/// If axe-core does not run in the page.
-pub fn barriers(browser: &Browser) -> Option<Vec<String>> {
-    let file = crate::peers::installed("node/node_modules/axe-core/axe.min.js");
-    let Ok(axe) = std::fs::read_to_string(file) else {
-        quorate_stdx::skip_without("axe-core");
-        return None;
-    };
-    browser.run(&axe);
-    let found = browser.run(
-        "return axe.run(document).then(found => found.violations.filter(one => ['serious', 'critical'].includes(one.impact))
-            .map(one => `${one.id}: ${one.nodes.map(node => node.html).slice(0, 3).join(' ')}`))",
-    );
-    Some(found.as_array().expect("axe-core returns a list").iter().map(Value::to_string).collect())
+    pub fn await_text(&self, selector: &str, part: &str) {
+        self.await_that(&format!("return document.querySelector({selector:?})?.textContent.includes({})", json!(part)));
+    }
+
+    /// Waits for a field, fills it in, and submits its form.
+    pub fn submit(&self, selector: &str, value: &str) {
+        let field = format!("document.querySelector({selector:?})");
+        self.await_that(&format!("return {field}"));
+        self.run(&format!("const field = {field}; field.value = {}; field.form.requestSubmit()", json!(value)));
+    }
+
+    /// Saves a screenshot in `target/dashboard`.
+    pub fn save_picture(&self, name: &str) {
+        let place = repository("target/dashboard");
+        std::fs::create_dir_all(&place).expect("the folder can be created");
+        self.save_screenshot(&place.join(name));
+    }
+
+    /// Panics if axe-core finds a serious problem for people with disabilities. Without axe-core, it prints a line.
+    #[track_caller]
+    pub fn require_no_barriers(&self) {
+        let Ok(axe) = std::fs::read_to_string(crate::peers::installed("node/node_modules/axe-core/axe.min.js")) else {
+            return quorate_stdx::skip_without("axe-core");
+        };
+        self.run(&axe);
+        let found = self.run(
+            "return axe.run(document).then(found => found.violations.filter(one => ['serious', 'critical'].includes(one.impact))
+                .map(one => `${one.id}: ${one.nodes.map(node => node.html).slice(0, 3).join(' ')}`))",
+        );
+        assert_eq!(found, json!([]));
+    }
 }

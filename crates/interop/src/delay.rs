@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use crate::{Make, Server, free_port, localhost};
+
 /// A network between two sites. Its relays last as long as the process.
 #[derive(Clone)]
 pub struct Network {
@@ -65,4 +67,11 @@ impl Network {
 /// An address that leads to `server`, with `delay` in each direction.
 pub fn distant(server: SocketAddr, delay: Duration) -> SocketAddr {
     if delay.is_zero() { server } else { Network::with_delay(delay).relay(server) }
+}
+
+/// Starts a server of ours that announces a port with `delay` in each direction. Returns that port too.
+pub fn distant_server(delay: Duration, lines: &str) -> (Server, u16) {
+    let address = localhost(free_port());
+    let port = distant(address, delay).port();
+    (Server::configured_at(address, Make::Ours, &format!("replica-announce-port {port}\n{lines}")), port)
 }

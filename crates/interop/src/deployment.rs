@@ -1,14 +1,14 @@
 //! Runs a deployment with Sentinels. Its servers and Sentinels, ours or Redis', are processes that tests kill, freeze
 //! and restart.
 
-use std::fmt::Write as _;
-
 use quorate_client::Reply;
 
-use crate::{Make, Server, await_that, is_redis_installed};
+use crate::{Make, Server, await_that, fields, is_redis_installed};
 
 /// The name by which the Sentinels know the primary.
 pub const NAME: &str = "mymaster";
+/// Lines with which Sentinels fail over within seconds. Those of Redis would take half a minute.
+pub const QUICK: &str = "sentinel down-after-milliseconds mymaster 1000\nsentinel failover-timeout mymaster 10000";
 
 /// Questions to a Sentinel.
 impl Server {
@@ -21,15 +21,8 @@ impl Server {
 
     /// Reads a field of this Sentinel's reply to SENTINEL MASTER.
     pub fn field(&self, name: &str) -> Option<String> {
-        let Some(Reply::Array(items)) = self.call(&["SENTINEL", "MASTER", NAME]) else { return None };
-        let texts: Vec<String> = items
-            .into_iter()
-            .filter_map(|item| match item {
-                Reply::Bulk(text) => Some(String::from_utf8_lossy(&text).into_owned()),
-                _ => None,
-            })
-            .collect();
-        texts.chunks(2).find(|pair| pair[0] == name).map(|pair| pair[1].clone())
+        let reply = self.call(&["SENTINEL", "MASTER", NAME]).filter(|reply| matches!(reply, Reply::Array(_)))?;
+        fields(&reply).remove(name)
     }
 }
 
@@ -65,8 +58,7 @@ impl Deployment {
             all.push(Server::configured(*make, &format!("{options}\nreplicaof 127.0.0.1 {port}")));
         }
         let quorum = sentinels.len() / 2 + 1;
-        let mut text = String::new();
-        write!(text, "sentinel monitor {NAME} 127.0.0.1 {port} {quorum}\n{lines}").expect("strings accept all text");
+        let text = format!("sentinel monitor {NAME} 127.0.0.1 {port} {quorum}\n{lines}");
         // A Sentinel of ours that starts without an ID abstains from elections for a while, because it may have lost
         // its state.
         let id = |number: usize| format!("{:040x}", u128::from(port) << 8 | number as u128);
@@ -112,14 +104,23 @@ impl Deployment {
     /// # Panics
     /// If that takes more than 60 s.
     pub fn await_successor(&self, old: u16) -> usize {
+        self.await_leader("all Sentinels name the same new primary", |leader| leader.port() != old)
+    }
+
+    /// Kills the first server, and returns the index of its successor.
+    pub fn kill_primary(&mut self) -> usize {
+        self.servers[0].kill();
+        self.await_successor(self.servers[0].port())
+    }
+
+    /// Waits until all Sentinels name the same server, which leads and `is_wanted`. Returns its index in `servers`.
+    fn await_leader(&self, what: &str, is_wanted: impl Fn(&Server) -> bool) -> usize {
         let mut found = None;
-        await_that("all Sentinels name the same new primary", || {
+        await_that(what, || {
             let mut named: Vec<Option<u16>> = self.sentinels.iter().map(Server::named_primary).collect();
             named.dedup();
-            let [Some(port)] = named[..] else { return false };
-            found = self.servers.iter().position(|server| server.port() == port);
-            let leads = |index: usize| self.servers[index].info("role") == "master";
-            port != old && found.is_some_and(leads)
+            found = self.servers.iter().position(|server| named == [Some(server.port())]);
+            found.is_some_and(|index| is_wanted(&self.servers[index]) && self.servers[index].is_primary())
         });
         found.expect("the primary was found")
     }
@@ -130,20 +131,10 @@ impl Deployment {
     /// # Panics
     /// If a step takes more than 60 s.
     pub fn await_stable_roles(&self) -> usize {
-        let mut found = None;
         let replicas = (self.servers.len() - 1).to_string();
-        await_that("one server leads all others, and all Sentinels name it", || {
-            let mut named: Vec<Option<u16>> = self.sentinels.iter().map(Server::named_primary).collect();
-            named.dedup();
-            let [Some(port)] = named[..] else { return false };
-            found = self.servers.iter().position(|server| server.port() == port);
-            let leads = |index: usize| {
-                let info = |field| self.servers[index].info(field);
-                info("role") == "master" && info("connected_slaves") == replicas
-            };
-            found.is_some_and(leads)
-        });
+        let leads_all = |leader: &Server| leader.info("connected_slaves") == replicas;
+        let index = self.await_leader("one server leads all others, and all Sentinels name it", leads_all);
         self.await_links();
-        found.expect("the primary was found")
+        index
     }
 }

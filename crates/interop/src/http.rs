@@ -21,6 +21,11 @@ pub fn get(port: u16, path: &str) -> Option<(u16, String)> {
     get_within(2 * TIMEOUT, port, path)
 }
 
+/// The answer to a GET request as JSON; `None` if there is none.
+pub fn json(port: u16, path: &str) -> Option<serde_json::Value> {
+    serde_json::from_str(&get(port, path)?.1).ok()
+}
+
 /// Like [`get`], with another time limit.
 pub fn get_within(limit: Duration, port: u16, path: &str) -> Option<(u16, String)> {
     read(send_within(limit, port, &format!("GET {path}"), "", "").ok()?).ok()

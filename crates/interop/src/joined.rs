@@ -1,15 +1,11 @@
 //! A cluster that forms by itself (`cluster-join`), on hosts that keep their ports when they lose their folders.
 
 use std::collections::BTreeMap;
-use std::process::{Command, Output};
 
-use quorate_client::Reply;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::binary::binary;
-use crate::cluster::Router;
-use crate::deadline::{await_data, await_that};
-use crate::server::{Server, free_port};
+use crate::cluster::{Router, ask_owner};
+use crate::{Ran, Server, await_data, await_that, free_port, tool};
 
 pub struct Joined {
     /// The options of every node, without its ports.
@@ -27,8 +23,7 @@ impl Joined {
         let ports: BTreeMap<usize, (u16, u16)> = (0..seeds).map(|host| (host, (free_port(), free_port()))).collect();
         let join: Vec<String> = ports.values().map(|(port, bus)| format!("127.0.0.1:{port}@{bus}")).collect();
         let options = format!(
-            "--cluster-enabled yes --network-threads 1 --cluster-node-timeout 3000 --repl-diskless-sync-delay 0 \
-             --cluster-join {} {options}",
+            "--cluster-enabled yes --network-threads 1 --cluster-node-timeout 3000 --cluster-join {} {options}",
             join.join(" ")
         );
         Joined { options, ports, running: BTreeMap::new(), stopped: BTreeMap::new() }
@@ -110,8 +105,7 @@ impl Joined {
     }
 
     pub fn has_slots(&self, host: usize) -> bool {
-        let nodes = self.ask(host, "CLUSTER NODES");
-        nodes.lines().any(|line| line.contains("myself") && line.split(' ').count() > 8)
+        !self.running[&host].own_slots().is_empty()
     }
 
     /// The hosts of the primaries with slots, and all others.
@@ -145,7 +139,7 @@ impl Joined {
     }
 
     fn router(&self) -> Router {
-        Router::new(self.running.values().next().expect("a node runs").address(), None)
+        self.running.values().next().expect("a node runs").router()
     }
 
     /// Writes the keys with these numbers, and waits until all replicas have them.
@@ -154,9 +148,7 @@ impl Joined {
     /// If a write is refused, or a replica doesn't get it.
     pub fn write(&self, numbers: std::ops::Range<usize>) {
         let mut router = self.router();
-        for key in numbers.map(|number| format!("key:{number}")) {
-            assert_eq!(router.call(key.as_bytes(), &[b"SET", key.as_bytes(), b"v"]), Reply::Simple(b"OK".to_vec()));
-        }
+        numbers.for_each(|number| assert_eq!(ask_owner(&mut router, &format!("SET key:{number} v")), "OK"));
         for replica in self.roles().1 {
             let is_its = |host: &usize| self.running[host].port().to_string() == self.field(replica, "master_port");
             let Some(primary) = self.hosts().into_iter().find(is_its) else { continue };
@@ -178,24 +170,15 @@ impl Joined {
     pub fn missing(&self, numbers: impl IntoIterator<Item = usize>) -> Vec<usize> {
         let mut router = self.router();
         let is_missing = |number: &usize| {
-            let key = format!("key:{number}");
-            match router.call(key.as_bytes(), &[b"EXISTS", key.as_bytes()]) {
-                Reply::Int(count) => count == 0,
-                Reply::Error(text) => panic!("EXISTS {key}: {}", String::from_utf8_lossy(&text)),
-                other => panic!("EXISTS {key}: {other:?}"),
-            }
+            let reply = ask_owner(&mut router, &format!("EXISTS key:{number}"));
+            assert!(reply == "0" || reply == "1", "EXISTS key:{number}: {reply}");
+            reply == "0"
         };
         numbers.into_iter().filter(is_missing).collect()
     }
 
-    /// Runs a tool. `@` among the words stands for the address of `host`. Returns whether it succeeded, and all that it printed.
-    ///
-    /// # Panics
-    /// If the binary can't be started.
-    pub fn run(&self, host: usize, words: &str) -> (bool, String) {
-        let words = words.replace('@', &self.running[&host].address().to_string());
-        let Output { status, stdout, stderr } =
-            Command::new(binary()).args(words.split(' ')).output().expect("it starts");
-        (status.success(), String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned())
+    /// Runs a tool. `@` among the words stands for the address of `host`.
+    pub fn run(&self, host: usize, words: &str) -> Ran {
+        tool(&words.replace('@', &self.running[&host].address().to_string()))
     }
 }

@@ -1,8 +1,12 @@
 //! Runs the server as a separate process, for tests that see it from outside: with many connections at once, and with
 //! the client libraries that people use. Only tests and the tools in `bin/` use this crate.
 //!
-//! The fixture of all tests has three parts: [`Server`] is one process of any [`Make`], and [`Talk`] sends requests and reads INFO.
-//! [`Nodes`], [`deployment::Deployment`] and [`joined::Joined`] are deployments of such processes.
+//! The fixture of all tests has these parts:
+//!
+//! - [`Server`] is one process of any [`Make`]. [`Nodes`], [`deployment::Deployment`] and [`joined::Joined`] are deployments of them.
+//! - [`Talk`] sends requests and reads INFO, [`Wire`] sends bytes, and [`Traffic`] lets clients work in the background.
+//! - [`tool()`] runs a command of `quorate`, and [`Process`] is a program in the background.
+//! - [`fake`] plays a server that misbehaves.
 //!
 //! The tests start the binary that was last built in the same profile, so run `cargo build -p quorate` first.
 //! They refuse one that is older than its sources. `QUORATE_BINARY` selects another one.
@@ -23,6 +27,7 @@ pub mod deadline;
 pub mod delay;
 pub mod deployment;
 pub mod differential;
+pub mod fake;
 pub mod faults;
 pub mod http;
 pub mod idle;
@@ -44,12 +49,18 @@ pub mod soak;
 pub mod steady;
 pub mod systemd;
 mod talk;
+mod tool;
+mod traffic;
+mod wire;
 
 pub use binary::binary;
 pub use checker::{Model, Record, linearize};
 pub use deadline::{TIMEOUT, await_data, await_that, pause};
 pub use measurement::{is_measurement, median, setting, size};
 pub use nodes::Nodes;
-pub use server::{Make, Server, free_port, is_redis_installed};
+pub use server::{Make, Server, connect, free_port, is_redis_installed, localhost, try_ask};
 pub use signal::signal;
-pub use talk::{Talk, field, shown, text};
+pub use talk::{Talk, field, fields, items, shown, text};
+pub use tool::{Process, Ran, build_package, memory_of, quorate, repository, tool};
+pub use traffic::Traffic;
+pub use wire::Wire;

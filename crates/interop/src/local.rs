@@ -2,9 +2,8 @@
 
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
 
-use crate::server::{binary, free_port};
+use crate::{Ran, free_port, quorate};
 
 /// A range of free ports for all servers of `quorate up`. No other test gets them while this value lives.
 #[derive(Debug)]
@@ -72,14 +71,17 @@ impl Local {
     }
 
     /// Starts a deployment with `quorate up` and `words`, and waits until it works.
-    ///
-    /// # Panics
-    /// If `quorate up` fails.
-    pub fn up(words: &[&str]) -> Local {
+    #[track_caller]
+    pub fn up(words: &str) -> Local {
         let local = Local::empty();
-        let port = local.ports.base.to_string();
-        local.must(&[&["up"], words, &["--port", &port]].concat());
+        local.try_up(words).must();
         local
+    }
+
+    /// Runs `quorate up` with `words`, on the ports of this value. Directives follow a ` -- `.
+    pub fn try_up(&self, words: &str) -> Ran {
+        let (options, directives) = words.split_at(words.find(" -- ").unwrap_or(words.len()));
+        self.run(&format!("up {options} --port {}{directives}", self.ports.base))
     }
 
     pub fn place(&self) -> &Path {
@@ -87,24 +89,14 @@ impl Local {
     }
 
     /// Runs `quorate` with `words` in the folder.
-    ///
-    /// # Panics
-    /// If it can't be started.
-    pub fn run(&self, words: &[&str]) -> Output {
-        let mut command = Command::new(binary());
-        command.args(words).current_dir(self.place.path()).env_remove("REDISCLI_AUTH").stdin(Stdio::null());
-        command.output().expect("the binary can be started")
+    pub fn run(&self, words: &str) -> Ran {
+        Ran::of(quorate(words).current_dir(self.place()))
     }
 
-    /// Like [`Local::run`], but returns the standard output.
-    ///
-    /// # Panics
-    /// If the command fails.
-    pub fn must(&self, words: &[&str]) -> String {
-        let output = self.run(words);
-        let [out, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text).into_owned());
-        assert!(output.status.success(), "{}: {}\n{out}\n{errors}", words.join(" "), output.status);
-        out
+    /// Like [`Local::run`], for a command that must succeed. Returns the standard output.
+    #[track_caller]
+    pub fn must(&self, words: &str) -> String {
+        self.run(words).must()
     }
 }
 
@@ -118,7 +110,7 @@ impl Drop for Local {
         let logs: Vec<_> =
             homes.map(|home| (home.file_name(), std::fs::read_to_string(home.path().join("log")))).collect();
         // This fails if nothing runs there.
-        let _ = self.run(&["down", "--delete"]);
+        self.run("down --delete");
         for (name, log) in logs {
             crate::crash::check_log(&name.to_string_lossy(), &log.unwrap_or_default());
         }

@@ -19,7 +19,7 @@ pub struct Nodes {
 
 /// No slow machine makes a request give up.
 fn with_plain_port<'o>(port: &'o str, options: &[&'o str]) -> Vec<&'o str> {
-    [&["--plain-port", port, "--plain-wait-limit", "50000", "--repl-diskless-sync-delay", "0"], options].concat()
+    [&["--plain-port", port, "--plain-wait-limit", "50000"], options].concat()
 }
 
 impl Nodes {
@@ -41,7 +41,12 @@ impl Nodes {
     /// Forms a cluster of `primaries` primaries with equal shares of the slots, and `replicas` replicas of each.
     pub fn form(primaries: usize, replicas: usize, options: &[&str]) -> Nodes {
         let started = (0..primaries * (1 + replicas)).filter_map(|_| cluster::start(Make::Ours, options)).collect();
-        Nodes { nodes: join(started, &shares(primaries)).into_iter().map(Some).collect(), plain_ports: Vec::new() }
+        Nodes::of(join(started, &shares(primaries)))
+    }
+
+    /// Takes over the running nodes of a cluster without plain ports.
+    pub fn of(nodes: Vec<Server>) -> Nodes {
+        Nodes { nodes: nodes.into_iter().map(Some).collect(), plain_ports: Vec::new() }
     }
 
     /// Like [`Nodes::form`], with plain ports and 16 databases.
@@ -50,7 +55,7 @@ impl Nodes {
         let options = [&["--cluster-databases", "16"], options].concat();
         let start = |port: &u16| cluster::start(Make::Ours, &with_plain_port(&port.to_string(), &options));
         let started = plain_ports.iter().filter_map(start).collect();
-        Nodes { nodes: join(started, &shares(primaries)).into_iter().map(Some).collect(), plain_ports }
+        Nodes { plain_ports, ..Nodes::of(join(started, &shares(primaries))) }
     }
 
     pub fn node(&self, index: usize) -> &Server {
@@ -62,7 +67,7 @@ impl Nodes {
     }
 
     pub fn id(&self, index: usize) -> String {
-        self.node(index).ask("CLUSTER MYID")
+        self.node(index).id()
     }
 
     /// Waits until `is_so` is true for every running node.
@@ -87,7 +92,7 @@ impl Nodes {
 
     /// Creates a cluster client that asks this node first.
     pub fn router(&self, index: usize) -> Router {
-        Router::new(self.node(index).address(), None)
+        self.node(index).router()
     }
 
     pub fn plain_address(&self, index: usize) -> SocketAddr {

@@ -6,8 +6,10 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 
 use quorate_stdx::skip_without;
 
+use crate::{Ran, repository};
+
 pub(crate) fn installed(what: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/peers").join(what)
+    repository("target/peers").join(what)
 }
 
 /// Whether a program is on the `PATH`. If not, the test is skipped.
@@ -56,10 +58,8 @@ pub fn python_in(folder: &str, module: &str, name: &str) -> Option<Command> {
 /// # Panics
 /// If a file is no YAML.
 pub fn manifests() -> Option<serde_json::Value> {
-    let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy");
-    let output = python("yaml", "deploy_yaml.py")?.arg(deploy).output().expect("Python can be started");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    Some(serde_json::from_slice(&output.stdout).expect("the script prints JSON"))
+    let printed = Ran::of(python("yaml", "deploy_yaml.py")?.arg(repository("deploy"))).must();
+    Some(serde_json::from_str(&printed).expect("the script prints JSON"))
 }
 
 /// Prepares `helm template RELEASE`, which also checks the manifests. Without Helm or the schemas of Kubernetes, prints a line

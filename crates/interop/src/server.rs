@@ -1,6 +1,6 @@
 //! Runs a server or a Sentinel, ours or a peer's, as a process on a free port. It ends with the test.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -65,8 +65,26 @@ pub struct Server {
 
 const INSTALLED: &str = "the test has looked for the program";
 
-fn local(port: u16) -> SocketAddr {
+pub fn localhost(port: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, port))
+}
+
+/// Connects to a port of this machine.
+///
+/// # Panics
+/// If nothing listens there.
+pub fn connect(port: u16) -> Client {
+    Client::connect(localhost(port), TIMEOUT).expect("the server accepts connections")
+}
+
+/// Like [`Talk::ask`] on a new connection, for a server that may be down. The text is empty unless all replies come.
+pub fn try_ask(address: SocketAddr, requests: &str) -> String {
+    let replies = || {
+        let mut client = Client::connect(address, TIMEOUT).ok()?;
+        let reply = |request: &str| client.call(&Vec::from_iter(request.split(' '))).ok().as_ref().map(shown);
+        requests.split("; ").map(reply).collect::<Option<Vec<_>>>()
+    };
+    replies().unwrap_or_default().join("; ")
 }
 
 /// Starting.
@@ -78,14 +96,14 @@ impl Server {
 
     /// Like [`Server::start`], on a port of [`free_port`].
     pub fn start_at(port: u16, options: &[&str]) -> Server {
-        let mut server = Server::prepare(local(port));
+        let mut server = Server::prepare(localhost(port));
         server.restart_as(Make::Ours, options);
         server
     }
 
     /// Like [`Server::start`], with another build of ours.
     pub fn of_build(program: &Path) -> Server {
-        let mut server = Server::prepare(local(free_port()));
+        let mut server = Server::prepare(localhost(free_port()));
         server.kill_and_start(&[program.into(), "server".into()], &[]);
         server
     }
@@ -93,9 +111,32 @@ impl Server {
     /// Like [`Server::start`], of any make. If that is not installed, prints a line and returns `None`.
     pub fn of(make: Make, options: &[&str]) -> Option<Server> {
         make.program()?;
-        let mut server = Server::prepare(local(free_port()));
+        let mut server = Server::prepare(localhost(free_port()));
         server.restart_as(make, options);
         Some(server)
+    }
+
+    /// Starts a server of each make in turn, if it is installed. The output of the test names the make.
+    pub fn each(makes: &[Make], options: &[&str]) -> impl Iterator<Item = Server> {
+        makes.iter().inspect(|make| println!("{make:?}")).filter_map(move |make| Server::of(*make, options))
+    }
+
+    /// Starts a primary and its replica with these options, and waits for their link.
+    pub fn pair(make: Make, options: &[&str]) -> Option<[Server; 2]> {
+        let options = [&["--repl-diskless-sync-delay", "0"], options].concat();
+        let primary = Server::of(make, &options)?;
+        let port = primary.port().to_string();
+        let replica = Server::of(make, &[&options[..], &["--replicaof", "127.0.0.1", &port]].concat())?;
+        replica.await_link();
+        Some([primary, replica])
+    }
+
+    /// Starts any command that leads to a server or a Sentinel on a port of [`free_port`].
+    pub fn launch(port: u16, words: &[impl AsRef<OsStr>]) -> Server {
+        let mut server = Server::prepare(localhost(port));
+        server.argv = words.iter().map(OsString::from).collect();
+        server.restart();
+        server
     }
 
     /// Like [`Server::start`], with a copy of an RDB file that the server loads.
@@ -106,7 +147,7 @@ impl Server {
     /// The same of any make.
     pub fn loading(make: Make, options: &[&str], snapshot: &Path) -> Option<Server> {
         make.program()?;
-        let mut server = Server::prepare(local(free_port()));
+        let mut server = Server::prepare(localhost(free_port()));
         std::fs::copy(snapshot, server.directory().join("dump.rdb")).expect("the file can be copied");
         server.restart_as(make, options);
         Some(server)
@@ -114,7 +155,7 @@ impl Server {
 
     /// Starts a server with `lines` in a configuration file, which it may rewrite. The make must be installed.
     pub fn configured(make: Make, lines: &str) -> Server {
-        Server::configured_at(local(free_port()), make, lines)
+        Server::configured_at(localhost(free_port()), make, lines)
     }
 
     /// Like [`Server::configured`], at an address of the loopback interface.
@@ -122,9 +163,14 @@ impl Server {
         Server::prepare(address).with_file(make.server().expect(INSTALLED), &format!("save \"\"\n{lines}"), None)
     }
 
+    /// Starts a replica of ours with `lines` in its configuration file. It may not be linked yet.
+    pub fn replica(&self, lines: &str) -> Server {
+        Server::configured(Make::Ours, &format!("{lines}\n{}", self.replicaof()))
+    }
+
     /// Like [`Server::configured`], for a Sentinel.
     pub fn sentinel(make: Make, lines: &str) -> Server {
-        let (server, program) = (Server::prepare(local(free_port())), make.program().expect(INSTALLED).into());
+        let (server, program) = (Server::prepare(localhost(free_port())), make.program().expect(INSTALLED).into());
         match make {
             Make::Ours => server.with_file(vec![program, "sentinel".into()], lines, None),
             _ => server.with_file(vec![program], lines, Some("--sentinel")),
@@ -218,6 +264,20 @@ impl Server {
         Some(self.child.as_mut()?.try_wait().ok()??.success())
     }
 
+    /// Waits for the end of the process. Returns whether it has succeeded.
+    #[track_caller]
+    pub fn await_end(&mut self) -> bool {
+        await_that("the process ends", || self.ended().is_some());
+        self.ended() == Some(true)
+    }
+
+    /// Ends the process with SIGTERM. Returns whether it has succeeded.
+    #[track_caller]
+    pub fn shut_down(&mut self) -> bool {
+        self.signal("-TERM");
+        self.await_end()
+    }
+
     /// Sends a signal, such as `-STOP`.
     pub fn signal(&self, signal: &str) {
         crate::signal(self.pid(), signal);
@@ -229,8 +289,7 @@ impl Server {
 
     /// The most resident memory that the process has had, in bytes.
     pub fn peak_memory(&self) -> u64 {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap_or_default();
-        field(&status, "VmHWM").trim_end_matches("kB").trim().parse::<u64>().expect("the process runs") << 10
+        crate::memory_of(self.pid(), "VmHWM")
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -251,9 +310,29 @@ impl Server {
         self.directory().join("conf")
     }
 
+    /// The text of a file in its directory; empty if there is none.
+    pub fn read(&self, name: &str) -> String {
+        std::fs::read_to_string(self.directory().join(name)).unwrap_or_default()
+    }
+
+    /// Changes its configuration file for the next start.
+    pub fn edit(&self, change: impl FnOnce(String) -> String) {
+        std::fs::write(self.file(), change(self.read("conf"))).expect("the file can be written");
+    }
+
+    /// Adds lines to its configuration file for the next start.
+    pub fn configure(&self, lines: &str) {
+        self.edit(|text| format!("{text}\n{lines}\n"));
+    }
+
     /// Everything that the process has printed since its first start.
     pub fn log(&self) -> String {
-        std::fs::read_to_string(self.directory().join("log")).unwrap_or_default()
+        self.read("log")
+    }
+
+    #[track_caller]
+    pub fn await_log(&self, text: &str) {
+        await_that(&format!("the log of port {} has {text:?}", self.port()), || self.log().contains(text));
     }
 }
 
@@ -273,9 +352,43 @@ impl Server {
         self.connect().ask(requests)
     }
 
+    /// See [`try_ask`].
+    pub fn try_ask(&self, requests: &str) -> String {
+        try_ask(self.address, requests)
+    }
+
+    /// See [`Talk::ask_words`].
+    pub fn ask_words(&self, words: &[&str]) -> String {
+        self.connect().ask_words(words)
+    }
+
+    /// See [`Talk::order`].
+    #[track_caller]
+    pub fn order(&self, requests: &str) {
+        self.connect().order(requests);
+    }
+
+    /// Sends requests, and returns the connection at which their replies will arrive.
+    pub fn begin(&self, requests: &str) -> Client {
+        let mut client = self.connect();
+        client.send(requests);
+        client
+    }
+
+    /// The keys in database 0.
+    #[track_caller]
+    pub fn key_count(&self) -> usize {
+        self.ask("DBSIZE").parse().expect("the server counts its keys")
+    }
+
     /// A field of INFO; empty if there is none, or no reply.
     pub fn info(&self, name: &str) -> String {
         field(&self.call(&["INFO", "everything"]).as_ref().map(shown).unwrap_or_default(), name).to_owned()
+    }
+
+    #[track_caller]
+    pub fn await_info(&self, name: &str, value: &str) {
+        await_that(&format!("{name} is {value} on port {}", self.port()), || self.info(name) == value);
     }
 
     /// See [`Talk::figure`].
@@ -287,6 +400,22 @@ impl Server {
     /// A field of CLUSTER INFO; empty if there is none.
     pub fn cluster_info(&self, name: &str) -> String {
         field(&self.ask("CLUSTER INFO"), name).to_owned()
+    }
+
+    pub fn is_primary(&self) -> bool {
+        self.info("role") == "master"
+    }
+
+    /// The directive, and the command, that makes another server its replica.
+    pub fn replicaof(&self) -> String {
+        format!("replicaof {} {}", self.address.ip(), self.port())
+    }
+
+    /// Makes it a replica, and waits for its link.
+    #[track_caller]
+    pub fn follow(&self, primary: &Server) {
+        self.connect().must(&primary.replicaof());
+        self.await_link();
     }
 
     /// Whether it is a replica with a working link to its primary.

@@ -1,5 +1,6 @@
 //! Talks to a server in short texts, so that a test reads like a session of redis-cli.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::time::Duration;
 
@@ -22,10 +23,46 @@ pub trait Talk {
     /// Sends one request, and returns its reply as it is.
     fn reply(&mut self, request: &str) -> Reply;
 
+    /// Sends one request whose words may have spaces, and returns its reply as it is.
+    fn reply_to(&mut self, words: &[&str]) -> Reply;
+
+    /// Sends many requests, `portion` at a time. None may fail.
+    fn fill(&mut self, portion: usize, requests: impl IntoIterator<Item = String>);
+
     /// Sends requests, and returns their replies, separated in the same way.
     fn ask(&mut self, requests: &str) -> String {
         self.send(requests);
         requests.split("; ").map(|_| self.hear()).collect::<Vec<_>>().join("; ")
+    }
+
+    /// Like [`Talk::ask`], for one request whose words may have spaces.
+    fn ask_words(&mut self, words: &[&str]) -> String {
+        shown(&self.reply_to(words))
+    }
+
+    /// Sends requests, which must all be answered with `OK`.
+    #[track_caller]
+    fn order(&mut self, requests: &str) {
+        let replies = self.ask(requests);
+        assert!(replies.split("; ").all(|reply| reply == "OK"), "{requests:.200}: {replies}");
+    }
+
+    /// Like [`Talk::reply`], for a request that must not fail.
+    #[track_caller]
+    fn must(&mut self, request: &str) -> Reply {
+        let reply = self.reply(request);
+        assert!(!matches!(reply, Reply::Error(_)), "{request:.200}: {}", shown(&reply));
+        reply
+    }
+
+    /// Sends requests one by one, and checks their replies. An expected reply that ends with `*` is only the beginning.
+    #[track_caller]
+    fn converse(&mut self, exchanges: &[(&str, &str)]) {
+        for (request, expected) in exchanges {
+            let reply = self.ask(request);
+            let is_right = expected.strip_suffix('*').map_or(reply == *expected, |start| reply.starts_with(start));
+            assert!(is_right, "{request}: {reply:?} instead of {expected:?}");
+        }
     }
 
     /// A field of INFO; empty if there is none.
@@ -61,7 +98,22 @@ impl Talk for Client {
     }
 
     fn reply(&mut self, request: &str) -> Reply {
-        self.call(&request.split(' ').collect::<Vec<_>>()).expect("the server answers")
+        self.reply_to(&request.split(' ').collect::<Vec<_>>())
+    }
+
+    fn reply_to(&mut self, words: &[&str]) -> Reply {
+        self.call(words).expect("the server answers")
+    }
+
+    fn fill(&mut self, portion: usize, requests: impl IntoIterator<Item = String>) {
+        for requests in Vec::from_iter(requests).chunks(portion) {
+            requests.iter().for_each(|request| self.push(&request.split(' ').collect::<Vec<_>>()));
+            self.flush().expect("the server takes requests");
+            for request in requests {
+                let reply = self.receive().expect("the server answers");
+                assert!(!matches!(reply, Reply::Error(_)), "{request:.200}: {}", shown(&reply));
+            }
+        }
     }
 }
 
@@ -79,6 +131,22 @@ pub fn text(reply: &Reply) -> String {
     let is_text = matches!(reply, Reply::Simple(_) | Reply::Bulk(_) | Reply::Int(_));
     assert!(is_text, "a text was expected, not {reply:?}");
     shown(reply)
+}
+
+/// The elements of an array or a set.
+///
+/// # Panics
+/// If the reply is anything else.
+#[track_caller]
+pub fn items(reply: &Reply) -> &[Reply] {
+    let (Reply::Array(items) | Reply::Set(items)) = reply else { panic!("a list was expected, not {}", shown(reply)) };
+    items
+}
+
+/// An array of names and values in turn, each as by [`shown`].
+#[track_caller]
+pub fn fields(reply: &Reply) -> BTreeMap<String, String> {
+    items(reply).as_chunks().0.iter().map(|[name, value]| (shown(name), shown(value))).collect()
 }
 
 /// A reply in one line: `OK`, `ERR no`, `7`, `nil`, `[a b]`, a map as `%[key value]`, and a push as `>[message a b]`.

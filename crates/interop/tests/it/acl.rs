@@ -5,45 +5,27 @@ use std::process::Command;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::Make::{Ours, Redis};
-use quorate_interop::deployment::{Deployment, NAME};
-use quorate_interop::{Make, Server, TIMEOUT, await_data, await_that};
-
-fn text(reply: &Reply) -> String {
-    match reply {
-        Reply::Simple(text) | Reply::Bulk(text) => String::from_utf8_lossy(text).into_owned(),
-        Reply::Error(text) => format!("-{}", String::from_utf8_lossy(text)),
-        Reply::Int(number) => number.to_string(),
-        Reply::Null => "(nil)".to_owned(),
-        Reply::Array(items) | Reply::Set(items) => {
-            format!("[{}]", items.iter().map(text).collect::<Vec<_>>().join(", "))
-        }
-        other => format!("{other:?}"),
-    }
-}
+use quorate_interop::deployment::{Deployment, NAME, QUICK};
+use quorate_interop::peers::has_program;
+use quorate_interop::{Make, Ran, Server, Talk, await_data, await_that, items, shown};
 
 /// A `_` stands for a space within a word.
-fn call(client: &mut Client, line: &str) -> String {
-    let words: Vec<String> = line.split(' ').map(|word| word.replace('_', " ")).collect();
-    text(&client.call(&words).unwrap())
+pub(crate) fn call(client: &mut Client, line: &str) -> Reply {
+    client.call(&Vec::from_iter(line.split(' ').map(|word| word.replace('_', " ")))).unwrap()
 }
 
 fn logged_in(server: &Server, user: &str, password: &str) -> Client {
     let mut client = server.connect();
-    assert_eq!(text(&client.call(&["AUTH", user, password]).unwrap()), "OK");
+    client.order(&format!("AUTH {user} {password}"));
     client
 }
 
 /// Sorts the rules about commands. Redis up to 7.0 makes them from a hash table, so they have no order.
 fn unordered(told: &str) -> String {
-    let is_about_command = |word: &&str| (word.starts_with('+') || word.starts_with('-')) && !word.ends_with("@all");
-    let (about, rest): (BTreeSet<&str>, Vec<&str>) = {
-        let words: Vec<&str> = told.split([' ', ',', '[', ']']).filter(|word| !word.is_empty()).collect();
-        (
-            words.iter().copied().filter(is_about_command).collect(),
-            words.into_iter().filter(|w| !is_about_command(w)).collect(),
-        )
-    };
-    format!("{} {}", rest.join(" "), about.into_iter().collect::<Vec<_>>().join(" "))
+    let is_about_command = |word: &&str| word.starts_with(['+', '-']) && !word.ends_with("@all");
+    let words = told.split([' ', '[', ']']).filter(|word| !word.is_empty());
+    let (about, rest): (Vec<&str>, Vec<&str>) = words.partition(is_about_command);
+    format!("{rest:?} {:?}", BTreeSet::from_iter(about))
 }
 
 /// Redis 7.0 reports these rules as they were given, except for the order of commands. `newer_config.rs` has those that
@@ -99,12 +81,11 @@ fn users_are_told_as_redis_tells_them() {
     let (mut ours, mut theirs) = (ours.connect(), theirs.connect());
     for rules in RULES {
         for client in [&mut ours, &mut theirs] {
-            assert_eq!(call(client, "ACL SETUSER u reset"), "OK");
-            assert_eq!(call(client, "ACL DELUSER u"), "1");
-            assert_eq!(call(client, format!("ACL SETUSER u {rules}").trim_end()), "OK", "{rules}");
+            assert_eq!(client.ask("ACL SETUSER u reset; ACL DELUSER u"), "OK; 1");
+            assert_eq!(shown(&call(client, format!("ACL SETUSER u {rules}").trim_end())), "OK", "{rules}");
         }
         for question in ["ACL GETUSER u", "ACL LIST", "ACL USERS"] {
-            let [our, their] = [&mut ours, &mut theirs].map(|client| unordered(&call(client, question)));
+            let [our, their] = [&mut ours, &mut theirs].map(|client| unordered(&client.ask(question)));
             assert_eq!(our, their, "{question} after {rules}");
         }
     }
@@ -182,20 +163,15 @@ fn wrong_rules_are_refused_in_redis_words() {
 fn categories_have_the_commands_that_they_have_in_redis() {
     let Some(theirs) = Server::of(Make::Redis, &[]) else { return };
     let ours = Server::start(&[]);
-    let (mut ours, mut theirs) = (ours.connect(), theirs.connect());
-    let list = |client: &mut Client, words: &[&str]| -> Vec<String> {
-        match client.call(words).unwrap() {
-            Reply::Array(items) => items.iter().map(text).collect(),
-            other => panic!("a list was expected, not {other:?}"),
-        }
-    };
-    let categories = list(&mut theirs, &["ACL", "CAT"]);
-    assert_eq!(list(&mut ours, &["ACL", "CAT"]), categories);
-    let all = |client: &mut Client| -> BTreeMap<String, BTreeSet<String>> {
-        let of = |category: &String| (category.clone(), list(client, &["ACL", "CAT", category]).into_iter().collect());
+    let list =
+        |server: &Server, request: &str| Vec::from_iter(items(&server.connect().reply(request)).iter().map(shown));
+    let categories = list(&theirs, "ACL CAT");
+    assert_eq!(list(&ours, "ACL CAT"), categories);
+    let all = |server: &Server| -> BTreeMap<String, BTreeSet<String>> {
+        let of = |name: &String| (name.clone(), BTreeSet::from_iter(list(server, &format!("ACL CAT {name}"))));
         categories.iter().map(of).collect()
     };
-    let (our, their) = (all(&mut ours), all(&mut theirs));
+    let (our, their) = (all(&ours), all(&theirs));
     let known =
         |told: &BTreeMap<String, BTreeSet<String>>| -> BTreeSet<String> { told.values().flatten().cloned().collect() };
     let both: BTreeSet<String> = known(&our).intersection(&known(&their)).cloned().collect();
@@ -213,122 +189,95 @@ fn categories_have_the_commands_that_they_have_in_redis() {
 #[test]
 fn what_is_denied_is_denied_wherever_it_is_asked() {
     let server = Server::start(&[]);
-    let mut admin = server.connect();
-    call(&mut admin, "ACL SETUSER u on >p ~a* %R~r* &c +get +set +eval +multi +exec +publish +subscribe +mget +ping");
+    server.order("ACL SETUSER u on >p ~a* %R~r* &c +get +set +eval +multi +exec +publish +subscribe +mget +ping");
     let mut client = logged_in(&server, "u", "p");
-    for (request, expected) in [
-        ("DEL a", "-NOPERM User u has no permissions to run the 'del' command"),
-        ("CONFIG GET port", "-NOPERM User u has no permissions to run the 'config|get' command"),
+    client.converse(&[
+        ("DEL a", "NOPERM User u has no permissions to run the 'del' command"),
+        ("CONFIG GET port", "NOPERM User u has no permissions to run the 'config|get' command"),
         ("SET a 1", "OK"),
-        ("SET r 1", "-NOPERM No permissions to access a key"),
-        ("GET r", "(nil)"),
-        ("MGET a b", "-NOPERM No permissions to access a key"),
+        ("SET r 1", "NOPERM No permissions to access a key"),
+        ("GET r", "nil"),
+        ("MGET a b", "NOPERM No permissions to access a key"),
         ("PUBLISH c x", "0"),
-        ("PUBLISH d x", "-NOPERM No permissions to access a channel"),
-        ("SUBSCRIBE c d", "-NOPERM No permissions to access a channel"),
-    ] {
-        assert_eq!(call(&mut client, request), expected, "{request}");
-    }
-    let script = |client: &mut Client, script: &str| text(&client.call(&["EVAL", script, "0"]).unwrap());
-    let denied = script(&mut client, "return redis.call('DEL', 'a')");
-    assert!(
-        denied.starts_with("-ERR ACL failure in script: User u has no permissions to run the 'del' command"),
-        "{denied}"
-    );
-    let denied = script(&mut client, "return redis.call('GET', 'x')");
-    assert!(denied.starts_with("-ERR ACL failure in script: No permissions to access a key"), "{denied}");
-    assert_eq!(
-        script(&mut client, "return {redis.acl_check_cmd('GET','a'), redis.acl_check_cmd('GET','x')}"),
-        "[1, (nil)]"
-    );
-    assert_eq!(call(&mut client, "MULTI"), "OK");
-    assert_eq!(call(&mut client, "SET a 2"), "QUEUED");
-    call(&mut admin, "ACL SETUSER u -set");
-    let told = call(&mut client, "EXEC");
-    assert!(
-        told.contains("no longer allowed for the following reason: no permission to execute the command"),
-        "{told}"
-    );
-    assert_eq!(call(&mut admin, "GET a"), "1");
-    let log = call(&mut admin, "ACL LOG 1");
-    assert!(log.contains("reason, command, context, multi, object, set, username, u"), "{log}");
-    let stats = call(&mut admin, "INFO stats");
-    assert!(stats.contains("acl_access_denied_cmd:4") && stats.contains("acl_access_denied_key:3"), "{stats}");
+        ("PUBLISH d x", "NOPERM No permissions to access a channel"),
+        ("SUBSCRIBE c d", "NOPERM No permissions to access a channel"),
+        (
+            "EVAL redis.call('DEL','a') 0",
+            "ERR ACL failure in script: User u has no permissions to run the 'del' command*",
+        ),
+        ("EVAL redis.call('GET','x') 0", "ERR ACL failure in script: No permissions to access a key*"),
+        ("EVAL return{redis.acl_check_cmd('GET','a'),redis.acl_check_cmd('GET','x')} 0", "[1 nil]"),
+        ("MULTI; SET a 2", "OK; QUEUED"),
+    ]);
+    server.order("ACL SETUSER u -set");
+    let told = client.ask("EXEC");
+    assert!(told.contains("allowed for the following reason: no permission to execute the command"), "{told}");
+    assert_eq!(server.ask("GET a"), "1");
+    let log = server.ask("ACL LOG 1");
+    assert!(log.contains("reason command context multi object set username u"), "{log}");
+    assert_eq!(["acl_access_denied_cmd", "acl_access_denied_key"].map(|name| server.figure(name)), [4, 3]);
 }
 
 #[test]
 fn whoever_waits_or_listens_loses_it_with_the_right_to() {
     let server = Server::start(&[]);
-    let mut admin = server.connect();
-    call(&mut admin, "ACL SETUSER u on nopass ~* &c +@all");
-    let blocked = |admin: &mut Client| {
-        await_that("the client waits", || call(admin, "INFO clients").contains("blocked_clients:1"));
+    server.order("ACL SETUSER u on nopass ~* &c +@all");
+    let block = |request: &str| {
+        let mut waiter = logged_in(&server, "u", "x");
+        waiter.send(request);
+        server.await_info("blocked_clients", "1");
+        waiter
     };
-    let mut waiter = logged_in(&server, "u", "x");
-    waiter.push(&["BLPOP", "l", "0"]);
-    waiter.flush().unwrap();
-    blocked(&mut admin);
-    call(&mut admin, "ACL SETUSER u -blpop");
-    assert_eq!(call(&mut admin, "RPUSH l 1"), "1");
-    assert_eq!(text(&waiter.receive().unwrap()), "-NOPERM User u has no permissions to run the 'blpop' command");
-    assert_eq!(call(&mut admin, "LLEN l"), "1");
-    let log = call(&mut admin, "ACL LOG 1");
-    assert!(log.contains("reason, command, context, toplevel, object, blpop, username, u"), "{log}");
+    let mut waiter = block("BLPOP l 0");
+    assert_eq!(server.ask("ACL SETUSER u -blpop; RPUSH l 1"), "OK; 1");
+    assert_eq!(waiter.hear(), "NOPERM User u has no permissions to run the 'blpop' command");
+    assert_eq!(server.ask("LLEN l"), "1");
+    let log = server.ask("ACL LOG 1");
+    assert!(log.contains("reason command context toplevel object blpop username u"), "{log}");
     assert!(log.contains("cmd=blpop user=u"), "{log}");
+
     let mut listener = logged_in(&server, "u", "x");
-    assert_eq!(call(&mut listener, "SUBSCRIBE c"), "[subscribe, c, 1]");
-    call(&mut admin, "ACL SETUSER u &d");
-    call(&mut admin, "PUBLISH c still");
-    assert_eq!(text(&listener.receive().unwrap()), "[message, c, still]");
-    call(&mut admin, "ACL SETUSER u resetchannels");
-    assert!(listener.receive().is_err(), "the client still listens");
-    call(&mut admin, "ACL SETUSER u +blpop resetchannels");
-    let mut waiter = logged_in(&server, "u", "x");
-    waiter.push(&["BLPOP", "none", "0"]);
-    waiter.flush().unwrap();
-    blocked(&mut admin);
-    assert_eq!(call(&mut admin, "ACL DELUSER u"), "1");
-    assert!(waiter.receive().is_err(), "the client still waits");
-    assert!(!call(&mut admin, "CLIENT LIST").contains("user=u"));
+    assert_eq!(listener.ask("SUBSCRIBE c"), "[subscribe c 1]");
+    server.ask("ACL SETUSER u &d; PUBLISH c still");
+    assert_eq!(listener.hear(), "[message c still]");
+    server.order("ACL SETUSER u resetchannels");
+    assert_eq!(listener.hear(), "closed");
+
+    server.order("ACL SETUSER u +blpop");
+    let mut waiter = block("BLPOP none 0");
+    assert_eq!(server.ask("ACL DELUSER u"), "1");
+    assert_eq!(waiter.hear(), "closed");
+    assert!(!server.ask("CLIENT LIST").contains("user=u"));
 }
 
 #[test]
 fn users_outlive_a_restart_in_either_file() {
-    let lines = "user u on >p ~a:* (%R~b_+get) +set\nuser default on nopass ~* &* +@all -flushall".replace('_', " ");
-    let mut server = Server::configured(Ours, &lines);
-    let flush = ["FLUSHALL"];
-    let denied = "-NOPERM User default has no permissions to run the 'flushall' command";
-    assert_eq!(text(&server.call(&flush).unwrap()), denied);
-    assert_eq!(text(&server.call(&["ACL", "SETUSER", "v", "on", "~\"q", "+get"]).unwrap()), "OK");
-    assert_eq!(text(&server.call(&["CONFIG", "REWRITE"]).unwrap()), "OK");
-    let list = text(&server.call(&["ACL", "LIST"]).unwrap());
-    server.kill();
+    let lines = "user u on >p ~a:* (%R~b +get) +set\nuser default on nopass ~* &* +@all -flushall";
+    let mut server = Server::configured(Ours, lines);
+    let denied = "NOPERM User default has no permissions to run the 'flushall' command";
+    assert_eq!(server.ask("FLUSHALL"), denied);
+    server.order("ACL SETUSER v on ~\"q +get; CONFIG REWRITE");
+    let list = server.ask("ACL LIST");
     server.restart();
-    assert_eq!(text(&server.call(&["ACL", "LIST"]).unwrap()), list);
-    assert_eq!(text(&server.call(&flush).unwrap()), denied);
-    let directory = server.file().parent().unwrap().to_owned();
-    let (users, conf) = (directory.join("users.acl"), server.file());
+    assert_eq!([server.ask("ACL LIST"), server.ask("FLUSHALL")], [&list, denied]);
+
+    let users = server.directory().join("users.acl");
     std::fs::write(&users, lines).unwrap();
-    let old = std::fs::read_to_string(&conf).unwrap();
-    let kept: Vec<&str> = old.lines().filter(|line| !line.starts_with("user ")).collect();
-    std::fs::write(&conf, format!("{}\naclfile users.acl\n", kept.join("\n"))).unwrap();
-    server.kill();
+    server.edit(|text| text.split_inclusive('\n').filter(|line| !line.starts_with("user ")).collect());
+    server.configure("aclfile users.acl");
     server.restart();
-    assert_eq!(text(&server.call(&flush).unwrap()), denied);
-    let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
-    assert_eq!(call(&mut client, "AUTH u p"), "OK");
-    assert_eq!(text(&server.call(&["ACL", "SETUSER", "u", "+ping"]).unwrap()), "OK");
-    assert_eq!(call(&mut client, "PING"), "PONG");
-    assert_eq!(text(&server.call(&["ACL", "SAVE"]).unwrap()), "OK");
-    assert!(std::fs::read_to_string(&users).unwrap().contains(" +set +ping"));
-    assert_eq!(text(&server.call(&["CONFIG", "REWRITE"]).unwrap()), "OK");
-    assert!(!std::fs::read_to_string(&conf).unwrap().contains("user "));
-    assert_eq!(text(&server.call(&["ACL", "LOAD"]).unwrap()), "OK");
-    assert_eq!(call(&mut client, "PING"), "PONG", "ACL LOAD must keep the clients of users that remain");
+    assert_eq!(server.ask("FLUSHALL"), denied);
+    let mut client = logged_in(&server, "u", "p");
+    server.order("ACL SETUSER u +ping");
+    assert_eq!(client.ask("PING"), "PONG");
+    server.order("ACL SAVE; CONFIG REWRITE");
+    assert!(server.read("users.acl").contains(" +set +ping") && !server.read("conf").contains("user "));
+    server.order("ACL LOAD");
+    assert_eq!(client.ask("PING"), "PONG", "ACL LOAD must keep the clients of users that remain");
     std::fs::write(&users, "user u +nosuch\nuser u on").unwrap();
-    let told = text(&server.call(&["ACL", "LOAD"]).unwrap());
-    assert!(told.starts_with("-ERR users.acl:1: Error in applying operation '+nosuch': Unknown command"), "{told}");
-    assert!(text(&server.call(&["ACL", "LIST"]).unwrap()).contains("user u on"));
+    let told = server.ask("ACL LOAD");
+    assert!(told.starts_with("ERR users.acl:1: Error in applying operation '+nosuch': Unknown command"), "{told}");
+    assert!(server.ask("ACL LIST").contains("user u on"));
 }
 
 const REPLICA_USER: &str = "user rep on >sync resetchannels -@all +psync +replconf +ping";
@@ -340,15 +289,12 @@ fn replicas_follow_as_a_user_that_may_do_no_more() {
             return;
         }
         let leader = Server::configured(primary, &format!("repl-diskless-sync-delay 0\n{REPLICA_USER}"));
-        assert_eq!(text(&leader.call(&["SET", "k", "v"]).unwrap()), "OK");
-        let lines = format!("replicaof 127.0.0.1 {}\nmasteruser rep\nmasterauth sync", leader.port());
-        let follower = Server::configured(replica, &lines);
-        await_data("the replica has the data", || {
-            follower.call(&["GET", "k"]).is_some_and(|reply| text(&reply) == "v")
-        });
+        leader.order("SET k v");
+        let follower = Server::configured(replica, &format!("{}\nmasteruser rep\nmasterauth sync", leader.replicaof()));
+        await_data("the replica has the data", || follower.try_ask("GET k") == "v");
         // The stream must work too, not only the snapshot.
-        assert_eq!(text(&leader.call(&["SET", "k", "w"]).unwrap()), "OK");
-        await_that("the replica follows", || follower.call(&["GET", "k"]).is_some_and(|reply| text(&reply) == "w"));
+        leader.order("SET k w");
+        await_data("the replica follows", || follower.try_ask("GET k") == "w");
     }
 }
 
@@ -357,36 +303,24 @@ fn keys_are_handed_over_as_a_user() {
     let Some(theirs) = Server::of(Make::Redis, &[]) else { return };
     let ours = Server::start(&[]);
     for (here, there) in [(&ours, &theirs), (&theirs, &ours)] {
-        let (mut from, mut to) = (here.connect(), there.connect());
-        call(&mut to, "ACL SETUSER mover on >p ~moved* +restore +select +ping");
         // MIGRATE sends RESTORE right after AUTH. If AUTH fails, RESTORE runs as the default user, so that user may not
         // run it.
-        call(&mut to, "ACL SETUSER default -restore");
-        let migrate = |client: &mut Client, key: &str, password: &str| {
-            let port = there.port().to_string();
-            let words = ["MIGRATE", "127.0.0.1", &port, key, "0", "30000", "AUTH2", "mover", password];
-            text(&client.call(&words).unwrap())
-        };
-        for key in ["moved", "other"] {
-            assert_eq!(text(&from.call(&["SET", key, "v"]).unwrap()), "OK");
+        there.order("ACL SETUSER mover on >p ~moved* +restore +select +ping; ACL SETUSER default -restore");
+        here.order("MSET moved v other v");
+        for (key, password, reply) in [("moved", "wrong", "WRONGPASS"), ("other", "p", "NOPERM"), ("moved", "p", "OK")]
+        {
+            let said = here.ask(&format!("MIGRATE 127.0.0.1 {} {key} 0 30000 AUTH2 mover {password}", there.port()));
+            assert!(said.contains(reply), "{said}");
         }
-        let wrong = migrate(&mut from, "moved", "wrong");
-        assert!(wrong.contains("WRONGPASS"), "{wrong}");
-        let denied = migrate(&mut from, "other", "p");
-        assert!(denied.contains("NOPERM"), "{denied}");
-        assert_eq!(migrate(&mut from, "moved", "p"), "OK");
-        assert_eq!(call(&mut to, "GET moved"), "v");
-        assert_eq!(call(&mut from, "EXISTS moved other"), "1");
-        call(&mut to, "ACL SETUSER default +@all");
-        call(&mut to, "FLUSHALL");
-        call(&mut from, "FLUSHALL");
+        assert_eq!([there.ask("GET moved"), here.ask("EXISTS moved other")], ["v", "1"]);
+        there.order("ACL SETUSER default +@all; FLUSHALL");
+        here.order("FLUSHALL");
     }
 }
 
 /// Redis' documentation gives these rights to the user of a Sentinel.
 const SENTINEL_USER: &str = "user sent on >watch allchannels +multi +slaveof +ping +exec +subscribe +config|rewrite +role \
                              +publish +info +client|setname +client|kill +script|kill";
-const QUICK: &str = "sentinel down-after-milliseconds mymaster 1000\nsentinel failover-timeout mymaster 10000";
 
 #[test]
 fn sentinels_watch_and_fail_over_as_a_user_that_may_do_no_more() {
@@ -395,10 +329,8 @@ fn sentinels_watch_and_fail_over_as_a_user_that_may_do_no_more() {
         let lines = format!("sentinel auth-user mymaster sent\nsentinel auth-pass mymaster watch\n{QUICK}");
         let deployment = Deployment::start_with(&[servers; 2], &server_lines, &[sentinels], &lines);
         let Some(mut deployment) = deployment else { return };
-        let old = deployment.servers[0].port();
-        deployment.servers[0].kill();
-        let next = deployment.await_successor(old);
-        let list = text(&deployment.servers[next].call(&["CLIENT", "LIST"]).unwrap());
+        let next = deployment.kill_primary();
+        let list = deployment.servers[next].ask("CLIENT LIST");
         assert!(list.contains("user=sent"), "{list}");
     }
 }
@@ -409,12 +341,11 @@ fn a_sentinel_that_may_a_little_more_confirms_the_lease_and_hands_over() {
         format!("masteruser rep\nmasterauth sync\n{REPLICA_USER} +info\n{SENTINEL_USER} +tenure|confirm +failover");
     let lines = "sentinel auth-user mymaster sent\nsentinel auth-pass mymaster watch";
     let Some(deployment) = Deployment::start_with(&[Ours; 2], &server_lines, &[Ours], lines) else { return };
-    let denied =
-        || deployment.servers.iter().map(|server| text(&server.call(&["ACL", "LOG"]).unwrap())).collect::<String>();
+    let denied = || deployment.servers.iter().map(|server| server.ask("ACL LOG")).collect::<String>();
     assert_eq!(denied(), "[][]");
     let old = deployment.servers[0].port();
-    let order = || deployment.sentinels[0].call(&["SENTINEL", "FAILOVER", NAME, "COORDINATED"]);
-    await_that("the Sentinel starts the handover", || order() == Some(Reply::Simple(b"OK".to_vec())));
+    let order = format!("SENTINEL FAILOVER {NAME} COORDINATED");
+    await_that("the Sentinel starts the handover", || deployment.sentinels[0].ask(&order) == "OK");
     deployment.await_successor(old);
     assert_eq!(denied(), "[][]");
 }
@@ -428,63 +359,48 @@ fn sentinels_of_either_make_talk_to_each_other_as_a_user() {
     );
     let Some(mut deployment) = Deployment::start(&[Ours; 2], &[Ours, Redis, Ours], &lines) else { return };
     for sentinel in &deployment.sentinels {
-        let list = text(&sentinel.call(&["CLIENT", "LIST"]).unwrap());
+        let list = sentinel.ask("CLIENT LIST");
         assert_eq!(list.matches("user=peer").count(), 2, "{list}");
     }
-    let old = deployment.servers[0].port();
-    deployment.servers[0].kill();
-    deployment.await_successor(old);
+    deployment.kill_primary();
 }
 
 #[test]
 fn a_sentinel_has_users_too() {
     let lines = "sentinel monitor mymaster 127.0.0.1 1 1\nuser ops on >p +sentinel|masters +ping &+odown";
     let mut sentinel = Server::sentinel(Ours, lines);
-    let mut client = Client::connect(sentinel.address(), TIMEOUT).unwrap();
-    for (request, expected) in [
-        ("AUTH ops wrong", "-WRONGPASS invalid username-password pair or user is disabled."),
-        ("AUTH ops p", "OK"),
-        ("PING", "PONG"),
-        ("SENTINEL MYID", "-NOPERM User ops has no permissions to run the 'sentinel|myid' command"),
-        ("ACL WHOAMI", "-NOPERM User ops has no permissions to run the 'acl|whoami' command"),
-        ("AUTH default x", "OK"),
-        ("ACL WHOAMI", "default"),
+    sentinel.connect().converse(&[
+        ("AUTH ops wrong", "WRONGPASS invalid username-password pair or user is disabled."),
+        ("AUTH ops p; PING", "OK; PONG"),
+        ("SENTINEL MYID", "NOPERM User ops has no permissions to run the 'sentinel|myid' command"),
+        ("ACL WHOAMI", "NOPERM User ops has no permissions to run the 'acl|whoami' command"),
+        ("AUTH default x; ACL WHOAMI", "OK; default"),
         ("ACL SETUSER ops +subscribe +acl|whoami", "OK"),
         ("ACL DRYRUN ops SUBSCRIBE +odown", "OK"),
         ("ACL DRYRUN ops SUBSCRIBE +sdown", "User ops has no permissions to access the '+sdown' channel"),
-        ("ACL GETUSER nobody", "(nil)"),
-        ("AUTH ops p", "OK"),
-        ("ACL WHOAMI", "ops"),
-        ("SUBSCRIBE +odown", "[subscribe, +odown, 1]"),
-    ] {
-        assert_eq!(call(&mut client, request), expected, "{request}");
-    }
-    let log = text(&sentinel.call(&["ACL", "LOG"]).unwrap());
-    assert!(log.contains("object, sentinel|myid, username, ops"), "{log}");
-    assert_eq!(text(&sentinel.call(&["SENTINEL", "FLUSHCONFIG"]).unwrap()), "OK");
-    let list = text(&sentinel.call(&["ACL", "LIST"]).unwrap());
+        ("ACL GETUSER nobody", "nil"),
+        ("AUTH ops p; ACL WHOAMI", "OK; ops"),
+        ("SUBSCRIBE +odown", "[subscribe +odown 1]"),
+    ]);
+    let log = sentinel.ask("ACL LOG");
+    assert!(log.contains("object sentinel|myid username ops"), "{log}");
+    sentinel.order("SENTINEL FLUSHCONFIG");
+    let list = sentinel.ask("ACL LIST");
     assert!(list.contains("user ops on #") && list.contains("+acl|whoami"), "{list}");
-    sentinel.kill();
     sentinel.restart();
-    assert_eq!(text(&sentinel.call(&["ACL", "LIST"]).unwrap()), list);
-    assert_eq!(text(&sentinel.call(&["ACL", "DELUSER", "ops"]).unwrap()), "1");
+    assert_eq!(sentinel.ask("ACL LIST"), list);
+    assert_eq!(sentinel.ask("ACL DELUSER ops"), "1");
 }
 
 #[test]
 fn redis_cli_logs_in_as_a_user() {
-    let server = Server::start(&[]);
-    call(&mut server.connect(), "ACL SETUSER u on >p ~a +get +acl|whoami");
-    let cli = |arguments: &[&str]| {
-        let output = Command::new("redis-cli")
-            .args(["-p", &server.port().to_string(), "--user", "u", "--pass", "p", "--no-auth-warning"])
-            .args(arguments)
-            .output();
-        output.map(|output| String::from_utf8_lossy(&output.stdout).trim_end().to_owned())
-    };
-    let Ok(who) = cli(&["ACL", "WHOAMI"]) else {
-        quorate_stdx::skip_without("redis-cli");
+    if !has_program("redis-cli") {
         return;
-    };
-    assert_eq!(who, "u");
-    assert_eq!(cli(&["SET", "a", "1"]).unwrap(), "NOPERM User u has no permissions to run the 'set' command");
+    }
+    let server = Server::start(&[]);
+    server.order("ACL SETUSER u on >p ~a +get +acl|whoami");
+    let login = format!("-p {} --user u --pass p --no-auth-warning", server.port());
+    let cli = |request: &str| Ran::of(Command::new("redis-cli").args(login.split(' ')).args(request.split(' '))).out;
+    assert_eq!(cli("ACL WHOAMI"), "u\n");
+    assert_eq!(cli("SET a 1").trim_end(), "NOPERM User u has no permissions to run the 'set' command");
 }

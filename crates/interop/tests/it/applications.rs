@@ -22,9 +22,9 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use quorate_interop::await_that;
 use quorate_interop::local::Local;
 use quorate_interop::peers::{BackgroundWriter, node, python};
+use quorate_interop::{Talk, await_that, connect, items, localhost, shown, try_ask};
 use redis::{ConnectionLike, RedisResult};
 
 const PAGE: &str = include_str!("../../../../docs/applications.md");
@@ -206,22 +206,17 @@ fn proxy(target: Arc<AtomicU16>) -> u16 {
     port
 }
 
-fn ask<T: redis::FromRedisValue>(port: u16, request: &str) -> RedisResult<T> {
-    let mut connection = redis::Client::open(("127.0.0.1", port))?.get_connection()?;
-    redis::Cmd::new().arg(request.split(' ').collect::<Vec<_>>()).query(&mut connection)
-}
-
-fn replication_field(port: u16, name: &str) -> Option<u64> {
-    ask::<redis::InfoDict>(port, "INFO replication").ok()?.get(name)
+fn figure(port: u16, name: &str) -> Option<u64> {
+    quorate_interop::field(&try_ask(localhost(port), "INFO replication"), name).parse().ok()
 }
 
 fn chaos(local: &Local, fault: &str, port: u16) {
-    local.must(&["chaos", fault, &port.to_string()]);
+    local.must(&format!("chaos {fault} {port}"));
 }
 
 #[test]
 fn behind_one_address_the_code_outlasts_refusals_and_a_promotion() {
-    let local = Local::up(&["replication", "--durable"]);
+    let local = Local::up("replication --durable");
     let (primary, replicas) = (local.ports.base, [local.ports.base + 1, local.ports.base + 2]);
     let target = Arc::new(AtomicU16::new(primary));
     let clients = Clients::start(&local, "primary", &[proxy(Arc::clone(&target))]);
@@ -231,11 +226,11 @@ fn behind_one_address_the_code_outlasts_refusals_and_a_promotion() {
     await_that("each client is refused", || !clients.count("NOREPLICAS").contains(&0));
     replicas.iter().for_each(|port| chaos(&local, "heal", *port));
     clients.await_progress();
-    await_that("both replicas are members", || replication_field(primary, "sync_repl_members") == Some(3));
+    await_that("both replicas are members", || figure(primary, "sync_repl_members") == Some(3));
 
     chaos(&local, "kill", primary);
-    let best = replicas.into_iter().max_by_key(|port| replication_field(*port, "slave_repl_offset")).unwrap();
-    ask::<()>(best, "REPLICAOF NO ONE").unwrap();
+    let best = replicas.into_iter().max_by_key(|port| figure(*port, "slave_repl_offset")).unwrap();
+    connect(best).order("REPLICAOF NO ONE");
     target.store(best, Ordering::Relaxed);
     clients.await_progress();
     clients.end();
@@ -243,33 +238,30 @@ fn behind_one_address_the_code_outlasts_refusals_and_a_promotion() {
 
 #[test]
 fn under_sentinels_the_code_outlasts_a_failover() {
-    let local = Local::up(&["sentinel", "--durable"]);
+    let local = Local::up("sentinel --durable");
     let clients = Clients::start(&local, "sentinels", &[1000, 1001, 1002].map(|offset| local.ports.base + offset));
-    let (_, primary): (String, u16) =
-        ask(local.ports.base + 1000, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster").unwrap();
-    chaos(&local, "kill", primary);
+    let primary =
+        items(&connect(local.ports.base + 1000).reply("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"))[1].clone();
+    chaos(&local, "kill", shown(&primary).parse().unwrap());
     clients.await_progress();
     clients.end();
 }
 
 #[test]
 fn in_a_cluster_the_code_outlasts_a_failover() {
-    let local = Local::up(&["cluster", "--durable"]);
+    let local = Local::up("cluster --durable");
     let ports: Vec<u16> = (local.ports.base..).take(6).collect();
     let clients = Clients::start(&local, "cluster", &ports);
-    let mut owner = None;
-    await_that("a node serves the counters", || {
-        owner = ports.iter().copied().find(|port| ask::<u64>(*port, &format!("GET {TAG}:rust")).is_ok());
-        owner.is_some()
-    });
-    chaos(&local, "kill", owner.unwrap());
+    let serves = |port: &&u16| try_ask(localhost(**port), &format!("GET {TAG}:rust")).parse::<u64>().is_ok();
+    await_that("a node serves the counters", || ports.iter().any(|port| serves(&port)));
+    chaos(&local, "kill", *ports.iter().find(serves).unwrap());
     clients.await_progress();
     clients.end();
 }
 
 #[test]
 fn the_locks_of_all_libraries_exclude_each_other_and_outlast_a_server() {
-    let local = Local::up(&["redlock"]);
+    let local = Local::up("redlock");
     let ports: Vec<u16> = (local.ports.base..).take(5).collect();
     let clients = Clients::start(&local, "locks", &ports);
     chaos(&local, "kill", ports[0]);

@@ -155,18 +155,14 @@ impl Stream {
     }
 
     fn data(&self, client: &mut Client) -> Vec<Reply> {
-        let mut count = 0;
-        for (db, key) in ["1", "0"].into_iter().flat_map(|db| (0..KEYS).map(move |key| (db, key))) {
+        let of_key = |(db, key)| {
             let [string, list] = ["s", "l"].map(|kind| format!("{}:{kind}{key}", self.seed));
-            for request in [&["SELECT", db][..], &["TYPE", &string], &["GET", &string], &["LRANGE", &list, "0", "-1"]] {
-                client.push(request);
-                count += 1;
-            }
-            client.push(&["LRANGE", &string, "0", "-1"]);
-            count += 1;
-        }
-        client.flush().unwrap();
-        (0..count).map(|_| client.receive().unwrap()).collect()
+            format!("SELECT {db}; TYPE {string}; GET {string}; LRANGE {list} 0 -1; LRANGE {string} 0 -1")
+        };
+        let keys = [1, 0].into_iter().flat_map(|db| (0..KEYS).map(move |key| (db, key)));
+        let requests = Vec::from_iter(keys.map(of_key)).join("; ");
+        client.send(&requests);
+        requests.split("; ").map(|_| client.receive().unwrap()).collect()
     }
 }
 
@@ -193,9 +189,9 @@ fn the_normal_port_takes_any_stream_as_redis_does() {
 #[test]
 fn so_do_a_durable_primary_and_the_plain_port_of_its_replica() {
     let nodes = Nodes::replicated(2, &["--sync-replication", "yes"]);
-    assert_eq!(nodes.connect(1).ask("SET ready 1"), "OK");
+    nodes.connect(1).order("SET ready 1");
     behaves_like_redis(nodes.node(0).address());
-    assert_eq!(nodes.connect(1).ask("FLUSHALL"), "OK");
+    nodes.connect(1).order("FLUSHALL");
     behaves_like_redis(nodes.plain_address(1));
 }
 

@@ -1,100 +1,49 @@
 //! Tests clusters of our nodes and Redis', which redis-cli forms.
 
 use std::collections::BTreeSet;
-
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
-use quorate_interop::{Make, Server, TIMEOUT, Talk, assert_in_time, await_that};
-
 use quorate_interop::Make::{Ours, Redis};
+use quorate_interop::cluster::{addresses, ask_any, lone, start_all};
+use quorate_interop::peers::has_program;
+use quorate_interop::{Make, Nodes, Ran, Server, assert_in_time, await_data, await_that};
 
-struct Nodes(Vec<Option<Server>>);
+const MIXED: [Make; 6] = [Ours, Redis, Ours, Redis, Ours, Redis];
+const KEYS: usize = 300;
 
-impl Nodes {
-    fn form(makes: &[Make], options: &[&str]) -> Option<Nodes> {
-        let mut nodes = Vec::new();
-        for make in makes {
-            nodes.push(Some(start(*make, options)?));
-        }
-        let replicas = (makes.len() / 3 - 1).to_string();
-        let nodes = Nodes(nodes);
-        let mut command = Command::new("redis-cli");
-        command.args(["--cluster", "create"]).args(nodes.running().map(|node| node.address().to_string()));
-        let Ok(output) = command.args(["--cluster-replicas", &replicas, "--cluster-yes"]).output() else {
-            quorate_stdx::skip_without("redis-cli");
-            return None;
-        };
-        let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        assert!(text.contains("[OK] All 16384 slots covered."), "{text}");
-        nodes.await_all("the cluster works", |node| node.ask("CLUSTER INFO").contains("cluster_state:ok"));
-        nodes.await_all("replicas follow", |node| {
-            let text = node.ask("INFO replication");
-            text.contains("role:master") || text.contains("master_link_status:up")
-        });
-        // A Redis node gives a replica no vote before it knows that it is one.
-        nodes.await_agreement();
-        Some(nodes)
-    }
-
-    fn running(&self) -> impl Iterator<Item = &Server> {
-        self.0.iter().flatten()
-    }
-
-    fn node(&self, index: usize) -> &Server {
-        self.0[index].as_ref().unwrap()
-    }
-
-    fn await_all(&self, what: &str, is_so: impl Fn(&Server) -> bool) {
-        let deadline = Instant::now() + TIMEOUT;
-        while !self.running().all(&is_so) {
-            assert_in_time!(
-                Instant::now() < deadline,
-                "timed out waiting until {what}\n{}",
-                self.node_alive().ask("CLUSTER NODES")
-            );
-            quorate_interop::pause();
-        }
-    }
-
-    fn node_alive(&self) -> &Server {
-        self.running().next().unwrap()
-    }
-
-    fn await_agreement(&self) {
-        let first = || told_by(self.node_alive());
-        self.await_all("all nodes report the same cluster", |node| told_by(node) == first());
-    }
-
-    /// redis-cli asks one node after the other while gossip goes on, so a first check can fail.
-    fn await_clean_check(&self) {
-        await_that("redis-cli finds nothing wrong", || {
-            let mut command = Command::new("redis-cli");
-            command.args(["--cluster", "check"]).arg(self.node_alive().address().to_string());
-            let told = String::from_utf8_lossy(&command.output().unwrap().stdout).into_owned();
-            println!("{told}");
-            told.contains("[OK] All 16384 slots covered") && !told.contains("[ERR]")
-        });
-    }
-
-    fn set(&self, key: &str, value: &str) -> bool {
-        self.running().any(|node| {
-            let mut client = node.connect();
-            client.call(&["SET", key, value]).is_ok_and(|reply| reply == Reply::Simple(b"OK".to_vec()))
-        })
-    }
-
-    fn get(&self, key: &str) -> Option<String> {
-        self.running().find_map(|node| match node.connect().call(&["GET", key]) {
-            Ok(Reply::Bulk(value)) => Some(String::from_utf8(value).unwrap()),
-            _ => None,
-        })
-    }
+/// Runs `redis-cli --cluster`, and answers its question with yes.
+pub(crate) fn redis_cli(line: &str) -> Ran {
+    Ran::of(Command::new("sh").args(["-c", &format!("echo yes | redis-cli --cluster {line}")]))
 }
 
-fn start(make: Make, options: &[&str]) -> Option<Server> {
-    quorate_interop::cluster::start(make, options).map(|(node, _)| node)
+/// The words with which redis-cli moves so many slots.
+pub(crate) fn reshard(from: &Server, to: &Server, slots: usize) -> String {
+    let (entry, from, to) = (from.address(), from.id(), to.id());
+    format!("reshard {entry} --cluster-from {from} --cluster-to {to} --cluster-slots {slots} --cluster-yes")
+}
+
+/// Three primaries, and a replica of each if there are six makes.
+pub(crate) fn form(makes: &[Make], options: &[&str]) -> Option<Nodes> {
+    let nodes = has_program("redis-cli").then(|| start_all(makes, options))??;
+    let (all, replicas) = (addresses(&nodes).join(" "), makes.len() / 3 - 1);
+    redis_cli(&format!("create {all} --cluster-replicas {replicas}")).require(0, "[OK] All 16384 slots covered.");
+    let nodes = Nodes::of(nodes);
+    nodes.await_all("the cluster works", |node| node.is_cluster_ok() && (node.is_primary() || node.is_linked()));
+    Some(nodes)
+}
+
+/// The same, with keys that all replicas have.
+fn filled(makes: &[Make]) -> Option<Nodes> {
+    let nodes = form(makes, &[])?;
+    // A Redis node gives a replica no vote before it knows that it is one.
+    await_agreement(&nodes);
+    nodes.node(0).write_keys(KEYS);
+    await_data("the replicas have the keys", || {
+        nodes.running().map(Server::key_count).sum::<usize>() == KEYS * makes.len() / 3
+    });
+    Some(nodes)
 }
 
 /// Removes the parts of CLUSTER NODES that differ from node to node: `myself`, and the times of the last heartbeats.
@@ -108,131 +57,83 @@ fn told_by(node: &Server) -> BTreeSet<String> {
     text.lines().map(line).collect()
 }
 
+fn await_agreement(nodes: &Nodes) {
+    await_that("all nodes report the same cluster", || BTreeSet::from_iter(nodes.running().map(told_by)).len() == 1);
+}
+
+/// redis-cli asks one node after the other while gossip goes on, so a first check can fail.
+pub(crate) fn await_clean_check(node: &Server) {
+    await_that("redis-cli finds nothing wrong", || {
+        let check = redis_cli(&format!("check {}", node.address()));
+        check.is_ok() && check.out.contains("[OK] All 16384 slots covered") && !check.out.contains("[ERR]")
+    });
+}
+
+fn has_all_keys(nodes: &Nodes) -> bool {
+    (0..KEYS).map(|number| format!("key:{number}")).all(|key| ask_any(nodes.running(), &format!("GET {key}")) == key)
+}
+
 #[test]
 fn our_nodes_and_real_ones_are_one_cluster_and_replace_each_other() {
-    let Some(mut nodes) = Nodes::form(&[Ours, Redis, Ours, Redis, Ours, Redis], &[]) else { return };
-    nodes.await_agreement();
-    let keys: Vec<String> = (0..100).map(|number| format!("key:{number}")).collect();
-    assert!(keys.iter().all(|key| nodes.set(key, "1")));
-    nodes.await_all("the replicas have the keys", |node| node.ask("DBSIZE") != "0");
-
+    let Some(mut nodes) = filled(&MIXED) else { return };
     // Our replica must take over long before the node timeout of 15 s.
-    nodes.0[1] = None;
+    nodes.kill(1);
     let killed = Instant::now();
-    let deadline = killed + TIMEOUT;
-    while !keys.iter().all(|key| nodes.set(key, "2")) {
-        assert_in_time!(Instant::now() < deadline, "{}", nodes.node(0).log());
-    }
+    let all_answer = |request: &str, reply: &str| {
+        (0..100).all(|number| ask_any(nodes.running(), &request.replace('#', &number.to_string())) == reply)
+    };
+    await_that("all slots take writes", || all_answer("SET key:# 2", "OK"));
     assert_in_time!(killed.elapsed() < Duration::from_secs(10), "took over after {:?}", killed.elapsed());
-    assert!(keys.iter().all(|key| nodes.get(key).as_deref() == Some("2")));
-    let leads = |node: &&Server| node.ask("INFO replication").contains("role:master");
-    assert_eq!(nodes.running().filter(leads).count(), 3);
-    nodes.await_agreement();
+    assert!(all_answer("GET key:#", "2"));
+    assert_eq!(nodes.running().filter(|node| node.is_primary()).count(), 3);
+    await_agreement(&nodes);
 }
 
 /// However short its link was, the replica has every acknowledged write.
 #[test]
 fn a_replica_whose_primary_dies_as_soon_as_it_has_its_data_takes_over() {
-    let Some(mut nodes) = Nodes::form(&[Ours; 3], &[]) else { return };
-    let keys: Vec<String> = (0..100).map(|number| format!("key:{number}")).collect();
-    assert!(keys.iter().all(|key| nodes.set(key, "1")));
-    let (replica, primary) = (start(Ours, &[]).unwrap(), nodes.node(0).ask("CLUSTER MYID"));
-    let mut client = replica.connect();
-    let meet = format!("CLUSTER MEET 127.0.0.1 {} {}", nodes.node(0).address().port(), bus_port(nodes.node(0)));
-    assert_eq!(client.ask(&meet), "OK");
-    nodes.0.push(Some(replica));
-    nodes.await_all("all know each other", |node| node.ask("CLUSTER INFO").contains("cluster_known_nodes:4"));
-    let deadline = Instant::now() + TIMEOUT;
-    while client.ask(&format!("CLUSTER REPLICATE {primary}")) != "OK" {
-        assert_in_time!(Instant::now() < deadline, "{}", nodes.node(3).log());
-        quorate_interop::pause();
-    }
-    while !client.ask("INFO replication").contains("master_link_status:up") {
-        assert_in_time!(Instant::now() < deadline, "{}", nodes.node(3).log());
-    }
-    nodes.0[0] = None;
-    let deadline = Instant::now() + TIMEOUT;
-    while !keys.iter().all(|key| nodes.get(key).as_deref() == Some("1")) {
-        assert!(Instant::now() < deadline, "keys are lost\n{}", nodes.node(3).log());
-        quorate_interop::pause();
-    }
+    let Some(mut nodes) = filled(&[Ours; 3]) else { return };
+    nodes.nodes.push(Some(lone(&[])));
+    nodes.node(3).meet(nodes.node(0));
+    nodes.await_all("all know each other", |node| node.cluster_info("cluster_known_nodes") == "4");
+    nodes.node(3).replicate(nodes.node(0));
+    nodes.node(3).await_link();
+    nodes.kill(0);
+    await_data("the cluster has all keys", || has_all_keys(&nodes));
 }
 
 /// The empty primary is back before a node has missed it. A full sync would then empty its replica.
 #[test]
 fn a_primary_that_is_back_at_once_with_nothing_yields_to_a_replica_that_has_everything() {
-    let Some(mut nodes) = Nodes::form(&[Ours; 6], &[]) else { return };
-    let keys: Vec<String> = (0..300).map(|number| format!("key:{number}")).collect();
-    assert!(keys.iter().all(|key| nodes.set(key, "1")));
-    // Acknowledged writes may still be on their way to the replicas, which must have them before the primary dies.
-    for primary in 0..3 {
-        assert_eq!(nodes.node(primary).ask("WAIT 1 30000"), "1");
-    }
-    let bus = bus_port(nodes.node(0));
-    let options = ["--cluster-enabled", "yes", "--cluster-port", &bus];
-    let began = Instant::now();
-    let program = [quorate_interop::binary(), "server".into()];
-    nodes.0[0].as_mut().unwrap().kill_and_start(&program, &options);
-    println!("back after {:?}", began.elapsed());
-    let mut first = nodes.node(0).connect();
-    assert!(matches!(first.call(&["SET", "key:0", "2"]).unwrap(), Reply::Error(_)), "the node must refuse writes");
-    let deadline = Instant::now() + TIMEOUT;
-    while !keys.iter().all(|key| nodes.get(key).as_deref() == Some("1")) {
-        assert!(Instant::now() < deadline, "keys are lost\n{}", nodes.node(0).log());
-        quorate_interop::pause();
-    }
-    let follows = |node: &Server| {
-        let text = node.ask("INFO replication");
-        text.contains("role:slave") && text.contains("master_link_status:up")
-    };
-    while !follows(nodes.node(0)) {
-        assert_in_time!(Instant::now() < deadline, "{}", nodes.node(0).log());
-        quorate_interop::pause();
-    }
-    nodes.await_agreement();
-}
-
-fn bus_port(node: &Server) -> String {
-    let text = node.ask("CLUSTER NODES");
-    let own = text.lines().find(|line| line.contains("myself")).unwrap();
-    let address = own.split(' ').nth(1).unwrap().split(',').next().unwrap();
-    address.split_once('@').unwrap().1.to_owned()
+    let Some(mut nodes) = filled(&[Ours; 6]) else { return };
+    nodes.restart(0);
+    assert!(matches!(nodes.node(0).call(&["SET", "key:0", "2"]), Some(Reply::Error(_))), "the node must refuse writes");
+    await_data("the cluster has all keys", || has_all_keys(&nodes));
+    nodes.node(0).await_link();
+    await_agreement(&nodes);
 }
 
 #[test]
 fn a_manual_failover_swaps_our_node_and_a_real_one_and_loses_nothing() {
-    let Some(nodes) = Nodes::form(&[Ours, Redis, Ours, Redis, Ours, Redis], &[]) else { return };
-    let keys: Vec<String> = (0..50).map(|number| format!("key:{number}")).collect();
-    assert!(keys.iter().all(|key| nodes.set(key, "1")));
+    let Some(nodes) = filled(&MIXED) else { return };
     for replica in [3, 4] {
-        assert_eq!(nodes.node(replica).ask("CLUSTER FAILOVER"), "OK");
-        let deadline = Instant::now() + TIMEOUT;
-        while !nodes.node(replica).ask("INFO replication").contains("role:master") {
-            assert_in_time!(Instant::now() < deadline, "{}", nodes.node(replica).log());
-            quorate_interop::pause();
-        }
-        nodes.await_agreement();
-        assert!(keys.iter().all(|key| nodes.get(key).as_deref() == Some("1")));
+        nodes.node(replica).order("CLUSTER FAILOVER");
+        nodes.node(replica).await_info("role", "master");
+        await_agreement(&nodes);
+        assert!(has_all_keys(&nodes));
     }
-    nodes.await_clean_check();
+    await_clean_check(nodes.node(0));
 }
 
 #[test]
 fn redis_cli_moves_slots_between_our_node_and_a_real_one_both_ways() {
-    let Some(nodes) = Nodes::form(&[Ours, Redis, Ours, Redis, Ours, Redis], &[]) else { return };
-    let keys: Vec<String> = (0..300).map(|number| format!("key:{number}")).collect();
-    assert!(keys.iter().all(|key| nodes.set(key, key)));
-    let id = |index: usize| nodes.node(index).ask("CLUSTER MYID");
+    let Some(nodes) = filled(&MIXED) else { return };
     for (from, to) in [(0, 1), (1, 2), (2, 0)] {
-        nodes.await_clean_check();
-        let mut command = Command::new("redis-cli");
-        command.args(["--cluster", "reshard"]).arg(nodes.node(0).address().to_string());
-        command.args(["--cluster-from", &id(from), "--cluster-to", &id(to), "--cluster-slots", "300", "--cluster-yes"]);
-        let text = String::from_utf8_lossy(&command.output().unwrap().stdout).into_owned();
-        let tail = &text[text.len().saturating_sub(600)..];
-        assert!(!text.contains("ERR"), "{tail}");
-        nodes.await_agreement();
-        assert!(keys.iter().all(|key| nodes.get(key).as_ref() == Some(key)), "after {from} to {to}");
+        await_clean_check(nodes.node(from));
+        let text = redis_cli(&reshard(nodes.node(from), nodes.node(to), 300)).must();
+        assert!(!text.contains("ERR"), "{text}");
+        await_agreement(&nodes);
+        assert!(has_all_keys(&nodes), "after {from} to {to}");
     }
-    nodes.await_clean_check();
+    await_clean_check(nodes.node(0));
 }

@@ -1,23 +1,14 @@
 //! Tests `cluster-balance yes` with real processes. While a client writes, new nodes get slots, and one that leaves loses them first.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
+use quorate_interop::cluster::lone;
 use quorate_interop::steady::{Plan, Steady};
-use quorate_interop::{Make, Nodes, Server, TIMEOUT, await_that, binary, free_port, is_measurement};
+use quorate_interop::{Make, Nodes, Server, TIMEOUT, await_that, cluster, is_measurement, tool};
 
 const OPTIONS: [&str; 6] = ["--cluster-balance", "yes", "--cluster-node-timeout", "3000", "--network-threads", "1"];
 /// The new nodes must have work after this time.
 const LIMIT: Duration = Duration::from_secs(10);
-
-/// Lets a node meet the first one of the cluster.
-fn join(cluster: &Nodes, node: &Server) {
-    let known = cluster.node(0).ask("CLUSTER NODES");
-    let myself = known.lines().find(|line| line.contains("myself")).unwrap();
-    let bus = myself.split(['@', ' ', ',']).nth(2).unwrap();
-    let line = format!("CLUSTER MEET 127.0.0.1 {} {bus}", cluster.node(0).port());
-    assert_eq!(node.ask(&line), "OK");
-}
 
 fn has_state(cluster: &Nodes, state: &str) -> bool {
     cluster.running().any(|node| node.cluster_info("cluster_balance_state") == state)
@@ -25,25 +16,20 @@ fn has_state(cluster: &Nodes, state: &str) -> bool {
 
 /// Whether the node has slots, or a primary.
 fn has_work(node: &Server) -> bool {
-    let known = node.ask("CLUSTER NODES");
-    let myself = known.lines().find(|line| line.contains("myself")).unwrap();
-    myself.contains("slave") || myself.split(' ').count() > 8
+    !node.is_primary() || !node.own_slots().is_empty()
 }
 
 /// Adds two nodes, and removes one of them. Returns the time until both had work.
 fn grow_and_shrink(cluster: &mut Nodes) -> Duration {
     let begun = Instant::now();
     for _ in 0..2 {
-        let bus = free_port().to_string();
-        let node = Server::start(&[&["--cluster-enabled", "yes", "--cluster-port", &bus][..], &OPTIONS].concat());
-        join(cluster, &node);
+        let node = lone(&OPTIONS);
+        node.meet(cluster.node(0));
         cluster.nodes.push(Some(node));
     }
     await_that("the new nodes have work", || cluster.nodes[3..].iter().flatten().all(has_work));
     let took = begun.elapsed();
-    let leaving = cluster.node(3).address().to_string();
-    let output = Command::new(binary()).args(["cluster", "leave", &leaving, "--timeout", "60"]).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    tool(&format!("cluster leave {} --timeout 60", cluster.node(3).address())).must();
     assert!(!has_work(cluster.node(3)), "it still has slots");
     took
 }
@@ -52,9 +38,8 @@ fn grow_and_shrink(cluster: &mut Nodes) -> Duration {
 fn new_nodes_get_work_and_one_that_leaves_loses_it_without_an_error_at_a_client() {
     let mut cluster = Nodes::form(3, 0, &OPTIONS);
     // A Redis node must not notice the balance, which leaves it alone.
-    let bus = free_port().to_string();
-    let redis = Server::of(Make::Redis, &["--cluster-enabled", "yes", "--cluster-port", &bus]);
-    redis.iter().for_each(|redis| join(&cluster, redis));
+    let redis = cluster::start(Make::Redis, &[]).map(|(node, _)| node);
+    redis.iter().for_each(|redis| redis.meet(cluster.node(0)));
     await_that("the balance has a coordinator", || has_state(&cluster, "balanced"));
     let rate = if is_measurement() { 20_000 } else { 2000 };
     let client = Steady::start(Plan { seeds: vec![cluster.node(0).address()], rate, timeout: TIMEOUT, password: None });

@@ -2,13 +2,12 @@
 //! it gets. Encoding the packet again must give the same bytes.
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::net::TcpStream;
 use std::time::Instant;
 
 use quorate_cluster::packet::{self, Body, Header, Heartbeat, Packet};
 use quorate_cluster::{Epoch, NodeFlags, NodeId, Slots};
-use quorate_interop::{Make, Server, TIMEOUT, Talk, assert_in_time, await_that, binary, free_port};
+use quorate_interop::{Make, Server, TIMEOUT, Talk, assert_in_time, await_that, cluster, fake, localhost};
 use quorate_stdx::Rng;
 
 struct Link(TcpStream);
@@ -47,7 +46,7 @@ impl Link {
             if is_wanted(&packet) {
                 return packet;
             }
-            if matches!(packet.body, Body::Heartbeat { kind: Heartbeat::Ping | Heartbeat::Meet, .. }) {
+            if is_ping(&packet) {
                 self.send(header, heartbeat(Heartbeat::Pong));
             }
         }
@@ -86,19 +85,16 @@ fn introduction(bus_port: u16, primary: Option<NodeId>) -> Header {
 
 #[test]
 fn a_real_node_takes_us_for_one_and_all_that_it_sends_is_encoded_alike() {
-    let free = || TcpListener::bind("127.0.0.1:0").unwrap();
-    let bus = quorate_interop::free_port().to_string();
-    let options = ["--cluster-enabled", "yes", "--cluster-port", &bus, "--cluster-announce-hostname", "real.example"];
-    let Some(real) = Server::of(Make::Redis, &options) else { return };
+    let options = ["--cluster-announce-hostname", "real.example"];
+    let Some((real, bus)) = cluster::start(Make::Redis, &options) else { return };
     let mut client = real.connect();
-    client.ask("CLUSTER ADDSLOTSRANGE 0 16383");
-    client.ask("CLUSTER BUMPEPOCH");
-    let listener = free();
+    client.ask("CLUSTER ADDSLOTSRANGE 0 16383; CLUSTER BUMPEPOCH");
+    let (listener, address) = fake::listen();
     let real_id = NodeId::parse(client.ask("CLUSTER MYID").as_bytes()).unwrap();
 
     // After a MEET, the node opens a link of its own. It knows us when we have answered there.
-    let mut us = introduction(listener.local_addr().unwrap().port(), Some(real_id));
-    let mut to_it = Link::new(TcpStream::connect(("127.0.0.1", bus.parse().unwrap())).unwrap());
+    let mut us = introduction(address.port(), Some(real_id));
+    let mut to_it = Link::new(TcpStream::connect(localhost(bus)).unwrap());
     to_it.send(&us, heartbeat(Heartbeat::Meet));
     let answer = to_it.receive();
     assert!(matches!(answer.body, Body::Heartbeat { kind: Heartbeat::Pong, .. }));
@@ -142,49 +138,25 @@ fn a_real_node_takes_us_for_one_and_all_that_it_sends_is_encoded_alike() {
     assert_eq!((node, slots), (real_id, Slots::all()));
 }
 
-struct Sentinel(Child);
-
-impl Drop for Sentinel {
-    fn drop(&mut self) {
-        // The Sentinel may have ended already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[test]
 fn what_is_no_other_node_is_not_met_and_the_log_says_so() {
-    let bus = free_port();
-    let bus_text = bus.to_string();
-    let options = ["--cluster-enabled", "yes", "--cluster-port", &bus_text, "--cluster-node-timeout", "1000"];
-    let node = Server::start(&options);
-    let mut client = node.connect();
-    let mut meet = |port: u16| assert_eq!(client.ask(&format!("CLUSTER MEET 127.0.0.1 {port} {port}")), "OK");
+    let (node, bus) = cluster::start(Make::Ours, &["--cluster-node-timeout", "1000"]).unwrap();
+    let meet = |port: u16| node.order(&format!("CLUSTER MEET 127.0.0.1 {port} {port}"));
 
     meet(bus);
-    await_that("the node notices that it has met itself", || {
-        node.log().contains("The address of a new node belongs to this node itself")
-    });
+    node.await_log("The address of a new node belongs to this node itself");
 
-    let server = TcpListener::bind("127.0.0.1:0").unwrap();
-    meet(server.local_addr().unwrap().port());
+    let (server, address) = fake::listen();
+    meet(address.port());
     let mut asked = server.accept().unwrap().0;
     asked.write_all(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n").unwrap();
     drop(server);
-    await_that("the node refuses the reply of a web server", || {
-        node.log().contains("Bad message of the cluster bus from 127.0")
-    });
+    node.await_log("Bad message of the cluster bus from 127.0");
 
-    let (folder, port) = (tempfile::tempdir().unwrap(), free_port());
-    let file = folder.path().join("sentinel.conf");
-    std::fs::write(&file, format!("port {port}\ndir {}\n", folder.path().display())).unwrap();
-    let mut command = Command::new(binary());
-    let started = command.arg("sentinel").arg(&file).stdin(Stdio::null()).stdout(Stdio::null()).spawn();
-    let _sentinel = Sentinel(started.unwrap());
-    await_that("the Sentinel listens", || TcpStream::connect(("127.0.0.1", port)).is_ok());
+    let sentinel = Server::sentinel(Make::Ours, "");
     let expired = || node.log().matches("Handshake with a node timed out").count();
     let before = expired();
-    meet(port);
+    meet(sentinel.port());
     await_that("the handshake with the Sentinel times out", || expired() > before);
     await_that("the node knows only itself", || node.ask("CLUSTER NODES").lines().count() == 1);
 }

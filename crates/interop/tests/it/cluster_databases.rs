@@ -1,12 +1,10 @@
 //! Tests `cluster-databases`: slots move with the keys of all databases, also to and from Valkey.
 
 use std::collections::BTreeMap;
-use std::process::Command;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::{join, shares};
-use quorate_interop::{Make, Server, Talk, await_data, await_that, binary, cluster};
+use quorate_interop::{Make, Server, Talk, Traffic, await_data, await_that, cluster, tool};
 use quorate_stdx::Rng;
 
 /// The slot of the tag `{b}`, which the first node owns.
@@ -15,28 +13,23 @@ const DATABASES: u64 = 4;
 
 fn start(make: Make, databases: &str) -> Option<(Server, u16)> {
     let databases: &[&str] = if make == Make::Redis { &[] } else { &["--cluster-databases", databases] };
-    cluster::start(make, &[&["--repl-diskless-sync-delay", "0"], databases].concat())
+    cluster::start(make, databases)
 }
 
 fn connect(node: &Server, db: u64) -> Client {
     let mut client = node.connect();
-    assert_eq!(client.ask(&format!("SELECT {db}")), "OK");
+    client.order(&format!("SELECT {db}"));
     client
-}
-
-fn begin_migration(from: &Server, to: &Server) {
-    let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT} {SLOT} NODE {}", to.ask("CLUSTER MYID"));
-    assert_eq!(from.ask(&order), "OK");
 }
 
 /// Counters by database and key.
 type Counters = BTreeMap<(u64, String), i64>;
 
-/// Changes counters in all databases, and moves and copies them between these, until `stop`. Follows the slot to the second node.
-fn work(nodes: &[Server], counters: &mut Counters, done: &AtomicUsize, stop: &AtomicBool) {
+/// Changes counters in all databases, and moves and copies them between these. Follows the slot to the second node.
+fn work(nodes: &[Server], mut counters: Counters, traffic: &Traffic) -> Counters {
     let mut clients = [0, 1].map(|node| Vec::from_iter((0..DATABASES).map(|db| connect(&nodes[node], db))));
     let (mut rng, mut owner) = (Rng::new(1), 0);
-    while !stop.load(Ordering::Relaxed) {
+    while traffic.goes_on() {
         let (db, key) = (rng.below(DATABASES), format!("{{b}}{}", rng.below(1000)));
         let other = (db + 1 + rng.below(DATABASES - 1)) % DATABASES;
         let makes =
@@ -56,17 +49,9 @@ fn work(nodes: &[Server], counters: &mut Counters, done: &AtomicUsize, stop: &At
             _ => (there, counters[&here]),
         };
         counters.insert(changed, value);
-        done.fetch_add(1, Ordering::Relaxed);
+        traffic.step();
     }
-}
-
-/// Ends the writer, also after a panic.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
+    counters
 }
 
 /// Moves a slot under writes, from a node of the first make to one of the second. Each has a replica of the other make.
@@ -82,15 +67,13 @@ fn migrate(makes: [Make; 2]) {
         assert_eq!(client.call(&["EVAL", fill, "1", "{b}list", &db.to_string()]).unwrap(), Reply::Int(0));
         counters.extend((0..600).map(|number| ((db, format!("{{b}}{number}")), number)));
     }
-    let (done, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
-    std::thread::scope(|scope| {
-        let _stop = Stop(&stop);
-        let writer = scope.spawn(|| work(&nodes, &mut counters, &done, &stop));
-        begin_migration(&nodes[0], &nodes[1]);
+    let writer = |_, traffic: &Traffic| work(&nodes, counters.clone(), traffic);
+    let mut written = Traffic::during(1, writer, |traffic| {
+        nodes[0].migrate_slots(SLOT, SLOT, &nodes[1]);
         await_that("the slot has moved", || nodes[1].ask("EXISTS {b}list") == "1");
-        let goal = done.load(Ordering::Relaxed) + 20;
-        await_that("the client goes on", || writer.is_finished() || done.load(Ordering::Relaxed) >= goal);
+        traffic.await_steps(20);
     });
+    let counters = written.remove(0);
     for db in 0..DATABASES {
         let mut client = connect(&nodes[1], db);
         let expected = Vec::from_iter(counters.iter().filter(|((of, _), _)| *of == db));
@@ -127,8 +110,8 @@ fn a_slot_moves_from_valkey_with_all_databases() {
 fn a_slot_stays_if_the_target_lacks_its_databases() {
     let nodes = join(["4", "1"].map(|databases| start(Make::Ours, databases).unwrap()).into(), &shares(2));
     assert_eq!(connect(&nodes[0], 1).ask("SET {b}key one"), "OK");
-    begin_migration(&nodes[0], &nodes[1]);
-    await_that("the source names the directive", || nodes[0].log().contains("same cluster-databases"));
+    nodes[0].migrate_slots(SLOT, SLOT, &nodes[1]);
+    nodes[0].await_log("same cluster-databases");
     assert_eq!(connect(&nodes[0], 1).ask("GET {b}key"), "one");
 }
 
@@ -136,11 +119,8 @@ fn a_slot_stays_if_the_target_lacks_its_databases() {
 fn no_request_uses_two_databases_while_its_slot_moves_key_by_key() {
     let nodes = join([(); 2].map(|()| start(Make::Ours, "2").unwrap()).into(), &shares(2));
     let mut client = nodes[0].connect();
-    let open = format!("CLUSTER SETSLOT {SLOT} MIGRATING {}", nodes[1].ask("CLUSTER MYID"));
-    for line in ["SET {b}key zero", &open, "MULTI"] {
-        assert_eq!(client.ask(line), "OK");
-    }
-    assert_eq!(["SELECT 1", "INCR {b}key"].map(|line| client.ask(line)), ["QUEUED"; 2]);
+    client.order(&format!("SET {{b}}key zero; CLUSTER SETSLOT {SLOT} MIGRATING {}; MULTI", nodes[1].id()));
+    assert_eq!(client.ask("SELECT 1; INCR {b}key"), "QUEUED; QUEUED");
     let scripts =
         ["redis.call('SELECT',1)", "redis.call('MOVE',KEYS[1],1)"].map(|code| format!("EVAL {code} 1 {{b}}key"));
     for line in ["EXEC", "MOVE {b}key 1", "COPY {b}key {b}key DB 1", &scripts[0], &scripts[1]] {
@@ -152,12 +132,11 @@ fn no_request_uses_two_databases_while_its_slot_moves_key_by_key() {
 
 #[test]
 fn a_replica_of_redis_is_refused_because_it_would_mix_the_databases() {
-    let (Some((ours, bus)), Some((redis, _))) = (start(Make::Ours, "2"), start(Make::Redis, "1")) else { return };
-    assert_eq!(ours.ask("CLUSTER ADDSLOTSRANGE 0 16383"), "OK");
-    assert_eq!(redis.ask(&format!("CLUSTER MEET 127.0.0.1 {} {bus}", ours.port())), "OK");
-    let follow = format!("CLUSTER REPLICATE {}", ours.ask("CLUSTER MYID"));
-    await_that("the replica knows its primary", || redis.ask(&follow) == "OK");
-    await_that("its log has the reason", || redis.log().contains("With cluster-databases"));
+    let (Some((ours, _)), Some((redis, _))) = (start(Make::Ours, "2"), start(Make::Redis, "1")) else { return };
+    ours.order("CLUSTER ADDSLOTSRANGE 0 16383");
+    redis.meet(&ours);
+    redis.replicate(&ours);
+    redis.await_log("With cluster-databases");
     assert!(ours.ask("INFO replication").contains("connected_slaves:0"));
 }
 
@@ -168,10 +147,8 @@ fn an_import_keeps_the_databases_or_changes_nothing() {
     keys().for_each(|(db, key)| assert_eq!(connect(&source, db).ask(&format!("SET {key} {db}")), "OK"));
     let import = |databases: [&str; 2]| {
         let nodes = join(databases.map(|databases| start(Make::Ours, databases).unwrap()).into(), &shares(2));
-        let (to, from) = (nodes[0].address().to_string(), source.address().to_string());
-        let output =
-            Command::new(binary()).args(["cluster", "import", &to, "--from", &from, "--yes"]).output().unwrap();
-        (nodes, String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+        let said = tool(&format!("cluster import {} --from {} --yes", nodes[0].address(), source.address())).said();
+        (nodes, said)
     };
     let (nodes, said) = import(["3", "2"]);
     assert!(said.contains("start all nodes with cluster-databases 3"), "{said}");

@@ -1,18 +1,16 @@
 //! Tests CLUSTER FLUSHSLOT, and compares its replies with those of Valkey 9.
 
-use quorate_interop::{Make, Nodes, Server, Talk, free_port};
+use quorate_interop::{Make, Nodes, Server, Talk, cluster};
 
 #[test]
 fn a_flushed_slot_is_empty_here_and_at_replicas() {
     let cluster = Nodes::form(1, 1, &[]);
     let (mut primary, mut replica) = (cluster.node(0).connect(), cluster.node(1).connect());
     for option in ["", " ASYNC", " SYNC"] {
-        for line in ["SET a 1", "SADD {a}b x y", "SET b 1"] {
-            primary.ask(line);
-        }
-        assert_eq!(primary.ask(&format!("CLUSTER FLUSHSLOT 15495{option}")), "OK");
+        primary.ask("SET a 1; SADD {a}b x y; SET b 1");
+        primary.order(&format!("CLUSTER FLUSHSLOT 15495{option}"));
         assert_eq!(primary.ask("DBSIZE"), "1", "{option}");
-        assert_eq!(primary.ask("SET b 2"), "OK");
+        primary.order("SET b 2");
         assert_eq!(primary.ask("WAIT 1 30000"), "1");
         assert_eq!(replica.ask("DBSIZE"), "1", "{option}");
     }
@@ -20,15 +18,8 @@ fn a_flushed_slot_is_empty_here_and_at_replicas() {
 
 #[test]
 fn its_replies_are_those_of_valkey() {
-    let bus = free_port().to_string();
-    let options = ["--cluster-enabled", "yes", "--cluster-port", &bus];
-    let ours = Server::start(&options);
-    let bus = free_port().to_string();
-    let options = ["--cluster-enabled", "yes", "--cluster-port", &bus];
-    let theirs = Server::of(Make::Valkey, &options);
-    for server in [Some(ours), theirs].iter().flatten() {
-        let mut client = server.connect();
-        for (line, expected) in [
+    for (node, _) in [Make::Ours, Make::Valkey].into_iter().filter_map(cluster::node) {
+        node.connect().converse(&[
             ("cluster flushslot 1", "OK"),
             ("cluster flushslot 1 async", "OK"),
             ("cluster flushslot x", "ERR Invalid or out of range slot"),
@@ -39,11 +30,7 @@ fn its_replies_are_those_of_valkey() {
                 "cluster flushslot 1 sync x",
                 "ERR unknown subcommand or wrong number of arguments for 'flushslot'. Try CLUSTER HELP.",
             ),
-        ] {
-            assert_eq!(client.ask(line), expected, "{line}");
-        }
+        ]);
     }
-    let alone = Server::start(&[]);
-    let refusal = "ERR This instance has cluster support disabled";
-    assert_eq!(alone.ask("cluster flushslot 1"), refusal);
+    assert_eq!(Server::start(&[]).ask("cluster flushslot 1"), "ERR This instance has cluster support disabled");
 }

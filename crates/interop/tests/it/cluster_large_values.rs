@@ -1,12 +1,11 @@
 //! Tests that slots move as a whole with large values that clients keep changing, and with the functions that their keys need.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use quorate_client::{Client, Reply};
-use quorate_interop::cluster::{Router, node, slot};
+use quorate_interop::cluster::{node, slot};
 use quorate_interop::joined::Joined;
-use quorate_interop::{Make, Server, await_that, is_measurement};
+use quorate_interop::{Make, Server, Talk, Traffic, await_that, is_measurement, tool};
 use quorate_stdx::Rng;
 
 const TWO: &str = "--cluster-shards 2 --cluster-replicas 0 --proto-max-bulk-len 1mb";
@@ -18,20 +17,10 @@ fn source_and_target(cluster: &Joined) -> (usize, usize) {
 
 /// Moves the slot of `{t}`, and returns the list of migrations after the end.
 fn migrate(cluster: &Joined, source: usize, target: usize) -> String {
-    let order =
-        format!("CLUSTER MIGRATESLOTS SLOTSRANGE {0} {0} NODE {1}", slot(b"t"), cluster.ask(target, "CLUSTER MYID"));
-    assert_eq!(cluster.ask(source, &order), "OK");
+    cluster.running[&source].migrate_slots(slot(b"t"), slot(b"t"), &cluster.running[&target]);
     let ended = || cluster.running[&source].log().lines().find(|line| line.contains("has ended")).map(str::to_owned);
     await_that("the migration ends", || ended().is_some());
     ended().unwrap()
-}
-
-fn send_all(client: &mut Client, lines: impl Iterator<Item = String>) {
-    for lines in lines.collect::<Vec<_>>().chunks(500) {
-        lines.iter().for_each(|line| client.push(&line.split(' ').collect::<Vec<_>>()));
-        client.flush().unwrap();
-        lines.iter().for_each(|line| assert!(!matches!(client.receive().unwrap(), Reply::Error(_)), "{line:.80}"));
-    }
 }
 
 /// Moves the slot while a client sends drawn requests. A single server gets the same requests, and must give the same replies, also
@@ -39,37 +28,33 @@ fn send_all(client: &mut Client, lines: impl Iterator<Item = String>) {
 fn move_under_load(fill: &[String], draw: impl Fn(&mut Rng, u64) -> String + Sync, reads: &[&str]) -> Duration {
     let (cluster, model) = (Joined::form(2, TWO), Server::start(&[]));
     let ((source, target), mut model) = (source_and_target(&cluster), model.connect());
-    send_all(&mut cluster.running[&source].connect(), fill.iter().cloned());
-    send_all(&mut model, fill.iter().cloned());
-    let mut router = Router::new(cluster.running[&source].address(), None);
-    let mut compare = move |line: &str| {
+    cluster.running[&source].connect().fill(500, fill.iter().cloned());
+    model.fill(500, fill.iter().cloned());
+    let clients = Mutex::new((cluster.running[&source].router(), model));
+    let compare = |line: &str| {
+        let (router, model) = &mut *clients.lock().unwrap();
         let (words, begun) = (line.split(' ').map(str::as_bytes).collect::<Vec<_>>(), Instant::now());
         let (reply, took) = (router.call(b"t", &words), begun.elapsed());
-        assert!(reply == model.call(&words).unwrap(), "another reply to {line}");
+        assert!(reply == model.reply(line), "another reply to {line}");
         took
     };
-    let has_ended = AtomicBool::new(false);
-    let longest = std::thread::scope(|scope| {
-        let load = scope.spawn(|| {
-            let (mut rng, begun) = (Rng::new(1), Instant::now());
-            let numbers = (1_000_000..3_000_000).take_while(|_| !has_ended.load(Ordering::Relaxed));
-            let waits: Vec<Duration> = numbers.map(|number| compare(&draw(&mut rng, number))).collect();
-            println!("{:.0} requests a second during the move", waits.len() as f64 / begun.elapsed().as_secs_f64());
-            waits.into_iter().max().unwrap_or_default()
-        });
+    let client = |_, traffic: &Traffic| {
+        let (mut rng, begun) = (Rng::new(1), Instant::now());
+        let numbers = (1_000_000..3_000_000).take_while(|_| traffic.goes_on());
+        let waits: Vec<Duration> = numbers.map(|number| compare(&draw(&mut rng, number))).collect();
+        println!("{:.0} requests a second during the move", waits.len() as f64 / begun.elapsed().as_secs_f64());
+        waits.into_iter().max().unwrap_or_default()
+    };
+    let longest = Traffic::during(1, client, |_| {
         let end = migrate(&cluster, source, target);
-        has_ended.store(true, Ordering::Relaxed);
         assert!(end.contains("success"), "{end}");
-        load.join().unwrap()
     });
     reads.iter().for_each(|line| _ = compare(line));
-    let stats = cluster.ask(target, "INFO commandstats");
-    let calls = |name: &str| {
-        stats.split(&format!("cmdstat_{name}:calls=")).nth(1).and_then(|rest| rest.split(',').next()?.parse().ok())
-    };
+    let deletions = cluster.running[&target].info("cmdstat_del");
+    let calls = deletions.split(['=', ',']).nth(1).map_or(0, |calls| calls.parse().unwrap());
     // Each copy in pieces begins with a DEL.
-    assert!(calls("del").unwrap_or(0) <= 3, "copies have begun again: {stats}");
-    longest
+    assert!(calls <= 3, "copies have begun again: {deletions}");
+    longest[0]
 }
 
 #[test]
@@ -127,10 +112,7 @@ fn a_script_loses_no_write_to_a_key_that_it_does_not_declare() {
     let cluster = Joined::form(2, TWO);
     let (source, target) = source_and_target(&cluster);
     let mut client = cluster.running[&source].connect();
-    let mut count = move || match client.call(&["EVAL", "return redis.call('INCR', '{t}count')", "0"]).unwrap() {
-        Reply::Int(count) => Some(count),
-        _ => None,
-    };
+    let mut count = move || client.ask("EVAL return(redis.call('INCR','{t}count')) 0").parse::<u64>().ok();
     let first = count().unwrap();
     let acknowledged = std::thread::scope(|scope| {
         let load = scope.spawn(|| (0..1_000_000).map_while(|_| count()).last());
@@ -160,10 +142,8 @@ fn functions_also_reach_a_redis_node_that_gets_slots_key_by_key() {
     let nodes = quorate_interop::cluster::join(vec![ours, redis], &["0 8191", "8192 16383"]);
     let library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
     nodes[0].connect().call(&["FUNCTION", "LOAD", library]).unwrap();
-    let [from, to] = [0, 1].map(|index| nodes[index].address().to_string());
-    let words = ["cluster", "reshard", &from, "--to", &to, "--slots", "1", "--yes"];
-    assert!(std::process::Command::new(quorate_interop::binary()).args(words).output().unwrap().status.success());
-    assert_eq!(nodes[1].connect().call(&["FCALL", "one", "0"]).unwrap(), Reply::Int(1));
+    tool(&format!("cluster reshard {} --to {} --slots 1 --yes", nodes[0].address(), nodes[1].address())).must();
+    assert_eq!(nodes[1].ask("FCALL one 0"), "1");
 }
 
 #[test]
@@ -171,7 +151,7 @@ fn a_node_that_takes_part_in_the_balance_evicts_no_keys_for_an_import() {
     let cluster = Joined::form(2, &format!("{TWO} --cluster-balance yes --maxmemory-policy allkeys-lru"));
     let (source, target) = source_and_target(&cluster);
     let text = "x".repeat(10_000);
-    send_all(&mut cluster.running[&source].connect(), (0..4000).map(|number| format!("SET {{t}}{number} {text}")));
+    cluster.running[&source].connect().fill(500, (0..4000).map(|number| format!("SET {{t}}{number} {text}")));
     assert_eq!(cluster.ask(target, "CONFIG SET maxmemory 32mb"), "OK");
     let end = migrate(&cluster, source, target);
     assert!(end.contains("failed"), "{end}");
@@ -192,10 +172,7 @@ fn a_full_cache_can_shrink_if_it_may_evict_for_slots() {
     }
     // The keys of one node don't fit into the other at once.
     assert_eq!(cluster.ask(target, "CONFIG SET maxmemory 16mb"), "OK");
-    let address = cluster.running[&source].address().to_string();
-    let words = ["cluster", "--yes", "leave", &address, "--timeout", "60"];
-    let output = std::process::Command::new(quorate_interop::binary()).args(words).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
+    cluster.run(source, "cluster --yes leave @ --timeout 60").must();
     assert!(!cluster.running[&source].log().contains("OOM"));
     assert!(cluster.ask(target, "DBSIZE").parse::<u32>().unwrap() > 500);
 }

@@ -13,19 +13,15 @@ fn an_empty_primary_waits_for_the_replica_that_has_its_keys() {
     let mut cluster = Joined::form(2, &format!("{PAIR} --appendonly yes --appendfsync always"));
     let (primary, replica) = (cluster.roles().0[0], cluster.roles().1[0]);
     cluster.write(0..50);
-    let conf = cluster.running[&primary].directory().join("nodes.conf");
-    await_that("the primary knows of the copy", || std::fs::read_to_string(&conf).unwrap().contains("savers"));
+    await_that("the primary knows of the copy", || cluster.running[&primary].read("nodes.conf").contains("savers"));
     cluster.kill(&[0, 1]);
     std::fs::remove_dir_all(cluster.folder(primary).join("appendonlydir")).unwrap();
     cluster.start(primary);
     await_that("the primary has waited for 3 s", || {
         assert!(cluster.ask(primary, "SET new 1").starts_with("CLUSTERDOWN"));
-        cluster
-            .ask(primary, "INFO server")
-            .lines()
-            .any(|line| line.strip_prefix("uptime_in_seconds:").is_some_and(|time| time.parse::<u32>().unwrap() > 3))
+        cluster.running[&primary].figure("uptime_in_seconds") > 3
     });
-    let (_, status) = cluster.run(primary, "status @");
+    let status = cluster.run(primary, "status @").said();
     assert!(status.contains("waits for its replica"), "{status}");
     cluster.start(replica);
     cluster.await_whole();
@@ -54,8 +50,7 @@ fn a_replica_with_keys_follows_an_empty_primary_that_an_operator_names() {
     let replica = cluster.roles().1[0];
     cluster.write(0..10);
     cluster.start(2);
-    let order = format!("CLUSTER REPLICATE {}", cluster.ask(2, "CLUSTER MYID"));
-    await_that("the replica knows the new node", || cluster.ask(replica, &order) == "OK");
+    cluster.running[&replica].replicate(&cluster.running[&2]);
     await_data("it has the new primary's data", || cluster.ask(replica, "DBSIZE") == "0");
 }
 
@@ -94,8 +89,8 @@ fn recover_works_when_the_lost_majority_includes_replicas_and_they_join_again_la
         let lost: Vec<usize> = (0..3).filter(|host| *host != left).collect();
         cluster.kill(&lost);
         await_that("it misses both", || cluster.ask(left, "CLUSTER NODES").matches("fail").count() == 2);
-        let (is_ok, said) = cluster.run(left, "cluster recover @ --yes");
-        assert!(is_ok && cluster.is_whole() && cluster.run(left, "cluster check @").0, "{said}");
+        let said = cluster.run(left, "cluster recover @ --yes").must();
+        assert!(cluster.is_whole() && cluster.run(left, "cluster check @").is_ok(), "{said}");
         assert_eq!(cluster.count(0..20), 20);
         if is_primary {
             lost.into_iter().for_each(|host| cluster.start(host));
@@ -115,8 +110,7 @@ fn recover_lets_a_durable_shard_go_on_without_its_lost_voters() {
     cluster.write(0..20);
     cluster.kill(&[primaries[0], replicas[1]]);
     await_that("it misses both", || cluster.ask(left, "CLUSTER NODES").matches("fail").count() == 2);
-    let (is_ok, said) = cluster.run(left, "cluster recover @ --yes");
-    assert!(is_ok, "{said}");
+    let said = cluster.run(left, "cluster recover @ --yes").must();
     assert_eq!(cluster.ask(left, "SET order paid"), "OK", "{said}");
     assert_eq!(cluster.count(0..20), 20);
 }
@@ -126,10 +120,9 @@ fn seeds_without_their_folders_join_the_cluster_that_lives() {
     let mut cluster = Joined::form(2, PAIR);
     cluster.write(0..20);
     cluster.start(2);
-    let order = format!("CLUSTER REPLICATE {}", cluster.ask(cluster.roles().0[0], "CLUSTER MYID"));
-    await_that("the third node knows the primary", || cluster.ask(2, &order) == "OK");
+    cluster.running[&2].replicate(&cluster.running[&cluster.roles().0[0]]);
     cluster.await_whole();
-    assert!(cluster.run(0, &format!("cluster failover @ {}", cluster.ask(2, "CLUSTER MYID"))).0);
+    cluster.run(0, &format!("cluster failover @ {}", cluster.ask(2, "CLUSTER MYID"))).must();
     cluster.kill(&[0, 1]);
     (0..2).for_each(|host| cluster.lose_folder(host));
     (0..2).for_each(|host| cluster.start(host));
@@ -147,8 +140,7 @@ fn a_dead_node_can_be_deleted_and_joins_again_if_it_returns() {
     await_that("both miss it", || {
         cluster.hosts().into_iter().all(|host| cluster.ask(host, "CLUSTER NODES").contains("fail"))
     });
-    let (is_ok, said) = cluster.run(primary, &format!("cluster del-node @ {}", &id[..8]));
-    assert!(is_ok, "{said}");
+    cluster.run(primary, &format!("cluster del-node @ {}", &id[..8])).must();
     cluster.await_all_voting();
     cluster.start(replica);
     cluster.await_whole();

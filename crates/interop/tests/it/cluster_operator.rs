@@ -1,314 +1,226 @@
 //! Tests `quorate cluster` with our nodes, with Redis', and with both.
 
-use std::process::{Command, Output};
-
-use quorate_client::Reply;
-use quorate_interop::{Make, Server, Talk, await_data, await_that, binary};
+use std::io::BufReader;
+use std::process::Stdio;
 
 use quorate_interop::Make::{Ours, Redis};
+use quorate_interop::cluster::{addresses, keys_in, lone, start_all};
+use quorate_interop::{Make, Process, Ran, Server, Talk, Traffic, await_data, await_that, cluster, quorate, tool};
+use serde_json::Value;
 
-fn start(make: Make) -> Option<Server> {
-    quorate_interop::cluster::start(make, &[]).map(|(node, _)| node)
+const KEYS: usize = 500;
+
+/// Runs `quorate cluster`. `@1` stands for the address of `nodes[1]`.
+fn run(nodes: &[Server], line: &str) -> Ran {
+    let place =
+        |line: String, (index, node): (usize, &Server)| line.replace(&format!("@{index}"), &node.address().to_string());
+    tool(&nodes.iter().enumerate().fold(format!("cluster {line}"), place))
 }
 
-fn run(words: &[&str]) -> Output {
-    let output = Command::new(binary()).arg("cluster").args(words).output().unwrap();
-    println!("{words:?}\n{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    output
-}
-
-fn succeed(words: &[&str]) -> String {
-    let output = run(words);
-    assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap()
-}
-
-fn form(makes: &[Make], replicas: usize) -> Option<(Vec<Server>, Vec<String>)> {
-    let nodes: Vec<Server> = makes.iter().map(|make| start(*make)).collect::<Option<_>>()?;
-    let places: Vec<String> = nodes.iter().map(|node| node.address().to_string()).collect();
-    let mut words = vec!["create"];
-    words.extend(places.iter().map(String::as_str));
-    let replicas = replicas.to_string();
-    words.extend(["--replicas", &replicas, "--yes"]);
-    let told = succeed(&words);
+fn form(makes: &[Make], replicas: usize) -> Option<Vec<Server>> {
+    let nodes = start_all(makes, &[])?;
+    let told = cluster::create(&nodes, replicas);
     assert!(told.contains("[OK] All 16384 slots covered."), "{told}");
-    for number in 0..500 {
-        set(&nodes, &format!("key:{number}"));
-    }
-    Some((nodes, places))
-}
-
-fn set(nodes: &[Server], key: &str) {
-    let takes = |node: &Server| {
-        node.connect().call(&["SET", key, key]).is_ok_and(|reply| reply == Reply::Simple(b"OK".to_vec()))
-    };
-    await_that("a node accepts the write", || nodes.iter().any(takes));
+    nodes[0].write_keys(KEYS);
+    Some(nodes)
 }
 
 fn assert_all_there(nodes: &[Server]) {
-    let clients = std::cell::RefCell::new(nodes.iter().map(Server::connect).collect::<Vec<_>>());
-    for number in 0..500 {
-        let key = format!("key:{number}");
-        // A node may still report the cluster as down for a moment.
-        await_that(&key, || {
-            let is_it = |reply| reply == Reply::Bulk(key.clone().into());
-            clients.borrow_mut().iter_mut().any(|client| is_it(client.call(&["GET", &key]).unwrap()))
-        });
-    }
+    await_data("the cluster has all keys", || nodes[0].lost_keys(KEYS).is_empty());
 }
 
-fn sizes(place: &str) -> Vec<usize> {
-    let told = succeed(&["check", place]);
+/// The numbers of slots of the primaries, in ascending order.
+fn sizes(nodes: &[Server]) -> Vec<usize> {
     let count = |line: &str| line.split_once(" slots) master")?.0.rsplit_once('(')?.1.parse().ok();
-    told.lines().filter_map(count).collect()
+    let mut sizes = Vec::from_iter(run(nodes, "check @0").must().lines().filter_map(count));
+    sizes.sort_unstable();
+    sizes
 }
 
 #[test]
 fn nodes_come_and_go_by_one_command_each_and_leave_the_cluster_balanced() {
-    let (mut nodes, places) = form(&[Ours; 6], 1).unwrap();
-    let first = places[0].as_str();
-    nodes.push(start(Ours).unwrap());
-    let new = nodes[6].address().to_string();
-    succeed(&["add-node", &new, first]);
-    let mut all = sizes(first);
-    all.sort_unstable();
-    assert_eq!(all, [4096, 4096, 4096, 4096]);
+    let mut nodes = form(&[Ours; 6], 1).unwrap();
+    nodes.extend([lone(&[]), lone(&[])]);
+    run(&nodes, "add-node @6 @0").must();
+    assert_eq!(sizes(&nodes), [4096; 4]);
     assert_all_there(&nodes);
-    nodes.push(start(Ours).unwrap());
-    let follower = nodes[7].address().to_string();
-    succeed(&["add-node", &follower, first, "--replica-of"]);
-    await_that("the node follows the primary without a replica", || {
-        nodes[6].ask("INFO replication").contains("connected_slaves:1")
-    });
-    succeed(&["del-node", first, &new, "--yes"]);
-    let mut all = sizes(first);
-    all.sort_unstable();
+    // It must follow the primary without a replica.
+    run(&nodes, "add-node @7 @0 --replica-of").must();
+    nodes[6].await_info("connected_slaves", "1");
+    run(&nodes, "del-node @0 @6 --yes").must();
+    let all = sizes(&nodes);
     assert_eq!(all.iter().sum::<usize>(), 16384);
     assert!(all.len() == 3 && all[2] - all[0] <= 2, "{all:?}");
-    assert_all_there(&nodes[..6]);
-    assert_eq!(nodes[6].ask("CLUSTER INFO").lines().nth(5), Some("cluster_known_nodes:1"));
+    assert_all_there(&nodes);
+    assert_eq!(
+        [nodes[6].cluster_info("cluster_known_nodes"), nodes[6].cluster_info("cluster_slots_assigned")],
+        ["1", "0"]
+    );
 }
 
 #[test]
 fn a_dry_run_shows_and_changes_nothing() {
-    let (nodes, places) = form(&[Ours; 3], 0).unwrap();
-    let weight = format!("{}=0", places[1]);
-    let told = succeed(&["rebalance", &places[0], "--weight", &weight, "--dry-run", "--json"]);
+    let nodes = form(&[Ours; 3], 0).unwrap();
+    let told = run(&nodes, "rebalance @0 --weight @1=0 --dry-run --json").must();
     assert!(told.starts_with("{\"moves\":[{\"from\":") && told.contains("\"atomic\":true"), "{told}");
-    assert_eq!(sizes(&places[0]).len(), 3);
-    let refused = run(&["rebalance", &places[0], "--weight", &weight]);
-    assert!(!refused.status.success(), "the command must not run without --yes");
-    succeed(&["rebalance", &places[0], "--weight", &weight, "--yes"]);
-    let all = sizes(&places[0]);
-    assert!(all.contains(&8192), "{all:?}");
+    assert_eq!(sizes(&nodes).len(), 3);
+    assert!(!run(&nodes, "rebalance @0 --weight @1=0").is_ok(), "the command must not run without --yes");
+    run(&nodes, "rebalance @0 --weight @1=0 --yes").must();
+    assert!(sizes(&nodes).contains(&8192), "{:?}", sizes(&nodes));
     assert_all_there(&nodes);
-}
-
-fn counts(nodes: &[Server]) -> Vec<i64> {
-    nodes.iter().map(|node| node.ask("DBSIZE").parse().unwrap()).collect()
 }
 
 #[test]
 fn what_slots_weigh_is_shared_out_as_their_number_is() {
-    let (nodes, places) = form(&[Ours; 3], 0).unwrap();
+    let nodes = form(&[Ours; 3], 0).unwrap();
     // All of these keys are in one third of the slots, so equal shares of the slots are unequal shares of the keys.
-    let of_first = |number: &u32| quorate_interop::cluster::slot(format!("{{{number}}}").as_bytes()) < 5461;
-    let tags: Vec<u32> = (0..).filter(of_first).take(300).collect();
-    for tag in &tags {
-        set(&nodes, &format!("{{{tag}}}"));
-    }
-    let told = succeed(&["rebalance", &places[0], "--by", "keys", "--dry-run"]);
-    assert!(told.contains(">>> Shares of the keys:") && counts(&nodes).iter().max() > Some(&400), "{told}");
-    succeed(&["rebalance", &places[0], "--by", "keys", "--yes"]);
+    let keys = Vec::from_iter(keys_in(0..5461).take(300));
+    nodes[0].connect().fill(100, keys.iter().map(|key| format!("SET {key} 1")));
+    let counts = || nodes.iter().map(Server::key_count);
+    run(&nodes, "rebalance @0 --by keys --dry-run").require(0, ">>> Shares of the keys:");
+    assert!(counts().max() > Some(400));
+    run(&nodes, "rebalance @0 --by keys --yes").must();
     await_data("each has a third of the keys", || {
-        let counts = counts(&nodes);
-        counts.iter().sum::<i64>() == 800 && counts.iter().all(|count| (*count - 266).abs() <= 8)
+        counts().sum::<usize>() == 800 && counts().all(|count| count.abs_diff(266) <= 8)
     });
     assert_all_there(&nodes);
-    let refused = run(&["rebalance", &places[0], "--by", "load", "--yes"]);
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("cluster-slot-stats-enabled yes"));
-    for node in &nodes {
-        assert_eq!(node.ask("CONFIG SET cluster-slot-stats-enabled yes"), "OK");
-    }
-    let stop = std::sync::atomic::AtomicBool::new(false);
-    let told = std::thread::scope(|scope| {
-        scope.spawn(|| {
-            let begun = std::time::Instant::now();
-            while !stop.load(std::sync::atomic::Ordering::Relaxed) && begun.elapsed().as_secs() < 60 {
-                let mut client = nodes[0].connect();
-                (0..100).for_each(|_| drop(client.call(&["GET", &format!("{{{}}}", tags[0])])));
-                tags.iter().for_each(|tag| drop(client.call(&["GET", &format!("{{{tag}}}")])));
-            }
-        });
-        let told = succeed(&["rebalance", &places[0], "--by", "traffic", "--measure", "1", "--dry-run", "--json"]);
-        stop.store(true, std::sync::atomic::Ordering::Relaxed);
-        told
+    run(&nodes, "rebalance @0 --by load --yes").require_refusal("cluster-slot-stats-enabled yes");
+    nodes.iter().for_each(|node| node.order("CONFIG SET cluster-slot-stats-enabled yes"));
+    let reader = |_, traffic: &Traffic| {
+        let (mut client, hot) = (nodes[0].connect(), std::iter::repeat_n(&keys[0], 100));
+        hot.chain(&keys)
+            .cycle()
+            .take_while(|_| traffic.goes_on())
+            .for_each(|key| drop(client.ask(&format!("GET {key}"))));
+    };
+    Traffic::during(1, reader, |_| {
+        let told = run(&nodes, "rebalance @0 --by traffic --measure 1 --dry-run --json").must();
+        assert!(told.starts_with("{\"moves\":[{\"from\":"), "{told}");
     });
-    assert!(told.starts_with("{\"moves\":[{\"from\":"), "{told}");
 }
 
 #[test]
 fn real_nodes_are_managed_alike() {
-    let Some((mut nodes, places)) = form(&[Redis; 3], 0) else { return };
-    nodes.push(start(Redis).unwrap());
-    let new = nodes[3].address().to_string();
-    succeed(&["add-node", &new, &places[0], "--no-rebalance"]);
-    let told = succeed(&["reshard", &places[0], "--to", &new, "--slots", "100", "--yes"]);
-    assert!(told.contains("key by key"), "{told}");
-    let mut all = sizes(&places[0]);
-    all.sort_unstable();
-    assert_eq!(all[0], 100);
+    let Some(mut nodes) = form(&[Redis; 3], 0) else { return };
+    nodes.extend(start_all(&[Redis; 2], &[]).unwrap());
+    run(&nodes, "add-node @3 @0 --no-rebalance").must();
+    run(&nodes, "reshard @0 --to @3 --slots 100 --yes").require(0, "key by key");
+    assert_eq!(sizes(&nodes)[0], 100);
     // A Redis node that has just joined reports the cluster as down for two seconds. `reshard` must wait for that.
-    nodes.push(start(Redis).unwrap());
-    let newest = nodes[4].address();
-    let known = nodes[0].ask("CLUSTER NODES");
-    let myself = known.lines().find(|line| line.contains("myself")).unwrap();
-    let bus = myself.split(['@', ' ']).nth(2).unwrap();
-    let place = nodes[0].address();
-    let met = nodes[4].ask(&format!("CLUSTER MEET {} {} {bus}", place.ip(), place.port()));
-    assert_eq!(met, "OK");
-    let known = |node: &Server| node.ask("CLUSTER INFO").contains("cluster_known_nodes:5\r");
-    await_that("all nodes know the new one", || nodes.iter().all(known));
-    succeed(&["reshard", &places[0], "--to", &newest.to_string(), "--slots", "900", "--yes"]);
+    nodes[4].meet(&nodes[0]);
+    let knows_all = |node: &Server| node.cluster_info("cluster_known_nodes") == "5";
+    await_that("all nodes know the new one", || nodes.iter().all(knows_all));
+    run(&nodes, "reshard @0 --to @4 --slots 900 --yes").must();
     assert_all_there(&nodes);
 }
 
 #[test]
 fn slots_move_between_our_node_and_a_real_one_key_by_key() {
-    let Some((nodes, places)) = form(&[Ours, Redis, Ours], 0) else { return };
-    for (from, to) in [(0, 1), (1, 2)] {
-        let words = ["reshard", &places[0], "--from", &places[from], "--to", &places[to], "--slots", "200", "--yes"];
-        let told = succeed(&words);
-        assert!(told.contains("key by key"), "{told}");
+    let Some(nodes) = form(&[Ours, Redis, Ours], 0) else { return };
+    for (from, to, how) in [(0, 1, "key by key"), (1, 2, "key by key"), (2, 0, "as a whole")] {
+        run(&nodes, &format!("reshard @0 --from @{from} --to @{to} --slots 200 --yes")).require(0, how);
         assert_all_there(&nodes);
     }
-    let told = succeed(&["reshard", &places[0], "--from", &places[2], "--to", &places[0], "--slots", "200", "--yes"]);
-    assert!(told.contains("as a whole"), "{told}");
-    assert_all_there(&nodes);
+}
+
+/// A Redis node may become a replica before it hears that its last slot has a new owner. It then refuses that message.
+#[test]
+fn real_nodes_can_give_their_last_slots_away_and_go() {
+    let Some(mut nodes) = start_all(&[Redis; 3], &[]) else { return };
+    cluster::create(&nodes, 0);
+    for _ in 0..8 {
+        nodes.insert(3, cluster::start(Redis, &[]).unwrap().0);
+        for line in ["add-node @3 @0 --no-rebalance", "reshard @0 --to @3 --slots 2 --yes", "del-node @0 @3 --yes"] {
+            run(&nodes, line).must();
+        }
+        nodes.pop();
+    }
+    run(&nodes, "check @0").must();
 }
 
 #[test]
 fn what_was_broken_off_is_finished_and_what_nobody_has_is_given_to_somebody() {
-    let (nodes, places) = form(&[Ours; 3], 0).unwrap();
-    let id = |index: usize| nodes[index].ask("CLUSTER MYID");
-    let say = |index: usize, line: &str| nodes[index].ask(line);
+    let nodes = form(&[Ours; 3], 0).unwrap();
     // Slot 0 is moving, slot 1 is marked on one side only, and slot 2 has no owner.
-    assert_eq!(say(1, &format!("CLUSTER SETSLOT 0 IMPORTING {}", id(0))), "OK");
-    assert_eq!(say(0, &format!("CLUSTER SETSLOT 0 MIGRATING {}", id(1))), "OK");
-    assert_eq!(say(0, &format!("CLUSTER SETSLOT 1 MIGRATING {}", id(1))), "OK");
-    (0..3).for_each(|index| assert_eq!(say(index, "CLUSTER DELSLOTS 2"), "OK"));
-    assert!(!run(&["check", &places[0]]).status.success());
-    succeed(&["fix", &places[0], "--yes"]);
-    await_that("all nodes agree", || run(&["check", &places[0]]).status.success());
+    nodes[0].open_slot(0, &nodes[1]);
+    nodes[0].order(&format!("CLUSTER SETSLOT 1 MIGRATING {}", nodes[1].id()));
+    nodes.iter().for_each(|node| node.order("CLUSTER DELSLOTS 2"));
+    assert!(!run(&nodes, "check @0").is_ok());
+    run(&nodes, "fix @0 --yes").must();
+    await_that("all nodes agree", || run(&nodes, "check @0").is_ok());
     assert_all_there(&nodes);
 }
 
 #[test]
 fn every_node_is_restarted_in_its_turn_and_no_write_is_lost() {
-    let (mut nodes, places) = form(&[Ours; 6], 1).unwrap();
-    let buses: Vec<String> = nodes.iter().map(bus_of).collect();
-    let mut command = Command::new(binary());
-    command.args(["cluster", "upgrade", &places[0], "--yes"]).stdout(std::process::Stdio::piped());
-    let mut upgrade = command.spawn().unwrap();
-    let told = std::io::BufReader::new(upgrade.stdout.take().unwrap());
+    let mut nodes = form(&[Ours; 6], 1).unwrap();
+    let places = addresses(&nodes);
+    let mut upgrade = Process::start(quorate(&format!("cluster upgrade {} --yes", places[0])).stdout(Stdio::piped()));
     let (mut restarted, mut awaited) = (Vec::new(), 0);
-    for line in std::io::BufRead::lines(told) {
-        let line = line.unwrap();
+    for line in std::io::BufRead::lines(BufReader::new(upgrade.stdout.take().unwrap())).map(Result::unwrap) {
         println!("{line}");
         awaited += usize::from(line.starts_with(">>> Waiting for "));
-        let Some(place) = line.strip_prefix(">>> Restart ").and_then(|rest| rest.strip_suffix(" now")) else {
-            continue;
-        };
-        let index = places.iter().position(|known| known == place).unwrap();
-        assert!(nodes[index].ask("INFO replication").contains("role:slave"), "{place} still leads");
-        let options = ["--cluster-enabled", "yes", "--cluster-port", &buses[index]];
-        nodes[index].restart_as(Make::Ours, &options);
+        let Some(index) = places.iter().position(|place| line == format!(">>> Restart {place} now")) else { continue };
+        assert_eq!(nodes[index].info("role"), "slave", "{line}");
+        nodes[index].restart();
         restarted.push(index);
     }
-    assert!(upgrade.wait().unwrap().success());
+    assert_eq!(upgrade.await_end(), Some(0));
     assert!(awaited > 0, "the command does not say what it is waiting for");
     restarted.sort_unstable();
     assert_eq!(restarted, [0, 1, 2, 3, 4, 5]);
     assert_all_there(&nodes);
 }
 
-fn bus_of(node: &Server) -> String {
-    let known = node.ask("CLUSTER NODES");
-    let myself = known.lines().find(|line| line.contains("myself")).unwrap();
-    myself.split(['@', ' ', ',']).nth(2).unwrap().to_owned()
-}
-
 #[test]
 fn a_backup_is_a_snapshot_of_each_shard() {
-    for make in [Ours, Redis] {
-        let Some((_nodes, places)) = form(&[make; 3], 0) else { return };
+    for nodes in [Ours, Redis].into_iter().filter_map(|make| form(&[make; 3], 0)) {
         let place = tempfile::tempdir().unwrap();
         std::fs::write(place.path().join("redis-node-of-a-former-primary.rdb"), "").unwrap();
-        succeed(&["backup", &places[0], &place.path().display().to_string()]);
+        run(&nodes, &format!("backup @0 {}", place.path().display())).must();
         assert!(place.path().join("redis-node-of-a-former-primary.rdb.old").exists());
         let files = std::fs::read_dir(place.path()).unwrap().map(|entry| entry.unwrap().path());
         let snapshots: Vec<_> = files.filter(|path| path.extension().is_some_and(|end| end == "rdb")).collect();
         assert_eq!(snapshots.len(), 3);
-        let count =
-            |path: &std::path::PathBuf| -> usize { Server::start_with(&[], path).ask("DBSIZE").parse().unwrap() };
-        assert_eq!(snapshots.iter().map(count).sum::<usize>(), 500);
-        let listed: serde_json::Value =
-            serde_json::from_slice(&std::fs::read(place.path().join("nodes.json")).unwrap()).unwrap();
+        assert_eq!(snapshots.iter().map(|path| Server::start_with(&[], path).key_count()).sum::<usize>(), KEYS);
+        let listed: Value = serde_json::from_slice(&std::fs::read(place.path().join("nodes.json")).unwrap()).unwrap();
         assert_eq!(listed.as_array().unwrap().len(), 3);
     }
 }
 
 #[test]
 fn the_keys_of_a_server_that_stands_alone_are_taken_over() {
-    let (nodes, places) = form(&[Ours; 3], 0).unwrap();
-    for make in [Ours, Redis] {
-        let Some(alone) = Server::of(make, &[]) else { return };
-        let mut client = alone.connect();
-        for number in 0..1000 {
-            assert_eq!(client.ask(&format!("SET alone:{number} {number}")), "OK");
-        }
-        let from = alone.address().to_string();
-        let copy = succeed(&["import", &places[0], "--from", &from, "--copy", "--yes", "--replace"]);
-        assert!(copy.contains("[OK] 1000 keys copied."), "{copy}");
-        let refused = run(&["import", &places[0], "--from", &from, "--yes"]);
-        assert!(!refused.status.success(), "the import must not replace existing keys");
-        succeed(&["import", &places[0], "--from", &from, "--replace", "--yes"]);
-        assert_eq!(client.ask("DBSIZE"), "0");
-        let count = |node: &Server| node.ask("DBSIZE").parse::<usize>().unwrap();
-        assert_eq!(nodes.iter().map(count).sum::<usize>(), 1500);
+    let nodes = form(&[Ours; 3], 0).unwrap();
+    for alone in Server::each(&[Ours, Redis], &[]) {
+        alone.connect().fill(100, (0..1000).map(|number| format!("SET alone:{number} {number}")));
+        let import = |options: &str| run(&nodes, &format!("import @0 --from {} --yes {options}", alone.address()));
+        import("--copy --replace").require(0, "[OK] 1000 keys copied.");
+        assert!(!import("").is_ok(), "the import must not replace existing keys");
+        import("--replace").must();
+        assert_eq!((alone.key_count(), nodes.iter().map(Server::key_count).sum()), (0, KEYS + 1000));
     }
 }
 
 #[test]
 fn the_server_that_gives_its_keys_does_not_get_the_password_of_the_cluster() {
-    let node = start(Ours).unwrap();
-    let source = Server::start(&[]);
-    for line in ["CLUSTER ADDSLOTSRANGE 0 16383", "CONFIG SET requirepass secret"] {
-        assert_eq!(node.ask(line), "OK");
-    }
-    let [to, from] = [&node, &source].map(|server| server.address().to_string());
-    let imports = |password: Option<&str>| {
-        let mut command = Command::new(binary());
-        command.args(["cluster", "import", &to, "--from", &from, "--dry-run"]).env("REDISCLI_AUTH", "secret");
-        let output = command.envs(password.map(|password| ("QUORATE_FROM_AUTH", password))).output().unwrap();
-        println!("{}", String::from_utf8_lossy(&output.stderr));
-        output.status.success()
+    let (node, source) = (lone(&[]), Server::start(&[]));
+    node.order("CLUSTER ADDSLOTSRANGE 0 16383; CONFIG SET requirepass secret");
+    let import = |password: Option<&str>| {
+        let mut command = quorate(&format!("cluster import {} --from {} --dry-run", node.address(), source.address()));
+        Ran::of(command.env("REDISCLI_AUTH", "secret").envs(password.map(|password| ("QUORATE_FROM_AUTH", password))))
     };
     // A server without a password refuses any password.
-    assert!(imports(None));
-    assert_eq!(source.ask("CONFIG SET requirepass other"), "OK");
-    assert!(!imports(None) && imports(Some("other")));
+    import(None).must();
+    source.order("CONFIG SET requirepass other");
+    assert!(!import(None).is_ok());
+    import(Some("other")).must();
 }
 
 #[test]
 fn a_dead_replica_is_deleted_before_redis_suspects_it() {
-    let Some((mut nodes, places)) = form(&[Redis; 6], 1) else { return };
-    let say = |node: &Server, line| node.ask(line);
-    let replica = nodes.iter().rposition(|node| say(node, "INFO replication").contains("role:slave")).unwrap();
-    for node in &nodes {
-        assert_eq!(say(node, "CONFIG SET cluster-node-timeout 600000"), "OK");
-    }
-    let id = say(&nodes.remove(replica), "CLUSTER MYID");
-    await_that("the node can be deleted", || run(&["del-node", &places[0], &id, "--yes"]).status.success());
-    assert!(nodes.iter().all(|node| !say(node, "CLUSTER NODES").contains(&id)));
+    let Some(mut nodes) = form(&[Redis; 6], 1) else { return };
+    nodes.iter().for_each(|node| node.order("CONFIG SET cluster-node-timeout 600000"));
+    let id = nodes.remove(nodes.iter().rposition(|node| !node.is_primary()).unwrap()).id();
+    await_that("the node can be deleted", || run(&nodes, &format!("del-node @0 {id} --yes")).is_ok());
+    assert!(nodes.iter().all(|node| !node.ask("CLUSTER NODES").contains(&id)));
 }

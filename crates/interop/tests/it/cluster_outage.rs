@@ -6,36 +6,31 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Nodes, Server, TIMEOUT, assert_in_time, await_that};
+use quorate_interop::cluster::ask_any;
+use quorate_interop::{Nodes, Server, Traffic, await_data, await_that, setting};
 
-const PRIMARIES: usize = 3;
-const SLOTS: usize = 16384;
+/// The clients write for this time before the kill, and after the failover.
 const AROUND: Duration = Duration::from_secs(2);
-
-fn form() -> Vec<Server> {
-    Nodes::form(PRIMARIES, 1, &["--network-threads", "1"]).nodes.into_iter().flatten().collect()
-}
+/// A key of each of the three primaries.
+const KEYS: [&str; 3] = ["b", "c", "a"];
 
 struct Seen {
     times: Vec<Instant>,
     acknowledged: BTreeSet<u64>,
 }
 
-fn write(key: &str, addresses: &[SocketAddr], stop: &AtomicBool) -> Seen {
+fn write(key: &str, addresses: &[SocketAddr], traffic: &Traffic) -> Seen {
     let mut seen = Seen { times: Vec::new(), acknowledged: BTreeSet::new() };
     let (mut at, mut client, mut number) = (0, None::<Client>, 0u64);
-    while !stop.load(Ordering::Acquire) {
+    while traffic.goes_on() {
         let connect = || Client::connect(addresses[at], Duration::from_millis(500)).ok();
-        let Some(connected) = client.take().or_else(connect) else {
+        let Some(mut connected) = client.take().or_else(connect) else {
             at = (at + 1) % addresses.len();
             continue;
         };
-        let mut connected = connected;
         match connected.call(&["RPUSH", key, &number.to_string()]) {
             Ok(Reply::Int(_)) => {
                 seen.times.push(Instant::now());
@@ -44,10 +39,7 @@ fn write(key: &str, addresses: &[SocketAddr], stop: &AtomicBool) -> Seen {
                 client = Some(connected);
             }
             Ok(Reply::Error(text)) if text.starts_with(b"MOVED ") => {
-                let port =
-                    text.rsplit(|&byte| byte == b':').next().map(|port| String::from_utf8_lossy(port).into_owned());
-                let is_there = |address: &SocketAddr| Some(address.port().to_string()) == port;
-                let told = addresses.iter().position(is_there).unwrap();
+                let told = addresses.iter().position(|address| text.ends_with(address.to_string().as_bytes())).unwrap();
                 // The redirection may be out of date, so the client never asks the same node twice in a row.
                 at = if told == at { (at + 1) % addresses.len() } else { told };
             }
@@ -81,56 +73,31 @@ struct Outcome {
     lost: usize,
 }
 
-fn kill_once() -> Outcome {
-    let mut nodes = form();
-    let addresses: Vec<SocketAddr> = nodes.iter().map(Server::address).collect();
-    let key = |index: usize| {
-        (0..).map(|n| format!("list:{n}")).find(|key| {
-            let slot: usize = nodes[0].ask(&format!("CLUSTER KEYSLOT {key}")).parse().unwrap();
-            slot * PRIMARIES / SLOTS == index
-        })
-    };
-    let keys: Vec<String> = (0..PRIMARIES).map(|index| key(index).unwrap()).collect();
-    let stop = Arc::new(AtomicBool::new(false));
-    let writers: Vec<_> = keys
-        .iter()
-        .map(|key| {
-            let (key, addresses, stop) = (key.clone(), addresses.clone(), Arc::clone(&stop));
-            std::thread::spawn(move || write(&key, &addresses, &stop))
-        })
-        .collect();
+fn let_clients_write() {
     let began = Instant::now();
-    while began.elapsed() < AROUND {
-        std::thread::park_timeout(AROUND - began.elapsed());
-    }
-    let killed = Instant::now();
-    drop(nodes.remove(1));
-    let settled = || nodes.iter().all(|node| node.ask("CLUSTER INFO").contains("cluster_slots_ok:16384"));
-    while !settled() {
-        assert_in_time!(killed.elapsed() < TIMEOUT, "{}", nodes[0].ask("CLUSTER NODES"));
-    }
-    let rest = Instant::now();
-    while rest.elapsed() < AROUND {
-        std::thread::park_timeout(AROUND - rest.elapsed());
-    }
-    stop.store(true, Ordering::Release);
-    let seen: Vec<Seen> = writers.into_iter().map(|writer| writer.join().unwrap()).collect();
+    await_that("the clients have had their time", || began.elapsed() >= AROUND);
+}
+
+fn kill_once() -> Outcome {
+    let mut nodes = Nodes::form(3, 1, &["--network-threads", "1"]);
+    let (addresses, mut killed) = (Vec::from_iter(nodes.running().map(Server::address)), Instant::now());
+    let writer = |number: usize, traffic: &Traffic| write(KEYS[number], &addresses, traffic);
+    let seen = Traffic::during(KEYS.len(), writer, |_| {
+        let_clients_write();
+        killed = Instant::now();
+        nodes.kill(1);
+        nodes.await_all("all slots are served", |node| node.cluster_info("cluster_slots_ok") == "16384");
+        let_clients_write();
+    });
     let mut lost = 0;
-    for (key, seen) in keys.iter().zip(&seen) {
-        let found = nodes.iter().find_map(|node| match node.connect().call(&["LRANGE", key, "0", "-1"]) {
-            Ok(Reply::Array(items)) => Some(items),
-            _ => None,
-        });
-        let number = |item: &Reply| match item {
-            Reply::Bulk(text) => String::from_utf8_lossy(text).parse().unwrap(),
-            other => panic!("{other:?}"),
-        };
-        let held: BTreeSet<u64> = found.unwrap().iter().map(number).collect();
+    for (key, seen) in KEYS.iter().zip(&seen) {
+        let list = ask_any(nodes.running(), &format!("LRANGE {key} 0 -1"));
+        let held = BTreeSet::from_iter(list.split(['[', ' ', ']']).filter_map(|number| number.parse().ok()));
         lost += seen.acknowledged.difference(&held).count();
     }
     let outage = longest_gap(&seen[1], killed);
     if outage > SLOW {
-        nodes.iter().for_each(print_decisions);
+        nodes.running().for_each(print_decisions);
     }
     let others = longest_gap(&seen[0], killed).max(longest_gap(&seen[2], killed));
     Outcome { outage, others, lost }
@@ -138,7 +105,7 @@ fn kill_once() -> Outcome {
 
 #[test]
 fn a_killed_primary_is_replaced_within_moments_and_nothing_acknowledged_is_lost() {
-    let runs = std::env::var("OUTAGE_RUNS").ok().and_then(|runs| runs.parse().ok()).unwrap_or(1);
+    let runs = setting("OUTAGE_RUNS", 1);
     let mut outages = Vec::new();
     let (mut worst_other, mut lost) = (Duration::ZERO, 0);
     for run in 0..runs {
@@ -162,7 +129,7 @@ fn a_replica_whose_primary_is_replaced_during_a_full_sync_loads_one_snapshot_at_
     let mut nodes = Nodes::form(1, 2, &["--key-load-delay", "4000", "--save", ""]);
     let fill = "for i = 1, 500 do redis.call('SET', KEYS[1] .. i, i) end return 1";
     assert_eq!(nodes.node(0).call(&["EVAL", fill, "1", "{a}"]), Some(Reply::Int(1)));
-    nodes.await_all("each node has the keys", |node| node.call(&["DBSIZE"]) == Some(Reply::Int(500)));
+    await_data("each node has the keys", || nodes.running().all(|node| node.ask("DBSIZE") == "500"));
     nodes.restart(2);
     let (successor, replica) = (nodes.node(1), nodes.node(2));
     let loads = || replica.log().matches("Loading DB in memory").count();

@@ -1,6 +1,5 @@
 //! Tests that a cluster which waits or fails names the node, the reason and the remedy.
 
-use quorate_client::Reply;
 use quorate_interop::joined::Joined;
 use quorate_interop::{Talk, await_that};
 
@@ -8,7 +7,7 @@ const ALONE: &str = "--cluster-shards 1 --cluster-replicas 0";
 
 #[track_caller]
 fn await_text(cluster: &Joined, host: usize, words: &str, text: &str) {
-    await_that(&format!("quorate {words} says: {text}"), || cluster.run(host, words).1.contains(text));
+    await_that(&format!("quorate {words} says: {text}"), || cluster.run(host, words).said().contains(text));
 }
 
 #[test]
@@ -24,8 +23,9 @@ fn a_wrong_secret_is_named_on_both_sides() {
     cluster.start_with(1, "--cluster-secret a-long-secret-with-a-typo");
     await_text(&cluster, 0, "status @", "cluster-secret differs");
     await_text(&cluster, 1, "status @", "compare cluster-secret");
-    let (is_ok, said) = cluster.run(0, &format!("cluster add-node {} @", cluster.running[&1].address()));
-    assert!(!is_ok && said.contains("cluster-secret differs"), "{said}");
+    cluster
+        .run(0, &format!("cluster add-node {} @", cluster.running[&1].address()))
+        .require_refusal("cluster-secret differs");
 }
 
 #[test]
@@ -34,10 +34,7 @@ fn status_warns_of_idle_nodes_and_of_differences_between_nodes() {
     cluster.start_with(2, "--maxmemory-policy allkeys-lru");
     assert_eq!(cluster.ask(1, "ACL SETUSER reports"), "OK");
     let library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
-    assert_eq!(
-        cluster.running[&1].connect().call(&["FUNCTION", "LOAD", library]).unwrap(),
-        Reply::Bulk(b"lib".to_vec())
-    );
+    assert_eq!(cluster.running[&1].ask_words(&["FUNCTION", "LOAD", library]), "lib");
     for text in ["is idle", "has other users", "has other functions", "has maxmemory-policy 'allkeys-lru'"] {
         await_text(&cluster, 0, "status @", text);
     }
@@ -48,7 +45,7 @@ fn a_password_without_a_secret_gets_a_warning() {
     let cluster = Joined::form(1, ALONE);
     let mut client = cluster.running[&0].connect();
     let mut warns_after = |line: &str| {
-        assert_eq!(client.ask(line), "OK");
+        client.order(line);
         client.ask("INFO cluster").contains("Set cluster-secret")
     };
     assert!(warns_after("CONFIG SET requirepass example"));
@@ -60,8 +57,8 @@ fn each_node_shows_a_pause_of_the_balance_as_soon_as_it_is_ordered() {
     let cluster = Joined::form(3, "--cluster-shards 3 --cluster-replicas 0 --cluster-balance yes");
     for host in 0..3 {
         await_text(&cluster, host, "cluster balance @", "coordinates the balance");
-        assert!(cluster.run(host, "cluster balance @ --pause").1.contains("It is paused"));
-        assert!(!cluster.run(host, "cluster balance @ --resume").1.contains("It is paused"));
+        cluster.run(host, "cluster balance @ --pause").require(0, "It is paused");
+        assert!(!cluster.run(host, "cluster balance @ --resume").must().contains("It is paused"));
     }
 }
 
@@ -74,9 +71,7 @@ fn the_balance_tells_why_its_change_fails_and_why_a_node_cannot_leave() {
     await_text(&cluster, 1, "status @", "can't balance the cluster");
     cluster.write(0..10);
     assert_eq!(cluster.ask(0, "SETRANGE large 8000000 x"), "8000001");
-    for line in ["CONFIG SET maxmemory 1", "ACL SETUSER default +@all"] {
-        assert_eq!(cluster.ask(1, line), "OK");
-    }
+    cluster.running[&1].order("CONFIG SET maxmemory 1; ACL SETUSER default +@all");
     await_text(&cluster, 0, "cluster leave @ --timeout 1", "don't fit on the other primaries");
     assert_eq!(cluster.count(0..10), 10);
 }

@@ -7,12 +7,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::joined::Joined;
-use quorate_interop::{await_that, pause, setting};
+use quorate_interop::{Traffic, await_that, pause, setting};
 use quorate_stdx::Rng;
 
 /// The hosts that `cluster-join` names. They keep their addresses.
@@ -64,8 +63,7 @@ fn suffer(cluster: &mut Joined, event: Event, rng: &mut Rng) {
     match event {
         Event::Grow => cluster.start((0..).find(|host| !hosts.contains(host)).unwrap()),
         Event::Shrink => {
-            let (is_ok, said) = cluster.run(other, "cluster leave @ --timeout 120");
-            assert!(is_ok, "{said}");
+            cluster.run(other, "cluster leave @ --timeout 120").must();
             cluster.kill(&[other]);
             cluster.lose_folder(other);
         }
@@ -107,8 +105,8 @@ fn shares(cluster: &Joined) -> Vec<usize> {
     cluster.ask(0, "CLUSTER NODES").lines().map(slots).filter(|slots| *slots > 0).collect()
 }
 
-/// Writes keys until `stop` is set. Returns those that were acknowledged.
-fn load(seed: SocketAddr, stop: &AtomicBool) -> Vec<usize> {
+/// Returns the numbers of the keys that were acknowledged.
+fn load(seed: SocketAddr, traffic: &Traffic) -> Vec<usize> {
     let mut clients = BTreeMap::new();
     let mut write = |to: SocketAddr, key: &str| {
         let mut client = clients.remove(&to).or_else(|| Client::connect(to, Duration::from_secs(5)).ok())?;
@@ -128,16 +126,7 @@ fn load(seed: SocketAddr, stop: &AtomicBool) -> Vec<usize> {
         };
         reply == Some(Reply::Simple(b"OK".to_vec()))
     };
-    (1_000_000..3_000_000).take_while(|_| !stop.load(Ordering::Relaxed)).filter(is_acknowledged).collect()
-}
-
-/// Stops the load also if the test fails.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
+    (1_000_000..3_000_000).take_while(|_| traffic.goes_on()).filter(is_acknowledged).collect()
 }
 
 #[test]
@@ -153,9 +142,9 @@ fn a_cluster_runs_itself_for_a_year() {
     let mut cluster = Joined::new(SEEDS, &options);
     (0..FEWEST_NODES).for_each(|host| cluster.start(host));
     await_rest(&cluster);
-    let (seed, stop) = (cluster.running[&0].address(), AtomicBool::new(false));
-    let acknowledged = std::thread::scope(|scope| {
-        let (load, stop) = (scope.spawn(|| load(seed, &stop)), Stop(&stop));
+    let seed = cluster.running[&0].address();
+    let writer = |_, traffic: &Traffic| load(seed, traffic);
+    let acknowledged = Traffic::during(1, writer, |_| {
         for number in 0..events {
             let (event, written) = (calendar.draw(number, cluster.running.len()), (number + 1) * KEYS);
             cluster.write(written - KEYS..written);
@@ -166,14 +155,13 @@ fn a_cluster_runs_itself_for_a_year() {
             await_rest(&cluster);
             assert_eq!(cluster.count(0..written), written, "keys that all copies had are lost");
         }
-        drop(stop);
-        load.join().unwrap()
     });
+    let acknowledged = acknowledged.concat();
     assert!(!acknowledged.is_empty());
     let is_even =
         |shares: Vec<usize>| shares.iter().all(|share| share.abs_diff(16384 / shares.len()) <= 1639 / shares.len());
     await_that("the shards differ by at most a tenth from their mean", || is_even(shares(&cluster)));
-    await_that("`quorate status` finds the cluster healthy", || cluster.run(0, "status @").0);
+    await_that("`quorate status` finds the cluster healthy", || cluster.run(0, "status @").is_ok());
     println!("{counts:?}; sizes {sizes:?}; slots {:?}; {} writes of the load", shares(&cluster), acknowledged.len());
     if is_durable {
         let lost = cluster.missing(acknowledged);

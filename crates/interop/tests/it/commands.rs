@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Server, text};
+use quorate_interop::{Make, Server, Talk, items, shown, text};
 
 const ANSWERS: &str = "it answers while a snapshot is loaded";
 const OF_8_8: &str = "it has AGGREGATE COUNT of Redis 8.8";
@@ -45,13 +45,6 @@ fn is_known(command: &str, field: &str) -> bool {
     KNOWN.iter().any(|(name, of, _)| fits(name, command) && fits(of, field))
 }
 
-fn items(reply: &Reply) -> &[Reply] {
-    match reply {
-        Reply::Array(items) | Reply::Set(items) => items,
-        other => panic!("an array was expected, not {other:?}"),
-    }
-}
-
 fn fields(reply: &Reply) -> BTreeMap<String, &Reply> {
     items(reply).chunks_exact(2).map(|pair| (text(&pair[0]), &pair[1])).collect()
 }
@@ -68,18 +61,9 @@ fn line(reply: &Reply) -> String {
             if items.len() % 2 == 0 && items.first().is_some_and(name) {
                 return line(&Reply::Array(items[2..].to_vec()));
             }
-            let words: Option<BTreeSet<&[u8]>> = items
-                .iter()
-                .map(|item| match item {
-                    Reply::Simple(word) => Some(&word[..]),
-                    _ => None,
-                })
-                .collect();
-            match words {
-                Some(words) if !words.is_empty() => {
-                    format!("{:?}", words.iter().map(|word| word.escape_ascii().to_string()).collect::<Vec<_>>())
-                }
-                _ => format!("[{}]", items.iter().map(line).collect::<Vec<_>>().join(" ")),
+            match !items.is_empty() && items.iter().all(|item| matches!(item, Reply::Simple(_))) {
+                true => format!("{:?}", sorted(reply)),
+                false => format!("[{}]", items.iter().map(line).collect::<Vec<_>>().join(" ")),
             }
         }
         other => text(other),
@@ -114,8 +98,8 @@ fn documented(client: &mut Client) -> Told {
         for (name, docs) in fields(reply) {
             let docs = fields(docs);
             let compared = ["since", "group", "doc_flags", "deprecated_since", "arguments"];
-            let shown = |field: &str| docs.get(field).map_or_else(|| "nothing".to_owned(), |value| line(value));
-            told.insert(name, compared.into_iter().map(|field| (field, shown(field))).collect());
+            let described = |field: &str| docs.get(field).map_or_else(|| "nothing".to_owned(), |value| line(value));
+            told.insert(name, compared.into_iter().map(|field| (field, described(field))).collect());
             if let Some(subcommands) = docs.get("subcommands") {
                 take(subcommands, told);
             }
@@ -227,15 +211,13 @@ fn the_keys_of_a_whole_command_are_found_as_newer_servers_find_them() {
     let (mut own, mut theirs) = (ours.connect(), others.each_ref().map(Server::connect));
     for call in CALLS {
         for way in ["GETKEYS", "GETKEYSANDFLAGS"] {
-            let mut words = vec!["COMMAND", way];
-            words.extend(call.split(' '));
-            let answer = |client: &mut Client| match client.call(&words).unwrap() {
-                Reply::Error(text) => String::from_utf8_lossy(&text).into_owned(),
+            let request = format!("COMMAND {way} {call}");
+            let answer = |client: &mut Client| match client.reply(&request) {
+                error @ Reply::Error(_) => shown(&error),
                 keys => line(&keys),
             };
             let [valkey, redis] = theirs.each_mut().map(answer);
-            assert_eq!(valkey, redis, "{words:?}");
-            assert_eq!(answer(&mut own), valkey, "{words:?}");
+            assert_eq!([answer(&mut own), redis], [&*valkey; 2], "{request}");
         }
     }
 }

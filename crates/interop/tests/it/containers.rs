@@ -1,17 +1,14 @@
 //! Tests the container image and the compose file without a container engine: a plain shell runs their scripts.
 
-use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use quorate_client::{Client, Reply};
 use quorate_interop::local::Local;
-use quorate_interop::{Make, Server, TIMEOUT, await_that, binary, free_port, peers};
-use rustix::process::{Pid, Signal, kill_process};
+use quorate_interop::{Make, Ran, Server, await_that, binary, free_port, peers, quorate, repository, tool};
 
 fn deploy(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy").join(path).canonicalize().unwrap()
+    repository("deploy").join(path).canonicalize().unwrap()
 }
 
 /// A shell in a folder that stands for the container: it has the image's programs, and receives the data.
@@ -26,20 +23,11 @@ fn shell(folder: &Path) -> Command {
     shell
 }
 
-/// Runs `docker run quorate WORDS`. Returns the exit status and the output.
-fn docker_run(folder: &Path, words: &[&str]) -> (Option<i32>, String) {
-    let output = shell(folder).arg(deploy("docker/entrypoint.sh")).args(words).output().unwrap();
-    (output.status.code(), String::from_utf8(output.stdout).unwrap())
-}
-
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // The process may have ended already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Prepares `docker run quorate WORDS`.
+fn docker_run(folder: &Path, words: &str) -> Command {
+    let mut shell = shell(folder);
+    shell.arg(deploy("docker/entrypoint.sh")).args(words.split(' '));
+    shell
 }
 
 #[test]
@@ -47,37 +35,28 @@ fn the_image_runs_every_command() {
     let place = tempfile::tempdir().unwrap();
     let pages = place.path().join("pages");
     std::fs::create_dir(&pages).unwrap();
-    assert!(Command::new(binary()).arg("manual").arg(&pages).status().unwrap().success());
+    Ran::of(quorate("manual").arg(&pages)).must();
     let mut seen = 0;
     for page in std::fs::read_dir(pages).unwrap() {
         let page = page.unwrap().file_name().into_string().unwrap();
         let Some(name) = page.strip_prefix("quorate-").and_then(|name| name.strip_suffix(".1")) else { continue };
-        let output = Command::new(binary()).args([name, "--help"]).output().unwrap();
+        let help = tool(&format!("{name} --help"));
         // There are pages for subcommands, too, such as quorate-cluster-check.
-        if output.status.success() {
-            let expected = (Some(0), String::from_utf8(output.stdout).unwrap());
-            assert_eq!(docker_run(place.path(), &[name, "--help"]), expected, "{name}");
+        if help.is_ok() {
+            assert_eq!(Ran::of(&mut docker_run(place.path(), &format!("{name} --help"))).must(), help.out, "{name}");
             seen += 1;
         }
     }
     assert!(seen > 15, "{seen}");
-    let (status, said) = docker_run(place.path(), &["--version"]);
-    assert!(status == Some(0) && said.starts_with("Redis server v="), "{said}");
+    let said = Ran::of(&mut docker_run(place.path(), "--version")).must();
+    assert!(said.starts_with("Redis server v="), "{said}");
 }
 
 #[test]
 fn a_container_with_a_deployment_lasts_until_it_is_stopped() {
     let local = Local::empty();
-    let port = local.ports.base.to_string();
-    let mut run = shell(local.place());
-    run.arg(deploy("docker/entrypoint.sh")).args(["up", "redlock", "--nodes", "2", "--port", &port]);
-    let mut run = Running(run.stdout(Stdio::piped()).spawn().unwrap());
-    let mut lines = BufReader::new(run.0.stdout.take().unwrap()).lines().map_while(Result::ok);
-    assert!(lines.any(|line| line == "Ctrl+C stops all nodes"), "the command has ended");
-    assert!(local.must(&["chaos", "list"]).lines().all(|line| line.contains("runs")));
-    kill_process(Pid::from_child(&run.0), Signal::TERM).unwrap();
-    assert!(run.0.wait().unwrap().success());
-    assert!(local.must(&["chaos", "list"]).lines().all(|line| line.contains("is down")));
+    let mut run = docker_run(local.place(), &format!("up redlock --nodes 2 --port {}", local.ports.base));
+    crate::local::require_end_by_signal(&local, &mut run, "-TERM");
 }
 
 #[test]
@@ -111,28 +90,19 @@ fn a_sentinel_that_restarts_keeps_its_identity_and_its_vote() {
     // A new Sentinel votes only when it knows a quorum.
     let script = script.replace("primary 6379 2", &format!("127.0.0.1 {} 1", server.port()));
     let place = tempfile::tempdir().unwrap();
-    let ask = |words: &[&str]| {
-        let mut client = Client::connect(([127, 0, 0, 1], port).into(), TIMEOUT).ok()?;
-        client.call(words).ok().filter(|reply| !matches!(reply, Reply::Error(_)))
+    symlink(binary(), place.path().join("quorate")).unwrap();
+    let script = format!("cd {}; PATH=$PWD:$PATH\n{script}", place.path().display());
+    let votes_for = |sentinel: &Server, candidate: &str| {
+        let id = candidate.repeat(40);
+        let request = format!("SENTINEL IS-MASTER-DOWN-BY-ADDR 127.0.0.1 {} 5 {id}", server.port());
+        sentinel.ask(&request).ends_with(&format!(" {id} 5]"))
     };
-    let identity = || ask(&["SENTINEL", "MYID"]);
-    let votes_for = |candidate: &str| {
-        let (primary, id) = (server.port().to_string(), candidate.repeat(40));
-        let reply = ask(&["SENTINEL", "IS-MASTER-DOWN-BY-ADDR", "127.0.0.1", &primary, "5", &id]);
-        matches!(reply, Some(Reply::Array(told)) if told[1..] == [Reply::Bulk(id.into_bytes()), Reply::Int(5)])
-    };
-    let start = || {
-        let container = Running(shell(place.path()).args(["-ec", &script]).stdout(Stdio::null()).spawn().unwrap());
-        await_that("the Sentinel answers", || identity().is_some());
-        container
-    };
-    let container = start();
-    let id = identity();
-    await_that("the Sentinel votes", || votes_for("a"));
-    drop(container);
-    let _container = start();
-    assert_eq!(identity(), id);
-    assert!(!votes_for("b"), "it has voted twice in one epoch");
+    let mut sentinel = Server::launch(port, &["sh", "-ec", &script]);
+    let id = sentinel.ask("SENTINEL MYID");
+    await_that("the Sentinel votes", || votes_for(&sentinel, "a"));
+    sentinel.restart();
+    assert!(id.len() == 40 && sentinel.ask("SENTINEL MYID") == id, "{id}");
+    assert!(!votes_for(&sentinel, "b"), "it has voted twice in one epoch");
 }
 
 /// No container engine runs here. So the programs that the build step calls only print their arguments.
@@ -148,13 +118,10 @@ fn the_build_step_chooses_the_tools_for_each_processor() {
     }
     let build = |processor: &str| {
         let mut shell = Command::new("/bin/sh");
-        let output =
-            shell.args(["-c", script]).env_clear().env("PATH", place.path()).env("TARGETARCH", processor).output();
-        output.map(|output| (output.status.success(), String::from_utf8(output.stdout).unwrap())).unwrap()
+        Ran::of(shell.args(["-c", script]).env_clear().env("PATH", place.path()).env("TARGETARCH", processor))
     };
     for (processor, cpu, package, page) in [("amd64", "x86_64", "x86-64", ""), ("arm64", "aarch64", "aarch64", "16")] {
-        let (is_built, calls) = build(processor);
-        assert!(is_built, "{calls}");
+        let calls = build(processor).must();
         for call in [
             format!(" g++-{package}-linux-gnu "),
             format!("rustup target add {cpu}-unknown-linux-gnu "),
@@ -164,7 +131,8 @@ fn the_build_step_chooses_the_tools_for_each_processor() {
             assert!(calls.contains(&call), "{call}: {calls}");
         }
     }
-    assert_eq!(build("riscv64"), (false, String::new()));
+    let refused = build("riscv64");
+    assert!(!refused.is_ok() && refused.out.is_empty(), "{refused}");
 }
 
 #[test]

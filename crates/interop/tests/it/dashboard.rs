@@ -2,23 +2,21 @@
 //!
 //! The screenshots are saved in `target/dashboard`.
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener};
 
-use quorate_client::Reply;
 use quorate_interop::browser::Browser;
 use quorate_interop::certificates::Authority;
 use quorate_interop::cluster::slot;
-use quorate_interop::dashboard::{Dashboard, TOKEN, barriers, picture};
+use quorate_interop::dashboard::{Dashboard, TOKEN};
 use quorate_interop::deployment::{Deployment, NAME};
-use quorate_interop::{Make, Server, await_that, cluster, free_port};
+use quorate_interop::{Make, Server, Talk, await_that, cluster, fake, free_port, localhost};
 use serde_json::{Value, json};
 
 fn remove_dead_node(browser: &Browser, dashboard: &Dashboard, killed: SocketAddr) {
     await_that("no node reports slots of the killed one any more", || {
         dashboard.order("/api/plan", &json!({ "action": "remove", "node": killed.to_string() })).0 == 200
     });
-    browser.run("document.querySelector('#table tbody tr.down').click()");
+    browser.click("#table tbody tr.down");
     let remove = "[...document.querySelectorAll('#drawer button')].find(one => one.textContent === 'Remove…')";
     browser.await_that(&format!("return {remove}"));
     browser.run(&format!("{remove}.click()"));
@@ -28,74 +26,56 @@ fn remove_dead_node(browser: &Browser, dashboard: &Dashboard, killed: SocketAddr
 fn confirm(browser: &Browser) -> u64 {
     browser.await_that("return document.querySelector('#token') || document.querySelector('#confirm')");
     if browser.run("return document.querySelector('#token') !== null") == true {
-        let fill = format!(
-            "const field = document.querySelector('#token'); field.value = '{TOKEN}'; field.form.requestSubmit()"
-        );
-        browser.run(&fill);
+        browser.submit("#token", TOKEN);
     }
     browser.await_that("return document.querySelector('#confirm')");
     let steps = browser.run("return document.querySelectorAll('.steps.plan li').length").as_u64().unwrap();
-    browser.run("document.querySelector('#confirm').click()");
+    browser.click("#confirm");
     browser.await_that("return !document.querySelector('#dialog').open");
     steps
-}
-
-/// Sets each key at the primary that owns it.
-fn fill(primaries: &[Server], keys: usize) {
-    let mut owners: Vec<_> = primaries.iter().map(Server::connect).collect();
-    for number in 0..keys {
-        let key = format!("key:{number}");
-        let set = |owner: &mut quorate_client::Client| owner.call(&["SET", &key, "v"]).unwrap();
-        let is_set = |reply| reply == Reply::Simple(b"OK".to_vec());
-        assert_eq!(owners.iter_mut().map(set).filter(|reply| is_set(reply.clone())).count(), 1);
-    }
 }
 
 fn follow_a_cluster(make: Make) {
     let Some(browser) = Browser::start(1440, 1100) else { return };
     let Some(mut nodes) = cluster::form(make, UNEVEN) else { return };
-    fill(&nodes[..3], 300);
+    nodes[0].write_keys(300);
     let dashboard = Dashboard::watch(&[nodes[0].address()], &["--actions"]);
     browser.open(&dashboard.url());
-    browser.await_that("return document.querySelectorAll('#table tbody tr').length === 6");
+    browser.await_count("#table tbody tr", 6);
     browser.await_that("return document.querySelector('#verdict').textContent === 'healthy'");
-    browser.await_that("return document.querySelectorAll('.graph .node').length === 6");
-    browser.await_that("return document.querySelector('#throughput-now').textContent.includes('/s')");
+    browser.await_count(".graph .node", 6);
+    browser.await_text("#throughput-now", "/s");
     let colours = "return Object.fromEntries([...document.querySelectorAll('.graph .node')]
         .map(node => [node.dataset.address, node.querySelector('.body').className.baseVal]))";
     let before = browser.run(colours);
     assert!(before.as_object().unwrap().values().all(|class| class.as_str().unwrap().contains(" c")), "{before}");
-    browser.save_screenshot(&picture(&format!("{make:?}-cluster.png")));
-    if let Some(found) = barriers(&browser) {
-        assert!(found.is_empty(), "{found:#?}");
-    }
+    browser.save_picture(&format!("{make:?}-cluster.png"));
+    browser.require_no_barriers();
 
     let killed = nodes.remove(1).address();
     let seen = browser.await_that("return document.querySelector('#verdict').textContent !== 'healthy'");
     println!("a kill is on the page after {} ms", seen.as_millis());
     browser.await_that("return document.querySelector('#table tr.down .old')");
-    browser.await_that("return document.querySelector('.explain')");
-    browser.run("document.querySelector('.explain').click()");
+    browser.click(".explain");
     browser.await_that("return document.querySelectorAll('.steps li').length >= 2");
-    browser.await_that("return document.querySelector('#dialog').textContent.includes('took over')");
+    browser.await_text("#dialog", "took over");
     browser.await_that("const told = document.querySelectorAll('.sentences li').length; return told >= 2 && told <= 8");
     await_that("each node has its colour from before the failover", || browser.run(colours) == before);
     browser.await_that("return document.querySelector('.steps li.milestone')");
-    browser.save_screenshot(&picture(&format!("{make:?}-story.png")));
+    browser.save_picture(&format!("{make:?}-story.png"));
     browser.run("document.querySelector('#dialog').close()");
 
     remove_dead_node(&browser, &dashboard, killed);
     let done = |count: usize| format!("return document.querySelectorAll('.job[data-state=done]').length === {count}");
     browser.await_that(&done(1));
-    browser.run("document.querySelector('#actions').click()");
-    browser.await_that("return document.querySelector('[data-action=rebalance]')");
-    browser.run("document.querySelector('[data-action=rebalance]').click()");
+    browser.click("#actions");
+    browser.click("[data-action=rebalance]");
     assert_eq!(confirm(&browser), 1);
-    browser.await_that("return document.querySelectorAll('.job progress').length === 2");
-    browser.save_screenshot(&picture(&format!("{make:?}-rebalance.png")));
+    browser.await_count(".job progress", 2);
+    browser.save_picture(&format!("{make:?}-rebalance.png"));
     browser.await_that(&done(2));
     browser.run("document.querySelectorAll('.job .close').forEach(button => button.click())");
-    browser.await_that("return document.querySelectorAll('.job').length === 0");
+    browser.await_count(".job", 0);
     await_that("every primary has its share", || {
         let state = dashboard.state().unwrap();
         let nodes = state["nodes"].as_array().unwrap();
@@ -104,17 +84,11 @@ fn follow_a_cluster(make: Make) {
         slots.sort_unstable();
         slots.ends_with(&[5461, 5461, 5462])
     });
-    let primaries = nodes.iter().filter(|node| node.ask("INFO replication").contains("role:master"));
-    let count = |node: &Server| match node.connect().call(&["DBSIZE"]).unwrap() {
-        Reply::Int(keys) => keys,
-        other => panic!("{other:?}"),
-    };
-    let keys: i64 = primaries.map(count).sum();
-    assert_eq!(keys, 300);
+    assert_eq!(nodes.iter().filter(|node| node.is_primary()).map(Server::key_count).sum::<usize>(), 300);
     browser.run("document.querySelector('#drawer button')?.click()");
     browser.emulate_phone();
     browser.await_that("return document.documentElement.scrollWidth <= innerWidth");
-    browser.save_screenshot(&picture(&format!("{make:?}-phone.png")));
+    browser.save_picture(&format!("{make:?}-phone.png"));
     assert_eq!(browser.console_errors(), Vec::<String>::new());
 }
 
@@ -181,80 +155,51 @@ fn strangers_can_neither_read_nor_act() {
     }
 }
 
-fn requests(stream: &TcpStream) -> impl Iterator<Item = Vec<String>> + use<> {
-    let mut lines = std::io::BufRead::lines(std::io::BufReader::new(stream.try_clone().unwrap()));
-    std::iter::from_fn(move || {
-        let count: usize = lines.next()?.ok()?.strip_prefix('*')?.parse().ok()?;
-        (0..count).map(|_| lines.next().and_then(|_| lines.next()?.ok())).collect()
-    })
-}
-
-fn pretend(listener: TcpListener, answer: impl Fn(&[String]) -> String + Send + Sync + 'static) {
-    let answer = std::sync::Arc::new(answer);
-    std::thread::spawn(move || {
-        for stream in listener.incoming() {
-            let (mut stream, answer) = (stream.unwrap(), std::sync::Arc::clone(&answer));
-            std::thread::spawn(move || {
-                for words in requests(&stream) {
-                    let text = answer(&words);
-                    // The client may have closed the connection.
-                    let _ = write!(stream, "${}\r\n{text}\r\n", text.len());
-                }
-            });
+/// The reply of node `own` in a cluster of 100 shards, each with a primary and a replica.
+fn play_node(own: usize, ports: &[u16], words: &[String]) -> String {
+    if words[0] == "INFO" {
+        let role = match own % 2 {
+            0 => format!(
+                "role:master\r\nmaster_repl_offset:1000000\r\nslave0:ip=127.0.0.1,port={},state=online,offset={},lag=0",
+                ports[own + 1],
+                1_000_000 - own
+            ),
+            _ => format!(
+                "role:slave\r\nmaster_host:127.0.0.1\r\nmaster_port:{}\r\nmaster_link_status:up",
+                ports[own - 1]
+            ),
+        };
+        let rate = 1000 + own;
+        return format!(
+            "redis_version:7.0.15\r\nredis_mode:cluster\r\nrun_id:{own}\r\n{role}\r\ninstantaneous_ops_per_sec:{rate}\r\n"
+        );
+    }
+    if words[1] == "INFO" {
+        return "cluster_state:ok\r\ncluster_slots_assigned:16384\r\ncluster_current_epoch:7\r\n".to_owned();
+    }
+    let line = |(index, port): (usize, &u16)| {
+        let (myself, shard) = (if index == own { "myself," } else { "" }, index / 2);
+        let (first, last) = (shard * 16384 / 100, (shard + 1) * 16384 / 100 - 1);
+        match index % 2 {
+            0 => format!("{index:040} 127.0.0.1:{port}@1 {myself}master - 0 0 {shard} connected {first}-{last}\n"),
+            _ => format!("{index:040} 127.0.0.1:{port}@1 {myself}slave {:040} 0 0 {shard} connected\n", index - 1),
         }
-    });
+    };
+    ports.iter().enumerate().map(line).collect()
 }
 
 #[test]
 fn two_hundred_nodes_are_drawn_fast_enough() {
     let Some(browser) = Browser::start_animated(1440, 1100) else { return };
-    let listeners: Vec<TcpListener> = (0..200).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    let ports: Vec<u16> = listeners.iter().map(|listener| listener.local_addr().unwrap().port()).collect();
+    let (listeners, ports): (Vec<_>, Vec<_>) = (0..200).map(|_| fake::listen()).map(|(it, at)| (it, at.port())).unzip();
     for (own, listener) in listeners.into_iter().enumerate() {
         let ports = ports.clone();
-        pretend(listener, move |words| match words[0].as_str() {
-            "INFO" => {
-                let role = if own % 2 == 0 {
-                    let (replica, offset) = (ports[own + 1], 1_000_000);
-                    format!(
-                        "role:master\r\nmaster_repl_offset:{offset}\r\nslave0:ip=127.0.0.1,port={replica},state=online,offset={},lag=0\r\n",
-                        offset - own
-                    )
-                } else {
-                    format!(
-                        "role:slave\r\nmaster_host:127.0.0.1\r\nmaster_port:{}\r\nmaster_link_status:up\r\n",
-                        ports[own - 1]
-                    )
-                };
-                format!(
-                    "redis_version:7.0.15\r\nredis_mode:cluster\r\nrun_id:{own}\r\n{role}instantaneous_ops_per_sec:{}\r\n",
-                    1000 + own
-                )
-            }
-            _ if words[1] == "INFO" => {
-                "cluster_state:ok\r\ncluster_slots_assigned:16384\r\ncluster_current_epoch:7\r\n".to_owned()
-            }
-            _ => {
-                let line = |(index, port): (usize, &u16)| {
-                    let myself = if index == own { "myself," } else { "" };
-                    let shard = index / 2;
-                    if index % 2 == 1 {
-                        return format!(
-                            "{index:040} 127.0.0.1:{port}@1 {myself}slave {:040} 0 0 {shard} connected\n",
-                            index - 1
-                        );
-                    }
-                    let (first, last) = (shard * 16384 / 100, (shard + 1) * 16384 / 100 - 1);
-                    format!("{index:040} 127.0.0.1:{port}@1 {myself}master - 0 0 {shard} connected {first}-{last}\n")
-                };
-                ports.iter().enumerate().map(line).collect()
-            }
-        });
+        fake::serve(listener, move |words, caller| caller.send_bulk(&play_node(own, &ports, words)));
     }
-    let dashboard = Dashboard::watch(&[SocketAddr::from(([127, 0, 0, 1], ports[0]))], &[]);
+    let dashboard = Dashboard::watch(&[localhost(ports[0])], &[]);
     browser.open(&dashboard.url());
-    browser.await_that("return document.querySelectorAll('.graph .node').length === 200");
-    browser.await_that("return document.querySelectorAll('#table tbody tr').length === 200");
+    browser.await_count(".graph .node", 200);
+    browser.await_count("#table tbody tr", 200);
     browser.await_that("return document.querySelector('#verdict').textContent === 'healthy'");
     // CI runs no other test meanwhile. Other processes may still slow the page down, so one good measurement is enough.
     let rate = "return new Promise(done => { let frames = 0; const start = performance.now();
@@ -267,17 +212,16 @@ fn two_hundred_nodes_are_drawn_fast_enough() {
         best >= 30
     });
     println!("the page draws 200 nodes {best} times per second");
-    browser.save_screenshot(&picture("two-hundred.png"));
+    browser.save_picture("two-hundred.png");
     assert_eq!(browser.console_errors(), Vec::<String>::new());
 }
 
 #[test]
 fn hostile_names_are_text() {
     let Some(browser) = Browser::start(1200, 900) else { return };
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
+    let (listener, address) = fake::listen();
     const EVIL: &str = "<img/src=x/onerror=window.owned=1>";
-    pretend(listener, |words| match words[0].as_str() {
+    let answer = |words: &[String]| match words[0].as_str() {
         "INFO" => format!(
             "redis_version:{EVIL}\r\nredis_mode:cluster\r\nrun_id:1\r\nrole:master\r\nmaster_replid:{EVIL}\r\n\
              slave0:ip={EVIL},port=1,state={EVIL},offset=1,lag=0\r\n"
@@ -287,7 +231,8 @@ fn hostile_names_are_text() {
             "{EVIL} 127.0.0.1:1@1,{EVIL} myself,master,{EVIL} - 0 0 1 connected 0-16383 [5->-{EVIL}]\n\
              {EVIL}2 {EVIL}:1@1 slave,{EVIL} {EVIL} 0 0 1 connected\n"
         ),
-    });
+    };
+    fake::serve(listener, move |words, caller| caller.send_bulk(&answer(words)));
     let dashboard = Dashboard::watch(&[address], &[]);
     browser.open(&dashboard.url());
     browser.await_that("return document.querySelectorAll('#table tbody tr').length >= 2");
@@ -297,32 +242,24 @@ fn hostile_names_are_text() {
         browser.await_that("return !document.querySelector('#drawer').hidden");
     }
     assert_eq!(browser.run("return document.querySelectorAll('img').length + (window.owned ? 1 : 0)"), 0);
-    browser.save_screenshot(&picture("hostile.png"));
+    browser.save_picture("hostile.png");
 }
 
 #[test]
 fn what_can_t_be_watched_is_said_and_tried_again() {
     let port = free_port();
-    let dashboard = Dashboard::watch(&[SocketAddr::from(([127, 0, 0, 1], port))], &[]);
+    let dashboard = Dashboard::watch(&[localhost(port)], &[]);
     dashboard.await_problem("connection refused");
     assert_eq!(dashboard.state().unwrap()["verdict"], "unreachable");
-    let listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
-    std::thread::spawn(move || {
-        for stream in listener.incoming() {
-            let mut stream = stream.unwrap();
-            // The client may have closed the connection.
-            let _ = stream.read(&mut [0; 512]);
-            let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n");
-        }
-    });
+    let listener = TcpListener::bind(localhost(port)).unwrap();
+    fake::serve(listener, |_, caller| caller.send("HTTP/1.1 400 Bad Request\r\n\r\n"));
     dashboard.await_problem("it speaks HTTP");
     let server = Server::start(&[]);
     let mut client = server.connect();
-    assert_eq!(client.call(&["CONFIG", "SET", "requirepass", "secret"]).unwrap(), Reply::Simple(b"OK".to_vec()));
+    client.order("CONFIG SET requirepass secret");
     let dashboard = Dashboard::watch(&[server.address()], &[]);
     dashboard.await_problem("access denied: NOAUTH");
-    assert_eq!(client.call(&["AUTH", "secret"]).unwrap(), Reply::Simple(b"OK".to_vec()));
-    assert_eq!(client.call(&["CONFIG", "SET", "requirepass", ""]).unwrap(), Reply::Simple(b"OK".to_vec()));
+    client.order("AUTH secret; CONFIG SET requirepass ");
     await_that("the deployment is healthy", || dashboard.state().is_some_and(|state| state["verdict"] == "healthy"));
 }
 
@@ -378,20 +315,17 @@ fn rebalance_servers(make: Make, how: &str) -> Option<Vec<Server>> {
     let nodes = cluster::form(make, UNEVEN)?;
     // The slots that move are at either end of the second range.
     let moves = |key: &String| matches!(slot(key.as_bytes()), 5401..=5460 | 10863..=10922);
-    let mut owner = nodes[1].connect();
-    for key in (0..60_000).map(|number| format!("key:{number}")).filter(moves) {
-        assert_eq!(owner.call(&["SET", &key, "v"]).unwrap(), Reply::Simple(b"OK".to_vec()));
-    }
+    let keys = (0..60_000).map(|number| format!("key:{number}")).filter(moves);
+    nodes[1].connect().fill(100, keys.map(|key| format!("SET {key} v")));
     rebalance(&nodes.iter().map(Server::address).collect::<Vec<_>>(), &[], how);
-    assert_ne!(nodes[0].connect().call(&["DBSIZE"]).unwrap(), Reply::Int(0), "no key has moved");
+    assert_ne!(nodes[0].key_count(), 0, "no key has moved");
     Some(nodes)
 }
 
 #[test]
 fn slots_move_as_a_whole_where_both_nodes_can_do_that() {
     let Some(nodes) = rebalance_servers(Make::Ours, "as a whole") else { return };
-    let migrations = nodes[1].connect().call(&["CLUSTER", "GETSLOTMIGRATIONS"]).unwrap();
-    assert!(matches!(&migrations, Reply::Array(all) if all.len() == 1), "{migrations:?}");
+    assert_eq!(nodes[1].migrations().len(), 1);
 }
 
 #[test]
@@ -399,40 +333,12 @@ fn slots_of_real_nodes_move_key_by_key() {
     rebalance_servers(Make::Redis, "key by key");
 }
 
-/// Starts a node that encrypts all connections to other nodes, and returns it with its TLS port and its bus port.
-fn node_with_tls(authority: &Authority) -> (Server, u16, u16) {
-    let (tls, bus) = (free_port(), free_port());
-    let mut options = authority.options("server", Some(tls));
-    options.extend(["--cluster-enabled", "yes", "--tls-cluster", "yes", "--tls-replication", "yes"].map(str::to_owned));
-    options.extend(["--cluster-port".to_owned(), bus.to_string()]);
-    let options: Vec<&str> = options.iter().map(String::as_str).collect();
-    (Server::start(&options), tls, bus)
-}
-
 #[test]
 fn slots_move_in_a_cluster_that_is_watched_over_tls() {
-    let authority = Authority::new();
-    authority.issue("server");
-    authority.issue("client");
-    let nodes = [0; 3].map(|_| node_with_tls(&authority));
-    for (index, (node, ..)) in nodes.iter().enumerate() {
-        assert_eq!(node.ask(&format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1)), "OK");
-        assert_eq!(node.ask(&format!("CLUSTER ADDSLOTSRANGE {}", UNEVEN[index])), "OK");
-        if index > 0 {
-            let (_, tls, bus) = &nodes[0];
-            assert_eq!(node.ask(&format!("CLUSTER MEET 127.0.0.1 {tls} {bus}")), "OK");
-        }
-    }
-    await_that("the cluster works", || {
-        nodes.iter().all(|(node, ..)| {
-            let info = node.ask("CLUSTER INFO");
-            info.contains("cluster_state:ok") && info.contains("cluster_known_nodes:3")
-        })
-    });
-    let files = ["ca.crt", "client.crt", "client.key"].map(|name| authority.path(name));
-    let encryption = ["--tls", "--cacert", &files[0], "--cert", &files[1], "--key", &files[2]];
-    let addresses = nodes.each_ref().map(|(_, tls, _)| SocketAddr::from(([127, 0, 0, 1], *tls)));
-    rebalance(&addresses, &encryption, "as a whole");
+    let authority = Authority::with_both();
+    let nodes = crate::tls_deployments::form(&authority, &[Make::Ours; 3], &UNEVEN);
+    let addresses = Vec::from_iter(nodes.iter().map(|(_, tls)| localhost(*tls)));
+    rebalance(&addresses, &Vec::from_iter(authority.flags().split(' ')), "as a whole");
 }
 
 #[test]

@@ -2,19 +2,15 @@
 
 use quorate_interop::browser::Browser;
 use quorate_interop::dashboard::Dashboard;
-use quorate_interop::{Server, Talk, await_that};
+use quorate_interop::{Make, Server, Talk, await_that};
 use serde_json::json;
 
 #[test]
 fn a_primary_is_failed_over_from_its_panel_and_a_dead_node_fits_on_a_phone() {
-    let primary = Server::start(&["--repl-diskless-sync-delay", "0"]);
-    let replica = Server::start(&["--replicaof", "127.0.0.1", &primary.port().to_string()]);
+    let [primary, replica] = Server::pair(Make::Ours, &[]).unwrap();
     primary.ask("SET only key");
     let dashboard = Dashboard::watch(&[primary.address(), replica.address()], &["--actions"]);
-    await_that("both servers are healthy", || {
-        let state = dashboard.state().unwrap();
-        state["verdict"] == "healthy" && state["nodes"].as_array().unwrap().iter().all(|node| node["state"] == "up")
-    });
+    crate::dashboard_status::await_nodes(&dashboard, 2);
     let (address, browser) = (primary.address().to_string(), Browser::start(390, 844));
     if let Some(browser) = &browser {
         browser.emulate_phone();
@@ -25,13 +21,13 @@ fn a_primary_is_failed_over_from_its_panel_and_a_dead_node_fits_on_a_phone() {
         );
         browser.run(&format!("document.querySelector('tr[data-address=\"{address}\"]').click()"));
         browser.await_that("return document.querySelector('#drawer .row')?.textContent === 'Fail over…'");
-        browser.run("document.querySelector('#drawer header button').click()");
+        browser.click("#drawer header button");
     }
     dashboard.carry_out(&json!({ "action": "failover", "node": address }));
-    assert!(replica.ask("INFO replication").contains("role:master"));
+    assert!(replica.is_primary());
     drop(primary);
     let Some(browser) = browser else { return };
-    browser.await_that("return document.querySelector('#table').textContent.includes('down since')");
+    browser.await_text("#table", "down since");
     assert_eq!(browser.run("return document.documentElement.scrollWidth"), 390);
     assert_eq!(browser.console_errors(), Vec::<String>::new());
 }
@@ -53,6 +49,5 @@ fn the_dashboard_s_questions_displace_no_entry_of_the_slow_log() {
     });
     let shown = dashboard.json("/api/slowlog").unwrap();
     assert_eq!(shown["commands"][0]["command"], "INCR (1 argument)", "{shown}");
-    let hidden = quorate_client::Reply::Bulk(b"hidden".to_vec());
-    assert!(format!("{:?}", client.call(&["SLOWLOG", "GET", "-1"]).unwrap()).contains(&format!("{hidden:?}")));
+    assert!(client.ask("SLOWLOG GET -1").contains("[SET hidden no]"));
 }

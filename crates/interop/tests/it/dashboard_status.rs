@@ -2,18 +2,15 @@
 //! failover under Sentinels in a few sentences.
 
 use quorate_interop::browser::Browser;
-use quorate_interop::dashboard::{Dashboard, barriers, picture};
-use quorate_interop::deployment::{Deployment, NAME};
+use quorate_interop::cluster::lone;
+use quorate_interop::dashboard::{Dashboard, count_up};
+use quorate_interop::deployment::{Deployment, NAME, QUICK};
 use quorate_interop::{Make, Nodes, Server, await_that, cluster, free_port};
 use serde_json::{Value, json};
 
-const QUICK: &str = "sentinel down-after-milliseconds mymaster 1000\nsentinel failover-timeout mymaster 10000";
-
-fn await_nodes(dashboard: &Dashboard, count: usize) {
+pub(crate) fn await_nodes(dashboard: &Dashboard, count: usize) {
     await_that("the dashboard reaches all nodes, and they are healthy", || {
-        let state = dashboard.state().unwrap();
-        let nodes = state["nodes"].as_array().unwrap();
-        state["verdict"] == "healthy" && nodes.iter().filter(|node| node["state"] == "up").count() == count
+        dashboard.state().is_some_and(|state| state["verdict"] == "healthy" && count_up(&state) == count)
     });
 }
 
@@ -57,12 +54,11 @@ fn a_failover_under_sentinels_is_explained_in_a_few_sentences() {
     let dashboard = Dashboard::watch(&[all.sentinels[0].address()], &[]);
     await_nodes(&dashboard, 6);
     browser.open(&dashboard.url());
-    browser.await_that("return document.querySelectorAll('.graph .node').length === 6");
+    browser.await_count(".graph .node", 6);
     let lines = || browser.run("return document.querySelectorAll('#timeline .event').length").as_u64().unwrap();
     let before = lines();
 
-    all.servers[0].kill();
-    all.await_successor(old);
+    all.kill_primary();
     let mut sentences = Vec::new();
     await_that("the Sentinels and the other replica have followed", || {
         let state = dashboard.state().unwrap();
@@ -80,9 +76,9 @@ fn a_failover_under_sentinels_is_explained_in_a_few_sentences() {
     browser.await_that("return document.querySelector('.explain')");
     let short = lines();
     assert!(short <= before + 8, "the timeline has grown from {before} to {short} lines");
-    browser.run("document.querySelector('#timeline-all').click()");
+    browser.click("#timeline-all");
     browser.await_that(&format!("return document.querySelectorAll('#timeline .event').length > {short}"));
-    browser.run("document.querySelector('#timeline-all').click()");
+    browser.click("#timeline-all");
     let count = sentences.len();
     browser.await_that(&format!(
         "document.querySelector('.explain').click(); return document.querySelectorAll('.sentences li').length === {count}"
@@ -90,10 +86,8 @@ fn a_failover_under_sentinels_is_explained_in_a_few_sentences() {
     // The events are there, but folded.
     browser.await_that("return document.querySelectorAll('#dialog .steps li').length > 8");
     assert_eq!(browser.run("return document.querySelectorAll('#dialog details[open]').length"), 0);
-    browser.save_screenshot(&picture("sentinel-failover.png"));
-    if let Some(found) = barriers(&browser) {
-        assert!(found.is_empty(), "{found:#?}");
-    }
+    browser.save_picture("sentinel-failover.png");
+    browser.require_no_barriers();
     assert_eq!(browser.console_errors(), Vec::<String>::new());
 }
 
@@ -110,13 +104,12 @@ fn the_balance_is_paused_read_and_limited_on_the_page() {
     shows("Pause…");
     assert_eq!(dashboard.order("/api/plan", &order("pause 1 FLUSHALL")).0, 409);
     dashboard.carry_out(&order("pause"));
-    let (new, bus) = cluster::node(Make::Ours).unwrap();
-    assert_eq!(new.ask("CONFIG SET cluster-balance yes"), "OK");
-    assert_eq!(cluster.node(0).ask(&format!("CLUSTER MEET 127.0.0.1 {} {bus}", new.port())), "OK");
+    let new = lone(&["--cluster-balance", "yes", "--cluster-node-timeout", "5000"]);
+    cluster.node(0).meet(&new);
     shows(&format!("Next: {} gives slots to {}", cluster.node(0).address(), new.address()));
     shows("Resume…");
-    browser.save_screenshot(&picture("balance.png"));
-    assert_eq!(barriers(&browser).unwrap_or_default(), [""; 0]);
+    browser.save_picture("balance.png");
+    browser.require_no_barriers();
     dashboard.carry_out(&order("forbid slots"));
     shows("Moves of slots are forbidden");
     shows("No change is planned");
@@ -126,12 +119,11 @@ fn the_balance_is_paused_read_and_limited_on_the_page() {
 fn a_durable_primary_shows_its_sync_set_and_the_delay_of_replies() {
     let Some(browser) = Browser::start(1440, 1100) else { return };
     let primary = Server::configured(Make::Ours, "sync-replication yes");
-    let _replica =
-        Server::configured(Make::Ours, &format!("sync-replication yes\nreplicaof 127.0.0.1 {}", primary.port()));
+    let _replica = primary.replica("sync-replication yes");
     let dashboard = Dashboard::watch(&[primary.address()], &[]);
     await_nodes(&dashboard, 2);
     browser.open(&dashboard.url());
-    browser.await_that("return document.querySelectorAll('.graph .node').length === 2");
+    browser.await_count(".graph .node", 2);
     browser.run(
         "[...document.querySelectorAll('#table tbody tr')].find((row) => row.innerText.includes('primary')).click()",
     );

@@ -3,33 +3,18 @@
 //! The screenshots are saved in `target/dashboard`.
 
 use std::io::ErrorKind;
-use std::net::TcpListener;
-use std::ops::RangeInclusive;
-use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate_client::{Client, Reply};
 use quorate_interop::browser::Browser;
-use quorate_interop::cluster::{EVEN, slot};
-use quorate_interop::dashboard::{Dashboard, TOKEN, barriers, picture};
-use quorate_interop::{Make, Nodes, Server, Talk, assert_in_time, await_that, binary, cluster};
+use quorate_interop::cluster::{EVEN, keys_in, slot};
+use quorate_interop::dashboard::{Dashboard, TOKEN};
+use quorate_interop::{
+    Make, Nodes, Process, Server, Talk, Traffic, assert_in_time, await_that, cluster, fake, http, quorate,
+};
 use quorate_stdx::Rng;
 use serde_json::{Value, json};
 
 const EVIL: &str = "<img src=x onerror=window.owned=1>";
-
-fn call(client: &mut Client, words: &[&str]) -> Reply {
-    let reply = client.call(words).unwrap();
-    assert!(!matches!(reply, Reply::Error(_)), "{words:?}: {reply:?}");
-    reply
-}
-
-fn expect_no_barriers(browser: &Browser) {
-    if let Some(found) = barriers(browser) {
-        assert!(found.is_empty(), "{found:#?}");
-    }
-}
 
 fn open_view(browser: &Browser, dashboard: &Dashboard, view: &str) {
     browser.open(&format!("{}#{view}", dashboard.url()));
@@ -37,25 +22,14 @@ fn open_view(browser: &Browser, dashboard: &Dashboard, view: &str) {
     browser.await_that(&format!("return !document.querySelector('#view-{view}').hidden"));
 }
 
-fn enter_token(browser: &Browser) {
-    browser.await_that("return document.querySelector('#token')");
-    browser.run(&format!(
-        "const field = document.querySelector('#token'); field.value = '{TOKEN}'; field.form.requestSubmit()"
-    ));
-}
-
 #[test]
 fn nodes_tell_keys_only_to_clients_with_the_token() {
     let servers: Vec<Server> = (0..3).map(|_| Server::start(&[])).collect();
     let addresses: Vec<_> = servers.iter().map(Server::address).collect();
-    let mut client = servers[0].connect();
-    call(&mut client, &["CONFIG", "SET", "slowlog-log-slower-than", "0"]);
-    call(&mut client, &["SET", "user:17", "a secret"]);
-    call(&mut client, &["CONFIG", "SET", "slowlog-log-slower-than", "-1"]);
-    let nodes = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-    let mut lock = Command::new(binary());
-    lock.args(["lock", "invoice:9", "--", "sleep", "300"]).env("QUORATE_LOCK_NODES", nodes);
-    let mut holder = lock.stdin(Stdio::null()).spawn().unwrap();
+    servers[0]
+        .order("CONFIG SET slowlog-log-slower-than 0; SET user:17 a-secret; CONFIG SET slowlog-log-slower-than -1");
+    let nodes = cluster::addresses(&servers).join(",");
+    let mut holder = Process::start(quorate("lock invoice:9 -- sleep 300").env("QUORATE_LOCK_NODES", nodes));
 
     let dashboard = Dashboard::watch(&addresses, &["--actions"]);
     let locks = || dashboard.json("/api/locks").unwrap()["locks"].as_array().cloned().unwrap_or_default();
@@ -67,26 +41,25 @@ fn nodes_tell_keys_only_to_clients_with_the_token() {
     let closed = dashboard.json("/api/slowlog").unwrap().to_string();
     assert!(closed.contains("SET (2 arguments)") && !closed.contains("user:17"), "{closed}");
     let (_, open) = dashboard.order("/api/slowlog", &json!({}));
-    assert!(open.to_string().contains("SET user:17 a secret"), "{open}");
+    assert!(open.to_string().contains("SET user:17 a-secret"), "{open}");
     let clients = dashboard.json(&format!("/api/clients?node={}", addresses[0])).unwrap();
     assert!(clients["count"].as_u64() > Some(0) && clients["clients"][0]["address"].is_string(), "{clients}");
 
     if let Some(browser) = Browser::start(1280, 900) {
         for (view, text) in [("slowlog", "SET (2 arguments)"), ("clients", "127.0.0.1:"), ("locks", "3 of 3 servers")] {
             open_view(&browser, &dashboard, view);
-            let list = format!("document.querySelector('#{view}-list').textContent");
-            browser.await_that(&format!("return {list}.includes('{text}')"));
-            browser.save_screenshot(&picture(&format!("{view}.png")));
-            expect_no_barriers(&browser);
+            browser.await_text(&format!("#{view}-list"), text);
+            browser.save_picture(&format!("{view}.png"));
+            browser.require_no_barriers();
         }
-        browser.run("document.querySelector('#locks-list .link-button').click()");
-        enter_token(&browser);
-        browser.await_that("return document.querySelector('#locks-list').textContent.includes('invoice:9')");
+        browser.click("#locks-list .link-button");
+        browser.submit("#token", TOKEN);
+        browser.await_text("#locks-list", "invoice:9");
         assert_eq!(browser.console_errors(), Vec::<String>::new());
     }
     // After SIGTERM, it ends its command and releases the lock.
-    assert!(Command::new("kill").arg(holder.id().to_string()).status().unwrap().success());
-    holder.wait().unwrap();
+    holder.signal("-TERM");
+    holder.await_end();
     await_that("no server reports the lock any more", || locks().is_empty());
 }
 
@@ -97,14 +70,14 @@ fn the_slow_log_finds_hot_keys_for_a_user_with_the_token() {
     let dashboard = Dashboard::watch(&[server.address()], &["--actions"]);
     assert_eq!(dashboard.get("/api/hotkeys", "localhost").0, 404);
     open_view(&browser, &dashboard, "slowlog");
-    browser.run("document.querySelector('#hotkeys-measure').click()");
-    enter_token(&browser);
+    browser.click("#hotkeys-measure");
+    browser.submit("#token", TOKEN);
     let mut client = server.connect();
     await_that("the page shows the key", || {
-        call(&mut client, &["INCR", "visits"]);
+        client.must("INCR visits");
         browser.run("return document.querySelector('#hotkeys-list').textContent.includes('visits')") == true
     });
-    expect_no_barriers(&browser);
+    browser.require_no_barriers();
     assert_eq!(browser.console_errors(), Vec::<String>::new());
 }
 
@@ -115,31 +88,26 @@ fn with_a_plain_port_the_views_show_the_whole_cluster_and_its_spanning_keys() {
     let dashboard = Dashboard::watch(&[nodes.node(0).address()], &["--actions"]);
     let mut client = nodes.connect(1);
     await_that("the dashboard counts the slot, and hides the key", || {
-        assert_eq!(client.ask("MSET first{a} 1 second{b} 2 third{c} 3"), "OK");
+        client.order("MSET first{a} 1 second{b} 2 third{c} 3");
         let Some(answer) = dashboard.json("/api/gateways") else { return false };
         assert!(!answer.to_string().contains("first"), "{answer}");
         answer["keys"].as_array().is_some_and(|keys| keys.iter().any(|key| key["slot"] == slot(b"a")))
     });
-    let text = |id: &str| format!("document.querySelector('#{id}').textContent");
 
     open_view(&browser, &dashboard, "keys");
-    enter_token(&browser);
-    browser
-        .await_that(&format!("return ['first', 'second', 'third'].every((key) => {}.includes(key))", text("key-list")));
+    browser.submit("#token", TOKEN);
+    ["first", "second", "third"].iter().for_each(|key| browser.await_text("#key-list", key));
     browser.run("location.hash = 'command'");
     browser.await_that("return document.querySelector('#command-node').options.length");
-    browser.run(
-        "const line = document.querySelector('#command-text'); \
-         line.value = 'EXISTS first{a} second{b}'; line.form.requestSubmit()",
-    );
-    browser.await_that(&format!("return {}.includes('(integer) 2')", text("replies")));
+    browser.submit("#command-text", "EXISTS first{a} second{b}");
+    browser.await_text("#replies", "(integer) 2");
     await_that("the page shows the key", || {
         client.ask("MGET first{a} second{b}");
         browser.run("location.hash = 'clients'; document.querySelector('#clients-again').click()");
-        browser.run(&format!("return {}.includes('first{{a}}')", text("gateways-list"))) == true
+        browser.run("return document.querySelector('#gateways-list').textContent.includes('first{a}')") == true
     });
-    browser.save_screenshot(&picture("gateways.png"));
-    expect_no_barriers(&browser);
+    browser.save_picture("gateways.png");
+    browser.require_no_barriers();
     assert_eq!(browser.console_errors(), Vec::<String>::new());
 }
 
@@ -147,9 +115,8 @@ fn with_a_plain_port_the_views_show_the_whole_cluster_and_its_spanning_keys() {
 fn a_request_leads_the_dashboard_to_no_foreign_address() {
     let server = Server::start(&[]);
     let dashboard = Dashboard::watch(&[server.address()], &["--actions"]);
-    let foreign = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (foreign, node) = fake::listen();
     foreign.set_nonblocking(true).unwrap();
-    let node = foreign.local_addr().unwrap().to_string();
     let answer = dashboard.json(&format!("/api/clients?node={node}")).unwrap();
     assert!(answer["error"].to_string().contains("no node answers"), "{answer}");
     for path in ["/api/slowlog", "/api/keys", "/api/value", "/api/command"] {
@@ -172,31 +139,27 @@ fn keys_are_browsed_in_pages_and_values_in_pieces() {
     let Some(browser) = Browser::start(1280, 900) else { return };
     let server = Server::start(&[]);
     let mut client = server.connect();
-    for number in 0..300 {
-        call(&mut client, &["SET", &format!("filler:{number}"), "x"]);
-        call(&mut client, &["RPUSH", "queue", &format!("job {number}")]);
-    }
-    call(&mut client, &["SET", "long", &"é".repeat(10_000)]);
-    call(&mut client, &["HSET", EVIL, EVIL, EVIL]);
+    client
+        .fill(100, (0..300).flat_map(|number| [format!("SET filler:{number} x"), format!("RPUSH queue job-{number}")]));
+    client.order(&format!("SET long {}", "é".repeat(10_000)));
+    assert_eq!(client.ask_words(&["HSET", EVIL, EVIL, EVIL]), "1");
     let dashboard = Dashboard::watch(&[server.address()], &["--actions"]);
     open_view(&browser, &dashboard, "keys");
-    enter_token(&browser);
+    browser.submit("#token", TOKEN);
     browser.await_that("return document.querySelectorAll('#key-list li').length >= 50");
     // More keys follow.
     browser.await_that("return !document.querySelector('#keys-more').hidden");
     click_until(&browser, "#keys-more", "document.querySelectorAll('#key-list li').length === 303");
 
     let choose = |pattern: &str| {
-        browser.run(&format!(
-            "const field = document.querySelector('#keys-pattern'); field.value = '{pattern}'; field.form.requestSubmit()"
-        ));
-        browser.await_that("return document.querySelectorAll('#key-list li').length === 1");
-        browser.run("document.querySelector('#key-list button').click()");
+        browser.submit("#keys-pattern", pattern);
+        browser.await_count("#key-list li", 1);
+        browser.click("#key-list button");
     };
     choose("queue");
-    browser.await_that("return document.querySelectorAll('#value tbody tr').length === 100");
-    browser.save_screenshot(&picture("keys.png"));
-    expect_no_barriers(&browser);
+    browser.await_count("#value tbody tr", 100);
+    browser.save_picture("keys.png");
+    browser.require_no_barriers();
     click_until(&browser, "#value > button", "document.querySelectorAll('#value tbody tr').length === 300");
     choose("long");
     browser.await_that("return document.querySelector('#value pre')?.textContent.length === 2048");
@@ -212,25 +175,16 @@ fn keys_are_browsed_in_pages_and_values_in_pieces() {
 fn the_command_line_refuses_commands_that_wait_and_asks_before_dangerous_ones() {
     let Some(browser) = Browser::start(1280, 900) else { return };
     let server = Server::start(&[]);
-    let mut client = server.connect();
-    call(&mut client, &["SET", "user:17", "Ada"]);
+    server.order("SET user:17 Ada");
     let dashboard = Dashboard::watch(&[server.address()], &["--actions"]);
     open_view(&browser, &dashboard, "command");
     let run = |line: &str| {
         browser.await_that("return !document.querySelector('#command-form button').disabled");
-        let line = json!(line);
-        browser.run(&format!(
-            "const field = document.querySelector('#command-text'); field.value = {line}; field.form.requestSubmit()"
-        ));
+        browser.submit("#command-text", line);
     };
-    let expect = |said: &str| {
-        let said = json!(said);
-        browser.await_that(&format!(
-            "return document.querySelector('#replies li:last-child pre')?.textContent.includes({said})"
-        ));
-    };
+    let expect = |said: &str| browser.await_text("#replies li:last-child pre", said);
     run("get user:17");
-    enter_token(&browser);
+    browser.submit("#token", TOKEN);
     expect("\"Ada\"");
     run("BLPOP jobs 0");
     expect("This command waits");
@@ -240,20 +194,19 @@ fn the_command_line_refuses_commands_that_wait_and_asks_before_dangerous_ones() 
     expect("The rest of the reply is left out");
     run("INFO server");
     expect("# Server\n");
-    browser.save_screenshot(&picture("command-line.png"));
-    expect_no_barriers(&browser);
+    browser.save_picture("command-line.png");
+    browser.require_no_barriers();
 
     run("FLUSHALL");
     browser.await_that("return document.querySelector('#run')");
-    browser.save_screenshot(&picture("confirmation.png"));
+    browser.save_picture("confirmation.png");
     browser.run("document.querySelector('#dialog').close()");
     browser.await_that("return !document.querySelector('#command-form button').disabled");
-    assert_eq!(call(&mut client, &["DBSIZE"]), Reply::Int(1));
+    assert_eq!(server.key_count(), 1);
     run("FLUSHALL");
-    browser.await_that("return document.querySelector('#run')");
-    browser.run("document.querySelector('#run').click()");
+    browser.click("#run");
     expect("OK");
-    assert_eq!(call(&mut client, &["DBSIZE"]), Reply::Int(0));
+    assert_eq!(server.key_count(), 0);
 }
 
 /// Makes the page believe that the dashboard has watched busy servers for as long as the range. The server's answer decides which
@@ -280,7 +233,7 @@ fn an_hour_of_latency_is_drawn() {
     let mut client = server.connect();
     let figures = || dashboard.json("/api/figures?range=1h").unwrap();
     await_that("the figures include the latency of these commands", || {
-        call(&mut client, &["GET", "k"]);
+        client.must("GET k");
         figures()["p99"].as_array().unwrap().last().is_some_and(Value::is_number)
     });
     assert_eq!((&figures()["period"], &figures()["samples"]), (&json!(10_000), &json!(360)));
@@ -288,44 +241,48 @@ fn an_hour_of_latency_is_drawn() {
 
     let Some(browser) = Browser::start(1440, 900) else { return };
     open_view(&browser, &dashboard, "metrics");
-    browser.await_that("return document.querySelector('#note-latency').textContent.includes('p99')");
+    browser.await_text("#note-latency", "p99");
     // A dashboard that has just begun opens its shortest range.
     assert_eq!(browser.run("return document.querySelector('#ranges :checked').value"), "5m");
     browser.run(BUSY_HOUR);
     browser.await_that("return /^\\d\\d:\\d\\d$/.test(document.querySelector('#draw-latency .start').textContent)");
-    browser.run("document.querySelector('#ranges [value=\"1h\"]').click()");
+    browser.click("#ranges [value=\"1h\"]");
     browser
         .await_that("return /^\\d\\d:\\d\\d:\\d\\d$/.test(document.querySelector('#draw-latency .start').textContent)");
     browser
         .await_that("return document.querySelector('#draw-latency .line').getAttribute('d').split('L').length === 360");
-    browser.save_screenshot(&picture("hour-of-latency.png"));
-    expect_no_barriers(&browser);
+    browser.save_picture("hour-of-latency.png");
+    browser.require_no_barriers();
     assert_eq!(browser.console_errors(), Vec::<String>::new());
 }
 
-/// Tells the threads that work for a test to end, also if the test fails.
-struct End<'a>(&'a AtomicBool);
-
-impl Drop for End<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
+/// Reads and writes keys of a primary.
+fn work(primary: &Server, traffic: &Traffic) {
+    let slots = primary.own_slots();
+    let keys = Vec::from_iter(keys_in(slots[0]..slots[slots.len() - 1]).take(1000));
+    let (mut client, mut rng) = (primary.connect(), Rng::new(u64::from(slots[0])));
+    while traffic.goes_on() {
+        let key = &keys[rng.below(keys.len() as u64) as usize];
+        client.must(&if rng.below(10) == 0 {
+            format!("SET {key} a-value-of-some-length")
+        } else {
+            format!("GET {key}")
+        });
+        // Clients think between two commands, and the other processes need the processor.
+        std::thread::park_timeout(Duration::from_millis(5));
     }
 }
 
-/// Reads and writes keys in these slots until the end.
-fn work(mut client: Client, slots: &RangeInclusive<u16>, is_over: &AtomicBool) {
-    let is_ours = |key: &String| slots.contains(&slot(key.as_bytes()));
-    let keys: Vec<String> = (0..3000).map(|number| format!("user:{number}")).filter(is_ours).collect();
-    let mut rng = Rng::new(u64::from(*slots.start()));
-    let think = Duration::from_millis(5);
-    while !is_over.load(Ordering::Relaxed) {
-        let key = &keys[rng.below(keys.len() as u64) as usize];
-        match rng.below(10) {
-            0 => call(&mut client, &["SET", key, "a value of some length"]),
-            _ => call(&mut client, &["GET", key]),
-        };
-        // Clients think between two commands, and the other processes need the processor.
-        std::thread::park_timeout(think);
+/// Waits until the dashboard at this port has so many points in its chart of the latency.
+pub(crate) fn await_points(port: u16, wanted: usize) {
+    let points = || {
+        let figures = http::json(port, "/api/figures?range=5m")?;
+        Some(figures["p99"].as_array()?.iter().filter(|latency| latency.is_number()).count())
+    };
+    let deadline = Instant::now() + Duration::from_secs(400);
+    while points() < Some(wanted) {
+        assert_in_time!(Instant::now() < deadline, "the figures have no latency");
+        std::thread::park_timeout(Duration::from_millis(100));
     }
 }
 
@@ -343,40 +300,24 @@ fn a_cluster_at_work_is_readable_on_a_desktop_and_a_phone() {
     let Some(browser) = Browser::start(1440, 1000) else { return };
     let Some(nodes) = cluster::form(Make::Ours, EVEN) else { return };
     let dashboard = Dashboard::watch(&[nodes[0].address()], &["--actions"]);
-    let is_over = AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        let _end = End(&is_over);
-        for (primary, slots) in nodes.iter().zip([0..=5460, 5461..=10922, 10923..=16383]) {
-            let (client, is_over) = (primary.connect(), &is_over);
-            scope.spawn(move || work(client, &slots, is_over));
-        }
+    let client = |number: usize, traffic: &Traffic| work(&nodes[number], traffic);
+    Traffic::during(3, client, |_| {
         browser.open(&dashboard.url());
-        let (samples, deadline) = (5, Instant::now() + Duration::from_secs(400));
-        let known = || {
-            let figures = dashboard.json("/api/figures?range=5m").unwrap();
-            figures["p99"].as_array().unwrap().iter().filter(|latency| latency.is_number()).count()
-        };
-        while known() < samples {
-            assert_in_time!(Instant::now() < deadline, "the figures have no latency");
-            std::thread::park_timeout(Duration::from_millis(100));
-        }
+        await_points(dashboard.port(), 5);
         browser.await_that("return document.querySelector('#verdict').textContent === 'healthy'");
-        browser.await_that("return document.querySelector('#latency-now').textContent.includes('p99')");
-        browser.await_that(READABLE);
-        let theme = |name: &str| browser.run(&format!("document.documentElement.dataset.theme = '{name}'"));
-        for name in ["dark", "light"] {
-            theme(name);
-            browser.save_screenshot(&picture(&format!("desktop-{name}.png")));
-            expect_no_barriers(&browser);
-        }
+        browser.await_text("#latency-now", "p99");
+        let check = |device: &str| {
+            browser.await_that(READABLE);
+            for theme in ["dark", "light"] {
+                browser.run(&format!("document.documentElement.dataset.theme = '{theme}'"));
+                browser.save_picture(&format!("{device}-{theme}.png"));
+                browser.require_no_barriers();
+            }
+        };
+        check("desktop");
         browser.emulate_phone();
         browser.await_that("return document.documentElement.scrollWidth <= innerWidth");
-        browser.await_that(READABLE);
-        for name in ["dark", "light"] {
-            theme(name);
-            browser.save_screenshot(&picture(&format!("phone-{name}.png")));
-            expect_no_barriers(&browser);
-        }
+        check("phone");
     });
     assert_eq!(browser.console_errors(), Vec::<String>::new());
 }

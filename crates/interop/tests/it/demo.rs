@@ -3,53 +3,41 @@
 //! Most of them count lost acknowledged writes, and these tests accept losses. On a busy machine, a replica can be far
 //! behind when its primary is killed.
 
-use std::process::Command;
+use quorate_interop::tool;
 
-use quorate_interop::binary;
-
-fn shown(name: &str) -> (String, bool) {
-    let output = Command::new(binary()).args(["demo", name, "--seconds", "1"]).output().unwrap();
-    let told = String::from_utf8_lossy(&output.stdout).into_owned();
-    println!("{told}{}", String::from_utf8_lossy(&output.stderr));
-    (told, output.status.success())
+/// The output must have these parts, and end with the lost writes. The exit status must tell whether there are any. Returns whether
+/// there are none.
+fn counts_its_losses(name: &str, parts: &[&str]) -> bool {
+    let demo = tool(&format!("demo {name} --seconds 1"));
+    assert!(parts.iter().all(|part| demo.out.contains(part)), "{parts:?}: {demo}");
+    assert!(demo.out.ends_with(" acknowledged writes were lost\n"), "{demo}");
+    assert_eq!(demo.out.ends_with("\n0 acknowledged writes were lost\n"), demo.is_ok(), "{demo}");
+    demo.is_ok()
 }
 
 #[test]
 fn writes_go_on_after_the_best_replica_was_made_primary() {
-    let (told, is_well) = shown("replication");
-    assert!(told.contains("writes are acknowledged again"));
-    assert_eq!(told.ends_with("\n0 acknowledged writes were lost\n"), is_well);
-    assert!(told.ends_with(" acknowledged writes were lost\n"));
+    counts_its_losses("replication", &["writes are acknowledged again"]);
 }
 
 #[test]
 fn durable_writes_wait_for_the_replicas_and_none_is_lost() {
-    let (told, is_well) = shown("durable");
-    assert!(told.contains(" 0 writes were acknowledged meanwhile"));
-    assert!(is_well && told.ends_with("\n0 acknowledged writes were lost\n"));
+    assert!(counts_its_losses("durable", &[" 0 writes were acknowledged meanwhile"]));
 }
 
 #[test]
 fn writes_go_on_when_sentinels_have_found_another_primary() {
-    let (told, is_well) = shown("sentinel");
-    assert!(told.contains("writes are acknowledged again"));
-    assert!(told.contains("it follows port"), "the old primary is let in again");
-    assert_eq!(told.ends_with("\n0 acknowledged writes were lost\n"), is_well);
-    assert!(told.ends_with(" acknowledged writes were lost\n"));
+    counts_its_losses("sentinel", &["writes are acknowledged again", "it follows port"]);
 }
 
 #[test]
 fn writes_to_a_cluster_go_on_when_a_primary_dies_and_when_slots_move() {
-    let (told, is_well) = shown("cluster");
-    for part in [" has taken over, and writes go on", "it follows port", "it owns ", " follows it and is in sync"] {
-        assert!(told.contains(part), "{part}");
-    }
-    assert_eq!(told.ends_with("\n0 acknowledged writes were lost\n"), is_well);
-    assert!(told.ends_with(" acknowledged writes were lost\n"));
+    let parts = [" has taken over, and writes go on", "it follows port", "it owns ", " follows it and is in sync"];
+    counts_its_losses("cluster", &parts);
 }
 
 #[test]
 fn nobody_is_under_a_lock_that_another_holds() {
-    let (told, is_well) = shown("redlock");
-    assert!(is_well && told.ends_with("\n0 violations (0 additions lost), 0 requests refused\n"));
+    let told = tool("demo redlock --seconds 1").must();
+    assert!(told.ends_with("\n0 violations (0 additions lost), 0 requests refused\n"), "{told}");
 }

@@ -1,36 +1,26 @@
 //! Tests disks that hang. A primary whose writes wait for one is replaced, and no lease or heartbeat waits for one.
 
-use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_client::Client;
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::cluster::{join, shares};
 use quorate_interop::deployment::{Deployment, NAME};
 use quorate_interop::faults::SlowDisk;
-use quorate_interop::{Make, Server, TIMEOUT, Talk, await_data, await_that, binary, free_port, is_redis_installed};
+use quorate_interop::{
+    Make, Server, Talk, await_data, await_that, cluster, connect, fields, free_port, is_redis_installed, tool,
+};
 
-const ALWAYS: &str = "appendonly yes\nappendfsync always\nrepl-diskless-sync-delay 0";
+const ALWAYS: &str = "appendonly yes\nappendfsync always";
 /// A key of the first of up to three shards.
 const KEY: &str = "b";
-
-fn talk(address: SocketAddr) -> Client {
-    Client::connect(address, TIMEOUT).unwrap()
-}
-
-fn says(address: SocketAddr, line: &str) -> bool {
-    talk(address).ask("INFO").contains(line)
-}
 
 /// A primary and its replicas, each on its own disk.
 fn servers(disks: &[SlowDisk], lines: &str) -> Vec<Server> {
     let primary = Server::configured(Ours, lines).under(disks[0].prefix());
-    let lines = format!("{lines}\nreplicaof 127.0.0.1 {}", primary.port());
-    let replicas = disks[1..].iter().map(|disk| Server::configured(Ours, &lines).under(disk.prefix()));
-    let servers: Vec<Server> = [primary].into_iter().chain(replicas).collect();
-    await_that("all replicas follow", || servers[1..].iter().all(|it| says(it.address(), "master_link_status:up")));
-    servers
+    let replicas = Vec::from_iter(disks[1..].iter().map(|disk| primary.replica(lines).under(disk.prefix())));
+    replicas.iter().for_each(Server::await_link);
+    [primary].into_iter().chain(replicas).collect()
 }
 
 fn monitor(name: &str, primary: &Server, down_after: u32) -> String {
@@ -48,33 +38,29 @@ fn sentinel(make: Make, number: usize, lines: &str) -> Server {
 fn sentinels_replace_a_primary_whose_disk_hangs(make: Make, lines: &str) {
     let disks: [SlowDisk; 3] = Default::default();
     let servers = servers(&disks, &format!("{ALWAYS}\n{lines}"));
-    let addresses: Vec<SocketAddr> = servers.iter().map(Server::address).collect();
     // Redis' Sentinels may find the primary down a moment before the replica.
     let hanging = if make == Ours { 2 } else { 1 };
     let priority = if make == Ours { 1 } else { 200 };
-    assert_eq!(talk(addresses[1]).ask(&format!("CONFIG SET replica-priority {priority}")), "OK");
+    servers[1].order(&format!("CONFIG SET replica-priority {priority}"));
     let lines = monitor(NAME, &servers[0], 2000);
     let deployment = Deployment { servers, sentinels: (1..=3).map(|number| sentinel(make, number, &lines)).collect() };
     deployment.await_discovery();
-    await_that("the primary takes writes", || talk(addresses[0]).ask("SET kept 1") == "OK");
-    await_that("all are members", || {
-        !says(addresses[0], "sync_repl_members") || says(addresses[0], "sync_repl_members:3")
-    });
+    let [old, _, successor] = &deployment.servers[..] else { unreachable!() };
+    await_that("the primary takes writes", || old.ask("SET kept 1") == "OK");
+    await_that("all are members", || ["", "3"].contains(&&*old.info("sync_repl_members")));
 
     disks[..hanging].iter().for_each(SlowDisk::hang);
-    let mut waiting = talk(addresses[0]);
-    waiting.send("SET late 1");
-    await_that("INFO tells of the disk", || says(addresses[0], "disk_status:blocks_writes"));
-    let status = Command::new(binary()).args(["status", "--timeout", "8000", &addresses[0].to_string()]).output();
-    let status = String::from_utf8(status.unwrap().stdout).unwrap();
-    assert!(status.contains("its disk hangs. Repair the disk"), "{status}");
-    assert_eq!(deployment.await_successor(addresses[0].port()), 2);
+    let _waiting = old.begin("SET late 1");
+    old.await_info("disk_status", "blocks_writes");
+    let status = tool(&format!("status --timeout 8000 {}", old.address()));
+    assert!(status.out.contains("its disk hangs. Repair the disk"), "{status}");
+    assert_eq!(deployment.await_successor(old.port()), 2);
 
     disks[1].delay(Duration::ZERO);
-    await_that("the successor takes writes", || talk(addresses[2]).ask("SET after 1") == "OK");
+    await_that("the successor takes writes", || successor.ask("SET after 1") == "OK");
     disks[0].delay(Duration::ZERO);
     assert_eq!(deployment.await_stable_roles(), 2);
-    await_data("the old primary has all keys", || talk(addresses[0]).ask("EXISTS kept after") == "2");
+    await_data("the old primary has all keys", || old.ask("EXISTS kept after") == "2");
 }
 
 #[test]
@@ -98,22 +84,22 @@ fn redis_sentinels_replace_a_primary_whose_disk_hangs() {
 fn a_durable_primary_goes_on_without_a_replica_whose_disk_hangs() {
     let disks: [SlowDisk; 3] = Default::default();
     let servers = servers(&disks, &format!("{ALWAYS}\nsync-replication yes"));
-    await_that("all are members", || says(servers[0].address(), "sync_repl_members:3"));
+    servers[0].await_info("sync_repl_members", "3");
     disks[1].hang();
-    await_that("the primary takes writes", || talk(servers[0].address()).ask("SET key 1") == "OK");
+    await_that("the primary takes writes", || servers[0].ask("SET key 1") == "OK");
 }
 
 #[test]
 fn an_fsync_that_no_reply_waits_for_is_no_failure() {
     let disk = [SlowDisk::default()];
     let servers = servers(&disk, "appendonly yes");
-    let address = servers[0].address();
+    let server = &servers[0];
     disk[0].hang();
     await_that("INFO tells of the disk", || {
-        talk(address).ask("INCR key").parse::<u64>().is_ok() && says(address, "disk_status:hangs")
+        server.ask("INCR key").parse::<u64>().is_ok() && server.info("disk_status") == "hangs"
     });
-    let mut sentinel = talk(address);
-    assert_eq!(sentinel.ask("CLIENT SETNAME sentinel-1-cmd"), "OK");
+    let mut sentinel = server.connect();
+    sentinel.order("CLIENT SETNAME sentinel-1-cmd");
     assert_eq!(sentinel.ask("PING"), "PONG");
 
     for priority in [7, 8, 9] {
@@ -122,19 +108,12 @@ fn an_fsync_that_no_reply_waits_for_is_no_failure() {
         assert!(said.contains("the disk hangs") && said.ends_with("OK"), "{said}");
     }
     disk[0].delay(Duration::ZERO);
-    await_that("the file has the last value", || {
-        std::fs::read_to_string(servers[0].file()).unwrap().contains("replica-priority 9")
-    });
+    await_that("the file has the last value", || server.read("conf").contains("replica-priority 9"));
 }
 
 #[test]
 fn sentinels_renew_leases_while_their_disks_and_logs_hang_and_then_elect_with_slow_disks() {
-    let pair = || {
-        let primary = Server::configured(Ours, "repl-diskless-sync-delay 0");
-        let replica = Server::configured(Ours, &format!("replicaof 127.0.0.1 {}", primary.port()));
-        await_that("the replica follows", || says(replica.address(), "master_link_status:up"));
-        [primary, replica]
-    };
+    let pair = || Server::pair(Ours, &[]).unwrap();
     let (healthy, mut doomed) = (pair(), [pair(), pair(), pair()]);
     let names = ["a", "b", "c"];
     let others: String = names.iter().zip(&doomed).map(|(name, pair)| monitor(name, &pair[0], 30_000)).collect();
@@ -143,44 +122,35 @@ fn sentinels_renew_leases_while_their_disks_and_logs_hang_and_then_elect_with_sl
     let sentinels = disks.iter().zip(1..).map(|(disk, number)| sentinel(Ours, number, &lines).under(disk.prefix()));
     let deployment = Deployment { sentinels: sentinels.collect(), servers: healthy.into() };
     deployment.await_discovery();
-    let all_say = |text: &str, count: usize| {
-        deployment.sentinels.iter().all(|it| talk(it.address()).ask("INFO").matches(text).count() == count)
-    };
+    let all_say =
+        |text: &str, count: usize| deployment.sentinels.iter().all(|it| it.ask("INFO").matches(text).count() == count);
     await_that("the Sentinels know all groups", || all_say("slaves=1,sentinels=3", 4));
-    await_that("the primary has a lease", || says(deployment.servers[0].address(), "tenure:confirmed"));
+    deployment.servers[0].await_info("tenure", "confirmed");
 
     for (sentinel, disk) in deployment.sentinels.iter().zip(&disks) {
         // A pipe without a reader can't be opened.
-        let pipe = sentinel.file().with_file_name("pipe");
+        let pipe = sentinel.directory().join("pipe");
         assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
         std::fs::rename(&pipe, pipe.with_file_name("events")).unwrap();
         disk.hang();
     }
     doomed.iter_mut().for_each(|pair| pair[0].kill());
     await_that("the Sentinels find the others down", || all_say("status=odown", 3));
-    let mut client = talk(deployment.servers[0].address());
+    let mut client = deployment.servers[0].connect();
     for count in 1..=5 {
         // Together these take longer than any lease.
         assert_eq!(client.ask("BLPOP empty 0.2; INCR key").rsplit(' ').next(), Some(&*count.to_string()));
     }
     disks.iter().for_each(|disk| disk.delay(Duration::from_millis(150)));
-    await_that("all replicas are promoted", || doomed.iter().all(|pair| says(pair[1].address(), "role:master")));
+    await_that("all replicas are promoted", || doomed.iter().all(|pair| pair[1].is_primary()));
 }
 
 /// Three shards with one replica each. The first primary has the disk.
 fn cluster(disk: &SlowDisk, options: &str) -> Vec<Server> {
     let start = |index: usize| {
-        let bus = free_port();
-        let options = format!(
-            "--cluster-enabled yes --cluster-port {bus} --plain-port {} --repl-diskless-sync-delay 0 {options}",
-            free_port()
-        );
-        let options: Vec<&str> = options.split(' ').collect();
-        let mut node = Server::start(&options);
-        if index == 0 {
-            node.kill_and_start(&[disk.prefix(), vec![binary(), "server".into()]].concat(), &options);
-        }
-        (node, bus)
+        let options = format!("--plain-port {} {options}", free_port());
+        let (node, bus) = cluster::start(Ours, &Vec::from_iter(options.split(' '))).unwrap();
+        (if index == 0 { node.under(disk.prefix()) } else { node }, bus)
     };
     let nodes = join((0..6).map(start).collect(), &shares(3));
     await_that("the first shard takes writes", || nodes[0].ask(&format!("SET {KEY} kept")) == "OK");
@@ -190,14 +160,13 @@ fn cluster(disk: &SlowDisk, options: &str) -> Vec<Server> {
 
 /// A node is silent while a change of its own state waits for the disk. So the disk must not hang before the last one.
 fn await_saved(nodes: &[Server], text: &str) {
-    let conf = || std::fs::read_to_string(nodes[0].directory().join("nodes.conf")).unwrap();
-    await_that("nodes.conf is complete", || conf().contains(text));
+    await_that("nodes.conf is complete", || nodes[0].read("nodes.conf").contains(text));
     // The folder is synced after the file has changed. A message leaves only after that.
     assert_bus_works(nodes);
 }
 
 fn assert_bus_works(nodes: &[Server]) {
-    let mut subscriber = talk(nodes[1].address());
+    let mut subscriber = nodes[1].connect();
     subscriber.ask("SUBSCRIBE news");
     nodes[0].ask("PUBLISH news heard");
     assert!(subscriber.hear().contains("heard"), "the bus works");
@@ -210,18 +179,16 @@ fn a_cluster_replaces_a_primary_whose_disk_hangs(is_durable: &str) {
     let nodes = cluster(&disk, &options);
     await_saved(&nodes, " savers ");
     disk.hang();
-    let mut waiting = talk(nodes[0].address());
-    waiting.send(&format!("SET {{{KEY}}}late 1"));
-    await_that("INFO tells of the disk", || says(nodes[0].address(), "disk_status:blocks_writes"));
-    let plain_port = nodes[1].ask("CONFIG GET plain-port").replace(|it: char| !it.is_ascii_digit(), "");
-    let mut reader = talk(SocketAddr::new(nodes[1].address().ip(), plain_port.parse().unwrap()));
+    let _waiting = nodes[0].begin(&format!("SET {{{KEY}}}late 1"));
+    nodes[0].await_info("disk_status", "blocks_writes");
+    let mut reader = connect(fields(&nodes[1].connect().reply("CONFIG GET plain-port"))["plain-port"].parse().unwrap());
     reader.send(&format!("EXISTS {KEY}"));
     await_that("the replica takes writes", || nodes[3].ask(&format!("APPEND {KEY} !")) == "5");
     let heard = reader.hear();
     assert!(heard == "1" || heard.contains("LOADING"), "a read of the plain port stays at the old primary: {heard}");
     disk.delay(Duration::ZERO);
-    await_that("the old primary follows", || says(nodes[0].address(), "master_link_status:up"));
-    await_data("it has the write", || talk(nodes[0].address()).ask(&format!("READONLY; STRLEN {KEY}")) == "OK; 5");
+    nodes[0].await_info("master_link_status", "up");
+    await_data("it has the write", || nodes[0].ask(&format!("READONLY; STRLEN {KEY}")) == "OK; 5");
 }
 
 #[test]
@@ -239,14 +206,13 @@ fn a_node_serves_while_it_cannot_store_the_news_and_votes_of_other_shards() {
     let disk = SlowDisk::default();
     let mut nodes = cluster(&disk, "--cluster-node-timeout 5000 --sync-replication yes --min-sync-replicas 0");
     await_that("the last shard has two members and five voters", || {
-        let voters = talk(nodes[2].address()).ask("SYNCSET INFO");
-        voters.matches(':').count() == 2 + 5
-            && nodes[..3].iter().all(|node| says(node.address(), "sync_repl_members:2"))
+        let voters = nodes[2].ask("SYNCSET INFO");
+        voters.matches(':').count() == 2 + 5 && nodes[..3].iter().all(|node| node.info("sync_repl_members") == "2")
     });
     disk.hang();
     drop(nodes.pop());
     await_that("the other shard goes on alone", || nodes[2].ask("SET a 1") == "OK");
-    await_that("INFO tells of the disk", || says(nodes[0].address(), "disk_status:hangs"));
-    assert_eq!(nodes[0].ask(&format!("SET {KEY} again")), "OK");
+    nodes[0].await_info("disk_status", "hangs");
+    nodes[0].order(&format!("SET {KEY} again"));
     assert_bus_works(&nodes);
 }

@@ -1,24 +1,20 @@
 //! Tests who removes keys, and by which clock: the log gives the same data at any time, only the owner of a slot removes its keys, and
 //! one wrong clock removes none.
 
-use quorate_interop::cluster::slot;
-use quorate_interop::{Make, Nodes, Server, Talk, await_that, binary, setting};
+use quorate_interop::cluster::{EVEN, slot};
+use quorate_interop::{Make, Nodes, Server, Talk, await_that, cluster, setting, tool};
 
 const DAY: i64 = 86_400_000;
 
-fn await_info(server: &Server, line: &str) {
-    await_that(line, || server.ask("INFO").contains(line));
-}
-
 fn set_clock(server: &Server, offset: i64) {
-    assert_eq!(server.ask(&format!("CONFIG SET wall-clock-offset {offset}")), "OK");
+    server.order(&format!("CONFIG SET wall-clock-offset {offset}"));
 }
 
 #[test]
 fn the_log_gives_the_same_data_at_any_time() {
     let first = setting("QUORATE_SEED", 0);
-    (first..first + setting("QUORATE_REPLAYS", 6))
-        .for_each(|seed| quorate_interop::differential::compare_replays(12, seed));
+    let seeds = first..first + setting("QUORATE_REPLAYS", 6);
+    seeds.for_each(|seed| quorate_interop::differential::compare_replays(12, seed));
 }
 
 #[test]
@@ -26,7 +22,7 @@ fn a_transaction_over_shards_counts_in_an_expired_field_from_zero() {
     let nodes = Nodes::cluster(2, 0, &["--enable-debug-command", "yes"]);
     let (mut client, pairs) = (nodes.connect(0), (0..3000).map(|index| format!(" f{index} 5")).collect::<String>());
     assert!(slot(b"h") >= 8192 && slot(b"b") < 8192);
-    assert_eq!(nodes.node(1).ask("DEBUG SET-ACTIVE-EXPIRE 0"), "OK");
+    nodes.node(1).order("DEBUG SET-ACTIVE-EXPIRE 0");
     assert_eq!(client.ask(&format!("HSET h stays 1; HSETEX h PX 1 FIELDS 3000{pairs}")), "1; 1");
     await_that("the fields expire", || client.ask("HLEN h") == "1");
     assert_eq!(client.ask("MULTI; HINCRBY h f999 1; INCR b; EXEC; HGET h f999"), "OK; QUEUED; QUEUED; [1 1]; 1");
@@ -35,7 +31,7 @@ fn a_transaction_over_shards_counts_in_an_expired_field_from_zero() {
 /// The test plays the source of the move, so that it can delay a PERSIST.
 #[test]
 fn the_target_of_a_slot_move_neither_expires_nor_evicts_nor_announces_its_keys() {
-    let cluster = Nodes::form(2, 1, &["--notify-keyspace-events", "EA", "--repl-diskless-sync-delay", "0"]);
+    let cluster = Nodes::form(2, 1, &["--notify-keyspace-events", "EA"]);
     let (target, replica, moved) = (cluster.node(0), cluster.node(2), slot(b"h"));
     let mut listeners = [target, replica].map(|node| node.connect());
     for listener in &mut listeners {
@@ -43,12 +39,12 @@ fn the_target_of_a_slot_move_neither_expires_nor_evicts_nor_announces_its_keys()
     }
     let (mut source, name) = (target.connect(), "1".repeat(40));
     let offer = format!("CLUSTER SYNCSLOTS ESTABLISH {name} {} SLOTSRANGE {moved} {moved}", cluster.id(1));
-    assert_eq!(source.ask(&offer), "OK");
+    source.order(&offer);
     source.send("SET {h}key v PXAT 1; HSETEX {h}hash PXAT 1 FIELDS 1 f v; CLUSTER SYNCSLOTS MARK");
     assert_eq!(source.hear(), "OK");
     // The second key expires in a later round than the first, so the sweep has passed all slots.
     for _ in 0..2 {
-        assert_eq!(target.ask("SET b v PX 1"), "OK");
+        target.order("SET b v PX 1");
         for (listener, last) in listeners.iter_mut().zip(["expired", "del"]) {
             for event in ["set", "expire", last] {
                 assert_eq!(listener.hear(), format!("[pmessage __keyevent* __keyevent@0__:{event} b]"));
@@ -77,9 +73,7 @@ fn group(options: &[&str]) -> [Server; 3] {
     let [one, other] = [(); 2].map(|()| Server::start(&[options, &["--replicaof", "127.0.0.1", &port]].concat()));
     let servers = [primary, one, other];
     for server in &servers {
-        await_that("the server records its group", || {
-            std::fs::read(server.directory().join("group-clock.conf")).is_ok_and(|text| text.ends_with(b"\n"))
-        });
+        await_that("the server records its group", || server.read("group-clock.conf").ends_with('\n'));
     }
     assert_eq!(servers[0].ask(&format!("{KEYS}; WAIT 2 0")), "OK; 1; 2");
     servers
@@ -87,24 +81,20 @@ fn group(options: &[&str]) -> [Server; 3] {
 
 #[test]
 fn a_jump_of_one_clock_ends_no_key_and_status_names_the_server() {
-    let [primary, replica, _other] = group(&["--repl-diskless-sync-delay", "0"]);
+    let [primary, replica, _other] = group(&[]);
     for (offset, side) in [(DAY, "ahead of"), (-DAY, "behind")] {
         set_clock(&primary, offset);
         assert_true_time(&primary);
-        let mut status = std::process::Command::new(binary());
-        status.args(["status", "--timeout", "8000", &replica.address().to_string()]);
-        let text = String::from_utf8(status.output().unwrap().stdout).unwrap();
+        let text = tool(&format!("status --timeout 8000 {}", replica.address())).out;
         let lines: Vec<&str> = text.lines().filter(|line| line.contains("its clock")).collect();
-        assert!(
-            matches!(lines[..], [line] if line.contains(&primary.address().to_string()) && line.contains(side)),
-            "{text}"
-        );
+        let address = primary.address().to_string();
+        assert!(matches!(lines[..], [line] if line.contains(&address) && line.contains(side)), "{text}");
     }
     // The pause ends by the same clock as it begins.
     assert_eq!(primary.ask("CLIENT PAUSE 1; PING"), "OK; PONG");
     drop(primary);
     set_clock(&replica, DAY);
-    assert_eq!(replica.ask("REPLICAOF NO ONE"), "OK");
+    replica.order("REPLICAOF NO ONE");
     assert_true_time(&replica);
 }
 
@@ -113,9 +103,9 @@ fn a_primary_that_starts_with_a_wrong_clock_ends_no_key() {
     for (clock, appends, offset, has_booted) in
         [("wall", "no", DAY, true), ("steady", "yes", -DAY, true), ("wall", "no", DAY, false)]
     {
-        let options = ["--repl-diskless-sync-delay", "0", "--ttl-clock", clock, "--appendonly", appends];
+        let options = ["--ttl-clock", clock, "--appendonly", appends];
         let [mut primary, _one, _other] = group(&options);
-        assert_eq!(primary.ask("SAVE"), "OK");
+        primary.order("SAVE");
         if has_booted {
             std::fs::write(primary.directory().join("group-clock.conf"), "distance 0\nboot earlier\n").unwrap();
         }
@@ -127,39 +117,32 @@ fn a_primary_that_starts_with_a_wrong_clock_ends_no_key() {
 
 #[test]
 fn the_time_follows_when_most_clocks_are_set() {
-    let servers = group(&["--repl-diskless-sync-delay", "0"]);
+    let servers = group(&[]);
     servers.iter().for_each(|server| set_clock(server, DAY));
-    servers.iter().for_each(|server| await_info(server, "clock_skew_ms:0\r"));
+    servers.iter().for_each(|server| server.await_info("clock_skew_ms", "0"));
     assert_eq!(servers[0].ask("EXISTS {b}key"), "0");
 }
 
 #[test]
 fn a_new_replica_takes_the_steady_time_of_its_primary() {
-    let (options, day) = (["--repl-diskless-sync-delay", "0", "--ttl-clock", "steady"], DAY.to_string());
-    let primary = Server::start(&options);
+    let primary = Server::start(&["--ttl-clock", "steady"]);
     set_clock(&primary, DAY);
-    let follow = ["--wall-clock-offset", &day, "--replicaof", "127.0.0.1", &primary.port().to_string()];
-    let replica = Server::start(&[&options[..], &follow].concat());
+    let replica = primary.replica(&format!("ttl-clock steady\nwall-clock-offset {DAY}"));
     assert_eq!(primary.ask(&format!("{KEYS}; WAIT 1 0")), "OK; 1; 1");
-    await_info(&replica, "clock_source:group");
-    assert_eq!(replica.ask("REPLICAOF NO ONE"), "OK");
+    replica.await_info("clock_source", "group");
+    replica.order("REPLICAOF NO ONE");
     assert_true_time(&replica);
 }
 
 #[test]
 fn a_cluster_outvotes_the_clock_of_a_primary_without_replicas() {
     let node = |offset: i64| {
-        let bus = quorate_interop::free_port();
-        let options =
-            ["--cluster-enabled", "yes", "--cluster-port", &bus.to_string(), "--cluster-node-timeout", "5000"];
-        (Server::start(&[&options[..], &["--wall-clock-offset", &offset.to_string()]].concat()), bus)
+        cluster::start(Make::Ours, &["--cluster-node-timeout", "5000", "--wall-clock-offset", &offset.to_string()])
     };
-    let nodes = quorate_interop::cluster::join([-DAY, 0, 0].map(node).into(), &quorate_interop::cluster::EVEN);
-    await_info(&nodes[0], "clock_skew_ms:-86");
+    let nodes = cluster::join([-DAY, 0, 0].into_iter().filter_map(node).collect(), &EVEN);
+    await_that("the first node knows its skew", || nodes[0].info("clock_skew_ms").starts_with("-86"));
     assert_eq!(nodes[0].ask(KEYS), "OK; 1");
     set_clock(&nodes[0], DAY);
     assert_true_time(&nodes[0]);
-    await_that("the others find their clocks right", || {
-        nodes[1..].iter().all(|node| node.ask("INFO server").contains("clock_skew_ms:0\r"))
-    });
+    nodes[1..].iter().for_each(|node| node.await_info("clock_skew_ms", "0"));
 }

@@ -3,71 +3,26 @@
 use std::ffi::OsString;
 use std::fs;
 use std::io::Write as _;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use quorate_client::{Client, Reply};
 use quorate_interop::Make::Ours;
 use quorate_interop::deployment::NAME;
-use quorate_interop::{Server, TIMEOUT, await_that, binary, free_port};
+use quorate_interop::{Process, Server, Talk, await_that, binary, free_port, quorate};
 
 /// Mounts each file before `--` on itself, as containers do. It can then be written but not replaced.
 const MOUNT: &str = "while [ \"$1\" != -- ]; do mount --bind \"$1\" \"$1\" || exit 9; shift; done; shift; exec \"$@\"";
 
-struct Node {
-    child: Child,
-    port: u16,
-}
-
-impl Node {
-    fn spawn(port: u16, folder: &Path, mounted: &[PathBuf], words: &[&str]) -> Node {
-        let log = fs::File::options().create(true).append(true).open(folder.join(format!("log-{port}"))).unwrap();
-        let mut argv: Vec<OsString> = Vec::new();
-        if !mounted.is_empty() {
-            argv.extend(["unshare", "-rm", "sh", "-c", MOUNT, "sh"].map(OsString::from));
-            argv.extend(mounted.iter().map(|path| path.clone().into_os_string()));
-            argv.push("--".into());
-        }
-        argv.push(binary());
-        argv.extend(words.iter().map(OsString::from));
-        let mut command = Command::new(&argv[0]);
-        command.args(&argv[1..]).stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
-        Node { child: command.spawn().unwrap(), port }
+/// Starts `quorate` with these words, which make it listen at `port`.
+fn start(port: u16, mounted: &[PathBuf], words: &str) -> Server {
+    let mut argv: Vec<OsString> = Vec::new();
+    if !mounted.is_empty() {
+        argv.extend(["unshare", "-rm", "sh", "-c", MOUNT, "sh"].map(OsString::from));
+        argv.extend(mounted.iter().map(OsString::from).chain(["--".into()]));
     }
-
-    fn start(port: u16, folder: &Path, mounted: &[PathBuf], words: &[&str]) -> Node {
-        let mut node = Node::spawn(port, folder, mounted, words);
-        await_that("the process answers", || {
-            assert!(matches!(node.child.try_wait(), Ok(None)), "the process has ended");
-            node.ask(&["PING"]) == Some(Reply::Simple(b"PONG".to_vec()))
-        });
-        node
-    }
-
-    fn ask(&self, words: &[&str]) -> Option<Reply> {
-        Client::connect(SocketAddr::from((Ipv4Addr::LOCALHOST, self.port)), TIMEOUT).ok()?.call(words).ok()
-    }
-
-    fn must(&self, words: &[&str]) -> Reply {
-        match self.ask(words) {
-            Some(Reply::Error(error)) => panic!("{words:?}: {}", String::from_utf8_lossy(&error)),
-            reply => reply.unwrap_or_else(|| panic!("{words:?}: no answer")),
-        }
-    }
-
-    fn kill(&mut self) {
-        // The process may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.kill();
-    }
+    argv.extend([binary()].into_iter().chain(words.split(' ').map(OsString::from)));
+    Server::launch(port, &argv)
 }
 
 fn can_mount() -> bool {
@@ -89,14 +44,12 @@ fn names(folder: &Path) -> Vec<String> {
     names
 }
 
-fn has_temporary(folder: &Path) -> bool {
-    names(folder).iter().any(|name| name.starts_with("temp-"))
+fn temporary(folder: &Path) -> Vec<String> {
+    names(folder).into_iter().filter(|name| name.starts_with("temp-")).collect()
 }
 
-fn watched(folder: &Path) -> (Server, Server, u16, PathBuf) {
-    let primary = Server::configured(Ours, "");
-    let replica = Server::configured(Ours, &format!("replicaof 127.0.0.1 {}", primary.port()));
-    replica.await_link();
+fn watched(folder: &Path) -> ([Server; 2], u16, PathBuf) {
+    let [primary, replica] = Server::pair(Ours, &[]).unwrap();
     let (port, file) = (free_port(), folder.join("sentinel.conf"));
     let id = "ab".repeat(20);
     let text = format!(
@@ -105,16 +58,13 @@ fn watched(folder: &Path) -> (Server, Server, u16, PathBuf) {
         primary.port()
     );
     fs::write(&file, text).unwrap();
-    (primary, replica, port, file)
+    ([primary, replica], port, file)
 }
 
-fn fail_over(sentinel: &Node, mut primary: Server, replica: &Server, file: &Path) {
-    await_that(
-        "the Sentinel knows the replica",
-        || matches!(sentinel.ask(&["SENTINEL", "REPLICAS", NAME]), Some(Reply::Array(replicas)) if replicas.len() == 1),
-    );
+fn fail_over(sentinel: &Server, [primary, replica]: &mut [Server; 2], file: &Path) {
+    await_that("the Sentinel knows the replica", || sentinel.field("num-slaves").as_deref() == Some("1"));
     primary.kill();
-    await_that("the replica leads", || replica.info("role") == "master");
+    replica.await_info("role", "master");
     let text = fs::read_to_string(file).unwrap();
     assert!(text.contains(&format!("sentinel leader-epoch {NAME} 1\n")), "the vote is not on disk:\n{text}");
 }
@@ -125,12 +75,10 @@ fn a_sentinel_whose_file_is_mounted_fails_over() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
-    let (primary, replica, port, file) = watched(folder.path());
-    let words = ["sentinel", file.to_str().unwrap()];
-    let mut sentinel = Node::start(port, folder.path(), std::slice::from_ref(&file), &words);
-    fail_over(&sentinel, primary, &replica, &file);
-    sentinel.kill();
-    Node::start(port, folder.path(), std::slice::from_ref(&file), &words);
+    let (mut servers, port, file) = watched(folder.path());
+    let mut sentinel = start(port, std::slice::from_ref(&file), &format!("sentinel {}", file.display()));
+    fail_over(&sentinel, &mut servers, &file);
+    sentinel.restart();
 }
 
 #[test]
@@ -139,20 +87,18 @@ fn a_sentinel_on_a_full_disk_fails_over() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
-    let (primary, replica, port, file) = watched(folder.path());
+    let (mut servers, port, file) = watched(folder.path());
     let disk = folder.path().join("disk");
     fs::create_dir(&disk).unwrap();
     let script =
         "mount -t tmpfs -o size=256k none \"$1\" && cp \"$2\" \"$1\" && exec \"$3\" sentinel \"$1/sentinel.conf\"";
-    let mut command = Command::new("unshare");
-    command.args(["-rm", "sh", "-c", script, "sh"]).args([&disk, &file]).arg(binary()).stdout(Stdio::null());
-    let sentinel = Node { child: command.spawn().unwrap(), port };
-    await_that("the Sentinel answers", || sentinel.ask(&["PING"]).is_some());
+    let shell = ["unshare", "-rm", "sh", "-c", script, "sh"].map(OsString::from);
+    let sentinel = Server::launch(port, &[&shell[..], &[(&disk).into(), file.into(), binary()]].concat());
     // Only the Sentinel sees this disk, in its own mount namespace.
-    let disk = PathBuf::from(format!("/proc/{}/root{}", sentinel.child.id(), disk.display()));
+    let disk = PathBuf::from(format!("/proc/{}/root{}", sentinel.pid(), disk.display()));
     let mut fill = fs::File::create(disk.join("fill")).unwrap();
     while fill.write_all(&[0; 512]).is_ok() {}
-    fail_over(&sentinel, primary, &replica, &disk.join("sentinel.conf"));
+    fail_over(&sentinel, &mut servers, &disk.join("sentinel.conf"));
 }
 
 #[test]
@@ -172,28 +118,17 @@ fn mounted_files_of_a_server_hold_what_was_saved() {
     fs::write(&files[0], text).unwrap();
     fs::write(&files[1], "").unwrap();
     fs::write(&files[2], "").unwrap();
-    let words = ["server", files[0].to_str().unwrap()];
-    let mut server = Node::start(port, folder.path(), &files, &words);
-    server.must(&["CONFIG", "SET", "maxmemory", "123mb"]);
-    server.must(&["CONFIG", "REWRITE"]);
-    server.must(&["ACL", "SETUSER", "alice", "on", "nopass", "+get"]);
-    server.must(&["ACL", "SAVE"]);
-    server.must(&["CLUSTER", "SET-CONFIG-EPOCH", "7"]);
-    server.must(&["CLUSTER", "ADDSLOTS", "1", "2", "3"]);
-    let (id, users) = (server.must(&["CLUSTER", "MYID"]), server.must(&["ACL", "LIST"]));
+    let mut server = start(port, &files, &format!("server {}", files[0].display()));
+    server.order("CONFIG SET maxmemory 123mb; CONFIG REWRITE; ACL SETUSER alice on nopass +get; ACL SAVE");
+    server.order("CLUSTER SET-CONFIG-EPOCH 7; CLUSTER ADDSLOTS 1 2 3");
+    let before = server.ask("CLUSTER MYID; ACL LIST");
     await_that("the slots are on disk", || fs::read_to_string(&files[2]).unwrap().contains(" 1-3"));
     server.kill();
-    assert_eq!(names(folder.path()).len(), files.len() + 1, "{:?}", names(folder.path()));
+    assert_eq!(names(folder.path()), ["nodes.conf", "redis.conf", "users.acl"]);
 
-    let server = Node::start(port, folder.path(), &files, &words);
-    assert_eq!(server.must(&["CLUSTER", "MYID"]), id);
-    assert_eq!(server.must(&["ACL", "LIST"]), users);
-    let Reply::Array(found) = server.must(&["CONFIG", "GET", "maxmemory"]) else { panic!("no array") };
-    assert_eq!(found[1], Reply::Bulk((123 << 20).to_string().into_bytes()));
-}
-
-fn state(process: &Server) -> [Option<Reply>; 3] {
-    [&["CONFIG", "GET", "*"][..], &["ACL", "LIST"], &["ROLE"]].map(|words| process.call(words))
+    server.restart();
+    assert_eq!(server.ask("CLUSTER MYID; ACL LIST"), before);
+    assert_eq!(server.ask("CONFIG GET maxmemory"), format!("[maxmemory {}]", 123 << 20));
 }
 
 #[test]
@@ -208,15 +143,15 @@ fn a_promoted_server_with_included_files_starts_again_as_it_was() {
     let users = included("users.conf", "# ours\r\nuser alice on >secret ~* +@all\r\nrequirepass \"\"\r\n");
     let replication = included("replica.conf", "replicaof 127.0.0.1 1\nsave 900 1\nmaxclients 100");
     let mut server = Server::configured(Ours, &format!("{users}maxclients 200\n{replication}"));
-    assert_eq!(server.call(&["REPLICAOF", "NO", "ONE"]), Some(Reply::Simple(b"OK".to_vec())));
-    for change in [&["CONFIG", "SET", "maxclients", "300"][..], &["ACL", "SETUSER", "alice", "-get"], &["PING"]] {
-        assert!(matches!(server.call(change), Some(Reply::Simple(_))), "{change:?}");
+    server.order("REPLICAOF NO ONE");
+    for change in ["CONFIG SET maxclients 300", "ACL SETUSER alice -get", "PING"] {
+        server.connect().must(change);
         // Sentinels send this after they have promoted a server.
-        assert_eq!(server.call(&["CONFIG", "REWRITE"]), Some(Reply::Simple(b"OK".to_vec())));
-        let before = state(&server);
-        server.kill();
+        server.order("CONFIG REWRITE");
+        let state = "CONFIG GET *; ACL LIST; ROLE";
+        let before = server.ask(state);
         server.restart();
-        assert_eq!(state(&server), before, "after {change:?}:\n{}", fs::read_to_string(server.file()).unwrap());
+        assert_eq!(server.ask(state), before, "after {change}:\n{}", server.read("conf"));
     }
     let mode = fs::metadata(server.file()).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode, 0o600, "other users can read the file, which has passwords now");
@@ -234,96 +169,68 @@ fn a_sentinel_with_included_files_starts_again_as_it_was() {
     fs::write(&path, text).unwrap();
     let mut sentinel = Server::sentinel(Ours, &format!("include {}", path.display()));
     for change in [
-        &["SENTINEL", "SET", NAME, "failover-timeout", "5000"][..],
-        &["SENTINEL", "CONFIG", "SET", "loglevel", "verbose"],
-        &["ACL", "SETUSER", "alice", "-ping"],
+        "SENTINEL SET mymaster failover-timeout 5000",
+        "SENTINEL CONFIG SET loglevel verbose",
+        "ACL SETUSER alice -ping",
     ] {
-        for words in [change, &["SENTINEL", "FLUSHCONFIG"]] {
-            assert_eq!(sentinel.call(words), Some(Reply::Simple(b"OK".to_vec())), "{words:?}");
-        }
+        sentinel.order(&format!("{change}; SENTINEL FLUSHCONFIG"));
         let state = |sentinel: &Server| {
-            let level = sentinel.call(&["SENTINEL", "CONFIG", "GET", "*"]);
-            let fields = ["down-after-milliseconds", "failover-timeout", "quorum"].map(|name| sentinel.field(name));
-            (sentinel.call(&["SENTINEL", "MYID"]), level, fields, sentinel.call(&["ACL", "LIST"]))
+            let settings = ["down-after-milliseconds", "failover-timeout", "quorum"].map(|name| sentinel.field(name));
+            (sentinel.ask("SENTINEL MYID; SENTINEL CONFIG GET *; ACL LIST"), settings)
         };
         let before = state(&sentinel);
-        sentinel.kill();
         sentinel.restart();
-        assert_eq!(state(&sentinel), before, "after {change:?}:\n{}", fs::read_to_string(sentinel.file()).unwrap());
+        assert_eq!(state(&sentinel), before, "after {change}:\n{}", sentinel.read("conf"));
     }
 }
 
 #[test]
 fn a_second_start_on_the_same_port_leaves_the_pid_file_of_the_first() {
-    for kind in ["server", "sentinel"] {
-        let folder = tempfile::tempdir().unwrap();
-        let (port, pid_file) = (free_port(), folder.path().join("pid"));
-        let conf = folder.path().join("conf");
-        let text =
-            format!("port {port}\nbind 127.0.0.1\npidfile {}\ndir {}\n", pid_file.display(), folder.path().display());
-        fs::write(&conf, text).unwrap();
-        let words = [kind, conf.to_str().unwrap()];
-        let first = Node::start(port, folder.path(), &[], &words);
-        let pid = format!("{}\n", first.child.id());
-        assert_eq!(fs::read_to_string(&pid_file).unwrap(), pid);
-        let mut second = Node::spawn(port, folder.path(), &[], &words);
-        await_that("the second process gives up", || !matches!(second.child.try_wait(), Ok(None)));
-        assert_eq!(fs::read_to_string(&pid_file).unwrap(), pid, "{kind}");
-        let _ = first.ask(&["SHUTDOWN", "NOSAVE"]);
-        await_that("the first process removes its PID file", || !pid_file.exists());
+    for (kind, first) in
+        [("server", Server::configured(Ours, "pidfile pid")), ("sentinel", Server::sentinel(Ours, "pidfile pid"))]
+    {
+        let pid = format!("{}\n", first.pid());
+        assert_eq!(first.read("pid"), pid);
+        Process::start(quorate(kind).arg(first.file()).stdout(Stdio::null())).await_end();
+        assert_eq!(first.read("pid"), pid, "{kind}");
+        first.try_ask("SHUTDOWN NOSAVE");
+        await_that("the first process removes its PID file", || !first.directory().join("pid").exists());
     }
 }
 
-fn save_slowly(server: &Node, folder: &Path, files: usize) {
-    server.must(&["DEBUG", "POPULATE", "1000"]);
-    server.must(&["CONFIG", "SET", "rdb-key-save-delay", "10000000"]);
-    server.must(&["BGSAVE"]);
-    let is_snapshot = |name: &&String| name.starts_with("temp-");
-    await_that("the save begins", || names(folder).iter().filter(is_snapshot).count() == files);
+fn save_slowly(server: &Server, folder: &Path, files: usize) {
+    server.order("DEBUG POPULATE 1000; CONFIG SET rdb-key-save-delay 10000000");
+    server.connect().must("BGSAVE");
+    await_that("the save begins", || temporary(folder).len() == files);
 }
 
 #[test]
 fn a_start_removes_half_written_snapshots_of_killed_servers_only() {
     let folder = tempfile::tempdir().unwrap();
     let place = folder.path();
-    let start = |port: u16, name: &str| {
-        let options = ["--port", &port.to_string(), "--dir", place.to_str().unwrap(), "--dbfilename", name];
-        let more = ["--enable-debug-command", "yes", "--save", ""];
-        Node::start(port, place, &[], &[&["server"], &options[..], &more].concat())
+    let start = |name: &str| {
+        Server::start(&["--dir", place.to_str().unwrap(), "--dbfilename", name, "--enable-debug-command", "yes"])
     };
-    let (mut killed, living) = (start(free_port(), "a.rdb"), start(free_port(), "b.rdb"));
-    killed.must(&["SET", "key", "value"]);
-    killed.must(&["SAVE"]);
+    let (mut killed, living) = (start("a.rdb"), start("b.rdb"));
+    killed.order("SET key value; SAVE");
     save_slowly(&living, place, 1);
-    let of_living = names(place).into_iter().find(|name| name.starts_with("temp-")).unwrap();
+    let of_living = temporary(place);
     save_slowly(&killed, place, 2);
-    killed.kill();
-    let again = start(killed.port, "a.rdb");
-    let left: Vec<String> = names(place).into_iter().filter(|name| name.starts_with("temp-")).collect();
-    assert_eq!(left, [of_living]);
-    assert_eq!(again.must(&["GET", "key"]), Reply::Bulk(b"value".to_vec()));
+    killed.restart();
+    assert_eq!(temporary(place), of_living);
+    assert_eq!(killed.ask("GET key"), "value");
 }
 
 #[test]
 fn the_only_copy_of_data_is_left_until_there_is_another() {
-    let folder = tempfile::tempdir().unwrap();
-    let place = folder.path();
-    let port = free_port().to_string();
-    let start = || {
-        let options = ["server", "--port", &port, "--dir", place.to_str().unwrap(), "--enable-debug-command", "yes"];
-        Node::start(port.parse().unwrap(), place, &[], &options)
-    };
-    let mut first = start();
-    save_slowly(&first, place, 1);
-    first.kill();
-    let mut second = start();
-    assert!(has_temporary(place), "the only file with the dataset was deleted");
-    second.must(&["SET", "key", "value"]);
-    second.must(&["SAVE"]);
-    second.kill();
-    let third = start();
-    assert!(!has_temporary(place));
-    assert_eq!(third.must(&["GET", "key"]), Reply::Bulk(b"value".to_vec()));
+    let mut server = Server::start(&["--enable-debug-command", "yes", "--save", "3600 1"]);
+    save_slowly(&server, server.directory(), 1);
+    server.restart();
+    assert_eq!(temporary(server.directory()).len(), 1, "the only file with the dataset was deleted");
+    server.order("SET key value; SAVE");
+    server.restart();
+    assert_eq!(temporary(server.directory()), [""; 0]);
+    assert_eq!(server.ask("GET key"), "value");
 }
 
 #[test]
@@ -339,8 +246,7 @@ fn a_start_removes_what_is_left_of_text_files_and_of_the_append_only_file() {
     );
     fs::write(&conf, text).unwrap();
     fs::write(place.join("users"), "").unwrap();
-    let words = ["server", conf.to_str().unwrap()];
-    let mut server = Node::start(port, place, &[], &words);
+    let mut server = start(port, &[], &format!("server {}", conf.display()));
     server.kill();
     let kept = ["conf.tmp", "conf.tmp-x", "nodes.conf.old", "appendonlydir/temp-1-x.rdb"];
     let left = [
@@ -355,7 +261,7 @@ fn a_start_removes_what_is_left_of_text_files_and_of_the_append_only_file() {
     kept.iter().chain(&left).for_each(|name| fs::write(place.join(name), "x").unwrap());
     // A process that still writes to its file has it open, so the file must stay.
     let _open = fs::File::options().append(true).open(place.join("conf.tmp-12")).unwrap();
-    let _server = Node::start(port, place, &[], &words);
+    server.restart();
     let found: Vec<&str> = kept.iter().chain(&left).copied().filter(|name| place.join(name).exists()).collect();
     assert_eq!(found, [&kept[..], &["conf.tmp-12"]].concat());
 }

@@ -3,8 +3,7 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use quorate_client::Reply;
-use quorate_interop::{Nodes, Talk, await_that};
+use quorate_interop::{Nodes, Talk, await_data, await_that, memory_of};
 
 const LIMIT: u64 = 32 << 20;
 const CACHE: &str = "--maxmemory 32mb --maxmemory-policy allkeys-lru --rdbcompression no --network-threads 1";
@@ -15,12 +14,8 @@ fn options(more: &str) -> Vec<&str> {
 
 /// Sets the keys with these numbers. Names and values have about the given lengths.
 fn write(cache: &Nodes, numbers: Range<u64>, name: usize, value: usize) {
-    let (mut client, value) = (cache.node(0).connect(), "v".repeat(value));
-    for numbers in Vec::from_iter(numbers).chunks(20) {
-        numbers.iter().for_each(|number| client.push(&["SET", &format!("{number:0name$}"), &value]));
-        client.flush().unwrap();
-        numbers.iter().for_each(|_| assert_eq!(client.receive().unwrap(), Reply::Simple(b"OK".to_vec())));
-    }
+    let value = "v".repeat(value);
+    cache.node(0).connect().fill(20, numbers.map(|number| format!("SET {number:0name$} {value}")));
 }
 
 /// Fills the cache, and returns the number of its keys.
@@ -42,9 +37,8 @@ fn a_replica_that_stalls_in_its_full_sync_and_then_leaves_costs_no_keys() {
     let cache = Nodes::replicated(0, &options("--repl-backlog-size 16kb"));
     let keys = fill(&cache, 8, 10_000);
     let mut replica = cache.node(0).connect();
-    assert_eq!(replica.ask("REPLCONF capa eof"), "OK");
-    replica.push(&["PSYNC", "?", "-1"]);
-    replica.flush().unwrap();
+    replica.order("REPLCONF capa eof");
+    replica.send("PSYNC ? -1");
     await_that("the snapshot has begun", || cache.figure(0, "sync_full") > 0);
     write(&cache, 100_000..102_000, 8, 10_000);
     assert_keeps(&cache, keys);
@@ -77,11 +71,7 @@ fn the_names_that_a_slow_snapshot_remembers_cost_no_keys() {
 fn the_resident_memory_stays_near_the_limit_when_values_change_their_size() {
     for (first, second) in [(20_000, 6000), (20_000, 100_000), (1000, 20_000)] {
         let cache = Nodes::replicated(0, &options("--maxmemory-policy allkeys-random"));
-        let resident = || {
-            let status = std::fs::read_to_string(format!("/proc/{}/status", cache.node(0).pid())).unwrap();
-            let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.split_whitespace().next());
-            kib.unwrap().parse::<u64>().unwrap() << 10
-        };
+        let resident = || memory_of(cache.node(0).pid(), "RssAnon");
         let before = resident();
         fill(&cache, 8, first);
         // A third of the first values survive, scattered over their pages.
@@ -121,12 +111,12 @@ fn and_while_such_writes_are_replayed_from_the_append_only_file() {
 fn a_replica_that_falls_behind_leaves_the_stream_at_its_primary() {
     let cache = Nodes::replicated(1, &options(""));
     let unapplied = || cache.figure(1, "slave_read_repl_offset") - cache.figure(1, "slave_repl_offset");
-    assert_eq!(cache.node(1).ask("CLIENT PAUSE 60000 WRITE"), "OK");
+    cache.node(1).order("CLIENT PAUSE 60000 WRITE");
     write(&cache, 0..1000, 8, 10_000);
     await_that("the replica has read ahead", || unapplied() >= LIMIT / 32);
     // This request is longer than all that the replica reads ahead.
     write(&cache, 1000..1001, 8, 5 << 20);
     assert!(unapplied() < LIMIT / 16, "{} bytes wait", unapplied());
-    assert_eq!(cache.node(1).ask("CLIENT UNPAUSE"), "OK");
-    await_that("the replica has all keys", || cache.node(1).ask("DBSIZE") == "1001");
+    cache.node(1).order("CLIENT UNPAUSE");
+    await_data("the replica has all keys", || cache.node(1).ask("DBSIZE") == "1001");
 }

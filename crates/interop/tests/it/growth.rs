@@ -119,17 +119,18 @@ impl Meter {
                 send(&mut other, &each(number..number + 1, entry));
                 others.push(other);
             }
-            await_blocked(&mut meter.client, others.len());
+            meter.await_blocked(others.len());
         };
         self.compare(list, 30, grow, probe);
         drop(others);
-        await_blocked(&mut self.client, 0);
+        self.await_blocked(0);
     }
-}
 
-fn await_blocked(client: &mut Client, count: usize) {
-    let line = format!("\nblocked_clients:{count}\r");
-    await_that(&line, || client.ask("INFO clients").contains(&line));
+    fn await_blocked(&mut self, count: usize) {
+        await_that("the clients are blocked", || {
+            quorate_interop::field(&self.client.ask("INFO clients"), "blocked_clients") == count.to_string()
+        });
+    }
 }
 
 fn users(meter: &mut Meter) {
@@ -201,18 +202,14 @@ fn requests_cost_about_the_same_when_a_list_has_ten_times_its_size() {
 #[test]
 fn a_queue_is_served_in_order_also_if_some_clients_wait_in_several_slots() {
     let server = Server::start(&[]);
-    let mut pusher = server.connect();
     let mut waiting = Vec::new();
     for keys in ["jobs other", "jobs", "third jobs", "jobs", "jobs other"] {
-        let mut client = server.connect();
-        send(&mut client, &format!("BLPOP {keys} 0"));
-        waiting.push(client);
-        await_blocked(&mut pusher, waiting.len());
+        waiting.push(server.begin(&format!("BLPOP {keys} 0")));
+        server.await_info("blocked_clients", &waiting.len().to_string());
     }
-    run(&mut pusher, "RPUSH jobs 0 1 2 3; RPUSH jobs 4 5");
+    server.ask("RPUSH jobs 0 1 2 3; RPUSH jobs 4 5");
     for (number, client) in waiting.iter_mut().enumerate() {
-        let expected = ["jobs".to_owned(), number.to_string()].map(|word| Reply::Bulk(word.into()));
-        assert_eq!(client.receive().unwrap(), Reply::Array(expected.to_vec()));
+        assert_eq!(client.hear(), format!("[jobs {number}]"));
     }
-    assert_eq!(pusher.call(&["LLEN", "jobs"]).unwrap(), Reply::Int(1));
+    assert_eq!(server.ask("LLEN jobs"), "1");
 }

@@ -2,14 +2,13 @@
 
 use std::process::Command;
 
-use quorate_client::Client;
 use quorate_interop::certificates::Authority;
 use quorate_interop::chart::{self, render};
 use quorate_interop::s3::S3;
-use quorate_interop::{Server, TIMEOUT, Talk as _, alerts, await_data, await_that, binary, free_port, peers, signal};
+use quorate_interop::{
+    Process, Ran, Server, Talk as _, alerts, await_data, await_that, binary, free_port, peers, quorate,
+};
 use serde_json::{Value, json};
-
-use crate::packaging::Running;
 
 /// The manifests of a release. `None` if Helm is not installed.
 fn manifests(release: &str, options: &[&str]) -> Option<Vec<Value>> {
@@ -169,7 +168,7 @@ fn texts_that_look_like_other_values_stay_texts_and_the_volume_grows_with_the_me
 }
 
 /// Starts the command of a pod on this machine. `places` replaces the beginnings of its words, and `secrets` has the Secrets by name.
-fn start_pod(documents: &[Value], name: &str, places: &[(&str, String)], secrets: &Value) -> Running {
+fn start_pod(documents: &[Value], name: &str, places: &[(&str, String)], secrets: &Value) -> Process {
     let container = pods(documents).map(|pod| &pod["spec"]["containers"][0]).find(|it| it["name"] == name).unwrap();
     let mut command = Command::new(binary());
     for word in container["command"].as_array().unwrap()[1..].iter().map(|word| word.as_str().unwrap()) {
@@ -187,7 +186,7 @@ fn start_pod(documents: &[Value], name: &str, places: &[(&str, String)], secrets
         let from = &variable["valueFrom"]["secretKeyRef"];
         command.env(variable["name"].as_str().unwrap(), secret(from)[from["key"].as_str().unwrap()].as_str().unwrap());
     }
-    Running(command.spawn().unwrap())
+    Process::start(&mut command)
 }
 
 #[test]
@@ -210,9 +209,9 @@ fn the_pods_of_a_backup_and_of_links_work_with_the_password_tls_and_secrets_of_t
         assert_eq!(policy["spec"]["ingress"][2]["ports"], json!([{ "port": 7400 }]));
         let port = free_port();
         let server = Server::start(&Vec::from_iter(authority.options("tls", Some(port)).iter().map(String::as_str)));
-        assert_eq!(server.ask("CONFIG SET tls-replication yes requirepass word"), "OK");
-        clients.push(Client::connect(server.address(), TIMEOUT).unwrap());
-        assert_eq!(clients[site].ask("AUTH word"), "OK");
+        server.order("CONFIG SET tls-replication yes requirepass word");
+        clients.push(server.connect());
+        clients[site].order("AUTH word");
         servers.push(server);
         for name in names {
             let places = [
@@ -226,13 +225,13 @@ fn the_pods_of_a_backup_and_of_links_work_with_the_password_tls_and_secrets_of_t
         }
     }
     await_that("the servers know the backup", || clients[0].ask("INFO replication").contains("kind=backup"));
-    assert_eq!(clients[0].ask("SET key value"), "OK");
+    clients[0].order("SET key value");
     await_data("the standby has the write", || clients[1].ask("GET key") == "value");
-    signal(running[0].0.id(), "-TERM");
-    await_that("the backup has stopped", || running[0].0.try_wait().unwrap().is_some());
-    let (new, mut restore) = (Server::start(&[]), Command::new(binary()));
-    restore.args(["backup", "restore", &s3.location("shop"), &new.address().to_string()]).envs(s3.environment());
-    assert!(running[0].0.wait().unwrap().success() && restore.status().unwrap().success());
+    running[0].signal("-TERM");
+    assert_eq!(running[0].await_end(), Some(0));
+    let new = Server::start(&[]);
+    Ran::of(quorate(&format!("backup restore {} {}", s3.location("shop"), new.address())).envs(s3.environment()))
+        .must();
     assert_eq!(new.ask("GET key"), "value");
 }
 

@@ -1,15 +1,11 @@
 //! Tests a primary that sends nonsense or stops in the middle. Its replica closes the link, tries again and goes on
 //! answering. It keeps its data until a new snapshot is complete.
 
-use std::io::{BufRead, BufReader, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::sync::mpsc::{Receiver, Sender, channel};
-use std::time::Instant;
+use std::sync::mpsc::channel;
 
-use quorate_client::{Client, Reply};
-use quorate_interop::{Server, TIMEOUT};
+use quorate_interop::fake::EMPTY_SNAPSHOT;
+use quorate_interop::{Server, TIMEOUT, Talk, await_that, fake};
 
-const NOTHING: &[u8] = b"REDIS0009\xff\0\0\0\0\0\0\0\0";
 const MARK: &str = "0123456789abcdef0123456789abcdef01234567";
 
 fn full(rest: &[u8]) -> Vec<u8> {
@@ -20,72 +16,6 @@ fn sized(snapshot: &[u8], stream: &[u8]) -> Vec<u8> {
     full(&[format!("${}\r\n", snapshot.len()).as_bytes(), snapshot, stream].concat())
 }
 
-fn play(listener: &TcpListener, answer: &[u8], close: bool, told: &Sender<()>) -> std::io::Result<()> {
-    let mut open: Vec<TcpStream> = Vec::new();
-    loop {
-        let (stream, _) = listener.accept()?;
-        let mut input = BufReader::new(stream.try_clone()?);
-        let mut output = stream;
-        while let Some(words) = request(&mut input)? {
-            match words[0].to_ascii_uppercase().as_str() {
-                "PING" => output.write_all(b"+PONG\r\n")?,
-                "INFO" => output.write_all(b"$0\r\n\r\n")?,
-                "PSYNC" => {
-                    // The replica may close the connection before it has read everything.
-                    let _ = output.write_all(answer);
-                    if close {
-                        output.shutdown(std::net::Shutdown::Both)?;
-                    }
-                    if told.send(()).is_err() {
-                        return Ok(());
-                    }
-                    break;
-                }
-                _ => output.write_all(b"+OK\r\n")?,
-            }
-        }
-        open.push(output);
-    }
-}
-
-fn request(input: &mut impl BufRead) -> std::io::Result<Option<Vec<String>>> {
-    let mut line = String::new();
-    if input.read_line(&mut line)? == 0 {
-        return Ok(None);
-    }
-    let Some(count) = line.trim().strip_prefix('*').and_then(|count| count.parse::<usize>().ok()) else {
-        return Ok(Some(vec![line.trim().to_owned()]));
-    };
-    let mut words = Vec::new();
-    for _ in 0..count {
-        line.clear();
-        input.read_line(&mut line)?;
-        let mut word = vec![0; line.trim()[1..].parse::<usize>().unwrap() + 2];
-        input.read_exact(&mut word)?;
-        words.push(String::from_utf8_lossy(&word[..word.len() - 2]).into_owned());
-    }
-    Ok(Some(words))
-}
-
-fn begin(answer: Vec<u8>, close: bool) -> (u16, Receiver<()>) {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let port = listener.local_addr().unwrap().port();
-    let (told, hears) = channel();
-    std::thread::spawn(move || play(&listener, &answer, close, &told));
-    (port, hears)
-}
-
-/// The replica may have asked for another snapshot, which takes a moment to load.
-fn loaded(client: &mut Client, command: &str) -> Reply {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match client.call(&[command]).unwrap() {
-            Reply::Error(error) if error.starts_with(b"LOADING") && Instant::now() < deadline => {}
-            other => return other,
-        }
-    }
-}
-
 fn suffer(name: &str, answer: Vec<u8>, close: bool, keys_left: i64) {
     suffer_with(&[], name, answer, close, keys_left);
 }
@@ -93,22 +23,28 @@ fn suffer(name: &str, answer: Vec<u8>, close: bool, keys_left: i64) {
 fn suffer_with(options: &[&str], name: &str, answer: Vec<u8>, close: bool, keys_left: i64) {
     let server = Server::start(&[&["--repl-timeout", "3"], options].concat());
     let mut client = server.connect();
-    for number in 0..10 {
-        client.call(&["SET", &format!("key{number}"), "value"]).unwrap();
-    }
-    let (port, hears) = begin(answer, close);
-    client.call(&["REPLICAOF", "127.0.0.1", &port.to_string()]).unwrap();
+    client.fill(10, (0..10).map(|number| format!("SET key{number} value")));
+    let (told, hears) = channel();
+    let primary = fake::primary(move |words, caller| {
+        if words[0] == "PSYNC" {
+            caller.send(&answer);
+            if close {
+                caller.close();
+            }
+            let _ = told.send(());
+        }
+    });
+    client.order(&format!("REPLICAOF 127.0.0.1 {}", primary.port()));
     for time in ["asks", "comes back"] {
         hears.recv_timeout(TIMEOUT).unwrap_or_else(|_| panic!("{name}: the replica never {time}"));
     }
-    assert_eq!(loaded(&mut client, "PING"), Reply::Simple(b"PONG".to_vec()), "{name}");
-    let memory = client.call(&["INFO", "memory"]).unwrap();
-    let Reply::Bulk(memory) = memory else { panic!("INFO returns no text") };
-    let memory = String::from_utf8(memory).unwrap();
-    let used = memory.lines().find_map(|line| line.strip_prefix("used_memory:")).unwrap();
-    assert!(used.parse::<u64>().unwrap() < 64 << 20, "{name}: {used} bytes");
-    client.call(&["REPLICAOF", "NO", "ONE"]).unwrap();
-    assert_eq!(loaded(&mut client, "DBSIZE"), Reply::Int(keys_left), "{name}");
+    // The replica may have asked for another snapshot, which takes a moment to load.
+    await_that(&format!("{name}: the replica answers"), || client.ask("PING") == "PONG");
+    let used = client.figure("used_memory");
+    assert!(used < 64 << 20, "{name}: {used} bytes");
+    client.ask("REPLICAOF NO ONE");
+    await_that(&format!("{name}: the server has loaded"), || !client.ask("DBSIZE").starts_with("LOADING"));
+    assert_eq!(client.ask("DBSIZE"), keys_left.to_string(), "{name}");
 }
 
 #[test]
@@ -132,7 +68,7 @@ fn a_handshake_of_nonsense_costs_nothing() {
 #[test]
 fn a_snapshot_that_breaks_off_or_is_damaged_replaces_nothing() {
     let flipped = |at: usize| {
-        let mut bytes = NOTHING.to_vec();
+        let mut bytes = EMPTY_SNAPSHOT.to_vec();
         bytes[at] ^= 0x55;
         bytes
     };
@@ -163,6 +99,6 @@ fn a_stream_of_nonsense_ends_the_link() {
     ];
     for (name, stream) in absurd {
         // A client has chosen this primary, so its empty dataset is accepted. The stream after it is not.
-        suffer(name, sized(NOTHING, stream), false, 0);
+        suffer(name, sized(EMPTY_SNAPSHOT, stream), false, 0);
     }
 }

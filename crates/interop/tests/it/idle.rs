@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use quorate_interop::idle::cpu;
-use quorate_interop::{Nodes, Server, Talk, await_that, is_measurement};
+use quorate_interop::{Nodes, Server, Talk, await_that, is_measurement, memory_of};
 
 fn sleeps(pid: u32) -> u64 {
     let of_thread = |status: String| {
@@ -49,9 +49,7 @@ fn an_idle_server_is_small_and_an_idle_durable_node_takes_little_of_a_core() {
     let grown = Vec::from_iter(used().iter().zip(before).map(|(now, then)| (now.0 - then.0, now.1 - then.1)));
     let (time, woken) = grown.into_iter().max().unwrap();
     let percent = 100.0 * time.div_duration_f64(TIME);
-    let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse().ok());
-    let megabytes = kib.map(|kib: f64| kib * 1024e-6).unwrap();
+    let megabytes = memory_of(server.pid(), "VmRSS") as f64 / 1e6;
     println!("the busiest durable node: {percent:.2} % of a core, {} wake-ups a second", woken / TIME.as_secs());
     println!("a server: {megabytes:.1} MB resident");
     assert!(percent <= 0.7 && megabytes <= 16.0);

@@ -1,10 +1,9 @@
 //! Tests that the directive `timeout` closes only clients that are owed nothing.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::io::Read;
 
 use quorate_client::Client;
-use quorate_interop::{Nodes, Server, TIMEOUT, Talk, await_that};
+use quorate_interop::{Nodes, Server, Talk, await_that};
 
 const ONE_SECOND: [&str; 2] = ["--timeout", "1"];
 
@@ -19,7 +18,7 @@ fn a_worker_that_has_been_blocked_for_longer_gets_its_job() {
         2,
         &[&ONE_SECOND[..], &["--sync-replication", "yes", "--enable-debug-command", "yes"]].concat(),
     );
-    assert_eq!(nodes.connect(1).ask("SET ready 1"), "OK");
+    nodes.connect(1).order("SET ready 1");
     let connect = |number| if number % 2 == 0 { nodes.node(0).connect() } else { nodes.connect(1) };
     let mut workers: Vec<Client> = (0..6).map(connect).collect();
     workers.iter_mut().enumerate().for_each(|(number, worker)| worker.send(&format!("BLPOP jobs{number} 0")));
@@ -41,11 +40,9 @@ fn a_client_that_reads_a_long_reply_slowly_is_not_idle() {
     const LEN: usize = 64 << 20;
     let server = Server::start(&ONE_SECOND);
     assert_eq!(server.connect().ask(&format!("SETRANGE long {} x", LEN - 1)), LEN.to_string());
-    let (mut reader, mut other) = (TcpStream::connect(server.address()).unwrap(), server.connect());
-    reader.set_read_timeout(Some(TIMEOUT)).unwrap();
-    reader.write_all(b"GET long\r\n").unwrap();
+    let (mut reader, mut other) = (server.saying("GET long"), server.connect());
     for _ in 0..16 {
-        reader.read_exact(&mut vec![0; LEN / 16]).expect("the server keeps the client");
+        reader.0.read_exact(&mut vec![0; LEN / 16]).expect("the server keeps the client");
         assert_eq!(other.ask("BLPOP none 0.25"), "nil");
     }
 }

@@ -12,8 +12,7 @@ fn no_message_takes_the_place_of_a_reply() {
         "HELLO 3; SSUBSCRIBE c; SPUBLISH c 1; SUNSUBSCRIBE; HELLO 2",
         "MONITOR; PING; RESET",
     ] {
-        let mut talk = server.connect();
-        talk.send(&format!("{requests}; ECHO last"));
+        let mut talk = server.begin(&format!("{requests}; ECHO last"));
         assert!((0..10).any(|_| talk.hear() == "last"), "{requests}");
         assert_eq!(talk.ask("ECHO next"), "next", "{requests}");
     }

@@ -6,44 +6,40 @@
 
 use std::process::Command;
 
-use quorate_interop::{Server, TIMEOUT, peers};
+use quorate_interop::{Ran, Server, TIMEOUT, await_that, peers};
 use redis::{Commands, Connection, RedisResult, Script};
 
-fn run(mut program: Command, server: &Server) {
-    let output = program.arg(server.port().to_string()).output().unwrap();
-    let (out, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{}\n{out}\n{errors}", output.status);
-    assert!(out.ends_with("all is well\n"), "the script ended too early: {out}\n{errors}");
+/// The script must end well against a new server.
+fn run(program: Option<Command>) {
+    let Some(mut program) = program else { return };
+    let server = Server::start(&[]);
+    let out = Ran::of(program.arg(server.port().to_string())).must();
+    assert!(out.ends_with("all is well\n"), "the script ended too early: {out}");
 }
 
 #[test]
 fn redis_py_gets_on_with_the_server() {
-    let Some(program) = peers::python("redis", "redis_py.py") else { return };
-    run(program, &Server::start(&[]));
+    run(peers::python("redis", "redis_py.py"));
 }
 
 #[test]
 fn the_cache_of_redis_py_is_never_stale() {
-    let Some(program) = peers::python("redis", "redis_py_cache.py") else { return };
-    run(program, &Server::start(&[]));
+    run(peers::python("redis", "redis_py_cache.py"));
 }
 
 #[test]
 fn ioredis_gets_on_with_the_server() {
-    let Some(program) = peers::node("ioredis", "ioredis.js") else { return };
-    run(program, &Server::start(&[]));
+    run(peers::node("ioredis", "ioredis.js"));
 }
 
 #[test]
 fn node_redis_4_gets_on_with_the_server() {
-    let Some(program) = peers::node_in("node-old", "redis", "node_redis_4.js") else { return };
-    run(program, &Server::start(&[]));
+    run(peers::node_in("node-old", "redis", "node_redis_4.js"));
 }
 
 #[test]
 fn redis_py_4_gets_on_with_the_server() {
-    let Some(program) = peers::python_in("py-old", "redis", "redis_py_4.py") else { return };
-    run(program, &Server::start(&[]));
+    run(peers::python_in("py-old", "redis", "redis_py_4.py"));
 }
 
 fn connect(server: &Server, parameters: &str) -> Connection {
@@ -94,12 +90,10 @@ fn transact(connection: &mut Connection, server: &Server, parameters: &str) {
 
 fn wait_for_an_element(connection: &mut Connection, server: &Server, parameters: &str) {
     std::thread::scope(|scope| {
-        let waiter = scope.spawn(|| {
-            let popped: (String, String) = connect(server, parameters).blpop("queue", 30.0).unwrap();
-            popped
+        let waiter = scope.spawn(|| connect(server, parameters).blpop::<_, (String, String)>("queue", 30.0).unwrap());
+        await_that("the client waits", || {
+            redis::cmd("INFO").arg("clients").query::<String>(connection).unwrap().contains("blocked_clients:1")
         });
-        let blocked = || -> String { redis::cmd("INFO").arg("clients").query(&mut *connection).unwrap() };
-        wait_until(blocked, |info| info.contains("blocked_clients:1"));
         let () = connect(server, parameters).rpush("queue", "element").unwrap();
         assert_eq!(waiter.join().unwrap(), ("queue".to_owned(), "element".to_owned()));
     });
@@ -116,17 +110,5 @@ fn subscribe(server: &Server) {
     for pattern in [false, true] {
         let message = subscription.get_message().unwrap();
         assert_eq!((message.from_pattern(), message.get_payload::<String>().unwrap().as_str()), (pattern, "hello"));
-    }
-}
-
-fn wait_until<T: std::fmt::Debug>(mut look: impl FnMut() -> T, is_reached: impl Fn(&T) -> bool) {
-    let deadline = std::time::Instant::now() + TIMEOUT;
-    loop {
-        let seen = look();
-        if is_reached(&seen) {
-            return;
-        }
-        assert!(std::time::Instant::now() < deadline, "timed out; the last value was {seen:?}");
-        quorate_interop::pause();
     }
 }

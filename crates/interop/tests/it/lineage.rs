@@ -1,17 +1,10 @@
 //! Tests that a replica keeps or sets aside the writes that its primary lacks, and that an operator gets them back.
 
 use std::path::PathBuf;
-use std::process::Command;
 
-use quorate_interop::{Make, Server, Talk, await_data, await_that, free_port};
+use quorate_interop::{Make, Nodes, Server, Talk, await_data, await_that, connect, free_port, tool};
 
-const AOF: [&str; 6] = ["--appendonly", "yes", "--save", "", "--repl-diskless-sync-delay", "0"];
-
-/// Runs the program, and returns its exit status and all that it has printed.
-fn quorate(words: &[&str]) -> (i32, String) {
-    let output = Command::new(Make::Ours.program().unwrap()).args(words).output().unwrap();
-    (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
-}
+const AOF: [&str; 4] = ["--appendonly", "yes", "--save", ""];
 
 fn files(server: &Server) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(server.directory().join("set-aside")).into_iter().flatten();
@@ -19,7 +12,7 @@ fn files(server: &Server) -> Vec<PathBuf> {
 }
 
 fn follow(replica: &Server, command: &str, primary: &Server) {
-    assert_eq!(replica.ask(&format!("{command} 127.0.0.1 {}", primary.port())), "OK");
+    replica.order(&format!("{command} 127.0.0.1 {}", primary.port()));
     replica.await_link();
 }
 
@@ -43,20 +36,18 @@ fn the_tail_of_an_old_primary_is_set_aside_and_replayed_in_its_databases() {
         follow(&old, "REJOIN", &new);
         let [file] = &files(&old)[..] else { panic!("{}", old.log()) };
         assert_eq!([old.figure("set_aside_tails"), old.figure("set_aside_snapshots")], [1, 0]);
-        let (file, address) = (file.to_str().unwrap(), new.address().to_string());
-        let (code, status) = quorate(&["status", &address]);
-        assert!(code == 0 && status.contains("has set aside 1 tail"), "{status}");
-        assert!(quorate(&["set-aside", "list", old.directory().to_str().unwrap()]).1.contains(file));
-        assert!(quorate(&["set-aside", "show", file]).1.starts_with("db3 \"INCR\" \"shared\"\ndb3 \"MULTI\""));
+        let (file, address) = (file.to_str().unwrap(), new.address());
+        tool(&format!("status {address}")).require(0, "has set aside 1 tail");
+        tool(&format!("set-aside list {}", old.directory().display())).require(0, file);
+        assert!(tool(&format!("set-aside show {file}")).said().starts_with("db3 \"INCR\" \"shared\"\ndb3 \"MULTI\""));
 
-        let (code, said) = quorate(&["set-aside", "replay", file, &old.address().to_string()]);
-        assert!(code == 1 && said.contains("--skip 0") && said.contains("READONLY"), "{said}");
-        let (code, said) = quorate(&["set-aside", "replay", file, &address]);
-        assert!(code == 0 && said.starts_with("Applied 3 writes; 1 left out, 0 failed"), "{said}");
+        let refused = tool(&format!("set-aside replay {file} {}", old.address()));
+        ["--skip 0", "READONLY"].iter().for_each(|text| refused.require(1, text));
+        tool(&format!("set-aside replay {file} {address}")).require(0, "Applied 3 writes; 1 left out, 0 failed");
         assert_eq!(new.ask("SELECT 3; MGET shared a; SELECT 4; GET b; SELECT 5; GET c"), "OK; [2 1]; OK; 2; OK; 3");
 
-        assert_eq!(quorate(&["set-aside", "remove", file, old.file().to_str().unwrap()]).0, 1);
-        assert_eq!(quorate(&["set-aside", "remove", file]).0, 0);
+        assert_eq!(tool(&format!("set-aside remove {file} {}", old.file().display())).code, Some(1));
+        tool(&format!("set-aside remove {file}")).must();
         await_that("the server has counted its files again", || old.figure("set_aside_tails") == 0);
     }
 }
@@ -83,13 +74,12 @@ fn a_foreign_dataset_is_set_aside_whole_and_its_replay_overwrites_nothing() {
     ours.ask("SET both old; SELECT 2; RPUSH list a b; SET brief 1 EX 1000");
     theirs.ask("SET both new");
     follow(&ours, "REJOIN", &theirs);
-    let (file, address) = (files(&ours).remove(0), theirs.address().to_string());
-    let (code, status) = quorate(&["status", &address]);
-    assert!(code == 1 && status.contains("has set aside 1 snapshot"), "{status}");
-    let (_, said) = quorate(&["set-aside", "replay", file.to_str().unwrap(), &address]);
+    let (file, address) = (files(&ours)[0].display().to_string(), theirs.address());
+    tool(&format!("status {address}")).require(1, "has set aside 1 snapshot");
+    let said = tool(&format!("set-aside replay {file} {address}")).said();
     assert!(said.starts_with("Applied 2 writes; 1 left out"), "{said}");
     assert_eq!(theirs.ask("GET both; SELECT 2; LRANGE list 0 -1; PERSIST brief"), "new; OK; [a b]; 1");
-    quorate(&["set-aside", "replay", "--replace", file.to_str().unwrap(), &address]);
+    tool(&format!("set-aside replay --replace {file} {address}"));
     assert_eq!(theirs.ask("GET both"), "old");
 }
 
@@ -133,21 +123,20 @@ fn the_lineage_survives_restarts_with_each_kind_of_file() {
 
 #[test]
 fn replicas_keep_their_keys_from_an_old_snapshot_and_status_names_the_way_out() {
-    let (options, plain) = (["--save", "3600 1", "--repl-diskless-sync-delay", "0"], free_port().to_string());
+    let (options, plain) = (["--save", "3600 1"], free_port());
     let mut primary = Server::start(&options);
-    let replica = Server::start(&[&options[..], &["--plain-port", &plain, "--plain-wait-limit", "100"]].concat());
+    let replica =
+        Server::start(&[&options[..], &["--plain-port", &plain.to_string(), "--plain-wait-limit", "100"]].concat());
     follow(&replica, "REPLICAOF", &primary);
     assert_eq!(primary.ask("SET first 1; SAVE; MSET a 1 b 2 c 3; WAIT 1 0"), "OK; OK; OK; 1");
     primary.restart();
     await_that("the replica refuses", || replica.ask("INFO replication").contains("full resync refused"));
-    let gateway = format!("127.0.0.1:{plain}").parse().unwrap();
-    let mut gateway = quorate_client::Client::connect(gateway, std::time::Duration::from_secs(20)).unwrap();
+    let mut gateway = connect(plain);
     await_that("the plain port doesn't deny the key", || gateway.ask("GET a") != "nil");
 
     let (at, to) = (primary.address(), replica.address());
-    let (code, status) = quorate(&["status", &to.to_string()]);
     let steps = format!("(1) at {to}: REPLICAOF NO ONE (2) at {at}: REJOIN 127.0.0.1 {}", to.port());
-    assert!(code == 2 && status.contains(&steps), "{status}");
+    tool(&format!("status {to}")).require(2, &steps);
     replica.ask("REPLICAOF NO ONE");
     follow(&primary, "REJOIN", &replica);
     await_data("the old primary has all keys", || primary.ask("DBSIZE") == "4");
@@ -155,10 +144,10 @@ fn replicas_keep_their_keys_from_an_old_snapshot_and_status_names_the_way_out() 
 
 #[test]
 fn a_replica_in_a_cluster_keeps_another_dataset_until_it_is_told_to_rejoin() {
-    let mut nodes = quorate_interop::Nodes::cluster(1, 1, &["--save", "3600 1", "--repl-diskless-sync-delay", "0"]);
+    let mut nodes = Nodes::cluster(1, 1, &["--save", "3600 1"]);
     let other = Server::start(&[]);
     assert_eq!(other.ask("MSET a 1 b 2; SAVE"), "OK; OK");
-    assert_eq!(nodes.node(0).ask("SET new 1"), "OK");
+    nodes.node(0).order("SET new 1");
     assert_eq!(nodes.node(0).ask("REJOIN"), "ERR This node follows no primary. Send REJOIN to a replica");
     let file = nodes.node(1).directory().join("dump.rdb");
     nodes.signal(1, "STOP");
@@ -166,9 +155,9 @@ fn a_replica_in_a_cluster_keeps_another_dataset_until_it_is_told_to_rejoin() {
     nodes.restart(1);
     let (replica, at) = (nodes.node(1), nodes.node(1).address());
     await_that("status names the way out", || {
-        quorate(&["status", &at.to_string()]).1.contains(&format!("(1) at {at}: REJOIN"))
+        tool(&format!("status {at}")).out.contains(&format!("(1) at {at}: REJOIN"))
     });
-    assert_eq!(replica.ask("REJOIN"), "OK");
+    replica.order("REJOIN");
     replica.await_link();
     assert_eq!((replica.ask("DBSIZE").as_str(), replica.figure("set_aside_snapshots")), ("1", 1));
 }
@@ -178,17 +167,15 @@ fn a_durable_server_that_stops_still_passes_on_the_job_of_a_relayed_worker() {
     let nodes = quorate_interop::Nodes::replicated(2, &["--sync-replication", "yes", "--save", "3600 1"]);
     let (old, new) = (nodes.node(0), nodes.node(1));
     await_that("all are members", || old.figure("sync_repl_members") == 3 && new.figure("sync_repl_complete") == 1);
-    let mut worker = old.connect();
-    worker.push(&["BLPOP", "jobs", "0"]);
-    worker.flush().unwrap();
+    let mut worker = old.begin("BLPOP jobs 0");
     await_that("the worker waits", || old.figure("blocked_clients") == 1);
-    assert_eq!(old.ask(&format!("FAILOVER TO 127.0.0.1 {}", new.port())), "OK");
+    old.order(&format!("FAILOVER TO 127.0.0.1 {}", new.port()));
     await_that("the handover has ended", || old.info("master_failover_state") == "no-failover");
     await_that("it waits at the new primary", || new.figure("blocked_clients") == 1);
     old.signal("-TERM");
-    await_that("the old primary has saved", || old.log().contains("DB saved on disk"));
+    old.await_log("DB saved on disk");
     assert_eq!(new.ask("RPUSH jobs job"), "1");
-    assert!(worker.receive().is_ok() || new.ask("LLEN jobs") == "1", "the job is lost");
+    assert!(worker.hear() == "[jobs job]" || new.ask("LLEN jobs") == "1", "the job is lost");
 }
 
 #[test]
@@ -207,7 +194,7 @@ fn a_mistyped_target_of_a_failover_keeps_its_role_and_its_data() {
 
 #[test]
 fn hellos_do_not_raise_the_offset_of_a_closed_primary() {
-    let options = ["--sync-replication", "yes", "--repl-diskless-sync-delay", "0"];
+    let options = ["--sync-replication", "yes"];
     let (mut primary, mut replica) = (Server::start(&options), Server::start(&options));
     follow(&replica, "REPLICAOF", &primary);
     await_that("both are members", || primary.figure("sync_repl_members") == 2);

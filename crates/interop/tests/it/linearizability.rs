@@ -10,7 +10,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Model, Record, Server, linearize};
+use quorate_interop::{Model, Record, Server, linearize, setting};
 use quorate_stdx::Rng;
 
 const CONNECTIONS: u64 = 8;
@@ -261,16 +261,10 @@ fn operate(client: &mut Client, group: u64, rng: &mut Rng) -> std::io::Result<Op
     }
 }
 
-fn seed() -> u64 {
-    let given = std::env::var("QUORATE_SEED").ok().map(|text| text.parse().expect("QUORATE_SEED is a number"));
-    let now = || std::time::UNIX_EPOCH.elapsed().unwrap().as_nanos() as u64;
-    given.unwrap_or_else(now)
-}
-
 fn record(server: &Server, seed: u64) -> Vec<Vec<Record<Operation>>> {
     let clock = AtomicU64::new(0);
     let histories: Vec<Mutex<Vec<Record<Operation>>>> = (0..GROUPS).map(|_| Mutex::default()).collect();
-    let connection = |number: u64| {
+    let connection = &|number: u64| {
         let mut rng = Rng::new(seed ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let mut client = server.connect();
         for _ in 0..ROUNDS {
@@ -281,19 +275,14 @@ fn record(server: &Server, seed: u64) -> Vec<Vec<Record<Operation>>> {
             histories[group as usize].lock().unwrap().push(Record { called, returned, operation });
         }
     };
-    std::thread::scope(|scope| {
-        for number in 0..CONNECTIONS {
-            let connection = &connection;
-            scope.spawn(move || connection(number));
-        }
-    });
+    std::thread::scope(|scope| (0..CONNECTIONS).for_each(|number| _ = scope.spawn(move || connection(number))));
     histories.into_iter().map(|history| history.into_inner().unwrap()).collect()
 }
 
 #[test]
 fn what_many_connections_see_could_have_happened_one_after_the_other() {
     let server = Server::start(&["--network-threads", "4"]);
-    let seed = seed();
+    let seed = setting("QUORATE_SEED", std::time::UNIX_EPOCH.elapsed().unwrap().as_nanos() as u64);
     println!("QUORATE_SEED={seed}");
     for (number, history) in (0..).zip(record(&server, seed)) {
         assert!(history.len() > 100, "group {number} has too few operations");

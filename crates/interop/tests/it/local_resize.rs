@@ -1,7 +1,7 @@
 //! Tests `quorate up add` and `remove`, the self-forming cluster of `quorate up`, and the views without an address.
 
 use quorate_interop::local::Local;
-use quorate_interop::{Talk, await_data, await_that, free_port, http};
+use quorate_interop::{Ran, await_data, await_that, free_port, http, localhost, quorate, try_ask};
 use serde_json::Value;
 
 /// The names of all nodes that `quorate status` finds without an address.
@@ -10,16 +10,14 @@ fn names(state: &Value) -> Vec<&str> {
 }
 
 fn status(local: &Local) -> Value {
-    serde_json::from_slice(&local.run(&["status", "--json"]).stdout).unwrap()
+    local.run("status --json").json()
 }
 
 /// Sends a request to a server, and follows a redirection.
 fn call(mut port: u16, line: &str) -> String {
     let mut reply = String::new();
     for _ in 0..3 {
-        let client = quorate_client::Client::connect(([127, 0, 0, 1], port).into(), quorate_interop::TIMEOUT);
-        let Ok(mut client) = client else { break };
-        reply = client.ask(line);
+        reply = try_ask(localhost(port), line);
         let Some((_, next)) = reply.rsplit_once(':').filter(|_| reply.contains("MOVED")) else { break };
         port = next.parse().unwrap();
     }
@@ -36,35 +34,27 @@ fn require_keys(port: u16) {
     }
 }
 
-fn refusal(local: &Local, words: &[&str]) -> (Option<i32>, String) {
-    let output = local.run(words);
-    (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
-}
-
 #[test]
 fn a_self_forming_cluster_grows_by_a_shard_and_lets_a_primary_go() {
-    let local = Local::up(&["cluster", "--self-forming", "--nodes", "3"]);
+    let local = Local::up("cluster --self-forming --nodes 3");
     let base = local.ports.base;
     fill(base);
-    let said = local.must(&["up", "add"]);
-    assert!(
-        said.contains("cluster of 4 shards") && said.contains(&format!("server-4 127.0.0.1:{}", base + 3)),
-        "{said}"
-    );
-    let said = local.must(&["up", "remove", "server-1"]);
-    assert!(said.contains("cluster of 3 shards"), "{said}");
+    let said = local.must("up add");
+    assert!(said.contains("cluster of 4 shards"), "{said}");
+    assert!(said.contains(&format!("server-4 127.0.0.1:{}", base + 3)), "{said}");
+    local.run("up remove server-1").require(0, "cluster of 3 shards");
     assert_eq!(names(&status(&local)), ["server-2", "server-3", "server-4"]);
     require_keys(base + 3);
 }
 
 #[test]
 fn a_primary_of_a_cluster_is_replaced_by_the_replica_that_was_added() {
-    let local = Local::up(&["cluster", "--nodes", "3"]);
+    let local = Local::up("cluster --nodes 3");
     let base = local.ports.base;
     fill(base);
-    local.must(&["up", "add"]);
+    local.must("up add");
     let primary = status(&local)["nodes"][3]["of"].as_str().unwrap().rsplit_once(':').unwrap().1.to_owned();
-    let said = local.must(&["up", "remove", &primary]);
+    let said = local.must(&format!("up remove {primary}"));
     assert!(said.contains("cluster of 3 shards") && !names(&status(&local)).contains(&"?"), "{said}");
     require_keys(base + 3);
 }
@@ -72,47 +62,46 @@ fn a_primary_of_a_cluster_is_replaced_by_the_replica_that_was_added() {
 #[test]
 fn the_primary_of_durable_writes_is_removed_and_the_dashboard_follows() {
     let port = free_port();
-    let local = Local::up(&["sentinel", "--nodes", "2", "--durable", "--dashboard", &port.to_string()]);
+    let local = Local::up(&format!("sentinel --nodes 2 --durable --dashboard {port}"));
     let base = local.ports.base;
     fill(base);
-    local.must(&["up", "add"]);
-    let said = local.must(&["up", "remove", "server-1"]);
+    local.must("up add");
+    let said = local.must("up remove server-1");
     assert!(said.contains("healthy: 5 nodes") && !local.place().join("quorate-local/server-1").exists(), "{said}");
     require_keys(base + 2);
     await_that("the page shows the present nodes by name", || {
-        let state: Value =
-            http::get(port, "/api/state").and_then(|(_, text)| serde_json::from_str(&text).ok()).unwrap_or_default();
+        let state = http::json(port, "/api/state").unwrap_or_default();
         names(&state) == ["server-2", "server-3", "sentinel-1", "sentinel-2", "sentinel-3"]
     });
-    assert!(refusal(&local, &["up", "remove", "sentinel-1"]).1.contains("sentinel-1 is no server"));
+    local.run("up remove sentinel-1").require_refusal("sentinel-1 is no server");
 }
 
 #[test]
 fn a_replica_that_restarts_follows_the_primary_that_has_replaced_the_removed_one() {
     let local = Local::empty();
     let base = local.ports.base;
-    let said = local.must(&["up", "replication", "--port", &base.to_string(), "--", "--maxmemory", "64mb"]);
+    let said = local.try_up("replication -- --maxmemory 64mb").must();
     assert!(said.contains(&format!("Connect with: redis-cli -p {base}\n")), "{said}");
-    local.must(&["up", "remove", "server-1"]);
+    local.must("up remove server-1");
     let state = status(&local);
     let replica = state["nodes"].as_array().unwrap().iter().find(|node| node["role"] == "replica").unwrap();
     let replica = replica["name"].as_str().unwrap();
-    local.must(&["chaos", "kill", replica]);
-    local.must(&["chaos", "heal", replica]);
-    await_that("both servers are healthy", || local.run(&["status", "--quiet"]).status.success());
+    local.must(&format!("chaos kill {replica}"));
+    local.must(&format!("chaos heal {replica}"));
+    await_that("both servers are healthy", || local.run("status --quiet").is_ok());
     // The new server takes the free name, with the directives of the others.
-    assert!(local.must(&["up", "add"]).contains("healthy: 3 nodes"));
+    assert!(local.must("up add").contains("healthy: 3 nodes"));
     assert!(call(base, "INFO memory").contains("maxmemory:67108864") && call(base, "INFO").contains("role:slave"));
 }
 
 #[test]
 fn a_dead_server_is_removed_and_the_last_one_stays() {
-    let local = Local::up(&["redlock", "--nodes", "2"]);
-    local.must(&["chaos", "kill", "server-2"]);
-    local.must(&["up", "remove", "server-2"]);
-    assert!(refusal(&local, &["up", "remove", "server-1"]).1.contains("no other server answers"));
+    let local = Local::up("redlock --nodes 2");
+    local.must("chaos kill server-2");
+    local.must("up remove server-2");
+    local.run("up remove server-1").require_refusal("no other server answers");
     assert_eq!(names(&status(&local)), ["server-1"]);
-    let by_address = local.must(&["status", &format!("127.0.0.1:{}", local.ports.base)]);
+    let by_address = local.must(&format!("status 127.0.0.1:{}", local.ports.base));
     assert!(by_address.contains("server-1 127.0.0.1:") && by_address.contains("healthy: 1 node,"), "{by_address}");
 }
 
@@ -120,33 +109,29 @@ fn a_dead_server_is_removed_and_the_last_one_stays() {
 fn without_an_address_and_a_deployment_the_views_say_what_to_give() {
     let local = Local::empty();
     for view in ["status", "top", "dashboard"] {
-        let (code, said) = refusal(&local, &[view]);
-        assert!(
-            code == Some(64) && said.contains("no deployment in quorate-local") && said.contains("HOST:PORT"),
-            "{said}"
-        );
+        ["no deployment in quorate-local", "HOST:PORT"].iter().for_each(|text| local.run(view).require(64, text));
     }
-    assert!(refusal(&local, &["up", "sentinel", "--self-forming"]).1.contains("only a cluster"));
+    local.run("up sentinel --self-forming").require_refusal("only a cluster");
 }
 
 #[test]
 fn a_password_among_the_directives_works_with_replicas_sentinels_and_all_tools() {
     for (strategy, nodes) in [("sentinel", "2"), ("cluster", "3")] {
         let local = Local::empty();
-        let port = local.ports.base.to_string();
-        local.must(&["up", strategy, "--nodes", nodes, "--port", &port, "--", "--requirepass", "p \"w\u{fc}"]);
+        let mut up = quorate(&format!("up {strategy} --nodes {nodes} --port {} -- --requirepass", local.ports.base));
+        Ran::of(up.arg("p \"w\u{fc}").current_dir(local.place())).must();
         assert!(call(local.ports.base, "DBSIZE").starts_with("NOAUTH"));
-        local.must(&["up", "add"]);
-        local.must(&["chaos", "heal", "server-2"]);
+        local.must("up add");
+        local.must("chaos heal server-2");
         let state = status(&local);
         assert!(state["nodes"].as_array().unwrap().iter().all(|node| node["state"] == "up"), "{state}");
     }
-    assert!(refusal(&Local::empty(), &["up", "cluster", "--", "--dir", "data"]).1.contains("can't share --dir"));
+    Local::empty().run("up cluster -- --dir data").require_refusal("can't share --dir");
 }
 
 #[test]
 fn a_durable_shard_shrinks_to_one_server_that_takes_writes() {
-    let local = Local::up(&["replication", "--nodes", "2", "--durable"]);
-    assert!(local.must(&["up", "remove", "server-2"]).contains("degraded: 1 node"));
+    let local = Local::up("replication --nodes 2 --durable");
+    assert!(local.must("up remove server-2").contains("degraded: 1 node"));
     fill(local.ports.base);
 }

@@ -3,14 +3,14 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::process::CommandExt as _;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{ChildStdout, Command, Stdio};
 
 use quorate_interop::certificates::Authority;
-use quorate_interop::{Server, await_that, binary, free_port};
+use quorate_interop::{Make, Process, Ran, Server, await_that, quorate, tool};
 
 /// `quorate lock`, and the output of its command.
 struct Holder {
-    wrapper: Child,
+    wrapper: Process,
     output: BufReader<ChildStdout>,
 }
 
@@ -18,7 +18,7 @@ impl Holder {
     /// Runs a script under the lock, and returns its first line too.
     fn start(server: &Server, options: &str, script: &str) -> (Holder, String) {
         let mut command = lock(server, options);
-        let mut wrapper = command.args(["sh", "-c", script]).process_group(0).stdout(Stdio::piped()).spawn().unwrap();
+        let mut wrapper = Process::start(command.args(["sh", "-c", script]).process_group(0).stdout(Stdio::piped()));
         let mut holder = Holder { output: BufReader::new(wrapper.stdout.take().unwrap()), wrapper };
         let line = holder.line();
         (holder, line)
@@ -35,18 +35,8 @@ impl Holder {
     }
 }
 
-impl Drop for Holder {
-    fn drop(&mut self) {
-        let _ = self.wrapper.kill();
-        let _ = self.wrapper.wait();
-    }
-}
-
 fn lock(server: &Server, options: &str) -> Command {
-    let mut command = Command::new(binary());
-    command.args(["lock", "--nodes", &server.address().to_string()]).args(options.split(' ')).arg("--");
-    command.stdin(Stdio::null());
-    command
+    quorate(&format!("lock --nodes {} {options} --", server.address()))
 }
 
 /// The letter of a process' state; `None` if it has ended.
@@ -64,9 +54,7 @@ fn the_command_has_ended_when_the_next_holder_begins() {
         let (mut holder, pid) = Holder::start(&server, &format!("{signal} --ttl 3s"), stubborn);
         holder.signal(signal);
         let look = format!("cat /proc/{pid}/status 2>/dev/null; true");
-        let seen = lock(&server, &format!("{signal} --wait 60s")).args(["sh", "-c", &look]).output().unwrap();
-        assert!(seen.status.success(), "{signal}");
-        let seen = String::from_utf8_lossy(&seen.stdout);
+        let seen = Ran::of(lock(&server, &format!("{signal} --wait 60s")).args(["sh", "-c", &look])).must();
         assert!(!seen.contains("(sleeping)") && !seen.contains("(stopped)"), "after {signal}: {seen}");
         if matches!(signal, "STOP" | "TSTP") {
             holder.signal("CONT");
@@ -101,17 +89,10 @@ fn signals_reach_the_command_and_leave_it_the_lock() {
 
 #[test]
 fn a_lock_is_taken_over_tls() {
-    let (authority, port) = (Authority::new(), free_port());
-    authority.issue("node");
-    let options = authority.options("node", Some(port));
-    let _server = Server::start(&options.iter().map(String::as_str).collect::<Vec<_>>());
-    let status = |files: &[(&str, &str)]| {
-        let mut command = Command::new(binary());
-        command.args(["lock", "r", "--nodes", &format!("rediss://127.0.0.1:{port}")]);
-        files.iter().for_each(|(option, file)| _ = command.args([option, authority.path(file).as_str()]));
-        command.args(["--", "true"]).output().unwrap().status.code()
-    };
-    let files = [("--cacert", "ca.crt"), ("--cert", "node.crt"), ("--key", "node.key")];
-    assert_eq!(status(&files), Some(0));
-    assert_eq!(status(&files[1..]), Some(122), "the system does not know this authority");
+    let authority = Authority::with_both();
+    let (_server, port) = authority.start(Make::Ours, &[]).unwrap();
+    let [trusted, certificate, key] = ["ca.crt", "client.crt", "client.key"].map(|name| authority.path(name));
+    let lock = format!("lock r --nodes rediss://127.0.0.1:{port} --cert {certificate} --key {key}");
+    tool(&format!("{lock} --cacert {trusted} -- true")).must();
+    assert_eq!(tool(&format!("{lock} -- true")).code, Some(122), "the system does not know this authority");
 }

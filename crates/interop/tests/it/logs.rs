@@ -1,6 +1,5 @@
 //! Tests `log-format json` of a server and a Sentinel: each line must be one object, whatever is logged.
 
-use quorate_client::Reply;
 use quorate_interop::{Make, Server, await_that};
 use serde_json::Value;
 
@@ -21,7 +20,7 @@ fn messages(process: &Server) -> Vec<String> {
 fn every_line_is_an_object_whatever_is_logged() {
     let server = Server::configured(Make::Ours, "log-format json\nenable-debug-command yes");
     let hostile = "\"}\n{\"level\":\"owned\"}\r\n\u{1b}[2J\u{2028}\\";
-    assert_eq!(server.call(&["DEBUG", "LOG", hostile]), Some(Reply::Simple(b"OK".to_vec())));
+    assert_eq!(server.ask_words(&["DEBUG", "LOG", hostile]), "OK");
     await_that("the log has the message", || messages(&server).iter().any(|message| message.contains(hostile)));
     // The server may answer before another thread logs this.
     await_that("the server reports that it is ready", || {
@@ -32,9 +31,8 @@ fn every_line_is_an_object_whatever_is_logged() {
     await_that("the Sentinel logs its primary", || {
         messages(&sentinel).iter().any(|message| message.starts_with("+monitor master m"))
     });
-    assert_eq!(server.call(&["CONFIG", "SET", "log-format", "legacy"]), Some(Reply::Simple(b"OK".to_vec())));
-    assert_eq!(server.call(&["DEBUG", "LOG", "as ever"]), Some(Reply::Simple(b"OK".to_vec())));
+    server.order("CONFIG SET log-format legacy; DEBUG LOG as-ever");
     await_that("the log has the usual format again", || {
-        server.log().lines().any(|line| line.ends_with("as ever") && !line.starts_with('{'))
+        server.log().lines().any(|line| line.ends_with("as-ever") && !line.starts_with('{'))
     });
 }

@@ -18,17 +18,16 @@
 //! If a library is not installed, it is left out with a message. `cargo xtask peers` installs them.
 
 use std::collections::BTreeSet;
-use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
-use std::process::{Command, Output};
+use std::io::Write as _;
+use std::net::SocketAddr;
+use std::process::Command;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use quorate_client::{Client, Reply};
-use quorate_interop::cluster::slot;
+use quorate_interop::cluster::keys_in;
 use quorate_interop::deployment::{Deployment, NAME};
 use quorate_interop::peers::{self, BackgroundWriter};
 use quorate_interop::steady::{Plan, Steady};
-use quorate_interop::{Make, Server, TIMEOUT, await_that, binary, free_port, is_measurement};
+use quorate_interop::{Make, Ran, Server, TIMEOUT, Wire, await_that, cluster, free_port, is_measurement};
 use tempfile::NamedTempFile;
 
 const SERVER: &str = "repl-diskless-sync-delay 0\nenable-debug-command yes";
@@ -100,8 +99,7 @@ impl Clients {
     /// Restarts a server as an operator does.
     fn restart(&self, server: &mut Server) {
         self.rest();
-        server.signal("-TERM");
-        await_that("the server has ended", || server.ended() == Some(true));
+        assert!(server.shut_down());
         server.restart();
     }
 
@@ -118,19 +116,12 @@ impl Clients {
     }
 }
 
-fn ok() -> Option<Reply> {
-    Some(Reply::Simple(b"OK".to_vec()))
-}
-
 /// A primary and a replica. As on two machines, they have the same port.
 fn pair() -> [Server; 2] {
     let port = free_port();
     let start = |ip: &str, lines: &str| {
-        Server::configured_at(
-            SocketAddr::new(ip.parse().unwrap(), port),
-            make(),
-            &format!("{SERVER}\nreplica-announce-ip {ip}\n{lines}"),
-        )
+        let address = SocketAddr::new(ip.parse().unwrap(), port);
+        Server::configured_at(address, make(), &format!("{SERVER}\nreplica-announce-ip {ip}\n{lines}"))
     };
     let servers = [start("127.0.0.1", ""), start("127.0.0.2", &format!("replicaof 127.0.0.1 {port}"))];
     servers[1].await_link();
@@ -139,10 +130,9 @@ fn pair() -> [Server; 2] {
 
 fn hand_over(from: &Server, to: &Server) {
     // The replica may need a moment to be online.
-    await_that("the failover begins", || {
-        from.call(&["FAILOVER", "TO", &to.address().ip().to_string(), &to.port().to_string()]) == ok()
-    });
-    await_that("the replica leads", || to.info("role") == "master");
+    let order = format!("FAILOVER TO {} {}", to.address().ip(), to.port());
+    await_that("the failover begins", || from.try_ask(&order) == "OK");
+    await_that("the replica leads", || to.is_primary());
     from.await_link();
 }
 
@@ -166,7 +156,7 @@ fn maintain_pair(kind: Kind) {
     hand_over(&first, &second);
     // The libraries know no address but that of this server.
     if kind == Kind::Bare {
-        assert_eq!(first.call(&["CONFIG", "REWRITE"]), ok());
+        first.order("CONFIG REWRITE");
         clients.restart(&mut first);
         first.await_link();
     }
@@ -191,10 +181,10 @@ fn maintain_sentinels(kind: Kind) {
     let fail_over = |deployment: &Deployment| {
         clients.rest();
         let old = deployment.servers[deployment.await_stable_roles()].port();
-        let order = || deployment.sentinels[0].call(&["SENTINEL", "FAILOVER", NAME, "COORDINATED"]);
-        await_that("the Sentinel starts the failover", || order() == ok());
+        let order = format!("SENTINEL FAILOVER {NAME} COORDINATED");
+        await_that("the Sentinel starts the failover", || deployment.sentinels[0].try_ask(&order) == "OK");
         let new = &deployment.servers[deployment.await_successor(old)];
-        let follows = |server: &Server| std::fs::read_to_string(server.file()).unwrap().contains("replicaof 127");
+        let follows = |server: &Server| server.read("conf").contains("replicaof 127");
         await_that("all servers have stored their roles", || {
             deployment.servers.iter().all(|server| follows(server) == (server.port() != new.port()))
         });
@@ -212,49 +202,26 @@ fn maintain_sentinels(kind: Kind) {
     clients.end();
 }
 
-fn leads(node: &Server) -> bool {
-    node.info("role") == "master"
-}
-
 /// Starts a cluster of `primaries` primaries with one replica each.
 fn cluster(primaries: usize) -> Vec<Server> {
-    let node = |_| {
-        Server::configured(
-            make(),
-            &format!("{SERVER}\nshutdown-on-sigterm failover\ncluster-enabled yes\ncluster-port {}", free_port()),
-        )
-    };
+    let lines = format!("{SERVER}\nshutdown-on-sigterm failover\ncluster-enabled yes");
+    let node = |_| Server::configured(make(), &format!("{lines}\ncluster-port {}", free_port()));
     let nodes: Vec<Server> = (0..2 * primaries).map(node).collect();
-    let addresses = nodes.iter().map(|node| node.address().to_string());
-    let mut create = Command::new(binary());
-    create.args(["cluster", "create", "--yes", "--replicas", "1"]).args(addresses);
-    let Output { status, stderr, .. } = create.output().unwrap();
-    assert!(status.success(), "{}", String::from_utf8_lossy(&stderr));
+    cluster::create(&nodes, 1);
     await_cluster(&nodes);
     nodes
 }
 
 /// Waits until all nodes work, and each primary has its replica.
 fn await_cluster(nodes: &[Server]) {
-    let works = |node: &Server| match node.call(&["CLUSTER", "INFO"]) {
-        Some(Reply::Bulk(text) | Reply::Verbatim(_, text)) => {
-            String::from_utf8_lossy(&text).contains("cluster_state:ok")
-        }
-        _ => false,
-    };
-    let is_whole = |node: &Server| {
-        let info = |field| node.info(field);
-        info("master_link_status") == "up" || info("connected_slaves") == "1"
-    };
-    await_that("the cluster works", || nodes.iter().all(|node| works(node) && is_whole(node)));
+    let is_whole = |node: &Server| node.is_linked() || node.info("connected_slaves") == "1";
+    await_that("the cluster works", || nodes.iter().all(|node| is_whole(node) && node.is_cluster_ok()));
 }
 
 fn move_slots(source: &Server, target: &Server, (first, last): (u16, u16)) {
-    let key = (0..).map(|number: u32| number.to_string()).find(|key| slot(key.as_bytes()) == first).unwrap();
-    let Some(Reply::Bulk(id)) = target.call(&["CLUSTER", "MYID"]) else { panic!("the node has no ID") };
-    let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {}", id.escape_ascii());
-    assert_eq!(source.call(&order.split(' ').collect::<Vec<_>>()), ok());
-    await_that("the slots have moved", || matches!(target.call(&["EXISTS", &key]), Some(Reply::Int(_))));
+    let exists = format!("EXISTS {}", keys_in(first..first + 1).next().unwrap());
+    source.migrate_slots(first, last, target);
+    await_that("the slots have moved", || target.try_ask(&exists).parse::<u8>().is_ok());
 }
 
 #[test]
@@ -276,8 +243,8 @@ fn maintain_cluster(kind: Kind) {
         move_slots(&nodes[source], &nodes[(source + 1) % 3], slots);
     }
     clients.rest();
-    assert_eq!(nodes[3].call(&["CLUSTER", "FAILOVER"]), ok());
-    await_that("the replica leads", || leads(&nodes[3]));
+    nodes[3].order("CLUSTER FAILOVER");
+    nodes[3].await_info("role", "master");
     for index in 0..nodes.len() {
         await_cluster(&nodes);
         clients.restart(&mut nodes[index]);
@@ -291,12 +258,8 @@ fn the_connection_of_a_sentinel_is_never_relayed() {
     let [old, new] = pair();
     hand_over(&old, &new);
     for (name, is_relayed) in [("application", true), ("sentinel-01234567-cmd", false)] {
-        let mut client = Client::connect(old.address(), TIMEOUT).unwrap();
-        client.push(&["CLIENT", "SETNAME", name]);
-        client.push(&["SET", "key", "value"]);
-        client.flush().unwrap();
-        let [_, reply] = [(); 2].map(|()| client.receive().ok());
-        assert_eq!(reply == ok(), is_relayed, "{name}: {reply:?}");
+        let replies = old.ask(&format!("CLIENT SETNAME {name}; SET key value"));
+        assert_eq!(replies.ends_with("; OK"), is_relayed, "{name}: {replies}");
     }
 }
 
@@ -304,64 +267,46 @@ fn the_connection_of_a_sentinel_is_never_relayed() {
 fn a_relayed_connection_ends_together_with_its_last_reply() {
     let [mut old, new] = pair();
     hand_over(&old, &new);
-    let mut stream = TcpStream::connect(old.address()).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let mut reply = [0; 64];
+    let mut wire = old.wire();
     for count in 1..1_000_000 {
-        stream.write_all(b"INCR counter\r\n").unwrap();
-        let len = stream.read(&mut reply).unwrap_or_default();
-        assert_eq!(String::from_utf8_lossy(&reply[..len]), format!(":{count}\r\n"), "a request has crossed the end");
+        // No request may cross the end.
+        wire.ask("INCR counter", &format!(":{count}\r\n"));
         if count == 1 {
             old.signal("-TERM");
         }
         // A pool of connections looks like this before it hands one out.
-        stream.set_nonblocking(true).unwrap();
-        if stream.read(&mut reply).is_ok_and(|len| len == 0) {
-            return await_that("the server has ended", || old.ended() == Some(true));
+        if wire.arrived().is_some_and(|bytes| bytes.is_empty()) {
+            return assert!(old.await_end());
         }
-        stream.set_nonblocking(false).unwrap();
     }
     panic!("the server does not close the connection");
 }
 
 /// A connection that listens to maintenance notifications.
 struct Listener {
-    stream: TcpStream,
+    wire: Wire,
     /// The messages so far.
-    messages: Vec<u8>,
+    messages: String,
 }
 
 impl Listener {
-    fn connect(to: SocketAddr) -> Listener {
-        let stream = TcpStream::connect(to).unwrap();
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        let mut listener = Listener { stream, messages: Vec::new() };
-        listener.exchange("HELLO 3\r\nCLIENT MAINT_NOTIFICATIONS ON\r\n", b"+OK\r\n");
-        listener.messages.clear();
-        listener
+    fn connect(server: &Server) -> Listener {
+        let mut wire = server.saying("HELLO 3\r\nCLIENT MAINT_NOTIFICATIONS ON");
+        wire.until("+OK\r\n");
+        Listener { wire, messages: String::new() }
     }
 
-    /// Sends requests, and reads until `reply`. Keeps everything but that.
-    fn exchange(&mut self, requests: &str, reply: &[u8]) {
-        self.stream.write_all(requests.as_bytes()).unwrap();
-        let at = loop {
-            if let Some(at) = self.messages.windows(reply.len()).position(|bytes| bytes == reply) {
-                break at;
-            }
-            let mut bytes = [0; 4096];
-            let count = self.stream.read(&mut bytes).unwrap();
-            assert!(count > 0, "the server has closed the connection");
-            self.messages.extend_from_slice(&bytes[..count]);
-        };
-        self.messages.drain(at..at + reply.len());
+    /// Reads the messages that have been sent.
+    fn catch_up(&mut self) {
+        self.wire.say("PING");
+        self.messages += self.wire.until("+PONG\r\n").strip_suffix("+PONG\r\n").expect("the connection stays open");
     }
 
     /// Waits for a message of this type.
     fn await_message(&mut self, name: &str) {
-        let head = format!("\r\n{name}\r\n");
         await_that(&format!("the server sends {name}"), || {
-            self.exchange("PING\r\n", b"+PONG\r\n");
-            self.messages.windows(head.len()).any(|bytes| bytes == head.as_bytes())
+            self.catch_up();
+            self.messages.contains(&format!("\r\n{name}\r\n"))
         });
     }
 }
@@ -369,38 +314,33 @@ impl Listener {
 #[test]
 fn the_parsers_of_client_libraries_understand_every_message() {
     let [primary, replica] = pair();
-    assert_eq!(primary.call(&["CONFIG", "SET", "failover-send-moving", "yes"]), ok());
-    let mut listener = Listener::connect(primary.address());
+    primary.order("CONFIG SET failover-send-moving yes");
+    let mut listener = Listener::connect(&primary);
 
     // A shutdown waits for a replica that lags behind, until it is aborted.
     replica.signal("-STOP");
-    assert_eq!(primary.call(&["SET", "key", "value"]), ok());
-    let mut operator = Client::connect(primary.address(), TIMEOUT).unwrap();
-    operator.push(&["SHUTDOWN"]);
-    operator.flush().unwrap();
+    primary.order("SET key value");
+    let _operator = primary.begin("SHUTDOWN");
     listener.await_message("MIGRATING");
-    assert_eq!(primary.call(&["SHUTDOWN", "ABORT"]), ok());
+    primary.order("SHUTDOWN ABORT");
     listener.await_message("MIGRATED");
     replica.signal("-CONT");
 
     hand_over(&primary, &replica);
     ["FAILING_OVER", "FAILED_OVER", "MOVING"].into_iter().for_each(|name| listener.await_message(name));
-    let mut messages = std::mem::take(&mut listener.messages);
 
     let nodes = cluster(3);
-    let mut listeners: Vec<Listener> = nodes.iter().map(|node| Listener::connect(node.address())).collect();
+    let mut listeners: Vec<Listener> = nodes.iter().map(Listener::connect).collect();
     move_slots(&nodes[0], &nodes[1], (1000, 1999));
     // Only the node that gives the slots away sends messages.
-    let source = listeners.iter_mut().find_map(|listener| {
-        listener.exchange("PING\r\n", b"+PONG\r\n");
-        (!listener.messages.is_empty()).then_some(listener)
-    });
-    let source = source.expect("the clients of the source get messages");
+    listeners.iter_mut().for_each(Listener::catch_up);
+    let source =
+        listeners.iter_mut().find(|it| !it.messages.is_empty()).expect("the clients of the source get messages");
     ["SMIGRATING", "SMIGRATED"].into_iter().for_each(|name| source.await_message(name));
-    messages.append(&mut source.messages);
+    let messages = listener.messages + &source.messages;
 
     // redis-rs has no meaning for them, and passes them to the application.
-    let (mut parser, mut rest, mut names) = (redis::Parser::new(), &messages[..], BTreeSet::new());
+    let (mut parser, mut rest, mut names) = (redis::Parser::new(), messages.as_bytes(), BTreeSet::new());
     while let Ok(value) = parser.parse_value(&mut rest) {
         let redis::Value::Push { kind: redis::PushKind::Other(name), data } = value else { panic!("{value:?}") };
         assert!(matches!(data[0], redis::Value::Int(1..)), "{name} has no sequence number: {data:?}");
@@ -415,9 +355,7 @@ fn the_parsers_of_client_libraries_understand_every_message() {
     let are_there = [peers::node("ioredis", ""), peers::node("@redis/client", "maintenance_parsers.js")];
     let [_, of_node] = if are_there.iter().all(Option::is_some) { are_there } else { [None, None] };
     for mut program in [peers::python("redis", "maintenance_parsers.py"), of_node].into_iter().flatten() {
-        let Output { status, stdout, stderr } = program.arg(&file).output().unwrap();
-        let [said, errors] = [stdout, stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
-        let are_understood = status.success() && said.ends_with("all is well\n");
-        assert!(are_understood, "{said}\n{errors}\n{}", messages.escape_ascii());
+        let parsed = Ran::of(program.arg(&file));
+        assert!(parsed.is_ok() && parsed.out.ends_with("all is well\n"), "{parsed}\n{messages:?}");
     }
 }

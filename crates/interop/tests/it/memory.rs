@@ -6,14 +6,10 @@ fn start() -> Server {
     Server::start(&["--network-threads", "1"])
 }
 
-/// Sends a command for each of these keys of 16 bytes.
-fn for_keys(server: &Server, numbers: impl Iterator<Item = u64>, command: &str, rest: &[&str]) {
-    let mut client = server.connect();
-    for numbers in Vec::from_iter(numbers).chunks(100) {
-        numbers.iter().for_each(|number| client.push(&[&[command, &format!("key:{number:012}")], rest].concat()));
-        client.flush().unwrap();
-        numbers.iter().for_each(|_| drop(client.receive().unwrap()));
-    }
+/// Sends a command for each of these keys of 16 bytes, perhaps with a value of this length.
+fn for_keys(server: &Server, numbers: impl Iterator<Item = u64>, command: &str, value: Option<usize>) {
+    let value = value.map_or(String::new(), |len| format!(" {}", "v".repeat(len)));
+    server.connect().fill(100, numbers.map(|number| format!("{command} key:{number:012}{value}")));
 }
 
 #[test]
@@ -21,15 +17,15 @@ fn keys_keep_their_budget_and_defragmentation_returns_the_memory_of_their_tables
     const KEYS: u64 = 500_000;
     let server = start();
     let [active, used] = ["allocator_active", "used_memory"].map(|name| server.figure(name));
-    for_keys(&server, 0..KEYS, "SET", &[&"v".repeat(64)]);
+    for_keys(&server, 0..KEYS, "SET", Some(64));
     let per_key = (server.figure("allocator_active") - active) / KEYS;
     assert!((96..=108).contains(&per_key), "{per_key}");
 
-    for_keys(&server, (0..KEYS).filter(|number| number % 100 != 0), "DEL", &[]);
+    for_keys(&server, (0..KEYS).filter(|number| number % 100 != 0), "DEL", None);
     // The tables had more than 4 MiB.
     await_that("their gaps count as free", || server.figure("used_memory") < used + (2 << 20));
     let order = "CONFIG SET active-defrag-ignore-bytes 1 active-defrag-cycle-min 25 activedefrag yes";
-    assert_eq!(server.ask(order), "OK");
+    server.order(order);
     await_that("their pages are free", || server.figure("allocator_active") < active + (4 << 20));
     assert_eq!(server.ask("DBSIZE"), (KEYS / 100).to_string());
 }
@@ -38,7 +34,7 @@ fn keys_keep_their_budget_and_defragmentation_returns_the_memory_of_their_tables
 fn a_long_value_takes_no_extra_page() {
     let server = start();
     let before = server.figure("allocator_active");
-    for_keys(&server, 0..2000, "SET", &[&"v".repeat(16 << 10)]);
+    for_keys(&server, 0..2000, "SET", Some(16 << 10));
     let per_key = (server.figure("allocator_active") - before) / 2000;
     assert!((16 << 10..18 << 10).contains(&per_key), "{per_key}");
 }
@@ -47,10 +43,7 @@ fn a_long_value_takes_no_extra_page() {
 fn long_values_waste_less_than_a_page_and_leave_no_gaps() {
     let server = start();
     let before = server.figure("allocator_resident");
-    let mut client = server.connect();
-    for number in 0..3000 {
-        assert_eq!(client.ask(&format!("SET key:{number} {}", "v".repeat(33_000))), "OK");
-    }
+    server.connect().fill(1, (0..3000).map(|number| format!("SET key:{number} {}", "v".repeat(33_000))));
     let per_key = (server.figure("allocator_resident") - before) / 3000;
     assert!((36 << 10..38 << 10).contains(&per_key), "{per_key}");
 }
@@ -59,15 +52,15 @@ fn long_values_waste_less_than_a_page_and_leave_no_gaps() {
 fn huge_pages_are_allowed_only_while_the_kernel_could_fill_few_gaps_and_the_directive_permits() {
     let allows = |pid: u32| std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap().contains("THP_enabled:\t1");
     let server = start();
-    for_keys(&server, 0..1000, "SET", &[&"v".repeat(64 << 10)]);
+    for_keys(&server, 0..1000, "SET", Some(64 << 10));
     // The kernel may have none.
     let is_possible = allows(std::process::id());
     for (value, is_allowed) in [("no", is_possible), ("yes", false), ("no", is_possible)] {
-        assert_eq!(server.ask(&format!("CONFIG SET disable-thp {value}")), "OK");
+        server.order(&format!("CONFIG SET disable-thp {value}"));
         await_that("the server obeys", || allows(server.pid()) == is_allowed);
     }
-    for_keys(&server, (0..1000).step_by(2), "DEL", &[]);
-    assert_eq!(server.ask("MEMORY PURGE"), "OK");
+    for_keys(&server, (0..1000).step_by(2), "DEL", None);
+    server.order("MEMORY PURGE");
     await_that("the returned pages stay returned", || !allows(server.pid()));
 }
 

@@ -4,9 +4,8 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::Stdio;
 
-use quorate_client::Reply;
 use quorate_interop::deployment::Deployment;
-use quorate_interop::{Make, Server, await_that, free_port, http, peers};
+use quorate_interop::{Make, Server, await_that, free_port, http, peers, repository};
 use serde_json::Value;
 
 fn fetch(port: u16, accept: &str) -> Option<(u16, String, String)> {
@@ -23,12 +22,7 @@ fn value(text: &str, series: &str) -> Option<f64> {
 fn a_server_tells_its_figures_in_both_formats() {
     let port = free_port();
     let server = Server::start(&["--metrics-port", &port.to_string(), "--maxclients", "50"]);
-    let mut client = server.connect();
-    for request in
-        [&["SET", "a", "1"][..], &["GET", "a"], &["GET", "b"], &["LPUSH", "a", "x"], &["SET", "c", "1", "EX", "100"]]
-    {
-        client.call(request).unwrap();
-    }
+    server.ask("SET a 1; GET a; GET b; LPUSH a x; SET c 1 EX 100");
     let (status, head, text) = fetch(port, "*/*").unwrap();
     assert_eq!(status, 200);
     assert!(head.contains("text/plain; version=0.0.4"), "{head}");
@@ -71,12 +65,8 @@ fn a_sentinel_tells_what_it_watches() {
 fn a_sentinel_that_lets_only_named_users_in_tells_its_figures() {
     let port = free_port();
     let sentinel = Server::sentinel(Make::Ours, &format!("metrics-port {port}"));
-    for rules in [&["admin", "on", ">secret", "+@all"][..], &["default", "off"]] {
-        let words = [&["ACL", "SETUSER"][..], rules].concat();
-        assert_eq!(sentinel.call(&words), Some(Reply::Simple(b"OK".to_vec())));
-    }
-    let refused = sentinel.call(&["INFO"]);
-    assert!(matches!(&refused, Some(Reply::Error(error)) if error.starts_with(b"NOAUTH")), "{refused:?}");
+    sentinel.order("ACL SETUSER admin on >secret +@all; ACL SETUSER default off");
+    assert!(sentinel.ask("INFO").starts_with("NOAUTH"));
     let (status, _, text) = fetch(port, "*/*").unwrap();
     assert_eq!((status, value(&text, "redis_sentinel_masters")), (200, Some(0.0)), "{text}");
 }
@@ -126,21 +116,15 @@ fn samples(port: u16) -> Option<Vec<String>> {
 fn prometheus_reads_all_that_dashboards_for_redis_exporter_ask_for() {
     let [metrics, of_replica, of_node, of_sentinel, bus] = [0; 5].map(|_| free_port());
     let server = Server::configured(Make::Ours, &format!("metrics-port {metrics}"));
-    let replica =
-        Server::configured(Make::Ours, &format!("metrics-port {of_replica}\nreplicaof 127.0.0.1 {}", server.port()));
+    let replica = server.replica(&format!("metrics-port {of_replica}"));
     let _node =
         Server::configured(Make::Ours, &format!("metrics-port {of_node}\ncluster-enabled yes\ncluster-port {bus}"));
     let watch = format!("metrics-port {of_sentinel}\nsentinel monitor m 127.0.0.1 {} 1", server.port());
     let _sentinel = Server::sentinel(Make::Ours, &watch);
     replica.await_link();
     // Series of errors and databases exist only when there are some. An error can contain any text.
-    for request in [
-        &["SET", "a", "1", "EX", "100"][..],
-        &["LPUSH", "a", "x"],
-        &["EVAL", "return redis.error_reply('\"}\\ 1')", "0"],
-    ] {
-        server.call(request);
-    }
+    server.ask("SET a 1 EX 100; LPUSH a x");
+    server.ask_words(&["EVAL", "return redis.error_reply('\"}\\ 1')", "0"]);
     for (port, expected) in
         [(metrics, OF_SERVERS), (of_replica, OF_REPLICAS), (of_node, OF_NODES), (of_sentinel, OF_SENTINELS)]
     {
@@ -158,7 +142,7 @@ fn names(expression: &str) -> impl Iterator<Item = &str> {
 
 #[test]
 fn the_dashboard_and_the_alerts_ask_for_names_that_there_are() {
-    let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy");
+    let deploy = repository("deploy");
     let board: Value = serde_json::from_slice(&std::fs::read(deploy.join("grafana/quorate.json")).unwrap()).unwrap();
     let panels = board["panels"].as_array().unwrap();
     let targets = panels.iter().flat_map(|panel| panel["targets"].as_array().unwrap());

@@ -3,21 +3,27 @@
 use std::collections::BTreeSet;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Nodes, Server, Talk, await_data, await_that};
+use quorate_interop::{Nodes, Server, Talk, await_data, await_that, fields, items, shown};
 
 fn eval(client: &mut Client, script: &str, rest: &[&str]) -> Reply {
     client.call(&[&["EVAL", script], rest].concat()).unwrap()
 }
 
+/// The next cursor, and the elements of a page.
+fn page(client: &mut Client, request: &str) -> (String, Vec<String>) {
+    let reply = client.reply(request);
+    let [next, found] = items(&reply) else { panic!("{reply:?}") };
+    (shown(next), items(found).iter().map(shown).collect())
+}
+
 /// Scans as a client that keeps the cursor in a double, and prints it as Lua does: with 14 digits.
-fn scan(client: &mut Client, command: &[&str], step: usize) -> BTreeSet<Vec<u8>> {
+fn scan(client: &mut Client, command: &str, step: usize) -> BTreeSet<String> {
     let (mut cursor, mut seen) = ("0".to_owned(), BTreeSet::new());
     loop {
-        let Reply::Array(page) = client.call(&[command, &[&cursor, "COUNT", "50"]].concat()).unwrap() else { panic!() };
-        let [Reply::Bulk(next), Reply::Array(items)] = &page[..] else { panic!("{page:?}") };
-        seen.extend(items.iter().step_by(step).map(|item| format!("{item:?}").into_bytes()));
-        cursor = String::from_utf8(next.clone()).unwrap();
-        assert!(cursor.len() <= 14, "{command:?} returns the cursor {cursor}");
+        let (next, found) = page(client, &format!("{command} {cursor} COUNT 50"));
+        seen.extend(found.into_iter().step_by(step));
+        cursor = next;
+        assert!(cursor.len() <= 14, "{command} returns the cursor {cursor}");
         if cursor == "0" {
             return seen;
         }
@@ -31,9 +37,10 @@ fn every_cursor_fits_a_double() {
     let fill = "for n = 1, 5000 do local m = 'm' .. n redis.call('SET', m, 1) redis.call('SET', '{t}' .. m, 1) \
                 redis.call('SADD', 's', m) redis.call('HSET', 'h', m, 1) redis.call('ZADD', 'z', n, m) end";
     eval(&mut client, fill, &["0"]);
-    assert_eq!(scan(&mut client, &["SCAN"], 1).len(), 10_003);
-    for (command, step) in [(["SSCAN", "s"], 1), (["HSCAN", "h"], 2), (["ZSCAN", "z"], 2)] {
-        assert_eq!(scan(&mut client, &command, step).len(), 5000, "{command:?}");
+    for (command, step, count) in
+        [("SCAN", 1, 10_003), ("SSCAN s", 1, 5000), ("HSCAN h", 2, 5000), ("ZSCAN z", 2, 5000)]
+    {
+        assert_eq!(scan(&mut client, command, step).len(), count, "{command}");
     }
     let count = "local at, count = 0, 0 repeat local page = redis.call('SCAN', at, 'COUNT', 100) \
                  at, count = tonumber(page[1]), count + #page[2] until at == 0 or count > 20000 return count";
@@ -57,66 +64,52 @@ fn the_cache_keeps_500_scripts_of_eval_and_all_that_were_loaded() {
 #[test]
 fn waitaof_ends_when_the_file_is_switched_off() {
     let server = Server::start(&["--appendonly", "yes", "--appendfsync", "no"]);
-    let (mut waiter, mut operator) = (server.connect(), server.connect());
-    waiter.ask("SET a 1");
-    waiter.push(&["WAITAOF", "1", "1", "0"]);
-    waiter.flush().unwrap();
-    await_that("the client waits", || operator.ask("INFO clients").contains("blocked_clients:1"));
-    assert_eq!(operator.ask("CONFIG SET appendonly no"), "OK");
-    assert!(matches!(waiter.receive().unwrap(), Reply::Error(text) if text.ends_with(b"appendonly is disabled.")));
+    let mut waiter = server.begin("SET a 1; WAITAOF 1 1 0");
+    server.await_info("blocked_clients", "1");
+    server.order("CONFIG SET appendonly no");
+    assert!(waiter.hear() == "OK" && waiter.hear().ends_with("appendonly is disabled."));
 }
 
 #[test]
 fn a_script_tracks_only_the_keys_that_it_reads() {
     let server = Server::start(&[]);
     let mut client = server.connect();
-    client.call(&["HELLO", "3"]).unwrap();
-    client.ask("CLIENT TRACKING ON");
-    client.call(&["EVAL_RO", "return redis.call('GET', KEYS[1])", "2", "read", "declared"]).unwrap();
-    assert!(server.ask("INFO stats").contains("tracking_total_keys:1\r"));
+    client.ask("HELLO 3; CLIENT TRACKING ON; EVAL_RO return(redis.call('GET',KEYS[1])) 2 read declared");
+    assert_eq!(server.figure("tracking_total_keys"), 1);
 }
 
 #[test]
 fn a_script_can_write_to_the_file_alone() {
-    let options = ["--appendonly", "yes", "--appendfsync", "always"];
-    let mut server = Server::start(&options);
-    let replica = Server::start(&["--replicaof", "127.0.0.1", &server.port().to_string()]);
-    let (mut client, mut copy) = (server.connect(), replica.connect());
-    await_that("the replica is linked", || copy.ask("INFO replication").contains("link_status:up"));
+    let mut server = Server::start(&["--appendonly", "yes", "--appendfsync", "always"]);
+    let replica = server.replica("");
+    replica.await_link();
     let script = "for _, to in ipairs{'AOF', 'NONE', 'ALL'} do redis.set_repl(redis['REPL_' .. to]) redis.call('SET', to, 1) end";
-    eval(&mut client, script, &["0"]);
-    await_data("the replica has the last write", || copy.ask("EXISTS ALL") == "1");
-    assert_eq!(copy.ask("DBSIZE"), "1");
-    server.restart_as(Make::Ours, &options);
-    assert_eq!(["AOF", "NONE", "ALL"].map(|key| server.ask(&format!("EXISTS {key}"))), ["1", "0", "1"]);
+    eval(&mut server.connect(), script, &["0"]);
+    await_data("the replica has the last write", || replica.ask("EXISTS ALL") == "1");
+    assert_eq!(replica.key_count(), 1);
+    server.restart();
+    assert_eq!(server.ask("MGET AOF NONE ALL"), "[1 nil 1]");
 }
 
 #[test]
 fn hotkeys_names_the_key_with_the_most_traffic() {
     let server = Server::start(&[]);
     let mut client = server.connect();
-    assert_eq!(client.ask("HOTKEYS START METRICS 2 CPU NET COUNT 1"), "OK");
-    for number in 0..200 {
-        client.ask(&format!("SET cold{number} 1"));
-        client.ask("INCR hot");
-    }
-    assert_eq!(client.ask("HOTKEYS STOP"), "OK");
-    let Reply::Array(nodes) = client.call(&["HOTKEYS", "GET"]).unwrap() else { panic!() };
-    let [Reply::Array(fields)] = &nodes[..] else { panic!("{nodes:?}") };
-    let [.., name, Reply::Array(keys)] = &fields[..] else { panic!("{fields:?}") };
-    assert_eq!((name, &keys[0]), (&Reply::Bulk(b"by-net-bytes".to_vec()), &Reply::Bulk(b"hot".to_vec())));
-    assert_eq!(client.ask("HOTKEYS RESET"), "OK");
-    assert_eq!(client.call(&["HOTKEYS", "GET"]).unwrap(), Reply::Null);
+    client.order("HOTKEYS START METRICS 2 CPU NET COUNT 1");
+    client.fill(1, (0..200).flat_map(|number| [format!("SET cold{number} 1"), "INCR hot".to_owned()]));
+    client.order("HOTKEYS STOP");
+    let reply = client.reply("HOTKEYS GET");
+    let [node] = items(&reply) else { panic!("{reply:?}") };
+    assert!(fields(node)["by-net-bytes"].starts_with("[hot "), "{}", shown(node));
+    assert_eq!(client.ask("HOTKEYS RESET; HOTKEYS GET"), "OK; nil");
 }
 
 #[test]
 fn an_import_source_sees_and_writes_expired_keys() {
     let server = Server::start(&["--import-mode", "yes"]);
     let (mut source, mut other) = (server.connect(), server.connect());
-    assert_eq!(source.ask("CLIENT IMPORT-SOURCE ON"), "OK");
-    for line in ["SET a 1", "PEXPIREAT a 1", "INCR a"] {
-        source.ask(line);
-    }
+    source.order("CLIENT IMPORT-SOURCE ON");
+    source.ask("SET a 1; PEXPIREAT a 1; INCR a");
     assert_eq!([other.ask("EXISTS a"), source.ask("GET a")], ["0", "2"]);
     other.ask("CONFIG SET import-mode no");
     await_data("the key expires", || other.ask("DBSIZE") == "0");
@@ -138,20 +131,15 @@ fn a_snapshot_can_be_cancelled() {
 fn a_cluster_takes_the_orders_of_valkey_and_counts_transactions() {
     let cluster = Nodes::form(1, 1, &["--cluster-slot-stats-enabled", "yes"]);
     let (mut primary, mut replica) = (cluster.node(0).connect(), cluster.node(1).connect());
-    for line in ["MULTI", "SET {b}1 value"] {
-        primary.ask(line);
-    }
-    primary.call(&["EXEC"]).unwrap();
-    let stats = primary.call(&["CLUSTER", "SLOT-STATS", "SLOTSRANGE", "3300", "3300"]).unwrap();
+    primary.ask("MULTI; SET {b}1 value; EXEC");
+    let stats = primary.ask("CLUSTER SLOT-STATS SLOTSRANGE 3300 3300");
     // The bytes of the three requests, as Valkey counts them.
-    assert!(format!("{stats:?}").contains("Int(63)"), "{stats:?}");
-    assert_eq!(primary.ask("CLUSTER SETSLOT 3300 STABLE TIMEOUT 1000"), "OK");
+    assert!(stats.contains(" network-bytes-in 63 "), "{stats}");
+    primary.order("CLUSTER SETSLOT 3300 STABLE TIMEOUT 1000");
     assert!(primary.ask("SHUTDOWN NOSAVE SAFE").starts_with("ERR Errors trying to SHUTDOWN"));
     await_data("the replica has the key", || replica.ask("DBSIZE") == "1");
-    assert_eq!(replica.ask("CLUSTER REPLICATE NO ONE"), "OK");
-    await_data("the replica is an empty primary", || {
-        replica.ask("INFO replication").contains("role:master") && replica.ask("DBSIZE") == "0"
-    });
+    replica.order("CLUSTER REPLICATE NO ONE");
+    await_data("the replica is an empty primary", || cluster.node(1).is_primary() && replica.ask("DBSIZE") == "0");
     assert_eq!(primary.ask("GET {b}1"), "value");
 }
 
@@ -192,14 +180,12 @@ fn a_scan_that_goes_on_in_another_process_misses_nothing() {
         let servers = [(); 2].map(|()| Server::start(&[]));
         let mut clients = servers.each_ref().map(Server::connect);
         clients.iter_mut().for_each(|client| drop(eval(client, fill, &["1", "set"])));
-        let (mut cursor, mut seen) = (b"0".to_vec(), BTreeSet::new());
-        for page in 0..100 {
-            let words: [&[u8]; 5] = [b"SSCAN", b"set", &cursor, b"COUNT", b"500"];
-            let Reply::Array(reply) = clients[page.min(1)].call(&words).unwrap() else { panic!() };
-            let [Reply::Bulk(next), Reply::Array(members)] = &reply[..] else { panic!("{reply:?}") };
-            seen.extend(members.iter().map(|member| format!("{member:?}")));
-            cursor.clone_from(next);
-            if cursor == b"0" {
+        let (mut cursor, mut seen) = ("0".to_owned(), BTreeSet::new());
+        for number in 0..100 {
+            let (next, members) = page(&mut clients[number.min(1)], &format!("SSCAN set {cursor} COUNT 500"));
+            seen.extend(members);
+            cursor = next;
+            if cursor == "0" {
                 break;
             }
         }
@@ -213,19 +199,14 @@ fn touch_counts_as_an_access_under_no_touch() {
     let server =
         Server::start(&["--maxmemory-policy", "allkeys-lfu", "--lfu-log-factor", "0", "--lfu-decay-time", "0"]);
     let mut client = server.connect();
-    assert_eq!(["SET key value", "CLIENT NO-TOUCH ON"].map(|line| client.ask(line)), ["OK"; 2]);
-    let frequencies = ["GET key", "TOUCH key"].map(|line| {
-        client.ask(line);
-        client.ask("OBJECT FREQ key")
-    });
-    assert_eq!(frequencies, ["5", "6"]);
+    client.order("SET key value; CLIENT NO-TOUCH ON");
+    assert_eq!(client.ask("GET key; OBJECT FREQ key; TOUCH key; OBJECT FREQ key"), "value; 5; 1; 6");
 }
 
 #[test]
 fn a_replica_publishes_to_its_shard_in_a_transaction_and_in_a_script() {
     let cluster = Nodes::form(1, 1, &[]);
     let mut client = cluster.node(1).connect();
-    assert_eq!(["MULTI", "SPUBLISH channel 1"].map(|line| client.ask(line)), ["OK", "QUEUED"]);
-    assert_eq!(client.call(&["EXEC"]).unwrap(), Reply::Array(vec![Reply::Int(0)]));
+    assert_eq!(client.ask("MULTI; SPUBLISH channel 1; EXEC"), "OK; QUEUED; [0]");
     assert_eq!(eval(&mut client, "return redis.call('SPUBLISH', 'channel', 1)", &["0"]), Reply::Int(0));
 }

@@ -2,106 +2,66 @@
 //! move.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
-use std::process::Command;
 
 use quorate_client::Reply;
-use quorate_interop::cluster::{EVEN, join, slot};
-use quorate_interop::{Make, Server, await_data, await_that, binary, cluster, is_redis_installed};
-
 use quorate_interop::Make::Ours;
+use quorate_interop::cluster::{EVEN, join, keys_in};
+use quorate_interop::{Make, Server, Talk, await_data, await_that, cluster, is_redis_installed, tool};
 
 const NEWER: [Make; 2] = [Make::Valkey, Make::Redis86];
 
-fn start(make: Make, options: &[&str]) -> Option<(Server, u16)> {
-    cluster::start(make, &[&["--cluster-node-timeout", "2000", "--repl-diskless-sync-delay", "0"], options].concat())
-}
-
-/// Forms a cluster in which the first three nodes have a third of the slots each. `None` if a server is not installed.
-fn form(makes: Vec<(Make, Vec<&str>)>) -> Option<Vec<Server>> {
-    let started = makes.into_iter().map(|(make, options)| start(make, &options)).collect::<Option<_>>()?;
-    Some(join(started, &EVEN))
-}
-
-/// Numbers whose slots are in the range.
-fn tags(slots: Range<u16>) -> impl Iterator<Item = String> {
-    (0_u32..).map(|number| number.to_string()).filter(move |tag| slots.contains(&slot(tag.as_bytes())))
+/// Forms a cluster in which the first three nodes have a third of the slots each. A further node follows the one three places before
+/// it. `options` are those of the first nodes. `None` if a server is not installed.
+fn form(makes: &[Make], options: &[&str]) -> Option<Vec<Server>> {
+    let start = |(index, make): (usize, &Make)| {
+        let options = format!("--cluster-node-timeout 2000 {}", options.get(index).unwrap_or(&""));
+        cluster::start(*make, &Vec::from_iter(options.split_whitespace()))
+    };
+    Some(join(makes.iter().enumerate().map(start).collect::<Option<_>>()?, &EVEN))
 }
 
 #[test]
 fn clients_learn_the_addresses_that_valkey_nodes_announce_for_them() {
-    let announced = vec![
-        "--cluster-announce-human-nodename",
-        "rack:7/b\u{fc}ro",
-        "--cluster-announce-client-ipv4",
-        "127.0.0.7",
-        "--cluster-announce-client-port",
-        "7777",
-    ];
-    let makes = vec![(Ours, Vec::new()), (Make::Valkey, announced), (Ours, Vec::new())];
-    let Some(nodes) = form(makes) else { return };
-    let slots = |node: &Server| node.connect().call(&["CLUSTER", "SLOTS"]).unwrap();
+    let announced = "--cluster-announce-human-nodename rack:7/b\u{fc}ro --cluster-announce-client-ipv4 127.0.0.7 \
+                     --cluster-announce-client-port 7777";
+    let Some(nodes) = form(&[Ours, Make::Valkey, Ours], &["", announced]) else { return };
+    let slots = |node: &Server| node.connect().reply("CLUSTER SLOTS");
     await_that("both makes of nodes tell clients the same", || slots(&nodes[0]) == slots(&nodes[1]));
-    let tag = tags(5461..10923).next().unwrap();
-    assert_eq!(nodes[0].ask(&format!("GET {tag}")), format!("MOVED {} 127.0.0.7:7777", slot(tag.as_bytes())));
+    assert_eq!(nodes[0].ask("GET c"), "MOVED 7365 127.0.0.7:7777");
     let lines = nodes[0].ask("CLUSTER NODES");
     assert!(lines.contains(" 127.0.0.7:7777@"), "{lines}");
 }
 
 #[test]
 fn replicas_of_each_make_take_over_from_primaries_of_the_other() {
-    for newer in NEWER {
-        let makes = [newer, Ours, newer, Ours, newer];
-        let Some(nodes) = form(makes.map(|make| (make, Vec::new())).to_vec()) else { continue };
-        // The first two nodes get a replica of the other make each.
-        let keys = [0..5461, 5461..10923].map(|slots| tags(slots).next().unwrap());
-        for (index, key) in keys.iter().enumerate() {
-            assert_eq!(nodes[index].ask(&format!("SET {key} kept")), "OK");
-            let order = format!("CLUSTER REPLICATE {}", nodes[index].ask("CLUSTER MYID"));
-            assert_eq!(nodes[index + 3].ask(&order), "OK");
-        }
+    for mut nodes in NEWER.into_iter().filter_map(|newer| form(&[newer, Ours, newer, Ours, newer], &[])) {
+        // These keys belong to the first two nodes, which have a replica of the other make each.
+        let keys = ["b", "c"];
+        nodes.iter().zip(keys).for_each(|(node, key)| node.order(&format!("SET {key} kept")));
         await_data("the replicas have the keys", || {
-            let follows = |node: &Server| node.ask("INFO replication").contains("master_link_status:up");
-            nodes[3..].iter().all(|node| follows(node) && node.ask("DBSIZE") == "1")
+            nodes[3..].iter().all(|node| node.is_linked() && node.ask("DBSIZE") == "1")
         });
-        let mut nodes: Vec<Option<Server>> = nodes.into_iter().map(Some).collect();
         for (index, key) in keys.iter().enumerate() {
-            nodes[index] = None;
-            let replica = nodes[index + 3].as_ref().unwrap();
-            await_that("the replica leads", || replica.ask("INFO replication").contains("role:master"));
-            await_that("the cluster works again", || replica.ask(&format!("GET {key}")) == "kept");
+            nodes[index].kill();
+            nodes[index + 3].await_info("role", "master");
+            await_data("the new primary has the key", || nodes[index + 3].ask(&format!("GET {key}")) == "kept");
         }
     }
 }
 
 fn reshard(from: &Server, to: &Server, slots: usize) -> String {
-    let (from, to, slots) = (from.address().to_string(), to.address().to_string(), slots.to_string());
-    let words = ["cluster", "reshard", &from, "--from", &from, "--to", &to, "--slots", &slots, "--yes"];
-    let output = Command::new(binary()).args(words).output().unwrap();
-    let (told, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{words:?}\n{told}{errors}");
-    told.into_owned()
+    tool(&format!("cluster reshard {0} --from {0} --to {1} --slots {slots} --yes", from.address(), to.address())).must()
 }
 
-/// Sends a request to the node that takes it.
+/// Sends a request to the owner of its key.
 fn route(nodes: &[Server], line: &str) -> Reply {
-    let words: Vec<&str> = line.split(' ').collect();
-    let mut taken = None;
-    await_that("a node takes the request", || {
-        let replies = nodes.iter().map(|node| node.connect().call(&words).unwrap());
-        let is_elsewhere = |reply: &Reply| match reply {
-            Reply::Error(text) => text.starts_with(b"MOVED") || text.starts_with(b"CLUSTERDOWN"),
-            _ => false,
-        };
-        taken = replies.into_iter().find(|reply| !is_elsewhere(reply));
-        taken.is_some()
-    });
-    taken.unwrap()
+    let words = Vec::from_iter(line.split(' ').map(str::as_bytes));
+    nodes[0].router().call(words[1], &words)
 }
 
 /// Writes keys of all types, also large ones, into slots below 50.
 fn fill(nodes: &[Server]) -> Vec<String> {
-    let tags: Vec<String> = tags(0..50).take(5).collect();
+    let tags: Vec<String> = keys_in(0..50).take(5).collect();
     let numbers = |count: u32| (0..count).map(|number| format!(" {number}")).collect::<String>();
     for tag in &tags {
         for line in [
@@ -136,7 +96,7 @@ fn contents(nodes: &[Server], tags: &[String]) -> BTreeMap<String, Reply> {
 #[test]
 fn slots_move_to_newer_nodes_and_back_with_all_their_keys() {
     for newer in NEWER {
-        let Some(nodes) = form([Ours, newer, Ours].map(|make| (make, Vec::new())).to_vec()) else { continue };
+        let Some(nodes) = form(&[Ours, newer, Ours], &[]) else { continue };
         let tags = fill(&nodes);
         let before = contents(&nodes, &tags);
         let told = reshard(&nodes[0], &nodes[1], 50);
@@ -157,24 +117,22 @@ fn redis_7_0_reads_our_nodes_conf() {
     if !is_redis_installed() {
         return;
     }
-    let host = vec!["--cluster-announce-hostname", "a.example"];
-    let named = vec!["--cluster-announce-hostname", "b.example", "--cluster-announce-human-nodename", "b"];
-    let mut nodes = form(vec![(Ours, host.clone()), (Ours, named), (Ours, Vec::new())]).unwrap();
+    let named = "--cluster-announce-hostname b.example --cluster-announce-human-nodename b";
+    let mut nodes = form(&[Ours; 3], &["--cluster-announce-hostname a.example", named]).unwrap();
     let places = |node: &Server| -> BTreeMap<String, String> {
         let lines = node.ask("CLUSTER NODES");
         let words = lines.lines().map(|line| line.split(' ').collect::<Vec<&str>>());
         words.map(|words| (words[0].to_owned(), words[1].to_owned())).collect()
     };
     await_that("the first node knows the host name of the second", || {
-        let file = std::fs::read_to_string(nodes[0].directory().join("nodes.conf")).unwrap();
+        let file = nodes[0].read("nodes.conf");
         file.contains("b.example") && file.contains("nodename=b")
     });
     let before = places(&nodes[0]);
     // Otherwise they would tell the name again.
     nodes.truncate(1);
     let bus = before.values().find_map(|place| place.strip_suffix(",a.example")?.split('@').nth(1)).unwrap();
-    let mut options = vec!["--cluster-enabled", "yes", "--cluster-port", bus];
-    options.extend(host);
+    let options = ["--cluster-enabled", "yes", "--cluster-port", bus, "--cluster-announce-hostname", "a.example"];
     nodes[0].restart_as(Make::Redis, &options);
     assert_eq!(places(&nodes[0]), before);
 }

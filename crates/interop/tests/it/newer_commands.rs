@@ -1,8 +1,7 @@
 //! Tests what data commands have learned since Redis 7.0: their replies, and the data of replicas when a primary runs
 //! them.
 
-use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Server, Talk, await_data, await_that};
+use quorate_interop::{Make, Server, Talk, await_data};
 
 const OPTIONS: &[&str] = &["--repl-diskless-sync-delay", "0"];
 
@@ -84,39 +83,25 @@ const FIELDS: Example = Example {
     reads: &["HGETALL hash", "HPEXPIRETIME hash FIELDS 1 f"],
 };
 
-fn must(client: &mut Client, line: &str) -> Reply {
-    match client.reply(line) {
-        Reply::Error(error) => panic!("{line}: {}", String::from_utf8_lossy(&error)),
-        reply => reply,
-    }
-}
-
 /// Runs the writes on a primary that the replica follows, and compares the replies of both to the reads.
 fn compare(primary: &Server, replica: &Server, examples: [Example; 2]) {
     let (mut above, mut below) = (primary.connect(), replica.connect());
-    must(&mut below, &format!("REPLICAOF 127.0.0.1 {}", primary.port()));
-    await_that("the replica is linked", || match below.reply("INFO replication") {
-        Reply::Bulk(info) => String::from_utf8_lossy(&info).contains("master_link_status:up"),
-        _ => false,
-    });
-    for line in examples.iter().flat_map(|example| example.writes) {
-        must(&mut above, line);
-    }
-    must(&mut above, "SET last 1");
-    await_data("the last write has arrived", || below.reply("GET last") == Reply::Bulk(b"1".to_vec()));
+    replica.follow(primary);
+    above.fill(1, examples.iter().flat_map(|example| example.writes).map(ToString::to_string));
+    above.order("SET last 1");
+    await_data("the last write has arrived", || below.ask("GET last") == "1");
     for line in examples.iter().flat_map(|example| example.reads) {
-        assert_eq!(below.reply(line), must(&mut above, line), "{line}\n{}", replica.log());
+        assert_eq!(below.reply(line), above.must(line), "{line}\n{}", replica.log());
     }
 }
 
 #[test]
 fn replies_follow_the_newer_servers() {
-    for version in [Make::Valkey, Make::Redis86] {
-        let Some(theirs) = Server::of(version, OPTIONS) else { continue };
+    for theirs in Server::each(&[Make::Valkey, Make::Redis86], OPTIONS) {
         let ours = Server::start(OPTIONS);
         let (mut theirs, mut own) = (theirs.connect(), ours.connect());
         for line in AGREED {
-            assert_eq!(own.reply(line), theirs.reply(line), "{version:?}: {line}");
+            assert_eq!(own.reply(line), theirs.reply(line), "{line}");
         }
     }
 }

@@ -6,43 +6,14 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
 
-use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Server, await_that, binary, free_port};
+use quorate_interop::cluster::lone;
+use quorate_interop::{Make, Server, Talk, await_that, binary, fields, free_port, items, shown};
 
 const NEWER: [Make; 2] = [Make::Valkey, Make::Redis86];
 
-fn text(reply: &Reply) -> String {
-    match reply {
-        Reply::Simple(text) | Reply::Bulk(text) => String::from_utf8_lossy(text).into_owned(),
-        Reply::Error(text) => format!("-{}", String::from_utf8_lossy(text)),
-        other => panic!("a text was expected, not {other:?}"),
-    }
-}
-
-fn call(client: &mut Client, words: &[&str]) -> String {
-    text(&client.call(words).unwrap())
-}
-
-fn must(server: &Server, words: &[&str]) {
-    assert_eq!(call(&mut server.connect(), words), "OK", "{words:?}");
-}
-
-fn list(client: &mut Client, words: &[&str]) -> Vec<String> {
-    match client.call(words).unwrap() {
-        Reply::Array(items) => items.iter().map(text).collect(),
-        other => panic!("a list was expected, not {other:?}"),
-    }
-}
-
-/// The reply to a request that returns names and values in turn.
-fn values(client: &mut Client, words: &[&str]) -> BTreeMap<String, String> {
-    let items = list(client, words);
-    items.as_chunks::<2>().0.iter().cloned().map(|[name, value]| (name, value)).collect()
-}
-
 /// All directives but those that `Server` sets on the command line.
 fn configuration(server: &Server) -> BTreeMap<String, String> {
-    let mut all = values(&mut server.connect(), &["CONFIG", "GET", "*"]);
+    let mut all = fields(&server.connect().reply("CONFIG GET *"));
     all.retain(|name, _| !["port", "dir"].contains(&&**name));
     all
 }
@@ -70,9 +41,9 @@ fn a_file_of_a_newer_server_means_the_same_here_and_loses_nothing_on_its_way_bac
         fs::write(&file, format!("{COMMON}{lines}")).unwrap();
         theirs.kill_and_start(&with_file(version, &file), &["--enable-debug-command", "yes"]);
         // The file then has a line for every directive.
-        must(&theirs, &["DEBUG", "CONFIG-REWRITE-FORCE-ALL"]);
+        theirs.order("DEBUG CONFIG-REWRITE-FORCE-ALL");
         let mut expected = configuration(&theirs);
-        let users = list(&mut theirs.connect(), &["ACL", "LIST"]);
+        let users = theirs.ask("ACL LIST");
 
         fs::copy(&file, &copy).unwrap();
         ours.kill_and_start(&[binary(), "server".into(), copy.clone().into()], &[]);
@@ -80,13 +51,12 @@ fn a_file_of_a_newer_server_means_the_same_here_and_loses_nothing_on_its_way_bac
         for (name, value) in &expected {
             assert_eq!(here.get(name), Some(value), "{name} of {version:?}");
         }
-        must(&ours, &["CONFIG", "SET", "maxmemory", "7mb"]);
-        must(&ours, &["CONFIG", "REWRITE"]);
+        ours.order("CONFIG SET maxmemory 7mb; CONFIG REWRITE");
 
         theirs.kill_and_start(&with_file(version, &copy), &[]);
         expected.insert("maxmemory".to_owned(), (7 << 20).to_string());
         assert_eq!(configuration(&theirs), expected, "{version:?}");
-        assert_eq!(list(&mut theirs.connect(), &["ACL", "LIST"]), users, "{version:?}");
+        assert_eq!(theirs.ask("ACL LIST"), users, "{version:?}");
     }
 }
 
@@ -95,17 +65,15 @@ fn lines_of_redis_8_10_and_valkey_9_2_start_the_server_and_survive_a_rewrite() {
     const LINES: &str = "hash-min-template-entries 4\nhash-max-template-entries 64\nhash-rdb-load-min-template-entries 4\n\
         repl-compression 3\nrepl-compression lz4\nrdbcompression no\nrdbcompression lz4\nforkless-policy prefer-forkless\n\
         cluster-replica-no-failover if-empty\nmaxmemory-scripts 5%\npriority-subnets \"10.0.0.0/8 ::1\"\npreload-file \"\"\n";
-    let mut server = Server::start(&[]);
-    let file = server.directory().join("newer.conf");
-    fs::write(&file, LINES).unwrap();
+    let mut server = Server::configured(Make::Ours, LINES);
     for _ in 0..2 {
-        server.kill_and_start(&[binary(), "server".into(), file.clone().into()], &[]);
         let here = configuration(&server);
         let shown = ["rdbcompression", "repl-compression", "cluster-replica-no-failover"].map(|name| &*here[name]);
         assert_eq!(shown, ["yes", "lz4", "no"]);
-        must(&server, &["CONFIG", "REWRITE"]);
+        server.order("CONFIG REWRITE");
+        server.restart();
     }
-    let refusal = call(&mut server.connect(), &["CONFIG", "SET", "tls-expected-peer-name", "db.example"]);
+    let refusal = server.ask("CONFIG SET tls-expected-peer-name db.example");
     assert!(refusal.contains("can't ignore it safely"), "{refusal}");
 }
 
@@ -126,7 +94,7 @@ fn values_are_accepted_shown_and_refused_as_by_both_newer_servers() {
     let [Some(valkey), Some(redis)] = NEWER.map(|version| Server::of(version, &[])) else { return };
     let ours = Server::start(&[]);
     let mut clients = [&valkey, &redis, &ours].map(Server::connect);
-    let [of_valkey, of_redis, of_ours] = clients.each_mut().map(|client| values(client, &["CONFIG", "GET", "*"]));
+    let [of_valkey, of_redis, of_ours] = clients.each_mut().map(|client| fields(&client.reply("CONFIG GET *")));
     let names: Vec<&String> = of_valkey.keys().filter(|name| of_redis.contains_key(*name)).collect();
     assert!(names.len() > 150);
     for name in names {
@@ -135,8 +103,8 @@ fn values_are_accepted_shown_and_refused_as_by_both_newer_servers() {
             continue;
         }
         for value in VALUES {
-            let replies = clients.each_mut().map(|client| match call(client, &["CONFIG", "SET", name, value]) {
-                done if done == "OK" => values(client, &["CONFIG", "GET", name]).remove(name),
+            let replies = clients.each_mut().map(|client| match client.ask_words(&["CONFIG", "SET", name, value]) {
+                done if done == "OK" => fields(&client.reply(&format!("CONFIG GET {name}"))).remove(name),
                 refusal => Some(refusal),
             });
             let [valkey, redis, ours] = replies;
@@ -144,7 +112,7 @@ fn values_are_accepted_shown_and_refused_as_by_both_newer_servers() {
         }
         for (client, value) in clients.iter_mut().zip([&of_valkey[name], &of_redis[name], before]) {
             // It is refused if the directive can't change at runtime.
-            call(client, &["CONFIG", "SET", name, value]);
+            client.ask_words(&["CONFIG", "SET", name, value]);
         }
     }
 }
@@ -152,7 +120,7 @@ fn values_are_accepted_shown_and_refused_as_by_both_newer_servers() {
 #[test]
 fn a_limit_below_the_memory_in_use_gives_a_warning() {
     let server = Server::start(&[]);
-    must(&server, &["CONFIG", "SET", "maxmemory", "1"]);
+    server.order("CONFIG SET maxmemory 1");
     let log = server.log();
     assert!(log.contains("WARNING: the new maxmemory value set via CONFIG SET (1) is smaller than"), "{log}");
 }
@@ -160,22 +128,14 @@ fn a_limit_below_the_memory_in_use_gives_a_warning() {
 #[test]
 fn a_limit_without_a_unit_gives_a_warning_at_the_start() {
     let server = Server::start(&["--maxmemory", "100"]);
-    await_that("the server warns", || {
-        server
-            .log()
-            .contains("WARNING: You specified a maxmemory value that is less than 1MB (current value is 100 bytes)")
-    });
+    server.await_log("WARNING: You specified a maxmemory value that is less than 1MB (current value is 100 bytes)");
 }
 
 #[test]
 fn clients_get_the_address_that_is_announced_for_them() {
-    let bus = free_port().to_string();
-    let options = ["--cluster-enabled", "yes", "--cluster-port", &bus, "--cluster-announce-client-ipv4", "10.9.9.9"];
-    let server = Server::start(&options);
-    must(&server, &["CONFIG", "SET", "cluster-announce-client-port", "7777"]);
-    await_that("clients get the address", || {
-        call(&mut server.connect(), &["CLUSTER", "NODES"]).contains(" 10.9.9.9:7777@")
-    });
+    let server = lone(&["--cluster-announce-client-ipv4", "10.9.9.9"]);
+    server.order("CONFIG SET cluster-announce-client-port 7777");
+    await_that("clients get the address", || server.ask("CLUSTER NODES").contains(" 10.9.9.9:7777@"));
 }
 
 /// A `_` stands for a space within a word.
@@ -203,15 +163,13 @@ const RULES: [&str; 18] = [
 #[test]
 fn users_are_shown_as_newer_servers_show_them() {
     let ours = Server::start(&[]);
-    for theirs in NEWER.into_iter().filter_map(|version| Server::of(version, &[])) {
+    for theirs in Server::each(&NEWER, &[]) {
         for rules in RULES {
             let [our, their] = [&ours, &theirs].map(|server| {
                 let mut client = server.connect();
-                client.call(&["ACL", "DELUSER", "u"]).unwrap();
-                let words = ["ACL", "SETUSER", "u"].into_iter().chain(rules.split(' '));
-                let words: Vec<String> = words.map(|word| word.replace('_', " ")).collect();
-                assert_eq!(text(&client.call(&words).unwrap()), "OK", "{rules}");
-                let line = list(&mut client, &["ACL", "LIST"]).into_iter().find(|line| line.starts_with("user u "));
+                client.must("ACL DELUSER u");
+                assert_eq!(shown(&crate::acl::call(&mut client, &format!("ACL SETUSER u {rules}"))), "OK", "{rules}");
+                let line = items(&client.reply("ACL LIST")).iter().map(shown).find(|line| line.starts_with("user u "));
                 // Redis 8 shows this for every user, and Valkey 9 for none. Only Valkey has rules for databases.
                 line.unwrap().replace(" sanitize-payload", "").replace(" alldbs", "").replace("(alldbs ", "(")
             });
@@ -223,22 +181,12 @@ fn users_are_shown_as_newer_servers_show_them() {
 /// The settings of a Sentinel that any client can see.
 fn watched(server: &Server) -> [BTreeMap<String, String>; 2] {
     let mut client = server.connect();
-    let mut primary = values(&mut client, &["SENTINEL", "MASTER", "m"]);
-    let settings = [
-        "ip",
-        "port",
-        "quorum",
-        "down-after-milliseconds",
-        "failover-timeout",
-        "parallel-syncs",
-        "notification-script",
-        "client-reconfig-script",
-        "num-slaves",
-        "num-other-sentinels",
-    ];
-    primary.retain(|name, _| settings.contains(&&**name));
-    assert_eq!(primary.len(), settings.len());
-    let mut globals = values(&mut client, &["SENTINEL", "CONFIG", "GET", "*"]);
+    let mut primary = fields(&client.reply("SENTINEL MASTER m"));
+    let settings = "ip port quorum down-after-milliseconds failover-timeout parallel-syncs notification-script \
+                    client-reconfig-script num-slaves num-other-sentinels";
+    primary.retain(|name, _| settings.split(' ').any(|setting| setting == name));
+    assert_eq!(primary.len(), settings.split(' ').count());
+    let mut globals = fields(&client.reply("SENTINEL CONFIG GET *"));
     // Only Quorate has this one.
     globals.remove("forget-after");
     [primary, globals]
@@ -263,7 +211,7 @@ fn a_file_of_a_newer_sentinel_means_the_same_here() {
         );
         fs::write(&file, lines).unwrap();
         theirs.kill_and_start(&with_file(version, &file), &["--sentinel"]);
-        must(&theirs, &["SENTINEL", "FLUSHCONFIG"]);
+        theirs.order("SENTINEL FLUSHCONFIG");
         let mut ours = Server::start(&[]);
         let copy = ours.directory().join("sentinel.conf");
         fs::copy(&file, &copy).unwrap();
@@ -275,7 +223,6 @@ fn a_file_of_a_newer_sentinel_means_the_same_here() {
 #[test]
 fn config_get_repeats_a_name_as_it_was_sent() {
     let server = Server::start(&[]);
-    let reply = server.connect().call(&["CONFIG", "GET", "MaxMemory", "MAXCLIENT?"]).unwrap();
-    let Reply::Array(words) = reply else { panic!("{reply:?}") };
-    assert_eq!([text(&words[0]), text(&words[2])], ["maxclients", "MaxMemory"]);
+    let reply = server.connect().reply("CONFIG GET MaxMemory MAXCLIENT?");
+    assert_eq!([0, 2].map(|at| shown(&items(&reply)[at])), ["maxclients", "MaxMemory"]);
 }

@@ -2,12 +2,11 @@
 //! both have must be here, and its values must change as theirs do.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt as _;
-use std::process::{Child, Command, Stdio};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Server, TIMEOUT, Talk, await_that, free_port, text};
+use quorate_interop::cluster::lone;
+use quorate_interop::{Make, Server, Talk, await_data, await_that, cluster, free_port, items, shown};
 
 /// The beginnings of names that are missing on purpose, with the reason.
 const KNOWN: &[(&str, &str)] = &[
@@ -19,19 +18,13 @@ const KNOWN: &[(&str, &str)] = &[
 
 const ALL: [Make; 3] = [Make::Ours, Make::Valkey, Make::Redis86];
 
-/// The fields of INFO, with their values.
-fn info(client: &mut Client) -> Vec<(String, String)> {
-    let text = text(&client.reply("INFO everything"));
-    let fields = text.lines().filter_map(|line| line.trim_end().split_once(':'));
-    fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
-}
-
 /// The names of INFO's fields, and of the parts of values such as `ip=127.0.0.1,port=1`.
 fn names_in_info(role: &str, client: &mut Client) -> BTreeSet<String> {
     // These fields are named by the commands and errors that there have been.
     let varies = |name: &str| ["cmdstat_", "errorstat_", "latency_"].iter().any(|start| name.starts_with(start));
     let mut names = BTreeSet::new();
-    for (name, value) in info(client).into_iter().filter(|(name, _)| !varies(name)) {
+    let info = client.ask("INFO everything");
+    for (name, value) in info.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| !varies(name)) {
         let parts = value.split(',').filter_map(|part| part.split_once('='));
         names.extend(parts.map(|(part, _)| format!("INFO {name}.{part} of a {role}")));
         names.insert(format!("INFO {name} of a {role}"));
@@ -41,9 +34,9 @@ fn names_in_info(role: &str, client: &mut Client) -> BTreeSet<String> {
 
 /// The commands, and the names in a line of CLIENT LIST.
 fn other_names(role: &str, client: &mut Client) -> BTreeSet<String> {
-    let Reply::Array(commands) = client.reply("COMMAND LIST") else { panic!("COMMAND LIST returns an array") };
-    let commands = commands.iter().map(|name| format!("COMMAND {} of a {role}", text(name)));
-    let clients = text(&client.reply("CLIENT LIST"));
+    let commands = client.reply("COMMAND LIST");
+    let commands = items(&commands).iter().map(|name| format!("COMMAND {} of a {role}", shown(name)));
+    let clients = client.ask("CLIENT LIST");
     let parts = clients.split_whitespace().filter_map(|part| part.split_once('='));
     commands.chain(parts.map(|(name, _)| format!("CLIENT LIST {name} of a {role}"))).collect()
 }
@@ -60,13 +53,13 @@ fn check(all: &[BTreeSet<String>]) {
 }
 
 fn names(make: Make) -> Option<BTreeSet<String>> {
-    let primary = Server::of(make, &["--appendonly", "yes"])?;
+    let primary = Server::of(make, &["--appendonly", "yes", "--repl-diskless-sync-delay", "0"])?;
     let replica = Server::of(make, &["--replicaof", &format!("127.0.0.1 {}", primary.port())])?;
-    let node = Server::of(make, &["--cluster-enabled", "yes", "--cluster-port", &free_port().to_string()])?;
+    let (node, _) = cluster::start(make, &[])?;
     let mut client = primary.connect();
     client.reply("SET a 1 EX 1000");
     replica.await_link();
-    await_that("the replica has the key", || replica.connect().reply("DBSIZE") == Reply::Int(1));
+    await_data("the replica has the key", || replica.ask("DBSIZE") == "1");
     let mut names = names_in_info("primary", &mut client);
     names.extend(names_in_info("replica", &mut replica.connect()));
     names.extend(names_in_info("node", &mut node.connect()));
@@ -79,64 +72,26 @@ fn servers_have_all_names_that_both_newer_ones_have() {
     check(&ALL.into_iter().map_while(names).collect::<Vec<_>>());
 }
 
-/// A Sentinel of another make. It ends with the test.
-struct Sentinel {
-    child: Child,
-    address: SocketAddr,
-    _directory: tempfile::TempDir,
-}
-
-impl Sentinel {
-    fn start(version: Make) -> Option<Sentinel> {
-        let program = version.program()?;
-        let (port, directory) = (free_port(), tempfile::tempdir().unwrap());
-        let file = directory.path().join("conf");
-        let lines = format!("port {port}\nbind 127.0.0.1\ndir {}\n{}\n", directory.path().display(), watch());
-        std::fs::write(&file, lines).unwrap();
-        let child = Command::new(program).arg(file).arg("--sentinel").stdout(Stdio::null()).spawn().unwrap();
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let is_ready = || Client::connect(address, TIMEOUT).is_ok_and(|mut client| client.call(&["PING"]).is_ok());
-        let sentinel = Sentinel { child, address, _directory: directory };
-        await_that("the Sentinel answers", is_ready);
-        Some(sentinel)
-    }
-}
-
-impl Drop for Sentinel {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 /// Lines for a Sentinel whose primary is down: the port is ours, and nothing listens on it.
 fn watch() -> String {
     format!("sentinel monitor m 127.0.0.1 {} 1\nsentinel down-after-milliseconds m 100", free_port())
 }
 
-fn names_of_sentinel(address: SocketAddr) -> BTreeSet<String> {
-    let mut client = Client::connect(address, TIMEOUT).unwrap();
-    let mut names = names_in_info("sentinel", &mut client);
-    names.extend(other_names("sentinel", &mut client));
-    names
+fn names_of_sentinel(make: Make) -> Option<BTreeSet<String>> {
+    let sentinel = make.program().map(|_| Server::sentinel(make, &watch()))?;
+    let mut client = sentinel.connect();
+    Some(&names_in_info("sentinel", &mut client) | &other_names("sentinel", &mut client))
 }
 
 #[test]
 fn sentinels_have_all_names_that_both_newer_ones_have() {
-    let ours = Server::sentinel(Make::Ours, &watch());
-    let mut all = vec![names_of_sentinel(ours.address())];
-    for version in [Make::Valkey, Make::Redis86] {
-        let Some(sentinel) = Sentinel::start(version) else { return };
-        all.push(names_of_sentinel(sentinel.address));
-    }
-    check(&all);
+    check(&ALL.into_iter().map_while(names_of_sentinel).collect::<Vec<_>>());
 }
 
 #[test]
 fn the_figures_of_a_sentinel_change() {
     let sentinel = Server::sentinel(Make::Ours, &watch());
-    let mut client = Client::connect(sentinel.address(), TIMEOUT).unwrap();
+    let mut client = sentinel.connect();
     let names = [
         "total_connections_received",
         "total_commands_processed",
@@ -150,7 +105,7 @@ fn the_figures_of_a_sentinel_change() {
         "eventloop_duration_cmd_sum",
     ];
     let before = names.map(|name| client.figure(name));
-    let mut other = Client::connect(sentinel.address(), TIMEOUT).unwrap();
+    let mut other = sentinel.connect();
     assert!(matches!(other.reply("NONE"), Reply::Error(_)));
     other.reply("SUBSCRIBE a b");
     for (name, before) in names.into_iter().zip(before) {
@@ -161,7 +116,7 @@ fn the_figures_of_a_sentinel_change() {
     await_that("the rates are known", || {
         client.figure("instantaneous_ops_per_sec") > 0 && client.figure("instantaneous_eventloop_cycles_per_sec") > 0
     });
-    let list = text(&client.reply("CLIENT LIST"));
+    let list = client.ask("CLIENT LIST");
     assert!(list.contains(" cmd=subscribe ") && list.contains(" cmd=client|list "), "{list}");
 }
 
@@ -205,8 +160,7 @@ fn subscriptions_and_watched_keys_show_at_once() {
     let ours = interests(Make::Ours).unwrap();
     assert_eq!(ours[1..4], [[0, 1, 2], [0, 1, 2], [0, 0, 0]]);
     for make in &ALL[1..] {
-        let Some(theirs) = interests(*make) else { continue };
-        assert_eq!(ours, theirs, "{make:?}");
+        assert!(interests(*make).is_none_or(|theirs| theirs == ours), "{make:?}: {:?}", interests(*make));
     }
 }
 
@@ -218,10 +172,9 @@ fn traffic(make: Make) -> Option<Vec<String>> {
         client.reply(request);
     }
     blocked.reply("PING");
-    blocked.push(&["BLPOP", "x", "0"]);
-    blocked.flush().unwrap();
-    await_that("the client is blocked", || server.connect().figure("blocked_clients") == 1);
-    let list = text(&client.reply("CLIENT LIST"));
+    blocked.send("BLPOP x 0");
+    server.await_info("blocked_clients", "1");
+    let list = client.ask("CLIENT LIST");
     let of = |command: &str| list.lines().find(|line| line.contains(&format!(" cmd={command} "))).unwrap().to_owned();
     let is_compared = |part: &&str| ["watch=", "tot-"].iter().any(|start| part.starts_with(start));
     // The memory of a client depends on the server.
@@ -260,7 +213,7 @@ fn the_event_loop_and_slow_readers_are_counted() {
     });
     client.call(&["CONFIG", "SET", "client-output-buffer-limit", "normal 10 0 0"]).unwrap();
     client.call(&["SET", "a", &"x".repeat(100_000)]).unwrap();
-    assert!(client.call(&["GET", "a"]).is_err(), "the reply exceeds the limit");
+    assert_eq!(client.ask("GET a"), "closed", "the reply exceeds the limit");
     // The limit holds for the reply to INFO as well.
     let mut other = server.connect();
     other.call(&["CONFIG", "SET", "client-output-buffer-limit", "normal 0 0 0"]).unwrap();
@@ -271,49 +224,35 @@ fn the_event_loop_and_slow_readers_are_counted() {
 
 #[test]
 fn the_links_of_a_cluster_are_counted() {
-    let [bus, other_bus] = [free_port(), free_port()].map(|port| port.to_string());
-    let node = |bus: &str| Server::start(&["--cluster-enabled", "yes", "--cluster-port", bus]);
-    let (node, other) = (node(&bus), node(&other_bus));
+    let (node, other) = (lone(&[]), lone(&[]));
     let mut client = node.connect();
     assert_eq!(client.figure("cluster_connections"), 0);
-    client.call(&["CLUSTER", "MEET", "127.0.0.1", &other.port().to_string(), &other_bus]).unwrap();
+    node.meet(&other);
     await_that("each node has connected to the other", || client.figure("cluster_connections") == 2);
     await_that("the links have buffers", || client.figure("mem_cluster_links") > 0);
 }
 
 #[test]
 fn a_key_counts_once_however_many_clients_use_it() {
-    for make in ALL {
-        let Some(server) = Server::of(make, &[]) else { continue };
+    for server in Server::each(&ALL, &[]) {
         let mut client = server.connect();
         client.reply("XGROUP CREATE s g $ MKSTREAM");
-        let _watchers = ["WATCH a b", "WATCH a"].map(|request| {
-            let mut watcher = server.connect();
-            watcher.reply(request);
-            watcher
-        });
-        let requests = ["BLPOP x y 0", "BLPOP x 0", "XREADGROUP GROUP g c BLOCK 0 STREAMS s >"];
-        let _waiters = requests.map(|request| {
-            let mut waiter = server.connect();
-            waiter.push(&request.split(' ').collect::<Vec<_>>());
-            waiter.flush().unwrap();
-            waiter
-        });
+        let _watchers = ["WATCH a b", "WATCH a"].map(|request| server.begin(request));
+        let _waiters =
+            ["BLPOP x y 0", "BLPOP x 0", "XREADGROUP GROUP g c BLOCK 0 STREAMS s >"].map(|it| server.begin(it));
         let names = ["total_watched_keys", "total_blocking_keys", "total_blocking_keys_on_nokey"];
         for (request, expected) in [("PING", [2, 3, 1]), ("LPUSH x 1 2", [2, 1, 1]), ("DEL s", [2, 0, 0])] {
             client.reply(request);
-            let mut is_expected = || names.map(|name| client.figure(name)) == expected;
-            await_that(&format!("{make:?} shows {expected:?} after {request}"), &mut is_expected);
+            let is_expected = || names.map(|name| client.figure(name)) == expected;
+            await_that(&format!("INFO shows {expected:?} after {request}"), is_expected);
         }
     }
 }
 
 #[test]
 fn the_traffic_of_replication_is_counted() {
-    let primary = Server::start(&[]);
-    let replica = Server::start(&["--replicaof", &format!("127.0.0.1 {}", primary.port())]);
+    let [primary, replica] = Server::pair(Make::Ours, &[]).unwrap();
     let (mut of_primary, mut of_replica) = (primary.connect(), replica.connect());
-    await_that("the replica is linked", || of_replica.info("master_link_status") == "up");
     let (sent, received) = ("total_net_repl_output_bytes", "total_net_repl_input_bytes");
     let before = [of_primary.figure(sent), of_replica.figure(received)];
     assert!(before[0] > 0 && before[1] > 0, "{before:?}");

@@ -6,16 +6,16 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
-use std::process::Command;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Instant;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::cluster::slot;
-use quorate_interop::deployment::NAME;
-use quorate_interop::{Make, Server, TIMEOUT, Talk, assert_in_time, await_data, await_that, binary, free_port, pause};
-
 use quorate_interop::Make::{Ours, Redis, Redis86, Redis88, Valkey};
+use quorate_interop::cluster::{slot, start_all};
+use quorate_interop::deployment::NAME;
+use quorate_interop::{
+    Make, Server, TIMEOUT, Talk, Traffic, assert_in_time, await_data, await_that, cluster, fields, pause, setting,
+    shown, tool,
+};
 
 fn start(make: Make, options: &[&str]) -> Option<Server> {
     Server::of(make, &[options, &["--repl-diskless-sync-delay", "0"]].concat())
@@ -27,23 +27,15 @@ fn start_sentinel(make: Make, primary: &Server) -> Server {
 }
 
 fn start_nodes(make: Make, count: usize) -> Option<Vec<Server>> {
-    (0..count).map(|_| start(make, &["--cluster-enabled", "yes", "--cluster-port", &free_port().to_string()])).collect()
+    start_all(&vec![make; count], &[])
 }
 
 fn scale() -> u32 {
-    std::env::var("MIGRATION_SCALE").map_or(1, |text| text.parse().unwrap())
+    setting("MIGRATION_SCALE", 1) as u32
 }
 
 fn addresses(servers: &[Server]) -> Vec<SocketAddr> {
     servers.iter().map(Server::address).collect()
-}
-
-/// Runs `quorate cluster`, and returns its output.
-fn cluster(words: &[&str]) -> String {
-    let output = Command::new(binary()).arg("cluster").args(words).output().unwrap();
-    let [told, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text).into_owned());
-    assert!(output.status.success(), "{words:?}\n{told}\n{errors}");
-    told
 }
 
 /// A client that finds the server for each request: it follows redirections, and leaves servers that became replicas.
@@ -103,11 +95,7 @@ impl Finder {
     }
 
     fn text(&mut self, key: &str, line: &str) -> String {
-        match self.call(key, line) {
-            Reply::Simple(text) | Reply::Bulk(text) => String::from_utf8_lossy(&text).into_owned(),
-            Reply::Int(number) => number.to_string(),
-            other => panic!("{line}: {other:?}"),
-        }
+        shown(&self.call(key, line))
     }
 }
 
@@ -196,14 +184,9 @@ fn contents(client: &mut Finder, keys: &[String]) -> BTreeMap<String, String> {
             Some("fields") => client.call(key, &format!("HPEXPIRETIME {key} FIELDS 2 soon never")),
             _ => Reply::Null,
         };
-        let mut shown = format!("{value:?}");
-        if let (Reply::Array(items), "hash") = (&value, &*kind) {
-            let mut pairs: Vec<String> = items.chunks(2).map(|pair| format!("{pair:?}")).collect();
-            pairs.sort();
-            shown = pairs.concat();
-        }
+        let value = if kind == "hash" { format!("{:?}", fields(&value)) } else { shown(&value) };
         let expiry = client.text(key, &format!("EXPIRETIME {key}"));
-        (key.clone(), format!("{kind} {shown} {more:?} {expiry}"))
+        (key.clone(), format!("{kind} {value} {more:?} {expiry}"))
     };
     keys.iter().map(&mut whole).collect()
 }
@@ -252,43 +235,21 @@ fn assert_written(client: &mut Finder, rounds: &[u32]) {
     }
 }
 
-/// The writers must end even if the test fails, because the scope waits for them.
-struct EndOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for EndOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 /// Runs `work` while clients write. It gets a function that waits until they have written more. Returns the number of
 /// rounds of each writer.
 fn under_writes(known: &[SocketAddr], switch: Switch, work: impl FnOnce(&dyn Fn())) -> Vec<u32> {
-    let (stop, written) = (AtomicBool::new(false), AtomicU32::new(0));
-    std::thread::scope(|scope| {
-        let start = |writer| {
-            let (stop, written) = (&stop, &written);
-            scope.spawn(move || {
-                let (mut client, tags, mut round) = (Finder::new(known), tags_of(writer), 0);
-                client.reconnects = switch == Switch::Sentinel;
-                while !stop.load(Ordering::Relaxed) {
-                    write(&mut client, &tags[(round % TAGS) as usize], round / TAGS);
-                    round += 1;
-                    written.fetch_add(1, Ordering::Relaxed);
-                    pause();
-                }
-                round
-            })
-        };
-        let writers: Vec<_> = (0..WRITERS).map(start).collect();
-        let ends = EndOnDrop(&stop);
-        work(&|| {
-            let wanted = written.load(Ordering::Relaxed) + 2 * WRITERS * TAGS;
-            await_that("the clients go on writing", || written.load(Ordering::Relaxed) >= wanted);
-        });
-        drop(ends);
-        writers.into_iter().map(|writer| writer.join().unwrap()).collect()
-    })
+    let writer = |writer: usize, traffic: &Traffic| {
+        let (mut client, tags, mut round) = (Finder::new(known), tags_of(writer as u32), 0);
+        client.reconnects = switch == Switch::Sentinel;
+        while traffic.goes_on() {
+            write(&mut client, &tags[(round % TAGS) as usize], round / TAGS);
+            round += 1;
+            traffic.step();
+            pause();
+        }
+        round
+    };
+    Traffic::during(WRITERS as usize, writer, |traffic| work(&|| traffic.await_steps(u64::from(2 * WRITERS * TAGS))))
 }
 
 /// Who exchanges the roles.
@@ -310,28 +271,22 @@ fn fail_over(from: &Server, to: &Server) {
 fn ask_sentinel(make: Make, from: &Server, to: &Server) {
     to.await_link();
     let sentinel = start_sentinel(make, from);
-    assert_eq!(from.ask("CONFIG SET min-replicas-to-write 99"), "OK");
-    let offset = |server: &Server, name| {
-        let info = server.ask("INFO replication");
-        info.lines().find_map(|line| line.strip_prefix(name)).unwrap().parse::<u64>().unwrap()
-    };
-    let end = offset(from, "master_repl_offset:");
-    await_data("the replica has all writes", || offset(to, "slave_repl_offset:") >= end);
-    await_that("the failover begins", || {
-        matches!(sentinel.call(&["SENTINEL", "FAILOVER", NAME]), Some(Reply::Simple(_)))
-    });
+    from.order("CONFIG SET min-replicas-to-write 99");
+    let end = from.figure("master_repl_offset");
+    await_data("the replica has all writes", || to.figure("slave_repl_offset") >= end);
+    await_that("the failover begins", || sentinel.try_ask(&format!("SENTINEL FAILOVER {NAME}")) == "OK");
     await_that("the Sentinel names the replica", || sentinel.named_primary() == Some(to.port()));
     drop(sentinel);
     // Its last order may still be on its way, and closes the connections of all clients.
     for server in [from, to] {
         await_that("the Sentinel's connections have ended", || {
-            let clients = server.connect().call(&["CLIENT", "LIST"]);
-            matches!(clients, Ok(Reply::Bulk(list)) if !String::from_utf8_lossy(&list).contains("name=sentinel-"))
+            let clients = server.try_ask("CLIENT LIST");
+            !clients.is_empty() && !clients.contains("name=sentinel-")
         });
     }
     // A Sentinel of Redis does this only after some seconds.
     from.ask(&format!("REPLICAOF 127.0.0.1 {}", to.port()));
-    assert_eq!(from.ask("CONFIG SET min-replicas-to-write 0"), "OK");
+    from.order("CONFIG SET min-replicas-to-write 0");
 }
 
 fn migrate_server(make: Make, switch: Switch) {
@@ -340,27 +295,24 @@ fn migrate_server(make: Make, switch: Switch) {
     let known = [old.address(), new.address()];
     let library = "#!lua name=numbers\nredis.register_function{function_name='twice', flags={'no-writes'}, \
                    callback=function(keys, args) return args[1] * 2 end}";
-    let loaded = old.connect().call(&["FUNCTION", "LOAD", library]).unwrap();
-    assert_eq!(loaded, Reply::Bulk(b"numbers".to_vec()));
+    assert_eq!(old.ask_words(&["FUNCTION", "LOAD", library]), "numbers");
     let mut client = Finder::new(&known);
     let keys = fill(&mut client, make);
     let before = contents(&mut client, &keys);
     let rounds = under_writes(&known, switch, |await_writes| {
-        assert_eq!(new.ask(&format!("REPLICAOF 127.0.0.1 {}", old.port())), "OK");
+        new.order(&format!("REPLICAOF 127.0.0.1 {}", old.port()));
         for (make, from, to) in [(make, &old, &new), (Ours, &new, &old)] {
             match switch {
                 Switch::Servers => fail_over(from, to),
                 Switch::Sentinel => ask_sentinel(make, from, to),
             }
-            await_that("the servers have exchanged their roles", || {
-                to.ask("INFO replication").contains("role:master") && from.is_linked()
-            });
+            await_that("the servers have exchanged their roles", || to.is_primary() && from.is_linked());
             await_writes();
             assert_unchanged(&mut Finder::new(&[to.address()]), &before);
         }
     });
     let mut last = old.connect();
-    assert_eq!(last.ask("SET last write"), "OK");
+    last.order("SET last write");
     assert_eq!(last.ask("WAIT 1 30000"), "1", "the replica must have everything");
     // Only a write shows the idempotent IDs of a stream, and a replica refuses it.
     let readable = before.clone().into_iter().filter(|(key, _)| !key.ends_with("marked")).collect();
@@ -380,29 +332,26 @@ fn assert_whole(primaries: &[Server], before: &BTreeMap<String, String>, rounds:
     assert_written(&mut client, rounds);
     let wanted = before.len() + (WRITERS * TAGS * KINDS) as usize;
     // The old owner of a slot may still delete its copies.
-    await_data("each key exists once", || {
-        primaries.iter().map(|node| node.ask("DBSIZE").parse::<usize>().unwrap()).sum::<usize>() == wanted
-    });
+    await_data("each key exists once", || primaries.iter().map(Server::key_count).sum::<usize>() == wanted);
 }
 
 fn migrate_cluster(make: Make) {
     let Some(old) = start_nodes(make, 3) else { return };
     let new = start_nodes(Ours, 3).unwrap();
-    let [first, second, third] = [0, 1, 2].map(|index: usize| old[index].address().to_string());
-    cluster(&["create", &first, &second, &third, "--yes"]);
+    cluster::create(&old, 0);
+    let first = old[0].address();
     let known = addresses(&old);
     let mut client = Finder::new(&known);
     let keys = fill(&mut client, make);
     let before = contents(&mut client, &keys);
     let take_over = |from: &Server, to: &Server| {
         await_data("the replica has the data", || to.is_linked());
-        cluster(&["failover", &first, &to.address().to_string()]);
+        tool(&format!("cluster failover {first} {}", to.address())).must();
         await_that("the old primary follows the new one", || from.is_linked());
     };
     let rounds = under_writes(&known, Switch::Servers, |await_writes| {
         for (old, new) in old.iter().zip(&new) {
-            let (old_place, new_place) = (old.address().to_string(), new.address().to_string());
-            cluster(&["add-node", &new_place, &first, "--replica-of", &old_place]);
+            tool(&format!("cluster add-node {} {first} --replica-of {}", new.address(), old.address())).must();
             take_over(old, new);
         }
         await_writes();
@@ -421,18 +370,16 @@ fn migrate_cluster(make: Make) {
 fn migrate_slots(make: Make) {
     let Some(mut nodes) = start_nodes(make, 2) else { return };
     nodes.extend(start_nodes(Ours, 1).unwrap());
-    let [first, second, ours] = [0, 1, 2].map(|index: usize| nodes[index].address().to_string());
-    cluster(&["create", &first, &second, &ours, "--yes"]);
+    cluster::create(&nodes, 0);
     let known = addresses(&nodes);
     let mut client = Finder::new(&known);
     let keys = fill(&mut client, make);
     let before = contents(&mut client, &keys);
     let rounds = under_writes(&known, Switch::Servers, |await_writes| {
         // A weight of 1.2 moves 683 slots to our node, and equal weights move them back.
-        let weight = format!("{ours}={}", 1.0 + 0.2 * f64::from(scale()));
-        for more in [&["--weight", &weight][..], &[]] {
-            let told = cluster(&[&["rebalance", &first, "--yes"][..], more].concat());
-            assert!(told.contains("Moving"), "{told}");
+        let weight = format!("--weight {}={}", known[2], 1.0 + 0.2 * f64::from(scale()));
+        for more in [&*weight, ""] {
+            tool(&format!("cluster rebalance {} --yes {more}", known[0])).require(0, "Moving");
             await_writes();
             assert_unchanged(&mut Finder::new(&known), &before);
         }

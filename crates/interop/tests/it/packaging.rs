@@ -3,50 +3,23 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use quorate_client::{Client, Reply};
-use quorate_interop::{TIMEOUT, await_that, binary, free_port, peers};
+use quorate_interop::peers::has_program;
+use quorate_interop::{Process, Ran, await_that, build_package, free_port, localhost, peers, repository, try_ask};
 use serde_json::Value;
 
-fn deploy() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy").canonicalize().unwrap()
-}
-
 fn must(command: &mut Command) -> String {
-    let output = command.stdin(Stdio::null()).output().unwrap();
-    let [out, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text).into_owned());
-    assert!(output.status.success(), "{command:?}: {}\n{out}\n{errors}", output.status);
-    out
-}
-
-fn is_there(program: &str, option: &str) -> bool {
-    let there = Command::new(program).arg(option).stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok();
-    if !there {
-        quorate_stdx::skip_without(program);
-    }
-    there
-}
-
-pub(crate) struct Running(pub(crate) Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // The process may have ended already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+    Ran::of(command).must()
 }
 
 #[test]
 fn the_debian_package_is_built_installed_and_started() {
-    if !is_there("dpkg-deb", "--version") {
+    if !has_program("dpkg-deb") {
         return;
     }
     let place = tempfile::tempdir().unwrap();
-    let mut build = Command::new(deploy().join("debian/build.sh"));
-    // The package of a debug build is large, and it is deleted soon, so compression would only take time.
-    must(build.arg(binary()).arg(place.path()).env("COMPRESSION", "none"));
+    build_package(place.path());
     let packages: Vec<PathBuf> = std::fs::read_dir(place.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
     let [package] = &packages[..] else { panic!("{packages:?}") };
     let said = must(Command::new("dpkg-deb").arg("--info").arg(package));
@@ -99,24 +72,14 @@ fn try_samples(program: &Path, examples: &Path, place: &Path) {
         std::fs::write(home.join("conf"), text.lines().map(here).collect::<String>()).unwrap();
         let mut command = Command::new(program);
         command.args([name, "conf"]).current_dir(&home).stdin(Stdio::null()).stdout(Stdio::null());
-        Running(command.spawn().unwrap())
+        Process::start(&mut command)
     };
-    let ask = |port: u16, words: &[&str]| {
-        let mut client = Client::connect(([127, 0, 0, 1], port).into(), TIMEOUT).ok()?;
-        client.call(&["AUTH", "SECRET"]).ok()?;
-        client.call(words).ok()
-    };
+    let ask = |port: u16, request: &str| try_ask(localhost(port), &format!("AUTH SECRET; {request}"));
     let _running = [start("server", server), start("sentinel", sentinel)];
-    let mut id = None;
-    await_that("the server answers to its password", || {
-        let Some(Reply::Bulk(info)) = ask(server, &["INFO", "server"]) else { return false };
-        let info = String::from_utf8(info).unwrap();
-        id = info.lines().find_map(|line| Some(Reply::Bulk(line.strip_prefix("run_id:")?.as_bytes().to_vec())));
-        id.is_some()
-    });
+    let id = || quorate_interop::field(&ask(server, "INFO server"), "run_id").to_owned();
+    await_that("the server answers to its password", || !id().is_empty());
     await_that("the Sentinel has logged in to the server", || {
-        let reply = ask(sentinel, &["SENTINEL", "MASTER", "mymaster"]);
-        matches!(reply, Some(Reply::Array(fields)) if id.as_ref().is_some_and(|id| fields.contains(id)))
+        ask(sentinel, "SENTINEL MASTER mymaster").contains(&id())
     });
 }
 
@@ -141,7 +104,7 @@ echo purged
 "#;
 
 fn install(package: &Path, layer: &Path) {
-    if !["unshare", "setpriv", "adduser"].iter().all(|program| is_there(program, "--version")) {
+    if !["unshare", "setpriv", "adduser"].into_iter().all(has_program) {
         return;
     }
     std::fs::create_dir(layer).unwrap();
@@ -149,30 +112,19 @@ fn install(package: &Path, layer: &Path) {
     let mut command = Command::new("unshare");
     command.args(["--mount", "sh", "-c", INSTALL, "sh"]).args([package, layer]).args([&port, &metrics]);
     command.env("DEBIAN_FRONTEND", "noninteractive").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut running = Running(command.spawn().unwrap());
-    let address = ([127, 0, 0, 1], port.parse().unwrap()).into();
+    let mut running = Process::start(&mut command);
+    let address = localhost(port.parse().unwrap());
     await_that("the installed server answers, or it can't be installed", || {
-        let ask = |mut client: Client| client.call(&["SET", "key", "value"]).ok();
-        Client::connect(address, TIMEOUT).ok().and_then(ask) == Some(Reply::Simple(b"OK".to_vec()))
-            || running.0.try_wait().unwrap().is_some()
+        try_ask(address, "SET key value") == "OK" || running.has_ended()
     });
-    if let Ok(mut client) = Client::connect(address, TIMEOUT) {
-        let reply = client.call(&["SHUTDOWN", "SAVE"]);
-        assert!(reply.is_err(), "the server did not shut down: {reply:?}");
-    }
-    await_that("the server has stopped, and the package is removed", || running.0.try_wait().unwrap().is_some());
-    let status = running.0.wait().unwrap();
-    let read = |mut from: Box<dyn std::io::Read>| {
-        let mut text = String::new();
-        from.read_to_string(&mut text).unwrap();
-        text
-    };
-    let said = read(Box::new(running.0.stdout.take().unwrap()));
-    let errors = read(Box::new(running.0.stderr.take().unwrap()));
+    assert_eq!(try_ask(address, "SHUTDOWN SAVE"), "", "the server did not shut down");
+    let status = running.await_end();
+    let said = std::io::read_to_string(running.stdout.take().unwrap()).unwrap();
+    let errors = std::io::read_to_string(running.stderr.take().unwrap()).unwrap();
     if !said.contains("layered") {
         return println!("SKIPPED dpkg --install: can't mount an overlay over this machine: {}", errors.trim());
     }
-    assert!(status.success() && said.ends_with("purged\n"), "{status}: {said}\n{errors}");
+    assert!(status == Some(0) && said.ends_with("purged\n"), "{status:?}: {said}\n{errors}");
     assert!(
         said.contains("systemctl enable --now quorate@main"),
         "the package must tell how to start a server: {said}"
@@ -180,7 +132,7 @@ fn install(package: &Path, layer: &Path) {
 }
 
 fn verify_units(root: &Path) {
-    if !is_there("systemd-analyze", "--version") {
+    if !has_program("systemd-analyze") {
         return;
     }
     // The package lacks this file, because operators have to write it.
@@ -202,9 +154,8 @@ fn verify_units(root: &Path) {
         assert_ne!(text, here, "{unit} starts no program of the package");
         let copy = root.join(unit);
         std::fs::write(&copy, here).unwrap();
-        let output = verify.arg(&copy).stdin(Stdio::null()).output().unwrap();
-        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        assert!(output.status.success() && !said.contains(unit), "{unit}: {said}");
+        let verified = Ran::of(verify.arg(&copy));
+        assert!(verified.is_ok() && !verified.said().contains(unit), "{verified}");
     }
 }
 
@@ -221,7 +172,7 @@ fn pages(folder: &Path, below: &str, found: &mut Vec<String>) {
 
 #[test]
 fn every_page_of_docs_is_in_the_book() {
-    let docs = deploy().join("../docs");
+    let docs = repository("docs");
     let summary = std::fs::read_to_string(docs.join("SUMMARY.md")).unwrap();
     let mut found = Vec::new();
     pages(&docs, "", &mut found);
@@ -237,7 +188,7 @@ fn every_alert_says_what_to_do_about_it() {
     let Some(all) = peers::manifests() else { return };
     let rules = all["prometheus/alerts.yml"][0]["groups"][0]["rules"].as_array().unwrap();
     assert!(rules.len() > 10, "{rules:?}");
-    let guide = std::fs::read_to_string(deploy().join("../docs/alerts.md")).unwrap();
+    let guide = std::fs::read_to_string(repository("docs/alerts.md")).unwrap();
     for rule in rules {
         let name = rule["alert"].as_str().unwrap();
         for part in ["expr", "for", "labels/severity", "annotations/summary", "annotations/description"] {

@@ -79,10 +79,10 @@ fn after_the_balance_job_queues_reach_half_of_their_rate_on_one_server() {
         let alone = rate(&mut Rounds::start(library, [server.port(); 2], jobs, false)?);
 
         let nodes = Nodes::cluster(3, 0, &[&ONE_THREAD[..], &["--cluster-balance", "yes"]].concat());
-        assert_eq!(nodes.node(0).ask("CLUSTER SETBALANCE PAUSE"), "OK");
+        nodes.node(0).order("CLUSTER SETBALANCE PAUSE");
         let mut rounds = Rounds::start(library, [nodes.plain_ports[0], nodes.plain_ports[1]], jobs, false)?;
         let before = rate(&mut rounds);
-        assert_eq!(nodes.node(0).ask("CLUSTER SETBALANCE RESUME"), "OK");
+        nodes.node(0).order("CLUSTER SETBALANCE RESUME");
         let spanning = || (0..2).map(|node| nodes.figure(node, "plain_spanning_requests")).sum::<u64>();
         await_that("hardly any request spans shards", || {
             let earlier = spanning();
@@ -101,7 +101,7 @@ fn after_the_balance_job_queues_reach_half_of_their_rate_on_one_server() {
 fn clients_of_a_shard_that_hangs_take_a_bounded_part_of_the_memory() {
     let count: u64 = size(400, 10_000);
     let nodes = Nodes::cluster(3, 0, &[&ONE_THREAD[..], &["--maxclients", "6000"]].concat());
-    assert_eq!(nodes.connect(0).ask("MSET k{a} 1 k{b} 2 k{c} 3"), "OK");
+    nodes.connect(0).order("MSET k{a} 1 k{b} 2 k{c} 3");
     let resident = || (nodes.node(0).peak_memory() >> 10) + (nodes.node(1).peak_memory() >> 10);
     let before = resident();
     nodes.signal(2, "STOP");

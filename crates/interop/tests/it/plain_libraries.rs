@@ -43,18 +43,17 @@ fn disturb(nodes: &mut Nodes, rounds: &mut Rounds) -> Result<usize, String> {
     rounds.next_round()?;
     for (source, first) in [(0, 0), (1, 5461), (2, 10922)] {
         let (target, last) = (nodes.node((source + 1) % 3), first + 2730);
-        let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {}", target.ask("CLUSTER MYID"));
+        let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {}", target.id());
         await_that("the slots have moved", || {
             nodes.node(source).ask(&order);
-            let is_left = |line: &str| line.contains("myself") && line.contains(&format!(" {}-", last + 1));
-            nodes.node(source).ask("CLUSTER NODES").lines().any(is_left)
+            !nodes.node(source).own_slots().contains(&last)
         });
         rounds.next_round()?;
     }
     for victim in 0..3 {
         await_that("the replica has all writes", || nodes.figure(victim, "sync_repl_members") == 2);
         nodes.restart(victim);
-        await_that("its replica leads", || nodes.node(3 + victim).ask("INFO replication").contains("role:master"));
+        await_that("its replica leads", || nodes.node(3 + victim).is_primary());
         rounds.next_round()?;
     }
     Ok(7)

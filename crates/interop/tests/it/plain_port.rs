@@ -3,12 +3,11 @@
 //! With three shards, the tags `{b}` and `{f}` are on the first, `{c}` is on the second, and `{a}` on the third.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpStream};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::certificates::Authority;
-use quorate_interop::{Nodes, Server, TIMEOUT, Talk, await_data, await_that, free_port};
+use quorate_interop::cluster::lone;
+use quorate_interop::{Make, Nodes, Ran, Talk, Wire, await_data, await_that, free_port, localhost, quorate};
 
 /// Each check runs through each of these gateways.
 fn is_one_server(nodes: &Nodes, gateways: [usize; 2]) {
@@ -17,7 +16,7 @@ fn is_one_server(nodes: &Nodes, gateways: [usize; 2]) {
         checks.iter().flat_map(|check| [(check, gateways), (check, [gateways[1], gateways[0]])])
     {
         let (mut one, mut other) = (nodes.connect(first), nodes.connect(second));
-        assert_eq!(one.ask("FLUSHALL"), "OK");
+        one.order("FLUSHALL");
         check(&mut one, &mut other);
         assert_eq!((other.ask("RESET"), one.ask("RESET")), ("RESET".into(), "RESET".into()));
     }
@@ -42,7 +41,7 @@ fn keys(one: &mut Client, other: &mut Client) {
 fn transactions(one: &mut Client, other: &mut Client) {
     assert_eq!(one.ask("MULTI; INCR b; SELECT 2; INCR f; EXEC; GET f"), "OK; QUEUED; QUEUED; QUEUED; [1 OK 1]; 1");
     assert_eq!(one.ask("SELECT 0; WATCH c; GET c"), "OK; OK; nil");
-    assert_eq!(other.ask("SET c 1"), "OK");
+    other.order("SET c 1");
     assert_eq!(one.ask("MULTI; INCR c; EXEC; WATCH c; MULTI; INCR c; EXEC"), "OK; QUEUED; nil; OK; OK; QUEUED; [2]");
     assert_eq!(one.ask("WATCH c; UNWATCH; INCR c; MULTI; INCR c; EXEC"), "OK; OK; 3; OK; QUEUED; [4]");
     assert!(one.ask("MULTI; INCR c; GET; EXEC; GET c").ends_with("because of previous errors.; 4"));
@@ -91,7 +90,7 @@ fn walks(one: &mut Client, other: &mut Client) {
 fn scripts(one: &mut Client, other: &mut Client) {
     let name = one.ask("SCRIPT LOAD return(redis.call('incr',KEYS[1]))");
     assert_eq!(other.ask(&format!("EVALSHA {name} 1 a; EVALSHA {name} 1 b; EVALSHA {name} 1 c")), "1; 1; 1");
-    assert_eq!(other.ask("SCRIPT FLUSH"), "OK");
+    other.order("SCRIPT FLUSH");
     assert!(one.ask(&format!("EVALSHA {name} 1 a")).starts_with("NOSCRIPT"));
     assert_eq!(
         one.ask(&format!("EVAL return(redis.call('incr',KEYS[1])) 1 a; EVALSHA {name} 1 b; EVALSHA {name} 1 c")),
@@ -139,11 +138,11 @@ fn tracking(one: &mut Client, other: &mut Client) {
 }
 
 fn users(one: &mut Client, other: &mut Client) {
-    assert_eq!(one.ask("ACL SETUSER app on >secret ~a ~b +@all -incr"), "OK");
+    one.order("ACL SETUSER app on >secret ~a ~b +@all -incr");
     assert_eq!(other.ask("AUTH app secret; SET a 1; SET b 1"), "OK; OK; OK");
     assert!(other.ask("GET a; GET c").starts_with("1; NOPERM"));
     assert!(other.ask("EVAL return(redis.call('incr',KEYS[1])) 1 a").contains("no permissions to run the 'incr'"));
-    assert_eq!(one.ask("ACL SETUSER app +incr"), "OK");
+    one.order("ACL SETUSER app +incr");
     assert_eq!(other.ask("EVAL return(redis.call('incr',KEYS[1])) 1 a"), "2");
     for key in ["a", "b"] {
         assert_eq!(one.ask(&format!("MULTI; EXISTS {key}; ACL WHOAMI; EXEC")), "OK; QUEUED; QUEUED; [1 default]");
@@ -163,9 +162,9 @@ fn clients(one: &mut Client, other: &mut Client) {
         list.matches("name=worker").count() == 1 && list.contains(&format!("id={id} ")) && !list.contains("flags=S"),
         "{list}"
     );
-    assert_eq!(other.ask("MONITOR"), "OK");
+    other.order("MONITOR");
     for key in ["a", "b", "c"] {
-        assert_eq!(one.ask(&format!("SET {key} 1")), "OK");
+        one.order(&format!("SET {key} 1"));
         assert!(other.hear().ends_with(&format!("\"SET\" \"{key}\" \"1\"")));
     }
 }
@@ -188,12 +187,10 @@ fn half_closed(port: u16) {
         ("INCR {a}n; INCR {b}n; PING; INCR {c}n", ":1 :1 +PONG :1"),
         ("MSET {a}n 5 {b}n 6 {c}n 7; INCR {b}n; INCR {a}n; DEL {a}n {b}n {c}n", "+OK :7 :6 :3"),
     ] {
-        let (mut stream, mut replies) = (TcpStream::connect(("127.0.0.1", port)).unwrap(), String::new());
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        stream.write_all((requests.replace("; ", "\r\n") + "\r\n").as_bytes()).unwrap();
-        stream.shutdown(Shutdown::Write).unwrap();
-        stream.read_to_string(&mut replies).unwrap();
-        assert_eq!(replies, expected.replace(' ', "\r\n") + "\r\n");
+        let mut wire = Wire::to(localhost(port));
+        wire.say(&requests.replace("; ", "\r\n"));
+        wire.close_side();
+        assert_eq!(wire.rest(), expected.replace(' ', "\r\n") + "\r\n");
     }
 }
 
@@ -233,26 +230,19 @@ fn a_cluster_is_one_server_and_logs_slot_by_slot() {
 
 #[test]
 fn clients_and_links_use_tls_and_passwords() {
-    let authority = Authority::new();
-    authority.issue("node");
-    let [primary_port, replica_port, plain_port] = [(); 3].map(|()| free_port());
-    let start = |port, more: &[&str]| {
-        let tls = authority.options("node", Some(port));
+    let (authority, plain_port) = (Authority::with_both(), free_port());
+    let start = |more: &[&str]| {
         let login = ["--tls-replication", "yes", "--masterauth", "secret", "--plain-wait-limit", "50000"];
-        let server = Server::start(&[&tls.iter().map(String::as_str).collect::<Vec<_>>(), &login[..], more].concat());
-        assert_eq!(server.ask("CONFIG SET requirepass secret"), "OK");
-        server
+        let (server, port) = authority.start(Make::Ours, &[&login, more].concat()).unwrap();
+        server.order("CONFIG SET requirepass secret");
+        (server, port)
     };
-    let primary = start(primary_port, &[]);
-    let replica = start(
-        replica_port,
-        &["--replicaof", "127.0.0.1", &primary_port.to_string(), "--plain-tls-port", &plain_port.to_string()],
-    );
-    let address = SocketAddr::new(replica.address().ip(), plain_port);
-    let mut talk = Client::connect_over(address, Some(&authority.client(Some("node"))), TIMEOUT).unwrap();
+    let (primary, port) = start(&[]);
+    let _replica = start(&["--replicaof", "127.0.0.1", &port.to_string(), "--plain-tls-port", &plain_port.to_string()]);
+    let mut talk = authority.connect(plain_port).unwrap();
     assert!(talk.ask("GET a").starts_with("NOAUTH"));
     let large = "v".repeat(300_000);
-    assert_eq!(talk.ask("AUTH secret"), "OK");
+    talk.order("AUTH secret");
     assert!(talk.ask(&format!("SET a {large}; GET a")) == format!("OK; {large}"));
 
     let mut stranger = primary.connect();
@@ -263,20 +253,10 @@ fn clients_and_links_use_tls_and_passwords() {
 
 #[test]
 fn a_link_must_prove_the_secret_and_a_password_needs_a_login_for_links() {
-    let server = Server::start(&[
-        "--cluster-enabled",
-        "yes",
-        "--cluster-port",
-        &free_port().to_string(),
-        "--cluster-secret",
-        &"s".repeat(32),
-    ]);
-    assert!(server.connect().ask("GATEWAY HELLO 1; GATEWAY OPEN LINK x y").ends_with("Give all nodes the same one"));
+    let server = lone(&["--cluster-secret", &"s".repeat(32)]);
+    assert!(server.ask("GATEWAY HELLO 1; GATEWAY OPEN LINK x y").ends_with("Give all nodes the same one"));
     let folder = tempfile::tempdir().unwrap();
-    let options =
-        ["server", "--port", &free_port().to_string(), "--plain-port", &free_port().to_string(), "--requirepass", "x"];
-    let ended =
-        std::process::Command::new(quorate_interop::binary()).args(options).current_dir(&folder).output().unwrap();
-    let said = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
-    assert!(!ended.status.success() && said.contains("Set masterauth"), "{said}");
+    let line = format!("server --port {} --plain-port {} --requirepass x", free_port(), free_port());
+    let ended = Ran::of(quorate(&line).current_dir(&folder));
+    assert!(!ended.is_ok() && ended.said().contains("Set masterauth"), "{ended}");
 }

@@ -5,22 +5,18 @@ mod page;
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use quorate_interop::idle::cpu;
-use quorate_interop::{Server, await_that, binary, is_measurement, is_redis_installed};
+use quorate_interop::{Process, Ran, Server, await_that, binary, is_measurement, is_redis_installed};
 
 struct Shop {
     place: tempfile::TempDir,
     /// The first three numbers of the hosts' addresses. No other test has them.
     network: String,
-    servers: BTreeMap<u8, Child>,
+    servers: BTreeMap<u8, Process>,
     password: String,
-}
-
-fn said(output: &Output) -> String {
-    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).trim().to_owned()
 }
 
 impl Shop {
@@ -34,25 +30,24 @@ impl Shop {
     }
 
     /// `#` stands for the network.
-    fn run(&self, program: impl AsRef<Path>, line: &str) -> Output {
+    fn run(&self, program: impl AsRef<Path>, line: &str) -> Ran {
         let mut command = Command::new(program.as_ref());
         command.args(line.replace('#', &self.network).split(' ')).current_dir(self.place.path());
-        command.env("REDISCLI_AUTH", &self.password).env_remove("QUORATE_AUTH").output().unwrap()
+        Ran::of(command.env("REDISCLI_AUTH", &self.password).env_remove("QUORATE_AUTH"))
     }
 
     #[track_caller]
     fn init(&mut self, line: &str) -> String {
-        let output = self.run(binary(), &format!("init shop {line}"));
-        assert!(output.status.success(), "{}", said(&output));
+        let init = self.run(binary(), &format!("init shop {line}"));
+        init.require(0, "");
         self.password = std::fs::read_to_string(self.path("shop/password")).unwrap().trim().to_owned();
-        said(&output)
+        init.said()
     }
 
     /// Returns the password from before.
     #[track_caller]
     fn change_password(&mut self, options: &str) -> String {
-        let output = self.run(binary(), &format!("password shop{options}"));
-        assert!(output.status.success(), "{}", said(&output));
+        self.run(binary(), &format!("password shop{options}")).must();
         let new = std::fs::read_to_string(self.path("shop/password")).unwrap().trim().to_owned();
         std::mem::replace(&mut self.password, new)
     }
@@ -66,36 +61,38 @@ impl Shop {
         let log = std::fs::File::options().append(true).create(true).open(home.join("log")).unwrap();
         let mut command = Command::new(binary());
         command.arg("server").arg(home.join("quorate.conf")).args(["--network-threads", "1"]);
-        self.servers.insert(host, command.stdout(log).stderr(Stdio::inherit()).spawn().unwrap());
+        self.servers.insert(host, Process::start(command.stdout(log)));
     }
 
     fn kill(&mut self, host: u8) {
-        let mut server = self.servers.remove(&host).unwrap();
-        server.kill().and_then(|()| server.wait()).unwrap();
+        self.servers.remove(&host);
     }
 
     fn ask(&self, host: u8, port: u16, line: &str) -> String {
-        said(&self.run("redis-cli", &format!("--tls --cacert shop/ca.crt -h #.{host} -p {port} {line}")))
+        self.run("redis-cli", &format!("--tls --cacert shop/ca.crt -h #.{host} -p {port} {line}"))
+            .said()
+            .trim()
+            .to_owned()
     }
 
     #[track_caller]
     fn await_health(&self, wanted: &str) {
         await_that(&format!("the deployment is healthy, with {wanted}"), || {
-            let output = self.run(binary(), "status --tls --cacert shop/ca.crt #.1:6380");
-            output.status.success() && said(&output).contains(wanted) && said(&output).contains("nothing is wrong")
+            is_healthy(&self.run(binary(), "status --tls --cacert shop/ca.crt #.1:6380"), wanted)
         });
     }
 }
 
 impl Drop for Shop {
     fn drop(&mut self) {
-        for host in Vec::from_iter(self.servers.keys().copied()) {
-            self.kill(host);
-            if std::thread::panicking() {
-                println!("{}", std::fs::read_to_string(self.path(&format!("host{host}/log"))).unwrap_or_default());
-            }
+        for host in self.servers.keys().filter(|_| std::thread::panicking()) {
+            println!("{}", std::fs::read_to_string(self.path(&format!("host{host}/log"))).unwrap_or_default());
         }
     }
+}
+
+fn is_healthy(status: &Ran, wanted: &str) -> bool {
+    status.is_ok() && status.out.contains(wanted) && status.out.contains("nothing is wrong")
 }
 
 fn three_hosts(test: u8) -> Shop {
@@ -141,9 +138,9 @@ fn three_hosts_survive_a_new_password_the_loss_of_each_and_a_power_failure_that_
     assert_eq!(shop.ask(1, 6379, "config rewrite"), "OK");
 
     assert!(std::fs::read_to_string(shop.path("host1/quorate.conf")).unwrap().contains("dir $CONFIG_DIR\n"));
-    assert!(said(&shop.run(binary(), "status --tls --cacert shop/ca.crt #.1:6379")).contains("is a plain port"));
-    assert!(shop.run(binary(), "cluster backup --tls --cacert shop/ca.crt #.1:6380 backup").status.success());
-    let without_tls = said(&shop.run(binary(), "cluster backup #.1:6380 other"));
+    assert!(shop.run(binary(), "status --tls --cacert shop/ca.crt #.1:6379").said().contains("is a plain port"));
+    shop.run(binary(), "cluster backup --tls --cacert shop/ca.crt #.1:6380 backup").must();
+    let without_tls = shop.run(binary(), "cluster backup #.1:6380 other").said();
     assert!(without_tls.contains("AUTH") && !without_tls.contains("AUTH new"), "{without_tls}");
 
     for host in 1..=3 {
@@ -169,23 +166,23 @@ fn a_backup_can_be_restored_over_tls() {
     let shop = three_hosts(3);
     assert_eq!([shop.ask(1, 6379, "set kept 1"), shop.ask(1, 6379, "-n 15 set expiring 2 ex 1000")], ["OK", "OK"]);
     let cluster = |verb: &str, rest: &str| {
-        let output = shop.run(binary(), &format!("cluster {verb} --tls --cacert shop/ca.crt #.1:6380 {rest}"));
-        (output.status.success(), said(&output))
+        shop.run(binary(), &format!("cluster {verb} --tls --cacert shop/ca.crt #.1:6380 {rest}"))
     };
     await_that("the backup has both keys", || {
         (1..=3).all(|host| shop.ask(host, 6380, "info keyspace").contains("db15"))
     });
-    assert!(cluster("backup", "backup").0);
+    cluster("backup", "backup").must();
     let files = std::fs::read_dir(shop.path("backup")).unwrap().map(|entry| entry.unwrap().path());
     let file = files.filter(|path| path.extension().is_some_and(|it| it == "rdb")).last().unwrap();
     assert_eq!(shop.ask(1, 6379, "flushall"), "OK");
 
     let source = Server::start_with(&[], &file);
     let import = || cluster("import", &format!("--from {} --copy --yes", source.address()));
-    assert!(import().1.contains("[OK] 2 keys copied"));
+    import().require(0, "[OK] 2 keys copied");
     assert_eq!([shop.ask(2, 6379, "ttl kept"), shop.ask(2, 6379, "-n 15 get expiring")], ["-1", "2"]);
     assert!(shop.ask(2, 6379, "-n 15 ttl expiring").parse::<i64>().unwrap() > 0);
-    assert!(matches!(import(), (false, text) if text.contains("BUSYKEY")));
+    let again = import();
+    assert!(!again.is_ok() && again.said().contains("BUSYKEY"), "{again}");
 }
 
 #[test]
@@ -229,8 +226,7 @@ fn init_keeps_secrets_private_overwrites_nothing_and_leaves_nothing_after_a_fail
         ("other --hosts db1 db2 db3 --certificates shop", "can't read shop/db1.crt"),
         ("other --renew", "begin with --hosts"),
     ] {
-        let output = shop.run(binary(), &format!("init {line}"));
-        assert!(!output.status.success() && said(&output).contains(error), "{line}: {}", said(&output));
+        shop.run(binary(), &format!("init {line}")).require_refusal(error);
     }
     assert_eq!(read(), before);
     assert_eq!((std::fs::read_dir(shop.place.path()).unwrap().count(), shop.path("shop/db4").exists()), (1, false));

@@ -1,16 +1,16 @@
 //! Shows the README's failover in a browser. With `UPDATE_DOCS=1`, it writes the README's picture, after two minutes of load that
 //! fill the charts.
 
-use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_interop::browser::Browser;
 use quorate_interop::local::Local;
-use quorate_interop::{assert_in_time, free_port, http};
+use quorate_interop::{free_port, repository};
 use quorate_stdx::Rng;
 use redis::cluster::ClusterClient;
-use serde_json::Value;
+
+use crate::dashboard_views::await_points;
 
 /// Reads and writes keys until the sender of `end` is dropped.
 fn work(ports: [u16; 3], end: &Receiver<()>) {
@@ -26,24 +26,11 @@ fn work(ports: [u16; 3], end: &Receiver<()>) {
     }
 }
 
-/// Waits until the dashboard has this number of points in its chart of the latency.
-fn await_points(port: u16, wanted: usize) {
-    let points = || {
-        let figures: Value = serde_json::from_str(&http::get(port, "/api/figures?range=5m")?.1).ok()?;
-        Some(figures["p99"].as_array()?.iter().filter(|latency| latency.is_number()).count())
-    };
-    let deadline = Instant::now() + Duration::from_secs(400);
-    while points() < Some(wanted) {
-        assert_in_time!(Instant::now() < deadline, "the figures have no latency");
-        std::thread::park_timeout(Duration::from_millis(100));
-    }
-}
-
 #[test]
 fn the_dashboard_shows_the_failover_after_the_readme_s_kill() {
     let Some(browser) = Browser::start(1440, 1180) else { return };
     let (port, updates) = (free_port(), std::env::var_os("UPDATE_DOCS").is_some());
-    let local = Local::up(&["cluster", "--dashboard", &port.to_string()]);
+    let local = Local::up(&format!("cluster --dashboard {port}"));
     browser.open(&format!("http://127.0.0.1:{port}/"));
     browser.await_that("return document.querySelector('#verdict').textContent === 'healthy'");
     let (_working, end) = channel();
@@ -52,12 +39,12 @@ fn the_dashboard_shows_the_failover_after_the_readme_s_kill() {
         std::thread::spawn(move || work(ports, &end));
         await_points(port, 100);
     }
-    local.must(&["chaos", "kill", "server-1"]);
+    local.must("chaos kill server-1");
     browser.await_that("return document.querySelector('#timeline .explain')");
     browser.await_that("return document.querySelector('#verdict').textContent === 'degraded'");
     if updates {
         await_points(port, 120);
         browser.run("document.documentElement.dataset.theme = 'light'");
-        browser.save_screenshot(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/dashboard.png"));
+        browser.save_screenshot(&repository("docs/dashboard.png"));
     }
 }

@@ -4,21 +4,21 @@
 //! One more server, the witness, counts the holders: there must never be two. Our holders also write to a store that
 //! compares fencing tokens, and it must refuse none. Every contender must get all its critical sections.
 
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use quorate_interop::{Make, Server, peers};
+use quorate_interop::{Make, Process, Server, pause, peers, setting};
 use quorate_redlock::{RedLock, Retry, fenced};
 use redis::AsyncCommands;
 
 const TTL: Duration = Duration::from_secs(10);
 /// Time limit of the whole test. It is long, because the machine may be busy.
-const TIMEOUT: Duration = Duration::from_secs(300);
+const CONTENTION_LIMIT: Duration = Duration::from_secs(300);
 const CONTENDERS: u64 = 4;
 
 /// `QUORATE_SECTIONS` sets the number of critical sections. `cargo xtask long` raises it.
 fn sections() -> u64 {
-    std::env::var("QUORATE_SECTIONS").ok().and_then(|n| n.parse().ok()).unwrap_or(1000)
+    setting("QUORATE_SECTIONS", 1000)
 }
 
 fn others() -> Vec<(&'static str, Command)> {
@@ -48,38 +48,31 @@ fn contend(servers: &[Server]) {
     let parties = others.len() as u64 + 1;
     let share = sections().div_ceil(parties).next_multiple_of(CONTENDERS);
     let started = Instant::now();
-    let mut programs: Vec<(&str, Child)> = Vec::new();
-    for (name, mut program) in others {
-        program.arg(witness.port().to_string()).arg(share.to_string()).args(&ports);
-        programs.push((name, program.stdout(Stdio::piped()).spawn().unwrap()));
-    }
+    let arguments = [&[witness.port().to_string(), share.to_string()], &ports[..]].concat();
+    let start = |(name, mut program): (_, Command)| (name, Process::start(program.args(&arguments)));
+    let programs = Vec::from_iter(others.into_iter().map(start));
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    runtime.block_on(async { tokio::time::timeout(TIMEOUT, ours(witness, nodes, share)).await.expect("clients hang") });
+    runtime.block_on(async {
+        tokio::time::timeout(CONTENTION_LIMIT, ours(witness, nodes, share)).await.expect("clients hang")
+    });
     println!("our clients are done after {:.1?}", started.elapsed());
-    for (name, program) in programs {
-        let pid = program.id();
-        let (sender, ended) = std::sync::mpsc::channel();
-        std::thread::spawn(move || sender.send(program.wait_with_output()));
-        let Ok(output) = ended.recv_timeout(TIMEOUT.saturating_sub(started.elapsed())) else {
-            let _ = Command::new("kill").arg(pid.to_string()).status();
-            panic!("{name} hangs");
-        };
-        assert!(output.unwrap().status.success(), "{name} fails");
+    for (name, mut program) in programs {
+        while !program.has_ended() {
+            assert!(started.elapsed() < CONTENTION_LIMIT, "{name} hangs");
+            pause();
+        }
+        assert_eq!(program.await_end(), Some(0), "{name} fails");
         println!("{name} is done after {:.1?}", started.elapsed());
     }
-    let mut client = redis::Client::open(format!("redis://{}", witness.address())).unwrap();
-    let read = |client: &mut redis::Client, key: &str| -> u64 {
-        redis::Commands::get::<_, Option<u64>>(client, key).unwrap().unwrap_or_default()
-    };
-    let (done, overlaps) = (read(&mut client, "sections"), read(&mut client, "overlaps"));
-    println!("{done} critical sections in {:.1?}, {overlaps} overlaps", started.elapsed());
-    assert_eq!((done, overlaps, read(&mut client, "inside")), (share * parties, 0, 0));
+    let counts = witness.ask("MGET sections overlaps inside").replace("nil", "0");
+    assert_eq!(counts, format!("[{} 0 0]", share * parties));
 }
 
 async fn ours(witness: &Server, nodes: &[Server], share: u64) {
     let retry = Retry { delay: Duration::from_millis(2), jitter: Duration::from_millis(4) };
     let addresses = nodes.iter().map(|node| node.address().to_string());
-    let redlock = RedLock::builder().nodes(addresses).fenced(true).retry(retry).wait(TIMEOUT).connect().await.unwrap();
+    let redlock =
+        RedLock::builder().nodes(addresses).fenced(true).retry(retry).wait(CONTENTION_LIMIT).connect().await.unwrap();
     let client = redis::Client::open(format!("redis://{}", witness.address())).unwrap();
     let mut contenders = Vec::new();
     for _ in 0..CONTENDERS {

@@ -22,15 +22,14 @@
 
 use std::collections::{HashMap, HashSet};
 use std::os::unix::process::CommandExt as _;
-use std::process::{Child, Command, Stdio};
 
-use quorate_client::Reply;
+use quorate_interop::cluster::addresses;
+use quorate_interop::dashboard::{Dashboard, TOKEN, count_up};
 use quorate_interop::deployment::NAME;
-use quorate_interop::{Make, Server, await_that, binary, free_port, http};
+use quorate_interop::{Make, Ran, Server, Talk, await_that, fields, free_port, http, items, quorate, shown, tool};
 use serde_json::Value;
 
 const DIRECTIVES: &str = include_str!("released/directives.txt");
-const TOKEN: &str = "a token for tests";
 /// A cluster node with all settings that add fields to INFO.
 const NODE: &str = "cluster-enabled yes\nappendonly yes\navailability-zone here\nmin-replicas-to-write 1\n\
     unixsocket socket\nlog-format json";
@@ -49,11 +48,9 @@ fn missing(list: &str, lines: &str, mut works: impl FnMut(&str) -> bool) -> Vec<
     lines.lines().filter(|line| !works(line)).map(|line| format!("{list}: {line}")).collect()
 }
 
-/// Runs the program under this name. Returns whether it succeeds, and all that it prints.
-fn run<'a>(name: &str, words: impl IntoIterator<Item = &'a str>) -> (bool, String) {
-    let mut command = Command::new(binary());
-    let output = command.arg0(name).args(words).env_remove("REDISCLI_AUTH").stdin(Stdio::null()).output().unwrap();
-    (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+/// Runs the program under this name.
+fn run(name: &str, line: &str) -> Ran {
+    Ran::of(quorate(line).arg0(name))
 }
 
 /// Whether a help text lists an option. Two spaces separate the names of an option from its description.
@@ -70,35 +67,22 @@ fn missing_flags() -> Vec<String> {
         if lists(&help, last) {
             return true;
         }
-        let (succeeds, said) = run("quorate", line.split(' ').chain(["--help"]));
+        let ran = tool(&format!("{line} --help"));
         if last.starts_with('-') {
             // Help texts leave out hidden flags. The parser accepts them, but may miss their values.
-            return succeeds || said.contains("a value is required");
+            return ran.is_ok() || ran.said().contains("a value is required");
         }
-        help = said;
-        succeeds
+        help = ran.said();
+        ran.is_ok()
     })
 }
 
-/// All texts of a reply, in order.
-fn texts(reply: &Reply) -> Vec<String> {
-    match reply {
-        Reply::Array(items) => items.iter().flat_map(texts).collect(),
-        Reply::Simple(text) | Reply::Bulk(text) | Reply::Error(text) => vec![String::from_utf8_lossy(text).into()],
-        _ => Vec::new(),
-    }
-}
-
-fn ask(process: &Server, line: &str) -> Vec<String> {
-    let words: Vec<&str> = line.split(' ').collect();
-    texts(&process.call(&words).unwrap())
-}
-
 fn commands(server: &Server) -> HashSet<String> {
-    let help = ask(server, "DEBUG HELP");
+    let texts = |request: &str| Vec::from_iter(items(&server.connect().reply(request)).iter().map(shown));
+    let help = texts("DEBUG HELP");
     let usages = help.iter().filter(|line| !line.starts_with(' '));
     let of_debug = usages.flat_map(|line| line.split(' ')).map(|word| format!("debug|{}", word.to_lowercase()));
-    ask(server, "COMMAND LIST").into_iter().chain(of_debug).collect()
+    texts("COMMAND LIST").into_iter().chain(of_debug).collect()
 }
 
 fn get(port: u16, path: &str) -> String {
@@ -137,28 +121,6 @@ fn keys(value: &Value) -> HashSet<String> {
     }
 }
 
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// Starts a dashboard, and waits until it reaches all nodes. Also returns its port.
-fn watch(nodes: &[String; 4]) -> (Running, u16) {
-    let port = free_port();
-    let mut command = Command::new(binary());
-    command.args(["dashboard", "--actions", "--timeout", "8000", "--watch", &nodes.join(",")]);
-    command.args(["--listen", &format!("127.0.0.1:{port}")]).env("QUORATE_DASHBOARD_TOKEN", TOKEN);
-    command.env_remove("REDISCLI_AUTH").stdin(Stdio::null()).stdout(Stdio::null());
-    let running = Running(command.spawn().unwrap());
-    let count = || get(port, "/api/state").matches(r#""state":"up""#).count();
-    await_that("the dashboard reaches all nodes", || count() == nodes.len());
-    (running, port)
-}
-
 struct Deployment {
     primary: Server,
     replica: Server,
@@ -174,11 +136,11 @@ impl Deployment {
         let server = |index: usize, lines: &str| {
             let process = Server::configured(Make::Ours, &format!("metrics-port {}\n{lines}", metrics[index]));
             // INFO and the metrics count errors only after the first one.
-            ask(&process, "CONFIG SET released 1");
+            process.ask("CONFIG SET released 1");
             process
         };
         let primary = server(0, "enable-debug-command local");
-        ask(&primary, "SET key value");
+        primary.ask("SET key value");
         let replica = server(1, &format!("replicaof 127.0.0.1 {}", primary.port()));
         let node = server(2, &format!("cluster-port {}\n{NODE}", free_port()));
         let watch = format!("metrics-port {}\nsentinel monitor {NAME} 127.0.0.1 {} 1", metrics[3], primary.port());
@@ -196,26 +158,22 @@ impl Deployment {
         // These delays, in microseconds per key, hold a sync and a start for 100 s.
         let [syncing, mut loading] =
             ["", "key-load-delay 100000000"].map(|lines| Server::configured(Make::Ours, lines));
-        ask(&self.primary, "CONFIG SET rdb-key-save-delay 100000000");
-        ask(&syncing, &format!("REPLICAOF 127.0.0.1 {}", self.primary.port()));
-        ask(&loading, "SET key value");
-        ask(&loading, "SAVE");
-        loading.kill();
+        self.primary.ask("CONFIG SET rdb-key-save-delay 100000000");
+        syncing.ask(&format!("REPLICAOF 127.0.0.1 {}", self.primary.port()));
+        loading.order("SET key value; SAVE");
         loading.spawn();
-        let is = |process: &Server, field| process.info(field) == "1";
-        await_that("the replica syncs", || is(&syncing, "master_sync_in_progress"));
-        await_that("the server loads its file", || is(&loading, "loading"));
+        syncing.await_info("master_sync_in_progress", "1");
+        loading.await_info("loading", "1");
         let places = self.places().into_iter().chain([("syncing", &syncing), ("loading", &loading)]);
-        places.map(|(place, process)| (place, names(&ask(process, "INFO everything").concat()))).collect()
+        places.map(|(place, process)| (place, names(&process.ask("INFO everything")))).collect()
     }
 
-    fn json(&self, nodes: &[String; 4], dashboard: u16) -> Shown {
-        let of_status = ["status", "--json", "--timeout", "8000"].into_iter().chain(nodes.iter().map(String::as_str));
-        let node = self.node.address().to_string();
+    fn json(&self, dashboard: u16) -> Shown {
+        let nodes = addresses(self.places().map(|(_, process)| process)).join(" ");
         let log = self.node.log().lines().map(parse).collect();
         HashMap::from([
-            ("status", keys(&parse(&run("quorate", of_status).1))),
-            ("check", keys(&parse(&run("quorate", ["cluster", "check", "--json", &node]).1))),
+            ("status", keys(&tool(&format!("status --json --timeout 8000 {nodes}")).json())),
+            ("check", keys(&tool(&format!("cluster check --json {}", self.node.address())).json())),
             ("dashboard", keys(&parse(&get(dashboard, "/api/state")))),
             ("history", keys(&parse(&get(dashboard, "/api/history")))),
             ("log", keys(&Value::Array(log))),
@@ -243,15 +201,15 @@ fn refused(process: &mut Server, mut lines: Vec<String>) -> Vec<String> {
 }
 
 fn missing_directives(all: &mut Deployment) -> Vec<String> {
-    let settings = ask(&all.replica, &format!("CONFIG GET {}", DIRECTIVES.trim_end().replace('\n', " ")));
-    let settings: HashMap<&str, &str> = settings.chunks_exact(2).map(|pair| (&*pair[0], &*pair[1])).collect();
+    let request = format!("CONFIG GET {}", DIRECTIVES.trim_end().replace('\n', " "));
+    let settings = fields(&all.replica.connect().reply(&request));
     let unknown = missing("directives.txt", DIRECTIVES, |name| settings.contains_key(name));
     let lines = settings.iter().map(|(name, value)| format!("{name} \"{value}\""));
     let lines = lines.chain(include_str!("released/server.conf").lines().map(str::to_owned)).collect();
     let of_server = refused(&mut all.replica, lines);
     let text = include_str!("released/sentinel.conf").replace("PRIMARY", &all.primary.port().to_string());
     let text = text.replace("REPLICA", &all.replica.port().to_string());
-    let own = std::fs::read_to_string(all.sentinel.file()).unwrap();
+    let own = all.sentinel.read("conf");
     let own = own.lines().filter(|line| !line.starts_with("sentinel"));
     let lines = own.chain(text.lines()).map(str::to_owned).collect();
     [unknown, of_server, refused(&mut all.sentinel, lines)].concat()
@@ -260,14 +218,15 @@ fn missing_directives(all: &mut Deployment) -> Vec<String> {
 #[test]
 fn every_released_name_still_works() {
     let mut all = Deployment::start();
-    let nodes = all.places().map(|(_, process)| process.address().to_string());
-    let (_running, dashboard) = watch(&nodes);
+    let watcher = Dashboard::watch(&all.places().map(|(_, process)| process.address()), &["--actions"]);
+    await_that("the dashboard reaches all nodes", || watcher.state().is_some_and(|state| count_up(&state) == 4));
+    let dashboard = watcher.port();
     let endpoints = all.places().into_iter().zip(all.metrics);
     let metrics: Shown = endpoints.map(|((place, _), port)| (place, names(&get(port, "/metrics")))).collect();
-    let (json, info) = (all.json(&nodes, dashboard), all.info());
+    let (json, info) = (all.json(dashboard), all.info());
     let commands = commands(&all.primary);
-    let runs = |line: &str| line.split_once(' ').is_some_and(|(name, words)| run(name, words.split(' ')).0);
-    let is_known = |line: &str| !ask(&all.sentinel, line).concat().starts_with("ERR unknown");
+    let runs = |line: &str| line.split_once(' ').is_some_and(|(name, words)| run(name, words).is_ok());
+    let is_known = |line: &str| !all.sentinel.ask_words(&Vec::from_iter(line.split(' '))).starts_with("ERR unknown");
     let answers = |line: &str| {
         let (place, route) = line.split_once(' ').unwrap();
         is_served(if place == "metrics" { all.metrics[0] } else { dashboard }, route)

@@ -3,31 +3,19 @@
 //!
 //! `QUORATE_RUNS` sets how often the outage of a `kill -9` is measured (default: 3).
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::Make::{Ours, Redis};
-use quorate_interop::deployment::{Deployment, NAME};
-use quorate_interop::{Make, Server, TIMEOUT, await_data, await_that};
-
-/// With their default settings, Redis' Sentinels would take half a minute.
-const QUICK: &str = "sentinel down-after-milliseconds mymaster 1000\nsentinel failover-timeout mymaster 10000";
-
-fn error_of(reply: Option<Reply>) -> String {
-    match reply {
-        Some(Reply::Error(text)) => String::from_utf8_lossy(&text).into_owned(),
-        other => panic!("an error was expected, not {other:?}"),
-    }
-}
+use quorate_interop::deployment::{Deployment, NAME, QUICK};
+use quorate_interop::{Make, Server, Talk, Traffic, await_data, await_that, items, localhost, setting, shown, try_ask};
 
 fn fail_over(servers: &[Make], sentinels: &[Make], lines: &str) {
     let Some(mut deployment) = Deployment::start(servers, sentinels, lines) else { return };
-    let old = deployment.servers[0].port();
-    deployment.servers[0].kill();
     let begun = Instant::now();
-    let next = deployment.await_successor(old);
+    let next = deployment.kill_primary();
     println!("{servers:?} under {sentinels:?}: {} ms", begun.elapsed().as_millis());
     deployment.servers[0].restart();
     let last = deployment.await_stable_roles();
@@ -69,166 +57,94 @@ fn a_failover_that_is_ordered_is_led_by_either_and_followed_by_all() {
         // the other for good.
         let is_over = |sentinel: &Server| sentinel.field("flags").as_deref() == Some("master");
         await_that("all Sentinels have ended the last failover", || deployment.sentinels.iter().all(is_over));
-        let order = || deployment.sentinels[leader].call(&["SENTINEL", "FAILOVER", NAME]);
         // Redis refuses while it considers an earlier failover unfinished.
-        await_that("the Sentinel starts the failover", || order() == Some(Reply::Simple(b"OK".to_vec())));
+        let order = format!("SENTINEL FAILOVER {NAME}");
+        await_that("the Sentinel starts the failover", || deployment.sentinels[leader].try_ask(&order) == "OK");
         leads = deployment.await_successor(deployment.servers[leads].port());
         deployment.await_links();
     }
 }
 
-struct Writer {
-    stop: Arc<AtomicBool>,
-    thread: std::thread::JoinHandle<Written>,
-}
-
 #[derive(Default)]
 struct Written {
-    good: Vec<u64>,
+    acknowledged: Vec<u64>,
+    /// The longest time between two acknowledged writes.
     stall: Duration,
-    errors: Vec<String>,
 }
 
-impl Writer {
-    fn start(deployment: &Deployment) -> Writer {
-        let sentinels: Vec<_> = deployment.sentinels.iter().map(Server::address).collect();
-        let stop = Arc::new(AtomicBool::new(false));
-        let stopped = Arc::clone(&stop);
-        let thread = std::thread::spawn(move || {
-            let mut written = Written::default();
-            let (mut last, mut number) = (Instant::now(), 0);
-            while !stopped.load(Ordering::Relaxed) {
-                let Some(mut client) = connect(&sentinels) else { continue };
-                while !stopped.load(Ordering::Relaxed) {
-                    number += 1;
-                    match client.call(&["SADD", "written", &number.to_string()]) {
-                        Ok(Reply::Int(_)) => {
-                            written.good.push(number);
-                            written.stall = written.stall.max(last.elapsed());
-                            last = Instant::now();
-                        }
-                        // A client that knows Sentinels then asks them again for the primary.
-                        Ok(Reply::Error(error)) if error.starts_with(b"READONLY") => break,
-                        Ok(other) => {
-                            written.errors.push(format!("{other:?}"));
-                            break;
-                        }
-                        Err(_) => break,
-                    }
-                }
+/// Adds numbers to a set, as a client that knows Sentinels does. It asks them again after READONLY, or when its connection ends.
+fn write(sentinels: &[SocketAddr], traffic: &Traffic) -> Written {
+    let connect = |sentinel: &SocketAddr| {
+        let named = try_ask(*sentinel, &format!("SENTINEL GET-MASTER-ADDR-BY-NAME {NAME}"));
+        let port = named.trim_end_matches(']').rsplit(' ').next()?.parse().ok()?;
+        Client::connect(localhost(port), Duration::from_secs(1)).ok()
+    };
+    let (mut written, mut last, mut kept) = (Written::default(), Instant::now(), None);
+    for number in (0_u64..).take_while(|_| traffic.goes_on()) {
+        let Some(mut client) = kept.take().or_else(|| sentinels.iter().find_map(connect)) else { continue };
+        match client.call(&["SADD", "written", &number.to_string()]) {
+            Ok(Reply::Int(_)) => {
+                written.acknowledged.push(number);
+                written.stall = written.stall.max(std::mem::replace(&mut last, Instant::now()).elapsed());
+                kept = Some(client);
+                traffic.step();
             }
-            written
-        });
-        Writer { stop, thread }
+            Ok(reply) => assert!(shown(&reply).starts_with("READONLY"), "{}", shown(&reply)),
+            Err(_) => {}
+        }
     }
-
-    fn stop(self) -> Written {
-        self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().expect("a writer does not panic")
-    }
+    written
 }
 
-fn connect(sentinels: &[std::net::SocketAddr]) -> Option<Client> {
-    sentinels.iter().find_map(|sentinel| {
-        let mut client = Client::connect(*sentinel, Duration::from_secs(1)).ok()?;
-        let Reply::Array(items) = client.call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME]).ok()? else {
-            return None;
-        };
-        let [_, Reply::Bulk(port)] = &items[..] else { return None };
-        let port: u16 = std::str::from_utf8(port).ok()?.parse().ok()?;
-        Client::connect(std::net::SocketAddr::from(([127, 0, 0, 1], port)), Duration::from_secs(1)).ok()
-    })
+/// Runs a failover at default settings under writes, of which none may be lost. `change` returns the index of the new primary.
+/// Returns the longest time between two acknowledged writes.
+fn stall_of(change: fn(&mut Deployment) -> usize) -> Duration {
+    let (mut deployment, mut next) = (Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap(), 0);
+    let sentinels = Vec::from_iter(deployment.sentinels.iter().map(Server::address));
+    let writer = |_, traffic: &Traffic| write(&sentinels, traffic);
+    let written = Traffic::during(1, writer, |traffic| {
+        traffic.await_steps(200);
+        next = change(&mut deployment);
+        traffic.await_steps(100);
+    });
+    let Written { acknowledged, stall } = &written[0];
+    let held =
+        BTreeSet::from_iter(items(&deployment.servers[next].connect().reply("SMEMBERS written")).iter().map(shown));
+    let lost = acknowledged.iter().filter(|number| !held.contains(&number.to_string())).count();
+    println!("writes stall for {} ms, {} acknowledged, {lost} lost", stall.as_millis(), acknowledged.len());
+    assert_eq!(lost, 0);
+    *stall
 }
 
-fn lost(server: &Server, good: &[u64]) -> usize {
-    let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
-    let Ok(Reply::Array(items) | Reply::Set(items)) = client.call(&["SMEMBERS", "written"]) else { return good.len() };
-    let held: std::collections::BTreeSet<u64> = items
-        .into_iter()
-        .filter_map(|item| match item {
-            Reply::Bulk(text) => std::str::from_utf8(&text).ok()?.parse().ok(),
-            _ => None,
-        })
-        .collect();
-    good.iter().filter(|number| !held.contains(number)).count()
-}
-
-/// Measures the outage at default settings: the longest time between two acknowledged writes.
 #[test]
 fn a_killed_primary_is_replaced_at_once_and_nothing_acknowledged_is_lost() {
-    let runs: usize = std::env::var("QUORATE_RUNS").ok().and_then(|text| text.parse().ok()).unwrap_or(3);
-    let mut outages = Vec::new();
-    for run in 1..=runs {
-        let mut deployment = Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap();
-        let writer = Writer::start(&deployment);
-        let primary = Client::connect(deployment.servers[0].address(), TIMEOUT).unwrap();
-        let mut primary = primary;
-        await_that(
-            "the writer writes",
-            || matches!(primary.call(&["SCARD", "written"]), Ok(Reply::Int(count)) if count > 200),
-        );
-        let old = deployment.servers[0].port();
-        deployment.servers[0].kill();
-        let next = deployment.await_successor(old);
-        let held = || match deployment.servers[next].call(&["SCARD", "written"]) {
-            Some(Reply::Int(count)) => count,
-            _ => 0,
-        };
-        let before = held();
-        await_that("the writer writes again", || held() > before + 100);
-        let written = writer.stop();
-        let lost = lost(&deployment.servers[next], &written.good);
-        println!(
-            "run {run}: outage {} ms, {} acknowledged, {lost} lost",
-            written.stall.as_millis(),
-            written.good.len()
-        );
-        assert_eq!((lost, written.errors), (0, vec![]));
-        outages.push(written.stall);
-    }
+    let mut outages = Vec::from_iter((0..setting("QUORATE_RUNS", 3)).map(|_| stall_of(Deployment::kill_primary)));
     outages.sort();
-    let median = outages[outages.len() / 2];
+    let (runs, median) = (outages.len(), outages[outages.len() / 2]);
     println!("median of {runs} runs: {} ms, the longest {} ms", median.as_millis(), outages[runs - 1].as_millis());
     assert!(median < Duration::from_secs(5), "a failover at default settings does not wait for silence: {median:?}");
 }
 
 #[test]
 fn a_coordinated_failover_loses_nothing() {
-    let deployment = Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap();
-    let writer = Writer::start(&deployment);
-    let held = |index: usize| match deployment.servers[index].call(&["SCARD", "written"]) {
-        Some(Reply::Int(count)) => count,
-        _ => 0,
-    };
-    await_that("the writer writes", || held(0) > 200);
-    let order = deployment.sentinels[0].call(&["SENTINEL", "FAILOVER", NAME, "COORDINATED"]);
-    assert_eq!(order, Some(Reply::Simple(b"OK".to_vec())));
-    let next = deployment.await_successor(deployment.servers[0].port());
-    let before = held(next);
-    await_that("the writer writes again", || held(next) > before + 100);
-    deployment.await_links();
-    let written = writer.stop();
-    println!("coordinated: writes stall {} ms", written.stall.as_millis());
-    assert_eq!(lost(&deployment.servers[next], &written.good), 0);
-    assert_eq!(written.errors, Vec::<String>::new());
+    stall_of(|deployment| {
+        deployment.sentinels[0].order(&format!("SENTINEL FAILOVER {NAME} COORDINATED"));
+        let next = deployment.await_successor(deployment.servers[0].port());
+        deployment.await_links();
+        next
+    });
 }
 
 #[test]
 fn a_primary_that_restarts_at_once_with_nothing_takes_nobodys_data_with_it() {
     let mut deployment = Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap();
-    for number in 0..100 {
-        deployment.servers[0].call(&["SET", &format!("key:{number}"), "value"]);
-    }
-    let sizes = |deployment: &Deployment| -> Vec<Option<Reply>> {
-        deployment.servers.iter().map(|server| server.call(&["DBSIZE"])).collect()
-    };
-    await_data("the replicas have all keys", || sizes(&deployment).iter().all(|size| *size == Some(Reply::Int(100))));
-    let old = deployment.servers[0].port();
-    deployment.servers[0].kill();
+    deployment.servers[0].connect().fill(100, (0..100).map(|number| format!("SET key:{number} value")));
+    let has_keys = |server: &Server| server.try_ask("DBSIZE") == "100";
+    await_data("the replicas have all keys", || deployment.servers.iter().all(has_keys));
     deployment.servers[0].restart();
-    deployment.await_successor(old);
+    deployment.await_successor(deployment.servers[0].port());
     deployment.await_links();
-    await_data("all servers have all keys", || sizes(&deployment).iter().all(|size| *size == Some(Reply::Int(100))));
+    await_data("all servers have all keys", || deployment.servers.iter().all(has_keys));
 }
 
 #[test]
@@ -250,36 +166,26 @@ fn hostile_words_are_refused_and_nothing_is_believed() {
     let deployment = Deployment::start(&[Ours; 2], &[Ours; 1], "").unwrap();
     let sentinel = &deployment.sentinels[0];
     let id = "0123456789012345678901234567890123456789";
-    let hello = |text: String| error_of(sentinel.call(&["PUBLISH", "__sentinel__:hello", &text]));
-    assert!(hello("nonsense".to_owned()).contains("Invalid hello"));
-    assert!(hello(format!("127.0.0.1,1,{id},18446744073709551615,{NAME},127.0.0.1,1,1")).contains("epoch"));
-    assert!(hello(format!("127.0.0.1,1,{id},1,{NAME}\nx,127.0.0.1,1,1")).contains("name"));
-    let ask = |epoch: &str| {
-        sentinel.call(&[
-            "SENTINEL",
-            "IS-MASTER-DOWN-BY-ADDR",
-            "127.0.0.1",
-            &deployment.servers[0].port().to_string(),
-            epoch,
-            id,
-        ])
+    let refuses = |words: &[&str], reason: &str| {
+        let reply = sentinel.connect().reply_to(words);
+        assert!(matches!(reply, Reply::Error(_)) && shown(&reply).contains(reason), "{words:?}: {}", shown(&reply));
     };
-    assert!(error_of(ask("9223372036854775807")).starts_with("ERR"));
-    assert!(error_of(ask("-1")).starts_with("ERR"));
-    for option in ["auth-pass", "auth-user"] {
-        let set = sentinel.call(&["SENTINEL", "SET", NAME, option, "a\nsentinel monitor evil 1.1.1.1 1 1"]);
-        assert!(error_of(set).starts_with("ERR Invalid argument"), "{option}");
+    let hello = |text: &str, reason| refuses(&["PUBLISH", "__sentinel__:hello", text], reason);
+    hello("nonsense", "Invalid hello");
+    hello(&format!("127.0.0.1,1,{id},18446744073709551615,{NAME},127.0.0.1,1,1"), "epoch");
+    hello(&format!("127.0.0.1,1,{id},1,{NAME}\nx,127.0.0.1,1,1"), "name");
+    let port = deployment.servers[0].port().to_string();
+    for epoch in ["9223372036854775807", "-1"] {
+        refuses(&["SENTINEL", "IS-MASTER-DOWN-BY-ADDR", "127.0.0.1", &port, epoch, id], "ERR");
     }
-    let script = sentinel.call(&["SENTINEL", "SET", NAME, "notification-script", "/bin/true"]);
-    assert!(error_of(script).contains("denied for security reasons"));
-    assert!(
-        error_of(sentinel.call(&["SENTINEL", "CONFIG", "SET", "sentinel-user", "a\nb"]))
-            .starts_with("ERR Invalid value")
-    );
+    for option in ["auth-pass", "auth-user"] {
+        refuses(&["SENTINEL", "SET", NAME, option, "a\nsentinel monitor evil 1.1.1.1 1 1"], "ERR Invalid argument");
+    }
+    refuses(&["SENTINEL", "SET", NAME, "notification-script", "/bin/true"], "denied for security reasons");
+    refuses(&["SENTINEL", "CONFIG", "SET", "sentinel-user", "a\nb"], "ERR Invalid value");
     assert_eq!(sentinel.named_primary(), Some(deployment.servers[0].port()));
-    let read = || std::fs::read_to_string(sentinel.file()).unwrap();
-    await_that("the Sentinel has written its file", || read().contains("current-epoch"));
-    let file = read();
+    await_that("the Sentinel has written its file", || sentinel.read("conf").contains("current-epoch"));
+    let file = sentinel.read("conf");
     assert!(!file.contains("evil") && file.contains("current-epoch 0"), "{file}");
 }
 
@@ -293,36 +199,31 @@ fn a_vote_that_can_not_be_saved_is_not_given() {
     std::fs::create_dir(sentinel.file()).unwrap();
     let port = deployment.servers[0].port().to_string();
     let id = "0123456789012345678901234567890123456789";
-    let ask = |sentinel: &Server| {
-        let reply = sentinel.call(&["SENTINEL", "IS-MASTER-DOWN-BY-ADDR", "127.0.0.1", &port, "7", id]);
-        let Some(Reply::Array(items)) = reply else { panic!("{reply:?}") };
-        items[1].clone()
+    let vote = |sentinel: &Server, id: &str| {
+        let request = format!("SENTINEL IS-MASTER-DOWN-BY-ADDR 127.0.0.1 {port} 7 {id}");
+        shown(&items(&sentinel.connect().reply(&request))[1])
     };
-    assert_eq!(ask(sentinel), Reply::Bulk(b"*".to_vec()));
-    assert!(error_of(sentinel.call(&["SENTINEL", "FLUSHCONFIG"])).contains("Failed to save"));
-    await_that("the log tells it", || sentinel.log().contains("not able to save"));
+    assert_eq!(vote(sentinel, id), "*");
+    assert!(sentinel.ask("SENTINEL FLUSHCONFIG").contains("Failed to save"));
+    sentinel.await_log("not able to save");
     std::fs::remove_dir(sentinel.file()).unwrap();
     std::fs::rename(&kept, sentinel.file()).unwrap();
-    await_that("the Sentinel votes after it saved the vote", || ask(sentinel) == Reply::Bulk(id.as_bytes().to_vec()));
+    await_that("the Sentinel votes after it saved the vote", || vote(sentinel, id) == id);
     // After a restart, the Sentinel must remember its vote and give no other in the same epoch.
-    sentinel.kill();
     sentinel.restart();
-    let other = id.replace('0', "a");
-    let reply = sentinel.call(&["SENTINEL", "IS-MASTER-DOWN-BY-ADDR", "127.0.0.1", &port, "7", &other]);
-    let Some(Reply::Array(items)) = reply else { panic!("{reply:?}") };
-    assert_eq!(items[1], Reply::Bulk(b"*".to_vec()));
+    assert_eq!(vote(sentinel, &id.replace('0', "a")), "*");
 }
 
 #[test]
 fn a_configuration_that_was_cut_off_starts_no_sentinel() {
     let mut deployment = Deployment::start(&[Ours; 2], &[Ours; 1], "").unwrap();
     let sentinel = &mut deployment.sentinels[0];
-    assert_eq!(sentinel.ask("SENTINEL FLUSHCONFIG"), "OK");
+    sentinel.order("SENTINEL FLUSHCONFIG");
     sentinel.kill();
     let text = std::fs::read(sentinel.file()).unwrap();
     std::fs::write(sentinel.file(), &text[..text.len() - 9]).unwrap();
     sentinel.spawn();
-    await_that("the Sentinel ends", || sentinel.ended() == Some(false));
+    assert!(!sentinel.await_end());
     assert!(sentinel.log().contains("cut off"), "{}", sentinel.log());
     std::fs::write(sentinel.file(), &text).unwrap();
     sentinel.restart();
@@ -331,36 +232,13 @@ fn a_configuration_that_was_cut_off_starts_no_sentinel() {
 #[test]
 fn events_are_published_and_the_failover_can_be_explained() {
     let mut deployment = Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap();
-    let switched = Arc::new(AtomicU16::new(0));
-    let mut listener = Client::connect(deployment.sentinels[0].address(), TIMEOUT).unwrap();
-    listener.call(&["PSUBSCRIBE", "*"]).unwrap();
-    let heard = Arc::clone(&switched);
-    let thread = std::thread::spawn(move || {
-        while let Ok(Reply::Array(items)) = listener.receive() {
-            if let [_, _, Reply::Bulk(channel), Reply::Bulk(text)] = &items[..]
-                && channel == b"+switch-master"
-            {
-                let text = String::from_utf8_lossy(text).into_owned();
-                let port = text.split(' ').nth(4).and_then(|port| port.parse().ok()).unwrap_or(0);
-                heard.store(port, Ordering::Relaxed);
-                return;
-            }
-        }
-    });
-    let old = deployment.servers[0].port();
-    deployment.servers[0].kill();
-    let next = deployment.await_successor(old);
-    thread.join().unwrap();
-    assert_eq!(switched.load(Ordering::Relaxed), deployment.servers[next].port());
-    let line = |line: &Reply| match line {
-        Reply::Bulk(text) => String::from_utf8_lossy(text).into_owned() + "\n",
-        other => panic!("{other:?}"),
-    };
-    let explain = |sentinel: &Server| match sentinel.call(&["SENTINEL", "EXPLAIN", NAME]) {
-        Some(Reply::Array(lines)) => lines.iter().map(line).collect::<String>(),
-        other => panic!("{other:?}"),
-    };
-    let told: Vec<String> = deployment.sentinels.iter().map(explain).collect();
+    let mut listener = deployment.sentinels[0].connect();
+    listener.ask("PSUBSCRIBE *");
+    let next = deployment.kill_primary();
+    let mut events = std::iter::repeat_with(|| listener.hear()).take(1000);
+    let switch = events.find(|event| event.starts_with("[pmessage * +switch-master ")).unwrap();
+    assert!(switch.ends_with(&format!(" {}]", deployment.servers[next].port())), "{switch}");
+    let told = Vec::from_iter(deployment.sentinels.iter().map(|it| it.ask(&format!("SENTINEL EXPLAIN {NAME}"))));
     assert!(told[0].contains("+switch-master"), "{}", told[0]);
     // A Sentinel may hear of the new primary before it has noticed the failure.
     assert!(told.iter().any(|text| text.contains("refuses connections")), "{told:?}");
@@ -370,23 +248,19 @@ fn events_are_published_and_the_failover_can_be_explained() {
 fn a_replica_that_is_gone_for_good_can_be_forgotten() {
     let mut deployment = Deployment::start(&[Ours; 3], &[Ours; 1], "").unwrap();
     deployment.servers[2].kill();
-    let port = deployment.servers[2].port().to_string();
-    let forget = ["SENTINEL", "FORGET", NAME, "REPLICA", "127.0.0.1", &port];
+    let forget = format!("SENTINEL FORGET {NAME} REPLICA 127.0.0.1 {}", deployment.servers[2].port());
     let sentinel = &deployment.sentinels[0];
-    await_that("the primary has noticed the loss of its replica", || {
-        deployment.servers[0].info("connected_slaves") == "1"
-    });
-    assert_eq!(sentinel.call(&forget), Some(Reply::Simple(b"OK".to_vec())));
+    deployment.servers[0].await_info("connected_slaves", "1");
+    sentinel.order(&forget);
     assert_eq!(sentinel.field("num-slaves").as_deref(), Some("1"));
-    assert_eq!(error_of(sentinel.call(&forget)), "ERR No such replica");
+    assert_eq!(sentinel.ask(&forget), "ERR No such replica");
 }
 
 #[test]
 fn a_failover_to_a_server_with_two_addresses_ends() {
-    let primary = Server::configured(Ours, "repl-diskless-sync-delay 0");
-    let lines = format!("bind 127.0.0.1 127.0.0.2\nreplicaof 127.0.0.1 {}", primary.port());
-    let replica = Server::configured(Ours, &lines);
-    await_that("the replica follows", || replica.is_linked());
+    let primary = Server::configured(Ours, "");
+    let replica = primary.replica("bind 127.0.0.1 127.0.0.2");
+    replica.await_link();
     let (first, second) = (primary.port(), replica.port());
     let lines =
         format!("sentinel monitor {NAME} 127.0.0.1 {first} 1\nsentinel known-replica {NAME} 127.0.0.2 {second}");

@@ -9,19 +9,14 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::Make::{Ours, Redis};
-use quorate_interop::deployment::Deployment;
-use quorate_interop::{Make, Server, TIMEOUT, await_that, is_redis_installed};
+use quorate_interop::deployment::{Deployment, QUICK};
+use quorate_interop::{Make, Server, TIMEOUT, Talk, await_that, is_redis_installed, setting};
 
-const QUICK: &str = "sentinel down-after-milliseconds mymaster 1000\nsentinel failover-timeout mymaster 10000";
 /// The script uses a key that it did not declare, so it runs exclusively and blocks all other requests.
 const ENDLESS: &str = "redis.call('get', 'undeclared') while true do end";
 
-fn knob(name: &str, usual: u64) -> u64 {
-    std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(usual)
-}
-
 fn stall() -> Duration {
-    Duration::from_secs(knob("QUORATE_STALL_SECONDS", 4))
+    Duration::from_secs(setting("QUORATE_STALL_SECONDS", 4))
 }
 
 fn sentinels() -> Vec<Make> {
@@ -34,7 +29,7 @@ fn deploy(server_lines: &str) -> Deployment {
 }
 
 fn ask_aside(server: &Server, words: &[&str]) -> JoinHandle<Option<Reply>> {
-    let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
+    let mut client = server.connect();
     client.set_limit(4 * TIMEOUT).unwrap();
     let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
     std::thread::spawn(move || client.call(&words).ok())
@@ -42,9 +37,8 @@ fn ask_aside(server: &Server, words: &[&str]) -> JoinHandle<Option<Reply>> {
 
 /// The server recognises the connections of Sentinels by such names.
 fn observer(server: &Server) -> Client {
-    let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
-    let named = client.call(&["CLIENT", "SETNAME", "sentinel-0a1b2c3d-cmd"]).unwrap();
-    assert_eq!(named, Reply::Simple(b"OK".to_vec()));
+    let mut client = server.connect();
+    client.order("CLIENT SETNAME sentinel-0a1b2c3d-cmd");
     client
 }
 
@@ -68,16 +62,12 @@ fn a_script_that_runs_for_long_is_no_reason(server_lines: &str) {
     let deployment = deploy(server_lines);
     let mut observer = observer(&deployment.servers[0]);
     let script = ask_aside(&deployment.servers[0], &["EVAL", ENDLESS, "0"]);
-    await_that(
-        "the script blocks all clients",
-        || matches!(deployment.servers[0].call(&["GET", "any"]), Some(Reply::Error(text)) if text.starts_with(b"BUSY")),
-    );
+    await_that("the script blocks all clients", || deployment.servers[0].try_ask("GET any").starts_with("BUSY"));
     nobody_minds(&deployment, for_a_while());
-    assert_eq!(observer.call(&["PING"]).unwrap(), Reply::Simple(b"PONG".to_vec()));
-    let Reply::Bulk(info) = observer.call(&["INFO"]).unwrap() else { panic!() };
-    let info = String::from_utf8(info).unwrap();
+    assert_eq!(observer.ask("PING"), "PONG");
+    let info = observer.ask("INFO");
     assert!(info.contains("role:master") && info.contains("data_plane:ok"), "{info}");
-    assert_eq!(observer.call(&["SCRIPT", "KILL"]).unwrap(), Reply::Simple(b"OK".to_vec()));
+    observer.order("SCRIPT KILL");
     assert!(matches!(script.join().unwrap(), Some(Reply::Error(_))));
     nobody_minds(&deployment, || deployment.servers[0].call(&["GET", "any"]) == Some(Reply::Null));
 }
@@ -109,14 +99,11 @@ fn one_thread_that_is_stuck_is_no_reason() {
 fn a_data_plane_that_is_stuck_is_a_reason() {
     let deployment = deploy("network-threads 2");
     let mut observer = observer(&deployment.servers[0]);
-    assert_eq!(observer.call(&["PING"]).unwrap(), Reply::Simple(b"PONG".to_vec()));
+    assert_eq!(observer.ask("PING"), "PONG");
     // The server assigns connections to its two threads in turn, so four requests block both.
     let sleeps: Vec<_> = (0..4).map(|_| ask_aside(&deployment.servers[0], &["DEBUG", "SLEEP-THREAD", "600"])).collect();
     let begun = Instant::now();
-    await_that(
-        "the server reports the hanging threads",
-        || matches!(observer.call(&["PING"]).unwrap(), Reply::Error(text) if text.starts_with(b"HUNG")),
-    );
+    await_that("the server reports the hanging threads", || observer.ask("PING").starts_with("HUNG"));
     let old = deployment.servers[0].port();
     deployment.await_successor(old);
     println!("replaced {} ms after its threads hung", begun.elapsed().as_millis());
@@ -133,7 +120,7 @@ fn a_burst_of_connections_is_no_reason() {
     let mut all_served = false;
     nobody_minds(&deployment, || {
         if clients.is_empty() {
-            clients.extend((0..1000).map(|_| Client::connect(deployment.servers[0].address(), TIMEOUT).unwrap()));
+            clients.extend((0..1000).map(|_| deployment.servers[0].connect()));
             all_served = clients.iter_mut().all(|client| client.call(&["PING"]).is_ok());
         }
         begun.elapsed() >= stall()
@@ -144,14 +131,10 @@ fn a_burst_of_connections_is_no_reason() {
 #[test]
 fn a_full_synchronisation_is_no_reason() {
     let deployment = deploy("");
-    let size = knob("QUORATE_SYNC_MB", 64);
-    let mut client = Client::connect(deployment.servers[0].address(), TIMEOUT).unwrap();
+    let size = setting("QUORATE_SYNC_MB", 64);
     let value = "x".repeat(1 << 20);
-    for number in 0..size {
-        client.call(&["SET", &format!("key:{number}"), &value]).unwrap();
-    }
-    let port = deployment.servers[0].port();
-    let newcomer = Server::configured(Ours, &format!("replicaof 127.0.0.1 {port}"));
+    deployment.servers[0].connect().fill(1, (0..size).map(|number| format!("SET key:{number} {value}")));
+    let newcomer = deployment.servers[0].replica("");
     let begun = Instant::now();
     nobody_minds(&deployment, || newcomer.is_linked());
     println!("copied {size} MB in {} ms", begun.elapsed().as_millis());

@@ -2,25 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_client::{Client, Reply};
+use quorate_client::Reply;
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::deployment::Deployment;
-use quorate_interop::{Server, TIMEOUT, await_that};
-
-fn await_standing(server: &Server, wanted: &str) {
-    await_that(wanted, || server.info("tenure") == wanted);
-}
-
-fn ok() -> Reply {
-    Reply::Simple(b"OK".to_vec())
-}
-
-fn begin_to_write(server: &Server, value: &str) -> Client {
-    let mut client = Client::connect(server.address(), 2 * TIMEOUT).unwrap();
-    client.push(&["SET", "key", value]);
-    client.flush().unwrap();
-    client
-}
+use quorate_interop::{Server, Talk, await_that, fields};
 
 #[test]
 fn writes_wait_while_a_majority_is_silent_and_reads_do_not() {
@@ -28,30 +13,30 @@ fn writes_wait_while_a_majority_is_silent_and_reads_do_not() {
     let primary = &deployment.servers[0];
     // A Sentinel that stops before its first confirmation is not counted as silent.
     await_that("all Sentinels confirm it", || primary.info("tenure_monitors") == "3");
-    assert_eq!(primary.call(&["SET", "key", "one"]), Some(ok()));
+    primary.order("SET key one");
     deployment.sentinels[0].signal("-STOP");
     deployment.sentinels[1].signal("-STOP");
-    await_standing(primary, "held");
-    let mut writer = begin_to_write(primary, "two");
+    primary.await_info("tenure", "held");
+    let mut writer = primary.begin("SET key two");
     await_that("the write waits", || primary.info("blocked_clients") == "1");
-    assert_eq!(primary.call(&["GET", "key"]), Some(Reply::Bulk(b"one".to_vec())));
+    assert_eq!(primary.ask("GET key"), "one");
     deployment.sentinels[0].signal("-CONT");
-    assert_eq!(writer.receive().unwrap(), ok());
-    assert_eq!(primary.call(&["GET", "key"]), Some(Reply::Bulk(b"two".to_vec())));
+    assert_eq!(writer.hear(), "OK");
+    assert_eq!(primary.ask("GET key"), "two");
     deployment.sentinels[0].signal("-STOP");
-    await_standing(primary, "held");
-    let mut writer = begin_to_write(primary, "three");
-    assert_eq!(primary.call(&["CONFIG", "SET", "primary-lease", "no"]), Some(ok()));
-    assert_eq!(writer.receive().unwrap(), ok());
+    primary.await_info("tenure", "held");
+    let mut writer = primary.begin("SET key three");
+    primary.order("CONFIG SET primary-lease no");
+    assert_eq!(writer.hear(), "OK");
 }
 
 #[test]
 fn sentinels_that_end_are_missed_by_nobody() {
     let mut deployment = Deployment::start(&[Ours; 2], &[Ours; 3], "").unwrap();
-    await_standing(&deployment.servers[0], "confirmed");
+    deployment.servers[0].await_info("tenure", "confirmed");
     deployment.sentinels.iter_mut().for_each(Server::kill);
-    await_standing(&deployment.servers[0], "unwatched");
-    assert_eq!(deployment.servers[0].call(&["SET", "key", "value"]), Some(ok()));
+    deployment.servers[0].await_info("tenure", "unwatched");
+    deployment.servers[0].order("SET key value");
 }
 
 #[test]
@@ -63,15 +48,14 @@ fn under_other_sentinels_nothing_is_held_back_but_after_a_freeze() {
     deployment.sentinels[1].signal("-STOP");
     deployment.sentinels[2].signal("-STOP");
     assert_eq!(primary.info("tenure"), "unwatched");
-    assert_eq!(primary.call(&["SET", "key", "one"]), Some(ok()));
+    primary.order("SET key one");
     let frozen = Instant::now();
     primary.signal("-STOP");
     await_that("the primary was stopped for 2 s", || frozen.elapsed() >= Duration::from_secs(2));
     primary.signal("-CONT");
     // The running Sentinel still names this primary, so the write goes through.
-    let mut writer = begin_to_write(primary, "two");
-    assert_eq!(writer.receive().unwrap(), ok());
-    await_that("the log tells that writes go on", || primary.log().contains("Writes go on"));
+    primary.order("SET key two");
+    primary.await_log("Writes go on");
     assert!(primary.log().contains("Writes are held back"), "{}", primary.log());
 }
 
@@ -94,25 +78,19 @@ fn confirmations_with_invalid_arguments_are_refused() {
     let asked = ["LEASE", "CONFIRM", id, "1", "100", "500", &stamp];
     assert!(matches!(server.call(&asked), Some(Reply::Int(_))));
     assert_eq!(server.info("tenure"), "unwatched");
-    assert_eq!(server.call(&["SET", "key", "value"]), Some(ok()));
+    server.order("SET key value");
 }
 
 #[test]
 fn both_names_of_the_directive_set_the_same_value() {
     for (name, other) in [("primary-lease", "primary-tenure"), ("primary-tenure", "primary-lease")] {
         let server = Server::configured(Ours, &format!("{name} no"));
-        let values = || {
-            [name, other].map(|name| {
-                let Some(Reply::Array(pair)) = server.call(&["CONFIG", "GET", name]) else { panic!("no {name}") };
-                pair.into_iter().nth(1)
-            })
-        };
-        let both = |value: &str| [value; 2].map(|value| Some(Reply::Bulk(value.as_bytes().to_vec())));
-        assert_eq!(values(), both("no"), "after {name} in the file");
-        assert_eq!(server.call(&["CONFIG", "SET", other, "yes"]), Some(ok()));
-        assert_eq!(values(), both("yes"), "after CONFIG SET {other}");
-        assert_eq!(server.call(&["CONFIG", "REWRITE"]), Some(ok()));
-        let file = std::fs::read_to_string(server.file()).unwrap();
+        let values =
+            || [name, other].map(|name| fields(&server.connect().reply(&format!("CONFIG GET {name}")))[name].clone());
+        assert_eq!(values(), ["no"; 2], "after {name} in the file");
+        server.order(&format!("CONFIG SET {other} yes; CONFIG REWRITE"));
+        assert_eq!(values(), ["yes"; 2], "after CONFIG SET {other}");
+        let file = server.read("conf");
         assert!(file.contains("primary-lease yes") && !file.contains("primary-tenure"), "{file}");
     }
 }
@@ -122,18 +100,18 @@ fn lease_and_tenure_are_the_same_command() {
     let id = "0123456789012345678901234567890123456789";
     let server = Server::configured(Ours, "");
     let answers = ["LEASE", "TENURE"].map(|name| {
-        let mut sentinel = Client::connect(server.address(), TIMEOUT).unwrap();
+        let mut sentinel = server.connect();
         // The thread for Sentinels serves connections with such a name. It notices when they close.
-        assert_eq!(sentinel.call(&["CLIENT", "SETNAME", "sentinel-0a1b2c3d-cmd"]).unwrap(), ok());
+        sentinel.order("CLIENT SETNAME sentinel-0a1b2c3d-cmd");
         let mut stamp = "0".to_owned();
         for _ in 0..2 {
             let reply = sentinel.call(&[name, "CONFIRM", id, "1", "10000", "10000", &stamp]).unwrap();
             let Reply::Int(next) = reply else { panic!("{name} returns {reply:?} instead of a stamp") };
             stamp = next.to_string();
         }
-        await_standing(&server, "confirmed");
+        server.await_info("tenure", "confirmed");
         drop(sentinel);
-        await_standing(&server, "unwatched");
+        server.await_info("tenure", "unwatched");
         let Some(Reply::Array(help)) = server.call(&[name, "HELP"]) else { panic!("{name} HELP returns no lines") };
         let heading = format!("{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
         assert_eq!(help[0], Reply::Simple(heading.into_bytes()));

@@ -5,7 +5,6 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use quorate_client::Reply;
 use quorate_interop::Make::Ours;
 use quorate_interop::deployment::{Deployment, NAME};
 use quorate_interop::peers::{self, BackgroundWriter};
@@ -17,13 +16,8 @@ fn ride_through(program: Command, key: &str) {
     let mut deployment = Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap();
     let writer = BackgroundWriter::start(program, deployment.sentinels.iter().map(Server::port));
     if writer.writes() {
-        let old = deployment.servers[0].port();
-        deployment.servers[0].kill();
-        let next = deployment.await_successor(old);
-        let count = || match deployment.servers[next].call(&["GET", key]) {
-            Some(Reply::Bulk(number)) => String::from_utf8_lossy(&number).parse().unwrap_or(0_u64),
-            _ => 0,
-        };
+        let next = deployment.kill_primary();
+        let count = || deployment.servers[next].try_ask(&format!("GET {key}")).parse().unwrap_or(0_u64);
         let before = count();
         await_that("the client writes to the new primary", || count() > before + 10);
         deployment.servers[0].restart();

@@ -2,28 +2,13 @@
 
 use std::path::PathBuf;
 
-use quorate_client::{Client, Reply};
+use quorate_client::Reply;
 use quorate_interop::Make::Ours;
 use quorate_interop::deployment::{Deployment, NAME};
-use quorate_interop::{Server, TIMEOUT, await_data, await_that};
+use quorate_interop::{Server, Talk, await_data, await_that};
 
-fn ok() -> Option<Reply> {
-    Some(Reply::Simple(b"OK".to_vec()))
-}
-
-fn value(server: &Server) -> Option<Vec<u8>> {
-    match server.call(&["GET", "key"]) {
-        Some(Reply::Bulk(value)) => Some(value),
-        _ => None,
-    }
-}
-
-fn says(reply: &Reply, word: &str) -> bool {
-    match reply {
-        Reply::Array(items) => items.iter().any(|item| says(item, word)),
-        Reply::Bulk(text) => String::from_utf8_lossy(text).contains(word),
-        _ => false,
-    }
+fn has_key(server: &Server) -> bool {
+    server.try_ask("GET key") == "old"
 }
 
 /// Three servers, of which only the last one has saved the key. All processes have ended.
@@ -33,9 +18,9 @@ fn after_outage(server_lines: &str) -> Deployment {
     let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
     await_that("all confirm the primary", || primary.info("tenure_monitors") == "3");
     await_that("the primary has recorded that", || primary.file().with_file_name("primary.tenure").exists());
-    assert_eq!(primary.call(&["SET", "key", "old"]), ok());
-    await_that("the replica has the key", || value(saver).is_some());
-    assert_eq!(saver.call(&["SAVE"]), ok());
+    primary.order("SET key old");
+    await_data("the replica has the key", || has_key(saver));
+    saver.order("SAVE");
     end_all(&mut deployment);
     deployment
 }
@@ -43,7 +28,7 @@ fn after_outage(server_lines: &str) -> Deployment {
 /// The Sentinels stand still first, so that neither side notices the end of the other.
 fn end_all(deployment: &mut Deployment) {
     for sentinel in &deployment.sentinels {
-        assert_eq!(sentinel.call(&["SENTINEL", "FLUSHCONFIG"]), ok());
+        sentinel.order("SENTINEL FLUSHCONFIG");
         sentinel.signal("-STOP");
     }
     deployment.servers.iter_mut().chain(&mut deployment.sentinels).for_each(Server::kill);
@@ -51,10 +36,9 @@ fn end_all(deployment: &mut Deployment) {
 
 /// Starts a server that takes this long for its key.
 fn begin_to_load(server: &mut Server, seconds: u32) {
-    let text = std::fs::read_to_string(server.file()).unwrap();
-    std::fs::write(server.file(), format!("{text}\nkey-load-delay {seconds}000000\n")).unwrap();
+    server.configure(&format!("key-load-delay {seconds}000000"));
     server.spawn();
-    await_that("the replica loads", || server.info("loading") == "1");
+    server.await_info("loading", "1");
 }
 
 fn await_the_saver_leads(deployment: &Deployment) {
@@ -62,7 +46,7 @@ fn await_the_saver_leads(deployment: &Deployment) {
     await_that("the replica with the data leads", || {
         deployment.sentinels.iter().all(|sentinel| sentinel.named_primary() == Some(saver))
     });
-    await_that("all servers have the key", || deployment.servers.iter().all(|server| value(server).is_some()));
+    await_data("all servers have the key", || deployment.servers.iter().all(has_key));
 }
 
 #[test]
@@ -76,7 +60,8 @@ fn the_replica_with_the_data_replaces_an_empty_primary() {
 
 #[test]
 fn an_empty_primary_is_neither_named_nor_confirmed_while_a_replica_loads() {
-    let mut deployment = after_outage("key-load-delay 6000000\nprimary-lease-wait 3");
+    let mut deployment = after_outage("primary-lease-wait 3");
+    deployment.servers[2].configure("key-load-delay 6000000");
     deployment.servers.iter_mut().for_each(Server::spawn);
     let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
     let is_loading = || saver.info("loading") == "1";
@@ -97,19 +82,19 @@ fn an_empty_primary_is_neither_named_nor_confirmed_while_a_replica_loads() {
 fn an_empty_replica_is_not_promoted_while_another_one_loads() {
     let mut deployment = after_outage("");
     deployment.servers[1].restart();
-    assert_eq!(deployment.servers[1].call(&["CONFIG", "SET", "replica-priority", "10"]), ok());
+    deployment.servers[1].order("CONFIG SET replica-priority 10");
     begin_to_load(&mut deployment.servers[2], 6);
     for sentinel in &mut deployment.sentinels {
         sentinel.restart();
-        assert_eq!(sentinel.call(&["SENTINEL", "SET", NAME, "down-after-milliseconds", "1000"]), ok());
+        sentinel.order(&format!("SENTINEL SET {NAME} down-after-milliseconds 1000"));
     }
     let [_, empty, saver] = &deployment.servers[..] else { unreachable!() };
     await_that("the replica with the data leads", || {
         // A Sentinel closes the connections of a server that it reconfigures, so there may be no reply.
         assert_ne!(empty.info("role"), "master");
-        saver.info("role") == "master"
+        saver.is_primary()
     });
-    assert!(value(saver).is_some());
+    assert!(has_key(saver));
 }
 
 #[test]
@@ -118,9 +103,9 @@ fn an_absent_primary_is_not_named_while_a_replica_loads() {
     begin_to_load(&mut deployment.servers[2], 600);
     deployment.sentinels.iter_mut().for_each(Server::restart);
     let sentinel = &deployment.sentinels[0];
-    assert_eq!(sentinel.call(&["SENTINEL", "SET", NAME, "down-after-milliseconds", "5000"]), ok());
+    sentinel.order(&format!("SENTINEL SET {NAME} down-after-milliseconds 5000"));
     // By then, the Sentinel no longer waits for the others to confirm its configuration.
-    await_that("the primary is down", || sentinel.log().contains("+sdown master"));
+    sentinel.await_log("+sdown master");
     assert_eq!(sentinel.named_primary(), None);
 }
 
@@ -133,8 +118,7 @@ fn an_empty_replica_does_not_replace_an_empty_primary_while_the_one_with_the_dat
     });
     deployment.sentinels.iter_mut().for_each(Server::restart);
     // They go on waiting for the other replica.
-    let knows =
-        |sentinel: &Server| sentinel.call(&["SENTINEL", "INFO-CACHE", NAME]).is_some_and(|all| says(&all, "refused"));
+    let knows = |sentinel: &Server| sentinel.try_ask(&format!("SENTINEL INFO-CACHE {NAME}")).contains("refused");
     await_that("the Sentinels know that", || deployment.sentinels.iter().all(knows));
     deployment.servers[2].kill();
     deployment.servers[1].restart();
@@ -163,11 +147,11 @@ fn a_primary_that_has_taken_a_write_stays() {
     let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
     await_that("the replica refuses the primary", || saver.info("master_link_error").contains("refused"));
     // The primary is empty again, but a failover would undo this deletion.
-    assert_eq!(primary.call(&["SET", "key", "new"]), ok());
+    primary.order("SET key new");
     assert_eq!(primary.call(&["DEL", "key"]), Some(Reply::Int(1)));
     deployment.sentinels.iter_mut().for_each(Server::restart);
     await_that("all confirm the primary", || primary.info("tenure_monitors") == "3");
-    assert_eq!(primary.call(&["SET", "key", "new"]), ok());
+    primary.order("SET key new");
     assert!(deployment.sentinels.iter().all(|sentinel| !sentinel.log().contains("+sdown master")));
 }
 
@@ -176,16 +160,15 @@ fn an_empty_primary_answers_no_read_before_it_is_confirmed() {
     let mut deployment = after_outage("primary-lease-wait 600");
     deployment.servers.iter_mut().for_each(Server::restart);
     let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
-    let mut reader = Client::connect(primary.address(), TIMEOUT).unwrap();
-    reader.push(&["GET", "key"]);
-    reader.flush().unwrap();
+    let mut reader = primary.connect();
+    reader.send("GET key");
     await_that("the read waits", || primary.info("blocked_clients") == "1");
     // It answers LOADING while it looks at the primary's snapshot.
-    await_data("the replica has kept the key", || value(saver) == Some(b"old".to_vec()));
+    await_data("the replica has kept the key", || has_key(saver));
     deployment.sentinels.iter_mut().for_each(Server::restart);
     await_the_saver_leads(&deployment);
-    let reply = reader.receive();
-    assert!(matches!(reply, Err(_) | Ok(Reply::Bulk(_))), "{reply:?}");
+    let reply = reader.hear();
+    assert!(reply == "closed" || reply == "old", "{reply}");
 }
 
 /// Three members and their Sentinels, which have all ended as soon as `is_due`. The primary has lost its folder.
@@ -196,7 +179,7 @@ fn durable_shard_after_outage(is_due: impl Fn(&Deployment) -> bool) -> Deploymen
     let primary = &deployment.servers[0];
     await_that("all are members", || primary.info("sync_repl_members") == "3");
     await_that("the outage is due", || is_due(&deployment));
-    assert_eq!(primary.call(&["SET", "key", "old"]), ok());
+    primary.order("SET key old");
     end_all(&mut deployment);
     let folder = deployment.servers[0].file().with_file_name("");
     std::fs::remove_dir_all(folder.join("appendonlydir")).unwrap();
@@ -210,9 +193,9 @@ fn votes_of(sentinel: &Server) -> PathBuf {
 
 fn assert_one_failover_restores(mut deployment: Deployment) {
     deployment.servers.iter_mut().chain(&mut deployment.sentinels).for_each(Server::restart);
-    await_that("a replica leads", || deployment.servers[1..].iter().any(|it| it.call(&["SET", "new", "1"]) == ok()));
-    await_that("all servers have the key", || deployment.servers.iter().all(|server| value(server).is_some()));
-    await_that("the Sentinel has switched", || deployment.sentinels[0].log().contains("+switch-master"));
+    await_that("a replica leads", || deployment.servers[1..].iter().any(|it| it.try_ask("SET new 1") == "OK"));
+    await_data("all servers have the key", || deployment.servers.iter().all(has_key));
+    deployment.sentinels[0].await_log("+switch-master");
     assert_eq!(deployment.sentinels[0].log().matches("+switch-master").count(), 1);
 }
 

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use quorate_interop::{Make, Nodes, Server, Talk, await_that, free_port};
+use quorate_interop::{Make, Nodes, Server, Talk, await_that, connect, free_port};
 
 const LIBRARY: &str = "#!lua name=shop\nredis.register_function('one', function() return 1 end)";
 const CHANGES: &str = "CONFIG SET maxmemory-samples 7 notify-keyspace-events Ex; \
@@ -15,7 +15,7 @@ fn has_changes(node: &Server) -> bool {
 #[test]
 fn a_node_that_was_down_gets_the_changes_and_all_keep_them_through_a_power_failure() {
     let mut nodes = Nodes::cluster(1, 2, &[]);
-    assert_eq!(nodes.connect(0).ask("ACL SETUSER old on"), "OK");
+    nodes.connect(0).order("ACL SETUSER old on");
     nodes.nodes[2].as_mut().unwrap().kill();
     assert_eq!(nodes.connect(1).ask(CHANGES), "OK; OK; 1");
     assert!(has_changes(nodes.node(0)), "a running node has them before the reply");
@@ -27,11 +27,9 @@ fn a_node_that_was_down_gets_the_changes_and_all_keep_them_through_a_power_failu
         has_changes(nodes.node(2)) && nodes.node(2).ask("FUNCTION LIST").contains("shop")
     });
     assert_eq!(nodes.node(2).ask("ACL LIST"), users);
-    let file = |node: &Server| node.directory().join("shared-settings.conf");
-    nodes.await_all("each has saved them", |node| {
-        std::fs::read_to_string(file(node)).is_ok_and(|text| text.contains("user app"))
-    });
-    assert_eq!(file(nodes.node(0)).metadata().unwrap().permissions().mode() & 0o077, 0);
+    nodes.await_all("each has saved them", |node| node.read("shared-settings.conf").contains("user app"));
+    let file = nodes.node(0).directory().join("shared-settings.conf");
+    assert_eq!(file.metadata().unwrap().permissions().mode() & 0o077, 0);
 
     nodes.nodes.iter_mut().flatten().for_each(Server::kill);
     nodes.restart(1);
@@ -59,24 +57,16 @@ fn the_later_change_counts_whether_it_is_on_the_plain_port_or_in_the_file() {
     let plain = free_port();
     let mut server =
         Server::configured(Make::Ours, &format!("plain-port {plain}\nhz 11\ntimeout 100\ntcp-keepalive 100"));
-    let address = (server.address().ip(), plain).into();
-    let connect = || quorate_client::Client::connect(address, quorate_interop::TIMEOUT).unwrap();
-    assert_eq!(connect().ask("CONFIG SET hz 12 timeout 200 tcp-keepalive 200; ACL SETUSER app on"), "OK; OK");
-    let saved = |server: &Server, text: &str| {
-        std::fs::read_to_string(server.directory().join("shared-settings.conf")).unwrap().contains(text)
-    };
-    await_that("they are saved", || saved(&server, "user app"));
-    let edit = |server: &Server, from, to| {
-        std::fs::write(server.file(), std::fs::read_to_string(server.file()).unwrap().replace(from, to))
-    };
-    edit(&server, "hz 11", "hz 13").unwrap();
+    connect(plain).order("CONFIG SET hz 12 timeout 200 tcp-keepalive 200; ACL SETUSER app on");
+    await_that("they are saved", || server.read("shared-settings.conf").contains("user app"));
+    server.edit(|text| text.replace("hz 11", "hz 13"));
     server.restart();
     assert_eq!(server.ask("CONFIG GET hz; CONFIG GET timeout; ACL USERS"), "[hz 13]; [timeout 200]; [app default]");
 
     // A change on the normal port lasts if it is rewritten into the file.
     assert_eq!(server.ask("ACL DELUSER app; CONFIG REWRITE; CONFIG SET tcp-keepalive 300"), "1; OK; OK");
-    await_that("the rewrite is noted", || saved(&server, "replaces 200"));
-    edit(&server, "timeout 200", "timeout 100").unwrap();
+    await_that("the rewrite is noted", || server.read("shared-settings.conf").contains("replaces 200"));
+    server.edit(|text| text.replace("timeout 200", "timeout 100"));
     server.restart();
     assert_eq!(
         server.ask("CONFIG GET timeout; CONFIG GET tcp-keepalive; ACL USERS"),
@@ -91,7 +81,7 @@ fn outside_of_a_cluster_settings_go_to_new_replicas_and_never_to_another_primary
     let late = Server::start(&["--replicaof", "127.0.0.1", &nodes.node(0).port().to_string()]);
     await_that("a new replica has them", || has_changes(&late));
 
-    assert_eq!(other.connect(0).ask("CONFIG SET hz 11"), "OK");
+    other.connect(0).order("CONFIG SET hz 11");
     late.ask(&format!("REPLICAOF 127.0.0.1 {}", other.node(0).port()));
     await_that("it has those of its new primary", || late.ask("CONFIG GET hz") == "[hz 11]");
     assert_eq!(other.node(0).ask("ACL USERS"), "[default]");

@@ -8,65 +8,34 @@ mod differential;
 mod faults;
 mod waiting;
 
-use std::net::SocketAddr;
-use std::time::Duration;
-
-use quorate_client::{Client, Reply};
+use quorate_client::Client;
 use quorate_interop::cluster::{join, shares, start};
-use quorate_interop::{Make, Server, free_port};
+use quorate_interop::{Make, Nodes, Talk, free_port, shown};
 
-/// Three shards. Keys with the tags `{b}`, `{c}` and `{a}` are on the first, the second and the third.
-struct Shards {
-    /// Primaries first, then one replica of each if there are any.
-    nodes: Vec<Server>,
-    plain: Vec<SocketAddr>,
+/// Three shards, with `replicas` replicas each. Keys with the tags `{b}`, `{c}` and `{a}` are on the first, the second and the third.
+fn form(replicas: usize, options: &str) -> Nodes {
+    form_with(3, replicas, options)
 }
 
-impl Shards {
-    fn form(count: usize, more: &str) -> Shards {
-        Shards::of(3, count, more)
-    }
-
-    fn of(primaries: usize, count: usize, more: &str) -> Shards {
-        let plain: Vec<SocketAddr> = (0..count).map(|_| ([127, 0, 0, 1], free_port()).into()).collect();
-        let start = |plain: &SocketAddr| {
-            start(Make::Ours, &Vec::from_iter(format!("--plain-port {} {more}", plain.port()).split_whitespace()))
-        };
-        Shards { nodes: join(plain.iter().filter_map(start).collect(), &shares(primaries)), plain }
-    }
-
-    fn client(&self, node: usize) -> Client {
-        Client::connect(self.plain[node], Duration::from_secs(30)).expect("the plain port is open")
-    }
-
-    /// The sum of an INFO field over all nodes.
-    fn sum(&self, name: &str) -> u64 {
-        self.nodes.iter().map(|node| node.figure(name)).sum()
-    }
+/// Unlike those of [`Nodes::cluster`], these nodes have the default number of databases and the default limit for waits.
+fn form_with(primaries: usize, replicas: usize, options: &str) -> Nodes {
+    let plain_ports = Vec::from_iter((0..primaries * (1 + replicas)).map(|_| free_port()));
+    let start = |port| start(Make::Ours, &Vec::from_iter(format!("--plain-port {port} {options}").split_whitespace()));
+    let nodes = join(plain_ports.iter().filter_map(start).collect(), &shares(primaries));
+    Nodes { plain_ports, ..Nodes::of(nodes) }
 }
 
-fn render(reply: &Reply) -> String {
-    match reply {
-        Reply::Simple(text) | Reply::Bulk(text) | Reply::Error(text) => String::from_utf8_lossy(text).into_owned(),
-        Reply::Int(number) => number.to_string(),
-        Reply::Null => "nil".to_owned(),
-        Reply::Array(items) | Reply::Push(items) => format!("[{}]", Vec::from_iter(items.iter().map(render)).join(" ")),
-        other => format!("{other:?}"),
-    }
+/// The sum of an INFO field over all nodes.
+fn sum(shards: &Nodes, name: &str) -> u64 {
+    shards.running().map(|node| node.figure(name)).sum()
 }
 
-/// Sends requests that `; ` separates, and returns the last reply as text.
-#[track_caller]
+/// Sends requests that `; ` separates, and returns the last reply.
 fn say(client: &mut Client, lines: &str) -> String {
-    lines.split("; ").for_each(|line| client.push(&Vec::from_iter(line.split(' '))));
-    client.flush().expect("the node takes requests");
-    let replies = Vec::from_iter(lines.split("; ").map(|_| client.receive().expect("the node answers")));
-    render(replies.last().unwrap())
+    client.send(lines);
+    Vec::from_iter(lines.split("; ").map(|_| shown(&client.receive().expect("the node answers")))).pop().unwrap()
 }
 
-#[track_caller]
 fn eval(client: &mut Client, script: &str, rest: &str) -> String {
-    render(
-        &client.call(&Vec::from_iter(["EVAL", script].into_iter().chain(rest.split(' ')))).expect("the node answers"),
-    )
+    client.ask_words(&Vec::from_iter(["EVAL", script].into_iter().chain(rest.split(' '))))
 }

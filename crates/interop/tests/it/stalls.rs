@@ -1,12 +1,9 @@
 //! Tests that a backup or a link that stalls is shown everywhere, and holds no operation up.
 
-use std::process::Command;
-
 use quorate_interop::browser::Browser;
-use quorate_interop::dashboard::{Dashboard, barriers, picture};
+use quorate_interop::dashboard::Dashboard;
 use quorate_interop::local::Local;
-use quorate_interop::{Server, TIMEOUT, Talk, alerts, binary, free_port, http, peers};
-use serde_json::Value;
+use quorate_interop::{Ran, Server, Talk, alerts, connect, free_port, http, peers, tool};
 
 #[test]
 fn each_view_shows_the_age_and_its_reason_as_text() {
@@ -22,15 +19,11 @@ fn each_view_shows_the_age_and_its_reason_as_text() {
     if peers::has_program("promtool") {
         alerts::check(&[("a".to_owned(), Some(page))], &["QuorateBackupStalled", "QuorateLinkStalled"], false).unwrap();
     }
-    let status = |options: &[&str]| {
-        let output =
-            Command::new(binary()).args(["status", &server.address().to_string()]).args(options).output().unwrap();
-        (output.status.code(), String::from_utf8(output.stdout).unwrap())
-    };
-    let (code, text) = status(&[]);
+    let status = |options: &str| tool(&format!("status {} {options}", server.address()));
+    let Ran { code, out: text, .. } = status("");
     assert!(code == Some(1) && text.contains(REASON) && text.contains(" s behind") && !text.contains('\x1b'), "{text}");
-    assert_eq!(status(&["--nodes-only"]).0, Some(0));
-    let backup = &serde_json::from_str::<Value>(&status(&["--json"]).1).unwrap()["journals"][1];
+    status("--nodes-only").must();
+    let backup = &status("--json").json()["journals"][1];
     assert!(backup["problem"] == REASON && backup["lag_seconds"].as_f64() >= Some(1000.0), "{backup}");
 
     let Some(browser) = Browser::start(1440, 1000) else { return };
@@ -39,8 +32,8 @@ fn each_view_shows_the_age_and_its_reason_as_text() {
     browser.await_that(&format!(
         "return document.querySelector('#journals:not([hidden])')?.innerText.includes({REASON:?})"
     ));
-    browser.save_screenshot(&picture("stalls.png"));
-    assert_eq!(barriers(&browser).unwrap_or_default(), [""; 0]);
+    browser.save_picture("stalls.png");
+    browser.require_no_barriers();
 }
 
 #[test]
@@ -63,9 +56,8 @@ fn alerts_judge_each_deployment_by_its_newest_report() {
 
 #[test]
 fn a_primary_hands_over_and_leaves_while_a_backup_stalls() {
-    let local = Local::up(&["replication"]);
-    let mut primary = quorate_client::Client::connect(([127, 0, 0, 1], local.ports.base).into(), TIMEOUT).unwrap();
-    assert_eq!(primary.ask("JOURNAL REGISTER /b backup 0; JOURNAL REPORT /b 99000 full"), "0; OK");
-    assert_eq!(local.run(&["status"]).status.code(), Some(1));
-    local.must(&["up", "remove", "server-1"]);
+    let local = Local::up("replication");
+    assert_eq!(connect(local.ports.base).ask("JOURNAL REGISTER /b backup 0; JOURNAL REPORT /b 99000 full"), "0; OK");
+    assert_eq!(local.run("status").code, Some(1));
+    local.must("up remove server-1");
 }

@@ -1,15 +1,18 @@
 //! Puts deployments into states that operators meet. In each of them, `quorate status`, the dashboard, the probe `/ready` and the
 //! alerts must agree.
 
-use std::process::{Child, Command, Stdio};
+use std::ops::Deref;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
+use quorate_interop::cluster::addresses;
+use quorate_interop::dashboard::Dashboard;
 use quorate_interop::deployment::NAME;
-use quorate_interop::{Make, Server, TIMEOUT, alerts, await_data, await_that, binary, free_port, http, peers};
-use serde_json::Value;
+use quorate_interop::{
+    Make, Ran, Server, TIMEOUT, Talk, alerts, await_data, await_that, free_port, http, peers, quorate,
+};
 
 /// A state, and what everything must say about it.
 struct State {
@@ -116,15 +119,11 @@ struct Node {
     metrics: u16,
 }
 
-impl Node {
-    /// Sends the words of a line, which must succeed.
-    fn ask(&self, line: &str) {
-        let reply = self.process.call(&line.split(' ').collect::<Vec<_>>());
-        assert!(matches!(reply, Some(Reply::Simple(_))), "{line}: {reply:?}");
-    }
+impl Deref for Node {
+    type Target = Server;
 
-    fn await_field(&self, field: &str, value: &str) {
-        await_that(&format!("{field} is {value}"), || self.process.info(field) == value);
+    fn deref(&self) -> &Server {
+        &self.process
     }
 }
 
@@ -136,8 +135,8 @@ fn server(lines: &str) -> Node {
 
 fn pair(of_primary: &str, of_replica: &str) -> Vec<Node> {
     let primary = server(of_primary);
-    let replica = server(&format!("replicaof 127.0.0.1 {}\n{of_replica}", primary.process.port()));
-    replica.await_field("master_link_status", "up");
+    let replica = server(&format!("{}\n{of_replica}", primary.replicaof()));
+    replica.await_info("master_link_status", "up");
     vec![primary, replica]
 }
 
@@ -147,13 +146,13 @@ fn killed(mut nodes: Vec<Node>, gone: &[usize]) -> Vec<Node> {
 }
 
 fn stopped(nodes: Vec<Node>, hanging: &[usize]) -> Vec<Node> {
-    hanging.iter().for_each(|index| nodes[*index].process.signal("-STOP"));
+    hanging.iter().for_each(|index| nodes[*index].signal("-STOP"));
     nodes
 }
 
 fn locked() -> Vec<Node> {
     let server = server("");
-    server.ask(&format!("CONFIG SET requirepass {PASSWORD}"));
+    server.order(&format!("CONFIG SET requirepass {PASSWORD}"));
     vec![server]
 }
 
@@ -161,114 +160,104 @@ fn locked() -> Vec<Node> {
 fn cut_off() -> Vec<Node> {
     const QUICK: &str = "repl-timeout 3\nrepl-ping-replica-period 1";
     let nodes = pair(QUICK, &format!("{QUICK}\nbind-source-addr 127.0.1.9\nreplica-announce-ip 127.0.0.1"));
-    nodes[0].ask("DEBUG DROP-FROM 127.0.1.9");
-    nodes[1].ask(&format!("DEBUG DROP-FROM 127.0.0.1:{}", nodes[0].process.port()));
+    nodes[0].order("DEBUG DROP-FROM 127.0.1.9");
+    nodes[1].order(&format!("DEBUG DROP-FROM 127.0.0.1:{}", nodes[0].port()));
     nodes
 }
 
 fn refused() -> Vec<Node> {
     let primary = server("");
-    let port = primary.process.port();
-    let replica = server(&format!("replicaof 127.0.0.1 {port}\nmasteruser nobody\nmasterauth wrong"));
+    let replica = server(&format!("{}\nmasteruser nobody\nmasterauth wrong", primary.replicaof()));
     vec![primary, replica]
 }
 
 fn copying() -> Vec<Node> {
     // Microseconds for each key.
     let primary = server("rdb-key-save-delay 100000000");
-    primary.ask("SET key value");
+    primary.order("SET key value");
     // The start waits for PONG, which a loading replica does not give.
     let replica = server("");
-    replica.ask(&format!("REPLICAOF 127.0.0.1 {}", primary.process.port()));
-    replica.await_field("master_sync_in_progress", "1");
+    replica.order(&format!("REPLICAOF 127.0.0.1 {}", primary.port()));
+    replica.await_info("master_sync_in_progress", "1");
     vec![primary, replica]
 }
 
 /// The primary returns without its dataset. The replica keeps its own, and refuses to follow.
 fn emptied() -> Vec<Node> {
     let mut nodes = pair("", "");
-    nodes[0].ask("SET key value");
-    await_data("the replica has the key", || nodes[1].process.call(&["EXISTS", "key"]) == Some(Reply::Int(1)));
-    nodes[0].process.kill();
+    nodes[0].order("SET key value");
+    await_data("the replica has the key", || nodes[1].call(&["EXISTS", "key"]) == Some(Reply::Int(1)));
     nodes[0].process.restart();
-    await_that("the replica refuses the empty dataset", || nodes[1].process.log().contains("Full resync refused"));
+    nodes[1].await_log("Full resync refused");
     nodes
 }
 
 fn loading() -> Vec<Node> {
     let mut server = server("key-load-delay 100000000");
-    ["SET key value", "SAVE"].iter().for_each(|line| server.ask(line));
-    server.process.kill();
+    server.order("SET key value; SAVE");
     server.process.spawn();
-    server.await_field("loading", "1");
+    server.await_info("loading", "1");
     vec![server]
 }
 
 fn paused(mode: &str) -> Vec<Node> {
     let nodes = pair("", "");
-    nodes[0].ask(&format!("CLIENT PAUSE 1000000 {mode}"));
+    nodes[0].order(&format!("CLIENT PAUSE 1000000 {mode}"));
     nodes
 }
 
 /// No file can replace a folder, so each snapshot fails, as on a full disk.
 fn full_disk(stops_writes: &str) -> Vec<Node> {
     let server = server(&format!("dbfilename taken.rdb\nstop-writes-on-bgsave-error {stops_writes}"));
-    std::fs::create_dir(server.process.file().with_file_name("taken.rdb")).unwrap();
-    assert!(server.process.call(&["CONFIG", "SET", "save", "3600 1"]).is_some());
-    server.ask("BGSAVE");
-    server.await_field("rdb_last_bgsave_status", "err");
+    std::fs::create_dir(server.file().with_file_name("taken.rdb")).unwrap();
+    assert!(server.call(&["CONFIG", "SET", "save", "3600 1"]).is_some());
+    server.connect().must("BGSAVE");
+    server.await_info("rdb_last_bgsave_status", "err");
     vec![server]
 }
 
 fn durable() -> Vec<Node> {
     let nodes = pair("sync-replication yes", "sync-replication yes");
-    nodes[0].await_field("sync_repl_members", "2");
+    nodes[0].await_info("sync_repl_members", "2");
     // Only this reply shows that the shard has been founded.
-    nodes[0].ask("SET key value");
+    nodes[0].order("SET key value");
     nodes
 }
 
 fn forced() -> Vec<Node> {
     let server = server("sync-replication yes");
-    server.ask("SYNCSET FORCE");
+    server.order("SYNCSET FORCE");
     vec![server]
 }
 
 fn full_memory() -> Vec<Node> {
     let server = server("");
-    server.ask("DEBUG POPULATE 50000 key 1000");
-    let used: u64 = server.process.figure("used_memory");
-    server.ask(&format!("CONFIG SET maxmemory {}", used / 95 * 100));
+    server.order("DEBUG POPULATE 50000 key 1000");
+    let used: u64 = server.figure("used_memory");
+    server.order(&format!("CONFIG SET maxmemory {}", used / 95 * 100));
     vec![server]
 }
 
 /// A shard with this number of nodes.
 fn cluster(count: usize) -> Vec<Node> {
-    let [bus, other] = [(); 2].map(|()| free_port());
-    let node = |bus: u16| server(&format!("cluster-enabled yes\ncluster-port {bus}\ncluster-announce-ip 127.0.0.1"));
-    let mut nodes = vec![node(bus)];
-    nodes[0].ask("CLUSTER ADDSLOTSRANGE 0 16383");
-    if count > 1 {
-        let replica = node(other);
-        replica.ask(&format!("CLUSTER MEET 127.0.0.1 {} {bus}", nodes[0].process.port()));
-        let id = nodes[0].process.call(&["CLUSTER", "MYID"]).unwrap();
-        let Reply::Bulk(id) = id else { panic!("{id:?}") };
-        let id = String::from_utf8(id).unwrap();
-        let ok = Reply::Simple(b"OK".to_vec());
-        await_that("the node follows", || replica.process.call(&["CLUSTER", "REPLICATE", &id]).as_ref() == Some(&ok));
-        nodes.push(replica);
+    let node = |_| server(&format!("cluster-enabled yes\ncluster-port {}\ncluster-announce-ip 127.0.0.1", free_port()));
+    let nodes = Vec::from_iter((0..count).map(node));
+    nodes[0].order("CLUSTER ADDSLOTSRANGE 0 16383");
+    for replica in &nodes[1..] {
+        replica.meet(&nodes[0]);
+        replica.replicate(&nodes[0]);
     }
     nodes
 }
 
 fn uncovered() -> Vec<Node> {
     let nodes = cluster(1);
-    nodes[0].ask("CLUSTER DELSLOTS 7");
+    nodes[0].order("CLUSTER DELSLOTS 7");
     nodes
 }
 
 fn sentinel(primary: &Node, number: usize, quorum: usize) -> Node {
-    let (metrics, port) = (free_port(), primary.process.port());
+    let (metrics, port) = (free_port(), primary.port());
     // Without an ID, it would abstain from votes at first.
     let lines = format!(
         "metrics-port {metrics}\nsentinel myid {:040x}\nsentinel monitor {NAME} 127.0.0.1 {port} {quorum}\n\
@@ -287,11 +276,11 @@ fn watched() -> Vec<Node> {
     }
     for sentinel in &nodes[2..] {
         await_that("the Sentinels know each other and the replica", || {
-            let count = |field| sentinel.process.field(field).and_then(|value| value.parse::<usize>().ok());
+            let count = |field| sentinel.field(field).and_then(|value| value.parse::<usize>().ok());
             (count("num-other-sentinels"), count("num-slaves")) == (Some(2), Some(1))
         });
     }
-    nodes[0].await_field("tenure_monitors", "3");
+    nodes[0].await_info("tenure_monitors", "3");
     nodes
 }
 
@@ -306,46 +295,12 @@ fn get(port: u16, path: &str) -> Option<(u16, String)> {
     http::get_within(Duration::from_secs(1), port, path)
 }
 
-/// A command about all nodes.
-fn quorate(words: &[&str]) -> Command {
-    let mut command = Command::new(binary());
-    command.args(words).env("QUORATE_AUTH", PASSWORD).env_remove("REDISCLI_AUTH").stdin(Stdio::null());
-    command
-}
-
-struct Dashboard {
-    child: Child,
-    port: u16,
-}
-
-impl Drop for Dashboard {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-impl Dashboard {
-    fn watch(addresses: &[String]) -> Dashboard {
-        let port = free_port();
-        let mut command = quorate(&["dashboard", "--watch", &addresses.join(",")]);
-        command.args(["--listen", &format!("127.0.0.1:{port}")]).stdout(Stdio::null());
-        Dashboard { child: command.spawn().unwrap(), port }
-    }
-
-    fn verdict(&self) -> String {
-        let state: Option<Value> = get(self.port, "/api/state").and_then(|(_, body)| serde_json::from_str(&body).ok());
-        state.map_or_else(String::new, |state| state["verdict"].as_str().unwrap_or_default().to_owned())
-    }
-}
-
-fn status(addresses: &[String]) -> String {
-    let output = quorate(&["status", "--json"]).args(addresses).output().unwrap();
-    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let verdicts = [(0, "healthy"), (1, "degraded"), (2, "down"), (3, "unreachable")];
-    let verdict = report["verdict"].as_str().unwrap();
-    assert!(verdicts.contains(&(output.status.code().unwrap(), verdict)), "{}: {verdict}", output.status);
-    verdict.to_owned()
+fn status(nodes: &[Node]) -> String {
+    let addresses = addresses(nodes.iter().map(Node::deref));
+    let status = Ran::of(quorate("status --json").args(addresses).env("QUORATE_AUTH", PASSWORD));
+    let verdict = status.json()["verdict"].as_str().unwrap().to_owned();
+    assert_eq!(["healthy", "degraded", "down", "unreachable"][status.code.unwrap() as usize], verdict, "{status}");
+    verdict
 }
 
 /// Checks the alerts on the present metrics of all nodes.
@@ -358,16 +313,17 @@ fn check_alerts(state: &State, nodes: &[Node]) -> Result<(), String> {
 /// Waits until everything says what the table expects. Returns a line if it doesn't.
 fn disagreement(state: &State) -> Option<String> {
     let nodes = (state.make)();
-    let addresses: Vec<String> = nodes.iter().map(|node| node.process.address().to_string()).collect();
-    let dashboard = Dashboard::watch(&addresses);
+    let dashboard =
+        Dashboard::watch_with(&Vec::from_iter(nodes.iter().map(|node| node.address())), &[], Some(PASSWORD));
     let deadline = Instant::now() + 2 * TIMEOUT;
     loop {
         let ready: Vec<u16> =
             nodes.iter().map(|node| get(node.metrics, "/ready").map_or(0, |(status, _)| status)).collect();
-        let (shown, is_late) = (dashboard.verdict(), Instant::now() > deadline);
+        let shown = dashboard.state().unwrap_or_default()["verdict"].as_str().unwrap_or_default().to_owned();
+        let is_late = Instant::now() > deadline;
         let rest_agrees = (&ready[..], shown.as_str()) == (state.ready, state.verdict);
         if rest_agrees || is_late {
-            let (said, alerts) = (status(&addresses), check_alerts(state, &nodes));
+            let (said, alerts) = (status(&nodes), check_alerts(state, &nodes));
             if rest_agrees && said == state.verdict && alerts.is_ok() {
                 return None;
             }

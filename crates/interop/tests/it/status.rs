@@ -1,21 +1,17 @@
 //! Tests `quorate status` and `quorate handover` with deployments of either make, healthy and not.
 
-use std::net::{SocketAddr, TcpListener};
-use std::process::{Command, Output, Stdio};
+use std::net::SocketAddr;
 
-use quorate_client::{Client, Reply};
-use quorate_interop::deployment::Deployment;
-use quorate_interop::{Make, Server, TIMEOUT, await_that, binary, cluster, free_port};
+use quorate_client::Reply;
+use quorate_interop::deployment::{Deployment, NAME};
+use quorate_interop::{Make, Ran, Server, await_that, cluster, fake, free_port, localhost, quorate, tool};
 use serde_json::Value;
 
 fn status(addresses: &[SocketAddr], options: &[&str]) -> (i32, String) {
-    let mut command = Command::new(binary());
     // Nodes on a busy machine may answer late.
-    command.args(["status", "--timeout", "8000"]).args(options).args(addresses.iter().map(SocketAddr::to_string));
-    command.env_remove("REDISCLI_AUTH").stdin(Stdio::null());
-    let Output { status, stdout, stderr } = command.output().unwrap();
-    assert!(stderr.is_empty(), "{}", String::from_utf8_lossy(&stderr));
-    (status.code().unwrap(), String::from_utf8(stdout).unwrap())
+    let ran = Ran::of(quorate("status --timeout 8000").args(options).args(addresses.iter().map(SocketAddr::to_string)));
+    assert!(ran.errors.is_empty(), "{ran}");
+    (ran.code.unwrap(), ran.out)
 }
 
 fn facts(address: SocketAddr) -> (i32, Value) {
@@ -33,13 +29,13 @@ fn has_problem(facts: &Value, node: &str, text: &str) -> bool {
 }
 
 fn tell_the_truth_about_sentinels(make: Make) {
-    let options = format!("sentinel down-after-milliseconds {} 5000", quorate_interop::deployment::NAME);
+    let options = format!("sentinel down-after-milliseconds {NAME} 5000");
     let Some(mut all) = Deployment::start(&[make; 3], &[make; 3], &options) else { return };
     let everybody: Vec<&Server> = all.servers.iter().chain(&all.sentinels).collect();
     for process in &everybody {
         await_that("every node reports a healthy deployment", || {
             let (code, facts) = facts(process.address());
-            (code, count(&facts, "up")) == (0, 6) && facts["groups"][0]["name"] == quorate_interop::deployment::NAME
+            (code, count(&facts, "up")) == (0, 6) && facts["groups"][0]["name"] == NAME
         });
     }
     let replica = all.servers[2].address().to_string();
@@ -77,9 +73,8 @@ fn our_sentinels_and_servers_are_told_as_they_are() {
 #[test]
 fn the_remedy_for_sentinels_that_disagree_in_one_epoch_works() {
     let Some(all) = Deployment::start(&[Make::Ours; 2], &[Make::Redis], "") else { return };
-    let name = quorate_interop::deployment::NAME;
     let watching = |server: &Server| {
-        format!("sentinel monitor {name} 127.0.0.1 {} 2\nsentinel config-epoch {name} 4", server.port())
+        format!("sentinel monitor {NAME} 127.0.0.1 {} 2\nsentinel config-epoch {NAME} 4", server.port())
     };
     let Deployment { servers, sentinels } = all;
     drop(sentinels);
@@ -88,9 +83,7 @@ fn the_remedy_for_sentinels_that_disagree_in_one_epoch_works() {
     assert!(report.contains("They have the same epoch") && report.contains("`sentinel config-epoch`"), "{report}");
 
     wrong.kill();
-    let file = std::fs::read_to_string(wrong.file()).unwrap();
-    let kept: Vec<&str> = file.lines().filter(|line| !line.starts_with("sentinel config-epoch")).collect();
-    std::fs::write(wrong.file(), kept.join("\n")).unwrap();
+    wrong.edit(|text| text.split_inclusive('\n').filter(|line| !line.starts_with("sentinel config-epoch")).collect());
     wrong.restart();
     await_that("the Sentinels agree", || wrong.named_primary() == Some(servers[0].port()));
 }
@@ -104,7 +97,7 @@ fn tell_the_truth_about_a_cluster(make: Make) {
         });
     }
     let dead = nodes.remove(1);
-    let (address, id) = (dead.address().to_string(), dead.ask("CLUSTER MYID"));
+    let (address, id) = (dead.address().to_string(), dead.id());
     drop(dead);
     await_that("the status names the dead primary", || {
         let (code, seen) = facts(nodes[0].address());
@@ -127,7 +120,7 @@ fn tell_the_truth_about_a_cluster(make: Make) {
         (code, problems) == (1, 1) && has_problem(&seen, &successor, "has no replica that could take over")
     });
     // A slot without an owner is worse than a missing node.
-    assert_eq!(nodes[0].ask("CLUSTER DELSLOTS 7"), "OK");
+    nodes[0].order("CLUSTER DELSLOTS 7");
     await_that("the status reports a slot without an owner", || {
         let (code, seen) = facts(nodes[0].address());
         code == 2 && seen["verdict"] == "down"
@@ -144,34 +137,15 @@ fn our_cluster_is_told_as_it_is() {
     tell_the_truth_about_a_cluster(Make::Ours);
 }
 
-fn saying(words: &'static str) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
-    std::thread::spawn(move || {
-        for stream in listener.incoming() {
-            let mut stream = stream.unwrap();
-            std::thread::spawn(move || {
-                let mut input = [0; 512];
-                while let Ok(read @ 1..) = std::io::Read::read(&mut stream, &mut input) {
-                    let requests = input[..read].iter().filter(|byte| **byte == b'*').count();
-                    // The client may have closed the connection.
-                    let _ = std::io::Write::write_all(&mut stream, words.repeat(requests).as_bytes());
-                }
-            });
-        }
-    });
-    address
-}
-
 #[test]
 fn what_is_no_server_is_called_so() {
-    let nothing = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    let nothing = localhost(free_port());
     for (address, said) in [
         (nothing, "connection refused"),
-        (saying("HTTP/1.1 400 Bad Request\r\n\r\n"), "no Redis there: it speaks HTTP"),
-        (saying("-ERR unknown command\r\n"), "no Redis there"),
-        (saying("$9\r\nrole:king\r\n"), "no Redis there"),
-        (saying("\x15\x03\x03\0\x02\x02\n"), "no Redis there: it speaks TLS"),
+        (fake::saying("HTTP/1.1 400 Bad Request\r\n\r\n"), "no Redis there: it speaks HTTP"),
+        (fake::saying("-ERR unknown command\r\n"), "no Redis there"),
+        (fake::saying("$9\r\nrole:king\r\n"), "no Redis there"),
+        (fake::saying("\x15\x03\x03\0\x02\x02\n"), "no Redis there: it speaks TLS"),
     ] {
         let (code, text) = status(&[address], &[]);
         assert_eq!((code, text.contains(said)), (3, true), "{said}: {text}");
@@ -186,22 +160,15 @@ fn what_is_no_server_is_called_so() {
 #[test]
 fn a_password_is_asked_for_and_used() {
     let server = Server::start(&[]);
-    let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
-    assert_eq!(client.call(&["CONFIG", "SET", "requirepass", "secret"]).unwrap(), Reply::Simple(b"OK".to_vec()));
-    let run = |password: Option<&str>| {
-        let mut command = Command::new(binary());
-        command.arg("status").arg(server.address().to_string()).env_remove("REDISCLI_AUTH");
-        let output = command.envs(password.map(|password| ("QUORATE_AUTH", password))).output().unwrap();
-        (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
-    };
+    server.order("CONFIG SET requirepass secret");
     for (password, code, said) in [
         (None, 3, "access denied: NOAUTH"),
         (None, 3, "Set the password in QUORATE_AUTH or REDISCLI_AUTH"),
         (Some("wrong"), 3, "access denied: WRONGPASS"),
         (Some("secret"), 0, "healthy"),
     ] {
-        let (got, text) = run(password);
-        assert_eq!((got, text.contains(said)), (code, true), "{text}");
+        let mut status = quorate(&format!("status {}", server.address()));
+        Ran::of(status.envs(password.map(|password| ("QUORATE_AUTH", password)))).require(code, said);
     }
 }
 
@@ -222,58 +189,41 @@ fn servers_for_majority_locks_are_told_as_what_they_are() {
 #[test]
 fn a_status_that_can_t_look_is_unknown_and_not_degraded() {
     let server = Server::start(&[]);
-    let mut command = Command::new(binary());
-    command.args(["status", "--tls", "--cacert", "no-such-file.pem", &server.address().to_string()]);
-    let Output { status, stderr, .. } = command.output().unwrap();
-    let errors = String::from_utf8_lossy(&stderr);
-    assert_eq!((status.code(), errors.contains("no-such-file.pem")), (Some(3), true), "{errors}");
+    let status = tool(&format!("status --tls --cacert no-such-file.pem {}", server.address()));
+    assert!(status.code == Some(3) && status.errors.contains("no-such-file.pem"), "{status}");
 }
 
-fn hand_over(address: SocketAddr) -> (i32, String) {
-    let mut command = Command::new(binary());
-    command.args(["handover", "--within", "60", "--timeout", "8000", &address.to_string()]).env_remove("REDISCLI_AUTH");
-    let Output { status, stdout, stderr } = command.stdin(Stdio::null()).output().unwrap();
-    (status.code().unwrap(), String::from_utf8([stdout, stderr].concat()).unwrap())
+fn hand_over(address: SocketAddr) -> Ran {
+    tool(&format!("handover --within 60 --timeout 8000 {address}"))
 }
 
 #[test]
 fn a_server_hands_its_place_over_before_it_is_stopped() {
-    let primary = Server::configured(Make::Ours, "repl-diskless-sync-delay 0");
-    let (code, said) = hand_over(primary.address());
-    assert_eq!((code, said.contains("has no replica that could take its place")), (1, true), "{said}");
-    let replica =
-        Server::configured(Make::Ours, &format!("repl-diskless-sync-delay 0\nreplicaof 127.0.0.1 {}", primary.port()));
+    let primary = Server::configured(Make::Ours, "");
+    hand_over(primary.address()).require(1, "has no replica that could take its place");
+    let replica = primary.replica("");
     replica.await_link();
-    let (code, said) = hand_over(replica.address());
-    assert_eq!((code, said.contains("has nothing to hand over: it can be stopped")), (0, true), "{said}");
-    let (code, said) = hand_over(primary.address());
-    assert_eq!((code, said.contains("is no longer a primary: it can be stopped")), (0, true), "{said}");
-    assert_eq!(replica.info("role"), "master");
-    let Some(all) = Deployment::start(&[Make::Ours; 2], &[Make::Ours; 3], "") else { return };
-    let (code, said) = hand_over(all.servers[0].address());
-    assert_eq!((code, said.contains("SENTINEL FAILOVER mymaster")), (0, true), "{said}");
+    hand_over(replica.address()).require(0, "has nothing to hand over: it can be stopped");
+    hand_over(primary.address()).require(0, "is no longer a primary: it can be stopped");
+    assert!(replica.is_primary());
+    let all = Deployment::start(&[Make::Ours; 2], &[Make::Ours; 3], "").unwrap();
+    hand_over(all.servers[0].address()).require(0, "SENTINEL FAILOVER mymaster");
     assert_eq!(all.await_successor(all.servers[0].port()), 1);
-    let Some(nodes) = cluster::form(Make::Ours, cluster::EVEN) else { return };
-    let (code, said) = hand_over(nodes[0].address());
-    assert_eq!((code, said.contains("CLUSTER FAILOVER")), (0, true), "{said}");
-    assert!(nodes[0].ask("INFO replication").contains("role:slave"));
-    let nobody = SocketAddr::from(([127, 0, 0, 1], free_port()));
-    let (code, said) = hand_over(nobody);
-    assert_eq!((code, said.contains("connection refused")), (1, true), "{said}");
+    let nodes = cluster::form(Make::Ours, cluster::EVEN).unwrap();
+    hand_over(nodes[0].address()).require(0, "CLUSTER FAILOVER");
+    assert_eq!(nodes[0].info("role"), "slave");
+    hand_over(localhost(free_port())).require(1, "connection refused");
 }
 
 #[test]
 fn after_a_handover_the_other_replicas_follow_the_new_primary() {
-    let primary = Server::configured(Make::Ours, "repl-diskless-sync-delay 0");
-    let follow = format!("repl-diskless-sync-delay 0\nreplicaof 127.0.0.1 {}", primary.port());
-    let replicas = [(); 2].map(|()| Server::configured(Make::Ours, &follow));
-    for replica in &replicas {
-        replica.await_link();
-    }
-    let (code, said) = hand_over(primary.address());
-    assert_eq!((code, said.contains("it can be stopped")), (0, true), "{said}");
+    let primary = Server::configured(Make::Ours, "");
+    let replicas = [(); 2].map(|()| primary.replica(""));
+    replicas.iter().for_each(Server::await_link);
+    let said = hand_over(primary.address());
+    said.require(0, "it can be stopped");
     drop(primary);
-    let is_new = |server: &&Server| server.info("role") == "master";
+    let is_new = |server: &&Server| server.is_primary();
     let new = replicas.iter().find(is_new).unwrap();
     let other = replicas.iter().find(|server| !is_new(server)).unwrap();
     assert_eq!(other.info("master_port"), new.port().to_string(), "{said}");
@@ -302,8 +252,7 @@ fn a_server_that_can_t_save_and_refuses_writes_is_down() {
 fn a_hostile_name_can_t_steer_the_terminal() {
     let text = "role:master\r\nredis_mode:standalone\r\nredis_version:\x1b[2J<script>\r\n\
         slave0:ip=\x1b]0;owned\x07,port=1,state=online,offset=1,lag=0\r\n";
-    let reply: &'static str = Box::leak(format!("${}\r\n{text}\r\n", text.len()).into_boxed_str());
-    let (code, text) = status(&[saying(reply)], &[]);
+    let (code, text) = status(&[fake::saying(format!("${}\r\n{text}\r\n", text.len()))], &[]);
     assert_eq!(code, 1, "{text}");
     assert!(!text.contains(['\x1b', '\x07']), "{text:?}");
 }

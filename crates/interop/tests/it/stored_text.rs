@@ -1,8 +1,7 @@
 //! Tests that a text which a client or a file has stored can neither control a terminal nor add a line.
 
-use std::process::{Command, Stdio};
-
-use quorate_interop::{Server, Talk, binary, free_port};
+use quorate_interop::cluster::lone;
+use quorate_interop::{Server, Talk, tool};
 
 /// Clears the screen in two ways, and begins a line.
 const HOSTILE: &str = "a\u{1b}[2J\u{9b}2J\r\nforged:1";
@@ -10,11 +9,6 @@ const HOSTILE: &str = "a\u{1b}[2J\u{9b}2J\r\nforged:1";
 fn require_harmless(what: &str, text: &str) {
     let is_forged = text.lines().any(|line| line.starts_with("forged"));
     assert!(text.contains("[2J") && !text.contains(['\u{1b}', '\u{9b}']) && !is_forged, "{what}: {text:?}");
-}
-
-fn output_of(words: &[&str]) -> String {
-    let output = Command::new(binary()).args(words).env_remove("REDISCLI_AUTH").stdin(Stdio::null()).output().unwrap();
-    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
 }
 
 #[test]
@@ -38,15 +32,11 @@ fn info_the_list_of_clients_and_the_log_escape_it() {
 
 #[test]
 fn the_tools_escape_it() {
-    let node = Server::start(&["--cluster-enabled", "yes", "--cluster-port", &free_port().to_string()]);
-    let address = node.address().to_string();
-    require_harmless("cluster call", &output_of(&["cluster", "call", &address, "ECHO", "\u{1b}[2J"]));
-    let server = Server::start(&[]);
-    server.connect().call(&["SET", "resource", HOSTILE]).unwrap();
-    require_harmless(
-        "lock status",
-        &output_of(&["lock", "status", "--nodes", &server.address().to_string(), "resource"]),
-    );
+    let output_of = |line: String| tool(&line).said();
+    let (node, server) = (lone(&[]), Server::start(&[]));
+    require_harmless("cluster call", &output_of(format!("cluster call {} ECHO \u{1b}[2J", node.address())));
+    server.ask_words(&["SET", "resource", HOSTILE]);
+    require_harmless("lock status", &output_of(format!("lock status --nodes {} resource", server.address())));
     let file = |name: &str, bytes: &[u8]| {
         let path = server.directory().join(name);
         std::fs::write(&path, bytes).unwrap();
@@ -54,7 +44,10 @@ fn the_tools_escape_it() {
     };
     let snapshot =
         [b"REDIS0009\xfa\x01k", &[HOSTILE.len() as u8][..], HOSTILE.as_bytes(), b"\xff\0\0\0\0\0\0\0\0"].concat();
-    require_harmless("check-rdb", &output_of(&["check-rdb", &file("odd.rdb", &snapshot)]));
-    require_harmless("check-aof", &output_of(&["check-aof", &file("odd.manifest", b"file \x1b[2J seq 1 type i\n")]));
-    require_harmless("a configuration", &output_of(&["server", &file("odd.conf", b"unknown \x1b[2J\n")]));
+    require_harmless("check-rdb", &output_of(format!("check-rdb {}", file("odd.rdb", &snapshot))));
+    require_harmless(
+        "check-aof",
+        &output_of(format!("check-aof {}", file("odd.manifest", b"file \x1b[2J seq 1 type i\n"))),
+    );
+    require_harmless("a configuration", &output_of(format!("server {}", file("odd.conf", b"unknown \x1b[2J\n"))));
 }

@@ -6,17 +6,15 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::delay::distant;
-use quorate_interop::{Make, Server, TIMEOUT, await_that, free_port, is_measurement, is_redis_installed};
+use quorate_interop::delay::{distant, distant_server};
+use quorate_interop::{Make, Ran, Server, TIMEOUT, Talk, await_that, is_measurement, is_redis_installed};
 
 /// A primary and its replicas. The durable one never goes on without them.
 fn shard(is_durable: bool, delay: Duration) -> [Server; 3] {
     let mode = if is_durable { "sync-replication yes\nmin-sync-replicas 2" } else { "" };
     let lines = format!("network-threads 1\n{mode}");
-    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
     // Members of a sync set follow the address that their primary announces.
-    let port = distant(address, delay).port();
-    let primary = Server::configured_at(address, Make::Ours, &format!("{lines}\nreplica-announce-port {port}"));
+    let (primary, port) = distant_server(delay, &lines);
     let lines = format!("{lines}\nreplicaof 127.0.0.1 {port}");
     let [first, second] = [(); 2].map(|()| Server::configured(Make::Ours, &lines));
     let (field, count) = if is_durable { ("sync_repl_members", "3") } else { ("connected_slaves", "2") };
@@ -62,12 +60,10 @@ fn a_durable_write_takes_one_round_trip_more() {
 /// SETs per second, until the replicas have them all.
 fn throughput(primary: &Server, requests: u32) -> f64 {
     let line = format!("-p {} -n {requests} -t set -c 50 -P 16 -r 100000 -d 64 -q", primary.port());
-    let mut client = Client::connect(primary.address(), TIMEOUT).unwrap();
+    let mut client = primary.connect();
     let begun = Instant::now();
-    let output = Command::new("redis-benchmark").args(line.split(' ')).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    client.call(&["SET", "key", "last"]).unwrap();
-    assert_eq!(client.call(&["WAIT", "2", "0"]).unwrap(), Reply::Int(2));
+    Ran::of(Command::new("redis-benchmark").args(line.split(' '))).must();
+    assert_eq!(client.ask("SET key last; WAIT 2 0"), "OK; 2");
     f64::from(requests) / begun.elapsed().as_secs_f64()
 }
 

@@ -1,61 +1,16 @@
 //! Tests durable writes (`sync-replication`): while one replica stands still, no client learns of a write. Each gets its
 //! reply when the replica goes on.
 
-use std::io::{ErrorKind, Read as _, Write as _};
-use std::net::TcpStream;
-use std::process::Command;
-
 use quorate_client::Reply;
-use quorate_interop::{Make, Server, TIMEOUT, await_data, await_that, binary, free_port};
+use quorate_interop::{Make, Server, Wire, await_data, await_that, cluster, free_port, tool};
 
 /// A silent replica stays in the sync set, so nothing is settled meanwhile. The other one still lets the primary lead.
 /// With a single network thread, the reply to a PING shows that all earlier requests have been run. A PING in the
 /// replication log would let replies wait that show no write.
-const DURABLE: &str = "sync-replication yes\nmin-sync-replicas 9\nnetwork-threads 1\nrepl-diskless-sync-delay 0\n\
-    repl-ping-replica-period 3600\nnotify-keyspace-events K$";
+const DURABLE: &str = "sync-replication yes\nmin-sync-replicas 9\nnetwork-threads 1\n\
+                       repl-ping-replica-period 3600\nnotify-keyspace-events K$";
 /// The notification of a SET.
 const SET: &str = "*3\r\n$7\r\nmessage\r\n$19\r\n__keyspace@0__:news\r\n$3\r\nset\r\n";
-
-/// A connection that can tell whether a reply has come. Requests are lines.
-struct Talk(TcpStream);
-
-impl Talk {
-    fn to(server: &Server) -> Talk {
-        let stream = TcpStream::connect(server.address()).unwrap();
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        Talk(stream)
-    }
-
-    fn say(&mut self, requests: &str) {
-        self.0.write_all(format!("{requests}\r\n").as_bytes()).unwrap();
-    }
-
-    /// Waits for these bytes.
-    fn hear(&mut self, expected: &str) {
-        let mut bytes = vec![0; expected.len()];
-        let result = self.0.read_exact(&mut bytes);
-        assert_eq!(String::from_utf8_lossy(&bytes), expected, "{result:?}");
-    }
-
-    fn ask(&mut self, requests: &str, expected: &str) {
-        self.say(requests);
-        self.hear(expected);
-    }
-
-    fn is_silent(&self) -> bool {
-        self.0.set_nonblocking(true).unwrap();
-        let heard = self.0.peek(&mut [0]);
-        self.0.set_nonblocking(false).unwrap();
-        matches!(heard, Err(error) if error.kind() == ErrorKind::WouldBlock)
-    }
-}
-
-/// Waits until the server has run all requests that were sent before. Messages and blocked clients are served one turn
-/// of its loop later.
-fn await_turns(server: &Server) {
-    let mut talk = Talk::to(server);
-    (0..3).for_each(|_| talk.ask("PING", "+PONG\r\n"));
-}
 
 /// Requests and replies, each with the number of its connection.
 type Talks = &'static [(usize, &'static str, &'static str)];
@@ -118,110 +73,109 @@ const CASES: &[Case] = &[
 ];
 
 fn check(case: &Case, primary: &Server, replica: &Server) {
-    let mut talks = [(); 3].map(|()| Talk::to(primary));
+    let mut talks = [(); 3].map(|()| primary.wire());
     for (number, request, reply) in case.before {
         talks[*number].ask(request, reply);
     }
-    await_turns(primary);
+    primary.await_turns();
     replica.signal("-STOP");
     for (number, request, _) in case.held.iter().filter(|(_, request, _)| !request.is_empty()) {
         talks[*number].say(request);
-        await_turns(primary);
+        primary.await_turns();
     }
     for (number, ..) in case.held {
         assert!(talks[*number].is_silent(), "{}: client {number} learns of a write that can be lost", case.name);
     }
     replica.signal("-CONT");
     for (number, _, reply) in case.held {
-        talks[*number].hear(reply);
+        talks[*number].expect(reply);
     }
 }
 
 /// A key that has expired is gone for clients only when the replicas know it.
 fn check_expiry(primary: &Server, replica: &Server) {
-    let mut talk = Talk::to(primary);
+    let mut talk = primary.wire();
     talk.ask("SET short 1 PX 300", "+OK\r\n");
     replica.signal("-STOP");
     await_that("the reply shows that the key has expired, and waits", || {
         talk.say("GET short");
-        await_turns(primary);
+        primary.await_turns();
         let is_held = talk.is_silent();
         if !is_held {
-            talk.hear("$1\r\n1\r\n");
+            talk.expect("$1\r\n1\r\n");
         }
         is_held
     });
     replica.signal("-CONT");
-    talk.hear("$-1\r\n");
+    talk.expect("$-1\r\n");
 }
 
 /// `reader` has the write, but its clients don't learn of it before `replica` has it, too.
 fn check_replica(primary: &Server, reader: &Server, replica: &Server, key: &str) {
-    let (mut writer, mut talk) = (Talk::to(primary), Talk::to(reader));
+    let (mut writer, mut talk) = (primary.wire(), reader.wire());
     replica.signal("-STOP");
     writer.say(&format!("SET {key} 1"));
-    await_turns(primary);
+    primary.await_turns();
     let end = primary.info("master_repl_offset");
     await_data("the other replica has the write", || reader.info("slave_repl_offset") == end);
     talk.say(&format!("GET {key}"));
-    await_turns(reader);
+    reader.await_turns();
     assert!(writer.is_silent() && talk.is_silent(), "{key}: a client learns of a write that can be lost");
     replica.signal("-CONT");
-    writer.hear("+OK\r\n");
-    talk.hear("$1\r\n1\r\n");
+    writer.expect("+OK\r\n");
+    talk.expect("$1\r\n1\r\n");
 }
 
 /// A snapshot contains a write that is not settled.
 fn check_full_sync(primary: &Server, replica: &Server) {
     let newcomer = Server::configured(Make::Ours, DURABLE);
-    let mut writer = Talk::to(primary);
+    let mut writer = primary.wire();
     replica.signal("-STOP");
     writer.say("SET full 1");
-    await_turns(primary);
-    let port = primary.port().to_string();
-    assert_eq!(newcomer.call(&["REPLICAOF", "127.0.0.1", &port]), Some(Reply::Simple(b"OK".to_vec())));
+    primary.await_turns();
+    newcomer.order(&primary.replicaof());
     await_that("the newcomer has the snapshot, and knows which writes are settled", || {
         let settled = newcomer.info("sync_repl_committed_offset").parse::<u64>();
         newcomer.is_linked() && settled.is_ok_and(|settled| settled > 0)
     });
-    let mut talk = Talk::to(&newcomer);
+    let mut talk = newcomer.wire();
     talk.say("GET full");
-    await_turns(&newcomer);
+    newcomer.await_turns();
     assert!(writer.is_silent() && talk.is_silent(), "a client learns of a write that can be lost");
     replica.signal("-CONT");
-    writer.hear("+OK\r\n");
-    talk.hear("$1\r\n1\r\n");
+    writer.expect("+OK\r\n");
+    talk.expect("$1\r\n1\r\n");
 }
 
 /// A long string is not in its reader's buffer at first. `reader` must be a client whose replies wait.
-fn check_long_string(primary: &Server, replica: &Server, mut reader: Talk) {
-    let (mut writer, value) = (Talk::to(primary), "x".repeat(20_000));
+fn check_long_string(primary: &Server, replica: &Server, mut reader: Wire) {
+    let (mut writer, value) = (primary.wire(), "x".repeat(20_000));
     replica.signal("-STOP");
     writer.say(&format!("SET long {value}"));
-    await_turns(primary);
+    primary.await_turns();
     reader.say("*2\r\n$3\r\nGET\r\n$4\r\nlong");
-    await_turns(primary);
+    primary.await_turns();
     assert!(reader.is_silent(), "a client learns of a write that can be lost");
     replica.signal("-CONT");
-    reader.hear(&format!("$20000\r\n{value}\r\n"));
-    writer.hear("+OK\r\n");
+    reader.expect(format!("$20000\r\n{value}\r\n"));
+    writer.expect("+OK\r\n");
 }
 
 /// One client doesn't wait, and the others still do. INFO names the replica's silence as the reason.
 fn check_choice(primary: &Server, replica: &Server) {
-    let [mut cache, mut other] = [(); 2].map(|()| Talk::to(primary));
+    let [mut cache, mut other] = [(); 2].map(|()| primary.wire());
     cache.ask("CLIENT SYNC-REPLICATION OFF", "+OK\r\n");
     replica.signal("-STOP");
     cache.ask("SET cache 1", "+OK\r\n");
     cache.ask("GET cache", "$1\r\n1\r\n");
     other.say("GET cache");
-    await_turns(primary);
+    primary.await_turns();
     assert!(other.is_silent(), "a client learns of a write that can be lost");
     await_that("INFO says why writes wait", || primary.info("sync_repl_wait_reason") == "lagging_member");
     let figures = ["sync_repl_lagging_members", "sync_repl_waiting_clients"].map(|field| primary.info(field));
     assert_eq!(figures, ["1", "1"]);
     replica.signal("-CONT");
-    other.hear("$1\r\n1\r\n");
+    other.expect("$1\r\n1\r\n");
     await_that("nothing waits any more", || primary.info("sync_repl_wait_reason") == "none");
     cache.ask("RESET", "+RESET\r\n");
     assert!(primary.info("sync_repl_waits").parse::<u64>().unwrap() > 0);
@@ -229,22 +183,21 @@ fn check_choice(primary: &Server, replica: &Server) {
 
 #[test]
 fn no_client_learns_of_a_write_before_all_replicas_have_it() {
-    let follow = |of: &Server| Server::configured(Make::Ours, &format!("{DURABLE}\nreplicaof 127.0.0.1 {}", of.port()));
+    let follow = |of: &Server| of.replica(DURABLE);
     let primary = Server::configured(Make::Ours, DURABLE);
     let replica = follow(&primary);
     replica.await_link();
     let chained = follow(&replica);
     await_that("all servers are in the sync set", || primary.info("sync_repl_members") == "3");
     assert_eq!(chained.info("master_port"), primary.port().to_string(), "only replicas of the primary are members");
-    let status = Command::new(binary()).args(["status", &primary.address().to_string()]).output().unwrap();
-    let status = String::from_utf8_lossy(&status.stdout).into_owned();
-    assert!(status.contains("sync set of 3"), "{status}");
+    let status = tool(&format!("status {}", primary.address()));
+    assert!(status.out.contains("sync set of 3"), "{status}");
 
     CASES.iter().for_each(|case| check(case, &primary, &replica));
     check_expiry(&primary, &replica);
     check_replica(&primary, &replica, &chained, "replica");
     check_replica(&primary, &chained, &replica, "chained");
-    check_long_string(&primary, &replica, Talk::to(&primary));
+    check_long_string(&primary, &replica, primary.wire());
     check_choice(&primary, &replica);
     check_full_sync(&primary, &replica);
 }
@@ -253,30 +206,30 @@ fn no_client_learns_of_a_write_before_all_replicas_have_it() {
 fn a_reply_whose_write_is_on_disk_goes_on_waiting_for_the_replica() {
     let lines = format!("{DURABLE}\nappendonly yes\nappendfsync always");
     let primary = Server::configured(Make::Ours, &lines);
-    let _replica = Server::configured(Make::Ours, &format!("{lines}\nreplicaof 127.0.0.1 {}", primary.port()));
+    let _replica = primary.replica(&lines);
     await_that("writes are accepted", || matches!(primary.call(&["SET", "key", "value"]), Some(Reply::Simple(_))));
-    let mut talk = Talk::to(&primary);
+    let mut talk = primary.wire();
     (1..=50).for_each(|number| talk.ask("INCR counter", &format!(":{number}\r\n")));
 }
 
 #[test]
 fn without_the_directive_a_client_can_ask_for_replies_that_wait() {
-    const ASYNCHRONOUS: &str = "network-threads 1\nrepl-diskless-sync-delay 0\nrepl-ping-replica-period 3600";
+    const ASYNCHRONOUS: &str = "network-threads 1\nrepl-ping-replica-period 3600";
     let primary = Server::configured(Make::Ours, ASYNCHRONOUS);
-    let replica = Server::configured(Make::Ours, &format!("{ASYNCHRONOUS}\nreplicaof 127.0.0.1 {}", primary.port()));
+    let replica = primary.replica(ASYNCHRONOUS);
     replica.await_link();
-    let [mut careful, mut other] = [(); 2].map(|()| Talk::to(&primary));
+    let [mut careful, mut other] = [(); 2].map(|()| primary.wire());
     careful.ask("CLIENT SYNC-REPLICATION ON", "+OK\r\n");
     careful.ask("SET key 1", "+OK\r\n");
     replica.signal("-STOP");
     careful.say("SET key 2");
-    await_turns(&primary);
+    primary.await_turns();
     other.ask("GET key", "$1\r\n2\r\n");
     assert!(careful.is_silent(), "the reply must wait for the replica");
     replica.signal("-CONT");
-    careful.hear("+OK\r\n");
+    careful.expect("+OK\r\n");
 
-    let mut reader = Talk::to(&primary);
+    let mut reader = primary.wire();
     reader.ask("CLIENT SYNC-REPLICATION ON", "+OK\r\n");
     check_long_string(&primary, &replica, reader);
 
@@ -288,66 +241,54 @@ fn without_the_directive_a_client_can_ask_for_replies_that_wait() {
 /// The source's bus hears nothing, so it doesn't learn that the target has taken the slot.
 #[test]
 fn a_slot_changes_hands_only_with_its_copies_and_shows_no_old_value() {
-    let node = |_| {
-        Server::configured(
-            Make::Ours,
-            &format!("{DURABLE}\ncluster-enabled yes\ncluster-port {}\nenable-debug-command yes", free_port()),
-        )
-    };
+    let lines = format!("{DURABLE}\nenable-debug-command yes\ncluster-enabled yes");
+    let node = |_| Server::configured(Make::Ours, &format!("{lines}\ncluster-port {}", free_port()));
     let nodes: Vec<Server> = (0..6).map(node).collect();
-    let addresses = nodes.iter().map(|node| node.address().to_string());
-    let created = Command::new(binary())
-        .args(["cluster", "create", "--yes", "--replicas", "1"])
-        .args(addresses)
-        .output()
-        .unwrap();
-    assert!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));
+    cluster::create(&nodes, 1);
     let (source, target) = (&nodes[0], &nodes[1]);
     let is_whole =
         |node: &Server| node.info("sync_repl_members") == "2" && node.info("sync_repl_wait_reason") == "none";
     await_that("both shards are whole", || is_whole(source) && is_whole(target));
     let replica = nodes.iter().find(|node| node.info("master_port") == target.port().to_string()).unwrap();
-    let Some(Reply::Bulk(id)) = target.call(&["CLUSTER", "MYID"]) else { panic!("the node has no ID") };
+    let id = target.id();
     let has_slot = || target.ask("CLUSTER NODES").contains(" 3300 ");
-    let [mut operator, mut reader] = [(); 2].map(|()| Talk::to(source));
+    let [mut operator, mut reader] = [(); 2].map(|()| source.wire());
     operator.ask("SET b old\r\nDEBUG DROP-CLUSTER-PACKET-FILTER -2", "+OK\r\n+OK\r\n");
 
     replica.signal("-STOP");
-    operator.ask(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", id.escape_ascii()), "+OK\r\n");
+    operator.ask(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {id}"), "+OK\r\n");
     await_that("the target waits for its replica", || target.info("sync_repl_wait_reason") != "none");
     assert!(!has_slot(), "the only copy of the key can be lost");
     replica.signal("-CONT");
 
     await_that("the target has the slot", has_slot);
-    let mut writer = Talk::to(target);
+    let mut writer = target.wire();
     writer.say("SET b new");
     await_that("the write waits", || {
         // The target redirects until its claim is on disk.
         if !writer.is_silent() {
-            writer.hear("-MOVED 3300 ");
-            writer = Talk::to(target);
+            writer.expect("-MOVED 3300 ");
+            writer = target.wire();
             writer.say("SET b new");
         }
         target.figure("planned_waiting_requests") > 0
     });
     reader.say("GET b");
-    await_turns(source);
+    source.await_turns();
     assert!(reader.is_silent(), "the source answers for a slot that another node has");
     assert!(writer.is_silent(), "the source could still take the slot back");
     operator.ask("DEBUG DROP-CLUSTER-PACKET-FILTER -1", "+OK\r\n");
-    operator.ask(&format!("DEBUG CLUSTERLINK KILL TO {}", id.escape_ascii()), "+OK\r\n");
-    reader.hear("-MOVED 3300 ");
-    writer.hear("+OK\r\n");
+    operator.ask(&format!("DEBUG CLUSTERLINK KILL TO {id}"), "+OK\r\n");
+    reader.expect("-MOVED 3300 ");
+    writer.expect("+OK\r\n");
 }
 
 #[test]
 fn a_leader_that_is_told_to_follow_its_own_replica_leads_again() {
     let primary = Server::configured(Make::Ours, "sync-replication yes");
-    let replica =
-        Server::configured(Make::Ours, &format!("sync-replication yes\nreplicaof 127.0.0.1 {}", primary.port()));
-    let writes = |value: &str| primary.call(&["SET", "key", value]) == Some(Reply::Simple(b"OK".to_vec()));
-    await_that("the shard accepts writes", || writes("before"));
-    Talk::to(&primary).ask(&format!("REPLICAOF 127.0.0.1 {}", replica.port()), "+OK\r\n");
-    await_that("the primary leads again", || primary.info("role") == "master" && writes("after"));
-    await_data("the replica has the write", || replica.call(&["GET", "key"]) == Some(Reply::Bulk(b"after".to_vec())));
+    let replica = primary.replica("sync-replication yes");
+    await_that("the shard accepts writes", || primary.try_ask("SET key before") == "OK");
+    primary.order(&replica.replicaof());
+    await_that("the primary leads again", || primary.is_primary() && primary.try_ask("SET key after") == "OK");
+    await_data("the replica has the write", || replica.try_ask("GET key") == "after");
 }

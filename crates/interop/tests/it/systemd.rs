@@ -1,12 +1,9 @@
 //! Installs the Debian package in a container, and runs its units under real systemd.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
 
-use quorate_client::{Client, Reply};
-use quorate_interop::router::{text, texts};
 use quorate_interop::systemd::Container;
-use quorate_interop::{TIMEOUT, Talk as _, await_data, await_that, binary, http, peers};
+use quorate_interop::{Talk as _, await_data, await_that, build_package, connect, http, localhost, peers, try_ask};
 
 const UNITS: &str = "quorate@main quorate@second quorate-sentinel@watch quorate@left quorate@right quorate-dashboard";
 
@@ -42,33 +39,27 @@ example link 's/6379/6380/; s/OTHER-SITE:7400/127.0.0.1:7400 --standby --listen 
 systemctl enable --now quorate@east quorate@west quorate@new quorate-backup@east quorate-link@east quorate-link@west
 "#;
 
-fn ask(port: u16, words: &[&str]) -> Option<Reply> {
-    Client::connect(([127, 0, 0, 1], port).into(), TIMEOUT).ok()?.call(words).ok()
-}
-
-fn says(port: u16, words: &[&str], part: &str) -> bool {
-    ask(port, words).and_then(text).is_some_and(|text| text.contains(part))
+fn ask(port: u16, request: &str) -> String {
+    try_ask(localhost(port), request)
 }
 
 fn follows(replica: u16, primary: u16) -> bool {
-    says(replica, &["INFO", "replication"], &format!("master_port:{primary}\r\nmaster_link_status:up"))
-        && says(primary, &["INFO", "replication"], "state=online")
+    ask(replica, "INFO replication").contains(&format!("master_port:{primary}\r\nmaster_link_status:up"))
+        && ask(primary, "INFO replication").contains("state=online")
 }
 
 /// Restarts a primary, which hands over to its replica first.
 fn restart_primary(container: &Container, unit: &str, [primary, replica]: [u16; 2]) {
-    await_that("the primary takes a write", || says(primary, &["SET", "key", "value"], "OK"));
+    await_that("the primary takes a write", || ask(primary, "SET key value") == "OK");
     container.run(&format!("systemctl restart {unit}"));
     await_that(&format!("{unit} follows its former replica"), || follows(primary, replica));
-    await_data("the new primary has the write", || says(replica, &["GET", "key"], "value"));
+    await_data("the new primary has the write", || ask(replica, "GET key") == "value");
 }
 
 /// Boots a container, and installs the package.
 fn installed(place: &Path) -> Option<Container> {
     let container = peers::has_program("dpkg-deb").then(|| Container::boot(place))??;
-    let mut build = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/debian/build.sh"));
-    build.arg(binary()).arg(place).env("COMPRESSION", "none").stdout(Stdio::null());
-    assert!(build.status().unwrap().success());
+    build_package(place);
     container.run("dpkg --install /media/quorate_*.deb");
     Some(container)
 }
@@ -83,14 +74,10 @@ fn the_units_of_the_installed_package_rewrite_their_files_fail_over_and_restart(
         // A Sentinel finds a later replica only after 10 s.
         await_that("the replica is linked", || follows(6380, 6379));
         container.run(&format!("systemctl start {UNITS}"));
-        for words in [&["CONFIG", "SET", "maxmemory", "64mb"][..], &["CONFIG", "REWRITE"], &["SAVE"]] {
-            assert!(says(6380, words, "OK"), "{words:?}");
-        }
-        await_that("the Sentinel has heard the replica", || {
-            let Some(Reply::Array(replicas)) = ask(26379, &["SENTINEL", "REPLICAS", "mymaster"]) else { return false };
-            replicas.into_iter().any(|fields| texts(fields).contains(&"ok".to_owned()))
-        });
-        await_that("the primary has heard the Sentinel", || says(6379, &["INFO", "replication"], "sentinel_heard:1"));
+        connect(6380).order("CONFIG SET maxmemory 64mb; CONFIG REWRITE; SAVE");
+        let replicas = || ask(26379, "SENTINEL REPLICAS mymaster");
+        await_that("the Sentinel has heard the replica", || replicas().contains("master-link-status ok"));
+        await_that("the primary has heard the Sentinel", || ask(6379, "INFO replication").contains("sentinel_heard:1"));
         restart_primary(&container, "quorate@main", [6379, 6380]);
         container.run("grep -q '^replicaof 127.0.0.1 6380' /etc/quorate/main.conf");
 
@@ -106,12 +93,12 @@ fn the_units_of_the_installed_package_rewrite_their_files_fail_over_and_restart(
         assert_eq!(restarts().split_whitespace().collect::<String>(), "000000", "a process has died");
 
         container.run("grep -q '^sentinel monitor mymaster 127.0.0.1 6380' /etc/quorate/watch.conf");
-        let id = ask(26379, &["SENTINEL", "MYID"]).and_then(text).unwrap();
+        let id = connect(26379).ask("SENTINEL MYID");
         container.run("systemctl kill --signal KILL quorate@main quorate-sentinel@watch quorate-dashboard");
         await_that("systemd has restarted the processes", || {
             restarts().split_whitespace().collect::<String>() == "101001"
                 && follows(6379, 6380)
-                && says(26379, &["SENTINEL", "MYID"], &id)
+                && ask(26379, "SENTINEL MYID") == id
                 && http::get(7379, "/").is_some()
         });
     });
@@ -125,11 +112,8 @@ fn the_units_of_a_backup_and_of_links_resume_after_a_kill_and_stop_without_loss(
     let Some(container) = installed(place.path()) else { return };
     container.run(CONFIGURE_SITES);
     container.within(|| {
-        let [mut east, mut west, mut new] = [6379, 6380, 6381].map(|port| {
-            let mut client = Client::connect(([127, 0, 0, 1], port).into(), TIMEOUT).unwrap();
-            assert_eq!(client.ask("AUTH a$b#c"), "OK");
-            client
-        });
+        let [mut east, mut west, mut new] = [6379, 6380, 6381].map(connect);
+        [&mut east, &mut west, &mut new].into_iter().for_each(|client| client.order("AUTH a$b#c"));
         let units = "quorate-backup@east quorate-link@east quorate-link@west";
         let starts = || container.run("journalctl --unit quorate-backup@east").matches("Backing up").count();
         for round in 1..=2 {

@@ -2,9 +2,9 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use quorate_interop::{Server, Talk, await_that, binary, free_port};
+use quorate_interop::{Ran, Server, Talk, await_that, binary, free_port};
 
 type Form = fn(&str) -> Vec<u8>;
 
@@ -25,10 +25,8 @@ fn the_configuration_the_users_the_nodes_and_the_manifest_are_read_in_every_form
             ["--cluster-enabled", "yes", "--cluster-port", &bus, "--appendonly", "yes", "--appendfsync", "always"];
         let mut server = Server::start(&options);
         let folder = server.directory().to_owned();
-        let id = server.ask("CLUSTER MYID");
-        await_that("the id is on disk", || {
-            fs::read_to_string(folder.join("nodes.conf")).is_ok_and(|text| text.contains(&id))
-        });
+        let id = server.id();
+        await_that("the id is on disk", || server.read("nodes.conf").contains(&id));
         let library = "#!lua name=kept\nredis.register_function('f', function() return 1 end)";
         server.connect().call(&["FUNCTION", "LOAD", library]).unwrap();
         let save = |file: &str, text: &str| fs::write(folder.join(file), form(text)).unwrap();
@@ -45,11 +43,7 @@ fn the_configuration_the_users_the_nodes_and_the_manifest_are_read_in_every_form
         assert_eq!(client.ask("CLUSTER MYID"), id, "{name}");
         let memory = client.ask("INFO memory");
         assert!(memory.contains("maxmemory:67108864") && memory.contains("number_of_libraries:1"), "{name}: {memory}");
-        assert_eq!(
-            ["AUTH alice secret", "CONFIG REWRITE", "AUTH bob any"].map(|line| client.ask(line)),
-            ["OK"; 3],
-            "{name}"
-        );
+        client.order("AUTH alice secret; CONFIG REWRITE; AUTH bob any");
         assert!(fs::read_to_string(folder.join("main.conf")).unwrap().starts_with("# don't edit\ninclude "), "{name}");
     }
 }
@@ -60,11 +54,9 @@ fn refusal(folder: &Path, options: &str) -> String {
         "ulimit -v 4000000; exec timeout 60 \"$0\" server {options} --port {} --bind 127.0.0.1 2>&1",
         free_port()
     );
-    let mut command = Command::new("sh");
-    let output = command.arg("-c").arg(script).arg(binary()).current_dir(folder).stdin(Stdio::null()).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert_eq!(output.status.code(), Some(1), "{options}: {said}");
-    said
+    let server = Ran::of(Command::new("sh").arg("-c").arg(script).arg(binary()).current_dir(folder));
+    server.require(1, "");
+    server.out
 }
 
 #[test]

@@ -1,27 +1,24 @@
 //! Tests `quorate top` in a pseudo-terminal: it shows a deployment live, fits every size, and restores the terminal
 //! whenever it ends.
 
-use std::os::unix::process::ExitStatusExt as _;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use quorate_client::Reply;
 use quorate_interop::pseudo_terminal::PseudoTerminal;
-use quorate_interop::{Make, Server, binary};
+use quorate_interop::{Make, Ran, Server, quorate};
 use rustix::process::Signal;
 
 const STANDARD: (u16, u16) = (80, 24);
 
 fn top(address: &str) -> Command {
-    let mut command = Command::new(binary());
     // Nodes on a busy machine may answer late.
-    command.args(["top", "--timeout", "8000", address]);
-    command
+    quorate(&format!("top --timeout 8000 {address}"))
 }
 
 #[test]
 fn a_deployment_is_shown_as_it_changes() {
-    let primary = Server::configured(Make::Ours, "repl-diskless-sync-delay 0");
-    let mut replica = Server::configured(Make::Ours, &format!("replicaof 127.0.0.1 {}", primary.port()));
+    let primary = Server::configured(Make::Ours, "");
+    let mut replica = primary.replica("");
     let mut terminal = PseudoTerminal::start(&top(&primary.address().to_string()), STANDARD);
     terminal.await_text("healthy");
     terminal.await_text("2 nodes, nothing is wrong");
@@ -77,9 +74,6 @@ fn nobody_to_watch_is_waited_for() {
 
 #[test]
 fn without_a_terminal_it_says_what_to_use() {
-    let mut command = top("127.0.0.1:1");
-    let output = command.stdin(Stdio::null()).output().unwrap();
-    assert_eq!((output.status.code(), output.status.signal()), (Some(1), None));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("quorate status"), "{output:?}");
-    assert!(output.stdout.is_empty(), "{output:?}");
+    let ran = Ran::of(&mut top("127.0.0.1:1"));
+    assert!(ran.code == Some(1) && ran.errors.contains("quorate status") && ran.out.is_empty(), "{ran}");
 }

@@ -1,10 +1,10 @@
 //! The place of invalidation messages among a client's replies, while several network threads pass such messages on.
 
-use std::thread;
+use std::sync::Mutex;
 use std::time::Instant;
 
 use quorate_client::Client;
-use quorate_interop::{Nodes, Server, TIMEOUT, Talk, assert_in_time};
+use quorate_interop::{Nodes, Server, TIMEOUT, Talk, Traffic, assert_in_time};
 
 const TWO_THREADS: [&str; 2] = ["--network-threads", "2"];
 const MESSAGE: &str = ">[invalidate [f]]";
@@ -12,22 +12,16 @@ const MESSAGE: &str = ">[invalidate [f]]";
 const SLOW_SET: &str = "redis.call('SET', KEYS[1], 1) for _ = 1, 200000 do end return 1";
 
 /// Runs `check` with a client that tracks keys, while clients of both threads of `server` repeat a request.
-fn track_beside(server: &Server, request: &str, mut tracker: Client, check: impl FnOnce(&mut Client) + Send) {
-    let mut others = [server.connect(), server.connect()];
+fn track_beside(server: &Server, request: &str, mut tracker: Client, check: impl FnOnce(&mut Client)) {
+    let others = [server.connect(), server.connect()].map(Mutex::new);
     tracker.ask("HELLO 3");
-    assert_eq!(tracker.ask("CLIENT TRACKING ON"), "OK");
-    thread::scope(|scope| {
-        let checking = scope.spawn(|| check(&mut tracker));
-        thread::scope(|scope| {
-            for other in &mut others {
-                scope.spawn(|| {
-                    while !checking.is_finished() {
-                        other.ask(request);
-                    }
-                });
-            }
-        });
-    });
+    tracker.order("CLIENT TRACKING ON");
+    let repeat = |number: usize, traffic: &Traffic| {
+        while traffic.goes_on() {
+            others[number].lock().unwrap().ask(request);
+        }
+    };
+    Traffic::during(others.len(), repeat, |_| check(&mut tracker));
 }
 
 /// Skips pushes, and counts the messages about `f` among them.
@@ -83,11 +77,9 @@ fn the_message_about_a_foreign_change_comes_at_the_latest_behind_the_reply_that_
 #[test]
 fn the_plain_port_keeps_messages_and_hides_redirections_while_a_slot_moves() {
     let nodes = Nodes::cluster(2, 0, &TWO_THREADS);
-    let id = |node| nodes.node(node).ask("CLUSTER MYID");
-    assert_eq!(nodes.node(1).ask(&format!("CLUSTER SETSLOT 3300 IMPORTING {}", id(0))), "OK");
-    assert_eq!(nodes.node(0).ask(&format!("CLUSTER SETSLOT 3300 MIGRATING {}", id(1))), "OK");
+    nodes.node(0).open_slot(3300, nodes.node(1));
     for limit in ["1gb", "0"] {
-        assert_eq!(nodes.node(0).ask(&format!("CONFIG SET maxmemory {limit}")), "OK");
+        nodes.node(0).order(&format!("CONFIG SET maxmemory {limit}"));
         track_beside(nodes.node(0), "INCR f", nodes.connect(1), follow_changes);
     }
 }

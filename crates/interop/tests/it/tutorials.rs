@@ -1,12 +1,10 @@
 //! Runs the tutorials and the page about backups as they are written: every line that begins with `$`, in one shell that stops at
 //! the first error.
 
-use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::Command;
 
-use quorate_client::Client;
 use quorate_interop::local::Local;
-use quorate_interop::{TIMEOUT, binary, is_redis_installed};
+use quorate_interop::{Ran, binary, is_redis_installed, localhost, repository, try_ask};
 
 /// The pages use the ports 7000 to 7009 and 8000 to 8009.
 const FIRST: u16 = 7000;
@@ -16,7 +14,7 @@ fn read(page: &str) -> Option<String> {
     if !is_redis_installed() {
         return None;
     }
-    Some(std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page)).unwrap())
+    Some(std::fs::read_to_string(repository("docs").join(page)).unwrap())
 }
 
 /// The commands of a page. Lines that begin with `>` continue a command.
@@ -34,7 +32,7 @@ fn commands(text: &str) -> Vec<String> {
 
 /// Runs the commands of a page, and `check` after each of them. Returns the folder in which they ran, and their output. No server
 /// runs any more.
-fn follow(text: &str, check: &str) -> (Local, Output) {
+fn follow(text: &str, check: &str) -> (Local, Ran) {
     let local = Local::empty();
     std::os::unix::fs::symlink(binary(), local.place().join("quorate")).unwrap();
     let base = local.ports.base;
@@ -54,21 +52,11 @@ fn follow(text: &str, check: &str) -> (Local, Output) {
     let path = format!("{}:{}", local.place().display(), std::env::var("PATH").unwrap());
     let mut command = Command::new("timeout");
     command.args(["150", "sh", "-c", &script]).env("PATH", path).env_remove("REDISCLI_AUTH");
-    let output = command.current_dir(local.place()).stdin(Stdio::null()).output().unwrap();
+    let ran = Ran::of(command.current_dir(local.place()));
     // The servers must end even if a command has failed.
-    let _ = Command::new(binary()).args(["down", "--delete"]).current_dir(local.place()).output();
-    for port in [base, base + 1000] {
-        if let Ok(mut client) = Client::connect(([127, 0, 0, 1], port).into(), TIMEOUT) {
-            // There is no reply.
-            let _ = client.call(&["SHUTDOWN", "NOSAVE"]);
-        }
-    }
-    (local, output)
-}
-
-fn require_success(page: &str, output: &Output) {
-    let (out, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{page}: {}\n{out}\n{errors}", output.status);
+    local.run("down --delete");
+    [base, base + 1000].into_iter().for_each(|port| drop(try_ask(localhost(port), "SHUTDOWN NOSAVE")));
+    (local, ran)
 }
 
 /// The tutorials run one after the other. Otherwise one could take a port that another has just found free.
@@ -76,7 +64,7 @@ fn require_success(page: &str, output: &Output) {
 fn the_tutorials_work_as_they_are_written() {
     for page in ["replication.md", "sentinel.md", "cluster.md", "redlock.md", "durable.md", "plain.md"] {
         let Some(text) = read(&format!("tutorials/{page}")) else { return };
-        require_success(page, &follow(&text, ":").1);
+        follow(&text, ":").1.must();
     }
 }
 
@@ -86,19 +74,17 @@ fn backups_are_restored_with_and_without_an_append_only_file_and_never_lost() {
     const UNCHANGED: &str = "if [ -f kept ]; then cmp kept backup/dump.rdb; \
         elif [ -f backup/dump.rdb ]; then cp backup/dump.rdb kept; fi";
     let Some(text) = read("snapshots.md") else { return };
-    require_success("snapshots.md", &follow(&text, UNCHANGED).1);
+    follow(&text, UNCHANGED).1.must();
     let (of_server, _) = text.split_once("\n## A cluster").unwrap();
     let without = of_server.replace("appendonly yes", "appendonly no");
     assert_ne!(without, of_server);
-    require_success("snapshots.md without an append-only file", &follow(&without, UNCHANGED).1);
+    follow(&without, UNCHANGED).1.must();
     // The operator forgets an option. The server starts empty, and keeps what it did not load.
     let forgotten = of_server.replace(" --appendonly no", "");
     assert_ne!(forgotten, of_server);
-    let (local, output) = follow(&forgotten, UNCHANGED);
-    let errors = String::from_utf8_lossy(&output.stderr);
+    let (local, ran) = follow(&forgotten, UNCHANGED);
     // The shell traces both ends of a pipe at once, word by word.
-    let ends_there = errors.lines().rev().take(2).any(|line| line.contains("hello"));
-    assert!(!output.status.success() && ends_there, "{errors}");
+    assert!(!ran.is_ok() && ran.errors.lines().rev().take(2).any(|line| line.contains("hello")), "{ran}");
     let read = |name: &str| std::fs::read(local.place().join(name)).unwrap();
     assert_eq!(read("db/dump.rdb.unloaded-1"), read("backup/dump.rdb"));
 }

@@ -2,14 +2,15 @@
 //! nor any later one, reports the error, and asks for the whole dataset. If that does not help, it asks less and less
 //! often.
 
-use std::io::{BufRead, BufReader, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::io::Write;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc::{Receiver, channel};
 
-use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Server, TIMEOUT, Talk, await_data, await_that};
+use quorate_client::Client;
+use quorate_interop::fake::EMPTY_SNAPSHOT;
+use quorate_interop::{Make, Server, TIMEOUT, Talk, await_data, await_that, fake};
 
-const NOTHING: &[u8] = b"REDIS0009\xff\0\0\0\0\0\0\0\0";
 const START: usize = 100;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -25,21 +26,20 @@ struct Primary {
 }
 
 impl Primary {
+    /// Answers each request for a sync with the next snapshot and stream, or with the last ones.
     fn play(answers: Vec<(&'static [u8], Vec<u8>)>) -> Primary {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let port = listener.local_addr().unwrap().port();
-        let (told, hears) = channel();
-        std::thread::spawn(move || {
-            let mut answers = answers.into_iter();
-            let mut answer = answers.next().unwrap();
-            while let Ok((stream, _)) = listener.accept() {
-                // The replica may close the connection during the answer.
-                if serve(stream, &answer, &told).is_ok_and(|asked| asked) {
-                    answer = answers.next().unwrap_or(answer);
-                }
+        let ((told, hears), asked) = (channel(), AtomicUsize::new(0));
+        let address = fake::primary(move |words, caller| {
+            if words[0] != "PSYNC" {
+                let _ = told.send(Said::Acks(words[2].parse().unwrap()));
+                return;
             }
+            let (snapshot, requests) = &answers[asked.fetch_add(1, Relaxed).min(answers.len() - 1)];
+            let header = format!("+FULLRESYNC {} {START}\r\n${}\r\n", "a".repeat(40), snapshot.len());
+            let _ = told.send(Said::Asks(words[1].clone()));
+            caller.send([header.as_bytes(), snapshot, requests].concat());
         });
-        Primary { port, hears, acked: 0 }
+        Primary { port: address.port(), hears, acked: 0 }
     }
 
     fn await_question(&mut self) -> String {
@@ -65,48 +65,6 @@ impl Primary {
     }
 }
 
-fn serve(stream: TcpStream, (snapshot, requests): &(&[u8], Vec<u8>), told: &Sender<Said>) -> std::io::Result<bool> {
-    let mut input = BufReader::new(stream.try_clone()?);
-    let (mut output, mut asked) = (stream, false);
-    while let Ok(Some(words)) = request(&mut input) {
-        match words[0].to_ascii_uppercase().as_str() {
-            "PING" => output.write_all(b"+PONG\r\n")?,
-            "INFO" => output.write_all(b"$0\r\n\r\n")?,
-            "PSYNC" => {
-                let header = format!("+FULLRESYNC {} {START}\r\n${}\r\n", "a".repeat(40), snapshot.len());
-                asked = true;
-                let _ = told.send(Said::Asks(words[1].clone()));
-                output.write_all(&[header.as_bytes(), snapshot, requests].concat())?;
-            }
-            "REPLCONF" if words[1] == "ACK" => {
-                let _ = told.send(Said::Acks(words[2].parse().unwrap()));
-            }
-            "" => {}
-            _ => output.write_all(b"+OK\r\n")?,
-        }
-    }
-    Ok(asked)
-}
-
-fn request(input: &mut impl BufRead) -> std::io::Result<Option<Vec<String>>> {
-    let mut line = String::new();
-    if input.read_line(&mut line)? == 0 {
-        return Ok(None);
-    }
-    let Some(count) = line.trim().strip_prefix('*').and_then(|count| count.parse::<usize>().ok()) else {
-        return Ok(Some(vec![line.trim().to_owned()]));
-    };
-    let mut words = Vec::new();
-    for _ in 0..count {
-        line.clear();
-        input.read_line(&mut line)?;
-        let mut word = vec![0; line.trim()[1..].parse::<usize>().unwrap_or(0) + 2];
-        input.read_exact(&mut word)?;
-        words.push(String::from_utf8_lossy(&word[..word.len() - 2]).into_owned());
-    }
-    Ok(Some(words))
-}
-
 fn stream(requests: &[&str]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for line in requests {
@@ -117,18 +75,12 @@ fn stream(requests: &[&str]) -> Vec<u8> {
     bytes
 }
 
-fn follow(server: &Server, primary: &Primary) -> Client {
+/// Starts a replica of this primary, and connects to it.
+fn follow(options: &[&str], primary: &Primary) -> (Server, Client) {
+    let server = Server::start(options);
     let mut client = server.connect();
-    client.call(&["REPLICAOF", "127.0.0.1", &primary.port.to_string()]).unwrap();
-    client
-}
-
-fn get(client: &mut Client, key: &str) -> Option<String> {
-    match client.call(&["GET", key]).unwrap() {
-        Reply::Bulk(text) => Some(String::from_utf8(text).unwrap()),
-        Reply::Null => None,
-        other => panic!("GET {key}: {other:?}"),
-    }
+    client.order(&format!("REPLICAOF 127.0.0.1 {}", primary.port));
+    (server, client)
 }
 
 fn await_error(client: &mut Client, part: &str) {
@@ -137,10 +89,9 @@ fn await_error(client: &mut Client, part: &str) {
 
 fn stops_behind(options: &[&str], good: &[&str], bad: &[&str], part: &str) -> (Server, Client) {
     let whole = stream(&[good, bad].concat());
-    let mut primary = Primary::play(vec![(NOTHING, whole)]);
+    let mut primary = Primary::play(vec![(EMPTY_SNAPSHOT, whole)]);
     // The second attempt offers the same empty snapshot, which lacks the good requests.
-    let server = Server::start(&[options, &["--replica-refuse-empty-primary", "no"]].concat());
-    let mut client = follow(&server, &primary);
+    let (server, mut client) = follow(&[options, &["--replica-refuse-empty-primary", "no"]].concat(), &primary);
     assert_eq!(primary.await_question(), "?");
     await_error(&mut client, part);
     assert_eq!(client.info("master_link_status"), "down");
@@ -156,7 +107,7 @@ fn stops_behind(options: &[&str], good: &[&str], bad: &[&str], part: &str) -> (S
 fn a_command_that_is_unknown_is_not_acknowledged_and_nothing_behind_it_is_applied() {
     let (_server, mut client) =
         stops_behind(&[], &["SELECT 0", "SET a 1"], &["HNEW h f 1", "SET a 2", "SET b 1"], "'hnew' fails");
-    assert_eq!((get(&mut client, "a").as_deref(), get(&mut client, "b")), (Some("1"), None));
+    assert_eq!(client.ask("MGET a b"), "[1 nil]");
     let end = START + stream(&["SELECT 0", "SET a 1"]).len();
     assert_eq!(client.info("master_repl_offset"), end.to_string());
 }
@@ -165,7 +116,7 @@ fn a_command_that_is_unknown_is_not_acknowledged_and_nothing_behind_it_is_applie
 fn a_database_that_is_not_there_overwrites_no_other() {
     let (_server, mut client) =
         stops_behind(&["--databases", "2"], &["SELECT 0", "SET a 1"], &["SELECT 5", "SET a 2"], "see 'databases'");
-    assert_eq!(get(&mut client, "a").as_deref(), Some("1"));
+    assert_eq!(client.ask("GET a"), "1");
 }
 
 #[test]
@@ -179,7 +130,7 @@ fn a_payload_that_is_refused_and_data_that_differ_end_the_link() {
 fn a_transaction_is_applied_as_a_whole_or_not_at_all() {
     let bad = ["MULTI", "SET a 2", "HNEW h f 1", "SET b 1", "EXEC"];
     let (_server, mut client) = stops_behind(&[], &["SELECT 0", "SET a 1"], &bad, "'hnew' fails");
-    assert_eq!((get(&mut client, "a").as_deref(), get(&mut client, "b")), (Some("1"), None));
+    assert_eq!(client.ask("MGET a b"), "[1 nil]");
 }
 
 /// A command that fails only when it runs leaves half of its transaction applied. No offset describes that dataset.
@@ -188,14 +139,14 @@ fn half_a_transaction_is_no_state_to_go_on_from() {
     let good = ["SELECT 0", "SET a 1", "SET n 1"];
     let bad = ["MULTI", "INCR n", "LPUSH a x", "EXEC", "INCR n"];
     let one_key: &[u8] = b"REDIS0009\xfe\x00\x00\x01a\x011\xff\0\0\0\0\0\0\0\0";
-    let mut primary = Primary::play(vec![(NOTHING, stream(&[&good[..], &bad].concat())), (one_key, stream(&good))]);
-    let server = Server::start(&[]);
-    let mut client = follow(&server, &primary);
+    let mut primary =
+        Primary::play(vec![(EMPTY_SNAPSHOT, stream(&[&good[..], &bad].concat())), (one_key, stream(&good))]);
+    let (_server, mut client) = follow(&[], &primary);
     assert_eq!(primary.await_question(), "?");
     assert_eq!(primary.await_question(), "?");
     assert!(primary.acked <= START + stream(&good).len());
     primary.await_ack(START + stream(&good).len());
-    assert_eq!(get(&mut client, "n").as_deref(), Some("1"));
+    assert_eq!(client.ask("GET n"), "1");
     assert_eq!((client.info("master_link_error"), client.info("master_link_status")), (String::new(), "up".into()));
 }
 
@@ -213,12 +164,11 @@ fn what_fails_without_a_change_of_data_ends_no_link() {
         "SPUBLISH channel text",
         "REPLCONF GETACK *",
     ]);
-    let mut primary = Primary::play(vec![(NOTHING, good.clone())]);
-    let server = Server::start(&[]);
-    let mut client = follow(&server, &primary);
+    let mut primary = Primary::play(vec![(EMPTY_SNAPSHOT, good.clone())]);
+    let (_server, mut client) = follow(&[], &primary);
     primary.await_question();
     primary.await_ack(START + good.len());
-    assert_eq!((get(&mut client, "a").as_deref(), client.info("master_link_error")), (Some("2"), String::new()));
+    assert_eq!([client.ask("GET a"), client.info("master_link_error")], ["2", ""]);
 }
 
 /// Valkey 9 replicates this command when it removes a slot's keys.
@@ -226,24 +176,19 @@ fn what_fails_without_a_change_of_data_ends_no_link() {
 fn a_flushed_slot_is_flushed_here_too() {
     let good =
         stream(&["SELECT 0", "MSET a 1 {a}b 1 b 1", "SELECT 1", "SET a 1", "CLUSTER FLUSHSLOT 15495", "SET c 1"]);
-    let mut primary = Primary::play(vec![(NOTHING, good.clone())]);
-    let server = Server::start(&[]);
-    let mut client = follow(&server, &primary);
+    let mut primary = Primary::play(vec![(EMPTY_SNAPSHOT, good.clone())]);
+    let (_server, mut client) = follow(&[], &primary);
     primary.await_question();
     primary.await_ack(START + good.len());
-    let there = ["a", "{a}b", "b"].map(|key| get(&mut client, key));
-    assert_eq!(there, [None, None, Some("1".to_owned())]);
-    client.call(&["SELECT", "1"]).unwrap();
-    assert_eq!(["a", "c"].map(|key| get(&mut client, key)), [None, Some("1".to_owned())]);
+    assert_eq!(client.ask("MGET a {a}b b; SELECT 1; MGET a c"), "[nil nil 1]; OK; [nil 1]");
     assert_eq!(client.info("master_link_error"), "");
 }
 
 #[test]
 fn a_primary_is_asked_ever_more_rarely_for_what_does_not_help_until_an_operator_says_so() {
-    let mut primary = Primary::play(vec![(NOTHING, stream(&["SELECT 0", "HNEW h f 1"]))]);
-    let server = Server::start(&[]);
-    let mut client = follow(&server, &primary);
-    await_that("the second pause is longer", || server.log().contains("whole dataset in 10 s"));
+    let mut primary = Primary::play(vec![(EMPTY_SNAPSHOT, stream(&["SELECT 0", "HNEW h f 1"]))]);
+    let (server, mut client) = follow(&[], &primary);
+    server.await_log("whole dataset in 10 s");
     assert_eq!(primary.count_questions(), 2);
     client.call(&["REPLICAOF", "127.0.0.1", &primary.port.to_string()]).unwrap();
     await_that("the replica tries again at once", || server.log().matches("whole dataset in 1 s").count() == 2);
@@ -254,30 +199,25 @@ fn a_primary_is_asked_ever_more_rarely_for_what_does_not_help_until_an_operator_
 fn a_snapshot_that_can_not_be_read_either_costs_no_data() {
     let good = stream(&["SELECT 0", "SET a 1", "HNEW h f 1"]);
     let unreadable: &[u8] = b"REDIS0009\xfe\x00\x00\x01k\x01v\xc9\xc9\xff\0\0\0\0\0\0\0\0";
-    let mut primary = Primary::play(vec![(NOTHING, good), (unreadable, Vec::new())]);
-    let server = Server::start(&[]);
-    let mut client = follow(&server, &primary);
+    let mut primary = Primary::play(vec![(EMPTY_SNAPSHOT, good), (unreadable, Vec::new())]);
+    let (_server, mut client) = follow(&[], &primary);
     assert_eq!((primary.await_question(), primary.await_question()), ("?".to_owned(), "?".to_owned()));
     await_error(&mut client, "this replica keeps its data");
-    assert_eq!(get(&mut client, "a").as_deref(), Some("1"));
+    assert_eq!(client.ask("GET a"), "1");
 }
 
 #[test]
 fn a_replica_that_takes_over_stops_before_what_it_can_not_apply() {
     let requests = ["SELECT 0", "SET a 1", "HNEW h f 1", "SET b 1"];
-    let mut primary = Primary::play(vec![(NOTHING, stream(&requests))]);
+    let mut primary = Primary::play(vec![(EMPTY_SNAPSHOT, stream(&requests))]);
     let server = Server::start(&[]);
     let mut client = server.connect();
     // While clients are paused, the replica reads the stream but does not apply it.
-    client.call(&["CLIENT", "PAUSE", "100000", "WRITE"]).unwrap();
-    client.call(&["REPLICAOF", "127.0.0.1", &primary.port.to_string()]).unwrap();
+    client.order(&format!("CLIENT PAUSE 100000 WRITE; REPLICAOF 127.0.0.1 {}", primary.port));
     primary.await_question();
-    let applied = |client: &mut Client, field| client.info(field).parse::<usize>().unwrap();
-    await_that("the replica has read the stream", || {
-        applied(&mut client, "slave_read_repl_offset") == START + stream(&requests).len()
-    });
+    server.await_info("slave_read_repl_offset", &(START + stream(&requests).len()).to_string());
     client.call(&["REPLICAOF", "NO", "ONE"]).unwrap();
-    assert_eq!((get(&mut client, "a").as_deref(), get(&mut client, "b")), (Some("1"), None));
+    assert_eq!(client.ask("MGET a b"), "[1 nil]");
     assert!(server.log().contains("'hnew' fails"));
 }
 
@@ -285,14 +225,13 @@ fn a_replica_that_takes_over_stops_before_what_it_can_not_apply() {
 fn a_replica_with_fewer_databases_than_a_real_primary_keeps_what_it_holds() {
     let Some(primary) = Server::of(Make::Redis, &["--repl-diskless-sync-delay", "0"]) else { return };
     let replica = Server::start(&["--databases", "2"]);
-    let (mut above, mut client) = (primary.connect(), replica.connect());
-    above.call(&["SET", "a", "1"]).unwrap();
-    client.call(&["REPLICAOF", "127.0.0.1", &primary.port().to_string()]).unwrap();
-    await_data("the replica has the key", || client.call(&["GET", "a"]).unwrap() == Reply::Bulk(b"1".to_vec()));
-    above.call(&["SELECT", "5"]).unwrap();
-    above.call(&["SET", "a", "2"]).unwrap();
+    let mut client = replica.connect();
+    primary.order("SET a 1");
+    client.order(&primary.replicaof());
+    await_data("the replica has the key", || client.ask("GET a") == "1");
+    primary.order("SELECT 5; SET a 2");
     await_error(&mut client, "'select' fails");
     // The snapshot contains that database too.
     await_error(&mut client, "database 5");
-    assert_eq!(get(&mut client, "a").as_deref(), Some("1"));
+    assert_eq!(client.ask("GET a"), "1");
 }

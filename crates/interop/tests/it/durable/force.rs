@@ -1,24 +1,24 @@
 //! SYNCSET FORCE either makes a primary lead, or is refused.
 
+use quorate_interop::{Make, Server, await_data, await_that};
+
 use super::*;
-use quorate_interop::{Make, Server};
 
 #[test]
 fn a_replica_refuses_and_its_primary_goes_on() {
     let [primary, replica] = shard("");
-    assert_eq!(ask(&replica, "SYNCSET FORCE"), "ERR Only a primary can be forced to lead. Promote this replica first");
+    assert_eq!(replica.ask("SYNCSET FORCE"), "ERR Only a primary can be forced to lead. Promote this replica first");
     set(&primary, "key", "1");
 }
 
 #[test]
 fn a_server_that_loads_refuses() {
     let mut server = Server::configured(Make::Ours, "enable-debug-command yes");
-    assert_eq!([ask(&server, "DEBUG POPULATE 10000"), ask(&server, "SAVE")], ["OK", "OK"]);
-    server.kill();
-    configure(&server, &format!("{DURABLE}\nkey-load-delay 10000"));
+    server.order("DEBUG POPULATE 10000; SAVE");
+    server.configure(&format!("{DURABLE}\nkey-load-delay 10000"));
     server.spawn();
     await_that("the server loads", || server.info("loading") == "1");
-    let reply = ask(&server, "SYNCSET FORCE");
+    let reply = server.try_ask("SYNCSET FORCE");
     assert!(reply.starts_with("LOADING"), "{reply}");
 }
 
@@ -26,13 +26,13 @@ fn a_server_that_loads_refuses() {
 fn it_holds_as_the_first_request_to_a_new_server() {
     let mut server = durable("");
     server.kill();
-    std::fs::remove_file(folder(&server).join("log")).unwrap();
+    std::fs::remove_file(server.directory().join("log")).unwrap();
     // The start looks through the folder before it takes its role.
     for number in 0..30_000 {
-        std::fs::hard_link(server.file(), folder(&server).join(number.to_string())).unwrap();
+        std::fs::hard_link(server.file(), server.directory().join(number.to_string())).unwrap();
     }
     server.spawn();
-    await_that("the server answers", || ask(&server, "SYNCSET FORCE") == "OK");
-    await_that("the server is ready", || server.log().contains("Ready to accept"));
-    await_data("the server takes writes", || ask(&server, "SET key 1") == "OK" && is_complete(&server));
+    await_that("the server answers", || server.try_ask("SYNCSET FORCE") == "OK");
+    server.await_log("Ready to accept");
+    await_data("the server takes writes", || server.try_ask("SET key 1") == "OK" && is_complete(&server));
 }

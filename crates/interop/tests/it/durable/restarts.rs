@@ -1,17 +1,16 @@
 //! Restarts, other settings and copied folders lose no acknowledged write.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpListener;
-use std::process::Command;
+use std::io::Read as _;
+use std::process::{Command, Stdio};
 
-use quorate_interop::{TIMEOUT, await_that, free_port};
+use quorate_interop::{Make, Process, Server, Wire, await_that, fake, free_port, quorate, tool};
 
 use super::*;
 
 /// Waits until a primary names this remedy. It must answer no read meanwhile.
 fn await_refusal(primary: &Server, remedy: &str) {
     await_that(remedy, || {
-        let reply = ask(primary, "GET order");
+        let reply = primary.try_ask("GET order");
         assert!(reply.starts_with("NOREPLICAS"), "{reply}");
         reply.ends_with(remedy)
     });
@@ -21,17 +20,16 @@ fn await_refusal(primary: &Server, remedy: &str) {
 fn the_first_handshake_of_a_member_names_its_shard() {
     let [_primary, mut replica] = shard("");
     for _ in 0..8 {
+        let (other, address) = fake::listen();
         replica.kill();
-        let other = TcpListener::bind("127.0.0.1:0").unwrap();
-        configure(&replica, &format!("replicaof 127.0.0.1 {}", other.local_addr().unwrap().port()));
+        replica.configure(&format!("replicaof 127.0.0.1 {}", address.port()));
         replica.spawn();
-        let (mut link, _) = other.accept().unwrap();
-        link.set_read_timeout(Some(TIMEOUT)).unwrap();
-        link.write_all(b"+PONG\r\n").unwrap();
+        let mut link = Wire::over(other.accept().unwrap().0);
+        link.send("+PONG\r\n");
         let (mut heard, mut bytes) = (String::new(), [0; 4096]);
         // The leader may have called the replica back meanwhile.
         while !heard.contains("sync-member")
-            && let Ok(count @ 1..) = link.read(&mut bytes)
+            && let Ok(count @ 1..) = link.0.read(&mut bytes)
         {
             heard.push_str(&String::from_utf8_lossy(&bytes[..count]));
         }
@@ -46,37 +44,36 @@ type Ending = (&'static str, fn(&mut Server), bool);
 /// Ends a server, and leaves its folder as the first release would.
 fn end_as_first_release(server: &mut Server) {
     server.kill();
-    let _ = std::fs::remove_file(folder(server).join("sync-set.proof"));
-    let file = folder(server).join("sync-set.conf");
-    let text = std::fs::read_to_string(&file).unwrap().replace("quorate-sync-set 2", "quorate-sync-set 1");
-    std::fs::write(file, text).unwrap();
+    let _ = std::fs::remove_file(server.directory().join("sync-set.proof"));
+    let text = server.read("sync-set.conf").replace("quorate-sync-set 2", "quorate-sync-set 1");
+    std::fs::write(server.directory().join("sync-set.conf"), text).unwrap();
 }
 
 const ENDINGS: [Ending; 10] = [
     (ALWAYS, end_as_first_release, true),
     ("", end_as_first_release, false),
     (ALWAYS, |_| {}, true),
-    ("appendonly yes", shut_down, true),
-    ("", shut_down, false),
+    ("appendonly yes", |server| _ = server.shut_down(), true),
+    ("", |server| _ = server.shut_down(), false),
     ("appendonly yes", |_| {}, false),
     ("appendonly yes\nappendfsync always\nno-appendfsync-on-rewrite yes", |_| {}, false),
-    (ALWAYS, |server| assert_eq!(ask(server, "CONFIG SET appendfsync everysec"), "OK"), false),
-    (ALWAYS, |server| assert_eq!(ask(server, "CONFIG SET appendonly no"), "OK"), false),
-    (ALWAYS, |server| std::fs::remove_dir_all(folder(server).join("appendonlydir")).unwrap(), false),
+    (ALWAYS, |server| server.order("CONFIG SET appendfsync everysec"), false),
+    (ALWAYS, |server| server.order("CONFIG SET appendonly no"), false),
+    (ALWAYS, |server| std::fs::remove_dir_all(server.directory().join("appendonlydir")).unwrap(), false),
 ];
 
 #[test]
 fn only_a_record_of_the_last_process_shows_that_the_files_have_all_acknowledged_writes() {
     let check = |number: usize, (lines, end, is_intact): &Ending| {
         let mut primary = durable("");
-        let mut replica = durable(&format!("{lines}\n{}", following(&primary)));
+        let mut replica = durable(&format!("{lines}\n{}", primary.replicaof()));
         set(&primary, "order", "paid");
         await_that("the replica is complete", || is_complete(&replica));
         await_that("its first base is written", || replica.info("aof_rewrite_in_progress") == "0");
         primary.kill();
         end(&mut replica);
         replica.kill();
-        configure(&replica, &format!("{ALWAYS}\nno-appendfsync-on-rewrite no"));
+        replica.configure(&format!("{ALWAYS}\nno-appendfsync-on-rewrite no"));
         replica.restart();
         let mut answer = String::new();
         await_that("it has judged its files", || {
@@ -95,8 +92,8 @@ fn only_a_record_of_the_last_process_shows_that_the_files_have_all_acknowledged_
 fn a_primary_that_starts_with_an_append_only_file_for_the_first_time_does_not_lead_empty() {
     let [mut primary, first, second] = shard("");
     set(&primary, "order", "paid");
-    shut_down(&mut primary);
-    configure(&primary, ALWAYS);
+    primary.shut_down();
+    primary.configure(ALWAYS);
     primary.restart();
     await_refusal(&primary, "Promote that one");
     assert_eq!([keys(&first), keys(&second)], [1, 1]);
@@ -105,21 +102,21 @@ fn a_primary_that_starts_with_an_append_only_file_for_the_first_time_does_not_le
 #[test]
 fn members_keep_their_writes_from_a_primary_without_the_directive_until_they_leave() {
     let [mut primary, member] = shard("");
-    let plain = Server::configured(Make::Ours, &format!("repl-diskless-sync-delay 0\n{}", following(&primary)));
+    let plain = primary.replica("");
     set(&primary, "old", "1");
     await_value(&plain, "old", "1");
-    assert_eq!(ask(&plain, "REPLICAOF NO ONE"), "OK");
+    plain.order("REPLICAOF NO ONE");
     set(&primary, "new", "1");
     primary.kill();
-    assert_eq!(ask(&member, &following(&plain)), "OK");
+    member.order(&plain.replicaof());
     await_that("the member decides", || {
         member.info("master_link_error").contains("without sync-replication") || keys(&member) < 2
     });
     assert_eq!(keys(&member), 2);
 
-    assert_eq!(ask(&member, "SYNCSET LEAVE"), "OK");
+    member.order("SYNCSET LEAVE");
     member.await_link();
-    let status = tool(&["status", &plain.address().to_string()]);
+    let status = tool(&format!("status {}", plain.address())).said();
     assert!(status.contains("writes are not durable"), "{status}");
 }
 
@@ -129,17 +126,16 @@ fn a_primary_that_was_alone_and_returns_with_less_waits_for_the_replica_that_has
     let [mut primary, replica] = shard(&format!("sync-witnesses {}", witness.address()));
     await_that("the witness votes", || voters(&replica) == 3);
     set(&primary, "old", "1");
-    assert_eq!(ask(&primary, "SAVE"), "OK");
+    primary.order("SAVE");
     set(&primary, "new", "1");
     await_members(&primary, 2);
     replica.signal("-STOP");
     set(&primary, "old", "2");
-    primary.kill();
     primary.restart();
     await_refusal(&primary, "Start that server");
     replica.signal("-CONT");
     await_refusal(&primary, "Promote that one");
-    assert_eq!(ask(&replica, "REPLICAOF NO ONE"), "OK");
+    replica.order("REPLICAOF NO ONE");
     await_value(&replica, "new", "1");
     await_members(&replica, 2);
 }
@@ -147,27 +143,17 @@ fn a_primary_that_was_alone_and_returns_with_less_waits_for_the_replica_that_has
 #[test]
 fn a_second_server_in_the_same_folder_does_not_start() {
     let first = durable("");
-    let (port, place) = (free_port().to_string(), folder(&first));
-    let words = [
-        "server",
-        "--bind",
-        "127.0.0.1",
-        "--port",
-        &port,
-        "--sync-replication",
-        "yes",
-        "--dir",
-        place.to_str().unwrap(),
-    ];
-    let output = Command::new("timeout").arg("20").arg(quorate_interop::binary()).args(words).output().unwrap();
-    assert!(String::from_utf8_lossy(&output.stdout).contains("Another process uses"), "{output:?}");
-    assert_eq!(output.status.code(), Some(1));
+    let mut second = quorate(&format!("server --bind 127.0.0.1 --port {} --sync-replication yes --dir", free_port()));
+    let mut second = Process::start(second.arg(first.directory()).stdout(Stdio::piped()));
+    assert_eq!(second.await_end(), Some(1));
+    let said = std::io::read_to_string(second.stdout.take().unwrap()).unwrap();
+    assert!(said.contains("Another process uses"), "{said}");
 }
 
 /// Starts a server with a copy of the folder of `original`.
 fn copy_of(original: &Server, lines: &str) -> (Server, tempfile::TempDir) {
     let place = tempfile::tempdir().unwrap();
-    assert!(Command::new("cp").arg("-aT").arg(folder(original)).arg(place.path()).status().unwrap().success());
+    assert!(Command::new("cp").arg("-aT").arg(original.directory()).arg(place.path()).status().unwrap().success());
     (durable(&format!("dir {}\n{lines}", place.path().display())), place)
 }
 
@@ -179,7 +165,7 @@ fn a_server_with_a_copied_folder_neither_follows_nor_leads() {
     set(&primary, "order", "new");
     await_that("the witness votes", || voters(&replica) == 3);
     for original in [&replica, &primary] {
-        let (copy, _place) = copy_of(original, &format!("{lines}\n{}", following(&primary)));
+        let (copy, _place) = copy_of(original, &format!("{lines}\n{}", primary.replicaof()));
         await_that("the copy is refused", || copy.info("master_link_error").contains("its folder is a copy"));
     }
 
@@ -188,8 +174,8 @@ fn a_server_with_a_copied_folder_neither_follows_nor_leads() {
     await_members(&primary, 1);
     let (copy, _place) = copy_of(&primary, &lines);
     set(&primary, "order", "paid");
-    await_that("the copy finds the original", || ask(&copy, "GET order").contains("this folder is a copy"));
-    assert_eq!(ask(&primary, "GET order"), "paid");
+    await_that("the copy finds the original", || copy.try_ask("GET order").contains("this folder is a copy"));
+    assert_eq!(primary.ask("GET order"), "paid");
 }
 
 #[test]
@@ -197,7 +183,7 @@ fn a_restarted_member_shows_sentinels_its_offset_although_no_primary_confirms_it
     let [mut primary, mut replica] = shard(ALWAYS);
     set(&primary, "order", "paid");
     primary.kill();
-    shut_down(&mut replica);
+    replica.shut_down();
     replica.spawn();
     await_that("it shows its offset", || {
         let offset = replica.info("slave_repl_offset");

@@ -1,38 +1,32 @@
 //! Distance, busy machines and suspended machines.
 
 use std::io::{BufRead as _, BufReader};
-use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use quorate_interop::delay::distant;
-use quorate_interop::{await_that, free_port};
+use quorate_interop::delay::distant_server;
+use quorate_interop::{Server, Talk, await_that, is_measurement, size};
 
 use super::*;
 
-/// A server that the others reach with this round trip, and the address for that.
-fn distant_server(round_trip: Duration, lines: &str) -> (Server, SocketAddr) {
-    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
-    let relay = distant(address, round_trip / 2);
-    let lines = format!("{DURABLE}\nreplica-announce-port {}\n{lines}", relay.port());
-    (Server::configured_at(address, Make::Ours, &lines), relay)
+/// A primary and two replicas that reach each other with this round trip.
+fn distant_shard(round_trip: Duration) -> [Server; 3] {
+    let (primary, port) = distant_server(round_trip / 2, DURABLE);
+    let replica = || distant_server(round_trip / 2, &format!("{DURABLE}\nreplicaof 127.0.0.1 {port}")).0;
+    [primary, replica(), replica()]
 }
 
 fn check_distance(round_trip: Duration) {
-    let (mut primary, relay) = distant_server(round_trip, "");
-    let [first, _second] =
-        [(); 2].map(|()| distant_server(round_trip, &format!("replicaof 127.0.0.1 {}", relay.port())).0);
+    let [mut primary, first, _second] = distant_shard(round_trip);
     await_members(&primary, 3);
-    await_that("the replica is complete", || {
-        is_complete(&first) && sync_set(&first, "sync-set").split(' ').count() == 3
-    });
+    await_that("the replica is complete", || is_complete(&first) && members(&first) == 3);
     let mut client = primary.connect();
     let write = |number: i32| {
         let began = Instant::now();
-        assert_eq!(text(&client.call(&["INCR", "counter"]).unwrap()), number.to_string());
+        assert_eq!(client.ask("INCR counter"), number.to_string());
         began.elapsed()
     };
-    let count = if quorate_interop::is_measurement() { 41 } else { 5 };
+    let count = size(5, 41);
     let mut times = Vec::from_iter((1..=count).map(write));
     times.sort_unstable();
     let median = times[times.len() / 2];
@@ -40,12 +34,12 @@ fn check_distance(round_trip: Duration) {
     println!("round trip {round_trip:?}: median write {median:?}, lease {lease} ms");
     assert!(Duration::from_millis(lease) > 2 * round_trip, "{lease} ms");
     // A busy machine adds to each write, and may cost a member.
-    if quorate_interop::is_measurement() {
+    if is_measurement() {
         assert!(median < round_trip + Duration::from_millis(10) && !primary.log().contains("was silent"));
     }
     await_members(&primary, 3);
     primary.kill();
-    assert_eq!(ask(&first, "REPLICAOF NO ONE"), "OK");
+    first.order("REPLICAOF NO ONE");
     await_value(&first, "counter", &count.to_string());
 }
 
@@ -69,7 +63,7 @@ fn servers_that_stand_still_in_turns_only_delay_replies() {
     let (rounds, primary) = (BufReader::new(limit.stdout.take().unwrap()).lines(), &primary);
     // Each round has a new client, because one that waits is not refused any more.
     let replies: Vec<String> = std::thread::scope(|scope| {
-        let writers: Vec<_> = rounds.map(|_| scope.spawn(move || ask(primary, "SET order paid"))).collect();
+        let writers: Vec<_> = rounds.map(|_| scope.spawn(move || primary.try_ask("SET order paid"))).collect();
         writers.into_iter().map(|writer| writer.join().unwrap()).collect()
     });
     limit.wait().unwrap();
@@ -91,17 +85,10 @@ fn the_time_in_which_the_machine_is_suspended_counts() {
     let [source, library, suspended] = ["clock.c", "clock.so", "suspended"].map(|name| place.path().join(name));
     std::fs::write(&source, SUSPENSION).unwrap();
     assert!(Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source).status().unwrap().success());
-    // The fixture writes the configuration, and this test starts the process.
-    let mut server = durable("");
-    server.kill();
-    let mut command = Command::new(quorate_interop::binary());
-    command.arg("server").arg(server.file()).env("LD_PRELOAD", &library).env("SUSPENDED", &suspended);
-    let mut child = command.stdout(Stdio::null()).spawn().unwrap();
-    await_that("the server runs", || ask(&server, "PING") == "PONG");
+    let variables = [format!("LD_PRELOAD={}", library.display()), format!("SUSPENDED={}", suspended.display())];
+    let server = durable("").under(["env", &variables[0], &variables[1]].map(Into::into).into());
     std::fs::write(suspended, "").unwrap();
-    let uptime: u64 = server.info("uptime_in_seconds").parse().unwrap();
-    child.kill().unwrap();
-    child.wait().unwrap();
+    let uptime = server.figure("uptime_in_seconds");
     assert!(uptime >= 3600, "{uptime} s");
 }
 
@@ -124,11 +111,11 @@ fn an_idle_shard_renews_its_lease_seldom_and_answers_its_next_client_at_once() {
     await_that("a read is answered sooner", || {
         await_idleness();
         let began = Instant::now();
-        assert_eq!(text(&client.call(&["GET", "order"]).unwrap()), "open");
+        assert_eq!(client.ask("GET order"), "open");
         began.elapsed() < Duration::from_millis(5)
     });
     await_idleness();
-    assert_eq!(ask(&primary, "SET order paid"), "OK");
+    primary.order("SET order paid");
     await_value(&replica, "order", "paid");
     assert_eq!((sync_set(&primary, "term"), primary.info("sync_repl_members")), (term, "3".to_owned()));
 }
@@ -136,23 +123,22 @@ fn an_idle_shard_renews_its_lease_seldom_and_answers_its_next_client_at_once() {
 #[test]
 fn the_first_request_after_idleness_takes_at_most_one_more_round_trip() {
     const ROUND_TRIP: Duration = Duration::from_millis(20);
-    if !quorate_interop::is_measurement() {
+    if !is_measurement() {
         return;
     }
-    let (primary, relay) = distant_server(ROUND_TRIP, "");
-    let _replicas = [(); 2].map(|()| distant_server(ROUND_TRIP, &format!("replicaof 127.0.0.1 {}", relay.port())));
+    let [primary, _first, _second] = distant_shard(ROUND_TRIP);
     await_members(&primary, 3);
     let mut client = primary.connect();
-    for (request, usual) in [(&["SET", "order", "OK"][..], 1.0), (&["GET", "order"], 0.0)] {
+    for (request, usual) in [("SET order OK", 1.0), ("GET order", 0.0)] {
         // The pauses end at different times between two renewals of the lease.
         let trips = (0..7).map(|step| {
             std::thread::park_timeout(Duration::from_millis(3000 + 60 * step));
             let began = Instant::now();
-            assert_eq!(text(&client.call(request).unwrap()), "OK");
+            client.order(request);
             began.elapsed().div_duration_f64(ROUND_TRIP)
         });
         let most = trips.fold(0.0, f64::max);
-        println!("{} after idleness: at most {most:.2} round trips, {usual} otherwise", request[0]);
+        println!("{request} after idleness: at most {most:.2} round trips, {usual} otherwise");
         assert!(most.round() <= usual + 1.0);
     }
 }

@@ -2,24 +2,17 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_interop::delay::distant;
-use quorate_interop::{Make, Server, await_that, free_port, is_measurement, pause};
+use quorate_interop::delay::distant_server;
+use quorate_interop::{Make, Server, Talk, await_that, is_measurement, pause};
 
-use super::{SERVER, ask, leads, say};
-
-/// Starts a server that announces an address with this round trip, and returns that port too.
-fn far_server(round_trip: Duration, lines: &str) -> (Server, u16) {
-    let address = ([127, 0, 0, 1], free_port()).into();
-    let port = distant(address, round_trip / 2).port();
-    (Server::configured_at(address, Make::Ours, &format!("{SERVER}\nreplica-announce-port {port}\n{lines}")), port)
-}
+use super::SERVER;
 
 /// The number of writes of one client in this time.
 fn writes(server: &Server, time: Duration) -> usize {
     let (mut client, begun) = (server.connect(), Instant::now());
     let mut count = 0;
     while begun.elapsed() < time {
-        assert_eq!(say(&mut client, "SET key value"), "OK");
+        client.order("SET key value");
         count += 1;
         if !is_measurement() {
             pause();
@@ -30,8 +23,8 @@ fn writes(server: &Server, time: Duration) -> usize {
 
 fn play(millis: u64) {
     let round_trip = Duration::from_millis(millis);
-    let (primary, port) = far_server(round_trip, "");
-    let (replica, _) = far_server(round_trip, &format!("replicaof 127.0.0.1 {}", primary.port()));
+    let (primary, port) = distant_server(round_trip / 2, SERVER);
+    let (replica, _) = distant_server(round_trip / 2, &format!("{SERVER}\n{}", primary.replicaof()));
     replica.await_link();
     let time = Duration::from_secs(if is_measurement() { 5 } else { 1 });
     let unwatched = is_measurement().then(|| writes(&primary, time));
@@ -43,7 +36,7 @@ fn play(millis: u64) {
     let sentinels = [1, 2, 3].map(start);
     await_that("the Sentinels know the replica and each other", || {
         let knows = |sentinel: &Server| {
-            let said = ask(sentinel, "SENTINEL REPLICAS mymaster; SENTINEL CKQUORUM mymaster");
+            let said = sentinel.ask("SENTINEL REPLICAS mymaster; SENTINEL CKQUORUM mymaster");
             said.contains("master-link-status ok") && said.contains("OK 3")
         };
         sentinels.iter().all(knows)
@@ -61,10 +54,9 @@ fn play(millis: u64) {
     assert!(unwatched.is_none_or(|unwatched| held == 0 && watched >= unwatched * 8 / 10));
 
     primary.signal("-STOP");
-    await_that("the replica is promoted", || leads(&replica));
+    await_that("the replica is promoted", || replica.is_primary());
     primary.signal("-CONT");
-    let reply = primary.connect().call(&["SET", "key", "late"]);
-    assert!(!reply.is_ok_and(|reply| reply == super::ok()), "the old primary has accepted a write");
+    assert_ne!(primary.try_ask("SET key late"), "OK", "the old primary has accepted a write");
 }
 
 #[test]

@@ -1,16 +1,16 @@
 //! A handover that can't succeed ends, and the primary accepts writes again.
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
-use quorate_interop::{Make, Server, await_that, is_redis_installed};
+use quorate_interop::{Make, Process, Server, Talk, await_that, is_redis_installed};
 
-use super::{ask, leads, ok, pair, run, sentinel_of, tool};
+use super::{pair, sentinel_of, tool, try_hand_over};
 
 /// A primary, and a replica that answers but applies nothing.
 fn stuck_pair(lines: &str) -> [Server; 2] {
     let [primary, replica] = pair(lines);
-    assert_eq!(ask(&replica, "CLIENT PAUSE 600000 WRITE"), "OK");
-    assert_eq!(ask(&primary, "SET key 1"), "OK");
+    replica.order("CLIENT PAUSE 600000 WRITE");
+    primary.order("SET key 1");
     [primary, replica]
 }
 
@@ -19,8 +19,8 @@ fn await_hold(primary: &Server) {
 }
 
 fn assert_writes(primary: &Server) {
-    assert_eq!(ask(primary, "SET key 2"), "OK");
-    assert!(leads(primary));
+    primary.order("SET key 2");
+    assert!(primary.is_primary());
 }
 
 fn await_idle(sentinel: &Server) {
@@ -29,17 +29,16 @@ fn await_idle(sentinel: &Server) {
 
 /// Interrupts the tool while the primary holds writes for it.
 fn interrupt_tool(primary: &Server, signal: &str, within: u32) {
-    let mut tool = tool(&primary.address(), within).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    let mut tool = Process::start(tool(primary.address(), within).stdout(Stdio::null()).stderr(Stdio::null()));
     await_hold(primary);
-    assert!(Command::new("kill").args([signal, &tool.id().to_string()]).status().unwrap().success());
-    assert!(!tool.wait().unwrap().success());
+    tool.signal(signal);
+    assert_ne!(tool.await_end(), Some(0));
 }
 
 #[test]
 fn writes_go_on_after_the_tool_has_given_up_or_was_ended() {
     let [primary, _replica] = stuck_pair("");
-    let (is_done, said) = run(&mut tool(&primary.address(), 1));
-    assert!(!is_done && said.contains("did not finish within 1 s"), "{said}");
+    try_hand_over(&primary, 1).require(1, "did not finish within 1 s");
     assert_writes(&primary);
     interrupt_tool(&primary, "-INT", 600);
     assert_writes(&primary);
@@ -55,7 +54,7 @@ fn writes_go_on_under_our_sentinel_whoever_gives_up() {
     assert_writes(&primary);
     await_idle(&sentinel);
 
-    assert_eq!(ask(&sentinel, "SENTINEL FAILOVER mymaster COORDINATED"), "OK");
+    sentinel.order("SENTINEL FAILOVER mymaster COORDINATED");
     await_hold(&primary);
     replica.kill();
     assert_writes(&primary);
@@ -69,8 +68,8 @@ fn a_sentinel_of_redis_is_not_asked_while_its_replica_lacks_writes() {
     }
     let [primary, replica] = pair("");
     let sentinel = sentinel_of(&primary, Make::Redis, "");
-    assert_eq!(ask(&replica, "CLIENT PAUSE 600000 WRITE"), "OK");
-    assert_eq!(ask(&primary, "SET key 1"), "OK");
+    replica.order("CLIENT PAUSE 600000 WRITE");
+    primary.order("SET key 1");
     interrupt_tool(&primary, "-INT", 600);
     assert_writes(&primary);
     assert!(!sentinel.log().contains("+try-failover"));
@@ -83,10 +82,10 @@ fn no_write_waits_for_a_sentinel_of_redis_in_tilt_mode() {
     }
     let [primary, _replica] = pair("");
     let sentinel = sentinel_of(&primary, Make::Redis, "sentinel down-after-milliseconds mymaster 60000");
-    assert_eq!(ask(&sentinel, "SENTINEL DEBUG TILT-TRIGGER 1"), "OK");
-    await_that("the Sentinel is in TILT mode", || sentinel.log().contains("+tilt"));
-    let (is_done, said) = run(&mut tool(&primary.address(), 3));
-    assert!(!is_done && !primary.log().contains("FAILOVER HOLD"), "{said}");
+    sentinel.order("SENTINEL DEBUG TILT-TRIGGER 1");
+    sentinel.await_log("+tilt");
+    let handover = try_hand_over(&primary, 3);
+    assert!(!handover.is_ok() && !primary.log().contains("FAILOVER HOLD"), "{handover}");
     assert_writes(&primary);
 }
 
@@ -94,40 +93,36 @@ fn no_write_waits_for_a_sentinel_of_redis_in_tilt_mode() {
 fn a_sentinel_replaces_a_primary_that_dies_in_its_handover() {
     let [mut primary, replica] = stuck_pair("");
     let sentinel = sentinel_of(&primary, Make::Ours, "");
-    assert_eq!(ask(&sentinel, "SENTINEL FAILOVER mymaster COORDINATED"), "OK");
+    sentinel.order("SENTINEL FAILOVER mymaster COORDINATED");
     await_hold(&primary);
     primary.kill();
     // The promotion closes the connections of clients, and may come within milliseconds.
-    await_that("the pause ends", || replica.connect().call(&["CLIENT", "UNPAUSE"]).is_ok_and(|reply| reply == ok()));
+    await_that("the pause ends", || replica.try_ask("CLIENT UNPAUSE") == "OK");
     await_that("the replica is promoted", || sentinel.named_primary() == Some(replica.port()));
 }
 
 #[test]
 fn shutdown_abort_calls_the_handover_off() {
     let [primary, _replica] = stuck_pair("shutdown-handover-timeout 600");
-    let mut operator = primary.connect();
-    operator.push(&["SHUTDOWN", "FAILOVER"]);
-    operator.flush().unwrap();
+    let _operator = primary.begin("SHUTDOWN FAILOVER");
     await_hold(&primary);
-    assert_eq!(ask(&primary, "SHUTDOWN ABORT"), "OK");
+    primary.order("SHUTDOWN ABORT");
     assert_writes(&primary);
 }
 
 #[test]
 fn a_hold_ends_with_its_time_or_with_a_new_primary() {
     let [primary, replica] = pair("");
-    assert!(ask(&primary, "FAILOVER HOLD").contains("requires a timeout"));
-    assert_eq!(ask(&primary, "FAILOVER HOLD TIMEOUT 600000; FAILOVER HOLD TIMEOUT 50"), "OK; OK");
+    assert!(primary.ask("FAILOVER HOLD").contains("requires a timeout"));
+    assert_eq!(primary.ask("FAILOVER HOLD TIMEOUT 600000; FAILOVER HOLD TIMEOUT 50"), "OK; OK");
     assert_writes(&primary);
 
-    assert_eq!(ask(&primary, "FAILOVER HOLD TIMEOUT 600000"), "OK");
-    let mut writer = primary.connect();
-    writer.push(&["SET", "key", "3"]);
-    writer.flush().unwrap();
+    primary.order("FAILOVER HOLD TIMEOUT 600000");
+    let mut writer = primary.begin("SET key 3");
     let offset = |server: &Server| server.info("master_repl_offset");
     await_that("the replica has all writes", || offset(&replica) == offset(&primary));
-    assert_eq!(ask(&replica, "GET key; REPLICAOF NO ONE"), "2; OK");
-    assert_eq!(ask(&primary, &format!("REPLICAOF 127.0.0.1 {}", replica.port())), "OK");
-    assert_eq!(writer.receive().unwrap(), ok());
-    assert_eq!(ask(&replica, "GET key"), "3");
+    assert_eq!(replica.ask("GET key; REPLICAOF NO ONE"), "2; OK");
+    primary.order(&replica.replicaof());
+    assert_eq!(writer.hear(), "OK");
+    assert_eq!(replica.ask("GET key"), "3");
 }

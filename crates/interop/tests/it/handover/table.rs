@@ -5,13 +5,12 @@
 //! the cells whose description contains it, such as `Sigterm Quorate names`. A full stop ends a description.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use quorate_client::Client;
 use quorate_interop::certificates::Authority;
-use quorate_interop::{Make, Server, TIMEOUT, await_that, free_port, is_redis_installed, pause};
+use quorate_interop::{Make, Ran, Server, TIMEOUT, Traffic, await_that, free_port, is_redis_installed, pause, shown};
 
-use super::{SERVER, run, say, shown, tool};
+use super::{SERVER, tool};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Way {
@@ -94,13 +93,14 @@ impl Cell {
 
     /// The reply to a request; empty if the connection ends, as it does when a Sentinel changes a role.
     fn ask(self, process: &Server, line: &str) -> String {
-        let reply = self.try_connect(process).and_then(|mut client| client.call(&Vec::from_iter(line.split(' '))).ok());
-        reply.as_ref().map(shown).unwrap_or_default()
+        match self.has(RIGHTS) {
+            true => process.try_ask(&format!("AUTH admin admin; {line}")).trim_start_matches("OK; ").to_owned(),
+            false => process.try_ask(line),
+        }
     }
 
     fn field(self, server: &Server, name: &str) -> String {
-        let info = self.ask(server, "INFO");
-        info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default().to_owned()
+        quorate_interop::field(&self.ask(server, "INFO"), name).to_owned()
     }
 }
 
@@ -118,7 +118,7 @@ fn start_server(cell: Cell, authority: &Authority, primary: Option<&Node>) -> No
     add(cell.coordinator == Coordinator::Nobody && cell.way == Way::Sigterm, "shutdown-on-sigterm failover".into());
     add(is_cluster, format!("cluster-enabled yes\ncluster-port {bus}"));
     add(cell.has(NAMES), "replica-announce-ip localhost\ncluster-announce-hostname localhost".into());
-    add(cell.has(TLS), format!("{}tls-replication yes\ntls-cluster yes", authority.lines("node", Some(tls_port))));
+    add(cell.has(TLS), format!("{}tls-replication yes\ntls-cluster yes", authority.lines("server", Some(tls_port))));
     add(cell.has(DURABLE), "sync-replication yes".into());
     let user = if is_cluster { "node" } else { "replica" };
     add(cell.has(RIGHTS), format!("{USERS}masteruser {user}\nmasterauth {user}"));
@@ -168,7 +168,7 @@ fn start_sentinels(cell: Cell, authority: &Authority, primary: &Node) -> Vec<Ser
         }
         lines += &format!("sentinel monitor mymaster {} {} 2\n", cell.host(), primary.port);
         if cell.has(TLS) {
-            lines += &format!("{}tls-replication yes\n", authority.lines("node", Some(free_port())));
+            lines += &format!("{}tls-replication yes\n", authority.lines("server", Some(free_port())));
         }
         Server::sentinel(make, &(lines + if cell.has(RIGHTS) { USERS_OF_SENTINELS } else { "" }))
     };
@@ -182,49 +182,26 @@ fn start_sentinels(cell: Cell, authority: &Authority, primary: &Node) -> Vec<Ser
     sentinels
 }
 
-/// The state that the test shares with its writers.
-#[derive(Default)]
-struct Load {
-    is_over: AtomicBool,
-    acknowledged: AtomicUsize,
-}
-
-impl Load {
-    fn await_writes(&self) {
-        let goal = self.acknowledged.load(Ordering::Relaxed) + 60;
-        await_that("the clients write", || self.acknowledged.load(Ordering::Relaxed) >= goal);
-    }
-}
-
-/// Ends the writers, also after a panic.
-struct EndOfLoad<'a>(&'a Load);
-
-impl Drop for EndOfLoad<'_> {
-    fn drop(&mut self) {
-        self.0.is_over.store(true, Ordering::Relaxed);
-    }
-}
-
 /// Adds members to a set, and reads in between. It stays with a server for as long as that answers without an error.
 /// Returns the acknowledged members, and the errors other than redirections.
-fn write(cell: Cell, name: usize, servers: &[Node], load: &Load) -> (Vec<String>, BTreeSet<String>) {
+fn write(cell: Cell, name: usize, servers: &[Node], traffic: &Traffic) -> (Vec<String>, BTreeSet<String>) {
     let (mut acknowledged, mut errors) = (Vec::new(), BTreeSet::new());
     let mut members = (0..).map(|number| format!("{name}:{number}"));
-    for server in servers.iter().cycle().take_while(|_| !load.is_over.load(Ordering::Relaxed)) {
+    for server in servers.iter().cycle().take_while(|_| traffic.goes_on()) {
         pause();
         let Some(mut client) = cell.try_connect(&server.process) else { continue };
-        while !load.is_over.load(Ordering::Relaxed) {
+        while traffic.goes_on() {
             let member = members.next().unwrap();
             let mut call =
                 |command| client.call(&[command, "set", &member]).as_ref().map_or("closed".to_owned(), shown);
             let mut reply = call("SADD");
             if reply == "1" {
-                load.acknowledged.fetch_add(1, Ordering::Relaxed);
+                traffic.step();
                 reply = call("SISMEMBER");
                 acknowledged.push(member);
             }
             if reply != "1" {
-                errors.extend(reply.split(' ').next().filter(|word| *word != "-MOVED").map(str::to_owned));
+                errors.extend(reply.split(' ').next().filter(|word| *word != "MOVED").map(str::to_owned));
                 break;
             }
             pause();
@@ -238,16 +215,14 @@ fn ask_for_handover(cell: Cell, authority: &Authority, old: &Node) {
         Way::Sigterm => old.process.signal("-TERM"),
         Way::ShutdownFailover => assert_eq!(cell.ask(&old.process, "SHUTDOWN FAILOVER"), ""),
         Way::Tool => {
-            let mut command = tool(&format!("{}:{}", cell.host(), old.port), 60);
+            let mut command = tool(format!("{}:{}", cell.host(), old.port), 60);
             if cell.has(RIGHTS) {
                 command.args(["--user", "admin"]).env("QUORATE_AUTH", "admin");
             }
             if cell.has(TLS) {
-                command.args(["--tls", "--cacert", &authority.path("ca.crt")]);
-                command.args(["--cert", &authority.path("node.crt"), "--key", &authority.path("node.key")]);
+                command.args(authority.flags().split(' '));
             }
-            let (is_done, said) = run(&mut command);
-            assert!(is_done, "{cell}: {said}");
+            Ran::of(&mut command).must();
         }
     }
     // A server that can't hand over also ends, so its log must show the handover.
@@ -260,36 +235,30 @@ fn ask_for_handover(cell: Cell, authority: &Authority, old: &Node) {
 
 fn play(cell: Cell) {
     println!("{cell}");
-    let authority = Authority::new();
-    authority.issue("node");
+    let authority = Authority::with_both();
     let servers = start_servers(cell, &authority);
     let sentinels = start_sentinels(cell, &authority, &servers[0]);
     let history = cell.field(&servers[0].process, "master_replid");
-    let load = Load::default();
-    let written: Vec<_> = std::thread::scope(|scope| {
-        let end = EndOfLoad(&load);
-        let (servers, load) = (&servers, &load);
-        let writers = [0, 1, 2].map(|name| scope.spawn(move || write(cell, name, servers, load)));
-        load.await_writes();
+    let writer = |name, traffic: &Traffic| write(cell, name, &servers, traffic);
+    let written = Traffic::during(3, writer, |traffic| {
+        traffic.await_steps(60);
         ask_for_handover(cell, &authority, &servers[0]);
-        load.await_writes();
-        drop(end);
-        writers.into_iter().map(|writer| writer.join().unwrap()).collect()
+        traffic.await_steps(60);
     });
 
     let leaders: Vec<&Node> = servers.iter().filter(|node| cell.field(&node.process, "role") == "master").collect();
     let [new] = leaders[..] else { panic!("{cell}: {} servers lead", leaders.len()) };
     assert_eq!(cell.field(&new.process, "master_replid2"), history, "{cell}: it is not the first successor");
     for sentinel in &sentinels {
-        await_that("the Sentinel has switched", || sentinel.log().contains("+switch-master"));
+        sentinel.await_log("+switch-master");
         let named = cell.ask(sentinel, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster");
-        assert_eq!(named, format!("{} {}", cell.host(), new.port), "{cell}");
+        assert_eq!(named, format!("[{} {}]", cell.host(), new.port), "{cell}");
     }
     let attempts: usize = sentinels.iter().map(|sentinel| sentinel.log().matches("+try-failover").count()).sum();
     assert_eq!(attempts, usize::from(!sentinels.is_empty()), "{cell}: attempts of the Sentinels");
 
-    let kept = say(&mut cell.try_connect(&new.process).unwrap(), "SMEMBERS set");
-    let kept: BTreeSet<&str> = kept.split(' ').collect();
+    let kept = cell.ask(&new.process, "SMEMBERS set");
+    let kept: BTreeSet<&str> = kept.split(['[', ' ', ']']).collect();
     let acknowledged = || written.iter().flat_map(|(members, _)| members);
     let lost = acknowledged().filter(|member| !kept.contains(member.as_str())).count();
     let errors: BTreeSet<&str> = written.iter().flat_map(|(_, errors)| errors).map(String::as_str).collect();
@@ -297,7 +266,7 @@ fn play(cell: Cell) {
     assert_eq!(lost, 0, "{cell}");
     // The relay has only the rights of replication. Clients of a server that has stopped try the other replica, too.
     let must_leave = cell.way != Way::Tool || (cell.has(RIGHTS) && cell.coordinator != Coordinator::Cluster);
-    let expected: &[&str] = if must_leave { &["-READONLY", "closed"] } else { &[] };
+    let expected: &[&str] = if must_leave { &["READONLY", "closed"] } else { &[] };
     assert!(errors.iter().all(|error| expected.contains(error)), "{cell}: {errors:?}");
 }
 

@@ -7,7 +7,8 @@ use quorate_interop::delay::distant;
 use quorate_interop::s3::{S3, SECRET_KEY};
 use quorate_interop::{Server, Talk as _, await_that};
 
-use super::bank::{Bank, Layout::Spread, audit, require};
+use super::bank::Layout::Spread;
+use super::bank::{Bank, audit, require};
 use super::site::{Site, await_equal};
 use super::tools::{Service, Tools};
 use super::{drawn, now, size};
@@ -64,7 +65,7 @@ fn restore_instants(tools: &Tools, location: &str, mut disturb: impl FnMut()) {
             // A slow machine delays the answers to a poll, and the journal has no sharper bound.
             let late = transfers.iter().find(|it| it.sent > at + size(2000, 200) && present.contains(&it.id));
             assert!(late.is_none(), "the restore of {at} has {late:?}");
-            assert_eq!(target.connect(0).ask("FLUSHALL"), "OK");
+            target.connect(0).order("FLUSHALL");
         }
         tools.must(&restore);
         await_equal(|| source.contents(), &target);
@@ -82,7 +83,7 @@ fn any_instant_through_a_failover_and_a_slot_migration_is_restored_into_any_shap
 fn resume_restore(tools: &Tools, location: &str) {
     const KEYS: u64 = 100_000;
     let (source, target) = (Site::start(1, 0), Site::start(1, 0));
-    assert_eq!(source.node(0).ask(&format!("DEBUG POPULATE {KEYS} key 100")), "OK");
+    source.node(0).order(&format!("DEBUG POPULATE {KEYS} key 100"));
     tools.must(&format!("backup take {} {location}", source.address()));
     let slow = distant(target.node(0).address(), Duration::from_millis(100));
     let mut restore = tools.start(&format!("backup restore {location} {slow}"));
@@ -112,7 +113,7 @@ fn keep_recent(tools: &Tools, location: &str) {
     let restore = format!("backup restore {location} {}", target.address());
     tools.must(&format!("{restore} --at {oldest}"));
     assert!(!audit(&target.directory(), Spread).is_empty());
-    assert_eq!(target.connect(0).ask("FLUSHALL"), "OK");
+    target.connect(0).order("FLUSHALL");
     tools.must(&restore);
     require(&audit(&target.directory(), Spread), &transfers, "the last instant");
 }
@@ -156,19 +157,23 @@ fn a_killed_backup_resumes_and_undoes_a_flush_and_a_damaged_one_is_refused() {
     backup.restart();
     await_upload(&tools, "archive");
     assert!(source.running().all(|node| node.figure("sync_full") == 1));
-    assert_eq!(client.ask("FLUSHALL"), "OK");
+    client.order("FLUSHALL");
     backup.stop();
 
     let restore = format!("backup restore archive {} --before-flush", target.address());
     tools.must(&restore);
     assert_eq!(target.ask("MGET a b c; LPOP list; ACL USERS"), "[2 1 3]; x; [app default]");
-    assert!(tools.run(&restore).unwrap_err().contains("must be empty"));
+    tools.run(&restore).require_refusal("must be empty");
 
     let object = &tools.files(tools.files("archive")[0].to_str().unwrap())[0];
     std::fs::write(object, &std::fs::read(object).unwrap()[..40]).unwrap();
-    assert_eq!(target.ask("FLUSHALL"), "OK");
+    target.order("FLUSHALL");
     for line in ["backup check archive", &restore] {
-        assert!(tools.run(line).unwrap_err().contains(object.file_name().unwrap().to_str().unwrap()));
+        let refusal = tools.run(line);
+        assert!(
+            !refusal.is_ok() && refusal.said().contains(object.file_name().unwrap().to_str().unwrap()),
+            "{refusal}"
+        );
     }
     assert_eq!(target.ask("DBSIZE; SET a 1"), "0; OK");
 }
@@ -179,11 +184,12 @@ fn a_running_backup_keeps_its_location_and_is_not_forgotten() {
     let mut backup = start(&tools, &first, "archive", " --upload-every 100ms");
     tools.must(&format!("backup take {} archive", first.address()));
     for line in ["take SERVER archive", "run SERVER archive --dir other"] {
-        let said = tools.run(&format!("backup {}", line.replace("SERVER", &second.address()))).unwrap_err();
-        assert!(said.contains("another deployment writes to"), "{said}");
+        tools
+            .run(&format!("backup {}", line.replace("SERVER", &second.address())))
+            .require_refusal("another deployment writes to");
     }
     let forget = format!("backup forget {} archive", first.address());
-    assert!(tools.run(&forget).unwrap_err().contains("is running"));
+    tools.run(&forget).require_refusal("is running");
     backup.stop();
     tools.must(&forget);
     assert_eq!(first.node(0).info("journal0"), "");

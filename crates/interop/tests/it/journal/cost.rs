@@ -4,10 +4,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_interop::idle::cpu;
-use quorate_interop::{Server, await_that, field, is_measurement, median, peers};
+use quorate_interop::{Make, Server, await_that, is_measurement, median, memory_of, peers};
 
 use super::backup::{await_upload, span};
-use super::bank::{Bank, Layout::Spread, audit};
+use super::bank::Layout::Spread;
+use super::bank::{Bank, audit};
 use super::site::Site;
 use super::tools::Tools;
 use super::{now, size};
@@ -47,10 +48,9 @@ fn a_recorder_keeps_up_in_bounded_memory_and_costs_its_source_what_a_replica_doe
     if !peers::has_program("redis-benchmark") {
         return;
     }
-    let options = ["--enable-debug-command", "yes", "--network-threads", "1", "--repl-diskless-sync-delay", "0"];
-    let (tools, [recorded, replicated]) = (Tools::new(), [(); 2].map(|()| Server::start(&options)));
-    let replica =
-        Server::start(&[&options[..], &["--replicaof", "127.0.0.1", &replicated.port().to_string()]].concat());
+    let lines = "enable-debug-command yes\nnetwork-threads 1";
+    let (tools, [recorded, replicated]) = (Tools::new(), [(); 2].map(|()| Server::configured(Make::Ours, lines)));
+    let replica = replicated.replica(lines);
     let mut backup =
         tools.start(&format!("backup run {} archive --dir spool --upload-every 500ms", recorded.address()));
     replica.await_link();
@@ -67,8 +67,7 @@ fn a_recorder_keeps_up_in_bounded_memory_and_costs_its_source_what_a_replica_doe
         });
         ratios.push(with_recorder / with_replica);
     }
-    let status = std::fs::read_to_string(format!("/proc/{}/status", backup.pid())).unwrap();
-    let peak = field(&status, "VmHWM").trim_end_matches("kB").trim().parse::<u64>().unwrap() >> 10;
+    let peak = memory_of(backup.pid(), "VmHWM") >> 20;
     backup.stop();
     let (rate, ratio) = (median(rates), median(ratios));
     println!("{rate:.0} writes a second in {peak} MiB; the source needs {ratio:.2} times its time with a replica");
@@ -80,7 +79,7 @@ fn a_recorder_keeps_up_in_bounded_memory_and_costs_its_source_what_a_replica_doe
 fn a_restore_takes_time_in_proportion_to_its_keys() {
     let restore = |keys: u64| {
         let (tools, source, target) = (Tools::new(), Site::start(1, 0), Site::start(1, 0));
-        assert_eq!(source.node(0).ask(&format!("DEBUG POPULATE {keys} key 64")), "OK");
+        source.node(0).order(&format!("DEBUG POPULATE {keys} key 64"));
         tools.must(&format!("backup take {} archive", source.address()));
         drop(source);
         let start = Instant::now();

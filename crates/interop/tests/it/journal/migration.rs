@@ -39,8 +39,11 @@ fn migrate(servers: &mut [Server], clients: &Directory, layout: Layout, fail_ove
     for (change, reversal, words) in PLANTS {
         let script = |call| format!("redis.set_repl(redis.REPL_NONE) redis.call({call}) return 1");
         assert_eq!(ask(&["EVAL", &script(change), "1", "planted"]), "1");
-        let said = tools.run(&verify).unwrap_err();
-        assert!(said.contains("differences: 1\n") && said.contains("planted") && said.contains(words), "{said}");
+        let found = tools.run(&verify);
+        assert!(
+            !found.is_ok() && ["differences: 1\n", "planted", words].iter().all(|part| found.said().contains(part)),
+            "{found}"
+        );
         assert_eq!(ask(&["EVAL", &script(reversal), "1", "planted"]), "1");
     }
 
@@ -51,22 +54,21 @@ fn migrate(servers: &mut [Server], clients: &Directory, layout: Layout, fail_ove
     assert!(link.wait());
     let present = audit(&target.directory(), layout);
     require(&present, transfers.iter().filter(|transfer| kept.contains(&transfer.id)), "the target");
-    let primaries = Vec::from_iter(servers.iter().filter(|server| server.info("role") == "master"));
+    let primaries = Vec::from_iter(servers.iter().filter(|server| server.is_primary()));
     await_equal(|| contents(&primaries), &target);
-    assert_eq!(target.connect(0).ask("SET new 1"), "OK");
+    target.connect(0).order("SET new 1");
     println!("{} transfers are migrated, with {} copies", present.len(), link.log().matches("Copying about").count());
 }
 
 #[test]
 fn a_redis_cluster_migrates_through_a_failover() {
-    let options =
-        ["--enable-debug-command", "yes", "--cluster-node-timeout", "1000", "--repl-diskless-sync-delay", "0"];
+    let options = ["--enable-debug-command", "yes", "--cluster-node-timeout", "1000"];
     let Some(started) = (0..6).map(|_| start(Make::Redis88, &options)).collect() else { return };
     let mut servers = join(started, &EVEN);
     let clients = Directory::new(Discovery::Nodes, servers.iter().map(Server::address).collect());
     migrate(&mut servers, &clients, Layout::OneSlot, |servers| {
         servers[0].kill();
-        await_that("the replica leads", || servers[3].info("role") == "master");
+        await_that("the replica leads", || servers[3].is_primary());
     });
 }
 

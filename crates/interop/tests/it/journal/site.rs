@@ -2,7 +2,6 @@
 
 use std::ops::Deref;
 
-use quorate_client::Reply;
 use quorate_interop::contents::Contents;
 use quorate_interop::router::{Directory, Discovery};
 use quorate_interop::{Make, Nodes, Server, Talk as _, await_data, await_that, dataset};
@@ -37,8 +36,8 @@ impl Site {
         let mut client = self.connect(0);
         dataset::fill(&mut client, 100, 1).unwrap();
         let library = "#!lua name=answers\nredis.register_function('answer', function() return 42 end)";
-        assert_eq!(client.call(&["FUNCTION", "LOAD", library]).unwrap(), Reply::Bulk(b"answers".to_vec()));
-        assert_eq!(client.ask("ACL SETUSER app on >password ~app:* +get"), "OK");
+        assert_eq!(client.ask_words(&["FUNCTION", "LOAD", library]), "answers");
+        client.order("ACL SETUSER app on >password ~app:* +get");
         self
     }
 
@@ -53,7 +52,7 @@ impl Site {
     }
 
     pub(super) fn primaries(&self) -> Vec<&Server> {
-        self.running().filter(|node| node.info("role") == "master").collect()
+        self.running().filter(|node| node.is_primary()).collect()
     }
 
     pub(super) fn contents(&self) -> Contents {
@@ -71,9 +70,9 @@ impl Site {
         self.nodes.nodes[index].as_mut().unwrap().kill();
         // One of two primaries is no majority.
         if self.shards == 2 {
-            assert_eq!(self.node(heir).ask("CLUSTER FAILOVER TAKEOVER"), "OK");
+            self.node(heir).order("CLUSTER FAILOVER TAKEOVER");
         }
-        await_that("the replica leads", || self.node(heir).info("role") == "master");
+        await_that("the replica leads", || self.node(heir).is_primary());
         self.nodes.restart(index);
         self.node(index).await_link();
     }
@@ -86,34 +85,23 @@ impl Site {
     /// Moves up to 2000 slots from the primary with the most to another one.
     pub(super) fn move_slots(&self, rng: &mut Rng) {
         let mut primaries = self.primaries();
-        primaries.sort_by_key(|primary| own_slots(primary).len());
+        primaries.sort_by_key(|primary| primary.own_slots().len());
         let (source, others) = primaries.split_last().unwrap();
         let Some(target) = others.get(rng.below(others.len().max(1) as u64) as usize) else { return };
-        let slots = own_slots(source);
+        let slots = source.own_slots();
         let first = slots[0];
         let last = (first..first + 2000).zip(slots).take_while(|(next, slot)| next == slot).last().unwrap().0;
-        let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {}", target.ask("CLUSTER MYID"));
+        let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {}", target.id());
         await_that("the slots have moved", || {
             source.ask(&order);
-            own_slots(target).contains(&last) && !own_slots(source).contains(&last)
+            target.own_slots().contains(&last) && !source.own_slots().contains(&last)
         });
     }
 }
 
-fn own_slots(node: &Server) -> Vec<u16> {
-    let nodes = node.ask("CLUSTER NODES");
-    let ranges = nodes.lines().find(|line| line.contains("myself")).unwrap().split(' ').skip(8);
-    let slots = |range: &str| {
-        let (first, last) = range.split_once('-').unwrap_or((range, range));
-        Some(first.parse().ok()?..=last.parse().ok()?)
-    };
-    ranges.filter_map(slots).flatten().collect()
-}
-
 pub(super) fn contents(primaries: &[&Server]) -> Contents {
     let ask = |index: usize, lines: &[String]| {
-        let mut client = primaries[index].connect();
-        client.send(&lines.join("; "));
+        let mut client = primaries[index].begin(&lines.join("; "));
         Ok(lines.iter().map(|_| client.receive().unwrap()).collect())
     };
     Contents::read(primaries.len(), ask).unwrap()

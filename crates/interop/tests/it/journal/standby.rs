@@ -7,7 +7,8 @@ use quorate_interop::delay::Network;
 use quorate_interop::{Talk as _, await_data, await_that, free_port, is_measurement, pause};
 use serde_json::Value;
 
-use super::bank::{Bank, Layout::Spread, Transfer, audit, entry, require};
+use super::bank::Layout::Spread;
+use super::bank::{Bank, Transfer, audit, entry, require};
 use super::site::{Site, await_equal};
 use super::tools::{Service, Tools};
 use super::{drawn, now, size};
@@ -190,7 +191,7 @@ fn a_distant_standby_is_close_behind_and_takes_over_quickly() {
     let (bank, [mut writer, mut reader]) =
         (Bank::open(&pair.sites[0].directory(), Spread), [0, 1].map(|at| pair.sites[at].connect(0)));
     let mut lags = Vec::from_iter((0..size(10, 500)).map(|number| {
-        assert_eq!(writer.ask(&format!("SET mark:{number} 1")), "OK");
+        writer.order(&format!("SET mark:{number} 1"));
         let acknowledged = Instant::now();
         await_data("the standby has the write", || reader.ask(&format!("GET mark:{number}")) == "1");
         acknowledged.elapsed()
@@ -243,7 +244,7 @@ fn a_partition_shows_as_lag_and_needs_no_new_copy() {
 fn a_fenced_site_counts_as_down_and_loses_its_late_users_when_it_rejoins() {
     let mut pair = Pair::start([Site::start(1, 0), Site::start(1, 0)], Duration::ZERO);
     pair.links[0].kill();
-    assert_eq!(pair.sites[0].connect(0).ask("ACL SETUSER late on"), "OK");
+    pair.sites[0].connect(0).order("ACL SETUSER late on");
     pair.tools.must(&format!("{} --yes", pair.line("promote", 1)));
     pair.links[0].restart();
     await_that("the servers know the new term", || pair.sites[0].node(0).info("journal0").contains("term=2"));
@@ -253,7 +254,7 @@ fn a_fenced_site_counts_as_down_and_loses_its_late_users_when_it_rejoins() {
 
     pair.tools.must(&pair.line("rejoin", 0));
     await_data("the late user is gone", || pair.sites[0].connect(0).ask("ACL USERS") == "[default]");
-    assert_eq!(pair.sites[0].connect(0).ask("ACL SETUSER own on"), "OK");
+    pair.sites[0].connect(0).order("ACL SETUSER own on");
     assert!(pair.tools.must(&pair.line("verify", 0)).contains("Only the standby has the user own"));
 }
 
@@ -264,14 +265,14 @@ fn a_link_without_its_folder_replaces_only_keys_of_its_own_source() {
         pair.links[at].kill();
         std::fs::remove_dir_all(pair.tools.path(&format!("site-{at}"))).unwrap();
     };
-    assert_eq!(pair.sites[0].connect(0).ask("SET last copy"), "OK");
+    pair.sites[0].connect(0).order("SET last copy");
     pair.await_source();
     lose_folder(&mut pair, 1);
     pair.links[1].restart();
     pair.await_source();
 
     (0..2).for_each(|at| lose_folder(&mut pair, at));
-    assert_eq!(pair.sites[0].connect(0).ask("FLUSHALL"), "OK");
+    pair.sites[0].connect(0).order("FLUSHALL");
     pair.links.iter_mut().for_each(Service::restart);
     await_that("the standby refuses", || pair.status(1)["problem"].to_string().contains("keys of another source"));
     assert!(pair.tools.must(&format!("{} --yes --partial", pair.line("promote", 1))).contains("can't fence it"));
@@ -292,7 +293,7 @@ fn a_standby_goes_on_when_it_has_got_the_databases_that_it_lacked() {
 fn a_switch_reverses_the_direction_also_for_commands_on_several_slots() {
     let pair = Pair::start([Site::start(3, 0), Site::start(1, 0)], Duration::ZERO);
     let [mut east, mut west] = [0, 1].map(|at| pair.sites[at].connect(0));
-    assert_eq!(east.ask("MSET a 1 b 2 c 3"), "OK");
+    east.order("MSET a 1 b 2 c 3");
     assert!(west.ask("SET a 0").starts_with("READONLY"));
     pair.tools.must(&pair.line("switch", 1));
     assert!(east.ask("SET a 0").starts_with("READONLY"));

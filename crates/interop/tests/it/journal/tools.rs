@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Child, Command};
 
-use quorate_interop::{await_that, binary, crash, signal};
+use quorate_interop::{Ran, await_that, crash, quorate, signal};
 use serde_json::Value;
 use tempfile::{NamedTempFile, TempDir};
 
@@ -31,26 +31,26 @@ impl Tools {
     }
 
     fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(binary());
-        command.args(line.split(' ')).current_dir(&self.folder).envs(self.environment.clone());
+        let mut command = quorate(line);
+        command.current_dir(&self.folder).envs(self.environment.clone());
         command
     }
 
-    /// The output of a command, as an error if it has failed.
-    pub(super) fn run(&self, line: &str) -> Result<String, String> {
-        let output = self.command(line).output().unwrap();
-        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        if output.status.success() { Ok(text) } else { Err(text) }
+    pub(super) fn run(&self, line: &str) -> Ran {
+        Ran::of(&mut self.command(line))
     }
 
+    /// All that a command has printed, which must succeed.
     #[track_caller]
     pub(super) fn must(&self, line: &str) -> String {
-        self.run(line).unwrap_or_else(|output| panic!("quorate {line}\n{output}"))
+        let ran = self.run(line);
+        ran.require(0, "");
+        ran.said()
     }
 
     /// Null if the command prints no JSON.
     pub(super) fn json(&self, line: &str) -> Value {
-        serde_json::from_slice(&self.command(&format!("{line} --json")).output().unwrap().stdout).unwrap_or_default()
+        self.run(&format!("{line} --json")).json()
     }
 
     pub(super) fn start(&self, line: &str) -> Service {

@@ -1,22 +1,21 @@
 //! Runs each command of docs/production.md. The three hosts are containers with systemd and the Debian package, each with a network
 //! namespace and a disk of its own.
 
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use quorate_interop::faults::{Disk, Lan, are_possible};
 use quorate_interop::systemd::Container;
-use quorate_interop::{await_that, binary, is_redis_installed, peers};
+use quorate_interop::{Process, Ran, await_that, binary, build_package, is_redis_installed, peers, repository};
 
 /// The hosts db1 to db6 come before it.
 const OPERATOR: usize = 6;
 const CLIENT: &str = "redis-cli --tls --cacert shop/ca.crt";
 
 struct Site {
+    /// The servers of further hosts, which run without systemd.
+    further: Vec<Process>,
     /// The containers end before their disks.
     hosts: Vec<Container>,
-    /// The servers of further hosts, which run without systemd.
-    further: Vec<Child>,
     disks: Vec<Disk>,
     lan: Lan,
     place: tempfile::TempDir,
@@ -30,17 +29,7 @@ impl Site {
         let names: String = (0..OPERATOR).map(|host| format!("{} db{}\n", Lan::ip(host), host + 1)).collect();
         std::fs::write(place.path().join("hosts"), names).unwrap();
         std::os::unix::fs::symlink(binary(), place.path().join("quorate")).unwrap();
-        let mut build = Command::new(root().join("deploy/debian/build.sh"));
-        assert!(
-            build
-                .arg(binary())
-                .arg(place.path())
-                .env("COMPRESSION", "none")
-                .stdout(Stdio::null())
-                .status()
-                .unwrap()
-                .success()
-        );
+        build_package(place.path());
         let (disks, lan) = ((0..3).map(|_| Disk::create().unwrap()).collect(), Lan::create(OPERATOR + 1).unwrap());
         let mut site = Site { hosts: Vec::new(), further: Vec::new(), disks, lan, place, exports: String::new() };
         site.boot().map(|()| site)
@@ -68,18 +57,15 @@ impl Site {
         shell
     }
 
-    /// Runs a line on the operator's machine. Returns whether it has succeeded, and its output.
-    fn operate(&self, line: &str) -> (bool, String) {
-        let output =
-            self.lan.within(OPERATOR, || self.shell(&format!("{}{line}", self.exports)).output()).unwrap().unwrap();
-        (output.status.success(), super::said(&output))
+    /// Runs a line on the operator's machine.
+    fn operate(&self, line: &str) -> Ran {
+        self.lan.within(OPERATOR, || Ran::of(&mut self.shell(&format!("{}{line}", self.exports)))).unwrap()
     }
 
     #[track_caller]
     fn await_health(&self, wanted: &str) {
         await_that(&format!("the deployment is healthy, with {wanted}"), || {
-            let (is_healthy, report) = self.operate("quorate status --tls --cacert shop/ca.crt db1:6380");
-            is_healthy && report.contains(wanted) && report.contains("nothing is wrong")
+            super::is_healthy(&self.operate("quorate status --tls --cacert shop/ca.crt db1:6380"), wanted)
         });
     }
 
@@ -104,36 +90,26 @@ impl Site {
     }
 }
 
-impl Drop for Site {
-    fn drop(&mut self) {
-        self.further.iter_mut().for_each(|server| drop(server.kill().and_then(|()| server.wait())));
-    }
-}
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
-}
-
 /// All hosts lose power while a client counts. The primary then has only the files that `quorate init` has written.
 fn lose_power_and_a_disk(site: &mut Site, installation: &[&str]) {
-    let role = |host: &usize| site.operate(&format!("{CLIENT} -h db{} -p 6380 role", host + 1)).1;
+    let role = |host: &usize| site.operate(&format!("{CLIENT} -h db{} -p 6380 role", host + 1)).out;
     let primary = (0..3).find(|host| role(host).starts_with("master")).unwrap();
     let mut counter = site.shell(&format!("{}exec {CLIENT} -h db2 -r -1 incr counter > counted", site.exports));
-    site.further.push(site.lan.within(OPERATOR, || counter.stderr(Stdio::null()).spawn()).unwrap().unwrap());
+    site.further.push(site.lan.within(OPERATOR, || Process::start(counter.stderr(Stdio::null()))).unwrap());
     let counted = site.place.path().join("counted");
     let counted = || {
         std::fs::read_to_string(&counted).unwrap_or_default().lines().filter_map(|line| line.parse::<u64>().ok()).max()
     };
     await_that("the client counts", || counted() > Some(50));
     site.cut_power();
-    site.further.drain(..).for_each(|mut counter| drop(counter.kill().and_then(|()| counter.wait())));
+    site.further.clear();
 
     std::fs::remove_dir_all(site.disks[primary].path().join("shop")).unwrap();
     site.boot().unwrap();
     site.hosts[primary].run(&format!("cp -r /media/shop/db{} /var/lib/quorate/shop", primary + 1));
     installation.iter().skip(1).for_each(|line| site.on_hosts(line));
     site.await_health("3 nodes");
-    let ask = |line: &str| site.operate(&format!("{CLIENT} -h db{} {line}", primary + 1)).1;
+    let ask = |line: &str| site.operate(&format!("{CLIENT} -h db{} {line}", primary + 1)).said().trim().to_owned();
     assert!(ask("get counter").parse().ok() >= counted(), "{} after {:?}", ask("get counter"), counted());
     assert_eq!(ask("get hello"), "world");
 }
@@ -142,7 +118,7 @@ fn lose_power_and_a_disk(site: &mut Site, installation: &[&str]) {
 fn each_command_of_the_page_works_and_the_hosts_return_from_a_power_failure_with_all_writes() {
     let can_run = are_possible() && is_redis_installed() && peers::has_program("dpkg-deb");
     let Some(mut site) = can_run.then(Site::create).flatten() else { return };
-    let page = std::fs::read_to_string(root().join("docs/production.md")).unwrap();
+    let page = std::fs::read_to_string(repository("docs/production.md")).unwrap();
     let lines = Vec::from_iter(page.lines().filter_map(|line| line.strip_prefix("    ")));
     let installation =
         Vec::from_iter(lines.iter().copied().filter(|line| line.starts_with("sudo ") && !line.contains(" restart ")));
@@ -164,18 +140,18 @@ fn each_command_of_the_page_works_and_the_hosts_return_from_a_power_failure_with
                 if line.starts_with("quorate status ") {
                     site.await_health(" nodes");
                 }
-                let (has_succeeded, output) = site.operate(line);
-                assert!(has_succeeded && (!line.starts_with("redis-cli") || output == "OK"), "{line}: {output}");
+                let output = site.operate(line).must();
+                assert!(!line.starts_with("redis-cli") || output == "OK\n", "{line}: {output}");
             }
         }
         for host in (3..OPERATOR).filter(|_| line.contains(" --add ")) {
             let mut server = site.shell(&format!("exec {}", start.replace("db1", &format!("db{}", host + 1))));
-            site.further.push(site.lan.within(host, || server.stdout(Stdio::null()).spawn()).unwrap().unwrap());
+            site.further.push(site.lan.within(host, || Process::start(server.stdout(Stdio::null()))).unwrap());
         }
         if line.contains(" --add ") {
             site.await_health("cluster of 2 shards");
         }
     }
     site.await_health("6 nodes");
-    assert_eq!(site.operate(&format!("{CLIENT} -h db6 get hello")).1, "world");
+    assert_eq!(site.operate(&format!("{CLIENT} -h db6 get hello")).said().trim(), "world");
 }

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Nodes, Server, Talk, await_that, is_measurement};
+use quorate_interop::{Make, Nodes, Server, Talk, await_that, is_measurement, median};
 
 type Requests = Vec<Vec<String>>;
 
@@ -32,9 +32,7 @@ fn time(client: &mut Client, requests: &Requests, runs: usize) -> f64 {
         requests.iter().for_each(|_| assert!(!matches!(client.receive().unwrap(), Reply::Error(_))));
         began.elapsed().as_secs_f64() * 1000.0
     };
-    let mut times = Vec::from_iter((0..runs).map(run));
-    times.sort_by(f64::total_cmp);
-    times[runs / 2]
+    median((0..runs).map(run).collect())
 }
 
 fn filled(mut client: Client) -> Client {
@@ -82,8 +80,7 @@ fn reads_that_share_a_key_do_not_take_turns() {
         assert!(Command::new("redis-benchmark").args(options.split(' ')).output().unwrap().status.success());
         20_000.0 / began.elapsed().as_secs_f64()
     };
-    let mut shares = [(); 5].map(|()| rate("key:1") / rate("c:__rand_int__"));
-    shares.sort_by(f64::total_cmp);
-    println!("With a shared key, 50 clients reach {:.0} % of their rate", shares[2] * 100.0);
-    assert!(shares[2] >= 0.8);
+    let share = median((0..5).map(|_| rate("key:1") / rate("c:__rand_int__")).collect());
+    println!("With a shared key, 50 clients reach {:.0} % of their rate", share * 100.0);
+    assert!(share >= 0.8);
 }

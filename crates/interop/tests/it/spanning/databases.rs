@@ -1,16 +1,14 @@
 //! Commands on whole databases are part of a transaction over all shards.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-
 use quorate_client::Client;
-use quorate_interop::{await_data, await_that};
+use quorate_interop::{Nodes, Talk, Traffic, await_data, await_that};
 
-use super::{Shards, eval, say};
+use super::{eval, form, say};
 
 #[test]
 fn transactions_and_scripts_see_the_keys_of_all_shards_and_their_own_changes() {
-    let shards = Shards::form(3, "--cluster-databases 2");
-    let mut client = shards.client(0);
+    let shards = form(0, "--cluster-databases 2");
+    let mut client = shards.connect(0);
     say(&mut client, "mset k{a} 1 k{b} 2 k{c} 3 other 4");
     eval(&mut client, "for n = 1, 600 do redis.call('rpush', KEYS[1], n) end", "1 deep{a}");
 
@@ -26,32 +24,25 @@ fn transactions_and_scripts_see_the_keys_of_all_shards_and_their_own_changes() {
     assert!(say(&mut client, "multi; swapdb 0 1; get new{c}; exec").contains("Nothing was done"));
     assert_eq!(say(&mut client, "swapdb 0 2"), "ERR DB index is out of range");
     assert_eq!(say(&mut client, "mset k{a} 1 k{b} 2; swapdb 0 1; select 1; mget k{a} k{b} new{c}"), "[1 2 5]");
-    assert_eq!(say(&mut shards.nodes[0].connect(), "swapdb 0 1"), "ERR SWAPDB is not allowed in cluster mode");
+    assert_eq!(say(&mut shards.node(0).connect(), "swapdb 0 1"), "ERR SWAPDB is not allowed in cluster mode");
 }
 
 #[test]
 fn flushall_and_swapdb_take_effect_on_all_shards_at_one_instant_and_reach_the_replicas() {
-    let shards = Shards::form(6, "--cluster-databases 2 --repl-diskless-sync-delay 0");
-    let is_over = AtomicBool::new(false);
-    let seen = std::thread::scope(|scope| {
-        let reader = scope.spawn(|| {
-            let mut client = shards.client(1);
-            let reads = std::iter::repeat_with(|| say(&mut client, "mget k{a} k{b} k{c}"));
-            reads
-                .take_while(|_| !is_over.load(Relaxed))
-                .take(1_000_000)
-                .filter(|read| read.contains("nil") && read.contains('1'))
-                .count()
-        });
-        let mut client = shards.client(0);
+    let shards = form(1, "--cluster-databases 2");
+    let reader = |_, traffic: &Traffic| {
+        let mut client = shards.connect(1);
+        let reads = std::iter::repeat_with(|| client.ask("mget k{a} k{b} k{c}")).take_while(|_| traffic.goes_on());
+        reads.filter(|read| read.contains("nil") && read.contains('1')).count()
+    };
+    let seen = Traffic::during(1, reader, |_| {
+        let mut client = shards.connect(0);
         for order in ["flushall", "swapdb 0 1"].repeat(10) {
             say(&mut client, &format!("mset k{{a}} 1 k{{b}} 1 k{{c}} 1; {order}"));
         }
-        is_over.store(true, Relaxed);
-        reader.join().unwrap()
     });
-    assert_eq!(seen, 0, "no read sees a part of the keys");
-    for replica in &shards.nodes[3..] {
+    assert_eq!(seen, [0], "no read sees a part of the keys");
+    for replica in shards.running().skip(3) {
         await_data("the replica has swapped too", || {
             let databases = replica.ask("INFO keyspace");
             databases.contains("db1:keys=1") && !databases.contains("db0")
@@ -61,19 +52,17 @@ fn flushall_and_swapdb_take_effect_on_all_shards_at_one_instant_and_reach_the_re
 
 #[test]
 fn wait_counts_the_writes_of_a_request_on_several_shards() {
-    let shards = Shards::form(6, "--repl-diskless-sync-delay 0");
-    let mut client = shards.client(0);
+    let shards = form(1, "");
+    let mut client = shards.connect(0);
     await_that("the replicas acknowledge", || say(&mut client, "mset k{b} 1 k{a} 1; wait 1 100") == "1");
-    let signal = |name: &str| quorate_interop::signal(shards.nodes[5].pid(), name);
-    signal("-STOP");
+    shards.signal(5, "STOP");
     await_that("the stopped replica doesn't count", || say(&mut client, "mset k{b} 2 k{a} 2; wait 1 100") == "0");
-    signal("-CONT");
 }
 
 /// Plays the last shard as the source of a migration to the first one, so that the migration stays open.
-fn import(shards: &Shards, name: char, tag: &str, keys: usize) -> Client {
-    let (target, slot) = (&shards.nodes[0], quorate_interop::cluster::slot(tag.as_bytes()));
-    let (source, id) = (shards.nodes[2].ask("CLUSTER MYID"), name.to_string().repeat(40));
+fn import(shards: &Nodes, name: char, tag: &str, keys: usize) -> Client {
+    let (target, slot) = (shards.node(0), quorate_interop::cluster::slot(tag.as_bytes()));
+    let (source, id) = (shards.node(2).id(), name.to_string().repeat(40));
     let mut importer = target.connect();
     let establish = format!("CLUSTER SYNCSLOTS ESTABLISH SOURCE {source} NAME {id} SLOTSRANGE {slot} {slot}");
     await_that("the target accepts the slot", || say(&mut importer, &establish) == "OK");
@@ -84,13 +73,13 @@ fn import(shards: &Shards, name: char, tag: &str, keys: usize) -> Client {
 
 #[test]
 fn a_flush_of_the_target_ends_a_migration_instead_of_losing_its_keys() {
-    let shards = Shards::form(3, "");
-    let (target, mut client) = (&shards.nodes[0], shards.client(2));
+    let shards = form(0, "");
+    let (target, mut client) = (shards.node(0), shards.connect(2));
     say(&mut client, "set 0{a} 1");
     let flushes = [('a', "FLUSHALL"), ('b', "CLUSTER FLUSHSLOT 15495"), ('c', "TRIMSLOTS RANGES 1 15495 15495")];
     for (count, (name, flush)) in (1..).zip(flushes) {
         let _importer = import(&shards, name, "a", 1);
-        assert_eq!(target.ask(flush), "OK");
+        target.order(flush);
         assert_eq!(say(&mut target.connect(), "cluster getslotmigrations").matches("failed").count(), count, "{flush}");
     }
     assert_eq!(say(&mut client, "get 0{a}"), "1");
@@ -98,8 +87,8 @@ fn a_flush_of_the_target_ends_a_migration_instead_of_losing_its_keys() {
 
 #[test]
 fn the_cleanup_after_a_failed_migration_spares_the_keys_of_the_next_attempt() {
-    let shards = Shards::form(3, "");
-    let target = &shards.nodes[0];
+    let shards = form(0, "");
+    let target = shards.node(0);
     let count = |tag: &[u8]| target.ask(&format!("CLUSTER COUNTKEYSINSLOT {}", quorate_interop::cluster::slot(tag)));
     let fail = |importer: Client, failed: usize| {
         drop(importer);

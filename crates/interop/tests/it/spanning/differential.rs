@@ -5,15 +5,14 @@
 
 mod requests;
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Server, await_that, pause, setting, shown};
+use quorate_interop::{Make, Nodes, Server, Traffic, await_data, await_that, pause, setting, shown};
 use quorate_stdx::Rng;
 
 use self::requests::{Words, words};
-use super::Shards;
+use super::{form_with, sum};
 
 /// Requests of one seed. Each seed begins with the same data.
 const SESSION: u64 = 1000;
@@ -132,26 +131,18 @@ fn play(seed: u64, gateways: &mut [Pair], [subscribers, operator]: &mut [Pair; 2
     count
 }
 
-/// Ends the loop of another thread, even after a panic.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Release);
-    }
-}
-
-fn behaves_like_redis(primaries: usize) -> Option<Shards> {
+fn behaves_like_redis(primaries: usize) -> Option<Nodes> {
     let redis = Server::of(Make::Redis88, &["--enable-debug-command", "yes"])?;
-    let shards = Shards::of(primaries, 2 * primaries, "--cluster-databases 16 --enable-debug-command yes");
-    let (leaders, replicas) = shards.nodes.split_at(primaries);
+    let shards = form_with(primaries, 1, "--cluster-databases 16 --enable-debug-command yes");
+    let all = Vec::from_iter(shards.running());
+    let (leaders, replicas) = all.split_at(primaries);
     let skew = |hours: i64| {
         for (replica, sign) in replicas.iter().zip([1, -1, 1]) {
-            assert_eq!(replica.ask(&format!("CONFIG SET wall-clock-offset {}", sign * hours * HOUR_MS)), "OK");
+            replica.order(&format!("CONFIG SET wall-clock-offset {}", sign * hours * HOUR_MS));
         }
     };
     skew(1);
-    let pair = |node: usize| Pair { ours: shards.client(node), redis: redis.connect() };
+    let pair = |node: usize| Pair { ours: shards.connect(node), redis: redis.connect() };
     let mut gateways = Vec::from_iter((0..4 * primaries).map(|index| pair(index / 2)));
     gateways.iter_mut().skip(1).step_by(2).for_each(|gateway| {
         for client in [&mut gateway.ours, &mut gateway.redis] {
@@ -162,23 +153,22 @@ fn behaves_like_redis(primaries: usize) -> Option<Shards> {
     let subscriptions = ["psubscribe C*", "subscribe C{a}", "ssubscribe C{b}", "ssubscribe C{c}"];
     others[0].compare(&subscriptions.map(words), "the subscriptions");
 
-    let (is_over, mut count) = (AtomicBool::new(false), 0);
-    std::thread::scope(|scope| {
-        let _stop = Stop(&is_over);
-        scope.spawn(|| {
-            // A digest reads all keys, so it drops the drafts.
-            for leader in leaders.iter().cycle().take_while(|_| !is_over.load(Ordering::Acquire)) {
-                leader.ask("DEBUG DIGEST");
-                (0..15).for_each(|_| pause());
-            }
-        });
+    let mut count = 0;
+    let digester = |_, traffic: &Traffic| {
+        // A digest reads all keys, so it drops the drafts.
+        for leader in leaders.iter().cycle().take_while(|_| traffic.goes_on()) {
+            leader.ask("DEBUG DIGEST");
+            (0..15).for_each(|_| pause());
+        }
+    };
+    Traffic::during(1, digester, |_| {
         for seed in (setting("QUORATE_SEED", 0)..).take(setting("QUORATE_REQUESTS", 4000).div_ceil(SESSION) as usize) {
             count += play(seed, &mut gateways, &mut others);
         }
     });
     skew(0);
     for (leader, replica) in leaders.iter().zip(replicas) {
-        await_that("a replica has the data of its primary", || {
+        await_data("a replica has the data of its primary", || {
             leader.ask("DEBUG DIGEST") == replica.ask("DEBUG DIGEST")
         });
     }
@@ -189,12 +179,12 @@ fn behaves_like_redis(primaries: usize) -> Option<Shards> {
 #[test]
 fn one_shard_is_one_redis_and_coordinates_nothing() {
     let Some(shards) = behaves_like_redis(1) else { return };
-    assert_eq!(shards.sum("txn_tried_commands"), 0);
+    assert_eq!(sum(&shards, "txn_tried_commands"), 0);
 }
 
 #[test]
 fn three_shards_are_one_redis() {
     let Some(shards) = behaves_like_redis(3) else { return };
-    assert!(shards.sum("txn_committed") > 100);
-    await_that("no slot is locked", || shards.sum("txn_locked_slots") == 0);
+    assert!(sum(&shards, "txn_committed") > 100);
+    await_that("no slot is locked", || sum(&shards, "txn_locked_slots") == 0);
 }

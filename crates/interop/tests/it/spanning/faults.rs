@@ -1,15 +1,15 @@
 //! Transactions over shards stay whole while nodes die and slots move.
 
 use std::io::Write as _;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::slot;
-use quorate_interop::{await_data, await_that};
+use quorate_interop::{Nodes, TIMEOUT, Talk, Traffic, await_data, await_that, localhost, shown};
 use quorate_stdx::Rng;
 
-use super::{Shards, render, say};
+use super::{form, say, sum};
 
 const ACCOUNTS: [&str; 6] = ["1{a}", "2{a}", "1{b}", "2{b}", "1{c}", "2{c}"];
 /// Moves a unit, and counts that in a key which it doesn't declare.
@@ -20,12 +20,11 @@ const TRANSFER: &str = "redis.call('decr', KEYS[1]) redis.call('incr', KEYS[2]) 
 struct Tally {
     done: AtomicU64,
     unknown: AtomicU64,
-    is_over: AtomicBool,
 }
 
 fn total(reply: &Reply) -> Option<i64> {
     let Reply::Array(balances) = reply else { return None };
-    Some(balances.iter().map(|balance| render(balance).parse::<i64>().expect("each account exists")).sum())
+    Some(balances.iter().map(|balance| shown(balance).parse::<i64>().expect("each account exists")).sum())
 }
 
 /// Makes one transfer, by a script or by WATCH, and checks the total.
@@ -33,12 +32,12 @@ fn transfer(client: &mut Client, rng: &mut Rng, tally: &Tally) -> std::io::Resul
     let from = rng.below(6) as usize;
     let (from, to) = (ACCOUNTS[from], ACCOUNTS[(from + 1 + rng.below(5) as usize) % 6]);
     let all = client.call(&[&["MGET"][..], &ACCOUNTS].concat())?;
-    assert!(total(&all).is_none_or(|total| total == 600), "{}", render(&all));
+    assert!(total(&all).is_none_or(|total| total == 600), "{}", shown(&all));
     let last = if rng.below(2) == 0 {
         vec!["EVAL", TRANSFER, "2", from, to]
     } else {
         let watched = client.call(&["WATCH", from, to])?;
-        let mut balance = |key| client.call(&["GET", key]).map(|reply| render(&reply).parse::<i64>().ok());
+        let mut balance = |key| client.call(&["GET", key]).map(|reply| shown(&reply).parse::<i64>().ok());
         let (Reply::Simple(_), Some(source), Some(target)) = (watched, balance(from)?, balance(to)?) else {
             return client.call(&["UNWATCH"]).map(drop);
         };
@@ -56,22 +55,20 @@ fn transfer(client: &mut Client, rng: &mut Rng, tally: &Tally) -> std::io::Resul
     Ok(())
 }
 
-fn owner(shards: &Shards, key: &str) -> Option<usize> {
-    shards.nodes.iter().position(|node| render(&node.connect().call(&["EXISTS", key]).unwrap()) == "1")
+fn owner(shards: &Nodes, key: &str) -> Option<usize> {
+    shards.running().position(|node| node.ask(&format!("EXISTS {key}")) == "1")
 }
 
 #[test]
 fn transfers_keep_their_total_while_primaries_are_killed_and_slots_move() {
-    let mut shards = Shards::form(6, "--sync-replication yes --cluster-node-timeout 500 --repl-diskless-sync-delay 0");
+    let mut shards = form(1, "--sync-replication yes --cluster-node-timeout 500");
     let opening = format!("mset count 0 {} 100", ACCOUNTS.join(" 100 "));
-    await_that("the shards take writes", || say(&mut shards.client(0), &opening) == "OK");
-    let (tally, plain) = (Tally::default(), shards.plain.clone());
-    let work = |seed: u64| {
-        let mut rng = Rng::new(seed);
-        while !tally.is_over.load(Relaxed) {
-            let Ok(mut client) = Client::connect(plain[rng.below(6) as usize], Duration::from_secs(30)) else {
-                continue;
-            };
+    await_that("the shards take writes", || say(&mut shards.connect(0), &opening) == "OK");
+    let (tally, ports) = (Tally::default(), shards.plain_ports.clone());
+    let work = |number: usize, traffic: &Traffic| {
+        let mut rng = Rng::new(number as u64 + 1);
+        while traffic.goes_on() {
+            let Ok(mut client) = Client::connect(localhost(ports[rng.below(6) as usize]), TIMEOUT) else { continue };
             let _ = (0..10).try_for_each(|_| transfer(&mut client, &mut rng, &tally));
         }
     };
@@ -79,44 +76,34 @@ fn transfers_keep_their_total_while_primaries_are_killed_and_slots_move() {
         let goal = tally.done.load(Relaxed) + 15;
         await_that("transfers go on", || tally.done.load(Relaxed) >= goal);
     };
-    std::thread::scope(|scope| {
-        /// Ends the clients, also if the test fails.
-        struct End<'t>(&'t Tally);
-        impl Drop for End<'_> {
-            fn drop(&mut self) {
-                self.0.is_over.store(true, Relaxed);
-            }
-        }
-        let (_end, work) = (End(&tally), &work);
-        (1..=3).for_each(|seed| _ = scope.spawn(move || work(seed)));
+    Traffic::during(3, work, |_| {
         go_on();
-        let (moving, target) = (slot(b"a"), shards.nodes[1].ask("CLUSTER MYID"));
+        let (moving, target) = (slot(b"a"), shards.node(1).id());
         await_that("the slot has moved", || {
-            shards.nodes[2].ask(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {moving} {moving} NODE {target}"));
+            shards.node(2).ask(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {moving} {moving} NODE {target}"));
             owner(&shards, "1{a}") == Some(1)
         });
         for victim in [0, 1] {
             go_on();
-            let is_in_sync = || shards.nodes[victim].ask("INFO replication").contains("sync_repl_members:2");
-            await_that("the replica has all writes", is_in_sync);
-            shards.nodes[victim].restart();
+            shards.node(victim).await_info("sync_repl_members", "2");
+            shards.restart(victim);
         }
         go_on();
     });
-    let mut client = shards.client(2);
+    let mut client = shards.connect(2);
     await_data("the total is kept", || total(&client.call(&[&["MGET"][..], &ACCOUNTS].concat()).unwrap()) == Some(600));
     let (done, unknown) = (tally.done.load(Relaxed), tally.unknown.load(Relaxed));
     await_data("each transfer counts once", || {
         say(&mut client, "get count").parse().is_ok_and(|count: u64| (done..=done + unknown).contains(&count))
     });
-    await_that("no record stays open", || shards.sum("txn_open_records") + shards.sum("txn_locked_slots") == 0);
+    await_that("no record stays open", || sum(&shards, "txn_open_records") + sum(&shards, "txn_locked_slots") == 0);
     println!("{done} transfers, {unknown} with an unknown outcome");
 }
 
 /// Adds a record to a node's append-only file, in its stored form. `rest` follows the id.
-fn plant(shards: &Shards, node: usize, kind: u8, serial: u64, rest: &[u8]) {
+fn plant(shards: &Nodes, node: usize, kind: u8, serial: u64, rest: &[u8]) {
     let text = [&b"quorate-txn-1 "[..], &[kind], &[9; 8], &serial.to_le_bytes(), rest].concat();
-    let files = std::fs::read_dir(shards.nodes[node].directory().join("appendonlydir")).unwrap();
+    let files = std::fs::read_dir(shards.node(node).directory().join("appendonlydir")).unwrap();
     let last = files.map(|file| file.unwrap().path()).filter(|path| path.to_string_lossy().ends_with("incr.aof")).max();
     let request = [format!("*2\r\n$4\r\nPING\r\n${}\r\n", text.len()).as_bytes(), &text, b"\r\n"].concat();
     std::fs::OpenOptions::new().append(true).open(last.unwrap()).unwrap().write_all(&request).unwrap();
@@ -132,47 +119,40 @@ fn vote(key: &str) -> Vec<u8> {
 
 #[test]
 fn a_vote_survives_restarts_and_rewrites_and_locks_its_slot_until_the_decider_answers() {
-    let mut shards = Shards::form(3, "--appendonly yes --cluster-require-full-coverage no");
+    let mut shards = form(0, "--appendonly yes --cluster-require-full-coverage no");
     let (committed, aborted, free) = ("k{a}", "k{d}", "k{e}");
     assert!([committed, aborted, free].iter().all(|key| slot(key.as_bytes()) > 11000));
     plant(&shards, 0, 2, 1, &[&slot(b"b").to_le_bytes()[..], &1u32.to_le_bytes(), &slot(b"a").to_le_bytes()].concat());
     plant(&shards, 2, 1, 1, &vote(committed));
     plant(&shards, 2, 1, 2, &vote(aborted));
     // The decider answers nothing until its restart, at which it also reads its record.
-    assert_eq!(shards.nodes[0].ask("CLIENT PAUSE 600000 WRITE"), "OK");
+    shards.node(0).order("CLIENT PAUSE 600000 WRITE");
     for preamble in ["yes", "no"] {
-        shards.nodes[2].restart();
-        let node = &shards.nodes[2];
+        shards.restart(2);
+        let node = shards.node(2);
         await_that("the votes are loaded", || node.figure("loading") == 0 && node.figure("txn_locked_slots") == 2);
-        assert!(
-            say(&mut node.connect(), &format!("config set aof-use-rdb-preamble {preamble}; bgrewriteaof"))
-                .contains("started")
-        );
+        let rewrite = node.ask(&format!("config set aof-use-rdb-preamble {preamble}; bgrewriteaof"));
+        assert!(rewrite.contains("started"), "{rewrite}");
         await_that("the file is rewritten", || {
             node.figure("aof_rewrites") == 1 && node.figure("aof_rewrite_in_progress") == 0
         });
     }
-    shards.nodes[2].restart();
-    await_that("other slots are served", || shards.nodes[2].ask(&format!("EXISTS {free}")) == "0");
-    let mut readers = [committed, aborted].map(|key| {
-        let mut reader = shards.nodes[2].connect();
-        reader.push(&["GET", key]);
-        reader.flush().unwrap();
-        reader
-    });
-    await_that("both readers wait", || shards.nodes[2].figure("txn_waiting_requests") >= 2);
-    shards.nodes[0].restart();
-    assert_eq!(readers.each_mut().map(|reader| render(&reader.receive().unwrap())), ["1", "nil"]);
-    await_that("no record stays open", || shards.sum("txn_open_records") == 0);
+    shards.restart(2);
+    await_that("other slots are served", || shards.node(2).ask(&format!("EXISTS {free}")) == "0");
+    let mut readers = [committed, aborted].map(|key| shards.node(2).begin(&format!("GET {key}")));
+    await_that("both readers wait", || shards.node(2).figure("txn_waiting_requests") >= 2);
+    shards.restart(0);
+    assert_eq!(readers.each_mut().map(|reader| reader.hear()), ["1", "nil"]);
+    await_that("no record stays open", || sum(&shards, "txn_open_records") == 0);
 }
 
 #[test]
 fn bgsave_on_the_plain_port_saves_one_instant_of_all_shards() {
-    let (shards, tally) = (Shards::form(3, ""), Tally::default());
-    let (mut client, mut rng) = (shards.client(0), Rng::new(1));
+    let (shards, tally) = (form(0, ""), Tally::default());
+    let (mut client, mut rng) = (shards.connect(0), Rng::new(1));
     say(&mut client, &format!("mset count 0 {} 100", ACCOUNTS.join(" 100 ")));
     std::thread::scope(|scope| {
-        let mut saver = shards.client(1);
+        let mut saver = shards.connect(1);
         (0..5).for_each(|_| transfer(&mut client, &mut rng, &tally).unwrap());
         let saving = scope.spawn(move || {
             // On a busy machine, an attempt may lose its locks after a shard has begun. The next one finds that save, and says so.
@@ -188,8 +168,8 @@ fn bgsave_on_the_plain_port_saves_one_instant_of_all_shards() {
     });
     let has_saved =
         |node: &quorate_interop::Server| node.figure("rdb_bgsave_in_progress") == 0 && node.figure("rdb_saves") > 0;
-    await_that("all shards have saved", || shards.nodes.iter().all(has_saved));
-    let balances = shards.nodes.iter().map(|node| {
+    await_that("all shards have saved", || shards.running().all(has_saved));
+    let balances = shards.running().map(|node| {
         let copy = quorate_interop::Server::start_with(&[], &node.directory().join("dump.rdb"));
         let read = || ACCOUNTS.map(|account| say(&mut copy.connect(), &format!("get {account}")));
         await_that("the file is loaded", || copy.figure("loading") == 0);

@@ -1,14 +1,14 @@
 //! WATCH and blocking commands over shards.
 
 use quorate_client::Client;
-use quorate_interop::await_that;
+use quorate_interop::{Nodes, Talk, await_that};
 
-use super::{Shards, render, say};
+use super::{form, say, sum};
 
 #[test]
 fn exec_fails_if_and_only_if_a_watched_key_of_any_shard_has_changed() {
-    let shards = Shards::form(3, "");
-    let (mut client, mut other) = (shards.client(0), shards.client(1));
+    let shards = form(0, "");
+    let (mut client, mut other) = (shards.connect(0), shards.connect(1));
     for (between, expected) in [
         ("mget k{a} k{c}", "[OK]"),
         ("mset x{a} 1 x{c} 1", "[OK]"),
@@ -23,25 +23,24 @@ fn exec_fails_if_and_only_if_a_watched_key_of_any_shard_has_changed() {
     say(&mut other, "set k{a} 2");
     assert_eq!(say(&mut client, "watch k{c}; multi; incr k{a}; exec"), "[3]");
     say(&mut client, "watch k{a} k{b} k{c}");
-    assert!(shards.sum("total_watched_keys") >= 3);
+    assert!(sum(&shards, "total_watched_keys") >= 3);
     drop(client);
-    await_that("the owners forget the watches", || shards.sum("total_watched_keys") == 0);
+    await_that("the owners forget the watches", || sum(&shards, "total_watched_keys") == 0);
 }
 
-fn block(shards: &Shards, node: usize, line: &str) -> Client {
-    let mut client = shards.client(node);
-    let before = shards.sum("txn_committed");
-    client.push(&Vec::from_iter(line.split(' ')));
-    client.flush().unwrap();
-    await_that("the command has found nothing", || shards.sum("txn_committed") > before);
+fn block(shards: &Nodes, node: usize, line: &str) -> Client {
+    let mut client = shards.connect(node);
+    let before = sum(shards, "txn_committed");
+    client.send(line);
+    await_that("the command has found nothing", || sum(shards, "txn_committed") > before);
     client
 }
 
 #[test]
 fn clients_that_block_on_several_shards_get_each_element_once() {
-    let shards = Shards::form(3, "");
-    let mut client = shards.client(0);
-    let reply = |client: &mut Client| render(&client.receive().unwrap());
+    let shards = form(0, "");
+    let mut client = shards.connect(0);
+    let reply = Client::hear;
     assert_eq!(say(&mut client, "blpop q{a} q{b} 0.01"), "nil");
     let mut workers = Vec::from_iter((0..3).map(|node| block(&shards, node, "brpop q{a} q{b} q{c} 0")));
     say(&mut client, "rpush q{c} 1 2; multi; rpush q{a} 3; set other{b} 1; exec");
@@ -49,7 +48,7 @@ fn clients_that_block_on_several_shards_get_each_element_once() {
     got.sort();
     assert_eq!(got, ["[q{a} 3]", "[q{c} 1]", "[q{c} 2]"]);
     // A client that waits on one shard is served by a transaction too.
-    let (mut mover, mut local) = (block(&shards, 1, "blmove q{a} q{b} left left 0"), shards.nodes[0].connect());
+    let (mut mover, mut local) = (block(&shards, 1, "blmove q{a} q{b} left left 0"), shards.node(0).connect());
     local.push(&["blpop", "q{b}", "0"]);
     local.flush().unwrap();
     say(&mut client, "rpush q{a} 4");
@@ -62,19 +61,19 @@ fn clients_that_block_on_several_shards_get_each_element_once() {
 
 #[test]
 fn a_reader_of_groups_on_several_shards_hears_at_once_that_a_stream_is_gone() {
-    let shards = Shards::form(3, "");
-    let (mut reader, mut other) = (shards.client(0), shards.client(1));
+    let shards = form(0, "");
+    let (mut reader, mut other) = (shards.connect(0), shards.connect(1));
     for removal in ["del s{a}", "flushall"] {
         // Its wait is renewed after a second, which would show the loss too.
         await_that("the reader is woken within its timeout", || {
             say(&mut other, "xgroup create s{a} g $ mkstream; xgroup create s{b} g $ mkstream");
-            let runs = shards.sum("txn_committed");
+            let runs = sum(&shards, "txn_committed");
             reader.push(&["xreadgroup", "group", "g", "c", "block", "900", "streams", "s{a}", "s{b}", ">", ">"]);
             reader.flush().unwrap();
-            await_that("it has found nothing", || shards.sum("txn_committed") > runs);
+            await_that("it has found nothing", || sum(&shards, "txn_committed") > runs);
             (0..25).for_each(|_| quorate_interop::pause());
             say(&mut other, removal);
-            render(&reader.receive().unwrap()).starts_with("NOGROUP")
+            reader.hear().starts_with("NOGROUP")
         });
     }
 }

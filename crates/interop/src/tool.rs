@@ -1,0 +1,155 @@
+//! Runs `quorate` and other programs as an operator does: to their end, or in the background.
+
+use std::ops::{Deref, DerefMut};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use serde_json::Value;
+
+use crate::{await_that, binary, crash, field};
+
+/// Prepares `quorate` with the words of `line`. It gets no input, and no password from the environment of the test.
+pub fn quorate(line: &str) -> Command {
+    let mut command = Command::new(binary());
+    command.args(line.split_whitespace()).env_remove("REDISCLI_AUTH").env_remove("QUORATE_AUTH").stdin(Stdio::null());
+    command
+}
+
+/// Runs [`quorate`] to its end.
+pub fn tool(line: &str) -> Ran {
+    Ran::of(&mut quorate(line))
+}
+
+/// A path in the repository.
+pub fn repository(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)
+}
+
+/// Builds the Debian package in a folder. The package of a debug build is large, so compression would only take time.
+pub fn build_package(folder: &Path) {
+    let mut build = Command::new(repository("deploy/debian/build.sh"));
+    Ran::of(build.arg(binary()).arg(folder).env("COMPRESSION", "none")).must();
+}
+
+/// A size in `/proc/PID/status`, such as `VmHWM`, in bytes.
+///
+/// # Panics
+/// If the process has ended.
+pub fn memory_of(pid: u32, name: &str) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    field(&status, name).trim_end_matches("kB").trim().parse::<u64>().expect("the process runs") << 10
+}
+
+/// A program that has ended.
+#[derive(Debug)]
+pub struct Ran {
+    /// `None` if a signal has ended it.
+    pub code: Option<i32>,
+    pub out: String,
+    pub errors: String,
+    command: String,
+}
+
+impl Ran {
+    /// Runs a program to its end.
+    ///
+    /// # Panics
+    /// If it can't be started.
+    pub fn of(command: &mut Command) -> Ran {
+        let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+        let [out, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text).into_owned());
+        Ran { code: output.status.code(), out, errors, command: format!("{command:?}") }
+    }
+
+    pub fn is_ok(&self) -> bool {
+        self.code == Some(0)
+    }
+
+    /// All that it has printed.
+    pub fn said(&self) -> String {
+        format!("{}{}", self.out, self.errors)
+    }
+
+    /// Its standard output as JSON; null if that is none.
+    pub fn json(&self) -> Value {
+        serde_json::from_str(&self.out).unwrap_or_default()
+    }
+
+    /// Its standard output.
+    ///
+    /// # Panics
+    /// If it has failed.
+    #[track_caller]
+    pub fn must(self) -> String {
+        self.require(0, "");
+        self.out
+    }
+
+    /// # Panics
+    /// Unless it has ended with `code`, and has printed `text`.
+    #[track_caller]
+    pub fn require(&self, code: i32, text: &str) {
+        assert!(self.code == Some(code) && self.said().contains(text), "expected {code} and {text:?}: {self}");
+    }
+
+    /// # Panics
+    /// Unless it has failed, with `reason` on its standard error.
+    #[track_caller]
+    pub fn require_refusal(&self, reason: &str) {
+        assert!(!self.is_ok() && self.errors.contains(reason), "expected a failure with {reason:?}: {self}");
+    }
+}
+
+impl std::fmt::Display for Ran {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} ended with {:?}\n{}\n{}", self.command, self.code, self.out, self.errors)
+    }
+}
+
+/// A program in the background. It ends with the test, which fails if the program has crashed.
+#[derive(Debug)]
+pub struct Process(Child);
+
+impl Process {
+    /// # Panics
+    /// If the program can't be started.
+    pub fn start(command: &mut Command) -> Process {
+        Process(command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}")))
+    }
+
+    /// Sends a signal, such as `-TERM`.
+    pub fn signal(&self, signal: &str) {
+        crate::signal(self.id(), signal);
+    }
+
+    pub fn has_ended(&mut self) -> bool {
+        !matches!(self.try_wait(), Ok(None))
+    }
+
+    /// Waits for its end, and returns its exit code; `None` if a signal has ended it.
+    #[track_caller]
+    pub fn await_end(&mut self) -> Option<i32> {
+        await_that("the program ends", || self.has_ended());
+        self.wait().ok()?.code()
+    }
+}
+
+impl Deref for Process {
+    type Target = Child;
+
+    fn deref(&self) -> &Child {
+        &self.0
+    }
+}
+
+impl DerefMut for Process {
+    fn deref_mut(&mut self) -> &mut Child {
+        &mut self.0
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        crash::stop(&mut self.0, "a program in the background", String::new);
+    }
+}
