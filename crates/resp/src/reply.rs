@@ -35,6 +35,48 @@ pub enum Reply {
     Verbatim([u8; 3], Vec<u8>),
 }
 
+/// These read a reply of an expected form. A reply of any other form counts as empty.
+impl Reply {
+    /// The bytes of a string.
+    pub fn bytes(&self) -> &[u8] {
+        match self {
+            Reply::Simple(bytes) | Reply::Bulk(bytes) | Reply::Verbatim(_, bytes) => bytes,
+            _ => &[],
+        }
+    }
+
+    /// A string or an integer as text. Invalid UTF-8 is replaced.
+    pub fn text(&self) -> String {
+        self.integer().map_or_else(|| String::from_utf8_lossy(self.bytes()).into_owned(), |number| number.to_string())
+    }
+
+    /// The text of an error, with its code.
+    pub fn error(&self) -> Option<String> {
+        if let Reply::Error(text) = self { Some(String::from_utf8_lossy(text).into_owned()) } else { None }
+    }
+
+    pub fn integer(&self) -> Option<i64> {
+        if let Reply::Int(number) = self { Some(*number) } else { None }
+    }
+
+    /// The elements of an array, a set or a push.
+    pub fn items(&self) -> &[Reply] {
+        if let Reply::Array(items) | Reply::Set(items) | Reply::Push(items) = self { items } else { &[] }
+    }
+
+    /// The names and values of a map. In RESP2, they alternate in an array.
+    pub fn pairs(&self) -> impl Iterator<Item = (&Reply, &Reply)> {
+        let map = if let Reply::Map(pairs) = self { &pairs[..] } else { &[] };
+        let flat = self.items().as_chunks().0.iter().map(|[name, value]| (name, value));
+        map.iter().map(|(name, value)| (name, value)).chain(flat)
+    }
+
+    /// The first value with this name among [`Reply::pairs`].
+    pub fn field(&self, name: &str) -> Option<&Reply> {
+        self.pairs().find(|(field, _)| field.bytes() == name.as_bytes()).map(|(_, value)| value)
+    }
+}
+
 /// The reason why bytes are not a reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplyError {
