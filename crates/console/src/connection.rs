@@ -40,15 +40,11 @@ impl NodeConnection {
             NodeConnection { stream, input: ReplyReader::default(), limit: options.limit, owes_name: false };
         let mut refusal = None;
         for password in &options.passwords {
-            let words = [Some("AUTH"), options.user.as_deref(), Some(password)];
-            let words: Vec<&str> = words.into_iter().flatten().collect();
-            let replies = connection.ask(&[words]).await?;
-            match replies.first() {
-                Some(Reply::Error(said)) if said.starts_with(b"WRONGPASS") => {
-                    refusal = Some(String::from_utf8_lossy(said).into_owned());
-                }
+            let words = Vec::from_iter([Some("AUTH"), options.user.as_deref(), Some(password)].into_iter().flatten());
+            refusal = connection.call(&words).await?.error().filter(|said| said.starts_with("WRONGPASS"));
+            if refusal.is_none() {
                 // The login succeeded, or no password is needed. Otherwise the next command fails with a clear error.
-                _ => return Ok(connection),
+                break;
             }
         }
         refusal.map_or(Ok(connection), |said| Err(Fault::Denied(said)))
@@ -71,8 +67,13 @@ impl NodeConnection {
         self.owes_name = true;
     }
 
+    /// Sends a request, and waits for its reply.
+    pub(crate) async fn call(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Reply, Fault> {
+        Ok(self.ask(&[words]).await?.remove(0))
+    }
+
     /// Sends the requests, and waits for all replies.
-    pub(crate) async fn ask(&mut self, requests: &[Vec<impl AsRef<[u8]>>]) -> Result<Vec<Reply>, Fault> {
+    pub(crate) async fn ask<W: AsRef<[u8]>>(&mut self, requests: &[impl AsRef<[W]>]) -> Result<Vec<Reply>, Fault> {
         let mut output = Vec::new();
         let sends_name = std::mem::take(&mut self.owes_name);
         if sends_name {
@@ -80,7 +81,7 @@ impl NodeConnection {
             encode_request(&mut output, &["HELLO", "2", "SETNAME", OBSERVER]);
         }
         for words in requests {
-            encode_request(&mut output, words);
+            encode_request(&mut output, words.as_ref());
         }
         let limit = self.limit;
         let exchange = async {
@@ -143,6 +144,11 @@ impl NodeConnection {
             _ => Fault::Foreign("it does not speak RESP".to_owned()),
         }
     }
+}
+
+/// Sends a request over a connection of its own.
+pub(crate) async fn call_once(address: &Address, options: &ConnectOptions, words: &[&str]) -> Result<Reply, Fault> {
+    NodeConnection::connect(address, options).await?.call(words).await
 }
 
 fn fault(error: &std::io::Error) -> Fault {

@@ -34,15 +34,13 @@ use tokio::time::Instant;
 use self::board::Board;
 use self::jobs::Jobs;
 use crate::local::{Roster, RosterFolder};
-use crate::options::{Access, ConnectOptions, address};
+use crate::options::{ANSWER_TIMEOUT, Access, ConnectOptions, address};
 use crate::watch::Watch;
 
 /// The longest time between two publications of the state. Events and progress of jobs are published earlier.
-const PUBLISH: Duration = Duration::from_secs(1);
+const LONGEST_PUBLISH_PAUSE: Duration = Duration::from_secs(1);
 /// The shortest time between two publications.
-const CALM: Duration = Duration::from_millis(100);
-/// The default timeout for the answer of a node.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const SHORTEST_PUBLISH_PAUSE: Duration = Duration::from_millis(100);
 /// The variable that may hold the token, which keeps it out of process lists.
 const TOKEN: &str = "QUORATE_DASHBOARD_TOKEN";
 
@@ -111,21 +109,12 @@ pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
 /// # Errors
 /// The address can't be bound, or the thread can't be started.
 pub fn start(address: SocketAddr, node: SocketAddr, password: Option<String>) -> std::io::Result<SocketAddr> {
-    let listener = crate::listener::bind(address)?;
-    let place = listener.local_addr()?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let seed = Address { host: node.ip().to_string(), port: node.port() };
     let connect_options =
-        ConnectOptions { user: None, passwords: password.into_iter().collect(), limit: TIMEOUT, tls: None };
-    std::thread::Builder::new().name("dashboard".to_owned()).spawn(move || {
-        runtime.block_on(async {
-            // The conversion can hardly fail, since the listener was valid a moment ago.
-            if let Ok(listener) = TcpListener::from_std(listener) {
-                serve(listener, &[seed], None, connect_options, gate::Gate::new(Vec::new(), None)).await;
-            }
-        });
-    })?;
-    Ok(place)
+        ConnectOptions { user: None, passwords: password.into_iter().collect(), limit: ANSWER_TIMEOUT, tls: None };
+    crate::listener::spawn("dashboard", address, async move |listener| {
+        serve(listener, &[seed], None, connect_options, gate::Gate::new(Vec::new(), None)).await;
+    })
 }
 
 /// Serves the page forever.
@@ -145,11 +134,11 @@ async fn serve(
     let local = tokio::task::LocalSet::new();
     let everything = async {
         let parts = http::Service { board: Rc::clone(&board), gate, inspector };
-        tokio::task::spawn_local(http::accept(listener, Rc::new(parts)));
+        tokio::task::spawn_local(http::accept(listener, parts));
         let mut published = Instant::now();
         let mut last_event = 0;
         loop {
-            let due = published + PUBLISH;
+            let due = published + LONGEST_PUBLISH_PAUSE;
             let mut was_asked = false;
             tokio::select! {
                 () = watch.step() => {}
@@ -164,9 +153,9 @@ async fn serve(
             let has_news = newest != last_event || jobs.has_news();
             let age = published.elapsed();
             // A client that has started a job must find it in the next state.
-            if age >= PUBLISH || has_news && (age >= CALM || was_asked) {
+            if age >= LONGEST_PUBLISH_PAUSE || has_news && (age >= SHORTEST_PUBLISH_PAUSE || was_asked) {
                 (published, last_event) = (Instant::now(), newest);
-                board.publish(watch.explorer(), watch.now().unix, &mut jobs, may_act, watch.seeds(), age >= PUBLISH);
+                board.publish(&watch, &mut jobs, may_act, age >= LONGEST_PUBLISH_PAUSE);
             }
         }
     };

@@ -24,22 +24,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
+use futures_util::FutureExt as _;
 use quorate_tls::Outgoing;
 use quorate_topology::Address;
 use quorate_topology::handover::{FailoverState, ServerState};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::hold::Hold;
 use self::peer::Peer;
-use crate::options::{Access, ConnectOptions, address};
+use crate::options::{ANSWER_TIMEOUT, Access, ConnectOptions, address};
+use crate::signals::{self, INTERRUPTIONS};
 
 /// The delay between two attempts.
-const AGAIN: Duration = Duration::from_millis(250);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The time between two looks at a step that is under way.
-const LOOK: Duration = Duration::from_millis(10);
-/// The maximum time for the answer of a node, if there is no option for it.
-const ANSWER: Duration = Duration::from_secs(2);
+const LOOK_PAUSE: Duration = Duration::from_millis(10);
 
 #[derive(clap::Parser)]
 #[command(
@@ -69,13 +68,7 @@ pub(crate) struct Options {
 
 pub(crate) async fn hand_over(options: Options) -> Result<u8> {
     let connect_options = options.access.connect_options()?;
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    let interrupted = async {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-    };
+    let interrupted = signals::catch(INTERRUPTIONS)?.map(drop);
     let tell = |line: &str| println!("{line}");
     let done =
         replace(&options.server, &connect_options, Duration::from_secs(options.within), &tell, interrupted).await;
@@ -130,7 +123,7 @@ pub struct StepDown<'a> {
 /// No other server has taken over in time, or other replicas still follow this one.
 pub fn step_down(means: &StepDown<'_>, tell: &dyn Fn(&str)) -> Result<()> {
     let options = |logins: &[Login]| -> Vec<ConnectOptions> {
-        let with = |user, passwords| ConnectOptions { user, passwords, limit: ANSWER, tls: means.tls.clone() };
+        let with = |user, passwords| ConnectOptions { user, passwords, limit: ANSWER_TIMEOUT, tls: means.tls.clone() };
         let named = logins.iter().map(|login| with(login.user.clone(), vec![login.password.clone()]));
         named.chain([with(None, Vec::new())]).collect()
     };
@@ -138,7 +131,7 @@ pub fn step_down(means: &StepDown<'_>, tell: &dyn Fn(&str)) -> Result<()> {
     let routes = Routes { servers: &servers, sentinels: &sentinels, needs_coordinator: means.needs_coordinator };
     let called_off = async {
         while !means.is_called_off.load(Ordering::Relaxed) {
-            sleep(LOOK).await;
+            sleep(LOOK_PAUSE).await;
         }
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -201,7 +194,7 @@ impl<'a> Handover<'a> {
     async fn run(&mut self) -> Result<()> {
         let mut state = self.look().await?;
         while state.failover != FailoverState::None {
-            self.wait_for("the end of another failover", LOOK).await;
+            self.wait_for("the end of another failover", LOOK_PAUSE).await;
             state = self.look().await?;
         }
         if state.follows.is_some() || (state.is_cluster_node && self.shard().await?.1 == 0) {

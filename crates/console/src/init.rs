@@ -85,7 +85,8 @@ pub(crate) async fn run(options: Options) -> Result<u8> {
     Ok(0)
 }
 
-fn random_word() -> String {
+/// 40 random hexadecimal digits.
+pub(crate) fn random_word() -> String {
     rand::random::<[u8; 20]>().map(|byte| format!("{byte:02x}")).concat()
 }
 

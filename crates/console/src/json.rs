@@ -73,11 +73,10 @@ fn node(topology: &Topology, node: &Node) -> Value {
 }
 
 fn said(topology: &Topology, node: &Node, facts: &Facts) -> Value {
-    let (role, of, linked, syncing) = match &facts.role {
-        Role::Primary => ("primary", None, None, None),
-        Role::Sentinel => ("sentinel", None, None, None),
+    let (of, linked, syncing) = match &facts.role {
+        Role::Primary | Role::Sentinel => (None, None, None),
         Role::Replica { of, is_linked, is_syncing, .. } => {
-            ("replica", Some(topology.known_as(of).to_string()), Some(is_linked), Some(is_syncing))
+            (Some(topology.known_as(of).to_string()), Some(is_linked), Some(is_syncing))
         }
     };
     let lag = topology.lag(&node.address);
@@ -90,7 +89,7 @@ fn said(topology: &Topology, node: &Node, facts: &Facts) -> Value {
             Part::ClusterNode => "cluster node",
             Part::Sentinel => "sentinel",
         },
-        "role": role,
+        "role": facts.role.word(),
         "of": of,
         "linked": linked,
         "syncing": syncing,

@@ -23,6 +23,7 @@ pub mod metrics;
 mod options;
 mod report;
 pub mod set_aside;
+mod signals;
 mod status;
 mod text;
 mod top;
@@ -45,16 +46,9 @@ const USAGE: u8 = 64;
 const FAILURE: u8 = 1;
 
 /// An error in the command line that only shows when the command runs. Its exit status is [`USAGE`].
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 struct WrongArguments(String);
-
-impl std::fmt::Display for WrongArguments {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for WrongArguments {}
 
 /// The subcommands of `quorate` that this crate implements.
 pub const COMMANDS: &[&str] =

@@ -1,18 +1,27 @@
-//! Listens for HTTP clients. Probes share these ports with everybody, so no other connection may make a new one wait.
+//! Serves HTTP/1.1. Probes share these ports with everybody, so no other connection may make a new one wait.
 
 use std::cell::Cell;
+use std::convert::Infallible;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::rc::Rc;
 use std::time::Duration;
 
+use hyper::body::{Body, Incoming};
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::service::service_fn;
+use hyper::{Request, Response, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
-use tokio::net::TcpStream;
 use tokio::task::{JoinHandle, LocalSet};
 
 /// Connections that the kernel keeps until they are accepted.
 const BACKLOG: i32 = 1024;
+/// The time limit for the headers of a request, and for its body. A slower client would only hold its connection.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 
 /// Listens without blocking. `::` stands for all addresses of both families, also on a system without IPv6.
 pub(crate) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
@@ -36,14 +45,39 @@ pub(crate) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
-/// Accepts connections forever, and runs `talk` for each. `talk` sets its flag when a request has arrived. A connection beyond
-/// `limit` closes an older one.
-pub(crate) async fn serve<F: Future<Output = ()> + 'static>(
+/// Binds `address`, and runs `serve` on a thread of its own. Returns the address, because port 0 picks any free port.
+pub(crate) fn spawn(
+    name: &str,
+    address: SocketAddr,
+    serve: impl AsyncFnOnce(tokio::net::TcpListener) + Send + 'static,
+) -> io::Result<SocketAddr> {
+    let listener = bind(address)?;
+    let place = listener.local_addr()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let run = move || {
+        runtime.block_on(async {
+            // The conversion can hardly fail, since the listener was valid a moment ago.
+            if let Ok(listener) = tokio::net::TcpListener::from_std(listener) {
+                serve(listener).await;
+            }
+        });
+    };
+    std::thread::Builder::new().name(name.to_owned()).spawn(run)?;
+    Ok(place)
+}
+
+/// Accepts connections forever, and answers their requests. A connection beyond `limit` closes an older one. Each has a buffer of at
+/// most `buffer` bytes.
+pub(crate) async fn serve<B: Body<Error = Infallible> + 'static>(
     listener: tokio::net::TcpListener,
     limit: usize,
-    talk: impl Fn(TcpStream, Rc<Cell<bool>>) -> F,
+    buffer: usize,
+    answer: impl AsyncFn(Request<Incoming>) -> Response<B> + 'static,
 ) {
-    let mut open: Vec<(JoinHandle<()>, Rc<Cell<bool>>)> = Vec::new();
+    let answer = Rc::new(answer);
+    let mut server = hyper::server::conn::http1::Builder::new();
+    server.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT).max_buf_size(buffer);
+    let mut open: Vec<(JoinHandle<_>, Rc<Cell<bool>>)> = Vec::new();
     let accept = async {
         loop {
             let Ok((stream, _)) = listener.accept().await else {
@@ -57,12 +91,27 @@ pub(crate) async fn serve<F: Future<Output = ()> + 'static>(
                 open.remove(which_to_close(&have_asked)).0.abort();
             }
             let has_asked = Rc::<Cell<bool>>::default();
-            open.push((tokio::task::spawn_local(talk(stream, Rc::clone(&has_asked))), has_asked));
+            let (flag, answer) = (Rc::clone(&has_asked), Rc::clone(&answer));
+            let service = service_fn(move |request| {
+                flag.set(true);
+                let answer = Rc::clone(&answer);
+                async move { Ok::<_, Infallible>(answer(request).await) }
+            });
+            // Clients may disconnect at any time, so the outcome doesn't matter.
+            open.push((tokio::task::spawn_local(server.serve_connection(TokioIo::new(stream), service)), has_asked));
             // A request that has arrived gets its answer before a burst of connections can close it.
             tokio::task::yield_now().await;
         }
     };
     LocalSet::new().run_until(accept).await;
+}
+
+/// A response with this status and content type.
+pub(crate) fn response<B>(status: StatusCode, kind: &'static str, body: B) -> Response<B> {
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
 }
 
 /// The index of the oldest connection without a request, if most have none. Otherwise these few may be new, and the oldest of all goes.

@@ -9,11 +9,11 @@ mod endpoint;
 mod table;
 
 use quorate_topology::recovery::Copy;
-use quorate_topology::{Info, Journal, JournalKind, ReadOnly, Watched};
+use quorate_topology::{Info, Journal, JournalKind, ReadOnly, Watched, part};
 
 pub use endpoint::{Told, start};
 
-use self::encoder::{Encoder, Kind};
+use self::encoder::Encoder;
 use self::table::{FIELDS, Field};
 
 /// The format of the page.
@@ -40,29 +40,31 @@ pub struct Said {
 pub fn page(said: &Said, format: Format) -> String {
     let mut page = Encoder::new(format);
     let info = &said.info;
-    page.family("redis_up", Kind::Gauge, "1 if the process reports its state.").sample(&[], 1.0);
+    page.gauge("redis_up", "1 if the process reports its state.").sample(&[], 1.0);
     instance(info, &mut page);
-    if info.get("role") == Some("master") {
+    if info.is_primary() {
         let takes_writes = f64::from(endpoint::unfit_to_write(said).is_none());
-        page.family("quorate_takes_writes", Kind::Gauge, "Whether this primary takes writes.")
-            .sample(&[], takes_writes);
+        page.gauge("quorate_takes_writes", "Whether this primary takes writes.").sample(&[], takes_writes);
     }
-    for field in FIELDS {
-        fixed(info, field, &mut page);
-    }
+    fixed(info, FIELDS, &[], &mut page);
     sync_set(info, &mut page);
     journals(info, &mut page);
-    keyspace(info, &mut page);
+    let databases =
+        info.fields().filter(|(name, _)| name.strip_prefix("db").is_some_and(|db| db.parse::<u32>().is_ok()));
+    parts(databases.map(|(db, value)| ([("db", db)], value)), table::DATABASE, &mut page);
     replicas(info, &mut page);
-    commands(info, &mut page);
-    errors(info, &mut page);
+    parts(named(info, "cmdstat_").map(|(name, value)| ([("cmd", name)], value)), table::COMMAND, &mut page);
+    parts(named(info, "errorstat_").map(|(code, value)| ([("err", code)], value)), table::ERROR, &mut page);
     spanning_slots(info, &mut page);
     latencies(info, &mut page);
     if let Some(cluster) = &said.cluster {
-        self::cluster(cluster, &mut page);
+        let is_ok = f64::from(cluster.says("cluster_state", "ok"));
+        page.gauge("redis_cluster_state", "Whether this node sees the cluster as up.").sample(&[], is_ok);
+        fixed(cluster, table::CLUSTER, &[], &mut page);
     }
     if info.get("redis_mode") == Some("sentinel") {
-        sentinel(info, &said.watched, &mut page);
+        fixed(info, table::SENTINEL, &[], &mut page);
+        watched(&said.watched, &mut page);
     }
     page.finish()
 }
@@ -81,48 +83,58 @@ fn instance(info: &Info, page: &mut Encoder) {
         "master_replid",
     ];
     let labels = fields.map(|field| (field, info.get(field).unwrap_or_default()));
-    page.family("redis_instance_info", Kind::Gauge, "Version and role as labels; always 1.").sample(&labels, 1.0);
+    page.gauge("redis_instance_info", "Version and role as labels; always 1.").sample(&labels, 1.0);
     if let (Some(host), Some(port)) = (info.get("master_host"), info.get("master_port")) {
         let labels = [("master_host", host), ("master_port", port)];
-        page.family("redis_slave_info", Kind::Gauge, "The primary as labels; always 1.").sample(&labels, 1.0);
-        let is_up = f64::from(info.get("master_link_status") == Some("up"));
-        page.family("redis_master_link_up", Kind::Gauge, "1 if the link to the primary is up.").sample(&labels, is_up);
-        page.family("quorate_replica_keeps_data", Kind::Gauge, "1 if following the primary would replace its data.")
+        page.gauge("redis_slave_info", "The primary as labels; always 1.").sample(&labels, 1.0);
+        let is_up = f64::from(info.is_linked());
+        page.gauge("redis_master_link_up", "1 if the link to the primary is up.").sample(&labels, is_up);
+        page.gauge("quorate_replica_keeps_data", "1 if following the primary would replace its data.")
             .sample(&labels, f64::from(Copy::read(info).keeps_data));
-        for (field, name, help) in [
-            ("master_last_io_seconds_ago", "redis_master_last_io_seconds_ago", "Seconds since the primary sent data."),
-            ("master_sync_in_progress", "redis_master_sync_in_progress", "Whether the replica is in a full sync."),
-        ] {
-            if let Some(value) = decimal(info.get(field)) {
-                page.family(name, Kind::Gauge, help).sample(&labels, value);
-            }
-        }
+        fixed(info, table::LINK, &labels, page);
     }
     if let Some(version) = info.get("quorate_version") {
-        page.family("quorate_build_info", Kind::Gauge, "Version of Quorate as a label; always 1.")
+        page.gauge("quorate_build_info", "Version of Quorate as a label; always 1.")
             .sample(&[("version", version)], 1.0);
     }
 }
 
-fn fixed(info: &Info, field: &Field, page: &mut Encoder) {
-    let Some(text) = info.get(field.info) else { return };
-    let value = match text {
-        "ok" => 1.0,
-        "err" => 0.0,
-        text => match decimal(Some(text)) {
-            Some(value) => value * field.scale,
-            None => return,
-        },
-    };
-    page.family(field.name, field.kind, field.help).sample(&[], value);
+/// Writes the fields that hold a single figure.
+fn fixed(info: &Info, fields: &[Field], labels: &[(&str, &str)], page: &mut Encoder) {
+    for field in fields {
+        let value = match info.get(field.info) {
+            Some("ok") => Some(1.0),
+            Some("err") => Some(0.0),
+            text => decimal(text).map(|value| value * field.scale),
+        };
+        if let Some(value) = value {
+            page.family(field.name, field.kind, field.help).sample(labels, value);
+        }
+    }
+}
+
+/// Writes a family for each part of values such as `calls=3,usec=6`. Each value comes with its labels.
+fn parts<'a, const N: usize>(
+    values: impl Iterator<Item = ([(&'a str, &'a str); N], &'a str)>,
+    fields: &[Field],
+    page: &mut Encoder,
+) {
+    let values = Vec::from_iter(values);
+    for field in fields {
+        let mut family = page.family(field.name, field.kind, field.help);
+        for (labels, value) in &values {
+            if let Some(figure) = decimal(part(value, field.info)) {
+                family.sample(labels, figure * field.scale);
+            }
+        }
+    }
 }
 
 /// Writes the reason for which durable writes wait. The other figures are in [`FIELDS`].
 fn sync_set(info: &Info, page: &mut Encoder) {
     if let Some(reason) = info.get("sync_repl_wait_reason") {
         let help = "Whether writes wait because of sync-replication, with the reason as a label.";
-        page.family("quorate_sync_repl_writes_wait", Kind::Gauge, help)
-            .sample(&[("reason", reason)], f64::from(reason != "none"));
+        page.gauge("quorate_sync_repl_writes_wait", help).sample(&[("reason", reason)], f64::from(reason != "none"));
     }
 }
 
@@ -130,28 +142,26 @@ fn sync_set(info: &Info, page: &mut Encoder) {
 fn journals(info: &Info, page: &mut Encoder) {
     let journals = Journal::list(info);
     let lags = || journals.iter().filter_map(|it| Some((it, it.lag?.as_secs_f64())));
-    let mut family = page.family("quorate_backup_age_seconds", Kind::Gauge, "Age of the backup's newest instant.");
+    let mut family = page.gauge("quorate_backup_age_seconds", "Age of the backup's newest instant.");
     for (it, age) in lags().filter(|(it, _)| it.kind == JournalKind::Backup) {
         family.sample(&[("name", &it.name)], age);
     }
-    let mut family = page.family("quorate_link_lag_seconds", Kind::Gauge, "Age of the standby's newest instant.");
+    let mut family = page.gauge("quorate_link_lag_seconds", "Age of the standby's newest instant.");
     for (it, lag) in lags().filter(|(it, _)| it.kind != JournalKind::Backup) {
         family.sample(&[("name", &it.name), ("kind", it.kind.word())], lag);
     }
-    let mut family =
-        page.family("quorate_journal_silent_seconds", Kind::Gauge, "Time since the backup or link reported.");
+    let mut family = page.gauge("quorate_journal_silent_seconds", "Time since the backup or link reported.");
     for it in &journals {
         family.sample(&[("name", &it.name), ("kind", it.kind.word())], it.silence.as_secs_f64());
     }
-    let mut family =
-        page.family("quorate_journal_problem", Kind::Gauge, "Why the age or lag grows, as a label; always 1.");
+    let mut family = page.gauge("quorate_journal_problem", "Why the age or lag grows, as a label; always 1.");
     for (it, problem) in journals.iter().filter_map(|it| Some((it, it.problem.as_ref()?))) {
         // This port needs no password, so the text ends before the name of a key.
         let problem = problem.split_inclusive("the key ").next().unwrap_or_default();
         family.sample(&[("name", &it.name), ("kind", it.kind.word()), ("problem", problem)], 1.0);
     }
     if let Some(reason) = ReadOnly::of(info) {
-        page.family("quorate_journal_read_only", Kind::Gauge, "Why clients can't write, as a label; always 1.")
+        page.gauge("quorate_journal_read_only", "Why clients can't write, as a label; always 1.")
             .sample(&[("reason", reason.word())], 1.0);
     }
 }
@@ -162,46 +172,17 @@ fn decimal(text: Option<&str>) -> Option<f64> {
     text.parse().ok().filter(|value: &f64| value.is_finite())
 }
 
-fn keyspace(info: &Info, page: &mut Encoder) {
-    for (part, name, scale, help) in [
-        ("keys", "redis_db_keys", 1.0, "Keys in the database."),
-        ("expires", "redis_db_keys_expiring", 1.0, "Keys with a TTL."),
-        ("avg_ttl", "redis_db_avg_ttl_seconds", 0.001, "Average remaining TTL of the keys that have one."),
-    ] {
-        let mut family = page.family(name, Kind::Gauge, help);
-        for (number, value) in info.numbered("db") {
-            let db = format!("db{number}");
-            if let Some(value) = decimal(part_of(value, part)) {
-                family.sample(&[("db", &db)], value * scale);
-            }
-        }
-    }
-}
-
-fn part_of<'a>(value: &'a str, name: &str) -> Option<&'a str> {
-    value.split(',').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
-}
-
 fn replicas(info: &Info, page: &mut Encoder) {
-    for (part, name, help) in [
-        ("offset", "redis_connected_slave_offset_bytes", "Offset that the replica has acknowledged."),
-        ("lag", "redis_connected_slave_lag_seconds", "Seconds since the replica's last acknowledgement."),
-    ] {
-        let mut family = page.family(name, Kind::Gauge, help);
-        for (_, value) in info.numbered("slave") {
-            let get = |name| part_of(value, name).unwrap_or_default();
-            let labels = [("slave_ip", get("ip")), ("slave_port", get("port")), ("slave_state", get("state"))];
-            if let Some(value) = decimal(part_of(value, part)) {
-                family.sample(&labels, value);
-            }
-        }
-    }
+    let labelled = |(_, value)| {
+        let get = |name| part(value, name).unwrap_or_default();
+        ([("slave_ip", get("ip")), ("slave_port", get("port")), ("slave_state", get("state"))], value)
+    };
+    parts(info.numbered("slave").map(labelled), table::REPLICA, page);
     let primary = decimal(info.get("master_repl_offset")).unwrap_or_default();
-    let mut family =
-        page.family("quorate_replica_lag_bytes", Kind::Gauge, "How far the replica is behind its primary, in bytes.");
+    let mut family = page.gauge("quorate_replica_lag_bytes", "How far the replica is behind its primary, in bytes.");
     for (_, value) in info.numbered("slave") {
-        let labels = ["ip", "port"].map(|name| (name, part_of(value, name).unwrap_or_default()));
-        if let Some(offset) = decimal(part_of(value, "offset")) {
+        let labels = ["ip", "port"].map(|name| (name, part(value, name).unwrap_or_default()));
+        if let Some(offset) = decimal(part(value, "offset")) {
             family.sample(&labels, (primary - offset).max(0.0));
         }
     }
@@ -212,48 +193,22 @@ fn named<'a>(info: &'a Info, prefix: &'a str) -> impl Iterator<Item = (&'a str, 
     info.fields().filter_map(move |(name, value)| Some((name.strip_prefix(prefix)?, value)))
 }
 
-fn commands(info: &Info, page: &mut Encoder) {
-    for (part, name, scale, help) in [
-        ("calls", "redis_commands_total", 1.0, "Calls of the command."),
-        ("usec", "redis_commands_duration_seconds_total", 1e-6, "Total duration of the calls."),
-        ("rejected_calls", "redis_commands_rejected_calls_total", 1.0, "Calls that were rejected before they ran."),
-        ("failed_calls", "redis_commands_failed_calls_total", 1.0, "Calls that failed with an error."),
-    ] {
-        let mut family = page.family(name, Kind::Counter, help);
-        for (command, value) in named(info, "cmdstat_") {
-            if let Some(value) = decimal(part_of(value, part)) {
-                family.sample(&[("cmd", command)], value * scale);
-            }
-        }
-    }
-}
-
-fn errors(info: &Info, page: &mut Encoder) {
-    let mut family =
-        page.family("redis_errors_total", Kind::Counter, "Error replies sent to clients, by their error code.");
-    for (word, value) in named(info, "errorstat_") {
-        if let Some(value) = decimal(part_of(value, "count")) {
-            family.sample(&[("err", word)], value);
-        }
-    }
-}
-
 /// The port of the metrics needs no password, so it names slots and no keys.
 fn spanning_slots(info: &Info, page: &mut Encoder) {
     let mut slots: std::collections::BTreeMap<&str, f64> = std::collections::BTreeMap::new();
     for (_, value) in named(info, "spanning_key") {
-        if let (Some(slot), Some(requests)) = (part_of(value, "slot"), decimal(part_of(value, "requests"))) {
+        if let (Some(slot), Some(requests)) = (part(value, "slot"), decimal(part(value, "requests"))) {
             *slots.entry(slot).or_default() += requests;
         }
     }
     let help = "Requests on several shards that have used the hottest keys of this slot, within 10 seconds.";
-    let mut family = page.family("quorate_txn_hot_slot_requests", Kind::Gauge, help);
+    let mut family = page.gauge("quorate_txn_hot_slot_requests", help);
     slots.into_iter().for_each(|(slot, requests)| family.sample(&[("slot", slot)], requests));
 }
 
 fn latencies(info: &Info, page: &mut Encoder) {
     let help = "Latency of the command, in microseconds.";
-    let mut family = page.family("redis_latency_percentiles_usec", Kind::Gauge, help);
+    let mut family = page.gauge("redis_latency_percentiles_usec", help);
     for (command, value) in named(info, "latency_percentiles_usec_") {
         for part in value.split(',') {
             let Some((percentile, value)) = part.split_once('=') else { continue };
@@ -266,44 +221,7 @@ fn latencies(info: &Info, page: &mut Encoder) {
     }
 }
 
-fn cluster(info: &Info, page: &mut Encoder) {
-    let is_ok = f64::from(info.get("cluster_state") == Some("ok"));
-    page.family("redis_cluster_state", Kind::Gauge, "Whether this node sees the cluster as up.").sample(&[], is_ok);
-    for (name, help) in [
-        ("cluster_slots_assigned", "Slots with an owner."),
-        ("cluster_slots_ok", "Slots with an owner that is neither suspected nor failed."),
-        ("cluster_slots_pfail", "Slots with an owner that this node suspects (PFAIL)."),
-        ("cluster_slots_fail", "Slots with an owner that has failed (FAIL)."),
-        ("cluster_known_nodes", "Nodes of the cluster that this node knows."),
-        ("cluster_size", "Primaries that own slots."),
-        ("cluster_current_epoch", "Current epoch of the cluster, as this node knows it."),
-        ("cluster_my_epoch", "Configuration epoch of this node."),
-    ] {
-        if let Some(value) = decimal(info.get(name)) {
-            page.family(&format!("redis_{name}"), Kind::Gauge, help).sample(&[], value);
-        }
-    }
-    for (field, name, help) in [
-        ("cluster_stats_messages_sent", "redis_cluster_messages_sent_total", "Messages sent on the bus."),
-        ("cluster_stats_messages_received", "redis_cluster_messages_received_total", "Messages received on the bus."),
-    ] {
-        if let Some(value) = decimal(info.get(field)) {
-            page.family(name, Kind::Counter, help).sample(&[], value);
-        }
-    }
-}
-
-fn sentinel(info: &Info, watched: &[Watched], page: &mut Encoder) {
-    for (field, name, help) in [
-        ("sentinel_masters", "redis_sentinel_masters", "Primaries that the Sentinel watches."),
-        ("sentinel_tilt", "redis_sentinel_tilt", "Whether the Sentinel is in TILT mode, in which it only watches."),
-        ("sentinel_running_scripts", "redis_sentinel_running_scripts", "Scripts that run."),
-        ("sentinel_scripts_queue_length", "redis_sentinel_scripts_queue_length", "Scripts that run or wait."),
-    ] {
-        if let Some(value) = decimal(info.get(field)) {
-            page.family(name, Kind::Gauge, help).sample(&[], value);
-        }
-    }
+fn watched(watched: &[Watched], page: &mut Encoder) {
     type Measure = fn(&Watched) -> f64;
     let counts: [(&str, &str, Measure); 8] = [
         ("redis_sentinel_master_slaves", "The primary's replicas.", |one| one.replicas.len() as f64),
@@ -319,28 +237,17 @@ fn sentinel(info: &Info, watched: &[Watched], page: &mut Encoder) {
             f64::from(one.has("failover_in_progress"))
         }),
     ];
-    let labels = |one: &Watched| {
-        [("master_name".to_owned(), one.name.clone()), ("master_address".to_owned(), one.primary.to_string())]
-    };
+    let addresses = Vec::from_iter(watched.iter().map(|one| one.primary.to_string()));
+    let labelled =
+        || watched.iter().zip(&addresses).map(|(one, at)| (one, [("master_name", &*one.name), ("master_address", at)]));
     for (name, help, count) in counts {
-        let mut family = page.family(name, Kind::Gauge, help);
-        for one in watched {
-            let labels = labels(one);
-            family.sample(&labels.each_ref().map(|(name, value)| (name.as_str(), value.as_str())), count(one));
-        }
+        let mut family = page.gauge(name, help);
+        labelled().for_each(|(one, labels)| family.sample(&labels, count(one)));
     }
-    let mut family =
-        page.family("redis_sentinel_master_status", Kind::Gauge, "Whether the Sentinel sees the primary as up.");
-    for one in watched {
-        let status = if one.has("o_down") {
-            "odown"
-        } else if one.has("s_down") {
-            "sdown"
-        } else {
-            "ok"
-        };
-        let labels = labels(one);
-        let [name, address] = labels.each_ref().map(|(name, value)| (name.as_str(), value.as_str()));
+    let mut family = page.gauge("redis_sentinel_master_status", "Whether the Sentinel sees the primary as up.");
+    for (one, [name, address]) in labelled() {
+        let down = [("o_down", "odown"), ("s_down", "sdown")].into_iter().find(|(flag, _)| one.has(flag));
+        let status = down.map_or("ok", |(_, status)| status);
         family.sample(&[name, address, ("master_status", status)], f64::from(status == "ok"));
     }
 }

@@ -9,6 +9,9 @@ use quorate_topology::Address;
 const PASSWORD: [&str; 2] = ["QUORATE_AUTH", "REDISCLI_AUTH"];
 const SENTINEL_PASSWORD: &str = "QUORATE_SENTINEL_AUTH";
 
+/// The longest wait for the answer of a node, if no option sets it. It is the default of `--timeout`.
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Access {
     /// User name for the nodes.

@@ -1,11 +1,10 @@
 //! A topology as text for people.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 
 use quorate_topology::{
-    Address, Facts, Group, Health, HealthVerdict, Journal, Node, Part, ReadOnly, Role, Shard, SlotRange, State,
-    Topology,
+    Address, Facts, Group, Health, HealthVerdict, Journal, Node, Part, Problem, ReadOnly, Role, Shard, SlotRange,
+    State, Topology,
 };
 
 use crate::json;
@@ -35,7 +34,7 @@ pub(crate) fn report(topology: &Topology, health: &Health) -> String {
                 (format!("cluster of {}{}", counted(count as u64, "shard"), balance(topology, shards)), rows)
             }
         };
-        add(&mut text, &title, &rows);
+        text += &section(&title, &rows);
     }
     let strangers: Vec<Vec<String>> = topology
         .nodes
@@ -43,36 +42,19 @@ pub(crate) fn report(topology: &Topology, health: &Health) -> String {
         .filter(|node| node.facts.is_none() && !placed.contains(&node.address))
         .map(|node| vec![plain(&topology.label(&node.address)), state(node)])
         .collect();
-    if !strangers.is_empty() {
-        add(&mut text, "unknown", &strangers);
-    }
-    add_journals(&mut text, &topology.journals());
-    if !health.problems.is_empty() {
-        let rows: Vec<Vec<String>> = health
-            .problems
-            .iter()
-            .map(|problem| {
-                let node = problem.node.as_ref().map(|node| topology.label(node)).unwrap_or_default();
-                vec![json::verdict(problem.verdict).to_owned(), plain(&node), plain(&problem.text)]
-            })
-            .collect();
-        add(&mut text, "problems", &rows);
-    }
-    if !health.warnings.is_empty() {
-        let row = |warning: &quorate_topology::Problem| {
-            vec![
-                plain(&warning.node.as_ref().map(|node| topology.label(node)).unwrap_or_default()),
-                plain(&warning.text),
-            ]
-        };
-        add(&mut text, "warnings", &health.warnings.iter().map(row).collect::<Vec<_>>());
-    }
+    add(&mut text, "unknown", strangers);
+    let row = |journal: &Journal| vec![journal.kind.word().to_owned(), plain(&journal.name), plain(&journal.summary())];
+    add(&mut text, "backups and links", topology.journals().into_iter().map(row).collect());
+    let row = |problem: &Problem| {
+        vec![plain(&problem.node.as_ref().map(|node| topology.label(node)).unwrap_or_default()), plain(&problem.text)]
+    };
+    let judged = |problem: &Problem| [vec![json::verdict(problem.verdict).to_owned()], row(problem)].concat();
+    add(&mut text, "problems", health.problems.iter().map(judged).collect());
+    add(&mut text, "warnings", health.warnings.iter().map(row).collect());
     if topology.is_on_one_host() {
         text += "All nodes are on one host, so each process counts as a host.\n";
     }
-    // Writing to a string can't fail.
-    let _ = writeln!(text, "{}", conclusion(topology, health));
-    text
+    text + &conclusion(topology, health) + "\n"
 }
 
 /// The verdict in one line.
@@ -92,18 +74,16 @@ pub(crate) fn conclusion(topology: &Topology, health: &Health) -> String {
     }
 }
 
-fn add_journals(text: &mut String, journals: &[&Journal]) {
-    let row =
-        |journal: &&Journal| vec![journal.kind.word().to_owned(), plain(&journal.name), plain(&journal.summary())];
-    if !journals.is_empty() {
-        add(text, "backups and links", &Vec::from_iter(journals.iter().map(row)));
-    }
+fn section(title: &str, rows: &[Vec<String>]) -> String {
+    let lines: String = table(rows).iter().map(|line| format!("  {line}\n")).collect();
+    format!("{title}\n{lines}\n")
 }
 
-fn add(text: &mut String, title: &str, rows: &[Vec<String>]) {
-    let lines: String = table(rows).iter().map(|line| format!("  {line}\n")).collect();
-    // Writing to a string can't fail.
-    let _ = write!(text, "{title}\n{lines}\n");
+/// Adds a section, unless it is empty.
+fn add(text: &mut String, title: &str, rows: Vec<Vec<String>>) {
+    if !rows.is_empty() {
+        *text += &section(title, &rows);
+    }
 }
 
 fn state(node: &Node) -> String {
@@ -122,11 +102,7 @@ pub(crate) fn server_row(topology: &Topology, address: &Address, depth: usize) -
     let place = format!("{}{}", "  ".repeat(depth), plain(&topology.label(address)));
     let Some(node) = topology.node(address) else { return vec![place, "not found".to_owned()] };
     let Some(facts) = &node.facts else { return vec![place, state(node)] };
-    let role = match &facts.role {
-        Role::Primary => "primary",
-        Role::Replica { .. } => "replica",
-        Role::Sentinel => "sentinel",
-    };
+    let role = facts.role.word();
     if node.live().is_none() {
         return vec![place, role.to_owned(), make(facts), state(node)];
     }
@@ -193,8 +169,7 @@ pub(crate) fn sync_set(facts: &Facts) -> Option<String> {
     if facts.sync_lagging > 0 {
         text += &format!(", {} lagging", facts.sync_lagging);
     }
-    let ever = facts.totals.waited.checked_div(facts.totals.waits);
-    if let Some(micros) = facts.recent.as_ref().map_or(ever, |work| work.reply_delay()) {
+    if let Some(micros) = facts.recent.unwrap_or(facts.totals.work).reply_delay() {
         text += &format!(", replies wait {:.1} ms", micros as f64 / 1000.0);
     }
     Some(text)
@@ -203,7 +178,7 @@ pub(crate) fn sync_set(facts: &Facts) -> Option<String> {
 /// The automatic balance, as its coordinator reports it; empty if it is off.
 fn balance(topology: &Topology, shards: &[Shard]) -> String {
     let nodes = shards.iter().flat_map(|shard| shard.primary.iter().chain(&shard.replicas));
-    let facts = nodes.filter_map(|address| topology.node(address)?.live());
+    let facts = nodes.filter_map(|address| topology.facts_of(address));
     let reports = facts.filter_map(|facts| facts.cluster.as_ref()?.balance.as_ref());
     // Only the coordinator knows the state.
     let ignorance = |state: &str| ["coordinated", "no-coordinator"].iter().position(|it| *it == state);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_topology::{Address, Explorer, HealthVerdict};
 
-use crate::connection::NodeConnection;
+use crate::connection::call_once;
 use crate::local::RosterFolder;
 use crate::options::{Access, ConnectOptions, address};
 use crate::report;
@@ -91,8 +91,7 @@ async fn probe(nodes: &[Address], connect_options: ConnectOptions, is_quiet: boo
     let connect_options = ConnectOptions { passwords: Vec::new(), ..connect_options };
     let mut status = 0;
     for node in nodes {
-        let answered = async { NodeConnection::connect(node, &connect_options).await?.ask(&[vec!["PING"]]).await };
-        let said = match answered.await {
+        let said = match call_once(node, &connect_options, &["PING"]).await {
             Ok(_) => "answers".to_owned(),
             Err(fault) => {
                 status = UNKNOWN;

@@ -19,7 +19,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use quorate_topology::Address;
 use ratatui::crossterm::event::{self, Event};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::Instant;
 
@@ -29,12 +29,13 @@ use self::ui_state::{KeyAction, UiState};
 use crate::history::History;
 use crate::local::RosterFolder;
 use crate::options::{Access, address};
+use crate::signals;
 use crate::watch::Watch;
 
 /// The time between two samples, and the longest time between two drawings.
-const SAMPLE: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest time between two drawings.
-const CALM: Duration = Duration::from_millis(100);
+const SHORTEST_DRAW_PAUSE: Duration = Duration::from_millis(100);
 /// After a signal, the exit status is this plus the signal's number.
 const SIGNALLED: u8 = 128;
 
@@ -79,30 +80,28 @@ pub(crate) async fn show(options: Options) -> Result<u8> {
     ensure!(terminal::is_terminal(), "standard input and output must be a terminal; use quorate status instead");
     let mut watch = Watch::following(&seeds, roster, options.access.connect_options()?);
     let (mut history, mut ui) = (History::default(), UiState::new(options.sort));
-    let mut ends = [SignalKind::terminate(), SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit()]
-        .map(|kind| Ok::<_, std::io::Error>((kind.as_raw_value(), signal(kind)?)))
-        .into_iter()
-        .collect::<Result<Vec<_>, _>>()?;
+    let mut ended =
+        signals::catch(&[SignalKind::terminate(), SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit()])?;
     let mut screen = FullScreen::enter()?;
     let mut keys = keys();
     let (mut drawn, mut sampled) = (None::<Instant>, Instant::now());
     loop {
-        let age = drawn.map_or(SAMPLE, |drawn| drawn.elapsed());
-        let is_sample = sampled.elapsed() >= SAMPLE;
+        let age = drawn.map_or(SAMPLE_INTERVAL, |drawn| drawn.elapsed());
+        let is_sample = sampled.elapsed() >= SAMPLE_INTERVAL;
         if is_sample {
             sampled = Instant::now();
             history.add(watch.now().unix, watch.explorer().topology());
         }
-        if age >= CALM {
+        if age >= SHORTEST_DRAW_PAUSE {
             let scene = Scene { explorer: watch.explorer(), history: &history, now: watch.now().unix };
             screen.draw(|frame| draw::draw(frame, &mut ui, &scene))?;
             drawn = Some(Instant::now());
         }
-        let due = drawn.unwrap_or(sampled) + if ui.take_change() { CALM } else { SAMPLE };
+        let due = drawn.unwrap_or(sampled) + if ui.take_change() { SHORTEST_DRAW_PAUSE } else { SAMPLE_INTERVAL };
         tokio::select! {
             () = watch.step() => {}
-            () = tokio::time::sleep_until(due.min(sampled + SAMPLE)) => {}
-            code = ended(&mut ends) => return Ok(code),
+            () = tokio::time::sleep_until(due.min(sampled + SAMPLE_INTERVAL)) => {}
+            signal = &mut ended => return Ok(SIGNALLED.saturating_add(u8::try_from(signal.as_raw_value()).unwrap_or(0))),
             event = keys.recv() => match event {
                 // The terminal is gone, which counts as SIGHUP.
                 None => return Ok(SIGNALLED + 1),
@@ -119,17 +118,6 @@ pub(crate) async fn show(options: Options) -> Result<u8> {
             }
         }
     }
-}
-
-/// Waits for a signal that ends the program, and returns the exit status.
-async fn ended(ends: &mut [(i32, tokio::signal::unix::Signal)]) -> u8 {
-    let all = ends.iter_mut().map(|(number, signal)| {
-        Box::pin(async move {
-            signal.recv().await;
-            SIGNALLED.saturating_add(u8::try_from(*number).unwrap_or(0))
-        })
-    });
-    futures_util::future::select_all(all).await.0
 }
 
 /// Keys, and changes of the terminal's size. A thread reads them, because reading from the terminal blocks.

@@ -6,36 +6,28 @@ use std::time::{Duration, Instant};
 use quorate_operator::ProgressBar;
 use quorate_resp::Reply;
 use quorate_stdx::{Machine, Mono, Now, UnixMs};
-use quorate_topology::{Address, Channels, Explorer, Input, Output, Pace, Question};
+use quorate_topology::{Address, Channels, Explorer, Input, Output, Question};
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
-use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 
 use crate::connection::NodeConnection;
 use crate::local::Roster;
 use crate::options::ConnectOptions;
 
 /// The delay before a task listens to a node again.
-const AGAIN: Duration = Duration::from_millis(500);
+const RESUBSCRIBE_PAUSE: Duration = Duration::from_millis(500);
 
 /// The time between two updates of the progress line.
-const DRAW: Duration = Duration::from_millis(200);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The time between two looks at the list of a local deployment.
-const REREAD: Duration = Duration::from_millis(250);
+const ROSTER_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The tasks of one node. They are aborted when this value is dropped.
 #[derive(Default)]
 struct Tasks {
     ask: Option<UnboundedSender<Vec<Question>>>,
-    all: Vec<JoinHandle<()>>,
-}
-
-impl Drop for Tasks {
-    fn drop(&mut self) {
-        for task in &self.all {
-            task.abort();
-        }
-    }
+    all: JoinSet<()>,
 }
 
 pub(crate) struct Watch {
@@ -51,25 +43,16 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    pub(crate) fn new(seeds: &[Address], connect_options: ConnectOptions, pace: Pace) -> Watch {
+    pub(crate) fn new(seeds: &[Address], connect_options: ConnectOptions) -> Watch {
         let start = Instant::now();
         let (sender, inputs) = mpsc::unbounded_channel();
-        let explorer = Explorer::new(seeds, pace, now(start));
-        Watch {
-            explorer,
-            connect_options,
-            start,
-            nodes: BTreeMap::new(),
-            sender,
-            inputs,
-            seeds: seeds.to_vec(),
-            roster: None,
-        }
+        let (explorer, seeds) = (Explorer::new(seeds, now(start)), seeds.to_vec());
+        Watch { explorer, connect_options, start, nodes: BTreeMap::new(), sender, inputs, seeds, roster: None }
     }
 
     /// Like [`Watch::new`], and takes the names of the nodes from the list of a local deployment, which may change.
     pub(crate) fn following(seeds: &[Address], roster: Option<Roster>, connect_options: ConnectOptions) -> Watch {
-        let mut watch = Watch::new(seeds, Roster::log_in(roster.as_ref(), connect_options), Pace::default());
+        let mut watch = Watch::new(seeds, Roster::log_in(roster.as_ref(), connect_options));
         watch.roster = roster.map(|roster| (roster, Instant::now()));
         watch.read_roster();
         watch
@@ -112,7 +95,7 @@ impl Watch {
 
     /// Waits for the next input, and passes it to the explorer with all others that have arrived. Cancel-safe while it waits.
     pub(crate) async fn step(&mut self) {
-        if self.roster.as_ref().is_some_and(|(_, read_at)| read_at.elapsed() >= REREAD) {
+        if self.roster.as_ref().is_some_and(|(_, read_at)| read_at.elapsed() >= ROSTER_INTERVAL) {
             self.read_roster();
         }
         self.perform();
@@ -135,7 +118,7 @@ impl Watch {
             let topology = self.explorer.topology();
             bar.at(0, &format!("{} of {} nodes answer", topology.live().count(), topology.nodes.len()));
             // After a timeout, the next turn continues the wait.
-            let _ = tokio::time::timeout(DRAW, self.step()).await;
+            let _ = tokio::time::timeout(PROGRESS_INTERVAL, self.step()).await;
         }
     }
 
@@ -145,7 +128,7 @@ impl Watch {
                 Output::Ask(address, questions) => self.ask(address, questions),
                 Output::Listen(address, channels) => {
                     let task = listen(address.clone(), channels, self.connect_options.clone(), self.sender.clone());
-                    self.nodes.entry(address).or_default().all.push(tokio::spawn(task));
+                    self.nodes.entry(address).or_default().all.spawn(task);
                 }
                 Output::Leave(address) => drop(self.nodes.remove(&address)),
             }
@@ -155,10 +138,10 @@ impl Watch {
     fn ask(&mut self, address: Address, questions: Vec<Question>) {
         let tasks = self.nodes.entry(address.clone()).or_default();
         // Only tasks that listen end by themselves.
-        tasks.all.retain(|task| !task.is_finished());
+        while tasks.all.try_join_next().is_some() {}
         let ask = tasks.ask.get_or_insert_with(|| {
             let (ask, asked) = mpsc::unbounded_channel();
-            tasks.all.push(tokio::spawn(answer(address, asked, self.connect_options.clone(), self.sender.clone())));
+            tasks.all.spawn(answer(address, asked, self.connect_options.clone(), self.sender.clone()));
             ask
         });
         // The task lives as long as its sender.
@@ -222,9 +205,8 @@ async fn answer(
 
 /// Listens to one node until the connection breaks.
 async fn listen(address: Address, channels: Channels, connect_options: ConnectOptions, inputs: UnboundedSender<Input>) {
-    let words = vec![channels.words().to_vec()];
     if let Ok(mut connection) = NodeConnection::connect(&address, &connect_options).await
-        && connection.ask(&words).await.is_ok()
+        && connection.call(&channels.words()).await.is_ok()
     {
         while let Ok(message) = connection.receive().await {
             let Some((channel, payload)) = message_of(message) else { continue };
@@ -233,19 +215,17 @@ async fn listen(address: Address, channels: Channels, connect_options: ConnectOp
             }
         }
     }
-    tokio::time::sleep(AGAIN).await;
+    tokio::time::sleep(RESUBSCRIBE_PAUSE).await;
     let _ = inputs.send(Input::Deaf(address));
 }
 
 /// The channel and the payload of a Pub/Sub message.
 pub(crate) fn message_of(message: Reply) -> Option<(String, String)> {
-    let (Reply::Array(items) | Reply::Push(items)) = message else { return None };
-    let text = |reply: &Reply| match reply {
-        Reply::Bulk(text) => Some(String::from_utf8_lossy(text).into_owned()),
-        _ => None,
-    };
-    match (items.first().and_then(text)?.as_str(), &items[1..]) {
-        ("message", [channel, payload]) | ("pmessage", [_, channel, payload]) => Some((text(channel)?, text(payload)?)),
+    let (kind, rest) = message.items().split_first()?;
+    match (kind.bytes(), rest) {
+        (b"message", [channel, payload]) | (b"pmessage", [_, channel, payload]) => {
+            Some((channel.text(), payload.text()))
+        }
         _ => None,
     }
 }

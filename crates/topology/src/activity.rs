@@ -8,12 +8,11 @@ use quorate_resp::Reply;
 use quorate_stdx::Mono;
 
 use crate::info::Info;
-use crate::pairs::text;
 
 /// The number of buckets for durations.
 const BUCKETS: usize = 24;
 /// The shortest period over which a rate is computed. With less, a single command would look like a peak.
-const PERIOD: Duration = Duration::from_secs(1);
+const SHORTEST_RATE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Commands that are no work for clients. Nodes and observers send them: to move slots, to replicate, and to watch each other.
 const OVERHEAD: &str = "asking auth client cluster command config function hello info latency migrate ping psync pubsub readonly \
@@ -38,22 +37,19 @@ impl Durations {
     /// Reads the reply to LATENCY HISTOGRAM, without the commands that are no work for clients of this server. None if the server
     /// doesn't measure durations.
     fn read(reply: &Reply, is_replica: bool) -> Option<Durations> {
-        let commands = pairs(reply);
-        if commands.is_empty() {
-            return None;
-        }
+        // A server that measures nothing lists no commands.
+        reply.pairs().next()?;
         let mut durations = Durations::default();
-        for (name, fields) in commands {
-            let name = text(name).unwrap_or_default();
+        for (name, fields) in reply.pairs() {
+            let name = name.text();
             let name = name.split('|').next().unwrap_or_default();
             let is_in = |list: &str| list.split(' ').any(|other| other == name);
             if is_in(OVERHEAD) || is_replica && is_in(REPLICATED) {
                 continue;
             }
-            let steps = pairs(fields).into_iter().find(|(field, _)| text(field).as_deref() == Some("histogram_usec"));
             // Each count includes the commands with shorter durations.
             let mut shorter = 0;
-            for (limit, count) in steps.map(|(_, steps)| pairs(steps)).unwrap_or_default() {
+            for (limit, count) in fields.field("histogram_usec").into_iter().flat_map(Reply::pairs) {
                 let (Reply::Int(limit), Reply::Int(count)) = (limit, count) else { continue };
                 let [limit, count] = [limit, count].map(|number| u64::try_from(*number).unwrap_or(0));
                 let bucket = &mut durations.0[bucket(limit)];
@@ -110,54 +106,36 @@ fn bucket(limit: u64) -> usize {
     (limit.saturating_add(limit / 2).ilog2() as usize).min(BUCKETS - 1)
 }
 
-/// The pairs of a map. In RESP2, a map is a flat array.
-fn pairs(reply: &Reply) -> Vec<(&Reply, &Reply)> {
-    match reply {
-        Reply::Map(pairs) => pairs.iter().map(|(name, value)| (name, value)).collect(),
-        Reply::Array(items) => items.as_chunks::<2>().0.iter().map(|[name, value]| (name, value)).collect(),
-        _ => Vec::new(),
-    }
-}
-
 /// The totals of a server since its start.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Totals {
     /// The time of the answer, by the clock of the explorer.
     pub at: Mono,
-    /// All commands, also those of other nodes.
-    pub commands: u64,
-    /// The commands of clients. None if the server doesn't measure durations.
-    pub durations: Option<Durations>,
-    /// Whether the server was a replica. Then the writes are missing in `durations`.
+    /// Whether the server measures the durations of commands.
+    pub has_durations: bool,
+    /// Whether the server was a replica. Then the writes are missing in the durations.
     pub is_replica: bool,
-    /// Successful lookups of keys.
-    pub hits: u64,
-    /// Failed lookups of keys.
-    pub misses: u64,
-    /// CPU time in microseconds.
-    pub cpu: u64,
-    /// Times that replies have waited for the sync set.
-    pub waits: u64,
-    /// The duration of these waits, in microseconds.
-    pub waited: u64,
+    /// It has no period, and its commands include those of other nodes.
+    pub work: Work,
 }
 
 impl Totals {
     pub(crate) fn read(info: &Info, histogram: Option<&Reply>) -> Totals {
-        let seconds = |name| info.get(name).and_then(|text| text.parse::<f64>().ok()).unwrap_or(0.0);
+        let seconds = |name| info.parsed::<f64>(name).unwrap_or(0.0);
         let is_replica = matches!(info.get("role"), Some("slave" | "replica"));
-        Totals {
-            at: Mono::default(),
+        let durations = histogram.and_then(|reply| Durations::read(reply, is_replica));
+        let work = Work {
+            period: Duration::ZERO,
             commands: info.number("total_commands_processed"),
-            durations: histogram.and_then(|reply| Durations::read(reply, is_replica)),
-            is_replica,
+            durations: durations.unwrap_or_default(),
             hits: info.number("keyspace_hits"),
             misses: info.number("keyspace_misses"),
             // The cast saturates.
             cpu: ((seconds("used_cpu_sys") + seconds("used_cpu_user")) * 1e6) as u64,
             waits: info.number("sync_repl_waits"),
             waited: info.number("sync_repl_wait_usec"),
-        }
+        };
+        Totals { at: Mono::default(), has_durations: durations.is_some(), is_replica, work }
     }
 
     /// The work between an earlier answer and this one. If the role has changed in between, it is unknown: its period is zero.
@@ -166,16 +144,17 @@ impl Totals {
             return Work::default();
         }
         let grown = |now: u64, before: u64| if now < before { now } else { now - before };
-        let durations = self.durations.zip(earlier.durations).map(|(now, before)| now.since(&before));
+        let (now, before) = (&self.work, &earlier.work);
+        let durations = (self.has_durations && earlier.has_durations).then(|| now.durations.since(&before.durations));
         Work {
             period: self.at.since(earlier.at),
-            commands: durations.map_or_else(|| grown(self.commands, earlier.commands), |durations| durations.total()),
+            commands: durations.map_or_else(|| grown(now.commands, before.commands), |durations| durations.total()),
             durations: durations.unwrap_or_default(),
-            hits: grown(self.hits, earlier.hits),
-            misses: grown(self.misses, earlier.misses),
-            cpu: grown(self.cpu, earlier.cpu),
-            waits: grown(self.waits, earlier.waits),
-            waited: grown(self.waited, earlier.waited),
+            hits: grown(now.hits, before.hits),
+            misses: grown(now.misses, before.misses),
+            cpu: grown(now.cpu, before.cpu),
+            waits: grown(now.waits, before.waits),
+            waited: grown(now.waited, before.waited),
         }
     }
 }
@@ -250,9 +229,9 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
-    /// Takes the totals of a new answer. Returns the work since an answer that is at least [`PERIOD`] older, if there is one.
+    /// Takes the totals of a new answer. Returns the work since an answer that is at least [`SHORTEST_RATE_PERIOD`] older, if there is one.
     pub(crate) fn take(&mut self, totals: &Totals) -> Option<Work> {
-        if self.newer.is_none_or(|newer| totals.at.since(newer.at) >= PERIOD) {
+        if self.newer.is_none_or(|newer| totals.at.since(newer.at) >= SHORTEST_RATE_PERIOD) {
             self.older = self.newer.replace(*totals);
         }
         self.older.map(|older| totals.since(&older))
@@ -262,10 +241,7 @@ impl Meter {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn bulk(text: &str) -> Reply {
-        Reply::Bulk(text.into())
-    }
+    use crate::sample::bulk;
 
     /// A reply to LATENCY HISTOGRAM, in RESP2.
     fn histogram(commands: &[(&str, &[(i64, i64)])]) -> Reply {

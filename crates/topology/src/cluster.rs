@@ -6,7 +6,6 @@ use quorate_resp::Reply;
 
 use crate::address::Address;
 use crate::info::Info;
-use crate::pairs::text;
 
 /// The number of slots in a cluster.
 pub(crate) const SLOTS: u32 = 16384;
@@ -53,8 +52,6 @@ pub struct Member {
     pub flags: Vec<String>,
     /// The ID of its primary. None for a primary.
     pub primary: Option<String>,
-    /// Whether the reporting node has a bus link to it.
-    pub is_linked: bool,
     /// Its configuration epoch.
     pub epoch: u64,
     pub slots: Vec<SlotRange>,
@@ -94,10 +91,6 @@ pub struct Balance {
 pub struct Cluster {
     /// Whether the node serves requests.
     pub is_ok: bool,
-    /// The number of slots with an owner.
-    pub assigned: u64,
-    /// The number of slots whose owner is not suspected to be down.
-    pub ok: u64,
     /// The highest epoch that the node has seen.
     pub epoch: u64,
     /// All nodes, including the reporting one.
@@ -122,35 +115,23 @@ impl Cluster {
     /// Reads both replies. Invalid lines are left out.
     pub fn read(nodes: &Reply, state: &Reply) -> Cluster {
         let state = Info::read(state);
+        let text = |field| state.get(field).unwrap_or_default();
         let balance = state.get("cluster_balance_state").map(|balance| Balance {
             state: balance.to_owned(),
-            change: state.get("cluster_balance_change").unwrap_or_default().to_owned(),
-            next: state.get("cluster_balance_next").unwrap_or_default().to_owned(),
-            forbidden: state
-                .get("cluster_balance_forbidden")
-                .unwrap_or_default()
-                .split_terminator(',')
-                .map(str::to_owned)
-                .collect(),
+            change: text("cluster_balance_change").to_owned(),
+            next: text("cluster_balance_next").to_owned(),
+            forbidden: text("cluster_balance_forbidden").split_terminator(',').map(str::to_owned).collect(),
         });
+        let mut moving = Vec::new();
         let mut cluster = Cluster {
-            is_ok: state.get("cluster_state") == Some("ok"),
-            assigned: state.number("cluster_slots_assigned"),
-            ok: state.number("cluster_slots_ok"),
+            members: nodes.text().lines().filter_map(|line| member(line, &mut moving)).collect(),
+            moving,
+            is_ok: state.says("cluster_state", "ok"),
             epoch: state.number("cluster_current_epoch"),
             is_witness: state.flag("cluster_witness"),
             balance,
             ..Cluster::default()
         };
-        let lines = match nodes {
-            Reply::Bulk(_) | Reply::Verbatim(..) => text(nodes).unwrap_or_default(),
-            _ => String::new(),
-        };
-        for line in lines.lines() {
-            if let Some(member) = member(line, &mut cluster.moving) {
-                cluster.members.push(member);
-            }
-        }
         if let Some(balance) = &mut cluster.balance {
             for Member { id, address, .. } in &cluster.members {
                 if let Some(address) = address {
@@ -184,10 +165,9 @@ impl Cluster {
     /// there. The other members know where the node is, so only a node that is alone is believed.
     pub(crate) fn answers_at(&mut self, address: &Address) {
         if self.members.len() > 1 {
-            self.members
-                .iter_mut()
-                .filter(|member| member.is_myself())
-                .for_each(|own| own.address = Some(address.clone()));
+            for own in self.members.iter_mut().filter(|member| member.is_myself()) {
+                own.address = Some(address.clone());
+            }
         }
     }
 
@@ -195,18 +175,13 @@ impl Cluster {
     pub fn member(&self, id: &str) -> Option<&Member> {
         self.members.iter().find(|member| member.id == id)
     }
-
-    /// The number of slots without an owner.
-    pub fn unassigned(&self) -> u32 {
-        SLOTS.saturating_sub(self.members.iter().map(Member::slot_count).sum())
-    }
 }
 
 fn member(line: &str, moving: &mut Vec<OpenSlot>) -> Option<Member> {
     let mut words = line.split(' ');
     let mut word = || words.next();
     let (id, place, flags, primary) = (word()?, word()?, word()?, word()?);
-    let (_ping, _pong, epoch, link) = (word()?, word()?, word()?, word()?);
+    let (_ping, _pong, epoch, _link) = (word()?, word()?, word()?, word()?);
     let mut slots = Vec::new();
     for word in words {
         match word.strip_prefix('[') {
@@ -220,7 +195,6 @@ fn member(line: &str, moving: &mut Vec<OpenSlot>) -> Option<Member> {
         bus: place.split_once('@').and_then(|(_, rest)| rest.split(',').next()?.parse().ok()).filter(|port| *port > 0),
         flags: flags.split(',').map(str::to_owned).collect(),
         primary: (primary != "-").then(|| primary.to_owned()),
-        is_linked: link == "connected",
         epoch: epoch.parse().ok()?,
         slots,
     })
@@ -269,14 +243,14 @@ mod tests {
         assert!(cluster.is_ok && cluster.epoch == 6 && cluster.members.len() == 4);
         let [a, b, c, d] = &cluster.members[..] else { panic!() };
         assert_eq!((a.slot_count(), a.is_myself(), a.address.clone()), (5462, true, Address::parse("127.0.0.1:7000")));
-        assert_eq!((b.primary.as_deref(), b.is_linked, b.has("fail?")), (Some("a"), false, true));
+        assert_eq!((b.primary.as_deref(), b.has("fail?")), (Some("a"), true));
         assert_eq!([a, b, c, d].map(|member| member.bus), [Some(17_000), Some(17_001), None, Some(17_003)]);
         assert_eq!((c.address.clone(), d.address.clone(), d.slots.len()), (None, Address::parse("named:7003"), 0));
         assert_eq!(
             cluster.moving.iter().map(|open| (open.slot, open.leaves)).collect::<Vec<_>>(),
             [(93, true), (94, false)]
         );
-        assert_eq!(cluster.unassigned(), SLOTS - 5462);
+        assert_eq!(cluster.members.iter().map(Member::slot_count).sum::<u32>(), 5462);
     }
 
     #[test]

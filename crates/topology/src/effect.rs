@@ -93,26 +93,14 @@ impl Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::{Command, PlanStep};
-
-    fn bulk(text: &str) -> Reply {
-        Reply::Bulk(text.into())
-    }
+    use crate::plan::PlanStep;
+    use crate::sample::{at, bulk, list};
 
     fn joining() -> Plan {
-        let words = ["CLUSTER", "MEET", "10.0.0.8", "7"].map(str::to_owned).to_vec();
-        let at = Address { host: "10.0.0.1".to_owned(), port: 7 };
-        let effect = Effect { change: Change::Joined { id: String::new() }, seen_by: vec![at.clone()] };
-        let command = Command { at, words, unless: None };
-        let step = PlanStep { text: String::new(), command, effect: Some(effect) };
-        Plan {
-            title: String::new(),
-            slot_moves: None,
-            steps: vec![step],
-            warnings: Vec::new(),
-            newcomer: None,
-            hands_over: None,
-        }
+        let via = at("10.0.0.1:7");
+        let effect = Effect { change: Change::Joined { id: String::new() }, seen_by: vec![via.clone()] };
+        let step = PlanStep::of(String::new(), &via, &["CLUSTER", "MEET", "10.0.0.8", "7"], Some(effect));
+        Plan::of(String::new(), vec![step], Vec::new())
     }
 
     #[test]
@@ -151,13 +139,11 @@ mod tests {
             assert_eq!(seen(Change::Joined { id: id() }, &nodes), joined, "{flags}");
             assert_eq!(seen(Change::Promoted { id: id() }, &nodes), promoted, "{flags}");
         }
-        let old = Address { host: "h".to_owned(), port: 1 };
         for (port, flags, is_over) in
             [("1", "master", false), ("2", "master,failover_in_progress", false), ("2", "master", true)]
         {
-            let master = ["name", "m", "ip", "h", "port", port, "flags", flags].map(bulk).to_vec();
-            let answer = Reply::Array(vec![Reply::Array(master)]);
-            assert_eq!(seen(Change::Replaced { name: "m".to_owned(), old: old.clone() }, &answer), is_over, "{flags}");
+            let answer = list(&[&format!("name m ip h port {port} flags {flags}")]);
+            assert_eq!(seen(Change::Replaced { name: "m".to_owned(), old: at("h:1") }, &answer), is_over, "{flags}");
         }
     }
 }

@@ -148,17 +148,10 @@ fn word(number: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_resp::Reply;
-
     use super::*;
     use crate::events::Tone;
-    use crate::facts::{Answers, Facts};
-    use crate::node::State;
     use crate::question::Question;
-
-    fn at(text: &str) -> Address {
-        Address::parse(text).unwrap()
-    }
+    use crate::sample::{at, bulk, list, node, topology};
 
     fn failover(events: &[(i64, EventKind, &str, &str, &str)]) -> Failover {
         let event = |(at, kind, node, other, text): &(i64, EventKind, &str, &str, &str)| Event {
@@ -174,24 +167,17 @@ mod tests {
         Failover { number: 1, at: UnixMs(600), from: at("a:1"), to: at("b:1"), summary: String::new(), events }
     }
 
-    fn add(topology: &mut Topology, address: &str, answers: &Answers) {
-        let node = Node { address: at(address), state: State::Up, facts: Facts::read(answers), is_seed: false };
-        topology.nodes.insert(at(address), node);
-    }
-
     fn announced(channel: &str) -> EventKind {
         EventKind::Announced(channel.to_owned())
     }
 
     #[test]
     fn a_failover_under_sentinels_takes_at_most_eight_sentences() {
-        let mut topology = Topology::default();
-        let master = ["name", "m", "ip", "b", "port", "1"].map(|text| Reply::Bulk(text.into())).to_vec();
-        let answers = Answers::from([
-            (Question::Info, Reply::Bulk(b"redis_mode:sentinel\r\n".to_vec())),
-            (Question::SentinelMasters, Reply::Array(vec![Reply::Array(master)])),
-        ]);
-        ["s:1", "s:2", "s:3"].into_iter().for_each(|sentinel| add(&mut topology, sentinel, &answers));
+        let answers = [
+            (Question::Info, bulk("redis_mode:sentinel\r\n")),
+            (Question::SentinelMasters, list(&["name m ip b port 1"])),
+        ];
+        let topology = topology(["s:1", "s:2", "s:3"].map(|at| node(at, answers.clone())));
         let told = failover(&[
             (0, EventKind::Lost(Fault::Refused), "a:1", "", ""),
             (10, announced("+sdown"), "s:1", "a:1", "+sdown master m a 1"),
@@ -219,9 +205,8 @@ mod tests {
 
     #[test]
     fn a_failover_in_a_cluster_is_explained_in_the_same_way() {
-        let mut topology = Topology::default();
-        let answers = Answers::from([(Question::Info, Reply::Bulk(b"redis_mode:cluster\r\nrole:master\r\n".to_vec()))]);
-        ["a:1", "b:1", "c:1", "d:1"].into_iter().for_each(|node| add(&mut topology, node, &answers));
+        let answers = [(Question::Info, bulk("redis_mode:cluster\r\nrole:master\r\n"))];
+        let topology = topology(["a:1", "b:1", "c:1", "d:1"].map(|at| node(at, answers.clone())));
         let told = failover(&[
             (0, EventKind::Lost(Fault::Silent), "a:1", "", ""),
             (500, EventKind::Failed, "c:1", "a:1", ""),

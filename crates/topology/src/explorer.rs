@@ -3,8 +3,8 @@
 //!
 //! ```text
 //!   named ──► asked ──► answered ──(more to ask)──► asked
-//!               │           └──(nothing more)──► known, until the pace says ask again
-//!               └──► failed ──► down, until the pace says ask again
+//!               │           └──(nothing more)──► known, until its next round
+//!               └──► failed ──► down, until its next round
 //! ```
 //!
 //! The driver answers each `Ask` with exactly one `Answered` or `Failed`, within a time limit.
@@ -29,24 +29,15 @@ const MOST_NODES: usize = 1000;
 /// The number of events to keep.
 const EVENTS: usize = 1000;
 /// How long to wait for Sentinels that must exist but are still unknown. They introduce themselves every 2 s.
-const HELLO: Duration = Duration::from_millis(4500);
+const HELLO_WAIT: Duration = Duration::from_millis(4500);
 /// A node that doesn't answer is forgotten if no other node has reported it for this time, in milliseconds.
-const FORGET: i64 = 120_000;
+const FORGET_AFTER_MS: i64 = 120_000;
 
-/// How often nodes are asked.
-#[derive(Debug, Clone, Copy)]
-pub struct Pace {
-    /// The pause between two rounds of questions to a node.
-    pub interval: Duration,
-    /// An addition to the pause for each known node, which limits the load in a large deployment.
-    pub per_node: Duration,
-}
+/// The pause between two rounds of questions to a node.
+const ROUND_PAUSE: Duration = Duration::from_millis(500);
 
-impl Default for Pace {
-    fn default() -> Pace {
-        Pace { interval: Duration::from_millis(500), per_node: Duration::from_millis(5) }
-    }
-}
+/// An addition to the pause for each known node, which limits the load in a large deployment.
+const PAUSE_PER_NODE: Duration = Duration::from_millis(5);
 
 /// An event for the machine.
 #[derive(Debug)]
@@ -120,7 +111,6 @@ enum Hello {
 /// The machine. See the top of this file.
 #[derive(Debug)]
 pub struct Explorer {
-    pace: Pace,
     topology: Topology,
     tracks: BTreeMap<Address, Track>,
     outputs: VecDeque<Output>,
@@ -134,9 +124,8 @@ pub struct Explorer {
 
 impl Explorer {
     /// Starts the exploration at these addresses.
-    pub fn new(seeds: &[Address], pace: Pace, now: Now) -> Explorer {
+    pub fn new(seeds: &[Address], now: Now) -> Explorer {
         let mut explorer = Explorer {
-            pace,
             topology: Topology::default(),
             tracks: BTreeMap::new(),
             outputs: VecDeque::new(),
@@ -219,7 +208,7 @@ impl Explorer {
 
     fn next_round(&self, now: Now) -> Turn {
         let count = u32::try_from(self.tracks.len()).unwrap_or(u32::MAX);
-        Turn::Due(now.mono + self.pace.interval + self.pace.per_node.saturating_mul(count))
+        Turn::Due(now.mono + ROUND_PAUSE + PAUSE_PER_NODE.saturating_mul(count))
     }
 
     fn on_answered(&mut self, now: Now, address: &Address, replies: Vec<Reply>) {
@@ -268,7 +257,7 @@ impl Explorer {
             Part::Sentinel => Some(Channels::Announcements),
             Part::Server if facts.listeners > 0 && !self.knows_a_sentinel() => {
                 if self.hello == Hello::Unneeded {
-                    self.hello = Hello::Until(now.mono + HELLO);
+                    self.hello = Hello::Until(now.mono + HELLO_WAIT);
                 }
                 Some(Channels::Hellos)
             }
@@ -278,7 +267,7 @@ impl Explorer {
             facts.totals.at = now.mono;
             facts.recent = track.meter.take(&facts.totals);
         }
-        if let Some(ops) = facts.recent.filter(|_| facts.totals.durations.is_some()).and_then(|recent| recent.ops()) {
+        if let Some(ops) = facts.recent.filter(|_| facts.totals.has_durations).and_then(|recent| recent.ops()) {
             facts.load.ops = ops.round() as u64;
         }
         self.set_state(now, address, State::Up, Some(facts));
@@ -410,7 +399,7 @@ impl Explorer {
             match (stays, track.unnamed) {
                 (true, _) => track.unnamed = None,
                 (false, None) => track.unnamed = Some(now.unix),
-                (false, Some(since)) if now.unix - since > FORGET => gone.push(address.clone()),
+                (false, Some(since)) if now.unix - since > FORGET_AFTER_MS => gone.push(address.clone()),
                 (false, Some(_)) => {}
             }
         }
@@ -481,7 +470,8 @@ impl Machine for Explorer {
 mod tests {
     use super::*;
     use crate::groups::Group;
-    use crate::health::HealthVerdict;
+    use crate::health::{HealthVerdict, NO_REPLICA};
+    use crate::sample::{at, bulk, list};
 
     /// Nodes that answer from a table. All other addresses refuse connections.
     #[derive(Default)]
@@ -489,15 +479,6 @@ mod tests {
         answers: BTreeMap<String, BTreeMap<&'static str, Reply>>,
         listened: Vec<(String, Channels)>,
         now: Now,
-    }
-
-    fn at(text: &str) -> Address {
-        Address::parse(text).unwrap()
-    }
-
-    fn list(items: &[&[&str]]) -> Reply {
-        let bulk = |text: &&str| Reply::Bulk(text.as_bytes().to_vec());
-        Reply::Array(items.iter().map(|item| Reply::Array(item.iter().map(bulk).collect())).collect())
     }
 
     impl World {
@@ -541,8 +522,8 @@ mod tests {
             self.perform(explorer);
         }
 
-        fn explore(&mut self, seed: &str) -> Explorer {
-            let mut explorer = Explorer::new(&[at(seed)], Pace::default(), self.now);
+        fn explore(&mut self, seeds: &[&str]) -> Explorer {
+            let mut explorer = Explorer::new(&Vec::from_iter(seeds.iter().copied().map(at)), self.now);
             self.perform(&mut explorer);
             explorer
         }
@@ -555,16 +536,12 @@ mod tests {
         let mut world = World::default();
         world.info("p.x:1", PRIMARY);
         world.info("r.x:2", REPLICA);
-        world.says("p.x:1", "PUBSUB", Reply::Array(vec![Reply::Bulk(b"h".to_vec()), Reply::Int(2)]));
+        world.says("p.x:1", "PUBSUB", Reply::Array(vec![bulk("h"), Reply::Int(2)]));
         for (own, other) in [("s.x:3", "4"), ("s.x:4", "3")] {
             world.info(own, "redis_mode:sentinel");
-            world.says(
-                own,
-                "MASTERS",
-                list(&[&["name", "m", "ip", "p.x", "port", "1", "flags", "master", "quorum", "2"]]),
-            );
-            world.says(own, "SLAVES", list(&[&["ip", "r.x", "port", "2", "flags", "slave"]]));
-            world.says(own, "SENTINELS", list(&[&["ip", "s.x", "port", other, "flags", "sentinel"]]));
+            world.says(own, "MASTERS", list(&["name m ip p.x port 1 flags master quorum 2"]));
+            world.says(own, "SLAVES", list(&["ip r.x port 2 flags slave"]));
+            world.says(own, "SENTINELS", list(&[&format!("ip s.x port {other} flags sentinel")]));
             world.says(own, "CKQUORUM", Reply::Simple(b"OK".to_vec()));
         }
         world
@@ -574,7 +551,7 @@ mod tests {
     fn the_whole_is_found_from_any_node() {
         for seed in ["p.x:1", "r.x:2", "s.x:3", "s.x:4"] {
             let mut world = sentinel_deployment();
-            let mut explorer = world.explore(seed);
+            let mut explorer = world.explore(&[seed]);
             if seed.starts_with('p') || seed.starts_with('r') {
                 assert!(!explorer.is_settled(), "Sentinels are there, but unknown yet");
                 assert!(world.listened.contains(&("p.x:1".to_owned(), Channels::Hellos)));
@@ -586,19 +563,15 @@ mod tests {
             assert_eq!(explorer.topology().nodes.len(), 4);
             let [Group::Tree { name, branches, sentinels }] = &explorer.topology().groups()[..] else { panic!() };
             assert_eq!((name.as_deref(), branches.len(), sentinels.len()), (Some("m"), 2, 2));
-            assert_eq!(
-                explorer.topology().health().verdict,
-                HealthVerdict::Healthy,
-                "{:?}",
-                explorer.topology().health()
-            );
+            let health = explorer.topology().health();
+            assert_eq!(health.verdict, HealthVerdict::Healthy, "{health:?}");
         }
     }
 
     #[test]
     fn sentinels_that_do_not_introduce_themselves_are_waited_for_only_so_long() {
         let mut world = sentinel_deployment();
-        let mut explorer = world.explore("r.x:2");
+        let mut explorer = world.explore(&["r.x:2"]);
         for _ in 0..6 {
             assert!(explorer.poll_timeout().is_some_and(|(at, _)| at > world.now.mono), "it would spin");
             world.round(&mut explorer);
@@ -612,8 +585,7 @@ mod tests {
         let names = ["a.x:1", "b.x:1", "c.x:1"];
         names.iter().for_each(|name| world.info(name, "redis_mode:standalone role:master"));
         let seeds = names.map(at);
-        let mut explorer = Explorer::new(&seeds, Pace::default(), world.now);
-        world.perform(&mut explorer);
+        let mut explorer = world.explore(&names);
         assert_eq!(explorer.topology().groups(), [Group::Independent { nodes: seeds.to_vec() }]);
         for (gone, verdict) in [("a.x:1", HealthVerdict::Degraded), ("b.x:1", HealthVerdict::Down)] {
             world.answers.remove(gone);
@@ -623,8 +595,7 @@ mod tests {
         // A node that has never answered counts, too.
         let mut world = World::default();
         ["a.x:1", "b.x:1"].iter().for_each(|name| world.info(name, "redis_mode:standalone role:master"));
-        let mut explorer = Explorer::new(&seeds, Pace::default(), world.now);
-        world.perform(&mut explorer);
+        let explorer = world.explore(&names);
         assert_eq!(explorer.topology().groups(), [Group::Independent { nodes: seeds.to_vec() }]);
         assert_eq!(explorer.topology().health().verdict, HealthVerdict::Degraded);
     }
@@ -638,7 +609,7 @@ mod tests {
             let mut world = World::default();
             world.info("p.x:1", "redis_mode:standalone role:master rdb_last_bgsave_status:err");
             world.says("p.x:1", "PING", said);
-            let health = world.explore("p.x:1").topology().health();
+            let health = world.explore(&["p.x:1"]).topology().health();
             assert_eq!(health.verdict, verdict, "{health:?}");
         }
     }
@@ -650,9 +621,9 @@ mod tests {
         world.info("p.x:1", "redis_mode:cluster role:master cluster_state:ok");
         let nodes = "0123456789012345678901234567890123456789 p.x:1@2 myself,master - 0 0 1 connected 0-16383\n";
         world.says("p.x:1", "NODES", Reply::Bulk(nodes.into()));
-        let health = world.explore("p.x:1").topology().health();
+        let health = world.explore(&["p.x:1"]).topology().health();
         let texts: Vec<&str> = health.problems.iter().map(|problem| problem.text.as_str()).collect();
-        assert_eq!((health.verdict, &texts[..]), (HealthVerdict::Degraded, &[crate::NO_REPLICA][..]));
+        assert_eq!((health.verdict, &texts[..]), (HealthVerdict::Degraded, &[NO_REPLICA][..]));
     }
 
     #[test]
@@ -667,7 +638,7 @@ mod tests {
                 );
                 world.says(node, "NODES", Reply::Bulk(nodes.into()));
             }
-            let health = world.explore(seed).topology().health();
+            let health = world.explore(&[seed]).topology().health();
             assert_eq!(health.verdict, HealthVerdict::Healthy, "{health:?}");
         }
     }
@@ -690,9 +661,7 @@ mod tests {
             let mut world = World::default();
             world.info("a.x:1", &info("a", first));
             world.info("b.x:1", &info("b", second));
-            let mut explorer = Explorer::new(&["a.x:1", "b.x:1"].map(at), Pace::default(), world.now);
-            world.perform(&mut explorer);
-            let health = explorer.topology().health();
+            let health = world.explore(&["a.x:1", "b.x:1"]).topology().health();
             assert_eq!(health.problems.len(), usize::from(!is_healthy), "{first} and {second}: {health:?}");
         }
     }
@@ -700,7 +669,7 @@ mod tests {
     #[test]
     fn a_failover_is_seen_and_told() {
         let mut world = sentinel_deployment();
-        let mut explorer = world.explore("s.x:3");
+        let mut explorer = world.explore(&["s.x:3"]);
         world.answers.remove("p.x:1");
         world.round(&mut explorer);
         assert_eq!(explorer.topology().health().verdict, HealthVerdict::Down);
@@ -708,12 +677,8 @@ mod tests {
         explorer.handle(world.now, Input::Heard(at("s.x:3"), "+odown".to_owned(), odown));
         world.info("r.x:2", "redis_mode:standalone role:master");
         for own in ["s.x:3", "s.x:4"] {
-            world.says(
-                own,
-                "MASTERS",
-                list(&[&["name", "m", "ip", "r.x", "port", "2", "flags", "master", "quorum", "2"]]),
-            );
-            world.says(own, "SLAVES", list(&[&["ip", "p.x", "port", "1", "flags", "slave,s_down"]]));
+            world.says(own, "MASTERS", list(&["name m ip r.x port 2 flags master quorum 2"]));
+            world.says(own, "SLAVES", list(&["ip p.x port 1 flags slave,s_down"]));
         }
         world.round(&mut explorer);
         let health = explorer.topology().health();
@@ -730,7 +695,7 @@ mod tests {
         let mut world = sentinel_deployment();
         let same = world.answers["p.x:1"].clone();
         world.answers.insert("localhost:1".to_owned(), same);
-        let mut explorer = world.explore("localhost:1");
+        let mut explorer = world.explore(&["localhost:1"]);
         world.round(&mut explorer);
         let nodes: Vec<String> = explorer.topology().nodes.keys().map(Address::to_string).collect();
         assert_eq!(nodes, ["p.x:1", "r.x:2"]);
@@ -744,12 +709,12 @@ mod tests {
         let histogram = |gets: i64, restores: i64| {
             let command = |name: &str, calls| {
                 let steps = Reply::Array(vec![Reply::Int(1), Reply::Int(calls)]);
-                [Reply::Bulk(name.into()), Reply::Array(vec![Reply::Bulk(b"histogram_usec".to_vec()), steps])]
+                [Reply::Bulk(name.into()), Reply::Array(vec![bulk("histogram_usec"), steps])]
             };
             Reply::Array([command("get", gets), command("restore", restores)].concat())
         };
         world.says("p.x:1", "LATENCY", histogram(7, 7));
-        let mut explorer = world.explore("p.x:1");
+        let mut explorer = world.explore(&["p.x:1"]);
         world.says("p.x:1", "LATENCY", histogram(27, 5007));
         world.round(&mut explorer);
         let facts = explorer.topology().node(&at("p.x:1")).unwrap().live().unwrap();
@@ -760,7 +725,7 @@ mod tests {
     fn a_server_that_refuses_to_tell_durations_is_asked_for_them_once() {
         let mut world = World::default();
         world.info("p.x:1", "redis_mode:standalone role:master");
-        let mut explorer = world.explore("p.x:1");
+        let mut explorer = world.explore(&["p.x:1"]);
         let later = Now { mono: world.now.mono + Duration::from_secs(1), ..world.now };
         explorer.handle(later, Input::Timeout);
         let next = Output::Ask(at("p.x:1"), vec![Question::Info, Question::Listeners]);
@@ -770,7 +735,7 @@ mod tests {
     #[test]
     fn a_connection_that_breaks_is_looked_at_at_once() {
         let mut world = sentinel_deployment();
-        let mut explorer = world.explore("s.x:3");
+        let mut explorer = world.explore(&["s.x:3"]);
         world.answers.remove("r.x:2");
         explorer.handle(world.now, Input::Failed(at("r.x:2"), Fault::Closed));
         world.perform(&mut explorer);
@@ -790,7 +755,7 @@ mod tests {
             )
         };
         world.info("p.x:1", &about(2, 5));
-        let mut explorer = world.explore("p.x:1");
+        let mut explorer = world.explore(&["p.x:1"]);
         world.info("p.x:1", &about(3, 9));
         world.round(&mut explorer);
         let last = explorer.events().back().unwrap();
@@ -804,7 +769,7 @@ mod tests {
         let lines: String =
             (0..3000).map(|n| format!(" slave{n}:ip=10.0.0.{},port={},state=online", n % 250, n + 1)).collect();
         world.info("p.x:1", &format!("redis_mode:standalone role:master{lines}"));
-        let explorer = world.explore("p.x:1");
+        let explorer = world.explore(&["p.x:1"]);
         assert!(explorer.topology().nodes.len() <= MOST_NODES);
         assert!(explorer.is_full());
     }
@@ -818,7 +783,7 @@ mod tests {
         ] {
             let mut world = World::default();
             world.says("p.x:1", "INFO", reply);
-            let explorer = world.explore("p.x:1");
+            let explorer = world.explore(&["p.x:1"]);
             assert!(explorer.is_settled());
             let health = explorer.topology().health();
             assert_eq!(health.verdict, HealthVerdict::Unreachable);

@@ -6,13 +6,13 @@ use quorate_resp::Reply;
 
 use crate::activity::{Totals, Work};
 use crate::address::Address;
-use crate::cluster::{Cluster, MOST_TEXTS};
+use crate::cluster::{Cluster, MOST_TEXTS, Member};
 use crate::info::{Info, part};
 use crate::journal::{Journal, ReadOnly};
 use crate::question::Question;
 use crate::recovery::Copy;
 use crate::refusal::Refusal;
-use crate::sentinel::Watched;
+use crate::sentinel::{Watched, WatchedPeer};
 
 /// The program that a node runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,14 +64,23 @@ pub enum Role {
     Sentinel,
 }
 
+impl Role {
+    /// The word in reports and JSON.
+    pub fn word(&self) -> &'static str {
+        match self {
+            Role::Primary => "primary",
+            Role::Replica { .. } => "replica",
+            Role::Sentinel => "sentinel",
+        }
+    }
+}
+
 /// The current load of a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Load {
     /// Commands of clients per second, without those that other nodes send to move slots or to replicate. In the first second, and if
     /// the server doesn't measure durations, all commands count.
     pub ops: u64,
-    /// Commands since the start.
-    pub commands: u64,
     /// Received bytes per second.
     pub input: u64,
     /// Sent bytes per second.
@@ -179,7 +188,6 @@ impl Facts {
             Part::Sentinel => Role::Sentinel,
             Part::Server | Part::ClusterNode => role(&info)?,
         };
-        let follows = matches!(role, Role::Replica { .. });
         Some(Facts {
             run_id: info.get("run_id").unwrap_or_default().to_owned(),
             make: make(&info),
@@ -188,7 +196,7 @@ impl Facts {
             uptime: info.number("uptime_in_seconds"),
             history: info.get("master_replid").unwrap_or_default().to_owned(),
             continues: info.get("master_replid2").unwrap_or_default().to_owned(),
-            offset: info.number(if follows { "slave_repl_offset" } else { "master_repl_offset" }),
+            offset: info.offset(),
             replicas: info.numbered("slave").filter_map(|(_, value)| attached(value)).take(LONGEST_LIST).collect(),
             load: load(&info),
             plain_ports: ["plain_port", "plain_tls_port"].map(|field| u16::try_from(info.number(field)).unwrap_or(0)),
@@ -219,7 +227,7 @@ impl Facts {
     pub(crate) fn wanted(answers: &Answers) -> Vec<Question> {
         let mut wanted = vec![Question::Info];
         let Some(info) = answers.get(&Question::Info).map(Info::read) else { return wanted };
-        let has_failed = |field: &&str| info.get(field) == Some("err");
+        let has_failed = |field: &&str| info.says(field, "err");
         // Redis' INFO doesn't tell whether the server also refuses writes. That depends on its configuration.
         if ["rdb_last_bgsave_status", "aof_last_write_status"].iter().any(has_failed) {
             wanted.push(Question::Ping);
@@ -285,6 +293,16 @@ impl Facts {
         self.role == Role::Primary
     }
 
+    /// Whether the node is a server for data, not a Sentinel.
+    pub fn holds_data(&self) -> bool {
+        self.part != Part::Sentinel
+    }
+
+    /// A cluster node's own line of CLUSTER NODES.
+    pub fn myself(&self) -> Option<&Member> {
+        self.cluster.as_ref()?.myself()
+    }
+
     /// The address of its primary. None if it is not a replica.
     pub fn primary(&self) -> Option<&Address> {
         match &self.role {
@@ -322,8 +340,8 @@ fn role(info: &Info) -> Option<Role> {
     match info.get("role")? {
         "master" | "primary" => Some(Role::Primary),
         "slave" | "replica" => Some(Role::Replica {
-            of: Address::of(info.get("master_host")?, info.get("master_port")?)?,
-            is_linked: info.get("master_link_status") == Some("up"),
+            of: info.primary()?,
+            is_linked: info.is_linked(),
             is_syncing: info.flag("master_sync_in_progress"),
             down_for: info.number("master_link_down_since_seconds"),
         }),
@@ -343,22 +361,17 @@ pub(crate) fn attached(value: &str) -> Option<Attached> {
 }
 
 fn load(info: &Info) -> Load {
-    let kilobytes = |name: &str| {
-        let value: f64 = info.get(name).and_then(|text| text.parse().ok()).unwrap_or(0.0);
-        // The cast saturates: too large values become the maximum, and NaN becomes 0.
-        (value * 1024.0) as u64
-    };
-    let keys = info.numbered("db").filter_map(|(_, value)| part(value, "keys")?.parse::<u64>().ok());
+    // The cast saturates: too large values become the maximum, and NaN becomes 0.
+    let kilobytes = |name| (info.parsed(name).unwrap_or(0.0_f64) * 1024.0) as u64;
     Load {
         ops: info.number("instantaneous_ops_per_sec"),
-        commands: info.number("total_commands_processed"),
         input: kilobytes("instantaneous_input_kbps"),
         output: kilobytes("instantaneous_output_kbps"),
         clients: info.number("connected_clients"),
         blocked: info.number("blocked_clients"),
         memory: info.number("used_memory"),
         max_memory: info.number("maxmemory"),
-        keys: keys.fold(0, u64::saturating_add),
+        keys: info.keys(),
         hits: info.number("keyspace_hits"),
         misses: info.number("keyspace_misses"),
         evicted: info.number("evicted_keys"),
@@ -402,7 +415,7 @@ fn complaints(info: &Info) -> Vec<String> {
         ("aof_last_bgrewrite_status", "the last rewrite of its append-only file failed"),
         ("aof_last_write_status", "it can't write its append-only file"),
     ] {
-        if info.get(field) == Some("err") {
+        if info.says(field, "err") {
             complaints.push(what.to_owned());
         }
     }
@@ -417,7 +430,7 @@ fn complaints(info: &Info) -> Vec<String> {
     if info.number("sync_repl_members") == 1 {
         complaints.push("no replica has its acknowledged writes: it is alone in its sync set".to_owned());
     }
-    if let Some(skew) = info.get("clock_skew_ms").and_then(|text| text.parse::<i64>().ok()).filter(|skew| *skew != 0) {
+    if let Some(skew) = info.parsed::<i64>("clock_skew_ms").filter(|skew| *skew != 0) {
         let (seconds, side) = ((skew.unsigned_abs() + 500) / 1000, if skew > 0 { "ahead of" } else { "behind" });
         complaints.push(format!(
             "its clock is {seconds} s {side} the time of its group, by which keys expire. Correct the clock, and run NTP"
@@ -444,11 +457,8 @@ fn said_misconf(answers: &Answers) -> bool {
 }
 
 fn listeners(answers: &Answers) -> u64 {
-    let Some(Reply::Array(items)) = answers.get(&Question::Listeners) else { return 0 };
-    match items.get(1) {
-        Some(Reply::Int(count)) => u64::try_from(*count).unwrap_or(0),
-        _ => 0,
-    }
+    let count = answers.get(&Question::Listeners).and_then(|reply| reply.items().get(1)?.integer());
+    count.and_then(|count| u64::try_from(count).ok()).unwrap_or(0)
 }
 
 fn watched(answers: &Answers) -> Vec<Watched> {
@@ -456,11 +466,12 @@ fn watched(answers: &Answers) -> Vec<Watched> {
     all.truncate(LONGEST_LIST);
     for watched in &mut all {
         let name = watched.name.clone();
-        let get = |question| answers.get(&question).unwrap_or(&Reply::Null);
-        watched.add_replicas(get(Question::SentinelReplicas(name.clone())));
-        watched.add_sentinels(get(Question::SentinelSentinels(name.clone())));
-        watched.add_quorum(get(Question::SentinelQuorum(name.clone())));
-        watched.add_explanation(get(Question::SentinelExplain(name)));
+        let get = |question: fn(String) -> Question| answers.get(&question(name.clone())).unwrap_or(&Reply::Null);
+        watched.replicas = WatchedPeer::list(get(Question::SentinelReplicas));
+        watched.sentinels = WatchedPeer::list(get(Question::SentinelSentinels));
+        let is_refusal = |text: &String| text.starts_with("NOQUORUM") || text.starts_with("NOGOODSLAVE");
+        watched.refusal = get(Question::SentinelQuorum).error().filter(is_refusal);
+        watched.explanation = get(Question::SentinelExplain).items().iter().map(Reply::text).collect();
     }
     all
 }
@@ -544,9 +555,7 @@ mod tests {
             [3, 4, 2]
         );
         let mut answers = answered("redis_mode:sentinel\r\nquorate_version:1\r\n");
-        let bulk = |text: &str| Reply::Bulk(text.into());
-        let master = ["name", "m", "ip", "h", "port", "1"].map(bulk).to_vec();
-        answers.insert(Question::SentinelMasters, Reply::Array(vec![Reply::Array(master)]));
+        answers.insert(Question::SentinelMasters, crate::sample::list(&["name m ip h port 1"]));
         assert_eq!(Facts::wanted(&answers).len(), 6);
     }
 }

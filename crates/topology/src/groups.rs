@@ -89,30 +89,20 @@ impl Topology {
     /// Three or more single primaries that the user has named together are servers for majority locks, the only common use of such
     /// a set. A named server that has never answered is one of them if there is no other kind of group.
     fn gather_independent(&self, groups: &mut Vec<Group>) {
-        let is_alone = |group: &Group| match group {
-            Group::Tree { name: None, branches, .. } => match &branches[..] {
-                [one] => self.nodes.get(&one.address).is_some_and(|node| {
-                    node.is_seed
-                        && node.facts.as_ref().is_some_and(|facts| facts.is_primary() && facts.replicas.is_empty())
-                }),
-                _ => false,
-            },
-            _ => false,
+        let alone = |group: &Group| {
+            let Group::Tree { name: None, branches, .. } = group else { return None };
+            let [one] = &branches[..] else { return None };
+            let facts = self.nodes.get(&one.address).filter(|node| node.is_seed)?.facts.as_ref()?;
+            (facts.is_primary() && facts.replicas.is_empty()).then(|| one.address.clone())
         };
-        let alone = groups.iter().filter(|group| is_alone(group)).count();
+        let count = groups.iter().filter_map(alone).count();
         let unseen = self.nodes.values().filter(|node| node.is_seed && node.facts.is_none()).map(|node| &node.address);
-        let unseen: Vec<Address> = if alone == groups.len() { unseen.cloned().collect() } else { Vec::new() };
-        if alone < 2 || alone + unseen.len() < 3 {
+        let unseen: Vec<Address> = if count == groups.len() { unseen.cloned().collect() } else { Vec::new() };
+        if count < 2 || count + unseen.len() < 3 {
             return;
         }
         let mut nodes = unseen;
-        groups.retain(|group| {
-            let is_alone = is_alone(group);
-            if let (true, Group::Tree { branches, .. }) = (is_alone, group) {
-                nodes.extend(branches.iter().map(|branch| branch.address.clone()));
-            }
-            !is_alone
-        });
+        nodes.extend(groups.extract_if(.., |group| alone(group).is_some()).filter_map(|group| alone(&group)));
         nodes.sort();
         groups.push(Group::Independent { nodes });
     }
@@ -175,8 +165,7 @@ impl Topology {
         let mut shards: BTreeMap<&str, Shard> = BTreeMap::new();
         for member in view.members.iter().filter(|member| member.has("master")) {
             // A node knows its own slots best, unless its epoch is older.
-            let own = member.address.as_ref().and_then(|address| self.node(address)).and_then(Node::live);
-            let own = own.and_then(|facts| facts.cluster.as_ref()).and_then(Cluster::myself);
+            let own = member.address.as_ref().and_then(|address| self.facts_of(address)?.myself());
             let slots = own.filter(|own| own.epoch >= member.epoch).unwrap_or(member).slots.clone();
             let shard = Shard {
                 id: member.id.clone(),

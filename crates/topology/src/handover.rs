@@ -12,9 +12,8 @@ use crate::address::Address;
 use crate::cluster::{Cluster, Member};
 use crate::facts::{Attached, attached};
 use crate::info::Info;
-use crate::pairs::{Pairs, text};
-
 pub use crate::question::HELLO;
+use crate::sentinel::{address_of, flags_of, number_of};
 
 /// `replica-priority`, if the operator has not set it.
 const DEFAULT_PRIORITY: u64 = 100;
@@ -58,14 +57,14 @@ impl ServerState {
         let info = Info::read(reply);
         let follows = match info.get("role")? {
             "master" => None,
-            "slave" => Some(Address::of(info.get("master_host")?, info.get("master_port")?)?),
+            "slave" => Some(info.primary()?),
             _ => return None,
         };
         Some(ServerState {
             run_id: info.get("run_id").unwrap_or_default().to_owned(),
             is_cluster_node: info.flag("cluster_enabled"),
             follows,
-            is_linked: info.get("master_link_status") == Some("up"),
+            is_linked: info.is_linked(),
             failover: match info.get("master_failover_state") {
                 Some("waiting-for-sync") => FailoverState::Holding,
                 Some("failover-in-progress") => FailoverState::Switching,
@@ -126,13 +125,9 @@ pub fn shard_of(nodes: &Reply) -> (Vec<Member>, u32) {
 
 /// The address of a node for connections with TLS, from the reply to CLUSTER SHARDS.
 pub fn tls_address(shards: &Reply, id: &str) -> Option<Address> {
-    let Reply::Array(shards) = shards else { return None };
-    let lists = shards.iter().filter_map(|shard| match shard {
-        Reply::Array(fields) => fields.iter().skip_while(|field| text(field).as_deref() != Some("nodes")).nth(1),
-        _ => None,
-    });
-    let node = lists.flat_map(Pairs::list).find(|node| node.get("id") == Some(id))?;
-    Address::of(node.get("ip")?, node.get("tls-port")?)
+    let mut nodes = shards.items().iter().filter_map(|shard| shard.field("nodes")).flat_map(Reply::items);
+    let node = nodes.find(|node| node.field("id").is_some_and(|other| other.text() == id))?;
+    Address::of(&node.field("ip")?.text(), &node.field("tls-port")?.text())
 }
 
 /// A Sentinel, as its hello describes it.
@@ -172,11 +167,10 @@ pub struct SentinelView {
 
 impl SentinelView {
     pub fn read(reply: &Reply) -> Option<SentinelView> {
-        let pairs = Pairs::read(reply);
         Some(SentinelView {
-            run_id: pairs.get("runid")?.to_owned(),
-            is_failing_over: pairs.words("flags").iter().any(|flag| flag == "failover_in_progress"),
-            failover_timeout: Duration::from_millis(pairs.number("failover-timeout").min(u32::MAX.into())),
+            run_id: reply.field("runid")?.text(),
+            is_failing_over: flags_of(reply).iter().any(|flag| flag == "failover_in_progress"),
+            failover_timeout: Duration::from_millis(number_of(reply, "failover-timeout").min(u32::MAX.into())),
         })
     }
 }
@@ -189,50 +183,45 @@ pub fn is_in_tilt(info: &Reply) -> bool {
 /// The replicas among which a Sentinel will choose, from its reply to SENTINEL REPLICAS. `None` if the operator has
 /// excluded all replicas that it knows.
 pub fn favourites(replicas: &Reply) -> Option<Vec<Address>> {
-    let all = Pairs::list(replicas);
-    let priority = |replica: &Pairs| replica.number("slave-priority");
+    let all = replicas.items();
+    let priority = |replica: &Reply| number_of(replica, "slave-priority");
     if !all.is_empty() && all.iter().all(|replica| priority(replica) == 0) {
         return None;
     }
-    let is_up = |replica: &&Pairs| !replica.words("flags").iter().any(|flag| flag.ends_with("_down"));
+    let is_up = |replica: &&Reply| !flags_of(replica).iter().any(|flag| flag.ends_with("_down"));
     let eligible = || all.iter().filter(is_up).filter(|replica| priority(replica) > 0);
     let best = eligible().map(priority).min();
     let chosen = eligible().filter(|replica| Some(priority(replica)) == best);
-    Some(chosen.filter_map(|replica| Address::of(replica.get("ip")?, replica.get("port")?)).collect())
+    Some(chosen.filter_map(address_of).collect())
 }
 
 /// One of `candidates` that a Sentinel still remembers as a primary, from its reply to SENTINEL REPLICAS. After a promotion, a
 /// Sentinel of Redis would take that role for an old one, and demote the server at once.
 pub fn remembered_as_primary(replicas: &Reply, candidates: &[Address]) -> Option<Address> {
-    let all = Pairs::list(replicas);
-    let stale = all.iter().filter(|replica| replica.get("role-reported") == Some("master"));
-    stale.filter_map(|replica| Address::of(replica.get("ip")?, replica.get("port")?)).find(|at| candidates.contains(at))
+    let is_stale = |replica: &&Reply| replica.field("role-reported").is_some_and(|role| role.text() == "master");
+    let stale = replicas.items().iter().filter(is_stale);
+    stale.filter_map(address_of).find(|at| candidates.contains(at))
 }
 
 /// Reads the reply to SENTINEL GET-MASTER-ADDR-BY-NAME.
 pub fn named_primary(reply: &Reply) -> Option<Address> {
-    let Reply::Array(items) = reply else { return None };
-    Address::of(&text(items.first()?)?, &text(items.get(1)?)?)
+    Address::of(&reply.items().first()?.text(), &reply.items().get(1)?.text())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sample::{at, list};
 
     fn state(lines: &str) -> ServerState {
         ServerState::read(&Reply::Bulk(lines.replace(' ', "\r\n").into_bytes())).unwrap()
     }
 
-    fn list(words: &str) -> Reply {
-        Reply::Array(words.split(' ').map(|word| Reply::Bulk(word.into())).collect())
-    }
-
     #[test]
     fn only_the_stale_role_of_a_candidate_delays_a_handover() {
-        let replicas = ["ip h port 1 role-reported slave", "ip h port 2 role-reported master"].map(list);
-        let (replicas, at) = (Reply::Array(replicas.into()), |port| Address::of("h", port).unwrap());
-        assert_eq!(remembered_as_primary(&replicas, &[at("1"), at("2")]), Some(at("2")));
-        assert_eq!(remembered_as_primary(&replicas, &[at("1")]), None);
+        let replicas = list(&["ip h port 1 role-reported slave", "ip h port 2 role-reported master"]);
+        assert_eq!(remembered_as_primary(&replicas, &[at("h:1"), at("h:2")]), Some(at("h:2")));
+        assert_eq!(remembered_as_primary(&replicas, &[at("h:1")]), None);
     }
 
     #[test]
@@ -264,14 +253,14 @@ mod tests {
 
     #[test]
     fn a_sentinel_chooses_among_the_live_replicas_with_the_best_priority() {
-        let ports = |replicas: &[(u16, &str, u32)]| {
-            let line = |(port, flags, priority): &(u16, &str, u32)| {
-                list(&format!("ip h port {port} flags {flags} slave-priority {priority}"))
-            };
-            let found = favourites(&Reply::Array(replicas.iter().map(line).collect()));
-            found.map(|found| found.iter().map(|address| address.port).collect::<Vec<_>>())
-        };
-        let all = [(1, "s_down,slave", 1), (2, "slave", 0), (3, "slave", 5), (4, "slave", 5), (5, "slave", 9)];
+        let ports = |replicas: &[&str]| Some(Vec::from_iter(favourites(&list(replicas))?.iter().map(|at| at.port)));
+        let all = [
+            "ip h port 1 flags s_down,slave slave-priority 1",
+            "ip h port 2 flags slave slave-priority 0",
+            "ip h port 3 flags slave slave-priority 5",
+            "ip h port 4 flags slave slave-priority 5",
+            "ip h port 5 flags slave slave-priority 9",
+        ];
         assert_eq!(ports(&all), Some(vec![3, 4]));
         assert_eq!(ports(&all[..2]), Some(vec![]));
         assert_eq!(ports(&all[1..2]), None);

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use self::HealthVerdict::{Degraded, Down, Healthy, Unreachable};
 use crate::address::Address;
 use crate::cluster::{Cluster, SLOTS};
 use crate::facts::{Attached, Facts, Make, Part, Role};
@@ -15,7 +16,7 @@ use crate::sentinel::Watched;
 use crate::survival::Danger;
 
 /// The problem of a cluster's primary without a replica. A cluster with too few nodes for replicas always has it.
-pub const NO_REPLICA: &str = "has no replica that could take over";
+pub(crate) const NO_REPLICA: &str = "has no replica that could take over";
 
 /// A replica that is more bytes behind than this would lose many writes in a failover. The alert has the same limit.
 const FAR_BEHIND: u64 = 64 << 20;
@@ -73,22 +74,17 @@ impl Findings {
 
     fn into_health(self) -> Health {
         let (warnings, mut problems): (Vec<Problem>, Vec<Problem>) =
-            self.0.into_iter().partition(|problem| problem.verdict == HealthVerdict::Healthy);
+            self.0.into_iter().partition(|problem| problem.verdict == Healthy);
         problems.sort_by(|a, b| b.verdict.cmp(&a.verdict).then_with(|| a.cmp(b)));
-        let verdict = problems.first().map_or(HealthVerdict::Healthy, |worst| worst.verdict);
+        let verdict = problems.first().map_or(Healthy, |worst| worst.verdict);
         Health { verdict, problems, warnings }
     }
 
     fn add_danger(&mut self, Danger { text, is_of_placement, breaks_promise }: Danger) {
-        match is_of_placement {
-            true => {
-                self.add(HealthVerdict::Degraded, None, format!("{text}. Spread the nodes over more hosts or zones"))
-            }
-            false => {
-                let verdict = if breaks_promise { HealthVerdict::Degraded } else { HealthVerdict::Healthy };
-                self.add(verdict, None, format!("{text}. Add a node that votes"));
-            }
-        }
+        let verdict = if is_of_placement || breaks_promise { Degraded } else { Healthy };
+        let remedy =
+            if is_of_placement { "Spread the nodes over more hosts or zones" } else { "Add a node that votes" };
+        self.add(verdict, None, format!("{text}. {remedy}"));
     }
 }
 
@@ -97,10 +93,10 @@ impl Topology {
     pub fn health(&self) -> Health {
         let mut found = self.judge_nodes();
         for text in self.journals().into_iter().filter_map(Journal::complaint) {
-            found.add(HealthVerdict::Degraded, None, text);
+            found.add(Degraded, None, text);
         }
         if let Some(text) = self.read_only().and_then(ReadOnly::complaint) {
-            found.add(HealthVerdict::Down, None, text);
+            found.add(Down, None, text);
         }
         found.into_health()
     }
@@ -119,21 +115,20 @@ impl Topology {
         self.judge_outages(&groups, &mut found);
         for group in &groups {
             match group {
-                Group::Tree { name, branches, sentinels } => {
-                    let top = branches.first().map(|branch| &branch.address);
-                    self.judge_tree(name.as_deref(), top, !sentinels.is_empty(), &mut found);
+                Group::Tree { name, branches, .. } => {
+                    self.judge_tree(name.as_deref(), branches.first().map(|branch| &branch.address), &mut found);
                 }
                 Group::Independent { nodes } => self.judge_majority(nodes, &mut found),
                 Group::Cluster { shards } => self.judge_cluster(shards, &mut found),
             }
         }
         // Another problem explains more, and a node that is away would count as a copy.
-        if found.0.iter().all(|problem| problem.verdict == HealthVerdict::Healthy) {
+        if found.0.iter().all(|problem| problem.verdict == Healthy) {
             groups.iter().filter_map(|group| self.danger(group)).for_each(|danger| found.add_danger(danger));
         }
         if self.live().next().is_none() {
             let text = if self.nodes.is_empty() { "there is no node to ask" } else { "no node answered" };
-            found.add(HealthVerdict::Unreachable, None, text);
+            found.add(Unreachable, None, text);
         }
         found
     }
@@ -145,26 +140,24 @@ impl Topology {
             State::Down { fault: Fault::Denied(said), .. } => {
                 let is_login = said.starts_with("NOAUTH") || said.starts_with("WRONGPASS");
                 let remedy = if is_login { " Set the password in QUORATE_AUTH or REDISCLI_AUTH" } else { "" };
-                found.add(HealthVerdict::Degraded, address, format!("access denied: {said}{remedy}"));
+                found.add(Degraded, address, format!("access denied: {said}{remedy}"));
             }
             State::Down { fault: fault @ Fault::Foreign(_), .. } => {
-                found.add(HealthVerdict::Degraded, address, fault.to_string());
+                found.add(Degraded, address, fault.to_string());
             }
-            State::Down { fault, .. } => {
-                found.add(HealthVerdict::Degraded, address, format!("does not answer: {fault}"))
-            }
+            State::Down { fault, .. } => found.add(Degraded, address, format!("does not answer: {fault}")),
             State::Up => {}
         }
         let Some(facts) = node.live() else { return };
         for complaint in &facts.complaints {
-            found.add(HealthVerdict::Degraded, address, complaint.as_str());
+            found.add(Degraded, address, complaint.as_str());
         }
         for warning in &facts.warnings {
-            found.add(HealthVerdict::Healthy, address, warning.as_str());
+            found.add(Healthy, address, warning.as_str());
         }
         if facts.plain_ports.contains(&node.address.port) {
             let text = "is a plain port, which hides the other nodes and their problems. Name the node's normal port";
-            found.add(HealthVerdict::Degraded, address, text);
+            found.add(Degraded, address, text);
         }
         self.judge_sync_set(&node.address, facts, found);
         judge_set_aside(&node.address, &facts.copy, found);
@@ -174,16 +167,16 @@ impl Topology {
                 false if *down_for == 0 => format!("has no link to its primary {of}"),
                 false => format!("has had no link to its primary {of} for {down_for} s"),
             };
-            found.add(HealthVerdict::Degraded, address, text);
+            found.add(Degraded, address, text);
         }
-        let primary = facts.primary().and_then(|primary| self.node(primary)?.live());
+        let primary = facts.primary().and_then(|primary| self.facts_of(primary));
         if facts.is_durable && primary.is_some_and(|primary| !primary.is_durable) {
             let text =
                 "has sync-replication, but its primary does not: writes are not durable. Hand over to this replica";
-            found.add(HealthVerdict::Degraded, address, text);
+            found.add(Degraded, address, text);
         }
         if self.lag(&node.address).is_some_and(|(bytes, _)| bytes > FAR_BEHIND) {
-            found.add(HealthVerdict::Degraded, address, "is more than 64 MiB behind its primary");
+            found.add(Degraded, address, "is more than 64 MiB behind its primary");
         }
         for watched in &facts.watched {
             self.judge_watched(node, watched, found);
@@ -195,15 +188,14 @@ impl Topology {
 
     /// Writes wait only for the members of the sync set, so another replica may lack them.
     fn judge_sync_set(&self, address: &Address, facts: &Facts, found: &mut Findings) {
-        let is_durable =
-            |replica: &&Attached| self.node(&replica.address).and_then(Node::live).is_some_and(|it| it.is_durable);
+        let is_durable = |replica: &&Attached| self.facts_of(&replica.address).is_some_and(|it| it.is_durable);
         let replicas = facts.replicas.iter().filter(is_durable).count() as u64;
         if let Some(members) = facts.sync_members.filter(|members| (2..=replicas).contains(members)) {
             let text = format!(
                 "waits for only {} of its {replicas} durable replicas; the rest are outside of its sync set",
                 members - 1
             );
-            found.add(HealthVerdict::Degraded, Some(address), text);
+            found.add(Degraded, Some(address), text);
         }
     }
 
@@ -211,55 +203,49 @@ impl Topology {
     fn judge_watched(&self, node: &Node, watched: &Watched, found: &mut Findings) {
         let (address, name) = (Some(&node.address), &watched.name);
         if watched.has("o_down") {
-            found.add(HealthVerdict::Down, address, format!("finds {name} down, and a quorum of Sentinels agrees"));
+            found.add(Down, address, format!("finds {name} down, and a quorum of Sentinels agrees"));
         } else if watched.has("s_down") {
-            found.add(HealthVerdict::Degraded, address, format!("finds {name} down"));
+            found.add(Degraded, address, format!("finds {name} down"));
         }
         if watched.has("failover_in_progress") {
-            found.add(HealthVerdict::Degraded, address, format!("a failover of {name} is under way"));
+            found.add(Degraded, address, format!("a failover of {name} is under way"));
         }
         if let Some(refusal) = &watched.refusal {
             let text = format!("could not fail {name} over: {}", refusal.split_once(' ').map_or("", |(_, text)| text));
-            found.add(HealthVerdict::Degraded, address, text);
+            found.add(Degraded, address, text);
         }
         for peer in watched.replicas.iter().chain(&watched.sentinels).filter(|peer| peer.is_down()) {
-            let is_up = self.node(&peer.address).is_some_and(|node| node.live().is_some());
             // A peer that doesn't answer us either has a problem of its own in the list.
-            if is_up {
-                found.add(HealthVerdict::Degraded, address, format!("does not reach {} of {name}", peer.address));
+            if self.facts_of(&peer.address).is_some() {
+                found.add(Degraded, address, format!("does not reach {} of {name}", peer.address));
             }
         }
         if watched.replicas.is_empty() {
-            found.add(HealthVerdict::Degraded, address, format!("knows no replica of {name} that could take over"));
+            found.add(Degraded, address, format!("knows no replica of {name} that could take over"));
         }
     }
 
-    fn judge_tree(&self, name: Option<&str>, top: Option<&Address>, is_watched: bool, found: &mut Findings) {
+    fn judge_tree(&self, name: Option<&str>, top: Option<&Address>, found: &mut Findings) {
         let Some((top, node)) = top.and_then(|top| Some((top, self.nodes.get(top)?))) else { return };
         let what = name.unwrap_or("this replication group");
         match node.live() {
             None if node.state == State::Unknown => {}
-            // A server that refuses our login may be healthy.
-            None if matches!(node.fault(), Some(Fault::Denied(_))) => {}
-            None => found.add(
-                HealthVerdict::Down,
-                Some(top),
-                format!("{what} takes no writes: its primary does not answer"),
-            ),
+            None if node.denies_access() => {}
+            None => found.add(Down, Some(top), format!("{what} takes no writes: its primary does not answer")),
             // A replica outside of a cluster may follow one of its nodes, which is judged there.
             Some(facts) if facts.primary().and_then(|of| self.node(of)?.part()) == Some(Part::ClusterNode) => {}
             Some(facts) if !facts.is_primary() => {
-                let text = match (is_watched, facts.primary()) {
+                let text = match (name.is_some(), facts.primary()) {
                     (true, Some(of)) => format!("is the primary of {what} for Sentinels, but follows {of}"),
                     (_, Some(of)) => format!("follows {of}, and no primary was found"),
                     _ => "is not a primary".to_owned(),
                 };
-                found.add(HealthVerdict::Down, Some(top), text);
+                found.add(Down, Some(top), text);
             }
             Some(facts) => {
                 if let Some(refusal) = facts.refusal {
                     let text = format!("{what} takes no writes: its primary {refusal}");
-                    found.add(HealthVerdict::Down, Some(top), text);
+                    found.add(Down, Some(top), text);
                 }
             }
         }
@@ -276,22 +262,16 @@ impl Topology {
             watch: self.watch_of(&node.address),
         };
         // A new node at the address of a lost primary is not that primary.
-        let is_idle = |facts: &Facts| {
-            facts
-                .cluster
-                .as_ref()
-                .and_then(Cluster::myself)
-                .is_some_and(|me| me.slots.is_empty() && me.primary.is_none())
-        };
+        let is_idle = |facts: &Facts| facts.myself().is_some_and(|me| me.slots.is_empty() && me.primary.is_none());
         let all =
             |part: Part| Vec::from_iter(self.live().filter(|(_, it)| it.part == part && !is_idle(it)).map(server));
         let all_answer = self.nodes.values().all(|node| node.live().is_some());
         let plans = recovery::plans(&all(Part::Server), all_answer);
         for plan in plans.into_iter().chain(recovery::plans_of_cluster(&all(Part::ClusterNode), all_answer)) {
             if plan.is_outage {
-                found.add(HealthVerdict::Down, Some(&plan.subject), plan.to_string());
+                found.add(Down, Some(&plan.subject), plan.to_string());
             } else if !groups.iter().any(|group| matches!(group, Group::Independent { .. })) {
-                found.add(HealthVerdict::Healthy, Some(&plan.subject), plan.to_string());
+                found.add(Healthy, Some(&plan.subject), plan.to_string());
             }
         }
     }
@@ -325,30 +305,23 @@ impl Topology {
         let mut text = format!("Sentinels disagree on {name}: {}", list.join(", "));
         // A Sentinel of Redis adopts only a configuration with a higher epoch.
         let epoch = views().map(|watched| watched.epoch).max().unwrap_or(0);
-        let is_final = |watched: &Watched| !watched.flags.iter().any(|flag| flag == "failover_in_progress");
-        if epoch > 0 && views().all(|watched| watched.epoch == epoch && is_final(watched)) {
+        if epoch > 0 && views().all(|watched| watched.epoch == epoch && !watched.has("failover_in_progress")) {
             text += ". They have the same epoch, so that stays. Stop the Sentinel that is wrong, delete the line \
                      `sentinel config-epoch` from its file, and start it";
         }
-        found.add(HealthVerdict::Degraded, None, text);
+        found.add(Degraded, None, text);
     }
 
     /// Checks that a majority of independent servers can grant a lock. A single missing server is reported as a problem of its own.
     fn judge_majority(&self, nodes: &[Address], found: &mut Findings) {
-        let lives = |address: &&Address| {
-            let node = self.nodes.get(*address);
-            // A server that refuses our login may be healthy.
-            node.is_some_and(|node| match node.live() {
-                Some(facts) => facts.refusal.is_none(),
-                None => matches!(node.fault(), Some(Fault::Denied(_))),
-            })
-        };
+        let works = |node: &Node| node.live().is_some_and(|facts| facts.refusal.is_none()) || node.denies_access();
+        let lives = |address: &&Address| self.nodes.get(*address).is_some_and(works);
         let (live, majority) = (nodes.iter().filter(lives).count(), nodes.len() / 2 + 1);
         let is_known =
             nodes.iter().all(|address| self.nodes.get(address).is_some_and(|node| node.state != State::Unknown));
         if is_known && live < majority {
             let text = format!("only {live} of {} independent servers answer: no lock is granted", nodes.len());
-            found.add(HealthVerdict::Down, None, text);
+            found.add(Down, None, text);
         }
     }
 
@@ -362,31 +335,25 @@ impl Topology {
         }
         let free = is_owned.iter().filter(|is_owned| !**is_owned).count();
         if free > 0 && !views.is_empty() {
-            found.add(HealthVerdict::Down, None, format!("{free} slots have no owner"));
+            found.add(Down, None, format!("{free} slots have no owner"));
         }
         for shard in shards.iter().filter(|shard| !shard.slots.is_empty()) {
             let primary = shard.primary.as_ref();
-            let is_live = primary.and_then(|primary| self.nodes.get(primary)).is_none_or(|node| {
-                node.live().is_some() || node.state == State::Unknown || matches!(node.fault(), Some(Fault::Denied(_)))
-            });
+            let node = primary.and_then(|primary| self.nodes.get(primary));
+            let is_live = node.is_none_or(|node| node.fault().is_none() || node.denies_access());
             let slots: u32 = shard.slots.iter().map(|range| range.count()).sum();
             if shard.has_failed || !is_live {
-                found.add(
-                    HealthVerdict::Down,
-                    primary,
-                    format!("{slots} slots take no writes: their owner does not answer"),
-                );
+                found.add(Down, primary, format!("{slots} slots take no writes: their owner does not answer"));
             }
-            let facts = primary.and_then(|primary| self.nodes.get(primary)).and_then(Node::live);
-            if let Some(refusal) = facts.and_then(|facts| facts.refusal) {
+            if let Some(refusal) = node.and_then(|node| node.live()?.refusal) {
                 let text = format!("{slots} slots take no writes: their owner {refusal}");
-                found.add(HealthVerdict::Down, primary, text);
+                found.add(Down, primary, text);
             }
             let live = |address: &&Address| self.nodes.get(*address).is_some_and(|node| node.live().is_some());
             if shard.replicas.is_empty() {
-                found.add(HealthVerdict::Degraded, primary, NO_REPLICA);
+                found.add(Degraded, primary, NO_REPLICA);
             } else if shard.replicas.iter().filter(live).count() == 0 {
-                found.add(HealthVerdict::Degraded, primary, "no replica of it answers".to_owned());
+                found.add(Degraded, primary, "no replica of it answers");
             }
         }
         judge_members(&views, found);
@@ -399,7 +366,7 @@ impl Topology {
 
 /// A tail is the usual result of a failover. A snapshot means that a whole dataset was replaced.
 fn judge_set_aside(address: &Address, copy: &recovery::Copy, found: &mut Findings) {
-    let kinds = [(copy.tails, "tail", HealthVerdict::Healthy), (copy.snapshots, "snapshot", HealthVerdict::Degraded)];
+    let kinds = [(copy.tails, "tail", Healthy), (copy.snapshots, "snapshot", Degraded)];
     for (count, kind, verdict) in kinds.into_iter().filter(|(count, ..)| *count > 0) {
         let text = format!(
             "has set aside {count} {kind}{} with writes that its primary lacked. On its host, run quorate set-aside list DIR, \
@@ -420,14 +387,11 @@ fn judge_owners(views: &[(&Node, &Cluster)], found: &mut Findings) {
                 owners[usize::from(range.first)..=usize::from(range.last)].fill(Some(member.id.as_str()));
             }
         }
-        let Some(first) = &first else {
-            first = Some(owners);
-            continue;
-        };
+        let first = first.get_or_insert_with(|| owners.clone());
         let differing = first.iter().zip(&owners).filter(|(one, other)| one != other).count();
         if differing > 0 {
             let text = format!("reports other owners for {differing} slots than the other nodes");
-            found.add(HealthVerdict::Degraded, Some(&node.address), text);
+            found.add(Degraded, Some(&node.address), text);
         }
     }
 }
@@ -452,7 +416,7 @@ fn judge_members(views: &[(&Node, &Cluster)], found: &mut Findings) {
                      the other nodes, and run quorate cluster recover {address}"
                 ),
             };
-            let verdict = if keys == 0 { HealthVerdict::Degraded } else { HealthVerdict::Down };
+            let verdict = if keys == 0 { Degraded } else { Down };
             found.add(verdict, Some(address), format!("is unknown to the other nodes of its cluster. {remedy}"));
         }
     }
@@ -477,7 +441,7 @@ fn judge_differences(views: &[(&Node, &Cluster)], found: &mut Findings) {
                 "users" => format!("has other users or rights than {other}. Compare ACL LIST"),
                 _ => format!("has {name} '{value}', but {other} has '{usual}'"),
             };
-            nodes.iter().for_each(|node| found.add(HealthVerdict::Healthy, Some(node), text.as_str()));
+            nodes.iter().for_each(|node| found.add(Healthy, Some(node), text.as_str()));
         }
     }
 }
@@ -485,9 +449,9 @@ fn judge_differences(views: &[(&Node, &Cluster)], found: &mut Findings) {
 /// Judges a cluster node's view of the cluster.
 fn judge_view(address: &Address, cluster: &Cluster, found: &mut Findings) {
     if !cluster.is_ok {
-        found.add(HealthVerdict::Down, Some(address), "says that the cluster is down".to_owned());
+        found.add(Down, Some(address), "says that the cluster is down");
     }
-    cluster.warnings.iter().for_each(|text| found.add(HealthVerdict::Healthy, Some(address), text.as_str()));
+    cluster.warnings.iter().for_each(|text| found.add(Healthy, Some(address), text.as_str()));
     for member in &cluster.members {
         let name = member.address.as_ref().map_or_else(|| member.id.clone(), Address::to_string);
         if member.has("fail") && member.address.is_none() {
@@ -496,24 +460,13 @@ fn judge_view(address: &Address, cluster: &Cluster, found: &mut Findings) {
                 false => "If it is lost for good and no replica takes over, run quorate cluster recover".to_owned(),
             };
             let text = format!("node {name} has failed, and has no address. {remedy}");
-            found.add(HealthVerdict::Degraded, None, text);
+            found.add(Degraded, None, text);
         } else if member.has("fail") {
-            found.add(
-                HealthVerdict::Degraded,
-                member.address.as_ref(),
-                "has failed according to the cluster".to_owned(),
-            );
+            found.add(Degraded, member.address.as_ref(), "has failed according to the cluster");
         } else if member.has("fail?") {
-            found.add(HealthVerdict::Degraded, Some(address), format!("does not reach {name}"));
+            found.add(Degraded, Some(address), format!("does not reach {name}"));
         } else if member.has("noaddr") {
-            found.add(HealthVerdict::Degraded, Some(address), format!("does not know the address of {name}"));
+            found.add(Degraded, Some(address), format!("does not know the address of {name}"));
         }
-    }
-}
-
-impl Facts {
-    /// Whether the node is a server for data, not a Sentinel.
-    pub fn holds_data(&self) -> bool {
-        self.part != Part::Sentinel
     }
 }

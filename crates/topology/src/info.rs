@@ -1,6 +1,10 @@
 //! Reads the text of INFO: lines of `name:value` in sections.
 
+use std::str::FromStr;
+
 use quorate_resp::Reply;
+
+use crate::address::Address;
 
 /// The fields of an INFO reply.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -12,7 +16,7 @@ impl Info {
     /// Reads a reply. If it is no text, there are no fields.
     pub fn read(reply: &Reply) -> Info {
         match reply {
-            Reply::Bulk(text) | Reply::Verbatim(_, text) => Info::of(&String::from_utf8_lossy(text)),
+            Reply::Bulk(_) | Reply::Verbatim(..) => Info { text: reply.text() },
             _ => Info::default(),
         }
     }
@@ -27,41 +31,61 @@ impl Info {
         self.text.lines().filter_map(|line| line.trim_end().split_once(':'))
     }
 
-    /// All fields, each as section, name and value.
-    pub fn sections(&self) -> impl Iterator<Item = (&str, &str, &str)> {
-        let mut section = "";
-        self.text.lines().filter_map(move |line| {
-            let line = line.trim_end();
-            if let Some(name) = line.strip_prefix("# ") {
-                section = name;
-                return None;
-            }
-            line.split_once(':').map(|(name, value)| (section, name, value))
-        })
-    }
-
     pub fn get(&self, name: &str) -> Option<&str> {
         self.fields().find(|(field, _)| *field == name).map(|(_, value)| value)
     }
 
+    /// None if the field is missing, or is no value of this type.
+    pub fn parsed<T: FromStr>(&self, name: &str) -> Option<T> {
+        self.get(name)?.parse().ok()
+    }
+
     /// The value of a numeric field. 0 if it is missing, negative or no number.
     pub fn number(&self, name: &str) -> u64 {
-        self.get(name).and_then(|value| value.parse::<i64>().ok()).map_or(0, |number| number.max(0).unsigned_abs())
+        self.parsed::<i64>(name).map_or(0, |number| number.max(0).unsigned_abs())
+    }
+
+    pub fn says(&self, name: &str, value: &str) -> bool {
+        self.get(name) == Some(value)
     }
 
     /// Whether a field has the value 1.
     pub fn flag(&self, name: &str) -> bool {
-        self.get(name) == Some("1")
+        self.says(name, "1")
     }
 
     /// The fields whose name is the prefix and a number (`slave0`, `master12`, `db3`), as number and value.
     pub fn numbered<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (u32, &'a str)> {
         self.fields().filter_map(move |(name, value)| Some((name.strip_prefix(prefix)?.parse().ok()?, value)))
     }
+
+    pub fn is_primary(&self) -> bool {
+        self.says("role", "master")
+    }
+
+    /// The address of a replica's primary.
+    pub fn primary(&self) -> Option<Address> {
+        Address::of(self.get("master_host")?, self.get("master_port")?)
+    }
+
+    /// Whether a replica receives the stream of its primary.
+    pub fn is_linked(&self) -> bool {
+        self.says("master_link_status", "up")
+    }
+
+    /// The replication offset of the server's data, in bytes.
+    pub fn offset(&self) -> u64 {
+        self.number(if self.primary().is_some() { "slave_repl_offset" } else { "master_repl_offset" })
+    }
+
+    /// The number of keys in all databases.
+    pub fn keys(&self) -> u64 {
+        self.numbered("db").filter_map(|(_, value)| part(value, "keys")?.parse().ok()).fold(0, u64::saturating_add)
+    }
 }
 
 /// A part of a value such as `ip=127.0.0.1,port=1,lag=0`. The part ends at the next comma.
-pub(crate) fn part<'a>(value: &'a str, name: &str) -> Option<&'a str> {
+pub fn part<'a>(value: &'a str, name: &str) -> Option<&'a str> {
     value.split(',').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
 }
 
@@ -70,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_found_by_name_number_and_section() {
+    fn fields_are_found_by_name_and_number() {
         let info = Info::of(
             "# Server\r\nredis_version:7.0.15\r\n\r\n# Replication\r\nrole:master\r\nslave0:ip=h,port=7,lag=1\r\n\
              slave_x:1\r\nmaster_repl_offset:-1\r\n",
@@ -83,6 +107,18 @@ mod tests {
             (part(slaves[0].1, "port"), part(slaves[0].1, "lag"), part(slaves[0].1, "p")),
             (Some("7"), Some("1"), None)
         );
-        assert!(info.sections().any(|field| field == ("Replication", "role", "master")));
+    }
+
+    #[test]
+    fn the_fields_of_both_roles_are_read() {
+        let read = |text: &str| {
+            let info = Info::of(text);
+            (info.is_primary(), info.primary(), info.is_linked(), info.offset())
+        };
+        assert_eq!(read("role:master\r\nmaster_repl_offset:42\r\n"), (true, None, false, 42));
+        let replica =
+            "role:slave\r\nmaster_host:h\r\nmaster_port:7\r\nmaster_link_status:down\r\nslave_repl_offset:-1\r\n";
+        assert_eq!(read(replica), (false, Address::parse("h:7"), false, 0));
+        assert_eq!(read(&replica.replace("down", "up").replace("-1", "5")), (false, Address::parse("h:7"), true, 5));
     }
 }

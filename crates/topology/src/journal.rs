@@ -179,20 +179,17 @@ impl Topology {
 
 #[cfg(test)]
 mod tests {
-    use quorate_resp::Reply;
-
     use super::*;
     use crate::HealthVerdict::{Degraded, Down, Healthy};
-    use crate::{Address, Facts, Node, Question, State};
+    use crate::sample::{bulk, node, topology};
+    use crate::{Node, Question};
 
     /// Independent servers with these fields.
     fn servers(infos: &[String]) -> Topology {
-        let node = |(port, info)| {
-            let answers = [(Question::Info, Reply::Bulk(format!("role:master\r\n{info}").into()))];
-            let (address, facts) = (Address { host: "h".to_owned(), port }, Facts::read(&answers.into()));
-            (address.clone(), Node { address, state: State::Up, facts, is_seed: true })
-        };
-        Topology { nodes: (1..).zip(infos).map(node).collect(), ..Topology::default() }
+        topology((1..).zip(infos).map(|(port, info)| {
+            let answers = [(Question::Info, bulk(&format!("role:master\r\n{info}")))];
+            Node { is_seed: true, ..node(&format!("h:{port}"), answers) }
+        }))
     }
 
     fn entry(kind: &str, lag: i64, silent: u64, problem: &str) -> String {

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use quorate_resp::Reply;
 use quorate_stdx::UnixMs;
 
 use crate::address::Address;
 use crate::facts::{Attached, Facts, Part};
-use crate::pairs::text;
-use quorate_resp::Reply;
 
 /// The reason why a node didn't answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,10 +31,9 @@ pub enum Fault {
 impl Fault {
     /// Converts an error reply to INFO.
     pub(crate) fn of_reply(reply: Option<&Reply>) -> Fault {
-        let Some(error @ Reply::Error(_)) = reply else {
+        let Some(said) = reply.and_then(Reply::error) else {
             return Fault::Foreign("its INFO names no known role".to_owned());
         };
-        let said = text(error).unwrap_or_default();
         match said.split(' ').next() {
             Some("NOAUTH" | "WRONGPASS" | "NOPERM") => Fault::Denied(said),
             _ => Fault::Foreign(format!("it answers INFO with: {said}")),
@@ -97,6 +95,11 @@ impl Node {
         }
     }
 
+    /// Whether the node refuses our login. It may be healthy all the same.
+    pub(crate) fn denies_access(&self) -> bool {
+        matches!(self.fault(), Some(Fault::Denied(_)))
+    }
+
     /// The node's kind: server, cluster node or Sentinel. None if it is unknown.
     pub fn part(&self) -> Option<Part> {
         self.facts.as_ref().map(|facts| facts.part)
@@ -120,6 +123,11 @@ impl Topology {
         self.nodes.get(self.known_as(address))
     }
 
+    /// The last answers of a node that is up, by any of its addresses.
+    pub fn facts_of(&self, address: &Address) -> Option<&Facts> {
+        self.node(address)?.live()
+    }
+
     /// The main address of a node.
     pub fn known_as<'a>(&'a self, address: &'a Address) -> &'a Address {
         self.aliases.get(address).unwrap_or(address)
@@ -134,7 +142,7 @@ impl Topology {
     /// acknowledgement. None if one of the two doesn't answer.
     pub fn lag(&self, replica: &Address) -> Option<(u64, u64)> {
         let replica = self.node(replica)?;
-        let primary = self.node(replica.live()?.primary()?)?.live()?;
+        let primary = self.facts_of(replica.live()?.primary()?)?;
         let is_it = |attached: &&Attached| *self.known_as(&attached.address) == replica.address;
         let attached = primary.replicas.iter().find(is_it)?;
         Some((primary.offset.saturating_sub(attached.offset), attached.lag))

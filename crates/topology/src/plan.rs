@@ -92,8 +92,15 @@ pub struct Plan {
     pub hands_over: Option<Address>,
 }
 
+impl PlanStep {
+    pub(crate) fn of(text: String, at: &Address, words: &[&str], effect: Option<Effect>) -> PlanStep {
+        let words = words.iter().copied().map(str::to_owned).collect();
+        PlanStep { text, command: Command { at: at.clone(), words, unless: None }, effect }
+    }
+}
+
 impl Plan {
-    fn of(title: String, steps: Vec<PlanStep>, warnings: Vec<String>) -> Plan {
+    pub(crate) fn of(title: String, steps: Vec<PlanStep>, warnings: Vec<String>) -> Plan {
         Plan { title, slot_moves: None, steps, warnings, newcomer: None, hands_over: None }
     }
 }
@@ -117,8 +124,7 @@ impl Topology {
             self.live().flat_map(|(node, facts)| facts.watched.iter().map(move |watched| (node, watched)));
         let (sentinel, watched) =
             watching.find(|(_, watched)| watched.name == name).ok_or("no reachable Sentinel watches this primary")?;
-        let mut warnings = Vec::new();
-        warnings.extend(watched.refusal.clone());
+        let mut warnings = Vec::from_iter(watched.refusal.clone());
         let best = watched.replicas.iter().filter(|replica| !replica.is_down());
         let candidates: Vec<String> = best.map(|replica| replica.address.to_string()).collect();
         if candidates.is_empty() {
@@ -130,14 +136,12 @@ impl Topology {
             watched.primary,
             candidates.join(", ")
         );
-        let words = ["SENTINEL", "FAILOVER", name].map(str::to_owned).to_vec();
-        let command = Command { at: sentinel.address.clone(), words, unless: None };
         let watches = |facts: &Facts| facts.watched.iter().any(|watched| watched.name == name);
         let effect = Effect {
             change: Change::Replaced { name: name.to_owned(), old: watched.primary.clone() },
             seen_by: self.live().filter(|(_, facts)| watches(facts)).map(|(node, _)| node.address.clone()).collect(),
         };
-        let step = PlanStep { text, command, effect: Some(effect) };
+        let step = PlanStep::of(text, &sentinel.address, &["SENTINEL", "FAILOVER", name], Some(effect));
         let leads = |node: &&Node| node.live().is_some_and(Facts::is_primary);
         let hands_over = self.node(&watched.primary).filter(leads).map(|node| node.address.clone());
         if hands_over.is_none() {
@@ -165,12 +169,8 @@ impl Topology {
             Some(_) => {
                 let text =
                     format!("{primary} holds writes back until a replica has all of them, and that one takes over");
-                let command = Command { at: node.address.clone(), words: vec!["FAILOVER".to_owned()], unless: None };
-                let plan = Plan::of(
-                    format!("Fail {primary} over"),
-                    vec![PlanStep { text, command, effect: None }],
-                    Vec::new(),
-                );
+                let step = PlanStep::of(text, &node.address, &["FAILOVER"], None);
+                let plan = Plan::of(format!("Fail {primary} over"), vec![step], Vec::new());
                 Ok(Plan { hands_over: Some(node.address.clone()), ..plan })
             }
         }
@@ -182,18 +182,14 @@ impl Topology {
         let (Part::ClusterNode, Some(of)) = (facts.part, facts.primary()) else {
             return Err("this node is not a replica in a cluster".to_owned());
         };
-        let lives = self.node(of).is_some_and(|node| node.live().is_some());
-        let mut words = vec!["CLUSTER".to_owned(), "FAILOVER".to_owned()];
-        let mut warnings = Vec::new();
-        if !lives {
-            words.push("FORCE".to_owned());
+        let (mut words, mut warnings) = (vec!["CLUSTER", "FAILOVER"], Vec::new());
+        if self.facts_of(of).is_none() {
+            words.push("FORCE");
             warnings.push(format!("{of} does not answer: writes that only it has are lost"));
         }
-        let text = format!("{replica} takes over from {of}");
-        let command = Command { at: node.address.clone(), words, unless: None };
-        let own = facts.cluster.as_ref().and_then(Cluster::myself);
-        let effect = own.map(|own| self.seen_by_cluster(Change::Promoted { id: own.id.clone() }));
-        Ok(Plan::of(format!("Promote {replica}"), vec![PlanStep { text, command, effect }], warnings))
+        let effect = facts.myself().map(|own| self.seen_by_cluster(Change::Promoted { id: own.id.clone() }));
+        let step = PlanStep::of(format!("{replica} takes over from {of}"), &node.address, &words, effect);
+        Ok(Plan::of(format!("Promote {replica}"), vec![step], warnings))
     }
 
     fn cluster_nodes(&self) -> impl Iterator<Item = (&Address, &Facts)> {
@@ -211,30 +207,23 @@ impl Topology {
             return Err("this node is already in the cluster".to_owned());
         }
         let (via, _) = self.cluster_nodes().next().ok_or("there is no cluster, or none of its nodes answers")?;
-        let words = ["CLUSTER", "MEET", &ip.to_string(), &added.port.to_string()].map(str::to_owned).to_vec();
-        let step = PlanStep {
-            text: format!("{via} meets {added}"),
-            command: Command { at: via.clone(), words, unless: None },
-            // The node tells its ID later.
-            effect: Some(self.seen_by_cluster(Change::Joined { id: String::new() })),
-        };
+        let words = ["CLUSTER", "MEET", &ip.to_string(), &added.port.to_string()];
+        // The node tells its ID later.
+        let effect = self.seen_by_cluster(Change::Joined { id: String::new() });
+        let step = PlanStep::of(format!("{via} meets {added}"), via, &words, Some(effect));
         let warnings = vec!["The new node owns no slots until you rebalance the cluster.".to_owned()];
         let plan = Plan::of(format!("Add {added}"), vec![step], warnings);
         Ok(Plan { newcomer: Some(added.clone()), ..plan })
     }
 
     fn plan_removal(&self, removed: &Address) -> Result<Plan, String> {
-        let members =
+        let mut members =
             self.cluster_nodes().filter_map(|(_, facts)| facts.cluster.as_ref()).flat_map(|view| &view.members);
         let is_it = |member: &&Member| member.address.as_ref().map(|address| self.known_as(address)) == Some(removed);
-        let id = members
-            .into_iter()
-            .find(is_it)
-            .map(|member| member.id.clone())
-            .ok_or("no cluster node has this address")?;
+        let id = members.find(is_it).ok_or("no cluster node has this address")?.id.clone();
         let mut steps = Vec::new();
         let mut warnings = Vec::new();
-        let lives = self.node(removed).is_some_and(|node| node.live().is_some());
+        let lives = self.facts_of(removed).is_some();
         let owned = self.owned(&id);
         let slot_moves = match (owned, lives) {
             (0, _) => None,
@@ -244,10 +233,11 @@ impl Topology {
         };
         for (address, facts) in self.cluster_nodes().filter(|(address, _)| *address != removed) {
             if facts.cluster.as_ref().is_some_and(|view| view.member(&id).is_some()) {
-                let words = ["CLUSTER", "FORGET", &id].map(str::to_owned).to_vec();
+                let mut step =
+                    PlanStep::of(format!("{address} forgets {removed}"), address, &["CLUSTER", "FORGET", &id], None);
                 // Some servers pass CLUSTER FORGET on, so this node may have forgotten it already.
-                let command = Command { at: address.clone(), words, unless: Some("Unknown node") };
-                steps.push(PlanStep { text: format!("{address} forgets {removed}"), command, effect: None });
+                step.command.unless = Some("Unknown node");
+                steps.push(step);
             }
         }
         if lives {
@@ -269,9 +259,8 @@ impl Topology {
         let takes_part = |facts: &Facts| facts.cluster.as_ref().is_some_and(|view| view.balance.is_some());
         let (via, _) =
             self.cluster_nodes().find(|(_, facts)| takes_part(facts)).ok_or("no node has cluster-balance yes")?;
-        let words = ["CLUSTER", "SETBALANCE"].into_iter().chain(order.split(' ')).map(str::to_owned).collect();
-        let command = Command { at: via.clone(), words, unless: None };
-        let step = PlanStep { text: format!("{via} passes the order on to all nodes"), command, effect: None };
+        let words = Vec::from_iter(["CLUSTER", "SETBALANCE"].into_iter().chain(order.split(' ')));
+        let step = PlanStep::of(format!("{via} passes the order on to all nodes"), via, &words, None);
         Ok(Plan::of((*title).to_owned(), vec![step], Vec::new()))
     }
 
@@ -301,37 +290,21 @@ impl Topology {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
-    use crate::node::State;
     use crate::question::Question;
-    use quorate_resp::Reply;
-
-    fn at(text: &str) -> Address {
-        Address::parse(text).unwrap()
-    }
+    use crate::sample::{at, bulk, node, topology};
 
     /// A cluster of primaries with these slots.
     fn cluster(slots: &[&str]) -> Topology {
-        let mut topology = Topology::default();
-        for own in 0..slots.len() {
+        topology((0..slots.len()).map(|own| {
             let mut lines = String::new();
             for (index, slots) in slots.iter().enumerate() {
                 let flags = if index == own { "myself,master" } else { "master" };
                 lines += &format!("id{index} 10.0.0.{index}:7@17 {flags} - 0 0 {index} connected {slots}\n");
             }
             let info = format!("redis_mode:cluster\r\nrole:master\r\nrun_id:{own}\r\n");
-            let answers = BTreeMap::from([
-                (Question::Info, Reply::Bulk(info.into_bytes())),
-                (Question::ClusterNodes, Reply::Bulk(lines.into_bytes())),
-            ]);
-            let address = at(&format!("10.0.0.{own}:7"));
-            let facts = Facts::read(&answers);
-            let node = Node { address: address.clone(), state: State::Up, facts, is_seed: false };
-            topology.nodes.insert(address, node);
-        }
-        topology
+            node(&format!("10.0.0.{own}:7"), [(Question::Info, bulk(&info)), (Question::ClusterNodes, bulk(&lines))])
+        }))
     }
 
     #[test]

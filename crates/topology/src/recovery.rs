@@ -42,8 +42,6 @@ pub struct Copy {
 
 impl Copy {
     pub fn read(info: &Info) -> Copy {
-        let databases =
-            info.numbered("db").filter_map(|(_, value)| crate::info::part(value, "keys")?.parse::<u64>().ok());
         let keeps = |error: &str| {
             ["full resync refused", "another shard", "without sync-replication"].iter().any(|text| error.contains(text))
         };
@@ -51,19 +49,13 @@ impl Copy {
             lineage: Lineage::of_info(info.fields()),
             knows_rejoin: info.get("lineage").is_some(),
             sets_aside: info.flag("set_aside_enabled"),
-            keys: databases.fold(0, u64::saturating_add),
+            keys: info.keys(),
             end: info.number("master_repl_offset"),
-            follows: info
-                .get("master_host")
-                .zip(info.get("master_port"))
-                .and_then(|(host, port)| Address::of(host, port)),
-            is_linked: info.get("master_link_status") == Some("up"),
+            follows: info.primary(),
+            is_linked: info.is_linked(),
             keeps_data: info.get("master_link_error").is_some_and(keeps),
             has_other_shard: info.get("master_link_error").is_some_and(|error| error.contains("another shard")),
-            former_primary: info
-                .get("former_primary")
-                .and_then(|text| text.rsplit_once(':'))
-                .and_then(|(host, port)| Address::of(host, port)),
+            former_primary: info.get("former_primary").and_then(Address::parse),
             refusal: Refusal::of_sync_set(info).or(Refusal::of(info)),
             shard: info.get("sync_repl_shard").map(str::to_owned),
             is_complete: info.flag("sync_repl_complete"),
@@ -92,15 +84,18 @@ impl Copy {
     }
 
     fn compare(&self, other: &Copy) -> Relation {
-        self.lineage
-            .as_ref()
-            .zip(other.lineage.as_ref())
-            .map_or(Relation::Unknown, |(ours, theirs)| ours.compare(theirs))
+        let lineages = self.lineage.as_ref().zip(other.lineage.as_ref());
+        lineages.map_or(Relation::Unknown, |(ours, theirs)| ours.compare(theirs))
     }
 
     fn is_related_to(&self, other: &Copy) -> bool {
         let has_same_past = self.lineage.as_ref().zip(other.lineage.as_ref()).is_some_and(|(a, b)| a.is_related_to(b));
         has_same_past || (self.shard.is_some() && self.shard == other.shard)
+    }
+
+    /// Whether both have a sync set, but not the same.
+    fn is_of_other_shard(&self, other: &Copy) -> bool {
+        self.shard.as_ref().zip(other.shard.as_ref()).is_some_and(|(ours, theirs)| ours != theirs)
     }
 
     /// Whether this server is the better leader for sure.
@@ -229,9 +224,7 @@ pub fn plans_of_cluster(nodes: &[Server], all_answer: bool) -> Vec<Plan> {
 /// The plan for a replica in a cluster that doesn't follow its primary, although that one takes writes.
 fn plan_of_replica(Server { address, copy, .. }: &Server, primary: &Copy) -> Option<Plan> {
     let back_up = Step::BackUp(address.clone());
-    let is_of_other_shard =
-        copy.shard.as_ref().zip(primary.shard.as_ref()).is_some_and(|(ours, theirs)| ours != theirs);
-    let (trouble, steps) = if is_of_other_shard && !copy.is_linked {
+    let (trouble, steps) = if copy.is_of_other_shard(primary) && !copy.is_linked {
         ("belongs to another sync set than its primary".to_owned(), vec![back_up, command(address, "SYNCSET LEAVE")])
     } else if copy.keeps_data && copy.knows_rejoin {
         let steps = (!copy.sets_aside).then_some(back_up).into_iter().chain([command(address, "REJOIN")]);
@@ -310,9 +303,7 @@ fn trouble<'a>(group: &[&'a Server]) -> Option<(&'a Server, String)> {
     let find = |is_it: &dyn Fn(&Copy) -> bool| group.iter().copied().find(|server| is_it(&server.copy));
     let is_of_other_shard = |copy: &Copy| {
         let primary = group.iter().find(|it| copy.follows.as_ref() == Some(&it.address) && !copy.is_linked);
-        primary
-            .and_then(|it| it.copy.shard.as_ref().zip(copy.shard.as_ref()))
-            .is_some_and(|(theirs, ours)| theirs != ours)
+        primary.is_some_and(|primary| copy.is_of_other_shard(&primary.copy))
     };
     let is_misnamed = |server: &&&Server| {
         server.copy.follows.is_some() && server.watch.as_ref().is_some_and(|watch| watch.primary == server.address)

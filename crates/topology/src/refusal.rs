@@ -30,17 +30,16 @@ pub enum Refusal {
 impl Refusal {
     /// Reads the fields of INFO. None for a replica, and for a primary that takes writes.
     pub fn of(info: &Info) -> Option<Refusal> {
-        let says = |field: &str, value: &str| info.get(field) == Some(value);
         // A failed snapshot stops writes only with `stop-writes-on-bgsave-error yes`, so its own status says too little.
         let reasons = [
             (info.flag("loading"), Refusal::Loads),
-            (says("aof_last_write_status", "err") || info.flag("writes_refused"), Refusal::CannotSave),
-            (says("disk_status", "blocks_writes"), Refusal::DiskHangs),
-            (says("paused_reason", "client_pause"), Refusal::Paused),
-            (says("tenure", "held"), Refusal::Unconfirmed),
+            (info.says("aof_last_write_status", "err") || info.flag("writes_refused"), Refusal::CannotSave),
+            (info.says("disk_status", "blocks_writes"), Refusal::DiskHangs),
+            (info.says("paused_reason", "client_pause"), Refusal::Paused),
+            (info.says("tenure", "held"), Refusal::Unconfirmed),
         ];
         let found = reasons.into_iter().find_map(|(holds, refusal)| holds.then_some(refusal));
-        found.or(Refusal::of_sync_set(info)).filter(|_| says("role", "master") || says("role", "primary"))
+        found.or(Refusal::of_sync_set(info)).filter(|_| info.says("role", "master") || info.says("role", "primary"))
     }
 
     /// The reason for which its sync set holds a primary back.

@@ -3,7 +3,6 @@
 use quorate_resp::Reply;
 
 use crate::address::Address;
-use crate::pairs::{Pairs, text};
 
 /// A replica or another Sentinel, as a Sentinel sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,6 +35,12 @@ pub struct Watched {
 }
 
 impl WatchedPeer {
+    /// Reads the reply to SENTINEL SLAVES or SENTINELS.
+    pub(crate) fn list(reply: &Reply) -> Vec<WatchedPeer> {
+        let peer = |entry| Some(WatchedPeer { address: address_of(entry)?, flags: flags_of(entry) });
+        reply.items().iter().filter_map(peer).collect()
+    }
+
     /// Whether the Sentinel sees it as down.
     pub fn is_down(&self) -> bool {
         self.flags.iter().any(|flag| flag == "s_down" || flag == "o_down")
@@ -49,53 +54,58 @@ impl Watched {
 
     /// Reads the reply to SENTINEL MASTERS. The other replies are added later.
     pub fn list(masters: &Reply) -> Vec<Watched> {
-        Pairs::list(masters).iter().filter_map(Watched::read).collect()
+        masters.items().iter().filter_map(Watched::read).collect()
     }
 
-    fn read(pairs: &Pairs) -> Option<Watched> {
+    fn read(entry: &Reply) -> Option<Watched> {
         Some(Watched {
-            name: pairs.get("name")?.to_owned(),
-            primary: Address::of(pairs.get("ip")?, pairs.get("port")?)?,
-            flags: pairs.words("flags"),
-            quorum: pairs.number("quorum"),
-            epoch: pairs.number("config-epoch"),
+            name: entry.field("name")?.text(),
+            primary: address_of(entry)?,
+            flags: flags_of(entry),
+            quorum: number_of(entry, "quorum"),
+            epoch: number_of(entry, "config-epoch"),
             replicas: Vec::new(),
             sentinels: Vec::new(),
             refusal: None,
             explanation: Vec::new(),
         })
     }
-
-    pub(crate) fn add_replicas(&mut self, reply: &Reply) {
-        self.replicas = peers(reply);
-    }
-
-    pub(crate) fn add_sentinels(&mut self, reply: &Reply) {
-        self.sentinels = peers(reply);
-    }
-
-    pub(crate) fn add_quorum(&mut self, reply: &Reply) {
-        let Reply::Error(_) = reply else { return };
-        self.refusal = text(reply).filter(|text| text.starts_with("NOQUORUM") || text.starts_with("NOGOODSLAVE"));
-    }
-
-    pub(crate) fn add_explanation(&mut self, reply: &Reply) {
-        if let Reply::Array(lines) = reply {
-            self.explanation = lines.iter().filter_map(text).collect();
-        }
-    }
 }
 
-fn peers(reply: &Reply) -> Vec<WatchedPeer> {
-    let peer = |pairs: &Pairs| {
-        let address = Address::of(pairs.get("ip")?, pairs.get("port")?)?;
-        Some(WatchedPeer { address, flags: pairs.words("flags") })
-    };
-    Pairs::list(reply).iter().filter_map(peer).collect()
+/// The address in an entry of SENTINEL MASTERS, SLAVES or SENTINELS.
+pub(crate) fn address_of(entry: &Reply) -> Option<Address> {
+    Address::of(&entry.field("ip")?.text(), &entry.field("port")?.text())
+}
+
+pub(crate) fn flags_of(entry: &Reply) -> Vec<String> {
+    entry.field("flags").map(|flags| flags.text().split(',').map(str::to_owned).collect()).unwrap_or_default()
+}
+
+/// 0 if the field is missing, or no number.
+pub(crate) fn number_of(entry: &Reply, name: &str) -> u64 {
+    entry.field(name).and_then(|value| value.text().parse().ok()).unwrap_or(0)
 }
 
 /// The address of the Sentinel that sent a hello: `ip,port,runid,epoch,name,primary ip,primary port,primary epoch`.
 pub(crate) fn introduced(payload: &str) -> Option<Address> {
     let mut words = payload.split(',');
     Address::of(words.next()?, words.next()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::{bulk, list};
+
+    #[test]
+    fn both_protocol_versions_are_read() {
+        let new = Reply::Map(vec![(bulk("name"), bulk("m")), (bulk("quorum"), Reply::Int(2))]);
+        for entry in [&list(&["name m quorum 2 odd"]).items()[0], &new] {
+            assert_eq!(
+                (entry.field("name"), number_of(entry, "quorum"), entry.field("odd")),
+                (Some(&bulk("m")), 2, None)
+            );
+        }
+        assert!(Watched::list(&Reply::Error(b"ERR".to_vec())).is_empty());
+    }
 }

@@ -27,7 +27,7 @@ impl Topology {
 
     /// The first danger of a group, all of whose nodes answer.
     pub(crate) fn danger(&self, group: &Group) -> Option<Danger> {
-        let zone = |address: &Address| Some(format!("zone {}", self.node(address)?.live()?.zone.as_ref()?));
+        let zone = |address: &Address| Some(format!("zone {}", self.facts_of(address)?.zone.as_ref()?));
         let hosts = self.by_place(|address| Some(format!("host {}", address.host)));
         // No deployment survives the loss of its only zone or host.
         let shared = [hosts, self.by_place(zone)].into_iter().filter(|places| places.len() > 1).flatten();
@@ -78,8 +78,7 @@ impl Topology {
         if !keeps(&copies, lost, 1) {
             return Some(format!("take all copies of {}", copies[0]));
         }
-        let views =
-            sentinels.iter().filter_map(|sentinel| self.node(sentinel)?.live()).flat_map(|facts| &facts.watched);
+        let views = sentinels.iter().filter_map(|sentinel| self.facts_of(sentinel)).flat_map(|facts| &facts.watched);
         let quorum = views.filter(|watched| Some(&*watched.name) == name).map(|watched| watched.quorum).min()?;
         let needed = (sentinels.len() / 2 + 1).max(usize::try_from(quorum).unwrap_or(usize::MAX));
         (!keeps(sentinels, lost, needed)).then(|| format!("leave too few Sentinels to replace {}", copies[0]))
@@ -114,11 +113,9 @@ fn keeps(nodes: &[Address], lost: &Nodes<'_>, needed: usize) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quorate_resp::Reply;
-
-    use crate::node::{Node, State};
+    use crate::HealthVerdict;
     use crate::question::Question;
-    use crate::{Facts, HealthVerdict};
+    use crate::sample::{bulk, node, topology};
 
     use super::*;
 
@@ -142,20 +139,16 @@ mod tests {
                 all.push((at, format!("redis_mode:cluster role:{role} availability_zone:{zone} {info}")));
             }
         }
-        let node = |(index, (at, info)): (usize, &(&str, String))| {
+        topology(all.iter().enumerate().map(|(index, (at, info))| {
             let mut own = lines.clone();
             own[index] = own[index].replace("@1 ", "@1 myself,");
-            let answer = |question: &Question| match question {
-                Question::Info => Reply::Bulk(info.replace(' ', "\r\n").into()),
-                Question::ClusterNodes => Reply::Bulk(own.join("\n").into()),
-                Question::ClusterInfo => Reply::Bulk("cluster_state:ok".into()),
-                _ => Reply::Null,
-            };
-            let facts = Facts::ask(|questions| Some(questions.iter().map(answer).collect())).map(|(_, facts)| facts);
-            let address = Address::parse(at).unwrap();
-            (address.clone(), Node { address, state: State::Up, facts, is_seed: false })
-        };
-        Topology { nodes: all.iter().enumerate().map(node).collect(), ..Topology::default() }
+            let answers = [
+                (Question::Info, bulk(&info.replace(' ', "\r\n"))),
+                (Question::ClusterNodes, bulk(&own.join("\n"))),
+                (Question::ClusterInfo, bulk("cluster_state:ok")),
+            ];
+            node(at, answers)
+        }))
     }
 
     fn judged(shards: &[&str], info: &str) -> (HealthVerdict, String) {

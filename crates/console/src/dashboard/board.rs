@@ -4,9 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use quorate_stdx::UnixMs;
-use quorate_topology::{Action, Address, Explorer};
-use serde_json::Value;
+use quorate_topology::{Action, Address};
+use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::colours::Colours;
@@ -15,6 +14,7 @@ use super::figures::Figures;
 use super::jobs::Jobs;
 use super::state::state;
 use crate::history::History;
+use crate::watch::Watch;
 
 /// The number of requests that may wait; more are refused.
 const REQUESTS: usize = 16;
@@ -59,16 +59,8 @@ impl Board {
     }
 
     /// Publishes the state to all readers. `is_sample` is true once a second, and adds the figures to the history.
-    pub(super) fn publish(
-        &self,
-        explorer: &Explorer,
-        now: UnixMs,
-        jobs: &mut Jobs,
-        may_act: bool,
-        seeds: &[Address],
-        is_sample: bool,
-    ) {
-        let topology = explorer.topology();
+    pub(super) fn publish(&self, watch: &Watch, jobs: &mut Jobs, may_act: bool, is_sample: bool) {
+        let (topology, now) = (watch.explorer().topology(), watch.now().unix);
         if is_sample {
             self.history.borrow_mut().add(now, topology);
             self.figures.borrow_mut().add(now, topology);
@@ -78,13 +70,10 @@ impl Board {
         *self.directory.borrow_mut() = Rc::new(Directory::of(topology, &groups));
         let mut colours = self.colours.borrow_mut();
         colours.update(&groups);
-        let mut state = state(explorer, now, jobs.json(), may_act, seeds);
-        if let Value::Object(fields) = &mut state {
-            fields.insert("colours".to_owned(), colours.json());
-            // A slow page gets only the latest state. With a counter it still notices that it has missed a sample; a flag could get
-            // lost.
-            fields.insert("samples".to_owned(), Value::from(self.samples.get()));
-        }
+        let mut state = state(watch.explorer(), now, jobs.json(), may_act, watch.seeds());
+        state["colours"] = colours.json();
+        // A slow page gets only the latest state. With a counter it still notices that it has missed a sample; a flag could get lost.
+        state["samples"] = json!(self.samples.get());
         self.state.send_replace(Bytes::from(state.to_string()));
     }
 

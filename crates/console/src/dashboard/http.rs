@@ -14,34 +14,31 @@
 
 use std::convert::Infallible;
 use std::rc::Rc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::combinators::BoxBody;
+use futures_util::StreamExt as _;
+use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
-use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_topology::{Action, Address};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
+use tokio::sync::watch::Receiver;
 
 use super::assets;
 use super::board::{Board, RequestKind};
 use super::gate::{Gate, Headers, Refusal};
 use super::inspector::Inspector;
-use crate::listener;
+use crate::listener::{self, REQUEST_TIMEOUT, TEXT};
 
-type Body = BoxBody<Bytes, Infallible>;
+type Body = UnsyncBoxBody<Bytes, Infallible>;
 
 /// The number of simultaneous connections.
 const CONNECTIONS: usize = 256;
 /// The longest body of a request, in bytes.
 const LONGEST: usize = 64 << 10;
-/// The time limit for the headers of a request, and for its body.
-const SLOWEST: Duration = Duration::from_secs(10);
 /// The browser may load only what this server sends, and no other page may frame this one.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; \
                       form-action 'none'; frame-ancestors 'none'";
@@ -57,22 +54,8 @@ pub(super) struct Service {
 }
 
 /// Accepts connections forever.
-pub(super) async fn accept(listener: TcpListener, parts: Rc<Service>) {
-    listener::serve(listener, CONNECTIONS, |stream, has_asked| {
-        let parts = Rc::clone(&parts);
-        async move {
-            let service = service_fn(|request| {
-                has_asked.set(true);
-                let parts = Rc::clone(&parts);
-                async move { Ok::<_, Infallible>(sealed(answer(request, &parts).await)) }
-            });
-            let mut server = hyper::server::conn::http1::Builder::new();
-            server.timer(TokioTimer::new()).header_read_timeout(SLOWEST).max_buf_size(32 * 1024);
-            // Browsers may close connections at any time.
-            let _ = server.serve_connection(TokioIo::new(stream), service).await;
-        }
-    })
-    .await;
+pub(super) async fn accept(listener: TcpListener, parts: Service) {
+    listener::serve(listener, CONNECTIONS, 32 << 10, async move |request| sealed(answer(request, &parts).await)).await;
 }
 
 async fn answer(request: Request<Incoming>, parts: &Service) -> Response<Body> {
@@ -85,14 +68,14 @@ async fn answer(request: Request<Incoming>, parts: &Service) -> Response<Body> {
         false => parts.gate.let_read(headers),
     };
     if let Err(Refusal { status, text }) = allowed {
-        let kind = if acts { "application/json" } else { "text/plain; charset=utf-8" };
+        let kind = if acts { "application/json" } else { TEXT };
         let text = if acts { json!({ "error": text }).to_string() } else { text.to_owned() };
         return response(StatusCode::from_u16(status).unwrap_or(StatusCode::FORBIDDEN), kind, text);
     }
     match *request.method() {
         Method::GET => get(&path, subject, &query(request.uri().query().unwrap_or_default()), parts).await,
         Method::POST => post(subject, request.into_body(), parts).await,
-        _ => response(StatusCode::METHOD_NOT_ALLOWED, "text/plain; charset=utf-8", "This request is not supported.\n"),
+        _ => response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "This request is not supported.\n"),
     }
 }
 
@@ -112,14 +95,14 @@ async fn get(path: &str, subject: &str, query: &Value, parts: &Service) -> Respo
         }
         _ => match assets::find(path) {
             Some(asset) => response(StatusCode::OK, asset.kind, asset.text),
-            None => response(StatusCode::NOT_FOUND, "text/plain; charset=utf-8", "This page does not exist.\n"),
+            None => response(StatusCode::NOT_FOUND, TEXT, "This page does not exist.\n"),
         },
     }
 }
 
 async fn post(subject: &str, body: Incoming, parts: &Service) -> Response<Body> {
     let body = Limited::new(body, LONGEST).collect();
-    let Ok(Ok(body)) = tokio::time::timeout(SLOWEST, body).await else {
+    let Ok(Ok(body)) = tokio::time::timeout(REQUEST_TIMEOUT, body).await else {
         return value_response(Err("the request has more than 64 KB, or took over 10 s".to_owned()));
     };
     let body: Value = serde_json::from_slice(&body.to_bytes()).unwrap_or_default();
@@ -184,41 +167,15 @@ fn action(body: &Value) -> Option<Action> {
 fn stream(board: &Board) -> Response<Body> {
     let mut states = board.follow();
     states.mark_changed();
-    let (sender, receiver) = tokio::sync::mpsc::channel::<Bytes>(1);
-    tokio::task::spawn_local(async move {
-        while states.changed().await.is_ok() {
-            let state = states.borrow_and_update().clone();
-            if state.is_empty() {
-                continue;
-            }
-            let mut event = Vec::with_capacity(state.len() + 8);
-            event.extend_from_slice(b"data: ");
-            event.extend_from_slice(&state);
-            event.extend_from_slice(b"\n\n");
-            if sender.send(Bytes::from(event)).await.is_err() {
-                return;
-            }
-        }
-    });
-    let frames = Frames(receiver);
-    let body = StreamBody::new(frames).boxed();
-    let mut response = Response::new(body);
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
-    response
+    let frames = futures_util::stream::unfold(states, next_event).map(|event| Ok(Frame::data(event)));
+    listener::response(StatusCode::OK, "text/event-stream", StreamBody::new(frames).boxed_unsync())
 }
 
-/// The body of a stream. Its frames come through a channel.
-struct Frames(tokio::sync::mpsc::Receiver<Bytes>);
-
-impl futures_util::Stream for Frames {
-    type Item = Result<Frame<Bytes>, Infallible>;
-
-    fn poll_next(
-        mut self: std::pin::Pin<&mut Self>,
-        context: &mut std::task::Context<'_>,
-    ) -> std::task::Poll<Option<Self::Item>> {
-        self.0.poll_recv(context).map(|bytes| bytes.map(|bytes| Ok(Frame::data(bytes))))
-    }
+/// Waits for a state that is new and not empty, and returns it as a server-sent event.
+async fn next_event(mut states: Receiver<Bytes>) -> Option<(Bytes, Receiver<Bytes>)> {
+    states.changed().await.ok()?;
+    let event = [b"data: ", &states.wait_for(|state| !state.is_empty()).await.ok()?[..], b"\n\n"].concat();
+    Some((event.into(), states))
 }
 
 fn value_response(done: Result<Value, String>) -> Response<Body> {
@@ -233,10 +190,7 @@ fn json_response(done: Result<Bytes, String>) -> Response<Body> {
 }
 
 fn response(status: StatusCode, kind: &'static str, text: impl Into<Bytes>) -> Response<Body> {
-    let mut response = Response::new(Full::new(text.into()).boxed());
-    *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-    response
+    listener::response(status, kind, Full::new(text.into()).boxed_unsync())
 }
 
 /// Adds the security headers that every response has.

@@ -21,6 +21,7 @@ mod values;
 
 use std::fmt::Display;
 
+use futures_util::future::join_all;
 use quorate_resp::Reply;
 use quorate_topology::{Address, Part};
 use serde_json::Value;
@@ -85,36 +86,50 @@ impl Inspector {
         }
     }
 
-    async fn connect(&self, address: &Address) -> Result<NodeConnection, String> {
-        NodeConnection::connect(address, &self.connect_options).await.map_err(at(address))
+    async fn connect(&self, address: &Address) -> Result<Session, String> {
+        let connection = NodeConnection::connect(address, &self.connect_options).await.map_err(at(address))?;
+        Ok(Session { address: address.clone(), connection })
     }
 
     /// Connects for questions of the dashboard itself, which the view of the slow log leaves out.
-    async fn observe(&self, address: &Address) -> Result<NodeConnection, String> {
-        let mut connection = self.connect(address).await?;
-        connection.name_as_observer();
-        Ok(connection)
+    async fn observe(&self, address: &Address) -> Result<Session, String> {
+        let mut session = self.connect(address).await?;
+        session.connection.name_as_observer();
+        Ok(session)
+    }
+
+    /// Observes several nodes at once. Returns the replies that `ask` gets, and the problems of the other nodes.
+    async fn survey(
+        &self,
+        nodes: Vec<Address>,
+        ask: impl AsyncFn(&mut Session) -> Result<Reply, String>,
+    ) -> (Vec<(Address, Reply)>, Vec<String>) {
+        let visit = async |address: &Address| ask(&mut self.observe(address).await?).await;
+        let (answers, mut replies, mut problems) = (join_all(nodes.iter().map(visit)).await, Vec::new(), Vec::new());
+        for (address, answer) in nodes.into_iter().zip(answers) {
+            match answer {
+                Ok(reply) => replies.push((address, reply)),
+                Err(problem) => problems.push(problem),
+            }
+        }
+        (replies, problems)
     }
 
     /// Connects to the node that the request names, and selects the database that it names. An empty name stands for a plain port.
-    async fn open(&self, inquiry: Inquiry<'_>) -> Result<(Address, NodeConnection), String> {
+    async fn open(&self, inquiry: Inquiry<'_>) -> Result<Session, String> {
         let (address, known) = match inquiry.text("node") {
             Some("") => (inquiry.directory.plain_port(self.connect_options.tls.is_some())?, None),
             _ => inquiry.node().map(|(address, known)| (address, Some(known)))?,
         };
-        let mut connection = self.connect(&address).await?;
-        let mut requests = Vec::new();
+        let mut session = self.connect(&address).await?;
         if known.is_some_and(|known| known.part == Part::ClusterNode && !known.is_primary) {
             // Otherwise a replica sends readers to its primary.
-            requests.push(words([b"READONLY"]));
+            session.ask(&[b"READONLY"]).await?;
         }
         if let Some(database) = inquiry.fields["db"].as_u64().filter(|database| *database > 0) {
-            requests.push(words([b"SELECT", database.to_string().as_bytes()]));
+            session.ask(&[b"SELECT", database.to_string().as_bytes()]).await?;
         }
-        for reply in connection.ask(&requests).await.map_err(at(&address))? {
-            expect(&address, reply)?;
-        }
-        Ok((address, connection))
+        Ok(session)
     }
 }
 
@@ -151,38 +166,34 @@ fn at<E: Display>(address: &Address) -> impl Fn(E) -> String {
     move |error| format!("{address}: {error}")
 }
 
-/// Takes a reply that is no error.
-fn expect(address: &Address, reply: Reply) -> Result<Reply, String> {
-    match reply {
-        Reply::Error(said) => Err(format!("{address} answers: {}", String::from_utf8_lossy(&said))),
-        reply => Ok(reply),
+/// A connection to a node. Its errors name the node.
+struct Session {
+    address: Address,
+    connection: NodeConnection,
+}
+
+impl Session {
+    /// Sends one request. An error reply is an error.
+    async fn ask(&mut self, request: &[&[u8]]) -> Result<Reply, String> {
+        let reply = self.connection.call(request).await.map_err(at(&self.address))?;
+        reply.error().map_or(Ok(reply), |said| Err(format!("{} answers: {said}", self.address)))
+    }
+
+    /// Sends requests together. Their replies may be errors.
+    async fn ask_all(&mut self, requests: impl IntoIterator<Item = Words>) -> Result<Vec<Reply>, String> {
+        self.connection.ask(&Vec::from_iter(requests)).await.map_err(at(&self.address))
+    }
+
+    /// Takes one step of a SCAN, and moves the cursor on. Returns the keys.
+    async fn scan(&mut self, cursor: &mut String, options: &[&[u8]]) -> Result<Vec<Vec<u8>>, String> {
+        let reply = self.ask(&[&[b"SCAN", cursor.as_bytes()], options].concat()).await?;
+        let [next, keys] = reply.items() else { return Err(format!("{}: invalid answer to SCAN", self.address)) };
+        *cursor = next.text();
+        Ok(keys.items().iter().map(|key| key.bytes().to_vec()).collect())
     }
 }
 
-/// Sends one request, and returns its reply.
-async fn ask(address: &Address, connection: &mut NodeConnection, request: Words) -> Result<Reply, String> {
-    let mut replies = connection.ask(&[request]).await.map_err(at(address))?;
-    expect(address, replies.pop().unwrap_or(Reply::Null))
-}
-
-/// The bytes of a text; empty if the reply is none.
-fn bytes(reply: &Reply) -> &[u8] {
-    match reply {
-        Reply::Simple(text) | Reply::Bulk(text) | Reply::Verbatim(_, text) => text,
-        _ => &[],
-    }
-}
-
-fn items(reply: &Reply) -> &[Reply] {
-    match reply {
-        Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => items,
-        _ => &[],
-    }
-}
-
-fn integer(reply: &Reply) -> Option<i64> {
-    match reply {
-        Reply::Int(number) => Some(*number),
-        _ => None,
-    }
+/// The requests for the type, the TTL and the size of a key.
+fn describing(key: &[u8]) -> [Words; 3] {
+    [words([b"TYPE", key]), words([b"PTTL", key]), words([b"MEMORY", b"USAGE", key])]
 }

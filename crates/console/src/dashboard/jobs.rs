@@ -5,7 +5,6 @@ use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
 use quorate_operator::{Credentials, PlannedMove, Resharder};
-use quorate_resp::Reply;
 use quorate_topology::{Address, Command, Effect, Fault, NEWCOMER, Plan, PlanStep, Question, SlotMoves, Topology};
 use serde_json::{Value, json};
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
@@ -13,7 +12,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::board::{Request, RequestKind};
-use crate::connection::NodeConnection;
+use crate::connection::{NodeConnection, call_once};
 use crate::handover;
 use crate::options::ConnectOptions;
 
@@ -21,13 +20,14 @@ use crate::options::ConnectOptions;
 const PLANS: usize = 32;
 /// The number of jobs that are shown; the oldest are dropped.
 const JOBS: usize = 8;
-/// How long to repeat a command after a temporary error (`PASSING`), and the delay between two attempts (`AGAIN`).
-const PASSING: Duration = Duration::from_secs(15);
-const AGAIN: Duration = Duration::from_millis(200);
+/// How long to repeat a command after a temporary error. A node that has just joined refuses for some seconds.
+const RETRY_PERIOD: Duration = Duration::from_secs(15);
+/// The delay between two attempts, and between two looks at an effect.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The maximum time for a handover.
-const HANDOVER: Duration = Duration::from_secs(30);
+const HANDOVER_LIMIT: Duration = Duration::from_secs(30);
 /// How long to wait until all nodes see the effect of a step.
-const SPREADING: Duration = Duration::from_secs(60);
+const EFFECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A plan with the slots that move.
 #[derive(Debug, Clone)]
@@ -282,7 +282,8 @@ async fn perform(job: u64, steps: Vec<Step>, connect_options: ConnectOptions, se
             },
             Step::Handover(primary, step) => {
                 let tell = |line: &str| report((0, 0), line);
-                let replaced = handover::replace(&primary, &connect_options, HANDOVER, &tell, std::future::pending());
+                let replaced =
+                    handover::replace(&primary, &connect_options, HANDOVER_LIMIT, &tell, std::future::pending());
                 match (replaced.await, &step.effect) {
                     (Ok(()), Some(effect)) => await_effect(effect, &connect_options, report).await,
                     (replaced, _) => replaced.map_err(|error| format!("{error:#}")),
@@ -313,15 +314,12 @@ async fn send(command: &Command, connect_options: &ConnectOptions) -> Result<(),
     let Command { at, words, unless } = command;
     let failed = |fault: Fault| format!("{at}: {fault}");
     let mut connection = NodeConnection::connect(at, connect_options).await.map_err(failed)?;
-    let deadline = Instant::now() + PASSING;
+    let deadline = Instant::now() + RETRY_PERIOD;
     loop {
-        let replies = connection.ask(std::slice::from_ref(words)).await.map_err(failed)?;
-        match replies.first() {
-            Some(Reply::Error(said)) if will_pass(said) && Instant::now() < deadline => sleep(AGAIN).await,
-            Some(Reply::Error(said)) => {
-                let said = String::from_utf8_lossy(said);
-                let is_done_already = unless.is_some_and(|unless| said.contains(unless));
-                return if is_done_already { Ok(()) } else { Err(format!("{at} answers: {said}")) };
+        match connection.call(words).await.map_err(failed)?.error() {
+            Some(said) if will_pass(&said) && Instant::now() < deadline => sleep(RETRY_PAUSE).await,
+            Some(said) if !unless.is_some_and(|unless| said.contains(unless)) => {
+                return Err(format!("{at} answers: {said}"));
             }
             _ => return Ok(()),
         }
@@ -334,17 +332,13 @@ async fn await_effect(
     connect_options: &ConnectOptions,
     report: impl Fn((usize, usize), &str),
 ) -> Result<(), String> {
-    let deadline = Instant::now() + SPREADING;
+    let deadline = Instant::now() + EFFECT_TIMEOUT;
     let mut unaware = effect.seen_by.clone();
     loop {
         let mut last = None;
         for node in std::mem::take(&mut unaware) {
-            let answer = async {
-                let mut connection = NodeConnection::connect(&node, connect_options).await?;
-                connection.ask(&[effect.question().words()]).await
-            };
-            let why = match answer.await.map(|mut replies| replies.pop()) {
-                Ok(Some(reply)) if effect.is_in(&reply) => continue,
+            let why = match call_once(&node, connect_options, &effect.question().words()).await {
+                Ok(reply) if effect.is_in(&reply) => continue,
                 Ok(_) => "it still reports the old state".to_owned(),
                 Err(fault) => fault.to_string(),
             };
@@ -357,13 +351,12 @@ async fn await_effect(
         }
         let all = effect.seen_by.len();
         report((all - unaware.len(), all), "waiting until all nodes see it");
-        sleep(AGAIN).await;
+        sleep(RETRY_PAUSE).await;
     }
 }
 
-fn will_pass(said: &[u8]) -> bool {
-    let said = String::from_utf8_lossy(said);
-    let said = said.strip_prefix("ERR Target instance replied with error: ").unwrap_or(&said);
+fn will_pass(said: &str) -> bool {
+    let said = said.strip_prefix("ERR Target instance replied with error: ").unwrap_or(said);
     ["CLUSTERDOWN", "TRYAGAIN", "LOADING", "ERR I don't know about node"].iter().any(|word| said.starts_with(word))
 }
 

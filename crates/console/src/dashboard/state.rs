@@ -15,22 +15,20 @@ const FAILOVERS: usize = 20;
 pub(super) fn state(explorer: &Explorer, now: UnixMs, jobs: Value, may_act: bool, seeds: &[Address]) -> Value {
     let topology = explorer.topology();
     let mut state = json::topology(topology, &topology.health());
-    if let Value::Object(fields) = &mut state {
-        let events = explorer.events();
-        let newest = events.iter().skip(events.len().saturating_sub(EVENTS));
-        let mut failovers: Vec<&Failover> = explorer.failovers().collect();
-        let failovers = failovers.split_off(failovers.len().saturating_sub(FAILOVERS));
-        fields.insert("now".to_owned(), json!(now.0));
-        fields.insert("version".to_owned(), json!(env!("CARGO_PKG_VERSION")));
-        fields.insert("actions".to_owned(), json!(may_act));
-        fields.insert("seeds".to_owned(), seeds.iter().map(Address::to_string).collect());
-        fields.insert("full".to_owned(), json!(explorer.is_full()));
-        let steps = failovers.iter().flat_map(|one| one.events.iter().map(move |event| (event.number, one.number)));
-        let steps: BTreeMap<u64, u64> = steps.collect();
-        fields.insert("events".to_owned(), newest.map(|one| event(one, steps.get(&one.number).copied())).collect());
-        fields.insert("stories".to_owned(), failovers.into_iter().map(|one| failover(one, topology)).collect());
-        fields.insert("jobs".to_owned(), jobs);
-    }
+    let events = explorer.events();
+    let newest = events.iter().skip(events.len().saturating_sub(EVENTS));
+    let mut failovers: Vec<&Failover> = explorer.failovers().collect();
+    let failovers = failovers.split_off(failovers.len().saturating_sub(FAILOVERS));
+    state["now"] = json!(now.0);
+    state["version"] = json!(env!("CARGO_PKG_VERSION"));
+    state["actions"] = json!(may_act);
+    state["seeds"] = seeds.iter().map(Address::to_string).collect();
+    state["full"] = json!(explorer.is_full());
+    let steps = failovers.iter().flat_map(|one| one.events.iter().map(move |event| (event.number, one.number)));
+    let steps: BTreeMap<u64, u64> = steps.collect();
+    state["events"] = newest.map(|one| event(one, steps.get(&one.number).copied())).collect();
+    state["stories"] = failovers.into_iter().map(|one| failover(one, topology)).collect();
+    state["jobs"] = jobs;
     state
 }
 

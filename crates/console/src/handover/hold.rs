@@ -8,10 +8,11 @@ use quorate_topology::handover::{FailoverState, ServerState};
 use tokio::time::{Instant, sleep};
 
 use super::peer::{Cause, Peer};
-use super::{ANSWER, Handover, LOOK};
+use super::{Handover, LOOK_PAUSE};
+use crate::options::ANSWER_TIMEOUT;
 
 /// The time in which a Sentinel sends the FAILOVER that it has promised.
-const PROMISE: Duration = Duration::from_millis(700);
+const PROMISE_WAIT: Duration = Duration::from_millis(700);
 
 /// The hold that this handover may have caused. It is recorded before the command is sent, because the reply may get lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,8 +64,10 @@ impl Handover<'_> {
                     return Ok(state.is_replaced());
                 }
                 FailoverState::Holding if is_hopeless(&state) => self.cancel_failover().await?,
-                FailoverState::Holding => self.wait_for("a replica to receive all writes", LOOK).await,
-                FailoverState::Switching => self.wait_for("the answer of the replica that takes over", LOOK).await,
+                FailoverState::Holding => self.wait_for("a replica to receive all writes", LOOK_PAUSE).await,
+                FailoverState::Switching => {
+                    self.wait_for("the answer of the replica that takes over", LOOK_PAUSE).await
+                }
             }
         }
     }
@@ -74,7 +77,7 @@ impl Handover<'_> {
         match self.hold {
             Hold::None | Hold::Over => {}
             Hold::Requested => {
-                sleep(PROMISE).await;
+                sleep(PROMISE_WAIT).await;
                 self.end_failover().await?;
             }
             Hold::Failover | Hold::Plain => self.end_failover().await?,
@@ -90,7 +93,7 @@ impl Handover<'_> {
     }
 
     async fn end_failover(&mut self) -> Result<()> {
-        let until = Instant::now() + ANSWER;
+        let until = Instant::now() + ANSWER_TIMEOUT;
         let successor = loop {
             self.cancel_failover().await?;
             let state = self.look().await?;
@@ -98,7 +101,7 @@ impl Handover<'_> {
                 _ if state.failover == FailoverState::None => return Ok(()),
                 Some(successor) if Instant::now() >= until => break successor,
                 None if Instant::now() >= until => bail!("{} still holds writes; send it FAILOVER ABORT", self.old),
-                _ => sleep(LOOK).await,
+                _ => sleep(LOOK_PAUSE).await,
             }
         };
         let probe = Peer::at(successor.clone(), self.routes.servers).ask(&["PING"]).await;

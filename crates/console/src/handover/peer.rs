@@ -7,9 +7,8 @@ use std::{fmt, io};
 use quorate_resp::Reply;
 use quorate_topology::{Address, Fault};
 
-use super::ANSWER;
 use crate::connection::NodeConnection;
-use crate::options::ConnectOptions;
+use crate::options::{ANSWER_TIMEOUT, ConnectOptions};
 
 #[derive(Clone)]
 enum Route<'a> {
@@ -112,7 +111,7 @@ impl<'a> Peer<'a> {
         let (address, logins) = match self.route.clone() {
             Route::Network(address, logins) => (address, logins),
             Route::Own(connect) => {
-                let connection = connect().and_then(|socket| NodeConnection::within_process(socket, ANSWER));
+                let connection = connect().and_then(|socket| NodeConnection::within_process(socket, ANSWER_TIMEOUT));
                 return self.exchange_over(connection.map_err(|error| Fault::Other(error.to_string()))?, words).await;
             }
         };
@@ -128,7 +127,7 @@ impl<'a> Peer<'a> {
     }
 
     async fn exchange_over(&mut self, mut connection: NodeConnection, words: &[&str]) -> Result<Reply, Fault> {
-        match connection.ask(&[words.to_vec()]).await?.pop().ok_or(Fault::Closed)? {
+        match connection.call(words).await? {
             Reply::Error(said) if said.starts_with(b"NOAUTH") || said.starts_with(b"NOPERM") => {
                 Err(Fault::Denied(String::from_utf8_lossy(&said).into_owned()))
             }

@@ -10,14 +10,14 @@ use tokio::time::Instant;
 
 use super::hold::Hold;
 use super::peer::{Cause, Peer};
-use super::{AGAIN, Handover, LOOK};
+use super::{Handover, LOOK_PAUSE, RETRY_PAUSE};
 
 /// A replica of a cluster gives up its attempt after 5 s.
-const ELECTION: Duration = Duration::from_millis(5500);
+const ELECTION_ATTEMPT: Duration = Duration::from_millis(5500);
 /// The primary of a cluster holds writes for at most this time after a replica has asked for that.
 const CLUSTER_HOLD: Duration = Duration::from_secs(10);
 /// A promoted replica closes its link before the primary learns of the promotion, but not this much earlier.
-const NEWS: Duration = Duration::from_secs(1);
+const PROMOTION_NEWS_WAIT: Duration = Duration::from_secs(1);
 
 impl Handover<'_> {
     pub(super) async fn hand_over_directly(&mut self) -> Result<()> {
@@ -32,7 +32,7 @@ impl Handover<'_> {
             {
                 break state.replicas;
             }
-            self.wait_for("a replica that is up and linked", AGAIN).await;
+            self.wait_for("a replica that is up and linked", RETRY_PAUSE).await;
         };
         let new = self.look().await?.follows.context("the primary has taken its role back")?;
         let others: Vec<Address> =
@@ -68,7 +68,7 @@ impl Handover<'_> {
             self.announce(replica, &words);
             peer.ask(&words).await?;
             while !ServerState::read(&peer.ask(&["INFO"]).await?).is_some_and(|state| state.is_linked) {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(LOOK_PAUSE).await;
             }
             Ok(())
         };
@@ -84,7 +84,7 @@ impl Handover<'_> {
                 return Ok(());
             }
             if members.iter().all(|member| member.has("fail")) && self.does_any_answer(&members, &state).await {
-                self.wait_for("the cluster to notice that a replica is back", AGAIN).await;
+                self.wait_for("the cluster to notice that a replica is back", RETRY_PAUSE).await;
                 continue;
             }
             let judged = join_all(members.iter().map(|member| self.judge_member(member, &state))).await;
@@ -100,23 +100,23 @@ impl Handover<'_> {
                     Err(failure) => return Err(failure.into()),
                 }
             }
-            self.wait_for("a replica that is up and linked", AGAIN).await;
+            self.wait_for("a replica that is up and linked", RETRY_PAUSE).await;
         }
     }
 
     /// Waits until the primary is replaced, or the replica's attempt has ended.
     async fn await_election(&mut self, target: &Address) -> Result<()> {
         self.hold = Hold::Committed(CLUSTER_HOLD);
-        let mut until = Instant::now() + ELECTION;
+        let mut until = Instant::now() + ELECTION_ATTEMPT;
         while Instant::now() < until {
             let state = self.look().await?;
             if state.is_replaced() {
                 break;
             }
             if state.replicas.is_empty() {
-                until = until.min(Instant::now() + NEWS);
+                until = until.min(Instant::now() + PROMOTION_NEWS_WAIT);
             }
-            self.wait_for(format!("{target} to receive all writes and to win its election"), LOOK).await;
+            self.wait_for(format!("{target} to receive all writes and to win its election"), LOOK_PAUSE).await;
         }
         Ok(())
     }

@@ -23,19 +23,19 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::hold::Hold;
 use super::peer::{Failure, Peer};
-use super::{AGAIN, Handover, LOOK};
+use super::{Handover, LOOK_PAUSE, RETRY_PAUSE};
 use crate::watch::message_of;
 
 /// The time in which each Sentinel is heard. They send a hello every 2 s.
-const HEARING: Duration = Duration::from_millis(4500);
+const HELLO_WAIT: Duration = Duration::from_millis(4500);
 /// The time that a Sentinel has to act on a message, before the next one is asked.
-const REACTION: Duration = Duration::from_secs(1);
+const REACTION_WAIT: Duration = Duration::from_secs(1);
 /// The number of messages without an effect after which no Sentinel is expected to read them.
 const MESSAGES: usize = 5;
 /// The wait for replicas that a Sentinel would promote only if its favourites failed.
-const STRAGGLERS: Duration = Duration::from_secs(1);
+const STRAGGLER_WAIT: Duration = Duration::from_secs(1);
 /// The time in which Redis' Sentinels demote an old primary after a failover, with a margin. They need up to 18 s.
-const DEMOTION: Duration = Duration::from_secs(30);
+const DEMOTION_WAIT: Duration = Duration::from_secs(30);
 /// The maximum number of Sentinels that are recorded.
 const SENTINELS_MAX: usize = 64;
 
@@ -79,7 +79,7 @@ impl<'a> Handover<'a> {
     }
 
     async fn hand_over_among(&mut self, heard: &Heard, listeners: usize, run_id: &str) -> Result<bool> {
-        let until = Instant::now() + HEARING;
+        let until = Instant::now() + HELLO_WAIT;
         self.publish(None, run_id).await;
         let epoch = loop {
             if let Some(epoch) = heard.borrow().values().map(|hello| hello.config_epoch).max() {
@@ -88,7 +88,7 @@ impl<'a> Handover<'a> {
             if Instant::now() >= until {
                 return Ok(false);
             }
-            self.wait_for("the hello of a Sentinel", LOOK).await;
+            self.wait_for("the hello of a Sentinel", LOOK_PAUSE).await;
             // The whole deployment may be stopping.
             self.look_for_replicas().await?;
         };
@@ -97,10 +97,10 @@ impl<'a> Handover<'a> {
         // The server may stop before its Sentinels tell it to store its new role. Without a file it refuses.
         let _ = self.old.ask(&["CONFIG", "REWRITE"]).await;
         // If the server stopped now, a majority that has not heard of the failover could start another one.
-        let until = Instant::now() + HEARING;
+        let until = Instant::now() + HELLO_WAIT;
         let informed = || heard.borrow().values().filter(|hello| hello.config_epoch > epoch).count();
         while informed() <= listeners / 2 && Instant::now() < until {
-            sleep(LOOK).await;
+            sleep(LOOK_PAUSE).await;
         }
         Ok(true)
     }
@@ -115,11 +115,8 @@ impl<'a> Handover<'a> {
             let hellos: Vec<Hello> = heard.borrow().values().cloned().collect();
             let failure = match self.find(&hellos, run_id).await {
                 Found::Ready(mut sentinel) if state.failover == FailoverState::None => {
-                    match self
-                        .ask_sentinel(&mut sentinel, &hellos, &mut may_coordinate)
-                        .await
-                        .map_err(|error| error.downcast())
-                    {
+                    let attempt = self.ask_sentinel(&mut sentinel, &hellos, &mut may_coordinate).await;
+                    match attempt.map_err(|error| error.downcast()) {
                         Ok(()) => continue,
                         Err(Ok(failure)) if self.hold == Hold::None => failure,
                         Err(Ok(failure)) => return Err(Failure::into(failure)),
@@ -127,14 +124,14 @@ impl<'a> Handover<'a> {
                     }
                 }
                 Found::Ready(_) | Found::Busy => {
-                    self.wait_for("a Sentinel that names this primary, and has no other failover", AGAIN).await;
+                    self.wait_for("a Sentinel that names this primary, and has no other failover", RETRY_PAUSE).await;
                     continue;
                 }
                 Found::Nobody(failure) => failure,
             };
             if failure.will_pass() {
                 (self.tell)(&format!("{failure}; trying again"));
-                self.wait_for(format!("a Sentinel to agree ({failure})"), AGAIN).await;
+                self.wait_for(format!("a Sentinel to agree ({failure})"), RETRY_PAUSE).await;
             } else if messages < MESSAGES {
                 self.ask_by_message(&hellos[messages % hellos.len()], run_id).await?;
                 messages += 1;
@@ -180,9 +177,9 @@ impl<'a> Handover<'a> {
         if *may_coordinate {
             *may_coordinate = self.coordinate(sentinel).await?;
         } else if favourites.is_empty() {
-            self.wait_for(format!("{} to know a replica that is up", sentinel.peer), AGAIN).await;
+            self.wait_for(format!("{} to know a replica that is up", sentinel.peer), RETRY_PAUSE).await;
         } else if let Some(replica) = self.remembered_as_primary(hellos, &favourites).await {
-            self.wait_for(format!("all Sentinels to know that {replica} is a replica"), AGAIN).await;
+            self.wait_for(format!("all Sentinels to know that {replica} is a replica"), RETRY_PAUSE).await;
         } else if let Err(error) = self.hold_and_promote(sentinel, &favourites).await {
             // If the hold must stay, the caller ends the handover and says so.
             let _ = self.release().await;
@@ -195,7 +192,7 @@ impl<'a> Handover<'a> {
     async fn remembered_as_primary(&self, hellos: &[Hello], candidates: &[Address]) -> Option<Address> {
         let ask = async |hello: &Hello| {
             let mut peer = Peer::at(hello.from.clone(), self.routes.sentinels);
-            let replicas = timeout(REACTION, peer.ask(&["SENTINEL", "SLAVES", &hello.name])).await.ok()?.ok()?;
+            let replicas = timeout(REACTION_WAIT, peer.ask(&["SENTINEL", "SLAVES", &hello.name])).await.ok()?.ok()?;
             handover::remembered_as_primary(&replicas, candidates)
         };
         join_all(hellos.iter().map(ask)).await.into_iter().flatten().next()
@@ -221,7 +218,7 @@ impl<'a> Handover<'a> {
                 self.hold = Hold::None;
                 return Ok(false);
             }
-            self.wait_for(format!("the FAILOVER of {}", sentinel.peer), LOOK).await;
+            self.wait_for(format!("the FAILOVER of {}", sentinel.peer), LOOK_PAUSE).await;
         }
     }
 
@@ -229,9 +226,9 @@ impl<'a> Handover<'a> {
         (self.tell)(&format!("{}: a request for a failover, on the channel {HELLO}", sentinel.from));
         self.hold = Hold::Requested;
         self.publish(Some(&sentinel.id), run_id).await;
-        let until = Instant::now() + REACTION;
+        let until = Instant::now() + REACTION_WAIT;
         while !self.follow_failover().await? && Instant::now() < until {
-            self.wait_for(format!("the FAILOVER of {}", sentinel.from), LOOK).await;
+            self.wait_for(format!("the FAILOVER of {}", sentinel.from), LOOK_PAUSE).await;
         }
         self.hold = Hold::None;
         Ok(())
@@ -260,14 +257,14 @@ impl<'a> Handover<'a> {
         places.resolve(favourites.iter().chain(replicas.iter().map(|replica| &replica.address))).await;
         // The Sentinel could promote a replica that has lost its link, and lacks writes.
         if let Some(absent) = favourites.iter().find(|wanted| places.find(wanted, &replicas).is_none()) {
-            self.wait_for(format!("{absent}, which {} may promote, to be linked", sentinel.peer), AGAIN).await;
+            self.wait_for(format!("{absent}, which {} may promote, to be linked", sentinel.peer), RETRY_PAUSE).await;
             return Ok(());
         }
         (self.tell)(&format!("{}: writes wait until the replicas have all of them", self.old));
         self.hold_for(self.time_left()).await?;
-        self.await_replicas(favourites, &places, STRAGGLERS).await?;
+        self.await_replicas(favourites, &places, STRAGGLER_WAIT).await?;
         // From the order on, the hold must last until the Sentinels have demoted the primary, even if this process dies.
-        let long = sentinel.view.failover_timeout + DEMOTION;
+        let long = sentinel.view.failover_timeout + DEMOTION_WAIT;
         self.hold_for(long).await?;
         self.await_replicas(favourites, &places, Duration::ZERO).await?;
         let held = std::mem::replace(&mut self.hold, Hold::Committed(long));
@@ -297,7 +294,7 @@ impl<'a> Handover<'a> {
                 self.hold = held;
                 return self.release().await;
             }
-            self.wait_for(format!("{} to promote a replica", sentinel.peer), LOOK).await;
+            self.wait_for(format!("{} to promote a replica", sentinel.peer), LOOK_PAUSE).await;
         }
     }
 
@@ -309,11 +306,11 @@ impl<'a> Handover<'a> {
         loop {
             let lags = |wanted: &&Address| !places.find(wanted, &state.replicas).is_some_and(has_all);
             match favourites.iter().find(lags) {
-                Some(slow) => self.wait_for(format!("{slow} to receive all writes"), LOOK).await,
+                Some(slow) => self.wait_for(format!("{slow} to receive all writes"), LOOK_PAUSE).await,
                 // A promotion would make the outcome of these requests unknown.
-                None if state.held_replies > 0 => self.wait_for("durable replies to be sent", LOOK).await,
+                None if state.held_replies > 0 => self.wait_for("durable replies to be sent", LOOK_PAUSE).await,
                 None if state.replicas.iter().all(has_all) || Instant::now() >= until => return Ok(()),
-                None => sleep(LOOK).await,
+                None => sleep(LOOK_PAUSE).await,
             }
             state = self.look_for_replicas().await?;
         }
@@ -338,7 +335,7 @@ async fn listen(mut listener: Peer<'_>, heard: &Heard) -> Infallible {
             }
         }
         while listener.ask(&["SUBSCRIBE", HELLO]).await.is_err() {
-            sleep(AGAIN).await;
+            sleep(RETRY_PAUSE).await;
         }
     }
 }

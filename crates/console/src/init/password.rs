@@ -8,19 +8,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use quorate_resp::Reply;
 use quorate_stdx::file;
 use quorate_topology::{Address, Fault};
 
 use super::folder::{Access, create, read};
 use super::{PASSWORD, Plan, random_word};
 use crate::connection::NodeConnection;
-use crate::options::ConnectOptions;
+use crate::options::{ANSWER_TIMEOUT, ConnectOptions};
 
 /// The password that is about to come into force.
 const NEXT: &str = "password.new";
 /// The limit for an answer. A change waits a moment for nodes that are down.
-const LIMIT: Duration = Duration::from_secs(10);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(clap::Parser)]
 #[command(
@@ -87,16 +86,12 @@ fn from_stdin() -> Result<String> {
 async fn connect(folder: &Path, plan: &Plan, port: u16) -> Result<NodeConnection> {
     let encryption =
         quorate_tls::Encryption { tls: plan.has_tls, cacert: Some(folder.join("ca.crt")), ..Default::default() };
-    let options = ConnectOptions {
-        user: None,
-        passwords: vec![plan.password.clone()],
-        limit: Duration::from_secs(2),
-        tls: encryption.outgoing()?,
-    };
+    let (passwords, tls) = (vec![plan.password.clone()], encryption.outgoing()?);
+    let options = ConnectOptions { user: None, passwords, limit: ANSWER_TIMEOUT, tls };
     let mut faults = Vec::new();
     for host in &plan.seeds {
         match NodeConnection::connect(&Address { host: host.name().into(), port }, &options).await {
-            Ok(connection) => return Ok(connection.with_limit(LIMIT)),
+            Ok(connection) => return Ok(connection.with_limit(CHANGE_TIMEOUT)),
             Err(fault @ Fault::Denied(_)) => faults.push(format!(
                 "{}: {fault} (is {PASSWORD} in the folder the present one? See production.md)",
                 host.name()
@@ -108,12 +103,7 @@ async fn connect(folder: &Path, plan: &Plan, port: u16) -> Result<NodeConnection
 }
 
 async fn order(connection: &mut NodeConnection, words: &[&str]) -> Result<()> {
-    let replies = connection.ask(&[words.to_vec()]).await.map_err(|fault| anyhow!("{fault}"));
-    match replies.as_deref() {
-        Ok([Reply::Error(error)]) => {
-            bail!("{}. Check quorate status, and run this again", String::from_utf8_lossy(error))
-        }
-        Ok(_) => Ok(()),
-        Err(error) => bail!("the host has failed: {error}. Run this again"),
-    }
+    let reply =
+        connection.call(words).await.map_err(|fault| anyhow!("the host has failed: {fault}. Run this again"))?;
+    reply.error().map_or(Ok(()), |error| bail!("{error}. Check quorate status, and run this again"))
 }

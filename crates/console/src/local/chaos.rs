@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use super::deployment::{self, BUS};
 use super::folder::{Folder, Process};
 use super::{DeploymentFolder, Down, sites};
-use crate::connection::NodeConnection;
+use crate::connection::call_once;
 
 #[derive(clap::Parser)]
 #[command(
@@ -176,10 +176,9 @@ async fn find<'f>(folder: &'f Folder, name: &str) -> Result<&'f Process> {
     if name != "primary" {
         return folder.find(name);
     }
-    let answers = |process: &&Process| process.source.is_some() && folder.runs(process) && !folder.is_paused(process);
-    for process in folder.processes.iter().filter(answers) {
+    for process in folder.answering() {
         let role = deployment::ask(folder, process.port, &["ROLE"]).await;
-        if matches!(role, Ok(Reply::Array(role)) if role.first() == Some(&Reply::Bulk("master".into()))) {
+        if role.is_ok_and(|role| role.items().first().is_some_and(|role| role.bytes() == b"master")) {
             return Ok(process);
         }
     }
@@ -258,15 +257,11 @@ fn require_all(silent: &[(&str, Fault)]) -> Result<()> {
 /// A node should drop packets, but can't.
 async fn divide(folder: &Folder) -> Result<Vec<(&str, Fault)>> {
     let mut silent = Vec::new();
-    let can_answer = |process: &&Process| folder.runs(process) && !folder.is_paused(process);
-    for process in folder.processes.iter().filter(|process| process.source.is_some()).filter(can_answer) {
+    for process in folder.answering() {
         let peers = others(folder, process);
         let words: Vec<&str> = ["DEBUG", "DROP-FROM"].into_iter().chain(peers.iter().map(String::as_str)).collect();
-        let ask = async || {
-            let mut connection =
-                NodeConnection::connect(&deployment::here(process.port), &deployment::connect_options(folder)).await?;
-            connection.ask(std::slice::from_ref(&words)).await
-        };
+        let (address, options) = (deployment::here(process.port), deployment::connect_options(folder));
+        let ask = async || call_once(&address, &options, &words).await;
         let name = process.name.as_str();
         let mut said = ask().await;
         // Each Sentinel that changes a server's role closes the connections of its clients.
@@ -275,13 +270,12 @@ async fn divide(folder: &Folder) -> Result<Vec<(&str, Fault)>> {
                 said = ask().await;
             }
         }
-        match said.map(|mut replies| replies.pop()) {
-            Ok(Some(Reply::Simple(_))) => {}
+        match said {
+            Ok(Reply::Simple(_)) => {}
             // A node that can't drop packets drops none.
-            Ok(Some(Reply::Error(_))) if peers.is_empty() => {}
-            Ok(Some(Reply::Error(error))) => {
-                let error = String::from_utf8_lossy(&error).into_owned();
-                bail!("{name} can't drop packets, only nodes of Quorate can: {error}")
+            Ok(Reply::Error(_)) if peers.is_empty() => {}
+            Ok(Reply::Error(error)) => {
+                bail!("{name} can't drop packets, only nodes of Quorate can: {}", String::from_utf8_lossy(&error))
             }
             Ok(reply) => bail!("unexpected answer from {name}: {reply:?}"),
             Err(fault) => silent.push((name, fault)),

@@ -7,23 +7,28 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use quorate_resp::Reply;
-use quorate_topology::{Address, Explorer, Pace, Topology};
+use quorate_topology::{Address, Explorer, Topology};
 use rustix::process::Signal;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
 
 use super::folder::Folder;
 use super::{directives, plan_file, readiness, roster};
-use crate::connection::NodeConnection;
+use crate::connection::call_once;
 use crate::options::ConnectOptions;
 use crate::report;
 use crate::watch::Watch;
 
 /// How long a node may take to answer its first command.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// The delay between two looks at a node that starts. Most starts take less than a second.
+const START_POLL: Duration = Duration::from_millis(50);
 const SLOTS: usize = 16384;
 /// The port of the cluster bus is the port of the node plus this.
 pub(super) const BUS: u16 = 10_000;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Strategy {
     /// A primary and its replicas.
     Replication,
@@ -35,14 +40,15 @@ pub enum Strategy {
     Redlock,
 }
 
-/// The deployment to start.
-#[derive(Debug, Clone)]
+/// The deployment to start. Its fields are also those of `plan.json`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Plan {
     pub strategy: Strategy,
     /// Number of servers.
     pub nodes: u16,
     /// Port of the first server. The others follow, and Sentinels begin 1000 ports higher.
     pub port: u16,
+    #[serde(skip)]
     pub dashboard: Option<u16>,
     /// The words that start a server; `None` for this program.
     pub program: Option<Vec<String>>,
@@ -51,6 +57,7 @@ pub struct Plan {
     /// Milliseconds of silence after which a node counts as failed; `None` for the servers' default.
     pub silence: Option<u32>,
     /// Whether the nodes of a cluster form it and balance it by themselves.
+    #[serde(rename = "self_forming")]
     pub is_self_forming: bool,
 }
 
@@ -140,7 +147,7 @@ impl Deployment {
         (0..self.plan.nodes).try_for_each(|index| self.start_server(index).map(drop))?;
         for (index, port) in sentinels.into_iter().enumerate() {
             // A Sentinel that starts without an ID abstains from votes for a while, because it may have lost its earlier votes.
-            let id = rand::random::<[u8; 20]>().map(|byte| format!("{byte:02x}")).concat();
+            let id = crate::init::random_word();
             let mut lines = format!(
                 "sentinel myid {id}\nsentinel announce-ip 127.0.0.1\nsentinel monitor mymaster 127.0.0.1 {} 2\n",
                 servers[0]
@@ -220,7 +227,7 @@ impl Deployment {
     pub(super) async fn explore(&self, within: Duration, holds: impl Fn(&Explorer) -> bool) -> (bool, Topology) {
         let names = roster::names(&self.folder);
         let seeds: Vec<Address> = names.keys().cloned().collect();
-        let mut watch = Watch::new(&seeds, connect_options(&self.folder), Pace::default());
+        let mut watch = Watch::new(&seeds, connect_options(&self.folder));
         watch.name(names);
         // After the time limit, the state is returned as it is.
         let _ = tokio::time::timeout(within, watch.until("waiting for the deployment", &holds)).await;
@@ -247,13 +254,10 @@ impl Deployment {
         let (folder, listen) = (format!("--dir={}", self.folder.path.display()), format!("--listen=127.0.0.1:{port}"));
         let argv = [&own_program()?, "dashboard", "--actions", &folder, &listen].map(str::to_owned);
         self.folder.start("dashboard", port, argv.to_vec(), None)?;
-        let deadline = tokio::time::Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + START_TIMEOUT;
         while tokio::net::TcpStream::connect(("127.0.0.1", port)).await.is_err() {
-            ensure!(
-                tokio::time::Instant::now() < deadline,
-                "the dashboard at port {port} does not answer; see its log"
-            );
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            ensure!(Instant::now() < deadline, "the dashboard at port {port} does not answer; see its log");
+            sleep(START_POLL).await;
         }
         let log = self.folder.home("dashboard")?.join("log");
         Ok(Some(format!("The dashboard is at http://127.0.0.1:{port}. The token for actions is in {}", log.display())))
@@ -303,29 +307,16 @@ pub(super) fn connect_options(folder: &Folder) -> ConnectOptions {
 
 /// Sends a command to a node that has just started, and repeats it until the node is ready.
 pub(super) async fn ask(folder: &Folder, port: u16, words: &[&str]) -> Result<Reply> {
-    let deadline = tokio::time::Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + START_TIMEOUT;
     loop {
-        let said = match NodeConnection::connect(&here(port), &connect_options(folder)).await {
-            Ok(mut connection) => connection.ask(&[words.to_vec()]).await,
-            Err(fault) => Err(fault),
-        };
-        match said.map(|mut replies| replies.pop()) {
-            Ok(Some(Reply::Error(error))) if !error.starts_with(b"LOADING") => {
+        match call_once(&here(port), &connect_options(folder), words).await {
+            Ok(Reply::Error(error)) if !error.starts_with(b"LOADING") => {
                 bail!("the node at port {port} refused {}: {}", words.join(" "), String::from_utf8_lossy(&error))
             }
-            Ok(Some(reply)) if !matches!(reply, Reply::Error(_)) => return Ok(reply),
-            said if tokio::time::Instant::now() > deadline => bail!("port {port} is not ready: {said:?}; see its log"),
-            _ => tokio::time::sleep(Duration::from_millis(50)).await,
+            Ok(reply) if reply.error().is_none() => return Ok(reply),
+            said if Instant::now() > deadline => bail!("port {port} is not ready: {said:?}; see its log"),
+            _ => sleep(START_POLL).await,
         }
-    }
-}
-
-async fn text(folder: &Folder, port: u16, words: &[&str]) -> Result<String> {
-    match ask(folder, port, words).await? {
-        Reply::Simple(text) | Reply::Bulk(text) | Reply::Verbatim(_, text) => {
-            Ok(String::from_utf8_lossy(&text).into_owned())
-        }
-        other => bail!("unexpected answer from port {port}: {other:?}"),
     }
 }
 
@@ -348,21 +339,16 @@ async fn form(folder: &Folder, ports: &[u16]) -> Result<()> {
             ask(folder, *port, &["CLUSTER", "MEET", "127.0.0.1", &first, &bus]).await?;
         }
     }
-    let deadline = tokio::time::Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + START_TIMEOUT;
+    let known = |nodes: Reply| nodes.text().lines().filter(|line| !line.contains("handshake")).count();
     for port in ports {
-        while text(folder, *port, &["CLUSTER", "NODES"])
-            .await?
-            .lines()
-            .filter(|line| !line.contains("handshake"))
-            .count()
-            < ports.len()
-        {
-            ensure!(tokio::time::Instant::now() < deadline, "port {port} has not found all other nodes; see its log");
-            tokio::time::sleep(Duration::from_millis(50)).await;
+        while known(ask(folder, *port, &["CLUSTER", "NODES"]).await?) < ports.len() {
+            ensure!(Instant::now() < deadline, "port {port} has not found all other nodes; see its log");
+            sleep(START_POLL).await;
         }
     }
     for (index, port) in ports.iter().enumerate().skip(primaries) {
-        let id = text(folder, ports[index % primaries], &["CLUSTER", "MYID"]).await?;
+        let id = ask(folder, ports[index % primaries], &["CLUSTER", "MYID"]).await?.text();
         ask(folder, *port, &["CLUSTER", "REPLICATE", &id]).await?;
     }
     Ok(())

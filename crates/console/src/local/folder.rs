@@ -9,15 +9,17 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use quorate_operator::ProgressBar;
 use rustix::process::{Pid, Signal, kill_process};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::sites;
 
 const LIST: &str = "nodes.json";
 /// How long a process may take to end after SIGTERM.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// Its fields are also those of an entry in the list.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Process {
     pub(super) name: String,
     pub(super) port: u16,
@@ -29,6 +31,7 @@ pub(super) struct Process {
     /// The source address of its connections to other nodes. None for a process that is no node.
     pub(super) source: Option<String>,
     /// Its side of a partition. Nodes on the same side reach each other.
+    #[serde(default)]
     pub(super) side: u64,
 }
 
@@ -40,7 +43,7 @@ impl Process {
     /// Waits until a killed process is gone and has released its ports. Its main thread may be dead while other threads still hold
     /// them.
     pub(super) fn await_end(&self) -> Result<()> {
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + STOP_TIMEOUT;
         let is_left = || match stat(self.pid) {
             Some((_, started)) if started != self.started => false,
             Some((state, _)) => !is_over(&state) || threads(self.pid) > 1,
@@ -80,35 +83,14 @@ impl Folder {
         let text = quorate_stdx::file::read_text(&list)
             .with_context(|| format!("there is no deployment in {} (quorate up starts one)", path.display()))?;
         let list: Value = serde_json::from_slice(&text).with_context(|| format!("can't parse {}", list.display()))?;
-        let process = |value: &Value| {
-            Some(Process {
-                name: value["name"].as_str()?.to_owned(),
-                port: value["port"].as_u64()?.try_into().ok()?,
-                pid: value["pid"].as_i64()?.try_into().ok()?,
-                started: value["started"].as_u64()?,
-                argv: value["argv"].as_array()?.iter().filter_map(|word| Some(word.as_str()?.to_owned())).collect(),
-                source: value["source"].as_str().map(str::to_owned),
-                side: value["side"].as_u64().unwrap_or(0),
-            })
-        };
+        let process = |value| Process::deserialize(value).ok();
         let processes = list.as_array().into_iter().flatten().filter_map(process).collect();
         Ok(Folder { path: path.canonicalize().context("can't find the folder")?, processes })
     }
 
     /// Writes the list of processes. Other commands may read it at any time, so it is replaced as a whole.
     pub(super) fn save(&self) -> Result<()> {
-        let process = |process: &Process| {
-            json!({
-                "name": process.name,
-                "port": process.port,
-                "pid": process.pid,
-                "started": process.started,
-                "argv": process.argv,
-                "source": process.source,
-                "side": process.side,
-            })
-        };
-        let list: Value = self.processes.iter().map(process).collect();
+        let list = json!(self.processes);
         let new = self.path.join(format!("{LIST}.{}", std::process::id()));
         // No sync: a power failure ends the processes, too.
         fs::write(&new, format!("{list:#}\n"))
@@ -185,6 +167,11 @@ impl Folder {
         self.processes.iter().filter(|process| process.source.is_some())
     }
 
+    /// The nodes that run, and are not paused.
+    pub(super) fn answering(&self) -> impl Iterator<Item = &Process> {
+        self.nodes().filter(|node| self.runs(node) && !self.is_paused(node))
+    }
+
     /// Takes a process that has ended off the list, and deletes its files.
     pub(super) fn forget(&mut self, name: &str) -> Result<()> {
         let home = self.home(name)?;
@@ -240,7 +227,7 @@ impl Folder {
             // A paused process can't end before it resumes.
             self.signal(process, Signal::CONT).ok();
         }
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + STOP_TIMEOUT;
         let mut bar = ProgressBar::new("stopping".to_owned(), running.len());
         for (done, process) in running.iter().enumerate() {
             bar.at(done, "");

@@ -25,7 +25,7 @@ fn is_balanced(facts: &Facts) -> bool {
 /// Whether a Sentinel has found all replicas.
 fn knows_all(topology: &Topology, facts: &Facts) -> bool {
     facts.watched.iter().all(|watched| {
-        let primary = topology.node(&watched.primary).and_then(|node| node.live());
+        let primary = topology.facts_of(&watched.primary);
         primary.is_none_or(|primary| watched.replicas.len() >= primary.replicas.len())
     })
 }

@@ -82,21 +82,15 @@ async fn add(deployment: &mut Deployment, count: u16, before: &Topology, within:
         let (name, address) = (deployment.folder.find(&port.to_string())?.name.clone(), here(port));
         let mut joined = ask(&deployment.folder, port, &["PING"]).await.map(drop);
         if joined.is_ok() && strategy == Strategy::Cluster && !deployment.plan.is_self_forming {
-            joined = run(
-                &deployment.folder,
-                &["cluster", "add-node", &address.to_string(), &here(primary).to_string(), "--replica-of"],
-            );
+            let (new, known) = (address.to_string(), here(primary).to_string());
+            joined = run(&deployment.folder, &["cluster", "add-node", &new, &known, "--replica-of"]);
         }
         joined.with_context(|| format!("{name} has not joined; quorate up remove {name} deletes it"))?;
         println!("{name} runs at {address}");
         added.push(address);
     }
-    let has_work = |facts: &Facts| match facts.cluster.as_ref().and_then(|view| view.myself()) {
-        Some(own) => own.slot_count() > 0 || own.primary.is_some(),
-        None => true,
-    };
-    let all_work =
-        |now: &Topology| added.iter().all(|new| now.node(new).and_then(|node| node.live()).is_some_and(has_work));
+    let has_work = |facts: &Facts| facts.myself().is_none_or(|own| own.slot_count() > 0 || own.primary.is_some());
+    let all_work = |now: &Topology| added.iter().all(|new| now.facts_of(new).is_some_and(has_work));
     conclude(deployment, before, within, all_work).await
 }
 
@@ -136,7 +130,7 @@ fn leave_cluster(deployment: &Deployment, process: &Process, before: &Topology, 
             return Err(error);
         }
     } else {
-        let facts = before.node(&address).and_then(|node| node.live());
+        let facts = before.facts_of(&address);
         if facts.is_some_and(|facts| facts.is_primary() && !facts.replicas.is_empty()) {
             run(&deployment.folder, &["handover", "--within", &seconds, &leaving])?;
         }
@@ -149,7 +143,7 @@ fn leave_cluster(deployment: &Deployment, process: &Process, before: &Topology, 
 async fn leave_shard(deployment: &Deployment, process: &Process, before: &Topology, within: Duration) -> Result<()> {
     let address = here(process.port);
     ensure!(primary_port(before).is_some(), "no primary answers; start it with quorate chaos heal");
-    if before.node(&address).and_then(|node| node.live()).is_some_and(Facts::is_primary) {
+    if before.facts_of(&address).is_some_and(Facts::is_primary) {
         run(&deployment.folder, &["handover", "--within", &within.as_secs().to_string(), &address.to_string()])?;
     }
     let leader = |now: &Topology| primary_port(now).filter(|port| *port != process.port);
@@ -161,7 +155,7 @@ async fn leave_shard(deployment: &Deployment, process: &Process, before: &Topolo
     let (has_moved, now) = deployment.explore(within, |now| now.is_settled() && has_moved(now.topology())).await;
     let primary = leader(&now).filter(|_| has_moved).context("the nodes don't agree on a primary")?;
     deployment.folder.stop(process)?;
-    if now.node(&here(primary)).and_then(|node| node.live()).is_some_and(|facts| facts.is_durable) {
+    if now.facts_of(&here(primary)).is_some_and(|facts| facts.is_durable) {
         retire(&deployment.folder, primary, &address, within).await?;
     }
     // After a restart, a server must not follow the address of the removed one.
@@ -169,7 +163,7 @@ async fn leave_shard(deployment: &Deployment, process: &Process, before: &Topolo
         ask(&deployment.folder, node.address.port, &["CONFIG", "REWRITE"]).await?;
     }
     let has_let_go = |now: &Explorer| {
-        let facts = now.topology().node(&here(primary)).and_then(|node| node.live());
+        let facts = now.topology().facts_of(&here(primary));
         facts.is_some_and(|facts| facts.replicas.iter().all(|replica| replica.address != address))
     };
     deployment.explore(within, has_let_go).await;
@@ -196,11 +190,7 @@ async fn retire(folder: &Folder, primary: u16, voter: &Address, within: Duration
 }
 
 fn mentions(reply: &Reply, word: &str) -> bool {
-    match reply {
-        Reply::Array(items) => items.iter().any(|item| mentions(item, word)),
-        Reply::Bulk(text) => text == word.as_bytes(),
-        _ => false,
-    }
+    reply.bytes() == word.as_bytes() || reply.items().iter().any(|item| mentions(item, word))
 }
 
 /// The port of a primary that answers; in a cluster, of one with slots.

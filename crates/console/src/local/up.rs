@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail, ensure};
 use quorate_topology::Explorer;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::deployment::{Deployment, Plan, Strategy, here};
 use super::resize::{MOST_SERVERS, Resize, resize};
 use super::{DeploymentFolder, FOLDER, chaos, sites};
+use crate::signals::{self, INTERRUPTIONS};
 
 /// Milliseconds of silence after which a node counts as failed.
 const SILENCE: u32 = 5000;
@@ -86,7 +86,7 @@ pub(crate) async fn up(mut options: Up) -> Result<u8> {
     if let Some(order) = options.resize.take() {
         return resize(order).await;
     }
-    let mut signals = [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?];
+    let mut interrupted = signals::catch(INTERRUPTIONS)?;
     let earlier = sites::open(&options.folder.dir);
     let resumes = earlier.is_some();
     let mut all = earlier.map_or_else(|| create(&mut options), Ok)?;
@@ -104,7 +104,7 @@ pub(crate) async fn up(mut options: Up) -> Result<u8> {
     };
     let launched = tokio::select! {
         launched = start => launched,
-        () = interrupted(&mut signals) => Err(anyhow!("interrupted")),
+        _ = &mut interrupted => Err(anyhow!("interrupted")),
     };
     let folder = &all[0].folder;
     if let Err(error) = launched {
@@ -119,7 +119,7 @@ pub(crate) async fn up(mut options: Up) -> Result<u8> {
     }
     if options.foreground {
         println!("\nCtrl+C stops all nodes");
-        interrupted(&mut signals).await;
+        interrupted.await;
         // Other commands may have restarted processes meanwhile.
         let now = sites::open(&options.folder.dir).unwrap_or(all);
         println!("{} processes were stopped", sites::end_all(now.iter().map(|site| &site.folder))?);
@@ -315,14 +315,6 @@ fn how_to_connect(plan: &Plan) -> String {
     };
     let login = if super::directives::password(&plan.directives).is_some() { " --askpass" } else { "" };
     format!("Connect with: redis-cli{mode}{login} -p {port}\nIn a program: {library}")
-}
-
-/// Waits for Ctrl+C or SIGTERM.
-async fn interrupted([interrupt, terminate]: &mut [Signal; 2]) {
-    tokio::select! {
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
-    }
 }
 
 /// The commands to continue with, and their effects. They work as they are, also if this program is not on the PATH.

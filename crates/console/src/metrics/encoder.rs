@@ -25,7 +25,7 @@ pub(super) struct Encoder {
 /// A family of samples. Its header is written before its first sample, so an empty family leaves no trace.
 pub(super) struct Family<'a> {
     encoder: &'a mut Encoder,
-    name: String,
+    name: &'a str,
     kind: Kind,
     help: &'a str,
     is_begun: bool,
@@ -38,8 +38,12 @@ impl Encoder {
         Encoder { format, text: String::with_capacity(16 * 1024) }
     }
 
-    pub(super) fn family<'a>(&'a mut self, name: &str, kind: Kind, help: &'a str) -> Family<'a> {
-        Family { encoder: self, name: name.to_owned(), kind, help, is_begun: false, repeats: BTreeMap::new() }
+    pub(super) fn family<'a>(&'a mut self, name: &'a str, kind: Kind, help: &'a str) -> Family<'a> {
+        Family { encoder: self, name, kind, help, is_begun: false, repeats: BTreeMap::new() }
+    }
+
+    pub(super) fn gauge<'a>(&'a mut self, name: &'a str, help: &'a str) -> Family<'a> {
+        self.family(name, Kind::Gauge, help)
     }
 
     pub(super) fn finish(mut self) -> String {
@@ -60,7 +64,7 @@ impl Family<'_> {
             self.is_begun = true;
             // In OpenMetrics only the samples of a counter have the suffix, not its family.
             let family =
-                if is_open && self.kind == Kind::Counter { self.name.trim_end_matches("_total") } else { &self.name };
+                if is_open && self.kind == Kind::Counter { self.name.trim_end_matches("_total") } else { self.name };
             let kind = match (self.kind, is_open) {
                 (Kind::Gauge, _) => "gauge",
                 (Kind::Counter, _) | (Kind::OddCounter, false) => "counter",
@@ -76,7 +80,7 @@ impl Family<'_> {
             let comma = if labels.is_empty() { "" } else { "," };
             let _ = write!(labels, "{comma}number=\"{count}\"");
         }
-        text.push_str(&self.name);
+        text.push_str(self.name);
         if !labels.is_empty() {
             let _ = write!(text, "{{{labels}}}");
         }

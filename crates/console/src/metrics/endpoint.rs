@@ -3,68 +3,34 @@
 //! takes writes or waits for its first replica. `GET /primary` succeeds only for a primary that takes writes, so that a load balancer
 //! finds it.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::thread;
-use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::header::{self, HeaderMap, HeaderValue};
-use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::{TokioIo, TokioTimer};
-
 use quorate_topology::{Info, Refusal};
 
 use super::{Format, Said, page};
-use crate::listener;
+use crate::listener::{self, TEXT};
 
 /// Returns the current state, or None if it is unavailable. It is called for each request on the endpoint's thread, and blocks it.
 pub type Told = dyn Fn() -> Option<Said> + Send + Sync;
 
 /// The number of simultaneous connections.
 const CONNECTIONS: usize = 16;
-/// The time limit for the headers of a request.
-const SLOWEST: Duration = Duration::from_secs(10);
 
 /// Listens at `address`, and serves forever. Returns the address, because port 0 picks any free port.
 ///
 /// # Errors
 /// The address can't be bound, or the thread can't be started.
 pub fn start(address: SocketAddr, told: Arc<Told>) -> io::Result<SocketAddr> {
-    let listener = listener::bind(address)?;
-    let place = listener.local_addr()?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    thread::Builder::new().name("metrics".to_owned()).spawn(move || {
-        runtime.block_on(async {
-            // The conversion can hardly fail, since the listener was valid a moment ago.
-            if let Ok(listener) = tokio::net::TcpListener::from_std(listener) {
-                accept(listener, told).await;
-            }
-        });
-    })?;
-    Ok(place)
-}
-
-async fn accept(listener: tokio::net::TcpListener, told: Arc<Told>) {
-    listener::serve(listener, CONNECTIONS, |stream, has_asked| {
-        let told = Arc::clone(&told);
-        async move {
-            let service = service_fn(|request| {
-                has_asked.set(true);
-                let answer = answer(&request, &*told);
-                async move { Ok::<_, Infallible>(answer) }
-            });
-            let mut server = hyper::server::conn::http1::Builder::new();
-            server.timer(TokioTimer::new()).header_read_timeout(SLOWEST).max_buf_size(16 * 1024);
-            // The client may disconnect at any time.
-            let _ = server.serve_connection(TokioIo::new(stream), service).await;
-        }
+    let answer = async move |request| answer(&request, &*told);
+    listener::spawn("metrics", address, async move |socket| {
+        listener::serve(socket, CONNECTIONS, 16 << 10, answer).await
     })
-    .await;
 }
 
 fn answer<B>(request: &Request<B>, told: &Told) -> Response<Full<Bytes>> {
@@ -84,9 +50,7 @@ fn answer<B>(request: &Request<B>, told: &Told) -> Response<Full<Bytes>> {
         }
         _ => (StatusCode::NOT_FOUND, TEXT, "Metrics are at /metrics.\n".to_owned()),
     };
-    let mut response = Response::new(Full::new(Bytes::from(text)));
-    *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+    let mut response = listener::response(status, kind, Full::new(Bytes::from(text)));
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }
@@ -106,7 +70,7 @@ fn probe(
 
 /// The reason why clients can't write here. None for a primary that takes writes.
 pub(super) fn unfit_to_write(said: &Said) -> Option<String> {
-    if said.info.get("role") != Some("master") {
+    if !said.info.is_primary() {
         return Some("This server is not a primary.".to_owned());
     }
     unready(said).or_else(|| Refusal::of(&said.info).map(no_writes))
@@ -138,8 +102,6 @@ fn unready(said: &Said) -> Option<String> {
     };
     Some(why.to_owned())
 }
-
-const TEXT: &str = "text/plain; charset=utf-8";
 
 fn wanted(headers: &HeaderMap) -> Format {
     let accepted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();

@@ -3,13 +3,19 @@
 use super::encoder::Kind;
 
 pub(super) struct Field {
-    /// The name of the field in INFO.
+    /// The name of the field in INFO, or of a part of its value.
     pub(super) info: &'static str,
     pub(super) name: &'static str,
     pub(super) kind: Kind,
     /// The factor that converts the field to the metric's unit.
     pub(super) scale: f64,
     pub(super) help: &'static str,
+}
+
+impl Field {
+    const fn scaled(self, scale: f64) -> Field {
+        Field { scale, ..self }
+    }
 }
 
 const fn gauge(info: &'static str, name: &'static str, help: &'static str) -> Field {
@@ -199,14 +205,8 @@ pub(super) static FIELDS: &[Field] = &[
         "Offset at which the backlog begins.",
     ),
     gauge("repl_backlog_histlen", "redis_repl_backlog_history_bytes", "Bytes in the replication backlog."),
-    Field {
-        scale: 0.001,
-        ..gauge(
-            "unreplicated_age_ms",
-            "quorate_unreplicated_age_seconds",
-            "Age of the oldest write that a replica lacks.",
-        )
-    },
+    gauge("unreplicated_age_ms", "quorate_unreplicated_age_seconds", "Age of the oldest write that a replica lacks.")
+        .scaled(0.001),
     gauge(
         "unreplicated_writes_held",
         "quorate_unreplicated_writes_held",
@@ -235,10 +235,7 @@ pub(super) static FIELDS: &[Field] = &[
     gauge("txn_open_records", "quorate_txn_open_records", "Votes and decisions that await another shard."),
     gauge("sync_repl_waiting_clients", "quorate_sync_repl_waiting_clients", "Clients whose replies wait."),
     counter("sync_repl_waits", "quorate_sync_repl_waits_total", "Times that replies waited for replicas."),
-    Field {
-        scale: 1e-6,
-        ..counter("sync_repl_wait_usec", "quorate_sync_repl_wait_seconds_total", "Duration of these waits.")
-    },
+    counter("sync_repl_wait_usec", "quorate_sync_repl_wait_seconds_total", "Duration of these waits.").scaled(1e-6),
     gauge("plain_clients", "quorate_plain_clients", "Clients on the plain port."),
     gauge(
         "plain_waiting_clients",
@@ -278,4 +275,64 @@ pub(super) static FIELDS: &[Field] = &[
         "CPU time of child processes in user mode.",
     ),
     gauge("cluster_enabled", "redis_cluster_enabled", "Whether the server is a cluster node."),
+];
+
+/// Fields of a replica, which get its primary as labels.
+pub(super) static LINK: &[Field] = &[
+    gauge("master_last_io_seconds_ago", "redis_master_last_io_seconds_ago", "Seconds since the primary sent data."),
+    gauge("master_sync_in_progress", "redis_master_sync_in_progress", "Whether the replica is in a full sync."),
+];
+
+/// Parts of `db0:keys=5,expires=1,avg_ttl=1500`.
+pub(super) static DATABASE: &[Field] = &[
+    gauge("keys", "redis_db_keys", "Keys in the database."),
+    gauge("expires", "redis_db_keys_expiring", "Keys with a TTL."),
+    gauge("avg_ttl", "redis_db_avg_ttl_seconds", "Average remaining TTL of the keys that have one.").scaled(0.001),
+];
+
+/// Parts of `slave0`.
+pub(super) static REPLICA: &[Field] = &[
+    gauge("offset", "redis_connected_slave_offset_bytes", "Offset that the replica has acknowledged."),
+    gauge("lag", "redis_connected_slave_lag_seconds", "Seconds since the replica's last acknowledgement."),
+];
+
+/// Parts of `cmdstat_get`.
+pub(super) static COMMAND: &[Field] = &[
+    counter("calls", "redis_commands_total", "Calls of the command."),
+    counter("usec", "redis_commands_duration_seconds_total", "Total duration of the calls.").scaled(1e-6),
+    counter("rejected_calls", "redis_commands_rejected_calls_total", "Calls that were rejected before they ran."),
+    counter("failed_calls", "redis_commands_failed_calls_total", "Calls that failed with an error."),
+];
+
+/// Parts of `errorstat_ERR`.
+pub(super) static ERROR: &[Field] =
+    &[counter("count", "redis_errors_total", "Error replies sent to clients, by their error code.")];
+
+/// Fields of CLUSTER INFO.
+pub(super) static CLUSTER: &[Field] = &[
+    gauge("cluster_slots_assigned", "redis_cluster_slots_assigned", "Slots with an owner."),
+    gauge("cluster_slots_ok", "redis_cluster_slots_ok", "Slots with an owner that is neither suspected nor failed."),
+    gauge("cluster_slots_pfail", "redis_cluster_slots_pfail", "Slots with an owner that this node suspects (PFAIL)."),
+    gauge("cluster_slots_fail", "redis_cluster_slots_fail", "Slots with an owner that has failed (FAIL)."),
+    gauge("cluster_known_nodes", "redis_cluster_known_nodes", "Nodes of the cluster that this node knows."),
+    gauge("cluster_size", "redis_cluster_size", "Primaries that own slots."),
+    gauge(
+        "cluster_current_epoch",
+        "redis_cluster_current_epoch",
+        "Current epoch of the cluster, as this node knows it.",
+    ),
+    gauge("cluster_my_epoch", "redis_cluster_my_epoch", "Configuration epoch of this node."),
+    counter("cluster_stats_messages_sent", "redis_cluster_messages_sent_total", "Messages sent on the bus."),
+    counter(
+        "cluster_stats_messages_received",
+        "redis_cluster_messages_received_total",
+        "Messages received on the bus.",
+    ),
+];
+
+pub(super) static SENTINEL: &[Field] = &[
+    gauge("sentinel_masters", "redis_sentinel_masters", "Primaries that the Sentinel watches."),
+    gauge("sentinel_tilt", "redis_sentinel_tilt", "Whether the Sentinel is in TILT mode, in which it only watches."),
+    gauge("sentinel_running_scripts", "redis_sentinel_running_scripts", "Scripts that run."),
+    gauge("sentinel_scripts_queue_length", "redis_sentinel_scripts_queue_length", "Scripts that run or wait."),
 ];

@@ -156,9 +156,5 @@ fn send(client: &mut Client, commands: &[Words], number: u64, counts: &mut Count
 
 /// The first error in a reply, also within that of EXEC.
 fn error_of(reply: &Reply) -> Option<String> {
-    match reply {
-        Reply::Error(text) => Some(String::from_utf8_lossy(text).into_owned()),
-        Reply::Array(items) => items.iter().find_map(error_of),
-        _ => None,
-    }
+    reply.error().or_else(|| reply.items().iter().find_map(error_of))
 }

@@ -216,18 +216,9 @@ fn behind(topology: &Topology, address: &Address, facts: &Facts) -> String {
 
 fn draw_table(frame: &mut Frame<'_>, area: Rect, ui: &UiState, topology: &Topology, rows: &[Row]) {
     let columns: Vec<&Column> = COLUMNS.iter().filter(|column| area.width >= column.from).collect();
-    let mark = |sort: Option<Sort>| match sort {
-        Some(sort) if sort == ui.sort => {
-            if ui.is_reversed {
-                " ^"
-            } else {
-                " v"
-            }
-        }
-        _ => "",
-    };
-    let by_node = if ui.sort == Sort::Node { Some(Sort::Node) } else { None };
-    let mut names = vec![Cell::from(format!("node{}", mark(by_node))), Cell::from("role")];
+    let arrow = if ui.is_reversed { " ^" } else { " v" };
+    let mark = |sort: Option<Sort>| if sort == Some(ui.sort) { arrow } else { "" };
+    let mut names = vec![Cell::from(format!("node{}", mark(Some(Sort::Node)))), Cell::from("role")];
     names.extend(columns.iter().map(|column| {
         Cell::from(Line::from(format!("{}{}", column.name, mark(column.sort))).alignment(Alignment::Right))
     }));
@@ -256,11 +247,8 @@ fn node_row<'a>(topology: &Topology, address: &Address, depth: usize, columns: &
     };
     let mut cells = vec![Cell::from(place), Cell::from(role)];
     if let Some(facts) = node.live() {
-        cells.extend(
-            columns.iter().map(|column| {
-                Cell::from(Line::from((column.cell)(topology, address, facts)).alignment(Alignment::Right))
-            }),
-        );
+        let cell = |column: &&Column| Cell::from(Line::from((column.cell)(topology, address, facts)).right_aligned());
+        cells.extend(columns.iter().map(cell));
     }
     let is_impaired = node.live().is_some_and(|facts| {
         !facts.complaints.is_empty() || matches!(facts.role, Role::Replica { is_linked: false, .. })
@@ -274,10 +262,14 @@ fn node_row<'a>(topology: &Topology, address: &Address, depth: usize, columns: &
     TableRow::new(cells).style(style)
 }
 
-fn event_line(event: &Event) -> Line<'static> {
+/// The text of an event, behind the address of its node.
+fn told(event: &Event) -> String {
     let node = event.node.as_ref().map(|node| format!("{node} ")).unwrap_or_default();
-    let text = plain(&format!("{node}{}", event.text));
-    Line::from(vec![Span::raw(clock(event.at)).dim(), Span::raw(" "), Span::raw(text).fg(tone(event.tone))])
+    plain(&format!("{node}{}", event.text))
+}
+
+fn event_line(event: &Event) -> Line<'static> {
+    Line::from(vec![Span::raw(clock(event.at)).dim(), Span::raw(" "), Span::raw(told(event)).fg(tone(event.tone))])
 }
 
 fn draw_events(frame: &mut Frame<'_>, area: Rect, ui: &mut UiState, events: &[&Event]) {
@@ -355,14 +347,12 @@ fn said_lines(topology: &Topology, address: &Address, facts: &Facts, lines: &mut
     }
     if facts.holds_data() {
         let most = if load.max_memory > 0 { format!(" of {}", bytes(load.max_memory)) } else { String::new() };
-        let rates = [load.ops, load.input, load.output];
+        let rates =
+            format!("{} commands/s, {}/s in, {}/s out", thousands(load.ops), bytes(load.input), bytes(load.output));
         let waiting = thousands(load.blocked);
         lines.extend([
             fact("memory", format!("{}{most}", bytes(load.memory))),
-            fact(
-                "rates",
-                format!("{} commands/s, {}/s in, {}/s out", thousands(rates[0]), bytes(rates[1]), bytes(rates[2])),
-            ),
+            fact("rates", rates),
             fact("clients", format!("{}, {waiting} of them blocked", thousands(load.clients))),
             fact("keys", format!("{}, {} evicted", thousands(load.keys), thousands(load.evicted))),
             fact("lookups", format!("{} hits, {} misses", thousands(load.hits), thousands(load.misses))),
@@ -396,18 +386,14 @@ fn failover_lines(scene: &Scene<'_>, failover: &Failover) -> Vec<Line<'static>> 
     lines.extend(sentences.iter().map(|sentence| Line::from(plain(sentence))).chain([Line::default()]));
     for event in &failover.events {
         let after = (event.at - failover.began()) as f64 / 1000.0;
-        let node = event.node.as_ref().map(|node| format!("{node} ")).unwrap_or_default();
-        lines.push(Line::from(vec![
-            Span::raw(format!("{after:+9.3} s  ")).dim(),
-            Span::raw(plain(&format!("{node}{}", event.text))),
-        ]));
+        lines.push(Line::from(vec![Span::raw(format!("{after:+9.3} s  ")).dim(), Span::raw(told(event))]));
     }
-    let told = scene.explorer.topology().live().flat_map(|(node, facts)| {
+    let mut explained = scene.explorer.topology().live().flat_map(|(node, facts)| {
         let is_about = |address: &Address| *address == failover.from || *address == failover.to;
         let watched = facts.watched.iter().filter(move |watched| is_about(&watched.primary));
         watched.filter(|watched| !watched.explanation.is_empty()).map(move |watched| (&node.address, watched))
     });
-    if let Some((sentinel, watched)) = told.into_iter().next() {
+    if let Some((sentinel, watched)) = explained.next() {
         lines.extend([Line::default(), Line::from(plain(&format!("Explanation by {sentinel}"))).bold()]);
         lines.extend(watched.explanation.iter().map(|text| Line::from(plain(text))));
     }

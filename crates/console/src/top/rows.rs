@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use quorate_topology::{Address, Group, Node, Role, Topology};
+use quorate_topology::{Address, Group, Node, Topology};
 
 use super::ui_state::Sort;
 use crate::report::ranges;
@@ -55,17 +55,12 @@ pub(super) fn rows(topology: &Topology, sort: Sort, is_reversed: bool, filter: &
 /// The text that the filter is compared with.
 fn text(topology: &Topology, address: &Address) -> String {
     let role = topology.node(address).map_or("", role);
-    let state = if topology.node(address).is_some_and(|node| node.live().is_some()) { "up" } else { "down" };
+    let state = if topology.facts_of(address).is_some() { "up" } else { "down" };
     format!("{} {role} {state}", topology.label(address)).to_lowercase()
 }
 
 pub(super) fn role(node: &Node) -> &'static str {
-    match node.facts.as_ref().map(|facts| &facts.role) {
-        None => "unknown",
-        Some(Role::Primary) => "primary",
-        Some(Role::Replica { .. }) => "replica",
-        Some(Role::Sentinel) => "sentinel",
-    }
+    node.facts.as_ref().map_or("unknown", |facts| facts.role.word())
 }
 
 /// The sort key. The largest figure comes first.

@@ -4,9 +4,10 @@ use quorate_topology::Address;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 
 /// The order of the nodes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub(super) enum Sort {
     /// By group.
+    #[default]
     Topology,
     /// By address.
     Node,
@@ -48,7 +49,7 @@ pub(super) enum KeyAction {
     Suspend,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct UiState {
     pub(super) sort: Sort,
     pub(super) is_reversed: bool,
@@ -74,21 +75,7 @@ pub(super) struct UiState {
 
 impl UiState {
     pub(super) fn new(sort: Sort) -> UiState {
-        UiState {
-            sort,
-            is_reversed: false,
-            filter: String::new(),
-            is_filtering: false,
-            pages: vec![Page::Nodes],
-            node: None,
-            event: None,
-            scroll: 0,
-            nodes: Vec::new(),
-            events: Vec::new(),
-            failovers: Vec::new(),
-            leap: 10,
-            has_changed: false,
-        }
+        UiState { sort, pages: vec![Page::Nodes], leap: 10, ..UiState::default() }
     }
 
     pub(super) fn page(&self) -> Page {

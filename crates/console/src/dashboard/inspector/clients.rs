@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::escaped::escape;
-use super::{Inquiry, Inspector, ask, bytes, words};
+use super::{Inquiry, Inspector};
 
 /// With more clients than this, CLIENT LIST could delay them.
 const MOST: u64 = 20_000;
@@ -31,9 +31,7 @@ pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Resul
             known.clients
         ));
     }
-    let mut connection = inspector.observe(&address).await?;
-    let list = ask(&address, &mut connection, words([b"CLIENT", b"LIST"])).await?;
-    let text = String::from_utf8_lossy(bytes(&list));
+    let text = inspector.observe(&address).await?.ask(&[b"CLIENT", b"LIST"]).await?.text();
     let mut clients: Vec<(u64, Value)> = text.lines().map(client).collect();
     let count = clients.len();
     clients.sort_by_key(|(memory, _)| Reverse(*memory));

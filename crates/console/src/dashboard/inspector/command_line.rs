@@ -108,20 +108,18 @@ pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Resul
         Refuse(reason) => return Err((*reason).to_owned()),
     }
     let begun = Instant::now();
-    let (mut address, mut connection) = inspector.open(inquiry).await?;
-    let mut reply = connection.ask(std::slice::from_ref(&words)).await.map_err(failed(&address))?.pop();
+    let mut session = inspector.open(inquiry).await?;
+    let mut reply = session.connection.call(&words).await.map_err(failed(&session.address))?;
     if let Some(owner) = moved_to(&reply).filter(|owner| inquiry.directory.find(owner).is_ok()) {
-        connection = inspector.connect(&owner).await?;
-        reply = connection.ask(std::slice::from_ref(&words)).await.map_err(failed(&owner))?.pop();
-        address = owner;
+        session = inspector.connect(&owner).await?;
+        reply = session.connection.call(&words).await.map_err(failed(&owner))?;
     }
-    let reply = reply.unwrap_or(Reply::Null);
     let (name, full) = names(&words);
     let is_report = REPORTS.split(' ').any(|report| report == name || report == full);
     Ok(json!({
         "text": text_of(&reply, is_report),
         "failed": matches!(reply, Reply::Error(_)),
-        "node": address.to_string(),
+        "node": session.address.to_string(),
         "took": begun.elapsed().as_secs_f64() * 1000.0,
     }))
 }
@@ -136,10 +134,8 @@ fn failed(address: &Address) -> impl Fn(Fault) -> String {
 }
 
 /// The owner of the key's slot, if a cluster node names another one: `MOVED 3999 127.0.0.1:6381`.
-fn moved_to(reply: &Option<Reply>) -> Option<Address> {
-    let Some(Reply::Error(said)) = reply else { return None };
-    let said = std::str::from_utf8(said).ok()?;
-    Address::parse(said.strip_prefix("MOVED ")?.split(' ').nth(1)?)
+fn moved_to(reply: &Reply) -> Option<Address> {
+    Address::parse(reply.error()?.strip_prefix("MOVED ")?.split(' ').nth(1)?)
 }
 
 #[cfg(test)]
@@ -174,7 +170,7 @@ mod tests {
 
     #[test]
     fn a_redirection_names_the_owner() {
-        let reply = |text: &str| Some(Reply::Error(text.into()));
+        let reply = |text: &str| Reply::Error(text.into());
         assert_eq!(moved_to(&reply("MOVED 3999 h:1")), Address::parse("h:1"));
         assert_eq!(moved_to(&reply("ERR h:1")), None);
     }

@@ -3,58 +3,49 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use quorate_resp::Reply;
 use quorate_topology::Address;
 use serde_json::{Value, json};
 
 use super::escaped::escape;
-use super::{Inquiry, Inspector, ask, bytes, integer, items, words};
+use super::{Inquiry, Inspector, Session};
 
 /// How long the servers measure.
-const SESSION: Duration = Duration::from_secs(2);
+const MEASURING_TIME: Duration = Duration::from_secs(2);
 /// The number of keys to show.
 const KEYS: usize = 20;
 
 pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Result<Value, String> {
-    let servers = inquiry.servers()?;
-    let answers = join_all(servers.iter().map(|address| measure(inspector, address))).await;
-    let (mut keys, mut problems) = (Vec::new(), Vec::new());
-    for (address, answer) in servers.iter().zip(answers) {
-        match answer {
-            Ok(reply) => keys.extend(rows(address, &reply)),
-            Err(problem) => problems.push(problem),
-        }
-    }
+    let (reports, problems) = inspector.survey(inquiry.servers()?, measure).await;
+    let mut keys = Vec::from_iter(reports.iter().flat_map(|(address, report)| rows(address, report)));
     keys.sort_by_key(|key| std::cmp::Reverse((key["time"].as_i64(), key["bytes"].as_i64())));
     keys.truncate(KEYS);
-    Ok(json!({ "keys": keys, "seconds": SESSION.as_secs(), "problems": problems }))
+    Ok(json!({ "keys": keys, "seconds": MEASURING_TIME.as_secs(), "problems": problems }))
 }
 
 /// Runs a session and returns its report. The server refuses this while another session runs.
-async fn measure(inspector: &Inspector, address: &Address) -> Result<Reply, String> {
-    let mut connection = inspector.observe(address).await?;
+async fn measure(node: &mut Session) -> Result<Reply, String> {
     // With DURATION, the session ends even if the dashboard does first.
-    let start = format!("HOTKEYS START METRICS 2 CPU NET COUNT {KEYS} DURATION {}", SESSION.as_secs());
-    ask(address, &mut connection, start.split(' ').map(Vec::from).collect()).await?;
-    tokio::time::sleep(SESSION).await;
-    ask(address, &mut connection, words([b"HOTKEYS", b"STOP"])).await?;
-    ask(address, &mut connection, words([b"HOTKEYS", b"GET"])).await
+    let start = format!("HOTKEYS START METRICS 2 CPU NET COUNT {KEYS} DURATION {}", MEASURING_TIME.as_secs());
+    node.ask(&Vec::from_iter(start.split(' ').map(str::as_bytes))).await?;
+    tokio::time::sleep(MEASURING_TIME).await;
+    node.ask(&[b"HOTKEYS", b"STOP"]).await?;
+    node.ask(&[b"HOTKEYS", b"GET"]).await
 }
 
 /// One row for each key of a report. A key that is in only one of the two rankings lacks the other figure.
 fn rows(address: &Address, report: &Reply) -> Vec<Value> {
     let mut rows: BTreeMap<&[u8], Value> = BTreeMap::new();
-    for field in items(report).iter().flat_map(|node| items(node).chunks_exact(2)) {
-        let figure = match bytes(&field[0]) {
+    for (name, ranking) in report.items().iter().flat_map(Reply::pairs) {
+        let figure = match name.bytes() {
             b"by-cpu-time-us" => "time",
             b"by-net-bytes" => "bytes",
             _ => continue,
         };
-        for pair in items(&field[1]).chunks_exact(2) {
-            let key = bytes(&pair[0]);
+        for (key, value) in ranking.pairs() {
+            let key = key.bytes();
             let row = rows.entry(key).or_insert_with(|| json!({ "node": address.to_string(), "key": escape(key) }));
-            row[figure] = integer(&pair[1]).into();
+            row[figure] = value.integer().into();
         }
     }
     rows.into_values().collect()

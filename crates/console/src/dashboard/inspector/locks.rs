@@ -5,19 +5,17 @@
 //! be tokens. It ends after 20,000 keys, and the page can continue it. Servers that are only for locks have fewer keys than that.
 
 use futures_util::future::join_all;
+use quorate_resp::Reply;
 use quorate_topology::Address;
 use serde_json::{Value, json};
 
 use super::escaped::escape;
-use super::{Inquiry, Inspector, Words, ask, at, bytes, integer, items, words};
-use crate::connection::NodeConnection;
+use super::{Inquiry, Inspector, SERVERS, Session, words};
 
 /// The number of keys in a step. The server answers other clients between two steps.
 const STEP: &[u8] = b"500";
 /// The number of steps on each server for one request.
 const STEPS: usize = 40;
-/// The number of servers to search.
-const SERVERS: usize = 32;
 /// The longest TTL of a lock, in milliseconds: 24 h.
 const LONGEST: i64 = 24 * 60 * 60 * 1000;
 /// The number of digits of a token to show. All of them would allow others to release the lock.
@@ -63,27 +61,13 @@ async fn search(
     servers: usize,
     mut cursor: String,
 ) -> Result<Found, String> {
-    let mut connection = inspector.observe(address).await?;
+    let mut node = inspector.observe(address).await?;
     // Otherwise the search would make old keys look recently used. Servers before Redis 7.2 don't know this command.
-    connection.ask(&[words([b"CLIENT", b"NO-TOUCH", b"ON"])]).await.map_err(at(address))?;
+    node.ask_all([words([b"CLIENT", b"NO-TOUCH", b"ON"])]).await?;
     let mut found = Found::default();
     for _ in 0..STEPS {
-        let request = words([b"SCAN", cursor.as_bytes(), b"COUNT", STEP, b"TYPE", b"string"]);
-        let reply = ask(address, &mut connection, request).await?;
-        let [next, keys] = items(&reply) else { return Err(format!("{address}: invalid answer to SCAN")) };
-        cursor = String::from_utf8_lossy(bytes(next)).into_owned();
-        let keys: Vec<&[u8]> = items(keys).iter().map(bytes).collect();
-        for Held { key, token, ttl, fence, waiting } in held(address, &mut connection, &keys).await? {
-            found.locks.push(json!({
-                "name": inquiry.is_trusted.then(|| escape(&key)),
-                "holder": token,
-                "ttl": ttl,
-                "fence": fence,
-                "waiting": waiting,
-                "server": address.to_string(),
-                "servers": servers,
-            }));
-        }
+        let keys = node.scan(&mut cursor, &[b"COUNT", STEP, b"TYPE", b"string"]).await?;
+        found.locks.extend(held(&mut node, &keys, inquiry.is_trusted, servers).await?);
         if cursor == "0" {
             return Ok(found);
         }
@@ -92,41 +76,31 @@ async fn search(
     Ok(found)
 }
 
-struct Held {
-    key: Vec<u8>,
-    /// The beginning of the holder's token.
-    token: String,
-    /// The time until the lock expires, in milliseconds.
-    ttl: i64,
-    /// The last fencing token, if the lock has any.
-    fence: Option<String>,
-    /// The number of clients that wait in a fair order.
-    waiting: i64,
-}
-
 /// Finds the locks among some keys.
-async fn held(address: &Address, connection: &mut NodeConnection, keys: &[&[u8]]) -> Result<Vec<Held>, String> {
-    let requests: Vec<Words> = keys.iter().map(|key| words([b"PTTL", key])).collect();
-    let ttls = connection.ask(&requests).await.map_err(at(address))?;
-    let ttls = keys.iter().zip(ttls.iter().map(|reply| integer(reply).unwrap_or(-1)));
-    let candidates: Vec<(&[u8], i64)> =
-        ttls.filter(|(_, ttl)| (1..=LONGEST).contains(ttl)).map(|(key, ttl)| (*key, ttl)).collect();
+async fn held(node: &mut Session, keys: &[Vec<u8>], is_trusted: bool, servers: usize) -> Result<Vec<Value>, String> {
+    let ttls = node.ask_all(keys.iter().map(|key| words([b"PTTL", key]))).await?;
+    let ttls = keys.iter().zip(ttls.iter().map(|reply| reply.integer().unwrap_or(-1)));
+    let candidates = Vec::from_iter(ttls.filter(|(_, ttl)| (1..=LONGEST).contains(ttl)));
     // One byte more than a token has.
-    let requests: Vec<Words> = candidates.iter().map(|(key, _)| words([b"GETRANGE", key, b"0", b"40"])).collect();
-    let values = connection.ask(&requests).await.map_err(at(address))?;
-    let tokens = candidates.into_iter().zip(values.iter().map(bytes));
+    let values = node.ask_all(candidates.iter().map(|(key, _)| words([b"GETRANGE", key, b"0", b"40"]))).await?;
+    let tokens = candidates.into_iter().zip(values.iter().map(Reply::bytes));
     let locks: Vec<_> = tokens.filter(|(_, value)| is_token(value)).collect();
     let below = |prefix: &str, key: &[u8]| [prefix.as_bytes(), key].concat();
+    // The last fencing token, and the number of clients that wait in a fair order.
     let requests = locks.iter().flat_map(|((key, _), _)| {
         [words([b"GET", &below("redlock:fence:", key)]), words([b"ZCARD", &below("redlock:queue:", key)])]
     });
-    let details = connection.ask(&requests.collect::<Vec<Words>>()).await.map_err(at(address))?;
-    let held = locks.into_iter().zip(details.as_chunks::<2>().0).map(|(((key, ttl), token), [fence, waiting])| Held {
-        key: key.to_vec(),
-        token: escape(&token[..DIGITS]),
-        ttl,
-        fence: Some(escape(bytes(fence))).filter(|fence| !fence.is_empty()),
-        waiting: integer(waiting).unwrap_or(0),
+    let details = node.ask_all(requests).await?;
+    let held = locks.into_iter().zip(details.as_chunks::<2>().0).map(|(((key, ttl), token), [fence, waiting])| {
+        json!({
+                        "name": is_trusted.then(|| escape(key)),
+                        "holder": escape(&token[..DIGITS]),
+                        "ttl": ttl,
+                        "fence": Some(escape(fence.bytes())).filter(|fence| !fence.is_empty()),
+                        "waiting": waiting.integer().unwrap_or(0),
+                        "server": node.address.to_string(),
+                        "servers": servers,
+        })
     });
     Ok(held.collect())
 }

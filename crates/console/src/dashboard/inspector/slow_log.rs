@@ -1,12 +1,11 @@
 //! The slowest commands that servers remember, from SLOWLOG GET.
 
-use futures_util::future::join_all;
 use quorate_resp::Reply;
 use quorate_topology::Address;
 use serde_json::{Value, json};
 
 use super::escaped::escape;
-use super::{Inquiry, Inspector, ask, bytes, integer, items, words};
+use super::{Inquiry, Inspector};
 
 /// The number of commands to read from each server, and to show together.
 const COMMANDS: usize = 128;
@@ -14,16 +13,13 @@ const COMMANDS: usize = 128;
 const LONGEST: usize = 1000;
 
 pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Result<Value, String> {
-    let servers = inquiry.servers()?;
-    let answers = join_all(servers.iter().map(|address| read(inspector, address))).await;
-    let (mut commands, mut problems) = (Vec::new(), Vec::new());
-    for (address, answer) in servers.iter().zip(answers) {
-        match answer {
-            Ok(reply) => {
-                commands.extend(items(&reply).iter().filter_map(|one| entry(address, one, inquiry.is_trusted)))
-            }
-            Err(problem) => problems.push(problem),
-        }
+    let count = COMMANDS.to_string();
+    let (logs, problems) = inspector
+        .survey(inquiry.servers()?, async |node| node.ask(&[b"SLOWLOG", b"GET", count.as_bytes()]).await)
+        .await;
+    let mut commands = Vec::new();
+    for (address, log) in &logs {
+        commands.extend(log.items().iter().filter_map(|one| entry(address, one, inquiry.is_trusted)));
     }
     commands.sort_by_key(|(at, _)| std::cmp::Reverse(*at));
     commands.truncate(COMMANDS);
@@ -31,18 +27,12 @@ pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Resul
     Ok(json!({ "commands": commands, "problems": problems }))
 }
 
-async fn read(inspector: &Inspector, address: &Address) -> Result<Reply, String> {
-    let mut connection = inspector.observe(address).await?;
-    let count = COMMANDS.to_string();
-    ask(address, &mut connection, words([b"SLOWLOG", b"GET", count.as_bytes()])).await
-}
-
 /// Reads an entry: number, Unix time in seconds, duration in µs, words, and since Redis 4 the address and the name of the client.
 /// None for a request of an observer, such as this dashboard.
 fn entry(address: &Address, entry: &Reply, is_trusted: bool) -> Option<(i64, Value)> {
-    let [number, at, duration, command, client @ ..] = items(entry) else { return None };
-    let (number, at) = (integer(number)?, integer(at)?);
-    let text = |index: usize| client.get(index).map(|reply| escape(bytes(reply))).unwrap_or_default();
+    let [number, at, duration, command, client @ ..] = entry.items() else { return None };
+    let (number, at) = (number.integer()?, at.integer()?);
+    let text = |index: usize| client.get(index).map(|reply| escape(reply.bytes())).unwrap_or_default();
     if text(1) == crate::OBSERVER {
         return None;
     }
@@ -50,8 +40,8 @@ fn entry(address: &Address, entry: &Reply, is_trusted: bool) -> Option<(i64, Val
         "node": address.to_string(),
         "number": number,
         "at": at.saturating_mul(1000),
-        "duration": integer(duration)?,
-        "command": shown(items(command), is_trusted),
+        "duration": duration.integer()?,
+        "command": shown(command.items(), is_trusted),
         "client": text(0),
         "name": text(1),
     });
@@ -60,7 +50,7 @@ fn entry(address: &Address, entry: &Reply, is_trusted: bool) -> Option<(i64, Val
 
 /// The command as text. Its arguments are keys and values, which only a trusted client may see.
 fn shown(command: &[Reply], is_trusted: bool) -> String {
-    let (name, arguments) = command.split_first().map_or((&[][..], &[][..]), |(name, rest)| (bytes(name), rest));
+    let (name, arguments) = command.split_first().map_or((&[][..], &[][..]), |(name, rest)| (name.bytes(), rest));
     let name = escape(name).to_uppercase();
     if !is_trusted {
         let noun = if arguments.len() == 1 { "argument" } else { "arguments" };
@@ -69,7 +59,7 @@ fn shown(command: &[Reply], is_trusted: bool) -> String {
     let mut text = name;
     for argument in arguments {
         text.push(' ');
-        text.push_str(&escape(bytes(argument)));
+        text.push_str(&escape(argument.bytes()));
         if let Some((end, _)) = text.char_indices().nth(LONGEST) {
             text.truncate(end);
             text.push('…');

@@ -1,12 +1,10 @@
 //! The value of a key, one piece at a time. Each piece says where the next one begins.
 
 use quorate_resp::Reply;
-use quorate_topology::Address;
 use serde_json::{Value, json};
 
 use super::escaped::{element, escape};
-use super::{Inquiry, Inspector, ask, at, bytes, expect, integer, items, words};
-use crate::connection::NodeConnection;
+use super::{Inquiry, Inspector, Session, describing};
 
 /// The number of bytes in a piece of a string.
 const BYTES: usize = 4096;
@@ -19,23 +17,22 @@ const BUDGET: i64 = 1 << 20;
 type Piece = (Vec<Value>, Option<String>);
 
 pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Result<Value, String> {
-    let (address, mut connection) = inspector.open(inquiry).await?;
+    let mut node = inspector.open(inquiry).await?;
     let key = inquiry.key()?;
     let from = inquiry.text("from").unwrap_or_default();
-    let questions = [words([b"TYPE", &key]), words([b"PTTL", &key]), words([b"MEMORY", b"USAGE", &key])];
-    let replies = connection.ask(&questions).await.map_err(at(&address))?;
-    let [kind, ttl, memory] = &replies[..] else { return Err(format!("{address}: invalid answer")) };
-    let kind = escape(bytes(kind));
+    let replies = node.ask_all(describing(&key)).await?;
+    let [kind, ttl, memory] = &replies[..] else { return Err(format!("{}: invalid answer", node.address)) };
+    let kind = escape(kind.bytes());
     let Some(length) = length_command(&kind) else {
         return Err(match kind.as_str() {
             "none" => "this key does not exist any more".to_owned(),
             kind => format!("the page can't show values of the type {kind}; use the command line"),
         });
     };
-    let length = ask(&address, &mut connection, words([length.as_bytes(), &key])).await?;
-    let (length, memory) = (integer(&length).unwrap_or(0), integer(memory));
+    let length = node.ask(&[length.as_bytes(), &key]).await?;
+    let (length, memory) = (length.integer().unwrap_or(0), memory.integer());
     let count = (BUDGET / (memory.unwrap_or(0) / length.max(1)).max(1)).clamp(1, ELEMENTS);
-    let mut value = Source { address: &address, connection: &mut connection, key: &key, from, count };
+    let mut value = Source { node, key: &key, from, count };
     let (elements, next) = match kind.as_str() {
         "string" => value.string(length).await?,
         "list" => value.by_index(b"LRANGE", &[], length).await?,
@@ -46,7 +43,7 @@ pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Resul
     };
     Ok(json!({
         "type": kind,
-        "ttl": integer(ttl).filter(|ttl| *ttl >= 0),
+        "ttl": ttl.integer().filter(|ttl| *ttl >= 0),
         "bytes": memory,
         "length": length,
         "elements": elements,
@@ -69,8 +66,7 @@ fn length_command(kind: &str) -> Option<&'static str> {
 
 /// A key, and the piece of its value to read.
 struct Source<'a> {
-    address: &'a Address,
-    connection: &'a mut NodeConnection,
+    node: Session,
     key: &'a [u8],
     /// The beginning of the piece, as an earlier piece has named it; empty for the first one.
     from: &'a str,
@@ -79,11 +75,6 @@ struct Source<'a> {
 }
 
 impl Source<'_> {
-    async fn ask(&mut self, request: &[&[u8]]) -> Result<Reply, String> {
-        let mut replies = self.connection.ask(&[request.to_vec()]).await.map_err(at(self.address))?;
-        expect(self.address, replies.pop().unwrap_or(Reply::Null))
-    }
-
     /// The beginning of the piece as an index.
     fn position(&self) -> i64 {
         self.from.parse::<u32>().map_or(0, i64::from)
@@ -92,8 +83,8 @@ impl Source<'_> {
     async fn string(&mut self, length: i64) -> Result<Piece, String> {
         let from = self.position();
         let end = (from + BYTES as i64 - 1).to_string();
-        let reply = self.ask(&[b"GETRANGE", self.key, from.to_string().as_bytes(), end.as_bytes()]).await?;
-        let piece = whole_characters(bytes(&reply));
+        let reply = self.node.ask(&[b"GETRANGE", self.key, from.to_string().as_bytes(), end.as_bytes()]).await?;
+        let piece = whole_characters(reply.bytes());
         let next = from + piece.len() as i64;
         Ok((vec![json!(escape(piece))], (next < length && !piece.is_empty()).then(|| next.to_string())))
     }
@@ -104,8 +95,8 @@ impl Source<'_> {
         let next = from + self.count;
         let (first, last) = (from.to_string(), (next - 1).to_string());
         let request = [&[command, self.key, first.as_bytes(), last.as_bytes()][..], options].concat();
-        let reply = self.ask(&request).await?;
-        let parts = rows(items(&reply), 1 + options.len());
+        let reply = self.node.ask(&request).await?;
+        let parts = rows(reply.items(), 1 + options.len());
         let numbered = parts.into_iter().zip(from..).map(|(mut row, index)| {
             row.insert(0, json!(index));
             Value::from(row)
@@ -117,10 +108,10 @@ impl Source<'_> {
     async fn by_cursor(&mut self, command: &[u8], parts: usize) -> Result<Piece, String> {
         let cursor = if self.from.is_empty() { "0" } else { self.from };
         let count = self.count.to_string();
-        let reply = self.ask(&[command, self.key, cursor.as_bytes(), b"COUNT", count.as_bytes()]).await?;
-        let [next, found] = items(&reply) else { return Err(format!("{}: invalid answer", self.address)) };
-        let next = String::from_utf8_lossy(bytes(next)).into_owned();
-        let elements = rows(items(found), parts).into_iter().map(Value::from).collect();
+        let reply = self.node.ask(&[command, self.key, cursor.as_bytes(), b"COUNT", count.as_bytes()]).await?;
+        let [next, found] = reply.items() else { return Err(format!("{}: invalid answer", self.node.address)) };
+        let next = next.text();
+        let elements = rows(found.items(), parts).into_iter().map(Value::from).collect();
         Ok((elements, (next != "0").then_some(next)))
     }
 
@@ -129,22 +120,22 @@ impl Source<'_> {
         // The piece after an entry begins behind its ID.
         let from = if self.from.is_empty() { "-".to_owned() } else { format!("({}", self.from) };
         let count = self.count.to_string();
-        let reply = self.ask(&[b"XRANGE", self.key, from.as_bytes(), b"+", b"COUNT", count.as_bytes()]).await?;
-        let entries = items(&reply);
+        let reply = self.node.ask(&[b"XRANGE", self.key, from.as_bytes(), b"+", b"COUNT", count.as_bytes()]).await?;
+        let entries = reply.items();
         let mut elements = Vec::with_capacity(entries.len());
         for entry in entries {
-            let [id, fields] = items(entry) else { continue };
-            let fields: Vec<Value> = items(fields).iter().map(|field| element(bytes(field))).collect();
-            elements.push(Value::from([vec![json!(escape(bytes(id)))], fields].concat()));
+            let [id, fields] = entry.items() else { continue };
+            let fields: Vec<Value> = fields.items().iter().map(|field| element(field.bytes())).collect();
+            elements.push(Value::from([vec![json!(escape(id.bytes()))], fields].concat()));
         }
-        let last = entries.last().and_then(|entry| items(entry).first()).map(|id| escape(bytes(id)));
+        let last = entries.last().and_then(|entry| entry.items().first()).map(|id| escape(id.bytes()));
         Ok((elements, last.filter(|_| entries.len() as i64 == self.count)))
     }
 }
 
 /// Groups a flat list into rows with this number of parts.
 fn rows(flat: &[Reply], parts: usize) -> Vec<Vec<Value>> {
-    flat.chunks_exact(parts).map(|row| row.iter().map(|part| element(bytes(part))).collect()).collect()
+    flat.chunks_exact(parts).map(|row| row.iter().map(|part| element(part.bytes())).collect()).collect()
 }
 
 /// The piece without a character that it cuts. The next piece begins with this character.

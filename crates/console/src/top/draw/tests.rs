@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_resp::Reply;
 use quorate_stdx::{Machine, Mono, Now};
-use quorate_topology::{Fault, Input, Output, Pace, Question};
+use quorate_topology::{Fault, Input, Output, Question};
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use ratatui::crossterm::event::{KeyCode, KeyEvent};
@@ -25,7 +25,7 @@ impl World {
         let now = Now { mono: Mono(0), unix: UnixMs(1_700_000_000_000) };
         let seed = Address::parse(nodes[0].0).unwrap();
         let answers = nodes.iter().map(|(node, info)| ((*node).to_owned(), info.replace(' ', "\r\n"))).collect();
-        let explorer = Explorer::new(&[seed], Pace::default(), now);
+        let explorer = Explorer::new(&[seed], now);
         let mut world = World { explorer, answers, history: History::default(), now };
         world.perform();
         world
