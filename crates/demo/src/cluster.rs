@@ -4,7 +4,6 @@
 //!
 //! `quorate cluster` extends the cluster, as an operator would.
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,13 +12,11 @@ use anyhow::{Context, Result, ensure};
 use quorate_console::Strategy;
 
 use crate::Options;
-use crate::interrupt::{self, until};
+use crate::interrupt::{self, PROBE_PAUSE, STEP_LIMIT, during, until};
 use crate::lane::{Lane, Routes};
 use crate::local::{self, Local};
 use crate::node::Node;
-use crate::replication::{LIMIT, PROBE};
 use crate::screen::Screen;
-use crate::view::{Role, View};
 
 /// The slots that `create` gives to each of the three primaries.
 const THIRDS: [[u16; 2]; 3] = [[0, 5460], [5461, 10922], [10923, 16383]];
@@ -68,21 +65,17 @@ impl Story {
     }
 
     fn watch(&mut self, time: Duration) -> Result<()> {
-        let end = Instant::now() + time;
-        while Instant::now() < end {
-            interrupt::check()?;
-            self.show_state();
-            std::thread::sleep(PROBE);
-        }
+        during(time, || self.show_state())?;
         ensure!(self.lanes.iter().all(|lane| lane.count() > 0), "a third of the slots got no writes");
         Ok(())
     }
 
-    fn show_state(&mut self) {
+    fn show_state(&mut self) -> Result<()> {
         if self.screen.is_due() {
             let counts: Vec<String> = self.lanes.iter().map(|lane| lane.count().to_string()).collect();
             self.screen.state(&[format!("{} writes acknowledged", counts.join(" + "))]);
         }
+        Ok(())
     }
 
     /// The longest pause of each third since the last call, in milliseconds.
@@ -124,11 +117,7 @@ impl Story {
         let begun = Instant::now();
         let old = self.nodes[self.dead].port();
         self.screen.event(format!("the killed node on port {old} is started again"));
-        let returned = &mut self.nodes[self.dead];
-        until("the killed node follows the new primary", || {
-            let view = View::of(returned).ok();
-            Ok(view.filter(|view| view.role == Role::Replica { of: next, is_up: true }))
-        })?;
+        until("the killed node follows the new primary", || Ok(self.nodes[self.dead].follows(next).then_some(())))?;
         let after = begun.elapsed().as_millis();
         self.screen.event(format!("it follows port {next} and is in sync, {after} ms after its start"));
         Ok(())
@@ -147,11 +136,7 @@ impl Story {
         self.screen.event(format!("a seventh node, on port {seventh}, joins: quorate cluster add-node"));
         self.pauses();
         let begun = Instant::now();
-        manage("add-node", &[&at(seventh), &known, "--yes"], || {
-            interrupt::check()?;
-            self.show_state();
-            Ok(())
-        })?;
+        manage("add-node", &[&at(seventh), &known, "--yes"], || interrupt::check().and_then(|()| self.show_state()))?;
         let after = begun.elapsed().as_millis();
         self.routes.refresh()?;
         let (count, pauses) = (self.routes.count(seventh), self.pauses());
@@ -160,8 +145,7 @@ impl Story {
             .event(format!("it owns {count} slots after {after} ms; the longest pause of a client was {longest} ms"));
         ensure!(count > 0, "no slot has moved to the new node");
         manage("add-node", &[&at(eighth), &known, "--replica-of", &at(seventh), "--yes"], interrupt::check)?;
-        let replica = &mut self.nodes[7];
-        until("the eighth node is in sync", || Ok(View::of(replica)?.is_up().then_some(())))?;
+        until("the eighth node is in sync", || Ok(self.nodes[7].info()?.is_linked().then_some(())))?;
         self.screen.event(format!("an eighth node, on port {eighth}, follows it and is in sync"));
         Ok(())
     }
@@ -178,7 +162,7 @@ impl Story {
 }
 
 fn at(port: u16) -> String {
-    SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string()
+    format!("127.0.0.1:{port}")
 }
 
 /// Runs `quorate cluster`, and calls `meanwhile` until it ends.
@@ -188,7 +172,7 @@ fn manage(what: &str, words: &[&str], mut meanwhile: impl FnMut() -> Result<()>)
     // The output is short enough for the pipes to hold it until the process has ended.
     let mut child =
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().context("can't run quorate cluster")?;
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + STEP_LIMIT;
     while child.try_wait()?.is_none() {
         if let Err(error) = meanwhile() {
             // It may have ended by itself.
@@ -199,7 +183,7 @@ fn manage(what: &str, words: &[&str], mut meanwhile: impl FnMut() -> Result<()>)
         if Instant::now() > deadline {
             let _ = child.kill();
         }
-        std::thread::sleep(PROBE);
+        std::thread::sleep(PROBE_PAUSE);
     }
     let output = child.wait_with_output()?;
     let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();

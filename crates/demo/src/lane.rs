@@ -4,19 +4,21 @@
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use parking_lot::Mutex;
 use quorate_client::{Client, Reply};
+
+use crate::writer::{Background, key};
 
 const SLOTS: u16 = 16384;
 /// The timeout for an answer, and for a connection.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay after a refused or broken attempt.
-const RETRY: Duration = Duration::from_millis(2);
+const RETRY_PAUSE: Duration = Duration::from_millis(2);
 /// The number of values to read back at a time.
 const BATCH: usize = 500;
 
@@ -26,10 +28,6 @@ fn slot(key: &str) -> u16 {
         (0..8).fold(crc ^ u16::from(byte) << 8, |crc, _| if crc & 0x8000 == 0 { crc << 1 } else { crc << 1 ^ 0x1021 })
     });
     crc % SLOTS
-}
-
-fn key(number: u64) -> String {
-    format!("demo:{number}")
 }
 
 /// The owner of each slot by port, as far as the clients know.
@@ -50,46 +48,41 @@ impl Routes {
 
     /// Adds a node that can be asked.
     pub(crate) fn add(&self, port: u16) {
-        locked(&self.ports).push(port);
+        self.ports.lock().push(port);
     }
 
     /// The port of the slot's owner; 0 if it has none.
     pub(crate) fn owner(&self, slot: u16) -> u16 {
-        locked(&self.owners)[usize::from(slot)]
+        self.owners.lock()[usize::from(slot)]
     }
 
     /// The number of slots that the node at this port owns.
     pub(crate) fn count(&self, port: u16) -> usize {
-        locked(&self.owners).iter().filter(|&&owner| owner == port).count()
+        self.owners.lock().iter().filter(|&&owner| owner == port).count()
     }
 
     /// Asks for the owners again. The first answer counts.
     pub(crate) fn refresh(&self) -> Result<()> {
-        let ports = locked(&self.ports).clone();
+        let ports = self.ports.lock().clone();
         let map = ports.into_iter().find_map(|port| slots_by(port).ok()).context("no node answers CLUSTER SLOTS")?;
-        *locked(&self.owners) = map;
+        *self.owners.lock() = map;
         Ok(())
     }
 
     fn moved(&self, slot: u16, port: u16) {
-        locked(&self.owners)[usize::from(slot)] = port;
+        self.owners.lock()[usize::from(slot)] = port;
     }
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn connect(port: u16) -> std::io::Result<Client> {
-    Client::connect(SocketAddr::from((Ipv4Addr::LOCALHOST, port)), TIMEOUT)
+    Client::connect(SocketAddr::from((Ipv4Addr::LOCALHOST, port)), ANSWER_TIMEOUT)
 }
 
 fn slots_by(port: u16) -> Result<Vec<u16>> {
     let Reply::Array(ranges) = connect(port)?.call(&["CLUSTER", "SLOTS"])? else { bail!("CLUSTER SLOTS is no array") };
     let mut map = vec![0; SLOTS.into()];
     for range in &ranges {
-        let Reply::Array(parts) = range else { bail!("a range is no array") };
-        let [Reply::Int(first), Reply::Int(last), Reply::Array(owner), ..] = &parts[..] else { bail!("no range") };
+        let [Reply::Int(first), Reply::Int(last), Reply::Array(owner), ..] = range.items() else { bail!("no range") };
         let Some(&Reply::Int(port)) = owner.get(1) else { bail!("an owner has no port") };
         for slot in usize::try_from(*first)?..=usize::try_from(*last)? {
             *map.get_mut(slot).context("there is no such slot")? = u16::try_from(port)?;
@@ -101,7 +94,7 @@ fn slots_by(port: u16) -> Result<Vec<u16>> {
 /// The client, with its thread.
 pub(crate) struct Lane {
     shared: Arc<Shared>,
-    thread: Option<JoinHandle<()>>,
+    thread: Background,
 }
 
 struct Shared {
@@ -111,7 +104,6 @@ struct Shared {
     acknowledged: AtomicU64,
     /// The number of acknowledged writes.
     count: AtomicU64,
-    stop: AtomicBool,
     pause: Mutex<Pause>,
 }
 
@@ -129,12 +121,9 @@ impl Lane {
             routes: Arc::clone(routes),
             acknowledged: AtomicU64::new(0),
             count: AtomicU64::new(0),
-            stop: AtomicBool::new(false),
             pause: Mutex::new(Pause { last: Instant::now(), longest: Duration::ZERO }),
         });
-        let writing = Arc::clone(&shared);
-        let thread = std::thread::spawn(move || writing.run());
-        Lane { shared, thread: Some(thread) }
+        Lane { thread: Background::start(&shared, Shared::run), shared }
     }
 
     pub(crate) fn count(&self) -> u64 {
@@ -143,20 +132,16 @@ impl Lane {
 
     /// Whether a write was acknowledged after `since`.
     pub(crate) fn has_written_since(&self, since: Instant) -> bool {
-        locked(&self.shared.pause).last > since
+        self.shared.pause.lock().last > since
     }
 
     /// The longest time between two acknowledgements since the last call.
     pub(crate) fn longest_pause(&self) -> Duration {
-        std::mem::take(&mut locked(&self.shared.pause).longest)
+        std::mem::take(&mut self.shared.pause.lock().longest)
     }
 
     pub(crate) fn stop(&mut self) {
-        self.shared.stop.store(true, Ordering::Release);
-        if let Some(thread) = self.thread.take() {
-            // Writes that were acknowledged before a panic still count.
-            let _ = thread.join();
-        }
+        self.thread.stop();
     }
 
     /// Reads back all acknowledged writes, and returns the number that is missing.
@@ -189,12 +174,6 @@ impl Lane {
     }
 }
 
-impl Drop for Lane {
-    fn drop(&mut self) {
-        self.stop();
-    }
-}
-
 /// The result of an attempt to write.
 enum Attempt {
     Done,
@@ -204,7 +183,7 @@ enum Attempt {
 }
 
 impl Shared {
-    fn run(&self) {
+    fn run(&self, stop: &AtomicBool) {
         let mut clients = HashMap::new();
         for number in 1.. {
             let (key, slot) = (key(number), slot(&key(number)));
@@ -213,7 +192,7 @@ impl Shared {
             }
             let mut asked = None;
             loop {
-                if self.stop.load(Ordering::Acquire) {
+                if stop.load(Ordering::Acquire) {
                     return;
                 }
                 match self.attempt(&mut clients, slot, asked.take(), [&key, &number.to_string()]) {
@@ -222,7 +201,7 @@ impl Shared {
                     Attempt::Again => {}
                 }
             }
-            let mut pause = locked(&self.pause);
+            let mut pause = self.pause.lock();
             let now = Instant::now();
             pause.longest = pause.longest.max(now.duration_since(pause.last));
             pause.last = now;
@@ -269,7 +248,7 @@ impl Shared {
             // This connection may still deliver replies to earlier requests.
             Ok(_) | Err(_) => drop(clients.remove(&port)),
         }
-        std::thread::sleep(RETRY);
+        std::thread::sleep(RETRY_PAUSE);
         // If no node answers, the next attempt fails too and asks again.
         let _ = self.routes.refresh();
         Attempt::Again

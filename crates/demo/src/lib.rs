@@ -13,7 +13,6 @@ mod redlock;
 mod replication;
 mod screen;
 mod sentinel;
-mod view;
 mod writer;
 
 use std::path::PathBuf;
@@ -102,15 +101,7 @@ pub fn command() -> clap::Command {
 
 /// Runs `quorate demo` with the arguments that follow it. Succeeds if no acknowledged write was lost and no lock was held twice.
 pub fn run(words: &[String]) -> ExitCode {
-    let line = ["quorate demo"].into_iter().chain(words.iter().map(String::as_str));
-    let demo = match Demo::try_parse_from(line) {
-        Ok(demo) => demo,
-        Err(error) => {
-            // If this can't be printed, there is no other way to report it.
-            let _ = error.print();
-            return if error.use_stderr() { ExitCode::from(2) } else { ExitCode::SUCCESS };
-        }
-    };
+    let demo = Demo::parse_from(["quorate demo"].into_iter().chain(words.iter().map(String::as_str)));
     let which =
         demo.which.unwrap_or(Which::Cluster(Options { keep: false, binary: None, dashboard: None, seconds: 3 }));
     let shown = interrupt::listen().and_then(|()| match which {

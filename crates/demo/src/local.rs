@@ -7,9 +7,8 @@ use std::rc::Rc;
 use anyhow::{Context as _, Result, ensure};
 use quorate_console::{Deployment, Plan, Strategy};
 
-use crate::interrupt;
+use crate::interrupt::{self, PROBE_PAUSE, STEP_LIMIT};
 use crate::node::Node;
-use crate::replication::{LIMIT, PROBE};
 use crate::screen::Screen;
 
 /// Servers that a demonstration may add later.
@@ -101,15 +100,15 @@ impl Drop for Local {
 /// Returns the line about the dashboard, if there is one.
 async fn launch(deployment: &mut Deployment) -> Result<Option<String>> {
     deployment.launch().await?;
-    let (is_healthy, state) = deployment.await_health(LIMIT).await;
-    ensure!(is_healthy, "the servers are not healthy after {} s:\n{state}", LIMIT.as_secs());
+    let (is_healthy, state) = deployment.await_health(STEP_LIMIT).await;
+    ensure!(is_healthy, "the servers are not healthy after {} s:\n{state}", STEP_LIMIT.as_secs());
     deployment.serve_dashboard().await
 }
 
 async fn interrupted() -> anyhow::Error {
     loop {
         match interrupt::check() {
-            Ok(()) => tokio::time::sleep(PROBE).await,
+            Ok(()) => tokio::time::sleep(PROBE_PAUSE).await,
             Err(error) => return error,
         }
     }

@@ -8,12 +8,17 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use quorate_client::{Client, Reply};
 use quorate_console::Deployment;
+use quorate_topology::Info;
 use rustix::process::Signal;
 
-use crate::interrupt::until;
+use crate::interrupt::{self, until};
+use crate::writer::key;
+
+/// The number of keys in one MGET.
+const BATCH: usize = 1_000;
 
 /// The timeout for every command of the demonstration. WAIT gets a shorter one.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct Node {
@@ -61,12 +66,12 @@ impl Node {
         let (reply, client) = match answered {
             Some(answered) => answered,
             None => {
-                let mut client = Client::connect(self.address(), TIMEOUT).with_context(context)?;
+                let mut client = Client::connect(self.address(), COMMAND_TIMEOUT).with_context(context)?;
                 (client.call(arguments).with_context(context)?, client)
             }
         };
-        if let Reply::Error(text) = &reply {
-            bail!("{}: {}", context(), String::from_utf8_lossy(text));
+        if let Some(error) = reply.error() {
+            bail!("{}: {error}", context());
         }
         self.client = Some(client);
         Ok(reply)
@@ -77,6 +82,30 @@ impl Node {
         let reply = self.call(arguments)?;
         ensure!(matches!(&reply, Reply::Simple(text) if text.starts_with(b"OK")), "{}: {reply:?}", arguments.join(" "));
         Ok(())
+    }
+
+    pub(crate) fn info(&mut self) -> Result<Info> {
+        Ok(Info::read(&self.call(&["INFO"])?))
+    }
+
+    /// Whether it answers, and is in sync with the server at this port.
+    pub(crate) fn follows(&mut self, port: u16) -> bool {
+        self.info().is_ok_and(|info| info.is_linked() && info.primary().is_some_and(|primary| primary.port == port))
+    }
+
+    /// Reads the numbers from 1 to `acknowledged` back, and returns how many are missing.
+    pub(crate) fn missing(&mut self, acknowledged: u64) -> Result<u64> {
+        let mut missing = 0;
+        for first in (1..=acknowledged).step_by(BATCH) {
+            interrupt::check()?;
+            let keys = Vec::from_iter((first..=acknowledged).take(BATCH).map(key));
+            let reply = self.call(&Vec::from_iter(["MGET"].into_iter().chain(keys.iter().map(String::as_str))))?;
+            let values = reply.items();
+            ensure!(values.len() == keys.len(), "MGET answers {} of {} values", values.len(), keys.len());
+            missing +=
+                (first..).zip(values).filter(|(number, found)| found.text() != number.to_string()).count() as u64;
+        }
+        Ok(missing)
     }
 
     /// Sends SIGKILL, which resembles a power failure: the server flushes nothing and tells no other node.

@@ -7,16 +7,17 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use parking_lot::Mutex;
 use quorate_console::Strategy;
 use quorate_redlock::RedLock;
 
 use crate::RedlockOptions;
-use crate::interrupt;
+use crate::interrupt::{self, PROBE_PAUSE, STEP_LIMIT, during};
 use crate::local::{self, Local};
 use crate::node::Node;
 use crate::screen::Screen;
@@ -24,13 +25,11 @@ use crate::screen::Screen;
 const SERVERS: u16 = 5;
 const CONTENDERS: usize = 8;
 const RESOURCE: &str = "counter";
-const TTL: Duration = Duration::from_secs(1);
+const LOCK_TTL: Duration = Duration::from_secs(1);
 /// The minimum time that a contender holds the lock.
-const WORK: Duration = Duration::from_millis(5);
+const HOLD_TIME: Duration = Duration::from_millis(5);
 /// Milliseconds; longer than any lock of this demonstration.
 const QUARANTINE: &str = "1100";
-const LIMIT: Duration = Duration::from_secs(60);
-const PROBE: Duration = Duration::from_millis(5);
 
 /// The additions of the contenders, and the violations.
 #[derive(Debug, Default)]
@@ -52,12 +51,8 @@ struct Shared {
 }
 
 impl Shared {
-    fn tally(&self) -> std::sync::MutexGuard<'_, Tally> {
-        self.tally.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn enter(&self, who: usize, fence: u64, wait: Duration) {
-        let mut tally = self.tally();
+        let mut tally = self.tally.lock();
         if let Some(other) = tally.inside.replace(who) {
             tally.violations.push(format!("contenders {} and {} held the lock at the same time", other + 1, who + 1));
         }
@@ -70,7 +65,7 @@ impl Shared {
     }
 
     fn leave(&self, who: usize) {
-        let mut tally = self.tally();
+        let mut tally = self.tally.lock();
         tally.done[who] += 1;
         if tally.inside == Some(who) {
             tally.inside = None;
@@ -87,19 +82,19 @@ impl Shared {
 async fn contend(who: usize, redlock: RedLock, shared: Arc<Shared>) -> Result<()> {
     while !shared.stop.load(Ordering::Relaxed) {
         let asked = Instant::now();
-        let Ok(lock) = redlock.lock(RESOURCE, TTL).await else {
-            shared.tally().refused += 1;
+        let Ok(lock) = redlock.lock(RESOURCE, LOCK_TTL).await else {
+            shared.tally.lock().refused += 1;
             continue;
         };
         shared.enter(who, lock.fence().unwrap_or_default(), asked.elapsed());
         let number = shared.number()?;
-        tokio::time::sleep(WORK).await;
+        tokio::time::sleep(HOLD_TIME).await;
         // Write only while the lock is valid.
         if lock.is_valid() {
             fs::write(&shared.file, (number + 1).to_string())?;
             shared.leave(who);
         } else {
-            shared.tally().inside = None;
+            shared.tally.lock().inside = None;
         }
         lock.release().await;
     }
@@ -156,7 +151,8 @@ impl Story {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
         let mut story =
             Story { nodes, shared, screen, runtime, contenders: Vec::new(), parts: Vec::new(), is_ours, _local: local };
-        story.screen.event(format!("five servers answer: ports {}", story.ports().join(", ")));
+        let ports = Vec::from_iter(story.nodes.iter().map(|node| node.port().to_string()));
+        story.screen.event(format!("five servers answer: ports {}", ports.join(", ")));
         story.contend()?;
         story.await_first_lock()?;
         Ok(story)
@@ -164,25 +160,21 @@ impl Story {
 
     /// A server that may have lost locks grants none at first. This holds for ours right after their start.
     fn await_first_lock(&mut self) -> Result<()> {
-        let deadline = Instant::now() + LIMIT;
-        while self.shared.tally().waits.is_empty() {
+        let deadline = Instant::now() + STEP_LIMIT;
+        while self.shared.tally.lock().waits.is_empty() {
             interrupt::check()?;
             ensure!(Instant::now() < deadline, "no contender gets the lock");
-            std::thread::sleep(PROBE);
+            std::thread::sleep(PROBE_PAUSE);
         }
         self.screen.event("the first contender has the lock");
         Ok(())
-    }
-
-    fn ports(&self) -> Vec<String> {
-        self.nodes.iter().map(|node| node.port().to_string()).collect()
     }
 
     fn contend(&mut self) -> Result<()> {
         for who in 0..CONTENDERS {
             // Each contender has its own connections, like a separate program.
             let addresses = self.nodes.iter().map(|node| node.address().to_string());
-            let redlock = RedLock::builder().nodes(addresses).fenced(true).fair(true).wait(LIMIT).build()?;
+            let redlock = RedLock::builder().nodes(addresses).fenced(true).fair(true).wait(STEP_LIMIT).build()?;
             self.contenders.push(self.runtime.spawn(contend(who, redlock, Arc::clone(&self.shared))));
         }
         self.screen.event("eight contenders add one to the number in a file, each under the lock");
@@ -196,10 +188,9 @@ impl Story {
 
     /// Lets the contenders work for this time, and notes how long their acquisitions take.
     fn watch(&mut self, part: &str, time: Duration) -> Result<()> {
-        self.shared.tally().waits.clear();
+        self.shared.tally.lock().waits.clear();
         let began = Instant::now();
-        while began.elapsed() < time {
-            interrupt::check()?;
+        during(time, || {
             if let Some(index) = self.contenders.iter().position(tokio::task::JoinHandle::is_finished) {
                 let contender = self.contenders.swap_remove(index);
                 self.runtime.block_on(contender)??;
@@ -207,16 +198,16 @@ impl Story {
             if self.screen.is_due() {
                 self.show_state();
             }
-            std::thread::sleep(PROBE);
-        }
-        let waits = std::mem::take(&mut self.shared.tally().waits);
+            Ok(())
+        })?;
+        let waits = std::mem::take(&mut self.shared.tally.lock().waits);
         ensure!(!waits.is_empty(), "no contender got the lock while {part}");
         self.parts.push((part.to_owned(), began.elapsed(), waits));
         Ok(())
     }
 
     fn show_state(&mut self) {
-        let tally = self.shared.tally();
+        let tally = self.shared.tally.lock();
         let holder = tally.inside.map_or("no contender".to_owned(), |who| format!("contender {}", who + 1));
         let done: Vec<String> = tally.done.iter().map(u64::to_string).collect();
         let lines = [
@@ -234,7 +225,7 @@ impl Story {
         for contender in std::mem::take(&mut self.contenders) {
             self.runtime.block_on(contender)??;
         }
-        let (number, tally) = (self.shared.number()?, self.shared.tally());
+        let (number, tally) = (self.shared.number()?, self.shared.tally.lock());
         let made: u64 = tally.done.iter().sum();
         self.screen.event(format!("the file has the number {number} after {made} additions"));
         self.screen.tell();

@@ -5,9 +5,10 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use quorate_client::Reply;
 use quorate_console::Strategy;
+use quorate_topology::Info;
 use rustix::process::Signal;
 
 use crate::Options;
@@ -15,17 +16,10 @@ use crate::interrupt;
 use crate::local::{self, Local};
 use crate::node::Node;
 use crate::screen::Screen;
-use crate::view::{Role, View};
-use crate::writer::{Writer, key};
+use crate::writer::Writer;
 
-/// The time limit of each step.
-pub(crate) const LIMIT: Duration = Duration::from_secs(60);
-/// The delay between two probes.
-pub(crate) const PROBE: Duration = Duration::from_millis(5);
 /// Half of the time for which the replicas stand still.
-const STALL: Duration = Duration::from_millis(300);
-/// The number of keys in one MGET.
-pub(crate) const BATCH: u64 = 1_000;
+const HALF_STALL: Duration = Duration::from_millis(300);
 
 /// Runs the demonstration, and returns the number of acknowledged writes that were lost.
 pub(crate) fn show(options: &Options, is_durable: bool) -> Result<u64> {
@@ -77,22 +71,17 @@ impl Story {
 
     /// Repeats `ask` until it returns a value, and shows the state meanwhile.
     fn until<T>(&mut self, what: &str, mut ask: impl FnMut(&mut Story) -> Result<Option<T>>) -> Result<T> {
-        let deadline = Instant::now() + LIMIT;
-        loop {
-            if let Some(answer) = ask(self).with_context(|| format!("error while waiting until {what}"))? {
-                return Ok(answer);
-            }
-            interrupt::check()?;
-            ensure!(Instant::now() < deadline, "gave up after {} s of waiting until {what}", LIMIT.as_secs());
-            if self.writer.is_some() && self.screen.is_due() {
+        interrupt::until(what, || {
+            let answer = ask(self)?;
+            if answer.is_none() {
                 self.show_state();
             }
-            std::thread::sleep(PROBE);
-        }
+            Ok(answer)
+        })
     }
 
-    fn view(&mut self, index: usize) -> Result<View> {
-        View::of(&mut self.nodes[index])
+    fn info(&mut self, index: usize) -> Result<Info> {
+        self.nodes[index].info()
     }
 
     fn port(&self, index: usize) -> u16 {
@@ -114,8 +103,10 @@ impl Story {
 
     /// Lets the writes go on for this time.
     fn watch(&mut self, time: Duration) -> Result<()> {
-        let end = Instant::now() + time;
-        self.until("time has passed", |_| Ok((Instant::now() >= end).then_some(())))
+        interrupt::during(time, || {
+            self.show_state();
+            Ok(())
+        })
     }
 
     fn writer(&self) -> Result<&Writer> {
@@ -127,16 +118,15 @@ impl Story {
         replicas.iter().try_for_each(|index| self.nodes[*index].signal(Signal::STOP))?;
         self.screen.event("SIGSTOP to both replicas");
         // Replies that were on their way arrive first. The display would wait for the replicas.
-        std::thread::sleep(STALL);
+        std::thread::sleep(HALF_STALL);
         let before = self.writer()?.acknowledged();
-        std::thread::sleep(STALL);
+        std::thread::sleep(HALF_STALL);
         let during = self.writer()?.acknowledged() - before;
         replicas.iter().try_for_each(|index| self.nodes[*index].signal(Signal::CONT))?;
         self.screen.event(format!("{during} writes were acknowledged meanwhile; SIGCONT to both replicas"));
-        let is_whole = |reply| matches!(reply, Reply::Bulk(info) if String::from_utf8_lossy(&info).contains("sync_repl_members:3"));
         self.until("all servers are in the sync set, and writes go on", |story| {
             let goes_on = story.writer()?.acknowledged() > before + during;
-            Ok((goes_on && is_whole(story.nodes[primary].call(&["INFO", "replication"])?)).then_some(()))
+            Ok((goes_on && story.info(primary)?.says("sync_repl_members", "3")).then_some(()))
         })
     }
 
@@ -152,16 +142,13 @@ impl Story {
     fn choose(&mut self, first: usize, second: usize) -> Result<(usize, usize)> {
         for replica in [first, second] {
             // Once the link is down, the replica has read all its data, so the offset is final.
-            self.until("a replica notices the loss", |story| Ok((!story.view(replica)?.is_up()).then_some(())))?;
+            self.until("a replica notices the loss", |story| Ok((!story.info(replica)?.is_linked()).then_some(())))?;
         }
-        let offsets = [self.view(first)?.offset, self.view(second)?.offset];
+        let offsets = [self.info(first)?.offset(), self.info(second)?.offset()];
         let (best, other) = if offsets[0] >= offsets[1] { (first, second) } else { (second, first) };
+        let ([one, two], [at_one, at_two]) = ([first, second].map(|index| self.port(index)), offsets);
         self.screen.event(format!(
-            "both replicas have lost the primary; port {} has offset {}, port {} has {}",
-            self.port(first),
-            offsets[0],
-            self.port(second),
-            offsets[1]
+            "both replicas have lost the primary; port {one} has offset {at_one}, port {two} has {at_two}"
         ));
         Ok((best, other))
     }
@@ -169,7 +156,7 @@ impl Story {
     fn promote(&mut self, best: usize, other: usize) -> Result<()> {
         let before = self.writer()?.acknowledged();
         self.nodes[best].order(&["REPLICAOF", "NO", "ONE"])?;
-        ensure!(self.view(best)?.is_primary(), "port {} is no primary after REPLICAOF NO ONE", self.port(best));
+        ensure!(self.info(best)?.is_primary(), "port {} is no primary after REPLICAOF NO ONE", self.port(best));
         let port = self.port(best).to_string();
         self.screen.event(format!("REPLICAOF NO ONE on port {port}: it is the primary now"));
         self.writer()?.turn_to(self.nodes[best].address());
@@ -180,8 +167,8 @@ impl Story {
             Ok(writer.outage().filter(|_| writer.acknowledged() > before))
         })?;
         self.screen.event(format!("writes are acknowledged again, after a pause of {} ms", outage.as_millis()));
-        self.until("the other replica is in sync", |story| Ok(story.view(other)?.is_up().then_some(())))?;
-        let how = if self.view(best)?.partial_syncs > 0 { "partial" } else { "full" };
+        self.until("the other replica is in sync", |story| Ok(story.info(other)?.is_linked().then_some(())))?;
+        let how = if self.info(best)?.number("sync_partial_ok") > 0 { "partial" } else { "full" };
         self.screen.event(format!("port {} follows the new primary, after a {how} resync", self.port(other)));
         Ok(())
     }
@@ -192,59 +179,43 @@ impl Story {
         let acknowledged = writer.stop();
         self.screen.event(format!("the client stops after {acknowledged} acknowledged writes"));
         self.until("the replica has caught up", |story| {
-            let (ours, theirs) = (story.view(primary)?, story.view(replica)?);
-            Ok((theirs.is_up() && theirs.offset >= ours.offset).then_some(()))
+            let (ours, theirs) = (story.info(primary)?, story.info(replica)?);
+            Ok((theirs.is_linked() && theirs.offset() >= ours.offset()).then_some(()))
         })?;
         let mut worst = 0;
         for index in [primary, replica] {
-            let lost = self.lost_on(index, acknowledged)?;
+            let lost = self.nodes[index].missing(acknowledged)?;
             self.screen.event(format!("port {} lacks {lost} of them", self.port(index)));
             worst = worst.max(lost);
         }
         Ok(worst)
     }
 
-    fn lost_on(&mut self, index: usize, acknowledged: u64) -> Result<u64> {
-        let mut lost = 0;
-        for start in (1..=acknowledged).step_by(usize::try_from(BATCH)?) {
-            interrupt::check()?;
-            let numbers: Vec<u64> = (start..=acknowledged.min(start + BATCH - 1)).collect();
-            let keys: Vec<String> = numbers.iter().map(|&number| key(number)).collect();
-            let words: Vec<&str> = ["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect();
-            let Reply::Array(values) = self.nodes[index].call(&words)? else { bail!("MGET answers no array") };
-            let is_there = |(number, value): &(u64, Reply)| matches!(value, Reply::Bulk(text) if *text == number.to_string().as_bytes());
-            ensure!(values.len() == numbers.len(), "MGET answers {} of {} values", values.len(), numbers.len());
-            let pairs = numbers.into_iter().zip(values);
-            lost += pairs.filter(|pair| !is_there(pair)).count() as u64;
-        }
-        Ok(lost)
-    }
-
     fn show_state(&mut self) {
-        let views: Vec<Option<View>> = (0..self.nodes.len())
-            .map(|index| if self.nodes[index].is_alive() { self.view(index).ok() } else { None })
+        let Some(acknowledged) = self.writer.as_ref().filter(|_| self.screen.is_due()).map(Writer::acknowledged) else {
+            return;
+        };
+        let views: Vec<Option<Info>> = (0..self.nodes.len())
+            .map(|index| if self.nodes[index].is_alive() { self.info(index).ok() } else { None })
             .collect();
-        let head = views.iter().flatten().filter(|view| view.is_primary()).map(|view| view.offset).max();
+        let head = views.iter().flatten().filter(|view| view.is_primary()).map(|view| view.offset()).max();
         let mut lines: Vec<String> =
             (0..views.len()).map(|index| self.describe(index, views[index].as_ref(), head)).collect();
-        let (now, acknowledged) = (Instant::now(), self.writer.as_ref().map_or(0, Writer::acknowledged));
+        let now = Instant::now();
         let rate = (acknowledged - self.pace.1) as f64 / now.duration_since(self.pace.0).as_secs_f64().max(0.001);
         self.pace = (now, acknowledged);
         lines.push(format!("{acknowledged} writes acknowledged, {rate:.0} a second"));
         self.screen.state(&lines);
     }
 
-    fn describe(&self, index: usize, view: Option<&View>, head: Option<u64>) -> String {
+    fn describe(&self, index: usize, view: Option<&Info>, head: Option<u64>) -> String {
         let port = self.port(index);
         let Some(view) = view else { return format!("{port} is dead") };
-        match (&view.role, head) {
-            (Role::Primary, _) => format!("{port} primary, offset {}", view.offset),
-            (Role::Replica { of, is_up: true }, Some(head)) => {
-                format!("{port} replica of {of}, {} bytes behind", head.saturating_sub(view.offset))
-            }
-            (Role::Replica { of, is_up }, _) => {
-                format!("{port} replica of {of}, link {}, offset {}", if *is_up { "up" } else { "down" }, view.offset)
-            }
+        let (offset, link) = (view.offset(), if view.is_linked() { "up" } else { "down" });
+        match (view.primary().map(|primary| primary.port), head.filter(|_| view.is_linked())) {
+            (None, _) => format!("{port} primary, offset {offset}"),
+            (Some(of), Some(head)) => format!("{port} replica of {of}, {} bytes behind", head.saturating_sub(offset)),
+            (Some(of), None) => format!("{port} replica of {of}, link {link}, offset {offset}"),
         }
     }
 

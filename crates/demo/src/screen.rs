@@ -5,9 +5,9 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
-/// The time between two displays of the state, on a terminal (`FRAME`) and elsewhere (`LINE`).
-const FRAME: Duration = Duration::from_millis(100);
-const LINE: Duration = Duration::from_secs(1);
+/// The time between two displays of the state, on a terminal (`FRAME_INTERVAL`) and elsewhere (`LINE_INTERVAL`).
+const FRAME_INTERVAL: Duration = Duration::from_millis(100);
+const LINE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct Screen {
     start: Instant,
@@ -34,7 +34,7 @@ impl Screen {
 
     /// Whether it is time to show the state again.
     pub(crate) fn is_due(&self) -> bool {
-        let period = if self.is_terminal { FRAME } else { LINE };
+        let period = if self.is_terminal { FRAME_INTERVAL } else { LINE_INTERVAL };
         self.shown.is_none_or(|shown| shown.elapsed() >= period)
     }
 

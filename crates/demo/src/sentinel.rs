@@ -8,18 +8,17 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use quorate_client::{Client, Reply};
 use quorate_console::Strategy;
+use quorate_topology::handover::named_primary;
 
 use crate::Options;
-use crate::interrupt::{self, until};
+use crate::interrupt::{self, STEP_LIMIT, during, until};
 use crate::local::{self, Local};
 use crate::node::Node;
-use crate::replication::{BATCH, LIMIT, PROBE};
 use crate::screen::Screen;
-use crate::view::{Role, View};
-use crate::writer::{Writer, key};
+use crate::writer::Writer;
 
 /// The name of the primary in the Sentinels' configuration.
 const NAME: &str = "mymaster";
@@ -74,12 +73,10 @@ impl Story {
         screen.event(format!("a primary on port {primary}, two replicas, three Sentinels at default settings"));
         for sentinel in &mut sentinels {
             until("the Sentinels know each other and the replicas", || {
-                let known = |name: &str| (name == "num-slaves" || name == "num-other-sentinels").then_some("2");
-                let Reply::Array(items) = sentinel.call(&["SENTINEL", "MASTER", NAME])? else { bail!("no array") };
-                let texts: Vec<String> = items.iter().map(text).collect();
-                let is_right = |pair: &[String]| known(&pair[0]).is_none_or(|wanted| pair[1] == wanted);
-                Ok((texts.chunks(2).all(is_right) && sentinel.call(&["SENTINEL", "CKQUORUM", NAME]).is_ok())
-                    .then_some(()))
+                let reply = sentinel.call(&["SENTINEL", "MASTER", NAME])?;
+                let knows_two = |name| reply.field(name).is_some_and(|count| count.text() == "2");
+                let knows_all = knows_two("num-slaves") && knows_two("num-other-sentinels");
+                Ok((knows_all && sentinel.call(&["SENTINEL", "CKQUORUM", NAME]).is_ok()).then_some(()))
             })?;
         }
         screen.event("the Sentinels know each other, and the replicas are in sync");
@@ -101,16 +98,14 @@ impl Story {
     }
 
     fn watch(&mut self, time: Duration) -> Result<()> {
-        let end = Instant::now() + time;
-        while Instant::now() < end {
-            interrupt::check()?;
+        during(time, || {
             self.tell_events(None);
             if self.screen.is_due() {
                 let line = format!("{} writes acknowledged", self.writer.acknowledged());
                 self.screen.state(&[line]);
             }
-            std::thread::sleep(PROBE);
-        }
+            Ok(())
+        })?;
         ensure!(self.writer.acknowledged() > 0, "no write was acknowledged in {} s", self.started.elapsed().as_secs());
         Ok(())
     }
@@ -122,7 +117,7 @@ impl Story {
         let killed = Instant::now();
         let before = self.writer.acknowledged();
         self.screen.event(format!("SIGKILL to the primary on port {old}; {before} writes are acknowledged"));
-        let (mut next, deadline) = (old, killed + LIMIT);
+        let (mut next, deadline) = (old, killed + STEP_LIMIT);
         while self.writer.acknowledged() <= before || self.writer.outage().is_none() {
             interrupt::check()?;
             ensure!(Instant::now() < deadline, "no Sentinel names a primary that takes writes");
@@ -143,15 +138,7 @@ impl Story {
     /// Reads back all acknowledged writes, and returns the number that the new primary lacks.
     fn count(&mut self, primary: usize) -> Result<u64> {
         let acknowledged = self.writer.stop();
-        let mut lost = 0;
-        for start in (1..=acknowledged).step_by(usize::try_from(BATCH)?) {
-            let numbers: Vec<u64> = (start..=acknowledged.min(start + BATCH - 1)).collect();
-            let keys: Vec<String> = numbers.iter().map(|&number| key(number)).collect();
-            let words: Vec<&str> = ["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect();
-            let Reply::Array(values) = self.servers[primary].call(&words)? else { bail!("MGET answers no array") };
-            lost +=
-                numbers.iter().zip(&values).filter(|(number, value)| text(value) != number.to_string()).count() as u64;
-        }
+        let lost = self.servers[primary].missing(acknowledged)?;
         let port = self.servers[primary].port();
         self.screen.event(format!("port {port} lacks {lost} of {acknowledged} acknowledged writes"));
         Ok(lost)
@@ -164,11 +151,7 @@ impl Story {
         let begun = Instant::now();
         let old = self.servers[0].port();
         self.screen.event(format!("the old primary on port {old} is started again"));
-        let returned = &mut self.servers[0];
-        until("the old primary follows the new one", || {
-            let view = View::of(returned).ok();
-            Ok(view.filter(|view| view.role == Role::Replica { of: port, is_up: true }))
-        })?;
+        until("the old primary follows the new one", || Ok(self.servers[0].follows(port).then_some(())))?;
         let after = begun.elapsed().as_millis();
         self.tell_events(None);
         self.screen.event(format!("it follows port {port} and is in sync, {after} ms after its start"));
@@ -176,20 +159,10 @@ impl Story {
     }
 }
 
-fn text(reply: &Reply) -> String {
-    match reply {
-        Reply::Bulk(bytes) | Reply::Simple(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-        _ => String::new(),
-    }
-}
-
 /// The address of the primary, from the first Sentinel that knows it.
 fn ask(sentinels: &mut [Node]) -> Option<SocketAddr> {
     sentinels.iter_mut().find_map(|sentinel| {
-        let Reply::Array(items) = sentinel.call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME]).ok()? else {
-            return None;
-        };
-        let port = text(items.get(1)?).parse().ok()?;
+        let port = named_primary(&sentinel.call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME]).ok()?)?.port;
         Some(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
     })
 }
@@ -201,7 +174,7 @@ fn listen(sentinel: SocketAddr) -> Result<Receiver<(Instant, String)>> {
     let (sender, receiver) = channel();
     std::thread::spawn(move || {
         while let Ok(Reply::Array(items)) = client.receive() {
-            let words: Vec<String> = items.iter().map(text).collect();
+            let words: Vec<String> = items.iter().map(Reply::text).collect();
             let [_, _, event, about] = &words[..] else { continue };
             if TOLD.contains(&event.as_str()) && sender.send((Instant::now(), format!("{event} {about}"))).is_err() {
                 return;

@@ -4,29 +4,55 @@
 //! again, to the current primary. Writing the same value to the same key twice does no harm.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use quorate_client::{Client, Reply};
 
 /// The number of requests that are sent before their replies are read.
 const DEPTH: u64 = 16;
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest wait for a connection or a reply. It outlasts the time for which the replicas of `demo durable` stand still.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after a refused or broken attempt.
-const RETRY: Duration = Duration::from_millis(5);
+const RETRY_PAUSE: Duration = Duration::from_millis(5);
+
+/// A thread that works until its flag is set. It ends when this value is dropped.
+pub(crate) struct Background {
+    stop: Arc<AtomicBool>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Background {
+    pub(crate) fn start<T: Send + Sync + 'static>(shared: &Arc<T>, work: fn(&T, &AtomicBool)) -> Background {
+        let (shared, stop) = (Arc::clone(shared), Arc::<AtomicBool>::default());
+        Background { stop: Arc::clone(&stop), thread: Some(std::thread::spawn(move || work(&shared, &stop))) }
+    }
+
+    pub(crate) fn stop(&mut self) {
+        self.stop.store(true, Ordering::Release);
+        // Writes that were acknowledged before a panic still count.
+        self.thread.take().map(JoinHandle::join);
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
 
 pub(crate) struct Writer {
     shared: Arc<Shared>,
-    thread: Option<JoinHandle<()>>,
+    thread: Background,
 }
 
 struct Shared {
     /// All numbers from 1 to this one are acknowledged.
     acknowledged: AtomicU64,
     target: Mutex<SocketAddr>,
-    stop: AtomicBool,
     gap: Mutex<Gap>,
 }
 
@@ -45,15 +71,9 @@ pub(crate) fn key(number: u64) -> String {
 
 impl Writer {
     pub(crate) fn start(target: SocketAddr) -> Writer {
-        let shared = Arc::new(Shared {
-            acknowledged: AtomicU64::new(0),
-            target: Mutex::new(target),
-            stop: AtomicBool::new(false),
-            gap: Mutex::new(Gap::default()),
-        });
-        let writing = Arc::clone(&shared);
-        let thread = std::thread::spawn(move || writing.run());
-        Writer { shared, thread: Some(thread) }
+        let shared =
+            Arc::new(Shared { acknowledged: AtomicU64::new(0), target: Mutex::new(target), gap: Mutex::default() });
+        Writer { thread: Background::start(&shared, Shared::run), shared }
     }
 
     pub(crate) fn acknowledged(&self) -> u64 {
@@ -62,47 +82,37 @@ impl Writer {
 
     /// Sends all further writes to another server.
     pub(crate) fn turn_to(&self, target: SocketAddr) {
-        *self.shared.target.lock().unwrap_or_else(PoisonError::into_inner) = target;
+        *self.shared.target.lock() = target;
     }
 
     /// The time without acknowledgements at the latest failure. None while the failure lasts.
     pub(crate) fn outage(&self) -> Option<Duration> {
-        let gap = *self.shared.gap.lock().unwrap_or_else(PoisonError::into_inner);
+        let gap = *self.shared.gap.lock();
         (!gap.is_open).then_some(gap.length)
     }
 
     /// Stops writing, and returns the number of acknowledged writes.
     pub(crate) fn stop(&mut self) -> u64 {
-        self.shared.stop.store(true, Ordering::Release);
-        if let Some(thread) = self.thread.take() {
-            // Writes that were acknowledged before a panic still count.
-            let _ = thread.join();
-        }
+        self.thread.stop();
         self.acknowledged()
     }
 }
 
-impl Drop for Writer {
-    fn drop(&mut self) {
-        self.stop();
-    }
-}
-
 impl Shared {
-    fn run(&self) {
-        while !self.stop.load(Ordering::Acquire) {
-            let target = *self.target.lock().unwrap_or_else(PoisonError::into_inner);
-            if self.write_to(target).is_err() {
-                self.gap.lock().unwrap_or_else(PoisonError::into_inner).is_open = true;
-                std::thread::sleep(RETRY);
+    fn run(&self, stop: &AtomicBool) {
+        while !stop.load(Ordering::Acquire) {
+            let target = *self.target.lock();
+            if self.write_to(target, stop).is_err() {
+                self.gap.lock().is_open = true;
+                std::thread::sleep(RETRY_PAUSE);
             }
         }
     }
 
     /// Writes until the connection breaks, a write is refused, or `stop` is set.
-    fn write_to(&self, target: SocketAddr) -> std::io::Result<()> {
-        let mut client = Client::connect(target, TIMEOUT)?;
-        while !self.stop.load(Ordering::Acquire) {
+    fn write_to(&self, target: SocketAddr, stop: &AtomicBool) -> std::io::Result<()> {
+        let mut client = Client::connect(target, WRITE_TIMEOUT)?;
+        while !stop.load(Ordering::Acquire) {
             let first = self.acknowledged.load(Ordering::Acquire) + 1;
             for number in first..first + DEPTH {
                 client.push(&["SET", &key(number), &number.to_string()]);
@@ -120,7 +130,7 @@ impl Shared {
 
     fn note(&self, number: u64) {
         let now = Instant::now();
-        let mut gap = self.gap.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut gap = self.gap.lock();
         if std::mem::take(&mut gap.is_open) {
             gap.length = gap.last_before.map_or(Duration::ZERO, |before| now.duration_since(before));
         }

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use quorate_resp::encode_request;
 use quorate_tls::Connection;
 use serde::Serialize;
 
@@ -17,7 +18,7 @@ use crate::node::Credentials;
 use crate::report::ranges;
 
 /// How long a node may be silent while it prepares a snapshot. It sends an empty line every few seconds.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const SNAPSHOT_SILENCE: Duration = Duration::from_secs(60);
 /// The length of the mark that ends a snapshot of unknown length, in bytes.
 const MARK: usize = 40;
 
@@ -116,13 +117,13 @@ fn write_file<T>(path: &Path, write: impl FnOnce(&mut File) -> Result<T>) -> Res
 
 /// Requests a snapshot with SYNC, as a replica does, and writes it to `out`. Returns its length in bytes.
 fn fetch(address: SocketAddr, credentials: &Credentials, out: &mut File) -> Result<u64> {
-    let stream =
-        TcpStream::connect_timeout(&address, TIMEOUT).with_context(|| format!("can't connect to {address}"))?;
-    let mut reader = BufReader::new(Connection::over(stream, credentials.tls.as_ref(), TIMEOUT)?);
-    let ask = |reader: &mut BufReader<Connection>, words: &[&str]| -> Result<()> {
-        let mut request = format!("*{}\r\n", words.len());
-        words.iter().for_each(|word| request += &format!("${}\r\n{word}\r\n", word.len()));
-        Ok(reader.get_mut().write_all(request.as_bytes())?)
+    let stream = TcpStream::connect_timeout(&address, SNAPSHOT_SILENCE)
+        .with_context(|| format!("can't connect to {address}"))?;
+    let mut reader = BufReader::new(Connection::over(stream, credentials.tls.as_ref(), SNAPSHOT_SILENCE)?);
+    let ask = |reader: &mut BufReader<Connection>, words: &[&str]| {
+        let mut request = Vec::new();
+        encode_request(&mut request, words);
+        reader.get_mut().write_all(&request)
     };
     if let Some(words) = credentials.auth() {
         ask(&mut reader, &words)?;

@@ -11,13 +11,13 @@ use quorate_cluster::{ChangeKind, NodeFlags, SavedNode};
 use serde::Serialize;
 
 use crate::Options;
-use crate::node::{Credentials, Node, address, text};
+use crate::node::{Credentials, Node, address, place};
 
 /// Delay between two questions whether a node may stop.
-const POLL: Duration = Duration::from_millis(200);
+const DEPARTURE_POLL: Duration = Duration::from_millis(200);
 
 /// Delay between two looks at the progress of a departure.
-const NEWS: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A kind of change, as on the command line.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
@@ -98,21 +98,14 @@ impl Balance {
     }
 
     fn read(reply: &Reply) -> Option<Balance> {
-        let field = |name: &str| match reply {
-            Reply::Array(items) => items.chunks_exact(2).find(|pair| text(&pair[0]) == name).map(|pair| &pair[1]),
-            Reply::Map(pairs) => pairs.iter().find(|(key, _)| text(key) == name).map(|(_, value)| value),
-            _ => None,
-        };
-        let list = |name| match field(name)? {
-            Reply::Array(items) => Some(items.iter().map(text).collect()),
-            _ => None,
-        };
+        let text = |name| reply.field(name).map(Reply::text);
+        let list = |name| Some(reply.field(name)?.items().iter().map(Reply::text).collect());
         Some(Balance {
-            state: text(field("state")?),
-            coordinator: text(field("coordinator")?),
-            departure: text(field("departure")?),
-            change: text(field("change")?),
-            paused_until: text(field("paused-until")?).parse().ok()?,
+            state: text("state")?,
+            coordinator: text("coordinator")?,
+            departure: text("departure")?,
+            change: text("change")?,
+            paused_until: text("paused-until")?.parse().ok()?,
             forbidden: list("forbidden")?,
             plan: list("plan")?,
             lacks: list("lacks")?,
@@ -151,10 +144,9 @@ fn known(node: &mut Node) -> Result<Vec<SavedNode>> {
 fn ask_coordinator(node: &mut Node, credentials: &Credentials) -> Result<(Balance, Vec<SavedNode>)> {
     let (mut balance, known) = (Balance::ask(node)?, known(node)?);
     let coordinator = known.iter().find(|other| other.id.to_string() == balance.coordinator);
-    if let Some((ip, port)) = coordinator.and_then(|other| Some((other.ip.as_deref()?, other.port)))
+    if let Some(place) = coordinator.and_then(place)
         && balance.state == "coordinated"
     {
-        let place = if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") };
         balance = Balance::ask(&mut Node::connect(address(&place)?, credentials)?)?;
     }
     Ok((balance, known))
@@ -165,10 +157,8 @@ fn progress(node: &mut Node, credentials: &Credentials) -> Result<String> {
     let (balance, known) = ask_coordinator(node, credentials)?;
     let slots = known.iter().find(|line| line.flags.any(NodeFlags::MYSELF)).map_or(0, |line| line.slots.len());
     let text = Balance { plan: Vec::new(), ..balance }.describe(&known);
-    Ok(format!(
-        "{slots} slots left. {}",
-        text.lines().map(|line| line.trim_end_matches('.')).collect::<Vec<_>>().join(". ")
-    ))
+    let sentences = Vec::from_iter(text.lines().map(|line| line.trim_end_matches('.')));
+    Ok(format!("{slots} slots left. {}", sentences.join(". ")))
 }
 
 /// Sets limits, and shows the balance as the coordinator sees it.
@@ -215,7 +205,7 @@ pub(crate) fn leave(entry: SocketAddr, how: &LeaveOptions, credentials: &Credent
     let (begun, mut looked, mut said) = (Instant::now(), Instant::now(), String::new());
     while Balance::ask(&mut node)?.departure != "ready" {
         let is_over = begun.elapsed() >= Duration::from_secs(how.timeout);
-        if is_over || looked.elapsed() >= NEWS {
+        if is_over || looked.elapsed() >= PROGRESS_INTERVAL {
             looked = Instant::now();
             // The coordinator may be changing. The node leaves all the same.
             let news = progress(&mut node, credentials).unwrap_or_else(|error| format!("{error:#}"));
@@ -231,7 +221,7 @@ pub(crate) fn leave(entry: SocketAddr, how: &LeaveOptions, credentials: &Credent
                 how.timeout
             );
         }
-        sleep(POLL);
+        sleep(DEPARTURE_POLL);
     }
     println!("[OK] {entry} may stop. No other node needs it.");
     Ok(())

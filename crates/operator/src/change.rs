@@ -2,22 +2,25 @@
 //! cluster, shows it, and carries it out if the operator confirms. So the same command continues an interrupted change.
 
 use std::net::SocketAddr;
-use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use quorate_cluster::{NodeId, placement};
 use serde::Serialize;
 
-use crate::cluster_view::{ClusterView, Member};
+use crate::cluster_view::{ClusterView, GOSSIP_WAIT, Member};
 use crate::node::{Credentials, Node};
 use crate::plan::{self, Move, Share};
-use crate::terminal::{ProgressBar, confirm};
+use crate::terminal::{ProgressBar, await_that, await_within};
 use crate::{Options, moving};
 
-/// How long to wait for the nodes to reach an expected state.
-const TIMEOUT: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(50);
+/// Time after which a replica gives up a requested failover, with a margin.
+const FAILOVER_ATTEMPT: Duration = Duration::from_secs(6);
+/// Time for two nodes to meet. A refusal that a node reports before may be that of an earlier attempt.
+const HANDSHAKE_WAIT: Duration = Duration::from_secs(3);
+/// How long to wait until a former primary follows its successor. If it were stopped before, the clients whose writes it holds back
+/// would get no redirection.
+const DEMOTION_WAIT: Duration = Duration::from_secs(5);
 
 /// Shows moves, and carries them out if the operator confirms.
 ///
@@ -28,12 +31,9 @@ pub(crate) fn carry_out(cluster: &mut ClusterView, moves: &[Move], options: &Opt
     if moves.is_empty() || options.dry_run {
         return Ok(());
     }
-    if !options.yes && !confirm("Do you want to proceed with the proposed plan?") {
-        bail!("not confirmed: nothing was changed");
-    }
+    options.confirm("Do you want to proceed with the proposed plan?")?;
     for (number, step) in moves.iter().enumerate() {
-        let name = |id| cluster.member(id).map_or_else(|| id.to_string(), |member| member.address.to_string());
-        let what = format!("{} slots {} -> {}", step.slots.len(), name(step.from), name(step.to));
+        let what = format!("{} slots {} -> {}", step.slots.len(), cluster.label(step.from), cluster.label(step.to));
         let mut bar = ProgressBar::new(what, step.slots.len());
         let is_atomic = moving::run(cluster, step, &mut |done, note| bar.at(done, note))?;
         drop(bar);
@@ -49,9 +49,8 @@ pub(crate) fn describe(cluster: &ClusterView, step: &Move) -> String {
 }
 
 fn describe_as(cluster: &ClusterView, step: &Move, is_atomic: bool) -> String {
-    let name = |id| cluster.member(id).map_or_else(|| id.to_string(), |member| member.address.to_string());
     let how = if is_atomic { "as a whole" } else { "key by key" };
-    format!("Moving {} slots from {} to {} {how}", step.slots.len(), name(step.from), name(step.to))
+    format!("Moving {} slots from {} to {} {how}", step.slots.len(), cluster.label(step.from), cluster.label(step.to))
 }
 
 /// The output of `--json`. Scripts read it, so its keys and their order must stay.
@@ -124,6 +123,19 @@ pub(crate) fn shares(cluster: &ClusterView, weights: &[String], use_empty: bool)
     Ok(shares)
 }
 
+/// Moves that take all slots from a node. None if no other node has slots.
+pub(crate) fn drain(cluster: &ClusterView, member: &Member) -> Result<Option<Vec<Move>>> {
+    let leaving = Share { id: member.id(), slots: member.reported.slots.clone(), weight: 0.0 };
+    let others: Vec<Share> = shares(cluster, &[], false)?.into_iter().filter(|share| share.id != leaving.id).collect();
+    Ok((!others.is_empty()).then(|| plan::drain(&leaving, &others)))
+}
+
+/// The primary with slots that has the fewest replicas, other than `except`.
+fn least_replicated(cluster: &ClusterView, except: Option<NodeId>) -> Option<NodeId> {
+    let primaries = cluster.primaries().filter(|member| !member.reported.slots.is_empty()).map(Member::id);
+    primaries.filter(|id| Some(*id) != except).min_by_key(|id| cluster.replicas(*id).count())
+}
+
 /// `create`: forms a cluster.
 ///
 /// # Errors
@@ -148,12 +160,8 @@ pub(crate) fn create(
     let shares = placement::shares(primaries);
     for ((index, (first, last)), number) in leading.iter().zip(&shares).zip(0..) {
         println!("Master[{number}] -> Slots {first} - {last}");
-        println!(
-            "M: {} {}\n   slots:[{first}-{last}] ({} slots) master",
-            nodes[*index].id(),
-            addresses[*index],
-            last - first + 1
-        );
+        let (member, count) = (&nodes[*index], last - first + 1);
+        println!("M: {} {}\n   slots:[{first}-{last}] ({count} slots) master", member.id(), member.address);
     }
     for (node, primary) in &following {
         println!("S: {} {}\n   replicates {}", nodes[*node].id(), addresses[*node], nodes[*primary].id());
@@ -161,9 +169,7 @@ pub(crate) fn create(
     if options.dry_run {
         return Ok(());
     }
-    if !options.yes && !confirm("Can I set the above configuration?") {
-        bail!("not confirmed: nothing was changed");
-    }
+    options.confirm("Can I set the above configuration?")?;
     join(&mut nodes, &leading, &shares, &following)?;
     let first = addresses[leading[0]];
     let mut cluster = ClusterView::read(first, credentials)?;
@@ -223,32 +229,12 @@ fn join(nodes: &mut [Member], leading: &[usize], shares: &[(u16, u16)], followin
     }
     await_that("all nodes to report cluster_state:ok", || {
         for member in nodes.iter_mut() {
-            if !member.node.say("CLUSTER INFO")?.contains("cluster_state:ok") {
+            if !member.node.sees_working_cluster()? {
                 return Ok(false);
             }
         }
         Ok(true)
-    })?;
-    Ok(())
-}
-
-/// Time after which a replica gives up a requested failover, with a margin.
-const FAILOVER_LASTS: Duration = Duration::from_secs(6);
-
-/// Waits until the function returns true.
-///
-/// # Errors
-/// That takes more than a minute, or the function fails.
-pub(crate) fn await_that(what: &str, mut is_so: impl FnMut() -> Result<bool>) -> Result<()> {
-    let (begun, mut bar) = (Instant::now(), ProgressBar::waiting(format!("waiting for {what}")));
-    while !is_so()? {
-        bar.at(0, "");
-        if begun.elapsed() > TIMEOUT {
-            bail!("gave up after {} s of waiting for {what}", TIMEOUT.as_secs());
-        }
-        sleep(POLL);
-    }
-    Ok(())
+    })
 }
 
 /// Lets a node join the cluster of another one.
@@ -263,9 +249,6 @@ fn introduce(new: &mut Member, to: &mut Member) -> Result<()> {
     }
     Ok(())
 }
-
-/// Time for two nodes to meet. A refusal that a node reports before may be that of an earlier attempt.
-const HANDSHAKE: Duration = Duration::from_secs(3);
 
 /// Fails with the reason if a node refuses the packets of another one.
 fn fail_if_refused(member: &mut Member, other: &Member) -> Result<()> {
@@ -300,9 +283,7 @@ pub(crate) fn add(
         None => None,
         Some(Some(name)) => Some(cluster.named(name)?),
         Some(None) => {
-            let fewest = cluster.primaries().filter(|member| !member.reported.slots.is_empty());
-            let fewest = fewest.min_by_key(|member| cluster.replicas(member.id()).count());
-            Some(fewest.context("no primary has slots; name one with --replica-of PRIMARY")?.id())
+            Some(least_replicated(&cluster, None).context("no primary has slots; name one with --replica-of PRIMARY")?)
         }
     };
     println!(">>> Adding node {new} to cluster {entry}");
@@ -319,13 +300,13 @@ pub(crate) fn add(
     let begun = Instant::now();
     await_that("the new node to join", || {
         cluster = ClusterView::read(entry, credentials)?;
-        if cluster.member(id).is_none() && begun.elapsed() > HANDSHAKE {
+        if cluster.member(id).is_none() && begun.elapsed() > HANDSHAKE_WAIT {
             fail_if_refused(&mut cluster.members[0], &joining)?;
             fail_if_refused(&mut joining, &cluster.members[0])?;
         }
         // A node is not ready for a while after its start, and would refuse keys until then.
-        let works = joining.node.say("CLUSTER INFO")?.contains("cluster_state:ok");
-        let is_needed = cluster.members[0].node.say("CLUSTER INFO")?.contains("cluster_state:ok");
+        let works = joining.node.sees_working_cluster()?;
+        let is_needed = cluster.members[0].node.sees_working_cluster()?;
         Ok(cluster.member(id).is_some() && cluster.agrees() && (works || !is_needed))
     })?;
     if let Some(primary) = primary {
@@ -360,21 +341,18 @@ pub(crate) fn remove(
         if !rebalance {
             bail!("node {} still has slots; move them first, or leave out --no-rebalance", member.address);
         }
-        let leaving = Share { id, slots: member.reported.slots.clone(), weight: 0.0 };
-        let others: Vec<Share> = shares(&cluster, &[], false)?.into_iter().filter(|share| share.id != id).collect();
-        if others.is_empty() {
+        let Some(moves) = drain(&cluster, member)? else {
             bail!("node {} is the only one with slots; give slots to another primary first", member.address);
-        }
-        carry_out(&mut cluster, &plan::drain(&leaving, &others), options)?;
+        };
+        carry_out(&mut cluster, &moves, options)?;
     }
     if options.dry_run {
         return Ok(());
     }
     let replicas: Vec<NodeId> = cluster.replicas(id).map(Member::id).collect();
     for replica in replicas {
-        let others = cluster.primaries().filter(|member| member.id() != id && !member.reported.slots.is_empty());
-        let fewest = others.min_by_key(|member| cluster.replicas(member.id()).count());
-        let primary = fewest.context("no other primary with slots can take its replicas")?.id();
+        let primary =
+            least_replicated(&cluster, Some(id)).context("no other primary with slots can take its replicas")?;
         println!(">>> {replica} as replica of {primary}");
         cluster.node(replica)?.node.say(&format!("CLUSTER REPLICATE {primary}"))?;
     }
@@ -426,46 +404,32 @@ pub(crate) fn forget(cluster: &mut ClusterView, id: NodeId, options: &Options) -
 /// The node is no replica, or doesn't become primary in time.
 pub(crate) fn failover(cluster: &mut ClusterView, id: NodeId, options: &Options) -> Result<()> {
     let member = cluster.node(id)?;
-    println!(
-        ">>> {} takes over from {}",
-        member.address,
-        member.reported.primary.map_or("no primary".into(), |id| id.to_string())
-    );
+    let former = member.reported.primary;
+    println!(">>> {} takes over from {}", member.address, former.map_or("no primary".into(), |id| id.to_string()));
     if options.dry_run {
         return Ok(());
     }
-    let former = member.reported.primary;
     if !member.is_primary() {
         await_known_as_replica(cluster, id)?;
     }
     promote(&mut cluster.node(id)?.node, "CLUSTER FAILOVER")?;
     if let Some(former) = cluster.members.iter_mut().find(|member| Some(member.id()) == former) {
-        await_demotion(&mut former.node)?;
+        let follows = || Ok(!former.node.is_primary().unwrap_or(false));
+        await_within(DEMOTION_WAIT, "the former primary to become a replica", follows)?;
     }
     settle(cluster)
-}
-
-/// Waits until a former primary follows its successor, for at most 5 s. If it were stopped before, the clients whose writes it holds
-/// back would get no redirection.
-fn await_demotion(former: &mut Node) -> Result<()> {
-    let until = Instant::now() + Duration::from_secs(5);
-    await_that("the former primary to become a replica", || {
-        Ok(!former.say("INFO replication").is_ok_and(|info| info.contains("role:master")) || Instant::now() > until)
-    })
 }
 
 /// Waits until the primaries know that a node is a replica, for at most 20 s. Redis 7.0 announces a demotion only with its regular
 /// pings. Until then the others refuse their votes, and its next election begins a minute later.
 fn await_known_as_replica(cluster: &mut ClusterView, id: NodeId) -> Result<()> {
-    let (id, until) = (id.to_string(), Instant::now() + Duration::from_secs(20));
+    let id = id.to_string();
     let is_outdated =
         |line: &str| line.starts_with(&id) && line.split(' ').nth(2).is_some_and(|flags| flags.contains("master"));
-    await_that("the primaries to know the replica", || {
-        let mut primaries = cluster.members.iter_mut().filter(|member| member.is_primary());
-        let is_unknown =
-            primaries.any(|member| member.node.say("CLUSTER NODES").is_ok_and(|nodes| nodes.lines().any(is_outdated)));
-        Ok(!is_unknown || Instant::now() > until)
-    })
+    let is_behind =
+        |member: &mut Member| member.node.say("CLUSTER NODES").is_ok_and(|nodes| nodes.lines().any(is_outdated));
+    let all_know = || Ok(!cluster.members.iter_mut().filter(|member| member.is_primary()).any(is_behind));
+    await_within(GOSSIP_WAIT, "the primaries to know the replica", all_know).map(drop)
 }
 
 /// Sends a replica a form of CLUSTER FAILOVER until it is a primary.
@@ -481,21 +445,16 @@ pub(crate) fn promote(node: &mut Node, request: &str) -> Result<()> {
     await_that("the replica to connect to its primary", || ask(node))?;
     let mut asked = Instant::now();
     await_that("the replica to become primary", || {
-        if node.say("INFO replication")?.contains("role:master") {
+        if node.is_primary()? {
             return Ok(true);
         }
         // A primary ignores a request of a node that it does not know as its replica yet.
-        if asked.elapsed() > FAILOVER_LASTS {
+        if asked.elapsed() > FAILOVER_ATTEMPT {
             asked = Instant::now();
             ask(node)?;
         }
         Ok(false)
     })
-}
-
-/// A field of an INFO reply.
-pub(crate) fn field<'i>(info: &'i str, name: &str) -> Option<&'i str> {
-    info.lines().find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
 }
 
 #[cfg(test)]

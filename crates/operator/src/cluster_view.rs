@@ -3,17 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use quorate_cluster::{NodeFlags, NodeId, SLOTS, SavedNode, Slots};
+use quorate_cluster::{NodeFlags, NodeId, SavedNode, Slots};
 
-use crate::node::{Credentials, Node, address};
-use crate::terminal::ProgressBar;
+use crate::node::{Credentials, Node, address, place};
+use crate::terminal::await_within;
 
-/// How long to wait for the nodes to agree; gossip takes a few seconds.
-const TIMEOUT: Duration = Duration::from_secs(20);
-const POLL: Duration = Duration::from_millis(50);
+/// How long to wait until all nodes know of a change; gossip takes a few seconds.
+pub(crate) const GOSSIP_WAIT: Duration = Duration::from_secs(20);
 /// How many nodes are contacted at the same time. A host that is gone delays only its group.
 const AT_ONCE: usize = 16;
 
@@ -86,10 +85,9 @@ impl Member {
     /// # Errors
     /// It can't be reached. The error has its name, its address and the reason.
     fn reach(line: &SavedNode, credentials: &Credentials) -> Result<Member, (NodeId, String, String)> {
-        let Some(ip) = &line.ip else {
+        let Some(place) = place(line) else {
             return Err((line.id, "an unknown address".into(), "no address in CLUSTER NODES".into()));
         };
-        let place = if ip.contains(':') { format!("[{ip}]:{}", line.port) } else { format!("{ip}:{}", line.port) };
         let reached = address(&place).and_then(|address| Member::connect(address, credentials));
         match reached {
             // The ID of a node in handshake is made up.
@@ -132,15 +130,11 @@ impl ClusterView {
     /// # Errors
     /// As [`ClusterView::read`].
     pub(crate) fn settled(entry: SocketAddr, credentials: &Credentials) -> Result<ClusterView> {
-        let (begun, mut bar) = (Instant::now(), ProgressBar::waiting("waiting for the nodes to agree".to_owned()));
-        loop {
-            let cluster = ClusterView::read(entry, credentials)?;
-            if cluster.agrees() || begun.elapsed() > TIMEOUT {
-                return Ok(cluster);
-            }
-            bar.at(0, "");
-            thread::sleep(POLL);
-        }
+        let mut last = None;
+        await_within(GOSSIP_WAIT, "the nodes to agree", || {
+            Ok(last.insert(ClusterView::read(entry, credentials)?).agrees())
+        })?;
+        Ok(last.expect("the wait has looked at least once"))
     }
 
     /// Reads the state again, as [`ClusterView::settled`] does.
@@ -157,6 +151,11 @@ impl ClusterView {
         self.members.iter().find(|member| member.id() == id)
     }
 
+    /// The address of a node for people; its name if we don't reach it.
+    pub(crate) fn label(&self, id: NodeId) -> String {
+        self.member(id).map_or_else(|| id.to_string(), |member| member.address.to_string())
+    }
+
     /// As [`ClusterView::member`], for sending requests.
     ///
     /// # Errors
@@ -168,6 +167,11 @@ impl ClusterView {
 
     pub(crate) fn primaries(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| member.is_primary())
+    }
+
+    /// The primary that claims a slot.
+    pub(crate) fn owner(&self, slot: u16) -> Option<&Member> {
+        self.primaries().find(|member| member.reported.slots.has(slot))
     }
 
     pub(crate) fn replicas(&self, primary: NodeId) -> impl Iterator<Item = &Member> {
@@ -215,9 +219,7 @@ impl ClusterView {
 
     /// Slots that no primary claims.
     pub(crate) fn uncovered(&self) -> Slots {
-        let all: BTreeSet<u16> =
-            self.primaries().flat_map(|member| member.reported.slots.iter().collect::<Vec<_>>()).collect();
-        (0..SLOTS).filter(|slot| !all.contains(slot)).collect()
+        Slots::all().without(&self.primaries().map(|member| &member.reported.slots).sum())
     }
 
     /// The primaries that we can't reach, with those of their slots that no other primary claims.

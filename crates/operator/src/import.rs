@@ -5,13 +5,12 @@ use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, bail};
 use quorate_client::Reply;
-use quorate_cluster::NodeId;
 
 use crate::Options;
 use crate::cluster_view::ClusterView;
 use crate::moving::migrate_words;
 use crate::node::{Credentials, Node, text};
-use crate::terminal::{ProgressBar, confirm};
+use crate::terminal::ProgressBar;
 
 /// The COUNT of each SCAN.
 const COUNT: usize = 100;
@@ -60,9 +59,7 @@ pub(crate) fn run(cluster: &mut ClusterView, how: &ImportOptions, options: &Opti
     if options.dry_run {
         return Ok(());
     }
-    if !options.yes && !confirm("Do you want to proceed?") {
-        bail!("not confirmed: nothing was changed");
-    }
+    options.confirm("Do you want to proceed?")?;
     let mut bar = ProgressBar::new(format!("{from}"), keys);
     let mut done = 0;
     for db in databases {
@@ -106,7 +103,7 @@ fn import_database(
         let reply = source.call(&["SCAN", &cursor, "COUNT", &COUNT.to_string()])?;
         let Reply::Array(parts) = reply else { bail!("{from} sends an invalid reply to SCAN") };
         let [next, Reply::Array(found)] = &parts[..] else { bail!("{from} sends an invalid reply to SCAN") };
-        let found: Vec<Vec<u8>> = found.iter().filter_map(bytes).collect();
+        let found: Vec<Vec<u8>> = found.iter().map(|key| key.bytes().to_vec()).collect();
         for (target, keys) in by_target(cluster, found)? {
             // MIGRATE has TLS only if the source has certificates. But only MIGRATE moves a key without losing a write to it.
             match cluster.credentials.tls.is_some() {
@@ -125,13 +122,6 @@ fn import_database(
     }
 }
 
-fn bytes(reply: &Reply) -> Option<Vec<u8>> {
-    match reply {
-        Reply::Bulk(bytes) => Some(bytes.clone()),
-        _ => None,
-    }
-}
-
 /// Groups keys by the address of the node that owns their slot.
 fn by_target(cluster: &mut ClusterView, keys: Vec<Vec<u8>>) -> Result<BTreeMap<SocketAddr, Vec<Vec<u8>>>> {
     let ask = |key: &Vec<u8>| vec![b"CLUSTER".to_vec(), b"KEYSLOT".to_vec(), key.clone()];
@@ -139,12 +129,11 @@ fn by_target(cluster: &mut ClusterView, keys: Vec<Vec<u8>>) -> Result<BTreeMap<S
     let slots = cluster.members[0].node.call_all(&requests)?;
     let mut targets = BTreeMap::<SocketAddr, Vec<Vec<u8>>>::new();
     for (key, slot) in keys.into_iter().zip(slots) {
-        let Reply::Int(slot) = slot else { bail!("CLUSTER KEYSLOT returns no slot") };
-        let slot = u16::try_from(slot).context("CLUSTER KEYSLOT returns no slot")?;
-        let owner: Option<NodeId> =
-            cluster.primaries().find(|member| member.reported.slots.has(slot)).map(|member| member.id());
-        let owner = owner.with_context(|| format!("slot {slot} has no owner; run quorate cluster fix"))?;
-        targets.entry(cluster.node(owner)?.address).or_default().push(key);
+        let slot =
+            slot.integer().and_then(|slot| u16::try_from(slot).ok()).context("CLUSTER KEYSLOT returns no slot")?;
+        let owner =
+            cluster.owner(slot).with_context(|| format!("slot {slot} has no owner; run quorate cluster fix"))?;
+        targets.entry(owner.address).or_default().push(key);
     }
     Ok(targets)
 }
@@ -172,10 +161,7 @@ fn copy(
 }
 
 fn ensure_no_error(node: SocketAddr, replies: &[Reply]) -> Result<()> {
-    match replies.iter().find_map(|reply| if let Reply::Error(text) = reply { Some(text) } else { None }) {
-        Some(text) => bail!("{node} answers: {}", String::from_utf8_lossy(text)),
-        None => Ok(()),
-    }
+    replies.iter().find_map(Reply::error).map_or(Ok(()), |error| bail!("{node} answers: {error}"))
 }
 
 fn send(

@@ -36,7 +36,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Parser, Subcommand};
 
 pub use crate::node::Credentials;
@@ -58,6 +58,14 @@ struct Options {
     /// Print JSON.
     #[arg(long, global = true)]
     json: bool,
+}
+
+impl Options {
+    /// Asks whether to go on, unless `--yes` was given.
+    fn confirm(&self, question: &str) -> Result<()> {
+        ensure!(self.yes || terminal::confirm(question), "not confirmed: nothing was changed");
+        Ok(())
+    }
 }
 
 #[derive(Parser)]
@@ -276,31 +284,6 @@ enum Command {
     },
 }
 
-impl Command {
-    /// The first node that the command connects to, as the user wrote it.
-    fn entry(&self) -> &str {
-        match self {
-            Command::Create { nodes, .. } => nodes.first().map_or("", String::as_str),
-            Command::Check { node }
-            | Command::Info { node }
-            | Command::Fix { node }
-            | Command::Recover { node }
-            | Command::Reshard { node, .. }
-            | Command::Rebalance { node, .. }
-            | Command::AddNode { node, .. }
-            | Command::DelNode { node, .. }
-            | Command::Balance { node, .. }
-            | Command::Leave { node, .. }
-            | Command::Forget { node, .. }
-            | Command::Failover { node, .. }
-            | Command::Upgrade { node, .. }
-            | Command::Backup { node, .. }
-            | Command::Import { node, .. }
-            | Command::Call { node, .. } => node,
-        }
-    }
-}
-
 /// The command line of `quorate cluster`.
 pub fn command() -> clap::Command {
     <Line as clap::CommandFactory>::command()
@@ -308,16 +291,8 @@ pub fn command() -> clap::Command {
 
 /// Runs `quorate cluster` with the arguments that follow it.
 pub fn run(words: &[OsString]) -> ExitCode {
-    let Line { access, options, command } =
-        match Line::try_parse_from([OsString::from("quorate cluster")].iter().chain(words)) {
-            Ok(line) => line,
-            Err(error) => {
-                // If this can't be printed, there is no other way to report it.
-                let _ = error.print();
-                return if error.use_stderr() { ExitCode::from(2) } else { ExitCode::SUCCESS };
-            }
-        };
-    match credentials(access, &command).and_then(|credentials| perform(command, &credentials, &options)) {
+    let Line { access, options, command } = Line::parse_from([OsString::from("quorate cluster")].iter().chain(words));
+    match access.credentials().and_then(|credentials| perform(command, &credentials, &options)) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -327,30 +302,23 @@ pub fn run(words: &[OsString]) -> ExitCode {
     }
 }
 
-/// Login and encryption. Nodes are known by their addresses, so the host on the command line is the only name to send them.
-fn credentials(access: AccessOptions, command: &Command) -> Result<Credentials> {
-    let mut credentials = access.credentials()?;
-    let host = command.entry().rsplit_once(':').map_or("", |(host, _)| host);
-    credentials.tls = credentials.tls.map(|tls| tls.named(host));
-    Ok(credentials)
-}
-
 /// Returns false if the cluster has problems afterwards.
 fn perform(command: Command, credentials: &Credentials, options: &Options) -> Result<bool> {
-    let read = |node: &str| -> Result<ClusterView> { ClusterView::settled(address(node)?, credentials) };
+    let login = |node: &str| credentials.entering_at(node);
+    let read = |node: &str| ClusterView::settled(address(node)?, &login(node));
+    let read_whole = |node: &str| read(node).and_then(|cluster| whole(&cluster).map(|()| cluster));
     match command {
         Command::Create { nodes, replicas } => {
-            let nodes: Vec<SocketAddr> = nodes.iter().map(|node| address(node)).collect::<Result<_>>()?;
-            change::create(&nodes, replicas, credentials, options)?;
+            let addresses: Vec<SocketAddr> = nodes.iter().map(|node| address(node)).collect::<Result<_>>()?;
+            change::create(&addresses, replicas, &login(&nodes[0]), options)?;
         }
         Command::Check { node } => return report::check(&mut read(&node)?, options.json),
         Command::Info { node } => report::summary(&mut read(&node)?)?,
         Command::Fix { node } => return fix(&mut read(&node)?, options),
-        Command::Recover { node } => recover::run(address(&node)?, credentials, options)?,
-        Command::Reshard { node, from, to, slots } => reshard(&mut read(&node)?, &from, &to, slots, options)?,
+        Command::Recover { node } => recover::run(address(&node)?, &login(&node), options)?,
+        Command::Reshard { node, from, to, slots } => reshard(&mut read_whole(&node)?, &from, &to, slots, options)?,
         Command::Rebalance { node, by, measure, weight, skip_empty, threshold } => {
-            let mut cluster = read(&node)?;
-            whole(&cluster)?;
+            let mut cluster = read_whole(&node)?;
             let shares = change::shares(&cluster, &weight, !skip_empty)?;
             let moves = match by {
                 load::By::Slots => plan::rebalance(&shares, threshold),
@@ -366,13 +334,13 @@ fn perform(command: Command, credentials: &Credentials, options: &Options) -> Re
             change::carry_out(&mut cluster, &moves, options)?;
         }
         Command::AddNode { new, node, replica_of, no_rebalance } => {
-            change::add(address(&new)?, address(&node)?, replica_of, !no_rebalance, credentials, options)?;
+            change::add(address(&new)?, address(&node)?, replica_of, !no_rebalance, &login(&node), options)?;
         }
         Command::DelNode { node, leaving, no_rebalance } => {
-            change::remove(address(&node)?, &leaving, !no_rebalance, credentials, options)?;
+            change::remove(address(&node)?, &leaving, !no_rebalance, &login(&node), options)?;
         }
-        Command::Balance { node, limits } => balance::run(address(&node)?, &limits, credentials, options)?,
-        Command::Leave { node, how } => balance::leave(address(&node)?, &how, credentials, options)?,
+        Command::Balance { node, limits } => balance::run(address(&node)?, &limits, &login(&node), options)?,
+        Command::Leave { node, how } => balance::leave(address(&node)?, &how, &login(&node), options)?,
         Command::Forget { node, gone } => {
             let mut cluster = read(&node)?;
             let id =
@@ -384,17 +352,9 @@ fn perform(command: Command, credentials: &Credentials, options: &Options) -> Re
             let id = cluster.named(&replica)?;
             change::failover(&mut cluster, id, options)?;
         }
-        Command::Upgrade { node, how } => {
-            let mut cluster = read(&node)?;
-            whole(&cluster)?;
-            upgrade::run(&mut cluster, &how, options)?;
-        }
+        Command::Upgrade { node, how } => upgrade::run(&mut read_whole(&node)?, &how, options)?,
         Command::Backup { node, place } => backup::run(&read(&node)?, &place, options)?,
-        Command::Import { node, how } => {
-            let mut cluster = read(&node)?;
-            whole(&cluster)?;
-            import::run(&mut cluster, &how, options)?;
-        }
+        Command::Import { node, how } => import::run(&mut read_whole(&node)?, &how, options)?,
         Command::Call { node, only_primaries, only_replicas, words } => {
             call(&mut read(&node)?, &words, (only_primaries, only_replicas));
         }
@@ -412,7 +372,6 @@ fn whole(cluster: &ClusterView) -> Result<()> {
 }
 
 fn reshard(cluster: &mut ClusterView, from: &[String], to: &str, count: usize, options: &Options) -> Result<()> {
-    whole(cluster)?;
     let to = cluster.named(to)?;
     let mut sources = change::shares(cluster, &[], false)?;
     if !from.is_empty() && from != ["all"] {
@@ -431,9 +390,7 @@ fn fix(cluster: &mut ClusterView, options: &Options) -> Result<bool> {
     if options.dry_run || repairs.is_empty() {
         return report::check(cluster, options.json);
     }
-    if !options.yes && !terminal::confirm("Make these repairs?") {
-        bail!("not confirmed: nothing was changed");
-    }
+    options.confirm("Make these repairs?")?;
     for repair in &repairs {
         repair::perform(cluster, repair)?;
     }

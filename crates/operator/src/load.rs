@@ -8,7 +8,7 @@ use quorate_client::Reply;
 use quorate_cluster::NodeId;
 
 use crate::cluster_view::ClusterView;
-use crate::node::{Node, text};
+use crate::node::Node;
 use crate::plan::{Move, Share};
 use crate::terminal::ProgressBar;
 use crate::weighted_balance::{Weights, carried};
@@ -94,8 +94,7 @@ pub(crate) fn show(cluster: &ClusterView, shares: &[Share], weights: &Weights, m
         };
         let now = carried(&share.slots, weights);
         let then = now - going(true) + going(false);
-        let name = cluster.member(share.id).map_or_else(|| share.id.to_string(), |member| member.address.to_string());
-        println!("    {name}: {:.1} % -> {:.1} %", percent(now), percent(then));
+        println!("    {}: {:.1} % -> {:.1} %", cluster.label(share.id), percent(now), percent(then));
     }
 }
 
@@ -123,28 +122,15 @@ fn costs(node: &mut Node, by: By) -> Result<BTreeMap<u16, f64>> {
     let Reply::Array(rows) = stats else { bail!("{} does not list its slots", node.address) };
     let mut costs = BTreeMap::new();
     for row in &rows {
-        let Reply::Array(row) = row else { bail!("{} does not list its slots", node.address) };
-        let [Reply::Int(slot), counts] = &row[..] else { bail!("{} does not list its slots", node.address) };
+        let [Reply::Int(slot), counts] = row.items() else { bail!("{} does not list its slots", node.address) };
         let mut cost = 0.0;
         for name in by.fields() {
-            cost += field(counts, name).with_context(|| {
+            let count = counts.field(name).and_then(Reply::integer).with_context(|| {
                 format!("{} does not measure its slots; run CONFIG SET cluster-slot-stats-enabled yes", node.address)
             })?;
+            cost += count as f64;
         }
         costs.insert(u16::try_from(*slot).unwrap_or_default(), cost);
     }
     Ok(costs)
-}
-
-fn field(counts: &Reply, name: &str) -> Option<f64> {
-    let is_it = |reply: &Reply| text(reply) == name;
-    let value = match counts {
-        Reply::Array(items) => items.chunks_exact(2).find(|pair| is_it(&pair[0])).map(|pair| &pair[1]),
-        Reply::Map(pairs) => pairs.iter().find(|(key, _)| is_it(key)).map(|(_, value)| value),
-        _ => None,
-    };
-    match value {
-        Some(Reply::Int(count)) => Some(*count as f64),
-        _ => None,
-    }
 }

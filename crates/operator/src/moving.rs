@@ -11,21 +11,19 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use quorate_client::Reply;
-use quorate_cluster::NodeId;
+use quorate_cluster::{NodeId, Slots};
 
 use crate::cluster_view::ClusterView;
-use crate::node::{Credentials, Node, text};
+use crate::node::{Credentials, Node, POLL_PAUSE};
 use crate::plan::Move;
 
 /// Keys in one MIGRATE.
 const KEYS: usize = 100;
 /// The timeout of a MIGRATE, in milliseconds.
-const TIMEOUT: &str = "60000";
+const MIGRATE_TIMEOUT_MS: &str = "60000";
 /// How long to retry while the target answers CLUSTERDOWN. A node does so for 2 s after its start. After a partition, it does so
 /// until the other nodes see it again.
-const HELD_BACK: Duration = Duration::from_secs(15);
-/// The delay between two requests for the state of a node.
-const POLL: Duration = Duration::from_millis(20);
+const CLUSTERDOWN_PATIENCE: Duration = Duration::from_secs(15);
 /// How often to try an atomic migration before its error is returned.
 const ATTEMPTS: usize = 3;
 
@@ -76,13 +74,8 @@ fn copy_libraries(cluster: &mut ClusterView, step: &Move) -> Result<()> {
 
 /// The code of a node's function libraries, by name. Empty if the node doesn't tell them.
 fn libraries(node: &mut Node) -> BTreeMap<String, String> {
-    let Ok(Reply::Array(libraries)) = node.call(&["FUNCTION", "LIST", "WITHCODE"]) else { return BTreeMap::new() };
-    let entry = |library: &Reply| {
-        let Reply::Array(fields) = library else { return None };
-        let field = |name: &str| fields.chunks_exact(2).find(|pair| text(&pair[0]) == name).map(|pair| text(&pair[1]));
-        field("library_name").zip(field("library_code"))
-    };
-    libraries.iter().filter_map(entry).collect()
+    let entry = |library: &Reply| Some((library.field("library_name")?.text(), library.field("library_code")?.text()));
+    node.call(&["FUNCTION", "LIST", "WITHCODE"]).iter().flat_map(Reply::items).filter_map(entry).collect()
 }
 
 /// Checks that the target has each database in which the source has keys of these slots.
@@ -107,15 +100,11 @@ pub(crate) fn check_databases(cluster: &mut ClusterView, slots: &[u16], from: No
 
 /// Returns false if the target does not know the source's protocol. Then nothing has moved.
 fn atomically(cluster: &mut ClusterView, step: &Move, on_progress: OnProgress<'_>) -> Result<bool> {
-    let mut words: Vec<String> = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE"].map(str::to_owned).to_vec();
-    for (first, last) in step.slots.ranges() {
-        words.extend([first.to_string(), last.to_string()]);
-    }
-    words.extend(["NODE".to_owned(), step.to.to_string()]);
+    let request = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {} NODE {}", bounds(&step.slots), step.to);
     let mut attempt = 1;
     loop {
         let source = cluster.node(step.from)?;
-        source.node.call(&words)?;
+        source.node.say(&request)?;
         match await_migration(&mut source.node, step.to, on_progress) {
             Ok(()) => return Ok(true),
             Err(error) if is_unknown_protocol(&error) => return Ok(false),
@@ -123,6 +112,11 @@ fn atomically(cluster: &mut ClusterView, step: &Move, on_progress: OnProgress<'_
             Err(_) => attempt += 1,
         }
     }
+}
+
+/// The first and the last slot of each range, as arguments of a command.
+pub(crate) fn bounds(slots: &Slots) -> String {
+    Vec::from_iter(slots.ranges().iter().map(|(first, last)| format!("{first} {last}"))).join(" ")
 }
 
 /// Whether a migration has failed because the target does not understand the first request of the source.
@@ -136,31 +130,16 @@ fn await_migration(source: &mut Node, to: NodeId, on_progress: OnProgress<'_>) -
         let Reply::Array(migrations) = source.call(&["CLUSTER", "GETSLOTMIGRATIONS"])? else {
             bail!("{} does not list its migrations", source.address)
         };
-        let fields = migrations.iter().map(fields);
-        let ours = fields.into_iter().find(|fields| field(fields, "target_node") == Some(&to.to_string()));
+        let field = |migration: &Reply, name| migration.field(name).map(Reply::text).unwrap_or_default();
+        let ours = migrations.iter().find(|migration| field(migration, "target_node") == to.to_string());
         let ours = ours.with_context(|| format!("{} no longer lists the slot migration", source.address))?;
-        let state = field(&ours, "state").map_or("", String::as_str);
-        match state {
+        match field(ours, "state").as_str() {
             "success" => return Ok(()),
-            "failed" | "cancelled" => {
-                bail!("slot migration {state}: {}", field(&ours, "message").map_or("", String::as_str))
-            }
-            _ => on_progress(0, state),
+            state @ ("failed" | "cancelled") => bail!("slot migration {state}: {}", field(ours, "message")),
+            state => on_progress(0, state),
         }
-        sleep(POLL);
+        sleep(POLL_PAUSE);
     }
-}
-
-fn fields(migration: &Reply) -> Vec<(String, String)> {
-    match migration {
-        Reply::Array(items) => items.chunks_exact(2).map(|pair| (text(&pair[0]), text(&pair[1]))).collect(),
-        Reply::Map(pairs) => pairs.iter().map(|(name, value)| (text(name), text(value))).collect(),
-        _ => Vec::new(),
-    }
-}
-
-fn field<'f>(fields: &'f [(String, String)], name: &str) -> Option<&'f String> {
-    fields.iter().find(|(field, _)| field == name).map(|(_, value)| value)
 }
 
 /// Moves a slot key by key. An earlier attempt may have moved some of the keys.
@@ -222,18 +201,15 @@ fn send_database(
         if keys.is_empty() {
             return Ok(());
         }
-        let keys = keys.into_iter().filter_map(|key| match key {
-            Reply::Bulk(key) => Some(key),
-            _ => None,
-        });
+        let keys = keys.iter().map(|key| key.bytes().to_vec());
         let words = migrate_words(target, db, &["REPLACE"], credentials, keys);
         match source.call(&words) {
             // The target has just started, or has just rejoined the majority. Refused keys stay at the source.
             Err(error) if format!("{error:#}").contains("CLUSTERDOWN") => {
-                if held_back.get_or_insert_with(Instant::now).elapsed() > HELD_BACK {
+                if held_back.get_or_insert_with(Instant::now).elapsed() > CLUSTERDOWN_PATIENCE {
                     return Err(error);
                 }
-                sleep(POLL);
+                sleep(POLL_PAUSE);
             }
             told => {
                 told?;
@@ -252,7 +228,7 @@ pub(crate) fn migrate_words(
     keys: impl Iterator<Item = Vec<u8>>,
 ) -> Vec<Vec<u8>> {
     let (ip, port, db) = (to.ip().to_string(), to.port().to_string(), db.to_string());
-    let mut words = vec!["MIGRATE", &ip, &port, "", &db, TIMEOUT];
+    let mut words = vec!["MIGRATE", &ip, &port, "", &db, MIGRATE_TIMEOUT_MS];
     words.extend(options);
     match (&credentials.password, &credentials.user) {
         (Some(password), Some(user)) => words.extend(["AUTH2", user, password]),

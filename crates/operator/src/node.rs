@@ -6,14 +6,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use quorate_client::{Client, Reply};
+use quorate_cluster::SavedNode;
 use quorate_tls::Outgoing;
+use quorate_topology::{Address, Info};
 
 /// How long to wait for an answer, and for a node that loads its data.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to try to connect. A host that is gone doesn't answer at all.
-const REACH: Duration = Duration::from_secs(10);
-/// The delay before another request to a node that loads its data.
-const PAUSE: Duration = Duration::from_millis(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay before another request to a node that loads its data or moves slots. Both often end within milliseconds.
+pub(crate) const POLL_PAUSE: Duration = Duration::from_millis(20);
 
 /// Options for login and encryption.
 #[derive(Debug, clap::Args)]
@@ -52,6 +54,12 @@ pub struct Credentials {
 }
 
 impl Credentials {
+    /// For a command that begins at `node`. Nodes are known by their addresses, so its host is the only name to send them for TLS.
+    pub(crate) fn entering_at(&self, node: &str) -> Credentials {
+        let host = node.rsplit_once(':').map_or("", |(host, _)| host);
+        Credentials { tls: self.tls.clone().map(|tls| tls.named(host)), ..self.clone() }
+    }
+
     /// The words of an AUTH request. None if the nodes require no login.
     pub(crate) fn auth(&self) -> Option<Vec<&str>> {
         let password = self.password.as_deref()?;
@@ -72,8 +80,8 @@ impl Node {
     /// The node can't be reached, or refuses the login.
     pub(crate) fn connect(address: SocketAddr, credentials: &Credentials) -> Result<Node> {
         let connect = || {
-            let mut client = Client::connect_over(address, credentials.tls.as_ref(), REACH)?;
-            client.set_limit(TIMEOUT).map(|()| client)
+            let mut client = Client::connect_over(address, credentials.tls.as_ref(), CONNECT_TIMEOUT)?;
+            client.set_limit(ANSWER_TIMEOUT).map(|()| client)
         };
         let client = connect().with_context(|| format!("can't connect to {address}"))?;
         let mut node = Node { address, client };
@@ -99,8 +107,8 @@ impl Node {
         loop {
             let reply = self.client.call(words);
             match reply.with_context(|| format!("{} does not answer {}", self.address, name()))? {
-                Reply::Error(text) if text.starts_with(b"LOADING ") && begun.elapsed() < TIMEOUT => {
-                    thread::sleep(PAUSE)
+                Reply::Error(text) if text.starts_with(b"LOADING ") && begun.elapsed() < ANSWER_TIMEOUT => {
+                    thread::sleep(POLL_PAUSE)
                 }
                 Reply::Error(text) => bail!("{} answers {}: {}", self.address, name(), String::from_utf8_lossy(&text)),
                 reply => return Ok(reply),
@@ -117,15 +125,26 @@ impl Node {
         Ok(text(&self.call(&words)?))
     }
 
+    /// As [`Node::say`], for a reply in the form of INFO.
+    pub(crate) fn info(&mut self, line: &str) -> Result<Info> {
+        Ok(Info::of(&self.say(line)?))
+    }
+
+    pub(crate) fn is_primary(&mut self) -> Result<bool> {
+        Ok(self.info("INFO replication")?.is_primary())
+    }
+
+    pub(crate) fn sees_working_cluster(&mut self) -> Result<bool> {
+        Ok(self.info("CLUSTER INFO")?.says("cluster_state", "ok"))
+    }
+
     /// The number of keys in all databases. A durable primary that may not lead refuses DBSIZE, but not INFO.
     pub(crate) fn count_keys(&mut self) -> Result<u64> {
-        let keys = |line: &str| line.split_once(":keys=")?.1.split(',').next()?.parse::<u64>().ok();
-        Ok(self.say("INFO keyspace")?.lines().filter_map(keys).sum())
+        Ok(self.info("INFO keyspace")?.keys())
     }
     /// The databases that have keys. A cluster node of Valkey 9 may have several.
     pub(crate) fn databases(&mut self) -> Result<Vec<u32>> {
-        let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
-        Ok(self.say("INFO keyspace")?.lines().filter_map(number).collect())
+        Ok(self.info("INFO keyspace")?.numbered("db").map(|(number, _)| number).collect())
     }
 
     /// Calls `work` with a database selected, and then returns to database 0.
@@ -162,10 +181,9 @@ impl Node {
 
     /// What a Quorate node says about its own problems in its cluster, in sentences without a subject.
     pub(crate) fn problems(&mut self) -> Result<Vec<String>> {
-        let info = self.say("INFO cluster")?;
         let is_text = |name: &str| name.starts_with("cluster_problem") || name.starts_with("cluster_warning");
-        let texts = info.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| is_text(name));
-        Ok(texts.map(|(_, text)| text.to_owned()).collect())
+        let info = self.info("INFO cluster")?;
+        Ok(info.fields().filter(|(name, _)| is_text(name)).map(|(_, text)| text.to_owned()).collect())
     }
 
     /// Sends several requests at once, and returns their replies in order.
@@ -191,6 +209,11 @@ pub(crate) fn text(reply: &Reply) -> String {
         Reply::Array(items) => items.iter().map(text).collect::<Vec<_>>().join("\n"),
         other => format!("{other:?}"),
     }
+}
+
+/// The address in a line of CLUSTER NODES, as `host:port`.
+pub(crate) fn place(line: &SavedNode) -> Option<String> {
+    Some(Address { host: line.ip.as_deref()?.to_owned(), port: line.port }.to_string())
 }
 
 /// Resolves `host:port`.

@@ -131,19 +131,19 @@ pub(crate) fn drain(leaving: &Share, others: &[Share]) -> Vec<Move> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
     fn id(digit: char) -> NodeId {
         NodeId::parse(&[digit as u8; 40]).expect("forty digits")
     }
 
-    fn share(digit: char, slots: std::ops::Range<u16>, weight: f64) -> Share {
+    pub(crate) fn share(digit: char, slots: std::ops::Range<u16>, weight: f64) -> Share {
         Share { id: id(digit), slots: slots.collect(), weight }
     }
 
-    /// The number of slots of each node after the moves.
-    fn after(shares: &[Share], moves: &[Move]) -> Vec<usize> {
+    /// The slots of each node after the moves.
+    pub(crate) fn slots_after(shares: &[Share], moves: &[Move]) -> Vec<Slots> {
         let mut owners: BTreeMap<NodeId, Slots> = shares.iter().map(|share| (share.id, share.slots.clone())).collect();
         for step in moves {
             for slot in step.slots.iter() {
@@ -151,7 +151,11 @@ mod tests {
                 assert!(owners.entry(step.to).or_insert_with(Slots::none).insert(slot));
             }
         }
-        shares.iter().map(|share| owners[&share.id].len()).collect()
+        shares.iter().map(|share| owners[&share.id].clone()).collect()
+    }
+
+    fn after(shares: &[Share], moves: &[Move]) -> Vec<usize> {
+        slots_after(shares, moves).iter().map(Slots::len).collect()
     }
 
     #[test]

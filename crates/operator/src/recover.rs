@@ -12,15 +12,16 @@ use anyhow::{Context as _, Result, bail};
 use quorate_client::Reply;
 use quorate_cluster::{NodeId, Slots};
 use quorate_stdx::Lineage;
+use quorate_topology::Info;
 use serde::Serialize;
 
 use crate::Options;
-use crate::change::{await_that, field, forget, promote};
+use crate::change::{forget, promote};
 use crate::cluster_view::{ClusterView, Member};
 use crate::node::{self, Credentials};
 use crate::repair::{self, Repair};
 use crate::report::ranges;
-use crate::terminal::confirm;
+use crate::terminal::await_that;
 
 /// A replica with durable writes that has never synced names this request, and refuses the others.
 const UNCLEAN: &str = "CLUSTER FAILOVER UNCLEAN";
@@ -130,9 +131,9 @@ impl State {
     fn of(cluster: &mut ClusterView) -> Result<State> {
         let mut state = State { is_ok: true, voters: 0, has_slotless_voters: false };
         for member in &mut cluster.members {
-            let info = member.node.say("CLUSTER INFO")?;
-            let number = |name| field(&info, name).and_then(|value| value.parse().ok()).unwrap_or(0);
-            state.is_ok &= field(&info, "cluster_state") == Some("ok");
+            let info = member.node.info("CLUSTER INFO")?;
+            let number = |name| info.parsed(name).unwrap_or(0);
+            state.is_ok &= info.says("cluster_state", "ok");
             state.voters = state.voters.max(number("cluster_voters"));
             state.has_slotless_voters |= number("cluster_voters") > number("cluster_size");
         }
@@ -179,9 +180,10 @@ fn best_replica<'s>(nodes: &'s [Survivor], primary: &str) -> Option<&'s Survivor
 impl Survivor {
     fn of(member: &mut Member) -> Result<Survivor> {
         let keys = member.node.count_keys()?;
-        let info = member.node.say("INFO")?;
+        let text = member.node.say("INFO")?;
+        let info = Info::of(&text);
         // Unknown values are -1.
-        let number = |name| field(&info, name).and_then(|value| value.parse::<u64>().ok());
+        let number = |name| info.parsed::<u64>(name);
         Ok(Survivor {
             id: member.id().to_string(),
             address: member.address,
@@ -189,7 +191,7 @@ impl Survivor {
             slots: member.reported.slots.len(),
             keys,
             age: number("master_link_down_since_seconds").or_else(|| number("master_last_io_seconds_ago")),
-            lineage: Lineage::of_info_text(&info),
+            lineage: Lineage::of_info_text(&text),
             progress: Progress {
                 is_certain: number("slave_repl_offset").is_some_and(|offset| offset > 0),
                 offset: number("master_repl_offset").unwrap_or(0),
@@ -227,20 +229,16 @@ pub(crate) fn run(entry: SocketAddr, credentials: &Credentials, options: &Option
     } else {
         print!("{}", inventory.describe(state.is_ok));
         gone.iter().for_each(|id| println!("The cluster forgets {id}, which doesn't answer."));
-        stuck
-            .iter()
-            .for_each(|id| println!("{id} lacks the voters of its sync set, and goes on with the data that it has."));
+        for id in &stuck {
+            println!("{id} lacks the voters of its sync set, and goes on with the data that it has.");
+        }
     }
     if (inventory.lost.is_empty() && state.is_ok && stuck.is_empty()) || options.dry_run {
         return Ok(());
     }
     println!("If you can start a lost primary again with its data, do that instead. Otherwise make sure that it has");
     println!("stopped: writes that it still accepts will be lost, and its data is replaced when it comes back.");
-    if !options.yes
-        && !confirm(if gone.is_empty() { "Replace the lost primaries?" } else { "Go on without the lost nodes?" })
-    {
-        bail!("not confirmed: nothing was changed");
-    }
+    options.confirm(if gone.is_empty() { "Replace the lost primaries?" } else { "Go on without the lost nodes?" })?;
     replace(&mut cluster, &inventory, has_majority)?;
     for id in &gone {
         // A node can't forget its own primary, and may not have heard of the takeover yet.
@@ -253,11 +251,10 @@ pub(crate) fn run(entry: SocketAddr, credentials: &Credentials, options: &Option
     await_work(&mut cluster)?;
     durable::force(&mut cluster)?;
     cluster.unreachable.retain(|(id, ..)| !gone.contains(id));
+    print!("[OK] The cluster works again.");
     match cluster.unreachable.is_empty() {
-        true => println!("[OK] The cluster works again."),
-        false => {
-            println!("[OK] The cluster works again. Remove nodes that won't come back with quorate cluster forget:")
-        }
+        true => println!(),
+        false => println!(" Remove nodes that won't come back with quorate cluster forget:"),
     }
     for (id, place, _) in &cluster.unreachable {
         println!("{id} {place}");
@@ -274,7 +271,7 @@ fn replace(cluster: &mut ClusterView, inventory: &Inventory, has_majority: bool)
         let member = cluster.node(id)?;
         println!(">>> {} takes over from {}", member.address, primary.address);
         // It may have won an election meanwhile.
-        if !member.node.say("INFO replication")?.contains("role:master") {
+        if !member.node.is_primary()? {
             match promote(&mut member.node, request) {
                 // The operator has confirmed the loss of the writes that the replica lacks.
                 Err(error) if format!("{error:#}").contains(UNCLEAN) => promote(&mut member.node, UNCLEAN)?,

@@ -47,7 +47,7 @@ pub(crate) fn plan(cluster: &mut ClusterView) -> Result<Vec<Repair>> {
 }
 
 fn for_open(cluster: &mut ClusterView, slot: u16, open: &OpenSlot) -> Result<Repair> {
-    let owner = cluster.primaries().find(|member| member.reported.slots.has(slot)).map(|member| member.id());
+    let owner = cluster.owner(slot).map(|member| member.id());
     let marked: Vec<NodeId> = open.migrating.into_iter().chain(open.importing.iter().copied()).collect();
     if let (Some(from), [to]) = (open.migrating, &open.importing[..]) {
         return Ok(Repair::Finish(slot, from, *to));
@@ -136,21 +136,15 @@ pub(crate) fn perform(cluster: &mut ClusterView, repair: &Repair) -> Result<()> 
             stable(cluster, *slot, *from)
         }
         Repair::Adopt(slots, to) => {
-            let mut words = vec!["CLUSTER".to_owned(), "ADDSLOTSRANGE".to_owned()];
-            for (first, last) in slots.ranges() {
-                words.extend([first.to_string(), last.to_string()]);
-            }
             let node = &mut cluster.node(*to)?.node;
-            for (first, last) in slots.ranges() {
-                // This node may still list a removed node as their owner.
-                for slot in first..=last {
-                    let _ = node.say(&format!("CLUSTER DELSLOTS {slot}"));
-                }
+            // This node may still list a removed node as their owner.
+            for slot in slots.iter() {
+                let _ = node.say(&format!("CLUSTER DELSLOTS {slot}"));
             }
             // With a new epoch, this owner wins over any other that a node has heard of. It must come first, or a node could
             // object.
             node.say("CLUSTER BUMPEPOCH")?;
-            node.call(&words).map(drop)
+            node.say(&format!("CLUSTER ADDSLOTSRANGE {}", moving::bounds(slots))).map(drop)
         }
     }
 }

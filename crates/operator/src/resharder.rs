@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, bail};
 
-use crate::change::{describe, shares};
+use crate::change::{describe, drain, shares};
 use crate::cluster_view::ClusterView;
 use crate::node::Credentials;
-use crate::plan::{self, Move, Share};
+use crate::plan::{self, Move};
 use crate::{moving, whole};
 
 /// A cluster to work on. Its methods block until the nodes have answered.
@@ -50,13 +50,10 @@ impl Resharder {
     pub fn plan_drain(&self, from: SocketAddr) -> Result<Vec<PlannedMove>> {
         let member = self.cluster.members.iter().find(|member| member.address == from);
         let member = member.with_context(|| format!("{from} is no node of the cluster"))?;
-        let leaving = Share { id: member.id(), slots: member.reported.slots.clone(), weight: 0.0 };
-        let others: Vec<Share> =
-            shares(&self.cluster, &[], false)?.into_iter().filter(|share| share.id != leaving.id).collect();
-        if others.is_empty() {
+        let Some(moves) = drain(&self.cluster, member)? else {
             bail!("{from} is the only node with slots; give slots to another primary first");
-        }
-        Ok(self.describe(plan::drain(&leaving, &others)))
+        };
+        Ok(self.describe(moves))
     }
 
     fn describe(&self, moves: Vec<Move>) -> Vec<PlannedMove> {

@@ -1,14 +1,21 @@
-//! Progress bars on the terminal, and confirmations.
+//! Progress bars on the terminal, the waits that they show, and confirmations.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
+use anyhow::{Result, ensure};
+
 const WIDTH: usize = 30;
 /// The minimum time between two drawings of a bar.
-const REFRESH: Duration = Duration::from_millis(100);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The delay before a wait is shown. Most waits are shorter.
-const DELAY: Duration = Duration::from_secs(1);
+const SHOW_WAIT_AFTER: Duration = Duration::from_secs(1);
+
+/// How long to wait for the nodes to reach an expected state. A failover and its gossip end within it.
+const STATE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The delay between two looks at that state. Each look may ask all nodes.
+const STATE_POLL: Duration = Duration::from_millis(50);
 
 /// A progress bar with an estimate, or a line that names a wait. It appears only if standard error is a terminal.
 #[derive(Debug)]
@@ -39,8 +46,8 @@ impl ProgressBar {
     /// Shows that `done` steps are done, with a note, which may be empty.
     pub fn at(&mut self, done: usize, note: &str) {
         let is_last = self.total.is_some_and(|total| done >= total);
-        let is_fresh = self.drawn.is_some_and(|drawn| drawn.elapsed() < REFRESH) && !is_last;
-        let is_early = self.total.is_none() && self.begun.elapsed() < DELAY;
+        let is_fresh = self.drawn.is_some_and(|drawn| drawn.elapsed() < REDRAW_INTERVAL) && !is_last;
+        let is_early = self.total.is_none() && self.begun.elapsed() < SHOW_WAIT_AFTER;
         if !self.is_shown || is_fresh || is_early {
             return;
         }
@@ -78,6 +85,29 @@ fn line(what: &str, done: usize, total: usize, spent: Duration, note: &str) -> S
 fn waiting(what: &str, spent: Duration, note: &str) -> String {
     let note = if note.is_empty() { String::new() } else { format!(": {note}") };
     format!("{what}, for {} s{note}", spent.as_secs())
+}
+
+/// Waits until the function returns true, for at most `limit`. Returns its last answer.
+pub(crate) fn await_within(limit: Duration, what: &str, mut is_so: impl FnMut() -> Result<bool>) -> Result<bool> {
+    let mut bar = ProgressBar::waiting(format!("waiting for {what}"));
+    while !is_so()? {
+        bar.at(0, "");
+        if bar.begun.elapsed() > limit {
+            return Ok(false);
+        }
+        std::thread::sleep(STATE_POLL);
+    }
+    Ok(true)
+}
+
+/// Waits until the function returns true.
+///
+/// # Errors
+/// That takes more than a minute, or the function fails.
+pub(crate) fn await_that(what: &str, is_so: impl FnMut() -> Result<bool>) -> Result<()> {
+    let has_come = await_within(STATE_TIMEOUT, what, is_so)?;
+    ensure!(has_come, "gave up after {} s of waiting for {what}", STATE_TIMEOUT.as_secs());
+    Ok(())
 }
 
 /// Asks whether to go on. False if standard input is no terminal.

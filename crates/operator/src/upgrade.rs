@@ -9,12 +9,12 @@ use anyhow::{Context as _, Result, bail};
 use quorate_cluster::NodeId;
 
 use crate::Options;
-use crate::change::{failover, field};
+use crate::change::failover;
 use crate::cluster_view::{ClusterView, Member};
 use crate::node::{Credentials, Node};
-use crate::terminal::confirm;
 
-const POLL: Duration = Duration::from_millis(100);
+/// The delay between two looks at a node that restarts or takes over. Both take seconds.
+const RESTART_POLL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct UpgradeOptions {
@@ -56,9 +56,7 @@ pub(crate) fn run(cluster: &mut ClusterView, how: &UpgradeOptions, options: &Opt
     if steps.is_empty() || options.dry_run {
         return Ok(());
     }
-    if !options.yes && !confirm("Restart these nodes in this order?") {
-        bail!("not confirmed: nothing was changed");
-    }
+    options.confirm("Restart these nodes in this order?")?;
     for (number, step) in steps.iter().enumerate() {
         println!("[{}/{}] {}", number + 1, steps.len(), describe(cluster, *step));
         let (Step::Restart(id) | Step::Replace(id)) = *step;
@@ -86,7 +84,7 @@ fn replace(cluster: &mut ClusterView, id: NodeId, how: &UpgradeOptions, options:
             println!(">>> Waiting for a replica that can take over: {text}");
             shown = text;
         }
-        sleep(POLL);
+        sleep(RESTART_POLL);
     }
 }
 
@@ -107,11 +105,10 @@ fn plan(cluster: &mut ClusterView, how: &UpgradeOptions) -> Result<Vec<Step>> {
         members.into_iter().partition(|member| member.is_primary());
     let mut steps: Vec<Step> = following.into_iter().map(|member| Step::Restart(member.id())).collect();
     for member in leading {
-        if member.reported.slots.is_empty() {
-            steps.push(Step::Restart(member.id()));
-        } else if cluster.replicas(member.id()).next().is_some() {
+        let has_slots = !member.reported.slots.is_empty();
+        if has_slots && cluster.replicas(member.id()).next().is_some() {
             steps.push(Step::Replace(member.id()));
-        } else if how.allow_outage {
+        } else if !has_slots || how.allow_outage {
             steps.push(Step::Restart(member.id()));
         } else {
             bail!("{} has no replica to take over; add one, or accept an outage with --allow-outage", member.address);
@@ -122,7 +119,7 @@ fn plan(cluster: &mut ClusterView, how: &UpgradeOptions) -> Result<Vec<Step>> {
 
 fn describe(cluster: &ClusterView, step: Step) -> String {
     let (Step::Restart(id) | Step::Replace(id)) = step;
-    let name = cluster.member(id).map_or_else(|| id.to_string(), |member| member.address.to_string());
+    let name = cluster.label(id);
     match step {
         Step::Restart(_) => format!("{name} restarts"),
         Step::Replace(_) => format!("{name} hands over to a replica, and restarts"),
@@ -131,9 +128,7 @@ fn describe(cluster: &ClusterView, step: Step) -> String {
 
 /// Whether INFO reports this version, either as the node's own or as the one that it is compatible with.
 fn is_version(node: &mut Node, version: &str) -> Result<bool> {
-    let info = node.say("INFO server")?;
-    let told = info.lines().filter_map(|line| line.split_once("_version:"));
-    Ok(told.into_iter().any(|(_, told)| told.trim() == version))
+    Ok(node.info("INFO server")?.fields().any(|(name, told)| name.ends_with("_version") && told == version))
 }
 
 /// The replica with the highest replication offset among those that are connected to the primary.
@@ -141,9 +136,9 @@ fn heir(cluster: &mut ClusterView, primary: NodeId) -> Result<NodeId> {
     let replicas: Vec<NodeId> = cluster.replicas(primary).map(Member::id).collect();
     let mut best = None;
     for id in replicas {
-        let info = cluster.node(id)?.node.say("INFO replication")?;
-        let offset: u64 = field(&info, "slave_repl_offset").and_then(|offset| offset.parse().ok()).unwrap_or(0);
-        if field(&info, "master_link_status") == Some("up") && best.is_none_or(|(most, _)| offset > most) {
+        let info = cluster.node(id)?.node.info("INFO replication")?;
+        let offset = info.number("slave_repl_offset");
+        if info.is_linked() && best.is_none_or(|(most, _)| offset > most) {
             best = Some((offset, id));
         }
     }
@@ -185,7 +180,7 @@ fn restart(cluster: &mut ClusterView, id: NodeId, how: &UpgradeOptions) -> Resul
             println!(">>> Waiting for {address}: {why}");
             shown = why;
         }
-        sleep(POLL);
+        sleep(RESTART_POLL);
     }
     let node = &mut cluster.node(id)?.node;
     if let Some(version) = &how.to
@@ -198,8 +193,7 @@ fn restart(cluster: &mut ClusterView, id: NodeId, how: &UpgradeOptions) -> Resul
 }
 
 fn run_id(node: &mut Node) -> Result<String> {
-    let info = node.say("INFO server")?;
-    field(&info, "run_id").map(str::to_owned).context("INFO has no run_id")
+    node.info("INFO server")?.get("run_id").map(str::to_owned).context("INFO has no run_id")
 }
 
 /// A connection to the restarted node, once it has loaded its data and sees a working cluster. `before` is its previous
@@ -213,11 +207,11 @@ fn back(address: std::net::SocketAddr, before: &str, credentials: &Credentials) 
     if !node.say("INFO persistence").map_err(silent)?.contains("loading:0") {
         return Err("it is loading its dataset");
     }
-    let info = node.say("INFO replication").map_err(silent)?;
-    if field(&info, "role") != Some("master") && field(&info, "master_link_status") != Some("up") {
+    let info = node.info("INFO replication").map_err(silent)?;
+    if !info.is_primary() && !info.is_linked() {
         return Err("it has no link to its primary");
     }
-    if !node.say("CLUSTER INFO").map_err(silent)?.contains("cluster_state:ok") {
+    if !node.sees_working_cluster().map_err(silent)? {
         return Err("it does not see a working cluster");
     }
     Ok(node)

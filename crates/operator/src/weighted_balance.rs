@@ -86,25 +86,11 @@ fn next(nodes: &[Node], threshold: f64) -> Option<(usize, usize, usize)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn id(digit: char) -> NodeId {
-        NodeId::parse(&[digit as u8; 40]).expect("forty digits")
-    }
-
-    fn share(digit: char, slots: std::ops::Range<u16>, weight: f64) -> Share {
-        Share { id: id(digit), slots: slots.collect(), weight }
-    }
+    use crate::plan::tests::{share, slots_after};
 
     /// The weight and the number of slots of each node after the moves.
     fn after(shares: &[Share], weights: &Weights, moves: &[Move]) -> Vec<(f64, usize)> {
-        let mut owners: BTreeMap<NodeId, Slots> = shares.iter().map(|share| (share.id, share.slots.clone())).collect();
-        for step in moves {
-            for slot in step.slots.iter() {
-                assert!(owners.get_mut(&step.from).is_some_and(|slots| slots.remove(slot)), "{slot} is not there");
-                assert!(owners.entry(step.to).or_insert_with(Slots::none).insert(slot));
-            }
-        }
-        shares.iter().map(|share| (carried(&owners[&share.id], weights), owners[&share.id].len())).collect()
+        slots_after(shares, moves).iter().map(|slots| (carried(slots, weights), slots.len())).collect()
     }
 
     #[test]

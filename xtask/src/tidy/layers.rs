@@ -81,10 +81,13 @@ pub(super) const LAYERS: &[Layer] = &[
     // It creates connections from directives.
     layer("quorate-tls", Only(&["quorate-config", "quorate-stdx"])),
     layer("quorate-client", Only(&["quorate-resp", "quorate-tls"])),
-    layer("quorate-demo", Only(&["quorate-client", "quorate-console", "quorate-redlock"])),
+    layer("quorate-demo", Only(&["quorate-client", "quorate-console", "quorate-redlock", "quorate-topology"])),
     layer("quorate-lock", Only(&["quorate-redlock", "quorate-stdx"])),
     // It parses CLUSTER NODES in the same way as a node parses its own file.
-    layer("quorate-operator", Only(&["quorate-client", "quorate-cluster", "quorate-stdx", "quorate-tls"])),
+    layer(
+        "quorate-operator",
+        Only(&["quorate-client", "quorate-cluster", "quorate-resp", "quorate-stdx", "quorate-tls", "quorate-topology"]),
+    ),
     // It merges replies.
     machine("quorate-route", Only(&["quorate-resp", "quorate-stdx"])),
     // It parses replies, too.

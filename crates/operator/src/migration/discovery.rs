@@ -5,9 +5,10 @@ use std::net::SocketAddr;
 
 use anyhow::Result;
 use quorate_client::Reply;
+use quorate_topology::{Info, part};
 
 use super::{Finding, Severity};
-use crate::node::{Credentials, Node, address, text};
+use crate::node::{Credentials, Node, address};
 
 /// A data server of the deployment.
 pub(super) struct Server {
@@ -29,18 +30,18 @@ pub(super) fn find(first: SocketAddr, credentials: &Credentials) -> Result<(Vec<
         }
         let mut visit = || -> Result<()> {
             let mut node = Node::connect(address(&name)?, credentials)?;
-            let info = node.say("INFO")?;
+            let info = node.info("INFO")?;
             // A server may be known under several addresses.
-            if !processes.insert(field(&info, "run_id").unwrap_or(&name).to_owned()) {
+            if !processes.insert(info.get("run_id").unwrap_or(&name).to_owned()) {
                 return Ok(());
             }
-            if field(&info, "sentinel_masters").is_some() {
+            if info.get("sentinel_masters").is_some() {
                 queue.extend(watched(&mut node)?);
                 return Ok(());
             }
-            let is_cluster_node = field(&info, "cluster_enabled") == Some("1");
+            let is_cluster_node = info.flag("cluster_enabled");
             queue.extend(if is_cluster_node { members(&node.say("CLUSTER NODES")?) } else { linked(&info) });
-            servers.push(Server { node, is_primary: field(&info, "role") == Some("master"), is_cluster_node });
+            servers.push(Server { node, is_primary: info.is_primary(), is_cluster_node });
             Ok(())
         };
         match visit() {
@@ -57,21 +58,10 @@ pub(super) fn find(first: SocketAddr, credentials: &Credentials) -> Result<(Vec<
     Ok((servers, findings))
 }
 
-pub(super) fn field<'i>(info: &'i str, name: &str) -> Option<&'i str> {
-    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
-}
-
-/// The value behind `name` in a reply in which names and values alternate.
-pub(super) fn value_of<'r>(pairs: &'r Reply, name: &str) -> Option<&'r Reply> {
-    let Reply::Array(items) = pairs else { return None };
-    items.chunks_exact(2).find(|pair| text(&pair[0]) == name).map(|pair| &pair[1])
-}
-
 /// The primaries that a Sentinel watches.
 fn watched(sentinel: &mut Node) -> Result<Vec<String>> {
-    let Reply::Array(primaries) = sentinel.call(&["SENTINEL", "MASTERS"])? else { return Ok(Vec::new()) };
-    let name = |primary| Some(format!("{}:{}", text(value_of(primary, "ip")?), text(value_of(primary, "port")?)));
-    Ok(primaries.iter().filter_map(name).collect())
+    let name = |primary: &Reply| Some(format!("{}:{}", primary.field("ip")?.text(), primary.field("port")?.text()));
+    Ok(sentinel.call(&["SENTINEL", "MASTERS"])?.items().iter().filter_map(name).collect())
 }
 
 /// The other nodes in a reply to CLUSTER NODES.
@@ -86,12 +76,10 @@ fn members(nodes: &str) -> Vec<String> {
 }
 
 /// The primary and the replicas that a reply to INFO names.
-fn linked(info: &str) -> Vec<String> {
-    let primary = field(info, "master_host").zip(field(info, "master_port"));
-    let replicas = info.lines().filter(|line| line.starts_with("slave")).filter_map(|line| {
-        let (ip, rest) = line.split_once(":ip=")?.1.split_once(",port=")?;
-        // Backup tools attach as replicas without a port.
-        Some((ip, rest.split(',').next().filter(|port| *port != "0")?))
-    });
+fn linked(info: &Info) -> Vec<String> {
+    let primary = info.get("master_host").zip(info.get("master_port"));
+    let replicas = info.numbered("slave").filter_map(|(_, value)| part(value, "ip").zip(part(value, "port")));
+    // Backup tools attach as replicas without a port.
+    let replicas = replicas.filter(|(_, port)| *port != "0");
     primary.into_iter().chain(replicas).map(|(host, port)| format!("{host}:{port}")).collect()
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Result, bail};
 use quorate_client::Reply;
 
-use super::discovery::{Server, value_of};
+use super::discovery::Server;
 use super::{Finding, Severity, Target};
 use crate::node::{Node, text};
 
@@ -63,13 +63,6 @@ fn list_if_known(node: &mut Node, words: &[&str]) -> Result<Vec<Reply>> {
     })
 }
 
-fn bytes(reply: &Reply) -> &[u8] {
-    match reply {
-        Reply::Bulk(bytes) | Reply::Simple(bytes) => bytes,
-        _ => &[],
-    }
-}
-
 /// The commands that clients have called since the server's start or CONFIG RESETSTAT, and that the target lacks.
 fn commands(node: &mut Node, target: &dyn Target) -> Found {
     let finding = |line: &str| {
@@ -84,7 +77,7 @@ fn commands(node: &mut Node, target: &dyn Target) -> Found {
 
 fn directives(node: &mut Node, target: &dyn Target) -> Found {
     let all = list(node, &["CONFIG", "GET", "*"])?;
-    let sorted: BTreeMap<String, &[u8]> = all.chunks_exact(2).map(|pair| (text(&pair[0]), bytes(&pair[1]))).collect();
+    let sorted: BTreeMap<String, &[u8]> = all.chunks_exact(2).map(|pair| (text(&pair[0]), pair[1].bytes())).collect();
     // Values are never shown, because some are passwords.
     let finding = |(name, value): (String, &[u8])| match target.check_directive(&name, value) {
         Ok(remark) => Some((Severity::Note, format!("'{name}' {}", remark?))),
@@ -95,7 +88,7 @@ fn directives(node: &mut Node, target: &dyn Target) -> Found {
 
 fn users(node: &mut Node, target: &dyn Target) -> Found {
     let finding = |line: &Reply| {
-        let why = target.check_user(bytes(line)).err()?;
+        let why = target.check_user(line.bytes()).err()?;
         let name = text(line).split(' ').nth(1).unwrap_or_default().to_owned();
         Some((Severity::Blocker, format!("Quorate refuses the user '{name}': {why}")))
     };
@@ -105,13 +98,11 @@ fn users(node: &mut Node, target: &dyn Target) -> Found {
 fn modules(node: &mut Node) -> Found {
     let mut found = Vec::new();
     for module in list_if_known(node, &["MODULE", "LIST"])? {
-        let name = value_of(&module, "name").map(text).unwrap_or_default();
+        let name = module.field("name").map(text).unwrap_or_default();
         // These are built into Redis 8 and Valkey 9.1, and need no line in a file.
         if name != "vectorset" && name != "lua" {
-            found.push((
-                Severity::Note,
-                format!("the module '{name}' is loaded; remove its 'loadmodule' line for Quorate"),
-            ));
+            let text = format!("the module '{name}' is loaded; remove its 'loadmodule' line for Quorate");
+            found.push((Severity::Note, text));
         }
         if name == "search" {
             let lost = |index: &Reply| (Severity::Blocker, format!("the search index '{}' would be lost", text(index)));
@@ -123,8 +114,8 @@ fn modules(node: &mut Node) -> Found {
 
 fn functions(node: &mut Node, target: &dyn Target) -> Found {
     let finding = |library: &Reply| {
-        let why = target.check_library(bytes(value_of(library, "library_code")?)).err()?;
-        let name = value_of(library, "library_name").map(text).unwrap_or_default();
+        let why = target.check_library(library.field("library_code")?.bytes()).err()?;
+        let name = library.field("library_name").map(text).unwrap_or_default();
         Some((Severity::Blocker, format!("Quorate can't load the library '{name}': {why}")))
     };
     Ok(list_if_known(node, &["FUNCTION", "LIST", "WITHCODE"])?.iter().filter_map(finding).collect())
@@ -134,10 +125,8 @@ fn keys(node: &mut Node, is_cluster_node: bool, max_keys: u64) -> Found {
     let mut found = Vec::new();
     for db in node.databases()? {
         if is_cluster_node && db > 0 {
-            found.push((
-                Severity::Note,
-                format!("database {db} has keys, so each Quorate node needs 'cluster-databases' above {db}"),
-            ));
+            let text = format!("database {db} has keys, so each Quorate node needs 'cluster-databases' above {db}");
+            found.push((Severity::Note, text));
         }
         found.extend(node.in_database(db, |node| types(node, db, max_keys))?);
     }
@@ -152,14 +141,14 @@ fn types(node: &mut Node, db: u32, max_keys: u64) -> Found {
     loop {
         let page = list(node, &["SCAN", &cursor, "COUNT", COUNT])?;
         let [next, Reply::Array(keys)] = &page[..] else { bail!("unexpected reply to SCAN") };
-        let requests: Vec<_> = keys.iter().map(|key| vec![b"TYPE".to_vec(), bytes(key).to_vec()]).collect();
+        let requests: Vec<_> = keys.iter().map(|key| vec![b"TYPE".to_vec(), key.bytes().to_vec()]).collect();
         for (key, kind) in keys.iter().zip(node.call_all(&requests)?) {
             match kind {
                 // The key's slot is moving, and its new owner is examined too.
                 Reply::Error(error) if error.starts_with(b"ASK ") || error.starts_with(b"MOVED ") => {}
                 Reply::Error(error) => bail!("TYPE fails with {}", String::from_utf8_lossy(&error)),
                 kind if TYPES.contains(&text(&kind).as_str()) => {}
-                kind => lacking.entry(text(&kind)).or_insert_with(|| (0, bytes(key).to_vec())).0 += 1,
+                kind => lacking.entry(text(&kind)).or_insert_with(|| (0, key.bytes().to_vec())).0 += 1,
             }
         }
         (cursor, seen) = (text(next), seen + keys.len() as u64);

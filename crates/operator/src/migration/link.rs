@@ -5,14 +5,16 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use quorate_client::Reply;
+use quorate_topology::Info;
 
-use super::discovery::{Server, field};
+use super::discovery::Server;
 use super::examination::{Found, findings};
 use super::{Finding, Severity};
 use crate::node::{Node, text};
 
 /// The time for which the rate of writes is measured.
-const SAMPLE: Duration = Duration::from_secs(1);
+const WRITE_RATE_PERIOD: Duration = Duration::from_secs(1);
 /// A backlog should cover an absence of the link of this many seconds.
 const ABSENCE: f64 = 60.0;
 /// Writes that reach replicas with several keys, and that a link can't split. Scripts and blocking pops arrive as their effects.
@@ -23,8 +25,8 @@ const STORING: &str = "georadius georadiusbymember sort";
 
 /// Examines all servers for a link that logs in as `user`.
 pub(super) fn examine(servers: &mut [Server], user: &str) -> Vec<Finding> {
-    let before = Vec::from_iter(servers.iter_mut().map(|server| (Instant::now(), server.node.say("INFO"))));
-    std::thread::sleep(SAMPLE);
+    let before = Vec::from_iter(servers.iter_mut().map(|server| (Instant::now(), server.node.info("INFO"))));
+    std::thread::sleep(WRITE_RATE_PERIOD);
     let mut all = Vec::new();
     for (Server { node, is_primary, is_cluster_node }, (since, info)) in servers.iter_mut().zip(before) {
         let mut topics = vec![
@@ -45,7 +47,7 @@ pub(super) fn examine(servers: &mut [Server], user: &str) -> Vec<Finding> {
 /// The server's error, if it refuses the request.
 fn refusal(node: &mut Node, line: &str) -> Result<Option<String>> {
     let replies = node.call_all(&[line.split(' ').map(Vec::from).collect()])?;
-    Ok(replies.first().filter(|reply| matches!(reply, quorate_client::Reply::Error(_))).map(text))
+    Ok(replies.first().and_then(Reply::error))
 }
 
 /// Sends the harmless requests of a link. The discovery has sent INFO and CLUSTER NODES.
@@ -77,11 +79,11 @@ fn psync(node: &mut Node, user: &str) -> Found {
 }
 
 /// Compares the backlog's size with the writes since the INFO `before`.
-fn backlog(node: &mut Node, before: &str, since: Instant) -> Found {
-    let now = node.say("INFO")?;
-    let number = |info: &str, name| field(info, name).and_then(|value| value.parse::<f64>().ok()).unwrap_or(0.0);
+fn backlog(node: &mut Node, before: &Info, since: Instant) -> Found {
+    let now = node.info("INFO")?;
+    let number = |info: &Info, name| info.parsed::<f64>(name).unwrap_or(0.0);
     // The offset stands still until the first replica comes.
-    let (counter, what) = match field(before, "repl_backlog_active") {
+    let (counter, what) = match before.get("repl_backlog_active") {
         Some("1") => ("master_repl_offset", "writes"),
         _ => ("total_net_input_bytes", "requests, if all are writes"),
     };
@@ -113,8 +115,8 @@ fn open_slots(node: &mut Node) -> Found {
 }
 
 fn several_keys(node: &mut Node) -> Found {
-    let stats = node.say("INFO commandstats")?;
-    let is_used = |name: &&str| field(&stats, &format!("cmdstat_{name}")).is_some_and(|it| !it.starts_with("calls=0,"));
+    let stats = node.info("INFO commandstats")?;
+    let is_used = |name: &&str| stats.get(&format!("cmdstat_{name}")).is_some_and(|it| !it.starts_with("calls=0,"));
     let mut used = Vec::from_iter(INDIVISIBLE.split(' ').filter(is_used).map(str::to_uppercase));
     used.extend(STORING.split(' ').filter(is_used).map(|name| format!("{} (if with STORE)", name.to_uppercase())));
     let text = format!(

@@ -1,42 +1,38 @@
 //! The part of a recovery that concerns durable writes. A sync set has voters of its own, and lost nodes may be most of them.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Result;
 use quorate_cluster::NodeId;
 
-use crate::change::{await_that, field};
 use crate::cluster_view::{ClusterView, Member};
+use crate::terminal::{await_that, await_within};
 
 /// A primary that has waited for this time does not get its majority by itself.
-const ELECTION: Duration = Duration::from_secs(3);
+const ELECTION_WAIT: Duration = Duration::from_secs(3);
 
 /// The primaries with slots that may not lead their sync set. A primary is left out if one of its replicas has more data, because
 /// that replica takes over when the cluster works.
 fn waiting(cluster: &mut ClusterView) -> Result<Vec<NodeId>> {
     let mut states = Vec::new();
     for member in &mut cluster.members {
-        let info = member.node.say("INFO replication")?;
-        let offset = field(&info, "master_repl_offset").and_then(|offset| offset.parse::<u64>().ok());
-        let waits =
-            matches!(field(&info, "sync_repl_wait_reason"), Some("no_majority" | "incomplete" | "needs_replica"));
+        let info = member.node.info("INFO replication")?;
+        let offset = info.parsed::<u64>("master_repl_offset");
+        let waits = matches!(info.get("sync_repl_wait_reason"), Some("no_majority" | "incomplete" | "needs_replica"));
         states.push((member.id(), member.reported.primary, offset, waits && !member.reported.slots.is_empty()));
     }
     let is_outdone = |id, offset| states.iter().any(|(_, primary, other, _)| *primary == Some(id) && *other > offset);
-    Ok(states
-        .iter()
-        .filter(|(id, _, offset, waits)| *waits && !is_outdone(*id, *offset))
-        .map(|state| state.0)
-        .collect())
+    let waiting = states.iter().filter(|(id, _, offset, waits)| *waits && !is_outdone(*id, *offset));
+    Ok(waiting.map(|state| state.0).collect())
 }
 
 /// The primaries that still wait after the time of an election.
 pub(super) fn stuck(cluster: &mut ClusterView) -> Result<Vec<NodeId>> {
-    let (begun, mut stuck) = (Instant::now(), Vec::new());
-    await_that("the sync sets to elect their primaries", || {
+    let mut stuck = Vec::new();
+    await_within(ELECTION_WAIT, "the sync sets to elect their primaries", || {
         cluster.refresh()?;
         stuck = waiting(cluster)?;
-        Ok(stuck.is_empty() || begun.elapsed() >= ELECTION)
+        Ok(stuck.is_empty())
     })?;
     Ok(stuck)
 }
