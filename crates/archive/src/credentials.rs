@@ -18,7 +18,8 @@ use crate::web::{self, Environment, Reply};
 const MARGIN_S: i64 = 300;
 /// Seconds until the next look at the source, after a failure or for keys without an end.
 const AGAIN_S: i64 = 30;
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest time for a request to a source of credentials. Its answers are small.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Outside of EC2, nothing answers at the address of the metadata.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 /// The addresses of the agents of ECS and EKS.
@@ -140,7 +141,7 @@ impl Account {
         ];
         let url = self.endpoint("AWS_ENDPOINT_URL_STS").unwrap_or_else(|| self.amazon("sts"));
         let request = web::agent(&url, "AWS_ENDPOINT_URL_STS", self.bundle())?.post(&url);
-        let reply = granted(request.config().timeout_global(Some(TIMEOUT)).build().send_form(form), "STS")?;
+        let reply = granted(request.config().timeout_global(Some(SOURCE_TIMEOUT)).build().send_form(form), "STS")?;
         temporary(["AccessKeyId", "SecretAccessKey", "SessionToken", "Expiration"].map(|name| reply.element(name)))
     }
 
@@ -155,7 +156,7 @@ impl Account {
         } else if let Some(token) = self.environment.get("AWS_CONTAINER_AUTHORIZATION_TOKEN") {
             request = request.header("authorization", token);
         }
-        from_json(&self.fetch(request, url, TIMEOUT, "the container's endpoint for credentials")?)
+        from_json(&self.fetch(request, url, SOURCE_TIMEOUT, "the container's endpoint for credentials")?)
     }
 
     /// Speaks version 2 of the instance metadata service.

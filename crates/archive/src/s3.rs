@@ -17,9 +17,9 @@ use crate::web::{self, Environment, Reply, Transient};
 use crate::{Object, Store};
 
 /// No further try starts this long after the first failure.
-const RETRIES: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 20 });
+const RETRY_PERIOD: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 20 });
 /// Lifetime of a signature. The server checks it when the request begins.
-const VALID: Duration = Duration::from_secs(15 * 60);
+const SIGNATURE_TTL: Duration = Duration::from_secs(15 * 60);
 /// S3's limit for one upload, in bytes.
 const OBJECT_MAX: u64 = 5 << 30;
 /// Larger uploads, in bytes, wait for the server's consent. A refusal in mid-body would look like a broken connection.
@@ -81,15 +81,15 @@ impl S3 {
                 _ => Err(reply.refusal(&server, remedy(&reply))),
             }
         };
-        let (mut failed, mut pause) = (None, RETRIES / 200);
+        let (mut failed, mut pause) = (None, RETRY_PERIOD / 200);
         loop {
             match attempt() {
                 Err(error)
-                    if error.is::<Transient>() && failed.get_or_insert_with(Instant::now).elapsed() < RETRIES => {}
+                    if error.is::<Transient>() && failed.get_or_insert_with(Instant::now).elapsed() < RETRY_PERIOD => {}
                 result => return result,
             }
             std::thread::sleep(pause.mul_f64(rand::random_range(0.5..1.0)));
-            pause = (pause * 2).min(RETRIES / 10);
+            pause = (pause * 2).min(RETRY_PERIOD / 10);
         }
     }
 }
@@ -105,9 +105,9 @@ impl Store for S3 {
             let mut action = self.bucket.put_object(Some(credentials), &key);
             let mut request = if self.sends_checksums {
                 action.headers_mut().insert(CHECKSUM, checksum.as_str());
-                self.agent.put(action.sign(VALID).as_str()).header(CHECKSUM, &checksum)
+                self.agent.put(action.sign(SIGNATURE_TTL).as_str()).header(CHECKSUM, &checksum)
             } else {
-                self.agent.put(action.sign(VALID).as_str())
+                self.agent.put(action.sign(SIGNATURE_TTL).as_str())
             };
             if bytes.len() > UNANNOUNCED_MAX {
                 request = request.header("expect", "100-continue");
@@ -121,12 +121,14 @@ impl Store for S3 {
 
     fn get(&self, name: &str) -> Result<Option<Vec<u8>>> {
         let key = self.prefix.clone() + name;
-        self.call(|keys| self.agent.get(self.bucket.get_object(Some(keys), &key).sign(VALID).as_str()).call())
+        self.call(|keys| self.agent.get(self.bucket.get_object(Some(keys), &key).sign(SIGNATURE_TTL).as_str()).call())
     }
 
     fn delete(&self, name: &str) -> Result<()> {
         let key = self.prefix.clone() + name;
-        self.call(|keys| self.agent.delete(self.bucket.delete_object(Some(keys), &key).sign(VALID).as_str()).call())?;
+        self.call(|keys| {
+            self.agent.delete(self.bucket.delete_object(Some(keys), &key).sign(SIGNATURE_TTL).as_str()).call()
+        })?;
         Ok(())
     }
 
@@ -139,7 +141,7 @@ impl Store for S3 {
                 if let Some(token) = &token {
                     action.with_continuation_token(token);
                 }
-                self.agent.get(action.sign(VALID).as_str()).call()
+                self.agent.get(action.sign(SIGNATURE_TTL).as_str()).call()
             })?;
             let page = body.and_then(|body| ListObjectsV2::parse_response(&String::from_utf8_lossy(&body)).ok());
             let page = page.context(NOT_S3)?;

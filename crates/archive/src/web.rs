@@ -12,7 +12,7 @@ use ureq::http::{Response, Uri};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::{Agent, Body, Error};
 
-const CONNECT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A transfer may take any time, but fails after this long without progress.
 const SILENCE: Duration = Duration::from_secs(60);
 
@@ -109,8 +109,8 @@ pub(crate) fn agent(url: &str, setting: &str, bundle: Option<&str>) -> Result<Ag
         .max_redirects(0)
         .http_status_as_error(false)
         .user_agent(concat!("quorate/", env!("CARGO_PKG_VERSION")))
-        .timeout_resolve(Some(CONNECT))
-        .timeout_connect(Some(CONNECT))
+        .timeout_resolve(Some(CONNECT_TIMEOUT))
+        .timeout_connect(Some(CONNECT_TIMEOUT))
         .timeout_per_read(Some(SILENCE))
         .timeout_per_write(Some(SILENCE));
     Ok(config.build().into())

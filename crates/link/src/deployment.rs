@@ -17,7 +17,7 @@ use quorate_stdx::{Slots, UnixMs};
 use quorate_topology::Address;
 
 use self::facts::Observer;
-pub(crate) use self::facts::{Facts, count_keys, own_slots};
+pub(crate) use self::facts::{Facts, own_slots, read_cluster};
 use self::picture::Picture;
 use crate::connection::{Access, Connection};
 use crate::process::spawn;
@@ -163,12 +163,12 @@ impl Deployment {
     /// Returns whether the address still belongs to the deployment.
     fn look(self: &Arc<Self>, address: &Address, observer: &mut Option<Observer>) -> bool {
         let report = self.report.lock().clone().map(|(safe, problem)| (age(safe), problem));
-        let facts =
-            observer.take().map_or_else(|| Observer::connect(&self.access, address), Ok).and_then(|mut connected| {
-                let facts = connected.look(&self.access, &self.name, report)?;
-                *observer = Some(connected);
-                Ok(facts)
-            });
+        let connected = observer.take().map_or_else(|| Observer::connect(&self.access, address), Ok);
+        let facts = connected.and_then(|mut connected| {
+            let facts = connected.look(&self.access, &self.name, report)?;
+            *observer = Some(connected);
+            Ok(facts)
+        });
         let mut picture = self.picture.lock();
         let new = picture.note(address, facts.map_err(|error| format!("{error:#}")));
         let (stays, text) = (picture.keeps(address), picture.to_text());

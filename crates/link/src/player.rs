@@ -99,9 +99,9 @@ impl Player {
     /// Fails if a shard is open, and has keys.
     pub(crate) fn require_empty(&mut self) -> Result<()> {
         self.positions()?;
-        let is_used = |shard: &&Shard| matches!(shard.positions[..], [(None, _)]) && shard.primary.keys() > 0;
+        let is_used = |shard: &&Shard| matches!(shard.positions[..], [(None, _)]) && shard.primary.info.keys() > 0;
         if let Some(Shard { primary, .. }) = self.shards.iter().find(is_used) {
-            let (address, keys) = (&primary.address, primary.keys());
+            let (address, keys) = (&primary.address, primary.info.keys());
             let remedy = "Name another deployment, or run FLUSHALL there if nobody needs these keys";
             bail!(Lasting(format!("{address} has {keys} keys, and the target must be empty. {remedy}")));
         }

@@ -16,22 +16,10 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use crate::timing::{SILENCE, now};
 use crate::units::shown_time;
 
-/// The exit status for a wrong command line.
-const USAGE: u8 = 2;
-
 pub(crate) fn run<L: clap::Parser>(name: &str, words: &[OsString], perform: fn(L) -> Result<()>) -> ExitCode {
-    match L::try_parse_from([name.into()].iter().chain(words)).map(perform) {
-        Ok(Ok(())) => ExitCode::SUCCESS,
-        Ok(Err(error)) => {
-            eprintln!("{name}: {error:#}");
-            ExitCode::FAILURE
-        }
-        Err(error) => {
-            // If this can't be printed, there is no other way to report it.
-            let _ = error.print();
-            ExitCode::from(if error.use_stderr() { USAGE } else { 0 })
-        }
-    }
+    let Err(error) = perform(L::parse_from([name.into()].iter().chain(words))) else { return ExitCode::SUCCESS };
+    eprintln!("{name}: {error:#}");
+    ExitCode::FAILURE
 }
 
 /// A closed or full log must not end a backup.

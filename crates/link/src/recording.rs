@@ -15,7 +15,7 @@ use parking_lot::{Condvar, Mutex};
 use quorate_journal::Registration;
 use quorate_stdx::Mono;
 
-pub(crate) use self::decoder::keys_of;
+pub(crate) use self::decoder::{keys_of, slot_of};
 use self::driver::{Driver, Input};
 pub(crate) use self::poller::read_catalog;
 use crate::deployment::Deployment;

@@ -52,13 +52,6 @@ pub(crate) fn retry<T>(limit: Duration, mut attempt: impl FnMut() -> anyhow::Res
 }
 
 /// An error that only an operator can end.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{0}")]
 pub(crate) struct Lasting(pub(crate) String);
-
-impl std::fmt::Display for Lasting {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for Lasting {}

@@ -150,23 +150,14 @@ pub fn run(words: &[std::ffi::OsString]) -> ExitCode {
         Err(error) => return complain(UNUSABLE, &error),
     };
     if words.first().is_some_and(|word| word == "status") {
-        return match parse::<Status>("quorate lock status", &words[1..]) {
-            Ok(status) => runtime.block_on(status::show(&status)),
-            Err(code) => code,
-        };
+        let status = parse("quorate lock status", &words[1..]).unwrap_or_else(|error| error.exit());
+        return runtime.block_on(status::show(&status));
     }
-    match parse::<Run>("quorate lock", words) {
-        Ok(run) => runtime.block_on(command::run(&run)),
-        Err(code) => code,
-    }
+    runtime.block_on(command::run(&parse("quorate lock", words).unwrap_or_else(|error| error.exit())))
 }
 
-fn parse<T: Parser>(name: &str, words: &[std::ffi::OsString]) -> Result<T, ExitCode> {
-    T::try_parse_from([name.into()].iter().chain(words)).map_err(|error| {
-        // If this can't be printed, there is no other way to report it.
-        let _ = error.print();
-        if error.use_stderr() { ExitCode::from(2) } else { ExitCode::SUCCESS }
-    })
+fn parse<T: Parser>(name: &str, words: &[std::ffi::OsString]) -> Result<T, clap::Error> {
+    T::try_parse_from([name.into()].iter().chain(words))
 }
 
 fn complain(code: u8, error: &dyn std::fmt::Display) -> ExitCode {
@@ -221,11 +212,10 @@ mod tests {
 
     #[test]
     fn the_command_stands_behind_two_dashes() {
-        let run: Run = parse("x", &words("--nodes a:1,b:2,c:3 r --ttl 500ms --fence-env T -- sh -c x"))
-            .unwrap_or_else(|_| panic!());
+        let run: Run = parse("x", &words("--nodes a:1,b:2,c:3 r --ttl 500ms --fence-env T -- sh -c x")).unwrap();
         assert_eq!((run.nodes.nodes.len(), run.resource.as_str(), run.ttl), (3, "r", Duration::from_millis(500)));
         assert_eq!(run.command, words("sh -c x"));
-        let run: Run = parse("x", &words("--shard a:1,b:2 r -- ls")).unwrap_or_else(|_| panic!());
+        let run: Run = parse("x", &words("--shard a:1,b:2 r -- ls")).unwrap();
         assert!(run.nodes.lock().is_ok(), "a shard may have an even number of servers");
         for bad in [
             "--nodes a:1 --shard b:1 r -- ls",

@@ -18,7 +18,7 @@ use crate::signals::{PASSED_ON, Target};
 pub(crate) const WORD: &str = "--run-as-watchdog";
 
 /// Longest sleep. The timeout of `poll` does not count the time in which the machine is suspended.
-const NAP: Duration = Duration::from_millis(100);
+const LONGEST_SLEEP: Duration = Duration::from_millis(100);
 
 /// A message has this kind in its first byte, and a number in the others. A pipe never splits so few bytes.
 type Message = [u8; 9];
@@ -115,7 +115,7 @@ pub(crate) fn run() -> ExitCode {
     let (mut target, mut deadline, mut grace) = (None, Duration::MAX, Duration::ZERO);
     loop {
         let left = deadline.saturating_sub(now());
-        let timeout = Timespec::try_from(if target.is_some() { left.min(NAP) } else { NAP }).ok();
+        let timeout = Timespec::try_from(if target.is_some() { left.min(LONGEST_SLEEP) } else { LONGEST_SLEEP }).ok();
         // Messages that wait come first: one of them may move the deadline.
         if rustix::event::poll(&mut [PollFd::new(&pipe, PollFlags::IN)], timeout.as_ref()) == Ok(0) {
             if left.is_zero() && target.is_some() {
@@ -152,6 +152,6 @@ pub(crate) fn run() -> ExitCode {
 fn terminate(target: &Target, until: Duration) {
     target.pass_on(Signal::TERM);
     while target.exists() && now() < until {
-        std::thread::park_timeout(until.saturating_sub(now()).min(NAP / 10));
+        std::thread::park_timeout(until.saturating_sub(now()).min(LONGEST_SLEEP / 10));
     }
 }

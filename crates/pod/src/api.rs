@@ -1,6 +1,5 @@
 //! Sends requests to the API of Kubernetes, with the login of this pod's service account.
 
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
@@ -20,12 +19,14 @@ use crate::pod::variable;
 use crate::roster::Roster;
 
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest time for a request. The hook has deadlines of its own, and must look again.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest answer in bytes. A thousand pods take a third of it.
 const LONGEST: u64 = 32 << 20;
 
 /// An answer other than success. No status says anything about the pods.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("Kubernetes answers with the HTTP status {0}")]
 pub(crate) struct Status(u16);
 
 impl Status {
@@ -34,14 +35,6 @@ impl Status {
         matches!(error.downcast_ref(), Some(Status(401 | 403)))
     }
 }
-
-impl fmt::Display for Status {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Kubernetes answers with the HTTP status {}", self.0)
-    }
-}
-
-impl std::error::Error for Status {}
 
 pub(crate) struct Api {
     agent: Agent,
@@ -72,7 +65,7 @@ impl Api {
 
     fn new(url: String, tls: TlsConfig, namespace: String, token: String) -> Api {
         let config = Agent::config_builder().tls_config(tls).proxy(None).max_redirects(0);
-        let agent = config.http_status_as_error(false).timeout_global(Some(TIMEOUT)).build().into();
+        let agent = config.http_status_as_error(false).timeout_global(Some(REQUEST_TIMEOUT)).build().into();
         Api { agent, url, namespace, token }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::roster::Member;
 
 /// The time for the server's own shutdown, unless that is more than half of the grace period.
-const SHUTDOWN: Duration = Duration::from_secs(60);
+const SHUTDOWN_RESERVE: Duration = Duration::from_secs(60);
 /// The grace period of a pod that the kubelet ends without a deletion. The API doesn't tell it, so this is a short one.
 const UNKNOWN_GRACE: Duration = Duration::from_secs(10);
 
@@ -18,7 +18,7 @@ pub(crate) fn limit(pod: &Member, within: Duration, would_lose_keys: bool) -> Du
         Some(_) => pod.grace,
         None => (!would_lose_keys).then_some(UNKNOWN_GRACE),
     };
-    grace.map_or(within, |grace| within.min(grace - SHUTDOWN.min(grace / 2)))
+    grace.map_or(within, |grace| within.min(grace - SHUTDOWN_RESERVE.min(grace / 2)))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use quorate_topology::Info;
 use crate::roster::Component;
 
 /// The longest wait for a connection or a reply.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Access {
     /// The passwords to try, in this order.
@@ -27,7 +27,7 @@ pub(crate) struct Peer {
 impl Access {
     pub(crate) fn connect(&self, ip: IpAddr, component: Component) -> Result<Peer> {
         let address = SocketAddr::new(ip, component.port());
-        let client = Client::connect_over(address, self.tls.as_ref(), TIMEOUT);
+        let client = Client::connect_over(address, self.tls.as_ref(), ANSWER_TIMEOUT);
         let mut client = client.with_context(|| format!("can't reach {address}"))?;
         for password in &self.passwords {
             let reply = client.call(&["AUTH", password]).with_context(|| format!("{address} does not answer"))?;
@@ -84,20 +84,10 @@ impl Peer {
 /// The text of a string, or of all strings in a list.
 pub(crate) fn text(reply: &Reply) -> String {
     match reply {
-        Reply::Bulk(text) | Reply::Simple(text) | Reply::Verbatim(_, text) => {
-            String::from_utf8_lossy(text).into_owned()
-        }
+        Reply::Bulk(_) | Reply::Simple(_) | Reply::Verbatim(..) => reply.text(),
         Reply::Array(items) => items.iter().map(text).collect::<Vec<_>>().join(" "),
         _ => String::new(),
     }
-}
-
-pub(crate) fn is_primary(info: &Info) -> bool {
-    info.get("role") == Some("master")
-}
-
-pub(crate) fn is_linked(info: &Info) -> bool {
-    info.get("master_link_status") == Some("up")
 }
 
 pub(crate) fn has_keys(info: &Info) -> bool {

@@ -9,13 +9,14 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use crate::log::Log;
-use crate::peer::{Peer, is_linked, is_primary};
+use crate::peer::Peer;
 use crate::pod::Pod;
 use crate::role::Role;
 use crate::roster::Component;
 use crate::volume::Volume;
 
-const POLL: Duration = Duration::from_millis(200);
+/// The delay between two attempts to take over. Writes wait meanwhile, so it is short.
+const TAKEOVER_POLL: Duration = Duration::from_millis(200);
 
 /// Makes a replica the source of the copy.
 pub(crate) fn prepare(source: &mut Peer) -> Result<()> {
@@ -29,7 +30,7 @@ pub(crate) fn run(pod: &Pod) -> Result<()> {
     let mut log = Log::default();
     while let Err(error) = take_over(pod) {
         log.say(format!("This server can't lead yet: {error:#}"));
-        sleep(POLL);
+        sleep(TAKEOVER_POLL);
     }
     log.say("This server has all data, and leads again");
     Ok(())
@@ -38,8 +39,8 @@ pub(crate) fn run(pod: &Pod) -> Result<()> {
 fn take_over(pod: &Pod) -> Result<()> {
     let mut own = pod.access.own(Component::Server)?;
     let info = own.info(&["INFO"])?;
-    if !is_primary(&info) {
-        ensure!(is_linked(&info), "it still copies the data");
+    if !info.is_primary() {
+        ensure!(info.is_linked(), "it still copies the data");
         // The next start trusts the volume, so the data must be there.
         let is_saving = info.flag("aof_rewrite_in_progress") || info.flag("aof_rewrite_scheduled");
         ensure!(!is_saving, "it still writes the data to its volume");

@@ -8,14 +8,14 @@ use anyhow::{Result, ensure};
 use quorate_topology::Info;
 
 use crate::log::Log;
-use crate::peer::{Peer, is_linked, text};
+use crate::peer::{Peer, text};
 use crate::pod::{PRIMARY_NAME, Pod};
 use crate::roster::{Component, Roster};
 use crate::volume::Volume;
 
 /// The longest wait until the primary no longer lists this replica.
-const PATIENCE: Duration = Duration::from_secs(10);
-const POLL: Duration = Duration::from_millis(200);
+const ABSENCE_TIMEOUT: Duration = Duration::from_secs(10);
+const ABSENCE_POLL: Duration = Duration::from_millis(200);
 
 /// Does as much as the other pods allow, because this one ends anyway.
 pub(crate) fn run(pod: &Pod, own: &mut Peer, roster: Option<&Roster>, log: &mut Log) -> Result<()> {
@@ -36,7 +36,7 @@ pub(crate) fn run(pod: &Pod, own: &mut Peer, roster: Option<&Roster>, log: &mut 
 }
 
 fn leave_primary(pod: &Pod, own: &mut Peer, info: &Info) -> Result<()> {
-    ensure!(is_linked(info), "it has no link");
+    ensure!(info.is_linked(), "it has no link");
     let (mut primary, host) = (pod.access.primary_of(info)?, pod.host());
     if own.has_durable_writes()? {
         primary.call(&["SYNCSET", "RETIRE", &format!("{host}:{}", Component::Server.port())])?;
@@ -50,10 +50,10 @@ fn leave_primary(pod: &Pod, own: &mut Peer, info: &Info) -> Result<()> {
 
 /// Waits until the reply to a request no longer names `host`. Older replies to other clients have arrived then, too.
 fn await_absence(primary: &mut Peer, words: &[&str], host: &str) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + ABSENCE_TIMEOUT;
     loop {
         let is_named = text(&primary.call(words)?).contains(host);
-        sleep(POLL);
+        sleep(ABSENCE_POLL);
         if !is_named {
             return Ok(());
         }

@@ -15,16 +15,17 @@ use quorate_stdx::Lineage;
 use quorate_topology::Info;
 
 use crate::log::Log;
-use crate::peer::{Peer, has_keys, is_primary};
+use crate::peer::{Peer, has_keys};
 use crate::pod::{Mode, PRIMARY_NAME, Pod};
 use crate::role::{self, Opinion, Other, Role, Start};
 use crate::roster::{Component, Roster};
 use crate::volume::Volume;
 use crate::{directives, restore};
 
-const POLL: Duration = Duration::from_millis(500);
+/// The delay between two looks at the other pods. Each look asks Kubernetes and all of them.
+const ROLE_POLL: Duration = Duration::from_millis(500);
 /// The time after which a server with data starts without an answer of the Sentinels.
-const PATIENCE: Duration = Duration::from_secs(10);
+const SENTINEL_PATIENCE: Duration = Duration::from_secs(10);
 /// The bytes that each pipe of Linux holds without a reader.
 const PIPE: usize = 4096;
 
@@ -73,7 +74,7 @@ fn prepare_server(pod: &Pod, volume: &Volume, log: &mut Log, arguments: &[OsStri
     let stored = volume.role()?.filter(|_| !pod.options.no_volume);
     let begun = Instant::now();
     loop {
-        match decide(pod, stored.as_ref(), begun.elapsed() >= PATIENCE, log) {
+        match decide(pod, stored.as_ref(), begun.elapsed() >= SENTINEL_PATIENCE, log) {
             Start::As(role) => return volume.store_role(&role),
             Start::Restore(source) => {
                 log.say(format!("This server lacks the data, so it copies them from {source} before it leads"));
@@ -84,7 +85,7 @@ fn prepare_server(pod: &Pod, volume: &Volume, log: &mut Log, arguments: &[OsStri
             }
             Start::Wait(event) => log.say(format!("Waiting for {event}")),
         }
-        sleep(POLL);
+        sleep(ROLE_POLL);
     }
 }
 
@@ -108,10 +109,10 @@ fn find_primary(pod: &Pod, log: &mut Log) -> String {
     }
     let named = ask_all(pod, Component::Server, roster.as_ref(), |_, server| {
         let (info, announced) = (server.info(&["INFO"])?, server.fields(&["CONFIG", "GET", "replica-announce-ip"])?);
-        let primary = if is_primary(&info) { announced.get("replica-announce-ip") } else { info.get("master_host") };
+        let primary = if info.is_primary() { announced.get("replica-announce-ip") } else { info.get("master_host") };
         // After a change of the mode, replicas still follow a Service.
         let primary = primary.filter(|host| host.ends_with(&pod.service(Component::Server)));
-        Ok((is_primary(&info), primary.context("the server names no pod")?.to_owned()))
+        Ok((info.is_primary(), primary.context("the server names no pod")?.to_owned()))
     });
     named.into_iter().flatten().max().map_or_else(|| pod.first_host(), |(_, host)| host)
 }
@@ -133,7 +134,7 @@ fn servers(pod: &Pod, roster: Option<&Roster>) -> Vec<Other> {
     let judge = |ip: IpAddr, info: &Info| match Lineage::of_info(info.fields()) {
         None => Other::Unknown,
         Some(lineage) if lineage.is_blank() && !has_keys(info) => Other::Empty,
-        Some(lineage) => Other::HasData { ip, is_primary: is_primary(info), lineage },
+        Some(lineage) => Other::HasData { ip, is_primary: info.is_primary(), lineage },
     };
     let states = ask_all(pod, Component::Server, roster, |ip, server| Ok(judge(ip, &server.info(&["INFO"])?)));
     states.into_iter().map(|state| state.unwrap_or(Other::Unknown)).collect()

@@ -11,7 +11,7 @@ use quorate_topology::Refusal;
 
 use crate::api::{Api, Status};
 use crate::log::Log;
-use crate::peer::{Peer, has_keys, is_linked, is_primary, text};
+use crate::peer::{Peer, has_keys, text};
 use crate::pod::{MAJORITY, Mode, PRIMARY_NAME, Pod};
 use crate::roster::{Component, Roster};
 use crate::shard::{Place, Server, Step};
@@ -20,11 +20,11 @@ use crate::volume::Volume;
 use crate::{deadline, password, retire};
 
 /// The delay before each look. Times of deletion are whole seconds, so the first look sees all pods that may be ahead of this one.
-const POLL: Duration = Duration::from_secs(1);
+const LOOK_PAUSE: Duration = Duration::from_secs(1);
 /// The time without an answer of Kubernetes after which the hook goes on alone. DNS caches notice `helm uninstall` within it.
 const API_PATIENCE: Duration = Duration::from_secs(40);
 /// The time in which a failover ends, and in which a busy process answers again.
-const PATIENCE: Duration = Duration::from_secs(60);
+const FAILOVER_PATIENCE: Duration = Duration::from_secs(60);
 
 enum Outcome {
     /// With the reason why the pod may end.
@@ -53,13 +53,13 @@ pub(crate) fn run(pod: Pod) -> Result<()> {
     let limit = Duration::from_secs(pod.options.within.into());
     let mut hook =
         Hook { pod, log, begun, limit, heard: begun, turn: None, is_password_current: false, is_leaving: false };
-    let mut pause = POLL;
+    let mut pause = LOOK_PAUSE;
     while begun.elapsed() < hook.limit {
         sleep(pause);
         let asked = Instant::now();
         let roster = hook.pod.roster();
         // A slow API gets fewer requests.
-        pause = POLL + asked.elapsed();
+        pause = LOOK_PAUSE + asked.elapsed();
         match hook.look(roster) {
             Ok(Outcome::Stop(reason)) => {
                 hook.log.say(format!("This pod may end: {reason}"));
@@ -85,7 +85,9 @@ impl Hook {
         let mut own = match own {
             Ok(own) => own,
             Err(error) if is_not_listening(&error) => return Ok(Outcome::Stop("its process has not started")),
-            Err(_) if self.begun.elapsed() >= PATIENCE => return Ok(Outcome::Stop("its process does not answer")),
+            Err(_) if self.begun.elapsed() >= FAILOVER_PATIENCE => {
+                return Ok(Outcome::Stop("its process does not answer"));
+            }
             Err(error) => return Err(error),
         };
         let fate = match &roster {
@@ -166,7 +168,7 @@ impl Hook {
 
     fn examine(&mut self, own: &mut Peer, fate: Fate, roster: Option<&Roster>) -> Result<Server> {
         let (options, info) = (&self.pod.options, own.info(&["INFO"])?);
-        let place = if is_primary(&info) {
+        let place = if info.is_primary() {
             let has_replica = info.numbered("slave").any(|(_, replica)| replica.contains("state=online"));
             let is_cluster = options.mode == Mode::Cluster;
             let is_down = is_cluster && own.info(&["CLUSTER", "INFO"])?.get("cluster_state") != Some("ok");
@@ -179,14 +181,14 @@ impl Hook {
         } else {
             // A link to a machine that has died stays up for a minute.
             let answers = || self.pod.access.primary_of(&info).and_then(|mut primary| primary.info(&["INFO"]));
-            Place::Replica { has_primary: is_linked(&info) && answers().is_ok_and(|info| is_primary(&info)) }
+            Place::Replica { has_primary: info.is_linked() && answers().is_ok_and(|info| info.is_primary()) }
         };
         Ok(Server {
             mode: options.mode,
             place,
             would_lose_keys: options.no_volume && has_keys(&info),
             has_volume: !options.no_volume,
-            has_waited: self.turn.get_or_insert_with(Instant::now).elapsed() >= PATIENCE,
+            has_waited: self.turn.get_or_insert_with(Instant::now).elapsed() >= FAILOVER_PATIENCE,
             are_others_ready: roster.is_some_and(|roster| turn::are_others_ready(roster, &self.pod.name)),
         })
     }

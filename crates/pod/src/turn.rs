@@ -10,7 +10,7 @@ use crate::pod::{Mode, Options};
 use crate::roster::{Component, Member, Roster};
 
 /// A pod that is not ready after this time may never be, and blocks no update any more. `shard` still protects the data.
-const HOPELESS: SignedDuration = SignedDuration::from_secs(120);
+const HOPELESS_AFTER: SignedDuration = SignedDuration::from_secs(120);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fate {
@@ -46,7 +46,7 @@ pub(crate) fn fate_without_roster(options: &Options, name: &str) -> Fate {
 /// The event that the pod `name` has to wait for; `None` if its turn has come. The other pods must have been ready for `settle`.
 pub(crate) fn obstacle(roster: &Roster, name: &str, now: Timestamp, settle: SignedDuration) -> Option<String> {
     let deleted = roster.pod(name)?.deleted?;
-    let is_hopeless = |pod: &Member| !pod.is_ready && now.duration_since(pod.since) >= HOPELESS;
+    let is_hopeless = |pod: &Member| !pod.is_ready && now.duration_since(pod.since) >= HOPELESS_AFTER;
     let is_ahead = |pod: &&Member| pod.deleted.is_some_and(|at| (at, &*pod.name) < (deleted, name));
     if let Some(pod) = roster.pods.iter().filter(is_ahead).find(|pod| !is_hopeless(pod)) {
         return Some(format!("{} to end first", pod.name));

@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use quorate_client::Reply;
 use quorate_journal::Registration;
 use quorate_stdx::{Offset, ReplId, Slots};
-use quorate_topology::{Address, Cluster, Info, Journal, Watched};
+use quorate_topology::{Address, Cluster, Info, Journal, Watched, part};
 
 use crate::connection::{Access, Connection};
 use crate::timing::SILENCE;
@@ -49,19 +49,10 @@ impl Facts {
     pub(crate) fn hears_from(&self, name: &str) -> bool {
         Journal::list(&self.info).iter().any(|it| it.name == name && it.lag.is_some() && it.silence < SILENCE)
     }
-
-    pub(crate) fn keys(&self) -> u64 {
-        count_keys(&self.info)
-    }
 }
 
-/// A part of a value such as `keys=1,expires=0`.
-fn part<'v>(value: &'v str, name: &str) -> Option<&'v str> {
-    value.split(',').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
-}
-
-pub(crate) fn count_keys(info: &Info) -> u64 {
-    info.numbered("db").filter_map(|(_, value)| part(value, "keys")?.parse::<u64>().ok()).sum()
+pub(crate) fn read_cluster(connection: &mut Connection) -> Result<Cluster> {
+    Ok(Cluster::read(&connection.call(&["CLUSTER", "NODES"])?, &Reply::Null))
 }
 
 /// The slots of which a node has all keys.
@@ -110,24 +101,19 @@ impl Observer {
             let sentinels = Watched::list(&connection.ask(&["SENTINEL", "SENTINELS", name])?);
             sentinels.into_iter().map(|sentinel| sentinel.primary).chain([primary.clone()]).collect()
         } else if info.flag("cluster_enabled") {
-            let members =
-                &cluster.insert(Cluster::read(&connection.call(&["CLUSTER", "NODES"])?, &Reply::Null)).members;
-            members
-                .iter()
-                .filter(|member| !member.has("handshake"))
-                .filter_map(|member| member.address.clone())
-                .collect()
+            let cluster = cluster.insert(read_cluster(connection)?);
+            let members = cluster.members.iter().filter(|member| !member.has("handshake"));
+            members.filter_map(|member| member.address.clone()).collect()
         } else {
             let replicas = info.numbered("slave").filter_map(|(_, value)| part(value, "ip").zip(part(value, "port")));
-            let primary = info.get("master_host").zip(info.get("master_port"));
-            replicas.chain(primary).filter_map(|(host, port)| Address::of(host, port)).collect()
+            replicas.filter_map(|(host, port)| Address::of(host, port)).chain(info.primary()).collect()
         };
         Ok(Facts {
             at,
             address: connection.address.clone(),
             process: info.get("run_id").map_or_else(|| connection.address.to_string(), str::to_owned),
             is_ours: self.is_ours,
-            is_primary: info.get("role") == Some("master") && !info.flag("loading"),
+            is_primary: info.is_primary() && !info.flag("loading"),
             slots: cluster.as_ref().map_or_else(Slots::all, own_slots),
             plain: info.get(ports(access).0).and_then(|port| Address::of(&connection.address.host, port)),
             info,

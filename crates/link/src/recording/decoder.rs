@@ -41,7 +41,7 @@ pub(crate) fn keys_of<'w>(words: &'w [&'w [u8]]) -> impl Iterator<Item = &'w [u8
     spec_of(words).into_iter().flat_map(|spec| spec.keys_of(Args::new(words)))
 }
 
-fn slot_of(key: &[u8]) -> u16 {
+pub(crate) fn slot_of(key: &[u8]) -> u16 {
     Slot::of(key).index() as u16
 }
 

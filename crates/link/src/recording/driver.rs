@@ -255,7 +255,7 @@ impl Driver {
 
     fn start_feed(&mut self, primary: &Arc<Facts>) {
         // The target of a first slot migration is followed early, so that it needs no copy when it takes the slots.
-        let is_needed = !primary.slots.is_empty() || (primary.is_ours && primary.keys() > 0);
+        let is_needed = !primary.slots.is_empty() || (primary.is_ours && primary.info.keys() > 0);
         let is_due = self.failures.get(&primary.process).is_none_or(|failure| primary.at > failure.at + failure.pause);
         if !is_needed || !is_due || self.feeds.values().any(|feed| feed.primary.process == primary.process) {
             return;

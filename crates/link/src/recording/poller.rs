@@ -2,15 +2,14 @@
 
 use anyhow::{Context as _, Result, ensure};
 use crossbeam_channel::Receiver;
-use quorate_client::Reply;
 use quorate_formats::dump;
 use quorate_journal::{Answer, Catalog, Service};
 use quorate_stdx::{Mono, Offset, ReplId, Slots};
-use quorate_topology::{Cluster, Info};
+use quorate_topology::Info;
 
 use super::follower::{News, Tell};
 use crate::connection::{Connection, bytes, items};
-use crate::deployment::{Deployment, Facts, count_keys, own_slots};
+use crate::deployment::{Deployment, Facts, own_slots, read_cluster};
 use crate::timing::{HEARTBEAT, PATIENCE, now};
 
 #[derive(Clone, Copy)]
@@ -70,20 +69,12 @@ impl Poller {
     fn ask_foreign(&mut self) -> Result<Polled> {
         let connection = &mut self.connection;
         let info = Info::read(&connection.call(&["INFO", "replication"])?);
-        ensure!(info.get("role") == Some("master"), "{} is no primary now", connection.address);
-        let history = info
-            .get("master_replid")
-            .and_then(|id| ReplId::parse(id.as_bytes()))
-            .context("INFO has no replication ID")?;
-        let keys = count_keys(&Info::read(&connection.call(&["INFO", "keyspace"])?));
-        let serves = match self.is_clustered {
-            true => own_slots(&Cluster::read(&connection.call(&["CLUSTER", "NODES"])?, &Reply::Null)),
-            false => Slots::all(),
-        };
-        Ok((
-            ((history, Offset(info.number("master_repl_offset"))), None),
-            (Service { serves, imports: Slots::none() }, keys),
-        ))
+        ensure!(info.is_primary(), "{} is no primary now", connection.address);
+        let history = info.get("master_replid").and_then(|id| ReplId::parse(id.as_bytes()));
+        let place = (history.context("INFO has no replication ID")?, Offset(info.offset()));
+        let keys = Info::read(&connection.call(&["INFO", "keyspace"])?).keys();
+        let serves = if self.is_clustered { own_slots(&read_cluster(connection)?) } else { Slots::all() };
+        Ok(((place, None), (Service { serves, imports: Slots::none() }, keys)))
     }
 }
 

@@ -61,7 +61,7 @@ impl Worker {
     pub(super) fn require_nothing_to_lose(&mut self, site: &Site) -> Result<()> {
         self.player.refresh()?;
         let is_of_source = self.player.positions()?.iter().flatten().any(|at| at.journal == site.journal(site.term));
-        let is_empty = self.link.local.all_primaries()?.iter().all(|primary| primary.keys() == 0);
+        let is_empty = self.link.local.all_primaries()?.iter().all(|primary| primary.info.keys() == 0);
         ensure!(is_of_source || is_empty, Lasting(HAS_OTHER_KEYS.to_owned()));
         Ok(())
     }

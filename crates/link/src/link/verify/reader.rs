@@ -6,16 +6,15 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, bail};
 use quorate_client::Reply;
 use quorate_journal::Catalog;
-use quorate_keyspace::Slot;
 use quorate_stdx::{Slots, UnixMs};
-use quorate_topology::{Cluster, Info};
+use quorate_topology::Info;
 
 use super::digest::digest;
 use crate::connection::{Connection, bytes, items};
-use crate::deployment::{Deployment, Facts, own_slots};
+use crate::deployment::{Deployment, Facts, own_slots, read_cluster};
 use crate::link::message::Key;
 use crate::player::catalog::KeptUsers;
-use crate::recording::read_catalog;
+use crate::recording::{read_catalog, slot_of};
 use crate::timing::{GRACE, PATIENCE, retry};
 
 /// Keys of one step. Each step costs two round trips between the sites.
@@ -37,10 +36,6 @@ pub(in crate::link) struct Reader {
     connections: BTreeMap<String, Connection>,
     scanned: Slots,
     scan: Option<Scan>,
-}
-
-fn slot_of(name: &[u8]) -> u16 {
-    Slot::of(name).index() as u16
 }
 
 impl Reader {
@@ -112,10 +107,7 @@ impl Reader {
             }
             // The slots that we know may be a second old, and their keys may have left meanwhile.
             let still = match scan.dbs.is_empty() && scan.primary.cluster.is_some() {
-                true => {
-                    let nodes = self.at(&scan.primary, |connection| connection.call(&["CLUSTER", "NODES"]))?;
-                    own_slots(&Cluster::read(&nodes, &Reply::Null))
-                }
+                true => own_slots(&self.at(&scan.primary, read_cluster)?),
                 false => Slots::all(),
             };
             if wanted.common(&still).is_empty() {
