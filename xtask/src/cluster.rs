@@ -59,7 +59,7 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
         What::Idle { nodes, seconds } => {
             let mut command = cargo();
             command.args(["run", "--quiet", "--profile", TUNED, "--package", "quorate-interop"]);
-            command.args(["--bin", "cluster", "--"]);
+            command.args(["--bin", "harness", "--", "cluster"]);
             command.args(["--nodes", &nodes.to_string(), "--seconds", &seconds.to_string()]);
             with_server(command)?
         }

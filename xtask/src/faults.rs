@@ -22,12 +22,14 @@ pub(crate) struct Options {
 enum Strategy {
     Sentinel,
     Cluster,
+    Profile,
 }
 
 pub(crate) fn run(options: &Options) -> Result<ExitCode> {
     let strategy = match options.strategy {
         Strategy::Sentinel => "sentinel",
         Strategy::Cluster => "cluster",
+        Strategy::Profile => "profile",
     };
     let built = workspace::cargo().args(["build", "--quiet", "--package", "quorate"]).status();
     ensure!(built.context("can't build the server")?.success(), "the build of the server failed");

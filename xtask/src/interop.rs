@@ -1,4 +1,4 @@
-//! Starts the tools in `crates/interop/src/bin`.
+//! Starts the tools, which are the subcommands of `crates/interop/src/bin/harness.rs`.
 
 use std::process::Command;
 
@@ -9,6 +9,6 @@ use crate::workspace;
 pub(crate) fn tool(name: &str) -> Command {
     let mut cargo = workspace::cargo();
     cargo.args(["run", "--quiet", "--manifest-path"]).arg(workspace::root().join("crates/interop/Cargo.toml"));
-    cargo.args(["--config", "profile.dev.package.quorate-interop.opt-level=1", "--bin", name, "--"]);
+    cargo.args(["--config", "profile.dev.package.quorate-interop.opt-level=1", "--bin", "harness", "--", name]);
     cargo
 }

@@ -5,8 +5,9 @@
 //! place yet. It backtracks when an operation returns without a place. It never tries the same set of placed operations
 //! with the same state twice.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::hash::Hash;
+use std::ops::Bound::{Excluded, Unbounded};
 
 /// The behaviour of one object.
 pub trait Model {
@@ -30,97 +31,31 @@ pub struct Record<O> {
     pub operation: O,
 }
 
-/// The events in order, as a linked list. Placed operations are taken out, and put back when the search backtracks.
-struct Events {
-    /// By event; [`NOTHING`] ends the list. The head of the list is the element after the last event.
-    next: Vec<usize>,
-    previous: Vec<usize>,
-    /// The operation of each event, and whether the event is its call.
-    of: Vec<(usize, bool)>,
-    call_of: Vec<usize>,
-    return_of: Vec<usize>,
-}
-
-const NOTHING: usize = usize::MAX;
-
-impl Events {
-    fn new<O>(history: &[Record<O>]) -> Events {
-        let mut moments: Vec<(u64, usize, bool)> = Vec::new();
-        for (index, record) in history.iter().enumerate() {
-            assert!(record.called < record.returned, "an operation returns after its call");
-            moments.extend([(record.called, index, true), (record.returned, index, false)]);
-        }
-        moments.sort_unstable();
-        let head = moments.len();
-        let mut events = Events {
-            next: (1..=head).map(|next| if next < head { next } else { NOTHING }).collect(),
-            previous: (0..head).map(|event| if event > 0 { event - 1 } else { head }).collect(),
-            of: moments.iter().map(|&(_, index, is_call)| (index, is_call)).collect(),
-            call_of: vec![0; history.len()],
-            return_of: vec![0; history.len()],
-        };
-        events.next.push(if head > 0 { 0 } else { NOTHING });
-        events.previous.push(NOTHING);
-        for (event, &(_, index, is_call)) in moments.iter().enumerate() {
-            let place = if is_call { &mut events.call_of } else { &mut events.return_of };
-            place[index] = event;
-        }
-        events
-    }
-
-    fn first(&self) -> usize {
-        self.next[self.of.len()]
-    }
-
-    fn take(&mut self, event: usize) {
-        let (before, after) = (self.previous[event], self.next[event]);
-        self.next[before] = after;
-        if after != NOTHING {
-            self.previous[after] = before;
-        }
-    }
-
-    fn put_back(&mut self, event: usize) {
-        let (before, after) = (self.previous[event], self.next[event]);
-        self.next[before] = event;
-        if after != NOTHING {
-            self.previous[after] = event;
-        }
-    }
-
-    fn take_operation(&mut self, index: usize) {
-        self.take(self.call_of[index]);
-        self.take(self.return_of[index]);
-    }
-
-    fn put_back_operation(&mut self, index: usize) {
-        self.put_back(self.return_of[index]);
-        self.put_back(self.call_of[index]);
-    }
-}
-
 /// Returns an order in which the operations can have taken effect, as indexes; if there is none, the longest prefix
 /// found.
 pub fn linearize<M: Model>(model: &M, history: &[Record<M::Operation>]) -> Result<Vec<usize>, Vec<usize>> {
-    let mut events = Events::new(history);
+    assert!(history.iter().all(|record| record.called < record.returned), "an operation returns after its call");
+    let events_of = |index: usize| [(history[index].called, index), (history[index].returned, index)];
+    // The calls and returns of the operations that have no place, in the order of their times.
+    let mut events: BTreeSet<(u64, usize)> = (0..history.len()).flat_map(events_of).collect();
     let mut placed = vec![0_u64; history.len().div_ceil(64)];
     let mut seen: HashSet<(Vec<u64>, M::State)> = HashSet::new();
     let mut order: Vec<(usize, M::State)> = Vec::new();
     let mut longest: Vec<usize> = Vec::new();
     let mut state = model.start();
-    let mut at = events.first();
-    while at != NOTHING {
-        let (index, is_call) = events.of[at];
-        if !is_call {
+    // The search goes on behind this event.
+    let mut tried = Unbounded;
+    while let Some(&(time, index)) = events.range((tried, Unbounded)).next() {
+        if time == history[index].returned {
             // This operation has returned, and no operation that is left can take effect before: backtrack.
             let Some((last, before)) = order.pop() else { return Err(longest) };
             placed[last / 64] &= !(1 << (last % 64));
             state = before;
-            events.put_back_operation(last);
-            at = events.next[events.call_of[last]];
+            events.extend(events_of(last));
+            tried = Excluded((history[last].called, last));
             continue;
         }
-        at = events.next[at];
+        tried = Excluded((time, index));
         let Some(after) = model.step(&state, &history[index].operation) else { continue };
         placed[index / 64] |= 1 << (index % 64);
         if !seen.insert((placed.clone(), after.clone())) {
@@ -128,11 +63,11 @@ pub fn linearize<M: Model>(model: &M, history: &[Record<M::Operation>]) -> Resul
             continue;
         }
         order.push((index, std::mem::replace(&mut state, after)));
-        events.take_operation(index);
+        events_of(index).iter().for_each(|event| _ = events.remove(event));
         if order.len() > longest.len() {
             longest = order.iter().map(|(index, _)| *index).collect();
         }
-        at = events.first();
+        tried = Unbounded;
     }
     Ok(order.into_iter().map(|(index, _)| index).collect())
 }

@@ -1,4 +1,4 @@
-//! Plays operator days: deployments and steps that are drawn from a seed, with real processes in network namespaces.
+//! `cargo xtask days`: plays deployments and the steps of their operators, which are drawn from a seed.
 //! docs/days.md is the manual.
 //!
 //! | file | job |
@@ -11,12 +11,14 @@
 //! | `checks.rs`, `survival.rs`, `oracles.rs` | observe the deployment, and judge the observations |
 //! | `offsite.rs`, `services.rs` | the backup and the standby, and their processes |
 //! | `play.rs`, `shrink.rs` | play one day, and make a failed one smaller |
+//! | `command.rs` | the options, and the report on each day |
 //!
 //! The model, the oracles, the drawing and the shrinking are pure functions.
 
 mod accidents;
 mod checks;
 mod clients;
+mod command;
 mod dataset;
 mod day;
 mod directives;
@@ -34,9 +36,9 @@ mod shrink;
 mod site;
 mod survival;
 
+pub use command::Options;
 pub use day::{Action, Day, Setting, Step};
-pub use draw::{Restrictions, draw, seed_of_commit, tally};
+pub use draw::{Restrictions, draw, seed_of_commit};
 pub use oracles::{Oracle, Violation};
 pub use play::{Finding, Outcome, play};
-pub use shrink::shrink;
 pub use site::Builds;

@@ -1,4 +1,4 @@
-//! Sends the same random requests to Valkey 9.1, Redis 8.8 and Quorate, and compares their replies.
+//! `cargo xtask differential`: sends the same random requests to Valkey 9.1, Redis 8.8 and Quorate, and compares their replies.
 //!
 //! `syntax` reads the commands and their arguments from COMMAND DOCS of the two references, and `values` has the values
 //! for each kind of argument. `requests` draws requests from these: most are valid, and some have odd or wrong
@@ -31,13 +31,41 @@ use quorate_client::{Client, Reply};
 use self::comparison::Rule;
 use self::grammar::Grammar;
 use self::requests::{Request, Requests};
-use crate::server::Server;
-use crate::{Make, Nodes};
+use crate::harness::runs::{Score, Verdict, play_all};
+use crate::{Make, Nodes, Server};
 
 pub use self::lacking::lacking;
 pub use self::replay::compare_replays;
 pub use self::replicas::compare_replicas;
 pub use self::report::{Difference, Report};
+
+/// Send random requests to Quorate, Valkey and Redis, and show the differences between their replies.
+#[derive(clap::Args)]
+pub struct Options {
+    /// Number of replies to compare.
+    #[arg(long, default_value_t = 100_000)]
+    replies: usize,
+    /// Seed of all random numbers.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Compare the plain port of three shards with one server of Quorate instead.
+    #[arg(long)]
+    plain: bool,
+}
+
+impl Options {
+    pub fn run(self) -> Score {
+        let all = [Source::Syntax, Source::Cases, Source::Only(Make::Redis88), Source::Only(Make::Valkey)];
+        let sources = if self.plain { &[Source::Plain] } else { &all[..] };
+        let compare = |source| {
+            // Only a few requests have what one reference alone knows, and the others don't count.
+            let replies = if matches!(source, Source::Only(_)) { self.replies / 100 } else { self.replies };
+            let report = run(source, replies, self.seed).ok_or("a reference is not installed")?;
+            Ok(Verdict { is_good: report.is_good(), text: report.to_string(), result: () })
+        };
+        play_all(1, sources.iter().map(|source| (format!("{source:?}"), *source)), compare).1
+    }
+}
 
 /// Where the requests come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,7 +84,7 @@ pub enum Source {
 /// more cycles a second, blocked clients get their replies closer to their timeouts.
 const OPTIONS: &[&str] = &["--proto-max-bulk-len", "1048576", "--databases", "4", "--hz", "500"];
 /// Longest wait for a reply. No request needs that long.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const REPLY_MAX: Duration = Duration::from_secs(5);
 
 /// The requests that empty a server before a session. Users and functions outlast FLUSHALL.
 const CLEAN: &[&[&str]] = &[
@@ -134,7 +162,7 @@ struct Session {
 impl Session {
     fn begin(servers: [SocketAddr; 3], protocol: &str) -> Session {
         let clients = servers.map(|server| {
-            let mut client = Client::connect(server, TIMEOUT).expect("the server accepts connections");
+            let mut client = Client::connect(server, REPLY_MAX).expect("the server accepts connections");
             CLEAN.iter().for_each(|words| expect_success(&mut client, words));
             expect_success(&mut client, &["HELLO", protocol]);
             client

@@ -1,47 +1,111 @@
-//! Tests deployments under real network faults. Each node has a host of its own, which is a network namespace. No
-//! process is notified of a fault.
+//! `cargo xtask faults`: measures what clients see of single faults. docs/faults.md is the manual.
 //!
-//! `lan.rs` connects and disconnects the hosts, `hosts.rs` runs one process on each host, `hardware.rs` disturbs its
-//! clock and its disk, and `disk.rs` gives it a disk that can lose power. `deployment.rs` starts the servers and
-//! Sentinels of a topology, `health.rs` tells whether they work together, and `fault.rs` lists all that can happen to
-//! them. `journal.rs` records all that as shell commands. The Jepsen test and the operator days use these, too.
-//!
-//! `suite.rs` measures the faults in `cases.rs` with the clients of `written.rs`, and `table.rs` prints the results.
+//! `suite.rs` plays the faults in `cases.rs` with the clients of `written.rs`, and `table.rs` prints the results.
 //! `pauses.rs` does the same for a deployment with a profile, and `load.rs` takes its processor time.
 
 mod cases;
-pub(crate) mod deployment;
-mod disk;
-pub(crate) mod fault;
-mod hardware;
-pub(crate) mod health;
-mod hosts;
-pub(crate) mod journal;
-mod lan;
-mod latency;
 mod load;
 mod pauses;
 mod suite;
 mod table;
 mod written;
 
-pub use cases::{CLUSTER_CASES, Case, SENTINEL_CASES};
-pub use deployment::Topology;
-pub use disk::Disk;
-pub use hardware::SlowDisk;
-pub use lan::Lan;
-pub(crate) use lan::run as run_program;
-pub use pauses::{Failure, Pause, Trial, measure_pause};
-pub use suite::{Plan, Row, run};
-pub use table::{growth_table, pause_table, table};
+use std::time::Duration;
 
-/// Whether this process can create hosts; if not, prints the reason.
-pub fn are_possible() -> bool {
-    match Lan::create(2) {
-        Ok(_) => true,
-        Err(why) => {
-            println!("SKIPPED network faults: {why}");
-            false
+use clap::builder::PossibleValuesParser;
+
+pub use self::cases::{CLUSTER_CASES, Case, SENTINEL_CASES};
+pub use self::pauses::{Failure, Pause, Trial};
+pub use self::suite::Row;
+use self::table::{growth_table, table};
+use crate::harness::runs::{Score, Verdict, play_all, seconds};
+pub use crate::harness::{Disk, Lan, SlowDisk, are_possible};
+
+/// Test Sentinel or Cluster under real network faults. Each node gets a temporary network namespace.
+#[derive(clap::Subcommand)]
+pub enum Options {
+    /// Test a primary, two replicas and three Sentinels.
+    Sentinel {
+        /// Faults to play (default: all).
+        #[arg(value_parser = PossibleValuesParser::new(SENTINEL_CASES.map(|case| case.name)))]
+        faults: Vec<String>,
+        /// `down-after-milliseconds` of the Sentinels.
+        #[arg(long, default_value_t = 1000)]
+        down_after: u64,
+        #[command(flatten)]
+        suite: Suite,
+    },
+    /// Test a cluster of three primaries with a replica each.
+    Cluster {
+        /// Faults to play (default: all).
+        #[arg(value_parser = PossibleValuesParser::new(CLUSTER_CASES.map(|case| case.name)))]
+        faults: Vec<String>,
+        /// `cluster-node-timeout` in milliseconds (default: 15000 for faults that are seen at once, 1000 for silent
+        /// ones).
+        #[arg(long)]
+        node_timeout: Option<u64>,
+        #[command(flatten)]
+        suite: Suite,
+    },
+    /// Measure the pause of writes in a deployment with `profile store`.
+    Profile(Trial),
+}
+
+#[derive(clap::Args)]
+pub struct Suite {
+    /// Number of runs of each fault.
+    #[arg(long, default_value_t = 5)]
+    runs: usize,
+    /// Duration of a fault that is undone later, in seconds.
+    #[arg(long = "seconds", value_name = "SECONDS", value_parser = seconds, default_value = "5")]
+    length: Duration,
+    /// Use `sync-replication yes`, and fail if a write is lost or two servers lead at once.
+    #[arg(long)]
+    durable: bool,
+    /// Also play each fault this often without durable writes, and compare the outages.
+    #[arg(long, value_name = "RUNS", default_value_t = 0, requires = "durable")]
+    baseline: usize,
+    /// Number of runs at the same time. Too many of them starve each other.
+    #[arg(long, default_value_t = 1)]
+    jobs: usize,
+}
+
+impl Options {
+    pub fn run(self) -> Score {
+        match self {
+            _ if !are_possible() => Score::default(),
+            Options::Sentinel { faults, down_after, suite } => {
+                println!("down-after-milliseconds {down_after}");
+                suite.run(&SENTINEL_CASES, &faults, Some(down_after))
+            }
+            Options::Cluster { faults, node_timeout, suite } => {
+                println!("three primaries with a replica each");
+                suite.run(&CLUSTER_CASES, &faults, node_timeout)
+            }
+            Options::Profile(trial) => trial.run(),
         }
+    }
+}
+
+impl Suite {
+    /// Plays the chosen cases, or all, and their baseline, and prints the tables. `timeout` replaces those of the cases.
+    fn run(&self, cases: &[Case], chosen: &[String], timeout: Option<u64>) -> Score {
+        let mut runs = Vec::new();
+        for case in cases.iter().filter(|case| chosen.is_empty() || chosen.iter().any(|name| name == case.name)) {
+            println!("{}: {}", case.name, case.what);
+            let case = Case { timeout: timeout.map_or(case.timeout, Duration::from_millis), ..*case };
+            let run = |number| (format!("{}, run {number}", case.name), (case, self.durable && number <= self.runs));
+            runs.extend((1..=self.runs + self.baseline).map(run));
+        }
+        let (rows, score) = play_all(self.jobs, runs, |(case, is_durable)| {
+            let row = case.play(self.length, is_durable)?;
+            let is_good = !is_durable || row.lost == (0, 0) && row.overlap.is_zero();
+            Ok(Verdict { is_good, text: format!("{row:?}"), result: row })
+        });
+        let (rows, baseline): (Vec<Row>, Vec<Row>) = rows.into_iter().partition(|row| row.is_durable == self.durable);
+        let outages = |rows: &[Row]| rows.iter().map(|row| (row.name, row.outage)).collect::<Vec<_>>();
+        println!("faults that are undone later last {} s\n", self.length.as_secs());
+        println!("{}{}", table(&rows, cases[0].is_for_cluster()), growth_table(&outages(&baseline), &outages(&rows)));
+        score
     }
 }

@@ -1,4 +1,4 @@
-//! Measures the CPU time and the bus traffic of an idle cluster, for our nodes and Redis' side by side.
+//! `cargo xtask cluster idle`: measures the CPU time and the bus traffic of an idle cluster, for our nodes and Redis' side by side.
 //!
 //! Each make has its own network namespace, so its loopback device carries only traffic of the cluster. The byte count
 //! includes one CLUSTER INFO request to each node, which the measurement sends. Without the privilege to create
@@ -7,78 +7,64 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use crate::Make;
 use crate::cluster::{join, shares, start};
-use crate::faults::Lan;
-use crate::server::Server;
+use crate::harness::Lan;
+use crate::harness::runs::{Score, in_parallel, seconds};
+use crate::{Make, Server, field};
 
-/// Pause between the forming of a cluster and its measurement.
-const SETTLE: Duration = Duration::from_secs(20);
+/// Pause between the forming of a cluster and its measurement. New nodes gossip more.
+const SETTLING_TIME: Duration = Duration::from_secs(20);
 
-/// The cost of one node: the average over all nodes of its make.
-#[derive(Debug, Clone, Copy)]
-pub struct Cost {
-    pub make: Make,
-    /// CPU time, in microseconds per second.
-    pub cpu: f64,
-    /// Messages sent on the bus per second.
-    pub packets: f64,
-    /// Bytes sent per second, including TCP/IP headers; `None` if the makes share a namespace.
-    pub bytes: Option<f64>,
-    /// Proportional set size (PSS), in bytes.
-    pub memory: u64,
+/// Measure the CPU time and traffic of an idle cluster, for Quorate and Redis side by side.
+#[derive(clap::Args)]
+pub struct Options {
+    /// Number of nodes in each of the two clusters; half of them are replicas.
+    #[arg(long, default_value_t = 30)]
+    nodes: usize,
+    /// Duration of the measurement, in seconds.
+    #[arg(long = "seconds", value_name = "SECONDS", value_parser = seconds, default_value = "30")]
+    length: Duration,
 }
 
-/// Runs a cluster of each make at the same time, at default settings, and measures them for `time`. Each cluster has
-/// `nodes` nodes, half of them replicas. Without Redis, prints a line and measures only ours.
-///
-/// # Panics
-/// If a cluster does not form.
-pub fn measure(nodes: usize, time: Duration) -> Vec<Cost> {
-    let lan = Lan::create(2).inspect_err(|why| println!("SKIPPED the traffic: {why}")).ok();
-    std::thread::scope(|scope| {
-        let threads: Vec<_> = [Make::Ours, Make::Redis]
-            .into_iter()
-            .enumerate()
-            .map(|(host, make)| {
-                let lan = &lan;
-                scope.spawn(move || {
-                    if let Some(lan) = lan {
-                        lan.enter(host).expect("the host exists");
-                    }
-                    measure_one(make, nodes, time, lan.is_some())
-                })
-            })
-            .collect();
-        threads.into_iter().filter_map(|thread| thread.join().expect("no measurement panics")).collect()
-    })
-}
+impl Options {
+    /// Runs a cluster of each make at the same time, at default settings, and prints a Markdown table. Without Redis, prints a line
+    /// and measures only ours.
+    ///
+    /// # Panics
+    /// If a cluster does not form.
+    pub fn run(self) -> Score {
+        let lan = Lan::create(2).inspect_err(|why| println!("SKIPPED the traffic: {why}")).ok();
+        let rows = in_parallel(2, vec![(0, Make::Ours), (1, Make::Redis)], |(host, make)| match &lan {
+            Some(lan) => lan.within(host, || self.measure(make, true)).expect("the measurement ends"),
+            None => self.measure(make, false),
+        });
+        println!("{} nodes in each cluster, idle for {} s at default settings\n", self.nodes, self.length.as_secs());
+        println!("| node | CPU time, µs per second | packets sent per second | bytes sent per second | memory, KiB |");
+        print!("|---|--:|--:|--:|--:|\n{}", String::from_iter(rows.into_iter().flatten()));
+        Score::default()
+    }
 
-fn measure_one(make: Make, count: usize, time: Duration, is_alone: bool) -> Option<Cost> {
-    let nodes = form(make, count)?;
-    std::thread::sleep(SETTLE);
-    let counted = || {
-        let cpu: Duration = nodes.iter().map(|node| cpu(node.pid())).sum();
-        let packets: u64 = nodes.iter().map(packets).sum();
-        (cpu, packets, if is_alone { traffic() } else { None })
-    };
-    let (begun, before) = (Instant::now(), counted());
-    std::thread::sleep(time);
-    let (after, spent) = (counted(), begun.elapsed());
-    let each = |sum: f64| sum / spent.as_secs_f64() / count as f64;
-    Some(Cost {
-        make,
-        cpu: each((after.0 - before.0).as_secs_f64() * 1e6),
-        packets: each((after.1 - before.1) as f64),
-        bytes: after.2.zip(before.2).map(|(after, before)| each((after - before) as f64)),
-        memory: nodes.iter().map(|node| resident(node.pid())).sum::<u64>() / count as u64,
-    })
-}
-
-/// Forms a cluster of one make, at default settings; `None` if that make is not installed.
-fn form(make: Make, count: usize) -> Option<Vec<Server>> {
-    let start = |_| start(make, &[]);
-    Some(join((0..count).map(start).collect::<Option<_>>()?, &shares(count / 2)))
+    /// The table's row with the averages over the nodes of a make; `None` if that is not installed. The bytes include the headers of
+    /// TCP/IP, and the memory is the proportional set size (PSS).
+    fn measure(&self, make: Make, is_alone: bool) -> Option<String> {
+        let nodes = join((0..self.nodes).map(|_| start(make, &[])).collect::<Option<_>>()?, &shares(self.nodes / 2));
+        std::thread::sleep(SETTLING_TIME);
+        let counted = || {
+            let cpu: Duration = nodes.iter().map(|node| cpu(node.pid())).sum();
+            let packets: u64 = nodes.iter().map(packets).sum();
+            (cpu, packets, if is_alone { traffic() } else { None })
+        };
+        let (begun, before) = (Instant::now(), counted());
+        std::thread::sleep(self.length);
+        let (after, spent) = (counted(), begun.elapsed());
+        let each = |sum: f64| sum / spent.as_secs_f64() / self.nodes as f64;
+        let (cpu, packets) = (each((after.0 - before.0).as_secs_f64() * 1e6), each((after.1 - before.1) as f64));
+        let bytes = after.2.zip(before.2).map(|(after, before)| each((after - before) as f64));
+        let bytes = bytes.map_or("-".to_owned(), |bytes| format!("{bytes:.0}"));
+        let memory = nodes.iter().map(resident_kib).sum::<u64>() / self.nodes as u64;
+        let name = if make == Make::Ours { "Quorate" } else { "Redis" };
+        Some(format!("| {name} | {cpu:.0} | {packets:.2} | {bytes} | {memory} |\n"))
+    }
 }
 
 /// CPU time of all threads of a process.
@@ -91,16 +77,13 @@ pub fn cpu(pid: u32) -> Duration {
     Duration::from_nanos(nanos)
 }
 
-fn resident(pid: u32) -> u64 {
-    let text = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix("Pss:"));
-    line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<u64>().ok()).unwrap_or(0) * 1024
+fn resident_kib(node: &Server) -> u64 {
+    let text = fs::read_to_string(format!("/proc/{}/smaps_rollup", node.pid())).unwrap_or_default();
+    field(&text, "Pss").trim_end_matches("kB").trim().parse().unwrap_or(0)
 }
 
 fn packets(node: &Server) -> u64 {
-    let info = node.ask("CLUSTER INFO");
-    let count = info.lines().find_map(|line| line.strip_prefix("cluster_stats_messages_sent:"));
-    count.and_then(|count| count.trim().parse().ok()).unwrap_or(0)
+    node.cluster_info("cluster_stats_messages_sent").parse().unwrap_or(0)
 }
 
 /// Bytes that the loopback device of the calling thread's namespace has carried.
@@ -108,22 +91,4 @@ fn traffic() -> Option<u64> {
     let devices = fs::read_to_string("/proc/thread-self/net/dev").ok()?;
     let line = devices.lines().find_map(|line| line.trim().strip_prefix("lo:"))?;
     line.split_whitespace().next()?.parse().ok()
-}
-
-/// Formats a Markdown table with one row per make.
-pub fn table(costs: &[Cost]) -> String {
-    let mut text = String::from(
-        "| node | CPU time, µs per second | packets sent per second | bytes sent per second | memory, KiB |\n\
-         |---|--:|--:|--:|--:|\n",
-    );
-    for Cost { make, cpu, packets, bytes, memory } in costs {
-        let name = match make {
-            Make::Ours => "Quorate",
-            Make::Redis | Make::Redis86 | Make::Redis88 => "Redis",
-            Make::Valkey => "Valkey",
-        };
-        let bytes = bytes.map_or("-".to_owned(), |bytes| format!("{bytes:.0}"));
-        text += &format!("| {name} | {cpu:.0} | {packets:.2} | {bytes} | {} |\n", memory / 1024);
-    }
-    text
 }

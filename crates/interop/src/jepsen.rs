@@ -1,7 +1,6 @@
-//! Proves durable writes (`sync-replication yes`) as Jepsen tests Redis: clients append to lists and read them while
-//! servers fail, and the history has to be strictly serializable.
+//! `cargo xtask jepsen`: proves durable writes (`sync-replication yes`) as Jepsen tests Redis. Clients append to lists and read
+//! them while servers fail, and the history has to be strictly serializable.
 //!
-//! Each server has a host of its own, which is a network namespace (`faults/deployment.rs`).
 //! `operator.rs` promotes servers where no Sentinel does. `workload.rs` has the clients,
 //! which reach the primary through `link.rs`, and move units between accounts in `transfer.rs`.
 //! `nemesis.rs` causes the faults. `history.rs` stores the results of all
@@ -18,45 +17,73 @@ mod transfer;
 mod workload;
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::ValueEnum as _;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use quorate_stdx::Rng;
 
-pub use nemesis::Fault;
-pub use serializable::{Anomaly, Report};
-pub use transfer::Mistake;
-
 use self::history::{Outcome, Step};
+use self::nemesis::{Kind, Nemesis};
 use self::operator::Operator;
+pub use self::serializable::{Anomaly, Report};
+use self::transfer::Mistake;
 use self::workload::Clients;
-pub use crate::faults::Topology;
-use crate::faults::deployment::{Deployment, Layout, Program};
+use crate::harness::deployment::{Deployment, Layout, PLAIN_OFFSET, Program, SERVER_PORT};
+use crate::harness::runs::{Score, Verdict, folder, name, play_all, seconds};
+use crate::harness::{Topology, are_possible};
 use crate::router::Discovery;
 
 /// The `plain-port` of each server, which has a host of its own.
-const PLAIN_PORT: u16 = crate::faults::deployment::SERVER_PORT + crate::faults::deployment::PLAIN_OFFSET;
+const PLAIN_PORT: u16 = SERVER_PORT + PLAIN_OFFSET;
 
-#[derive(Debug, Clone)]
-pub struct Plan {
-    pub topology: Topology,
-    /// How long faults are played.
-    pub length: Duration,
-    /// Transactions per second, of all clients together.
-    pub rate: u64,
-    /// The faults to choose from.
-    pub faults: Vec<Fault>,
-    /// The program of another server to test, without durable writes; `None` for Quorate.
-    pub server: Option<PathBuf>,
-    /// Whether servers have disks that survive a power-off, and an append-only file with `appendfsync always`.
-    /// Otherwise a power-off deletes a server's data.
-    pub has_disks: bool,
-    /// Whether clients use the plain ports of a cluster, with transactions over all shards.
-    pub spans: bool,
-    /// A mistake of the clients, which shows that the checks can fail.
-    pub planted: Option<Mistake>,
-    /// Whether the folder with configuration files and logs remains.
-    pub keeps_folder: bool,
+/// Append to lists and read them while servers fail, and check that the history is strictly serializable. Each server
+/// gets a temporary network namespace, which needs root.
+#[derive(clap::Parser)]
+pub struct Options {
+    /// Servers and Sentinels to test.
+    #[arg(long, value_parser = topologies(), default_value = "sentinel")]
+    topology: Topology,
+    /// Duration of the faults in each run, in seconds.
+    #[arg(long = "seconds", value_name = "SECONDS", value_parser = seconds, default_value = "60")]
+    length: Duration,
+    /// Most transactions per second, of all clients together.
+    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=100_000))]
+    rate: u64,
+    /// Number of runs.
+    #[arg(long, default_value_t = 1)]
+    runs: u64,
+    /// Number of runs at the same time.
+    #[arg(long, default_value_t = 1)]
+    jobs: usize,
+    /// Seed of the first run. Each other run has the next one.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Faults to play (default: all that the other options allow).
+    #[arg(long, value_name = "FAULT,...", value_delimiter = ',')]
+    faults: Vec<Kind>,
+    /// Use `appendfsync always`, and keep fsynced data in a power-off. Otherwise a power-off deletes the server's data.
+    #[arg(long = "disks")]
+    has_disks: bool,
+    /// Program of another server, such as valkey-server. It is tested without durable writes.
+    #[arg(long, value_name = "PATH")]
+    server: Option<PathBuf>,
+    /// Use the plain ports of a cluster, with transactions and transfers over all shards.
+    #[arg(long = "plain", conflicts_with = "server")]
+    spans: bool,
+    /// Let the clients of --plain make this mistake, to see that the run fails.
+    #[arg(long = "plant", value_name = "MISTAKE", requires = "spans")]
+    planted: Option<Mistake>,
+    /// Keep the folder with configuration files and logs.
+    #[arg(long = "keep")]
+    keeps_folder: bool,
+}
+
+/// The other topologies are those of the operator days.
+fn topologies() -> impl TypedValueParser<Value = Topology> {
+    let names = ["replication", "sentinel", "redis-sentinel", "two-nodes", "cluster", "store", "store-shards"];
+    PossibleValuesParser::new(names).try_map(|name| Topology::from_str(&name, false))
 }
 
 /// The result of a run.
@@ -66,29 +93,21 @@ pub struct Run {
     pub counts: [usize; 3],
     pub audits: transfer::Audits,
     /// A line for each fault.
-    pub faults: Vec<String>,
+    faults: Vec<String>,
     pub report: Report,
     /// The anomalies that the crate `adya` finds.
     pub second_opinion: Vec<String>,
     /// The reason if the deployment did not recover.
-    pub trouble: Option<String>,
+    trouble: Option<String>,
     /// The file with the history.
-    pub history: PathBuf,
+    history: PathBuf,
     /// The folder with configuration files and logs, if it remains.
-    pub folder: Option<PathBuf>,
+    folder: Option<PathBuf>,
 }
 
 impl Run {
     pub fn is_good(&self) -> bool {
         self.report.is_clean() && self.second_opinion.is_empty() && self.audits.wrong == 0 && self.trouble.is_none()
-    }
-
-    /// Explains the anomalies, and lists the faults.
-    pub fn details(&self) -> String {
-        let mut text: String = self.report.explanations().collect();
-        text += &self.faults.iter().map(|fault| format!("{fault}\n")).collect::<String>();
-        text += &self.trouble.as_ref().map_or_else(String::new, |why| format!("{why}\n"));
-        text + &format!("history: {}\n", self.history.display())
     }
 }
 
@@ -104,78 +123,95 @@ impl fmt::Display for Run {
         if self.audits.count > 0 {
             write!(f, "; {}", self.audits)?;
         }
-        f.write_str(if self.trouble.is_some() { "; NOT RECOVERED" } else { "" })
+        if let Some(why) = &self.trouble {
+            write!(f, "; NOT RECOVERED\n{why}")?;
+        }
+        if !self.is_good() {
+            let (anomalies, faults) = (self.report.explanations().collect::<String>(), self.faults.join("\n"));
+            write!(f, "\n{anomalies}{faults}\nhistory: {}", self.history.display())?;
+        }
+        self.folder.iter().try_for_each(|folder| write!(f, "\nconfiguration files and logs: {}", folder.display()))
     }
 }
 
-/// Plays one run. The seed determines the choice of the requests and faults, but not their timing.
-///
-/// # Errors
-/// The reason if the deployment does not start, or the history can't be stored.
-pub fn run(plan: &Plan, seed: u64) -> Result<Run, String> {
-    if plan.faults.contains(&Fault::PowerOffAll) && !plan.has_disks {
-        return Err("power-off-all needs --disks: without them, no server would have any data afterwards".to_owned());
+impl Options {
+    /// # Errors
+    /// This process can't create hosts.
+    pub fn run(self) -> Result<Score, String> {
+        if !are_possible() {
+            return Err("the Jepsen test needs network namespaces".to_owned());
+        }
+        let seeds = self.seed..self.seed.saturating_add(self.runs);
+        let runs = seeds.map(|seed| (format!("{}, seed {seed}", name(self.topology)), seed));
+        let judge = |run: Run| Verdict { is_good: run.is_good(), text: run.to_string(), result: () };
+        Ok(play_all(self.jobs, runs, |seed| self.play(seed).map(judge)).1)
     }
-    if plan.faults.contains(&Fault::Migration) && plan.topology != Topology::Cluster {
-        return Err("migration needs --topology cluster".to_owned());
-    }
-    if plan.spans && (!plan.topology.is_cluster() || plan.server.is_some()) {
-        return Err("--plain needs a cluster, and a server of Quorate".to_owned());
-    }
-    if plan.planted.is_some() && !plan.spans {
-        return Err("--plant needs --plain".to_owned());
-    }
-    let mut rng = Rng::new(seed);
-    let mut deployment = Deployment::start(layout(plan))?;
-    let operator =
-        (plan.topology.discovery() == Discovery::Configured).then(|| Operator::start(&deployment, rng.next_u64()));
-    nemesis::await_whole(&deployment)?;
-    let clients = Clients::start(&deployment, plan, rng.next_u64());
-    let mut faults = Vec::new();
-    let played = nemesis::play(&mut deployment, operator.as_ref(), &plan.faults, plan.length, &mut rng, &mut faults);
-    let (history, audits, read) = clients.finish(&deployment);
-    let file = file(&format!("{}-{seed}.json", plan.topology.name()))?;
-    history::write(&history, &file).map_err(|error| format!("{}: {error}", file.display()))?;
-    let count = |outcome| history.iter().filter(|one| one.outcome == outcome).count();
-    let is_append = |step: &Step| matches!(step, Step::Append { .. });
-    // A run without data would prove nothing.
-    let has_data = history.iter().any(|one| one.outcome == Outcome::Ok && one.steps.iter().any(is_append));
-    let written = if has_data { Ok(()) } else { Err("no client could append to a list".to_owned()) };
-    let folder = plan.keeps_folder.then(|| deployment.hosts.path().to_owned());
-    if folder.is_some() {
-        deployment.hosts.keep_directory();
-    }
-    drop((operator, deployment));
-    let stored = std::fs::read_to_string(&file).map_err(|error| format!("{}: {error}", file.display()))?;
-    Ok(Run {
-        counts: [Outcome::Ok, Outcome::Fail, Outcome::Info].map(count),
-        audits,
-        faults,
-        report: serializable::check(&history),
-        second_opinion: second_opinion::anomalies(&stored)?,
-        trouble: played.and(read).and(written).err(),
-        history: file,
-        folder,
-    })
-}
 
-fn layout(plan: &Plan) -> Layout {
-    let disks = if plan.has_disks { "appendonly yes\nappendfsync always\n" } else { "" };
-    let plain = if plan.spans { format!("plain-port {PLAIN_PORT}\n") } else { String::new() };
-    let program = plan.server.clone().map_or_else(Program::under_test, Program::Other);
-    Layout {
-        is_durable: plan.server.is_none(),
-        has_disks: plan.has_disks,
-        lines: format!("repl-diskless-sync-delay 0\nrepl-ping-replica-period 1\nrepl-timeout 5\n{disks}{plain}"),
-        failover_timeout: Duration::from_secs(3),
-        ..Layout::new(plan.topology, program, Duration::from_secs(if plan.topology.has_profile() { 2 } else { 1 }))
+    /// The kinds of faults to play.
+    fn kinds(&self) -> Result<Vec<Kind>, String> {
+        let obstacle = |kind: &Kind| match kind {
+            Kind::PowerOffAll if !self.has_disks => {
+                Some("power-off-all needs --disks: without them, no server would have any data afterwards")
+            }
+            Kind::Migration if self.topology != Topology::Cluster => Some("migration needs --topology cluster"),
+            _ => None,
+        };
+        if self.faults.is_empty() {
+            return Ok(Kind::value_variants().iter().copied().filter(|kind| obstacle(kind).is_none()).collect());
+        }
+        self.faults.iter().find_map(obstacle).map_or_else(|| Ok(self.faults.clone()), |why| Err(why.to_owned()))
     }
-}
 
-/// A file below `target/jepsen`.
-fn file(name: &str) -> Result<PathBuf, String> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/jepsen");
-    std::fs::create_dir_all(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
-    let folder = folder.canonicalize().map_err(|error| error.to_string())?;
-    Ok(folder.join(name))
+    /// Plays one run. The seed determines the choice of the requests and faults, but not their timing.
+    ///
+    /// # Errors
+    /// The reason if the options don't fit together, the deployment does not start, or the history can't be stored.
+    pub fn play(&self, seed: u64) -> Result<Run, String> {
+        let (kinds, mut rng) = (self.kinds()?, Rng::new(seed));
+        if self.spans && !self.topology.is_cluster() {
+            return Err("--plain needs a cluster".to_owned());
+        }
+        let mut deployment = Deployment::start(self.layout())?;
+        let needs_operator = self.topology.discovery() == Discovery::Configured;
+        let operator = needs_operator.then(|| Operator::start(&deployment, rng.next_u64())).transpose()?;
+        nemesis::await_whole(&deployment)?;
+        let clients = Clients::start(&deployment, self, rng.next_u64())?;
+        let mut faults = Vec::new();
+        let mut nemesis = Nemesis { deployment: &mut deployment, operator: operator.as_ref(), rng, damage: Vec::new() };
+        let played = nemesis.play(&kinds, self.length, &mut faults);
+        let (history, audits, read) = clients.finish(&deployment);
+        let file = folder(None, "jepsen")?.join(format!("{}-{seed}.json", name(self.topology)));
+        let stored = history::json(&history);
+        std::fs::write(&file, &stored).map_err(|error| format!("{}: {error}", file.display()))?;
+        let count = |outcome| history.iter().filter(|one| one.outcome == outcome).count();
+        let is_append = |step: &Step| matches!(step, Step::Append { .. });
+        // A run without data would prove nothing.
+        let has_data = history.iter().any(|one| one.outcome == Outcome::Ok && one.steps.iter().any(is_append));
+        let written = if has_data { Ok(()) } else { Err("no client could append to a list".to_owned()) };
+        let folder = self.keeps_folder.then(|| deployment.hosts.keep_directory());
+        drop((operator, deployment));
+        Ok(Run {
+            counts: [Outcome::Ok, Outcome::Fail, Outcome::Info].map(count),
+            audits,
+            faults,
+            report: serializable::check(&history),
+            second_opinion: second_opinion::anomalies(&stored)?,
+            trouble: played.and(read).and(written).err(),
+            history: file,
+            folder,
+        })
+    }
+
+    fn layout(&self) -> Layout {
+        let disks = if self.has_disks { "appendonly yes\nappendfsync always\n" } else { "" };
+        let plain = if self.spans { format!("plain-port {PLAIN_PORT}\n") } else { String::new() };
+        let program = self.server.clone().map_or_else(Program::under_test, Program::Other);
+        Layout {
+            is_durable: self.server.is_none(),
+            has_disks: self.has_disks,
+            lines: format!("repl-diskless-sync-delay 0\nrepl-ping-replica-period 1\nrepl-timeout 5\n{disks}{plain}"),
+            failover_timeout: Duration::from_secs(3),
+            ..Layout::new(self.topology, program, Duration::from_secs(if self.topology.has_profile() { 2 } else { 1 }))
+        }
+    }
 }

@@ -65,7 +65,7 @@ pub struct Kubernetes {
 pub fn run(plan: Plan, work: impl FnOnce(&Kubernetes) + Send) {
     let programs = (peers::conda_program("kubernetes", "kubectl"), peers::conda_program("tools", "helm"));
     let (Some(kubectl), Some(helm)) = programs else { return };
-    if !peers::has_program("haproxy") || !crate::faults::are_possible() {
+    if !peers::has_program("haproxy") || !crate::harness::are_possible() {
         return;
     }
     let on_node = move || {

@@ -1,5 +1,5 @@
 //! Runs the server as a separate process, for tests that see it from outside: with many connections at once, and with
-//! the client libraries that people use. Only tests and the tools in `bin/` use this crate.
+//! the client libraries that people use. Only tests and the program in `bin/` use this crate.
 //!
 //! The fixture of all tests has these parts:
 //!
@@ -27,12 +27,13 @@ pub mod deadline;
 pub mod delay;
 pub mod deployment;
 pub mod differential;
+mod drawing;
 pub mod fake;
 pub mod faults;
+pub mod harness;
 pub mod http;
 pub mod idle;
 pub mod jepsen;
-pub mod jobs;
 pub mod joined;
 pub mod kubernetes;
 pub mod libraries;

@@ -275,9 +275,7 @@ impl Router {
     ) -> Result<Vec<Reply>, Unanswered> {
         let client = self.clients.remove(&to).map_or_else(|| self.connect(to), Ok);
         let replies = client.map_err(|error| Unanswered::NotSent(error.kind())).and_then(|mut client| {
-            requests.iter().for_each(|request| client.push(request.as_ref()));
-            let replies: io::Result<Vec<Reply>> =
-                client.flush().and_then(|()| requests.iter().map(|_| client.receive()).collect());
+            let replies = pipeline(&mut client, requests);
             self.clients.insert(to, client);
             replies.map_err(|error| Unanswered::Broken(error.kind()))
         });
@@ -347,6 +345,18 @@ impl Router {
         self.turn += usize::from(self.owners.len() < before);
         self.fallback = None;
     }
+}
+
+/// Sends requests at once, and returns their replies.
+pub(crate) fn pipeline<W: AsRef<[u8]>>(client: &mut Client, requests: &[impl AsRef<[W]>]) -> io::Result<Vec<Reply>> {
+    requests.iter().for_each(|request| client.push(request.as_ref()));
+    client.flush()?;
+    requests.iter().map(|_| client.receive()).collect()
+}
+
+/// The request in a line, with a space between its words.
+pub(crate) fn words(line: impl AsRef<str>) -> Vec<String> {
+    line.as_ref().split(' ').map(str::to_owned).collect()
 }
 
 /// The first word of an error; `None` for other replies.

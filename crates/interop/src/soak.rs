@@ -1,5 +1,5 @@
-//! Runs a day of a server in a short time: mixed load with expiry, eviction at `maxmemory`, rewrites of the append-only
-//! file, snapshots, and replicas that join and leave. At the end, memory and latency must have stayed flat, and all
+//! `cargo xtask soak`: runs a day of a server in a short time. It has mixed load with expiry, eviction at `maxmemory`, rewrites of
+//! the append-only file, snapshots, and replicas that join and leave. At the end, memory and latency must have stayed flat, and all
 //! nodes must hold the same data.
 //!
 //! Each stretch of the run gives one sample: the memory at its end, and the latency of a separate connection during it.
@@ -9,30 +9,35 @@ mod flatness;
 mod load;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread::JoinHandle;
+use std::fmt;
 use std::time::{Duration, Instant};
 
-use quorate_client::Reply;
 use quorate_stdx::Rng;
 
-use crate::server::{Server, TIMEOUT, await_that};
+use self::flatness::{FlatnessReport, Sample};
+use self::load::Load;
+use crate::deadline::comes_true;
+use crate::harness::runs::{Score, Verdict, play_all};
+use crate::{Make, Server, await_that};
 
-pub use flatness::{FlatnessReport, Sample};
-pub use load::Latency;
-
-#[derive(Debug, Clone)]
-pub struct Plan {
-    /// Duration of the load.
-    pub lasts: Duration,
-    /// `maxmemory` of the primary, in bytes.
-    pub max_memory: u64,
+/// Put a server under mixed load, and check that its memory and latency stay flat. The load includes expiry, eviction,
+/// rewrites, snapshots, and replicas that join and leave.
+#[derive(clap::Args)]
+pub struct Options {
+    /// Duration of the load, in minutes.
+    #[arg(long, default_value_t = 20.0)]
+    pub minutes: f64,
+    /// `maxmemory` of the primary, in MiB.
+    #[arg(long, default_value_t = 64)]
+    pub memory: u64,
     /// Length of the longest value, in bytes.
+    #[arg(long, default_value_t = 400)]
     pub longest: u64,
-    /// Requests per second, over all connections.
+    /// Requests per second.
+    #[arg(long, default_value_t = 8000)]
     pub pace: u64,
     /// Seed of all random numbers.
+    #[arg(long, default_value_t = 1)]
     pub seed: u64,
 }
 
@@ -42,139 +47,117 @@ const STRETCHES: u32 = 40;
 /// The result of a run.
 #[derive(Debug)]
 pub struct Outcome {
-    /// One for each stretch.
-    pub samples: Vec<Sample>,
     pub flatness: FlatnessReport,
     /// Requests of the load that were answered.
-    pub answered: u64,
+    answered: u64,
     /// Fields of INFO at the end. They show whether keys were evicted, snapshots taken, and so on.
-    pub figures: BTreeMap<String, u64>,
+    pub figures: BTreeMap<&'static str, u64>,
     /// DEBUG DIGEST of the primary, of each replica, and of the primary after a restart.
     pub digests: Vec<String>,
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{} requests answered", self.answered)?;
+        self.figures.iter().try_for_each(|(name, figure)| writeln!(f, "{name}: {figure}"))?;
+        writeln!(f, "digests of the primary, two replicas, and the restarted primary: {}", self.digests.join(" "))?;
+        write!(f, "equal: {}\n{}", if are_equal(&self.digests) { "yes" } else { "NO" }, self.flatness)
+    }
 }
 
 /// Options of all servers. With `repl-timeout` at 60 s, replicas do not leave a busy primary.
 const OF_ALL: &[&str] = &["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0", "--repl-timeout", "60"];
 
-fn ask(server: &Server, words: &[&str]) -> String {
-    match server.connect().call(words) {
-        Ok(Reply::Simple(text) | Reply::Bulk(text)) => String::from_utf8_lossy(&text).into_owned(),
-        other => format!("{other:?}"),
-    }
-}
-
 fn follow(primary: &Server) -> Server {
     let replica = Server::start(OF_ALL);
-    let port = primary.port().to_string();
-    ask(&replica, &["REPLICAOF", "127.0.0.1", &port]);
+    replica.ask(&format!("REPLICAOF 127.0.0.1 {}", primary.port()));
     replica
 }
 
-/// Threads that work until [`LoadThreads::end`].
-struct LoadThreads {
-    stop: Arc<AtomicBool>,
-    threads: Vec<JoinHandle<()>>,
-}
-
-impl LoadThreads {
-    fn end(self) {
-        self.stop.store(true, Ordering::Release);
-        for thread in self.threads {
-            thread.join().expect("no thread of the load panics");
-        }
-    }
-}
-
-/// Runs a plan, and passes each sample to `tell` at once.
-///
-/// # Panics
-/// If a server ends or does not answer, or refuses a request of the load.
-pub fn run(plan: &Plan, mut tell: impl FnMut(&Sample)) -> Outcome {
-    let max_memory = plan.max_memory.to_string();
-    let own = ["--appendonly", "yes", "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0"];
-    let limits = ["--maxmemory", &max_memory, "--maxmemory-policy", "allkeys-lru"];
-    let mut primary = Server::start(&[OF_ALL, &own, &limits].concat());
-    let stays = follow(&primary);
-    let mut guest: Option<Server> = None;
-    let (stop, answered) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
-    let round_trips = Arc::new(load::RoundTrips::default());
-    let mut threads = load::start(&primary, plan, &stop, &answered);
-    threads.push(load::probe(&primary, &stop, &round_trips));
-    let load_threads = LoadThreads { stop, threads };
-    let (began, stretch) = (Instant::now(), plan.lasts / STRETCHES);
-    let mut rng = Rng::new(plan.seed);
-    let mut samples = Vec::new();
-    for number in 0..STRETCHES {
-        operate(&primary, &mut guest, number, &mut rng);
-        let until = began + stretch * (number + 1);
-        std::thread::sleep(until.saturating_duration_since(Instant::now()));
-        let memory = primary.ask("INFO memory");
-        let bytes = |name| crate::field(&memory, name).parse::<u64>().expect("INFO has the figure");
-        let sample = Sample {
-            at: began.elapsed(),
-            used: bytes("used_memory").saturating_sub(bytes("mem_not_counted_for_evict")),
-            resident: primary.figure("used_memory_rss"),
-            of_replica: stays.figure("used_memory_rss"),
-            keys: match primary.connect().call(&["DBSIZE"]) {
-                Ok(Reply::Int(keys)) => u64::try_from(keys).unwrap_or(0),
-                _ => 0,
-            },
-            latency: round_trips.take(),
+impl Options {
+    pub fn run(self) -> Score {
+        let judge = |outcome: Outcome| {
+            let is_good = are_equal(&outcome.digests) && outcome.flatness.is_flat();
+            Verdict { is_good, text: outcome.to_string(), result: () }
         };
-        tell(&sample);
-        samples.push(sample);
+        play_all(1, [(format!("seed {}", self.seed), ())], |()| Ok(judge(self.play()))).1
     }
-    load_threads.end();
-    let figures = [
-        "evicted_keys",
-        "expired_keys",
-        "expired_subkeys",
-        "sync_full",
-        "rdb_saves",
-        "aof_rewrites",
-        "total_commands_processed",
-    ];
-    let figures = figures.map(|field| (field.to_owned(), primary.figure(field))).into_iter().collect();
-    let guest = guest.unwrap_or_else(|| follow(&primary));
-    // Without a limit, the buffers of the last replica can't cause evictions. The deletions of evicted and expired keys
-    // may not be in the file yet when the process is killed.
-    ask(&primary, &["CONFIG", "SET", "maxmemory", "0"]);
-    let mut digests = equal_digests(&primary, &[&stays, &guest]);
-    await_that("the append-only file has the whole log", || primary.figure("aof_buffer_length") == 0);
-    // The restarted server has no limit either, because the same data can take more memory after loading.
-    let program = [crate::server::binary(), "server".into()];
-    primary.kill_and_start(&program, &[OF_ALL, &own].concat());
-    // If a key expired just before the kill, its deletion may be missing in the file. It then expires again.
-    digests.extend(equal_digests(&primary, &[]));
-    let flatness = FlatnessReport::of(&samples, plan.max_memory);
-    Outcome { samples, flatness, answered: answered.load(Ordering::Relaxed), figures, digests }
+
+    /// Plays one run, and prints each sample at once.
+    ///
+    /// # Panics
+    /// If a server ends or does not answer, or refuses a request of the load.
+    pub fn play(&self) -> Outcome {
+        let own = ["--appendonly", "yes", "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0"];
+        let limits = ["--maxmemory", &format!("{}mb", self.memory), "--maxmemory-policy", "allkeys-lru"];
+        let mut primary = Server::start(&[OF_ALL, &own, &limits].concat());
+        let (stays, mut guest) = (follow(&primary), None);
+        let load = Load::start(&primary, self);
+        let (began, stretch) =
+            (Instant::now(), Duration::from_secs_f64(self.minutes.clamp(0.1, 1e6) * 60.0) / STRETCHES);
+        let (mut rng, mut samples) = (Rng::new(self.seed), Vec::new());
+        for number in 0..STRETCHES {
+            operate(&primary, &mut guest, number, &mut rng);
+            std::thread::sleep((stretch * (number + 1)).saturating_sub(began.elapsed()));
+            let memory = primary.ask("INFO memory");
+            let bytes = |name| crate::field(&memory, name).parse::<u64>().expect("INFO has the figure");
+            let sample = Sample {
+                at: began.elapsed(),
+                used: bytes("used_memory").saturating_sub(bytes("mem_not_counted_for_evict")),
+                resident: bytes("used_memory_rss"),
+                of_replica: stays.figure("used_memory_rss"),
+                keys: primary.ask("DBSIZE").parse().unwrap_or(0),
+                latency: load.take_latency(),
+            };
+            println!("{sample}");
+            samples.push(sample);
+        }
+        let answered = load.finish();
+        let figures =
+            "evicted_keys expired_keys expired_subkeys sync_full rdb_saves aof_rewrites total_commands_processed";
+        let figures = figures.split(' ').map(|field| (field, primary.figure(field))).collect();
+        let guest = guest.unwrap_or_else(|| follow(&primary));
+        // Without a limit, the buffers of the last replica can't cause evictions. The deletions of evicted and expired keys
+        // may not be in the file yet when the process is killed.
+        primary.ask("CONFIG SET maxmemory 0");
+        let mut digests = equal_digests(&[&primary, &stays, &guest]);
+        await_that("the append-only file has the whole log", || primary.figure("aof_buffer_length") == 0);
+        // The restarted server has no limit either, because the same data can take more memory after loading.
+        primary.restart_as(Make::Ours, &[OF_ALL, &own].concat());
+        // If a key expired just before the kill, its deletion may be missing in the file. It then expires again.
+        digests.extend(equal_digests(&[&primary]));
+        Outcome { flatness: FlatnessReport::of(&samples, self.memory << 20), answered, figures, digests }
+    }
 }
 
 /// Runs one task of an operator: a replica joins, a rewrite, the replica leaves, a snapshot, in turn.
 fn operate(primary: &Server, guest: &mut Option<Server>, number: u32, rng: &mut Rng) {
     match number % 4 {
         0 => *guest = Some(follow(primary)),
-        1 => _ = ask(primary, &["BGREWRITEAOF"]),
+        1 => _ = primary.ask("BGREWRITEAOF"),
         2 => {
             // The replica leaves at a random moment of its work.
             std::thread::sleep(Duration::from_millis(rng.below(50)));
             *guest = None;
         }
-        _ => _ = ask(primary, &["BGSAVE"]),
+        _ => _ = primary.ask("BGSAVE"),
     }
 }
 
-/// Waits up to 60 s until all nodes hold the same data and no key can expire any more. Returns their digests.
-fn equal_digests(primary: &Server, replicas: &[&Server]) -> Vec<String> {
-    let deadline = Instant::now() + 2 * TIMEOUT;
-    loop {
+fn are_equal(digests: &[String]) -> bool {
+    digests.iter().all(|digest| *digest == digests[0])
+}
+
+/// Waits up to 60 s until all nodes hold the same data, and the first has no key or field that can expire. Returns their digests.
+fn equal_digests(nodes: &[&Server]) -> Vec<String> {
+    let mut digests = Vec::new();
+    comes_true(|| {
         // Check this first: keys that expire while the digests are computed may be in some of them.
-        let is_settled = load::ends_by_itself(|words| ask(primary, words));
-        let nodes = std::iter::once(primary).chain(replicas.iter().copied());
-        let digests: Vec<String> = nodes.map(|node| ask(node, &["DEBUG", "DIGEST"])).collect();
-        if (is_settled && digests.iter().all(|digest| *digest == digests[0])) || Instant::now() > deadline {
-            return digests;
-        }
-        crate::server::pause();
-    }
+        let keyspace = nodes[0].ask("INFO keyspace");
+        let mut databases = keyspace.lines().filter(|line| line.starts_with("db"));
+        let is_settled = databases.all(|line| line.contains("expires=0,") && !line.contains("subexpiry"));
+        digests = nodes.iter().map(|node| node.ask("DEBUG DIGEST")).collect();
+        is_settled && are_equal(&digests)
+    });
+    digests
 }

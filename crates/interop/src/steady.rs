@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread::JoinHandle;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
 
+use crate::harness::crew::{Crew, Stop};
 use crate::router::{Directory, Discovery, Limits, Router, Unanswered};
 use crate::{TIMEOUT, await_that, pause};
 
@@ -52,34 +52,29 @@ impl fmt::Display for Report {
     }
 }
 
-#[derive(Default)]
-struct Shared {
-    is_over: AtomicBool,
-    answered: AtomicU64,
-}
-
 /// The client's thread. It ends with this value.
+#[derive(Default)]
 pub struct Steady {
-    shared: Arc<Shared>,
-    thread: Option<JoinHandle<Report>>,
+    answered: Arc<AtomicU64>,
+    crew: Crew<Report>,
 }
 
 impl Steady {
     /// Starts the client in the network namespace of the calling thread, and waits until it has used all counters.
     pub fn start(plan: Plan) -> Steady {
-        let shared = Arc::<Shared>::default();
         let directory =
             Directory { login: Vec::from_iter(plan.password), ..Directory::new(Discovery::Nodes, plan.seeds) };
         let router = Router::with(directory.into(), Limits { connect: plan.timeout, reply: plan.timeout });
         let writer = Writer { rate: plan.rate, values: vec![0; KEYS], router, report: Report::default() };
-        let theirs = Arc::clone(&shared);
-        let steady = Steady { shared, thread: Some(std::thread::spawn(move || writer.run(&theirs))) };
+        let mut steady = Steady::default();
+        let answered = Arc::clone(&steady.answered);
+        steady.crew.spawn(move |stop| writer.run(&answered, &stop));
         steady.await_round();
         steady
     }
 
     fn await_round(&self) {
-        let answered = || self.shared.answered.load(Ordering::Relaxed);
+        let answered = || self.answered.load(Ordering::Relaxed);
         // The first of these may be under way already.
         let goal = answered() + 2 * KEYS as u64;
         await_that("the client has incremented all counters", || answered() >= goal);
@@ -91,15 +86,7 @@ impl Steady {
     /// If a request finds no node for 30 s.
     pub fn finish(mut self) -> Report {
         self.await_round();
-        let thread = self.thread.take().expect("only this function takes it");
-        drop(self);
-        thread.join().expect("the client gets its replies")
-    }
-}
-
-impl Drop for Steady {
-    fn drop(&mut self) {
-        self.shared.is_over.store(true, Ordering::Relaxed);
+        self.crew.finish().remove(0)
     }
 }
 
@@ -115,9 +102,9 @@ struct Writer {
 type Request = (usize, Instant);
 
 impl Writer {
-    fn run(mut self, shared: &Shared) -> Report {
+    fn run(mut self, answered: &AtomicU64, stop: &Stop) -> Report {
         let (begun, interval) = (Instant::now(), Duration::from_secs(1) / self.rate);
-        while !shared.is_over.load(Ordering::Relaxed) {
+        while !stop.is_due() {
             pause();
             let (now, next) = (Instant::now(), self.report.latencies.len());
             let requests = (next..next + KEYS).map(|number| (number % KEYS, begun + interval * number as u32));
@@ -129,28 +116,26 @@ impl Writer {
                 let batch: Vec<Request> = open.extract_if(.., |(key, _)| owner(*key) == to).collect();
                 open.extend(self.send(to, batch));
             }
-            shared.answered.store(self.report.latencies.len() as u64, Ordering::Relaxed);
+            answered.store(self.report.latencies.len() as u64, Ordering::Relaxed);
         }
         self.report.latencies.sort_unstable();
         self.report
     }
 
     /// Returns the requests that must be repeated.
-    fn send(&mut self, to: SocketAddr, batch: Vec<Request>) -> Vec<Request> {
+    fn send(&mut self, to: SocketAddr, mut batch: Vec<Request>) -> Vec<Request> {
         let requests: Vec<[String; 2]> = batch.iter().map(|(key, _)| ["INCR".to_owned(), name(*key)]).collect();
         match self.router.exchange(to, &requests) {
-            Ok(replies) => batch
-                .into_iter()
-                .zip(replies)
-                .filter(|(request, reply)| !self.note(*request, reply))
-                .map(|(request, _)| request)
-                .collect(),
+            Ok(replies) => {
+                let mut replies = replies.iter();
+                batch.retain(|request| !replies.next().is_some_and(|reply| self.note(*request, reply)));
+            }
             Err(Unanswered::NotSent(kind) | Unanswered::Broken(kind)) => {
                 *self.report.errors.entry(kind.to_string()).or_default() += 1;
                 pause();
-                batch
             }
         }
+        batch
     }
 
     /// Returns whether the request is done.

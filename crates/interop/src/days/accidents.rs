@@ -1,6 +1,5 @@
 //! Lets accidents happen to a deployment, and recovers from each with the steps that the manual names.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_stdx::Rng;
@@ -8,29 +7,29 @@ use quorate_stdx::Rng;
 use super::clients::LIMITS;
 use super::day::{Action, Setting, Step};
 use super::oracles::Truth;
-use super::site::{Done, Interruption, Site, TIMEOUT};
-use crate::faults::deployment::{Role, SERVER_PORT};
-use crate::faults::fault::{Fault, around, partition};
+use super::site::{Done, Interruption, NODE_TIMEOUT, Site};
+use crate::drawing::one_of;
+use crate::harness::deployment::{Role, SERVER_PORT};
+use crate::harness::fault::{Fault, partition};
+use crate::harness::hardware::HUNG_SYNC;
 use crate::router::Discovery;
 
-/// How long a quick accident lasts.
+/// How long a quick accident lasts. It is too short for a failover.
 const MOMENT: Duration = Duration::from_millis(300);
-/// The additional time of an fsync on a slow disk, and on a hung one.
-const SLOW: Duration = Duration::from_millis(200);
-const HUNG: Duration = Duration::from_secs(3600);
+/// The additional time of an fsync on a slow disk.
+const SLOW_SYNC: Duration = Duration::from_millis(200);
 /// The error of a wrong clock in seconds. It is longer than the life of each key with an expiry.
 const CLOCK_ERROR: i64 = 2 * 86_400;
 
 impl Site {
     /// Schedules the accident in the middle of a planned step, at most 315 ms after its beginning.
     pub(super) fn schedule(&mut self, step: Step, accident: Action) {
-        let hosts: Vec<usize> = self.deployment.nodes.keys().copied().collect();
         let mut rng = Rng::new(step.pick.into());
-        let host = hosts[rng.below(hosts.len() as u64) as usize];
+        let host = one_of(&mut rng, &self.deployment.all());
         let fault = match accident {
             Action::Kill => Fault::Kill(host),
             Action::Pause => Fault::Pause(host),
-            Action::Partition => Fault::Cut(around(&[host], self.deployment.client_host())),
+            Action::Partition => self.deployment.isolation(host),
             _ => return,
         };
         let begins = Instant::now() + Duration::from_millis(5 * rng.below(64));
@@ -51,7 +50,7 @@ impl Site {
             _ => partition(host, self.deployment.client_host(), &mut Rng::new(step.pick.into())).1,
         };
         fault.cause(&mut self.deployment)?;
-        self.wait_out(if step.is_quick() { 2 * MOMENT } else { 2 * TIMEOUT })?;
+        self.wait_out(if step.is_quick() { 2 * MOMENT } else { 2 * NODE_TIMEOUT })?;
         fault.undo(&mut self.deployment)?;
         // persistence.md: with `appendfsync always`, a server exits if it can't write. Its supervisor starts it again.
         if step.action == Action::FullDisk && self.model.has(Setting::Always) {
@@ -76,10 +75,10 @@ impl Site {
     /// snapshots.md: a server takes a snapshot, which the operator moves away. Meanwhile its disk is slow, or all are.
     pub(super) fn slow_disk(&mut self, step: Step) -> Done {
         let server = self.target(step, true)?;
-        let hosts = if step.is_quick() { vec![server] } else { self.deployment.nodes.keys().copied().collect() };
-        self.delay_syncs(&hosts, SLOW)?;
+        let hosts = if step.is_quick() { vec![server] } else { self.deployment.all() };
+        self.delay_syncs(&hosts, SLOW_SYNC)?;
         self.wait("a server begins a snapshot", |site| site.deployment.order(server, "BGSAVE"))?;
-        self.wait_out(TIMEOUT)?;
+        self.wait_out(NODE_TIMEOUT)?;
         // On a slow disk, automatic rewrites may follow each other without a pause.
         self.await_none_of(server, &["rdb_bgsave_in_progress"])?;
         self.delay_syncs(&hosts, Duration::ZERO)?;
@@ -93,8 +92,8 @@ impl Site {
         }
         let host = self.target(step, false)?;
         let replicas = self.heal()?.remove(&host);
-        self.delay_syncs(&[host], HUNG)?;
-        self.wait_out(TIMEOUT)?;
+        self.delay_syncs(&[host], HUNG_SYNC)?;
+        self.wait_out(NODE_TIMEOUT)?;
         // Such a primary can't answer writes.
         if let Some(replicas) = replicas.filter(|_| self.model.has(Setting::Always)) {
             let flaw = format!("the disk of the primary on host {host} hangs");
@@ -110,7 +109,7 @@ impl Site {
     /// The Sentinels try to save their state for longer than a client waits. Their primary is healthy, and must go on.
     fn hang_disks_of_sentinels(&mut self) -> Done {
         let sentinels = self.deployment.sentinels();
-        self.delay_syncs(&sentinels, HUNG)?;
+        self.delay_syncs(&sentinels, HUNG_SYNC)?;
         for host in &sentinels {
             // The reply may wait for the disk.
             self.deployment.with_client(*host, |client| {
@@ -118,7 +117,7 @@ impl Site {
                 client.flush().and_then(|()| client.receive_within(MOMENT))
             });
         }
-        self.wait_out(LIMITS.reply + TIMEOUT / 2)?;
+        self.wait_out(LIMITS.reply + NODE_TIMEOUT / 2)?;
         self.delay_syncs(&sentinels, Duration::ZERO)
     }
 
@@ -138,7 +137,7 @@ impl Site {
         if boots {
             self.start(&[host])?;
         }
-        self.wait_out(2 * TIMEOUT)?;
+        self.wait_out(2 * NODE_TIMEOUT)?;
         if self.deployment.role(host) == Role::Server {
             let flaw = format!("the clock of host {host} is wrong");
             let violation = self.await_status(Truth::Broken(&flaw), &self.entry(host))?;
@@ -162,7 +161,7 @@ impl Site {
         }
         match &replicas {
             Some(replicas) => primary = self.await_successor(replicas)?,
-            None => self.wait_out(TIMEOUT / 2)?,
+            None => self.wait_out(NODE_TIMEOUT / 2)?,
         }
         let is_by_hand = self.model.topology.discovery() == Discovery::Configured && replicas.is_some();
         if step.action == Action::Pause {
@@ -234,8 +233,8 @@ impl Site {
 
     /// Promotes the replica with the most data, and lets the others follow it.
     fn promote(&mut self, replicas: &[usize]) -> Done<usize> {
-        let offset = |host: &usize| self.deployment.info(*host, "INFO replication").number("master_repl_offset");
-        let best = replicas.iter().copied().max_by_key(offset).ok_or_else(|| "there is no replica".to_owned())?;
+        let best = replicas.iter().copied().max_by_key(|host| self.deployment.offset(*host));
+        let best = best.ok_or_else(|| "there is no replica".to_owned())?;
         self.order(best, "REPLICAOF NO ONE")?;
         self.order(best, "CONFIG REWRITE")?;
         replicas.iter().filter(|host| **host != best).try_for_each(|host| self.follow(*host, best))?;
@@ -248,22 +247,16 @@ impl Site {
         self.order(host, "CONFIG REWRITE")
     }
 
-    /// All processes are killed, or all servers lose power. With `victim`, that server loses its data, too.
+    /// All servers lose power, or all processes are killed. Then the server `victim` loses its data, too.
     pub(super) fn black_out(&mut self, step: Step, victim: Option<usize>) -> Done {
-        let mut hosts: Vec<usize> = self.deployment.nodes.keys().copied().collect();
-        let first = usize::from(step.pick) % hosts.len();
-        hosts.rotate_left(first);
-        let faults = match step.action {
-            Action::PowerLoss => vec![Fault::PowerOff(self.deployment.servers())],
-            _ => {
-                // Otherwise a primary could go on alone while the others are killed.
-                hosts.iter().try_for_each(|host| Fault::Pause(*host).cause(&mut self.deployment).map(drop))?;
-                hosts.into_iter().map(Fault::Kill).collect()
-            }
-        };
-        faults.iter().try_for_each(|fault| fault.cause(&mut self.deployment).map(drop))?;
+        if step.action == Action::PowerLoss {
+            let fault = Fault::PowerOff(self.deployment.servers());
+            return Ok(fault.cause(&mut self.deployment).and_then(|_| fault.undo(&mut self.deployment))?);
+        }
+        let hosts = step.rotate(self.deployment.all());
+        self.deployment.kill_together(&hosts)?;
         victim.map_or(Ok(()), |host| self.lose_data(host))?;
-        Ok(faults.iter().try_for_each(|fault| fault.undo(&mut self.deployment))?)
+        Ok(hosts.iter().try_for_each(|host| self.deployment.start_process(*host))?)
     }
 
     /// Gives hosts new addresses. The operator replaces the old ones in the files that no running Sentinel rewrites.
@@ -286,39 +279,26 @@ impl Site {
         Ok(())
     }
 
-    fn shell(&self, words: &[&str]) -> Done {
-        self.note(crate::faults::journal::quoted(words));
-        let output =
-            Command::new(words[0]).args(&words[1..]).output().map_err(|error| format!("{}: {error}", words[0]))?;
-        match output.status.success() {
-            true => Ok(()),
-            false => Err(format!("{}: {}", words.join(" "), String::from_utf8_lossy(&output.stderr).trim()).into()),
-        }
-    }
-
     /// Copies the folder of each server that has no copy yet.
     pub(super) fn copy_folders(&mut self) -> Done {
-        for host in self
-            .deployment
-            .servers()
-            .into_iter()
-            .filter(|host| !self.old_folders.contains_key(host))
-            .collect::<Vec<_>>()
-        {
-            let copy = self.file(&format!("old{host}"));
+        for host in self.deployment.servers() {
+            if self.old_folders.contains_key(&host) {
+                continue;
+            }
+            let copy = self.path(&format!("old{host}"));
             self.await_persistence(host)?;
-            self.shell(&["rm", "-rf", &copy.to_string_lossy()])?;
+            self.shell(&["rm", "-rf", &copy])?;
             // A server may replace a file meanwhile. Such a copy is what an operator has, too.
-            let _ = self.shell(&["cp", "-a", &self.deployment.data(host).to_string_lossy(), &copy.to_string_lossy()]);
+            let _ = self.shell(&["cp", "-a", &self.deployment.data(host).to_string_lossy(), &copy]);
             self.old_folders.insert(host, copy);
         }
         Ok(())
     }
 
     pub(super) fn put_old_folder_back(&mut self, host: usize) -> Done {
-        let copy = self.old_folders.get(&host).ok_or_else(|| format!("host {host} has no old folder"))?.join(".");
+        let copy = self.old_folders.get(&host).ok_or_else(|| format!("host {host} has no old folder"))?;
         self.deployment.remove_files(host, |_| true)?;
-        self.shell(&["cp", "-a", &copy.to_string_lossy(), &self.deployment.data(host).to_string_lossy()])?;
+        self.shell(&["cp", "-a", &format!("{copy}/."), &self.deployment.data(host).to_string_lossy()])?;
         // durable.md: never restore an old sync-set.conf.
         Ok(self.deployment.remove_files(host, |name| name == "sync-set.conf")?)
     }

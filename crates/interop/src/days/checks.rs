@@ -6,19 +6,20 @@ use std::time::{Duration, Instant};
 use quorate_client::Reply;
 
 use super::clients::{LIMITS, first_error, transaction};
-use super::dataset::{self, CACHE_TAGS, FIRST_VALUES, LIBRARY, TAGS, cached, key, words};
+use super::dataset::{self, CACHE_TAGS, FIRST_VALUES, LIBRARY, TAGS, cached, key, numbers};
 use super::day::Setting;
 use super::model::{Loss, Promise};
 use super::oracles::{self, Copy, Notice, Oracle, Truth, Usage, Violation, Write};
-use super::site::{Done, Site, TIMEOUT};
+use super::site::{Done, NODE_TIMEOUT, Site};
 use crate::deployment::NAME;
-use crate::faults::deployment::{Role, Topology};
-use crate::faults::health::Shards;
-use crate::faults::journal::quoted;
-use crate::router::{Router, texts};
+use crate::field;
+use crate::harness::deployment::{Role, Topology};
+use crate::harness::health::Shards;
+use crate::harness::journal::quoted;
+use crate::router::{Router, words};
 
 /// The time that `quorate status` gets to agree, and the copies to become equal. Sentinels ask for roles every 10 s.
-const CATCH_UP: Duration = Duration::from_secs(20);
+const CATCH_UP_MAX: Duration = Duration::from_secs(20);
 
 /// How often the operator asks `quorate status` for commands.
 const OPERATOR_ROUNDS: usize = 4;
@@ -45,9 +46,8 @@ impl Site {
     /// Checks all that a deployment needs to survive the next step.
     fn check_whole(&self) -> Result<Shards, String> {
         let deployment = &self.deployment;
-        let shards = deployment.check_roles()?;
+        let shards = deployment.check_shards()?;
         deployment.check_sentinels()?;
-        deployment.check_members()?;
         // A closed primary still lists the members that it had.
         let is_closed = |host: &usize| {
             deployment.info(*host, "INFO replication").get("sync_repl_wait_reason").is_some_and(|it| it != "none")
@@ -81,7 +81,7 @@ impl Site {
         let may_need_operator = self.has_accident && (!self.model.has_our_failover() || self.is_outage);
         for _ in (0..OPERATOR_ROUNDS).filter(|_| may_need_operator) {
             self.wait("the servers have loaded their data", Site::check_loaded)?;
-            match self.wait_for(4 * TIMEOUT, "the deployment is whole", Site::check_whole) {
+            match self.wait_for(4 * NODE_TIMEOUT, "the deployment is whole", Site::check_whole) {
                 Err(violation) if violation.oracle == Oracle::Healing => self.obey_status()?,
                 done => return done,
             }
@@ -128,7 +128,7 @@ impl Site {
 
     /// Writes to each shard.
     pub(super) fn probe(&self) -> Result<(), String> {
-        let write = |tag: &String| (tag.clone(), vec![words(&format!("SET {tag}probe 1"))]);
+        let write = |tag: &String| (tag.clone(), vec![words(format!("SET {tag}probe 1"))]);
         self.query(&TAGS.iter().map(write).collect::<Vec<_>>()).map(drop)
     }
 
@@ -136,7 +136,7 @@ impl Site {
     pub(super) fn await_status(&mut self, truth: Truth<'_>, entry: &str) -> Done<Option<Violation>> {
         // One wrong report is enough, and each further one would cost the whole time limit.
         let is_known = self.violations.iter().any(|violation| violation.oracle == Oracle::Status);
-        let deadline = Instant::now() + CATCH_UP;
+        let deadline = Instant::now() + CATCH_UP_MAX;
         while !is_known && let Some(violation) = self.judge_status(truth, entry)? {
             if Instant::now() > deadline {
                 return Ok(Some(violation));
@@ -162,9 +162,8 @@ impl Site {
     /// Judges the report on a deployment that has not healed, unless it has meanwhile.
     pub(super) fn judge_status_of_failure(&mut self) -> Done {
         let Err(flaw) = self.check_whole() else { return Ok(()) };
-        let entries: Vec<String> =
-            self.deployment.servers().into_iter().map(|host| self.deployment.endpoint(host)).collect();
-        let violation = self.judge_status(Truth::Broken(&flaw), &entries.join(" "))?;
+        let entries = self.deployment.endpoints(&self.deployment.servers());
+        let violation = self.judge_status(Truth::Broken(&flaw), &entries)?;
         self.violations.extend(violation.filter(|_| self.check_whole().is_err()));
         Ok(())
     }
@@ -177,14 +176,11 @@ impl Site {
 
     /// Waits until the replicas have all writes so far.
     pub(super) fn await_replicas(&mut self) -> Done {
-        let offset = |site: &Site, host| site.deployment.info(host, "INFO replication").number("master_repl_offset");
         for (primary, replicas) in self.heal()? {
-            let goal = offset(self, primary);
+            let goal = self.deployment.offset(primary);
             self.wait("the replicas have all writes", |site| {
-                match replicas.iter().find(|host| offset(site, **host) < goal) {
-                    Some(host) => Err(format!("host {host} stays behind")),
-                    None => Ok(()),
-                }
+                let late = replicas.iter().find(|host| site.deployment.offset(**host) < goal);
+                late.map_or(Ok(()), |host| Err(format!("host {host} stays behind")))
             })?;
         }
         Ok(())
@@ -194,9 +190,8 @@ impl Site {
     fn query(&self, groups: &[(String, Vec<Vec<String>>)]) -> Result<Vec<Reply>, String> {
         let mut router = Router::with(self.deployment.directory.clone(), LIMITS);
         let last = |(key, requests): &(String, Vec<Vec<String>>)| {
-            let mut replies = router
-                .follow(key.as_bytes(), requests)
-                .map_err(|why| format!("no server answers for {key}: {why:?}"))?;
+            let replies = router.follow(key.as_bytes(), requests);
+            let mut replies = replies.map_err(|why| format!("no server answers for {key}: {why:?}"))?;
             // A missing function is a loss, not an outage.
             match first_error(&replies).filter(|error| !error.contains("Function not found")) {
                 Some(error) => Err(format!("a request for {key} gets {error}")),
@@ -209,9 +204,7 @@ impl Site {
     /// Loads the functions into each primary, if the day has any.
     pub(super) fn load_functions(&mut self) -> Done {
         let request = ["FUNCTION", "LOAD", "REPLACE", LIBRARY];
-        for host in
-            self.deployment.primaries().into_iter().filter(|_| self.model.has(Setting::Functions)).collect::<Vec<_>>()
-        {
+        for host in if self.model.has(Setting::Functions) { self.deployment.primaries() } else { Vec::new() } {
             self.note(format!("cli {host} {}", quoted(request)));
             self.wait("a primary loads functions", |site| site.deployment.say_words(host, &request))?;
         }
@@ -234,7 +227,7 @@ impl Site {
         let (size, count) = FIRST_VALUES;
         self.note("# Left out: the values that fill the cache.");
         for first in (0..count).step_by(PORTION as usize) {
-            let set = |tag, n| (key(tag, ""), vec![words(&cached(tag, &format!("first{n}"), size))]);
+            let set = |tag, n| (key(tag, ""), vec![words(cached(tag, &format!("first{n}"), size))]);
             let groups: Vec<_> =
                 (first..first + PORTION).flat_map(|n| (0..CACHE_TAGS).map(move |tag| set(tag, n))).collect();
             self.wait("the cache takes its values", |site| site.query(&groups))?;
@@ -264,21 +257,15 @@ impl Site {
             let keys: String =
                 permanent.iter().filter(|key| key.starts_with(&TAGS[tag])).flat_map(|key| [" ", key]).collect();
             let others = [format!("HVALS {}", key(tag, "fields")), format!("MGET {}{keys}", TAGS[tag])];
-            (
-                key(tag, ""),
-                transaction(sets.into_iter().chain(lists).chain(others)).iter().map(|line| words(line)).collect(),
-            )
+            (key(tag, ""), transaction(sets.into_iter().chain(lists).chain(others)).iter().map(words).collect())
         };
-        let groups: Vec<_> = (0..TAGS.len())
-            .map(of_tag)
-            .chain(items.iter().map(|item| (item.key.clone(), vec![item.read.clone()])))
-            .collect();
+        let of_items = items.iter().map(|item| (item.key.clone(), vec![item.read.clone()]));
+        let groups: Vec<_> = (0..TAGS.len()).map(of_tag).chain(of_items).collect();
         let mut replies = self.wait("the deployment returns its data", |site| site.query(&groups))?;
         let read = replies.split_off(TAGS.len());
         let (mut held, mut halves) = (BTreeSet::new(), BTreeSet::new());
         for reply in replies {
             let Reply::Array(parts) = reply else { return Err(format!("EXEC answers {reply:?}").into()) };
-            let numbers = |part| texts(part).iter().filter_map(|number| number.parse().ok()).collect();
             let parts: Vec<BTreeSet<u64>> = parts.into_iter().map(numbers).collect();
             halves.extend(oracles::halves(&parts[0], &parts[1]));
             held.extend(parts.into_iter().flatten());
@@ -292,10 +279,8 @@ impl Site {
             writes.into_iter().partition(|write| held.contains(&write.number));
         missing.retain(|write| !set_aside.contains(&write.number));
         self.clients.record().writes.extend(kept);
-        let differing = items
-            .iter()
-            .zip(read.iter().zip(&self.expected))
-            .filter(|(_, (read, expected))| !oracles::is_same(read, expected));
+        let compared = items.iter().zip(read.iter().zip(&self.expected));
+        let differing = compared.filter(|(_, (read, expected))| !oracles::is_same(read, expected));
         let changed: Vec<String> = differing.map(|(item, _)| item.read.join(" ")).collect();
         self.violations.extend(oracles::loss(promise, begun, &missing, &changed));
         self.violations.extend(oracles::disturbance(promise, &notices));
@@ -317,10 +302,8 @@ impl Site {
         let usage = |pid: u32, log| {
             let folder = format!("/proc/{pid}");
             let status = std::fs::read_to_string(format!("{folder}/status")).ok()?;
-            let kibibytes = |name| {
-                status.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse::<u64>().ok())
-            };
-            let memory = kibibytes("VmHWM:")?.saturating_sub(kibibytes("RssFile:")?) << 10;
+            let kibibytes = |name| field(&status, name).split_whitespace().next()?.parse::<u64>().ok();
+            let memory = kibibytes("VmHWM")?.saturating_sub(kibibytes("RssFile")?) << 10;
             let descriptors = std::fs::read_dir(format!("{folder}/fd")).ok()?.count();
             Some(Usage { memory, descriptors, log })
         };
@@ -332,14 +315,14 @@ impl Site {
         let of_service = self
             .services
             .iter()
-            .find_map(|(name, it)| oracles::process(name, &usage(it.child.id(), self.log_of(name))?, age));
+            .find_map(|(name, service)| oracles::process(name, &usage(service.child.id(), hosts.read_log(name))?, age));
         self.deployment.nodes.keys().find_map(judge).or(of_service).map_or(Ok(()), Err)
     }
 
     /// Stops the clients, and judges the copies.
     pub(super) fn judge_copies(&mut self) -> Done {
         self.clients.stop();
-        let deadline = Instant::now() + CATCH_UP;
+        let deadline = Instant::now() + CATCH_UP_MAX;
         loop {
             let shards = self.heal()?;
             let copies = |(primary, replicas): (&usize, &Vec<usize>)| {
@@ -354,22 +337,17 @@ impl Site {
     }
 
     fn copy(&self, host: usize) -> Copy {
-        let expiries = self.deployment.with_client(host, |client| {
+        let expiries: Option<Vec<Reply>> = self.deployment.with_client(host, |client| {
             // Outside of a cluster, this is an error without effect.
             client.call(&["READONLY"])?;
-            (0..TAGS.len())
-                .map(|tag| client.call(&["PEXPIRETIME", &key(tag, "expiring")]))
-                .collect::<Result<Vec<_>, _>>()
+            (0..TAGS.len()).map(|tag| client.call(&["PEXPIRETIME", &key(tag, "expiring")])).collect()
         });
         let time = |reply| if let Reply::Int(time) = reply { Some(time) } else { None };
+        let libraries = self.deployment.ask(host, &["FUNCTION", "LIST"]);
         Copy {
             host,
             digest: self.deployment.say(host, "DEBUG DIGEST").unwrap_or_else(|why| why),
-            libraries: if let Some(Reply::Array(all)) = self.deployment.ask(host, &["FUNCTION", "LIST"]) {
-                all.len()
-            } else {
-                0
-            },
+            libraries: if let Some(Reply::Array(all)) = libraries { all.len() } else { 0 },
             expiries: expiries.into_iter().flatten().filter_map(time).collect(),
         }
     }

@@ -7,19 +7,19 @@ mod pressure;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
 
-use super::dataset::{SCANNED, TAGS, key, words};
+use super::dataset::{SCANNED, TAGS, key};
 use super::day::Setting;
 use super::model::Model;
 use super::oracles::{Notice, Write};
-use crate::faults::deployment::Deployment;
-use crate::router::{Limits, Router, SharedDirectory, Unanswered, text, texts};
+use crate::harness::crew::{Crew, Stop};
+use crate::harness::deployment::{Deployment, PLAIN_OFFSET};
+use crate::router::{Limits, Router, SharedDirectory, Unanswered, text, texts, words};
 
 /// A server answers UNCOMMITTED after 5 s, and a client waits for that.
 pub(super) const LIMITS: Limits = Limits { connect: Duration::from_millis(500), reply: Duration::from_secs(8) };
@@ -77,7 +77,6 @@ pub(super) struct Record {
 struct Shared {
     record: Mutex<Record>,
     numbers: AtomicU64,
-    is_over: AtomicBool,
     /// Clients hold it for reading during a turn.
     gate: Arc<RwLock<()>>,
 }
@@ -91,12 +90,12 @@ impl Shared {
 #[derive(Default)]
 pub(super) struct Clients {
     shared: Arc<Shared>,
-    threads: Vec<JoinHandle<()>>,
+    crew: Crew,
 }
 
 impl Clients {
     /// Starts a writer, and the clients that the settings name.
-    pub(super) fn start(&mut self, deployment: &Deployment, model: &Model) {
+    pub(super) fn start(&mut self, deployment: &Deployment, model: &Model) -> Result<(), String> {
         let others = CLIENTS.iter().filter(|client| model.has(client.0)).map(|client| client.1);
         for (index, turn) in [Player::write as Turn].into_iter().chain(others).enumerate() {
             self.record().streaks.push(0);
@@ -116,10 +115,10 @@ impl Clients {
                 subscription: None,
                 gateway: None,
             };
-            let enter = deployment.hosts.lan.entrance(deployment.client_host());
-            // A client that can't start never ends a round, which fails the day.
-            self.threads.push(std::thread::spawn(move || enter().map_or((), |()| player.run(index, turn))));
+            let start = || self.crew.spawn(move |stop| player.run(index, turn, &stop));
+            deployment.hosts.lan.within(deployment.client_host(), start)?;
         }
+        Ok(())
     }
 
     pub(super) fn record(&self) -> MutexGuard<'_, Record> {
@@ -145,15 +144,7 @@ impl Clients {
     }
 
     pub(super) fn stop(&mut self) {
-        self.shared.is_over.store(true, Relaxed);
-        // If a client has panicked, the panic was printed.
-        self.threads.drain(..).for_each(|thread| drop(thread.join()));
-    }
-}
-
-impl Drop for Clients {
-    fn drop(&mut self) {
-        self.shared.is_over.store(true, Relaxed);
+        self.crew.finish();
     }
 }
 
@@ -176,9 +167,9 @@ struct Player {
 }
 
 impl Player {
-    fn run(mut self, index: usize, turn: Turn) {
+    fn run(mut self, index: usize, turn: Turn, stop: &Stop) {
         let shared = Arc::clone(&self.shared);
-        for tag in (0..TAGS.len()).cycle().take_while(|_| !shared.is_over.load(Relaxed)) {
+        for tag in (0..TAGS.len()).cycle().take_while(|_| !stop.is_due()) {
             let open = shared.gate.read();
             let has_succeeded = turn(&mut self, tag).is_some();
             drop(open);
@@ -199,19 +190,19 @@ impl Player {
         *record.notices.entry(notice).or_default() += 1;
     }
 
-    /// Sends requests about a tag, and returns the last reply. Notes anything but success.
+    /// Sends requests about a tag, and returns the last reply.
     fn ask(&mut self, tag: usize, lines: &[String]) -> Option<Reply> {
-        let requests: Vec<Vec<String>> = lines.iter().map(|line| words(line)).collect();
-        let notice = match self.router.follow(TAGS[tag].as_bytes(), &requests) {
-            Ok(mut replies) => match first_error(&replies) {
-                None => return replies.pop(),
-                Some(error) => Notice::Error(error),
-            },
-            Err(Unanswered::NotSent(_)) => Notice::Timeout,
-            Err(Unanswered::Broken(kind)) => notice_of(kind),
-        };
-        self.notice(notice);
-        None
+        let replies = self.router.follow(TAGS[tag].as_bytes(), &Vec::from_iter(lines.iter().map(words)));
+        self.last_reply(replies.map_err(|unanswered| match unanswered {
+            Unanswered::NotSent(_) => Notice::Timeout,
+            Unanswered::Broken(kind) => notice_of(kind),
+        }))
+    }
+
+    /// Notes anything but success.
+    fn last_reply(&self, replies: Result<Vec<Reply>, Notice>) -> Option<Reply> {
+        let checked = replies.and_then(|replies| first_error(&replies).map(Notice::Error).map_or(Ok(replies), Err));
+        checked.map_err(|notice| self.notice(notice)).ok()?.pop()
     }
 
     /// Sends the requests that store a new number, and records it if they succeed.
@@ -273,11 +264,7 @@ impl Player {
                 client
             }
         };
-        let reply = client.receive().ok()?;
-        if let Some(error) = first_error(std::slice::from_ref(&reply)) {
-            self.notice(Notice::Error(error));
-            return None;
-        }
+        let reply = self.last_reply(Ok(vec![client.receive().ok()?]))?;
         if let Some(number) = texts(reply).get(2).and_then(|number| number.parse().ok()) {
             self.note(number, false);
         }
@@ -289,15 +276,13 @@ impl Player {
     fn find_gateway(&mut self) -> Option<SocketAddr> {
         self.ask(0, &[format!("EXISTS {}", TAGS[0])])?;
         let (directory, mut address) = (self.directory.get(), self.router.route(TAGS[0].as_bytes())?);
-        let Reply::Array(mut role) = directory.connect(address, LIMITS).ok()?.call(&["ROLE"]).ok()? else {
-            return None;
-        };
+        let Reply::Array(mut role) = self.connect(address)?.call(&["ROLE"]).ok()? else { return None };
         if let Some(Reply::Array(mut replicas)) = role.pop()
             && let Some([host, port, _]) = replicas.pop().map(texts).as_deref()
         {
             address = directory.resolve(host, port)?;
         }
-        address.set_port(address.port() + crate::faults::deployment::PLAIN_OFFSET);
+        address.set_port(address.port() + PLAIN_OFFSET);
         Some(address)
     }
 
@@ -309,18 +294,10 @@ impl Player {
     fn ask_gateway(&mut self, lines: &[String]) -> Option<Reply> {
         let mut client =
             self.gateway.take().or_else(|| self.find_gateway().and_then(|address| self.connect(address)))?;
-        let notice = match lines.iter().map(|line| client.call(&words(line))).collect::<Result<Vec<_>, _>>() {
-            Ok(mut replies) => match first_error(&replies) {
-                None => {
-                    self.gateway = Some(client);
-                    return replies.pop();
-                }
-                Some(error) => Notice::Error(error),
-            },
-            Err(error) => notice_of(error.kind()),
-        };
-        self.notice(notice);
-        None
+        let replies: Result<_, _> = lines.iter().map(|line| client.call(&words(line))).collect();
+        let reply = self.last_reply(replies.map_err(|error| notice_of(error.kind())))?;
+        self.gateway = Some(client);
+        Some(reply)
     }
 
     /// Stores numbers through a plain port, and reads the last one back. Every second turn writes to two shards in a transaction.
@@ -354,10 +331,9 @@ impl Player {
 }
 
 fn notice_of(error: ErrorKind) -> Notice {
-    if matches!(error, ErrorKind::WouldBlock | ErrorKind::TimedOut) {
-        Notice::Timeout
-    } else {
-        Notice::ClosedConnection
+    match error {
+        ErrorKind::WouldBlock | ErrorKind::TimedOut => Notice::Timeout,
+        _ => Notice::ClosedConnection,
     }
 }
 

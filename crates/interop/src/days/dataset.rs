@@ -1,10 +1,14 @@
 //! The data that a deployment holds before its day begins, and the requests that tell whether they are still there.
 
+use std::collections::BTreeSet;
 use std::sync::LazyLock;
+
+use quorate_client::Reply;
 
 use super::day::Setting;
 use super::model::Model;
 use crate::cluster::slot;
+use crate::router::{texts, words};
 
 /// Hash tags with slots at both ends and in the middle of three shards. So any move of slots takes some of them.
 pub(super) static TAGS: LazyLock<[String; 8]> = LazyLock::new(|| {
@@ -29,8 +33,9 @@ pub(super) fn key(tag: usize, name: &str) -> String {
     format!("{}{name}", TAGS[tag % TAGS.len()])
 }
 
-pub(super) fn words(line: &str) -> Vec<String> {
-    line.split(' ').map(str::to_owned).collect()
+/// The numbers in a reply that is a list or a set.
+pub(super) fn numbers(reply: Reply) -> BTreeSet<u64> {
+    texts(reply).iter().filter_map(|number| number.parse().ok()).collect()
 }
 
 /// The request that puts `size` bytes into the cache.
@@ -58,12 +63,8 @@ fn item(tag: usize, name: &str, count: usize, call: &str, read: &str) -> Item {
 fn in_other_database(tag: usize) -> Item {
     let key = key(tag, "elsewhere");
     let script = |call: &str| {
-        vec![
-            "EVAL".to_owned(),
-            format!("redis.call('SELECT', 3) return redis.call({call})"),
-            "1".to_owned(),
-            key.clone(),
-        ]
+        let source = format!("redis.call('SELECT', 3) return redis.call({call})");
+        ["EVAL", &source, "1", &key].map(str::to_owned).into()
     };
     Item { write: script("'SET', KEYS[1], KEYS[1]"), read: script("'GET', KEYS[1]"), key }
 }

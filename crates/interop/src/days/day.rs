@@ -8,7 +8,8 @@ use std::str::FromStr;
 
 use clap::ValueEnum;
 
-use crate::faults::Topology;
+use crate::harness::Topology;
+use crate::harness::runs::name;
 
 /// Anything that a day can switch on: a directive, a mix of builds, a kind of data or a kind of client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -225,6 +226,13 @@ impl Step {
     pub(super) fn choose<T: Copy>(self, things: &[T]) -> Option<T> {
         things.get(usize::from(self.pick / 8) % things.len().max(1)).copied()
     }
+
+    /// Chooses the first of several things, and keeps their order from there on. There must be some.
+    pub(super) fn rotate<T>(self, mut things: Vec<T>) -> Vec<T> {
+        let first = usize::from(self.pick) % things.len();
+        things.rotate_left(first);
+        things
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -238,11 +246,6 @@ impl Day {
     pub(super) fn has_action(&self, action: Action) -> bool {
         self.steps.iter().any(|step| step.action == action)
     }
-}
-
-/// The name of a topology, a setting or an action on the command line.
-pub(super) fn name(value: impl ValueEnum) -> String {
-    value.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
 }
 
 fn named<T: ValueEnum>(word: &str) -> Result<T, String> {

@@ -7,7 +7,7 @@ use super::dataset::CACHE_BYTES;
 use super::day::Setting::{self, *};
 use super::model::Model;
 use crate::deployment::NAME;
-use crate::faults::deployment::{PLAIN_OFFSET, Role};
+use crate::harness::deployment::{PLAIN_OFFSET, Role};
 
 /// The user of clients and tools, if there are several users.
 pub(super) const ADMIN: &str = "admin";

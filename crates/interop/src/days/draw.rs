@@ -9,9 +9,11 @@ use std::process::Command;
 use clap::ValueEnum;
 use quorate_stdx::Rng;
 
-use super::day::{Action, Day, Setting, Step, name};
+use super::day::{Action, Day, Setting, Step};
 use super::model::{ALTERNATIVES, Model, OF_PROFILE};
-use crate::faults::Topology;
+use crate::drawing::one_of;
+use crate::harness::Topology;
+use crate::harness::runs::name;
 
 /// Attempts to draw a day, or a step, before the restrictions count as impossible.
 const ATTEMPTS: usize = 1000;
@@ -20,39 +22,28 @@ const OFFSITE: [Setting; 2] = [Setting::Backup, Setting::Standby];
 
 /// Limits what is drawn.
 #[derive(Debug, Clone, clap::Args)]
+#[command(next_help_heading = "What is drawn")]
 pub struct Restrictions {
     /// Draw only these topologies.
-    #[arg(long, value_name = "NAME,...", value_delimiter = ',', help_heading = "What is drawn")]
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     pub topology: Vec<Topology>,
     /// Switch these settings on in every day; all-released makes every day an upgrade.
-    #[arg(long, value_name = "SETTING,...", value_delimiter = ',', help_heading = "What is drawn")]
+    #[arg(long, value_name = "SETTING,...", value_delimiter = ',')]
     pub with: Vec<Setting>,
     /// Begin no day with these settings.
-    #[arg(
-        long,
-        value_name = "SETTING,...",
-        value_delimiter = ',',
-        hide_possible_values = true,
-        help_heading = "What is drawn"
-    )]
+    #[arg(long, value_name = "SETTING,...", value_delimiter = ',', hide_possible_values = true)]
     pub without: Vec<Setting>,
     /// Draw only these actions and accidents.
-    #[arg(long, value_name = "ACTION,...", value_delimiter = ',', help_heading = "What is drawn")]
+    #[arg(long, value_name = "ACTION,...", value_delimiter = ',')]
     pub only: Vec<Action>,
     /// Never draw these actions and accidents.
-    #[arg(
-        long,
-        value_name = "ACTION,...",
-        value_delimiter = ',',
-        hide_possible_values = true,
-        help_heading = "What is drawn"
-    )]
+    #[arg(long, value_name = "ACTION,...", value_delimiter = ',', hide_possible_values = true)]
     pub except: Vec<Action>,
     /// Put every day under pressure: a full cache, limits for clients, slow and hung disks, or wrong clocks.
-    #[arg(long, help_heading = "What is drawn")]
+    #[arg(long)]
     pub pressure: bool,
     /// Number of steps of a day.
-    #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..), help_heading = "What is drawn")]
+    #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..))]
     pub steps: u16,
 }
 
@@ -95,10 +86,6 @@ pub fn seed_of_commit() -> Result<u64, String> {
     let hash = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
     let seed = hash.get(..8).and_then(|start| u64::from_str_radix(start, 16).ok());
     seed.ok_or_else(|| "git does not name the present commit; use --seed".to_owned())
-}
-
-fn one_of<T: Copy>(rng: &mut Rng, things: &[T]) -> T {
-    things[rng.below(things.len() as u64) as usize]
 }
 
 /// The percentage of days that have a setting, if it fits. The alternatives of a group share one draw.
@@ -191,7 +178,7 @@ fn steps(rng: &mut Rng, mut model: Model, restrictions: &Restrictions) -> Option
 }
 
 /// Says in how many days each topology and setting was drawn, and in how many steps each action.
-pub fn tally(days: &[Day]) -> String {
+pub(super) fn tally(days: &[Day]) -> String {
     let steps = || days.iter().flat_map(|day| &day.steps);
     let mut accidents = BTreeMap::<String, usize>::new();
     steps().filter_map(|step| step.accident).for_each(|accident| *accidents.entry(name(accident)).or_default() += 1);

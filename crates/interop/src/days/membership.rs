@@ -3,8 +3,8 @@
 use super::day::{Step, Target};
 use super::site::{Done, Site};
 use crate::deployment::NAME;
-use crate::faults::Topology;
-use crate::faults::deployment::Role;
+use crate::harness::Topology;
+use crate::harness::deployment::Role;
 
 impl Site {
     /// Prepares a new machine with an empty folder, and returns its host.
@@ -104,11 +104,9 @@ impl Site {
             self.outlast_interruption()?;
             self.wait("the Sentinels know the primary", |site| site.deployment.check_roles())?;
             // howto/replace.md: in the middle of its failover, a Sentinel of Redis would keep the old primary for good.
-            self.wait("the failover has ended", |site| {
-                let fields =
-                    site.deployment.ask(sentinel, &["SENTINEL", "MASTER", NAME]).ok_or("it does not answer")?;
-                let goes_on = crate::router::texts(fields).iter().any(|field| field.contains("failover_in_progress"));
-                if goes_on { Err("it goes on".to_owned()) } else { Ok(()) }
+            self.wait("the failover has ended", |site| match site.deployment.view_of(sentinel).get("flags") {
+                Some(flags) if !flags.contains("failover_in_progress") => Ok(()),
+                flags => Err(format!("the Sentinel on host {sentinel} has the flags {flags:?}")),
             })?;
             self.note("sleep 3");
             self.order(sentinel, &format!("SENTINEL RESET {NAME}"))?;
@@ -132,9 +130,8 @@ impl Site {
     }
 
     pub(super) fn remove_node(&mut self, step: Step) -> Done {
-        let mut shards: Vec<(usize, Vec<usize>)> = self.heal()?.into_iter().collect();
-        shards.sort_by_key(|(_, replicas)| replicas.len());
-        let (primary, replicas) = shards.pop().unwrap_or_default();
+        let largest = self.heal()?.into_iter().max_by_key(|(_, replicas)| replicas.len());
+        let (primary, replicas) = largest.unwrap_or_default();
         let replica = step.choose(&replicas).filter(|_| step.target() != Target::Primary);
         self.remove_from_shard(replica.unwrap_or(primary))
     }
@@ -187,9 +184,7 @@ impl Site {
     }
 
     pub(super) fn move_replica(&mut self, step: Step) -> Done {
-        let mut shards: Vec<(usize, Vec<usize>)> = self.heal()?.into_iter().collect();
-        let first = usize::from(step.pick) % shards.len();
-        shards.rotate_left(first);
+        let shards = step.rotate(Vec::from_iter(self.heal()?));
         let ids = [self.id(shards[0].0)?, self.id(shards[1].0)?];
         self.order(shards[0].1[0], &format!("CLUSTER REPLICATE {}", ids[1]))?;
         self.order(shards[1].1[0], &format!("CLUSTER REPLICATE {}", ids[0]))

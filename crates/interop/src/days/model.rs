@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use super::day::Action::{self, *};
 use super::day::Setting::{self, *};
-use super::day::{Day, Step, Target, name};
-use crate::faults::Topology;
+use super::day::{Day, Step, Target};
+use crate::harness::Topology;
+use crate::harness::runs::name;
 use crate::router::Discovery;
 
 /// A day has at most one setting of each group.
@@ -97,7 +98,7 @@ impl Model {
     }
 
     /// Whether some servers run Redis or Valkey.
-    pub(super) fn has_foreign_servers(&self) -> bool {
+    fn has_foreign_servers(&self) -> bool {
         self.has(SomeRedis) || self.has(SomeValkey)
     }
 
@@ -245,17 +246,8 @@ impl Model {
     /// What the manual promises for the next step.
     pub(super) fn promise(&self, step: Step) -> Promise {
         let action = step.action;
-        let stops_a_server = matches!(
-            action,
-            Restart
-                | RestartEach
-                | Upgrade
-                | SwitchDurable
-                | ChangePersistence
-                | RemoveNode
-                | ReplaceNode
-                | RemoveShard
-        );
+        let restarts_a_server = matches!(action, Restart | RestartEach | Upgrade | SwitchDurable | ChangePersistence);
+        let stops_a_server = restarts_a_server || matches!(action, RemoveNode | ReplaceNode | RemoveShard);
         // durable.md: a CPU limit is a short interruption, which only delays replies.
         let is_gentle = matches!(action, CpuLimit | SlowDisk)
             || action == HungDisk && self.is_about_sentinels(step)

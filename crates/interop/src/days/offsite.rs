@@ -9,7 +9,7 @@ use super::day::{Day, Setting};
 use super::directives::{LINK, RECORDER};
 use super::oracles::{Oracle, Violation};
 use super::services::SOURCE;
-use super::site::{Done, LIMIT, Site};
+use super::site::{Done, Site, WAIT_MAX};
 use crate::contents::Contents;
 use crate::router::Directory;
 
@@ -43,10 +43,6 @@ impl Plan {
 }
 
 impl Site {
-    fn path(&self, name: &str) -> String {
-        self.file(name).display().to_string()
-    }
-
     fn addresses(&self, target: &Directory) -> String {
         Vec::from_iter(target.seeds.iter().map(|seed| self.endpoint_beside(seed.port()))).join(",")
     }
@@ -101,7 +97,7 @@ impl Site {
         loop {
             match check(self) {
                 Err(failure) if failure.oracle != Oracle::Healing => return Err(failure),
-                Err(_) if begun.elapsed() < LIMIT => self.obey_link()?,
+                Err(_) if begun.elapsed() < WAIT_MAX => self.obey_link()?,
                 done => return done,
             }
             self.sleep(Duration::from_millis(200) + begun.elapsed() / 8)?;
@@ -114,7 +110,7 @@ impl Site {
         self.persist(|site| match site.run_tool(line)? {
             (Some(0), output) if is_wanted(&serde_json::from_str(&output).unwrap_or_default()) => Ok(()),
             (_, output) => {
-                Err(format!("waited {} s, but quorate {line} says {}", LIMIT.as_secs(), output.trim()).into())
+                Err(format!("waited {} s, but quorate {line} says {}", WAIT_MAX.as_secs(), output.trim()).into())
             }
         })
     }

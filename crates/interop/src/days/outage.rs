@@ -4,31 +4,29 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_client::Reply;
 use quorate_stdx::Rng;
 
-use super::dataset::{TAGS, key};
+use super::dataset::{TAGS, key, numbers};
 use super::day::{Action, Step};
 use super::oracles::{Oracle, Violation};
 use super::site::{Done, Site};
 use crate::Server;
-use crate::faults::fault::Fault;
+use crate::drawing::{one_of, take_one};
 use crate::router::Discovery;
 
 impl Site {
     /// Kills all processes, and starts them in a drawn order. Some servers have lost their files, or have old ones.
     pub(super) fn outage(&mut self, step: Step) -> Done {
         let mut rng = Rng::new(u64::from(step.pick) << 8 | self.deployment.nodes.len() as u64);
-        let mut hosts: Vec<usize> = self.deployment.nodes.keys().copied().collect();
+        let mut hosts = self.deployment.all();
         let shards = self.deployment.check_links()?;
-        hosts.iter().try_for_each(|host| Fault::Pause(*host).cause(&mut self.deployment).map(drop))?;
-        hosts.iter().try_for_each(|host| Fault::Kill(*host).cause(&mut self.deployment).map(drop))?;
+        self.deployment.kill_together(&hosts)?;
         let mut victims = Vec::new();
         for (primary, mut copies) in shards {
             copies.push(primary);
             // One copy of each shard stays intact.
             for _ in 0..rng.below(copies.len() as u64) {
-                victims.push(copies.swap_remove(rng.below(copies.len() as u64) as usize));
+                victims.push(take_one(&mut rng, &mut copies));
             }
         }
         for host in victims {
@@ -43,9 +41,9 @@ impl Site {
                 _ => self.lose_data(host)?,
             }
         }
-        let gap = [0, 1000, 4000][rng.below(3) as usize];
+        let gap = one_of(&mut rng, &[0, 1000, 4000]);
         while !hosts.is_empty() {
-            Fault::Kill(hosts.swap_remove(rng.below(hosts.len() as u64) as usize)).undo(&mut self.deployment)?;
+            self.deployment.start_process(take_one(&mut rng, &mut hosts))?;
             self.sleep(Duration::from_millis(rng.below(gap + 1)))?;
         }
         Ok(())
@@ -53,8 +51,7 @@ impl Site {
 
     /// Runs the commands that `quorate status` names, if any.
     pub(super) fn obey_status(&mut self) -> Done {
-        let entries: Vec<String> = self.deployment.nodes.keys().map(|host| self.deployment.endpoint(*host)).collect();
-        let (_, report) = self.run_tool(&format!("status {}", entries.join(" ")))?;
+        let (_, report) = self.run_tool(&format!("status {}", self.deployment.endpoints(&self.deployment.all())))?;
         for (at, command) in commands(&report) {
             let is_there = |host: &&usize| {
                 let (address, name) = (self.deployment.address(**host), self.deployment.name(**host));
@@ -72,8 +69,7 @@ impl Site {
             self.run_tool(&line)?;
             self.has_needed_operator = true;
         }
-        let primaries: Vec<usize> =
-            self.deployment.servers().into_iter().filter(|host| self.deployment.leads(*host)).collect();
+        let primaries = self.deployment.primaries();
         if let (Discovery::Configured, [primary]) = (self.model.topology.discovery(), &primaries[..]) {
             self.deployment.tell_clients(*primary);
         }
@@ -136,22 +132,9 @@ fn numbers_in(program: &Path, file: &Path, is_snapshot: bool) -> Result<BTreeSet
     }
     let server = Server::of_build(program);
     run(&["replay", &name, &server.address().to_string()]).ok_or_else(failed)?;
-    let mut numbers = BTreeSet::new();
-    for tag in 0..TAGS.len() {
-        for name in ["left", "right", "written", "session", "queue", "done"] {
-            if let Some(Reply::Array(items)) = server.call(&["SORT", &key(tag, name), "BY", "nosort"]) {
-                let number = |item: &Reply| {
-                    if let Reply::Bulk(text) = item {
-                        std::str::from_utf8(text).ok()?.parse::<u64>().ok()
-                    } else {
-                        None
-                    }
-                };
-                numbers.extend(items.iter().filter_map(number));
-            }
-        }
-    }
-    Ok(numbers)
+    let names = ["left", "right", "written", "session", "queue", "done"];
+    let keys = (0..TAGS.len()).flat_map(|tag| names.map(|name| key(tag, name)));
+    Ok(keys.filter_map(|key| server.call(&["SORT", &key, "BY", "nosort"])).flat_map(numbers).collect())
 }
 
 #[cfg(test)]

@@ -7,11 +7,11 @@ use super::day::{Setting, Step, Target};
 use super::directives::{SENTINEL_PASSWORD, offsite_users, persistence};
 use super::site::{Done, Site};
 use crate::deployment::NAME;
-use crate::faults::Topology;
-use crate::faults::deployment::{PLAIN_OFFSET, Program, Role};
-use crate::faults::health::Shards;
-use crate::faults::journal::quoted;
-use crate::router::Discovery;
+use crate::harness::Topology;
+use crate::harness::deployment::{Program, Role};
+use crate::harness::health::Shards;
+use crate::harness::journal::quoted;
+use crate::router::{Discovery, words};
 
 impl Site {
     /// Configures and starts all processes.
@@ -38,9 +38,7 @@ impl Site {
         if self.model.topology != Topology::Cluster {
             return Ok(());
         }
-        let nodes: Vec<String> =
-            self.deployment.servers().into_iter().map(|host| self.deployment.endpoint(host)).collect();
-        self.tool(&format!("cluster create {} --replicas 1", nodes.join(" ")))
+        self.tool(&format!("cluster create {} --replicas 1", self.deployment.endpoints(&self.deployment.servers())))
     }
 
     /// Waits until each server leads or has its link.
@@ -135,7 +133,7 @@ impl Site {
     }
 
     pub(super) fn restart_each(&mut self) -> Done {
-        self.roll(self.deployment.nodes.keys().copied().collect(), &|_, _| Ok(()))
+        self.roll(self.deployment.all(), &|_, _| Ok(()))
     }
 
     pub(super) fn upgrade(&mut self) -> Done {
@@ -171,12 +169,9 @@ impl Site {
     /// Stops all processes at once, as the end of a compose file or a planned cut of power does. `meanwhile` runs
     /// before they start again.
     pub(super) fn restart_all(&mut self, step: Step, meanwhile: impl FnOnce(&mut Site) -> Done) -> Done {
-        let mut hosts: Vec<usize> = self.deployment.nodes.keys().copied().collect();
-        self.stop(&hosts)?;
+        self.stop(&self.deployment.all())?;
         meanwhile(self)?;
-        let first = usize::from(step.pick) % hosts.len();
-        hosts.rotate_left(first);
-        self.start(&hosts)
+        self.start(&step.rotate(self.deployment.all()))
     }
 
     /// persistence.md: changes the directives while the servers run, or in their files with a restart of each.
@@ -235,29 +230,21 @@ impl Site {
 
     /// production.md: the requests of `quorate password`. No file is edited, so each later start relies on the shared settings.
     fn change_shared_password(&mut self, new: String) -> Done {
-        self.order_all(&[
-            "ACL",
-            "SETUSER",
-            "default",
-            "resetpass",
-            &format!(">{}", self.password),
-            &format!(">{new}"),
-        ])?;
+        self.order_all(&format!("ACL SETUSER default resetpass >{} >{new}", self.password))?;
         self.password.clone_from(&new);
         self.tell_login();
         self.await_clients()?;
-        self.order_all(&["CONFIG", "SET", "requirepass", &new])
+        self.order_all(&format!("CONFIG SET requirepass {new}"))
     }
 
     /// Sends a request to a plain port.
-    fn order_all(&self, words: &[&str]) -> Done {
+    fn order_all(&self, line: &str) -> Done {
         let (deployment, host) = (&self.deployment, self.deployment.servers()[0]);
-        let (mut address, directory) = (deployment.address(host), deployment.directory.get());
-        address.set_port(address.port() + PLAIN_OFFSET);
-        self.note(format!("cli {host} -p {} {}", address.port(), quoted(words)));
-        match deployment.hosts.lan.within(host, || directory.connect(address, LIMITS)?.call(words))? {
+        let (address, directory) = (deployment.plain_address(host), deployment.directory.get());
+        self.note(format!("cli {host} -p {} {}", address.port(), quoted(words(line))));
+        match deployment.hosts.lan.within(host, || directory.connect(address, LIMITS)?.call(&words(line)))? {
             Ok(Reply::Simple(_)) => Ok(()),
-            other => Err(format!("the plain port of host {host} answers {words:?} with {other:?}").into()),
+            other => Err(format!("the plain port of host {host} answers {line} with {other:?}").into()),
         }
     }
 
@@ -275,8 +262,7 @@ impl Site {
         let is_on = self.model.has(Setting::Durable);
         let edit = |site: &mut Site, host| site.edit(host, "sync-replication", if is_on { "yes" } else { "no" });
         let primaries = self.deployment.primaries();
-        let replicas = self.deployment.servers().into_iter().filter(|host| !primaries.contains(host));
-        self.roll(replicas.collect(), &edit)?;
+        self.roll(self.deployment.replicas(), &edit)?;
         for host in primaries {
             self.hand_over(host)?;
             self.roll(vec![host], &edit)?;

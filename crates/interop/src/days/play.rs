@@ -84,7 +84,7 @@ impl Stalls {
 /// The hosts can't be created, a program is missing, or the folder can't be written.
 pub fn play(day: &Day, builds: &Builds, folder: &Path) -> Result<Outcome, String> {
     let (mut site, stalls, begun) = (Site::create(day, builds)?, Stalls::watch(), Instant::now());
-    let (mut findings, mut steps, mut reported) = (Vec::new(), 0, 0);
+    let (mut findings, mut steps) = (Vec::new(), 0);
     // Returns whether the day can go on.
     let mut conclude = |site: &mut Site, step, done: Done| {
         let failure = done.and_then(|()| site.judge_processes(begun.elapsed())).err();
@@ -94,12 +94,8 @@ pub fn play(day: &Day, builds: &Builds, folder: &Path) -> Result<Outcome, String
             let _ = site.judge_status_of_failure();
         }
         let stall = stalls.take();
-        findings.extend(site.violations[reported..].iter().map(|violation| Finding {
-            step,
-            violation: violation.clone(),
-            stall,
-        }));
-        reported = site.violations.len();
+        let new = site.violations[findings.len()..].iter().cloned();
+        findings.extend(new.map(|violation| Finding { step, violation, stall }));
         failure.is_none()
     };
     let plan = Plan::of(day);
@@ -133,13 +129,8 @@ pub fn play(day: &Day, builds: &Builds, folder: &Path) -> Result<Outcome, String
         site.deployment.hosts.take_exit(host);
     }
     let writes = site.clients.record().writes.iter().filter(|write| write.is_acknowledged).count();
-    Ok(Outcome {
-        findings,
-        steps,
-        writes,
-        has_needed_operator: site.has_needed_operator,
-        commands: script[set_up..].to_owned(),
-    })
+    let (has_needed_operator, commands) = (site.has_needed_operator, script[set_up..].to_owned());
+    Ok(Outcome { findings, steps, writes, has_needed_operator, commands })
 }
 
 fn begin(site: &mut Site, plan: Plan) -> Done {
@@ -150,7 +141,7 @@ fn begin(site: &mut Site, plan: Plan) -> Done {
         .map(|host| host.to_string())
         .collect();
     site.note(format!("write {} &", hosts.join(" ")));
-    site.clients.start(&site.deployment, &site.model);
+    site.clients.start(&site.deployment, &site.model)?;
     site.open_offsite(plan)?;
     site.await_clients()?;
     site.clients.record().notices.clear();
@@ -234,9 +225,7 @@ fn act(site: &mut Site, step: Step) -> Done {
         Action::Upgrade => site.upgrade(),
         Action::KillAll | Action::PowerLoss => site.black_out(step, victim),
         Action::Outage => site.outage(step),
-        Action::NewAddresses => {
-            site.restart_all(step, |site| site.renumber(&site.deployment.nodes.keys().copied().collect::<Vec<_>>()))
-        }
+        Action::NewAddresses => site.restart_all(step, |site| site.renumber(&site.deployment.all())),
         Action::CpuLimit | Action::Partition | Action::FullDisk => site.disturb(step),
         Action::SlowDisk => site.slow_disk(step),
         Action::HungDisk => site.hang_disk(step),

@@ -6,7 +6,7 @@ use std::path::Path;
 use super::day::Setting;
 use super::directives::ADMIN;
 use super::site::{Done, Site};
-use crate::faults::deployment::{Program, Role, SERVER_PORT};
+use crate::harness::deployment::{Program, Role, SERVER_PORT};
 
 impl Site {
     pub(super) fn restore(&mut self) -> Done {
@@ -14,17 +14,14 @@ impl Site {
         let _closed = gate.write();
         self.await_replicas()?;
         let backup = self.file("backup");
-        self.note(format!("rm -rf {0}; mkdir {0}", backup.display()));
-        // There may be no earlier backup.
-        let _ = fs::remove_dir_all(&backup);
-        fs::create_dir(&backup).map_err(|error| error.to_string())?;
+        self.shell(&["rm", "-rf", &self.path("backup")])?;
+        self.shell(&["mkdir", &self.path("backup")])?;
         self.old_folders.clear();
         if self.model.topology.is_cluster() { self.restore_cluster(&backup) } else { self.restore_primary(&backup) }
     }
 
     fn copy_file(&self, from: &Path, to: &Path) -> Done {
-        self.note(format!("cp {} {}", from.display(), to.display()));
-        Ok(fs::copy(from, to).map(drop).map_err(|error| format!("{}: {error}", from.display()))?)
+        self.shell(&["cp", &from.to_string_lossy(), &to.to_string_lossy()])
     }
 
     fn restore_primary(&mut self, backup: &Path) -> Done {
@@ -59,7 +56,7 @@ impl Site {
     fn restore_cluster(&mut self, backup: &Path) -> Done {
         let entry = self.entry(usize::MAX);
         self.tool(&format!("cluster backup {entry} {}", backup.display()))?;
-        let hosts: Vec<usize> = self.deployment.nodes.keys().copied().collect();
+        let hosts = self.deployment.all();
         hosts.iter().for_each(|host| self.deployment.hosts.kill(*host));
         for host in &hosts {
             self.deployment.remove_files(*host, |_| true)?;

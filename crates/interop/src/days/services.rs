@@ -3,9 +3,9 @@
 //! They all run on the clients' host, so a day has the same hosts and accidents with and without them.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::net::SocketAddr;
-use std::process::{Child, Stdio};
+use std::process::Child;
 use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
@@ -13,17 +13,16 @@ use quorate_stdx::Rng;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::clients::{LIMITS, first_error};
-use super::dataset::words;
 use super::day::{Setting, Step};
 use super::directives::Process;
 use super::model::Model;
 use super::oracles::{Oracle, Violation};
 use super::site::{Done, Site};
 use crate::cluster::{assemble, shares};
-use crate::faults::Topology;
-use crate::faults::deployment::Role;
-use crate::faults::journal::quoted;
-use crate::router::{Directory, text};
+use crate::harness::Topology;
+use crate::harness::deployment::Role;
+use crate::harness::journal::quoted;
+use crate::router::{Directory, pipeline, text, words};
 
 /// In the command of a service, this stands for all addresses of the deployment.
 pub(super) const SOURCE: &str = "SOURCE";
@@ -76,26 +75,20 @@ impl Site {
         let kept = self.services.remove(name).filter(|_| !line.contains(SOURCE)).map(|old| old.login.clone());
         let login = kept.unwrap_or_else(|| self.deployment.directory.get().login);
         let (hosts, host, endpoints) = (&self.deployment.hosts, self.deployment.client_host(), self.endpoints());
-        let (arguments, passwords) = (words(&line.replace(SOURCE, &endpoints.join(","))), self.passwords(&login));
+        let (arguments, passwords) = (words(line.replace(SOURCE, &endpoints.join(","))), self.passwords(&login));
         let variables: String = passwords.iter().map(|(name, value)| format!("{name}={value} ")).collect();
         self.note(format!("{variables}serve {name} {host} {} {}", self.builds.server.display(), quoted(&arguments)));
-        hosts.append(&format!("{name}.log"), &format!("$ quorate {}\n", arguments.join(" ")));
-        let failed = |error| format!("can't start {name}: {error}");
-        let log = || File::options().append(true).open(self.file(&format!("{name}.log"))).map_err(failed);
+        let log = hosts.append_log(name, &format!("$ quorate {}\n", arguments.join(" ")))?;
         let mut command = hosts.command(self.builds.server.as_os_str());
-        command.args(arguments).envs(passwords).stdin(Stdio::null()).stdout(log()?).stderr(log()?);
-        let child = hosts.lan.within(host, || command.spawn())?.map_err(failed)?;
+        let child = hosts.spawn(host, command.args(arguments).envs(passwords), log)?;
         let fate = Fate::Runs { since: Instant::now() };
         self.services.insert(name.to_owned(), Service { line: line.to_owned(), login, endpoints, child, fate });
         Ok(())
     }
 
-    pub(super) fn log_of(&self, name: &str) -> String {
-        fs::read_to_string(self.file(&format!("{name}.log"))).unwrap_or_default()
-    }
-
     fn failure_of(&self, name: &str, what: &str) -> Violation {
-        let text = format!("{name} {what}: {}", self.log_of(name).lines().last().unwrap_or_default());
+        let text =
+            format!("{name} {what}: {}", self.deployment.hosts.read_log(name).lines().last().unwrap_or_default());
         Violation { oracle: Oracle::Process, text }
     }
 
@@ -201,12 +194,8 @@ impl Site {
     /// Sends requests to one of the seeds. An error among the replies is a failure.
     pub(super) fn ask_at(&self, place: &Directory, seed: usize, lines: &[String]) -> Result<Vec<Reply>, String> {
         let address = place.seeds[seed];
-        let replies = self.deployment.hosts.lan.within(self.deployment.client_host(), || {
-            let mut client = place.connect(address, LIMITS)?;
-            lines.iter().for_each(|line| client.push(&words(line)));
-            client.flush()?;
-            lines.iter().map(|_| client.receive()).collect::<Result<Vec<_>, _>>()
-        })?;
+        let ask = || pipeline(&mut place.connect(address, LIMITS)?, &Vec::from_iter(lines.iter().map(words)));
+        let replies = self.deployment.hosts.lan.within(self.deployment.client_host(), ask)?;
         let replies = replies.map_err(|error| format!("{address} does not answer: {error}"))?;
         first_error(&replies).map_or(Ok(replies), |error| Err(format!("{address} answers {error}")))
     }

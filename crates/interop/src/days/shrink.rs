@@ -27,7 +27,7 @@ fn assemble(first: &Day, parts: &[Part]) -> Day {
 
 /// Returns the smallest day found for which `fails` is true. It asks `fails` at most `attempts` times, and only about
 /// possible days.
-pub fn shrink(first: &Day, attempts: usize, mut fails: impl FnMut(&Day) -> bool) -> Day {
+pub(super) fn shrink(first: &Day, attempts: usize, mut fails: impl FnMut(&Day) -> bool) -> Day {
     let steps = 0..first.steps.len();
     let accidents = steps.clone().filter(|index| first.steps[*index].accident.is_some()).map(Part::Accident);
     let settings = first.settings.iter().copied().map(Part::Setting);

@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::PathBuf;
-use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
@@ -18,18 +17,18 @@ use super::model::{Model, spare_hosts};
 use super::oracles::{Oracle, Violation};
 use super::services::Services;
 use crate::certificates::Authority;
-use crate::faults::Topology;
-use crate::faults::deployment::{Deployment, Layout, Program, Role};
-use crate::faults::fault::Fault;
-use crate::faults::journal::quoted;
-use crate::router::Directory;
+use crate::harness::Topology;
+use crate::harness::deployment::{Deployment, Layout, Program, Role};
+use crate::harness::fault::Fault;
+use crate::harness::journal::quoted;
+use crate::router::{Directory, words};
 
 /// Time limit for a tool, and for each condition that is awaited. The balance replaces a dead replica after 30 s.
-pub(super) const LIMIT: Duration = Duration::from_secs(45);
-/// The time between two looks at the deployment.
-const POLL: Duration = Duration::from_millis(150);
-/// `down-after-milliseconds` and `cluster-node-timeout`.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(45);
+/// The time between two looks at the deployment. Each look asks every process.
+const LOOK_PAUSE: Duration = Duration::from_millis(150);
+/// `down-after-milliseconds` and `cluster-node-timeout`. The lengths of accidents are multiples of it.
+pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of something that the operator does.
 pub(super) type Done<T = ()> = Result<T, Violation>;
@@ -84,7 +83,7 @@ pub(super) struct Site {
     /// The numbers of half transactions that were reported.
     pub(super) known_halves: BTreeSet<u64>,
     /// Earlier copies of the servers' folders.
-    pub(super) old_folders: BTreeMap<usize, PathBuf>,
+    pub(super) old_folders: BTreeMap<usize, String>,
 }
 
 impl Site {
@@ -98,10 +97,10 @@ impl Site {
             has_disks: day.has_action(super::Action::PowerLoss) || day.has_action(super::Action::FullDisk),
             has_names: model.has(Setting::Names),
             has_ipv6: model.has(Setting::Ipv6),
-            failover_timeout: 3 * TIMEOUT,
+            failover_timeout: 3 * NODE_TIMEOUT,
             delay: Duration::from_millis(delay.map_or(0, |(_, millis)| millis)),
             spare_hosts: spare_hosts(day),
-            ..Layout::new(day.topology, Program::Quorate(builds.server.clone()), TIMEOUT)
+            ..Layout::new(day.topology, Program::Quorate(builds.server.clone()), NODE_TIMEOUT)
         };
         let mut site = Site {
             clients: Clients::default(),
@@ -164,9 +163,19 @@ impl Site {
         self.deployment.hosts.path().join(name)
     }
 
+    /// The same as an argument of a program.
+    pub(super) fn path(&self, name: &str) -> String {
+        self.file(name).display().to_string()
+    }
+
     /// Adds a line to the shell script of the day.
     pub(super) fn note(&self, line: impl AsRef<str>) {
-        self.deployment.hosts.lan.journal.note(line);
+        self.deployment.hosts.note(line);
+    }
+
+    /// Runs a program, and adds it to that script.
+    pub(super) fn shell(&self, words: &[&str]) -> Done {
+        Ok(self.deployment.hosts.lan.journal.run(words, "")?)
     }
 
     /// Replaces the files of the certificate, if the day has TLS.
@@ -270,14 +279,14 @@ impl Site {
         // The operator does not start a process twice, so no accident hits one that it stops.
         self.interruption.take_if(|accident| hosts.contains(&accident.host));
         hosts.iter().try_for_each(|host| self.deployment.hosts.signal(*host, Signal::TERM).map(drop))?;
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + WAIT_MAX;
         for host in hosts {
             self.note(format!("ended {host}"));
             let status = loop {
                 match self.deployment.hosts.take_exit(*host) {
                     Some(status) => break status,
                     None if Instant::now() > deadline => return Err(format!("host {host} ignores SIGTERM").into()),
-                    None => self.sleep(POLL / 10)?,
+                    None => self.sleep(LOOK_PAUSE / 10)?,
                 }
             };
             if !status.success() {
@@ -295,7 +304,7 @@ impl Site {
         let now = Instant::now();
         match &mut self.interruption {
             Some(accident) if accident.ends.is_none() && now >= accident.begins => {
-                accident.ends = Some(now + TIMEOUT * 3 / 2);
+                accident.ends = Some(now + NODE_TIMEOUT * 3 / 2);
                 (self.has_accident, self.was_interrupted) = (true, true);
                 accident.fault.cause(&mut self.deployment)?;
             }
@@ -314,14 +323,14 @@ impl Site {
     /// Waits until the interruption has begun and ended.
     pub(super) fn outlast_interruption(&mut self) -> Done {
         while self.interruption.is_some() {
-            self.sleep(POLL)?;
+            self.sleep(LOOK_PAUSE)?;
         }
         Ok(())
     }
 
     /// Waits until `check` succeeds. A process that has ended by itself ends the wait.
     pub(super) fn wait<T>(&mut self, what: &str, check: impl FnMut(&Site) -> Result<T, String>) -> Done<T> {
-        self.wait_for(LIMIT, what, check)
+        self.wait_for(WAIT_MAX, what, check)
     }
 
     pub(super) fn wait_for<T>(
@@ -330,12 +339,10 @@ impl Site {
         what: &str,
         mut check: impl FnMut(&Site) -> Result<T, String>,
     ) -> Done<T> {
-        let (begun, mut pause) = (Instant::now(), POLL / 8);
+        let (begun, mut pause) = (Instant::now(), LOOK_PAUSE / 8);
         loop {
-            let hosts: Vec<usize> = self.deployment.nodes.keys().copied().collect();
-            if let Some((host, status)) =
-                hosts.into_iter().find_map(|host| Some((host, self.deployment.hosts.take_exit(host)?)))
-            {
+            let mut hosts = self.deployment.all().into_iter();
+            if let Some((host, status)) = hosts.find_map(|host| Some((host, self.deployment.hosts.take_exit(host)?))) {
                 let last = self.deployment.hosts.log(host).lines().last().unwrap_or_default().to_owned();
                 let text = format!("the process on host {host} has ended with {status}: {last}");
                 return Err(Violation { oracle: Oracle::Process, text });
@@ -347,7 +354,7 @@ impl Site {
                 }
                 Err(_) => self.sleep(pause)?,
             }
-            pause = (pause * 3 / 2).min(POLL * 3);
+            pause = (pause * 3 / 2).min(LOOK_PAUSE * 3);
         }
     }
 
@@ -387,16 +394,16 @@ impl Site {
         let (tool, rest) = match line.strip_prefix("set-aside replay ") {
             Some(rest) => ("set-aside replay", rest),
             None if line.starts_with("backup restore ") => {
-                return super::dataset::words(&format!("{line}{}", self.access(ADMIN)));
+                return words(format!("{line}{}", self.access(ADMIN)));
             }
             // The other actions on files and links connect to no server.
             None if ["set-aside ", "backup ", "link "].iter().any(|tool| line.starts_with(tool)) => {
-                return super::dataset::words(line);
+                return words(line);
             }
             None => line.split_once(' ').unwrap_or((line, "")),
         };
         let yes = if tool == "cluster" { " --yes" } else { "" };
-        super::dataset::words(&format!("{tool}{yes}{} {rest}", self.access(ADMIN)))
+        words(format!("{tool}{yes}{} {rest}", self.access(ADMIN)))
     }
 
     /// The shell command that runs a tool.
@@ -409,20 +416,19 @@ impl Site {
     pub(super) fn run_tool(&mut self, line: &str) -> Done<(Option<i32>, String)> {
         let failed = |error: std::io::Error| format!("can't run quorate {line}: {error}");
         let (path, hosts) = (self.file("tool.out"), &self.deployment.hosts);
-        let output = File::create(&path).map_err(failed)?;
         let mut command = hosts.command(self.builds.server.as_os_str());
         command.args(self.tool_words(line)).envs(self.passwords(&self.deployment.directory.get().login));
-        command.stdin(Stdio::null()).stderr(output.try_clone().map_err(failed)?).stdout(output);
-        let mut child = hosts.lan.within(self.deployment.client_host(), || command.spawn())?.map_err(failed)?;
-        let (deadline, mut slept) = (Instant::now() + 2 * LIMIT, Ok(()));
+        let mut child =
+            hosts.spawn(self.deployment.client_host(), &mut command, File::create(&path).map_err(failed)?)?;
+        let (deadline, mut slept) = (Instant::now() + 2 * WAIT_MAX, Ok(()));
         while slept.is_ok() && Instant::now() < deadline && matches!(child.try_wait(), Ok(None)) {
-            slept = self.sleep(POLL / 10);
+            slept = self.sleep(LOOK_PAUSE / 10);
         }
         // The tool has usually ended already.
         let _ = child.kill();
         let (code, output) = (child.wait().map_err(failed)?.code(), fs::read_to_string(path).map_err(failed)?);
         if !line.starts_with("status") || code != Some(0) {
-            self.deployment.hosts.append("tools.log", &format!("$ quorate {line}\n{output}"));
+            self.deployment.hosts.append_log("tools", &format!("$ quorate {line}\n{output}"))?;
         }
         slept.map(|()| (code, output))
     }
@@ -441,12 +447,12 @@ impl Site {
 
     /// The host that a step is about. Only a server if `needs_data`.
     pub(super) fn target(&self, step: Step, needs_data: bool) -> Done<usize> {
-        let (primaries, servers) = (self.deployment.primaries(), self.deployment.servers());
-        let others: Vec<usize> = self.deployment.nodes.keys().copied().filter(|host| !servers.contains(host)).collect();
+        let mut others = self.deployment.all();
+        others.retain(|host| self.deployment.role(*host) != Role::Server);
         let hosts = match step.target() {
-            Target::Primary => primaries,
+            Target::Primary => self.deployment.primaries(),
             Target::Other if !needs_data && !others.is_empty() => others,
-            _ => servers.into_iter().filter(|host| !primaries.contains(host)).collect(),
+            _ => self.deployment.replicas(),
         };
         Ok(step.choose(&hosts).ok_or_else(|| "no server has the role that the step needs".to_owned())?)
     }

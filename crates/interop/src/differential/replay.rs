@@ -11,6 +11,8 @@ use super::report::shown;
 use super::requests::Requests;
 use super::values::{LETTERS, LIBRARY};
 use super::{OPTIONS, expect_success, syntax};
+use crate::drawing::one_of;
+use crate::router::{pipeline, words};
 use crate::{Server, Talk};
 
 /// Requests between two comparisons.
@@ -76,9 +78,8 @@ pub fn compare_replays(rounds: usize, seed: u64) {
 
 impl Run {
     fn step(&mut self) {
-        let (number, field) = (1 + self.rng.below(2), FIELDS[self.rng.below(FIELDS.len() as u64) as usize]);
-        let (letter, time) = (LETTERS[self.rng.below(LETTERS.len() as u64) as usize].1, 1 + self.rng.below(20));
-        let time = time * 100_000;
+        let (number, field) = (1 + self.rng.below(2), one_of(&mut self.rng, &FIELDS));
+        let (letter, time) = (one_of(&mut self.rng, LETTERS).1, (1 + self.rng.below(20)) * 100_000);
         match self.rng.below(40) {
             0..=3 => self.say(&format!("PEXPIRE {letter}{number} {time}")),
             4 => self.say(&format!("HPEXPIRE h{number} {time} FIELDS 1 {field}")),
@@ -89,7 +90,7 @@ impl Run {
                 self.set_clock(self.passed);
             }
             9..=12 => {
-                let form = ON_EXPIRED[self.rng.below(ON_EXPIRED.len() as u64) as usize];
+                let form = one_of(&mut self.rng, ON_EXPIRED);
                 self.say(&form.replace('@', &number.to_string()).replace('#', field));
             }
             13 => self.say(&format!("XGROUP CREATE x{number} readers 0 MKSTREAM")),
@@ -127,7 +128,7 @@ impl Run {
 
     fn say(&mut self, line: &str) {
         self.past.push(line.to_owned());
-        self.client.call(&line.split(' ').collect::<Vec<_>>()).expect("the server answers");
+        self.client.reply(line);
     }
 
     fn set_clock(&mut self, offset: i64) {
@@ -141,8 +142,7 @@ impl Run {
         let forms = || READS.iter().map(|(read, _)| *read).filter(|read| !read.starts_with("HGETALL"));
         let of_key = |key: String| forms().chain(["DEBUG DIGEST-VALUE @"]).map(move |read| read.replace('@', &key));
         let reads: Vec<String> = keys.flat_map(of_key).chain(["DEBUG DIGEST".to_owned()]).collect();
-        reads.iter().for_each(|read| self.client.push(&read.split(' ').collect::<Vec<_>>()));
-        self.client.flush().expect("the server reads");
-        reads.into_iter().map(|read| (read, self.client.receive().expect("the server answers"))).collect()
+        let replies = pipeline(&mut self.client, &Vec::from_iter(reads.iter().map(words))).expect("the server answers");
+        reads.into_iter().zip(replies).collect()
     }
 }

@@ -11,7 +11,8 @@ use super::requests::{Request, Requests};
 use super::syntax::{self, items};
 use super::values::LETTERS;
 use super::{CLEAN, OPTIONS, expect_success};
-use crate::{Server, Talk, await_that};
+use crate::router::{pipeline, words};
+use crate::{Make, Server, Talk, await_that};
 
 /// Requests between two comparisons.
 const ROUND: usize = 100;
@@ -34,15 +35,15 @@ pub(super) const READS: &[(&str, Rule)] = &[
     ("XPENDING @ watchers - + 100", Rule::Clocks),
 ];
 
-/// Sends this number of requests to a server from `start`. Returns `None` if `start` does.
+/// Sends this number of requests to a server of this make. Returns `None` if that is not installed.
 ///
 /// # Panics
 /// If the replica of Quorate differs, or needs a second full sync.
-pub fn compare_replicas(start: impl Fn(&[&str]) -> Option<Server>, count: usize, seed: u64) -> Option<()> {
-    let primary = start(&[OPTIONS, &["--repl-diskless-sync-delay", "0"]].concat())?;
+pub fn compare_replicas(make: Make, count: usize, seed: u64) -> Option<()> {
+    let primary = Server::of(make, &[OPTIONS, &["--repl-diskless-sync-delay", "0"]].concat())?;
     let port = primary.port().to_string();
     let options = [OPTIONS, &["--replicaof", "127.0.0.1", &port]].concat();
-    let servers = [primary, start(&options)?, Server::start(&options)];
+    let servers = [primary, Server::of(make, &options)?, Server::start(&options)];
     let mut clients = servers.each_ref().map(Server::connect);
     // Without another reference, all commands have the same weight.
     let syntaxes = syntax::of_data(&mut servers[0].connect(), &mut clients[0], &mut servers[2].connect());
@@ -83,11 +84,8 @@ fn without_lag(read: &str, reply: &Reply) -> Reply {
 }
 
 fn compare_key(clients: &mut [Client; 3], key: &str, past: &[Request]) {
-    let [primary, theirs, ours] = clients.each_mut().map(|client| {
-        READS.iter().for_each(|(read, _)| client.push(&read.replace('@', key).split(' ').collect::<Vec<_>>()));
-        client.flush().expect("the server reads");
-        Reply::Array(READS.iter().map(|_| client.receive().expect("the server answers")).collect())
-    });
+    let reads = Vec::from_iter(READS.iter().map(|(read, _)| words(read.replace('@', key))));
+    let replies = clients.each_mut().map(|client| pipeline(client, &reads).expect("the server answers"));
     // Redis 8 lowers a group's count of read entries to the number of added ones. Redis 7 and Valkey don't.
     let sets_count = |request: &Request| request.words.iter().any(|word| word.starts_with(b"ENTRIES"));
     let is_related = |request: &&Request| request.words.iter().any(|word| word == key.as_bytes());
@@ -95,8 +93,7 @@ fn compare_key(clients: &mut [Client; 3], key: &str, past: &[Request]) {
     for (index, (read, rule)) in
         READS.iter().enumerate().filter(|(_, (read, _))| is_counted || *read != "XINFO GROUPS @")
     {
-        let [primary, theirs, ours] = [&primary, &theirs, &ours].map(|replies| &items(Some(replies))[index]);
-        let [primary, theirs, ours] = &[primary, theirs, ours].map(|reply| without_lag(read, reply));
+        let [primary, theirs, ours] = &replies.each_ref().map(|replies| without_lag(read, &replies[index]));
         if matches!(primary, Reply::Error(_)) || !rule.are_alike(primary, theirs) || rule.are_alike(primary, ours) {
             continue;
         }

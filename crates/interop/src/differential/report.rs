@@ -87,16 +87,12 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for difference in &self.differences {
-            writeln!(f, "{difference}")?;
-        }
+        let (agreed, replies, percent) = (self.agreed, self.replies, self.share() * 100.0);
         write!(
             f,
-            "The references agree on {} of {} replies, and Quorate agrees with them on {:.3} % of these",
-            self.agreed,
-            self.replies,
-            self.share() * 100.0
-        )
+            "the references agree on {agreed} of {replies} replies, and Quorate agrees with them on {percent:.3} % of these"
+        )?;
+        self.differences.iter().try_for_each(|difference| write!(f, "\n{difference}"))
     }
 }
 
@@ -189,7 +185,7 @@ mod tests {
         assert_eq!(report.differences.len(), 1);
         assert_eq!((report.differences[0].count, report.differences[0].requests.len()), (2, 2));
         let text = report.to_string();
-        assert!(text.starts_with("2 x srem: not documented\n    SADD t1 a\n    SREM t1 a\n"), "{text}");
-        assert!(text.ends_with("on 99.800 % of these"), "{text}");
+        assert!(text.contains("\n2 x srem: not documented\n    SADD t1 a\n    SREM t1 a\n"), "{text}");
+        assert!(text.contains("on 99.800 % of these\n"), "{text}");
     }
 }

@@ -5,6 +5,7 @@ use quorate_stdx::Rng;
 use super::comparison::Rule;
 use super::syntax::{Argument, Syntax};
 use super::values::{self, LETTERS};
+use crate::drawing::one_of;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Request {
@@ -36,7 +37,7 @@ impl Requests {
     /// Begins a session. Returns the version of the protocol for it.
     pub(super) fn begin(&mut self) -> &'static str {
         self.follower = None;
-        pick(&mut self.rng, &["2", "3"])
+        one_of(&mut self.rng, &["2", "3"])
     }
 
     /// Draws the next request. Transactions end after a few commands.
@@ -92,13 +93,9 @@ fn is_answered_twice(request: &Request) -> bool {
         && request.words.windows(2).any(is_invalid)
 }
 
-fn pick<T: Copy>(rng: &mut Rng, from: &[T]) -> T {
-    from[rng.below(from.len() as u64) as usize]
-}
-
 fn write(rng: &mut Rng, syntax: &Syntax) -> Request {
     let words = syntax.command.split(' ').map(|word| word.to_uppercase().into_bytes()).collect();
-    let repetitions = pick(rng, &[1, 1, 2, 2, 3]);
+    let repetitions = one_of(rng, &[1, 1, 2, 2, 3]);
     let mut writer = Writer { rng, syntax, repetitions, words, has_time: false };
     syntax.arguments.iter().for_each(|argument| writer.write(argument));
     // The effects of other commands outlast the session, and some of them would change the server.
@@ -153,11 +150,11 @@ impl Writer<'_> {
         match &*argument.name {
             _ if argument.kind == "key" => self.key(),
             "numkeys" | "numfields" | "numids" if self.rng.below(30) > 0 => self.repetitions.to_string().into_bytes(),
-            "serialized-value" => pick(self.rng, values::PAYLOADS).to_vec(),
+            "serialized-value" => one_of(self.rng, values::PAYLOADS).to_vec(),
             _ => {
                 let values = values::of(self.syntax, argument);
                 let from = if self.rng.below(25) == 0 { values.odd } else { values.usual };
-                pick(self.rng, from).as_bytes().to_vec()
+                one_of(self.rng, from).as_bytes().to_vec()
             }
         }
     }
@@ -165,8 +162,8 @@ impl Writer<'_> {
     /// Chooses a key that is meant for data of the command's group, or sometimes any.
     fn key(&mut self) -> Vec<u8> {
         let own = LETTERS.iter().find(|(group, _)| *group == self.syntax.group).filter(|_| self.rng.below(10) < 7);
-        let (_, letter) = own.copied().unwrap_or_else(|| pick(self.rng, LETTERS));
-        format!("{letter}{}", pick(self.rng, &[1, 2])).into_bytes()
+        let (_, letter) = own.copied().unwrap_or_else(|| one_of(self.rng, LETTERS));
+        format!("{letter}{}", one_of(self.rng, &[1, 2])).into_bytes()
     }
 
     /// Removes, adds or exchanges an argument.
@@ -178,7 +175,7 @@ impl Writer<'_> {
         match self.rng.below(3) {
             0 if count > 0 => drop(self.words.remove(one)),
             1 if count > 0 => self.words.swap(one, other),
-            _ => self.words.insert(one, pick(self.rng, &["", "0", "x", "NX", "COUNT"]).as_bytes().to_vec()),
+            _ => self.words.insert(one, one_of(self.rng, &["", "0", "x", "NX", "COUNT"]).as_bytes().to_vec()),
         }
     }
 }

@@ -2,18 +2,20 @@
 
 use std::time::Duration;
 
-use super::Topology;
-use super::fault::Fault::{self, Block, Clock, Cut, Failover, Kill, Lossy, NewSentinels, Pause, Restart, SlowDisk};
-use super::fault::{Ends, around};
+use crate::harness::Topology;
+use crate::harness::fault::Fault::{
+    self, Block, Clock, Cut, Failover, Kill, Lossy, NewSentinels, Pause, Restart, SlowDisk,
+};
+use crate::harness::fault::{Ends, around};
 
 #[derive(Debug, Clone, Copy)]
 pub struct Case {
     pub name: &'static str,
-    pub what: &'static str,
+    pub(super) what: &'static str,
     pub(super) topology: Topology,
     /// More directives for the servers.
     pub(super) lines: &'static str,
-    /// `down-after-milliseconds` or `cluster-node-timeout`, unless the plan has one.
+    /// `down-after-milliseconds` or `cluster-node-timeout`.
     pub(super) timeout: Duration,
     pub(super) faults: fn() -> Vec<Fault>,
     /// Whether the primary must be replaced; `None` if it may be.
@@ -21,7 +23,7 @@ pub struct Case {
 }
 
 impl Case {
-    pub fn is_for_cluster(&self) -> bool {
+    pub(super) fn is_for_cluster(&self) -> bool {
         self.topology.is_cluster()
     }
 

@@ -24,10 +24,8 @@ fn write(path: &Path, value: impl ToString) -> Result<(), String> {
 fn own_cgroup() -> Result<(PathBuf, bool), String> {
     let text = fs::read_to_string("/proc/self/cgroup").map_err(|error| error.to_string())?;
     let lines = || text.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
-    match (
-        lines().find(|(names, _)| names.split(',').any(|name| name == "cpu")),
-        lines().find(|(names, _)| names.is_empty()),
-    ) {
+    let first_version = lines().find(|(names, _)| names.split(',').any(|name| name == "cpu"));
+    match (first_version, lines().find(|(names, _)| names.is_empty())) {
         (Some((_, path)), _) => Ok((format!("/sys/fs/cgroup/cpu{path}").into(), true)),
         (None, Some((_, path))) => Ok((format!("/sys/fs/cgroup{path}").into(), false)),
         (None, None) => Err("this process has no cgroup".to_owned()),
@@ -57,10 +55,8 @@ impl Load {
 
     /// Starts a busy process, which ends with this one at the latest.
     fn spin(&mut self) -> Result<u32, String> {
-        let child = Command::new("sh")
-            .args(["-c", "while kill -0 $PPID; do :; done"])
-            .spawn()
-            .map_err(|error| error.to_string())?;
+        let child = Command::new("sh").args(["-c", "while kill -0 $PPID; do :; done"]).spawn();
+        let child = child.map_err(|error| error.to_string())?;
         let pid = child.id();
         self.spinners.push(child);
         Ok(pid)

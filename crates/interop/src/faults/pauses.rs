@@ -3,22 +3,23 @@
 //! Each node that survives has a client at its plain port. These clients have no timeout that could help them: they wait until
 //! their gateway answers, or closes the connection.
 
-use std::net::SocketAddr;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use quorate_client::Reply;
 
-use super::deployment::{Deployment, Layout, PLAIN_OFFSET, Program, Topology};
-use super::fault::{Fault, around};
 use super::load::Load;
-use super::written::{self, Clients, Written, count, outage};
+use super::table::pause_table;
+use super::written::{Writers, count, longest_wait, lost};
+use crate::harness::deployment::{Deployment, Layout, Program, Topology};
+use crate::harness::fault::{Fault, around};
+use crate::harness::runs::{Score, Verdict, name, play_all, seconds};
 use crate::router::{Directory, Discovery, Limits, Router};
 
 const LIMITS: Limits = Limits { connect: Duration::from_secs(1), reply: Duration::from_secs(30) };
 /// All keys have this hash tag.
 const TAG: &str = "{pause}";
 /// The duration of a fault that needs no failover, and the shortest one of any other.
-const LENGTH: Duration = Duration::from_millis(1500);
+const FAULT_LENGTH: Duration = Duration::from_millis(1500);
 const LONG_SCRIPT: &str = "local ends = os.clock() + 3; while os.clock() < ends do end";
 
 /// A failure to play. Most of them strike the primary that has the clients' keys.
@@ -50,19 +51,35 @@ pub enum Failure {
     CpuLimit,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(clap::Parser)]
 pub struct Trial {
-    pub has_three_shards: bool,
-    pub round_trip: Duration,
-    /// No client writes for this time before the failure. The pause is then that of the first write.
-    pub idleness: Duration,
-    /// The duration of [`Failure::Busy`] and [`Failure::CpuLimit`].
-    pub load_for: Duration,
+    /// Failures to play.
+    #[arg(default_values = ["power-off", "freeze", "partition", "mute", "deaf", "silent-replica", "hung-disk"])]
+    failures: Vec<Failure>,
+    /// Use nine nodes in three shards, and not three nodes in one.
+    #[arg(long = "three-shards")]
+    has_three_shards: bool,
+    /// Round trip between two hosts, in milliseconds.
+    #[arg(long, value_name = "MS", default_value_t = 0)]
+    round_trip: u64,
+    /// Let no client write for this time before the failure. The pause is then that of the first write.
+    #[arg(long = "idle", value_name = "SECONDS", value_parser = seconds, default_value = "0")]
+    idleness: Duration,
+    /// Duration of busy and cpu-limit, in seconds.
+    #[arg(long = "seconds", value_name = "SECONDS", value_parser = seconds, default_value = "1200")]
+    load_for: Duration,
+    /// Number of runs of each failure.
+    #[arg(long, default_value_t = 10)]
+    runs: usize,
+    /// Number of runs at the same time. Too many of them starve each other.
+    #[arg(long, default_value_t = 1)]
+    jobs: usize,
 }
 
 /// The result of one run.
 #[derive(Debug, Clone)]
 pub struct Pause {
+    pub failure: Failure,
     /// The longest time that any one client had no acknowledged write.
     pub longest: Duration,
     pub failovers: usize,
@@ -75,34 +92,21 @@ pub struct Pause {
 fn start(trial: &Trial) -> Result<Deployment, String> {
     let topology = if trial.has_three_shards { Topology::StoreShards } else { Topology::Store };
     let layout = Layout::new(topology, Program::under_test(), Duration::from_secs(2));
-    let lines = "enable-debug-command yes\n".to_owned();
-    let deployment = Deployment::start(Layout { is_durable: true, lines, delay: trial.round_trip / 2, ..layout })?;
+    let (lines, delay) = ("enable-debug-command yes\n".to_owned(), Duration::from_millis(trial.round_trip) / 2);
+    let deployment = Deployment::start(Layout { is_durable: true, lines, delay, ..layout })?;
     let has_voters = |host| deployment.sync_set(host) == Some((3, if trial.has_three_shards { 5 } else { 3 }));
-    let is_ready = || deployment.check_members().is_ok() && deployment.primaries().into_iter().all(has_voters);
+    let is_ready = || deployment.check_shards().is_ok() && deployment.primaries().into_iter().all(has_voters);
     deployment.hosts.await_that("each shard has its members and voters", is_ready)?;
     Ok(deployment)
 }
 
-fn key(host: usize) -> String {
-    format!("{TAG}{host}")
-}
-
-fn start_clients(deployment: &Deployment, hosts: &[usize]) -> Vec<Clients> {
-    let start = |host: &usize| {
-        let address = deployment.address(*host);
-        let gateway =
-            Directory::new(Discovery::Pinned, vec![SocketAddr::new(address.ip(), address.port() + PLAIN_OFFSET)]);
-        Clients::start(&deployment.hosts.lan, deployment.client_host(), &[key(*host)], || {
-            Router::with(gateway.clone().into(), LIMITS)
-        })
+/// Starts a client for the plain port of each of these hosts.
+fn start_clients(deployment: &Deployment, hosts: &[usize]) -> Result<Writers, String> {
+    let client = |host: &usize| {
+        let gateway = Directory::new(Discovery::Pinned, vec![deployment.plain_address(*host)]);
+        (format!("{TAG}{host}"), Router::with(gateway.into(), LIMITS))
     };
-    hosts.iter().map(start).collect()
-}
-
-fn await_writes(deployment: &Deployment, clients: &[Clients]) -> Result<(), String> {
-    let before = Vec::from_iter(clients.iter().map(Clients::acknowledged));
-    let have_written = || clients.iter().zip(&before).all(|(clients, before)| clients.acknowledged() > before + 10);
-    deployment.hosts.await_that("all clients write", have_written)
+    Writers::start(deployment, deployment.client_host(), hosts.iter().map(client).collect())
 }
 
 fn owner(deployment: &Deployment) -> Result<usize, String> {
@@ -111,11 +115,8 @@ fn owner(deployment: &Deployment) -> Result<usize, String> {
 }
 
 fn failovers(deployment: &Deployment) -> usize {
-    deployment
-        .servers()
-        .into_iter()
-        .map(|host| deployment.hosts.log(host).matches("Failover election won").count())
-        .sum()
+    let won = |host| deployment.hosts.log(host).matches("Failover election won").count();
+    deployment.servers().into_iter().map(won).sum()
 }
 
 fn faults(failure: Failure, victim: usize, clients: usize) -> Vec<Fault> {
@@ -142,60 +143,66 @@ fn outlast(deployment: &Deployment, failure: Failure, trial: &Trial, primary: us
         Failure::CpuLimit => Load::limit(&pids())?.run_for(trial.load_for),
         Failure::LongScript => deployment.say_words(primary, &["EVAL", LONG_SCRIPT, "0"]).map(drop),
         _ => {
-            std::thread::sleep(if failure == Failure::PacketLoss { Duration::from_secs(10) } else { LENGTH });
+            std::thread::sleep(if failure == Failure::PacketLoss { Duration::from_secs(10) } else { FAULT_LENGTH });
             Ok(())
         }
     }
 }
 
-/// Plays one failure, and measures it.
-///
-/// # Errors
-/// The reason if this process can't create namespaces, or the deployment does not recover.
-pub fn measure_pause(failure: Failure, trial: &Trial) -> Result<Pause, String> {
-    let mut deployment = start(trial)?;
-    let primary = owner(&deployment)?;
-    let replica = deployment.check_links()?.get(&primary).and_then(|replicas| replicas.first().copied());
-    let victim = replica.filter(|_| failure == Failure::SilentReplica).unwrap_or(primary);
-    let faults = faults(failure, victim, deployment.client_host());
-    let survivors =
-        Vec::from_iter(deployment.servers().into_iter().filter(|host| *host != victim || faults.is_empty()));
-    let mut clients = start_clients(&deployment, &survivors);
-    await_writes(&deployment, &clients)?;
-    if !trial.idleness.is_zero() {
-        clients.drain(..).for_each(|clients| drop(clients.stop()));
-        // The numbers of the next clients begin again, so the present ones must not stand in for lost writes.
-        survivors.iter().try_for_each(|host| deployment.say(primary, &format!("DEL {}", key(*host))).map(drop))?;
+impl Trial {
+    /// Plays the failures, and prints the table.
+    pub(super) fn run(&self) -> Score {
+        let runs_of =
+            |&failure| (1..=self.runs).map(move |number| (format!("{}, run {number}", name(failure)), failure));
+        let judge = |pause: Pause| Verdict { is_good: pause.lost == 0, text: format!("{pause:?}"), result: pause };
+        let runs = self.failures.iter().flat_map(runs_of);
+        let (pauses, score) = play_all(self.jobs, runs, |failure| self.play(failure).map(judge));
+        println!("{}", pause_table(&pauses));
+        score
     }
-    // Each run hits another moment between two heartbeats.
-    std::thread::sleep(
-        trial.idleness
-            + Duration::from_millis(500 + u64::from(UNIX_EPOCH.elapsed().unwrap_or_default().subsec_nanos()) % 400),
-    );
-    let (before, struck) = (failovers(&deployment), Instant::now());
-    faults.iter().try_for_each(|fault| fault.cause(&mut deployment).map(drop))?;
-    let resumed = clients.is_empty().then(Instant::now);
-    if resumed.is_some() {
-        clients = start_clients(&deployment, &survivors);
+
+    /// Plays one failure, and measures it.
+    ///
+    /// # Errors
+    /// The reason if this process can't create namespaces, or the deployment does not recover.
+    pub fn play(&self, failure: Failure) -> Result<Pause, String> {
+        let mut deployment = start(self)?;
+        let primary = owner(&deployment)?;
+        let replica = deployment.check_links()?.get(&primary).and_then(|replicas| replicas.first().copied());
+        let victim = replica.filter(|_| failure == Failure::SilentReplica).unwrap_or(primary);
+        let faults = faults(failure, victim, deployment.client_host());
+        let survivors =
+            Vec::from_iter(deployment.servers().into_iter().filter(|host| *host != victim || faults.is_empty()));
+        let mut clients = start_clients(&deployment, &survivors)?;
+        clients.await_more(&deployment, 10)?;
+        if !self.idleness.is_zero() {
+            // The numbers of the next clients begin again, so the present ones must not stand in for lost writes.
+            clients
+                .finish()
+                .iter()
+                .try_for_each(|written| deployment.say(primary, &format!("DEL {}", written.key)).map(drop))?;
+        }
+        // Each run hits another moment between two heartbeats.
+        let phase = u64::from(UNIX_EPOCH.elapsed().unwrap_or_default().subsec_nanos()) % 400;
+        std::thread::sleep(self.idleness + Duration::from_millis(500 + phase));
+        let (before, mut since) = (failovers(&deployment), Instant::now());
+        faults.iter().try_for_each(|fault| fault.cause(&mut deployment).map(drop))?;
+        if !self.idleness.is_zero() {
+            since = Instant::now();
+            clients = start_clients(&deployment, &survivors)?;
+        }
+        outlast(&deployment, failure, self, primary)?;
+        clients.await_more(&deployment, 10)?;
+        let written = clients.finish();
+        faults.iter().try_for_each(|fault| fault.undo(&mut deployment))?;
+        deployment.hosts.await_that("the deployment has recovered", || deployment.check_shards().is_ok())?;
+        Ok(Pause {
+            failure,
+            longest: longest_wait(&written, since),
+            failovers: failovers(&deployment) - before,
+            errors: written.iter().map(|client| client.errors).sum(),
+            lost: lost(&deployment, &written)?.len(),
+            acknowledged: count(&written),
+        })
     }
-    outlast(&deployment, failure, trial, primary)?;
-    await_writes(&deployment, &clients)?;
-    let errors = clients.iter().map(Clients::errors).sum();
-    let written: Vec<Written> = clients.into_iter().flat_map(Clients::stop).collect();
-    faults.iter().try_for_each(|fault| fault.undo(&mut deployment))?;
-    let is_whole = || deployment.check_roles().and_then(|_| deployment.check_members()).is_ok();
-    deployment.hosts.await_that("the deployment has recovered", is_whole)?;
-    let (owner, mut lost) = (owner(&deployment)?, 0);
-    for (host, written) in survivors.iter().zip(&written) {
-        lost += written::lost(
-            written,
-            deployment.ask(owner, &["SMEMBERS", &key(*host)]).ok_or("the primary does not answer")?,
-        )
-        .len();
-    }
-    let pause = |client: &Written| {
-        outage([client], struck).max(resumed.map_or(Duration::ZERO, |at| written::first_after(client, at)))
-    };
-    let longest = written.iter().map(pause).max().unwrap_or_default();
-    Ok(Pause { longest, failovers: failovers(&deployment) - before, errors, lost, acknowledged: count(&written) })
 }

@@ -2,13 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_client::Reply;
-
 use super::cases::{Case, EARLY, REPLICA};
-use super::deployment::{Deployment, Layout, Program, Role};
-use super::fault::Fault;
-use super::written::{self, Clients, Written, count, outage, overlap};
+use super::written::{Writers, count, longest_wait, lost, outage, overlap};
 use crate::cluster::slot;
+use crate::harness::deployment::{Deployment, Layout, Program, Role};
+use crate::harness::fault::Fault;
 use crate::router::{Directory, Discovery, Limits, Router};
 
 /// Connection attempts at a silent host add at most 20 ms to a measured outage.
@@ -16,21 +14,13 @@ const LIMITS: Limits = Limits { connect: Duration::from_millis(20), reply: Durat
 /// The spare host. In a cluster's suite, it has a separate server.
 const APART: usize = 6;
 
-#[derive(Debug, Clone, Copy)]
-pub struct Plan {
-    /// `down-after-milliseconds` or `cluster-node-timeout`; `None` for the value of each [`Case`].
-    pub timeout: Option<Duration>,
-    /// How long a fault lasts before it is undone.
-    pub length: Duration,
-    /// `sync-replication yes`
-    pub is_durable: bool,
-}
-
 /// The result of one run.
 #[derive(Debug, Clone)]
 pub struct Row {
     pub name: &'static str,
     pub timeout: Duration,
+    /// `sync-replication yes`
+    pub is_durable: bool,
     /// The longest time without an acknowledged write of any roaming client.
     pub outage: Duration,
     /// In a cluster, the longest time that one client had no acknowledged write to a slot of another primary.
@@ -80,36 +70,26 @@ impl Kind {
         (0..count).map(key).collect()
     }
 
-    fn start(self, deployment: &Deployment) -> Clients {
+    fn start(self, deployment: &Deployment) -> Result<Writers, String> {
         let is_cluster = deployment.layout.topology.is_cluster();
         let pinned = |host| Directory::new(Discovery::Pinned, vec![deployment.address(host)]).into();
         let patient = Limits { connect: Duration::from_secs(1), reply: Duration::from_secs(1) };
         let host = if self == Kind::Pinned { 0 } else { deployment.client_host() };
-        Clients::start(&deployment.hosts.lan, host, &self.keys(is_cluster), || match self {
+        let router = || match self {
             Kind::Roaming | Kind::Elsewhere => Router::with(deployment.directory.clone(), LIMITS),
             Kind::Pinned => Router::with(pinned(0), if is_cluster { LIMITS } else { patient }),
             Kind::Apart => Router::with(pinned(APART), LIMITS),
-        })
-    }
-
-    /// When the writes were acknowledged that the deployment does not have.
-    fn lost(self, deployment: &Deployment, clients: &[Written]) -> Result<Vec<Instant>, String> {
-        let (primaries, mut lost) = (deployment.primaries(), Vec::new());
-        for (key, written) in self.keys(deployment.layout.topology.is_cluster()).iter().zip(clients) {
-            let mut replies = primaries.iter().filter_map(|host| deployment.ask(*host, &["SMEMBERS", key]));
-            let members = replies.find(|reply| matches!(reply, Reply::Array(_) | Reply::Set(_)));
-            lost.extend(written::lost(written, members.ok_or("no primary returns the clients' sets")?));
-        }
-        Ok(lost)
+        };
+        Writers::start(deployment, host, self.keys(is_cluster).into_iter().map(|key| (key, router())).collect())
     }
 }
 
-fn start(case: &Case, plan: &Plan) -> Result<Deployment, String> {
+fn start(case: &Case, is_durable: bool) -> Result<Deployment, String> {
     let mut deployment = Deployment::start(Layout {
-        is_durable: plan.is_durable,
+        is_durable,
         lines: format!("enable-debug-command yes\n{}", case.lines),
         spare_hosts: 1,
-        ..Layout::new(case.topology, Program::under_test(), plan.timeout.unwrap_or(case.timeout))
+        ..Layout::new(case.topology, Program::under_test(), case.timeout)
     })?;
     if case.is_for_cluster() {
         deployment.nodes.insert(APART, (Role::Separate, deployment.layout.program.clone()));
@@ -118,11 +98,11 @@ fn start(case: &Case, plan: &Plan) -> Result<Deployment, String> {
     } else {
         deployment.hosts.await_that("the Sentinels confirm the primary", || deployment.is_confirmed(0))?;
     }
-    if plan.is_durable && !(case.is_for_cluster() && case.name == EARLY) {
+    if is_durable && !(case.is_for_cluster() && case.name == EARLY) {
         let has_all = |host| deployment.sync_set(host) == Some((if case.is_for_cluster() { 2 } else { 3 }, 5));
         deployment
             .hosts
-            .await_that("each shard has five voters", || deployment.primaries().into_iter().all(has_all))?;
+            .await_that("all shards have five voters", || deployment.primaries().into_iter().all(has_all))?;
     }
     Ok(deployment)
 }
@@ -135,53 +115,54 @@ fn verdicts(deployment: &Deployment) -> Vec<bool> {
     deployment.sentinels().into_iter().map(|host| deployment.named_by(host).is_some_and(|server| server != 0)).collect()
 }
 
-/// Plays one case and measures it.
-///
-/// # Errors
-/// The reason if this process can't create namespaces, or the deployment does not reach an expected state.
-pub fn run(case: &Case, plan: &Plan) -> Result<Row, String> {
-    let mut deployment = start(case, plan)?;
-    let clients = [Kind::Roaming, Kind::Pinned, Kind::Elsewhere, Kind::Apart].map(|kind| kind.start(&deployment));
-    let least: &[usize] = if case.is_for_cluster() { &[200, 100, 100, 100] } else { &[200, 100] };
-    let have_written = || clients.iter().zip(least).all(|(clients, least)| clients.acknowledged() > *least);
-    deployment.hosts.await_that("clients write", have_written)?;
-    let (faults, struck) = ((case.faults)(), Instant::now());
-    let times = faults.iter().map(|fault| fault.cause(&mut deployment)).collect::<Result<Vec<_>, _>>()?;
-    let hit = times[faults.iter().position(|fault| matches!(fault, Fault::Cut(_))).unwrap_or(0)];
-    let done = Instant::now();
-    if case.replaces == Some(true) {
-        deployment.hosts.await_that("the primary is replaced", || !verdicts(&deployment).contains(&false))?;
-    }
-    let replaced = hit.elapsed();
-    while done.elapsed() < plan.length && faults.iter().any(Fault::lasts) {
-        if case.replaces == Some(false) && verdicts(&deployment).contains(&true) {
-            return Err(format!("the primary was replaced without need\n{}", deployment.hosts.logs()));
+impl Case {
+    /// Plays the case and measures it. A fault that is undone later lasts for `length`.
+    ///
+    /// # Errors
+    /// The reason if this process can't create namespaces, or the deployment does not reach an expected state.
+    pub fn play(&self, length: Duration, is_durable: bool) -> Result<Row, String> {
+        let mut deployment = start(self, is_durable)?;
+        let [roaming, pinned, elsewhere, apart] =
+            [Kind::Roaming, Kind::Pinned, Kind::Elsewhere, Kind::Apart].map(|kind| kind.start(&deployment));
+        let mut clients = [roaming?, pinned?, elsewhere?, apart?];
+        deployment
+            .hosts
+            .await_that("clients write", || clients.iter().flat_map(Writers::counts).all(|count| count > 50))?;
+        let (faults, struck) = ((self.faults)(), Instant::now());
+        let times = faults.iter().map(|fault| fault.cause(&mut deployment)).collect::<Result<Vec<_>, _>>()?;
+        let hit = times[faults.iter().position(|fault| matches!(fault, Fault::Cut(_))).unwrap_or(0)];
+        let done = Instant::now();
+        if self.replaces == Some(true) {
+            deployment.hosts.await_that("the primary is replaced", || !verdicts(&deployment).contains(&false))?;
         }
-        std::thread::sleep(Duration::from_millis(100));
+        let replaced = hit.elapsed();
+        while done.elapsed() < length && faults.iter().any(Fault::lasts) {
+            if self.replaces == Some(false) && verdicts(&deployment).contains(&true) {
+                return Err(format!("the primary was replaced without need\n{}", deployment.hosts.logs()));
+            }
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        faults.iter().try_for_each(|fault| fault.undo(&mut deployment))?;
+        let undone = Instant::now();
+        deployment.hosts.await_that("the deployment has recovered", || deployment.check_roles().is_ok())?;
+        let healed = undone.elapsed();
+        clients[0].await_more(&deployment, 25)?;
+        let [roaming, pinned, elsewhere, apart] = clients.each_mut().map(Writers::finish);
+        let lost_roaming = lost(&deployment, &roaming)?.len() + lost(&deployment, &elsewhere)?.len();
+        let lost_pinned = lost(&deployment, &pinned)?;
+        Ok(Row {
+            name: self.name,
+            timeout: self.timeout,
+            is_durable,
+            outage: outage(&roaming, struck),
+            elsewhere: longest_wait(&elsewhere, struck),
+            apart: longest_wait(&apart, struck),
+            replaced: (self.replaces == Some(true)).then_some(replaced),
+            lost: (lost_roaming, lost_pinned.len()),
+            lost_for: lost_pinned.iter().map(|at| at.saturating_duration_since(hit)).max().unwrap_or_default(),
+            overlap: overlap(roaming.iter().chain(&pinned), deployment.address(0)),
+            acknowledged: (count(&roaming) + count(&elsewhere), count(&pinned)),
+            healed,
+        })
     }
-    faults.iter().try_for_each(|fault| fault.undo(&mut deployment))?;
-    let undone = Instant::now();
-    deployment.hosts.await_that("the deployment has recovered", || deployment.check_roles().is_ok())?;
-    let healed = undone.elapsed();
-    let before = clients[0].acknowledged();
-    deployment.hosts.await_that("clients write again", || clients[0].acknowledged() > before + 100)?;
-    let [roaming, pinned, elsewhere, apart] = clients.map(Clients::stop);
-    // Each client by itself: the writes of one must not hide that another waits.
-    let longest = |clients: &[Written]| clients.iter().map(|client| outage([client], struck)).max().unwrap_or_default();
-    let lost_roaming =
-        Kind::Roaming.lost(&deployment, &roaming)?.len() + Kind::Elsewhere.lost(&deployment, &elsewhere)?.len();
-    let lost_pinned = Kind::Pinned.lost(&deployment, &pinned)?;
-    Ok(Row {
-        name: case.name,
-        timeout: deployment.layout.timeout,
-        outage: outage(&roaming, struck),
-        elsewhere: longest(&elsewhere),
-        apart: longest(&apart),
-        replaced: (case.replaces == Some(true)).then_some(replaced),
-        lost: (lost_roaming, lost_pinned.len()),
-        lost_for: lost_pinned.iter().map(|at| at.saturating_duration_since(hit)).max().unwrap_or_default(),
-        overlap: overlap(roaming.iter().chain(&pinned), deployment.address(0)),
-        acknowledged: (count(&roaming) + count(&elsewhere), count(&pinned)),
-        healed,
-    })
 }

@@ -2,93 +2,93 @@
 
 use std::time::Duration;
 
-use super::Row;
+use super::{Pause, Row};
+use crate::harness::runs::name;
 
-/// A heading, whether only clusters have the column, and its cell for the runs of one fault.
-type Column = (&'static str, bool, fn(&[&Row]) -> String);
+/// A heading, and the cell below it for the runs of one fault.
+type Column<R> = (&'static str, fn(&[R]) -> String);
 
-const COLUMNS: [Column; 12] = [
-    ("fault", false, |runs| runs[0].name.to_owned()),
-    ("node timeout, ms", true, |runs| runs[0].timeout.as_millis().to_string()),
-    ("runs", false, |runs| runs.len().to_string()),
-    ("outage, ms (worst)", false, |runs| {
-        format!("{} ({})", median(runs, |row| Some(row.outage)), worst(runs, |row| row.outage))
-    }),
-    ("worst outage of other slots, ms", true, |runs| worst(runs, |row| row.elsewhere)),
-    ("worst outage of a separate server, ms", true, |runs| worst(runs, |row| row.apart)),
-    ("time to replacement, ms", false, |runs| median(runs, |row| row.replaced)),
-    ("lost writes of roaming clients", false, |runs| lost(runs, |row| (row.lost.0, row.acknowledged.0))),
-    ("lost writes of pinned clients", false, |runs| lost(runs, |row| (row.lost.1, row.acknowledged.1))),
-    ("last lost write after, ms", false, |runs| worst(runs, |row| row.lost_for)),
-    ("two primaries, ms", false, |runs| worst(runs, |row| row.overlap)),
-    ("recovery, ms", false, |runs| median(runs, |row| Some(row.healed))),
-];
+/// Formats a Markdown table with a line for the runs of each fault.
+fn markdown<'a, R: 'a>(columns: &[Column<R>], faults: impl Iterator<Item = &'a [R]>) -> String {
+    let line = |cell: &dyn Fn(&Column<R>) -> String| format!("|{}\n", String::from_iter(columns.iter().map(cell)));
+    let head = line(&|column| format!(" {} |", column.0)) + &line(&|_| "---|".to_owned());
+    head + &String::from_iter(faults.map(|runs| line(&|column| format!(" {} |", column.1(runs)))))
+}
 
-/// Formats a Markdown table with one row per fault: the medians of its runs, and the worst run for lost writes.
-pub fn table(rows: &[Row], is_cluster: bool) -> String {
-    let line = |cell: &dyn Fn(&Column) -> String| {
-        let cells: String = COLUMNS.iter().filter(|column| is_cluster || !column.1).map(cell).collect();
-        format!("|{cells}\n")
+/// The table of a suite: the medians of each fault's runs, and the worst run for lost writes.
+pub(super) fn table(rows: &[Row], is_cluster: bool) -> String {
+    let in_cluster = |column: Column<Row>| is_cluster.then_some(column);
+    let replacement = if is_cluster { "time to promotion, ms" } else { "time to replacement, ms" };
+    let columns: [Option<Column<Row>>; 12] = [
+        Some(("fault", |runs| runs[0].name.to_owned())),
+        in_cluster(("node timeout, ms", |runs| runs[0].timeout.as_millis().to_string())),
+        Some(("runs", |runs| runs.len().to_string())),
+        Some(("outage, ms (worst)", |runs| {
+            format!("{} ({})", typical(runs, |row| Some(row.outage)), worst(runs, |row| row.outage))
+        })),
+        in_cluster(("worst outage of other slots, ms", |runs| worst(runs, |row| row.elsewhere))),
+        in_cluster(("worst outage of a separate server, ms", |runs| worst(runs, |row| row.apart))),
+        Some((replacement, |runs| typical(runs, |row| row.replaced))),
+        Some(("lost writes of roaming clients", |runs| lost(runs, |row| (row.lost.0, row.acknowledged.0)))),
+        Some(("lost writes of pinned clients", |runs| lost(runs, |row| (row.lost.1, row.acknowledged.1)))),
+        Some(("last lost write after, ms", |runs| worst(runs, |row| row.lost_for))),
+        Some(("two primaries, ms", |runs| worst(runs, |row| row.overlap))),
+        Some(("recovery, ms", |runs| typical(runs, |row| Some(row.healed)))),
+    ];
+    markdown(&Vec::from_iter(columns.into_iter().flatten()), rows.chunk_by(|one, next| one.name == next.name))
+}
+
+/// The table of a deployment with a profile.
+pub(super) fn pause_table(pauses: &[Pause]) -> String {
+    let columns: [Column<Pause>; 7] = [
+        ("failure", |runs| name(runs[0].failure)),
+        ("runs", |runs| runs.len().to_string()),
+        ("median pause, ms", |runs| typical(runs, |run| Some(run.longest))),
+        ("worst pause, ms", |runs| worst(runs, |run| run.longest)),
+        ("failovers", |runs| sum(runs, |run| run.failovers)),
+        ("errors", |runs| sum(runs, |run| run.errors)),
+        ("lost writes", |runs| format!("{} of {}", sum(runs, |run| run.lost), sum(runs, |run| run.acknowledged))),
+    ];
+    markdown(&columns, pauses.chunk_by(|one, next| one.failure == next.failure))
+}
+
+/// The table of each fault's median outage without and with durable writes. It is empty without runs of both kinds.
+pub(super) fn growth_table(asynchronous: &[(&str, Duration)], durable: &[(&str, Duration)]) -> String {
+    let line = |runs: &[(&str, Duration)]| {
+        let name = runs[0].0;
+        let [before, after] = [asynchronous, runs].map(|runs| median(runs, |run| (run.0 == name).then_some(run.1)));
+        Some(format!("| {name} | {} | {} | {} |\n", before?, after?, after? - before?))
     };
-    let mut text = line(&|column| format!(" {} |", column.0)) + &line(&|_| "---|".to_owned());
-    if is_cluster {
-        text = text.replace("replacement", "promotion");
-    }
-    for runs in rows.chunk_by(|one, next| one.name == next.name) {
-        text += &line(&|column| format!(" {} |", column.2(&Vec::from_iter(runs))));
-    }
-    text
-}
-
-/// In milliseconds; `-` if no run has this time.
-fn median(runs: &[&Row], time: fn(&Row) -> Option<Duration>) -> String {
-    let mut times: Vec<Duration> = runs.iter().filter_map(|row| time(row)).collect();
-    times.sort_unstable();
-    times.get(times.len() / 2).map_or("-".to_owned(), |time| time.as_millis().to_string())
-}
-
-fn worst(runs: &[&Row], time: fn(&Row) -> Duration) -> String {
-    runs.iter().map(|row| time(row)).max().unwrap_or_default().as_millis().to_string()
-}
-
-fn lost(runs: &[&Row], counts: fn(&Row) -> (usize, usize)) -> String {
-    let (lost, acknowledged) = runs.iter().map(|row| counts(row)).max().unwrap_or_default();
-    format!("{lost} of {acknowledged}")
-}
-
-/// Formats a Markdown table of each fault's median outage without and with durable writes. It is empty without runs of both kinds.
-pub fn growth_table(asynchronous: &[(&str, Duration)], durable: &[(&str, Duration)]) -> String {
-    let median = |runs: &[(&str, Duration)], name: &str| {
-        let mut times: Vec<u128> = runs.iter().filter(|run| run.0 == name).map(|run| run.1.as_millis()).collect();
-        times.sort_unstable();
-        times.get(times.len() / 2).map(|time| *time as i128)
-    };
-    let mut names: Vec<&str> = durable.iter().map(|run| run.0).collect();
-    names.dedup();
-    let line = |name: &str| {
-        let (before, after) = (median(asynchronous, name)?, median(durable, name)?);
-        Some(format!("| {name} | {before} | {after} | {} |\n", after - before))
-    };
-    let lines: String = names.into_iter().filter_map(line).collect();
+    let lines: String = durable.chunk_by(|one, next| one.0 == next.0).filter_map(line).collect();
     if lines.is_empty() {
         return lines;
     }
     format!("\n| fault | asynchronous outage, ms | durable outage, ms | growth, ms |\n|---|---|---|---|\n{lines}")
 }
 
-/// Formats a Markdown table with a row for each failure and its runs.
-pub fn pause_table(failures: &[(String, Vec<super::Pause>)]) -> String {
-    let line = |(name, runs): &(String, Vec<super::Pause>)| {
-        let mut times = Vec::from_iter(runs.iter().map(|run| run.longest.as_millis()));
-        times.sort_unstable();
-        let sum = |count: fn(&super::Pause) -> usize| runs.iter().map(count).sum::<usize>();
-        let (median, worst) = (times.get(times.len() / 2)?, times.last()?);
-        let (failovers, errors) = (sum(|run| run.failovers), sum(|run| run.errors));
-        let (lost, all) = (sum(|run| run.lost), sum(|run| run.acknowledged));
-        Some(format!("| {name} | {} | {median} | {worst} | {failovers} | {errors} | {lost} of {all} |\n", runs.len()))
-    };
-    let head = "| failure | runs | median pause, ms | worst pause, ms | failovers | errors | lost writes |";
-    format!("{head}\n{}|\n", "|---".repeat(7)) + &String::from_iter(failures.iter().filter_map(line))
+/// In milliseconds; `None` if no run has this time.
+fn median<R>(runs: &[R], time: impl Fn(&R) -> Option<Duration>) -> Option<i128> {
+    let mut times: Vec<Duration> = runs.iter().filter_map(time).collect();
+    times.sort_unstable();
+    times.get(times.len() / 2).map(|time| time.as_millis() as i128)
+}
+
+/// The cell for a median.
+fn typical<R>(runs: &[R], time: fn(&R) -> Option<Duration>) -> String {
+    median(runs, time).map_or("-".to_owned(), |time| time.to_string())
+}
+
+fn worst<R>(runs: &[R], time: fn(&R) -> Duration) -> String {
+    runs.iter().map(time).max().unwrap_or_default().as_millis().to_string()
+}
+
+fn sum(runs: &[Pause], count: fn(&Pause) -> usize) -> String {
+    runs.iter().map(count).sum::<usize>().to_string()
+}
+
+fn lost(runs: &[Row], counts: fn(&Row) -> (usize, usize)) -> String {
+    let (lost, acknowledged) = runs.iter().map(counts).max().unwrap_or_default();
+    format!("{lost} of {acknowledged}")
 }
 
 #[cfg(test)]

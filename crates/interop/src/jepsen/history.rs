@@ -1,11 +1,9 @@
 //! The history of a run: the transactions of all clients, with their times and results.
 //!
-//! [`write`] stores it as a JSON array of Jepsen's operations, which other checkers can read. docs/jepsen.md describes
+//! [`json`] writes it as a JSON array of Jepsen's operations, which other checkers can read. docs/jepsen.md describes
 //! the format.
 
 use std::fmt;
-use std::io::{self, BufWriter, Write as _};
-use std::path::Path;
 
 /// Elements of a list that messages show.
 const SHOWN: usize = 8;
@@ -75,34 +73,28 @@ pub(super) fn shown(list: &[u32]) -> String {
     format!("[{}{}]", if hidden > 0 { "... " } else { "" }, elements.join(" "))
 }
 
-/// Stores the history in a file.
-pub(super) fn write(history: &[Transaction], path: &Path) -> io::Result<()> {
-    let mut file = BufWriter::new(std::fs::File::create(path)?);
-    write_to(history, &mut file)?;
-    file.flush()
-}
-
-pub(super) fn write_to(history: &[Transaction], file: &mut impl io::Write) -> io::Result<()> {
+pub(super) fn json(history: &[Transaction]) -> String {
     // Of equal times, calls come first: such transactions count as concurrent.
     let both = |(index, one): (usize, &Transaction)| [(one.called, false, index), (one.returned, true, index)];
     let mut moments: Vec<(u64, bool, usize)> = history.iter().enumerate().flat_map(both).collect();
     moments.sort_unstable();
     let clients = history.iter().map(|one| one.client + 1).max().unwrap_or(0);
     let mut processes: Vec<u32> = (0..clients).collect();
+    let mut text = "[".to_owned();
     for (number, (time, is_return, index)) in moments.into_iter().enumerate() {
         let Transaction { client, outcome, steps, .. } = &history[index];
         let process = &mut processes[*client as usize];
         let kind = if is_return { outcome.word() } else { "invoke" };
         let head = format!("\"index\":{number},\"time\":{time},\"process\":{process},\"type\":\"{kind}\"");
         let values: Vec<String> = steps.iter().map(|step| value(step, is_return && *outcome == Outcome::Ok)).collect();
-        let before = if number == 0 { "[" } else { "," };
-        write!(file, "{before}\n{{{head},\"f\":\"txn\",\"value\":[{}]}}", values.join(","))?;
+        let comma = if number > 0 { "," } else { "" };
+        text += &format!("{comma}\n{{{head},\"f\":\"txn\",\"value\":[{}]}}", values.join(","));
         if is_return && *outcome == Outcome::Info {
             // In this format, a process ends with its first unknown outcome.
             *process += clients;
         }
     }
-    file.write_all(if history.is_empty() { b"[]\n" } else { b"\n]\n" })
+    text + "\n]\n"
 }
 
 fn value(step: &Step, has_result: bool) -> String {
@@ -130,9 +122,7 @@ mod tests {
             transaction(1, 20, 30, Outcome::Ok, vec![append, Step::Read { key: 7, list: vec![1, 2] }]),
             transaction(0, 50, 60, Outcome::Fail, vec![Step::Read { key: 8, list: vec![] }]),
         ];
-        let mut text = Vec::new();
-        write_to(&history, &mut text).unwrap();
-        let lines: Vec<serde_json::Value> = serde_json::from_slice(&text).unwrap();
+        let lines: Vec<serde_json::Value> = serde_json::from_str(&json(&history)).unwrap();
         let heads: Vec<String> =
             lines.iter().map(|line| format!("{} {} {}", line["time"], line["process"], line["type"])).collect();
         let expected = ["10 0 \"invoke\"", "20 1 \"invoke\"", "30 1 \"ok\"", "40 0 \"info\"", "50 2 \"invoke\""];

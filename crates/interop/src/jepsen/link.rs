@@ -8,7 +8,7 @@ use quorate_client::Reply;
 use super::history::{Outcome, Step};
 use super::transfer::{ACCOUNTS, Audits, Mistake, Transfer, put_reads_first};
 use super::workload::name_of;
-use crate::router::{Limits, Router, SharedDirectory, Unanswered, error_code, text};
+use crate::router::{Limits, Router, SharedDirectory, Unanswered, error_code, text, words};
 
 const LIMITS: Limits = Limits { connect: Duration::from_millis(300), reply: Duration::from_secs(1) };
 /// Errors that a server sends only if it has not run the command and never will.
@@ -30,7 +30,7 @@ impl Link {
 
     /// Runs the steps, together with the transfer if there is one. Fills in the lists that are read.
     pub(super) fn perform(&mut self, steps: &mut [Step], transfer: Option<Transfer>) -> Outcome {
-        let requests: Vec<Vec<String>> = steps.iter().map(words).collect();
+        let requests: Vec<Vec<String>> = steps.iter().map(request).collect();
         let Some(to) = self.router.route(requests[0][1].as_bytes()) else { return Outcome::Fail };
         let replies = match transfer {
             Some(transfer) if transfer.is_script => self.send(to, vec![transfer.script(&requests)]).and_then(items),
@@ -50,7 +50,7 @@ impl Link {
 
     /// Sends the steps together, as requests of their own. Returns the outcome of each.
     pub(super) fn pipeline(&mut self, steps: &mut [Step]) -> Vec<Outcome> {
-        let requests: Vec<Vec<String>> = steps.iter().map(words).collect();
+        let requests: Vec<Vec<String>> = steps.iter().map(request).collect();
         let replies = self.router.route(requests[0][1].as_bytes()).map(|to| self.router.exchange(to, &requests));
         let outcome = |(step, reply)| match unless_error(reply) {
             Ok(reply) => take(step, reply).map_or(Outcome::Info, |()| Outcome::Ok),
@@ -82,21 +82,20 @@ impl Link {
     /// Runs requests in MULTI and EXEC, and returns their replies.
     fn exec(&mut self, to: SocketAddr, requests: Vec<Vec<String>>) -> Result<Vec<Reply>, Outcome> {
         if self.planted == Some(Mistake::NoMulti) {
-            let one_by_one = requests.into_iter().chain([vec!["UNWATCH".to_owned()]]);
+            let one_by_one = requests.into_iter().chain([words("UNWATCH")]);
             return one_by_one.map(|request| self.send(to, vec![request]).map_err(|_| Outcome::Info)).collect();
         }
-        let [multi, exec] = ["MULTI", "EXEC"].map(|word| vec![vec![word.to_owned()]]);
-        self.send(to, [multi, requests, exec].concat()).and_then(items)
+        self.send(to, [vec![words("MULTI")], requests, vec![words("EXEC")]].concat()).and_then(items)
     }
 
     /// Reads under WATCH, and then writes. Returns the replies in the new order of the steps.
     fn watch(&mut self, to: SocketAddr, steps: &mut [Step], transfer: Transfer) -> Result<Vec<Reply>, Outcome> {
         let count = put_reads_first(steps);
-        let mut reads: Vec<Vec<String>> = steps.iter().map(words).collect();
+        let mut reads: Vec<Vec<String>> = steps.iter().map(request).collect();
         let appends = reads.split_off(count);
         reads.extend(transfer.accounts.map(|account| vec!["GET".to_owned(), account.to_owned()]));
         let first = match self.planted {
-            Some(Mistake::NoWatch) => vec!["PING".to_owned()],
+            Some(Mistake::NoWatch) => words("PING"),
             _ => ["WATCH".to_owned()].into_iter().chain(reads.iter().map(|read| read[1].clone())).collect(),
         };
 
@@ -130,10 +129,10 @@ fn items(reply: Reply) -> Result<Vec<Reply>, Outcome> {
     }
 }
 
-fn words(step: &Step) -> Vec<String> {
+fn request(step: &Step) -> Vec<String> {
     match step {
-        Step::Append { key, element } => vec!["RPUSH".to_owned(), name_of(*key), element.to_string()],
-        Step::Read { key, .. } => vec!["LRANGE".to_owned(), name_of(*key), "0".to_owned(), "-1".to_owned()],
+        Step::Append { key, element } => words(format!("RPUSH {} {element}", name_of(*key))),
+        Step::Read { key, .. } => words(format!("LRANGE {} 0 -1", name_of(*key))),
     }
 }
 

@@ -6,105 +6,67 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
 use quorate_stdx::Rng;
 
-use crate::faults::Lan;
-use crate::faults::deployment::{Deployment, SERVER_PORT};
-use crate::router::{SharedDirectory, text};
+use crate::harness::Lan;
+use crate::harness::crew::{Crew, Stop};
+use crate::harness::deployment::{Deployment, SERVER_PORT};
+use crate::router::{SharedDirectory, pipeline, text, words};
 
 /// Time between two looks at the servers.
-const TURN: Duration = Duration::from_millis(50);
-/// Time limit for an answer.
-const ANSWER: Duration = Duration::from_millis(300);
-/// The primary is replaced after this time without a successful write.
-const TIMEOUT: Duration = Duration::from_secs(2);
-
-#[derive(Default)]
-struct Orders {
-    stop: AtomicBool,
-    replace: AtomicBool,
-}
+const LOOK_PAUSE: Duration = Duration::from_millis(50);
+/// Time limit for an answer. A look at three silent servers takes less than a second.
+const ANSWER_MAX: Duration = Duration::from_millis(300);
+/// The primary is replaced after this time without a successful write. One that restarts at once stays.
+const OUTAGE_MAX: Duration = Duration::from_secs(2);
 
 pub(super) struct Operator {
-    orders: Arc<Orders>,
-    thread: Option<JoinHandle<()>>,
+    /// Another primary is ordered.
+    replaces: Arc<AtomicBool>,
+    crew: Crew,
 }
 
 impl Operator {
     /// Starts an operator on the clients' host. It keeps the address of the primary in their directory.
-    pub(super) fn start(deployment: &Deployment, seed: u64) -> Operator {
-        let (orders, enter) = (Arc::<Orders>::default(), deployment.hosts.lan.entrance(deployment.client_host()));
-        let (servers, directory) = (deployment.servers(), deployment.directory.clone());
-        let task = Task { orders: Arc::clone(&orders), servers, primary: 0, directory, rng: Rng::new(seed) };
-        let thread = std::thread::spawn(move || match enter() {
-            Ok(()) => task.run(),
-            Err(why) => eprintln!("the operator can't start: {why}"),
-        });
-        Operator { orders, thread: Some(thread) }
+    pub(super) fn start(deployment: &Deployment, seed: u64) -> Result<Operator, String> {
+        let mut operator = Operator { replaces: Arc::default(), crew: Crew::default() };
+        let (servers, directory, replaces) =
+            (deployment.servers(), deployment.directory.clone(), operator.replaces.clone());
+        let work = move |stop| watch(&servers, &directory, &replaces, Rng::new(seed), &stop);
+        deployment.hosts.lan.within(deployment.client_host(), || operator.crew.spawn(work))?;
+        Ok(operator)
     }
 
     /// Orders another primary, although the present one may work.
     pub(super) fn replace_primary(&self) {
-        self.orders.replace.store(true, Ordering::Relaxed);
+        self.replaces.store(true, Ordering::Relaxed);
     }
 }
 
-impl Drop for Operator {
-    fn drop(&mut self) {
-        self.orders.stop.store(true, Ordering::Relaxed);
-        if let Some(thread) = self.thread.take() {
-            // If it has panicked, the panic was printed.
-            let _ = thread.join();
+fn watch(servers: &[usize], directory: &SharedDirectory, replaces: &AtomicBool, mut rng: Rng, stop: &Stop) {
+    let (mut primary, mut written) = (0, Instant::now());
+    while !stop.is_due() {
+        std::thread::sleep(LOOK_PAUSE);
+        if matches!(ask(primary, &["SET", "operator", "works"]), Some(Reply::Simple(_))) {
+            written = Instant::now();
         }
-    }
-}
-
-struct Task {
-    orders: Arc<Orders>,
-    servers: Vec<usize>,
-    primary: usize,
-    directory: SharedDirectory,
-    rng: Rng,
-}
-
-impl Task {
-    fn run(mut self) {
-        let mut written = Instant::now();
-        while !self.orders.stop.load(Ordering::Relaxed) {
-            std::thread::sleep(TURN);
-            let primary = self.primary;
-            if matches!(ask(primary, &["SET", "operator", "works"]), Some(Reply::Simple(_))) {
-                written = Instant::now();
+        if replaces.swap(false, Ordering::Relaxed) || written.elapsed() > OUTAGE_MAX {
+            written = Instant::now();
+            let others = Vec::from_iter(servers.iter().filter(|host| **host != primary && leader_of(**host).is_some()));
+            if let Some(&&next) = others.get(rng.below(others.len() as u64) as usize)
+                && follow(next, None)
+            {
+                primary = next;
+                directory.lock().seeds = vec![SocketAddr::from((Lan::ip(next), SERVER_PORT))];
             }
-            if self.orders.replace.swap(false, Ordering::Relaxed) || written.elapsed() > TIMEOUT {
-                written = Instant::now();
-                self.promote_another(primary);
-            }
-            self.correct_roles();
         }
-    }
-
-    fn promote_another(&mut self, old: usize) {
-        let answers = |host: &usize| *host != old && leader_of(*host).is_some();
-        let others: Vec<usize> = self.servers.iter().copied().filter(answers).collect();
-        let Some(next) = others.get(self.rng.below(others.len() as u64) as usize) else { return };
-        if follow(*next, None) {
-            self.primary = *next;
-            self.directory.lock().seeds = vec![SocketAddr::from((Lan::ip(*next), SERVER_PORT))];
-        }
-    }
-
-    /// Repeats orders that a server has not received, or has forgotten in a restart.
-    fn correct_roles(&self) {
-        let primary = self.primary;
-        for host in self.servers.clone() {
+        // A server may have missed its order, or forgotten it in a restart. If it does not obey, the next turn repeats the order.
+        for &host in servers {
             let wanted = (host != primary).then_some(Lan::ip(primary));
             if leader_of(host).is_some_and(|leader| leader != wanted) {
-                // If the server does not obey, the next turn repeats the order.
                 follow(host, wanted);
             }
         }
@@ -112,7 +74,7 @@ impl Task {
 }
 
 fn connect(host: usize) -> Option<Client> {
-    Client::connect(SocketAddr::from((Lan::ip(host), SERVER_PORT)), ANSWER).ok()
+    Client::connect(SocketAddr::from((Lan::ip(host), SERVER_PORT)), ANSWER_MAX).ok()
 }
 
 fn ask(host: usize, words: &[&str]) -> Option<Reply> {
@@ -132,12 +94,8 @@ fn leader_of(host: usize) -> Option<Option<Ipv4Addr>> {
 /// Makes a server follow another one, or promotes it. As Sentinels do, it saves the role in the server's configuration,
 /// and disconnects the clients.
 fn follow(host: usize, leader: Option<Ipv4Addr>) -> bool {
-    let (ip, port) = leader.map_or(("NO".to_owned(), "ONE".to_owned()), |ip| (ip.to_string(), SERVER_PORT.to_string()));
-    let Some(mut client) = connect(host) else { return false };
-    let words = ["MULTI", &format!("REPLICAOF {ip} {port}"), "CONFIG REWRITE", "CLIENT KILL TYPE normal", "EXEC"];
-    for line in words {
-        client.push(&line.split(' ').collect::<Vec<_>>());
-    }
-    let replies = client.flush().and_then(|()| words.iter().map(|_| client.receive()).collect::<Result<Vec<_>, _>>());
-    matches!(replies.as_deref(), Ok([.., Reply::Array(done)]) if matches!(done[..], [Reply::Simple(_), ..]))
+    let order = leader.map_or("REPLICAOF NO ONE".to_owned(), |ip| format!("REPLICAOF {ip} {SERVER_PORT}"));
+    let requests = ["MULTI", &order, "CONFIG REWRITE", "CLIENT KILL TYPE normal", "EXEC"].map(words);
+    let replies = connect(host).and_then(|mut client| pipeline(&mut client, &requests).ok());
+    matches!(replies.as_deref(), Some([.., Reply::Array(done)]) if matches!(done[..], [Reply::Simple(_), ..]))
 }

@@ -32,9 +32,7 @@ mod tests {
             Transaction { client, called, returned: called + 5, outcome, steps: vec![step] }
         };
         let history: Vec<Transaction> = (0..).zip(appends.into_iter().chain(reads)).map(transaction).collect();
-        let mut json = Vec::new();
-        history::write_to(&history, &mut json).unwrap();
-        anomalies(&String::from_utf8(json).unwrap()).unwrap()
+        anomalies(&history::json(&history)).unwrap()
     }
 
     #[test]

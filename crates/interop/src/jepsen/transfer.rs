@@ -8,7 +8,7 @@ use quorate_client::Reply;
 use quorate_stdx::Rng;
 
 use super::history::Step;
-use crate::router::text;
+use crate::router::{text, words};
 
 /// In a cluster, each hash tag belongs to another shard.
 pub(super) const ACCOUNTS: [&str; 6] = ["{a}:0.", "{a}:1.", "{b}:0.", "{b}:1.", "{c}:0.", "{c}:1."];
@@ -26,7 +26,7 @@ const SCRIPT: &str = "redis.call('set', KEYS[1], (redis.call('get', KEYS[1]) or 
 
 /// A mistake of the clients. It has the effect of a server that lacks the promise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Mistake {
+pub(super) enum Mistake {
     /// Transfers don't watch the keys that they have read.
     NoWatch,
     /// The commands of a transaction are sent one by one.
@@ -55,12 +55,8 @@ impl Transfer {
 
     /// The commands that make the transfer after the balances were read; `None` if these replies are no balances.
     pub(super) fn writes(self, balances: &[Reply]) -> Option<[Vec<String>; 2]> {
-        let set = |at: usize, change: i64| {
-            Some(vec![
-                "SET".to_owned(),
-                self.accounts[at].to_owned(),
-                (balance(balances.get(at)?)? + change).to_string(),
-            ])
+        let set = |at: usize, change| {
+            Some(words(format!("SET {} {}", self.accounts[at], balance(balances.get(at)?)? + change)))
         };
         Some([set(0, -1)?, set(1, 1)?])
     }

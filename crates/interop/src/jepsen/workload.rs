@@ -4,9 +4,7 @@
 //! are consecutive numbers. A list that has been used enough is replaced by a new one, because each read costs its
 //! length. After the run, every list is read once more, so that no lost append goes unnoticed.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quorate_stdx::Rng;
@@ -14,8 +12,9 @@ use quorate_stdx::Rng;
 use super::history::{Outcome, Step, Transaction};
 use super::link::Link;
 use super::transfer::{Audits, Mistake, Transfer};
-use super::{PLAIN_PORT, Plan};
-use crate::faults::deployment::Deployment;
+use super::{Options, PLAIN_PORT};
+use crate::harness::crew::{Crew, Stop};
+use crate::harness::deployment::Deployment;
 use crate::router::SharedDirectory;
 
 /// The hash tags. In a cluster, each belongs to another shard, and a transaction uses only lists with the same tag,
@@ -115,6 +114,19 @@ impl Player {
         }
     }
 
+    /// Runs a random transaction. If transactions span shards, a pipeline may come first.
+    fn take_turn(&mut self, lists: &Lists, spans: bool, rng: &mut Rng) {
+        let tag = rng.below(TAGS.len() as u64) as usize;
+        if spans && rng.below(10) == 0 {
+            self.pipeline((tag..tag + PIPELINE).map(|at| lists.step(at % TAGS.len(), rng)).collect());
+        }
+        // Half of the transactions are single commands.
+        let count = if rng.below(2) == 0 { 1 } else { 2 + rng.below(3) };
+        let transfer = (spans && count > 1 && rng.below(2) == 0).then(|| Transfer::draw(rng));
+        let step = |_| lists.step(if spans { rng.below(TAGS.len() as u64) as usize } else { tag }, rng);
+        self.perform(tag, (0..count).map(step).collect(), transfer);
+    }
+
     fn read_all(&mut self, keys: u32) -> Result<(), String> {
         for key in 0..keys {
             let is_read = (0..ATTEMPTS).any(|attempt| {
@@ -143,61 +155,41 @@ fn plain_ports(deployment: &Deployment, first: usize) -> SharedDirectory {
 pub(super) struct Clients {
     begun: Instant,
     lists: Arc<Lists>,
-    is_over: Arc<AtomicBool>,
-    threads: Vec<JoinHandle<(Vec<Transaction>, Audits)>>,
+    crew: Crew<(Vec<Transaction>, Audits)>,
 }
 
 impl Clients {
-    pub(super) fn start(deployment: &Deployment, plan: &Plan, seed: u64) -> Clients {
+    pub(super) fn start(deployment: &Deployment, options: &Options, seed: u64) -> Result<Clients, String> {
         let hosts = deployment.servers().into_iter().chain([deployment.client_host(); ELSEWHERE]);
-        let longest_pause = 2_000_000 * hosts.clone().count() as u64 / plan.rate;
-        let mut clients =
-            Clients { begun: Instant::now(), lists: Arc::new(Lists::new()), is_over: Arc::default(), threads: vec![] };
+        let (longest_pause, spans) = (2_000_000 * hosts.clone().count() as u64 / options.rate, options.spans);
+        let mut clients = Clients { begun: Instant::now(), lists: Arc::new(Lists::new()), crew: Crew::default() };
         for (client, host) in (0..).zip(hosts) {
-            let enter = deployment.hosts.lan.entrance(host);
-            let spans = plan.spans;
             let directory = if spans { plain_ports(deployment, client as usize) } else { deployment.directory.clone() };
-            let mut player = Player::new(client, &directory, clients.begun, plan.planted);
-            let (lists, is_over) = (Arc::clone(&clients.lists), Arc::clone(&clients.is_over));
-            let mut rng = Rng::new(seed ^ u64::from(client + 1) << 32);
-            clients.threads.push(std::thread::spawn(move || {
-                if let Err(why) = enter() {
-                    eprintln!("a client can't start: {why}");
-                    return Default::default();
-                }
-                while !is_over.load(Ordering::Relaxed) {
-                    let tag = rng.below(TAGS.len() as u64) as usize;
-                    if spans && rng.below(10) == 0 {
-                        player
-                            .pipeline((tag..tag + PIPELINE).map(|at| lists.step(at % TAGS.len(), &mut rng)).collect());
-                    }
-                    // Half of the transactions are single commands.
-                    let count = if rng.below(2) == 0 { 1 } else { 2 + rng.below(3) };
-                    let transfer = (spans && count > 1 && rng.below(2) == 0).then(|| Transfer::draw(&mut rng));
-                    let step =
-                        |_| lists.step(if spans { rng.below(TAGS.len() as u64) as usize } else { tag }, &mut rng);
-                    player.perform(tag, (0..count).map(step).collect(), transfer);
+            let mut player = Player::new(client, &directory, clients.begun, options.planted);
+            let (lists, mut rng) = (Arc::clone(&clients.lists), Rng::new(seed ^ u64::from(client + 1) << 32));
+            let work = move |stop: Stop| {
+                while !stop.is_due() {
+                    player.take_turn(&lists, spans, &mut rng);
                     std::thread::sleep(Duration::from_micros(rng.below(longest_pause)));
                 }
                 (player.history, player.audits)
-            }));
+            };
+            deployment.hosts.lan.within(host, || clients.crew.spawn(work))?;
         }
-        clients
+        Ok(clients)
     }
 
     /// Stops the clients, and reads every list once more. Returns the history, the audits, and an error if a list can't be read.
-    pub(super) fn finish(self, deployment: &Deployment) -> (Vec<Transaction>, Audits, Result<(), String>) {
-        self.is_over.store(true, Ordering::Relaxed);
-        let mut reader = Player::new(self.threads.len() as u32, &deployment.directory, self.begun, None);
-        let (mut history, mut audits) = (Vec::new(), Audits::default());
-        for (more, audited) in self.threads.into_iter().map(|thread| thread.join().unwrap_or_default()) {
-            history.extend(more);
-            audits.add(audited);
+    pub(super) fn finish(mut self, deployment: &Deployment) -> (Vec<Transaction>, Audits, Result<(), String>) {
+        let results = self.crew.finish();
+        let mut reader = Player::new(results.len() as u32, &deployment.directory, self.begun, None);
+        for (history, audits) in results {
+            reader.history.extend(history);
+            reader.audits.add(audits);
         }
         let keys = self.lists.keys();
         let read = deployment.hosts.lan.within(deployment.client_host(), || reader.read_all(keys));
-        history.append(&mut reader.history);
-        (history, audits, read.and_then(|read| read))
+        (reader.history, reader.audits, read.and_then(|read| read))
     }
 }
 

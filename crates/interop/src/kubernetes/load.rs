@@ -2,17 +2,19 @@
 //! A request that got no answer may run at any later time, but it can neither hide a loss nor look like one.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
 
 use super::lock;
 use crate::await_data;
-use crate::router::{Directory, Limits, Router, error_code};
+use crate::harness::crew::{Crew, Stop};
+use crate::router::{Directory, Limits, Router, error_code, words};
 
 const KEYS: usize = 24;
-const INTERVAL: Duration = Duration::from_millis(40);
+/// The pause between two writes. The control plane and the pods need the processors.
+const WRITE_PAUSE: Duration = Duration::from_millis(40);
 const LIMITS: Limits = Limits { connect: Duration::from_secs(1), reply: Duration::from_secs(3) };
 
 #[derive(Debug, Default)]
@@ -35,48 +37,52 @@ struct Shared {
 }
 
 /// The client's thread. It ends with this value.
-pub struct Load(Arc<Shared>);
+#[derive(Default)]
+pub struct Load {
+    shared: Arc<Shared>,
+    crew: Crew,
+}
 
 impl Load {
     /// The names of its keys begin with `prefix`.
     pub(super) fn start(directory: Directory, prefix: String) -> Load {
-        let shared = Arc::new(Shared { passwords: directory.login.clone().into(), ..Shared::default() });
-        let theirs = Arc::downgrade(&shared);
-        std::thread::spawn(move || write(&theirs, directory, &prefix));
-        Load(shared)
+        let mut load = Load::default();
+        let shared = Arc::clone(&load.shared);
+        lock(&shared.passwords).clone_from(&directory.login);
+        load.crew.spawn(move |stop| write(&shared, directory, &prefix, &stop));
+        load
     }
 
     /// Lets the client try this password when a server refuses the other one.
     pub fn add_password(&self, password: &str) {
-        lock(&self.0.passwords).push(password.to_owned());
+        lock(&self.shared.passwords).push(password.to_owned());
     }
 
     /// Sends no write while the result lives.
     pub fn pause(&self) -> MutexGuard<'_, ()> {
-        lock(&self.0.turn)
+        lock(&self.shared.turn)
     }
 
     /// Lets the client write each key once more, so that it notices each loss. Then it begins a new report.
     pub fn report(&self) -> Report {
-        let count = || lock(&self.0.report).acknowledged;
+        let count = || lock(&self.shared.report).acknowledged;
         let goal = count() + KEYS + 1;
         await_data("the client has written all keys", || count() >= goal);
-        std::mem::take(&mut lock(&self.0.report))
+        std::mem::take(&mut lock(&self.shared.report))
     }
 }
 
-fn write(shared: &Weak<Shared>, mut directory: Directory, prefix: &str) {
+fn write(shared: &Shared, mut directory: Directory, prefix: &str, stop: &Stop) {
     let mut router = Router::with(directory.clone().into(), LIMITS);
     let (mut acknowledged, mut index, mut number, mut waited) = ([0_u64; KEYS], 0, 0_u64, Duration::ZERO);
-    while let Some(shared) = shared.upgrade() {
-        std::thread::park_timeout(INTERVAL);
+    while !stop.is_due() {
+        std::thread::park_timeout(WRITE_PAUSE);
         let (_turn, begun, key) = (lock(&shared.turn), Instant::now(), format!("{prefix}:{index}"));
         number += 1;
-        let request = |command: &str, number: u64| vec![command.to_owned(), key.clone(), number.to_string()];
-        let requests = [request("SADD", number), request("SISMEMBER", acknowledged[index])];
+        let requests = [format!("SADD {key} {number}"), format!("SISMEMBER {key} {}", acknowledged[index])].map(words);
         let replies = router.follow(key.as_bytes(), &requests);
         let mut report = lock(&shared.report);
-        waited += begun.elapsed() + INTERVAL;
+        waited += begun.elapsed() + WRITE_PAUSE;
         report.longest_wait = report.longest_wait.max(waited);
         let error = match replies.as_deref() {
             Ok([Reply::Int(_), Reply::Int(is_there)]) => {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
-use crate::faults::run_program;
+use crate::harness::journal::run;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Family {
@@ -114,7 +114,7 @@ impl Sandbox {
 impl Drop for Sandbox {
     fn drop(&mut self) {
         // Sockets that are still closing would keep the namespace and its cable. A failure only leaves them a little longer.
-        let _ = run_program(&["ip", "link", "delete", &self.cable], "");
+        let _ = run(&["ip", "link", "delete", &self.cable], "");
     }
 }
 
@@ -128,5 +128,5 @@ fn enter_new_namespace() {
 }
 
 fn ip(lines: &str) {
-    run_program(&["ip", "-batch", "-"], lines).unwrap_or_else(|error| panic!("{lines}{error}"));
+    run(&["ip", "-batch", "-"], lines).unwrap_or_else(|error| panic!("{lines}{error}"));
 }

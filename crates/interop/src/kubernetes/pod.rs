@@ -15,8 +15,8 @@ use super::container::{Entrance, Parts};
 use super::network::Sandbox;
 use super::{Kubernetes, TICK, key, list, lock, text};
 
-/// The delay before a container restarts, and between two updates of its files.
-const DELAY: Duration = Duration::from_secs(2);
+/// The delay before a container restarts, and between two updates of its files. A real kubelet takes 10 s and more.
+const KUBELET_DELAY: Duration = Duration::from_secs(2);
 
 struct Worker<'a> {
     kubernetes: &'a Kubernetes,
@@ -103,7 +103,7 @@ impl Worker<'_> {
             } else if container.end.is_none() {
                 self.warn(&format!("the container has ended with {status}"));
             }
-            self.due = Instant::now() + DELAY;
+            self.due = Instant::now() + KUBELET_DELAY;
             return;
         }
         if container.entrance.is_open() {
@@ -115,7 +115,7 @@ impl Worker<'_> {
         }
         if Instant::now() >= self.due {
             self.parts().refresh();
-            self.due = Instant::now() + DELAY;
+            self.due = Instant::now() + KUBELET_DELAY;
         }
         self.container = Some(container);
     }

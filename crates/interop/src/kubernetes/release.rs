@@ -21,8 +21,9 @@ use crate::{assert_in_time, await_that, crash};
 /// The name of each release.
 pub const NAME: &str = "db";
 /// The time limit for an answer of a pod.
-const ANSWER: Duration = Duration::from_secs(5);
-const POLL: Duration = Duration::from_millis(500);
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// The time between two looks at the release. A look may ask every pod.
+const LOOK_PAUSE: Duration = Duration::from_millis(500);
 
 pub struct Release<'a> {
     kubernetes: &'a Kubernetes,
@@ -96,7 +97,7 @@ impl<'a> Release<'a> {
         let pod = self.kubernetes.api.get(PODS, &self.namespace, pod)?;
         let port = pod["spec"]["containers"][0]["ports"][0]["containerPort"].as_u64()?.try_into().ok()?;
         let address = SocketAddr::new(text(&pod["status"]["podIP"]).parse().ok()?, port);
-        let mut client = Client::connect_over(address, self.tls.as_ref(), ANSWER).ok()?;
+        let mut client = Client::connect_over(address, self.tls.as_ref(), ANSWER_MAX).ok()?;
         client.call(&["AUTH", &self.password()]).ok()?;
         client.call(words).ok()
     }
@@ -182,7 +183,7 @@ impl<'a> Release<'a> {
         let deadline = Instant::now() + Duration::from_secs(150) + 12 * self.kubernetes.plan.dns_cache;
         while let Err(why) = check() {
             assert_in_time!(Instant::now() < deadline, "{}: timed out waiting until {what}: {why}", self.namespace);
-            std::thread::park_timeout(POLL);
+            std::thread::park_timeout(LOOK_PAUSE);
         }
     }
 

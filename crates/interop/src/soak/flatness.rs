@@ -4,29 +4,33 @@ use std::fmt;
 use std::time::Duration;
 
 use super::load::Latency;
+use crate::median;
 
 /// Measurements of one stretch of a run.
 #[derive(Debug, Clone, Copy)]
-pub struct Sample {
+pub(super) struct Sample {
     /// End of the stretch, as time since the load began.
-    pub at: Duration,
+    pub(super) at: Duration,
     /// The part of the primary's `used_memory` that counts for `maxmemory`, in bytes.
-    pub used: u64,
+    pub(super) used: u64,
     /// `used_memory_rss` of the primary, in bytes.
-    pub resident: u64,
+    pub(super) resident: u64,
     /// `used_memory_rss` of the replica that stays, in bytes.
-    pub of_replica: u64,
-    pub keys: u64,
-    pub latency: Latency,
+    pub(super) of_replica: u64,
+    pub(super) keys: u64,
+    pub(super) latency: Latency,
 }
 
 fn mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
+fn millis(time: Duration) -> f64 {
+    time.as_secs_f64() * 1000.0
+}
+
 impl fmt::Display for Sample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let millis = |time: Duration| time.as_secs_f64() * 1000.0;
         write!(
             f,
             "{:>6.1} s  {:>7} keys  used {:>6.1} MiB  resident {:>6.1} MiB  replica {:>6.1} MiB  median {:>6.2} ms  \
@@ -69,16 +73,15 @@ impl Row {
 
 impl FlatnessReport {
     /// Judges a run whose `maxmemory` was `max_memory` bytes.
-    pub fn of(samples: &[Sample], max_memory: u64) -> FlatnessReport {
+    pub(super) fn of(samples: &[Sample], max_memory: u64) -> FlatnessReport {
         let quarter = (samples.len() / 4).max(1);
         let second = &samples[quarter.min(samples.len() - 1)..(2 * quarter).min(samples.len())];
         let last = &samples[samples.len() - quarter..];
-        let millis = |time: Duration| time.as_secs_f64() * 1000.0;
         let row = |name, unit, slack, most, of: &dyn Fn(&Sample) -> f64| Row {
             name,
             unit,
-            second: median(second, of),
-            last: median(last, of),
+            second: median(second.iter().map(of).collect()),
+            last: median(last.iter().map(of).collect()),
             slack,
             most,
         };
@@ -95,7 +98,7 @@ impl FlatnessReport {
         }
     }
 
-    pub fn is_flat(&self) -> bool {
+    pub(super) fn is_flat(&self) -> bool {
         self.rows.iter().all(Row::is_flat)
     }
 
@@ -103,12 +106,6 @@ impl FlatnessReport {
     pub fn is_within_limit(&self) -> bool {
         self.rows.iter().all(|row| row.most.is_none_or(|most| row.last <= most))
     }
-}
-
-fn median(samples: &[Sample], of: &dyn Fn(&Sample) -> f64) -> f64 {
-    let mut values: Vec<f64> = samples.iter().map(of).collect();
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or(0.0)
 }
 
 impl fmt::Display for FlatnessReport {

@@ -1,15 +1,15 @@
 //! Generates the load: connections that send mixed requests at a steady pace, and one that measures the latency.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use quorate_client::Reply;
+use quorate_client::Client;
 use quorate_stdx::Rng;
 
-use super::Plan;
-use crate::server::Server;
+use super::Options;
+use crate::Server;
+use crate::harness::crew::{Crew, Stop};
+use crate::router::{error_code, pipeline};
 
 const CONNECTIONS: u64 = 4;
 /// Requests in flight on each connection.
@@ -17,94 +17,91 @@ const BATCH: usize = 16;
 /// Distinct names of string keys. Keys of other kinds have fewer.
 const NAMES: u64 = 100_000;
 /// Longest TTL in milliseconds. It is short, so that no volatile key is left soon after the load has ended.
-const LONGEST: u64 = 4000;
-/// Pause between two requests of the probe.
-const PROBE: Duration = Duration::from_millis(1);
-
-/// Round trips of the probe in the current stretch, in microseconds.
-#[derive(Default)]
-pub(super) struct RoundTrips(Mutex<Vec<u32>>);
+const TTL_MAX: u64 = 4000;
+/// Pause between two requests of the probe. It is short, so that the probe meets each stall.
+const PROBE_PAUSE: Duration = Duration::from_millis(1);
 
 /// Round-trip times of the probe in one stretch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Latency {
-    pub median: Duration,
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Latency {
+    pub(super) median: Duration,
     /// 99th percentile.
-    pub tail: Duration,
-    pub longest: Duration,
+    pub(super) tail: Duration,
+    pub(super) longest: Duration,
 }
 
-impl RoundTrips {
+#[derive(Default)]
+pub(super) struct Load {
+    /// Each thread returns the requests of the load that were answered.
+    crew: Crew<u64>,
+    /// Those of the probe in the current stretch.
+    round_trips: Arc<Mutex<Vec<Duration>>>,
+}
+
+impl Load {
+    pub(super) fn start(server: &Server, options: &Options) -> Load {
+        let mut load = Load::default();
+        let pause = Duration::from_secs_f64(BATCH as f64 * CONNECTIONS as f64 / options.pace.max(100) as f64);
+        for number in 0..CONNECTIONS {
+            let (client, rng, longest) =
+                (server.connect(), Rng::new(options.seed.wrapping_add(number)), options.longest);
+            load.crew.spawn(move |stop| send_batches(client, rng, longest, pause, &stop));
+        }
+        let (client, round_trips) = (server.connect(), Arc::clone(&load.round_trips));
+        load.crew.spawn(move |stop| {
+            probe(client, &round_trips, &stop);
+            0
+        });
+        load
+    }
+
     /// Returns the latency since the last call.
-    pub(super) fn take(&self) -> Latency {
-        let mut micros = std::mem::take(&mut *self.0.lock().expect("no thread panics here"));
-        micros.sort_unstable();
-        let at = |share: f64| {
-            let index = ((micros.len() as f64 * share) as usize).min(micros.len().saturating_sub(1));
-            Duration::from_micros(micros.get(index).copied().unwrap_or(0).into())
-        };
-        Latency { median: at(0.5), tail: at(0.99), longest: at(1.0) }
+    pub(super) fn take_latency(&self) -> Latency {
+        let mut times = std::mem::take(&mut *self.round_trips.lock().expect("no thread panics here"));
+        times.sort_unstable();
+        let at = |percent: usize| times.get(times.len() * percent / 100).or(times.last()).copied().unwrap_or_default();
+        Latency { median: at(50), tail: at(99), longest: at(100) }
+    }
+
+    /// Returns the number of requests that were answered.
+    pub(super) fn finish(mut self) -> u64 {
+        self.crew.finish().iter().sum()
     }
 }
 
-/// Starts the threads that generate the load. They add each answered request to `answered`.
-pub(super) fn start(
-    server: &Server,
-    plan: &Plan,
-    stop: &Arc<AtomicBool>,
-    answered: &Arc<AtomicU64>,
-) -> Vec<JoinHandle<()>> {
-    let pause = Duration::from_secs_f64(BATCH as f64 * CONNECTIONS as f64 / plan.pace as f64);
-    let start = |number: u64| {
-        let (mut client, mut rng) = (server.connect(), Rng::new(plan.seed.wrapping_add(number)));
-        let (stop, answered, longest) = (Arc::clone(stop), Arc::clone(answered), plan.longest);
-        std::thread::spawn(move || {
-            let mut due = Instant::now();
-            while !stop.load(Ordering::Acquire) {
-                for _ in 0..BATCH {
-                    client.push(&request(&mut rng, longest));
-                }
-                client.flush().expect("the server accepts requests");
-                for _ in 0..BATCH {
-                    let reply = client.receive().expect("the server answers");
-                    if let Reply::Error(text) = reply {
-                        panic!("{}", String::from_utf8_lossy(&text));
-                    }
-                }
-                answered.fetch_add(BATCH as u64, Ordering::Relaxed);
-                // A connection that is late skips the requests that it missed.
-                due = (due + pause).max(Instant::now());
-                std::thread::sleep(due.saturating_duration_since(Instant::now()));
-            }
-        })
-    };
-    (0..CONNECTIONS).map(start).collect()
+/// Returns the number of requests.
+fn send_batches(mut client: Client, mut rng: Rng, longest: u64, pause: Duration, stop: &Stop) -> u64 {
+    let (mut due, mut answered) = (Instant::now(), 0);
+    while !stop.is_due() {
+        let requests: [_; BATCH] = std::array::from_fn(|_| request(&mut rng, longest));
+        for reply in pipeline(&mut client, &requests).expect("the server answers") {
+            assert!(error_code(&reply).is_none(), "{}", crate::shown(&reply));
+        }
+        answered += BATCH as u64;
+        // A connection that is late skips the requests that it missed.
+        due = (due + pause).max(Instant::now());
+        std::thread::sleep(due.saturating_duration_since(Instant::now()));
+    }
+    answered
 }
 
-/// Starts the thread that measures the latency.
-pub(super) fn probe(server: &Server, stop: &Arc<AtomicBool>, round_trips: &Arc<RoundTrips>) -> JoinHandle<()> {
-    let (mut client, stop, round_trips) = (server.connect(), Arc::clone(stop), Arc::clone(round_trips));
-    std::thread::spawn(move || {
-        let mut turn = 0_u64;
-        while !stop.load(Ordering::Acquire) {
-            turn += 1;
-            let key = format!("probe:{}", turn % 100);
-            let began = Instant::now();
-            let reply =
-                if turn.is_multiple_of(2) { client.call(&["GET", &key]) } else { client.call(&["SET", &key, "v"]) };
-            let took = began.elapsed();
-            reply.expect("the server answers");
-            round_trips.0.lock().expect("no thread panics here").push(took.as_micros().min(u32::MAX.into()) as u32);
-            std::thread::sleep(PROBE);
-        }
-    })
+fn probe(mut client: Client, round_trips: &Mutex<Vec<Duration>>, stop: &Stop) {
+    for turn in (1_u64..).take_while(|_| !stop.is_due()) {
+        let key = format!("probe:{}", turn % 100);
+        let request: &[&str] = if turn.is_multiple_of(2) { &["GET", &key] } else { &["SET", &key, "v"] };
+        let began = Instant::now();
+        client.call(request).expect("the server answers");
+        let took = began.elapsed();
+        round_trips.lock().expect("no thread panics here").push(took);
+        std::thread::sleep(PROBE_PAUSE);
+    }
 }
 
 fn request(rng: &mut Rng, longest: u64) -> Vec<String> {
     let name = rng.below(NAMES);
     let value = "v".repeat(1 + rng.below(longest.max(1)) as usize);
     let member = format!("member:{}", rng.below(50));
-    let time = (1 + rng.below(LONGEST)).to_string();
+    let time = (1 + rng.below(TTL_MAX)).to_string();
     // Types that grow have fewer keys, because each such key holds as much as many strings.
     let key = |kind: &str, names: u64| format!("{kind}:{}", name % names);
     let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
@@ -127,11 +124,4 @@ fn request(rng: &mut Rng, longest: u64) -> Vec<String> {
             words(&["EVAL", script, "1", &key("script", 10_000), &value])
         }
     }
-}
-
-/// Whether no key and no hash field has a TTL any more, according to INFO.
-pub(super) fn ends_by_itself(ask: impl Fn(&[&str]) -> String) -> bool {
-    let text = ask(&["INFO", "keyspace"]);
-    let mut databases = text.lines().filter(|line| line.starts_with("db"));
-    databases.all(|line| line.contains("expires=0,") && !line.contains("subexpiry"))
 }

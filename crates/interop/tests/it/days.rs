@@ -5,7 +5,7 @@ use std::path::Path;
 use clap::ValueEnum as _;
 use quorate_interop::binary;
 use quorate_interop::days::{Action, Builds, Oracle, Outcome, Restrictions, Setting, draw, play, seed_of_commit};
-use quorate_interop::faults::{Topology, are_possible};
+use quorate_interop::harness::{Topology, are_possible};
 
 fn outcome(day: &str, server: &Path, logs: &Path) -> Outcome {
     let builds = Builds { server: server.to_owned(), release: None, redis: None, valkey: None };

@@ -6,11 +6,10 @@
 use std::collections::BTreeSet;
 
 use quorate_interop::differential::{Source, compare_replicas, lacking, run};
-use quorate_interop::{Make, Server};
+use quorate_interop::{Make, setting};
 
-/// `DIFFERENTIAL_SEED`, or 1.
 fn seed() -> u64 {
-    std::env::var("DIFFERENTIAL_SEED").map_or(1, |text| text.parse().unwrap())
+    setting("DIFFERENTIAL_SEED", 1)
 }
 
 fn compare(source: Source, replies: usize) {
@@ -41,28 +40,24 @@ fn what_only_valkey_has_replies_as_there() {
     compare(Source::Only(Make::Valkey), 300);
 }
 
-fn follow(version: Make) {
-    compare_replicas(|options| Server::of(version, options), 3000, seed());
-}
-
 #[test]
 fn drawn_writes_of_redis_7_arrive_equal_at_a_replica() {
-    compare_replicas(|options| Server::of(Make::Redis, options), 3000, seed());
+    compare_replicas(Make::Redis, 3000, seed());
 }
 
 #[test]
 fn drawn_writes_of_redis_8_6_arrive_equal_at_a_replica() {
-    follow(Make::Redis86);
+    compare_replicas(Make::Redis86, 3000, seed());
 }
 
 #[test]
 fn drawn_writes_of_redis_8_8_arrive_equal_at_a_replica() {
-    follow(Make::Redis88);
+    compare_replicas(Make::Redis88, 3000, seed());
 }
 
 #[test]
 fn drawn_writes_of_valkey_arrive_equal_at_a_replica() {
-    follow(Make::Valkey);
+    compare_replicas(Make::Valkey, 3000, seed());
 }
 
 /// With a newer reference, this test fails and shows what there is to do.

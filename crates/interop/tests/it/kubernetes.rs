@@ -15,10 +15,10 @@ mod steps;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use quorate_interop::binary;
+use quorate_interop::harness::runs::in_parallel;
 use quorate_interop::kubernetes::{self, Family, Plan};
 
 use self::steps::{IMAGE, Mode, RELEASED_IMAGE, Run, Step};
@@ -101,20 +101,13 @@ fn the_chart_loses_no_write_on_a_real_control_plane() {
     };
     let released = variable("QUORATE_RELEASE").map(|path| (RELEASED_IMAGE.to_owned(), PathBuf::from(path)));
     let images = released.into_iter().chain([(IMAGE.to_owned(), binary().into())]).collect();
-    let (waiting, failures) = (Mutex::new(runs.iter()), Mutex::new(Vec::new()));
+    let mut results = Vec::new();
     kubernetes::run(Plan { family, dns_cache: Duration::from_secs(seconds), images }, |kubernetes| {
-        let play = || {
-            while let Some(run) = { waiting.lock().unwrap().next() } {
-                if let Err(panic) = catch_unwind(AssertUnwindSafe(|| run.play(kubernetes, seconds))) {
-                    println!("{} FAILED", run.name);
-                    failures.lock().unwrap().push(panic);
-                }
-            }
-        };
-        std::thread::scope(|scope| (0..number("CHART_AT_ONCE", 4)).for_each(|_| drop(scope.spawn(play))));
+        results = in_parallel(number("CHART_AT_ONCE", 4) as usize, runs, |run| {
+            catch_unwind(AssertUnwindSafe(|| run.play(kubernetes, seconds)))
+                .inspect_err(|_| println!("{} FAILED", run.name))
+        });
     });
     // The message of each panic is printed already.
-    if let Some(panic) = failures.into_inner().unwrap().pop() {
-        resume_unwind(panic);
-    }
+    results.into_iter().for_each(|result| result.unwrap_or_else(|panic| resume_unwind(panic)));
 }

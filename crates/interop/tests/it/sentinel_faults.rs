@@ -3,66 +3,59 @@
 
 use std::time::Duration;
 
-use quorate_interop::faults::{Plan, Row, SENTINEL_CASES, are_possible, run, table};
+use quorate_interop::faults::{Row, SENTINEL_CASES, are_possible};
 
 /// How long a primary may take writes without confirmations: one term of its leader lease, and a margin for busy
 /// machines.
 const TAKEN_MAX: Duration = Duration::from_millis(600);
 
-fn play(name: &str) -> Option<Row> {
-    play_in(name, false)
-}
-
-fn play_in(name: &str, is_durable: bool) -> Option<Row> {
-    if !are_possible() {
-        return None;
-    }
+fn play(name: &str, is_durable: bool) -> Option<Row> {
     let case = SENTINEL_CASES.iter().find(|case| case.name == name).expect("the fault exists");
-    let plan = Plan { timeout: None, length: Duration::from_secs(3), is_durable };
-    let row = run(case, &plan).unwrap_or_else(|why| panic!("{why}\nin the case {name}"));
-    print!("{}", table(std::slice::from_ref(&row), false));
+    let row = are_possible().then(|| case.play(Duration::from_secs(3), is_durable))?;
+    let row = row.unwrap_or_else(|why| panic!("{why}\nin the case {name}"));
+    println!("{row:?}");
     assert_eq!(row.lost.0, 0, "clients that ask the Sentinels must lose no write");
     Some(row)
 }
 
 #[test]
 fn a_primary_that_is_cut_off_with_clients_takes_little_more() {
-    if let Some(row) = play("partition") {
+    if let Some(row) = play("partition", false) {
         assert!(row.lost_for < TAKEN_MAX, "{row:?}");
     }
 }
 
 #[test]
 fn new_sentinels_guard_the_primary_within_seconds() {
-    if let Some(row) = play("early") {
+    if let Some(row) = play("early", false) {
         assert!(row.lost_for < TAKEN_MAX, "{row:?}");
     }
 }
 
 #[test]
 fn a_frozen_primary_takes_nothing_when_it_wakes_up() {
-    if let Some(row) = play("freeze") {
+    if let Some(row) = play("freeze", false) {
         assert!(row.lost_for < TAKEN_MAX, "{row:?}");
     }
 }
 
 #[test]
 fn a_primary_that_is_back_at_once_with_nothing_takes_nothing() {
-    if let Some(row) = play("restart-empty") {
+    if let Some(row) = play("restart-empty", false) {
         assert_eq!(row.lost, (0, 0), "{row:?}");
     }
 }
 
 #[test]
 fn one_sentinel_that_is_cut_off_changes_nothing() {
-    if let Some(row) = play("partition-sentinel") {
+    if let Some(row) = play("partition-sentinel", false) {
         assert_eq!((row.lost, row.replaced), ((0, 0), None));
     }
 }
 
 #[test]
 fn a_durable_primary_that_is_cut_off_loses_nothing_although_its_clock_jumps_back() {
-    if let Some(row) = play_in("clock-jump", true) {
+    if let Some(row) = play("clock-jump", true) {
         assert_eq!((row.lost, row.overlap), ((0, 0), Duration::ZERO), "{row:?}");
     }
 }

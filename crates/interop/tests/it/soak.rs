@@ -1,13 +1,10 @@
 //! Runs a day of a server in 10 s. `cargo xtask soak` takes longer, and also checks that memory and latency stay flat.
 
-use std::time::Duration;
-
-use quorate_interop::soak::{Plan, run};
+use quorate_interop::soak::Options;
 
 #[test]
 fn after_a_day_in_ten_seconds_all_nodes_hold_the_same_within_their_limit() {
-    let plan = Plan { lasts: Duration::from_secs(10), max_memory: 24 << 20, longest: 4000, pace: 6000, seed: 3 };
-    let outcome = run(&plan, |_| ());
+    let outcome = Options { minutes: 10.0 / 60.0, memory: 24, longest: 4000, pace: 6000, seed: 3 }.play();
     for (name, figure) in &outcome.figures {
         assert!(*figure > 0, "{name}: {:?}", outcome.figures);
     }

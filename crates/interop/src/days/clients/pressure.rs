@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 use quorate_client::{Client, Reply};
 use quorate_tls::Connection;
 
-use super::super::dataset::{CACHE_TAGS, FIRST_VALUES, TAGS, cached, key, words};
+use super::super::dataset::{CACHE_TAGS, FIRST_VALUES, TAGS, cached, key};
 use super::super::directives::IDLE;
 use super::super::oracles::Notice;
 use super::{LIMITS, PACE, Player, Turn, notice_of, transaction};
+use crate::router::words;
 
 /// The sizes of cached values in bytes. Each lasts for [`PHASE`] turns, which replace about half of the cache.
 const SIZES: [usize; 3] = [6000, 12_000, 8000];

@@ -30,158 +30,117 @@ enum Why {
 
 #[derive(Debug, Clone, Copy)]
 struct Edge {
-    to: u32,
+    to: usize,
     why: Why,
 }
 
 struct Graph {
     /// The number of vertices that are transactions. They come first.
     transactions: usize,
-    /// By vertex: the place of its first edge. The end of the last one's edges follows.
-    starts: Vec<u32>,
-    edges: Vec<Edge>,
+    /// By vertex: the edges that begin there.
+    edges: Vec<Vec<Edge>>,
 }
 
 pub(super) fn check(history: &[Transaction], lists: &[List<'_>], report: &mut Report) {
-    let mut edges = Vec::new();
-    connect_lists(history, lists, &mut edges);
-    let moments = connect_times(history, &mut edges);
-    let graph = Graph::new(history.len(), moments, &edges);
-    drop(edges);
+    let graph = Graph::new(history, lists);
     let components = graph.components();
     // The smallest one has the simplest explanation.
     let Some(smallest) = components.iter().min_by_key(|component| component.len()) else { return };
     let cycle = graph.short_cycle(smallest);
-    let of: Vec<usize> = cycle.iter().map(|(vertex, _)| *vertex as usize).collect();
+    let of: Vec<usize> = cycle.iter().map(|(vertex, _)| *vertex).collect();
     for _ in &components {
         report.note(Anomaly::Cycle, history, &of, || explain(&cycle));
     }
 }
 
-fn vertex(index: usize) -> u32 {
-    u32::try_from(index).expect("a history has fewer than two billion transactions")
-}
-
-fn connect_lists(history: &[Transaction], lists: &[List<'_>], edges: &mut Vec<(u32, Edge)>) {
-    let mut connect = |from: usize, to: usize, why| {
-        if from != to {
-            edges.push((vertex(from), Edge { to: vertex(to), why }));
-        }
-    };
-    for (key, list) in (0..).zip(lists) {
-        for pair in list.writers.windows(2) {
-            connect(pair[0], pair[1], Why::Appended(key));
-        }
-        for later in &list.unseen {
-            if let Some(last) = list.writers.last() {
-                connect(*last, *later, Why::Appended(key));
-            }
-        }
-    }
-    for (index, transaction) in history.iter().enumerate().filter(|(_, one)| one.outcome == Outcome::Ok) {
-        for step in &transaction.steps {
-            let Step::Read { key, list: read } = step else { continue };
-            let list = &lists[*key as usize];
-            if let Some(last) = read.len().checked_sub(1) {
-                connect(list.writers[last], index, Why::Seen(*key));
-            }
-            match list.writers.get(read.len()) {
-                Some(next) => connect(index, *next, Why::Missed(*key)),
-                None => list.unseen.iter().for_each(|next| connect(index, *next, Why::Missed(*key))),
-            }
-        }
-    }
-}
-
-/// Returns the number of moments.
-fn connect_times(history: &[Transaction], edges: &mut Vec<(u32, Edge)>) -> usize {
-    // Of equal times, calls come first: such transactions count as concurrent.
-    let mut events: Vec<(u64, bool, u32)> = Vec::new();
-    for (index, transaction) in history.iter().enumerate() {
-        if transaction.outcome != Outcome::Fail {
-            events.push((transaction.called, false, vertex(index)));
-        }
-        if transaction.outcome == Outcome::Ok {
-            events.push((transaction.returned, true, vertex(index)));
-        }
-    }
-    events.sort_unstable();
-    let mut moments = 0;
-    // Whether a transaction has begun since the last moment. Then the next end needs a new one.
-    let mut is_used = true;
-    for (_, is_end, transaction) in events {
-        if is_end {
-            if is_used {
-                if moments > 0 {
-                    let to = vertex(history.len() + moments);
-                    edges.push((to - 1, Edge { to, why: Why::Ended }));
-                }
-                moments += 1;
-                is_used = false;
-            }
-            edges.push((transaction, Edge { to: vertex(history.len() + moments - 1), why: Why::Ended }));
-        } else if moments > 0 {
-            edges.push((vertex(history.len() + moments - 1), Edge { to: transaction, why: Why::Ended }));
-            is_used = true;
-        }
-    }
-    moments
-}
-
 impl Graph {
-    fn new(transactions: usize, moments: usize, edges: &[(u32, Edge)]) -> Graph {
-        let mut starts = vec![0; transactions + moments + 1];
-        for (from, _) in edges {
-            starts[*from as usize + 1] += 1;
-        }
-        let mut sum = 0;
-        for start in &mut starts {
-            sum += *start;
-            *start = sum;
-        }
-        let mut free = starts.clone();
-        let mut sorted = vec![Edge { to: 0, why: Why::Ended }; edges.len()];
-        for (from, edge) in edges {
-            let place = &mut free[*from as usize];
-            sorted[*place as usize] = *edge;
-            *place += 1;
-        }
-        Graph { transactions, starts, edges: sorted }
+    fn new(history: &[Transaction], lists: &[List<'_>]) -> Graph {
+        let mut graph = Graph { transactions: history.len(), edges: vec![Vec::new(); history.len()] };
+        graph.connect_lists(history, lists);
+        graph.connect_times(history);
+        graph
     }
 
-    fn edges_of(&self, vertex: u32) -> &[Edge] {
-        let [start, end] = [vertex, vertex + 1].map(|at| self.starts[at as usize] as usize);
-        &self.edges[start..end]
+    fn connect(&mut self, from: usize, to: usize, why: Why) {
+        if from != to {
+            self.edges[from].push(Edge { to, why });
+        }
+    }
+
+    fn connect_lists(&mut self, history: &[Transaction], lists: &[List<'_>]) {
+        for (key, list) in (0..).zip(lists) {
+            list.writers.windows(2).for_each(|pair| self.connect(pair[0], pair[1], Why::Appended(key)));
+            if let Some(last) = list.writers.last() {
+                list.unseen.iter().for_each(|later| self.connect(*last, *later, Why::Appended(key)));
+            }
+        }
+        for (index, transaction) in history.iter().enumerate().filter(|(_, one)| one.outcome == Outcome::Ok) {
+            for step in &transaction.steps {
+                let Step::Read { key, list: read } = step else { continue };
+                let list = &lists[*key as usize];
+                if let Some(last) = read.len().checked_sub(1) {
+                    self.connect(list.writers[last], index, Why::Seen(*key));
+                }
+                match list.writers.get(read.len()) {
+                    Some(next) => self.connect(index, *next, Why::Missed(*key)),
+                    None => list.unseen.iter().for_each(|next| self.connect(index, *next, Why::Missed(*key))),
+                }
+            }
+        }
+    }
+
+    /// Adds the moments.
+    fn connect_times(&mut self, history: &[Transaction]) {
+        // Of equal times, calls come first: such transactions count as concurrent.
+        let mut events: Vec<(u64, bool, usize)> = Vec::new();
+        for (index, transaction) in history.iter().enumerate() {
+            events.extend((transaction.outcome != Outcome::Fail).then_some((transaction.called, false, index)));
+            events.extend((transaction.outcome == Outcome::Ok).then_some((transaction.returned, true, index)));
+        }
+        events.sort_unstable();
+        // The first moment is the start of the run.
+        self.edges.push(Vec::new());
+        // Whether a transaction has begun since the last moment. Then the next end needs a new one.
+        let (mut moment, mut is_used) = (history.len(), false);
+        for (_, is_end, transaction) in events {
+            if is_end && is_used {
+                self.edges.push(Vec::new());
+                self.connect(moment, moment + 1, Why::Ended);
+                moment += 1;
+            }
+            let (from, to) = if is_end { (transaction, moment) } else { (moment, transaction) };
+            self.connect(from, to, Why::Ended);
+            is_used = !is_end;
+        }
     }
 
     /// The sets of vertices that reach each other, without those of a single vertex (Tarjan's algorithm).
-    fn components(&self) -> Vec<Vec<u32>> {
-        const NEW: u32 = u32::MAX;
-        let vertices = self.starts.len() - 1;
+    fn components(&self) -> Vec<Vec<usize>> {
+        const NEW: usize = usize::MAX;
+        let vertices = self.edges.len();
         // The order of the visits, and the earliest open vertex that each one reaches.
         let (mut visits, mut lowest, mut visited) = (vec![NEW; vertices], vec![NEW; vertices], 0);
         let (mut open, mut is_open) = (Vec::new(), vec![false; vertices]);
         // The vertices on the way from the root, with the number of edges that were followed.
-        let mut path: Vec<(u32, usize)> = Vec::new();
+        let mut path: Vec<(usize, usize)> = Vec::new();
         let mut found = Vec::new();
-        for root in 0..vertex(vertices) {
-            let mut next = Some(root).filter(|root| visits[*root as usize] == NEW);
+        for root in 0..vertices {
+            let mut next = Some(root).filter(|root| visits[*root] == NEW);
             loop {
                 if let Some(vertex) = next.take() {
-                    visits[vertex as usize] = visited;
-                    lowest[vertex as usize] = visited;
+                    visits[vertex] = visited;
+                    lowest[vertex] = visited;
                     visited += 1;
                     open.push(vertex);
-                    is_open[vertex as usize] = true;
+                    is_open[vertex] = true;
                     path.push((vertex, 0));
                 }
                 let Some((vertex, followed)) = path.last_mut() else { break };
-                let at = *vertex as usize;
-                if let Some(edge) = self.edges_of(*vertex).get(*followed) {
+                let at = *vertex;
+                if let Some(&Edge { to, .. }) = self.edges[at].get(*followed) {
                     *followed += 1;
-                    let to = edge.to as usize;
                     if visits[to] == NEW {
-                        next = Some(edge.to);
+                        next = Some(to);
                     } else if is_open[to] {
                         lowest[at] = lowest[at].min(visits[to]);
                     }
@@ -189,13 +148,13 @@ impl Graph {
                 }
                 path.pop();
                 if let Some((before, _)) = path.last() {
-                    lowest[*before as usize] = lowest[*before as usize].min(lowest[at]);
+                    lowest[*before] = lowest[*before].min(lowest[at]);
                 }
                 if lowest[at] == visits[at] {
-                    let start = open.iter().rposition(|one| *one as usize == at).expect("the vertex is still open");
+                    let start = open.iter().rposition(|one| *one == at).expect("the vertex is still open");
                     let component = open.split_off(start);
                     for one in &component {
-                        is_open[*one as usize] = false;
+                        is_open[*one] = false;
                     }
                     if component.len() > 1 {
                         found.push(component);
@@ -208,25 +167,25 @@ impl Graph {
 
     /// A cycle in a component: its transactions, each with the reason why it comes before the next. It is the shortest
     /// one, unless the component is very large.
-    fn short_cycle(&self, component: &[u32]) -> Vec<(u32, Why)> {
-        let members: HashSet<u32> = component.iter().copied().collect();
+    fn short_cycle(&self, component: &[usize]) -> Vec<(usize, Why)> {
+        let members: HashSet<usize> = component.iter().copied().collect();
         let transactions = component.iter().filter(|vertex| self.is_transaction(**vertex));
         let starts = transactions.take((EFFORT / component.len()).max(1));
         let cycles = starts.filter_map(|start| self.cycle_through(*start, &members));
         cycles.min_by_key(Vec::len).unwrap_or_default()
     }
 
-    fn is_transaction(&self, vertex: u32) -> bool {
-        (vertex as usize) < self.transactions
+    fn is_transaction(&self, vertex: usize) -> bool {
+        vertex < self.transactions
     }
 
     /// The cycle with the fewest transactions among those that contain `start`.
-    fn cycle_through(&self, start: u32, members: &HashSet<u32>) -> Option<Vec<(u32, Why)>> {
+    fn cycle_through(&self, start: usize, members: &HashSet<usize>) -> Option<Vec<(usize, Why)>> {
         // By vertex: the one before, and the reason why that comes before it.
-        let mut before: HashMap<u32, (u32, Why)> = HashMap::new();
+        let mut before: HashMap<usize, (usize, Why)> = HashMap::new();
         let mut queue = VecDeque::from([start]);
         while let Some(from) = queue.pop_front() {
-            for Edge { to, why } in self.edges_of(from).iter().filter(|edge| members.contains(&edge.to)) {
+            for Edge { to, why } in self.edges[from].iter().filter(|edge| members.contains(&edge.to)) {
                 let Entry::Vacant(place) = before.entry(*to) else { continue };
                 place.insert((from, *why));
                 if *to == start {
@@ -240,7 +199,7 @@ impl Graph {
     }
 
     /// The transactions on the way that `before` describes, from `start` on.
-    fn way_back(&self, start: u32, before: &HashMap<u32, (u32, Why)>) -> Vec<(u32, Why)> {
+    fn way_back(&self, start: usize, before: &HashMap<usize, (usize, Why)>) -> Vec<(usize, Why)> {
         let mut cycle = Vec::new();
         let mut at = start;
         loop {
@@ -257,8 +216,8 @@ impl Graph {
     }
 }
 
-fn explain(cycle: &[(u32, Why)]) -> String {
-    let line = |(number, (_, why)): (usize, &(u32, Why))| {
+fn explain(cycle: &[(usize, Why)]) -> String {
+    let line = |(number, (_, why)): (usize, &(usize, Why))| {
         let (one, other) = (number + 1, (number + 1) % cycle.len() + 1);
         let why = match why {
             Why::Appended(key) => format!("T{other} appended to list {key} after it"),
@@ -285,8 +244,7 @@ mod tests {
             steps: vec![],
         };
         let history: Vec<Transaction> = (0..1000).map(transaction).collect();
-        let mut edges = Vec::new();
-        connect_times(&history, &mut edges);
-        assert!(edges.len() <= 3 * history.len(), "{}", edges.len());
+        let edges: usize = Graph::new(&history, &[]).edges.iter().map(Vec::len).sum();
+        assert!(edges <= 3 * history.len(), "{edges}");
     }
 }

@@ -24,11 +24,11 @@ pub(crate) const SERVER_PORT: u16 = 6379;
 pub(crate) const PLAIN_OFFSET: u16 = 21;
 /// The distance between the ports of two servers on one machine.
 const NEIGHBOUR_OFFSET: u16 = 100;
-pub(crate) const SENTINEL_PORT: u16 = 26379;
+const SENTINEL_PORT: u16 = 26379;
 /// Time limits for questions to a process.
 const LIMITS: Limits = Limits { connect: Duration::from_secs(5), reply: Duration::from_secs(5) };
 /// Maximum time until new Sentinels must be able to handle a fault.
-const EARLY: Duration = Duration::from_secs(3);
+const SENTINELS_START_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Topology {
@@ -57,11 +57,6 @@ pub enum Topology {
 }
 
 impl Topology {
-    /// The name on the command line.
-    pub fn name(self) -> String {
-        self.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
-    }
-
     /// The roles of the first hosts.
     fn roles(self) -> Vec<Role> {
         let (servers, others): (usize, &[Role]) = match self {
@@ -179,14 +174,10 @@ impl Deployment {
     /// The reason if the hosts can't be created, a program is missing, or the deployment does not work within 60 s.
     pub(crate) fn start(layout: Layout) -> Result<Deployment, String> {
         let mut deployment = Deployment::create(layout)?;
-        for host in deployment.nodes.keys().copied().collect::<Vec<_>>() {
+        for host in deployment.all() {
             // A Sentinel that starts without an ID abstains from elections for a while, because it may have lost its state.
-            let id = if deployment.role(host) == Role::Sentinel {
-                format!("sentinel myid {host:040x}\n")
-            } else {
-                String::new()
-            };
-            deployment.configure(host, 0, &id)?;
+            let id = (deployment.role(host) == Role::Sentinel).then(|| format!("sentinel myid {host:040x}\n"));
+            deployment.configure(host, 0, &id.unwrap_or_default())?;
             deployment.start_and_await(host)?;
         }
         if deployment.layout.topology == Topology::Cluster {
@@ -206,19 +197,18 @@ impl Deployment {
         if topology == Topology::RedisSentinel && !is_redis_installed() {
             return Err("redis-sentinel is not installed; cargo xtask peers installs it".to_owned());
         }
-        let mut hosts = Hosts::create(roles.len() + layout.spare_hosts + 1)?;
+        let client_host = roles.len() + layout.spare_hosts;
+        let mut hosts = Hosts::create(client_host + 1)?;
         hosts.has_names = layout.has_names;
         if topology == Topology::StorePairs {
-            let pairs = [(3, 0), (4, 1), (5, 2), (7, 6)]
-                .into_iter()
-                .filter(|(host, _)| *host < roles.len() + layout.spare_hosts);
+            let pairs = [(3, 0), (4, 1), (5, 2), (7, 6)].into_iter().filter(|(host, _)| *host < client_host);
             pairs.for_each(|(host, machine)| hosts.lan.share(host, machine));
         }
         if layout.has_ipv6 {
             hosts.lan.use_ipv6()?;
         }
         if !layout.delay.is_zero() {
-            hosts.lan.delay(roles.len() + layout.spare_hosts, layout.delay)?;
+            hosts.lan.delay(client_host, layout.delay)?;
         }
         let node = |role| match (topology, role) {
             (Topology::RedisSentinel, Role::Sentinel) => (role, Program::Other("redis-server".into())),
@@ -258,6 +248,11 @@ impl Deployment {
         self.nodes.get(&host).map_or(Role::Separate, |node| node.0)
     }
 
+    /// The hosts that have a process.
+    pub(crate) fn all(&self) -> Vec<usize> {
+        self.nodes.keys().copied().collect()
+    }
+
     pub(crate) fn servers(&self) -> Vec<usize> {
         self.nodes.keys().copied().filter(|host| self.role(*host) == Role::Server).collect()
     }
@@ -268,12 +263,17 @@ impl Deployment {
 
     /// The host on which only clients run.
     pub(crate) fn client_host(&self) -> usize {
-        self.layout.topology.roles().len() + self.layout.spare_hosts
+        self.hosts.lan.size() - 1
     }
 
     pub(crate) fn address(&self, host: usize) -> SocketAddr {
         let port = if self.role(host) == Role::Sentinel { SENTINEL_PORT } else { SERVER_PORT };
         SocketAddr::new(self.hosts.lan.address(host), port + self.port_offset(host))
+    }
+
+    /// The address of a server's plain port.
+    pub(crate) fn plain_address(&self, host: usize) -> SocketAddr {
+        SocketAddr::new(self.address(host).ip(), self.address(host).port() + PLAIN_OFFSET)
     }
 
     fn port_offset(&self, host: usize) -> u16 {
@@ -291,6 +291,11 @@ impl Deployment {
         if self.layout.has_names { format!("{}:{}", host_name(host), address.port()) } else { address.to_string() }
     }
 
+    /// The same for several processes, with spaces between them.
+    pub(crate) fn endpoints(&self, hosts: &[usize]) -> String {
+        Vec::from_iter(hosts.iter().map(|host| self.endpoint(*host))).join(" ")
+    }
+
     /// The folder with a process's data. Its configuration is elsewhere.
     pub(crate) fn data(&self, host: usize) -> PathBuf {
         self.disks.get(&host).map_or_else(|| self.hosts.path().join(format!("data{host}")), Disk::path)
@@ -301,9 +306,9 @@ impl Deployment {
         if self.layout.has_disks && self.role(host) == Role::Server && !self.disks.contains_key(&host) {
             self.disks.insert(host, Disk::create()?);
             self.hosts.lan.journal.abbreviate(self.data(host).display(), &format!("$D/data{host}"));
-            self.hosts.lan.journal.note(format!("disk {host}"));
+            self.hosts.note(format!("disk {host}"));
         }
-        self.hosts.lan.journal.note(format!("mkdir -p data{host}"));
+        self.hosts.note(format!("mkdir -p data{host}"));
         std::fs::create_dir_all(self.data(host)).map_err(|error| error.to_string())?;
         let (own, folder, layout) = (self.address(host), self.data(host), &self.layout);
         let mut text = format!("port {}\nbind {}\nprotected-mode no\ndir {}\n", own.port(), own.ip(), folder.display());
@@ -333,11 +338,10 @@ impl Deployment {
 
     /// The directives that name the other members of a topology with a witness, or with `cluster-join`, and its profile.
     fn lines_of_voters(&self, host: usize) -> String {
-        let seeds: Vec<String> = self.nodes.keys().take(3).map(|seed| self.endpoint(*seed)).collect();
-        let join = format!("cluster-join {}\ncluster-replicas 1\ncluster-balance yes\ncluster-shards", seeds.join(" "));
+        let seeds = self.endpoints(&Vec::from_iter(self.all().into_iter().take(3)));
+        let join = format!("cluster-join {seeds}\ncluster-replicas 1\ncluster-balance yes\ncluster-shards");
         let profile = |shards| {
-            let (seeds, metrics) = (seeds.join(" "), 9121 + self.port_offset(host));
-            let plain = self.address(host).port() + PLAIN_OFFSET;
+            let (plain, metrics) = (self.plain_address(host).port(), 9121 + self.port_offset(host));
             format!(
                 "profile store\ncluster-join {seeds}\ncluster-shards {shards}\nplain-port {plain}\nmetrics-port {metrics}\n"
             )
@@ -381,22 +385,24 @@ impl Deployment {
         };
         let are_ready = || sentinels.iter().all(can_vote) && self.check_sentinels().is_ok() && self.is_confirmed(0);
         self.hosts.await_that("the new Sentinels guard the primary", are_ready)?;
-        match begun.elapsed() {
-            time if time > EARLY => Err(format!("new Sentinels need {} ms to guard the primary", time.as_millis())),
-            _ => Ok(()),
+        let time = begun.elapsed();
+        if time > SENTINELS_START_MAX {
+            Err(format!("new Sentinels need {time:?} to guard the primary"))
+        } else {
+            Ok(())
         }
     }
 
     /// Removes what a power-off takes from a server's disk. Its process must have ended.
     pub(super) fn lose_power(&self, host: usize) -> Result<(), String> {
-        self.hosts.lan.journal.note(format!("# Left out: the disk of host {host} loses what was not synced."));
+        self.hosts.note(format!("# Left out: the disk of host {host} loses what was not synced."));
         // Without nodes.conf, a node would be a new one, which an operator has to add.
         self.disks.get(&host).map_or_else(|| self.remove_files(host, |name| name != "nodes.conf"), Disk::lose_power)
     }
 
     pub(super) fn set_disk_full(&self, host: usize, is_full: bool) -> Result<(), String> {
         let command = if is_full { "cat /dev/zero >" } else { "rm" };
-        self.hosts.lan.journal.note(format!("{command} data{host}/filler"));
+        self.hosts.note(format!("{command} data{host}/filler"));
         self.disks.get(&host).ok_or("the server has no disk of its own")?.set_full(is_full)
     }
 
@@ -406,7 +412,7 @@ impl Deployment {
         let entries = std::fs::read_dir(&data).map_err(|error| format!("{}: {error}", data.display()))?;
         for entry in entries.flatten().filter(|entry| is_chosen(&entry.file_name().to_string_lossy())) {
             let path = entry.path();
-            self.hosts.lan.journal.note(format!("rm -rf {}", path.display()));
+            self.hosts.note(format!("rm -rf {}", path.display()));
             let removed = if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
             removed.map_err(|error| format!("{}: {error}", path.display()))?;
         }
@@ -449,7 +455,7 @@ impl Deployment {
     }
 
     pub(crate) fn order_words(&self, host: usize, words: &[&str]) -> Result<(), String> {
-        self.hosts.lan.journal.note(format!("{} {}", self.cli(host), quoted(words)));
+        self.hosts.note(format!("{} {}", self.cli(host), quoted(words)));
         self.say_words(host, words).map(drop)
     }
 

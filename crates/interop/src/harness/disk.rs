@@ -4,11 +4,12 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::ioctl::{Setter, ioctl, opcode};
 
+use super::journal::run;
+use super::lan::is_stale;
 use crate::deadline::comes_true;
 
 /// In bytes. The file takes only the space that is used.
@@ -35,13 +36,13 @@ impl Disk {
         let disk = Disk { folder: named.map_err(|error| error.to_string())? };
         let made = File::create(disk.image()).and_then(|image| image.set_len(SIZE));
         made.and_then(|()| std::fs::create_dir(disk.path())).map_err(|error| error.to_string())?;
-        run(Command::new("mkfs.ext4").args(["-q", "-F"]).arg(disk.image()))?;
+        run(&["mkfs.ext4", "-q", "-F", &disk.image()], "")?;
         disk.mount()?;
         Ok(disk)
     }
 
-    fn image(&self) -> PathBuf {
-        self.folder.path().join("image")
+    fn image(&self) -> String {
+        format!("{}/image", self.folder.path().display())
     }
 
     /// The folder for the server's data.
@@ -50,7 +51,7 @@ impl Disk {
     }
 
     fn mount(&self) -> Result<(), String> {
-        run(Command::new("mount").args(["-t", "ext4", "-o", "loop"]).arg(self.image()).arg(self.path()))
+        run(&["mount", "-t", "ext4", "-o", "loop", &self.image(), &self.path().to_string_lossy()], "")
     }
 
     /// Takes all free space, or gives it back.
@@ -80,8 +81,8 @@ impl Disk {
         drop(root);
         unmount(&self.path())?;
         // The mount namespace of another test may still have the dead file system. The same file would lead to it again.
-        let copy = self.folder.path().join("copy");
-        run(Command::new("cp").arg("--sparse=always").arg(self.image()).arg(&copy))?;
+        let copy = self.image() + "-copy";
+        run(&["cp", "--sparse=always", &self.image(), &copy], "")?;
         std::fs::rename(copy, self.image()).map_err(|error| error.to_string())?;
         self.mount()
     }
@@ -99,7 +100,7 @@ impl Drop for Disk {
 fn unmount(path: &Path) -> Result<(), String> {
     let mut done = Ok(());
     comes_true(|| {
-        done = run(Command::new("umount").arg(path));
+        done = run(&["umount", &path.to_string_lossy()], "");
         !done.as_ref().is_err_and(|why| why.contains("busy"))
     });
     done
@@ -108,25 +109,13 @@ fn unmount(path: &Path) -> Result<(), String> {
 /// Removes the disks of processes that were killed.
 fn remove_stale_disks() {
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    for path in mounts.lines().filter_map(|line| line.split(' ').nth(1)).map(Path::new) {
-        let folder = path.parent().filter(|folder| {
-            let name = folder.file_name().and_then(|name| name.to_str());
-            let owner = name.and_then(|name| name.strip_prefix(PREFIX)?.split('-').next()?.parse::<u32>().ok());
-            owner.is_some_and(|pid| !Path::new("/proc").join(pid.to_string()).exists())
-        });
-        if let Some(folder) = folder
-            && run(Command::new("umount").arg(path)).is_ok()
+    for path in mounts.lines().filter_map(|line| line.split(' ').nth(1)) {
+        if let Some(folder) = Path::new(path).parent()
+            && folder.file_name().is_some_and(|name| is_stale(&name.to_string_lossy(), PREFIX))
+            && run(&["umount", path], "").is_ok()
         {
             // Another process may be removing it, too.
             let _ = std::fs::remove_dir_all(folder);
         }
     }
-}
-
-fn run(command: &mut Command) -> Result<(), String> {
-    let output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    Err(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim()))
 }

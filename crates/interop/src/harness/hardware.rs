@@ -11,7 +11,10 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use super::lan::run;
+use super::journal::run;
+
+/// The additional time of an fsync on a disk that hangs. No test lasts that long.
+pub(crate) const HUNG_SYNC: Duration = Duration::from_secs(3600);
 
 /// The fields of `struct dials`, by their offsets in bytes.
 const CLOCK_OFFSET: u64 = 0;
@@ -117,6 +120,6 @@ impl SlowDisk {
 
     /// Lets no fsync end until the next [`SlowDisk::delay`].
     pub fn hang(&self) {
-        self.delay(Duration::from_secs(3600));
+        self.delay(HUNG_SYNC);
     }
 }

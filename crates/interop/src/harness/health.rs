@@ -39,8 +39,24 @@ impl Deployment {
         self.servers().into_iter().filter(|host| self.leads(*host)).collect()
     }
 
+    /// The other servers, also those that don't answer.
+    pub(crate) fn replicas(&self) -> Vec<usize> {
+        self.servers().into_iter().filter(|host| !self.leads(*host)).collect()
+    }
+
+    /// A server's offset in the replication log.
+    pub(crate) fn offset(&self, host: usize) -> Option<i64> {
+        self.info(host, "INFO replication").number("master_repl_offset")
+    }
+
+    /// The fields of a Sentinel's reply to SENTINEL MASTER; empty if there was none.
+    pub(crate) fn view_of(&self, sentinel: usize) -> Info {
+        let fields = self.ask(sentinel, &["SENTINEL", "MASTER", NAME]).map(texts).unwrap_or_default();
+        Info(fields.chunks(2).map(|pair| pair.join(":") + "\n").collect())
+    }
+
     /// Whether the Sentinels have given a primary its leader lease.
-    pub(super) fn is_confirmed(&self, host: usize) -> bool {
+    pub(crate) fn is_confirmed(&self, host: usize) -> bool {
         self.info(host, "INFO replication").get("tenure") == Some("confirmed")
     }
 
@@ -54,12 +70,11 @@ impl Deployment {
     /// A Sentinel that names a replica as the primary, although all have ended their failovers with the same epoch.
     pub(crate) fn stuck_sentinel(&self) -> Option<usize> {
         let epoch = |host: &usize| {
-            let fields = texts(self.ask(*host, &["SENTINEL", "MASTER", NAME])?);
-            let field = |name: &str| fields.chunks(2).find(|pair| pair[0] == name)?.get(1).cloned();
-            field("config-epoch").filter(|_| field("flags").is_some_and(|flags| !flags.contains("failover")))
+            let view = self.view_of(*host);
+            view.number("config-epoch").filter(|_| view.get("flags").is_some_and(|flags| !flags.contains("failover")))
         };
         let (sentinels, shards) = (self.sentinels(), self.check_links().ok()?);
-        let epochs: BTreeSet<String> = sentinels.iter().map(epoch).collect::<Option<_>>()?;
+        let epochs: BTreeSet<i64> = sentinels.iter().map(epoch).collect::<Option<_>>()?;
         let is_right = |host: &usize| self.named_by(*host).is_some_and(|named| shards.contains_key(&named));
         let (right, wrong): (Vec<usize>, Vec<usize>) = sentinels.into_iter().partition(is_right);
         wrong.first().copied().filter(|_| epochs.len() == 1 && right.len() > wrong.len())
@@ -83,11 +98,11 @@ impl Deployment {
 
     /// Checks that a Sentinel knows all others and all replicas, and has no doubt about the primary.
     pub(crate) fn check_sentinel(&self, host: usize) -> Result<(), String> {
-        let fields = self.ask(host, &["SENTINEL", "MASTER", NAME]).map(texts).unwrap_or_default();
+        let view = self.view_of(host);
         let [sentinels, replicas] = [self.sentinels(), self.servers()].map(|hosts| (hosts.len() - 1).to_string());
         for (name, wanted) in [("num-other-sentinels", &*sentinels), ("num-slaves", &replicas), ("flags", "master")] {
-            let found = fields.chunks(2).find(|pair| pair[0] == name).and_then(|pair| pair.get(1));
-            if found.is_none_or(|found| found != wanted) {
+            let found = view.get(name);
+            if found != Some(wanted) {
                 return Err(format!("the Sentinel on host {host} has {name} {found:?} instead of {wanted}"));
             }
         }
@@ -147,14 +162,15 @@ impl Deployment {
         }
     }
 
-    /// Checks that all servers are in a sync set, if writes are durable. A replica that was silent repeatedly has to
+    /// Checks the roles, and that all servers are in a sync set if writes are durable. A replica that was silent repeatedly has to
     /// wait for that.
-    pub(crate) fn check_members(&self) -> Result<(), String> {
+    pub(crate) fn check_shards(&self) -> Result<Shards, String> {
+        let shards = self.check_roles()?;
         let members = |host| self.info(host, "INFO replication").number("sync_repl_members");
         let count = || self.primaries().into_iter().filter_map(members).sum::<i64>();
         match self.layout.is_durable.then(count).filter(|count| *count != self.servers().len() as i64) {
             Some(count) => Err(format!("{count} of {} servers are in a sync set", self.servers().len())),
-            None => Ok(()),
+            None => Ok(shards),
         }
     }
 }

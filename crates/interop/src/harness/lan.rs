@@ -5,17 +5,15 @@
 //! plug, which loses packets but no connections. Dropping the [`Lan`] removes the hosts and cables.
 
 use std::fs::File;
-use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsFd as _;
-use std::process::{Command, Stdio};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use super::journal::{Journal, quoted};
+use super::crew::Crew;
+use super::journal::{Journal, run};
 use super::latency;
 
 pub struct Lan {
@@ -25,8 +23,13 @@ pub struct Lan {
     /// For each host, the one whose namespace and address it uses. That is usually itself.
     machines: Vec<usize>,
     pub(crate) journal: Journal,
-    /// The threads that delay packets end with it.
-    relays: Arc<()>,
+    /// The threads that delay packets.
+    relays: Crew,
+}
+
+/// Whether this process can create hosts; if not, prints the reason.
+pub fn are_possible() -> bool {
+    Lan::create(2).inspect_err(|why| println!("SKIPPED network faults: {why}")).is_ok()
 }
 
 impl Lan {
@@ -44,12 +47,12 @@ impl Lan {
             addresses,
             machines: (0..hosts).collect(),
             journal: Journal::default(),
-            relays: Arc::default(),
+            relays: Crew::default(),
         };
         lan.journal.abbreviate(&tag, "$NET");
         for host in 0..hosts {
             let name = format!("{tag}-{host}");
-            lan.run(&["ip", "netns", "add", &name], "")?;
+            lan.journal.run(&["ip", "netns", "add", &name], "")?;
             lan.names.push(name);
         }
         let mut cables = String::new();
@@ -58,7 +61,7 @@ impl Lan {
             let (near, far) = (end(one, other), end(other, one));
             cables += &format!("link add {near} netns {from} type veth peer name {far} netns {to}\n");
         }
-        lan.run(&["ip", "-batch", "-"], &cables)?;
+        lan.journal.run(&["ip", "-batch", "-"], &cables)?;
         for host in 0..hosts {
             let own = Lan::ip(host);
             let mut lines = format!("link set lo up\naddress add {own}/32 dev lo\n");
@@ -66,7 +69,7 @@ impl Lan {
                 let (end, to) = (end(host, other), Lan::ip(other));
                 lines += &format!("link set {end} up\nroute add {to}/32 dev {end} src {own}\n");
             }
-            lan.run(&["ip", "-n", &lan.names[host], "-batch", "-"], &lines)?;
+            lan.configure(host, &lines)?;
         }
         // Find out now whether cables can be cut, not in the middle of a measurement.
         lan.cut(&[(0, 1)])?;
@@ -76,6 +79,11 @@ impl Lan {
 
     pub fn ip(host: usize) -> Ipv4Addr {
         Ipv4Addr::new(10, 77, 0, u8::try_from(host + 1).unwrap_or(u8::MAX))
+    }
+
+    /// The number of hosts.
+    pub(super) fn size(&self) -> usize {
+        self.names.len()
     }
 
     pub(crate) fn address(&self, host: usize) -> IpAddr {
@@ -103,10 +111,10 @@ impl Lan {
         let mut own = format!("address add {new} dev lo\n");
         for other in (0..self.names.len()).filter(|other| *other != host) {
             own += &self.route(host, other);
-            self.run(&["ip", "-n", &self.names[other], "-batch", "-"], &self.route(other, host))?;
+            self.configure(other, &self.route(other, host))?;
         }
         let bits = if old.is_ipv4() { 32 } else { 128 };
-        self.run(&["ip", "-n", &self.names[host], "-batch", "-"], &format!("{own}address del {old}/{bits} dev lo\n"))
+        self.configure(host, &format!("{own}address del {old}/{bits} dev lo\n"))
     }
 
     /// The command of `ip` that lets `host` reach `other`. With IPv6, only the addresses of a cable answer on it.
@@ -129,19 +137,20 @@ impl Lan {
                 lines += &format!("address add fe80::{:x}/64 dev {} nodad\n", host + 1, end(host, other));
                 lines += &self.route(host, other);
             }
-            self.run(&["ip", "-n", &self.names[host], "-batch", "-"], &lines)?;
+            self.configure(host, &lines)?;
         }
         Ok(())
     }
 
     /// Delays each packet between two hosts, unless one of them is `near`.
-    pub(crate) fn delay(&self, near: usize, delay: Duration) -> Result<(), String> {
+    pub(crate) fn delay(&mut self, near: usize, delay: Duration) -> Result<(), String> {
         let (device, to_near) = (latency::DEVICE, self.addresses[near]);
         let family = if to_near.is_ipv4() { "-4" } else { "-6" };
         self.journal.note(format!("# Left out: each packet between two hosts takes {delay:?}, as with tc's netem."));
         for host in (0..self.names.len()).filter(|host| *host != near && self.machines[*host] == *host) {
-            let created = self.within(host, || latency::create(delay, &self.relays))?;
-            created.map_err(|error| format!("can't create a TUN device: {error}"))?;
+            let tun =
+                self.within(host, latency::create)?.map_err(|error| format!("can't create a TUN device: {error}"))?;
+            self.relays.spawn(move |stop| latency::relay(&tun, delay, &stop));
             let lines = format!(
                 "link set {device} up\nroute add default dev {device} table 1\nroute add throw {to_near} table 1\n\
                  rule add iif lo lookup 1\n"
@@ -151,12 +160,9 @@ impl Lan {
         Ok(())
     }
 
-    /// Like [`run`], with an entry in the journal.
-    fn run(&self, words: &[&str], input: &str) -> Result<(), String> {
-        let pipe =
-            if input.is_empty() { String::new() } else { format!("printf '%s\\n' {} | ", quoted(input.lines())) };
-        self.journal.note(pipe + &quoted(words));
-        run(words, input)
+    /// Runs commands of `ip` on a host.
+    fn configure(&self, host: usize, lines: &str) -> Result<(), String> {
+        self.journal.run(&["ip", "-n", &self.names[host], "-batch", "-"], lines)
     }
 
     /// Drops all packets that the first host of each pair sends to the second. The hosts are changed one by one.
@@ -206,44 +212,25 @@ impl Lan {
             let own = ends.iter().filter(|(from, _)| *from == host);
             let lines: String = own.map(|(from, to)| line(&end(*from, *to))).collect();
             if !lines.is_empty() {
-                self.run(&["tc", "-n", name, "-batch", "-"], &lines)?;
+                self.journal.run(&["tc", "-n", name, "-batch", "-"], &lines)?;
                 first.get_or_insert_with(Instant::now);
             }
         }
         Ok(first.unwrap_or_else(Instant::now))
     }
 
-    /// Runs `work` in a thread on a host. The sockets and processes that it creates belong to that host.
+    /// Runs `work` in a thread on a host. The sockets, threads and processes that it creates belong to that host.
     ///
     /// # Errors
     /// The reason if this process can't enter the namespace.
     pub fn within<R: Send>(&self, host: usize, work: impl FnOnce() -> R + Send) -> Result<R, String> {
-        std::thread::scope(|scope| {
-            let thread = scope.spawn(|| self.enter(host).map(|()| work()));
-            thread.join().map_err(|_| "a thread panicked".to_owned())?
-        })
+        let path = format!("/run/netns/{}", self.names[self.machines[host]]);
+        let enter = || -> std::io::Result<()> {
+            Ok(move_into_link_name_space(File::open(&path)?.as_fd(), Some(LinkNameSpaceType::Network))?)
+        };
+        let ended = std::thread::scope(|scope| scope.spawn(|| enter().map(|()| work())).join());
+        ended.map_err(|_| "a thread panicked")?.map_err(|error| format!("{path}: {error}"))
     }
-
-    /// Moves the calling thread to a host.
-    ///
-    /// # Errors
-    /// The reason if this process can't enter the namespace.
-    pub fn enter(&self, host: usize) -> Result<(), String> {
-        enter(&self.names[self.machines[host]])
-    }
-
-    /// Like [`Lan::enter`], for threads that outlive the borrow.
-    pub fn entrance(&self, host: usize) -> impl FnOnce() -> Result<(), String> + Send + use<> {
-        let name = self.names[self.machines[host]].clone();
-        move || enter(&name)
-    }
-}
-
-fn enter(name: &str) -> Result<(), String> {
-    let path = format!("/run/netns/{name}");
-    let file = File::open(&path).map_err(|error| format!("{path}: {error}"))?;
-    let moved = move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network));
-    moved.map_err(|error| format!("{path}: {error}"))
 }
 
 impl Drop for Lan {
@@ -257,12 +244,17 @@ impl Drop for Lan {
     }
 }
 
-/// Removes the hosts of processes that were killed. The names contain the process ID.
+/// Whether a name has the form `PREFIX<process ID>-...`, and that process has ended.
+pub(super) fn is_stale(name: &str, prefix: &str) -> bool {
+    let owner = name.strip_prefix(prefix).and_then(|rest| rest.split_once('-')?.0.parse::<u32>().ok());
+    owner.is_some_and(|pid| !std::path::Path::new(&format!("/proc/{pid}")).exists())
+}
+
+/// Removes the hosts of processes that were killed.
 fn remove_stale_namespaces() {
     for entry in std::fs::read_dir("/run/netns").into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        let owner = name.strip_prefix("qf").and_then(|rest| rest.split_once('-')).map(|(pid, _)| pid);
-        if owner.is_some_and(|pid| pid.parse::<u32>().is_ok() && !std::path::Path::new("/proc").join(pid).exists()) {
+        if is_stale(&name, "qf") {
             // Another process may be removing it too.
             let _ = run(&["ip", "netns", "del", &name], "");
         }
@@ -277,21 +269,4 @@ fn pairs(hosts: usize) -> impl Iterator<Item = (usize, usize)> {
 /// Name of the device on `host` that leads to `other`.
 fn end(host: usize, other: usize) -> String {
     format!("c{host}to{other}")
-}
-
-/// Runs a program with this standard input.
-pub(crate) fn run(words: &[&str], input: &str) -> Result<(), String> {
-    let what = words.join(" ");
-    let failed = |error: std::io::Error| format!("{what}: {error}");
-    let mut command = Command::new(words[0]);
-    command.args(&words[1..]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
-    let mut child = command.spawn().map_err(failed)?;
-    if let Some(mut stdin) = child.stdin.take() {
-        stdin.write_all(input.as_bytes()).map_err(failed)?;
-    }
-    let output = child.wait_with_output().map_err(failed)?;
-    if output.status.success() {
-        return Ok(());
-    }
-    Err(format!("{what}: {}", String::from_utf8_lossy(&output.stderr).trim()))
 }

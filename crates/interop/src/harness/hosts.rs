@@ -7,28 +7,27 @@ use std::io::Write as _;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::Lan;
+use super::crew::Crew;
 use super::hardware::Hardware;
 use super::journal::quoted;
 use crate::deadline::MISSED_DEADLINE;
 
-/// Time limit for each condition that is awaited.
-const LIMIT: Duration = Duration::from_secs(60);
+/// Time limit for each condition that is awaited. It allows for several failovers on a busy machine.
+const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Lines shown from the end of each log.
 const SHOWN: usize = 25;
 
 pub(crate) struct Hosts {
     pub(crate) lan: Lan,
     pub(crate) hardware: Hardware,
-    /// The thread of a CPU limit. It ends when the sender is dropped.
-    throttle: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
-    processes: Vec<Option<Child>>,
+    /// The thread of a CPU limit.
+    throttle: Crew,
+    processes: BTreeMap<usize, Child>,
     directory: tempfile::TempDir,
     /// Whether programs see the names of [`Hosts::publish`].
     pub(super) has_names: bool,
@@ -41,14 +40,7 @@ impl Hosts {
         let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
         let hardware = Hardware::create(directory.path(), hosts)?;
         lan.journal.abbreviate(directory.path().display(), "$D");
-        Ok(Hosts {
-            lan,
-            hardware,
-            throttle: None,
-            processes: (0..hosts).map(|_| None).collect(),
-            directory,
-            has_names: false,
-        })
+        Ok(Hosts { lan, hardware, throttle: Crew::default(), processes: BTreeMap::new(), directory, has_names: false })
     }
 
     /// The directory with the files of all processes.
@@ -56,14 +48,20 @@ impl Hosts {
         self.directory.path()
     }
 
-    /// Leaves the directory where it is when the processes end.
-    pub(crate) fn keep_directory(&mut self) {
+    /// Leaves the directory where it is when the processes end, and returns it.
+    pub(crate) fn keep_directory(&mut self) -> PathBuf {
         self.directory.disable_cleanup(true);
+        self.path().to_owned()
+    }
+
+    /// Adds a line to the shell script that repeats the run.
+    pub(crate) fn note(&self, line: impl AsRef<str>) {
+        self.lan.journal.note(line);
     }
 
     /// Writes the configuration file of a host's process.
     pub(crate) fn configure(&self, host: usize, text: &str) -> Result<(), String> {
-        self.lan.journal.note(format!("cat > host{host}.conf <<END\n{text}END"));
+        self.note(format!("cat > host{host}.conf <<END\n{text}END"));
         std::fs::write(self.file(host), text).map_err(|error| error.to_string())
     }
 
@@ -71,9 +69,7 @@ impl Hosts {
     pub(super) fn publish(&self, names: &BTreeMap<String, IpAddr>) -> Result<(), String> {
         // All versions have the same length, and replace each other in place. So a reader never finds the file empty.
         let text: String = names.iter().map(|(name, ip)| format!("{ip:<20} {name}\n")).collect();
-        self.lan
-            .journal
-            .note(format!("printf '%s\\n' {} > hosts", quoted(names.iter().map(|(name, ip)| format!("{ip} {name}")))));
+        self.note(format!("printf '%s\\n' {} > hosts", quoted(names.iter().map(|(name, ip)| format!("{ip} {name}")))));
         let file = File::options().create(true).write(true).truncate(false).open(self.path().join("hosts"));
         file.and_then(|mut file| file.write_all(text.as_bytes())).map_err(|error| error.to_string())
     }
@@ -89,28 +85,38 @@ impl Hosts {
         command
     }
 
-    /// Adds a text to a file in the directory, if that is possible.
-    pub(crate) fn append(&self, name: &str, text: &str) {
-        let file = File::options().create(true).append(true).open(self.path().join(name));
-        if let Err(error) = file.and_then(|mut file| file.write_all(text.as_bytes())) {
-            eprintln!("can't write {name}: {error}");
-        }
+    /// Starts a program on a host. All its output goes to `output`.
+    pub(crate) fn spawn(&self, host: usize, command: &mut Command, output: File) -> Result<Child, String> {
+        let errors = output.try_clone().map_err(|error| error.to_string())?;
+        let child = self.lan.within(host, || command.stdin(Stdio::null()).stderr(errors).stdout(output).spawn())?;
+        child.map_err(|error| format!("can't start {}: {error}", command.get_program().display()))
+    }
+
+    /// Adds a text to the file `NAME.log`, and returns the file for more.
+    pub(crate) fn append_log(&self, name: &str, text: &str) -> Result<File, String> {
+        let file = File::options().create(true).append(true).open(self.path().join(format!("{name}.log")));
+        let written = file.and_then(|mut file| file.write_all(text.as_bytes()).map(|()| file));
+        written.map_err(|error| format!("can't write {name}.log: {error}"))
+    }
+
+    /// The file `NAME.log`; empty if there is none.
+    pub(crate) fn read_log(&self, name: &str) -> String {
+        String::from_utf8_lossy(&std::fs::read(self.path().join(format!("{name}.log"))).unwrap_or_default()).into()
     }
 
     /// All that the processes of a host have printed.
     pub(crate) fn log(&self, host: usize) -> String {
-        String::from_utf8_lossy(&std::fs::read(self.file(host).with_extension("log")).unwrap_or_default()).into_owned()
+        self.read_log(&format!("host{host}"))
     }
 
     pub(crate) fn pid(&self, host: usize) -> Option<u32> {
-        self.processes[host].as_ref().map(Child::id)
+        self.processes.get(&host).map(Child::id)
     }
 
     /// How a host's process has ended, if it has, and was not killed. It is reported once.
     pub(crate) fn take_exit(&mut self, host: usize) -> Option<ExitStatus> {
-        let status = self.processes[host].as_mut()?.try_wait().ok()??;
-        self.processes[host] = None;
-        Some(status)
+        let status = self.processes.get_mut(&host)?.try_wait().ok()??;
+        self.processes.remove(&host).map(|_| status)
     }
 
     /// The configuration file of a host's process.
@@ -121,76 +127,58 @@ impl Hosts {
     /// Starts a host's process. Its arguments are the other words of `program`, its configuration file, and `options`.
     pub(crate) fn launch(&mut self, host: usize, program: &[OsString], options: &[&str]) -> Result<(), String> {
         let file = self.file(host);
-        let log = std::fs::OpenOptions::new().create(true).append(true).open(file.with_extension("log"));
-        let log = log.map_err(|error| error.to_string())?;
         let words = quoted(program.iter().map(|word| word.to_string_lossy()));
-        self.lan.journal.note(format!("start {host} {words} {} {}", file.display(), quoted(options)).trim_end());
+        self.note(format!("start {host} {words} {} {}", file.display(), quoted(options)).trim_end());
         let mut command = self.command(&program[0]);
         command.args(&program[1..]).arg(file).args(options);
-        let errors = log.try_clone().map_err(|error| error.to_string())?;
-        command.stdin(Stdio::null()).stderr(errors).stdout(log);
         self.hardware.attach(host, &mut command);
-        let child = self.lan.within(host, || command.spawn())?;
-        let child = child.map_err(|error| format!("can't start {}: {error}", program[0].display()))?;
-        self.processes[host] = Some(child);
+        let child = self.spawn(host, &mut command, self.append_log(&format!("host{host}"), "")?)?;
+        self.processes.insert(host, child);
         Ok(())
     }
 
     pub(crate) fn kill(&mut self, host: usize) {
-        if let Some(mut child) = self.processes[host].take() {
-            self.lan.journal.note(format!("signal KILL {host}; ended {host}"));
-            let log = self.file(host).with_extension("log");
-            crate::crash::stop(&mut child, &format!("host {host}"), || {
-                std::fs::read_to_string(log).unwrap_or_default()
-            });
+        if let Some(mut child) = self.processes.remove(&host) {
+            self.note(format!("signal KILL {host}; ended {host}"));
+            crate::crash::stop(&mut child, &format!("host {host}"), || self.log(host));
         }
     }
 
     /// Sends a signal to a host's process, and returns the time after that.
     pub(crate) fn signal(&self, host: usize, signal: Signal) -> Result<Instant, String> {
-        let child = self.processes[host].as_ref().ok_or("the process does not run")?;
+        let child = self.processes.get(&host).ok_or("the process does not run")?;
         let names = [(Signal::STOP, "STOP"), (Signal::CONT, "CONT"), (Signal::TERM, "TERM")];
         let name =
             names.iter().find(|name| name.0 == signal).map_or(signal.as_raw().to_string(), |name| name.1.to_owned());
-        self.lan.journal.note(format!("signal {name} {host}"));
+        self.note(format!("signal {name} {host}"));
         let sent = kill_process(Pid::from_child(child), signal);
         sent.map(|()| Instant::now()).map_err(|error| error.to_string())
     }
 
     /// Lets a host's process run for only 20 ms of every 100 ms.
     pub(super) fn throttle(&mut self, host: usize) -> Result<(), String> {
-        let pid = Pid::from_child(self.processes[host].as_ref().ok_or("the process does not run")?);
+        let pid = Pid::from_child(self.processes.get(&host).ok_or("the process does not run")?);
         let turn = format!("signal STOP {host}; sleep 0.08; signal CONT {host}; sleep 0.02");
-        self.lan.journal.note(format!("while :; do {turn}; done & throttle=$!"));
-        let (sender, end) = mpsc::channel();
-        let thread = std::thread::spawn(move || {
+        self.note(format!("while :; do {turn}; done & throttle=$!"));
+        self.throttle.spawn(move |stop| {
             for (signal, millis) in [(Signal::STOP, 80), (Signal::CONT, 20)].into_iter().cycle() {
-                let is_sent = kill_process(pid, signal).is_ok();
-                if !is_sent || end.recv_timeout(Duration::from_millis(millis)) != Err(RecvTimeoutError::Timeout) {
+                if stop.is_due() || kill_process(pid, signal).is_err() {
                     return;
                 }
+                std::thread::sleep(Duration::from_millis(millis));
             }
         });
-        self.throttle = Some((sender, thread));
         Ok(())
     }
 
     pub(super) fn end_throttle(&mut self, host: usize) -> Result<(), String> {
-        self.lan.journal.note("kill $throttle");
-        self.stop_throttle();
+        self.note("kill $throttle");
+        self.throttle.finish();
         self.signal(host, Signal::CONT).map(drop)
     }
 
-    fn stop_throttle(&mut self) {
-        if let Some((sender, thread)) = self.throttle.take() {
-            drop(sender);
-            // If it has panicked, the panic was printed.
-            let _ = thread.join();
-        }
-    }
-
     pub(crate) fn await_that(&self, what: &str, mut holds: impl FnMut() -> bool) -> Result<(), String> {
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + WAIT_MAX;
         while !holds() {
             if Instant::now() > deadline {
                 let logs = self.logs();
@@ -205,26 +193,21 @@ impl Hosts {
 
     /// The last lines of each log.
     pub(crate) fn logs(&self) -> String {
-        let mut text = String::new();
-        for host in 0..self.processes.len() {
-            let path = self.file(host).with_extension("log");
-            let Ok(log) = std::fs::read_to_string(&path) else { continue };
+        let end = |host| {
+            let log = Some(self.log(host)).filter(|log| !log.is_empty())?;
             let lines: Vec<&str> = log.lines().collect();
-            let end = lines[lines.len().saturating_sub(SHOWN)..].join("\n");
-            text += &format!("---- {}\n{end}\n", path.display());
-        }
-        text
+            Some(format!("---- host {host}\n{}\n", lines[lines.len().saturating_sub(SHOWN)..].join("\n")))
+        };
+        (0..self.lan.size()).filter_map(end).collect()
     }
 }
 
 impl Drop for Hosts {
     fn drop(&mut self) {
         // The thread must not signal a process ID that is free again.
-        self.stop_throttle();
+        self.throttle.finish();
         // A crash ends the loop below, and no process may outlive the test.
-        self.processes.iter_mut().flatten().for_each(|process| drop(process.kill()));
-        for host in 0..self.processes.len() {
-            self.kill(host);
-        }
+        self.processes.values_mut().for_each(|process| drop(process.kill()));
+        (0..self.lan.size()).for_each(|host| self.kill(host));
     }
 }

@@ -6,22 +6,23 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
-use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
+
+use super::crew::Stop;
 
 pub(super) const DEVICE: &str = "delay";
 /// `TUNSETIFF`
 const ATTACH: Opcode = opcode::write::<i32>(b'T', 202);
 /// `IFF_TUN | IFF_NO_PI`: IP packets without a header of the device.
 const FLAGS: u16 = 0x1001;
-/// The thread notices the end after this time.
-const IDLE: Duration = Duration::from_millis(200);
+/// The longest wait for a packet, so that the thread notices its end.
+const PACKET_WAIT_MAX: Duration = Duration::from_millis(200);
 
-/// Creates the device in the namespace of this thread. Its packets are delayed until `owner` is dropped.
-pub(super) fn create(delay: Duration, owner: &Arc<()>) -> io::Result<()> {
+/// Creates the device in the namespace of this thread.
+pub(super) fn create() -> io::Result<File> {
     let device = File::options().read(true).write(true).open("/dev/net/tun")?;
     // A `struct ifreq`: the name, and then the flags.
     let mut request = [0_u8; 40];
@@ -34,19 +35,17 @@ pub(super) fn create(delay: Duration, owner: &Arc<()>) -> io::Result<()> {
     {
         std::fs::write(format!("/proc/sys/net/{name}"), value)?;
     }
-    let owner = Arc::downgrade(owner);
-    std::thread::spawn(move || relay(&device, delay, &owner));
-    Ok(())
+    Ok(device)
 }
 
-fn relay(mut device: &File, delay: Duration, owner: &Weak<()>) {
+pub(super) fn relay(mut device: &File, delay: Duration, stop: &Stop) {
     let (mut waiting, mut packet) = (VecDeque::<(Instant, Vec<u8>)>::new(), [0; 2048]);
-    while owner.strong_count() > 0 {
+    while !stop.is_due() {
         while let Some((_, due)) = waiting.pop_front_if(|(due, _)| *due <= Instant::now()) {
             // A network may lose a packet.
             let _ = device.write(&due);
         }
-        let time = waiting.front().map_or(IDLE, |(due, _)| due.saturating_duration_since(Instant::now()));
+        let time = waiting.front().map_or(PACKET_WAIT_MAX, |(due, _)| due.saturating_duration_since(Instant::now()));
         if poll(&mut [PollFd::new(device, PollFlags::IN)], Timespec::try_from(time).ok().as_ref()) == Ok(1) {
             let Ok(length) = device.read(&mut packet) else { return };
             waiting.push_back((Instant::now() + delay, packet[..length].to_vec()));

@@ -6,11 +6,10 @@ use quorate_stdx::Rng;
 use rustix::process::Signal;
 
 use super::deployment::Deployment;
+use super::hardware::HUNG_SYNC;
 
 /// The additional time of an fsync on a slow disk. Two of them fit into a client's timeout.
 const SLOW_SYNC: Duration = Duration::from_millis(80);
-/// The same on a disk that hangs.
-const HUNG_SYNC: Duration = Duration::from_secs(3600);
 
 /// Pairs of a sending and a receiving host.
 pub(crate) type Ends = Vec<(usize, usize)>;
@@ -109,6 +108,20 @@ impl Fault {
             Fault::SlowDisk(host) | Fault::HungDisk(host) => deployment.hosts.hardware.mend_disk(*host),
             Fault::Restart(_) | Fault::Block(_) | Fault::Clock(..) | Fault::Failover(_) | Fault::NewSentinels => Ok(()),
         }
+    }
+}
+
+impl Deployment {
+    /// The fault that cuts a host off from all others, and from its clients.
+    pub(crate) fn isolation(&self, host: usize) -> Fault {
+        Fault::Cut(around(&[host], self.client_host()))
+    }
+
+    /// Kills processes at the same moment. Otherwise a primary could go on alone while the others are killed.
+    pub(crate) fn kill_together(&mut self, hosts: &[usize]) -> Result<(), String> {
+        hosts.iter().try_for_each(|host| self.hosts.signal(*host, Signal::STOP).map(drop))?;
+        hosts.iter().for_each(|host| self.hosts.kill(*host));
+        Ok(())
     }
 }
 

@@ -1,6 +1,9 @@
-//! Records what is done to the hosts, as shell commands. `days/prelude.sh` defines the functions that they call.
+//! Runs the programs that change hosts, and records all that is done to the hosts as shell commands. `days/prelude.sh` defines the
+//! functions that these call.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::io::Write as _;
+use std::process::{Command, Stdio};
+use std::sync::{Mutex, MutexGuard};
 
 #[derive(Default)]
 struct Pages {
@@ -9,8 +12,8 @@ struct Pages {
     variables: Vec<(String, String)>,
 }
 
-#[derive(Clone, Default)]
-pub(crate) struct Journal(Arc<Mutex<Pages>>);
+#[derive(Default)]
+pub(crate) struct Journal(Mutex<Pages>);
 
 impl Journal {
     fn pages(&self) -> MutexGuard<'_, Pages> {
@@ -34,9 +37,34 @@ impl Journal {
         }
     }
 
+    /// Like [`run`], with an entry in the journal.
+    pub(crate) fn run(&self, words: &[&str], input: &str) -> Result<(), String> {
+        let pipe =
+            if input.is_empty() { String::new() } else { format!("printf '%s\\n' {} | ", quoted(input.lines())) };
+        self.note(pipe + &quoted(words));
+        run(words, input)
+    }
+
     pub(crate) fn script(&self) -> String {
         self.pages().script.clone()
     }
+}
+
+/// Runs a program with this standard input.
+pub(crate) fn run(words: &[&str], input: &str) -> Result<(), String> {
+    let what = words.join(" ");
+    let failed = |error: std::io::Error| format!("{what}: {error}");
+    let mut command = Command::new(words[0]);
+    command.args(&words[1..]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    let mut child = command.spawn().map_err(failed)?;
+    if let Some(mut stdin) = child.stdin.take() {
+        stdin.write_all(input.as_bytes()).map_err(failed)?;
+    }
+    let output = child.wait_with_output().map_err(failed)?;
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(format!("{what}: {}", String::from_utf8_lossy(&output.stderr).trim()))
 }
 
 /// Joins words so that a shell reads them as they are. The variables of [`Journal::abbreviate`] still work in them.

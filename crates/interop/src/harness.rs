@@ -1,0 +1,32 @@
+//! Runs deployments on separate hosts, and lets faults hit them. Each host is a network namespace. No process is notified of a
+//! fault.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `lan.rs`, `latency.rs` | connect the hosts, and cut, spoil or delay their cables |
+//! | `hosts.rs`, `hardware.rs`, `disk.rs` | give each host a process, a clock that can jump, and a disk that can hang or lose power |
+//! | `deployment.rs`, `health.rs` | start the servers and Sentinels of a topology, and tell whether they work together |
+//! | `fault.rs` | causes and undoes all that can happen to them |
+//! | `journal.rs` | records all that as shell commands |
+//! | `crew.rs` | runs clients and other threads beside a test |
+//! | `runs.rs` | plays many runs, and reports on them |
+//!
+//! [`crate::days`], [`crate::faults`], [`crate::jepsen`] and [`crate::soak`] are its profiles. Each adds its clients, its choice of
+//! faults and its oracles, and is a subcommand of `bin/harness.rs`.
+
+pub(crate) mod crew;
+pub(crate) mod deployment;
+mod disk;
+pub(crate) mod fault;
+pub(crate) mod hardware;
+pub(crate) mod health;
+mod hosts;
+pub(crate) mod journal;
+mod lan;
+mod latency;
+pub mod runs;
+
+pub use deployment::Topology;
+pub use disk::Disk;
+pub use hardware::SlowDisk;
+pub use lan::{Lan, are_possible};
