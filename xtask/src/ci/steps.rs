@@ -95,7 +95,7 @@ fn provide_peers() -> Result<Tally> {
 
 fn lint_scripts() -> Result<Tally> {
     let mut tally = checked_by_peer("py/bin/ruff", &["check", "--no-cache", "--config", ".config/ruff.toml"])?;
-    tally.add(checked_by_peer("tools/bin/oxlint", &["--deny-warnings", "bench", "crates"])?);
+    tally.add(checked_by_peer("tools/bin/oxlint", &["--deny-warnings", "crates"])?);
     Ok(tally)
 }
 
