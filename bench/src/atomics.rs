@@ -20,26 +20,25 @@ pub(super) const OPTIONS: [&str; 4] =
 pub(super) fn by_function(dump: &str, program: &Path) -> Result<BTreeMap<String, u64>> {
     let code = Code::read(program)?;
     let path = program.to_str().context("the program's path is not UTF-8")?;
-    Ok(executions(dump, path, |address| code.at(address).is_some_and(is_atomic)))
+    Ok(executions(dump, |object, address| object == path && code.at(address).is_some_and(is_atomic)))
 }
 
-/// Adds up the executions of the chosen addresses of an object file, by function.
-fn executions(dump: &str, object: &str, is_chosen: impl Fn(u64) -> bool) -> BTreeMap<String, u64> {
+/// Adds up the executions of the chosen addresses, by function. `is_chosen` gets the path of an object file and an address in it.
+pub(super) fn executions(dump: &str, is_chosen: impl Fn(&str, u64) -> bool) -> BTreeMap<String, u64> {
     let mut counts = BTreeMap::new();
-    let (mut is_inside, mut function) = (false, "");
+    let (mut object, mut function) = ("", "");
     let mut lines = dump.lines();
     while let Some(line) = lines.next() {
         if let Some(path) = line.strip_prefix("ob=") {
-            is_inside = path == object;
+            object = path;
         } else if let Some(name) = line.strip_prefix("fn=") {
             function = name;
         } else if line.starts_with("calls=") {
             // The next line has the cost of the called function.
             lines.next();
         } else if let Some((address, count)) = line.strip_prefix("0x").and_then(|rest| rest.split_once(' '))
-            && is_inside
             && let (Ok(address), Ok(count)) = (u64::from_str_radix(address, 16), count.trim().parse::<u64>())
-            && is_chosen(address)
+            && is_chosen(object, address)
         {
             *counts.entry(function.to_owned()).or_default() += count;
         }
@@ -141,7 +140,7 @@ mod tests {
     fn executions_are_counted_where_they_happen() {
         let dump = "events: Ir\n\nob=/bin/server\nfl=a.rs\nfn=lock\n0x10 5\n0x14 7\ncfn=park\ncalls=2 0x90 \n0x14 900\n\
             fn=unlock\n0x10 3\nob=/lib/libc.so\nfn=lock\n0x10 1000\n\ntotals: 1015\n";
-        let counts = executions(dump, "/bin/server", |address| address == 0x10 || address == 0x90);
+        let counts = executions(dump, |object, address| object == "/bin/server" && [0x10, 0x90].contains(&address));
         assert_eq!(counts, BTreeMap::from([("lock".to_owned(), 5), ("unlock".to_owned(), 3)]));
     }
 

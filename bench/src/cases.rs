@@ -5,18 +5,14 @@
 
 mod families;
 
-use std::fmt;
-use std::str::FromStr;
+use anyhow::{Context, Result};
 
-use anyhow::{Context, Result, bail};
-
-use super::options::Append;
 use super::server::Kind;
 
 /// Number of clients in an ordinary case.
 pub(super) const CLIENTS: usize = 50;
 /// Size of a stored value, in bytes. Keys have 16 bytes.
-pub(super) const VALUE_LEN: usize = 64;
+const VALUE_LEN: usize = 64;
 /// Number of digits that can differ between requests, at the end of a key, a member or a score.
 const DIGITS: usize = 8;
 /// The most keys that these digits can number.
@@ -27,6 +23,12 @@ const ELEMENTS: u8 = 4;
 const LARGE: u64 = 1000;
 /// The cases beyond the caches have this many times the keys of the run. By default, that is over a gigabyte.
 const COLD: u64 = 10;
+
+/// The directives for an append-only file that is synced every second, or before each reply. No server rewrites it during the run.
+pub(super) const EVERYSEC: &[&str] =
+    &["--appendonly", "yes", "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0"];
+pub(super) const ALWAYS: &[&str] =
+    &["--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0"];
 
 pub(super) struct Case {
     pub(super) name: &'static str,
@@ -98,26 +100,22 @@ use Part::{AnyElement, Bytes, Element, Key, NewElement, Next, Numbered, Score, V
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) enum Reply {
     Ok,
-    /// Any integer. The value is a typical one, which the floor sends.
-    Integer(u64),
+    Integer,
     /// A bulk string of this many bytes.
     Bulk(usize),
-    /// A bulk string of any length. The floor sends this many bytes.
-    AnyBulk(usize),
-    /// An array of any depth. The floor sends this many elements of 16 bytes.
-    Array(usize),
+    /// A bulk string of any length.
+    AnyBulk,
+    /// An array of any depth.
+    Array,
     /// The replies to MULTI, this many commands, and EXEC.
     Transaction(usize),
 }
 
 /// One element stays in each key. Otherwise a server that pops faster would delete more keys in its round.
 const POPS: Supply = Supply::Laps(ELEMENTS as u64 - 1);
-const ADDED_ALL: Reply = Reply::Integer(ELEMENTS as u64);
-const FILL_STRINGS: &[Part] = &[Word("SET"), Key, Value];
+const ANY: Part = AnyElement(ELEMENTS as u64);
 const SET_4K: &[Part] = &[Word("SET"), Key, Bytes(4 << 10)];
 const SET_64K: &[Part] = &[Word("SET"), Key, Bytes(64 << 10)];
-const FILL_LISTS: &[Part] = &[Word("RPUSH"), Key, Value, Value, Value, Value];
-const FILL_SETS: &[Part] = &[Word("SADD"), Key, Element(0), Element(1), Element(2), Element(3)];
 const FILL_HASHES: &[Part] =
     &[Word("HSET"), Key, Element(0), Value, Element(1), Value, Element(2), Value, Element(3), Value];
 const FILL_SORTED_SETS: &[Part] =
@@ -140,7 +138,7 @@ const BLANK: Case = Case {
     request: &[],
     reply: Reply::Ok,
     pipeline: 16,
-    fill: FILL_STRINGS,
+    fill: &[Word("SET"), Key, Value],
     fill_reply: Reply::Ok,
     fill_laps: 1,
     supply: Supply::Steady,
@@ -158,23 +156,30 @@ const GET: Case = Case { request: &[Word("GET"), Key], reply: Reply::Bulk(VALUE_
 const SET: Case = Case { request: &[Word("SET"), Key, Value], ..BLANK };
 const INCR: Case = Case {
     request: &[Word("INCR"), Key],
-    reply: Reply::Integer(100_001),
+    reply: Reply::Integer,
     fill: &[Word("INCRBY"), Key, Word("100000")],
-    fill_reply: Reply::Integer(100_000),
+    fill_reply: Reply::Integer,
+    ..BLANK
+};
+const LISTS: Case =
+    Case { fill: &[Word("RPUSH"), Key, Value, Value, Value, Value], fill_reply: Reply::Integer, ..BLANK };
+const SETS: Case = Case {
+    fill: &[Word("SADD"), Key, Element(0), Element(1), Element(2), Element(3)],
+    fill_reply: Reply::Integer,
     ..BLANK
 };
 const HSET: Case = Case {
-    request: &[Word("HSET"), Key, AnyElement(ELEMENTS as u64), Value],
-    reply: Reply::Integer(0),
+    request: &[Word("HSET"), Key, ANY, Value],
+    reply: Reply::Integer,
     fill: FILL_HASHES,
-    fill_reply: ADDED_ALL,
+    fill_reply: Reply::Integer,
     ..BLANK
 };
 const ZADD: Case = Case {
-    request: &[Word("ZADD"), Key, Score, AnyElement(ELEMENTS as u64)],
-    reply: Reply::Integer(0),
+    request: &[Word("ZADD"), Key, Score, ANY],
+    reply: Reply::Integer,
     fill: FILL_SORTED_SETS,
-    fill_reply: ADDED_ALL,
+    fill_reply: Reply::Integer,
     ..BLANK
 };
 
@@ -218,45 +223,20 @@ pub(super) static CASES: &[Case] = &[
     Case {
         name: "lpush-p16",
         request: &[Word("LPUSH"), Key, Value],
-        reply: Reply::Integer(5),
-        fill: FILL_LISTS,
-        fill_reply: ADDED_ALL,
+        reply: Reply::Integer,
         supply: Supply::Grows,
-        ..BLANK
+        ..LISTS
     },
-    Case {
-        name: "rpop-p16",
-        request: &[Word("RPOP"), Key],
-        reply: Reply::Bulk(VALUE_LEN),
-        fill: FILL_LISTS,
-        fill_reply: ADDED_ALL,
-        supply: POPS,
-        ..BLANK
-    },
+    Case { name: "rpop-p16", request: &[Word("RPOP"), Key], reply: Reply::Bulk(VALUE_LEN), supply: POPS, ..LISTS },
     Case {
         name: "sadd-p16",
         request: &[Word("SADD"), Key, NewElement],
-        reply: Reply::Integer(1),
-        fill: FILL_SETS,
-        fill_reply: ADDED_ALL,
+        reply: Reply::Integer,
         supply: Supply::Grows,
-        ..BLANK
+        ..SETS
     },
-    Case {
-        name: "spop-p16",
-        request: &[Word("SPOP"), Key],
-        reply: Reply::Bulk(16),
-        fill: FILL_SETS,
-        fill_reply: ADDED_ALL,
-        supply: POPS,
-        ..BLANK
-    },
-    Case {
-        name: "hget-p16",
-        request: &[Word("HGET"), Key, AnyElement(ELEMENTS as u64)],
-        reply: Reply::Bulk(VALUE_LEN),
-        ..HSET
-    },
+    Case { name: "spop-p16", request: &[Word("SPOP"), Key], reply: Reply::Bulk(16), supply: POPS, ..SETS },
+    Case { name: "hget-p16", request: &[Word("HGET"), Key, ANY], reply: Reply::Bulk(VALUE_LEN), ..HSET },
     Case { name: "hset-p16", ..HSET },
     Case {
         name: "hset-large-p16",
@@ -265,12 +245,7 @@ pub(super) static CASES: &[Case] = &[
         most_keys: 1000,
         ..HSET
     },
-    Case {
-        name: "zscore-p16",
-        request: &[Word("ZSCORE"), Key, AnyElement(ELEMENTS as u64)],
-        reply: Reply::AnyBulk(DIGITS),
-        ..ZADD
-    },
+    Case { name: "zscore-p16", request: &[Word("ZSCORE"), Key, ANY], reply: Reply::AnyBulk, ..ZADD },
     Case { name: "zadd-p16", ..ZADD },
     Case {
         name: "zadd-large-p16",
@@ -279,18 +254,11 @@ pub(super) static CASES: &[Case] = &[
         most_keys: 1000,
         ..ZADD
     },
-    Case {
-        name: "zrange-p16",
-        request: &[Word("ZRANGE"), Key, Word("0"), Word("-1")],
-        reply: Reply::Array(ELEMENTS as usize),
-        fill: FILL_SORTED_SETS,
-        fill_reply: ADDED_ALL,
-        ..BLANK
-    },
+    Case { name: "zrange-p16", request: &[Word("ZRANGE"), Key, Word("0"), Word("-1")], reply: Reply::Array, ..ZADD },
     Case {
         name: "xadd-p16",
         request: &[Word("XADD"), Key, Word("*"), Word("field"), Value],
-        reply: Reply::AnyBulk(15),
+        reply: Reply::AnyBulk,
         fill: FILL_STREAMS,
         supply: Supply::Grows,
         ..BLANK
@@ -308,7 +276,7 @@ pub(super) static CASES: &[Case] = &[
             Key,
             Word(">"),
         ],
-        reply: Reply::Array(ELEMENTS as usize),
+        reply: Reply::Array,
         fill: FILL_STREAMS,
         supply: POPS,
         ..BLANK
@@ -324,9 +292,9 @@ pub(super) static CASES: &[Case] = &[
         request: &[Word("EVAL"), Word("return redis.call('SET', KEYS[1], ARGV[1])"), Word("1"), Key, Value],
         ..BLANK
     },
-    Case { name: "set-everysec-p16", directives: Append::Everysec.arguments(), ..SET },
-    Case { name: "set-always-p16", directives: Append::Always.arguments(), ..SET },
-    Case { name: "set-always", pipeline: 1, directives: Append::Always.arguments(), ..SET },
+    Case { name: "set-everysec-p16", directives: EVERYSEC, ..SET },
+    Case { name: "set-always-p16", directives: ALWAYS, ..SET },
+    Case { name: "set-always", pipeline: 1, directives: ALWAYS, ..SET },
 ];
 
 /// Every throughput case, in the order of the report.
@@ -334,12 +302,9 @@ pub(super) fn all() -> impl Iterator<Item = &'static Case> {
     CASES.iter().chain(families::FAMILIES)
 }
 
-/// Finds a case by name. The error lists all names.
 pub(super) fn find(name: &str) -> Result<&'static Case> {
-    all().find(|case| case.name == name).with_context(|| {
-        let names: Vec<&str> = all().map(|case| case.name).collect();
-        format!("there is no throughput case {name:?}; choose one of {}", names.join(", "))
-    })
+    let found = all().find(|case| case.name == name);
+    found.with_context(|| format!("there is no throughput case {name:?}; cargo xtask bench --list shows all"))
 }
 
 impl Case {
@@ -355,16 +320,10 @@ impl Case {
 
     /// Whether this kind of server can run the case.
     pub(super) fn suits(&self, kind: Kind) -> bool {
-        match kind {
-            Kind::Floor => !self.encrypted && self.greeting.is_empty() && !matches!(self.reply, Reply::Transaction(_)),
-            // Its SCAN ignores COUNT, and returns all keys.
-            Kind::Kevy if matches!(self.request, [Word("SCAN"), ..]) => false,
-            // It has other settings than Redis, but takes any number of clients.
-            Kind::Kevy => {
-                !self.encrypted && self.greeting.is_empty() && matches!(self.directives, [] | ["--maxclients", _])
-            }
-            Kind::Valkey | Kind::Redis | Kind::Quorate => true,
-        }
+        // kevy has other settings than Redis, but takes any number of clients. Its SCAN ignores COUNT, and returns all keys.
+        let needs_settings =
+            self.encrypted || !self.greeting.is_empty() || !matches!(self.directives, [] | ["--maxclients", _]);
+        kind != Kind::Kevy || !needs_settings && !matches!(self.request, [Word("SCAN"), ..])
     }
 
     /// Number of requests that a server can serve before it must be filled again.
@@ -376,71 +335,15 @@ impl Case {
     }
 }
 
-impl Reply {
-    /// The bytes of a reply of this shape.
-    pub(super) fn canned(self) -> Vec<u8> {
-        match self {
-            Reply::Ok => b"+OK\r\n".to_vec(),
-            Reply::Integer(value) => format!(":{value}\r\n").into_bytes(),
-            Reply::Bulk(len) | Reply::AnyBulk(len) => format!("${len}\r\n{}\r\n", "x".repeat(len)).into_bytes(),
-            Reply::Transaction(commands) => {
-                format!("+OK\r\n{}*{commands}\r\n{}", "+QUEUED\r\n".repeat(commands), ":1\r\n".repeat(commands))
-                    .into_bytes()
-            }
-            Reply::Array(elements) => {
-                format!("*{elements}\r\n{}", format!("$16\r\n{}\r\n", "x".repeat(16)).repeat(elements)).into_bytes()
-            }
-        }
-    }
-}
-
-impl fmt::Display for Reply {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Reply::Ok => write!(f, "ok"),
-            Reply::Integer(value) => write!(f, "integer:{value}"),
-            Reply::Bulk(len) => write!(f, "bulk:{len}"),
-            Reply::AnyBulk(len) => write!(f, "any-bulk:{len}"),
-            Reply::Array(elements) => write!(f, "array:{elements}"),
-            Reply::Transaction(commands) => write!(f, "transaction:{commands}"),
-        }
-    }
-}
-
-impl FromStr for Reply {
-    type Err = anyhow::Error;
-
-    fn from_str(text: &str) -> Result<Reply> {
-        Ok(match text.split_once(':') {
-            None if text == "ok" => Reply::Ok,
-            Some(("integer", value)) => Reply::Integer(value.parse()?),
-            Some(("bulk", len)) => Reply::Bulk(len.parse()?),
-            Some(("any-bulk", len)) => Reply::AnyBulk(len.parse()?),
-            Some(("array", elements)) => Reply::Array(elements.parse()?),
-            Some(("transaction", commands)) => Reply::Transaction(commands.parse()?),
-            _ => bail!("{text:?} names no kind of reply"),
-        })
-    }
-}
-
 /// A batch of encoded requests. Its digits are overwritten before each send.
 pub(super) struct Batch {
     bytes: Vec<u8>,
     request_len: usize,
     /// The offsets of the digits that differ, from the start of a request.
-    variables: Vec<(usize, Variable)>,
+    variables: Vec<(usize, Part)>,
     keys: Walk,
     /// Number of new elements so far.
     fresh: u64,
-}
-
-#[derive(Clone, Copy)]
-enum Variable {
-    Key,
-    Element(u8),
-    AnyElement(u64),
-    NewElement,
-    Score,
 }
 
 impl Batch {
@@ -449,6 +352,11 @@ impl Batch {
     pub(super) fn new(request: &[Part], pipeline: usize, keys: Walk) -> Batch {
         let (one, variables) = encode(request);
         Batch { request_len: one.len(), bytes: one.repeat(pipeline), variables, keys, fresh: 0 }
+    }
+
+    /// Number of requests in a whole batch.
+    pub(super) fn pipeline(&self) -> usize {
+        self.bytes.len() / self.request_len
     }
 
     /// Bytes of one request.
@@ -462,14 +370,15 @@ impl Batch {
         for request in bytes.chunks_exact_mut(self.request_len) {
             for &(at, variable) in &self.variables {
                 let number = match variable {
-                    Variable::Key => self.keys.step(),
-                    Variable::Element(number) => self.keys.lap() * u64::from(ELEMENTS) + u64::from(number),
-                    Variable::AnyElement(stored) => self.keys.noise() % stored,
-                    Variable::NewElement => {
+                    Key | Numbered(_) => self.keys.step(),
+                    Element(number) => self.keys.lap() * u64::from(ELEMENTS) + u64::from(number),
+                    AnyElement(stored) => self.keys.noise() % stored,
+                    NewElement => {
                         self.fresh += 1;
                         u64::from(ELEMENTS) + self.fresh
                     }
-                    Variable::Score => self.keys.noise() % 100_000_000,
+                    Score => self.keys.noise() % 100_000_000,
+                    Word(_) | Value | Bytes(_) | Next => unreachable!("these parts have no digits that differ"),
                 };
                 write_digits(&mut request[at..at + DIGITS], number);
             }
@@ -478,39 +387,29 @@ impl Batch {
     }
 }
 
-fn encode(request: &[Part]) -> (Vec<u8>, Vec<(usize, Variable)>) {
+fn encode(request: &[Part]) -> (Vec<u8>, Vec<(usize, Part)>) {
     let mut lengths = request.split(|part| matches!(part, Next)).map(<[Part]>::len);
     let (mut bytes, mut variables) = (Vec::new(), Vec::new());
     for part in [Next].iter().chain(request) {
-        let (text, variable) = match part {
+        let text = match part {
             Next => {
                 bytes.extend_from_slice(format!("*{}\r\n", lengths.next().unwrap_or(0)).as_bytes());
                 continue;
             }
-            Word(word) => (word.to_string(), None),
-            Key => (key_name(0), Some(Variable::Key)),
-            Numbered(prefix) => (format!("{prefix}{}", "0".repeat(DIGITS)), Some(Variable::Key)),
-            Value => ("x".repeat(VALUE_LEN), None),
-            Bytes(len) => ("x".repeat(*len), None),
-            Element(number) => (element_name(), Some(Variable::Element(*number))),
-            AnyElement(stored) => (element_name(), Some(Variable::AnyElement(*stored))),
-            NewElement => (element_name(), Some(Variable::NewElement)),
-            Score => ("0".repeat(DIGITS), Some(Variable::Score)),
+            Word(word) => word.to_string(),
+            Value => "x".repeat(VALUE_LEN),
+            Bytes(len) => "x".repeat(*len),
+            Key => format!("key:{:012}", 0),
+            Numbered(prefix) => format!("{prefix}{}", "0".repeat(DIGITS)),
+            Element(_) | AnyElement(_) | NewElement => format!("mem:{:012}", 0),
+            Score => "0".repeat(DIGITS),
         };
         bytes.extend_from_slice(format!("${}\r\n{text}\r\n", text.len()).as_bytes());
-        variables.extend(variable.map(|variable| (bytes.len() - 2 - DIGITS, variable)));
+        if !matches!(part, Word(_) | Value | Bytes(_)) {
+            variables.push((bytes.len() - 2 - DIGITS, *part));
+        }
     }
     (bytes, variables)
-}
-
-/// The key with this number, 16 bytes long.
-pub(super) fn key_name(number: u64) -> String {
-    format!("key:{number:012}")
-}
-
-/// The element with number 0, 16 bytes long.
-fn element_name() -> String {
-    format!("mem:{:012}", 0)
 }
 
 fn write_digits(digits: &mut [u8], mut number: u64) {
@@ -555,7 +454,7 @@ impl Walk {
     }
 
     /// The next number of the lap.
-    pub(super) fn step(&mut self) -> u64 {
+    fn step(&mut self) -> u64 {
         self.steps += 1;
         if self.order == Order::Ascending {
             let number = self.state;
@@ -624,7 +523,6 @@ mod tests {
         );
         assert_eq!(batch.next(1), b"*2\r\n$3\r\nGET\r\n$16\r\nkey:000000000002\r\n");
         assert_eq!(batch.next(1), b"*2\r\n$3\r\nGET\r\n$16\r\nkey:000000000000\r\n");
-        assert_eq!(key_name(7).len(), 16);
         let mut batch = Batch::new(&[Numbered("item:0")], 1, Walk::ascending(3));
         assert_eq!(batch.next(1), b"*1\r\n$14\r\nitem:000000000\r\n");
         assert_eq!(batch.next(1), b"*1\r\n$14\r\nitem:000000001\r\n");
@@ -655,20 +553,12 @@ mod tests {
     }
 
     #[test]
-    fn the_floor_and_kevy_are_left_out_where_they_lack_the_feature() {
-        let of = |name| Kind::ALL.map(|kind| find(name).unwrap().suits(kind));
-        assert_eq!(Kind::ALL, [Kind::Floor, Kind::Valkey, Kind::Redis, Kind::Kevy, Kind::Quorate]);
-        assert_eq!(of("get"), [true; 5]);
-        assert_eq!(of("get-tls"), [false, true, true, false, true]);
-        assert_eq!(of("set-always"), [true, true, true, false, true]);
-        assert_eq!(of("scan-p16"), [true, true, true, false, true]);
-        assert_eq!(of("get-10k-clients"), [true; 5]);
-    }
-
-    #[test]
-    fn a_reply_survives_being_spelled() {
-        for reply in [Reply::Ok, Reply::Integer(100_001), Reply::Bulk(64), Reply::AnyBulk(15), Reply::Array(4)] {
-            assert_eq!(reply.to_string().parse::<Reply>().unwrap(), reply);
+    fn kevy_is_left_out_where_it_lacks_the_feature() {
+        for (name, suits) in
+            [("get", true), ("get-10k-clients", true), ("get-tls", false), ("set-always", false), ("scan-p16", false)]
+        {
+            assert_eq!(find(name).unwrap().suits(Kind::Kevy), suits, "{name}");
+            assert!(find(name).unwrap().suits(Kind::Redis), "{name}");
         }
     }
 

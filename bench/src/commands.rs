@@ -1,18 +1,22 @@
 //! Measures the CPU time of many commands, briefly and with one client. It finds those that the throughput cases would overlook.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::{Ipv4Addr, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use quorate_resp::encode_request;
 
-use super::client::{Client, encode};
-use super::report::{Figure, Unit};
+use super::client::SLOWEST_REPLY;
+use super::options::Effort;
+use super::report::Figure;
 use super::server::{Affinity, Kind, Launch, Launcher, Server};
-use super::stats::Samples;
-use super::{interrupt, proc, progress};
+use super::{interrupt, proc};
 
 const REQUESTS: &str = include_str!("commands/requests.txt");
 /// The name and the number of elements of each size. Small collections have a compact encoding.
 const SIZES: [(&str, &str); 2] = [("small", "100"), ("large", "5000")];
+/// Time for which a server gets one request again and again. It is short, because there are hundreds of requests.
 const TURN: Duration = Duration::from_millis(15);
 /// Requests that take less time than this are sent in a pipeline.
 const QUICK: Duration = Duration::from_micros(500);
@@ -40,26 +44,26 @@ const FILL: &str = "local size, len = ARGV[1], tonumber(ARGV[2])
 const LIBRARY: &str =
     "#!lua name=bench\nredis.register_function('f', function(keys) return redis.call('GET', keys[1]) end)";
 
-/// Returns a figure for each request. The servers take turns.
-pub(super) fn cost(launcher: &Launcher, kinds: &[Kind], rounds: usize) -> Result<Vec<Figure>> {
+/// Returns a figure for each request, with those last in which Quorate does worst. The servers take turns.
+pub(super) fn cost(launcher: &Launcher, kinds: &[Kind], effort: &Effort) -> Result<Vec<Figure>> {
     let mut subjects = kinds.iter().map(|&kind| Subject::start(launcher, kind)).collect::<Result<Vec<_>>>()?;
     let mut figures = Vec::new();
     for line in lines() {
         interrupt::check()?;
-        progress::show(&line);
         let mut quickest = Duration::MAX;
         for subject in &mut subjects {
-            quickest =
-                quickest.min(subject.prepare(&line).with_context(|| format!("{line} on {}", subject.kind.name()))?);
+            let took = subject.prepare(&line).with_context(|| format!("{line} on {}", subject.server.kind.name()))?;
+            quickest = quickest.min(took);
         }
-        for _ in 0..rounds {
+        for _ in 0..effort.rounds {
             subjects.iter_mut().try_for_each(|subject| subject.turn(if quickest < QUICK { PIPELINE } else { 1 }))?;
         }
-        let mut figure = Figure::new(line, Unit::Nanos);
-        subjects.iter_mut().for_each(|subject| figure.push(subject.kind, Samples::from_iter(subject.nanos.drain(..))));
+        let mut figure = Figure::new(line, "µs");
+        subjects.iter_mut().for_each(|subject| figure.push(subject.server.kind, subject.micros.drain(..)));
         figures.push(figure);
     }
-    progress::clear();
+    let ratio = |figure: &Figure| figure.against_better_peer().unwrap_or(0.0);
+    figures.sort_by(|one, other| ratio(one).total_cmp(&ratio(other)));
     subjects.into_iter().try_for_each(|subject| subject.server.end())?;
     Ok(figures)
 }
@@ -78,11 +82,10 @@ fn words(command: &str) -> impl Iterator<Item = &str> {
 }
 
 struct Subject {
-    kind: Kind,
     server: Server,
-    client: Client,
+    stream: BufReader<TcpStream>,
     request: Vec<u8>,
-    nanos: Vec<f64>,
+    micros: Vec<f64>,
 }
 
 impl Subject {
@@ -93,7 +96,25 @@ impl Subject {
             client.call(&["EVAL", FILL, "0", size, len])?;
         }
         client.call(&["FUNCTION", "LOAD", LIBRARY])?;
-        Ok(Subject { kind, server, client, request: Vec::new(), nanos: Vec::new() })
+        let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, server.port))?;
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(SLOWEST_REPLY))?;
+        let stream = BufReader::with_capacity(256 << 10, stream);
+        Ok(Subject { server, stream, request: Vec::new(), micros: Vec::new() })
+    }
+
+    /// Sends encoded requests, and returns all their replies. An ECHO marks the end, because parsing would keep the server waiting.
+    fn exchange(&mut self, requests: &[u8]) -> Result<Vec<u8>> {
+        const END: &[u8] = b"$8\r\nthe-end!\r\n";
+        self.stream.get_mut().write_all(&[requests, b"*2\r\n$4\r\nECHO\r\n", END].concat())?;
+        let mut replies = Vec::new();
+        while !replies.ends_with(END) {
+            let len = replies.write(self.stream.fill_buf()?)?;
+            ensure!(len > 0, "the server closed the connection");
+            self.stream.consume(len);
+        }
+        replies.truncate(replies.len() - END.len());
+        Ok(replies)
     }
 
     /// Encodes the commands of a line, and tries them once. Returns the time of that.
@@ -101,11 +122,11 @@ impl Subject {
         self.request.clear();
         for command in line.split(';') {
             let arguments = words(command).map(|word| self.arguments(word)).collect::<Result<Vec<_>>>()?;
-            self.request.extend(encode(&arguments.concat()));
+            encode_request(&mut self.request, &arguments.concat());
         }
-        self.client.call(&["DEL", "d"])?;
+        self.exchange(b"DEL d\r\n")?;
         let began = Instant::now();
-        let replies = self.client.exchange(&self.request)?;
+        let replies = self.exchange(&self.request.clone())?;
         let time = began.elapsed();
         for reply in String::from_utf8_lossy(&replies).lines() {
             ensure!(!["-ERR", "-WRONG", "-NO"].iter().any(|code| reply.starts_with(code)), "{reply}");
@@ -122,7 +143,7 @@ impl Subject {
             }
             ("$bytes", len) => vec![vec![b'v'; len.parse()?]],
             ("$dump", key) => {
-                let reply = self.client.exchange(&encode(&["DUMP", key]))?;
+                let reply = self.exchange(format!("DUMP {key}\r\n").as_bytes())?;
                 let payload = reply.splitn(2, |&byte| byte == b'\n').nth(1).and_then(|rest| rest.strip_suffix(b"\r\n"));
                 vec![payload.with_context(|| format!("there is no key {key}"))?.to_vec()]
             }
@@ -134,12 +155,12 @@ impl Subject {
         let batch = self.request.repeat(pipeline);
         let (before, began, mut requests) = (proc::cpu(self.server.pid())?, Instant::now(), 0);
         while requests == 0 || began.elapsed() < TURN {
-            self.client.exchange(&batch)?;
+            self.exchange(&batch)?;
             requests += pipeline;
         }
         // The kernel counts the time of a running thread only now and then, so the server must fall asleep first.
         std::thread::sleep(Duration::from_millis(1));
-        self.nanos.push(proc::cpu(self.server.pid())?.saturating_sub(before).as_nanos() as f64 / requests as f64);
+        self.micros.push(proc::cpu(self.server.pid())?.saturating_sub(before).as_secs_f64() * 1e6 / requests as f64);
         Ok(())
     }
 }

@@ -10,16 +10,15 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
-use std::path::Path;
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
 use clap::Parser;
 use serde::Deserialize;
 
 use super::cases::{CASES, Case};
-use super::progress;
 use super::recording::Recorder;
-use super::server::Kind;
+use super::server::{Kind, Launcher};
 use super::surroundings::{self, Surroundings};
 use crate::workspace;
 
@@ -79,9 +78,9 @@ pub(super) fn run(args: &[String]) -> Result<()> {
     // xtask has built the server beside this program.
     let server = std::env::current_exe()?.with_file_name("quorate");
     if options.write {
-        return write(&server);
+        return write(server);
     }
-    let Comparison { steady, grown, skipped } = compare(&server)?;
+    let Comparison { steady, grown, skipped } = compare(server)?;
     skipped.iter().for_each(|reason| println!("SKIPPED {reason}"));
     grown.iter().for_each(|line| println!("{line}"));
     println!("{steady} cases are steady, and {} have grown", grown.len());
@@ -89,7 +88,7 @@ pub(super) fn run(args: &[String]) -> Result<()> {
 }
 
 /// Compares a server with the counts in the repository. The server must have been built with the environment of this process.
-fn compare(server: &Path) -> Result<Comparison> {
+fn compare(server: PathBuf) -> Result<Comparison> {
     let skipped = |reason| Ok(Comparison { skipped: vec![reason], ..Comparison::default() });
     let Ok(text) = fs::read_to_string(workspace::root().join(FILE)) else {
         return skipped(format!("instructions: {FILE} is missing; write it with {COMMAND}"));
@@ -102,13 +101,14 @@ fn compare(server: &Path) -> Result<Comparison> {
     if let Some(difference) = surroundings::difference(&stored.surroundings, &here) {
         return skipped(format!("instructions on this machine: {difference}; if that is to stay, run {COMMAND}"));
     }
-    let mut counts = count(server, |_| true)?;
+    let launcher = launcher(server)?;
+    let mut counts = count(&launcher, |_| true)?;
     let has_grown = |(name, now): &(&String, &Count)| {
         stored.cases.get(*name).is_some_and(|before| now.growth_from(*before).is_some())
     };
     let suspects: Vec<String> = counts.iter().filter(has_grown).map(|(name, _)| name.clone()).collect();
     if (1..=MOST_AGAIN).contains(&suspects.len()) {
-        for (name, again) in count(server, |case| suspects.iter().any(|name| name == case.name))? {
+        for (name, again) in count(&launcher, |case| suspects.iter().any(|name| name == case.name))? {
             if let Some(count) = counts.get_mut(&name) {
                 *count = count.smaller(again);
             }
@@ -146,26 +146,26 @@ impl Count {
     }
 }
 
-/// Counts the chosen cases, on one network thread.
-fn count(server: &Path, is_chosen: impl Fn(&Case) -> bool + Sync) -> Result<Counts> {
-    super::beside(server, Some(1), |launcher| {
-        let mut counts = Counts::new();
-        let mut left: Vec<&Case> = CASES.iter().filter(|&case| has_count(case) && is_chosen(case)).collect();
-        // Cases with the same directives share a server, because it takes seconds to start.
-        while let Some(directives) = left.first().map(|case| case.directives) {
-            let (now, later) = left.into_iter().partition::<Vec<_>, _>(|case| case.directives == directives);
-            left = later;
-            let recorder = Recorder::start(launcher, Kind::Quorate, directives, true)?;
-            for case in now {
-                progress::show(&format!("instructions of {}", case.name));
-                let recording = recorder.record(case).with_context(|| format!("can't count {}", case.name))?;
-                let count = Count { instructions: recording.instructions, atomics: recording.atomics.values().sum() };
-                counts.insert(case.name.to_owned(), count);
-            }
+/// The server has one network thread, which serves all counted requests.
+fn launcher(server: PathBuf) -> Result<Launcher> {
+    Launcher::new(vec![(Kind::Quorate, server)], Some(1))
+}
+
+fn count(launcher: &Launcher, is_chosen: impl Fn(&Case) -> bool) -> Result<Counts> {
+    let mut counts = Counts::new();
+    let mut left: Vec<&Case> = CASES.iter().filter(|&case| has_count(case) && is_chosen(case)).collect();
+    // Cases with the same directives share a server, because it takes seconds to start.
+    while let Some(directives) = left.first().map(|case| case.directives) {
+        let (now, later) = left.into_iter().partition::<Vec<_>, _>(|case| case.directives == directives);
+        left = later;
+        let recorder = Recorder::start(launcher, Kind::Quorate, directives, true)?;
+        for case in now {
+            let recording = recorder.record(case).with_context(|| format!("can't count {}", case.name))?;
+            let count = Count { instructions: recording.instructions, atomics: recording.atomics.values().sum() };
+            counts.insert(case.name.to_owned(), count);
         }
-        progress::clear();
-        Ok(counts)
-    })
+    }
+    Ok(counts)
 }
 
 /// Whether the case has a count of its own, on any machine. With `appendfsync always`, the number of turns depends on the disk.
@@ -175,9 +175,10 @@ fn has_count(case: &Case) -> bool {
 }
 
 /// Counts twice, shows by how much the two differ, and writes the smaller counts.
-fn write(server: &Path) -> Result<()> {
+fn write(server: PathBuf) -> Result<()> {
     let surroundings = surroundings::here()?;
-    let (mut cases, again) = (count(server, |_| true)?, count(server, |_| true)?);
+    let launcher = launcher(server)?;
+    let (mut cases, again) = (count(&launcher, |_| true)?, count(&launcher, |_| true)?);
     let mut widest = 0.0_f64;
     for (name, first) in &mut cases {
         let second = *again.get(name).context("both runs count the same cases")?;

@@ -7,22 +7,20 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 
 use super::cases::Part::{Numbered, Value, Word};
-use super::cases::{Batch, CLIENTS, Reply, SET_P16, Walk};
+use super::cases::{Batch, CLIENTS, EVERYSEC, Reply, SET_P16, Walk};
 use super::client::Client;
 use super::load::Load;
-use super::options::Append;
 use super::server::{Affinity, Kind, Launch, Launcher, Server};
-use super::stalls::{filled, until};
-use super::throughput;
+use super::wait::until;
 
 /// Without this, Redis first waits for more replicas.
-pub(super) const NO_DELAY: &[&str] = &["--repl-diskless-sync-delay", "0"];
+const NO_DELAY: &[&str] = &["--repl-diskless-sync-delay", "0"];
 /// Defragmentation starts at once, with the most CPU time that it gets by default.
 const EAGER_DEFRAG: &[&str] = &["--active-defrag-ignore-bytes", "1mb", "--active-defrag-cycle-min", "25"];
 /// The beginning of the keys that only a disturbance uses.
 const OTHER: &str = "other:00";
-/// Time between two questions whether the work is over.
-const POLL: Duration = Duration::from_millis(5);
+/// Time between two questions whether the work is over. More questions would be a load of their own.
+const PROGRESS_CHECKS: Duration = Duration::from_millis(5);
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Disturbance {
@@ -40,22 +38,20 @@ pub(super) enum Disturbance {
 }
 
 impl Disturbance {
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Disturbance::FullSync => "full sync",
-            Disturbance::Bgsave => "BGSAVE",
-            Disturbance::Rewrite => "rewrite",
-            Disturbance::Defrag => "defragmentation",
-            Disturbance::Expiry => "expiry",
-            Disturbance::Migration => "migration",
-        }
-    }
+    /// With their names for `--case`.
+    pub(super) const ALL: [(&str, Disturbance); 6] = [
+        ("sync", Disturbance::FullSync),
+        ("bgsave", Disturbance::Bgsave),
+        ("rewrite", Disturbance::Rewrite),
+        ("defrag", Disturbance::Defrag),
+        ("expiry", Disturbance::Expiry),
+        ("migration", Disturbance::Migration),
+    ];
 }
 
 /// The servers of a disturbance, which can be repeated.
 pub(super) struct Scene<'a> {
     launcher: &'a Launcher,
-    kind: Kind,
     disturbance: Disturbance,
     keys: u64,
     /// It has the keys.
@@ -67,15 +63,15 @@ pub(super) struct Scene<'a> {
 impl<'a> Scene<'a> {
     /// Starts a server with `keys` strings.
     pub(super) fn start(launcher: &'a Launcher, kind: Kind, disturbance: Disturbance, keys: u64) -> Result<Scene<'a>> {
-        let alone = |extra| filled(launcher, kind, Affinity::Anywhere, extra, keys).map(|server| (server, None));
+        let alone = |extra| launcher.filled(kind, Affinity::Anywhere, extra, keys).map(|server| (server, None));
         let (server, other) = match disturbance {
             Disturbance::FullSync | Disturbance::Bgsave => alone(NO_DELAY)?,
-            Disturbance::Rewrite => alone(Append::Everysec.arguments())?,
+            Disturbance::Rewrite => alone(EVERYSEC)?,
             Disturbance::Defrag => alone(EAGER_DEFRAG)?,
             Disturbance::Expiry => alone(&["--enable-debug-command", "yes"])?,
             Disturbance::Migration => two_nodes(launcher, kind, keys).map(|(first, second)| (first, Some(second)))?,
         };
-        Ok(Scene { launcher, kind, disturbance, keys, server, other })
+        Ok(Scene { launcher, disturbance, keys, server, other })
     }
 
     /// Does what must happen before each repetition, and is no part of the disturbance.
@@ -84,20 +80,19 @@ impl<'a> Scene<'a> {
         match self.disturbance {
             Disturbance::FullSync => {
                 self.other = None;
-                self.other = Some(self.launcher.start(&Launch::of(self.kind, Affinity::LoadCore))?);
+                self.other = Some(self.launcher.start(&Launch::of(self.server.kind, Affinity::LoadCore))?);
             }
             Disturbance::Defrag => {
                 // The keys that were left last time lie close together now.
-                throughput::send_to_each(server, &[Word("DEL"), Numbered(OTHER)], Reply::Integer(1), *keys, 1)?;
-                throughput::send_to_each(server, &[Word("SET"), Numbered(OTHER), Value], Reply::Ok, *keys, 1)?;
+                server.send_to_each(&[Word("DEL"), Numbered(OTHER)], Reply::Integer, *keys, 1)?;
+                server.send_to_each(&[Word("SET"), Numbered(OTHER), Value], Reply::Ok, *keys, 1)?;
                 let batch = Batch::new(&[Word("DEL"), Numbered(OTHER)], SET_P16.pipeline, Walk::scattered(*keys));
-                Load::connect(&server.endpoint, CLIENTS, SET_P16.pipeline, batch, Reply::Integer(1))?
-                    .exactly(keys / 4 * 3)?;
+                Load::connect(&server.endpoint, CLIENTS, batch, Reply::Integer)?.exactly(keys / 4 * 3)?;
             }
             Disturbance::Expiry => {
                 server.client()?.call(&["DEBUG", "SET-ACTIVE-EXPIRE", "0"])?;
                 let request = [Word("SET"), Numbered(OTHER), Value, Word("PX"), Word("1")];
-                throughput::send_to_each(server, &request, Reply::Ok, *keys, 1)?;
+                server.send_to_each(&request, Reply::Ok, *keys, 1)?;
             }
             Disturbance::Bgsave | Disturbance::Rewrite | Disturbance::Migration => {}
         }
@@ -108,7 +103,11 @@ impl<'a> Scene<'a> {
     pub(super) fn disturb(&mut self) -> Result<Duration> {
         let mut client = self.server.client()?;
         match (self.disturbance, &mut self.other) {
-            (Disturbance::FullSync, Some(replica)) => follow(replica, &self.server),
+            (Disturbance::FullSync, Some(replica)) => {
+                let took = follow(replica, &self.server)?;
+                ensure!(holds(&mut replica.client()?, self.keys)?, "the replica's link is up, but it lacks keys");
+                Ok(took)
+            }
             (Disturbance::Bgsave, _) => save(&mut client),
             (Disturbance::Rewrite, _) => rewrite(&mut client),
             (Disturbance::Defrag, _) => defragment(&mut client),
@@ -136,12 +135,12 @@ fn two_nodes(launcher: &Launcher, kind: Kind, keys: u64) -> Result<(Server, Serv
     first.client()?.call(&["CLUSTER", "MEET", "127.0.0.1", &second.port.to_string(), &bus])?;
     for server in [&first, &second] {
         let mut client = server.client()?;
-        until("the nodes form a cluster", POLL, || {
+        until("the nodes form a cluster", PROGRESS_CHECKS, || {
             let info = client.call(&["CLUSTER", "INFO"])?;
             Ok(info.contains("cluster_state:ok") && info.contains("cluster_known_nodes:2"))
         })?;
     }
-    throughput::fill(&first, kind, &SET_P16, keys)?;
+    first.fill(&SET_P16, keys)?;
     Ok((first, second))
 }
 
@@ -169,7 +168,7 @@ fn rewrite(client: &mut Client) -> Result<Duration> {
 fn persist(client: &mut Client, command: &str, progress: &str, status: &str) -> Result<Duration> {
     let start = Instant::now();
     client.call(&[command])?;
-    until(&format!("{command} is done"), POLL, || Ok(client.info("persistence", progress)? == "0"))?;
+    until(&format!("{command} is done"), PROGRESS_CHECKS, || Ok(client.info("persistence", progress)? == "0"))?;
     ensure!(client.info("persistence", status)? == "ok", "{command} failed");
     Ok(start.elapsed())
 }
@@ -177,9 +176,9 @@ fn persist(client: &mut Client, command: &str, progress: &str, status: &str) -> 
 fn defragment(client: &mut Client) -> Result<Duration> {
     let is_running = |client: &mut Client| Ok(client.info("memory", "active_defrag_running")? != "0");
     client.call(&["CONFIG", "SET", "activedefrag", "yes"])?;
-    until("defragmentation has begun", POLL, || is_running(client))?;
+    until("defragmentation has begun", PROGRESS_CHECKS, || is_running(client))?;
     let start = Instant::now();
-    until("defragmentation is done", POLL, || Ok(!is_running(client)?))?;
+    until("defragmentation is done", PROGRESS_CHECKS, || Ok(!is_running(client)?))?;
     client.call(&["CONFIG", "SET", "activedefrag", "no"])?;
     Ok(start.elapsed())
 }
@@ -189,7 +188,7 @@ fn expire(client: &mut Client, keys: u64) -> Result<Duration> {
     ensure!(holds(client, 2 * keys)?, "keys have expired too early");
     let start = Instant::now();
     client.call(&["DEBUG", "SET-ACTIVE-EXPIRE", "1"])?;
-    until("the expired keys are gone", POLL, || holds(client, keys))?;
+    until("the expired keys are gone", PROGRESS_CHECKS, || holds(client, keys))?;
     Ok(start.elapsed())
 }
 
@@ -200,11 +199,11 @@ fn migrate(source: &mut Client, target: &mut Client, keys: u64) -> Result<Durati
     let staying: u64 = source.call(&["CLUSTER", "COUNTKEYSINSLOT", "0"])?.parse()?;
     let start = Instant::now();
     source.call(&["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", "1", "16383", "NODE", &id])?;
-    until("the keys have moved", POLL, || Ok(holds(source, staying)? && holds(target, keys - staying)?))?;
+    until("the keys have moved", PROGRESS_CHECKS, || Ok(holds(source, staying)? && holds(target, keys - staying)?))?;
     Ok(start.elapsed())
 }
 
 /// Whether the server has exactly this many keys.
-pub(super) fn holds(client: &mut Client, keys: u64) -> Result<bool> {
+fn holds(client: &mut Client, keys: u64) -> Result<bool> {
     Ok(client.call(&["DBSIZE"])? == keys.to_string())
 }

@@ -1,8 +1,7 @@
 //! The load generator: one thread, one epoll instance, N connections, and P requests at a time on each.
 //!
 //! Each connection sends a whole batch, waits for all of its replies, and sends the next batch. The load generator must never be
-//! the bottleneck. So it overwrites requests in place (see [`Batch`]), and only checks the first byte and the length of replies. Its
-//! own CPU use is reported beside each result, because a load generator without spare time measures itself.
+//! the bottleneck. So it overwrites requests in place (see [`Batch`]), and only checks the first byte and the length of replies.
 //!
 //! Short batches of several connections share their system calls, through io_uring. With a read and a write for each, the load
 //! generator is slower than a fast server. That server then makes more turns with fewer requests, and seems to be just as slow.
@@ -32,9 +31,9 @@ use super::transport::{Endpoint, Transport};
 const SHARE: usize = 16_000;
 const INBOX: usize = BATCH * SHARE;
 /// A server that answers nothing for this long counts as hanging.
-const TIMEOUT: Duration = Duration::from_secs(20);
+const HANGS_AFTER: Duration = Duration::from_secs(20);
 /// How long it polls for replies before its caller can do other work.
-const TURN: Duration = Duration::from_millis(10);
+const LONGEST_POLL: Duration = Duration::from_millis(10);
 
 pub(super) struct Load {
     epoll: OwnedFd,
@@ -43,7 +42,6 @@ pub(super) struct Load {
     /// The index is the epoll token.
     connections: Vec<Connection>,
     batch: Batch,
-    pipeline: usize,
     reply: Reply,
     /// Number of requests that may still be sent.
     budget: u64,
@@ -54,12 +52,8 @@ pub(super) struct Load {
     inbox: Vec<u8>,
     /// The requests that the ring writes.
     outbox: Vec<u8>,
-    /// Requests and replies of a batch fit into a [`SHARE`] each.
-    is_short: bool,
     events: Vec<epoll::Event>,
     last_progress: Instant,
-    /// Total time without any reply to process.
-    idle: Duration,
     /// How long one look for replies may sleep.
     nap: Timespec,
 }
@@ -94,8 +88,6 @@ pub(super) struct Window {
     pub(super) elapsed: Duration,
     /// CPU time of the measured process.
     pub(super) server_cpu: Duration,
-    /// How long the load generator was busy.
-    pub(super) load_busy: Duration,
 }
 
 impl AddAssign for Window {
@@ -103,26 +95,17 @@ impl AddAssign for Window {
         self.requests += other.requests;
         self.elapsed += other.elapsed;
         self.server_cpu += other.server_cpu;
-        self.load_busy += other.load_busy;
     }
 }
 
-/// All counters at one end of a window.
-struct Edge {
-    at: Instant,
-    answered: u64,
-    server_cpu: Duration,
-    idle: Duration,
+impl Window {
+    pub(super) fn cpu_micros_per_request(&self) -> f64 {
+        self.server_cpu.as_secs_f64() * 1e6 / self.requests as f64
+    }
 }
 
 impl Load {
-    pub(super) fn connect(
-        endpoint: &Endpoint,
-        clients: usize,
-        pipeline: usize,
-        batch: Batch,
-        reply: Reply,
-    ) -> Result<Load> {
+    pub(super) fn connect(endpoint: &Endpoint, clients: usize, batch: Batch, reply: Reply) -> Result<Load> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let mut connections = Vec::with_capacity(clients);
         for token in 0..clients {
@@ -136,17 +119,14 @@ impl Load {
             ring: Ring::open().ok().filter(|_| is_plain),
             connections,
             batch,
-            pipeline,
             reply,
             budget: 0,
             answered: 0,
             misses: 0,
             inbox: vec![0; INBOX],
             outbox: Vec::new(),
-            is_short: false,
             events: Vec::with_capacity(clients.max(1)),
             last_progress: Instant::now(),
-            idle: Duration::ZERO,
             nap: Timespec { tv_sec: 0, tv_nsec: 0 },
         })
     }
@@ -154,17 +134,17 @@ impl Load {
     /// The load of a case with this many clients, in a run with `keys` keys.
     pub(super) fn of(case: &Case, endpoint: &Endpoint, clients: usize, keys: u64) -> Result<Load> {
         let greeting = Batch::new(case.greeting, 1, Walk::ascending(1));
-        let mut load = Load::connect(endpoint, clients, 1, greeting, Reply::Ok)?;
+        let mut load = Load::connect(endpoint, clients, greeting, Reply::Ok)?;
         if !case.greeting.is_empty() {
             // The first batch of each connection uses the whole budget.
             load.exactly(clients as u64)?;
         }
-        Ok(Load { batch: case.batch(keys), pipeline: case.pipeline, reply: case.reply, ..load })
+        Ok(Load { batch: case.batch(keys), reply: case.reply, ..load })
     }
 
     /// Makes it sleep while it waits for replies, for servers that share its core.
     pub(super) fn sleeping(self) -> Load {
-        Load { nap: Timespec { tv_sec: 0, tv_nsec: TURN.subsec_nanos().into() }, ..self }
+        Load { nap: Timespec { tv_sec: 0, tv_nsec: LONGEST_POLL.subsec_nanos().into() }, ..self }
     }
 
     /// Ends all connections so that their ports are free at once.
@@ -173,11 +153,6 @@ impl Load {
             rustix::net::sockopt::set_socket_linger(connection.transport.socket(), Some(Duration::ZERO))?;
         }
         Ok(())
-    }
-
-    /// Number of replies so far.
-    pub(super) fn answered(&self) -> u64 {
-        self.answered
     }
 
     /// Sends exactly `requests` requests and waits for their replies.
@@ -195,27 +170,20 @@ impl Load {
         self.start(bounds.requests)?;
         self.pump_until(Instant::now() + bounds.warmup)?;
         ensure!(self.budget > 0, "the warm-up used all {} requests; raise --keys", bounds.requests);
-        let first = self.edge(&server_cpu)?;
-        self.pump_until(first.at + bounds.window)?;
-        let last = self.edge(&server_cpu)?;
+        let (began, answered, cpu) = (Instant::now(), self.answered, server_cpu()?);
+        self.pump_until(began + bounds.window)?;
+        let window = Window {
+            requests: self.answered - answered,
+            elapsed: began.elapsed(),
+            server_cpu: server_cpu()?.saturating_sub(cpu),
+        };
         self.settle()?;
         ensure!(self.misses * 1000 <= self.answered, "{} of {} replies were nil", self.misses, self.answered);
-        let elapsed = last.at - first.at;
-        Ok(Window {
-            requests: last.answered - first.answered,
-            elapsed,
-            server_cpu: last.server_cpu.saturating_sub(first.server_cpu),
-            load_busy: elapsed.saturating_sub(last.idle - first.idle),
-        })
-    }
-
-    fn edge(&self, server_cpu: impl Fn() -> Result<Duration>) -> Result<Edge> {
-        Ok(Edge { at: Instant::now(), answered: self.answered, server_cpu: server_cpu()?, idle: self.idle })
+        Ok(window)
     }
 
     fn start(&mut self, requests: u64) -> Result<()> {
         self.budget = requests;
-        self.is_short = self.pipeline * self.batch.request_len().max(self.reply.canned().len()) <= SHARE;
         self.last_progress = Instant::now();
         for index in 0..self.connections.len() {
             self.send(index)?;
@@ -242,24 +210,23 @@ impl Load {
     /// Waits for replies, processes them, and sends the next batch on each connection without open requests.
     fn pump(&mut self) -> Result<()> {
         interrupt::check()?;
-        if !self.look()? {
-            let since = Instant::now();
-            while !self.look()? && since.elapsed() < TURN {
-                std::hint::spin_loop();
-            }
-            self.idle += since.elapsed();
+        let since = Instant::now();
+        while !self.look()? && since.elapsed() < LONGEST_POLL {
+            std::hint::spin_loop();
         }
         if self.events.is_empty() {
-            ensure!(self.last_progress.elapsed() < TIMEOUT, "the server has not replied for {TIMEOUT:?}");
+            ensure!(self.last_progress.elapsed() < HANGS_AFTER, "the server has not replied for {HANGS_AFTER:?}");
             return Ok(());
         }
         self.last_progress = Instant::now();
         // Put back afterwards, because room for thousands of events would take long to allocate.
         let mut events = std::mem::take(&mut self.events);
+        let reply_len = if let Reply::Bulk(len) = self.reply { len } else { 0 };
+        let fits_share = self.batch.pipeline() * self.batch.request_len().max(reply_len) <= SHARE;
         for group in events.chunks(BATCH) {
             let group = group.iter().map(|event| event.data.u64() as usize);
             // A reply that is longer than expected would be parsed again after each share.
-            let is_short = self.is_short && group.clone().all(|index| self.connections[index].partial.len() < SHARE);
+            let is_short = fits_share && group.clone().all(|index| self.connections[index].partial.len() < SHARE);
             if self.ring.is_some() && is_short && group.len() > 1 {
                 self.serve_together(group)?;
             } else {
@@ -301,7 +268,7 @@ impl Load {
             // After an error, the next write meets it again.
             let rest = &self.outbox[range][written.get(place).unwrap_or(0)..];
             if !rest.is_empty() {
-                self.connections[index].transport.write_all(rest, TIMEOUT)?;
+                self.connections[index].transport.write_all(rest, HANGS_AFTER)?;
             }
         }
         Ok(())
@@ -317,7 +284,7 @@ impl Load {
 
     fn send(&mut self, index: usize) -> Result<()> {
         let Some(requests) = self.begin_batch(index) else { return Ok(()) };
-        self.connections[index].transport.write_all(self.batch.next(requests), TIMEOUT)
+        self.connections[index].transport.write_all(self.batch.next(requests), HANGS_AFTER)
     }
 
     /// Takes the requests of a connection's next batch from the budget. `None` if there are none, or if it waits for replies.
@@ -326,7 +293,7 @@ impl Load {
         if connection.outstanding > 0 || self.budget == 0 {
             return None;
         }
-        connection.outstanding = self.pipeline.min(usize::try_from(self.budget).unwrap_or(usize::MAX));
+        connection.outstanding = self.batch.pipeline().min(usize::try_from(self.budget).unwrap_or(usize::MAX));
         self.budget -= connection.outstanding as u64;
         Some(connection.outstanding)
     }
@@ -385,16 +352,16 @@ pub(super) fn reply_len(bytes: &[u8], expected: Reply) -> Result<Option<usize>> 
     let line_len = feed + 1;
     let whole = match expected {
         Reply::Ok if bytes.starts_with(b"+OK\r") => line_len,
-        Reply::Integer(_) if bytes[0] == b':' => line_len,
+        Reply::Integer if bytes[0] == b':' => line_len,
         Reply::Bulk(_) if bytes.starts_with(b"$-1\r") || bytes[0] == b'_' => line_len,
-        Reply::Bulk(len) if bytes[0] == b'$' && spells(&bytes[1..feed], len) => line_len + len + 2,
-        Reply::AnyBulk(_) if bytes[0] == b'$' => match number(&bytes[1..feed]) {
+        Reply::Bulk(len) if bytes[0] == b'$' && number(&bytes[1..feed]) == Some(len) => line_len + len + 2,
+        Reply::AnyBulk if bytes[0] == b'$' => match number(&bytes[1..feed]) {
             Some(len) => line_len + len + 2,
             None => line_len,
         },
-        Reply::Array(_) if bytes[0] == b'*' || bytes[0] == b'_' => return Ok(nested_len(bytes, 1)),
+        Reply::Array if bytes[0] == b'*' || bytes[0] == b'_' => return Ok(nested_len(bytes, 1)),
         Reply::Transaction(commands) if bytes.starts_with(b"+OK\r") => return Ok(nested_len(bytes, commands + 2)),
-        _ => bail!("{expected} was expected, not {:?}", bytes[..line_len].escape_ascii().to_string()),
+        _ => bail!("{expected:?} was expected, not {:?}", bytes[..line_len].escape_ascii().to_string()),
     };
     Ok((whole <= bytes.len()).then_some(whole))
 }
@@ -419,11 +386,6 @@ fn nested_len(bytes: &[u8], count: usize) -> Option<usize> {
     (at <= bytes.len()).then_some(at)
 }
 
-/// Whether `line`, which ends in a carriage return, is this number.
-fn spells(line: &[u8], expected: usize) -> bool {
-    number(line) == Some(expected)
-}
-
 /// The number in `line`, which must end in a carriage return.
 fn number(line: &[u8]) -> Option<usize> {
     let (b'\r', digits) = line.split_last()? else { return None };
@@ -435,25 +397,31 @@ fn number(line: &[u8]) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{Read, Write};
     use std::net::{Ipv4Addr, TcpListener};
 
-    use super::super::cases::{SET_P16, Walk};
-    use super::super::floor;
+    use super::super::cases::SET_P16;
     use super::*;
 
-    /// A load of 3 connections at pipeline 7, against a floor that answers with `reply`.
-    fn load_on_floor(reply: Reply) -> Load {
+    /// A load of 3 connections at pipeline 7, against a server that answers each request with `reply`.
+    fn load_answered_with(reply: &'static [u8]) -> Load {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let port = listener.local_addr().unwrap().port();
-        // The floor serves until the test's process ends.
-        std::thread::spawn(move || floor::serve(listener, reply));
         let batch = Batch::new(SET_P16.request, 7, Walk::scattered(1000));
-        Load::connect(&Endpoint::plain(port), 3, 7, batch, Reply::Ok).unwrap()
+        let request = vec![0; batch.request_len()];
+        let load = Load::connect(&Endpoint::plain(listener.local_addr().unwrap().port()), 3, batch, Reply::Ok).unwrap();
+        for stream in listener.incoming().take(3) {
+            let (mut stream, mut request) = (stream.unwrap(), request.clone());
+            stream.set_nodelay(true).unwrap();
+            std::thread::spawn(
+                move || while stream.read_exact(&mut request).is_ok() && stream.write_all(reply).is_ok() {},
+            );
+        }
+        load
     }
 
     #[test]
     fn exactly_the_requests_that_were_asked_for_are_sent_and_answered() {
-        let mut load = load_on_floor(Reply::Ok);
+        let mut load = load_answered_with(b"+OK\r\n");
         for requests in [1, 20, 21, 22, 10_000] {
             let before = load.answered;
             load.exactly(requests).unwrap();
@@ -463,18 +431,18 @@ mod tests {
 
     #[test]
     fn a_window_ends_with_its_requests_and_leaves_nothing_on_its_way() {
-        let mut load = load_on_floor(Reply::Ok);
-        let bounds = Bounds { warmup: Duration::ZERO, window: TIMEOUT, requests: 5000 };
+        let mut load = load_answered_with(b"+OK\r\n");
+        let bounds = Bounds { warmup: Duration::ZERO, window: HANGS_AFTER, requests: 5000 };
         let window = load.measure(bounds, || Ok(Duration::ZERO)).unwrap();
         assert_eq!(load.answered, 5000);
         assert!(window.requests <= 5000 && window.requests > 4900, "{}", window.requests);
-        assert!(window.elapsed < TIMEOUT && window.load_busy > Duration::ZERO);
+        assert!(window.elapsed < HANGS_AFTER);
     }
 
     #[test]
     fn a_wrong_reply_ends_the_load() {
-        let error = load_on_floor(Reply::Integer(1)).exactly(10).unwrap_err();
-        assert!(error.to_string().contains("ok was expected"), "{error}");
+        let error = load_answered_with(b":1\r\n").exactly(10).unwrap_err();
+        assert!(error.to_string().contains("Ok was expected"), "{error}");
     }
 
     #[test]
@@ -482,7 +450,7 @@ mod tests {
         let bytes = b"$3\r\nabc\r\n$-1\r\n$3\r\na\r\n\r\n$3\r\nab";
         let found = whole_replies(bytes, Reply::Bulk(3)).unwrap();
         assert_eq!(found, Replies { count: 3, nils: 1, end: bytes.len() - 6 });
-        let found = whole_replies(b":1\r\n:100001\r\n:7", Reply::Integer(1)).unwrap();
+        let found = whole_replies(b":1\r\n:100001\r\n:7", Reply::Integer).unwrap();
         assert_eq!(found, Replies { count: 2, nils: 0, end: 13 });
     }
 
@@ -490,12 +458,12 @@ mod tests {
     fn an_array_counts_when_its_last_element_is_there() {
         let bytes = b"*2\r\n$1\r\nk\r\n*2\r\n*2\r\n$3\r\n1-1\r\n$-1\r\n:7\r\n*-1\r\n*0\r\n";
         let first = bytes.len() - b"*-1\r\n*0\r\n".len();
-        assert_eq!(whole_replies(bytes, Reply::Array(2)).unwrap().count, 3);
+        assert_eq!(whole_replies(bytes, Reply::Array).unwrap().count, 3);
         for cut in 0..first {
-            assert_eq!(reply_len(&bytes[..cut], Reply::Array(2)).unwrap(), None, "cut at {cut}");
+            assert_eq!(reply_len(&bytes[..cut], Reply::Array).unwrap(), None, "cut at {cut}");
         }
-        assert_eq!(reply_len(bytes, Reply::Array(2)).unwrap(), Some(first));
-        assert_eq!(reply_len(b"$15\r\n1764200000000-0\r\n", Reply::AnyBulk(3)).unwrap(), Some(22));
+        assert_eq!(reply_len(bytes, Reply::Array).unwrap(), Some(first));
+        assert_eq!(reply_len(b"$15\r\n1764200000000-0\r\n", Reply::AnyBulk).unwrap(), Some(22));
     }
 
     #[test]
@@ -503,11 +471,11 @@ mod tests {
         for (bytes, expected) in [
             (&b"-ERR no\r\n"[..], Reply::Ok),
             (b":1\r\n", Reply::Ok),
-            (b"+OK\r\n", Reply::Integer(1)),
+            (b"+OK\r\n", Reply::Integer),
             (b"$4\r\nabcd\r\n", Reply::Bulk(3)),
             (b"$x\r\n", Reply::Bulk(3)),
-            (b"$1\r\na\r\n", Reply::Array(1)),
-            (b"*0\r\n", Reply::AnyBulk(1)),
+            (b"$1\r\na\r\n", Reply::Array),
+            (b"*0\r\n", Reply::AnyBulk),
         ] {
             assert!(whole_replies(bytes, expected).is_err(), "{:?}", bytes.escape_ascii().to_string());
         }

@@ -6,13 +6,12 @@ use anyhow::{Result, ensure};
 
 use super::cases::Part::{self, Bytes, Key, Numbered, Score, Value, Word};
 use super::cases::{MOST_KEYS, Reply};
+use super::options::Effort;
 use super::probe::{Rate, Writers};
 use super::proc;
-use super::progress;
-use super::report::{Figure, Unit};
+use super::report::{Figure, excuse};
 use super::server::{Affinity, Kind, Launch, Launcher, Server};
-use super::stalls::{filled, sleep, until};
-use super::throughput;
+use super::wait::{sleep, until};
 
 /// The names of fields and members in small collections.
 const NAMES: [&str; 10] =
@@ -39,7 +38,7 @@ fn contents() -> Vec<Content> {
         (ten("HSET", |name| [Word(name), Word("value:0")]), ten("ZADD", |name| [Word("10"), Word(name)]));
     let (set, member, names) = (Word("SET"), Numbered("member:0"), [NAMES[0], NAMES[1], NAMES[2]]);
     let entry = [Word("XADD"), Word("stream"), Word("*"), Word("name"), member];
-    let number = Reply::Integer(1);
+    let number = Reply::Integer;
     vec![
         content("key (16-byte key, 64-byte value)", 100, &[set, Key, Value], Reply::Ok),
         content("key with an expiry", 100, &[set, Key, Value, Word("EX"), Word("3600")], Reply::Ok),
@@ -56,29 +55,21 @@ fn contents() -> Vec<Content> {
         content("field of a large hash (16 and 64 bytes)", 100, &[Word("HSET"), Word("hash"), member, Value], number),
         content("member of a large sorted set (16 bytes)", 100, &[Word("ZADD"), Word("zset"), Score, member], number),
         content("element of a long list (14 bytes)", 1000, &[Word("RPUSH"), Word("list"), Numbered("item:0")], number),
-        content("entry of a long stream (16 bytes)", 1000, &entry, Reply::AnyBulk(15)),
+        content("entry of a long stream (16 bytes)", 1000, &entry, Reply::AnyBulk),
     ]
 }
 
-/// Resident bytes per key or element, in servers that were just started and filled with `count` of them. Adds to `skipped` why
-/// servers of other projects are left out.
-pub(super) fn per_element(
-    launcher: &Launcher,
-    kinds: &[Kind],
-    count: u64,
-    skipped: &mut Vec<String>,
-) -> Result<Vec<Figure>> {
+/// Resident bytes per key or element, in servers that were just started and filled.
+pub(super) fn per_element(launcher: &Launcher, kinds: &[Kind], effort: &Effort) -> Result<Vec<Figure>> {
     let mut figures = Vec::new();
     for content in contents() {
-        let mut figure = Figure::new(format!("resident bytes per {}", content.name), Unit::Bytes);
-        let count = (count * content.percent / 100).min(MOST_KEYS);
+        let mut figure = Figure::new(format!("resident bytes per {}", content.name), "bytes");
+        let count = (effort.keys * content.percent / 100).min(MOST_KEYS);
         for &kind in kinds {
-            progress::show(&format!("{}: {}", content.name, kind.name()));
             match grown(launcher, kind, &content, count) {
-                Ok(bytes) => figure.push(kind, [bytes as f64 / count as f64].into_iter().collect()),
-                Err(error) => throughput::excuse(content.name, kind, &error, skipped)?,
+                Ok(bytes) => figure.push(kind, [bytes as f64 / count as f64]),
+                Err(error) => excuse(content.name, kind, &error)?,
             }
-            progress::clear();
         }
         figures.push(figure);
     }
@@ -89,7 +80,7 @@ pub(super) fn per_element(
 fn grown(launcher: &Launcher, kind: Kind, content: &Content, count: u64) -> Result<u64> {
     let server = launcher.start(&Launch::of(kind, Affinity::ServerCore))?;
     let before = settled(&server)?;
-    throughput::send_to_each(&server, &content.request, content.reply, count, 1)?;
+    server.send_to_each(&content.request, content.reply, count, 1)?;
     Ok(settled(&server)?.saturating_sub(before))
 }
 
@@ -110,15 +101,14 @@ fn settled(server: &Server) -> Result<u64> {
 
 /// The peak memory of a server and its children during a BGSAVE, relative to the memory before. Meanwhile random keys are
 /// overwritten as fast as the server can.
-pub(super) fn during_snapshot(launcher: &Launcher, kinds: &[Kind], keys: u64, repeats: usize) -> Result<Vec<Figure>> {
-    let mut figure = Figure::new("peak memory of a BGSAVE under full write load / before".to_owned(), Unit::Times);
+pub(super) fn during_snapshot(launcher: &Launcher, kinds: &[Kind], effort: &Effort) -> Result<Vec<Figure>> {
+    let mut figure = Figure::new("peak memory of a BGSAVE under full write load / before", "times");
     for &kind in kinds {
-        progress::show(&format!("snapshot memory of {}", kind.name()));
-        let server = filled(launcher, kind, Affinity::Anywhere, &[], keys)?;
-        let writers = Writers::start(server.port, keys, Rate::Full);
+        let server = launcher.filled(kind, Affinity::Anywhere, &[], effort.keys)?;
+        let writers = Writers::start(server.port, effort.keys, Rate::Full);
         let mut client = server.client()?;
         let mut growth = Vec::new();
-        for _ in 0..repeats {
+        for _ in 0..effort.rounds {
             // Overwriting fragments the memory at first, which is not caused by the snapshot.
             sleep(Duration::from_millis(500))?;
             let before = proc::footprint(server.pid())?;
@@ -132,8 +122,7 @@ pub(super) fn during_snapshot(launcher: &Launcher, kinds: &[Kind], keys: u64, re
             growth.push(peak as f64 / before as f64);
         }
         writers.finish()?;
-        figure.push(kind, growth.into_iter().collect());
-        progress::clear();
+        figure.push(kind, growth);
     }
     Ok(vec![figure])
 }

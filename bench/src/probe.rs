@@ -14,14 +14,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
-use super::cases::{self, Batch, CLIENTS, Case, Reply, SET_P16, Walk};
+use super::cases::{self, Batch, CLIENTS, Reply, SET_P16, Walk};
+use super::client::SLOWEST_REPLY;
 use super::load::{self, Load};
 use super::pauses::Pauses;
 use super::server::Cores;
 use super::transport::Endpoint;
 
 /// For round trips above this, the probe checks whether a core was paused.
-const LONG: Duration = Duration::from_millis(1);
+const SUSPECT_TRIP: Duration = Duration::from_millis(1);
 
 /// A thread that runs until it is stopped or fails. Dropping it stops it.
 pub(super) struct Background {
@@ -79,7 +80,7 @@ impl Probe {
         let connect = |&port: &u16| {
             let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).context("can't connect the probe")?;
             stream.set_nodelay(true)?;
-            stream.set_read_timeout(Some(Duration::from_secs(30)))?;
+            stream.set_read_timeout(Some(SLOWEST_REPLY))?;
             Ok(stream)
         };
         let streams = ports.iter().map(connect).collect::<Result<_>>()?;
@@ -130,7 +131,7 @@ fn probe(
             }
             let end = Instant::now();
             let mut took = end - start;
-            if took > LONG {
+            if took > SUSPECT_TRIP {
                 took -= pauses.within(start, end);
             }
             trips.lock().expect("no reader panics").push(took);
@@ -178,30 +179,29 @@ pub(super) struct Writers(Background);
 /// The speed of the writers.
 #[derive(Clone, Copy)]
 pub(super) enum Rate {
-    /// Number of batches per second, with 20 requests each, on one connection.
-    Batches(u32),
+    /// 20 SETs each millisecond on one connection, which is far below the limit of any server.
+    Moderate,
     /// As fast as the server answers, on 50 connections at pipeline 16.
     Full,
 }
 
 impl Writers {
     pub(super) fn start(port: u16, keys: u64, rate: Rate) -> Writers {
-        let case: &Case = &SET_P16;
         let (clients, pipeline) = match rate {
-            Rate::Batches(_) => (1, 20),
-            Rate::Full => (CLIENTS, case.pipeline),
+            Rate::Moderate => (1, 20),
+            Rate::Full => (CLIENTS, SET_P16.pipeline),
         };
         Writers(Background::start(move |stop| {
-            let batch = Batch::new(case.request, pipeline, Walk::scattered(keys));
-            let mut load = Load::connect(&Endpoint::plain(port), clients, pipeline, batch, case.reply)?;
+            let batch = Batch::new(SET_P16.request, pipeline, Walk::scattered(keys));
+            let mut load = Load::connect(&Endpoint::plain(port), clients, batch, SET_P16.reply)?;
             let mut due = Instant::now();
             while !stop.load(Ordering::Relaxed) {
                 match rate {
                     Rate::Full => load.exactly(20_000)?,
-                    Rate::Batches(per_second) => {
+                    Rate::Moderate => {
                         load.exactly(pipeline as u64)?;
                         // Late batches are dropped: a burst after a stall would be a second stall.
-                        due = (due + Duration::from_secs(1) / per_second).max(Instant::now());
+                        due = (due + Duration::from_millis(1)).max(Instant::now());
                         std::thread::sleep(due.saturating_duration_since(Instant::now()));
                     }
                 }

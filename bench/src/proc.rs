@@ -22,14 +22,6 @@ pub(super) fn cpu(pid: u32) -> Result<Duration> {
     Ok(Duration::from_nanos(nanos))
 }
 
-/// As [`cpu`], with the threads that have ended, in steps of a clock tick.
-pub(super) fn total_cpu(pid: u32) -> Result<Duration> {
-    let text = fs::read_to_string(format!("/proc/{pid}/stat")).with_context(|| format!("process {pid} is gone"))?;
-    let fields = text.rsplit_once(") ").context("can't read stat")?.1.split(' ');
-    let ticks: u64 = fields.skip(11).take(2).map(str::parse::<u64>).sum::<Result<_, _>>()?;
-    Ok(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
-}
-
 /// Resident bytes of a process, without the pages of its program and libraries. Those come and go with the code that runs.
 pub(super) fn resident(pid: u32) -> Result<u64> {
     rollup(pid, "Anonymous:").with_context(|| format!("can't read the memory of process {pid}"))
@@ -73,7 +65,7 @@ fn rollup(pid: u32, field: &str) -> Option<u64> {
 }
 
 /// Children, their children, and so on.
-pub(super) fn descendants(pid: u32) -> Result<Vec<u32>> {
+fn descendants(pid: u32) -> Result<Vec<u32>> {
     let mut parents = Vec::new();
     for entry in fs::read_dir("/proc")? {
         let path = entry?.path();

@@ -6,16 +6,15 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 use anyhow::{Result, ensure};
 use tempfile::TempDir;
 
 use super::atomics;
 use super::cases::Case;
-use super::instructions::control;
 use super::load::Load;
 use super::server::{Affinity, Kind, Launch, Launcher, Server};
-use super::throughput;
 use super::transport::Endpoint;
 
 /// Number of requests of a fill. There are few, because the server runs at about a fiftieth of its speed.
@@ -26,7 +25,6 @@ const UNCOUNTED: u64 = 640;
 
 /// A server under callgrind.
 pub(super) struct Recorder {
-    kind: Kind,
     server: Server,
     /// The path as callgrind writes it.
     program: PathBuf,
@@ -37,6 +35,8 @@ pub(super) struct Recorder {
 /// The user code of one request, on average.
 pub(super) struct Recording {
     pub(super) instructions: f64,
+    /// The instructions by function.
+    pub(super) functions: BTreeMap<String, f64>,
     /// Atomic read-modify-writes among them, by function.
     pub(super) atomics: BTreeMap<String, f64>,
 }
@@ -53,30 +53,33 @@ impl Recorder {
         let launch = Launch { extra: directives, under: &under, encrypted, ..Launch::of(kind, Affinity::ServerCore) };
         let server = launcher.start(&launch)?;
         control(&server, "--instr=on")?;
-        Ok(Recorder { kind, server, program, scratch })
+        Ok(Recorder { server, program, scratch })
     }
 
     /// Replaces the server's data by those of the case, and records its requests.
     pub(super) fn record(&self, case: &Case) -> Result<Recording> {
         let keys = (FILL / case.fill_laps).max(1);
         self.server.client()?.call(&["FLUSHALL"])?;
-        throughput::fill(&self.server, self.kind, case, keys)?;
+        self.server.fill(case, keys)?;
         let endpoint = if case.encrypted { self.server.endpoint.clone() } else { Endpoint::plain(self.server.port) };
-        let mut load = Load::connect(&endpoint, 1, case.pipeline, case.batch(keys), case.reply)?;
+        let mut load = Load::of(case, &endpoint, 1, keys)?;
         load.exactly(UNCOUNTED)?;
         let counted = COUNTED.min(case.requests(keys) - UNCOUNTED);
         control(&self.server, "--zero")?;
         load.exactly(counted)?;
         control(&self.server, "--dump")?;
         let (instructions, dump) = self.take_output()?;
-        let per_request = |count: u64| count as f64 / counted as f64;
+        let per_request = |counts: BTreeMap<String, u64>| {
+            counts.into_iter().map(|(function, count)| (function, count as f64 / counted as f64)).collect()
+        };
         let atomics = atomics::by_function(&dump, &self.program)?;
         // Each of our requests locks its slot.
-        let fits = self.kind != Kind::Quorate || !atomics.is_empty();
+        let fits = self.server.kind != Kind::Quorate || !atomics.is_empty();
         ensure!(fits, "callgrind's addresses don't fit {}: none has an atomic instruction", self.program.display());
         Ok(Recording {
-            instructions: per_request(instructions),
-            atomics: atomics.into_iter().map(|(function, count)| (function, per_request(count))).collect(),
+            instructions: instructions as f64 / counted as f64,
+            functions: per_request(atomics::executions(&dump, |_, _| true)),
+            atomics: per_request(atomics),
         })
     }
 
@@ -95,4 +98,11 @@ impl Recorder {
         ensure!(busiest.0 > 0, "callgrind counted no instructions");
         Ok(busiest)
     }
+}
+
+/// Gives an order to a server under callgrind, and waits until it is carried out.
+fn control(server: &Server, order: &str) -> Result<()> {
+    let output = Command::new("callgrind_control").args([order, &server.pid().to_string()]).output()?;
+    ensure!(output.status.success(), "callgrind_control {order}: {}", String::from_utf8_lossy(&output.stdout));
+    Ok(())
 }

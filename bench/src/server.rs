@@ -4,34 +4,34 @@
 //! [`Server`] is dropped, or by the kernel if this process dies first. Servers that are not being measured are stopped (SIGSTOP),
 //! so that only one runs at a time.
 
-use std::ffi::OsString;
 use std::fs::{self, File};
-use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use quorate_stdx::free_port;
-use rustix::process::{Pid, Signal};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, setrlimit};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tempfile::TempDir;
 
-use super::cases::Reply;
+use super::cases::{Batch, Case, Part, Reply, SET_P16, Walk};
 use super::client::Client;
 use super::interrupt;
-use super::options::Append;
-use super::stalls::until;
+use super::load::Load;
 use super::transport::Endpoint;
+use super::wait::until;
 
-/// Time limit until a server accepts connections. It is long because the server may run under an emulator.
-const START: Duration = Duration::from_secs(30);
+/// This many requests fit into a socket's buffer, even with several values each. With large values, the load waits for the server.
+const FILL_PIPELINE: usize = 32;
+const FILL_CLIENTS: usize = 8;
+/// Number of files that the benchmark opens besides its connections.
+const OTHER_FILES: u64 = 100;
 
 /// A kind of server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub(super) enum Kind {
-    Floor,
     Valkey,
     Redis,
     Kevy,
@@ -40,11 +40,10 @@ pub(super) enum Kind {
 
 impl Kind {
     /// In the order of the rounds and of the report.
-    pub(super) const ALL: [Kind; 5] = [Kind::Floor, Kind::Valkey, Kind::Redis, Kind::Kevy, Kind::Quorate];
+    pub(super) const ALL: [Kind; 4] = [Kind::Valkey, Kind::Redis, Kind::Kevy, Kind::Quorate];
 
     pub(super) fn name(self) -> &'static str {
         match self {
-            Kind::Floor => "floor",
             Kind::Valkey => "valkey",
             Kind::Redis => "redis",
             Kind::Kevy => "kevy",
@@ -54,12 +53,7 @@ impl Kind {
 
     /// Whether it is a server of another project. The run goes on without one that fails.
     pub(super) fn is_peer(self) -> bool {
-        matches!(self, Kind::Valkey | Kind::Redis | Kind::Kevy)
-    }
-
-    /// Whether it has Redis' directives, replication and snapshots.
-    pub(super) fn is_like_redis(self) -> bool {
-        matches!(self, Kind::Valkey | Kind::Redis | Kind::Quorate)
+        self != Kind::Quorate
     }
 }
 
@@ -82,17 +76,11 @@ pub(super) struct Cores {
 }
 
 impl Cores {
-    /// Chooses the two named cores, or the first two that this process may use.
-    pub(super) fn choose(named: Option<(usize, usize)>) -> Result<Cores> {
+    /// Chooses the first two cores that this process may use. With `taskset`, these can be any two.
+    fn choose() -> Result<Cores> {
         let all = sched_getaffinity(None)?;
         let mut usable = (0..CpuSet::MAX_CPU).filter(|&core| all.is_set(core));
-        let (server, load) = match named {
-            Some(named) => named,
-            None => usable.next().zip(usable.next()).context("a benchmark needs two CPU cores")?,
-        };
-        if server == load || !all.is_set(server) || !all.is_set(load) {
-            bail!("can't use cores {server} and {load}: name two different cores that this process may use");
-        }
+        let (server, load) = usable.next().zip(usable.next()).context("a benchmark needs two CPU cores")?;
         Ok(Cores { server, load, all })
     }
 
@@ -131,8 +119,7 @@ pub(super) struct Launcher {
     /// The program of each kind that can be started.
     pub(super) programs: Vec<(Kind, PathBuf)>,
     /// Number of network threads of our server; `None` for its default.
-    pub(super) threads: Option<u32>,
-    pub(super) append: Append,
+    threads: Option<u32>,
     pub(super) cores: Cores,
 }
 
@@ -140,8 +127,6 @@ pub(super) struct Launcher {
 pub(super) struct Launch<'a> {
     pub(super) kind: Kind,
     pub(super) affinity: Affinity,
-    /// The floor's reply to each request.
-    pub(super) reply: Reply,
     /// Additional arguments for servers with Redis' directives.
     pub(super) extra: &'a [&'a str],
     /// Number of threads that serve clients; `None` for the default.
@@ -156,7 +141,7 @@ pub(super) struct Launch<'a> {
 
 impl Launch<'_> {
     pub(super) fn of(kind: Kind, affinity: Affinity) -> Launch<'static> {
-        Launch { kind, affinity, reply: Reply::Ok, extra: &[], threads: None, under: &[], port: None, encrypted: false }
+        Launch { kind, affinity, extra: &[], threads: None, under: &[], port: None, encrypted: false }
     }
 }
 
@@ -165,12 +150,20 @@ pub(super) struct Server {
     pub(super) port: u16,
     /// The port for the load: the one for TLS if there is one.
     pub(super) endpoint: Endpoint,
-    kind: Kind,
+    pub(super) kind: Kind,
     child: Child,
     directory: TempDir,
 }
 
 impl Launcher {
+    /// Chooses the cores, and moves this thread to that of the load generator. From now on, a signal ends the run with an error.
+    pub(super) fn new(programs: Vec<(Kind, PathBuf)>, threads: Option<u32>) -> Result<Launcher> {
+        interrupt::watch()?;
+        let cores = Cores::choose()?;
+        cores.move_to(Affinity::LoadCore)?;
+        Ok(Launcher { programs, threads, cores })
+    }
+
     pub(super) fn program(&self, kind: Kind) -> Result<&Path> {
         let found = self.programs.iter().find(|program| program.0 == kind);
         found.map(|program| program.1.as_path()).with_context(|| format!("there is no program of {}", kind.name()))
@@ -180,26 +173,13 @@ impl Launcher {
     pub(super) fn start(&self, launch: &Launch<'_>) -> Result<Server> {
         let directory = tempfile::Builder::new().prefix("quorate-bench-").tempdir()?;
         let port = launch.port.unwrap_or_else(free_port);
-        let mut words: Vec<OsString> = launch.under.iter().map(OsString::from).collect();
-        words.push(self.program(launch.kind)?.into());
-        match launch.kind {
-            Kind::Floor => {
-                words.push("floor".into());
-                words.extend([port.to_string().into(), launch.reply.to_string().into()]);
-            }
-            Kind::Kevy => {
-                words.extend(["--bind", "127.0.0.1", "--no-aof", "--port"].map(OsString::from));
-                words.extend([port.to_string().into(), "--dir".into(), directory.path().into()]);
-                words.extend(["--threads".into(), launch.threads.unwrap_or(1).to_string().into()]);
-            }
-            Kind::Valkey | Kind::Redis | Kind::Quorate => {
-                words.extend(self.directives(launch, port, directory.path()));
-            }
-        }
+        let mut words = Vec::from_iter(launch.under.iter().map(|word| word.to_string()));
+        words.push(self.program(launch.kind)?.display().to_string());
+        words.extend(self.arguments(launch, port, directory.path()));
         let mut endpoint = Endpoint::plain(port);
         if launch.encrypted {
             let (encrypted, told) = Endpoint::encrypted(free_port(), directory.path())?;
-            words.extend(told.into_iter().map(OsString::from));
+            words.extend(told);
             endpoint = encrypted;
         }
         let log = File::create(directory.path().join("log"))?;
@@ -215,33 +195,58 @@ impl Launcher {
                 Ok(sched_setaffinity(None, &set)?)
             });
         }
-        let child = command.spawn().with_context(|| format!("can't start {}", words[0].display()))?;
+        let child = command.spawn().with_context(|| format!("can't start {}", words[0]))?;
         let mut server = Server { port, endpoint, kind: launch.kind, child, directory };
         server.wait_until_up().with_context(|| format!("{} on port {port}", launch.kind.name()))?;
         Ok(server)
     }
 
-    /// The arguments of a server with Redis' directives.
-    fn directives(&self, launch: &Launch<'_>, port: u16, directory: &Path) -> Vec<OsString> {
-        let mut words: Vec<OsString> = Vec::new();
-        if launch.kind == Kind::Quorate {
-            words.push("server".into());
-        }
-        words.extend(["--bind", "127.0.0.1", "--port"].map(OsString::from));
-        words.push(port.to_string().into());
-        words.extend(self.append.arguments().iter().map(OsString::from));
-        words.extend(["--save", "", "--dir"].map(OsString::from));
-        words.push(directory.into());
-        words.extend(launch.extra.iter().map(OsString::from));
-        let (directive, threads) = match launch.kind {
-            Kind::Quorate => ("--network-threads", launch.threads.or(self.threads)),
-            _ => ("--io-threads", launch.threads),
+    fn arguments(&self, launch: &Launch<'_>, port: u16, directory: &Path) -> Vec<String> {
+        let (first, directive, threads) = match launch.kind {
+            Kind::Quorate => (&["server", "--save", ""][..], "--network-threads", launch.threads.or(self.threads)),
+            Kind::Valkey | Kind::Redis => (&["--save", ""][..], "--io-threads", launch.threads),
+            Kind::Kevy => (&["--no-aof"][..], "--threads", launch.threads.or(Some(1))),
         };
+        let place = ["--bind", "127.0.0.1", "--port", &port.to_string(), "--dir", &directory.to_string_lossy()];
+        let extra = if launch.kind == Kind::Kevy { &[] } else { launch.extra };
+        let mut words = Vec::from_iter([first, &place, extra].concat().into_iter().map(str::to_owned));
         if let Some(threads) = threads {
-            words.extend([directive.into(), threads.to_string().into()]);
+            words.extend([directive.to_owned(), threads.to_string()]);
         }
         words
     }
+
+    /// Starts a server for a case, and fills it.
+    pub(super) fn start_for(&self, case: &Case, kind: Kind, keys: u64) -> Result<Server> {
+        let affinity = if case.threads.is_some() { Affinity::Anywhere } else { Affinity::ServerCore };
+        let server = self.start(&Launch {
+            extra: case.directives,
+            threads: case.threads,
+            encrypted: case.encrypted,
+            ..Launch::of(kind, affinity)
+        })?;
+        server.fill(case, keys)?;
+        Ok(server)
+    }
+
+    /// Starts a server and fills it with `keys` strings.
+    pub(super) fn filled(&self, kind: Kind, affinity: Affinity, extra: &[&str], keys: u64) -> Result<Server> {
+        let server = self.start(&Launch { extra, ..Launch::of(kind, affinity) })?;
+        server.fill(&SET_P16, keys)?;
+        Ok(server)
+    }
+}
+
+/// Raises this process' limit of open files, if it is too low for this many connections. The servers inherit the limit.
+pub(super) fn allow_connections(count: usize) -> Result<()> {
+    let wanted = count as u64 + OTHER_FILES;
+    let limit = getrlimit(Resource::Nofile);
+    if limit.current.is_none_or(|current| current >= wanted) {
+        return Ok(());
+    }
+    let raised = Rlimit { current: Some(wanted), maximum: limit.maximum.map(|maximum| maximum.max(wanted)) };
+    setrlimit(Resource::Nofile, raised)
+        .with_context(|| format!("can't open {count} connections; allow {wanted} open files with ulimit -n"))
 }
 
 impl Server {
@@ -251,6 +256,20 @@ impl Server {
 
     pub(super) fn client(&self) -> Result<Client> {
         Client::connect(self.port)
+    }
+
+    /// Stores the data of a case, in a run with `keys` keys.
+    pub(super) fn fill(&self, case: &Case, keys: u64) -> Result<()> {
+        if case.fill.is_empty() {
+            return Ok(());
+        }
+        self.send_to_each(case.fill, case.fill_reply, case.keys(keys), case.fill_laps).context("can't fill the server")
+    }
+
+    /// Sends this request to each of `keys` keys, `laps` times.
+    pub(super) fn send_to_each(&self, request: &[Part], reply: Reply, keys: u64, laps: u64) -> Result<()> {
+        let batch = Batch::new(request, FILL_PIPELINE, Walk::ascending(keys));
+        Load::connect(&Endpoint::plain(self.port), FILL_CLIENTS, batch, reply)?.exactly(keys * laps)
     }
 
     pub(super) fn pause(&self) -> Result<()> {
@@ -273,9 +292,7 @@ impl Server {
     }
 
     fn wait_until_up(&mut self) -> Result<()> {
-        let deadline = Instant::now() + START;
-        loop {
-            interrupt::check()?;
+        until("the server answers", Duration::from_millis(2), || {
             if let Some(status) = self.child.try_wait()? {
                 let log = fs::read_to_string(self.directory.path().join("log")).unwrap_or_default();
                 let lines: Vec<&str> = log.lines().collect();
@@ -284,18 +301,8 @@ impl Server {
                     lines[lines.len().saturating_sub(2)..].join("\n")
                 );
             }
-            let answers = match self.kind {
-                Kind::Floor => TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)).is_ok(),
-                _ => self.client().and_then(|mut client| client.call(&["PING"])).is_ok(),
-            };
-            if answers {
-                return Ok(());
-            }
-            if Instant::now() > deadline {
-                bail!("the server did not answer within {START:?}");
-            }
-            std::thread::sleep(Duration::from_millis(2));
-        }
+            Ok(self.client().and_then(|mut client| client.call(&["PING"])).is_ok())
+        })
     }
 }
 

@@ -13,83 +13,54 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use memmap2::{Advice, MmapMut};
 use rustix::thread::{CpuSet, sched_setaffinity};
 
-use super::cases::SET_P16;
-use super::disturbances::{Disturbance, NO_DELAY, Scene, follow, holds};
-use super::interrupt;
+use super::disturbances::{Disturbance, Scene};
 use super::options::Effort;
 use super::pauses::take_memory_back;
 use super::probe::{Background, Latency, Probe, Rate, Writers};
-use super::progress;
-use super::report::{Figure, Unit};
-use super::server::{Affinity, Kind, Launch, Launcher, Server};
-use super::stats::Samples;
-use super::throughput;
+use super::report::{Figure, excuse};
+use super::server::{Affinity, Kind, Launcher};
+use super::wait::sleep;
 
-/// Longer than any copy of a few gigabytes takes.
-const COPIED_WITHIN: Duration = Duration::from_secs(120);
-/// 20,000 SETs per second, far below the limit of any server.
-const MODERATE: Rate = Rate::Batches(1000);
-
-/// Starts a server and fills it with `keys` strings.
-pub(super) fn filled(launcher: &Launcher, kind: Kind, affinity: Affinity, extra: &[&str], keys: u64) -> Result<Server> {
-    let server = launcher.start(&Launch { extra, ..Launch::of(kind, affinity) })?;
-    throughput::fill(&server, kind, &SET_P16, keys)?;
-    Ok(server)
-}
-
-/// Measures how long a full sync takes, with default settings and without Redis' fixed delay.
-pub(super) fn sync_times(launcher: &Launcher, kinds: &[Kind], keys: u64, repeats: usize) -> Result<Vec<Figure>> {
-    let mut figures = Vec::new();
-    for (name, extra) in [("default settings", &[][..]), ("repl-diskless-sync-delay 0", NO_DELAY)] {
-        let mut figure = Figure::new(format!("full sync, REPLICAOF to link up, {name}"), Unit::Millis);
-        for &kind in kinds {
-            progress::show(&format!("full sync of {} {name}", kind.name()));
-            let server = filled(launcher, kind, Affinity::Anywhere, extra, keys)?;
-            let times: Result<Samples> =
-                (0..repeats).map(|_| Ok(millis(sync(launcher, kind, &server, keys)?))).collect();
-            figure.push(kind, times.with_context(|| format!("full sync of {}", kind.name()))?);
-            progress::clear();
+/// Measures how long a full sync takes without load, and without Redis' fixed delay.
+pub(super) fn sync_time(launcher: &Launcher, kinds: &[Kind], effort: &Effort) -> Result<Vec<Figure>> {
+    let mut figure = Figure::new("full sync, from REPLICAOF until the link is up", "ms");
+    for &kind in kinds {
+        let mut scene = Scene::start(launcher, kind, Disturbance::FullSync, effort.keys)?;
+        let mut times = Vec::new();
+        for _ in 0..effort.rounds {
+            scene.prepare()?;
+            take_memory_back()?;
+            times.push(millis(scene.disturb().with_context(|| format!("full sync of {}", kind.name()))?));
         }
-        figures.push(figure);
+        figure.push(kind, times);
     }
-    Ok(figures)
+    Ok(vec![figure])
 }
 
-/// Measures the latency before and during a disturbance. Adds to `skipped` why servers of other projects are left out.
+/// Measures the latency before and during the disturbance of this name.
 pub(super) fn latencies(
     launcher: &Launcher,
     kinds: &[Kind],
     effort: &Effort,
+    name: &str,
     disturbance: Disturbance,
-    skipped: &mut Vec<String>,
 ) -> Result<Vec<Figure>> {
-    let mut all = Vec::new();
-    for (writes, rate) in [("no other load", None), ("20k SET/s beside", Some(MODERATE))] {
-        // Only the probe follows redirections.
-        if rate.is_some() && disturbance == Disturbance::Migration {
-            continue;
-        }
-        let what = format!("{}, {writes}", disturbance.name());
-        let mut figures = FIGURES.map(|(name, _)| Figure::new(format!("{name} {what}"), Unit::Millis));
-        for &kind in kinds {
-            progress::show(&format!("latency of {} during {what}", kind.name()));
-            match repeat(launcher, kind, effort, disturbance, rate) {
-                Ok(trials) => {
-                    for (figure, (_, time)) in figures.iter_mut().zip(FIGURES) {
-                        figure.push(kind, trials.iter().map(|trial| millis(time(trial))).collect());
-                    }
+    let mut figures = FIGURES.map(|(figure, _)| Figure::new(format!("{figure} {name}"), "ms"));
+    for &kind in kinds {
+        match repeat(launcher, kind, effort, disturbance) {
+            Ok(trials) => {
+                for (figure, (_, time)) in figures.iter_mut().zip(FIGURES) {
+                    figure.push(kind, trials.iter().map(|trial| millis(time(trial))));
                 }
-                Err(error) => throughput::excuse(&what, kind, &error, skipped)?,
             }
-            progress::clear();
+            Err(error) => excuse(name, kind, &error)?,
         }
-        all.extend(figures);
     }
-    Ok(all)
+    Ok(figures.into())
 }
 
 /// One repetition of a disturbance.
@@ -110,16 +81,12 @@ const FIGURES: [Reading; 5] = [
     ("duration of", |trial| trial.took),
 ];
 
-fn repeat(
-    launcher: &Launcher,
-    kind: Kind,
-    effort: &Effort,
-    disturbance: Disturbance,
-    rate: Option<Rate>,
-) -> Result<Vec<Trial>> {
+fn repeat(launcher: &Launcher, kind: Kind, effort: &Effort, disturbance: Disturbance) -> Result<Vec<Trial>> {
     let keys = effort.keys;
     let mut scene = Scene::start(launcher, kind, disturbance, keys)?;
-    let writers = rate.map(|rate| Writers::start(scene.server.port, keys, rate));
+    // Only the probe follows redirections.
+    let writers =
+        (disturbance != Disturbance::Migration).then(|| Writers::start(scene.server.port, keys, Rate::Moderate));
     let ports: Vec<u16> = [&scene.server].into_iter().chain(&scene.other).map(|server| server.port).collect();
     let mut trials = Vec::new();
     // The first disturbance is a rehearsal. It shows how long the period before the others must be.
@@ -186,37 +153,6 @@ fn growing_neighbour(core: CpuSet, kind: Kind, keys: u64, time: Duration) -> Bac
         }
         Ok(())
     })
-}
-
-/// Starts a new replica of `primary`. Returns the duration of its first sync.
-fn sync(launcher: &Launcher, kind: Kind, primary: &Server, keys: u64) -> Result<Duration> {
-    let replica = launcher.start(&Launch::of(kind, Affinity::LoadCore))?;
-    take_memory_back()?;
-    let took = follow(&replica, primary)?;
-    ensure!(holds(&mut replica.client()?, keys)?, "the replica's link is up, but it lacks keys");
-    Ok(took)
-}
-
-/// Checks the condition after every `pause` until it holds.
-pub(super) fn until(what: &str, pause: Duration, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
-    let deadline = Instant::now() + COPIED_WITHIN;
-    while !condition()? {
-        interrupt::check()?;
-        ensure!(Instant::now() < deadline, "timed out after {COPIED_WITHIN:?} waiting until {what}");
-        std::thread::sleep(pause);
-    }
-    Ok(())
-}
-
-/// Sleeps in short steps, so that an interrupt can end it.
-pub(super) fn sleep(mut time: Duration) -> Result<()> {
-    while !time.is_zero() {
-        interrupt::check()?;
-        let piece = time.min(Duration::from_millis(50));
-        std::thread::sleep(piece);
-        time -= piece;
-    }
-    Ok(())
 }
 
 fn millis(time: Duration) -> f64 {

@@ -15,10 +15,6 @@ impl FromIterator<f64> for Samples {
 }
 
 impl Samples {
-    pub(super) fn as_slice(&self) -> &[f64] {
-        &self.0
-    }
-
     /// The middle sample, or the average of the two middle ones; NaN if there are none.
     pub(super) fn median(&self) -> f64 {
         let sorted = self.sorted();
@@ -30,16 +26,10 @@ impl Samples {
         }
     }
 
-    /// The smallest and the greatest sample.
-    pub(super) fn range(&self) -> (f64, f64) {
-        let sorted = self.sorted();
-        (sorted.first().copied().unwrap_or(f64::NAN), sorted.last().copied().unwrap_or(f64::NAN))
-    }
-
-    /// The range as a fraction of the median.
+    /// The distance between the smallest and the greatest sample, as a fraction of the median.
     pub(super) fn spread(&self) -> f64 {
-        let (least, greatest) = self.range();
-        (greatest - least) / self.median()
+        let sorted = self.sorted();
+        sorted.last().zip(sorted.first()).map_or(f64::NAN, |(greatest, least)| (greatest - least) / self.median())
     }
 
     /// Each sample relative to that of `base` in the same round. Disturbances affect both, so a ratio is steadier than its parts.
@@ -76,7 +66,6 @@ mod tests {
     fn the_median_ignores_outliers() {
         let samples: Samples = [3.0, 100.0, 1.0, 2.0, 4.0].into_iter().collect();
         assert_eq!(samples.median(), 3.0);
-        assert_eq!(samples.range(), (1.0, 100.0));
         assert_eq!(samples.spread(), 33.0);
         assert_eq!([1.0, 2.0].into_iter().collect::<Samples>().median(), 1.5);
         assert!(Samples::default().median().is_nan());
@@ -86,6 +75,6 @@ mod tests {
     fn ratios_are_taken_round_by_round() {
         let slow: Samples = [2.0, 20.0].into_iter().collect();
         let fast: Samples = [1.0, 10.0].into_iter().collect();
-        assert_eq!(slow.over(&fast).as_slice(), [2.0, 2.0]);
+        assert_eq!(slow.over(&fast).0, [2.0, 2.0]);
     }
 }

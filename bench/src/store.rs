@@ -5,22 +5,24 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use quorate_stdx::free_port;
 
-use super::cases::{CLIENTS, SET_P16};
+use super::cases::{self, ALWAYS, CLIENTS, EVERYSEC};
+use super::client::Client;
 use super::disturbances::follow;
 use super::load::{Bounds, Load};
-use super::options::{Append, Effort};
-use super::progress;
-use super::replica::{LONG_TIMEOUTS, caught_up};
-use super::report::{Figure, Unit};
+use super::options::Effort;
+use super::report::Figure;
 use super::server::{Affinity, Kind, Launch, Launcher, Server};
-use super::stalls::until;
 use super::transport::Endpoint;
+use super::wait::until;
 
-/// The numbers of clients, each with the length of their pipelines.
-const LOADS: [(usize, usize); 3] = [(1, 1), (CLIENTS, 1), (CLIENTS, 16)];
+/// The numbers of clients, each with their case.
+const LOADS: [(usize, &str); 3] = [(1, "set"), (CLIENTS, "set"), (CLIENTS, "set-p16")];
+/// A replica that shares its core with the load generator may fall behind. The primary must not drop it for that.
+const LONG_TIMEOUTS: &[&str] =
+    &["--repl-diskless-sync-delay", "0", "--client-output-buffer-limit", "replica 0 0 0", "--repl-timeout", "600"];
 
 struct Deployment {
     /// The primary comes first.
@@ -33,22 +35,20 @@ struct Deployment {
 pub(super) fn throughput(launcher: &Launcher, kinds: &[Kind], effort: &Effort) -> Result<Vec<Figure>> {
     launcher.cores.move_to(Affinity::Anywhere)?;
     let mut figures = Vec::new();
-    for (append, policy) in [(Append::Everysec, "everysec"), (Append::Always, "always")] {
+    for (append, policy) in [(EVERYSEC, "everysec"), (ALWAYS, "always")] {
         let start = |kind: &Kind| Deployment::start(launcher, *kind, append, effort).with_context(|| kind.name());
         let mut deployments = kinds.iter().map(start).collect::<Result<Vec<_>>>()?;
-        for round in 0..effort.rounds {
-            progress::show(&format!("store, appendfsync {policy}, round {}/{}", round + 1, effort.rounds));
+        for round in 0..effort.rounds as usize {
             (0..kinds.len()).try_for_each(|turn| deployments[(round + turn) % kinds.len()].round(effort))?;
         }
-        for (index, (clients, pipeline)) in LOADS.into_iter().enumerate() {
-            let mut figure = Figure::new(format!("SETs of {clients} × {pipeline}, appendfsync {policy}"), Unit::Rate);
+        for (index, (clients, case)) in LOADS.into_iter().enumerate() {
+            let mut figure = Figure::new(format!("{case} of {clients} clients, appendfsync {policy}"), "1/s");
             for (kind, deployment) in kinds.iter().zip(&deployments) {
-                figure.push(*kind, deployment.rates[index].iter().copied().collect());
+                figure.push(*kind, deployment.rates[index].iter().copied());
             }
             figures.push(figure);
         }
     }
-    progress::clear();
     launcher.cores.move_to(Affinity::LoadCore)?;
     Ok(figures)
 }
@@ -63,27 +63,21 @@ fn start_ours(launcher: &Launcher, directives: &[&str]) -> Result<Vec<(Server, u
             "--profile store --metrics-port 0 --cluster-port {bus} --plain-port {plain} --cluster-join {seeds}"
         );
         let extra = Vec::from_iter(own.split(' ').chain(directives.iter().copied()));
-        nodes.push((
-            launcher.start(&Launch {
-                port: Some(port),
-                extra: &extra,
-                ..Launch::of(Kind::Quorate, Affinity::Anywhere)
-            })?,
-            plain,
-        ));
+        let launch = Launch { port: Some(port), extra: &extra, ..Launch::of(Kind::Quorate, Affinity::Anywhere) };
+        nodes.push((launcher.start(&launch)?, plain));
     }
     until("the shard has three members", Duration::from_millis(50), || {
         nodes.rotate_left(1);
         Ok(nodes[0].0.client()?.info("replication", "sync_repl_members")? == "3")
     })?;
-    let mut client = super::client::Client::connect(nodes[0].1)?;
+    let mut client = Client::connect(nodes[0].1)?;
     until("the shard takes writes", Duration::from_millis(50), || Ok(client.call(&["SET", "ready", "1"]).is_ok()))?;
     Ok(nodes)
 }
 
 impl Deployment {
-    fn start(launcher: &Launcher, kind: Kind, append: Append, effort: &Effort) -> Result<Deployment> {
-        let directives = [append.arguments(), LONG_TIMEOUTS].concat();
+    fn start(launcher: &Launcher, kind: Kind, append: &[&str], effort: &Effort) -> Result<Deployment> {
+        let directives = [append, LONG_TIMEOUTS].concat();
         let (servers, port) = if kind == Kind::Quorate {
             let (servers, ports): (Vec<Server>, Vec<u16>) = start_ours(launcher, &directives)?.into_iter().unzip();
             (servers, ports[0])
@@ -94,9 +88,8 @@ impl Deployment {
             let port = servers[0].port;
             (servers, port)
         };
-        let connect = |(clients, pipeline)| {
-            Load::connect(&Endpoint::plain(port), clients, pipeline, SET_P16.batch(effort.keys), SET_P16.reply)
-                .map(Load::sleeping)
+        let connect = |(clients, case)| {
+            Ok(Load::of(cases::find(case)?, &Endpoint::plain(port), clients, effort.keys)?.sleeping())
         };
         Ok(Deployment {
             servers,
@@ -106,7 +99,8 @@ impl Deployment {
     }
 
     fn round(&mut self, effort: &Effort) -> Result<()> {
-        let bounds = Bounds { warmup: effort.warmup, window: effort.window, requests: u64::MAX };
+        let bounds =
+            Bounds { warmup: effort.window.min(Duration::from_secs(2)) / 5, window: effort.window, requests: u64::MAX };
         for (load, rates) in self.loads.iter_mut().zip(&mut self.rates) {
             let window = load.measure(bounds, || Ok(Duration::ZERO))?;
             rates.push(window.requests as f64 / window.elapsed.as_secs_f64());
@@ -115,4 +109,14 @@ impl Deployment {
         }
         Ok(())
     }
+}
+
+fn caught_up(primary: &Server, replica: &Server) -> Result<()> {
+    let (mut primary, mut replica) = (primary.client()?, replica.client()?);
+    until("the replica has caught up", Duration::from_millis(10), || {
+        ensure!(replica.info("replication", "master_link_status")? == "up", "the replica lost its link");
+        let written: u64 = primary.info("replication", "master_repl_offset")?.parse()?;
+        let applied: u64 = replica.info("replication", "slave_repl_offset")?.parse()?;
+        Ok(applied >= written)
+    })
 }

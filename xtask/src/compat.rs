@@ -27,8 +27,7 @@ use self::sandbox::{Run, Sandbox, Server};
 use self::transcript::End;
 use self::verdict::{Verdict, verdict};
 use crate::ci::tally::Tally;
-use crate::process;
-use crate::workspace;
+use crate::{interrupt, workspace};
 
 /// Run the test suite of Redis 7.0.15 against Quorate
 #[derive(clap::Args)]
@@ -139,7 +138,7 @@ fn measure(options: &Options) -> Result<Tally> {
         _ => files::choose(&options.files, &tree)?,
     };
     let exemptions = record::exemptions(&baseline)?;
-    process::watch_signals()?;
+    interrupt::watch()?;
     let mut tally = Tally::default();
     let runs = run_files(options, &tree, &server, &files, |file, run, is_first| {
         if options.record && run.transcript.end == End::Finished {

@@ -15,6 +15,7 @@ mod first_start;
 mod fuzz;
 mod git;
 mod interop;
+mod interrupt;
 mod jepsen;
 mod long;
 mod markdown;

@@ -8,38 +8,21 @@ use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, kill_process_group, pidfd_open};
-use signal_hook::consts::{SIGINT, SIGTERM};
 
-/// How often a wait checks for an interruption.
-const POLL_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
+use crate::interrupt;
 
-static INTERRUPTED: OnceLock<Arc<AtomicBool>> = OnceLock::new();
+/// Time between two checks for an interruption, which is short enough for a person who has pressed Ctrl-C.
+const INTERRUPT_CHECKS: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 
 #[derive(Debug)]
 pub(crate) enum Ended {
     Exited,
     TimedOut,
-}
-
-/// From now on, SIGINT and SIGTERM end running groups and make [`run_group`] fail. A second signal ends this process.
-pub(crate) fn watch_signals() -> Result<()> {
-    let raised = INTERRUPTED.get_or_init(Arc::default);
-    for signal in [SIGINT, SIGTERM] {
-        signal_hook::flag::register_conditional_shutdown(signal, 130, Arc::clone(raised))?;
-        signal_hook::flag::register(signal, Arc::clone(raised))?;
-    }
-    Ok(())
-}
-
-fn interrupted() -> bool {
-    INTERRUPTED.get().is_some_and(|raised| raised.load(Ordering::Relaxed))
 }
 
 /// Runs a command in a new process group, and ends the whole group with it.
@@ -58,14 +41,12 @@ pub(crate) fn run_group(command: &mut Command, limit: Duration) -> Result<Ended>
 fn wait_until(pid: Pid, deadline: Instant) -> Result<bool> {
     let handle = pidfd_open(pid, PidfdFlags::empty()).context("can't open a handle of a child process")?;
     while Instant::now() < deadline {
-        match poll(&mut [PollFd::new(&handle, PollFlags::IN)], Some(&POLL_INTERVAL)) {
+        match poll(&mut [PollFd::new(&handle, PollFlags::IN)], Some(&INTERRUPT_CHECKS)) {
             Ok(0) | Err(rustix::io::Errno::INTR) => {}
             Ok(_) => return Ok(true),
             Err(error) => bail!("can't poll a child process: {error}"),
         }
-        if interrupted() {
-            bail!("interrupted");
-        }
+        interrupt::check()?;
     }
     Ok(false)
 }

@@ -1,11 +1,11 @@
 //! Cases for the other families of commands. They make the benchmark a sweep; CI does not count their instructions.
 
 use super::Part::{AnyElement, Bytes, Key, NewElement, Next, Score, Value, Word};
-use super::{ADDED_ALL, VALUE_LEN, ZADD};
-use super::{BLANK, Case, ELEMENTS, FILL_LISTS, FILL_SETS, FILL_STREAMS, GET, HSET, INCR, LARGE, Part, Reply, SET};
+use super::{
+    ANY, BLANK, Case, ELEMENTS, FILL_STREAMS, GET, HSET, INCR, LARGE, LISTS, Part, Reply, SET, SETS, VALUE_LEN, ZADD,
+};
 
-const ANY: Part = AnyElement(ELEMENTS as u64);
-const NUMBER: Reply = Reply::Integer(1);
+const NUMBER: Reply = Reply::Integer;
 
 /// A fill by a script, which gets one key and returns OK.
 const fn scripted(script: &'static str) -> [Part; 4] {
@@ -19,8 +19,6 @@ const fn on_keys<const WORDS: usize>(command: &'static str) -> [Part; WORDS] {
     parts
 }
 
-const LISTS: Case = Case { fill: FILL_LISTS, fill_reply: ADDED_ALL, ..BLANK };
-const SETS: Case = Case { fill: FILL_SETS, fill_reply: ADDED_ALL, ..BLANK };
 const LARGE_SETS: Case = Case { fill_laps: LARGE / ELEMENTS as u64, most_keys: 100, ..SETS };
 const LARGE_HASHES: Case = Case { fill_laps: LARGE / ELEMENTS as u64, most_keys: 100, ..HSET };
 const LARGE_SORTED_SETS: Case = Case { fill_laps: LARGE / ELEMENTS as u64, most_keys: 1000, ..ZADD };
@@ -54,7 +52,7 @@ pub(super) static FAMILIES: &[Case] = &[
         ..SET
     },
     Case { name: "set-expiring-p16", request: &[Word("SET"), Key, Value, Word("EX"), Word("3600")], ..SET },
-    Case { name: "mget-20-p16", request: &on_keys::<21>("MGET"), reply: Reply::Array(20), ..GET },
+    Case { name: "mget-20-p16", request: &on_keys::<21>("MGET"), reply: Reply::Array, ..GET },
     Case { name: "mset-4-p16", request: &[Word("MSET"), Key, Value, Key, Value, Key, Value, Key, Value], ..SET },
     Case { name: "setrange-p16", request: &[Word("SETRANGE"), Key, Word("8"), Score], reply: NUMBER, ..SET },
     Case { name: "exists-4-p16", request: &on_keys::<5>("EXISTS"), reply: NUMBER, ..GET },
@@ -62,15 +60,10 @@ pub(super) static FAMILIES: &[Case] = &[
     Case {
         name: "scan-p16",
         request: &[Word("SCAN"), Word("0"), Word("COUNT"), Word("20")],
-        reply: Reply::Array(20),
+        reply: Reply::Array,
         ..GET
     },
-    Case {
-        name: "lrange-p16",
-        request: &[Word("LRANGE"), Key, Word("0"), Word("-1")],
-        reply: Reply::Array(4),
-        ..LISTS
-    },
+    Case { name: "lrange-p16", request: &[Word("LRANGE"), Key, Word("0"), Word("-1")], reply: Reply::Array, ..LISTS },
     Case { name: "lset-p16", request: &[Word("LSET"), Key, Word("2"), Value], ..LISTS },
     Case {
         name: "blmove-p16",
@@ -81,7 +74,7 @@ pub(super) static FAMILIES: &[Case] = &[
         ..LISTS
     },
     Case { name: "sismember-p16", request: &[Word("SISMEMBER"), Key, ANY], reply: NUMBER, ..SETS },
-    Case { name: "smembers-p16", request: &[Word("SMEMBERS"), Key], reply: Reply::Array(4), ..SETS },
+    Case { name: "smembers-p16", request: &[Word("SMEMBERS"), Key], reply: Reply::Array, ..SETS },
     Case {
         name: "sintercard-large",
         pipeline: 1,
@@ -89,14 +82,8 @@ pub(super) static FAMILIES: &[Case] = &[
         reply: NUMBER,
         ..LARGE_SETS
     },
-    Case { name: "hgetall-p16", request: &[Word("HGETALL"), Key], reply: Reply::Array(8), ..HSET },
-    Case {
-        name: "hgetall-large",
-        request: &[Word("HGETALL"), Key],
-        reply: Reply::Array(2000),
-        pipeline: 1,
-        ..LARGE_HASHES
-    },
+    Case { name: "hgetall-p16", request: &[Word("HGETALL"), Key], reply: Reply::Array, ..HSET },
+    Case { name: "hgetall-large", request: &[Word("HGETALL"), Key], reply: Reply::Array, pipeline: 1, ..LARGE_HASHES },
     Case { name: "hincrby-p16", request: &[Word("HINCRBY"), Key, Word("count"), Word("1")], reply: NUMBER, ..HSET },
     Case {
         name: "zrank-large-p16",
@@ -116,13 +103,13 @@ pub(super) static FAMILIES: &[Case] = &[
             Word("0"),
             Word("10"),
         ],
-        reply: Reply::Array(20),
+        reply: Reply::Array,
         ..LARGE_SORTED_SETS
     },
     Case {
         name: "xrange-p16",
         request: &[Word("XRANGE"), Key, Word("-"), Word("+")],
-        reply: Reply::Array(12),
+        reply: Reply::Array,
         fill: FILL_STREAMS,
         ..BLANK
     },
@@ -138,7 +125,7 @@ pub(super) static FAMILIES: &[Case] = &[
             Word("20"),
             Word("km"),
         ],
-        reply: Reply::Array(20),
+        reply: Reply::Array,
         ..PLACES
     },
     Case { name: "setbit-p16", request: &[Word("SETBIT"), Key, Word("100"), Word("1")], reply: NUMBER, ..SET },
@@ -196,5 +183,5 @@ pub(super) static FAMILIES: &[Case] = &[
         ..GET
     },
     Case { name: "publish-p16", request: &[Word("PUBLISH"), Key, Value], reply: NUMBER, fill: &[], ..BLANK },
-    Case { name: "info", request: &[Word("INFO")], reply: Reply::AnyBulk(5000), pipeline: 1, most_keys: 1000, ..BLANK },
+    Case { name: "info", request: &[Word("INFO")], reply: Reply::AnyBulk, pipeline: 1, most_keys: 1000, ..BLANK },
 ];

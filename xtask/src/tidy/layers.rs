@@ -127,7 +127,7 @@ pub(super) const LAYERS: &[Layer] = &[
     layer("quorate-link", All),
     layer("quorate-replog", Only(&["quorate-keyspace", "quorate-stdx"])),
     layer("quorate", All),
-    layer("quorate-bench", Only(&["quorate-stdx"])),
+    layer("quorate-bench", Only(&["quorate-client", "quorate-resp", "quorate-stdx"])),
     layer("xtask", Only(&[])),
 ];
 
