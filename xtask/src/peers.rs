@@ -4,7 +4,7 @@
 //! | --- | --- | --- |
 //! | apt | Debian's Redis 7.0.15, Tcl, HAProxy, valgrind, Chromium, promtool, systemd-nspawn | the system |
 //! | debootstrap | a minimal Debian with systemd | `target/peers/debian` |
-//! | micromamba | [`ENVIRONMENTS`]: newer servers, Kubernetes, Helm, SeaweedFS, cargo-deny, oxlint | `target/peers/<environment>` |
+//! | micromamba | newer servers, Kubernetes, Helm, SeaweedFS, cargo-deny, oxlint | `target/peers/<environment>` |
 //! | pip | client libraries, Prometheus' parser, PyYAML, the schemas of Kubernetes, Ruff | `target/peers/py` |
 //! | npm | client libraries, axe-core, the schemas of the Prometheus Operator | `target/peers/node` |
 //!
@@ -14,11 +14,12 @@
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, bail, ensure};
 
+use self::Manager::{Conda, Debootstrap, Npm, Pip};
 use crate::workspace::{self, output, program};
 
 /// Install the programs and client libraries that the tests need
@@ -29,15 +30,48 @@ pub(crate) struct Options {
     check: bool,
 }
 
+/// The version of Debian's Redis, from which the tests' expectations come.
 const REDIS: &str = "7.0.15";
-const REDIS_PY: &str = "8.1.0";
-const IOREDIS: &str = "6.2.0";
-const NODE_REDIS: &str = "6.4.0";
-/// Applications keep old libraries for years. These are installed in `py-old` and `node-old`.
-const OLD_REDIS_PY: &str = "4.6.0";
-const OLD_NODE_REDIS: &str = "4.7.1";
-/// Libraries that run unchanged through the plain port. They choose their own clients, so they are in `py-jobs` and `node-jobs`.
-const PYTHON_JOBS: &[(&str, &str)] = &[
+
+/// Names of packages, with their versions.
+type Packages = &'static [(&'static str, &'static str)];
+
+/// The folders below `target/peers`, each with the manager that fills it and with its packages.
+const ENVIRONMENTS: &[(&str, Manager, Packages)] = &[
+    // Each server needs an environment of its own, because the names of their programs collide.
+    ("redis-8.6", Conda, &[("redis-server", "8.6.2")]),
+    ("redis-8.8", Conda, &[("redis-server", "8.8.0")]),
+    ("valkey-9.1", Conda, &[("valkey-server", "9.1.0")]),
+    ("kubernetes", Conda, &[("etcd", "3.4.16"), ("kubernetes-client", "1.34.3"), ("kubernetes-server", "1.34.3")]),
+    ("seaweedfs", Conda, &[("seaweedfs", "4.18")]),
+    ("tools", Conda, &[("cargo-deny", "0.19.0"), ("kubernetes-helm", "4.1.3"), ("oxlint", "1.2.0")]),
+    ("debian", Debootstrap, &[]),
+    ("py", Pip, PYTHON),
+    ("node", Npm, NODE),
+    // These libraries run unchanged through the plain port. They choose their own clients.
+    ("py-jobs", Pip, PYTHON_JOBS),
+    ("node-jobs", Npm, NODE_JOBS),
+    // Applications keep old libraries for years.
+    ("py-old", Pip, &[("redis", "4.6.0")]),
+    ("node-old", Npm, &[("redis", "4.7.1")]),
+];
+const PYTHON: Packages = &[
+    ("redis", "8.1.0"),
+    ("redlock-py", "1.0.8"),
+    ("prometheus-client", "0.26.0"),
+    ("ruff", "0.16.9"),
+    ("PyYAML", "6.0.3"),
+    // It has the schemas of Kubernetes 1.25 to 1.37.
+    ("kubernetes-validate", "1.37.0"),
+];
+const NODE: Packages = &[
+    ("ioredis", "6.2.0"),
+    ("@redis/client", "6.4.0"),
+    ("redlock", "5.0.0-beta.2"),
+    ("axe-core", "4.14.1"),
+    ("@kubernetes-models/prometheus-operator", "6.0.0"),
+];
+const PYTHON_JOBS: Packages = &[
     ("celery", "5.7.0"),
     ("Django", "5.2.20"),
     ("django-redis", "7.0.0"),
@@ -47,106 +81,49 @@ const PYTHON_JOBS: &[(&str, &str)] = &[
     ("redis", "8.2.1"),
     ("rq", "3.1.0"),
 ];
-const NODE_JOBS: &[(&str, &str)] = &[
+const NODE_JOBS: Packages = &[
     ("@socket.io/redis-adapter", "8.3.0"),
     ("bullmq", "6.9.0"),
-    ("ioredis", IOREDIS),
+    ("ioredis", "6.2.0"),
     ("rate-limiter-flexible", "11.7.1"),
     ("socket.io", "4.8.4"),
     ("socket.io-client", "4.8.4"),
 ];
-const AXE_CORE: &str = "4.14.1";
-const PROMETHEUS_CLIENT: &str = "0.26.0";
-const PYYAML: &str = "6.0.3";
-const REDLOCK_PY: &str = "1.0.8";
-const RUFF: &str = "0.16.9";
-const REDLOCK_JS: &str = "5.0.0-beta.2";
-/// It has the schemas of Kubernetes 1.25 to 1.37.
-const KUBERNETES_VALIDATE: &str = "1.37.0";
-const PROMETHEUS_OPERATOR: &str = "6.0.0";
 
-/// The packages from conda-forge with their versions, by environment. Each server needs an environment of its own, because the names
-/// of their programs collide.
-const ENVIRONMENTS: &[(&str, &[(&str, &str)])] = &[
-    ("redis-8.6", &[("redis-server", "8.6.2")]),
-    ("redis-8.8", &[("redis-server", "8.8.0")]),
-    ("valkey-9.1", &[("valkey-server", "9.1.0")]),
-    ("kubernetes", &[("etcd", "3.4.16"), ("kubernetes-client", "1.34.3"), ("kubernetes-server", "1.34.3")]),
-    ("seaweedfs", &[("seaweedfs", "4.18")]),
-    (TOOLS, &[("cargo-deny", "0.19.0"), ("kubernetes-helm", "4.1.3"), ("oxlint", "1.2.0")]),
+/// Programs on the PATH, each with its Debian package.
+const PROGRAMS: &[(&str, &str)] = &[
+    ("redis-server", "redis-server"),
+    ("redis-sentinel", "redis-sentinel"),
+    ("redis-cli", "redis-tools"),
+    ("tclsh", "tcl"),
+    ("dpkg-source", "dpkg-dev"),
+    ("python3", "python3-venv"),
+    ("haproxy", "haproxy"),
+    ("ip", "iproute2"),
+    ("valgrind", "valgrind"),
+    ("promtool", "prometheus"),
+    ("systemd-nspawn", "systemd-container"),
+    ("debootstrap", "debootstrap"),
+    ("node", "nodejs"),
+    ("npm", "npm"),
+    ("chromium", "chromium"),
+    ("chromedriver", "chromium-driver"),
 ];
-const TOOLS: &str = "tools";
+
 const NO_MICROMAMBA: &str = "micromamba is not on the PATH; install it as https://mamba.readthedocs.io describes, and run \
     cargo xtask peers again";
 
 /// Debian's packages ask this program whether they may start a service.
 const POLICY: &str = "/usr/sbin/policy-rc.d";
 
-/// A program or a library that the tests talk to.
-struct Peer {
-    name: &'static str,
-    /// Returns its version and path, or the reason why the tests can't use it.
-    find: fn(&Peer) -> Result<(String, PathBuf)>,
-    from: Origin,
-}
-
 #[derive(Clone, Copy, PartialEq)]
-enum Origin {
-    /// Debian's package of this name.
-    Debian(&'static str),
-    /// The environment of this name.
-    Conda(&'static str),
+enum Manager {
+    Conda,
+    /// It makes the root folder of the container in which the systemd units run.
     Debootstrap,
     Pip,
     Npm,
-    /// pip and npm, into the folders for old versions.
-    Old,
-    /// pip and npm, into the folders for job queues and the like.
-    Jobs,
 }
-
-const PEERS: &[Peer] = &[
-    Peer { name: "redis-server", find: redis, from: Origin::Debian("redis-server") },
-    Peer { name: "redis-sentinel", find: redis, from: Origin::Debian("redis-sentinel") },
-    Peer { name: "redis-cli", find: redis, from: Origin::Debian("redis-tools") },
-    Peer { name: "tclsh", find: any_version, from: Origin::Debian("tcl") },
-    Peer { name: "dpkg-source", find: any_version, from: Origin::Debian("dpkg-dev") },
-    Peer { name: "python3", find: any_version, from: Origin::Debian("python3-venv") },
-    Peer { name: "haproxy", find: haproxy, from: Origin::Debian("haproxy") },
-    Peer { name: "ip", find: on_the_path, from: Origin::Debian("iproute2") },
-    Peer { name: "valgrind", find: valgrind, from: Origin::Debian("valgrind") },
-    Peer { name: "promtool", find: any_version, from: Origin::Debian("prometheus") },
-    Peer { name: "systemd-nspawn", find: on_the_path, from: Origin::Debian("systemd-container") },
-    Peer { name: "debootstrap", find: on_the_path, from: Origin::Debian("debootstrap") },
-    Peer { name: "Debian", find: debian, from: Origin::Debootstrap },
-    Peer { name: "redis-py", find: redis_py, from: Origin::Pip },
-    Peer { name: "redlock-py", find: redlock_py, from: Origin::Pip },
-    Peer { name: "prometheus (py)", find: prometheus_client, from: Origin::Pip },
-    Peer { name: "PyYAML", find: pyyaml, from: Origin::Pip },
-    Peer { name: "kubernetes", find: kubernetes_validate, from: Origin::Pip },
-    Peer { name: "ruff", find: |_| of_python("ruff", RUFF), from: Origin::Pip },
-    Peer { name: "node", find: any_version, from: Origin::Debian("nodejs") },
-    Peer { name: "npm", find: any_version, from: Origin::Debian("npm") },
-    Peer { name: "chromium", find: any_version, from: Origin::Debian("chromium") },
-    Peer { name: "chromedriver", find: any_version, from: Origin::Debian("chromium-driver") },
-    Peer { name: "axe-core", find: axe_core, from: Origin::Npm },
-    Peer { name: "ioredis", find: ioredis, from: Origin::Npm },
-    Peer { name: "node-redis", find: node_redis, from: Origin::Npm },
-    Peer { name: "node-redis 4", find: |_| of_node_in("node-old", "redis", OLD_NODE_REDIS), from: Origin::Old },
-    Peer { name: "redis-py 4", find: |_| of_python_in("py-old", "redis", OLD_REDIS_PY), from: Origin::Old },
-    Peer { name: "jobs (py)", find: |_| all_of(PYTHON_JOBS, "py-jobs", of_python_in), from: Origin::Jobs },
-    Peer { name: "jobs (npm)", find: |_| all_of(NODE_JOBS, "node-jobs", of_node_in), from: Origin::Jobs },
-    Peer { name: "redlock (npm)", find: redlock_js, from: Origin::Npm },
-    Peer { name: "ServiceMonitor", find: prometheus_operator, from: Origin::Npm },
-    Peer { name: "redis-server", find: of_conda, from: Origin::Conda("redis-8.6") },
-    Peer { name: "redis-server", find: of_conda, from: Origin::Conda("redis-8.8") },
-    Peer { name: "valkey-server", find: of_conda, from: Origin::Conda("valkey-9.1") },
-    Peer { name: "kube-apiserver", find: of_conda, from: Origin::Conda("kubernetes") },
-    Peer { name: "weed", find: of_conda, from: Origin::Conda("seaweedfs") },
-    Peer { name: "cargo-deny", find: of_conda, from: Origin::Conda(TOOLS) },
-    Peer { name: "helm", find: of_conda, from: Origin::Conda(TOOLS) },
-    Peer { name: "oxlint", find: of_conda, from: Origin::Conda(TOOLS) },
-];
 
 pub(crate) fn run(options: &Options) -> Result<ExitCode> {
     let skipped = provide(!options.check)?;
@@ -155,43 +132,24 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
 
 /// Installs the missing peers if `install` is set, and prints all that are there. Returns a line for each missing one.
 pub(crate) fn provide(install: bool) -> Result<Vec<String>> {
-    let mut refusals = Vec::new();
+    let (place, mut refusals) = (workspace::scratch("peers")?, Vec::new());
     if install {
-        let packages = missing_packages();
-        if !packages.is_empty() {
-            refusals.extend(install_packages(&packages).err());
-        }
-        for (environment, packages) in ENVIRONMENTS {
-            if lacks(Origin::Conda(environment)) {
-                refusals.extend(install_environment(environment, packages).err());
+        let missing = PROGRAMS.iter().filter(|(name, _)| find_program(name).is_err());
+        refusals.extend(install_packages(&Vec::from_iter(missing.map(|(_, package)| *package))).err());
+        for &(folder, manager, packages) in ENVIRONMENTS {
+            if manager.find(&place.join(folder), packages).is_err() {
+                refusals.extend(manager.install(&place.join(folder), packages).err());
             }
         }
-        if lacks(Origin::Debootstrap) {
-            refusals.extend(install_debian().err());
-        }
-        if lacks(Origin::Pip) {
-            refusals.extend(install_for_python().err());
-        }
-        if lacks(Origin::Npm) {
-            refusals.extend(install_for_node().err());
-        }
-        if lacks(Origin::Jobs) {
-            let pinned = |all: &[(&str, &str)], sign| {
-                Vec::from_iter(all.iter().map(|(name, version)| format!("{name}{sign}{version}")))
-            };
-            refusals.extend(pip_install("py-jobs", &pinned(PYTHON_JOBS, "==")).err());
-            refusals.extend(npm_install("node-jobs", &pinned(NODE_JOBS, "@")).err());
-        }
-        if lacks(Origin::Old) {
-            refusals.extend(pip_install("py-old", &[format!("redis=={OLD_REDIS_PY}")]).err());
-            refusals.extend(npm_install("node-old", &[format!("redis@{OLD_NODE_REDIS}")]).err());
-        }
     }
+    let programs = PROGRAMS.iter().map(|&(name, _)| (name, find_program(name)));
+    let environments =
+        ENVIRONMENTS.iter().map(|&(folder, manager, packages)| (folder, manager.find(&place.join(folder), packages)));
     let mut skipped = Vec::new();
-    for peer in PEERS {
-        match (peer.find)(peer) {
-            Ok((version, place)) => println!("{:<15} {version:<12} {}", peer.name, place.display()),
-            Err(error) => skipped.push(format!("SKIPPED {}: {error:#}", peer.name)),
+    for (name, found) in programs.chain(environments) {
+        match found {
+            Ok(versions) => println!("{name:<15} {versions}"),
+            Err(error) => skipped.push(format!("SKIPPED {name}: {error:#}")),
         }
     }
     for line in &skipped {
@@ -205,64 +163,22 @@ pub(crate) fn provide(install: bool) -> Result<Vec<String>> {
     Ok(skipped)
 }
 
-fn lacks(origin: Origin) -> bool {
-    PEERS.iter().any(|peer| peer.from == origin && (peer.find)(peer).is_err())
-}
-
-fn missing_packages() -> Vec<&'static str> {
-    let package = |peer: &Peer| match peer.from {
-        Origin::Debian(package) if (peer.find)(peer).is_err() => Some(package),
-        _ => None,
-    };
-    PEERS.iter().filter_map(package).collect()
-}
-
-/// Finds a program that must have the version that the tests' expectations come from.
-fn redis(peer: &Peer) -> Result<(String, PathBuf)> {
-    let (path, printed) = version_of(peer.name)?;
-    let version = first_version(&printed).context("--version prints no version number")?;
-    ensure!(version == REDIS, "{} has version {version}, but the tests need {REDIS}", path.display());
-    Ok((version, path))
-}
-
-fn any_version(peer: &Peer) -> Result<(String, PathBuf)> {
-    if peer.name == "tclsh" {
-        // tclsh has no option that prints its version, but it runs scripts from its standard input.
-        let path = program(peer.name).context("not installed")?;
-        let script = "echo 'puts [info patchlevel]' | tclsh";
-        return Ok((output(Command::new("sh").args(["-c", script]))?.trim().to_owned(), path));
-    }
-    let (path, printed) = version_of(peer.name)?;
-    Ok((first_version(&printed).context("--version prints no version number")?, path))
-}
-
-fn on_the_path(peer: &Peer) -> Result<(String, PathBuf)> {
-    Ok((String::new(), program(peer.name).context("not installed")?))
-}
-
-/// Finds the root folder of the container in which the systemd units run.
-fn debian(_: &Peer) -> Result<(String, PathBuf)> {
-    let root = workspace::scratch("peers")?.join("debian");
-    // debootstrap removes its own folder when it has finished.
-    ensure!(root.join("lib/systemd/systemd").is_file() && !root.join("debootstrap").exists(), "not installed");
-    Ok((fs::read_to_string(root.join("etc/debian_version"))?.trim().to_owned(), root))
-}
-
-fn haproxy(peer: &Peer) -> Result<(String, PathBuf)> {
-    let path = program(peer.name).context("not installed")?;
-    let printed = output(Command::new(&path).arg("-v"))?;
-    Ok((first_version(&printed).context("-v prints no version number")?, path))
-}
-
-fn valgrind(peer: &Peer) -> Result<(String, PathBuf)> {
-    let (path, printed) = version_of(peer.name)?;
-    Ok((printed.trim().trim_start_matches("valgrind-").to_owned(), path))
-}
-
-fn version_of(name: &str) -> Result<(PathBuf, String)> {
+/// Returns the version and the path of a program, or the reason why the tests can't use it.
+fn find_program(name: &str) -> Result<String> {
     let path = program(name).context("not installed")?;
-    let printed = output(Command::new(&path).arg("--version"))?;
-    Ok((path, printed))
+    let printed = match name {
+        "ip" | "systemd-nspawn" | "debootstrap" => return Ok(path.display().to_string()),
+        // tclsh has no option that prints its version, but it runs scripts from its standard input.
+        "tclsh" => output(Command::new("sh").args(["-c", "echo 'puts [info patchlevel]' | tclsh"]))?,
+        "haproxy" => output(Command::new(&path).arg("-v"))?,
+        _ => output(Command::new(&path).arg("--version"))?.replace("valgrind-", ""),
+    };
+    let (version, path) = (first_version(&printed).context("prints no version number")?, path.display());
+    ensure!(
+        !name.starts_with("redis-") || version == REDIS,
+        "{path} has version {version}, but the tests need {REDIS}"
+    );
+    Ok(format!("{version} {path}"))
 }
 
 /// The first word that begins with a digit and has a dot, without a leading `v=` or `v`.
@@ -272,112 +188,106 @@ fn first_version(text: &str) -> Option<String> {
     words.into_iter().find(is_version).map(str::to_owned)
 }
 
-fn redis_py(_: &Peer) -> Result<(String, PathBuf)> {
-    of_python("redis", REDIS_PY)
-}
-
-fn redlock_py(_: &Peer) -> Result<(String, PathBuf)> {
-    of_python("redlock-py", REDLOCK_PY)
-}
-
-fn prometheus_client(_: &Peer) -> Result<(String, PathBuf)> {
-    of_python("prometheus-client", PROMETHEUS_CLIENT)
-}
-
-fn pyyaml(_: &Peer) -> Result<(String, PathBuf)> {
-    of_python("PyYAML", PYYAML)
-}
-
-fn kubernetes_validate(_: &Peer) -> Result<(String, PathBuf)> {
-    of_python("kubernetes-validate", KUBERNETES_VALIDATE)
-}
-
-fn ioredis(_: &Peer) -> Result<(String, PathBuf)> {
-    of_node("ioredis", IOREDIS)
-}
-
-fn node_redis(_: &Peer) -> Result<(String, PathBuf)> {
-    of_node("@redis/client", NODE_REDIS)
-}
-
-fn axe_core(_: &Peer) -> Result<(String, PathBuf)> {
-    of_node("axe-core", AXE_CORE)
-}
-
-fn redlock_js(_: &Peer) -> Result<(String, PathBuf)> {
-    of_node("redlock", REDLOCK_JS)
-}
-
-fn prometheus_operator(_: &Peer) -> Result<(String, PathBuf)> {
-    of_node("@kubernetes-models/prometheus-operator", PROMETHEUS_OPERATOR)
-}
-
-/// The path of a program from conda-forge, whether it is installed or not.
-fn conda_path(environment: &str, program: &str) -> PathBuf {
-    workspace::root().join("target/peers").join(environment).join("bin").join(program)
-}
-
-/// Finds a program in its environment, which must have exactly the wanted versions.
-fn of_conda(peer: &Peer) -> Result<(String, PathBuf)> {
-    let is_its = |(name, _): &&(&str, _)| matches!(peer.from, Origin::Conda(own) if own == *name);
-    let (environment, packages) = ENVIRONMENTS.iter().find(is_its).context("has no environment")?;
-    let path = conda_path(environment, peer.name);
-    ensure!(path.is_file(), "not installed in target/peers/{environment}");
-    // The record of a package has the name NAME-VERSION-BUILD.json.
-    let records = fs::read_dir(workspace::scratch("peers")?.join(environment).join("conda-meta"))?.flatten();
-    let records: Vec<String> = records.map(|record| record.file_name().to_string_lossy().into_owned()).collect();
-    for (package, version) in *packages {
-        let is_there = records.iter().any(|record| record.starts_with(&format!("{package}-{version}-")));
-        ensure!(is_there, "target/peers/{environment} lacks {package} {version}");
+impl Manager {
+    /// Returns the versions in the environment at `place`, which must be exactly the wanted ones.
+    fn find(self, place: &Path, packages: Packages) -> Result<String> {
+        ensure!(place.exists(), "not installed in {}", place.display());
+        if self == Debootstrap {
+            // debootstrap removes its own folder when it has finished.
+            ensure!(
+                place.join("lib/systemd/systemd").is_file() && !place.join("debootstrap").exists(),
+                "not installed"
+            );
+            return Ok(fs::read_to_string(place.join("etc/debian_version"))?.trim().to_owned());
+        }
+        for (package, wanted) in packages {
+            let version = self.version(place, package).with_context(|| format!("{package} is not installed"))?;
+            ensure!(version == *wanted, "{package} {version} is installed, but the tests need {wanted}");
+        }
+        Ok(pinned(packages, " ").join(", "))
     }
-    Ok(("conda-forge".to_owned(), path))
-}
 
-/// Finds each of these packages with `find`.
-fn all_of(
-    packages: &[(&str, &str)],
-    folder: &str,
-    find: fn(&str, &str, &str) -> Result<(String, PathBuf)>,
-) -> Result<(String, PathBuf)> {
-    let mut place = PathBuf::new();
-    for (package, version) in packages {
-        place = find(folder, package, version).with_context(|| (*package).to_owned())?.1;
+    fn version(self, place: &Path, package: &str) -> Option<String> {
+        match self {
+            Conda => {
+                // The record of a package has the name NAME-VERSION-BUILD.json.
+                let records = fs::read_dir(place.join("conda-meta")).ok()?.flatten();
+                records.filter_map(|record| record.file_name().into_string().ok()).find_map(|record| {
+                    let (name, version) = record.rsplit_once('-')?.0.rsplit_once('-')?;
+                    (name == package).then(|| version.to_owned())
+                })
+            }
+            Pip => {
+                let script = format!("import importlib.metadata as m; print(m.version('{package}'))");
+                Some(output(Command::new(place.join("bin/python")).args(["-c", &script])).ok()?.trim().to_owned())
+            }
+            Npm => {
+                let manifest = fs::read(place.join("node_modules").join(package).join("package.json")).ok()?;
+                let manifest: serde_json::Value = serde_json::from_slice(&manifest).ok()?;
+                Some(manifest["version"].as_str()?.trim_start_matches('v').to_owned())
+            }
+            Debootstrap => None,
+        }
     }
-    Ok((format!("{} packages", packages.len()), place))
+
+    fn install(self, place: &Path, packages: Packages) -> Result<()> {
+        let wanted = pinned(packages, if self == Npm { "@" } else { "==" });
+        println!("installing {} {}", place.display(), wanted.join(" "));
+        let clear = || match place.exists() {
+            true => fs::remove_dir_all(place).with_context(|| format!("can't remove {}", place.display())),
+            false => Ok(()),
+        };
+        match self {
+            Conda => {
+                let mut create = Command::new(program("micromamba").context(NO_MICROMAMBA)?);
+                clear()?;
+                create.args([
+                    "create",
+                    "--yes",
+                    "--quiet",
+                    "--override-channels",
+                    "--channel",
+                    "conda-forge",
+                    "--prefix",
+                ]);
+                output(create.arg(place).args(wanted))?;
+            }
+            Debootstrap => {
+                let debootstrap =
+                    program("debootstrap").context("can't install a Debian for containers without debootstrap")?;
+                clear()?;
+                // In a namespace of their own, its mounts also end if it is interrupted.
+                let mut install = Command::new("unshare");
+                install.arg("--mount").arg(debootstrap).args([
+                    "--variant=minbase",
+                    "--include=systemd,adduser",
+                    "bookworm",
+                ]);
+                output(install.arg(place))?;
+            }
+            Pip => {
+                output(Command::new("python3").args(["-m", "venv"]).arg(place))?;
+                output(Command::new(place.join("bin/python")).args(["-m", "pip", "install", "--quiet"]).args(wanted))?;
+            }
+            Npm => {
+                fs::create_dir_all(place)?;
+                let mut install = Command::new("npm");
+                output(install.args(["install", "--no-save", "--omit=peer", "--prefix"]).arg(place).args(wanted))?;
+            }
+        }
+        Ok(())
+    }
 }
 
-/// Finds a package of exactly this version that pip has installed.
-fn of_python(package: &str, wanted: &str) -> Result<(String, PathBuf)> {
-    of_python_in("py", package, wanted)
-}
-
-fn of_python_in(folder: &str, package: &str, wanted: &str) -> Result<(String, PathBuf)> {
-    let place = workspace::scratch("peers")?.join(folder);
-    let python = place.join("bin/python");
-    ensure!(python.exists(), "not installed");
-    let script = format!("import importlib.metadata as m; print(m.version('{package}'))");
-    let version = output(Command::new(python).args(["-c", &script]))?.trim().to_owned();
-    ensure!(version == wanted, "version {version} is installed, but the tests need {wanted}");
-    Ok((version, place))
-}
-
-/// Finds a package of exactly this version that npm has installed.
-fn of_node(package: &str, wanted: &str) -> Result<(String, PathBuf)> {
-    of_node_in("node", package, wanted)
-}
-
-fn of_node_in(folder: &str, package: &str, wanted: &str) -> Result<(String, PathBuf)> {
-    let place = workspace::scratch(&format!("peers/{folder}"))?;
-    let manifest = place.join("node_modules").join(package).join("package.json");
-    ensure!(manifest.exists(), "not installed");
-    let script = "console.log(JSON.parse(require('fs').readFileSync(process.argv[1])).version)";
-    let printed = output(Command::new("node").args(["-e", script]).arg(manifest))?;
-    let version = printed.trim().trim_start_matches('v').to_owned();
-    ensure!(version == wanted, "version {version} is installed, but the tests need {wanted}");
-    Ok((version, place))
+/// The name and the version of each package, joined by `sign`.
+fn pinned(packages: Packages, sign: &str) -> Vec<String> {
+    packages.iter().map(|(name, version)| format!("{name}{sign}{version}")).collect()
 }
 
 fn install_packages(packages: &[&str]) -> Result<()> {
+    if packages.is_empty() {
+        return Ok(());
+    }
     ensure!(rustix::process::geteuid().is_root(), "can't install Debian packages; run cargo xtask peers as root");
     let apt = program("apt-get").context("can't install Debian packages: this system has no apt-get")?;
     println!("apt-get install {}", packages.join(" "));
@@ -413,70 +323,6 @@ impl Drop for NoServices<'_> {
             let _ = fs::remove_file(path);
         }
     }
-}
-
-fn install_environment(environment: &str, packages: &[(&str, &str)]) -> Result<()> {
-    let mut create = Command::new(program("micromamba").context(NO_MICROMAMBA)?);
-    let place = workspace::scratch("peers")?.join(environment);
-    let wanted: Vec<String> = packages.iter().map(|(package, version)| format!("{package}=={version}")).collect();
-    println!("micromamba create {} into {}", wanted.join(" "), place.display());
-    if place.exists() {
-        fs::remove_dir_all(&place).with_context(|| format!("can't remove {}", place.display()))?;
-    }
-    create.args(["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge", "--prefix"]);
-    output(create.arg(place).args(wanted)).map(drop)
-}
-
-fn install_debian() -> Result<()> {
-    let debootstrap = program("debootstrap").context("can't install a Debian for containers without debootstrap")?;
-    let root = workspace::scratch("peers")?.join("debian");
-    println!("debootstrap into {}", root.display());
-    if root.exists() {
-        fs::remove_dir_all(&root).with_context(|| format!("can't remove {}", root.display()))?;
-    }
-    // In a namespace of their own, its mounts also end if it is interrupted.
-    let mut install = Command::new("unshare");
-    install.arg("--mount").arg(debootstrap).args(["--variant=minbase", "--include=systemd,adduser", "bookworm"]);
-    output(install.arg(root)).map(drop)
-}
-
-fn install_for_python() -> Result<()> {
-    let wanted = [
-        format!("redis=={REDIS_PY}"),
-        format!("redlock-py=={REDLOCK_PY}"),
-        format!("prometheus-client=={PROMETHEUS_CLIENT}"),
-        format!("ruff=={RUFF}"),
-        format!("PyYAML=={PYYAML}"),
-        format!("kubernetes-validate=={KUBERNETES_VALIDATE}"),
-    ];
-    pip_install("py", &wanted)
-}
-
-fn pip_install(folder: &str, wanted: &[String]) -> Result<()> {
-    let place = workspace::scratch("peers")?.join(folder);
-    println!("pip install {} into {}", wanted.join(" "), place.display());
-    output(Command::new("python3").args(["-m", "venv"]).arg(&place))?;
-    output(Command::new(place.join("bin/python")).args(["-m", "pip", "install", "--quiet"]).args(wanted))?;
-    Ok(())
-}
-
-fn install_for_node() -> Result<()> {
-    let wanted = [
-        format!("ioredis@{IOREDIS}"),
-        format!("@redis/client@{NODE_REDIS}"),
-        format!("redlock@{REDLOCK_JS}"),
-        format!("axe-core@{AXE_CORE}"),
-        format!("@kubernetes-models/prometheus-operator@{PROMETHEUS_OPERATOR}"),
-    ];
-    npm_install("node", &wanted)
-}
-
-fn npm_install(folder: &str, wanted: &[String]) -> Result<()> {
-    let place = workspace::scratch(&format!("peers/{folder}"))?;
-    println!("npm install {} into {}", wanted.join(" "), place.display());
-    let mut install = Command::new("npm");
-    output(install.args(["install", "--no-save", "--omit=peer", "--prefix"]).arg(&place).args(wanted))?;
-    Ok(())
 }
 
 #[cfg(test)]
