@@ -12,14 +12,14 @@ use anyhow::Result;
 use crate::ci::runner::{Suite, has_nextest, run_libtest};
 use crate::ci::tally::Tally;
 use crate::ci::{build, steps};
-use crate::{git, simulations};
+use crate::{git, simulations, tidy};
 
 pub(crate) fn run() -> Result<ExitCode> {
     let start = Instant::now();
     let mut all = std::thread::scope(|scope| {
         let rules = scope.spawn(|| {
             let mut tally = Tally::of_step("fmt", steps::check_format);
-            tally.add(Tally::of_step("tidy", steps::check_rules));
+            tally.add(Tally::of_step("tidy", tidy::run));
             tally
         });
         let mut tally = Tally::of_step("clippy", steps::build_everything);

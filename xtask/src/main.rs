@@ -49,7 +49,8 @@ enum Command {
     Long(long::Options),
     Sim(simulations::Options),
     Peers(peers::Options),
-    Tidy(tidy::Options),
+    /// Check the rules of this repository, such as imports between crates, sizes, names and links
+    Tidy,
     Compat(compat::Options),
     Differential(differential::Options),
     Faults(faults::Options),
@@ -95,7 +96,7 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Long(options) => long::run(&options),
         Command::Sim(options) => simulations::run(&options),
         Command::Peers(options) => peers::run(&options),
-        Command::Tidy(options) => tidy::run(&options),
+        Command::Tidy => Ok(tidy::run()?.conclude()),
         Command::Compat(options) => compat::run(&options),
         Command::Differential(options) => differential::run(&options),
         Command::Faults(options) => faults::run(&options),

@@ -19,25 +19,17 @@ mod text;
 mod tree;
 
 use std::fmt;
-use std::process::ExitCode;
 
 use anyhow::Result;
 
 use self::source::Sources;
 use self::tree::Tree;
+use crate::ci::tally::Tally;
 use crate::workspace;
-
-/// Check the rules of this repository, such as imports between crates, sizes, names and links
-#[derive(clap::Args)]
-pub(crate) struct Options {
-    /// First lower the limits in xtask/ratchet.txt to the present sizes, and remove entries that are no longer needed
-    #[arg(long)]
-    shrink: bool,
-}
 
 /// A violation of a rule.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Violation {
+struct Violation {
     file: String,
     /// From 1; 0 for the file as a whole.
     line: usize,
@@ -69,20 +61,8 @@ impl Findings {
     }
 }
 
-pub(crate) fn run(options: &Options) -> Result<ExitCode> {
-    if options.shrink {
-        size::shrink(&Tree::tracked()?)?;
-    }
-    let violations = violations()?;
-    for violation in &violations {
-        println!("{violation}");
-    }
-    println!("tidy: {} violations", violations.len());
-    Ok(if violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-/// All violations, by file and line.
-pub(crate) fn violations() -> Result<Vec<Violation>> {
+/// Prints all violations, by file and line.
+pub(crate) fn run() -> Result<Tally> {
     let tree = Tree::tracked()?;
     let mut found = Findings::default();
     let sources = Sources::parse(&tree, &mut found);
@@ -97,5 +77,6 @@ pub(crate) fn violations() -> Result<Vec<Violation>> {
     manifests::check(&tree, &sources, &mut found);
     simulations::check(&tree, &sources, &mut found);
     found.0.sort();
-    Ok(found.0)
+    found.0.iter().for_each(|violation| println!("{violation}"));
+    Ok(Tally::of("tidy", found.0.is_empty()))
 }

@@ -34,7 +34,7 @@ const fn step(name: &'static str, lane: Lane, needs: &'static [&'static str], ru
 /// docs/testing.md describes them.
 pub(crate) const STEPS: &[Step] = &[
     step("fmt", Lane::Side, &[], check_format),
-    step("tidy", Lane::Side, &[], check_rules),
+    step("tidy", Lane::Side, &[], tidy::run),
     step("peers", Lane::Side, &[], provide_peers),
     step("lint", Lane::Side, &["peers"], lint_scripts),
     step("deny", Lane::Side, &["peers"], check_licences),
@@ -78,12 +78,6 @@ pub(crate) fn check_format() -> Result<Tally> {
         return Ok(Tally::skipped("fmt", "not installed (rustup component add rustfmt)"));
     }
     checked("fmt", cargo().args(["fmt", "--all", "--check"]))
-}
-
-pub(crate) fn check_rules() -> Result<Tally> {
-    let violations = tidy::violations()?;
-    violations.iter().for_each(|violation| println!("{violation}"));
-    Ok(Tally::of("tidy", violations.is_empty()))
 }
 
 fn provide_peers() -> Result<Tally> {
@@ -152,14 +146,8 @@ fn run_other_tests() -> Result<Tally> {
 fn check_models() -> Result<Tally> {
     let mut command = cargo();
     // The models run for less time than it takes to optimize them.
-    command.env("CARGO_PROFILE_DEV_OPT_LEVEL", "0");
-    command.env("RUSTFLAGS", "--cfg loom").args([
-        "test",
-        "--package",
-        "quorate-keyspace",
-        "--package",
-        "quorate-replog",
-    ]);
+    command.env("CARGO_PROFILE_DEV_OPT_LEVEL", "0").env("RUSTFLAGS", "--cfg loom");
+    command.args(["test", "--package", "quorate-keyspace", "--package", "quorate-replog"]);
     run_libtest("models", command.arg("--target-dir").arg(workspace::scratch("loom")?).args(["--lib", "model"]))
 }
 

@@ -10,15 +10,7 @@ const PATHS: &[&str] = &["/work/", "/tmp/", "/root/", "/home/", "/farm/", "/mnt/
 const HOSTS: &[&str] =
     &["debian.org", "crates.io", "pypi.org", "pythonhosted.org", "npmjs.org", "npmjs.com", "docker.io"];
 
-/// Exceptions: a file, the word that it may name, and the reason.
-const ALLOWED: &[(&str, &str, &str)] = &[];
-
 pub(super) fn check(tree: &Tree, found: &mut Findings) {
-    check_with(tree, ALLOWED, found);
-}
-
-fn check_with(tree: &Tree, allowed: &[(&str, &str, &str)], found: &mut Findings) {
-    let mut needed = vec![false; allowed.len()];
     for (path, text) in tree.ending(ENDINGS) {
         // This file has to name the words that it forbids.
         if path == file!() {
@@ -27,15 +19,9 @@ fn check_with(tree: &Tree, allowed: &[(&str, &str, &str)], found: &mut Findings)
         for (number, line) in (1..).zip(text.lines()) {
             let paths = PATHS.iter().filter(|word| names_path(line, word));
             for word in paths.chain(HOSTS.iter().filter(|word| line.contains(**word))) {
-                match allowed.iter().position(|(file, what, _)| *file == path && what == word) {
-                    Some(index) => needed[index] = true,
-                    None => found.push(path, number, format!("must not name {word} (xtask/src/tidy/paths.rs)")),
-                }
+                found.push(path, number, format!("must not name {word} (xtask/src/tidy/paths.rs)"));
             }
         }
-    }
-    for ((file, word, _), _) in allowed.iter().zip(needed).filter(|(_, needed)| !needed) {
-        found.push(file, 0, format!("does not name {word}; remove it from ALLOWED in xtask/src/tidy/paths.rs"));
     }
 }
 
@@ -53,15 +39,7 @@ mod tests {
     fn paths_of_a_machine_and_hosts_of_registries_are_found() {
         let text = "let a = \"/tmp/x\";\nsee /home/me/notes\nok: target/tmp/x {}/tmp/y /usr/bin /tmpfs\nhttps://static.crates.io/\n";
         let mut found = Findings::default();
-        check_with(&Tree::of(&[("a.rs", text), ("b.bin", text)]), &[], &mut found);
+        check(&Tree::of(&[("a.rs", text), ("b.bin", text)]), &mut found);
         assert_eq!(found.places(), ["a.rs:1", "a.rs:2", "a.rs:4"]);
-    }
-
-    #[test]
-    fn an_exception_that_nothing_needs_is_found() {
-        let table = [("a.rs", "/tmp/", "r"), ("b.rs", "/tmp/", "r")];
-        let mut found = Findings::default();
-        check_with(&Tree::of(&[("a.rs", "\"/tmp/x\"\n"), ("b.rs", "\n")]), &table, &mut found);
-        assert_eq!(found.places(), ["b.rs:0"]);
     }
 }

@@ -1,30 +1,26 @@
 //! The files that the rules read: those that git tracks, and untracked files that it does not ignore.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
-use std::process::Command;
 
 use anyhow::Result;
 
-use crate::workspace::{self, output};
+use crate::git::git;
+use crate::workspace;
 
 /// Files by their path from the root, with slashes.
 #[derive(Default)]
 pub(super) struct Tree {
-    files: BTreeMap<String, String>,
-    /// Files that are no text, such as pictures.
-    binary: BTreeSet<String>,
+    /// `None` for a file that is no text, such as a picture.
+    files: BTreeMap<String, Option<String>>,
 }
 
 impl Tree {
     pub(super) fn tracked() -> Result<Tree> {
-        let root = workspace::root();
-        let mut git = Command::new("git");
-        git.args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"]).current_dir(root);
         let mut tree = Tree::default();
-        for path in output(&mut git)?.split_terminator('\0') {
+        for path in git(&["ls-files", "-z", "--cached", "--others", "--exclude-standard"])?.split_terminator('\0') {
             // Skips deleted files, which are still in the index, and links to directories.
-            if let Ok(bytes) = fs::read(root.join(path)) {
+            if let Ok(bytes) = fs::read(workspace::root().join(path)) {
                 tree.add(path, bytes);
             }
         }
@@ -32,14 +28,7 @@ impl Tree {
     }
 
     pub(super) fn add(&mut self, path: &str, bytes: Vec<u8>) {
-        match String::from_utf8(bytes) {
-            Ok(text) => {
-                self.files.insert(path.to_owned(), text);
-            }
-            Err(_) => {
-                self.binary.insert(path.to_owned());
-            }
-        }
+        self.files.insert(path.to_owned(), String::from_utf8(bytes).ok());
     }
 
     #[cfg(test)]
@@ -50,19 +39,21 @@ impl Tree {
     }
 
     pub(super) fn get(&self, path: &str) -> Option<&str> {
-        self.files.get(path).map(String::as_str)
+        self.files.get(path)?.as_deref()
     }
 
     /// The files with one of these endings, in order.
     pub(super) fn ending<'a>(&'a self, endings: &'a [&str]) -> impl Iterator<Item = (&'a str, &'a str)> {
         let fits = |path: &&String| endings.iter().any(|ending| path.ends_with(ending));
-        self.files.iter().filter(move |(path, _)| fits(path)).map(|(path, text)| (path.as_str(), text.as_str()))
+        self.files
+            .iter()
+            .filter(move |(path, _)| fits(path))
+            .filter_map(|(path, text)| Some((path.as_str(), text.as_deref()?)))
     }
 
     /// Whether a file or a directory has this path.
     pub(super) fn has(&self, path: &str) -> bool {
         let inside = format!("{path}/");
-        let mut all = self.files.keys().chain(&self.binary);
-        path.is_empty() || all.any(|file| file == path || file.starts_with(&inside))
+        path.is_empty() || self.files.keys().any(|file| file == path || file.starts_with(&inside))
     }
 }
