@@ -4,7 +4,7 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
 use crate::workspace;
 
@@ -35,7 +35,7 @@ pub(super) fn kevy() -> Result<PathBuf> {
         eprintln!("building kevy {KEVY} in {}", place.display());
         let mut install = workspace::cargo();
         install.args(["install", "kevy", "--version", KEVY, "--locked", "--bin", "kevy", "--root"]).arg(&place);
-        ensure!(install.status().context("can't start cargo")?.success(), "cargo install kevy@{KEVY} failed");
+        workspace::succeed(&mut install)?;
     }
     Ok(program)
 }

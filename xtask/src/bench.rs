@@ -2,9 +2,10 @@
 
 use std::process::{Command, ExitCode};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
 use crate::ci::build;
+use crate::process::exit_code_of;
 use crate::workspace;
 
 /// Passes the options on to the benchmark, which explains them.
@@ -16,8 +17,7 @@ pub(crate) fn run(words: &[String]) -> Result<ExitCode> {
     } else {
         optimized()?
     };
-    let ended = bench.args(words).status().context("can't start the benchmark")?;
-    Ok(if ended.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    exit_code_of(bench.args(words))
 }
 
 /// Builds and starts the benchmark. Paths among its options are relative to the present directory.

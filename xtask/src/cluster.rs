@@ -1,21 +1,17 @@
 //! `cargo xtask cluster`: measures the cluster, one figure per command.
 
 use std::path::PathBuf;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
+use crate::interop::name_server;
+use crate::process::exit_code_of;
 use crate::workspace::{self, TUNED, cargo};
 
 /// Measure idle nodes, failure detection, slot migration or automatic balance in a cluster
-#[derive(clap::Args)]
-pub(crate) struct Options {
-    #[command(subcommand)]
-    what: What,
-}
-
 #[derive(clap::Subcommand)]
-enum What {
+pub(crate) enum What {
     /// Measure the CPU time and the traffic of an idle node, for Quorate and Redis
     Idle {
         /// Number of nodes in each of the two clusters; half of them are replicas
@@ -54,54 +50,41 @@ enum What {
     },
 }
 
-pub(crate) fn run(options: &Options) -> Result<ExitCode> {
-    let command = match &options.what {
+pub(crate) fn run(what: &What) -> Result<ExitCode> {
+    let mut command = cargo();
+    command.args([
+        if matches!(what, What::Idle { .. }) { "run" } else { "test" },
+        "--quiet",
+        "--profile",
+        TUNED,
+        "--package",
+    ]);
+    match what {
         What::Idle { nodes, seconds } => {
-            let mut command = cargo();
-            command.args(["run", "--quiet", "--profile", TUNED, "--package", "quorate-interop"]);
-            command.args(["--bin", "harness", "--", "cluster"]);
+            name_server(&mut command, workspace::tuned_server)?;
+            command.args(["quorate-interop", "--bin", "harness", "--", "cluster"]);
             command.args(["--nodes", &nodes.to_string(), "--seconds", &seconds.to_string()]);
-            with_server(command)?
         }
         What::Large { nodes, svg } => {
             let svg = match svg {
                 Some(path) => std::path::absolute(path)?,
                 None => workspace::scratch("cluster")?.join("large.svg"),
             };
-            let mut command = cargo();
             command.env("SIM_NODES", nodes.to_string()).env("SIM_SVG", &svg);
             let test = "a_large_cluster_agrees_on_a_failure_and_settles_after_a_cut";
-            command.args(["test", "--quiet", "--profile", TUNED, "--package", "quorate-cluster", "--lib", test]);
-            command.args(["--", "--nocapture"]);
-            command
+            command.args(["quorate-cluster", "--lib", test, "--", "--nocapture"]);
         }
         What::Grow { nodes, more } => {
-            let mut command = cargo();
             command.env("SIM_NODES", nodes.to_string()).env("SIM_MORE", more.to_string());
-            command.args(["test", "--quiet", "--profile", TUNED, "--package", "quorate-cluster", "--lib"]);
-            command.args(["a_cluster_settles_after_many_nodes_have_joined", "--", "--nocapture"]);
-            command
+            let test = "a_cluster_settles_after_many_nodes_have_joined";
+            command.args(["quorate-cluster", "--lib", test, "--", "--nocapture"]);
         }
         What::Moves { keys, rate } => {
-            let mut command = cargo();
+            name_server(&mut command, workspace::tuned_server)?;
             command.env("MIGRATION_KEYS", keys.to_string()).env("MIGRATION_RATE", rate.to_string());
-            command.args(["test", "--quiet", "--profile", TUNED, "--package", "quorate-interop"]);
-            command.args(["--test", "it", "cluster_migration_speed::", "--", "--nocapture", "--test-threads", "1"]);
-            with_server(command)?
+            command.args(["quorate-interop", "--test", "it", "cluster_migration_speed::"]);
+            command.args(["--", "--nocapture", "--test-threads", "1"]);
         }
-    };
-    finish(command)
-}
-
-/// Sets the server of a command to a new build, unless QUORATE_BINARY names one.
-fn with_server(mut command: Command) -> Result<Command> {
-    if std::env::var_os("QUORATE_BINARY").is_none() {
-        command.env("QUORATE_BINARY", workspace::tuned_server()?);
     }
-    Ok(command)
-}
-
-fn finish(mut command: Command) -> Result<ExitCode> {
-    let ended = command.status().with_context(|| format!("can't start {command:?}"))?;
-    Ok(if ended.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    exit_code_of(&mut command)
 }

@@ -19,10 +19,11 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
+use self::files::Group;
 use self::record::{Baseline, Exemption};
-use self::report::{Row, Total};
+use self::report::Row;
 use self::sandbox::{Run, Sandbox, Server};
 use self::transcript::End;
 use self::verdict::{Verdict, verdict};
@@ -30,7 +31,7 @@ use crate::ci::tally::Tally;
 use crate::{interrupt, workspace};
 
 /// Run the test suite of Redis 7.0.15 against Quorate
-#[derive(clap::Args)]
+#[derive(clap::Args, Default)]
 pub(crate) struct Options {
     /// Test files such as unit/type/string, or prefixes such as unit/type (default: all that apply to Quorate)
     files: Vec<String>,
@@ -58,9 +59,6 @@ pub(crate) struct Options {
     /// Write docs/compat.md; with --cluster, docs/compat-cluster.md
     #[arg(long, conflicts_with_all = ["files", "quick", "real"])]
     write_docs: bool,
-    /// Write all results to a JSON file
-    #[arg(long, value_name = "OUT")]
-    json: Option<PathBuf>,
     /// Number of files that run at the same time
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=4))]
     jobs: u8,
@@ -73,25 +71,6 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// The options of `cargo xtask ci`: the quick files against this binary.
-    fn quick(server: PathBuf) -> Options {
-        Options {
-            files: Vec::new(),
-            server: Some(server),
-            real: false,
-            quick: true,
-            cluster: false,
-            plain: false,
-            shards: 3,
-            record: false,
-            write_docs: false,
-            json: None,
-            jobs: 3,
-            timeout: 240,
-            keep: false,
-        }
-    }
-
     fn server(&self) -> Result<Server> {
         if self.real {
             return Ok(Server::Real);
@@ -113,29 +92,29 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
 /// The step of CI.
 pub(crate) fn run_quick(server: PathBuf) -> Result<Tally> {
     match prepare() {
-        Ok(()) => measure(&Options::quick(server)),
+        Ok(_) => measure(&Options { server: Some(server), quick: true, jobs: 3, timeout: 240, ..Options::default() }),
         Err(error) => Ok(Tally::skipped("compat", &format!("{error:#}"))),
     }
 }
 
-/// Fetches the tools and files that a run needs. The caller can skip the run if this fails.
-pub(crate) fn prepare() -> Result<()> {
+/// Fetches the tools and files that a run needs, and returns the tree of the suite. The caller can skip the run if this fails.
+pub(crate) fn prepare() -> Result<PathBuf> {
     workspace::program("tclsh").context("tclsh is not installed; run cargo xtask peers")?;
-    source::unpacked().map(drop)
+    source::unpacked()
 }
 
 /// Runs the selected files and prints a table.
 fn measure(options: &Options) -> Result<Tally> {
-    prepare()?;
-    let tree = source::unpacked()?;
+    let tree = prepare()?;
     let server = options.server()?;
     let mut baseline = record::baseline()?;
     let expected = record::expected(&baseline)?;
-    let files = match (options.quick, options.cluster) {
-        (true, _) => expected.quick.clone(),
-        (_, true) => files::of_cluster(),
-        _ if options.plain => files::external(),
-        _ => files::choose(&options.files, &tree)?,
+    let files = match options {
+        Options { quick: true, .. } => expected.quick.clone(),
+        Options { cluster: true, .. } => Group::Cluster.files(&baseline),
+        Options { plain: true, .. } => Group::External.files(&baseline),
+        _ if options.files.is_empty() => Group::Default.files(&baseline),
+        _ => files::choose(&options.files, &tree, &baseline)?,
     };
     let exemptions = record::exemptions(&baseline)?;
     interrupt::watch()?;
@@ -162,27 +141,14 @@ fn measure(options: &Options) -> Result<Tally> {
         tally.passed += row.score.passed;
         Some(row)
     })?;
-    let total = Total::of(&runs);
     if options.record {
         record::write_baseline(&baseline)?;
-    }
-    if let Some(path) = &options.json {
-        report::write_json(path, &server.name(), &runs)?;
     }
     if options.write_docs {
         report::write_docs(&runs, &exemptions, options.cluster)?;
     }
-    println!("{}", report::total_line(&total));
+    println!("{}", report::total_line(&runs));
     Ok(tally)
-}
-
-impl Server {
-    fn name(&self) -> String {
-        match self {
-            Server::Real => "Redis 7.0.15".to_owned(),
-            Server::Ours(path) => path.display().to_string(),
-        }
-    }
 }
 
 /// Runs the files in as many sandboxes as there are jobs. `judge` gets each run when it ends, one at a time, and whether it is
@@ -216,13 +182,7 @@ fn run_files(
     };
     std::thread::scope(|scope| -> Result<()> {
         let workers: Vec<_> = (0..options.jobs).map(|_| scope.spawn(work)).collect();
-        for worker in workers {
-            match worker.join() {
-                Ok(done) => done?,
-                Err(_) => bail!("a worker panicked"),
-            }
-        }
-        Ok(())
+        workers.into_iter().try_for_each(|worker| worker.join().expect("no worker panics"))
     })?;
     let mut rows = judged.into_inner().expect("no judge panics").1;
     rows.sort_by_key(|(index, _)| *index);

@@ -57,7 +57,8 @@ const KEPT: &[&str] =
 const DASHBOARD: u16 = 7379;
 /// Number of nodes that `quorate up` starts.
 const NODES: usize = 3;
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// Time until the dashboard shows a change. It takes a few seconds, unless the machine is overloaded.
+const SHOWN_WITHIN: Duration = Duration::from_secs(60);
 
 pub(crate) fn run(options: &Options) -> Result<ExitCode> {
     let place = tempfile::tempdir().context("can't create a temporary folder")?;
@@ -168,15 +169,10 @@ impl NewUser {
     fn unpack_package(&self, binary: Option<&Path>) -> Result<PathBuf> {
         let binary = match binary {
             Some(binary) => binary.to_owned(),
-            None => {
-                let built = workspace::cargo().args(["build", "--release", "--locked"]).status();
-                ensure!(built.context("can't start cargo")?.success(), "the build of the server failed");
-                workspace::built(&workspace::metadata()?)?.join("release/quorate")
-            }
+            None => workspace::server("release")?,
         };
         let mut package = Command::new(std::env::current_exe()?);
-        let packaged = package.args(["package", "--binary"]).arg(binary).arg("--out").arg(&self.home).status();
-        ensure!(packaged.context("can't start xtask")?.success(), "cargo xtask package failed");
+        workspace::succeed(package.args(["package", "--binary"]).arg(binary).arg("--out").arg(&self.home))?;
         self.run("dpkg-deb --extract quorate_*.deb package", &self.home)?;
         Ok(self.home.join("package/usr/bin/quorate"))
     }
@@ -217,7 +213,7 @@ impl NewUser {
 /// Waits until the dashboard shows this verdict and this number of nodes that are up, and explains a failover if there was one.
 fn await_page(verdict: &str, nodes: usize, has_failed_over: bool) -> Result<()> {
     ensure!(fetch("/")?.contains("<title>Quorate</title>"), "port {DASHBOARD} does not serve the dashboard");
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + SHOWN_WITHIN;
     loop {
         let state: Value = serde_json::from_str(&fetch("/api/state")?).unwrap_or_default();
         let up = state["nodes"].as_array().into_iter().flatten().filter(|node| node["state"] == "up").count();
@@ -233,7 +229,7 @@ fn await_page(verdict: &str, nodes: usize, has_failed_over: bool) -> Result<()> 
 /// The body of a page of the dashboard.
 fn fetch(path: &str) -> Result<String> {
     let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, DASHBOARD)).context("the dashboard does not answer")?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_read_timeout(Some(SHOWN_WITHIN))?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).context("the dashboard sends no whole answer")?;

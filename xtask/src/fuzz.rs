@@ -10,6 +10,7 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, ensure};
 
+use crate::pgo::about_rustc;
 use crate::workspace;
 
 /// Run the fuzz targets, one after the other
@@ -67,25 +68,16 @@ fn targets() -> Result<Vec<String>> {
 
 /// Builds the targets. Returns their directory.
 fn build(targets: &[String]) -> Result<PathBuf> {
-    let version = workspace::output(Command::new("rustc").arg("-vV"))?;
-    let host = version.lines().find_map(|line| line.strip_prefix("host: ")).context("rustc -vV names no host")?;
+    let host = about_rustc("host")?;
     let place = workspace::scratch("fuzz")?;
     // With an explicit --target, the flags do not apply to build scripts.
     let mut command = workspace::cargo();
-    command.env("RUSTFLAGS", COVERAGE).args([
-        "build",
-        "--release",
-        "--manifest-path",
-        "fuzz/Cargo.toml",
-        "--target",
-        host,
-    ]);
+    command.args(["build", "--release", "--manifest-path", "fuzz/Cargo.toml", "--target", &host]);
     for target in targets {
         let has_feature = ["connection", "journal"].contains(&target.as_str());
         command.args(["--bin", target]).args(["--features", target].iter().filter(|_| has_feature));
     }
-    let built = command.arg("--target-dir").arg(&place).status().context("can't start cargo")?.success();
-    ensure!(built, "the build of the fuzz targets failed");
+    workspace::succeed(command.arg("--target-dir").arg(&place).env("RUSTFLAGS", COVERAGE))?;
     Ok(place.join(host).join("release"))
 }
 

@@ -8,15 +8,11 @@ mod check;
 mod ci;
 mod cluster;
 mod compat;
-mod days;
-mod differential;
-mod faults;
 mod first_start;
 mod fuzz;
 mod git;
 mod interop;
 mod interrupt;
-mod jepsen;
 mod long;
 mod markdown;
 mod package;
@@ -25,7 +21,6 @@ mod pgo;
 mod process;
 mod sbom;
 mod simulations;
-mod soak;
 mod tidy;
 mod workspace;
 
@@ -52,9 +47,14 @@ enum Command {
     /// Check the rules of this repository, such as imports between crates, sizes, names and links
     Tidy,
     Compat(compat::Options),
-    Differential(differential::Options),
-    Faults(faults::Options),
-    Cluster(cluster::Options),
+    /// Compare the replies to random requests with those of Valkey and Redis (options: cargo xtask differential --help)
+    #[command(disable_help_flag = true)]
+    Differential(Rest),
+    /// Test a deployment under real network faults; needs root (options: cargo xtask faults --help)
+    #[command(disable_help_flag = true)]
+    Faults(Rest),
+    #[command(subcommand)]
+    Cluster(cluster::What),
     FirstStart(first_start::Options),
     Fuzz(fuzz::Options),
     /// Test durable writes while servers fail; needs root (options: cargo xtask jepsen --help)
@@ -66,7 +66,9 @@ enum Command {
     Package(package::Options),
     Pgo(pgo::Options),
     Sbom(sbom::Options),
-    Soak(soak::Options),
+    /// Check that memory and latency stay flat under mixed load (options: cargo xtask soak --help)
+    #[command(disable_help_flag = true)]
+    Soak(Rest),
     /// Compare the performance of Quorate and Redis (options: cargo xtask bench --help)
     #[command(disable_help_flag = true)]
     Bench(Rest),
@@ -98,17 +100,17 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Peers(options) => peers::run(&options),
         Command::Tidy => Ok(tidy::run()?.conclude()),
         Command::Compat(options) => compat::run(&options),
-        Command::Differential(options) => differential::run(&options),
-        Command::Faults(options) => faults::run(&options),
-        Command::Cluster(options) => cluster::run(&options),
+        Command::Differential(rest) => interop::run("differential", &rest.words, interop::quick_server),
+        Command::Faults(rest) => interop::run("faults", &rest.words, interop::quick_server),
+        Command::Cluster(what) => cluster::run(&what),
         Command::FirstStart(options) => first_start::run(&options),
         Command::Fuzz(options) => fuzz::run(&options),
-        Command::Jepsen(rest) => jepsen::run(&rest.words),
-        Command::Days(rest) => days::run(&rest.words),
+        Command::Jepsen(rest) => interop::run("jepsen", &rest.words, interop::quick_server),
+        Command::Days(rest) => interop::run("days", &rest.words, interop::quick_server),
         Command::Package(options) => package::run(&options),
         Command::Pgo(options) => pgo::run(&options),
         Command::Sbom(options) => sbom::run(&options),
-        Command::Soak(options) => soak::run(&options),
+        Command::Soak(rest) => interop::run("soak", &rest.words, workspace::tuned_server),
         Command::Bench(rest) => bench::run(&rest.words),
         Command::Profile(rest) => bench::run(&[&["profile".to_owned()], &rest.words[..]].concat()),
     }

@@ -9,6 +9,7 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
 
+use crate::process::exit_code_of;
 use crate::workspace::{self, root};
 use crate::{pgo, sbom};
 
@@ -34,6 +35,5 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
     };
     let mut build = Command::new(root().join("deploy/debian/build.sh"));
     build.arg(binary).arg(out).env("SBOM", sbom::write(None)?).env("LICENSES", sbom::write_licences()?);
-    let status = build.status().context("can't start deploy/debian/build.sh")?;
-    Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    exit_code_of(&mut build)
 }

@@ -10,7 +10,7 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, Result, ensure};
 
 use crate::bench;
-use crate::workspace::{self, TUNED};
+use crate::workspace::{self, TUNED, succeed};
 
 /// Build the server twice: once to record a profile under a training load, and once with that profile
 #[derive(clap::Args)]
@@ -27,26 +27,27 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
 
 /// Returns the path of the binary that is built with the profile.
 pub(crate) fn build(trained: bool) -> Result<PathBuf> {
-    let version = workspace::output(Command::new("rustc").arg("-vV"))?;
-    let said = |name: &str| version.lines().find_map(|line| line.strip_prefix(name));
-    let host = said("host: ").context("rustc -vV names no host")?;
+    let host = &about_rustc("host")?;
     let place = workspace::scratch("pgo")?;
     let profile = place.join("profile");
     if !trained {
         // Found first, because a missing tool would otherwise show only after minutes.
-        let merge = profdata(host, said("LLVM version: ").context("rustc -vV names no LLVM version")?)?;
+        let merge = profdata(host, &about_rustc("LLVM version")?)?;
         let raw = workspace::scratch("pgo/raw")?;
         std::fs::remove_dir_all(&raw)?;
         let counting = compile(&place.join("counting"), host, &format!("-Cprofile-generate={}", raw.display()))?;
-        ensure!(bench::optimized()?.arg("train").arg(counting).status()?.success(), "the training load failed");
-        let merged = Command::new(&merge).args(["merge", "--output"]).arg(&profile).arg(&raw).status();
-        ensure!(
-            merged.with_context(|| format!("can't start {}", merge.display()))?.success(),
-            "llvm-profdata failed to merge the profile"
-        );
+        succeed(bench::optimized()?.arg("train").arg(counting))?;
+        succeed(Command::new(merge).args(["merge", "--output"]).arg(&profile).arg(&raw))?;
     }
     ensure!(profile.is_file(), "there is no profile yet; run without --trained first");
     compile(&place.join("trained"), host, &format!("-Cprofile-use={}", profile.display()))
+}
+
+/// A field of `rustc -vV`.
+pub(crate) fn about_rustc(field: &str) -> Result<String> {
+    let version = workspace::output(Command::new("rustc").arg("-vV"))?;
+    let value = version.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(": "));
+    value.map(str::to_owned).with_context(|| format!("rustc -vV names no {field}"))
 }
 
 /// Builds in a separate target directory, so that no artifacts of other builds are replaced.
@@ -54,9 +55,7 @@ fn compile(target: &Path, host: &str, flags: &str) -> Result<PathBuf> {
     let mut command = workspace::cargo();
     // With an explicit --target, the flags do not apply to build scripts.
     command.args(["build", "--profile", TUNED, "--locked", "--package", "quorate", "--target", host]);
-    let built =
-        command.arg("--target-dir").arg(target).env("RUSTFLAGS", flags).status().context("can't start cargo")?;
-    ensure!(built.success(), "the build of the server failed");
+    succeed(command.arg("--target-dir").arg(target).env("RUSTFLAGS", flags))?;
     Ok(target.join(host).join(TUNED).join("quorate"))
 }
 

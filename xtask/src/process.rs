@@ -7,7 +7,7 @@
 use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -19,14 +19,14 @@ use crate::interrupt;
 /// Time between two checks for an interruption, which is short enough for a person who has pressed Ctrl-C.
 const INTERRUPT_CHECKS: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 
-#[derive(Debug)]
-pub(crate) enum Ended {
-    Exited,
-    TimedOut,
+/// Runs a command that does the work of one of ours, and fails if that fails.
+pub(crate) fn exit_code_of(command: &mut Command) -> Result<ExitCode> {
+    let status = command.status().with_context(|| format!("can't start {command:?}"))?;
+    Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Runs a command in a new process group, and ends the whole group with it.
-pub(crate) fn run_group(command: &mut Command, limit: Duration) -> Result<Ended> {
+/// Runs a command in a new process group, and ends the whole group with it. Returns whether it has ended within the limit.
+pub(crate) fn run_group(command: &mut Command, limit: Duration) -> Result<bool> {
     let deadline = Instant::now() + limit;
     let mut leader = command.process_group(0).spawn().with_context(|| format!("can't start {command:?}"))?;
     let pid = Pid::from_child(&leader);
@@ -34,7 +34,7 @@ pub(crate) fn run_group(command: &mut Command, limit: Duration) -> Result<Ended>
     // An error does not matter: the leader may have been the last process of its group.
     let _ = kill_process_group(pid, Signal::KILL);
     leader.wait().context("can't wait for the end of a child process")?;
-    Ok(if waited? { Ended::Exited } else { Ended::TimedOut })
+    waited
 }
 
 /// Whether the process has ended before the deadline. It is not reaped.
@@ -80,8 +80,7 @@ mod tests {
         let (mut reader, writer) = std::io::pipe().unwrap();
         let mut command = Command::new("sh");
         command.args(["-c", "tail -f /dev/null & wait"]).stdout(writer);
-        let ended = run_group(&mut command, Duration::from_millis(200)).unwrap();
-        assert!(matches!(ended, Ended::TimedOut), "{ended:?}");
+        assert!(!run_group(&mut command, Duration::from_millis(200)).unwrap());
         drop(command);
         // The grandchild held the other end of the pipe: it reads as closed once the grandchild is dead.
         assert_eq!(reader.read_to_end(&mut Vec::new()).unwrap(), 0);
@@ -92,8 +91,7 @@ mod tests {
         let (mut reader, writer) = std::io::pipe().unwrap();
         let mut command = Command::new("sh");
         command.args(["-c", "tail -f /dev/null & exit"]).stdout(writer);
-        let ended = run_group(&mut command, Duration::from_secs(60)).unwrap();
-        assert!(matches!(ended, Ended::Exited), "{ended:?}");
+        assert!(run_group(&mut command, Duration::from_secs(60)).unwrap());
         drop(command);
         assert_eq!(reader.read_to_end(&mut Vec::new()).unwrap(), 0);
     }

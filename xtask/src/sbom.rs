@@ -106,10 +106,9 @@ fn document(metadata: &Value, lock: &Table) -> Result<Value> {
     let checksums = checksums(lock);
     let reference = |id: &str| parts.get(id).map(|part| purl(part.package));
     let (product, libraries): (Vec<_>, Vec<_>) =
-        parts.values().map(|part| (part.package["name"] == PRODUCT, part)).partition(|(is_product, _)| *is_product);
-    let product = product.first().context("the product is among its parts")?.1.package;
-    let components: Vec<Value> =
-        libraries.iter().map(|(_, part)| component(part.package, "library", &checksums)).collect();
+        parts.values().map(|part| part.package).partition(|package| package["name"] == PRODUCT);
+    let product = product.first().context("the product is among its parts")?;
+    let components = Vec::from_iter(libraries.iter().map(|package| component(package, "library", &checksums)));
     let dependencies: Vec<Value> = parts
         .values()
         .map(|part| {
@@ -129,19 +128,7 @@ fn document(metadata: &Value, lock: &Table) -> Result<Value> {
 
 /// All parts by cargo's ID: the product and its dependencies, except those that only tests need.
 fn parts(metadata: &Value) -> Result<BTreeMap<&str, Part<'_>>> {
-    let list = |value: &'_ Value| -> Vec<Value> { value.as_array().cloned().unwrap_or_default() };
-    let packages: BTreeMap<&str, &Value> = metadata["packages"]
-        .as_array()
-        .context("cargo metadata lists no packages")?
-        .iter()
-        .filter_map(|package| Some((package["id"].as_str()?, package)))
-        .collect();
-    let nodes: BTreeMap<&str, &Value> = metadata["resolve"]["nodes"]
-        .as_array()
-        .context("cargo metadata resolves no dependencies")?
-        .iter()
-        .filter_map(|node| Some((node["id"].as_str()?, node)))
-        .collect();
+    let (packages, nodes) = (by_id(&metadata["packages"]), by_id(&metadata["resolve"]["nodes"]));
     let first = packages.iter().find(|(_, package)| package["name"] == PRODUCT).context("no package quorate")?.0;
     let (mut parts, mut open) = (BTreeMap::new(), vec![*first]);
     while let Some(id) = open.pop() {
@@ -150,16 +137,21 @@ fn parts(metadata: &Value) -> Result<BTreeMap<&str, Part<'_>>> {
         }
         let node = nodes.get(id).with_context(|| format!("cargo metadata resolves no dependencies of {id}"))?;
         let package = packages.get(id).with_context(|| format!("cargo metadata lists no package {id}"))?;
-        let needed = node["deps"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter(|dependency| list(&dependency["dep_kinds"]).iter().any(|kind| kind["kind"] != "dev"));
+        let needed =
+            items(&node["deps"]).filter(|dependency| items(&dependency["dep_kinds"]).any(|kind| kind["kind"] != "dev"));
         let needs: BTreeSet<&str> = needed.filter_map(|dependency| dependency["pkg"].as_str()).collect();
         open.extend(&needs);
         parts.insert(id, Part { package, needs });
     }
     Ok(parts)
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn by_id(list: &Value) -> BTreeMap<&str, &Value> {
+    items(list).filter_map(|item| Some((item["id"].as_str()?, item))).collect()
 }
 
 /// The checksums by name and version. Our own crates have none.

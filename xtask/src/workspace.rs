@@ -28,9 +28,11 @@ pub(crate) fn cargo() -> Command {
     command
 }
 
-/// The directory that cargo builds into.
-pub(crate) fn built(metadata: &serde_json::Value) -> Result<PathBuf> {
-    Ok(metadata["target_directory"].as_str().context("cargo metadata names no target directory")?.into())
+/// The path of a program that cargo builds with this profile.
+pub(crate) fn built(profile: &str, name: &str) -> Result<PathBuf> {
+    let metadata = metadata()?;
+    let target = metadata["target_directory"].as_str().context("cargo metadata names no target directory")?;
+    Ok(Path::new(target).join(if profile == "dev" { "debug" } else { profile }).join(name))
 }
 
 /// The profile for packages, images and measurements.
@@ -38,15 +40,26 @@ pub(crate) const TUNED: &str = "dist";
 
 /// Builds the server with the tuned profile, which can take half an hour. Returns the path of its binary.
 pub(crate) fn tuned_server() -> Result<PathBuf> {
-    let build = cargo().args(["build", "--profile", TUNED, "--locked", "--package", "quorate"]).status();
-    ensure!(build.context("can't start cargo")?.success(), "the build of the server failed");
-    Ok(built(&metadata()?)?.join(TUNED).join("quorate"))
+    server(TUNED)
+}
+
+/// The same with any profile.
+pub(crate) fn server(profile: &str) -> Result<PathBuf> {
+    succeed(cargo().args(["build", "--profile", profile, "--locked", "--package", "quorate"]))?;
+    built(profile, "quorate")
 }
 
 /// The output of `cargo metadata` about the members. Their dependencies are listed as declared, not resolved.
 pub(crate) fn metadata() -> Result<serde_json::Value> {
     let text = output(cargo().args(["metadata", "--format-version", "1", "--no-deps", "--offline"]))?;
     serde_json::from_str(&text).context("can't read the output of cargo metadata")
+}
+
+/// Runs a command to its end, and lets it print. A failed command is an error.
+pub(crate) fn succeed(command: &mut Command) -> Result<()> {
+    let status = command.status().with_context(|| format!("can't start {command:?}"))?;
+    ensure!(status.success(), "{command:?} failed ({status})");
+    Ok(())
 }
 
 /// Runs a command to its end. Returns its standard output; a failed command is an error.

@@ -39,7 +39,7 @@ pub(crate) fn cargo() -> Command {
 
 /// The path of a program in the build.
 pub(crate) fn program(name: &str) -> Result<PathBuf> {
-    Ok(workspace::built(&workspace::metadata()?)?.join("debug").join(name))
+    workspace::built("dev", name)
 }
 
 /// Builds these targets of all packages. Cargo repeats the warnings of the parts that it has built before.

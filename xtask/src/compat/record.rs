@@ -60,9 +60,6 @@ fn path(name: &str) -> PathBuf {
 
 pub(super) fn baseline() -> Result<Baseline> {
     let path = path("baseline.json");
-    if !path.exists() {
-        return Ok(Baseline::new());
-    }
     serde_json::from_str(&fs::read_to_string(&path)?).with_context(|| format!("can't read {}", path.display()))
 }
 

@@ -1,11 +1,9 @@
-//! Shows the scores: as a table in the terminal, as pages below `docs/`, and as JSON.
+//! Shows the scores: as a table in the terminal, and as pages below `docs/`.
 
 use std::fmt::Write;
 use std::fs;
-use std::path::Path;
 
 use anyhow::{Context, Result};
-use serde::Serialize;
 
 use super::record::Exemption;
 use super::sandbox::{CHANGES, Change, DIRECTIVES, Directive, NEWCOMERS, Run, STANDSTILL};
@@ -13,41 +11,11 @@ use super::score::{Failed, Score};
 use crate::{markdown, workspace};
 
 /// The result of one file.
-#[derive(Debug, Serialize)]
+#[derive(Debug)]
 pub(super) struct Row {
     pub(super) file: String,
     pub(super) seconds: f64,
-    #[serde(flatten)]
     pub(super) score: Score,
-}
-
-/// The sums over all files.
-#[derive(Debug, Default, Serialize)]
-pub(super) struct Total {
-    pub(super) files: usize,
-    pub(super) applicable: usize,
-    pub(super) not_applicable: usize,
-    pub(super) passed: usize,
-    pub(super) aborted: usize,
-}
-
-impl Total {
-    pub(super) fn of(rows: &[Row]) -> Total {
-        let mut total = Total::default();
-        for Row { score, .. } in rows {
-            total.files += 1;
-            total.applicable += score.applicable;
-            total.not_applicable += score.not_applicable;
-            total.passed += score.passed;
-            total.aborted += usize::from(score.aborted.is_some());
-        }
-        total
-    }
-
-    /// Percentage of the applicable tests that passed; 100 if none is applicable.
-    pub(super) fn percent(&self) -> f64 {
-        if self.applicable == 0 { 100.0 } else { 100.0 * self.passed as f64 / self.applicable as f64 }
-    }
 }
 
 /// The table's line for a file; `None` gives the heading.
@@ -69,15 +37,15 @@ pub(super) fn line(row: Option<&Row>) -> String {
     line
 }
 
-pub(super) fn total_line(total: &Total) -> String {
+/// The sums over all files.
+pub(super) fn total_line(rows: &[Row]) -> String {
+    let sum = |count: fn(&Score) -> usize| rows.iter().map(|row| count(&row.score)).sum::<usize>();
+    let (passed, applicable) = (sum(|score| score.passed), sum(|score| score.applicable));
+    let (exempt, aborted) = (sum(|score| score.not_applicable), sum(|score| usize::from(score.aborted.is_some())));
+    let percent = if applicable == 0 { 100.0 } else { 100.0 * passed as f64 / applicable as f64 };
     format!(
-        "{} of {} applicable tests passed ({:.1} %), {} not applicable, {} of {} files aborted",
-        total.passed,
-        total.applicable,
-        total.percent(),
-        total.not_applicable,
-        total.aborted,
-        total.files
+        "{passed} of {applicable} applicable tests passed ({percent:.1} %), {exempt} not applicable, {aborted} of {} files aborted",
+        rows.len()
     )
 }
 
@@ -91,7 +59,7 @@ pub(super) fn details(row: &Row, run: &Run) -> String {
     for Failed { test, detail } in score.failed.iter().chain(&score.beside) {
         match detail {
             Some(detail) => _ = writeln!(out, "--- {test}\n{}", indented(detail)),
-            // An aborted file misses many tests. Their number is in the table, and their names are in the JSON.
+            // An aborted file misses many tests. Their number is in the table.
             None if score.aborted.is_some() => {}
             None => _ = writeln!(out, "--- {test}\n    not reached"),
         }
@@ -110,20 +78,6 @@ pub(super) fn details(row: &Row, run: &Run) -> String {
 
 fn indented(text: &str) -> String {
     text.lines().map(|line| format!("    {line}")).collect::<Vec<_>>().join("\n")
-}
-
-pub(super) fn write_json(path: &Path, server: &str, rows: &[Row]) -> Result<()> {
-    #[derive(Serialize)]
-    struct All<'a> {
-        server: &'a str,
-        percent: f64,
-        total: &'a Total,
-        files: &'a [Row],
-    }
-    let total = Total::of(rows);
-    let all = All { server, percent: total.percent(), total: &total, files: rows };
-    fs::write(path, serde_json::to_string_pretty(&all)? + "\n")
-        .with_context(|| format!("can't write {}", path.display()))
 }
 
 /// Writes `docs/compat.md`, or `docs/compat-cluster.md` for the files of the cluster.
@@ -158,18 +112,14 @@ fn cluster_page(rows: &[Row], exempt: &[Exemption], differences: &str) -> String
          explains the figures. The tests use redis-cli and redis-benchmark from Debian's packages and our servers.\n\n",
     );
     write_results(&mut out, rows, exempt, differences);
-    let changes: Vec<&Change> = CHANGES.iter().filter(|change| change.file.contains("cluster/")).collect();
-    if !changes.is_empty() {
-        out.push_str("\n## Changes to the suite\n\n");
-        changes.into_iter().for_each(|change| out.push_str(&change_bullet(change)));
-    }
+    out.push_str("\n## Changes to the suite\n\n");
+    out.extend(CHANGES.iter().filter(|change| change.file.contains("cluster/")).map(change_bullet));
     out
 }
 
 /// Writes the table, the failing tests, and the reasons why others are not applicable.
 fn write_results(out: &mut String, rows: &[Row], exempt: &[Exemption], differences: &str) {
-    let total = Total::of(rows);
-    let _ = writeln!(out, "**{}.**\n", total_line(&total));
+    let _ = writeln!(out, "**{}.**\n", total_line(rows));
     out.push_str("| file | passed | failed | not applicable | Redis passes |\n|---|--:|--:|--:|--:|\n");
     for Row { file, score, .. } in rows {
         let known = score.applicable + score.not_applicable;
@@ -210,8 +160,7 @@ fn conditions() -> String {
     }
     out.push_str(&bullet(NEWCOMERS));
     out.push_str(&bullet(STANDSTILL));
-    let changes = CHANGES.iter().filter(|change| !change.file.contains("cluster/"));
-    changes.for_each(|change| out.push_str(&change_bullet(change)));
+    out.extend(CHANGES.iter().filter(|change| !change.file.contains("cluster/")).map(change_bullet));
     out
 }
 
@@ -264,15 +213,7 @@ mod tests {
             .iter()
             .map(|&test| Failed { test: test.to_owned(), detail: Some("Expected 1".to_owned()) })
             .collect();
-        let score = Score {
-            applicable: passed + failed.len(),
-            not_applicable: 1,
-            passed,
-            failed,
-            beside: Vec::new(),
-            needlessly_exempt: Vec::new(),
-            aborted: None,
-        };
+        let score = Score { applicable: passed + failed.len(), not_applicable: 1, passed, failed, ..Score::default() };
         Row { file: file.to_owned(), seconds: 1.0, score }
     }
 
@@ -294,7 +235,7 @@ mod tests {
 
     #[test]
     fn details_show_the_suites_words_and_where_the_log_is() {
-        let transcript = Transcript { passed: Vec::new(), failed: Vec::new(), left_out: 0, end: End::Finished };
+        let transcript = Transcript { passed: Vec::new(), failed: Vec::new(), end: End::Finished };
         let run = Run { transcript, took: Duration::ZERO, has_crashed: false, log: "a.log".into(), kept: None };
         assert_eq!(details(&row("unit/a", 1, &["INCR"]), &run), "--- INCR\n    Expected 1\n    (log: a.log)\n");
         assert_eq!(details(&row("unit/a", 1, &[]), &run), "");
@@ -302,7 +243,7 @@ mod tests {
 
     #[test]
     fn nothing_applicable_is_all_of_it() {
-        assert_eq!(Total::default().percent(), 100.0);
-        assert_eq!(Total::of(&[row("unit/a", 1, &["x"])]).percent(), 50.0);
+        assert!(total_line(&[]).contains("(100.0 %)"));
+        assert!(total_line(&[row("unit/a", 1, &["x"])]).contains("(50.0 %)"));
     }
 }

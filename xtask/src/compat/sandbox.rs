@@ -16,7 +16,7 @@ use anyhow::{Context, Result, ensure};
 use super::files::in_suite;
 use super::transcript::{End, Transcript, read_instances, read_units};
 use super::verdict::LATE;
-use crate::process::{Ended, end_strays, run_group};
+use crate::process::{end_strays, run_group};
 use crate::workspace::{self, output};
 
 /// Programs from Debian's redis-tools that the suite starts besides the server.
@@ -265,12 +265,12 @@ impl<'a> Sandbox<'a> {
         let mut command = self.command(file, limit)?;
         command.stdin(Stdio::null()).stdout(out.try_clone()?).stderr(out);
         let start = Instant::now();
-        let ended = run_group(&mut command, limit);
+        let is_in_time = run_group(&mut command, limit);
         let took = start.elapsed();
         self.end_strays()?;
         let text = String::from_utf8_lossy(&fs::read(&log)?).into_owned();
         let mut transcript = if is_instances(file) { read_instances(&text) } else { read_units(&text, in_suite(file)) };
-        if matches!(ended?, Ended::TimedOut) {
+        if !is_in_time? {
             transcript.end = End::Aborted(format!("not finished after {} s", limit.as_secs()));
         }
         let kept = self.keep.then(|| self.tree.join("tests/tmp"));
@@ -304,7 +304,7 @@ impl<'a> Sandbox<'a> {
         let parts = PARTS.iter().map(|part| self.source.join(part));
         output(Command::new("cp").arg("-a").args(parts).arg(&self.tree))?;
         if let Server::Ours(_) = self.server {
-            self.change()?;
+            CHANGES.iter().try_for_each(|change| self.change(change.file, change.text, change.instead))?;
         }
         self.set_ports()?;
         self.mark_late_waits()?;
@@ -328,29 +328,23 @@ impl<'a> Sandbox<'a> {
         write_program(&programs.join("kill"), &kill(&workspace::program("kill").context("kill is not installed")?))
     }
 
-    fn change(&self) -> Result<()> {
-        for Change { file, text, instead, .. } in CHANGES {
-            let path = self.tree.join(file);
-            let source = fs::read_to_string(&path).with_context(|| format!("can't read {}", path.display()))?;
-            ensure!(source.contains(text), "can't change {file}: it does not contain {text}");
-            fs::write(&path, source.replace(text, instead))?;
-        }
-        Ok(())
+    /// Replaces a text in a file of the tree.
+    fn change(&self, file: &str, text: &str, instead: &str) -> Result<()> {
+        let path = self.tree.join(file);
+        let source = fs::read_to_string(&path).with_context(|| format!("can't read {}", path.display()))?;
+        ensure!(source.contains(text), "can't change {file}: it does not contain {text}");
+        Ok(fs::write(&path, source.replace(text, instead))?)
     }
 
     /// Sets the first ports of the frameworks of Sentinel and Cluster, which have no option for them.
     fn set_ports(&self) -> Result<()> {
         let first = self.ports.local_addr()?.port();
-        let path = self.tree.join("tests/instances.tcl");
-        let mut source = fs::read_to_string(&path).with_context(|| format!("can't read {}", path.display()))?;
         for (name, before, port) in
             [("sentinel_base_port", 20000, first + SENTINELS), ("redis_base_port", 30000, first + SERVERS)]
         {
-            let (line, instead) = (format!("set ::{name} {before}\n"), format!("set ::{name} {port}\n"));
-            ensure!(source.contains(&line), "can't set the ports in {}: its line for {name} differs", path.display());
-            source = source.replace(&line, &instead);
+            self.change("tests/instances.tcl", &format!("set ::{name} {before}\n"), &format!("set ::{name} {port}\n"))?;
         }
-        fs::write(&path, source).with_context(|| format!("can't write {}", path.display()))
+        Ok(())
     }
 
     /// Wraps the suite's procedure for waits, so that its failures end with [`LATE`]. A wait for data gets no mark, because a

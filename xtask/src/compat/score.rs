@@ -5,12 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
-
 use super::record::{Exemption, comparable, is_repeated, matches, stable};
 use super::transcript::{End, Transcript};
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default)]
 pub(super) struct Score {
     /// Number of tests that Redis passes and that apply to this server.
     pub(super) applicable: usize,
@@ -26,7 +24,7 @@ pub(super) struct Score {
     pub(super) aborted: Option<(String, usize)>,
 }
 
-#[derive(Debug, PartialEq, Serialize)]
+#[derive(Debug, PartialEq)]
 pub(super) struct Failed {
     pub(super) test: String,
     /// The message of the suite; `None` if the test was not reached.
@@ -36,7 +34,7 @@ pub(super) struct Failed {
 /// `expected` has the names of the baseline, and `exemptions` those of this file.
 pub(super) fn score(transcript: &Transcript, expected: &[String], exemptions: &[&Exemption]) -> Score {
     let is_exempt = |name: &str| exemptions.iter().any(|group| group.tests.iter().any(|test| matches(test, name)));
-    let mut passed = count(comparable(&transcript.passed));
+    let mut passed = comparable(&transcript.passed);
     let mut details: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for failure in transcript.failed.iter().rev() {
         let name = failure.test.as_deref().map_or_else(|| "outside of the tests".to_owned(), stable);
@@ -47,15 +45,7 @@ pub(super) fn score(transcript: &Transcript, expected: &[String], exemptions: &[
         End::Finished => None,
         End::Aborted(why) => Some((why.clone(), reached)),
     };
-    let mut out = Score {
-        applicable: 0,
-        not_applicable: 0,
-        passed: 0,
-        failed: Vec::new(),
-        beside: Vec::new(),
-        needlessly_exempt: Vec::new(),
-        aborted,
-    };
+    let mut out = Score { aborted, ..Score::default() };
     for name in expected {
         let has_passed = take(&mut passed, name) && !(is_repeated(name) && details.contains_key(name));
         if is_exempt(name) {
@@ -79,21 +69,9 @@ pub(super) fn score(transcript: &Transcript, expected: &[String], exemptions: &[
     out
 }
 
-fn count(names: Vec<String>) -> BTreeMap<String, usize> {
-    let mut counts = BTreeMap::new();
-    for name in names {
-        *counts.entry(name).or_insert(0) += 1;
-    }
-    counts
-}
-
-/// Uses up one count of `name`. Returns false if none is left.
-fn take(counts: &mut BTreeMap<String, usize>, name: &str) -> bool {
-    counts.get_mut(name).is_some_and(|left| {
-        let any = *left > 0;
-        *left -= usize::from(any);
-        any
-    })
+/// Uses up one pass of `name`. Returns false if none is left.
+fn take(passed: &mut Vec<String>, name: &str) -> bool {
+    passed.iter().position(|test| test == name).map(|index| passed.remove(index)).is_some()
 }
 
 #[cfg(test)]
@@ -110,7 +88,7 @@ mod tests {
             test: test.map(str::to_owned),
             detail: detail.to_owned(),
         };
-        Transcript { passed: names(passed), failed: failed.iter().map(failure).collect(), left_out: 0, end }
+        Transcript { passed: names(passed), failed: failed.iter().map(failure).collect(), end }
     }
 
     #[test]

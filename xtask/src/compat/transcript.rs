@@ -11,8 +11,6 @@ pub(super) struct Transcript {
     /// Names of the passed tests in the order of the run, once for each pass.
     pub(super) passed: Vec<String>,
     pub(super) failed: Vec<Failure>,
-    /// Number of tests or groups that the framework itself left out.
-    pub(super) left_out: usize,
     pub(super) end: End,
 }
 
@@ -32,13 +30,12 @@ pub(super) enum End {
 
 /// Parses the output of `runtest --single <file>`.
 pub(super) fn read_units(text: &str, file: &str) -> Transcript {
-    let mut out = Transcript { passed: Vec::new(), failed: Vec::new(), left_out: 0, end: End::Aborted(String::new()) };
+    let mut out = Transcript { passed: Vec::new(), failed: Vec::new(), end: End::Aborted(String::new()) };
     for record in records(text) {
         let (mark, body) = split_mark(record);
         match mark {
             "ok" => out.passed.push(without_duration(body)),
             "err" => out.failed.push(read_failure(body, file)),
-            "skip" | "ignore" => out.left_out += 1,
             "exception" => {
                 out.end = End::Aborted(body.trim().to_owned());
                 return out;
@@ -110,7 +107,7 @@ fn read_failure(body: &str, file: &str) -> Failure {
 
 /// Parses the output of `runtest-sentinel --single <unit>` or `runtest-cluster --single <unit>`.
 pub(super) fn read_instances(text: &str) -> Transcript {
-    let mut out = Transcript { passed: Vec::new(), failed: Vec::new(), left_out: 0, end: End::Aborted(String::new()) };
+    let mut out = Transcript { passed: Vec::new(), failed: Vec::new(), end: End::Aborted(String::new()) };
     let mut open: Option<&str> = None;
     for line in text.lines() {
         let verdict = match split_clock(line) {
@@ -165,7 +162,6 @@ mod tests {
         let read = read_units(text, "unit/a");
         assert_eq!(read.passed, ["SET and GET an item", "with (parentheses) in it"]);
         assert_eq!(read.failed, []);
-        assert_eq!(read.left_out, 2);
         assert_eq!(read.end, End::Finished);
     }
 

@@ -48,12 +48,8 @@ mod tests {
         let names = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect::<Vec<_>>();
         let failure =
             |&(test, detail): &(&str, &str)| Failure { test: Some(test.to_owned()), detail: detail.to_owned() };
-        let run = Transcript {
-            passed: names(passed),
-            failed: failed.iter().map(failure).collect(),
-            left_out: 0,
-            end: End::Finished,
-        };
+        let run =
+            Transcript { passed: names(passed), failed: failed.iter().map(failure).collect(), end: End::Finished };
         let group = |test| vec![Exemption { file: "f".to_owned(), tests: names(&[test]), reason: "r".to_owned() }];
         let expected = Expected { quick: Vec::new(), failing: group("known"), timed: group("timed") };
         verdict("f", &score(&run, &names(&["a", "known", "timed"]), &[]), has_crashed, &expected)
