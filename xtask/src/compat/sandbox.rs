@@ -87,6 +87,27 @@ pub(super) const CHANGES: &[Change] = &[
         why: "This test is not applicable, and its failure would end the file.",
     },
     Change {
+        file: "tests/sentinel/tests/00-base.tcl",
+        text: "[RI $id master_port] ==",
+        instead: "![catch {RI $id master_port} followed] && $followed ==",
+        why: "Each Sentinel that corrects a server closes the connections of its clients, as in Redis. Ours do so within \
+              milliseconds of each other, but the test's client connects again only once.",
+    },
+    Change {
+        file: "tests/sentinel/tests/00-base.tcl",
+        text: "[RI 0 master_port] ==",
+        instead: "![catch {RI 0 master_port} followed] && $followed ==",
+        why: "The reason is the same.",
+    },
+    Change {
+        file: "tests/sentinel/tests/00-base.tcl",
+        text: "without majority agreement\" {\n",
+        instead: "without majority agreement\" {\n    foreach_sentinel_id id {wait_for_condition 1000 50 \
+                  {[dict get [S $id SENTINEL MASTER mymaster] flags] eq {master}} else {fail {The primary stays down}}}\n",
+        why: "Our Sentinels have noticed the crash of the primary in the test before. They must also notice its return \
+              before this test lowers their quorum, or they rightly replace it.",
+    },
+    Change {
         file: "tests/support/test.tcl",
         text: "    set val [r object encoding $key]\n",
         instead: "    set val [r object encoding $key]\n    if {$enc eq {quicklist} && $val eq {listpack}} return\n",
@@ -344,7 +365,12 @@ impl<'a> Sandbox<'a> {
         {
             self.change("tests/instances.tcl", &format!("set ::{name} {before}\n"), &format!("set ::{name} {port}\n"))?;
         }
-        Ok(())
+        // The Sentinels also watch a primary that must not answer. Its address could be that of a real server in this network.
+        self.change(
+            "tests/sentinel/tests/includes/sentinel.conf",
+            "10.0.0.1 30000",
+            &format!("127.0.0.1 {}", first + 1),
+        )
     }
 
     /// Wraps the suite's procedure for waits, so that its failures end with [`LATE`]. A wait for data gets no mark, because a
