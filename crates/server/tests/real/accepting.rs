@@ -4,7 +4,7 @@ use std::io::Read;
 
 use quorate_client::Client;
 
-use crate::server::{Server, run};
+use crate::server::{Server, run, send};
 
 #[test]
 fn all_connections_of_a_burst_are_served_also_after_the_listener_was_replaced() {
@@ -22,8 +22,7 @@ fn a_connection_is_refused_while_the_thread_is_stuck_in_a_command() {
     let server = Server::start(&["--network-threads", "1", "--enable-debug-command", "yes"]);
     let mut sleeper = server.connect();
     assert_eq!(run(&mut sleeper, &["CONFIG", "SET", "maxclients", "1"]), "OK");
-    sleeper.push(&["DEBUG", "SLEEP", "1000"]);
-    sleeper.flush().expect("the server reads");
+    send(&mut sleeper, &["DEBUG", "SLEEP", "1000"]);
     // The thread may accept the first ones before it has read the command.
     for _ in 0..100 {
         let mut refusal = String::new();

@@ -1,11 +1,10 @@
 //! Clients that wait for keys, on a server with several network threads.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
 
 use quorate_client::Client;
 
-use crate::server::{LIMIT, Server, show};
+use crate::server::{Server, await_that, receive, send};
 
 fn start() -> Server {
     Server::start(&["--network-threads", "4"])
@@ -13,26 +12,18 @@ fn start() -> Server {
 
 /// Runs a line and returns its reply as text.
 fn run(client: &mut Client, line: &str) -> String {
-    show(&client.call(&line.split(' ').collect::<Vec<_>>()).expect("a reply"))
+    crate::server::run(client, &Vec::from_iter(line.split(' ')))
 }
 
 /// Sends a blocking command, and returns when `count` clients are blocked.
 fn block(client: &mut Client, line: &str, watcher: &mut Client, count: usize) {
-    client.push(&line.split(' ').collect::<Vec<_>>());
-    client.flush().expect("the server reads");
+    send(client, &Vec::from_iter(line.split(' ')));
     await_blocked(watcher, count);
 }
 
 fn await_blocked(watcher: &mut Client, count: usize) {
-    let deadline = Instant::now() + LIMIT;
     let wanted = format!("blocked_clients:{count}\r\n");
-    while !run(watcher, "INFO clients").contains(&wanted) {
-        assert!(Instant::now() < deadline, "there are not {count} blocked clients");
-    }
-}
-
-fn receive(client: &mut Client) -> String {
-    show(&client.receive().expect("a reply"))
+    await_that(&format!("{count} clients are blocked"), || run(watcher, "INFO clients").contains(&wanted));
 }
 
 #[test]
@@ -134,10 +125,9 @@ fn each_element_reaches_exactly_one_of_many() {
             producer.join().expect("it does not panic");
         }
         let mut watcher = server.connect();
-        let deadline = Instant::now() + LIMIT;
-        while run(&mut watcher, "EXISTS a b c") != "0" || !consumers[3].is_finished() {
-            assert!(Instant::now() < deadline, "elements remain while clients wait for them");
-        }
+        await_that("the clients have taken all elements", || {
+            run(&mut watcher, "EXISTS a b c") == "0" && consumers[3].is_finished()
+        });
         await_blocked(&mut watcher, 3);
         run(&mut watcher, "RPUSH stop 1 2 3");
         consumers.into_iter().flat_map(|consumer| consumer.join().expect("it does not panic")).collect()

@@ -2,7 +2,7 @@
 
 use quorate_client::Client;
 
-use crate::server::{Server, info, run, show};
+use crate::server::{Server, info, receive, run, send};
 
 #[test]
 fn news_of_evicted_keys_is_no_reason_to_evict_more() {
@@ -94,8 +94,7 @@ fn who_holds_a_copy_of_a_key_evicted_meanwhile_hears_so_before_the_next_reply() 
         // While the first script runs, the other requests arrive, and they are read together.
         let scripts = [SPINS, &format!("redis.call('SETBIT', KEYS[1], 1600000, 0) {SPINS}")];
         for (other, script) in others.iter_mut().zip(scripts) {
-            other.push(&["EVAL", script, "1", key]);
-            other.flush().expect("the server reads");
+            send(other, &["EVAL", script, "1", key]);
         }
     });
     assert_eq!(late, 0);
@@ -116,7 +115,7 @@ fn a_pipeline_evicts_the_keys_that_expire_first_and_fails_when_none_is_left() {
         for numbers in Vec::from_iter(numbers).chunks(50) {
             numbers.iter().for_each(|number| client.push(&["SET", &format!("new:{number}"), &value]));
             client.flush().expect("the server reads");
-            numbers.iter().for_each(|_| last = show(&client.receive().expect("a reply")));
+            numbers.iter().for_each(|_| last = receive(&mut client));
         }
         last
     };

@@ -1,6 +1,6 @@
 //! The figures of INFO memory.
 
-use crate::server::{Server, show};
+use crate::server::{Server, receive, send};
 
 #[test]
 fn the_allocators_figures_show_a_write_at_once() {
@@ -9,10 +9,9 @@ fn the_allocators_figures_show_a_write_at_once() {
     for round in 0..5 {
         client.push(&["INFO", "memory"]);
         client.push(&["SETRANGE", &format!("key:{round}"), "1000000", "x"]);
-        client.push(&["INFO", "memory"]);
-        client.flush().expect("the server reads");
+        send(&mut client, &["INFO", "memory"]);
         let [before, _, after] = [(); 3].map(|()| {
-            let reply = show(&client.receive().expect("a reply"));
+            let reply = receive(&mut client);
             reply.lines().find_map(|line| line.strip_prefix("allocator_allocated:")?.parse::<u64>().ok())
         });
         assert!(after.unwrap() > before.unwrap() + 500_000, "{before:?}, then {after:?}");

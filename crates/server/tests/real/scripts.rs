@@ -1,32 +1,24 @@
 //! Scripts and functions, on a server with several network threads.
 
-use std::time::Instant;
-
 use quorate_client::Client;
 use quorate_resp::Reply;
 
-use crate::server::{LIMIT, Server, run, show};
+use crate::server::{Server, await_that, receive, run, send};
 
 /// Starts a server with several network threads, on which scripts are busy after 10 ms.
-fn start() -> Server {
-    Server::start(&["--network-threads", "4", "--busy-reply-threshold", "10", "--enable-debug-command", "yes"])
-}
-
-fn send(client: &mut Client, words: &[&str]) {
-    client.push(words);
-    client.flush().expect("the server reads");
+fn start(arguments: &[&str]) -> Server {
+    let common = ["--network-threads", "4", "--busy-reply-threshold", "10", "--enable-debug-command", "yes"];
+    Server::start(&[&common[..], arguments].concat())
 }
 
 /// Waits for a -BUSY reply and returns it.
 fn await_busy(client: &mut Client) -> String {
-    let deadline = Instant::now() + LIMIT;
-    loop {
-        let reply = run(client, &["GET", "elsewhere"]);
-        if reply.starts_with("BUSY") {
-            return reply;
-        }
-        assert!(Instant::now() < deadline, "no script is busy: {reply}");
-    }
+    let mut reply = String::new();
+    await_that("a script is busy", || {
+        reply = run(client, &["GET", "elsewhere"]);
+        reply.starts_with("BUSY")
+    });
+    reply
 }
 
 #[test]
@@ -60,7 +52,7 @@ fn a_script_that_touches_keys_it_did_not_declare_does_all_of_it_once() {
 
 #[test]
 fn a_busy_script_keeps_everybody_waiting_until_it_is_killed() {
-    let server = start();
+    let server = start(&[]);
     let (mut caller, mut others) = (server.connect(), [server.connect(), server.connect(), server.connect()]);
     assert!(run(&mut others[0], &["SCRIPT", "KILL"]).starts_with("NOTBUSY"));
     send(&mut caller, &["EVAL", "while true do end", "1", "key"]);
@@ -71,7 +63,7 @@ fn a_busy_script_keeps_everybody_waiting_until_it_is_killed() {
     assert_eq!(run(&mut others[0], &["MULTI"]), "OK");
     assert!(run(&mut others[0], &["SET", "elsewhere", "1"]).starts_with("BUSY"));
     assert_eq!(run(&mut others[1], &["SCRIPT", "KILL"]), "OK");
-    assert!(show(&caller.receive().expect("a reply")).contains("Script killed by user"));
+    assert!(receive(&mut caller).contains("Script killed by user"));
     assert!(run(&mut others[0], &["EXEC"]).starts_with("EXECABORT"));
     assert_eq!(run(&mut others[2], &["SET", "key", "1"]), "OK");
 }
@@ -88,8 +80,8 @@ fn a_busy_script_can_be_killed_while_memory_is_short() {
     send(&mut caller, &["EVAL", "while true do end", "1", "key"]);
     await_busy(&mut other);
     assert_eq!(run(&mut other, &["SCRIPT", "KILL"]), "OK");
-    assert_eq!(show(&caller.receive().expect("a reply")), "OK");
-    assert!(show(&caller.receive().expect("a reply")).contains("Script killed by user"));
+    assert_eq!(receive(&mut caller), "OK");
+    assert!(receive(&mut caller).contains("Script killed by user"));
 }
 
 /// The memory of a script is freed with the script. So no key is evicted for it, and no command is refused.
@@ -104,7 +96,7 @@ fn memory_that_a_script_holds_takes_no_room_from_keys() {
         send(&mut caller, &["EVAL", takes, "1", "key"]);
         await_busy(&mut other);
         assert_eq!(run(&mut other, &["SCRIPT", "KILL"]), "OK");
-        assert!(show(&caller.receive().expect("a reply")).contains("Script killed by user"));
+        assert!(receive(&mut caller).contains("Script killed by user"));
         assert_eq!(run(&mut other, &["SET", "another", "1"]), "OK", "{policy}");
         assert_eq!(run(&mut other, &["EXISTS", "key", "another"]), "2", "{policy}");
     }
@@ -128,7 +120,7 @@ fn what_came_before_a_script_was_busy_is_answered_before_what_comes_later() {
         await_busy(&mut killer);
     }
     assert_eq!(run(&mut killer, &["SCRIPT", "KILL"]), "OK");
-    let replies = [(); 2].map(|()| show(&other.receive().expect("a reply")));
+    let replies = [(); 2].map(|()| receive(&mut other));
     // However the requests were read, each gets its own reply or -BUSY, in order.
     for (reply, asked) in replies.iter().zip(["first", "second"]) {
         assert!(reply == asked || reply.starts_with("BUSY"), "{replies:?}");
@@ -138,14 +130,10 @@ fn what_came_before_a_script_was_busy_is_answered_before_what_comes_later() {
 /// A script with exclusive access begins while other clients are in the middle of many requests, or need exclusive
 /// access too. All of them get replies while it runs, and none waits for its end.
 fn all_are_answered_while_a_script_runs(arguments: &[&str], request: &[&str]) {
-    let common = ["--network-threads", "4", "--busy-reply-threshold", "10", "--enable-debug-command", "yes"];
-    let server = Server::start(&[&common[..], arguments].concat());
+    let server = start(arguments);
     let (mut sleeper, mut caller, mut killer) = (server.connect(), server.connect(), server.connect());
     let (mut many, mut exclusive) = (server.connect(), server.connect());
-    let deadline = Instant::now() + LIMIT;
-    while run(&mut exclusive, &["DBSIZE"]).starts_with("LOADING") {
-        assert!(Instant::now() < deadline, "the server does not end loading");
-    }
+    await_that("the server has loaded its files", || !run(&mut exclusive, &["DBSIZE"]).starts_with("LOADING"));
     for round in 0..20 {
         // Requests that arrive during the sleep begin together.
         send(&mut sleeper, &["DEBUG", "SLEEP", "0.05"]);
@@ -156,14 +144,14 @@ fn all_are_answered_while_a_script_runs(arguments: &[&str], request: &[&str]) {
         }
         many.flush().expect("the server reads");
         for _ in 0..500 {
-            let reply = show(&many.receive().expect("a reply while the script runs"));
+            let reply = receive(&mut many);
             assert!(!reply.starts_with("ERR"), "round {round}: {reply}");
         }
-        let reply = show(&exclusive.receive().expect("a reply while the script runs"));
+        let reply = receive(&mut exclusive);
         assert!(reply == "OK" || reply.starts_with("BUSY"), "round {round}: {reply}");
         await_busy(&mut killer);
         assert_eq!(run(&mut killer, &["SCRIPT", "KILL"]), "OK");
-        assert!(show(&caller.receive().expect("a reply")).contains("Script killed by user"));
+        assert!(receive(&mut caller).contains("Script killed by user"));
         sleeper.receive().expect("a reply");
     }
 }
@@ -183,7 +171,7 @@ fn nor_is_who_waits_for_the_disk() {
 
 #[test]
 fn a_script_that_has_written_is_not_killed() {
-    let server = start();
+    let server = start(&[]);
     let (mut caller, mut other) = (server.connect(), server.connect());
     let source = "redis.call('SET', KEYS[1], 1) while redis.call('TIME')[1] do end";
     send(&mut caller, &["EVAL", source, "1", "key"]);
@@ -198,7 +186,7 @@ fn a_script_that_has_written_is_not_killed() {
 
 #[test]
 fn a_function_is_found_by_every_thread_and_killed_by_its_own_command() {
-    let server = start();
+    let server = start(&[]);
     let (mut caller, mut other) = (server.connect(), server.connect());
     let library = "#!lua name=lib\nredis.register_function('store', function(keys, args) \
                    return redis.call('SET', keys[1], args[1]) end)\n\
@@ -214,7 +202,7 @@ fn a_function_is_found_by_every_thread_and_killed_by_its_own_command() {
     assert!(run(&mut other, &["FUNCTION", "STATS"]).starts_with("[running_script [name spin command [FCALL spin 0] "));
     assert!(run(&mut other, &["SCRIPT", "KILL"]).starts_with("BUSY"));
     assert_eq!(run(&mut other, &["FUNCTION", "KILL"]), "OK");
-    assert!(show(&caller.receive().expect("a reply")).contains("FUNCTION KILL"));
+    assert!(receive(&mut caller).contains("FUNCTION KILL"));
     assert_eq!(run(&mut other, &["FUNCTION", "FLUSH"]), "OK");
     assert_eq!(run(&mut caller, &["FCALL", "store", "1", "key", "e"]), "ERR Function not found");
 }

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use quorate_client::Client;
 use quorate_resp::Reply;
 
-/// A test fails if a step takes longer than this.
-pub(crate) const LIMIT: Duration = Duration::from_secs(30);
+/// A test fails if a step takes longer than this. Only a hanging server should, also on an overloaded machine.
+const SLOWEST_STEP: Duration = Duration::from_secs(30);
 
 /// A running server. It ends when this is dropped.
 pub(crate) struct Server {
@@ -28,17 +28,6 @@ impl Drop for Server {
 impl Server {
     /// Starts a server with these arguments, and waits until it listens.
     pub(crate) fn start(arguments: &[&str]) -> Server {
-        let deadline = Instant::now() + LIMIT;
-        let mut server = Server::spawn(arguments);
-        while !Client::connect(server.address, LIMIT).is_ok_and(|mut client| client.call(&["PING"]).is_ok()) {
-            assert!(server.process.try_wait().is_ok_and(|ended| ended.is_none()), "the server has ended");
-            assert!(Instant::now() < deadline, "the server does not listen");
-            std::thread::yield_now();
-        }
-        server
-    }
-
-    fn spawn(arguments: &[&str]) -> Server {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, quorate_stdx::free_port()));
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
@@ -46,17 +35,22 @@ impl Server {
         command.arg(folder.path()).args(arguments);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let process = command.spawn().expect("the server was built for this test");
-        Server { process, address, _folder: folder }
+        let mut server = Server { process, address, _folder: folder };
+        await_that("the server listens", || {
+            assert!(server.process.try_wait().is_ok_and(|ended| ended.is_none()), "the server has ended");
+            Client::connect(address, SLOWEST_STEP).is_ok_and(|mut client| client.call(&["PING"]).is_ok())
+        });
+        server
     }
 
     pub(crate) fn connect(&self) -> Client {
-        Client::connect(self.address, LIMIT).expect("the server listens")
+        Client::connect(self.address, SLOWEST_STEP).expect("the server listens")
     }
 
     /// Opens a TCP connection without a protocol client.
     pub(crate) fn connect_plainly(&self) -> TcpStream {
         let socket = TcpStream::connect(self.address).expect("the server listens");
-        socket.set_read_timeout(Some(LIMIT)).expect("a time limit");
+        socket.set_read_timeout(Some(SLOWEST_STEP)).expect("a time limit");
         socket
     }
 }
@@ -64,6 +58,25 @@ impl Server {
 /// Runs a command and returns its reply as text.
 pub(crate) fn run(client: &mut Client, words: &[&str]) -> String {
     show(&client.call(words).expect("a reply"))
+}
+
+/// Sends a command behind those that were pushed, and does not wait for a reply.
+pub(crate) fn send(client: &mut Client, words: &[&str]) {
+    client.push(words);
+    client.flush().expect("the server reads");
+}
+
+/// The next reply as text.
+pub(crate) fn receive(client: &mut Client) -> String {
+    show(&client.receive().expect("a reply"))
+}
+
+pub(crate) fn await_that(what: &str, mut holds: impl FnMut() -> bool) {
+    let deadline = Instant::now() + SLOWEST_STEP;
+    while !holds() {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        std::thread::yield_now();
+    }
 }
 
 /// Returns a number from INFO.
@@ -74,7 +87,7 @@ pub(crate) fn info<T: FromStr>(client: &mut Client, field: &str) -> T {
 }
 
 /// A reply as text.
-pub(crate) fn show(reply: &Reply) -> String {
+fn show(reply: &Reply) -> String {
     match reply {
         Reply::Simple(text) | Reply::Error(text) | Reply::Bulk(text) => String::from_utf8_lossy(text).into_owned(),
         Reply::Int(value) => value.to_string(),
