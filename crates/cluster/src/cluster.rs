@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate_stdx::{Machine, Mono, Now, Rng};
 
@@ -34,12 +33,8 @@ use crate::slots::map::Map;
 use crate::slots::reshard::Reshard;
 use crate::slots::transfer::{Ended, TransferId};
 use crate::state::State;
+use crate::timers::{RANDOM_PING_PERIOD, TICK};
 use crate::{DataOrigin, Epoch, NodeId, SavedNode, ShardId, Slots, text};
-
-/// Tick interval while anything is under way.
-pub(crate) const TICK: Duration = Duration::from_millis(100);
-/// Longest tick interval while nothing is under way. Each tick wakes a processor, and a cluster has many nodes.
-pub(crate) const CALM_TICK: Duration = Duration::from_millis(500);
 
 /// The state machine of a node.
 pub struct Cluster {
@@ -167,7 +162,7 @@ impl Cluster {
             quick: Quick::default(),
             balance: Balance::new(saved.balance, now.mono),
             next_tick: now.mono + TICK,
-            next_question: now.mono + crate::bus::links::QUESTION_PERIOD,
+            next_question: now.mono + RANDOM_PING_PERIOD,
             counts: crate::view::Counts::default(),
             is_conf_dirty: true,
             has_news: false,

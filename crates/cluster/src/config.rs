@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::{CALM_TICK, TICK};
 use crate::{BalanceSettings, ClientAddress, VotePolicy};
 
 /// The cluster's settings. Names in quotes are directives of redis.conf.
@@ -168,35 +167,5 @@ impl Config {
 
     pub(crate) fn is_quick(&self) -> bool {
         self.quick_failover && self.is_durable
-    }
-
-    /// Time limit of an election: twice the node timeout, at least 2 s.
-    pub(crate) fn election_timeout(&self) -> Duration {
-        (self.node_timeout * 2).max(Duration::from_secs(2))
-    }
-
-    /// Tick interval while nothing is under way: 1/20 of the node timeout, so that the timeout stays accurate, but at least 100 and
-    /// at most 500 ms.
-    pub(crate) fn calm_tick(&self) -> Duration {
-        if self.is_quick() {
-            return TICK;
-        }
-        (self.node_timeout / 20).clamp(TICK, CALM_TICK)
-    }
-
-    /// A node that owes an answer for this long is late. The first node to notice tells the primaries, so that all of them ask in
-    /// time and agree soon after the node timeout.
-    pub(crate) fn lateness(&self) -> Duration {
-        (self.node_timeout / 16).max(TICK)
-    }
-
-    /// Gossip prefers answers that are younger than this. Most nodes already know of older ones.
-    pub(crate) fn freshness(&self) -> Duration {
-        self.node_timeout / 8
-    }
-
-    /// How long a failure report counts.
-    pub(crate) fn report_validity(&self) -> Duration {
-        self.node_timeout * 2
     }
 }

@@ -24,6 +24,7 @@
 //! - `state`: cluster_state
 //! - `orders`: operators' commands
 //! - `problems`: what this node waits for, in words for operators
+//! - `timers`: all durations
 //!
 //! # Duties of the driver
 //!
@@ -59,6 +60,7 @@ mod sim;
 mod slots;
 mod state;
 mod text;
+mod timers;
 mod view;
 
 pub use balance::{BalanceSettings, BalanceView, ChangeKind, Measure, NodeLoad, Pair, PairCounts, Steering};

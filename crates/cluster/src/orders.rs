@@ -8,10 +8,8 @@ use crate::bus::packet::Heartbeat;
 use crate::cluster::Cluster;
 use crate::interface::{Consent, Output};
 use crate::node::{Address, Contact, Role};
+use crate::timers::FORGOTTEN_BAN;
 use crate::{Epoch, NodeId, ShardId, Slots, Steering, TransferId};
-
-/// How long a forgotten node may not come back.
-pub(crate) const BAN: Duration = Duration::from_secs(60);
 
 /// The client that waits for an answer. The server numbers its clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -141,7 +139,7 @@ impl Cluster {
                 self.greet(address, Contact::Order);
                 Answer::Ok
             }
-            Order::Forget(node) => self.forget(node, BAN).into(),
+            Order::Forget(node) => self.forget(node, FORGOTTEN_BAN).into(),
             Order::Replicate { primary, is_empty } => self.replicate(primary, is_empty).into(),
             Order::Rejoin => self.rejoin().into(),
             Order::Detach => {

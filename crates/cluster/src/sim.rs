@@ -249,7 +249,7 @@ mod tests {
     fn a_node_looks_around_rarely_while_nothing_happens_and_often_when_something_does() {
         let (wakes, next) = super::swarm::wakes_of_a_calm_node(1);
         assert!(wakes < 200, "{wakes} times a minute");
-        assert!(next <= crate::cluster::TICK, "{next:?}");
+        assert!(next <= crate::timers::TICK, "{next:?}");
     }
 
     /// Proves that a checker works: with the bug in place, some seed must fail with a text that contains `property`.

@@ -1,7 +1,6 @@
 //! cluster_state, as this node sees it: ok if all slots are served and a majority of the primaries is reachable.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use quorate_stdx::Mono;
 
@@ -10,12 +9,7 @@ use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::node::{Health, Node};
 use crate::nodes::Count;
-
-/// A primary accepts no writes for this long after its start. A replica may have replaced it, and it learns so in this time.
-pub(crate) const WRITABLE_DELAY: Duration = Duration::from_secs(2);
-/// A primary that was in the minority waits for the node timeout before it accepts writes again. These are the shortest and the
-/// longest wait.
-const REJOIN_DELAY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(5));
+use crate::timers::WRITABLE_DELAY;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct State {
@@ -63,14 +57,14 @@ impl Cluster {
             self.note_away();
         }
         let is_ok = has_majority && self.may_lead() && (!self.config.full_coverage || self.is_covered());
-        let has_rejoined = self.state.minority_at.is_none_or(|at| now.since(at) >= self.rejoin_delay());
+        let has_rejoined = self.state.minority_at.is_none_or(|at| now.since(at) >= self.config.rejoin_delay());
         let lacks_only_coverage = !is_ok && has_majority && self.may_lead() && has_rejoined && self.restart.is_calm();
         self.is_map_dirty |=
             std::mem::replace(&mut self.state.lacks_only_coverage, lacks_only_coverage) != lacks_only_coverage;
         if is_ok == self.state.is_ok {
             return;
         }
-        let delay = self.rejoin_delay();
+        let delay = self.config.rejoin_delay();
         // No node replaces a primary without slots. So one that has just joined can get slots at once.
         if is_ok && self.myself().leads_shard() && self.state.minority_at.is_some_and(|at| now.since(at) < delay) {
             self.state.is_stale = true;
@@ -85,12 +79,6 @@ impl Cluster {
     /// Whether this node reaches a majority of the voters.
     pub(crate) fn has_majority(&self) -> bool {
         self.nodes.count(Count::FineVoters) - self.count_estranged_voters() >= self.majority()
-    }
-
-    /// How long a primary that may have been replaced waits for the news of it.
-    pub(crate) fn rejoin_delay(&self) -> Duration {
-        let (shortest, longest) = REJOIN_DELAY;
-        self.config.node_timeout.clamp(shortest, longest)
     }
 
     /// Whether every slot has an owner that works, or one whose replica can still take over in time. DIFFERS: Redis stops serving

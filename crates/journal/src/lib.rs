@@ -15,6 +15,7 @@ mod recorder;
 #[cfg(test)]
 mod sim;
 mod site;
+mod timers;
 
 pub use batch::{Catalog, Entry, Header, Kind};
 pub use record::{LogState, Position, Record, Registration, Service};

@@ -22,12 +22,9 @@ use self::stream::{Marks, Phase, Saved, Stream};
 pub use self::writer::Batch;
 use self::writer::Writer;
 use crate::mistake::Mistake;
+use crate::timers::{COPY_DELAY, POLL_TIMEOUT};
 use crate::{Catalog, Entry, Kind, Service};
 
-/// How long a poll waits for a shard: twice the default of `cluster-node-timeout`. So a failover leaves no gap between whole batches.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// How long the set of slots that need a copy must stay the same. Otherwise a resharding key by key would cost a copy for each slot.
-const CALM: Duration = Duration::from_millis(500);
 /// Most bytes of all streams that wait for a cut.
 const BUFFER: u64 = 32 << 20;
 /// Keys that a failover may lose without counting as a loss of the shard's data.
@@ -269,7 +266,7 @@ impl Recorder {
             let is_arriving = |(id, (offset, _)): (&StreamId, &(Offset, Service))| {
                 self.streams[id].phase == Phase::Connected && self.streams[id].received() < *offset
             };
-            now.mono.since(poll.asked.mono) > PATIENCE
+            now.mono.since(poll.asked.mono) > POLL_TIMEOUT
                 && !(self.is_complete(poll) && poll.answers.iter().any(is_arriving))
         };
         if is_full {
@@ -388,7 +385,7 @@ impl Recorder {
         let orphans = if self.is_whole { Slots::none() } else { served.without(&followed) };
         if orphans != self.orphans.0 {
             self.orphans = (orphans, now.mono);
-        } else if !orphans.is_empty() && now.mono.since(self.orphans.1) >= CALM {
+        } else if !orphans.is_empty() && now.mono.since(self.orphans.1) >= COPY_DELAY {
             let owners = poll.answers.iter().filter(|(_, (_, service))| !service.serves.common(&orphans).is_empty());
             owners.for_each(|(id, _)| self.remove(*id));
             self.orphans.0 = Slots::none();

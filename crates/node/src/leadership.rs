@@ -12,19 +12,9 @@ use quorate_stdx::{Mono, ReplId};
 use quorate_syncset::{Addr, Closed, Rule, View};
 
 use crate::Planted;
+pub use crate::timers::UNKNOWN_AFTER;
+use crate::timers::{ELECTION_WAIT, FOREIGNER_VALIDITY, REDIRECTION_WAIT, REFUSED_AFTER};
 use applicants::Applicants;
-
-/// After this time, a reply that still waits becomes an error, so that clients learn that the outcome is unknown.
-pub const UNKNOWN_AFTER: Duration = Duration::from_secs(5);
-/// Requests wait for this time while no write can be accepted. Later ones are refused. Pauses of the process don't count, up to
-/// [`UNKNOWN_AFTER`].
-const REFUSED_AFTER: Duration = Duration::from_secs(1);
-/// The same for the election after a promotion. Over new connections with TLS and a login, it takes about ten round trips.
-const ELECTION: Duration = Duration::from_secs(3);
-/// The time in which Redis' Sentinels notice a promotion, and send the other replicas to the new primary.
-const REDIRECTION: Duration = Duration::from_secs(15);
-/// A refused replica asks again within this time.
-const ASKS_AGAIN: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub struct Leadership {
@@ -185,7 +175,7 @@ impl Leadership {
 
     /// Whether a replica with the data of another shard keeps asking to follow this server.
     fn refuses_replica(&self, now: Mono) -> bool {
-        self.refused_at.is_some_and(|at| now.since(at) < ASKS_AGAIN)
+        self.refused_at.is_some_and(|at| now.since(at) < FOREIGNER_VALIDITY)
     }
 
     /// Whether this primary refuses requests because another server has newer data.
@@ -205,9 +195,9 @@ impl Leadership {
     /// Whether this primary has not been able to accept a write for a while.
     pub fn refuses(&self, now: Mono) -> bool {
         let Some(Closure { why, since, waited }) = self.closure else { return false };
-        let expects_replicas = why == Closed::NeedsReplica && self.has_turned && waited < REDIRECTION;
+        let expects_replicas = why == Closed::NeedsReplica && self.has_turned && waited < REDIRECTION_WAIT;
         let stands_for_election = self.is_promoted && matches!(why, Closed::NoMajority | Closed::AwaitsPromises);
-        let limit = if stands_for_election { ELECTION } else { REFUSED_AFTER };
+        let limit = if stands_for_election { ELECTION_WAIT } else { REFUSED_AFTER };
         !expects_replicas && (waited >= limit || now.since(since) >= UNKNOWN_AFTER)
     }
 
@@ -303,7 +293,7 @@ mod tests {
             assert!(!primary.lacks_writes(Mono(5)));
             assert_eq!(verdict(primary, 2, Some(9), 0), Err(KEEP_YOUR_DATA));
             assert_eq!(primary.lacks_writes(Mono(5)), is_promoted);
-            assert!(!primary.lacks_writes(Mono(5) + ASKS_AGAIN), "the replica has gone");
+            assert!(!primary.lacks_writes(Mono(5) + FOREIGNER_VALIDITY), "the replica has gone");
         }
     }
 
@@ -315,7 +305,9 @@ mod tests {
             primary.count_wait(time);
             primary.refuses(Mono(0) + time)
         };
-        assert!(refuses_after(false, SECOND) && !refuses_after(true, 14 * SECOND) && refuses_after(true, REDIRECTION));
+        assert!(
+            refuses_after(false, SECOND) && !refuses_after(true, 14 * SECOND) && refuses_after(true, REDIRECTION_WAIT)
+        );
     }
 
     #[test]

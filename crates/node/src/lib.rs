@@ -21,6 +21,7 @@ mod planted;
 pub mod replication;
 mod state;
 pub mod sync_set;
+mod timers;
 
 pub use planted::Planted;
 pub use state::{LinkState, Role, State};

@@ -20,16 +20,10 @@ use quorate_syncset::{
 };
 
 use crate::leadership::Leadership;
+use crate::timers::{FORGOTTEN_FOR, RETIRED_FOR, UNUSED_AFTER};
 use crate::{LinkState, Planted, Role, State};
 use witnesses::Witnesses;
 pub use witnesses::{Candidates, WITNESSES_MAX};
-
-/// An operator has this time to stop a server that was retired.
-const RETIRED_FOR: Duration = Duration::from_secs(60);
-/// The same for a node that the cluster has forgotten. One that has only stood still joins the cluster again within seconds.
-const FORGOTTEN_FOR: Duration = Duration::from_secs(10);
-/// The lease counts as unused after this time.
-const UNUSED_AFTER: Duration = Duration::from_millis(500);
 
 /// The rest of the process.
 pub trait Host {

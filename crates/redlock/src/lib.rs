@@ -27,6 +27,7 @@ mod round;
 #[cfg(test)]
 mod sim;
 mod terms;
+mod timers;
 pub mod vote;
 
 pub use command::Command;
@@ -40,7 +41,8 @@ pub use driver::{
     Request, ResourceView, WithError, fenced,
 };
 pub use lock::{Grant, Input, Lock, LossReason, Output, Refusal, RefusalReason, Released, Timer};
-pub use terms::{Drift, MAX_TTL, MIN_TTL, Retry, Terms, TermsError, Token};
+pub use terms::{Drift, Retry, Terms, TermsError, Token};
+pub use timers::{MAX_TTL, MIN_TTL};
 pub use vote::{Answer, Fault, Vote, Votes};
 
 #[doc = include_str!("../README.md")]

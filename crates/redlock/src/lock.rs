@@ -17,11 +17,10 @@ use quorate_stdx::{Machine, Mono, Now, Rng};
 
 use crate::command::{Command, Place};
 use crate::round::Round;
+use crate::timers::SCATTER;
 use crate::{Answer, NodeId, RequestId, Terms, Token, Vote, Votes, quorum};
 use held::Held;
 
-/// The first range of the random delay after contenders have split the votes. It doubles each time.
-const SCATTER: Duration = Duration::from_micros(300);
 /// The number of unanswered acquisitions to remember, so that late grants can be undone.
 const MOST_OPEN: usize = 256;
 

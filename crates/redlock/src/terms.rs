@@ -3,10 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-/// The shortest TTL. With less, no time would be left after the deduction of drift.
-pub const MIN_TTL: Duration = Duration::from_millis(5);
-/// The longest TTL. A lock that is never released blocks its resource for this time.
-pub const MAX_TTL: Duration = Duration::from_secs(24 * 60 * 60);
+use crate::timers::{MAX_TTL, MIN_TTL};
 
 /// The value that a node stores under a locked resource: 40 hexadecimal digits, unique to the attempt.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -10,24 +10,15 @@
 //! After a boot of its machine, a former member has only its wall clock. It doubts that until the others confirm or correct it.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use quorate_stdx::{Mono, Now, UnixMs};
 
+use crate::timers::{ALONE_AFTER, LONGEST_CLOCK_DOUBT, LONGEST_CLOCK_WAIT};
+
+pub use crate::timers::{LONGEST_ROUND_TRIP, READING_PERIOD as PERIOD, READING_VALIDITY as VALIDITY};
+
 /// Clocks that differ by at most this number of milliseconds agree.
 pub const TOLERANCE: i64 = 1000;
-/// A reading that took longer to get is too inexact.
-pub const LONGEST_ROUND_TRIP: Duration = Duration::from_millis(500);
-/// How often a replica compares clocks with its primary.
-pub const PERIOD: Duration = Duration::from_secs(3);
-/// How long the result counts. A replica that returns at another address counts twice until then.
-pub const VALIDITY: Duration = Duration::from_secs(7);
-/// How long a primary that doubts its clock lets clients wait.
-const LONGEST_WAIT: Duration = Duration::from_secs(10);
-/// How long it keeps the keys that no write meets.
-const LONGEST_DOUBT: Duration = Duration::from_mins(10);
-/// A server that has heard no other clock for this time is alone again.
-const MEMBERSHIP: Duration = Duration::from_hours(1);
 /// The steady clock gains or loses at most 1/200 of the elapsed time, which is within the drift that locks allow for.
 const SLEW: u128 = 200;
 
@@ -164,7 +155,7 @@ impl GroupClock {
         let walls = walls.expect("our own clock is among them");
         match self.trust {
             Trust::Waiting | Trust::Guessing => return self.doubt(now, walls),
-            Trust::Member if now.since(self.heard_at) > MEMBERSHIP => self.trust = Trust::Alone,
+            Trust::Member if now.since(self.heard_at) > ALONE_AFTER => self.trust = Trust::Alone,
             Trust::Member if self.readings.is_empty() || now < self.follows_until => return,
             Trust::Member | Trust::Alone => {}
         }
@@ -194,9 +185,11 @@ impl GroupClock {
         self.agreed = self.time;
         let (has_others, waited) = (!self.readings.is_empty(), now.since(self.leads_since));
         self.trust = match () {
-            () if has_others && (kept.is_some() || early.agrees_with(late) || waited >= LONGEST_DOUBT) => Trust::Member,
-            () if waited >= LONGEST_DOUBT => Trust::Alone,
-            () if waited >= LONGEST_WAIT => Trust::Guessing,
+            () if has_others && (kept.is_some() || early.agrees_with(late) || waited >= LONGEST_CLOCK_DOUBT) => {
+                Trust::Member
+            }
+            () if waited >= LONGEST_CLOCK_DOUBT => Trust::Alone,
+            () if waited >= LONGEST_CLOCK_WAIT => Trust::Guessing,
             () => Trust::Waiting,
         };
     }

@@ -29,9 +29,6 @@ use quorate_stdx::{Mono, Offset, ReplId};
 use crate::wire::PsyncReply;
 use crate::{Addr, OrderRefusal};
 
-/// The least time for the handshake with a target that has caught up, if the FAILOVER has a timeout.
-pub(crate) const HANDSHAKE: Duration = Duration::from_secs(5);
-
 /// The state of a FAILOVER.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Handover {

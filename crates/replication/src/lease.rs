@@ -36,19 +36,10 @@ use std::time::Duration;
 
 use quorate_stdx::{Machine, Mono, Now, ReplId};
 
-/// Sentinels without terms can't replace a primary in a shorter freeze.
-pub const FREEZE: Duration = Duration::from_secs(1);
-/// A hello that arrives sooner after a freeze may be older than the end of the freeze.
-const STALE: Duration = Duration::from_secs(1);
-/// Maximum wait for Sentinels after a freeze. So much of any wait remains after each hello that names another primary,
-/// and after each confirmation that doesn't complete a majority.
-pub const HEARING: Duration = Duration::from_secs(10);
-/// Time in which the clients of a Sentinel hear of a new primary, and follow.
-const ANNOUNCEMENT: Duration = Duration::from_secs(1);
-/// Sentinels that have ordered a failover announce its result within this time.
-const ANNOUNCEMENT_MAX: Duration = Duration::from_secs(3);
-/// The shortest and the longest possible term. Other values are replaced by the nearer limit.
-const TERMS: std::ops::RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(10);
+use crate::timers::{ANNOUNCEMENT, ANNOUNCEMENT_MAX, STALE_HELLO, TERMS};
+
+pub use crate::timers::{FREEZE, HEARING};
+
 /// Maximum number of Sentinels. Others are ignored.
 const MONITORS_MAX: usize = 1024;
 
@@ -331,7 +322,7 @@ impl Lease {
         match (&self.woken, &self.named) {
             (None, _) => self.named = Some(names),
             (Some((at, _)), Some(named)) if *named == names => {
-                if self.now >= *at + STALE {
+                if self.now >= *at + STALE_HELLO {
                     self.woken = None;
                 }
             }

@@ -47,6 +47,7 @@ mod replication;
 mod resync;
 #[cfg(test)]
 mod sim;
+mod timers;
 mod view;
 mod wakes;
 pub mod wire;

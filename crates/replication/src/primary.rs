@@ -39,6 +39,7 @@ use quorate_stdx::{Mono, Offset, ReplId};
 use crate::event::PeerEvent;
 use crate::replication::{Cx, Output as MachineOutput, Standing};
 use crate::resync::{FullReason, Psync, Resync, resync};
+use crate::timers::KEEP_ALIVE_PERIOD;
 use crate::wakes::Earliest;
 use crate::wire::Framing;
 use crate::{Addr, Filter, Introduction, PeerId, PeerView, SnapshotId, Timer, WaitId, Wanted};
@@ -46,11 +47,6 @@ use crate::{Addr, Filter, Introduction, PeerId, PeerView, SnapshotId, Timer, Wai
 use peer::{Peer, Stage};
 pub use waits::{Goal, WaitEnd};
 use waits::{Wait, Waits};
-
-/// Time between the line feeds to a replica that waits for its snapshot.
-const KEEP_ALIVE: std::time::Duration = std::time::Duration::from_secs(1);
-/// Time in which a replica that wanted only a snapshot can close its connection itself.
-const RDB_ONLY_GRACE: std::time::Duration = std::time::Duration::from_secs(1);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
@@ -340,7 +336,7 @@ impl Primary {
                     let id = cx.open_backlog();
                     cx.announce(PeerEvent::BacklogCreated { id });
                 }
-                self.keep_alive_due.get_or_insert(cx.now + KEEP_ALIVE);
+                self.keep_alive_due.get_or_insert(cx.now + KEEP_ALIVE_PERIOD);
                 self.attach(cx, replica);
                 self.start_snapshot(cx);
             }
@@ -609,7 +605,7 @@ impl Primary {
         if self.keep_alive_due.is_some_and(|due| due <= cx.now) {
             let waiting = || self.peers.iter().filter(|(_, peer)| peer.needs_keep_alive()).map(|(id, _)| *id);
             waiting().for_each(|replica| cx.push(Output::KeepAlive { replica }));
-            self.keep_alive_due = waiting().next().map(|_| cx.now + KEEP_ALIVE);
+            self.keep_alive_due = waiting().next().map(|_| cx.now + KEEP_ALIVE_PERIOD);
         }
         if self.ping_due(cx.config, cx.standing, cx.quiet).is_some_and(|due| due <= cx.now) {
             self.pinged = cx.now;

@@ -39,6 +39,7 @@ use quorate_stdx::{Lineage, Mono, Offset, ReplId};
 use crate::event::LinkEvent;
 use crate::handover::{Takeover, TakeoverOutcome};
 use crate::replication::{Cx, Output as MachineOutput};
+use crate::timers::{KEEP_ALIVE_PERIOD, retry_delay};
 use crate::wakes::Earliest;
 use crate::wire::{Framing, KEEP_YOUR_DATA, Origin, PsyncReply, Reply, Request};
 use crate::{Addr, LinkId, OrderedBy, Timer};
@@ -47,12 +48,8 @@ pub use guard::{RefusedOffer, Replacement, Verdict, judge};
 use handshake::{Advance, Handshake};
 use upstream::{Consent, Offer, Upstream};
 
-/// Time between the acknowledgements to our primary, or between the line feeds while we load.
-const ACK_PERIOD: Duration = Duration::from_secs(1);
 /// One in this number of unrequested acknowledgements is sent in any case.
 const SURE_ACK: u8 = 3;
-/// Time until the next attempt after a refused dataset. Each attempt costs the primary a snapshot.
-const REFUSED_RETRY: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
@@ -278,15 +275,6 @@ pub(crate) struct Replica {
     is_stuck: bool,
     /// Whether the last stream came from a primary without `sync-replication`.
     pub(crate) has_plain_primary: bool,
-}
-
-/// Delay before the next attempt, after this number of consecutive failures.
-fn retry_delay(failures: u32) -> Duration {
-    match failures {
-        0 => Duration::ZERO,
-        1..=4 => Duration::from_millis(50 << failures),
-        _ => Duration::from_secs(1),
-    }
 }
 
 impl Replica {
@@ -639,7 +627,7 @@ impl Replica {
             _ => Origin::default(),
         };
         *heard = cx.now;
-        *stage = Stage::Streaming { ack_due: acks.then(|| cx.now + ACK_PERIOD), unsure: 0 };
+        *stage = Stage::Streaming { ack_due: acks.then(|| cx.now + KEEP_ALIVE_PERIOD), unsure: 0 };
         (self.stream, self.is_stuck, self.has_plain_primary) = (Some(link), false, origin.is_plain);
         if let Some(upstream) = &mut self.upstream {
             (upstream.heard, upstream.down_since, upstream.consent) = (Some(cx.now), None, Consent::None);
@@ -671,7 +659,7 @@ impl Replica {
 
     fn on_ack_wanted(&mut self, cx: &mut Cx<'_>, link: LinkId) {
         if let Some(Stage::Streaming { ack_due: Some(due), unsure }) = self.stage(cx.now, link) {
-            (*due, *unsure) = (cx.now + ACK_PERIOD, 0);
+            (*due, *unsure) = (cx.now + KEEP_ALIVE_PERIOD, 0);
             self.send_ack(cx, link);
         }
     }
@@ -698,7 +686,7 @@ impl Replica {
                 stage: Stage::Loading { broken: false, ref mut note_due, .. },
                 ..
             } if *note_due <= cx.now => {
-                *note_due = cx.now + ACK_PERIOD;
+                *note_due = cx.now + KEEP_ALIVE_PERIOD;
                 cx.push(Output::Send { link, request: Request::KeepAlive });
             }
             &mut PrimaryLink::Active {
@@ -706,7 +694,7 @@ impl Replica {
                 stage: Stage::Streaming { ack_due: Some(ref mut due), ref mut unsure },
                 ..
             } if *due <= cx.now => {
-                *due = cx.now + ACK_PERIOD;
+                *due = cx.now + KEEP_ALIVE_PERIOD;
                 *unsure = (*unsure + 1) % SURE_ACK;
                 let sure = *unsure == 0;
                 cx.push(Output::Acknowledge { link, request: Replica::ack(cx), sure });
@@ -746,17 +734,5 @@ impl Replica {
 impl From<Output> for MachineOutput {
     fn from(output: Output) -> MachineOutput {
         MachineOutput::Replica(output)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn attempts_slow_down_to_one_a_second() {
-        let delays: Vec<u128> = (0..7).map(|failures| retry_delay(failures).as_millis()).collect();
-        assert_eq!(delays, [0, 100, 200, 400, 800, 1000, 1000]);
-        assert_eq!(retry_delay(u32::MAX), Duration::from_secs(1));
     }
 }

@@ -26,9 +26,10 @@ use quorate_stdx::{Lineage, Machine, Mono, Now, Offset, ReplId, Rng};
 
 use crate::backlog::Backlog;
 use crate::event::{FailoverEvent, PeerEvent};
-use crate::handover::{HANDSHAKE, Handover, Plan, Situation, Takeover, may_hand_over};
+use crate::handover::{Handover, Plan, Situation, Takeover, may_hand_over};
 use crate::primary::{self, Asks, DropReason, Primary, Refusal};
 use crate::replica::{self, Replica, Turn};
+use crate::timers::HANDOVER_HANDSHAKE;
 use crate::wakes::Earliest;
 use crate::{
     Addr, Answer, AskedId, Authority, BacklogView, Config, Event, History, Order, OrderId, OrderRefusal, OrderedBy,
@@ -514,7 +515,7 @@ impl Replication {
     }
 
     fn hand_over(&mut self, now: Mono, to: Addr, forced: bool) {
-        let deadline = self.handover.deadline(false).filter(|_| !forced).map(|at| at.max(now + HANDSHAKE));
+        let deadline = self.handover.deadline(false).filter(|_| !forced).map(|at| at.max(now + HANDOVER_HANDSHAKE));
         self.handover = Handover::HandingOver { to: to.clone(), forced, deadline };
         self.follow(now, to, OrderedBy::Nobody, Takeover::Ask);
     }

@@ -10,7 +10,6 @@
 //! for this instant. So no rule that depends on time can miss its wake-up.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
 
 use quorate_stdx::{Mono, Now, ReplId, Rng};
 
@@ -19,9 +18,7 @@ use crate::machine::{ConnId, Output, Reply, Timer};
 use crate::names::Names;
 use crate::scripts::Scripts;
 use crate::settings::{Globals, Periods, Secret};
-
-/// Time after a failed write until the next attempt.
-const DISK_RETRY: Duration = Duration::from_secs(1);
+use crate::timers::DISK_RETRY;
 
 /// A server or Sentinel to which links exist. It keeps its number when its role changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

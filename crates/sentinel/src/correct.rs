@@ -6,8 +6,6 @@
 //! knows a later failover, no such hello can be on its way. This does not hold while a Sentinel that this one has elected
 //! may still promote a server.
 
-use std::time::Duration;
-
 use crate::address::Addr;
 use crate::core::{Core, NodeId};
 use crate::event::Level;
@@ -15,9 +13,7 @@ use crate::failover::Failover;
 use crate::handover::Stage;
 use crate::machine::Timer;
 use crate::primary::{Primary, Reconfiguration, Server};
-
-/// Time that a server has to obey a command before it is told again.
-const OBEY: Duration = Duration::from_secs(1);
+use crate::timers::CORRECTION_RETRY;
 
 impl Primary {
     /// Handles the role in a server's INFO.
@@ -110,7 +106,7 @@ impl Primary {
         }
         let is_sure = self.is_sure(core);
         if server.says_it_leads {
-            let at = server.role_since + core.periods.publish * 4;
+            let at = server.role_since + core.periods.correction_wait();
             let is_sure = server.leads_since.is_some_and(|since| self.is_sure_since(since));
             let is_known = server.was_primary && is_sure && self.looks_sane(core) && !self.awaits_promotion(core);
             let is_old = core.due(at, Timer::Correct) && self.looks_sane(core);
@@ -139,12 +135,12 @@ impl Primary {
     /// Whether a server that was told at this time may be told again.
     fn may_correct(&self, core: &mut Core, told: Option<quorate_stdx::Mono>) -> bool {
         let told = told.or(self.server.corrected.filter(|_| self.failover.promoted().is_some()));
-        core.tilt.is_none() && told.is_none_or(|at| core.due(at + OBEY, Timer::Correct))
+        core.tilt.is_none() && told.is_none_or(|at| core.due(at + CORRECTION_RETRY, Timer::Correct))
     }
 
     /// Whether the primary is reachable and reports the role of a primary.
     fn looks_sane(&self, core: &Core) -> bool {
-        let is_fresh = |at| core.mono().since(at) <= core.periods.info * 2;
+        let is_fresh = |at| core.mono().since(at) <= core.periods.info_validity();
         self.server.node.is_reachable() && self.server.says_it_leads && self.server.info_at.is_some_and(is_fresh)
     }
 

@@ -8,8 +8,6 @@
 //! If this Sentinel suspects the primary, it asks the other Sentinels: at once, then at short intervals, and later once
 //! a second.
 
-use std::time::Duration;
-
 use quorate_stdx::{Mono, ReplId};
 
 use crate::core::Core;
@@ -17,21 +15,13 @@ use crate::event::Level;
 use crate::machine::Timer;
 use crate::primary::{Primary, Server};
 use crate::settings::{Periods, Watch};
+use crate::timers::{EAGER_ASK_PERIOD, EAGER_ASK_TIME, EMPTIED_DOWN_TIME};
 use crate::wire::{self, Tag};
-
-/// Time during which other Sentinels are asked frequently, after the first suspicion and in an election.
-const EAGER: Duration = Duration::from_secs(2);
-/// Time between these questions.
-const EAGER_PERIOD: Duration = Duration::from_millis(50);
-
-/// Time for which a primary that lost its data in a restart counts as down, so that a replica with the data can take
-/// over. It begins again as long as the primary has taken no write.
-const EMPTIED: Duration = Duration::from_secs(10);
 
 /// The time at which the primary must be considered down.
 fn primary_down_at(server: &Server, watch: &Watch, periods: &Periods) -> Option<Mono> {
     let by_link = server.node.down_at(watch);
-    let denies = (!server.says_it_leads).then(|| server.role_since + watch.down_after + periods.info * 2);
+    let denies = (!server.says_it_leads).then(|| server.role_since + watch.down_after + periods.info_validity());
     let rebooted = server.rebooted.filter(|_| !watch.reboot_down_after.is_zero());
     let by_reboot = rebooted.map(|at| at + watch.reboot_down_after);
     by_link.into_iter().chain(denies).chain(by_reboot).chain(server.emptied).min()
@@ -40,7 +30,9 @@ fn primary_down_at(server: &Server, watch: &Watch, periods: &Periods) -> Option<
 impl Primary {
     /// Updates the subjective state of all servers and Sentinels.
     pub(crate) fn judge(&mut self, core: &mut Core) {
-        if self.failover.is_none() && self.server.emptied.is_some_and(|at| core.due(at + EMPTIED, Timer::Down)) {
+        if self.failover.is_none()
+            && self.server.emptied.is_some_and(|at| core.due(at + EMPTIED_DOWN_TIME, Timer::Down))
+        {
             self.server.emptied = None;
         }
         let down_at = primary_down_at(&self.server, &self.watch, &core.periods);
@@ -135,8 +127,8 @@ impl Primary {
         }
         let now = core.mono();
         let fresh_since = election.map_or(since, |(_, since, _)| since);
-        let is_eager = now.since(fresh_since) < EAGER;
-        let period = if is_eager { EAGER_PERIOD.min(core.periods.ask) } else { core.periods.ask };
+        let is_eager = now.since(fresh_since) < EAGER_ASK_TIME;
+        let period = if is_eager { EAGER_ASK_PERIOD.min(core.periods.ask) } else { core.periods.ask };
         let candidate = election.filter(|(_, _, saved)| core.is_saved(*saved)).map(|_| core.my_id);
         let (addr, plain) = (&self.server.node.addr, Watch { renames: Default::default(), ..self.watch.clone() });
         // Ask for a vote in the epoch of the candidacy, even if a later epoch has begun.

@@ -23,16 +23,10 @@ use crate::event::Level;
 use crate::handover::Stage;
 use crate::machine::{Output, Timer};
 use crate::primary::{Primary, Reconfiguration};
+use crate::timers::{
+    BUSY_INFO_PERIOD, EAGER_INFO_TIME, FRESH_INFO_WAIT, PROMOTION_INFO_PERIOD, RECONFIGURATION_INFO_PERIOD,
+};
 use crate::wire::{self, Tag};
-
-/// Maximum wait for fresh INFO of all reachable replicas before one is chosen, in addition to their round trip.
-const FRESH_WAIT: Duration = Duration::from_millis(200);
-/// Time between INFO requests during a promotion.
-const LOOK: Duration = Duration::from_millis(20);
-/// Time between INFO requests while replicas switch to their new primary, which takes longer.
-const LOOK_AT_REPLICAS: Duration = Duration::from_millis(100);
-/// Time after which both periods grow to one second.
-const LOOK_TIME: Duration = Duration::from_secs(5);
 
 /// The state of a failover.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -136,15 +130,15 @@ impl Failover {
 
     /// Time between INFO requests during the failover.
     pub(crate) fn info_period(&self, now: Mono) -> Option<Duration> {
-        let second = Duration::from_secs(1);
-        match *self {
-            Failover::None => None,
-            Failover::Awaiting { since, .. } | Failover::HandingOver { since, .. } if now.since(since) < LOOK_TIME => {
-                Some(LOOK)
+        let is_recent = |since| now.since(since) < EAGER_INFO_TIME;
+        Some(match *self {
+            Failover::None => return None,
+            Failover::Awaiting { since, .. } | Failover::HandingOver { since, .. } if is_recent(since) => {
+                PROMOTION_INFO_PERIOD
             }
-            Failover::Reconfiguring { since, .. } if now.since(since) < LOOK_TIME => Some(LOOK_AT_REPLICAS),
-            _ => Some(second),
-        }
+            Failover::Reconfiguring { since, .. } if is_recent(since) => RECONFIGURATION_INFO_PERIOD,
+            _ => BUSY_INFO_PERIOD,
+        })
     }
 
     /// The state in the reply of SENTINEL MASTER.
@@ -262,14 +256,13 @@ impl Primary {
 
     pub(crate) fn limits(&self, core: &Core) -> Limits {
         let down_for = self.server.node.down.map_or(Duration::ZERO, |since| core.mono().since(since));
-        let info_periods = if self.server.node.down.is_some() { 5 } else { 3 };
+        let recent = core.periods.answer_validity();
         Limits {
-            unheard: core.periods.ping * 5,
-            info_age: if self.server.node.down.is_some() { core.periods.ping } else { core.periods.info }
-                * info_periods,
+            unheard: recent,
+            info_age: if self.server.node.down.is_some() { recent } else { core.periods.info * 3 },
             cut_off: self.watch.down_after * 10 + down_for,
             needs_good_disk: self.server.info.as_ref().is_some_and(|info| info.has_bad_disk)
-                && self.server.info_at.is_some_and(|at| core.mono().since(at) <= core.periods.ping * 5),
+                && self.server.info_at.is_some_and(|at| core.mono().since(at) <= recent),
         }
     }
 
@@ -289,7 +282,7 @@ impl Primary {
         };
         let round_trip =
             self.replicas.values().filter(is_stale).map(|server| server.node.link.round_trips.usual()).max();
-        round_trip.is_some_and(|round_trip| !core.due(since + FRESH_WAIT + round_trip, Timer::Failover))
+        round_trip.is_some_and(|round_trip| !core.due(since + FRESH_INFO_WAIT + round_trip, Timer::Failover))
     }
 
     fn select(&mut self, core: &mut Core, epoch: u64, since: Mono) {

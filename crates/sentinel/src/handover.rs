@@ -24,10 +24,8 @@ use crate::failover::Failover;
 use crate::info::Role;
 use crate::machine::Timer;
 use crate::primary::Primary;
+use crate::timers::ROLE_SWITCH_TIME;
 use crate::wire::{self, Tag};
-
-/// Time for the two servers to change their roles, after the replica has caught up at the last moment.
-const SWITCH: Duration = Duration::from_secs(5);
 
 /// A primary's request for a handover: `handover SENTINEL-ID RUN-ID TIMEOUT-MS`. Other Sentinels ignore it, because it is
 /// no hello.
@@ -129,7 +127,8 @@ impl Primary {
         self.server.node.send(core, Tag::Handover, wire::hand_over(&to, timeout), &self.watch);
         self.announce_replica(core, Level::Notice, "+failover-state-wait-promotion", &replica);
         let (since, stage) = (core.mono(), Stage::Told);
-        self.failover = Failover::HandingOver { epoch, replica, since, until: since + timeout + SWITCH, stage };
+        self.failover =
+            Failover::HandingOver { epoch, replica, since, until: since + timeout + ROLE_SWITCH_TIME, stage };
     }
 
     /// The address by which the primary knows a replica. FAILOVER accepts no other name of it.
@@ -153,7 +152,7 @@ impl Primary {
             if self.server.node.send(core, Tag::Quiet, wire::words(&["FAILOVER", "ABORT"]), &self.watch) {
                 self.set_stage(Stage::Aborting);
             }
-        } else if stage == Stage::Aborting && core.due(until + SWITCH, Timer::Failover) {
+        } else if stage == Stage::Aborting && core.due(until + ROLE_SWITCH_TIME, Timer::Failover) {
             self.end_handover(core, "the primary does not abort");
         }
     }

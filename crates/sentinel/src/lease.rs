@@ -13,8 +13,6 @@
 //! So when a replica is promoted, the Sentinels that elected the failover's leader have already stopped. The old
 //! primary stops accepting writes at most one term later. The simulation checks this.
 
-use std::time::Duration;
-
 use quorate_stdx::{Mono, ReplId};
 
 use crate::core::Core;
@@ -22,34 +20,8 @@ use crate::machine::Timer;
 use crate::primary::Primary;
 use crate::restart::DataCheck;
 use crate::settings::Watch;
+use crate::timers::OUTCOME_PERIOD;
 use crate::wire::{self, Tag};
-
-/// Maximum duration of a lease without the part for the round trip.
-const BASE_MAX: Duration = Duration::from_millis(100);
-
-/// The duration of a lease for a primary that answers at once. It is short compared with the time after which a server
-/// is considered down.
-fn base_term(watch: &Watch) -> Duration {
-    (watch.down_after / 4).clamp(Duration::from_millis(10), BASE_MAX)
-}
-
-/// The duration of a lease. An isolated primary can accept writes for at most this time.
-///
-/// A term starts at the primary's stamp. The renewal with this stamp arrives one round trip later, and the next renewal
-/// after another one. The third round trip is the margin. The term never outlasts the silence that starts a failover.
-fn term(watch: &Watch, round_trip: Duration) -> Duration {
-    let base = base_term(watch);
-    (base + round_trip * 3).min(watch.down_after.max(base))
-}
-
-/// The time after a term in which the primary takes a closed link for the end of this Sentinel. Later, this Sentinel may
-/// have closed the link to a silent primary, and may replace that primary. A longer term must not delay this moment.
-fn timeout(watch: &Watch, term: Duration) -> Duration {
-    (base_term(watch) + watch.down_after / 2).saturating_sub(term)
-}
-
-/// Time between two questions whether a candidate's attempt has ended.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
 
 /// A vote for another Sentinel, whose failover may be under way.
 #[derive(Debug, Clone, Copy)]
@@ -72,7 +44,7 @@ impl Primary {
             let plain = Watch { renames: Default::default(), ..self.watch.clone() };
             let words = wire::words(&["SENTINEL", "MASTER", &self.name]);
             if core.due(backing.ask_at, Timer::Lease) && peer.node.send(core, Tag::Outcome, words, &plain) {
-                (peer.asked_outcome, backing.ask_at) = (Some(backing.epoch), core.mono() + ASK_AGAIN);
+                (peer.asked_outcome, backing.ask_at) = (Some(backing.epoch), core.mono() + OUTCOME_PERIOD);
             }
         }
         !self.backed.is_empty()
@@ -88,7 +60,7 @@ impl Primary {
     }
 
     pub(crate) fn confirm_lease(&mut self, core: &mut Core) {
-        let term = term(&self.watch, self.server.node.link.round_trips.usual());
+        let term = self.watch.lease_term(self.server.node.link.round_trips.usual());
         let voted_for_another = self.backs_a_candidate(core);
         let may_be_replaced = self.is_unconfirmed
             || self.newcomer_until.is_some()
@@ -106,10 +78,10 @@ impl Primary {
         if !wants || may_be_replaced && !only_reports || talk.waits || self.server.node.link.commands.up().is_none() {
             return;
         }
-        if talk.confirmed.is_some_and(|at| !core.due(at + base_term(&self.watch) / 4, Timer::Lease)) {
+        if talk.confirmed.is_some_and(|at| !core.due(at + self.watch.renewal_period(), Timer::Lease)) {
             return;
         }
-        let (sentinels, timeout) = (self.voters(), timeout(&self.watch, term));
+        let (sentinels, timeout) = (self.voters(), self.watch.lease_timeout(term));
         let words = [
             "TENURE".to_owned(),
             "CONFIRM".to_owned(),
@@ -123,26 +95,6 @@ impl Primary {
         if self.server.node.send(core, Tag::Lease, words.to_vec(), &watch) {
             let talk = &mut self.server.node.link.lease;
             (talk.confirmed, talk.waits) = (Some(core.mono()), true);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::settings::Periods;
-
-    #[test]
-    fn a_term_covers_two_round_trips_and_ends_before_a_failover_can_begin() {
-        let millis = Duration::from_millis;
-        for down_after in [1000, 3000, 30_000].map(millis) {
-            let watch = Watch { down_after, ..Watch::new(2, &Periods::default()) };
-            assert_eq!((term(&watch, Duration::ZERO), timeout(&watch, BASE_MAX)), (BASE_MAX, down_after / 2));
-            for round_trip in [30, 150, 300, 20_000].map(millis) {
-                let term = term(&watch, round_trip);
-                assert!(term >= (round_trip * 2 + BASE_MAX).min(down_after), "{term:?} for {round_trip:?}");
-                assert!(term + timeout(&watch, term) <= down_after, "{term:?} for {round_trip:?}");
-            }
         }
     }
 }

@@ -13,7 +13,7 @@
 //!
 //! Read in this order: `hello`, `info` and `wire` (the messages), `link` and `primary` (the state), `down`, `vote`,
 //! `newcomer`, `choice`, `failover` and `correct` (the decisions), [`Sentinel`] (the machine), `saved` (the state on
-//! disk).
+//! disk). `timers` has all durations.
 //!
 //! # Rules for a driver
 //!
@@ -50,6 +50,7 @@ pub mod settings;
 mod sim;
 mod strangers;
 mod timeline;
+mod timers;
 pub mod view;
 mod vote;
 pub mod wire;

@@ -24,14 +24,9 @@ use crate::machine::{ConnId, LostReason, Output, Timer};
 use crate::names::Known;
 use crate::round_trips::RoundTrips;
 use crate::settings::Watch;
+use crate::timers::{CONNECT_TIMEOUT, EAGER_CONNECT_PERIOD, EAGER_CONNECT_TIME};
 use crate::wire::{self, Tag};
 
-/// Maximum time to open a connection.
-const OPEN_MAX: Duration = Duration::from_secs(3);
-/// Time after a refused connection during which attempts are frequent, because the server may restart quickly.
-const EAGER: Duration = Duration::from_secs(2);
-/// Time between these attempts.
-const EAGER_PERIOD: Duration = Duration::from_millis(100);
 /// Number of unanswered requests on a connection from which on no PING, INFO or hello is sent.
 const PENDING_MAX: u32 = 100;
 
@@ -329,15 +324,15 @@ impl Node {
 
     fn give_up_the_silent(&mut self, core: &mut Core, care: &Care<'_>) {
         let now = core.mono();
-        let timeout = care.watch.down_after / 2;
+        let timeout = care.watch.link_timeout();
         for events in [false, true] {
             let silent_at = match (*self.conn(events), events, self.link.waiting_since) {
-                (Conn::Opening { since, .. }, ..) => Some(since + OPEN_MAX),
+                (Conn::Opening { since, .. }, ..) => Some(since + CONNECT_TIMEOUT),
                 (Conn::Up { since, .. }, false, Some(waiting)) => {
                     let silent = (waiting + timeout).max(self.link.last_reply + timeout);
                     Some(silent.max(since + core.periods.min_link))
                 }
-                (Conn::Up { .. }, true, _) => Some(self.link.last_event + core.periods.publish * 3),
+                (Conn::Up { .. }, true, _) => Some(self.link.last_event + core.periods.hello_validity()),
                 _ => None,
             };
             if silent_at.is_some_and(|at| core.due(at, Timer::Reconnect)) {
@@ -407,8 +402,8 @@ impl Node {
         }
         self.link.was_up = false;
         core.names.doubt(&self.addr.host, now);
-        let is_eager = self.link.refused.is_some_and(|since| now.since(since) < EAGER);
-        self.link.commands = Conn::Idle { at: now + if is_eager { EAGER_PERIOD } else { period } };
+        let is_eager = self.link.refused.is_some_and(|since| now.since(since) < EAGER_CONNECT_TIME);
+        self.link.commands = Conn::Idle { at: now + if is_eager { EAGER_CONNECT_PERIOD } else { period } };
         Lost::Attempt { is_evidence }
     }
 }

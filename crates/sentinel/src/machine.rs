@@ -14,6 +14,7 @@ use crate::primary::Primary;
 use crate::saved::{Saved, SavedPrimary};
 use crate::scripts::{JobId, ScriptEnd, Verdict};
 use crate::settings::{Globals, Periods, Secret, Watch};
+use crate::timers::CONFIRMATION_WAIT;
 use crate::wire::{Answer, Tag};
 
 /// A connection that the machine has requested. Numbers are never reused.
@@ -212,9 +213,6 @@ pub enum Timer {
     /// Renew a primary's lease.
     Lease,
 }
-
-/// After a restart, maximum wait for another Sentinel to confirm a saved address, before clients get it.
-const CONFIRM_MAX: std::time::Duration = std::time::Duration::from_secs(4);
 
 /// The settings that a Sentinel gets from its process.
 #[derive(Debug, Clone, Default)]
@@ -561,7 +559,7 @@ impl Sentinel {
     /// No primary has this name.
     pub fn address_of(&self, name: &str) -> Result<Option<Addr>, NoSuchPrimary> {
         let primary = self.primaries.get(name).ok_or(NoSuchPrimary)?;
-        let is_unconfirmed = primary.is_unconfirmed && self.core.mono().since(primary.since) < CONFIRM_MAX;
+        let is_unconfirmed = primary.is_unconfirmed && self.core.mono().since(primary.since) < CONFIRMATION_WAIT;
         let waits = is_unconfirmed || primary.may_lack_all_data() && primary.failover.promoted().is_none();
         let addr = primary.current();
         let shown = self.core.names.shown(&addr.host, self.core.globals.announce_hostnames);
@@ -615,7 +613,7 @@ fn settle_one(core: &mut Core, primary: &mut Primary) {
 fn pass(core: &mut Core, primary: &mut Primary) {
     primary.tend_links(core);
     if primary.is_unconfirmed {
-        primary.is_unconfirmed = !core.due(primary.since + CONFIRM_MAX, Timer::Confirm);
+        primary.is_unconfirmed = !core.due(primary.since + CONFIRMATION_WAIT, Timer::Confirm);
     }
     if core.tilt.is_some() {
         return;

@@ -3,14 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::time::Duration;
 
 use quorate_stdx::Mono;
 
 use crate::address::Addr;
-
-/// Time after a failed attempt until a name is resolved again.
-const RETRY: Duration = Duration::from_secs(1);
+use crate::timers::RESOLVE_RETRY;
 
 #[derive(Debug, Default)]
 struct Name {
@@ -45,7 +42,7 @@ impl Names {
         match (name.ip, name.stale_at) {
             _ if name.is_asked => Known::Wait(None),
             (Some(ip), None) => Known::As(ip),
-            (None, Some(since)) if now < since + RETRY => Known::Wait(Some(since + RETRY)),
+            (None, Some(since)) if now < since + RESOLVE_RETRY => Known::Wait(Some(since + RESOLVE_RETRY)),
             _ => {
                 name.is_asked = true;
                 Known::Ask
@@ -100,8 +97,8 @@ mod tests {
         assert_eq!(names.look_up("h", now), Known::Ask);
         assert_eq!(names.look_up("h", now), Known::Wait(None));
         names.resolved("h", None, now);
-        assert_eq!(names.look_up("h", now), Known::Wait(Some(now + RETRY)));
-        assert_eq!(names.look_up("h", now + RETRY), Known::Ask);
+        assert_eq!(names.look_up("h", now), Known::Wait(Some(now + RESOLVE_RETRY)));
+        assert_eq!(names.look_up("h", now + RESOLVE_RETRY), Known::Ask);
         names.resolved("h", Some(ip), now);
         assert_eq!(names.look_up("h", now), Known::As(ip));
         assert!(names.same_place(&Addr::new("h", 1), &Addr::new("10.0.0.1", 1)));

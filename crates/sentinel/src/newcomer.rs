@@ -27,9 +27,7 @@
 //! [`SKIPPED`] higher than all that it knows, and takes it as the limit. The missing Sentinel may know later epochs
 //! than the others, but it has not begun a thousand elections without them. So the limit is safe after any wait. The
 //! wait only leaves time for a report, and for a failover whose leader the lost Sentinel has elected. If the primary is
-//! down and no report shows such a failover, [`URGENT_WAIT`] is enough.
-
-use std::time::Duration;
+//! down and no report shows such a failover, [`URGENT_REPORT_WAIT`] is enough.
 
 use quorate_stdx::{Mono, ReplId};
 
@@ -37,12 +35,11 @@ use crate::core::Core;
 use crate::machine::Timer;
 use crate::primary::{Peer, Primary};
 use crate::settings::Watch;
+use crate::timers::URGENT_REPORT_WAIT;
 use crate::wire::{self, Tag};
 
 /// Number of epochs that a newcomer leaves out if another Sentinel has not reported.
 const SKIPPED: u64 = 1000;
-/// Maximum wait for missing reports while the primary is down.
-const URGENT_WAIT: Duration = Duration::from_secs(1);
 
 /// The report of another Sentinel, which a newcomer needs.
 #[derive(Debug, Default)]
@@ -106,7 +103,7 @@ impl Primary {
         self.newcomer_until = None;
         if reported.is_some_and(|epoch| epoch > self.config_epoch) {
             // The lost Sentinel may have elected a leader, whose failover is still running.
-            self.hold(core, core.periods.election.min(self.watch.failover_timeout * 2));
+            self.hold(core);
         }
         core.save();
         self.vote_saved = core.save_point();
@@ -128,7 +125,7 @@ impl Primary {
         let mut epochs = self.peers.values().filter_map(|peer| peer.report.epoch).peekable();
         // After an election that has not changed the configuration, a failover may still be running.
         let is_calm = epochs.peek().is_some() && epochs.all(|epoch| epoch <= self.config_epoch);
-        if is_calm { latest.min(down + URGENT_WAIT) } else { latest }
+        if is_calm { latest.min(down + URGENT_REPORT_WAIT) } else { latest }
     }
 
     /// The highest epoch that the other Sentinels have reported; `None` if a report is missing.

@@ -26,6 +26,7 @@ use crate::restart::DataCheck;
 use crate::saved::SavedPrimary;
 use crate::settings::{Periods, Watch};
 use crate::timeline::Timeline;
+use crate::timers::{BUSY_INFO_PERIOD, DATA_CHECK_PERIOD};
 use crate::wire::{Answer, Tag};
 
 /// Another Sentinel that monitors the same primary.
@@ -260,8 +261,8 @@ impl Primary {
     /// Whether a majority of the Sentinels, including this one, has reported its configuration within three hello
     /// periods. An isolated Sentinel, or one that has just returned, must not trust its own state.
     pub(crate) fn is_sure(&self, core: &Core) -> bool {
-        let a_moment = core.periods.publish * 3;
-        self.is_sure_since(Mono(core.mono().since(Mono(0) + a_moment).as_micros() as u64))
+        let validity = core.periods.hello_validity();
+        self.is_sure_since(Mono(core.mono().0.saturating_sub(validity.as_micros() as u64)))
     }
 
     /// Like [`Primary::is_sure`], but counts reports since this instant.
@@ -334,13 +335,13 @@ impl Primary {
             return period.min(core.periods.info);
         }
         if self.data_check.is_open() && self.server.node.is_reachable() {
-            return crate::restart::LOOK.min(core.periods.info);
+            return DATA_CHECK_PERIOD.min(core.periods.info);
         }
         // At the beginning, each INFO may reveal new replicas.
         let is_new = core.mono().since(self.since) < core.periods.info;
         let is_busy =
             is_new || self.server.node.down.is_some() || self.replicas.values().any(is_cut) || self.has_returned();
-        if is_busy { core.periods.info.min(std::time::Duration::from_secs(1)) } else { core.periods.info }
+        if is_busy { core.periods.info.min(BUSY_INFO_PERIOD) } else { core.periods.info }
     }
 
     fn has_returned(&self) -> bool {
@@ -713,7 +714,7 @@ impl Peer {
 
     /// Whether it has reported the primary down within the last five ask periods.
     pub(crate) fn finds_it_down(&self, now: Mono, periods: &Periods) -> bool {
-        self.says_down.is_some_and(|at| now.since(at) <= periods.ask * 5)
+        self.says_down.is_some_and(|at| now.since(at) <= periods.opinion_validity())
     }
 }
 

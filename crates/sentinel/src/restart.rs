@@ -15,13 +15,7 @@ use crate::event::Level;
 use crate::info::Info;
 use crate::machine::Timer;
 use crate::primary::{Primary, Server};
-
-/// Time between INFO requests while the data of the primary are checked.
-pub(crate) const LOOK: Duration = Duration::from_millis(100);
-
-/// Maximum wait for a silent replica, if the primary is blank and if it has data. It begins again while a replica loads its files.
-const BLANK_WAIT: Duration = Duration::from_secs(10);
-const WAIT: Duration = Duration::from_secs(2);
+use crate::timers::{BLANK_DATA_CHECK_WAIT, DATA_CHECK_WAIT};
 
 /// The progress of the check of a primary's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,7 +93,7 @@ impl Primary {
     }
 
     fn wait(&self) -> Duration {
-        if self.is_blank() { BLANK_WAIT } else { WAIT }
+        if self.is_blank() { BLANK_DATA_CHECK_WAIT } else { DATA_CHECK_WAIT }
     }
 
     /// Decides about the primary when all replicas have reported their data.

@@ -3,11 +3,11 @@
 //! time.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use quorate_stdx::Mono;
 
 use crate::settings::Periods;
+use crate::timers::SCRIPT_RETRY_MAX;
 
 /// Maximum number of scripts in the queue, including running ones.
 const QUEUE_MAX: usize = 256;
@@ -120,7 +120,7 @@ impl Scripts {
         let may_help = matches!(end, ScriptEnd::Code(1) | ScriptEnd::Signal(_) | ScriptEnd::NotStarted);
         if may_help && job.tries < TRIES_MAX {
             let delay = periods.script_retry.saturating_mul(1 << (job.tries - 1).min(31));
-            job.state = State::Waiting { from: now + delay.min(Duration::from_secs(86_400)) };
+            job.state = State::Waiting { from: now + delay.min(SCRIPT_RETRY_MAX) };
             return Some((Verdict::Again, job.clone()));
         }
         let verdict = if end == ScriptEnd::Code(0) { Verdict::Done } else { Verdict::GivenUp };
@@ -130,6 +130,8 @@ impl Scripts {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     fn seconds(seconds: u64) -> Mono {

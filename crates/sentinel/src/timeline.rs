@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use quorate_stdx::{Mono, Now, UnixMs};
 
+use crate::timers::{ENDED_TIMELINE_GAP, TIMELINE_GAP};
+
 /// Maximum number of lines in a timeline. Beyond it, the oldest lines except the first are removed.
 const LINES_MAX: usize = 256;
-/// Quiet time after which a new timeline begins.
-const QUIET: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(crate) struct Timeline {
@@ -25,8 +25,8 @@ pub(crate) struct Timeline {
 impl Timeline {
     /// Begins a timeline, unless the current one continues.
     pub(crate) fn begin(&mut self, now: Now) {
-        let is_over = self.has_ended && now.mono.since(self.last) > Duration::from_secs(1);
-        if self.began.is_none() || is_over || now.mono.since(self.last) > QUIET {
+        let is_over = self.has_ended && now.mono.since(self.last) > ENDED_TIMELINE_GAP;
+        if self.began.is_none() || is_over || now.mono.since(self.last) > TIMELINE_GAP {
             *self = Timeline { began: Some(now), last: now.mono, ..Timeline::default() };
         }
     }
@@ -40,7 +40,7 @@ impl Timeline {
     /// Adds a line to the current timeline, if there is one.
     pub(crate) fn tell(&mut self, now: Now, line: String) {
         let Some(began) = self.began else { return };
-        if self.has_ended && now.mono.since(self.last) > QUIET {
+        if self.has_ended && now.mono.since(self.last) > TIMELINE_GAP {
             return;
         }
         if self.lines.len() == LINES_MAX {

@@ -32,17 +32,7 @@ use crate::failover::Failover;
 use crate::lease::Backing;
 use crate::machine::{Output, Timer};
 use crate::primary::{Peer, Primary};
-
-/// Delay between the candidacies of two Sentinels with successive ids.
-const STAGGER: Duration = Duration::from_millis(80);
-/// Maximum time that a split election adds to this.
-const STAGGER_MAX: Duration = Duration::from_secs(5);
-/// Maximum delay before the first retry of a failed attempt. It doubles with each failure.
-const RETRY_MIN: Duration = Duration::from_millis(100);
-/// Maximum delay before any retry.
-const RETRY_MAX: Duration = Duration::from_secs(10);
-/// Maximum wait for a candidate that this Sentinel has voted for, once the candidate is down.
-const LEADER_GONE: Duration = Duration::from_secs(1);
+use crate::timers::{CANDIDACY_STAGGER, CANDIDACY_STAGGER_MAX, DEAD_LEADER_WAIT, ELECTION_RETRY, ELECTION_RETRY_MAX};
 
 /// Whether a Sentinel may vote in epoch `asked`, if its last vote was in epoch `voted` and its current epoch is
 /// `current`.
@@ -80,7 +70,7 @@ impl Primary {
             if candidate != core.my_id {
                 // Let the candidate lead the failover. If it does not succeed, stand for election later.
                 self.candidacy = None;
-                self.hold(core, core.periods.election.min(self.watch.failover_timeout * 2));
+                self.hold(core);
                 let ask_at = core.mono();
                 self.backed.extend(self.hold_until.map(|until| (candidate, Backing { epoch, until, ask_at })));
             }
@@ -98,16 +88,16 @@ impl Primary {
         self.announce(core, Level::Warning, "+vote-for-leader", format!("{candidate} {epoch}"));
     }
 
-    /// Starts no failover for `time` plus a random delay of up to 10 %.
-    pub(crate) fn hold(&mut self, core: &mut Core, time: Duration) {
+    /// Leaves time for the failover of another Sentinel, plus a random delay of up to 10 %.
+    pub(crate) fn hold(&mut self, core: &mut Core) {
+        let time = self.watch.leader_wait(&core.periods);
         let spread = Duration::from_millis(core.rng.below(1 + time.as_millis() as u64 / 10));
         self.hold_until = Some(core.mono() + time + spread);
     }
 
     /// Schedules the next attempt after a failure. The delay doubles with each failure.
     pub(crate) fn retry_later(&mut self, core: &mut Core) {
-        let longest = RETRY_MAX.max(self.watch.failover_timeout.min(RETRY_MAX));
-        let most = RETRY_MIN.saturating_mul(1 << self.failures.min(10)).min(longest);
+        let most = ELECTION_RETRY.saturating_mul(1 << self.failures.min(10)).min(ELECTION_RETRY_MAX);
         self.failures += 1;
         let wait = most / 2 + Duration::from_micros(core.rng.below(most.as_micros() as u64 / 2 + 1));
         self.hold_until = Some(core.mono() + wait);
@@ -135,8 +125,9 @@ impl Primary {
             Some(at) => at,
             None => {
                 let rank = self.peers.iter().filter(|(id, peer)| **id < core.my_id && peer.node.is_reachable()).count();
-                let slowness = if self.failures > 0 { STAGGER_MAX.min(self.split_took * 2) } else { Duration::ZERO };
-                let at = core.mono() + (STAGGER + slowness) * u32::try_from(rank).unwrap_or(u32::MAX);
+                let slowness =
+                    if self.failures > 0 { CANDIDACY_STAGGER_MAX.min(self.split_took * 2) } else { Duration::ZERO };
+                let at = core.mono() + (CANDIDACY_STAGGER + slowness) * u32::try_from(rank).unwrap_or(u32::MAX);
                 *self.candidacy.insert(at)
             }
         };
@@ -149,7 +140,7 @@ impl Primary {
     /// Shortens the wait for a candidate that has died since this Sentinel voted for it.
     fn release_if_leader_is_gone(&mut self, core: &mut Core) {
         let is_gone = |leader: ReplId| self.peers.get(&leader).is_some_and(|peer| peer.node.down.is_some());
-        let soon = core.mono() + LEADER_GONE;
+        let soon = core.mono() + DEAD_LEADER_WAIT;
         if self.leader.is_some_and(is_gone) && self.hold_until.is_some_and(|until| until > soon) {
             self.hold_until = Some(soon);
         }
@@ -243,7 +234,7 @@ impl Primary {
         self.failover = Failover::None;
         // This Sentinel may have voted for a later candidate meanwhile. A quick retry would end that election, too.
         match by.or(self.leader.filter(|leader| *leader != core.my_id)) {
-            Some(_) => self.hold(core, core.periods.election.min(self.watch.failover_timeout * 2)),
+            Some(_) => self.hold(core),
             None => self.retry_later(core),
         }
     }

@@ -27,23 +27,11 @@ use crate::core::Core;
 use crate::leader::Leader;
 use crate::machine::Role;
 use crate::planted::Planted;
+use crate::timers::{CANDIDATE_ROUND, DEPOSED_REST, ELECTION_TIMEOUT, FORCED_WAIT, HOPELESS_AFTER, OUTVOTED_REST};
 use crate::{Addr, BEAT, Closed, Event, Membership, Reply, Request, Timer, Verdict};
 
-/// A candidate begins again after this time and up to as much more.
-const ROUND: Duration = Duration::from_millis(100);
-/// An election ends after this time, if no voter has refused before.
-const ELECTION: Duration = Duration::from_secs(5);
-/// A leader that has met a higher term lets others elect a new leader for this time, before it stands again.
-const MOMENT: Duration = Duration::from_millis(200);
-/// While another server leads, it is asked for at this interval.
-const TIMEOUT: Duration = Duration::from_secs(1);
-/// A candidate that has lacked writes for this time follows a leader that answers. Until then, Sentinels can see that the
-/// promotion has failed.
-const HOPELESS: Duration = Duration::from_secs(10);
 /// Maximum number of possible voters that are asked in each round.
 const STRANGERS_MAX: usize = 8;
-/// If no majority elects a forced server for this time, it leads alone.
-const FORCED: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct Candidate {
@@ -106,7 +94,7 @@ impl Candidate {
 
     pub(crate) fn forced(core: &mut Core, now: Mono) -> Candidate {
         let mut candidate = Candidate::new(core, now, true);
-        candidate.forced = Some(now + FORCED);
+        candidate.forced = Some(now + FORCED_WAIT);
         candidate
     }
 
@@ -114,7 +102,7 @@ impl Candidate {
     /// higher one.
     pub(crate) fn outvoted(core: &mut Core, now: Mono, led: u64, heard: u64) -> Candidate {
         let mut candidate = Candidate { led, heard, ..Candidate::idle(now) };
-        let time = MOMENT + core.jitter(ROUND);
+        let time = OUTVOTED_REST + core.jitter(CANDIDATE_ROUND);
         candidate.rest(now, time);
         candidate
     }
@@ -145,14 +133,14 @@ impl Candidate {
 
     fn begin(&mut self, core: &mut Core, now: Mono) {
         (self.answers, self.election, self.is_resting) = (Answers::default(), None, false);
-        self.until = now + ROUND + core.jitter(ROUND);
+        self.until = now + CANDIDATE_ROUND + core.jitter(CANDIDATE_ROUND);
         self.repeat(core, now);
         self.ask_strangers(core);
     }
 
     /// Extends the round. A voter with a slow disk hasn't stored its vote yet, and a new term would be one more write.
     fn go_on(&mut self, core: &mut Core, now: Mono) {
-        self.until = now + ROUND + core.jitter(ROUND);
+        self.until = now + CANDIDATE_ROUND + core.jitter(CANDIDATE_ROUND);
         self.repeat(core, now);
     }
 
@@ -218,7 +206,7 @@ impl Candidate {
                 if is_named && data.is_some_and(|data| data.is_complete) && self.forced.is_none() {
                     core.close(now, Closed::Deposed);
                     self.tell(core, Event::Duplicate { of: from.clone() });
-                    self.rest(now, TIMEOUT);
+                    self.rest(now, DEPOSED_REST);
                     self.since = self.until;
                 }
                 return None;
@@ -266,7 +254,7 @@ impl Candidate {
     pub(crate) fn on_led(&mut self, core: &mut Core, now: Mono, membership: &Membership) {
         if !self.takes_over {
             core.depose(now, membership);
-            self.rest(now, TIMEOUT);
+            self.rest(now, DEPOSED_REST);
         }
     }
 
@@ -304,7 +292,7 @@ impl Candidate {
         self.compare(core, now);
         // Our own voter has voted for another candidate. Both would disturb each other without this pause.
         if self.election.as_ref().is_some_and(|election| election.term < core.term()) {
-            let time = core.jitter(ROUND);
+            let time = core.jitter(CANDIDATE_ROUND);
             self.rest(now, time);
             return None;
         }
@@ -326,11 +314,12 @@ impl Candidate {
         // A newer one that doesn't hold was proposed by a leader that failed too early.
         let current = self.answers.holding().filter(|holding| holding.term >= self.led).unwrap_or(newest);
         // Sentinels take a primary that refuses everything for down, and never tell it to follow.
-        let is_hopeless = self.incomplete_at.is_some_and(|at| now.since(at) >= HOPELESS) && self.answers.leads(current);
+        let is_hopeless =
+            self.incomplete_at.is_some_and(|at| now.since(at) >= HOPELESS_AFTER) && self.answers.leads(current);
         if (!self.takes_over || is_hopeless) && current.leader != id && current.term >= self.led {
             let current = self.answers.located(current);
             core.depose(now, &current);
-            self.rest(now, TIMEOUT);
+            self.rest(now, DEPOSED_REST);
             return None;
         }
         // A slow successor would lose the next election, and follow this server again.
@@ -349,11 +338,11 @@ impl Candidate {
 
     fn stand(&mut self, core: &mut Core, now: Mono, base: Membership, is_second: bool) {
         let term = self.heard.max(self.answers.term()).max(core.term()) + 1;
-        let until = now + ELECTION;
+        let until = now + ELECTION_TIMEOUT;
         self.election = Some(Election { base, term, votes: BTreeMap::new(), is_second, is_refused: false, until });
-        self.until = self.until.max(now + ROUND);
+        self.until = self.until.max(now + CANDIDATE_ROUND);
         // A majority answers, but it may be distant.
-        self.forced = self.forced.map(|forced| forced.max(self.since + 2 * FORCED));
+        self.forced = self.forced.map(|forced| forced.max(self.since + 2 * FORCED_WAIT));
         self.ask_for_votes(core, now);
     }
 
@@ -383,8 +372,8 @@ impl Candidate {
         if free > now && !core.bugs.has(Planted::SkipsPromises) {
             core.close(now, Closed::AwaitsPromises);
             self.beat = self.beat.min(free);
-            self.until = self.until.max(free + ROUND);
-            self.forced = self.forced.map(|forced| forced.max(free + ROUND));
+            self.until = self.until.max(free + CANDIDATE_ROUND);
+            self.forced = self.forced.map(|forced| forced.max(free + CANDIDATE_ROUND));
             return None;
         }
         let is_forced = self.forced.is_some();

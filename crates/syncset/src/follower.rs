@@ -1,7 +1,6 @@
 //! The roles of servers that don't lead: the follower of a leader, and the founder of a shard.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use quorate_stdx::{Mono, Offset, ReplId};
 
@@ -10,13 +9,8 @@ use crate::leader::Leader;
 use crate::machine::Role;
 use crate::planted::Planted;
 use crate::survey::Survey;
+use crate::timers::{LONGEST_CIRCLE, LONGEST_DETOUR};
 use crate::{Addr, Closed, Membership, Output, Position, Reply, Request, Verdict};
-
-/// Two servers follow each other for this long before the last leader ends that. A handover passes this state, too.
-const CIRCLE: Duration = Duration::from_secs(1);
-/// A replica follows another voter for this long before it returns to the leader. In a failover, that voter is elected much
-/// sooner.
-const DETOUR: Duration = Duration::from_secs(3);
 
 /// The part of this server in a shard of which it gets a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,7 +98,7 @@ impl Follower {
         let heard = (membership.leader, membership.term);
         let since = self.detour.filter(|(known, _)| *known == heard).map_or(now, |(_, since)| since);
         self.detour = is_other_voter.then_some((heard, since));
-        self.detour.take_if(|_| now.since(since) >= DETOUR).is_some()
+        self.detour.take_if(|_| now.since(since) >= LONGEST_DETOUR).is_some()
     }
 
     pub(crate) fn has_more_than_primary(&self, core: &Core) -> bool {
@@ -123,7 +117,7 @@ impl Follower {
         let primary = self.survey.primary(core);
         let circles = replicas.chain(applicants).any(|id| Some(id) == primary) && has_led(core);
         self.circles_since = circles.then(|| self.circles_since.unwrap_or(now));
-        if self.circles_since.take_if(|since| now.since(*since) >= CIRCLE).is_some() {
+        if self.circles_since.take_if(|since| now.since(*since) >= LONGEST_CIRCLE).is_some() {
             core.push(Output::Resume);
         }
     }

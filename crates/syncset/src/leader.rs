@@ -14,18 +14,11 @@ use quorate_stdx::{Mono, Offset, ReplId};
 
 use crate::core::Core;
 use crate::planted::Planted;
+use crate::timers::{ANSWER_VALIDITY, EXCLUSION, EXCLUSION_MAX, FORGIVEN_AFTER};
 use crate::{
     Addr, BEAT, Closed, DRIFT, Event, IDLE_BEAT, Membership, PROMISE, Replica, Reply, Request, Rule, Timer, Verdict,
 };
 use round_trip::RoundTrip;
-
-/// A server counts as reachable for this time after an answer.
-const REACHABLE: Duration = Duration::from_secs(1);
-/// After its second removal, a silent member stays out for this time, after the third for twice as long, and so on.
-const EXCLUDED: Duration = Duration::from_secs(1);
-const EXCLUDED_MAX: Duration = Duration::from_secs(10);
-/// Removals count for this time.
-const FORGIVEN_AFTER: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(crate) struct Leader {
@@ -432,7 +425,7 @@ impl Leader {
         let passed = now.since(self.reported).min(2 * BEAT);
         self.reported = now;
         self.excuse_idle_voters(now);
-        self.answered.retain(|_, (_, heard)| now.since(*heard) < REACHABLE);
+        self.answered.retain(|_, (_, heard)| now.since(*heard) < ANSWER_VALIDITY);
         self.removed.retain(|_, (_, last)| now.since(*last) < FORGIVEN_AFTER);
         self.forget_absent(core, now);
         self.watch(core, now, passed);
@@ -500,7 +493,7 @@ impl Leader {
     /// Whether a replica must wait before it joins again. Writes have waited for it repeatedly, and should not do so all
     /// the time.
     fn is_excluded(&self, id: ReplId, now: Mono) -> bool {
-        let excluded = |(times, last): &(u32, Mono)| now.since(*last) < (EXCLUDED * (times - 1)).min(EXCLUDED_MAX);
+        let excluded = |(times, last): &(u32, Mono)| now.since(*last) < (EXCLUSION * (times - 1)).min(EXCLUSION_MAX);
         self.removed.get(&id).is_some_and(excluded)
     }
 

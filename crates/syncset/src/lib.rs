@@ -77,6 +77,7 @@
 //! | `follower.rs`, `candidate.rs`, `leader.rs` | the roles |
 //! | `answers.rs`, `survey.rs` | what a candidate, and a replica without a link, learn from other servers |
 //! | `codec.rs` | messages and the saved state as text |
+//! | `timers.rs` | all durations |
 //! | `planted.rs` | a bug for each rule, with the schedule that shows it |
 //! | `sim/` | whole deployments under faults, with a check of what clients see |
 
@@ -95,11 +96,10 @@ mod planted;
 #[cfg(test)]
 mod sim;
 mod survey;
+mod timers;
 #[cfg(test)]
 mod trace;
 mod voter;
-
-use std::time::Duration;
 
 pub use codec::Unreadable;
 pub use held::HeldAnswers;
@@ -110,20 +110,5 @@ pub use machine::SyncSet;
 pub use membership::{Addr, MEMBERS_MAX, Membership};
 pub use message::{Data, Position, Provenance, Reply, Request, Verdict};
 pub use planted::Planted;
+pub use timers::{ABSENCE, BEAT, DRIFT, IDLE_BEAT, PROMISE, PROMISE_MAX, SILENCE};
 pub use voter::{SHARDS_MAX, Voter};
-
-/// How often a leader renews its promises, and how often the server reports the state of its data.
-pub const BEAT: Duration = Duration::from_millis(20);
-/// The same while no reply needs the lease, which then lapses between two renewals.
-pub const IDLE_BEAT: Duration = Duration::from_millis(400);
-/// For this time after a request, the voter elects no other leader.
-pub const PROMISE: Duration = Duration::from_millis(100);
-/// The longest promise of a distant voter.
-pub const PROMISE_MAX: Duration = Duration::from_secs(5);
-/// Writes wait for a silent member for this time. Then the leader proposes a membership without it. A thread that was
-/// delayed for a moment must not cost a member. A distant member has two round trips more.
-pub const SILENCE: Duration = Duration::from_millis(250);
-/// The same for a member that doesn't renew its promise either. The leader needs up to two beats more to notice it.
-pub const ABSENCE: Duration = Duration::from_millis(60);
-/// Clocks may differ in speed by this part. A leader counts each promise as shorter by it.
-pub const DRIFT: f64 = 0.02;

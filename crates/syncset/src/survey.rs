@@ -5,17 +5,12 @@
 //! an operator has restored a backup or has begun anew. The replica has nothing to protect, so it leaves the shard (rule 10).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use quorate_stdx::{Mono, Offset, ReplId};
 
 use crate::core::Core;
+use crate::timers::{ANSWER_VALIDITY, SURVEY_PERIOD};
 use crate::{Addr, Data, Membership, Reply, Request, Verdict};
-
-/// The time between two rounds of questions.
-const ROUND: Duration = Duration::from_millis(250);
-/// An answer counts for this time.
-const FRESH: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
@@ -40,11 +35,11 @@ impl Survey {
             return *self = Survey::default();
         };
         // Most replicas have their link and their leader before the first round.
-        if now.since(*self.asked_at.get_or_insert(now)) < ROUND {
+        if now.since(*self.asked_at.get_or_insert(now)) < SURVEY_PERIOD {
             return;
         }
         self.asked_at = Some(now);
-        self.answers.retain(|_, answer| now.since(answer.round) < FRESH);
+        self.answers.retain(|_, answer| now.since(answer.round) < ANSWER_VALIDITY);
         let voters = self.memberships(core).flat_map(|membership| &membership.voters);
         let others = voters.filter(|(id, _)| **id != core.id()).map(|(_, addr)| addr.clone());
         for to in others.chain([primary]).collect::<BTreeSet<Addr>>() {

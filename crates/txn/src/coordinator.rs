@@ -10,7 +10,9 @@ use quorate_stdx::Mono;
 use crate::host::{Call, Host, Peer, RequestId};
 use crate::message::{Age, Query, Request, Response, Slot, Terms, TxnId};
 use crate::mistake::Mistake;
-use crate::timing::{BACKOFF, BACKOFF_MAX, DECISION_TIMEOUT, PATIENCE, PATIENCE_MAX, RENEWAL, STALLED, TIMEOUT};
+use crate::timers::{
+    BACKOFF, BACKOFF_MAX, DECISION_TIMEOUT, PATIENCE, PATIENCE_MAX, RENEWAL, REQUEST_TIMEOUT, STALLED,
+};
 
 /// A request that only reads takes locks after this number of attempts that have met a write.
 const READS_WITHOUT_LOCKS: u32 = 2;
@@ -183,7 +185,7 @@ impl Coordinator {
     pub fn begin(&mut self, host: &mut impl Host, request: RequestId, only_reads: bool, context: Vec<u8>) {
         let (now, id) = (host.now(), self.next_id());
         let (age, attempt) = (Age { unix_ms: now.unix.0, tie: id }, Attempt::new(id, Stage::Running, now.mono));
-        let deadline = now.mono + TIMEOUT;
+        let deadline = now.mono + REQUEST_TIMEOUT;
         self.open.insert(request, Open { age, only_reads, context, deadline, backoff: BACKOFF, aborts: 0, attempt });
         host.run(request, None);
     }
@@ -259,7 +261,7 @@ impl Coordinator {
                 self.retry(host, request, false);
             }
             (_, Some(Response::Paused)) => {
-                open.deadline = host.now().mono + TIMEOUT;
+                open.deadline = host.now().mono + REQUEST_TIMEOUT;
                 self.retry(host, request, true);
             }
             (_, Some(Response::Unavailable)) => self.retry(host, request, true),

@@ -28,7 +28,7 @@ mod mistake;
 mod participant;
 #[cfg(test)]
 mod sim;
-mod timing;
+mod timers;
 
 pub use coordinator::{Coordinator, Outcome, Ran};
 pub use host::{Answers, Call, Caller, Host, Mark, Peer, RequestId, Ticket};

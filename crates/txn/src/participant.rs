@@ -13,7 +13,7 @@ use crate::ledger::Record;
 use crate::locks::{Locks, Owner};
 use crate::message::{Age, Piece, Query, Request, Response, Slot, Terms, TxnId};
 use crate::mistake::Mistake;
-use crate::timing::{PATIENCE_MAX, RETRY_STALLED, SILENCE, STALLED};
+use crate::timers::{PATIENCE_MAX, RETRY_STALLED, SILENCE, STALLED};
 
 /// An attempt that has not voted.
 struct Locking {

@@ -2,25 +2,20 @@
 //! carries out. The text of `balance` has the rules and the reasons for them.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use quorate_stdx::{Mono, Now, UnixMs};
 
 use super::affinity::{Group, groups_of};
 use super::change::{Change, Done, Limits, SavedBalance, Steering, Task};
-use super::coordinator::{CoordinatorState, LEASE, PROMISE};
+use super::coordinator::CoordinatorState;
 use super::message::{Heartbeat, Message, StatusReport};
 use super::plan::Table;
 use super::{BalanceSettings, Own, Scene, has_lasted};
 use crate::NodeId;
+use crate::timers::{BACKING_PROMISE, CANDIDACY_STAGGER, CANDIDACY_TIME, COORDINATOR_LEASE, VACANCY};
 
-/// Time without a coordinator after which a node stands for the office.
-const TIMEOUT: Duration = Duration::from_secs(3);
-/// Additional wait for each primary with a smaller ID, so that usually only one node stands.
-const A_RANK: Duration = Duration::from_millis(300);
+/// Most primaries with a smaller ID that a node waits for before it stands.
 const MOST_RANKS: usize = 10;
-/// A candidate without a majority gives up after this time.
-const CANDIDACY: Duration = Duration::from_secs(4);
 
 /// An action that the balancer wants.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,7 +64,7 @@ pub(crate) struct Balancer {
 impl Balancer {
     pub(crate) fn new(saved: SavedBalance, now: Mono) -> Balancer {
         let SavedBalance { limits, leaves } = saved;
-        Balancer { limits, leaves, waits_until: now + TIMEOUT, ..Balancer::default() }
+        Balancer { limits, leaves, waits_until: now + VACANCY, ..Balancer::default() }
     }
 
     pub(crate) fn to_saved(&self) -> SavedBalance {
@@ -90,7 +85,7 @@ impl Balancer {
 
     /// The coordinator, as far as this node knows.
     pub(crate) fn coordinator(&self, now: Mono) -> Option<NodeId> {
-        self.lead.filter(|(_, heard)| now.since(*heard) <= TIMEOUT).map(|(id, _)| id)
+        self.lead.filter(|(_, heard)| now.since(*heard) <= VACANCY).map(|(id, _)| id)
     }
 
     /// Whether anything is under way, so that the machine has to tick often.
@@ -141,10 +136,10 @@ impl Balancer {
         self.note_vote(now, own.is_voter);
         self.limits = self.limits.max(heartbeat.limits);
         let is_outdated = heartbeat.term < self.term || (heartbeat.term == self.term && self.holder != Some(from));
-        let has_voted_long = has_lasted(self.votes_since, now, PROMISE);
+        let has_voted_long = has_lasted(self.votes_since, now, BACKING_PROMISE);
         let backs = !is_outdated && has_voted_long && self.is_free_for(from, now);
         if backs {
-            self.backed = Some((from, now + PROMISE));
+            self.backed = Some((from, now + BACKING_PROMISE));
         }
         if !is_outdated && (backs || heartbeat.leads) {
             (self.term, self.holder) = (heartbeat.term, Some(from));
@@ -158,7 +153,7 @@ impl Balancer {
             && self.coordinating.as_ref().is_none_or(|coordinating| coordinating.leads_since.is_none())
         {
             // The candidate with the smallest ID goes first.
-            (self.coordinating, self.waits_until) = (None, now + TIMEOUT);
+            (self.coordinating, self.waits_until) = (None, now + VACANCY);
             self.backed = self.backed.filter(|(to, _)| *to != own.id);
         }
         let status = self.status(now, own, Some(heartbeat), backs, is_outdated);
@@ -182,8 +177,9 @@ impl Balancer {
 
     /// Follows the coordinator, if its heartbeat is certainly fresh.
     fn obey(&mut self, now: Mono, own: &Own, from: NodeId, heartbeat: &Heartbeat) {
-        (self.lead, self.waits_until) = (Some((from, now)), now + TIMEOUT);
-        let is_fresh = heartbeat.run == self.run && heartbeat.echo <= now && now.since(heartbeat.echo) <= LEASE;
+        (self.lead, self.waits_until) = (Some((from, now)), now + VACANCY);
+        let is_fresh =
+            heartbeat.run == self.run && heartbeat.echo <= now && now.since(heartbeat.echo) <= COORDINATOR_LEASE;
         if !is_fresh {
             return;
         }
@@ -233,7 +229,7 @@ impl Balancer {
             }
             None => {}
         }
-        let is_alone = now.mono.since(self.sure_at) > LEASE;
+        let is_alone = now.mono.since(self.sure_at) > COORDINATOR_LEASE;
         #[cfg(test)]
         let is_alone = is_alone && settings.planted != Some(super::Planted::IgnoresSilence);
         if is_alone {
@@ -250,12 +246,15 @@ impl Balancer {
     }
 
     fn may_stand(&self, now: Mono, own: &Own, scene: &Scene) -> bool {
-        if !has_lasted(self.votes_since, now, PROMISE) || now < self.waits_until || !self.is_free_for(own.id, now) {
+        if !has_lasted(self.votes_since, now, BACKING_PROMISE)
+            || now < self.waits_until
+            || !self.is_free_for(own.id, now)
+        {
             return false;
         }
         let stands_before = |known: &&super::Known| known.is_voter() && known.is_up && known.id < own.id;
         let rank = scene.nodes.iter().filter(stands_before).take(MOST_RANKS).count();
-        scene.is_whole && now >= self.waits_until + A_RANK * rank as u32
+        scene.is_whole && now >= self.waits_until + CANDIDACY_STAGGER * rank as u32
     }
 
     /// Continues as a coordinator or as a candidate. Returns `None` if this node gives the office up.
@@ -268,11 +267,11 @@ impl Balancer {
         settings: &BalanceSettings,
     ) -> Option<CoordinatorState> {
         let at = now.mono;
-        if !own.is_voter || (coordinating.leads_since.is_none() && at.since(coordinating.tried_at) > CANDIDACY) {
-            (self.backed, self.waits_until) = (None, at + TIMEOUT);
+        if !own.is_voter || (coordinating.leads_since.is_none() && at.since(coordinating.tried_at) > CANDIDACY_TIME) {
+            (self.backed, self.waits_until) = (None, at + VACANCY);
             return None;
         }
-        self.backed = Some((own.id, at + PROMISE));
+        self.backed = Some((own.id, at + BACKING_PROMISE));
         let has_majority = coordinating.has_majority(at, own.id, scene);
         if has_majority != coordinating.leads_since.is_some() {
             (coordinating.leads_since, coordinating.task) = (has_majority.then_some(at), None);

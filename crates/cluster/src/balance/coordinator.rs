@@ -11,28 +11,13 @@ use super::message::{Report, StatusReport};
 use super::plan::{PlannedNode, Presence, WHOLE, Wishes};
 use super::{BalanceSettings, Known, Own, Scene};
 use crate::NodeId;
+use crate::timers::{
+    BACKING_PROMISE, CHANGE_REST, COORDINATOR_BEATS, COORDINATOR_GRACE, COORDINATOR_LEASE, LOST_AFTER, SETBACK_REST,
+    SETTLING_TIME, USUAL_MOVE,
+};
 
-/// Interval between two heartbeats, in a small cluster and in a large one.
-const BEATS: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(1));
 /// Number of nodes from which on a cluster is large.
 const LARGE: usize = 100;
-/// How long an answer counts, measured from the question. Within this time, a coordinator relies on a voter, and the executor of a
-/// change on its coordinator.
-pub(super) const LEASE: Duration = Duration::from_secs(3);
-/// How long a voter backs no other coordinator. It is longer than [`LEASE`], so clocks may differ by a quarter.
-pub(super) const PROMISE: Duration = Duration::from_secs(4);
-/// A new coordinator begins no change before. By then, it knows every change that is under way, or the executor has given it up.
-const GRACE: Duration = Duration::from_secs(4);
-/// A node must have answered for this long before it gets work.
-const STABLE: Duration = Duration::from_secs(2);
-/// After this time, another node does the work of one that is down.
-const LOSS: Duration = Duration::from_secs(30);
-/// Shortest and longest rest between two changes.
-const REST: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(60));
-/// The rest after a failed change, which doubles with each further failure.
-const SETBACK: Duration = Duration::from_secs(1);
-/// A move of slots should take about this long. So an operator's pause is in force soon.
-const USUAL_MOVE: Duration = Duration::from_secs(2);
 /// The part of an average shard that moves first, of [`WHOLE`].
 const FIRST_PACE: u64 = WHOLE / 16;
 /// A node that does not answer gets this many heartbeats after its start, and later only every sixteenth.
@@ -132,14 +117,14 @@ impl CoordinatorState {
 
     /// Whether it may not know yet which change its predecessor has ordered.
     pub(super) fn is_new(&self, now: Mono) -> bool {
-        self.leads_since.is_none_or(|since| now.since(since) < GRACE)
+        self.leads_since.is_none_or(|since| now.since(since) < COORDINATOR_GRACE)
     }
 
     /// Whether a majority of the voters backs this node.
     pub(super) fn has_majority(&self, now: Mono, me: NodeId, scene: &Scene) -> bool {
         let backs = |id: &NodeId| {
             let backed_at = self.members.get(id).and_then(|member| member.backed_at);
-            *id == me || backed_at.is_some_and(|at| now.since(at) <= LEASE)
+            *id == me || backed_at.is_some_and(|at| now.since(at) <= COORDINATOR_LEASE)
         };
         let voters = || scene.nodes.iter().filter(|known| known.is_voter()).map(|known| known.id);
         voters().filter(backs).count() > voters().count() / 2
@@ -149,10 +134,10 @@ impl CoordinatorState {
 
     /// The nodes that get the next heartbeat.
     pub(super) fn receivers(&mut self, now: Mono, me: NodeId, scene: &Scene) -> Vec<NodeId> {
-        self.next_beat = now + if scene.nodes.len() < LARGE { BEATS.0 } else { BEATS.1 };
+        self.next_beat = now + if scene.nodes.len() < LARGE { COORDINATOR_BEATS.0 } else { COORDINATOR_BEATS.1 };
         self.beats += 1;
         // Those that are silent for long have switched the balance off, or are down.
-        self.members.retain(|id, member| scene.has(*id) && now.since(member.heard) <= LOSS);
+        self.members.retain(|id, member| scene.has(*id) && now.since(member.heard) <= LOST_AFTER);
         self.liveness.retain(|id, _| scene.has(*id));
         let mut receivers = Vec::new();
         for known in scene.nodes.iter().filter(|known| known.id != me) {
@@ -175,7 +160,7 @@ impl CoordinatorState {
         if is_same && known.is_some_and(|member| status.sent < member.sent) {
             return;
         }
-        let lasts = known.filter(|member| is_same && now.since(member.heard) <= LEASE);
+        let lasts = known.filter(|member| is_same && now.since(member.heard) <= COORDINATOR_LEASE);
         let since = lasts.map_or(now, |member| member.since);
         let backed_at = if status.backs { Some(status.echo) } else { known.and_then(|member| member.backed_at) };
         let (run, sent, report) = (status.run, status.sent, status.report.clone());
@@ -207,7 +192,7 @@ impl CoordinatorState {
 
     /// Whether the executor of a change has been silent for so long that it has given the change up.
     pub(super) fn is_silent(&self, executor: NodeId, now: Mono) -> bool {
-        self.members.get(&executor).is_none_or(|member| now.since(member.heard) > PROMISE)
+        self.members.get(&executor).is_none_or(|member| now.since(member.heard) > BACKING_PROMISE)
     }
 
     // ---- changes ----------------------------------------------------------------------------------------
@@ -228,10 +213,10 @@ impl CoordinatorState {
     pub(super) fn end_task(&mut self, now: Mono, succeeded: bool) {
         let Some(Ordered { task, since, .. }) = self.task.take() else { return };
         let took = now.since(since);
-        let (shortest, longest) = REST;
+        let (shortest, longest) = CHANGE_REST;
         self.failed = (!succeeded).then_some(task);
         if !succeeded {
-            self.rests_until = now + (SETBACK * (1 << self.setbacks.min(6))).min(longest);
+            self.rests_until = now + (SETBACK_REST * (1 << self.setbacks.min(6))).min(longest);
             self.setbacks += 1;
             return;
         }
@@ -264,7 +249,7 @@ impl CoordinatorState {
     /// Updates the state of all nodes for the plan.
     pub(super) fn plan_nodes(&mut self, now: Mono, own: &Own, scene: &Scene, wanted: Measure) {
         self.led_at.extend(scene.nodes.iter().filter(|known| known.is_voter()).map(|known| (known.id, now)));
-        self.led_at.retain(|_, at| now.since(*at) < STABLE);
+        self.led_at.retain(|_, at| now.since(*at) < SETTLING_TIME);
         let is_between_roles = |known: &Known| known.leaves && !known.is_voter() && self.led_at.contains_key(&known.id);
         let report = |id: NodeId| match id == own.id {
             true => Some(&own.report),
@@ -275,13 +260,15 @@ impl CoordinatorState {
         let differs = scene.nodes.iter().any(|known| known.is_voter() && report(known.id).is_some_and(is_other));
         let measure = if differs { Measure::Slots } else { wanted };
         // A node that has died must stop counting before its successor begins to, or they would be enough for another shard.
-        let is_settled = |member: &Member| now.since(member.since) >= STABLE && now.since(member.heard) < STABLE;
+        let is_settled =
+            |member: &Member| now.since(member.since) >= SETTLING_TIME && now.since(member.heard) < SETTLING_TIME;
         let durability = |known: &Known| report(known.id).and_then(|report| report.is_durable);
         let mut primaries = scene.nodes.iter().filter(|known| known.is_voter());
         let is_durable = primaries.any(|known| durability(known) == Some(true));
         let entry = |known: &Known| {
             let member = self.members.get(&known.id);
-            let is_heard = known.id == own.id || member.is_none_or(|member| now.since(member.heard) <= LEASE);
+            let is_heard =
+                known.id == own.id || member.is_none_or(|member| now.since(member.heard) <= COORDINATOR_LEASE);
             let has_been = |is_up: bool, time: Duration| {
                 let seen = self.liveness.get(&known.id).filter(|seen| seen.is_up == is_up);
                 seen.is_some_and(|seen| now.since(seen.since) >= time)
@@ -295,13 +282,13 @@ impl CoordinatorState {
                 lightest: if measure == Measure::Slots { known.slots.min(1) } else { lightest },
                 presence: match known.is_up && is_heard {
                     true => Presence::Up,
-                    false if has_been(false, LOSS) => Presence::Lost,
+                    false if has_been(false, LOST_AFTER) => Presence::Lost,
                     false => Presence::Away,
                 },
                 takes_part: report(known.id).is_some(),
                 is_settled: (known.id == own.id || member.is_some_and(is_settled)) && !is_between_roles(known),
                 // A replica that does not tell may have returned a moment ago.
-                is_synced: report(known.id).map_or_else(|| has_been(true, LOSS), |report| report.is_synced),
+                is_synced: report(known.id).map_or_else(|| has_been(true, LOST_AFTER), |report| report.is_synced),
                 is_empty: report(known.id).is_some_and(|report| report.is_empty),
                 is_busy: report(known.id).is_some_and(|report| report.is_busy),
                 bytes: report(known.id).map_or(0, |report| report.bytes),
@@ -311,7 +298,7 @@ impl CoordinatorState {
                     .map(|report| report.shares.clone())
                     .unwrap_or_default(),
                 leaves: known.leaves,
-                is_gone: known.has_failed && has_been(false, LEASE),
+                is_gone: known.has_failed && has_been(false, COORDINATOR_LEASE),
                 zone: report(known.id)
                     .map(|report| &report.zone)
                     .filter(|zone| !zone.is_empty())

@@ -1,7 +1,6 @@
 //! Connects the balancer with the machine: tells it the state of the cluster, and carries its changes out.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate_stdx::Mono;
 
@@ -16,20 +15,13 @@ use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::interface::Output;
 use crate::node::Node;
+use crate::timers::{LONGEST_STALL, LONGEST_SYNC, MEASUREMENT_PERIOD};
 use crate::{Answer, MemoryUse, NodeId, Order, Problems, SLOTS, Slots};
-
-/// A new replica may take this long for its data before other changes go on.
-const LONGEST_SYNC: Duration = Duration::from_secs(600);
-/// The same for one that doesn't even copy them.
-const LONGEST_STALL: Duration = Duration::from_secs(15);
 
 /// One move from a cache takes about this part of its `maxmemory` at most. The target can't evict these keys until the move has ended.
 const CACHE_PART: u64 = 8;
 /// The plan fills a node up to this part of its `maxmemory`, in percent. The rest is for its own clients.
 const FILL: u64 = 85;
-
-/// Interval between two measurements of this node's load.
-const MEASUREMENT: Duration = Duration::from_secs(5);
 
 /// The part of the machine that belongs to the balance.
 pub(crate) struct Balance {
@@ -115,7 +107,7 @@ impl Cluster {
         let Some(settings) = self.balance_settings() else { return };
         let now = self.now;
         if now.mono >= self.balance.next_measurement {
-            self.balance.next_measurement = now.mono + MEASUREMENT;
+            self.balance.next_measurement = now.mono + MEASUREMENT_PERIOD;
             let grouped = self.grouped_slots().common(&self.myself().slots);
             self.push(Output::MeasureLoad(settings.measure, grouped.iter().collect()));
         }

@@ -12,6 +12,7 @@ use crate::interface::LinkId;
 use crate::node::{Address, ClientAddress, Contact, Health, Node, Role};
 use crate::nodes::Count;
 use crate::slots::claims::Claim;
+use crate::timers::LONGEST_BAN;
 use crate::{NodeFlags, NodeId};
 
 /// Smallest number of gossip entries in a heartbeat, if the cluster has enough nodes.
@@ -565,7 +566,7 @@ impl Cluster {
             if self.nodes[known].is_fine() && self.nodes[known].identity.is_some_and(|identity| identity.rejoins) {
                 continue; // The node has returned since the sender forgot it.
             }
-            self.banned.insert(known, self.now.mono + std::time::Duration::from_secs(seconds.min(3600)));
+            self.banned.insert(known, self.now.mono + Duration::from_secs(seconds).min(LONGEST_BAN));
             self.announce(Event::Forgotten { node, by: sender });
             self.remove_node(known);
         }

@@ -13,15 +13,12 @@ use crate::event::Event;
 use crate::interface::{CloseReason, LinkId, Output};
 use crate::node::{Address, Contact, Node, Outgoing};
 use crate::nodes::Count;
+use crate::timers::{RANDOM_PING_PERIOD, SHORTEST_HANDSHAKE};
 
 /// Number of random nodes of which the one with the oldest answer gets a ping.
 const SAMPLE: usize = 5;
-/// Interval between such pings.
-pub(crate) const QUESTION_PERIOD: Duration = Duration::from_secs(1);
 /// Up to this number of nodes, those with a vote ping the primaries four times as often.
 const SMALL: usize = 32;
-/// Shortest time limit of a handshake; otherwise it is the node timeout.
-const SHORTEST_HANDSHAKE: Duration = Duration::from_secs(1);
 
 /// A link that another node has made to this one.
 #[derive(Debug, Clone)]
@@ -221,7 +218,7 @@ impl Cluster {
             }
         }
         if now >= self.next_question {
-            self.next_question = now + QUESTION_PERIOD;
+            self.next_question = now + RANDOM_PING_PERIOD;
             self.ask_the_quietest();
         }
     }

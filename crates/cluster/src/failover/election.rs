@@ -35,20 +35,11 @@ use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::event::Event;
 use crate::node::{Node, Role};
+use crate::timers::{ELECTION_TURN, FIRST_VOTE_WAIT, OFFSET_COMPARISON, OFFSET_WAIT, RANK_DELAY};
 use crate::{Epoch, LinkId, NodeId};
 
-/// How long the others wait for a replica that does not report its offset. They add a random time of at most the same length.
-const FIXED_DELAY: Duration = Duration::from_millis(500);
-/// Additional wait for each replica with more data.
-const DELAY_A_RANK: Duration = Duration::from_secs(1);
-/// Additional wait for each other failed primary whose replica asks before.
-const TURN: Duration = Duration::from_millis(20);
-/// How long a candidate waits for votes before it asks again. The time doubles with each attempt.
-const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often a candidate asks again before that, because of another shard's candidate. The pause doubles, too.
+/// How often a candidate asks again before its wait for votes ends, because of another shard's candidate. The pause doubles.
 const RETRIES: u32 = 4;
-/// Shortest time for the comparison of offsets, and interval at which a replica checks whether all have reported.
-const COMPARISON: Duration = Duration::from_millis(40);
 
 /// The state of this node's election.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -115,7 +106,7 @@ impl Cluster {
             Election::Comparing { .. } | Election::Waiting { .. } if !wanted => self.election = Election::default(),
             Election::Idle { not_before } if wanted && now >= not_before => self.schedule_election(),
             Election::Comparing { since, at, until } if now >= at => self.compare(since, until),
-            Election::Waiting { at, .. } if now >= at => self.ask_for_votes(FIRST_TIMEOUT, 0),
+            Election::Waiting { at, .. } if now >= at => self.ask_for_votes(FIRST_VOTE_WAIT, 0),
             Election::Waiting { at, rank } => self.wait_longer(at, rank),
             Election::Asking { retry_at: Some(at), timeout, retries, .. } if now >= at => match wanted {
                 true => self.ask_for_votes(timeout, retries + 1),
@@ -179,18 +170,18 @@ impl Cluster {
         // A report of the failure carries the final offset of its sender.
         let has_reported = |rival: &Node| self.nodes[primary].reports.contains_key(&rival.id);
         let is_best = self.config.is_quick() && rank == 0 && self.rivals(primary).all(has_reported);
-        let turn = if by_hand { Duration::ZERO } else { TURN * self.count_failed_before(primary) };
-        let delay = turn + if by_hand || is_alone || is_best { Duration::ZERO } else { COMPARISON };
-        let random = Duration::from_micros(self.rng.below(FIXED_DELAY.as_micros() as u64));
+        let turn = if by_hand { Duration::ZERO } else { ELECTION_TURN * self.count_failed_before(primary) };
+        let delay = turn + if by_hand || is_alone || is_best { Duration::ZERO } else { OFFSET_COMPARISON };
+        let random = Duration::from_micros(self.rng.below(OFFSET_WAIT.as_micros() as u64));
         let offset = self.status.offset;
         self.announce(Event::ElectionDelayed { delay, rank, offset });
         // The stream has ended by then, so an offset that a rival reports later is final.
         let since = self.nodes[primary].missed_at.unwrap_or(now);
-        self.election = Election::Comparing { since, at: now + delay, until: now + turn + FIXED_DELAY + random };
+        self.election = Election::Comparing { since, at: now + delay, until: now + turn + OFFSET_WAIT + random };
         // The rivals need this node's offset for their comparison.
         self.tell(|node| node.primary() == Some(primary));
         if delay.is_zero() {
-            self.ask_for_votes(FIRST_TIMEOUT, 0);
+            self.ask_for_votes(FIRST_VOTE_WAIT, 0);
         }
     }
 
@@ -219,14 +210,14 @@ impl Cluster {
         // A rival that we suspect has most likely failed together with the primary.
         let have_all_told = self.rivals(primary).all(|node| node.heard >= since || !node.is_fine());
         if !have_all_told && now < until {
-            self.election = Election::Comparing { since, at: (now + COMPARISON).min(until), until };
+            self.election = Election::Comparing { since, at: (now + OFFSET_COMPARISON).min(until), until };
             return;
         }
         let rank = self.rank(primary);
         if rank == 0 {
-            return self.ask_for_votes(FIRST_TIMEOUT, 0);
+            return self.ask_for_votes(FIRST_VOTE_WAIT, 0);
         }
-        let delay = FIXED_DELAY + DELAY_A_RANK * rank as u32;
+        let delay = OFFSET_WAIT + RANK_DELAY * rank as u32;
         self.election = Election::Waiting { at: now + delay, rank };
         self.announce(Event::RankChanged { rank, delay });
     }
@@ -249,7 +240,7 @@ impl Cluster {
         let Some(primary) = self.myself().primary() else { return };
         let new = self.rank(primary);
         if new > rank {
-            let delay = DELAY_A_RANK * (new - rank) as u32;
+            let delay = RANK_DELAY * (new - rank) as u32;
             self.election = Election::Waiting { at: at + delay, rank: new };
             self.announce(Event::RankChanged { rank: new, delay });
         }
@@ -300,7 +291,7 @@ impl Cluster {
             && header.current_epoch >= *epoch
             && *retries < RETRIES
         {
-            retry_at.get_or_insert(now + TURN * turns * (2 << *retries));
+            retry_at.get_or_insert(now + ELECTION_TURN * turns * (2 << *retries));
         }
     }
 
@@ -390,9 +381,7 @@ impl Cluster {
         if !has_failed && !header.force_ack {
             return Err("its master is up");
         }
-        // So the replicas of this primary hear of the winner before another one asks.
-        let pause = if self.config.is_quick() { FIRST_TIMEOUT / 2 } else { self.config.node_timeout * 2 };
-        let is_soon = |at: Mono| now.since(at) < pause;
+        let is_soon = |at: Mono| now.since(at) < self.config.vote_pause();
         if node.voted.is_some_and(|(at, for_whom)| for_whom != header.sender && is_soon(at)) && !votes_twice {
             return Err("can't vote about this master so soon again");
         }

@@ -23,10 +23,6 @@ use crate::event::Event;
 use crate::node::{Contact, Health, Node};
 use crate::nodes::Count;
 
-/// A primary with slots that has come back still counts as failed for this many node timeouts. A replica that was elected meanwhile
-/// can announce itself in this time.
-const RETURN_TIMEOUTS: u32 = 2;
-
 /// If more nodes than this are suspected or late, only the periodic heartbeats report them.
 const SPREAD_AT_ONCE: usize = 4;
 /// Number of primaries that get each report. In a large cluster, reports from every node to every node would be too much traffic.
@@ -178,10 +174,8 @@ impl Cluster {
 
     /// A node has answered: ends its suspicion or failure.
     pub(crate) fn note_alive(&mut self, id: NodeId) {
-        let (now, node, timeout) = (self.now.mono, &self.nodes[id], self.config.node_timeout);
-        // A quick election has ended long before. A replica that joins the sync set later must not start another.
-        let limit =
-            if self.config.is_quick() && !self.has_resigned(node) { timeout / 4 } else { timeout * RETURN_TIMEOUTS };
+        let (now, node) = (self.now.mono, &self.nodes[id]);
+        let limit = self.config.failure_hold(self.has_resigned(node));
         match node.health {
             Health::Fine => return,
             Health::Suspected => self.announce(Event::NoLongerSuspected(id)),

@@ -28,11 +28,7 @@ use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::interface::{DiskHealth, LinkId};
 use crate::node::Node;
-
-/// A busy machine may explain shorter pauses.
-const SHORTEST: Duration = Duration::from_secs(1);
-/// How often this node repeats that it lacks data: some links may not have been up before.
-const INSISTENCE: Duration = Duration::from_millis(500);
+use crate::timers::{RESIGNATION_PERIOD, SHORTEST_HANG};
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HealthCheck {
@@ -51,14 +47,9 @@ pub(crate) struct HealthCheck {
 }
 
 impl Cluster {
-    /// How long this node hopes that its own fault passes, once it is known.
-    fn own_patience(&self) -> Duration {
-        if self.config.is_quick() { Duration::ZERO } else { self.config.node_timeout }
-    }
-
     /// `rests_for`: how long no network thread has made progress.
     pub(crate) fn note_rest(&mut self, rests_for: Duration) {
-        let hangs = rests_for >= self.own_patience().max(SHORTEST);
+        let hangs = rests_for >= self.config.own_patience().max(SHORTEST_HANG);
         if hangs == self.health_check.hangs {
             return;
         }
@@ -86,7 +77,7 @@ impl Cluster {
         self.health_check.stopped_since = since;
         let is_successor = |node: &Node| node.is_fine() && node.offset > 0 && !node.has_bad_disk();
         // A replica without a link may be too old to take over. But the one that takes over ends its link.
-        let gives_up = since.is_some_and(|since| now.since(since) >= self.own_patience())
+        let gives_up = since.is_some_and(|since| now.since(since) >= self.config.own_patience())
             && self.myself().leads_shard()
             && (self.status.followers.count > 0 || self.health_check.gives_up)
             && self.able_replicas(self.me).any(is_successor);
@@ -120,7 +111,7 @@ impl Cluster {
     /// Runs at each tick.
     pub(crate) fn tend_health_check(&mut self) {
         let now = self.now.mono;
-        if self.health_check.said.is_none_or(|said| now.since(said) >= INSISTENCE) && self.resigns() {
+        if self.health_check.said.is_none_or(|said| now.since(said) >= RESIGNATION_PERIOD) && self.resigns() {
             self.health_check.said = Some(now);
             self.broadcast(Body::Fail(self.me), |_| true);
         }

@@ -34,21 +34,13 @@ use std::time::Duration;
 use quorate_stdx::Mono;
 
 use crate::bus::packet::{Gossip, Heartbeat};
-use crate::cluster::{Cluster, TICK};
+use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::interface::{Followers, Output};
 use crate::node::Node;
+use crate::timers::{HOLD_CHECK_PERIOD, LINK_RENEWAL, NOTABLE_HOLD};
 use crate::{NodeFlags, NodeId};
 
-/// The shortest and the longest interval between two requests for acknowledgements.
-const PERIODS: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(250));
-/// Interval between two checks while writes wait.
-const SOON: Duration = Duration::from_millis(5);
-/// While writes wait, a link without an answer is replaced after this time. The kernel sends lost packets again, but at
-/// growing intervals.
-const RENEWAL: Duration = Duration::from_secs(1);
-/// The log mentions only waits that take at least this long.
-const NOTABLE: Duration = Duration::from_millis(100);
 /// The age of a write may be wrong by this fraction. So the number of marks grows only with the logarithm of the time.
 const PRECISION: u32 = 16;
 
@@ -113,10 +105,10 @@ impl Cluster {
             return None;
         }
         // The first thread that wakes up after a standstill must ask.
-        let awake_until = now + self.standstill();
+        let awake_until = now + self.config.standstill();
         let Some(since) = silent_since else { return Some(awake_until) };
-        let waits_until = since + self.timeout();
-        let until = if waits_until > now { waits_until } else { self.backed_until().max(now + SOON) };
+        let waits_until = since + self.silence_limit();
+        let until = if waits_until > now { waits_until } else { self.backed_until().max(now + HOLD_CHECK_PERIOD) };
         Some(until.min(awake_until))
     }
 
@@ -126,23 +118,8 @@ impl Cluster {
     }
 
     /// For how long a replica may be silent. The acknowledgement of a distant one takes longer.
-    fn timeout(&self) -> Duration {
+    fn silence_limit(&self) -> Duration {
         self.config.unreplicated_max + self.isolation.distance
-    }
-
-    /// The longest round trip that is taken into account.
-    fn farthest(&self) -> Duration {
-        self.config.node_timeout / 4
-    }
-
-    /// Without an input for this long, this process stood still. To replace it, the others need the node timeout.
-    fn standstill(&self) -> Duration {
-        (self.config.node_timeout / 2).max(TICK * 3)
-    }
-
-    /// Interval between two requests for acknowledgements.
-    fn ask_period(&self) -> Duration {
-        (self.config.unreplicated_max / 4).clamp(PERIODS.0, PERIODS.1)
     }
 
     /// Until when so many primaries back this node that the others are no majority.
@@ -159,7 +136,7 @@ impl Cluster {
             return false;
         }
         let now = self.now.mono;
-        let is_silent = self.isolation.silent_since.is_some_and(|since| now >= since + self.timeout());
+        let is_silent = self.isolation.silent_since.is_some_and(|since| now >= since + self.silence_limit());
         let is_doubtful = is_silent || self.isolation.unsure_at.is_some();
         self.health_check.gives_up || (is_doubtful && self.state.is_ok && self.backed_until() <= now)
     }
@@ -171,7 +148,7 @@ impl Cluster {
         if self.config.has(crate::config::Planted::IgnoresStandstill) {
             return;
         }
-        if self.isolation.expected > 0 && now.since(self.now.mono) >= self.standstill() {
+        if self.isolation.expected > 0 && now.since(self.now.mono) >= self.config.standstill() {
             // A replica may have left a moment ago, as far as this process knows.
             self.isolation.followed_at = now;
             self.isolation.unsure_at = Some(now);
@@ -183,7 +160,7 @@ impl Cluster {
     pub(crate) fn note_followers(&mut self) {
         let now = self.now.mono;
         let is_limited = !self.config.unreplicated_max.is_zero() && self.myself().leads_shard();
-        let (node_timeout, period) = (self.config.node_timeout, self.ask_period());
+        let (node_timeout, period) = (self.config.node_timeout, self.config.ack_request_period());
         let followers = if is_limited { self.status.followers } else { Followers::default() };
         let Followers { count, written, acked, heard, is_idle } = followers;
         let isolation = &mut self.isolation;
@@ -220,8 +197,8 @@ impl Cluster {
         let down = NodeFlags::FAILED.and(NodeFlags::SUSPECTED);
         let is_doubted = entries.iter().any(|entry| entry.node == self.me && entry.flags.any(down));
         // An older answer may have been in the socket while the others replaced this node.
-        let counts = !is_doubted && round_trip < self.standstill();
-        let (limit, farthest) = (self.config.unreplicated_max, self.farthest());
+        let counts = !is_doubted && round_trip < self.config.standstill();
+        let (limit, farthest) = (self.config.unreplicated_max, self.config.farthest());
         let node = self.node_mut(sender);
         node.round_trips = [round_trip, node.round_trips[0]];
         // The next answer will take as long as this one.
@@ -239,9 +216,9 @@ impl Cluster {
     pub(crate) fn isolation_wakes_at(&self) -> Option<Mono> {
         let Isolation { held_at, is_restless, unsure_at, looked_at, .. } = self.isolation;
         if held_at.is_some() {
-            return Some(looked_at + SOON);
+            return Some(looked_at + HOLD_CHECK_PERIOD);
         }
-        (is_restless || unsure_at.is_some()).then(|| looked_at + self.ask_period())
+        (is_restless || unsure_at.is_some()).then(|| looked_at + self.config.ack_request_period())
     }
 
     /// Asks the silent nodes, and accepts writes again once enough have answered. Writes are released only here: packets
@@ -254,7 +231,7 @@ impl Cluster {
         self.isolation.looked_at = now;
         self.tend_doubts();
         let lacks_acks = self.isolation.silent_since.is_some() && self.status.followers.count > 0;
-        if lacks_acks && now.since(self.isolation.asked_replicas_at) >= self.ask_period() {
+        if lacks_acks && now.since(self.isolation.asked_replicas_at) >= self.config.ack_request_period() {
             self.isolation.asked_replicas_at = now;
             self.push(Output::AskReplicas);
         }
@@ -265,7 +242,7 @@ impl Cluster {
             if std::mem::take(&mut self.isolation.is_told) {
                 self.announce(Event::WritesGoOn);
             }
-        } else if !self.isolation.is_told && !self.health_check.gives_up && now.since(held_at) >= NOTABLE {
+        } else if !self.isolation.is_told && !self.health_check.gives_up && now.since(held_at) >= NOTABLE_HOLD {
             self.isolation.is_told = true;
             self.announce(Event::WritesWait);
         }
@@ -276,10 +253,10 @@ impl Cluster {
         let now = self.now.mono;
         let silent_for = self.isolation.silent_since.map(|since| now.since(since));
         let is_silent_for = |time: Duration| silent_for.is_some_and(|silence| silence >= time);
-        if is_silent_for(self.standstill().max(self.timeout())) && self.backed_until() <= now {
+        if is_silent_for(self.config.standstill().max(self.silence_limit())) && self.backed_until() <= now {
             self.isolation.unsure_at = Some(now);
         } else if let Some(at) = self.isolation.unsure_at
-            && (now.since(at) >= self.rejoin_delay() || self.backed_until() > now)
+            && (now.since(at) >= self.config.rejoin_delay() || self.backed_until() > now)
         {
             self.isolation.unsure_at = None;
         }
@@ -297,8 +274,9 @@ impl Cluster {
             isolation.silent_since = isolation.silent_since.map(|_| now);
             return;
         };
-        self.isolation.distance = distance.min(self.farthest());
-        let period = if self.holds_writes() { self.ask_period() } else { self.config.unreplicated_max / 2 };
+        self.isolation.distance = distance.min(self.config.farthest());
+        let period =
+            if self.holds_writes() { self.config.ack_request_period() } else { self.config.unreplicated_max / 2 };
         let needs_some = self.voters() > self.majority();
         if !needs_some || self.health_check.hangs || now.since(self.isolation.asked_primaries_at) < period {
             return;
@@ -316,8 +294,8 @@ impl Cluster {
     fn renew_links(&mut self) {
         let now = self.now.mono;
         let is_stuck = |node: &&Node| {
-            let has_old_link = node.link.is_some_and(|link| now.since(link.since) >= RENEWAL);
-            node.is_voter() && has_old_link && node.ping_sent.is_some_and(|ping| now.since(ping.mono) >= RENEWAL)
+            let has_old_link = node.link.is_some_and(|link| now.since(link.since) >= LINK_RENEWAL);
+            node.is_voter() && has_old_link && node.ping_sent.is_some_and(|ping| now.since(ping.mono) >= LINK_RENEWAL)
         };
         let stuck: Vec<NodeId> = self.nodes.iter().filter(is_stuck).map(|node| node.id).collect();
         stuck.into_iter().for_each(|id| self.drop_link(id));
@@ -411,7 +389,7 @@ mod tests {
     fn after_a_standstill_writes_wait_although_every_replica_has_everything() {
         let cluster = &mut primary(false);
         assert!(!report(cluster, 1000, 10, 10));
-        let frozen_until = 1000 + cluster.standstill().as_millis() as u64;
+        let frozen_until = 1000 + cluster.config.standstill().as_millis() as u64;
         assert_eq!(cluster.writable_until(), Some(at(frozen_until)));
         assert!(report(cluster, frozen_until, 10, 10) && report(cluster, frozen_until + 10, 10, 10));
         answer(cluster, frozen_until + 11, &[]);

@@ -11,8 +11,6 @@
 //! With FORCE, the replica skips the first three steps, because its primary can't answer. With TAKEOVER, it asks for no votes at
 //! all. Both nodes give up after a while, and the primary allows writes again.
 
-use std::time::Duration;
-
 use quorate_stdx::Mono;
 
 use crate::NodeId;
@@ -21,14 +19,7 @@ use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::interface::Output;
 use crate::node::Health;
-
-/// Time that the replica has to win.
-const TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest pause of writes at the primary. It is longer than the replica's time, because the election may begin at the end of that.
-const PAUSE: Duration = Duration::from_secs(10);
-
-/// How often the replica checks whether it has the whole stream. Clients of the shard wait for this.
-const LOOK_PERIOD: Duration = Duration::from_millis(1);
+use crate::timers::{MANUAL_FAILOVER_TIME, MANUAL_PAUSE, STREAM_CHECK_PERIOD};
 
 /// The state of a manual failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,7 +47,7 @@ pub(crate) enum Manual {
 impl Manual {
     /// When to check the stream again, if it is still incomplete at `now`.
     pub(crate) fn wakes_at(&self, now: Mono) -> Option<Mono> {
-        matches!(self, Manual::Taking { goal: Some(_), may_start: false, .. }).then(|| now + LOOK_PERIOD)
+        matches!(self, Manual::Taking { goal: Some(_), may_start: false, .. }).then(|| now + STREAM_CHECK_PERIOD)
     }
 }
 
@@ -95,7 +86,7 @@ impl Cluster {
     /// CLUSTER FAILOVER [FORCE] at a replica whose primary is known.
     pub(crate) fn begin_manual(&mut self, primary: NodeId, force: bool) {
         self.end_manual();
-        let until = self.now.mono + TIMEOUT;
+        let until = self.now.mono + MANUAL_FAILOVER_TIME;
         self.manual = Manual::Taking { goal: None, may_start: force, until };
         // The operator's command does not wait for the delay after a failed election.
         self.election = crate::failover::election::Election::default();
@@ -117,7 +108,7 @@ impl Cluster {
         self.abort_exports("A replica takes over in a manual failover");
         self.end_manual();
         self.announce(Event::ManualAsked(replica));
-        self.manual = Manual::Yielding { to: replica, is_quiet: false, until: self.now.mono + PAUSE };
+        self.manual = Manual::Yielding { to: replica, is_quiet: false, until: self.now.mono + MANUAL_PAUSE };
         self.push(Output::PauseWrites);
     }
 

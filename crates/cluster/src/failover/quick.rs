@@ -24,19 +24,10 @@ use crate::cluster::Cluster;
 use crate::config::Planted;
 use crate::failover::manual::Manual;
 use crate::node::Node;
+use crate::timers::{
+    LONGEST_WATCH_STEP, PENALTY_HALF_LIFE, QUICK_DOUBT, QUICK_PATIENCE, SLOWNESS_HALF_LIFE, SLOWNESS_MAX, WATCH_STEP,
+};
 use crate::{NodeId, ReplicaStatus};
-
-/// The patience with a near primary on quiet machines. It is twice the period of a container's CPU limit.
-const PATIENCE: Duration = Duration::from_millis(200);
-/// A replica asks the voters to ping its primary when the answer is this late.
-const DOUBT: Duration = Duration::from_millis(40);
-/// The interval between two looks at a primary that owes an answer. A longer gap counts as two steps.
-const STEP: Duration = Duration::from_millis(20);
-/// The most patience that slow answers add. A primary that is slower still is worth replacing.
-const SLOWNESS_MAX: Duration = Duration::from_millis(200);
-/// Slow answers, and needless failovers, count half as much after these times.
-const SLOWNESS_HALF_LIFE: Duration = Duration::from_secs(10);
-const PENALTY_HALF_LIFE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(crate) struct Quick {
@@ -52,7 +43,7 @@ struct Watch {
     since: Mono,
     looked_at: Mono,
     observed: Duration,
-    /// This node follows it. Otherwise a replica has already waited for [`DOUBT`].
+    /// This node follows it. Otherwise a replica has already waited for [`QUICK_DOUBT`].
     is_ours: bool,
     /// The patience has ended, or the primary has failed.
     is_over: bool,
@@ -86,7 +77,7 @@ impl Watch {
 
 impl Quick {
     pub(crate) fn wakes_at(&self) -> Option<Mono> {
-        self.watches.values().filter(|watch| !watch.is_over).map(|watch| watch.looked_at + STEP).min()
+        self.watches.values().filter(|watch| !watch.is_over).map(|watch| watch.looked_at + WATCH_STEP).min()
     }
 }
 
@@ -98,8 +89,10 @@ impl Cluster {
 
     fn patience_with(&self, node: &Node, now: Mono) -> Duration {
         let Quick { slowness, penalty, .. } = &self.quick;
-        let patience =
-            PATIENCE + node.round_trip() + slowness.get(now, SLOWNESS_HALF_LIFE) + penalty.get(now, PENALTY_HALF_LIFE);
+        let patience = QUICK_PATIENCE
+            + node.round_trip()
+            + slowness.get(now, SLOWNESS_HALF_LIFE)
+            + penalty.get(now, PENALTY_HALF_LIFE);
         patience.min(self.config.node_timeout)
     }
 
@@ -134,15 +127,16 @@ impl Cluster {
     /// Runs at each timeout.
     pub(crate) fn tend_watches(&mut self) {
         let (now, is_saving) = (self.now.mono, self.status.is_saving);
-        let longest = if self.config.has(Planted::AccusesAfterPause) { Duration::MAX } else { 2 * STEP };
+        let longest = if self.config.has(Planted::AccusesAfterPause) { Duration::MAX } else { LONGEST_WATCH_STEP };
         let Cluster { quick, nodes, config, .. } = self;
         quick.watches.retain(|id, _| config.is_quick() && nodes.get(*id).is_some_and(|node| !node.is_gone));
         for id in Vec::from_iter(self.quick.watches.iter().filter(|(_, watch)| !watch.is_over).map(|(id, _)| *id)) {
             let (node, patience) = (&self.nodes[id], self.patience_with(&self.nodes[id], now));
             let watch = self.quick.watches.get_mut(&id).expect("it was just listed");
             watch.observe(now, |passed| if is_saving { Duration::ZERO } else { passed.min(longest) });
-            let doubts_at = node.round_trip() + DOUBT;
-            let is_silent = watch.observed >= if watch.is_ours { patience } else { patience.saturating_sub(DOUBT) };
+            let doubts_at = node.round_trip() + QUICK_DOUBT;
+            let is_silent =
+                watch.observed >= if watch.is_ours { patience } else { patience.saturating_sub(QUICK_DOUBT) };
             let is_open = node.is_fine() && node.leads_shard();
             watch.is_over = is_silent || !is_open;
             if is_open && is_silent {
@@ -160,7 +154,7 @@ impl Cluster {
         let (now, node) = (self.now.mono, &self.nodes[id]);
         let silence = now.since(watch.since);
         if !watch.is_over {
-            watch.observe(now, |passed| passed.min(2 * STEP));
+            watch.observe(now, |passed| passed.min(LONGEST_WATCH_STEP));
             self.quick.slowness.add(
                 now,
                 watch.observed.saturating_sub(node.round_trip()).min(SLOWNESS_MAX),
@@ -195,6 +189,6 @@ impl Cluster {
 
     /// Whether a node has lately reported itself as failed.
     pub(crate) fn has_resigned(&self, node: &Node) -> bool {
-        node.resigned_at.is_some_and(|at| self.now.mono.since(at) < 2 * self.config.node_timeout)
+        node.resigned_at.is_some_and(|at| self.now.mono.since(at) < self.config.report_validity())
     }
 }

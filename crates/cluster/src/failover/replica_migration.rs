@@ -1,14 +1,10 @@
 //! Replica migration: a primary that has lost all its replicas gets one from a primary with replicas to spare.
 
-use std::time::Duration;
-
 use crate::NodeId;
 use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::node::Node;
-
-/// A primary must lack replicas for this long before one moves to it. A failover may explain the lack.
-const DELAY: Duration = Duration::from_secs(5);
+use crate::timers::ORPHAN_WAIT;
 
 impl Cluster {
     /// Counts the working replicas of each primary, and marks the primaries that have lost all of theirs.
@@ -54,7 +50,7 @@ impl Cluster {
         let now = self.now.mono;
         let is_spare = |node: &&Node| !node.is_failed() && node.primary().as_ref().is_some_and(&has_most);
         let first = self.nodes.iter().filter(is_spare).map(|node| node.id).min()?;
-        let has_waited = |node: &&Node| node.orphaned_since.is_some_and(|since| now.since(since) > DELAY);
+        let has_waited = |node: &&Node| node.orphaned_since.is_some_and(|since| now.since(since) > ORPHAN_WAIT);
         let target = self.nodes.iter().find(has_waited)?;
         (first == self.me).then_some(target.id)
     }

@@ -23,8 +23,6 @@
 //! DIFFERS: from Redis, where the primary leads with whatever it has, and its replicas copy that. With `sync-replication`, the sync
 //! set judges the copies of nodes that have data.
 
-use std::time::Duration;
-
 use quorate_stdx::Mono;
 
 use crate::NodeId;
@@ -33,13 +31,7 @@ use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::node::{Health, Node};
 use crate::slots::claims::Claim;
-use crate::state::WRITABLE_DELAY;
-
-/// A primary's report of its own failure counts for this long. The primary repeats it twice a second.
-const RESIGNATION: Duration = Duration::from_secs(2);
-
-/// A node says for this long after its last key that it saves keys. Each change makes its primary write nodes.conf.
-const KEYS_LINGER: Duration = Duration::from_secs(10);
+use crate::timers::{KEYS_LINGER, RESIGNATION_VALIDITY, WRITABLE_DELAY};
 
 #[derive(Debug, Default)]
 pub(crate) struct Restart {
@@ -85,7 +77,7 @@ impl Cluster {
     }
 
     fn new_deadline(&self) -> Mono {
-        self.now.mono + self.config.election_timeout() * 2
+        self.now.mono + self.config.restart_wait()
     }
 
     pub(crate) fn note_saved_keys(&mut self, sender: NodeId, header: &Header) {
@@ -214,8 +206,8 @@ impl Cluster {
         }
         let (now, uptime) = (self.now.mono, self.now.mono.since(self.state.started));
         let has_less = !primary.is_preparing() && (primary.offset == 0 || primary.offset < self.status.offset);
-        let has_resigned = has_less && primary.resigned_at.is_some_and(|at| now.since(at) < RESIGNATION);
-        let stays_away = !primary.is_heard() && uptime >= self.config.election_timeout() * 2;
+        let has_resigned = has_less && primary.resigned_at.is_some_and(|at| now.since(at) < RESIGNATION_VALIDITY);
+        let stays_away = !primary.is_heard() && uptime >= self.config.restart_wait();
         let may_have_more = |rival: &Node| match rival.is_heard() {
             true => rival.is_fine() && rival.is_preparing(),
             false => rival.id != self.me && uptime < self.config.node_timeout,

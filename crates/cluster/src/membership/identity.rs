@@ -17,7 +17,6 @@
 //! so its former cluster can't follow it into the next.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use quorate_stdx::Mono;
 
@@ -27,13 +26,10 @@ use crate::event::{Event, MemberEvent, Refusal};
 use crate::interface::LinkId;
 use crate::membership::bootstrap::AcceptorState;
 use crate::node::{Address, Contact};
+use crate::timers::{NAMING_WAIT, REFUSAL_REMINDER};
 use crate::{ClusterId, NodeId};
 
-/// A cluster must have lacked an ID for this long before it gets one. Another node may have chosen one already.
-const NAMELESS: Duration = Duration::from_secs(1);
-/// The log mentions each refused node once in this time.
-const REMINDER: Duration = Duration::from_secs(3600);
-/// The log mentions at most this number of refused nodes in that time.
+/// The log mentions at most this number of refused nodes within [`REFUSAL_REMINDER`].
 const MENTIONED: usize = 100;
 
 #[derive(Debug, Default)]
@@ -164,7 +160,7 @@ impl Cluster {
     fn mention(&mut self, link: LinkId, node: NodeId, why: Refusal) {
         let now = self.now.mono;
         let refused = &mut self.membership.refused;
-        refused.retain(|_, refused| now.since(refused.mentioned) < REMINDER);
+        refused.retain(|_, refused| now.since(refused.mentioned) < REFUSAL_REMINDER);
         if let Some(known) = refused.get_mut(&node).filter(|known| known.why == why) {
             known.heard = now;
             return;
@@ -227,7 +223,7 @@ impl Cluster {
             return;
         }
         let now = self.now.mono;
-        if now.since(*self.membership.nameless_since.get_or_insert(now)) >= NAMELESS {
+        if now.since(*self.membership.nameless_since.get_or_insert(now)) >= NAMING_WAIT {
             let cluster = ClusterId::random(&mut self.rng);
             self.join_cluster(cluster);
         }

@@ -34,24 +34,10 @@ use crate::membership::placement;
 use crate::node::{Address, Contact, Node};
 use crate::nodes::Count;
 use crate::problems::MOST_NAMED;
+use crate::timers::{
+    BALLOT_TIME, CALM_SEARCH_PERIOD, FOUNDING_REMINDER, FOUNDING_WAIT, GREETING_TIME, PLAN_LIFE, SEARCH_PERIOD,
+};
 use crate::{ClusterId, Epoch, NodeId, Slots};
-
-/// Interval between two requests for the seeds' addresses.
-const SEARCH_PERIOD: Duration = Duration::from_millis(500);
-/// The same for a member that has a link to every node and to a node of each seed.
-const CALM_SEARCH_PERIOD: Duration = Duration::from_secs(10);
-/// A node proposes no cluster for this long after its start, or after a sign of a cluster that lives. That cluster's
-/// members greet it in this time.
-const GREETING_TIME: Duration = Duration::from_millis(1500);
-/// The log repeats at this interval that this node still has no cluster.
-const REMINDER: Duration = Duration::from_secs(60);
-/// How long a quorum waits for the rest of the expected nodes.
-const TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for a ballot. A random time of at most the same length comes on top, so that two proposers don't disturb each
-/// other forever.
-const BALLOT: Duration = Duration::from_secs(1);
-/// How long the nodes of a new cluster remember the plan, for those that have missed it.
-const PLAN_LIFE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(crate) struct Joining {
@@ -87,7 +73,7 @@ impl Joining {
         Joining {
             acceptor_state,
             listens_until: now + GREETING_TIME,
-            next_reminder: now + TIMEOUT,
+            next_reminder: now + FOUNDING_WAIT,
             ..Joining::default()
         }
     }
@@ -113,12 +99,12 @@ impl Cluster {
             if now >= self.joining.next_reminder
                 && let Some(why) = self.founding_problem()
             {
-                self.joining.next_reminder = now + REMINDER;
+                self.joining.next_reminder = now + FOUNDING_REMINDER;
                 self.announce(Event::Member(MemberEvent::Waits(why)));
             }
         } else if self.is_alone() {
             let since = *self.joining.holds_keys_since.get_or_insert(now);
-            if now.since(since) >= TIMEOUT && !std::mem::replace(&mut self.joining.is_told, true) {
+            if now.since(since) >= FOUNDING_WAIT && !std::mem::replace(&mut self.joining.is_told, true) {
                 self.announce(Event::Member(MemberEvent::HoldsKeys));
             }
         }
@@ -295,7 +281,7 @@ impl Cluster {
         }
         let waits_for = now.since(*self.joining.enough_since.get_or_insert(now));
         let lacks_replicas = self.with_data(&nodes).count() < self.config.shards * (1 + self.config.replicas);
-        if (nodes.len() < self.expected() || lacks_replicas) && waits_for < TIMEOUT {
+        if (nodes.len() < self.expected() || lacks_replicas) && waits_for < FOUNDING_WAIT {
             return;
         }
         if now < self.joining.listens_until {
@@ -323,8 +309,8 @@ impl Cluster {
     }
 
     fn postpone_ballot(&mut self) {
-        let random = Duration::from_micros(self.rng.below(BALLOT.as_micros() as u64));
-        self.joining.next_ballot = self.now.mono + BALLOT + random;
+        let random = Duration::from_micros(self.rng.below(BALLOT_TIME.as_micros() as u64));
+        self.joining.next_ballot = self.now.mono + BALLOT_TIME + random;
     }
 
     /// Sends our acceptor state to these nodes, when it is on disk.

@@ -7,19 +7,14 @@
 //! other one waits for an operator. A node that is forgotten while it is in contact stays outside, as in Redis: an operator is
 //! removing it.
 
-use std::time::Duration;
-
 use quorate_stdx::Mono;
 
 use crate::bus::packet::{Header, Heartbeat};
 use crate::cluster::Cluster;
 use crate::event::{Event, MemberEvent};
 use crate::node::Node;
-use crate::orders::BAN;
+use crate::timers::{FORGOTTEN_BAN, REJOIN_PERIOD};
 use crate::{NodeId, VotePolicy};
-
-/// How long this node collects answers before it acts, and the interval between two attempts to join.
-const PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(crate) struct Rejoining {
@@ -47,7 +42,7 @@ fn is_estranged(node: &Node) -> bool {
 impl Cluster {
     /// Runs before each input. `now` is the time of the input.
     pub(crate) fn note_gap(&mut self, now: Mono) {
-        if now.since(self.now.mono) >= self.config.node_timeout.max(PERIOD) {
+        if now.since(self.now.mono) >= self.config.node_timeout.max(REJOIN_PERIOD) {
             self.note_away();
         }
     }
@@ -99,10 +94,10 @@ impl Cluster {
             (self.rejoining.acts_at, self.rejoining.is_forgotten) = (None, false);
             return;
         }
-        if now < *self.rejoining.acts_at.get_or_insert(now + PERIOD) {
+        if now < *self.rejoining.acts_at.get_or_insert(now + REJOIN_PERIOD) {
             return;
         }
-        self.rejoining.acts_at = Some(now + PERIOD);
+        self.rejoining.acts_at = Some(now + REJOIN_PERIOD);
         let is_forgotten = self.count_estranged_voters() > acquainted;
         if !std::mem::replace(&mut self.rejoining.is_forgotten, is_forgotten) && is_forgotten {
             self.announce(Event::Member(MemberEvent::WasForgotten { rejoins: self.manages_itself() }));
@@ -110,7 +105,7 @@ impl Cluster {
             self.end_departure();
         }
         if self.manages_itself() {
-            self.rejoining.rejoins_until = now + BAN;
+            self.rejoining.rejoins_until = now + FORGOTTEN_BAN;
             for node in self.linked(is_estranged) {
                 self.send_heartbeat(node, Heartbeat::Meet);
             }

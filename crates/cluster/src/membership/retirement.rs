@@ -18,7 +18,6 @@
 //! that has missed a retirement drops a voter that the majority doesn't know.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use quorate_stdx::Mono;
 
@@ -28,23 +27,13 @@ use crate::cluster::Cluster;
 use crate::event::{Event, MemberEvent};
 use crate::node::{Address, Health, Node, Role};
 use crate::nodes::Count;
-
-/// A node that has only moved to another address is heard from there within this time.
-const REPLACED: Duration = Duration::from_secs(3);
-const UNNEEDED: Duration = Duration::from_secs(300);
-const MISSED: Duration = Duration::from_secs(3600);
-
-/// Gossip doesn't bring a retired node back for this long. By then, the other nodes have forgotten it, too.
-const BAN: Duration = Duration::from_secs(20);
+use crate::timers::{REPORT_PAUSE_A_NODE, RETIRE_MISSED, RETIRE_REPLACED, RETIRE_UNNEEDED, RETIRED_BAN};
 
 /// With fewer voters, the loss of one leaves no majority.
 const FEWEST_VOTERS: usize = 3;
 
 /// Most nodes in a list. The others follow when these are retired.
 const LONGEST_LIST: usize = 64;
-
-/// Shortest interval between two announcements of this node's list, for each known node.
-const PAUSE_A_NODE: Duration = Duration::from_millis(10);
 
 /// A voter's report of the voters without slots that it can't reach. The lists are in the order of the IDs.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -107,7 +96,7 @@ impl Cluster {
 
     fn retire(&mut self, node: NodeId) {
         // This node can't forget its own primary.
-        if self.forget(node, BAN).is_ok() {
+        if self.forget(node, RETIRED_BAN).is_ok() {
             self.announce(Event::Member(MemberEvent::Retired(node)));
         }
     }
@@ -126,9 +115,9 @@ impl Cluster {
             return false;
         }
         let limit = match leader {
-            Some(leader) if self.lacks_replicas(leader.id, node.id) => MISSED,
-            _ if self.is_succeeded(node) => REPLACED,
-            _ => UNNEEDED,
+            Some(leader) if self.lacks_replicas(leader.id, node.id) => RETIRE_MISSED,
+            _ if self.is_succeeded(node) => RETIRE_REPLACED,
+            _ => RETIRE_UNNEEDED,
         };
         node.slots.is_empty() && self.now.mono.since(node.heard) >= limit
     }
@@ -164,7 +153,7 @@ impl Cluster {
         let now = self.now.mono;
         let is_hearsay = |node: &&Node| {
             let is_silent =
-                !node.is_heard() && !node.is_fine() && node.joined > Mono(0) && now.since(node.joined) >= BAN;
+                !node.is_heard() && !node.is_fine() && node.joined > Mono(0) && now.since(node.joined) >= RETIRED_BAN;
             is_silent && !node.is_voter() && !node.is_in_handshake() && self.myself().primary() != Some(node.id)
         };
         if self.state.is_ok && self.manages_itself() {
@@ -200,7 +189,7 @@ impl Cluster {
         retirement.has_news |=
             report != retirement.report || (voters != retirement.voters && !report.absent.is_empty());
         (retirement.report, retirement.voters) = (report, voters);
-        if retirement.has_news && now.since(retirement.told_at) >= PAUSE_A_NODE * self.nodes.len() as u32 {
+        if retirement.has_news && now.since(retirement.told_at) >= REPORT_PAUSE_A_NODE * self.nodes.len() as u32 {
             (retirement.has_news, retirement.told_at) = (false, now);
             for node in self.linked(|node| node.identity.is_some()) {
                 self.send_heartbeat(node, Heartbeat::Pong);

@@ -6,15 +6,11 @@
 //!
 //! Both pass soon. A node that goes on calling itself a replica has an old nodes.conf, and is believed.
 
-use std::time::Duration;
-
 use crate::NodeId;
 use crate::bus::packet::Header;
 use crate::cluster::Cluster;
 use crate::slots::claims::Claim;
-
-/// Longest wait for the claim of a new owner. Meanwhile the former owner redirects the clients that are sent to it.
-const CLAIM_WAIT: Duration = Duration::from_secs(2);
+use crate::timers::DEMOTION_WAIT;
 
 impl Cluster {
     /// Whether the role and the slots in a heartbeat count. Passes the sender's slots to its new primary if that has them.
@@ -30,7 +26,7 @@ impl Cluster {
             && header.config_epoch < node.config_epoch
             && !inherited.is_empty();
         if header.current_epoch < node.config_epoch || is_candidate {
-            let (now, patience) = (self.now.mono, self.config.node_timeout.max(CLAIM_WAIT));
+            let (now, patience) = (self.now.mono, self.config.node_timeout.max(DEMOTION_WAIT));
             let node = self.node_mut(sender);
             let is_lasting = now.since(*node.demoted_since.get_or_insert(now)) >= patience;
             // A primary that answers takes the slots back. Otherwise the sender must recall its election.
@@ -43,7 +39,7 @@ impl Cluster {
         }
         let now = self.now.mono;
         let node = self.node_mut(sender);
-        if !node.slots.is_empty() && now.since(*node.demoted_since.get_or_insert(now)) < CLAIM_WAIT {
+        if !node.slots.is_empty() && now.since(*node.demoted_since.get_or_insert(now)) < DEMOTION_WAIT {
             return false;
         }
         node.demoted_since = None;

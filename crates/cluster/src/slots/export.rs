@@ -1,13 +1,12 @@
 //! The source's side of a slot migration (an export): which slots go where, how far they are, and when writes must wait.
 
-use std::time::Duration;
-
 use quorate_stdx::{Mono, UnixMs};
 
 use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::interface::Output;
 use crate::slots::transfer::{Ending, TransferId, TransferView};
+use crate::timers::{CLAIM_TIME, LONGEST_SLOT_HOLD, VERDICT_PERIOD};
 use crate::{Epoch, NodeId, SavedGrant, Slots};
 
 /// When the target is at most this many bytes behind, writes are held back while it gets the rest.
@@ -15,13 +14,6 @@ const NEAR: u64 = 256 << 10;
 /// Writes to the slots wait when the target is further behind than the first value, until it is closer than the second, in bytes.
 /// So the target catches up however fast clients write.
 const THROTTLE: (u64, u64) = (8 << 20, 1 << 20);
-/// Longest pause of writes before the target has everything. After that, the target must come closer first.
-const LONGEST_HOLD: Duration = Duration::from_secs(2);
-/// Time that a connected target has to claim granted slots before the source asks. The question ends a migration whose grant is
-/// still under way, which may take long on a busy machine.
-const CLAIM_TIME: Duration = Duration::from_secs(10);
-/// Without a connection, the source asks at once, and again at this interval.
-const ASK_PERIOD: Duration = Duration::from_millis(500);
 
 /// Why a migration has failed whose granted slots its source has taken back.
 pub(crate) const TAKEN_BACK: &str = "The target node is down; this node keeps the slots";
@@ -387,7 +379,7 @@ impl Cluster {
         let now = self.now.mono;
         let export = self.exports.get_mut(&id).expect("the caller has looked it up");
         if let Stage::Granted { ask_at, .. } = &mut export.stage {
-            *ask_at = now + ASK_PERIOD;
+            *ask_at = now + VERDICT_PERIOD;
         }
         let (to, slots) = (export.to, export.slots.clone());
         let Some(address) = self.nodes.get(to).map(|node| node.address.clone()) else { return };
@@ -435,7 +427,7 @@ impl Cluster {
             _ if is_lost => {
                 self.end_export(id, Ending::Failed("The target node is down, or no longer a primary".into()))
             }
-            Stage::Holding { since } | Stage::Draining { since, .. } if now.since(since) > LONGEST_HOLD => {
+            Stage::Holding { since } | Stage::Draining { since, .. } if now.since(since) > LONGEST_SLOT_HOLD => {
                 self.set_stage(id, Stage::Following);
             }
             _ => {}

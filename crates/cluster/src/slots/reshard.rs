@@ -10,7 +10,6 @@
 //! been told, it stops claiming the slot. The target notices this and takes the slot.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use quorate_stdx::Mono;
 
@@ -19,11 +18,8 @@ use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::interface::Output;
 use crate::node::Node;
+use crate::timers::ADOPTION_WAIT;
 use crate::{NodeId, SlotStates, Slots};
-
-/// An imported slot must lack an owner for this long before this node takes it. The source may have given it to a third node, whose
-/// claim is still under way.
-const ABANDONED: Duration = Duration::from_secs(1);
 
 /// State of the moves beyond the slot states.
 #[derive(Debug, Default)]
@@ -219,7 +215,7 @@ impl Cluster {
             .for_each(|slot| _ = abandoned.entry(*slot).or_insert(now));
         let is_new = abandoned.len() > before;
         let is_due = |(slot, since): (&u16, &Mono)| {
-            let may_take = now.since(*since) >= ABANDONED && self.has_heard_all_since(*since);
+            let may_take = now.since(*since) >= ADOPTION_WAIT && self.has_heard_all_since(*since);
             (may_take || self.reshard.assigned.has(*slot)).then_some(*slot)
         };
         let due: Slots = abandoned.iter().filter_map(is_due).collect();

@@ -9,12 +9,7 @@ use std::time::Duration;
 use quorate_stdx::{Mono, ReplId};
 use quorate_syncset::{Addr, MEMBERS_MAX};
 
-/// A refused replica asks again within this time.
-const RECENT: Duration = Duration::from_millis(1500);
-/// A replica that lives acknowledges something within this time.
-const ALIVE: Duration = Duration::from_secs(3);
-/// A message that comes this much later was not on its way before.
-const IN_FLIGHT: Duration = Duration::from_millis(500);
+use crate::timers::{APPLICANT_VALIDITY, LONGEST_ACK_GAP, LONGEST_FLIGHT};
 
 #[derive(Debug, Default)]
 pub(crate) struct Applicants {
@@ -38,7 +33,7 @@ impl Applicants {
     }
 
     pub(crate) fn recent(&mut self, now: Mono) -> Vec<(ReplId, Addr)> {
-        self.asked.retain(|_, (_, at)| now.since(*at) < RECENT);
+        self.asked.retain(|_, (_, at)| now.since(*at) < APPLICANT_VALIDITY);
         self.asked.iter().map(|(id, (addr, _))| (*id, addr.clone())).collect()
     }
 
@@ -59,14 +54,16 @@ impl Applicants {
     /// the refusal lasts, or the copy would take the place of the original in its next pause.
     pub(crate) fn is_duplicate(&mut self, id: ReplId, addr: &Addr, other_lag: Option<Duration>, now: Mono) -> bool {
         let (duplicates, key) = (&mut self.duplicates, (id, addr.clone()));
-        match (duplicates.get(&key).copied(), other_lag.filter(|lag| *lag < ALIVE)) {
+        match (duplicates.get(&key).copied(), other_lag.filter(|lag| *lag < LONGEST_ACK_GAP)) {
             (Some(None), _) => {}
             (_, None) => {
                 duplicates.remove(&key);
                 return false;
             }
             (None, Some(_)) if duplicates.len() < MEMBERS_MAX => _ = duplicates.insert(key, Some(now)),
-            (Some(Some(first)), Some(lag)) if now.since(first) > lag + IN_FLIGHT => _ = duplicates.insert(key, None),
+            (Some(Some(first)), Some(lag)) if now.since(first) > lag + LONGEST_FLIGHT => {
+                _ = duplicates.insert(key, None)
+            }
             (_, Some(_)) => {}
         }
         true

@@ -1,18 +1,16 @@
 //! Chooses the servers and Sentinels that could vote without having our data, and notices nodes that the cluster has forgotten.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use quorate_cluster::{Cluster, Health, NodeId};
 use quorate_stdx::{Mono, ReplId};
 use quorate_syncset::{Addr, SyncSet};
 
 use super::Host;
+use crate::timers::WITNESS_SEARCH_PERIOD;
 
 /// Maximum number of witnesses to remember, and to ask. Each has a connection of its own while a voter is missing.
 pub const WITNESSES_MAX: usize = 32;
-/// How often to look for witnesses.
-const LOOK: Duration = Duration::from_millis(200);
 
 /// The possible witnesses besides the nodes of a cluster.
 pub struct Candidates {
@@ -39,7 +37,7 @@ pub(super) struct Witnesses {
 impl Witnesses {
     /// Those of `sync-witnesses` come first, then the nodes of other shards, or the Sentinels.
     pub(super) fn look(&mut self, host: &mut impl Host, now: Mono) -> Vec<Addr> {
-        if now.since(self.looked_at) >= LOOK || self.looked_at == Mono(0) {
+        if now.since(self.looked_at) >= WITNESS_SEARCH_PERIOD || self.looked_at == Mono(0) {
             let Candidates { named, sentinels, uses_second_port } = host.candidates();
             (self.looked_at, self.chosen) = (now, named);
             for addr in host.cluster(|cluster| self.look_at(cluster, uses_second_port)).unwrap_or(sentinels) {

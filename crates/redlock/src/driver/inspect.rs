@@ -10,7 +10,7 @@ use super::wire::counter_of;
 use crate::Fault;
 
 /// The time limit for the answers of one server.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const INSPECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state of a resource on one server.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub struct ResourceView {
 }
 
 pub(crate) async fn look(node: &Arc<Node>, resource: &str) -> NodeView {
-    let view = tokio::time::timeout(TIMEOUT, ask(node, resource)).await.unwrap_or(Err(Fault::Silent));
+    let view = tokio::time::timeout(INSPECTION_TIMEOUT, ask(node, resource)).await.unwrap_or(Err(Fault::Silent));
     NodeView { address: node.address.clone(), view }
 }
 

@@ -19,9 +19,9 @@ use super::wire::{self, Request};
 use crate::{Answer, Fault, NodeId};
 
 /// The time limit for a connection, and for an answer before the connection is given up.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait before a server whose vote doesn't count is checked again.
-const BARRED: Duration = Duration::from_secs(1);
+const BARRED_FOR: Duration = Duration::from_secs(1);
 
 type Dial = Shared<Pin<Box<dyn Future<Output = Result<Link, Fault>> + Send>>>;
 
@@ -170,12 +170,13 @@ impl Node {
     fn begin_dial(self: Arc<Node>, number: u64) -> Dial {
         let node = self;
         let task = tokio::spawn(async move {
-            let dialed = tokio::time::timeout(TIMEOUT, node.dial(number)).await.unwrap_or(Err(Fault::Silent));
+            let dialed =
+                tokio::time::timeout(CONNECTION_TIMEOUT, node.dial(number)).await.unwrap_or(Err(Fault::Silent));
             let mut state = node.state.lock().unwrap_or_else(PoisonError::into_inner);
             *state = match &dialed {
                 Ok(link) => State::Up(link.clone()),
                 Err(fault @ (Fault::Replica { .. } | Fault::Duplicate(_))) => {
-                    State::Barred(fault.clone(), Instant::now() + BARRED, number)
+                    State::Barred(fault.clone(), Instant::now() + BARRED_FOR, number)
                 }
                 Err(_) => State::Down { links: number },
             };
@@ -225,8 +226,8 @@ impl Node {
         let client = Client::open(info.clone().set_redis_settings(settings))?;
         let gets_pushes = protocol == ProtocolVersion::RESP3;
         let mut config = AsyncConnectionConfig::new()
-            .set_connection_timeout(Some(TIMEOUT))
-            .set_response_timeout(Some(TIMEOUT))
+            .set_connection_timeout(Some(CONNECTION_TIMEOUT))
+            .set_response_timeout(Some(CONNECTION_TIMEOUT))
             .set_pipeline_buffer_size(1024);
         if gets_pushes {
             let (release_listener, id) = (Arc::clone(&self.release_listener), self.id);

@@ -19,7 +19,7 @@ use super::wire::{self, Keys};
 use crate::{Command, Input, Lock, Output, Terms};
 
 /// The delay before unused subscriptions are cancelled.
-const LINGER: Duration = Duration::from_secs(1);
+const SUBSCRIPTION_LINGER: Duration = Duration::from_secs(1);
 
 type Asked = Pin<Box<dyn Future<Output = Input> + Send>>;
 
@@ -150,7 +150,7 @@ impl Running {
         if self.listener.take().is_some() && !self.nodes.lingers.swap(true, Ordering::Relaxed) {
             let nodes = Arc::clone(&self.nodes);
             self.runtime.spawn(async move {
-                tokio::time::sleep(LINGER).await;
+                tokio::time::sleep(SUBSCRIPTION_LINGER).await;
                 nodes.lingers.store(false, Ordering::Relaxed);
                 join_all(nodes.all.iter().map(|node| node.listen())).await;
             });

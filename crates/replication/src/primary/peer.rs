@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use quorate_stdx::{Mono, Offset};
 
+use crate::timers::RDB_ONLY_GRACE;
 use crate::{Addr, Introduction, PeerId, PeerState, PeerView};
 
-use super::{DropReason, RDB_ONLY_GRACE};
+use super::DropReason;
 
 #[derive(Debug)]
 pub(super) struct Peer {

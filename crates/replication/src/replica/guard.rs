@@ -16,11 +16,9 @@ use std::time::Duration;
 
 use quorate_stdx::{Relation, ReplId};
 
+use crate::timers::UPTIME_SLACK;
 use crate::wire::{Origin, Started};
 use crate::{Config, OrderedBy};
-
-/// INFO truncates its times to seconds, so a process may seem one second older than it is.
-const UPTIME_SLACK: Duration = Duration::from_secs(1);
 
 /// The facts for the decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,10 +3,11 @@
 //! A primary with a sync set sends such a server a snapshot only when it has all acknowledged writes itself. Any other
 //! primary may lack them. It may continue our history, but it may not replace it.
 
-use super::{PrimaryLink, REFUSED_RETRY, Replica, Turn};
+use super::{PrimaryLink, Replica, Turn};
 use crate::Config;
 use crate::event::LinkEvent;
 use crate::replication::Cx;
+use crate::timers::REFUSED_RETRY;
 use crate::wire::{DUPLICATE_MEMBER, KEEP_YOUR_DATA, OTHER_SHARD, Origin, PsyncReply, Reply};
 
 const PLAIN_PRIMARY: &str = "the master runs without sync-replication, and may lack acknowledged writes that this replica \

@@ -3,9 +3,10 @@
 use quorate_stdx::{Lineage, Offset, Relation};
 
 use super::upstream::Offer;
-use super::{ACK_PERIOD, Output, PrimaryLink, REFUSED_RETRY, Replacement, Replica, Stage, Turn, Verdict, judge};
+use super::{Output, PrimaryLink, Replacement, Replica, Stage, Turn, Verdict, judge};
 use crate::event::LinkEvent;
 use crate::replication::Cx;
+use crate::timers::{KEEP_ALIVE_PERIOD, REFUSED_RETRY};
 use crate::{LinkId, Planted};
 
 /// `master_link_error` of a replica that waits for the Sentinels of its primary.
@@ -101,7 +102,8 @@ impl Replica {
     pub(crate) fn load(&mut self, cx: &mut Cx<'_>, is_covered: bool) {
         let PrimaryLink::Active { id: link, stage, .. } = &mut self.link else { return };
         let &mut Stage::Receiving { ref offer, total, read } = stage else { return };
-        *stage = Stage::Loading { offer: offer.clone(), total, read, broken: false, note_due: cx.now + ACK_PERIOD };
+        *stage =
+            Stage::Loading { offer: offer.clone(), total, read, broken: false, note_due: cx.now + KEEP_ALIVE_PERIOD };
         self.resumable = false;
         self.stream = None;
         if let Some(upstream) = &mut self.upstream {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate_stdx::{Lineage, Mono, Offset, ReplId};
 
 use crate::handover::Takeover;
+use crate::timers::{STABLE_STREAM, trouble_pause};
 use crate::wire::Origin;
 use crate::{Addr, OrderedBy};
 
@@ -69,30 +70,19 @@ pub(super) struct Trouble {
     streams_since: Option<Mono>,
     /// The end of our log at the last failure.
     offset: Offset,
-    /// Number of consecutive streams that got past the last failure, but failed within [`SUCCESS`].
+    /// Number of consecutive streams that got past the last failure, but failed within [`STABLE_STREAM`].
     brief: u32,
 }
 
-/// A stream that works for this long is a success, after which the pauses start again.
-const SUCCESS: Duration = Duration::from_secs(1);
-/// A shorter stream is a success too if it got past the last failure, but at most this many times in a row. Otherwise
-/// frequent unknown commands would cost the primary a snapshot every second.
+/// A stream shorter than [`STABLE_STREAM`] is a success too if it got past the last failure, but at most this many times in a row.
+/// Otherwise frequent unknown commands would cost the primary a snapshot every second.
 const BRIEF_MAX: u32 = 3;
-
-/// Pause after this number of consecutive failures.
-fn pause(count: u32) -> Duration {
-    match count {
-        0 | 1 => Duration::from_secs(1),
-        2..=7 => Duration::from_secs(10 << (count - 2)),
-        _ => Duration::from_secs(600),
-    }
-}
 
 impl Trouble {
     /// Records a failure while our log ends at `offset`, and returns the pause before the next attempt.
     pub(super) fn add(&mut self, now: Mono, offset: Offset, error: String) -> Duration {
         match self.streams_since.take() {
-            Some(since) if now.since(since) >= SUCCESS => (self.count, self.brief) = (0, 0),
+            Some(since) if now.since(since) >= STABLE_STREAM => (self.count, self.brief) = (0, 0),
             Some(_) if self.count > 0 && offset > self.offset && self.brief < BRIEF_MAX => {
                 (self.count, self.brief) = (0, self.brief + 1);
             }
@@ -100,7 +90,7 @@ impl Trouble {
         }
         self.count = self.count.saturating_add(1);
         (self.error, self.offset) = (Some(error), offset);
-        pause(self.count)
+        trouble_pause(self.count)
     }
 
     /// Records an error that causes no pause. Returns whether it is a new one.

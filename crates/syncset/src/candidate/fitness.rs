@@ -1,20 +1,12 @@
 //! Decides whether the data of a candidate let it lead (rules 4 and 9).
 
-use std::time::Duration;
-
 use quorate_stdx::Mono;
 
 use super::Candidate;
 use crate::core::{Basis, Core};
 use crate::planted::Planted;
+use crate::timers::{HEARING, LONG_HEARING, OUTDONE_FOR};
 use crate::{Addr, Event, Membership};
-
-/// Servers outside of the sync set have this time to show that they have more data.
-const HEARING: Duration = Duration::from_millis(200);
-/// The same if the candidate knows that it has lost committed writes. A refused replica asks again within a second.
-const LONG_HEARING: Duration = Duration::from_millis(1500);
-/// An answer with more data counts for this time.
-const OUTDONE_FOR: Duration = Duration::from_millis(250);
 
 pub(super) fn is_complete_member(core: &Core, base: &Membership) -> bool {
     core.may_lead() && (base.sync.contains(&core.id()) || core.bugs.has(Planted::LeadsUnlisted))

@@ -11,15 +11,11 @@ use std::time::Duration;
 
 use quorate_stdx::{Mono, ReplId};
 
-use super::{Leader, Progress, REACHABLE};
+use super::{Leader, Progress};
 use crate::core::Core;
 use crate::planted::Planted;
+use crate::timers::{ANSWER_VALIDITY, REPLACED_AFTER, REPLACED_URGENTLY_AFTER};
 use crate::{Addr, MEMBERS_MAX, Membership, Replica, Request, SILENCE};
-
-/// A voter without data that is silent for this time is replaced, if there is a replacement.
-const REPLACED_AFTER: Duration = Duration::from_secs(10);
-/// The same if the loss of one more voter would stop the shard.
-const REPLACED_URGENTLY_AFTER: Duration = Duration::from_secs(1);
 
 /// The number of voters for a sync set with this many `members`, if `available` servers could vote. Four voters survive
 /// no more failures than three.
@@ -207,7 +203,7 @@ impl Leader {
     fn reachable_witnesses(&self, core: &Core, now: Mono) -> Vec<(ReplId, Addr)> {
         let answered = |addr: &Addr| {
             let (id, heard) = self.answered.get(addr)?;
-            (now.since(*heard) < REACHABLE).then(|| (*id, addr.clone()))
+            (now.since(*heard) < ANSWER_VALIDITY).then(|| (*id, addr.clone()))
         };
         let reachable = core.report.witnesses.iter().filter_map(answered);
         reachable.filter(|(id, _)| !self.membership.voters.contains_key(id) && !self.retired.contains_key(id)).collect()

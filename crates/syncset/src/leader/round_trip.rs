@@ -7,16 +7,8 @@ use std::time::Duration;
 
 use quorate_stdx::Mono;
 
+use crate::timers::{DISTANCE_PERIOD, NEAR_DISTANCE, PAUSE_MAX, PAUSE_PERIOD};
 use crate::{ABSENCE, PROMISE, PROMISE_MAX, SILENCE};
-
-/// The distance is the shortest round trip of two such periods.
-const DISTANCE_PERIOD: Duration = Duration::from_millis(250);
-/// A pause is remembered for one or two such periods.
-const PAUSE_PERIOD: Duration = Duration::from_secs(5);
-/// Longer pauses don't make the leader more patient.
-const PAUSE_MAX: Duration = Duration::from_millis(150);
-/// Up to this distance, [`PROMISE`] leaves room for two renewals.
-const NEAR: Duration = Duration::from_millis(25);
 
 #[derive(Debug, Default)]
 pub(super) struct RoundTrip {
@@ -49,7 +41,7 @@ impl RoundTrip {
         self.shortest.add(now, took, DISTANCE_PERIOD, Duration::min);
         self.longest.add(now, took, PAUSE_PERIOD, Duration::max);
         let steps = (2 * self.distance()).div_duration_f64(PROMISE).ceil() as u32;
-        let wanted = if self.distance() <= NEAR { PROMISE } else { (PROMISE * (steps + 1)).min(PROMISE_MAX) };
+        let wanted = if self.distance() <= NEAR_DISTANCE { PROMISE } else { (PROMISE * (steps + 1)).min(PROMISE_MAX) };
         // The voter stores each longer promise, so the length must not waver.
         if wanted > self.promise() || wanted <= self.promise() / 2 {
             self.promise = Some(wanted);

@@ -13,7 +13,7 @@ use crate::ledger::Record;
 use crate::locks::Owner;
 use crate::message::{Piece, Request, Response, Slot, TxnId};
 use crate::mistake::Mistake;
-use crate::timing::{CONFIRMATIONS, NO_RESPONSE, PATIENCE_MAX, RETRY, STALLED};
+use crate::timers::{CONFIRMATIONS, NO_RESPONSE, OUTCOME_RETRY, PATIENCE_MAX, STALLED};
 
 /// A vote without an outcome.
 pub(super) struct Prepared {
@@ -56,7 +56,7 @@ impl Decision {
 impl Participant {
     /// The response to a question or a delivery has come; `None` if it was lost.
     pub fn on_response(&mut self, host: &mut impl Host, call: Call, response: Option<Response>) {
-        let retry_at = host.now().mono + RETRY;
+        let retry_at = host.now().mono + OUTCOME_RETRY;
         match call {
             Call::Apply { id, slot } => match self.decisions.get_mut(&id) {
                 Some(decision) if response == Some(Response::Yes) => _ = decision.unconfirmed.remove(&slot),
@@ -107,7 +107,8 @@ impl Participant {
         self.unlock(host, id);
         self.locks.give(Owner::Txn(id), writes.iter().map(|write| write.slot));
         let now = host.now().mono;
-        self.prepared.insert(id, Prepared { decider, writes, since: now, ask_at: now + RETRY, is_stalled: false });
+        self.prepared
+            .insert(id, Prepared { decider, writes, since: now, ask_at: now + OUTCOME_RETRY, is_stalled: false });
         self.respond_when_replicated(host, caller, Response::Yes, Mistake::VoteBeforeReplicated);
     }
 

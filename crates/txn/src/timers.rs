@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// A request fails when it has waited this long without progress. redis-py gives up after 5 s.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(4);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// The wait for the decider's response.
 pub(crate) const DECISION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The wait after a shard was unavailable. It doubles with each further time, up to `BACKOFF_MAX`.
@@ -25,7 +25,7 @@ pub(crate) const STALLED: Duration = Duration::from_millis(500);
 pub(crate) const RETRY_STALLED: Duration = Duration::from_secs(1);
 
 /// The wait before the first question for an outcome, and after a question or delivery that has failed.
-pub(crate) const RETRY: Duration = BACKOFF_MAX;
+pub(crate) const OUTCOME_RETRY: Duration = BACKOFF_MAX;
 /// A question or delivery without any response is repeated after this time.
 pub(crate) const NO_RESPONSE: Duration = Duration::from_secs(1);
 /// The client's reply waits this long for the other shards to apply their writes, so that its next KEYS or DBSIZE sees them.

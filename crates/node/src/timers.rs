@@ -1,0 +1,37 @@
+//! All durations with which the node joins its machines.
+
+use std::time::Duration;
+
+// ---- a primary that may not lead ------------------------------------------------------------------------
+
+/// After this time, a reply that still waits becomes an error, so that clients learn that the outcome is unknown.
+pub const UNKNOWN_AFTER: Duration = Duration::from_secs(5);
+/// Requests wait for this time while no write can be accepted. Later ones are refused. Pauses of the process don't count, up to
+/// [`UNKNOWN_AFTER`].
+pub(crate) const REFUSED_AFTER: Duration = Duration::from_secs(1);
+/// The same for the election after a promotion. Over new connections with TLS and a login, it takes about ten round trips.
+pub(crate) const ELECTION_WAIT: Duration = Duration::from_secs(3);
+/// The time in which Redis' Sentinels notice a promotion, and send the other replicas to the new primary.
+pub(crate) const REDIRECTION_WAIT: Duration = Duration::from_secs(15);
+
+// ---- replicas that ask to follow ------------------------------------------------------------------------
+
+/// A refused replica counts as an applicant for this time. It asks again within a second.
+pub(crate) const APPLICANT_VALIDITY: Duration = Duration::from_millis(1500);
+/// A refused replica of another shard has gone if it has not asked again for this time.
+pub(crate) const FOREIGNER_VALIDITY: Duration = Duration::from_secs(5);
+/// A replica that lives acknowledges something within this time.
+pub(crate) const LONGEST_ACK_GAP: Duration = Duration::from_secs(3);
+/// A message that comes this much later was not on its way before.
+pub(crate) const LONGEST_FLIGHT: Duration = Duration::from_millis(500);
+
+// ---- the sync set ---------------------------------------------------------------------------------------
+
+/// An operator has this time to stop a server that was retired.
+pub(crate) const RETIRED_FOR: Duration = Duration::from_secs(60);
+/// The same for a node that the cluster has forgotten. One that has only stood still joins the cluster again within seconds.
+pub(crate) const FORGOTTEN_FOR: Duration = Duration::from_secs(10);
+/// The lease counts as unused after this time.
+pub(crate) const UNUSED_AFTER: Duration = Duration::from_millis(500);
+/// How often to look for witnesses. In a cluster, each look goes through all nodes.
+pub(crate) const WITNESS_SEARCH_PERIOD: Duration = Duration::from_millis(200);
