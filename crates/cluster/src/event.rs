@@ -131,14 +131,18 @@ impl std::fmt::Display for Event {
                 write!(f, "Configuration change detected. Reconfiguring myself as a replica of {primary}")
             }
             Event::SlotsLost { count } => write!(f, "{count} slots of this node have another owner now"),
-            Event::ElectionDelayed { .. } | Event::RankChanged { .. } => self.fmt_delay(f),
-            Event::ElectionStarted(epoch) => write!(f, "Starting a failover election for epoch {epoch}."),
-            Event::ElectionWon(epoch) => {
-                write!(
-                    f,
-                    "Failover election won: I'm the new master. configEpoch set to {epoch} after successful failover"
-                )
+            Event::ElectionDelayed { delay, rank, offset } => {
+                let delay = delay.as_millis();
+                write!(f, "Start of election delayed for {delay} milliseconds (rank #{rank}, offset {offset}).")
             }
+            Event::RankChanged { rank, delay } => {
+                write!(f, "Replica rank updated to #{rank}, added {} milliseconds of delay.", delay.as_millis())
+            }
+            Event::ElectionStarted(epoch) => write!(f, "Starting a failover election for epoch {epoch}."),
+            Event::ElectionWon(epoch) => write!(
+                f,
+                "Failover election won: I'm the new master. configEpoch set to {epoch} after successful failover"
+            ),
             Event::ElectionExpired => f.write_str("Currently unable to failover: Failover attempt expired."),
             Event::CannotStand(why) => write!(f, "Currently unable to failover: {why}"),
             Event::VoteGranted { to, epoch } => write!(f, "Failover auth granted to {to} for epoch {epoch}"),
@@ -151,62 +155,40 @@ impl std::fmt::Display for Event {
             Event::ManualCanStart => f.write_str("All master replication stream processed, manual failover can start."),
             Event::ManualTimedOut => f.write_str("Manual failover timed out."),
             Event::Migrating { to } => write!(f, "Migrating to orphaned master {to}"),
-            Event::DataPlaneHangs | Event::DataPlaneGetsOn | Event::DiskStopsWrites => f.write_str(self.health_check()),
-            Event::CameBackEmpty | Event::CameBackBehind | Event::LeadsNothing => f.write_str(self.health_check()),
-            Event::WritesWait | Event::WritesGoOn | Event::ElectionRecalled => f.write_str(self.health_check()),
-            Event::Forgotten { node, by } => write!(f, "Node {node} is forgotten at the request of node {by}"),
-            Event::ExportBegins { .. } | Event::ImportBegins { .. } => self.fmt_transfer(f),
-            Event::TransferInDoubt { .. } | Event::TransferEnded { .. } => self.fmt_transfer(f),
-            Event::StraysKept(_) | Event::SlotsAdopted(_) | Event::TargetReplaced { .. } => self.fmt_reshard(f),
-            Event::Impostor { expected, found } => {
-                write!(f, "Node {found} answers at the address of node {expected}, whose new address is unknown")
+            Event::DataPlaneHangs => {
+                f.write_str("No command progressed for the node timeout: this node reports itself as failed")
             }
-        }
-    }
-}
-
-impl Event {
-    /// The texts about delayed elections.
-    fn fmt_delay(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Event::ElectionDelayed { delay, rank, offset } => {
-                let delay = delay.as_millis();
-                write!(f, "Start of election delayed for {delay} milliseconds (rank #{rank}, offset {offset}).")
+            Event::DataPlaneGetsOn => f.write_str("Commands make progress again: this node answers the cluster again"),
+            Event::DiskStopsWrites => {
+                f.write_str("The disk has stopped writes for the node timeout: a replica should take over")
             }
-            Event::RankChanged { rank, delay } => {
-                write!(f, "Replica rank updated to #{rank}, added {} milliseconds of delay.", delay.as_millis())
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// The texts about this node's fitness to be a primary.
-    fn health_check(&self) -> &'static str {
-        match self {
-            Event::DataPlaneHangs => "No command progressed for the node timeout: this node reports itself as failed",
-            Event::DataPlaneGetsOn => "Commands make progress again: this node answers the cluster again",
-            Event::DiskStopsWrites => "The disk has stopped writes for the node timeout: a replica should take over",
-            Event::CameBackEmpty => "This primary has restarted without its data: it waits for a replica to take over",
-            Event::ElectionRecalled => {
-                "This node has won an election that its nodes.conf lacks, so it is a primary again"
+            Event::CameBackEmpty => {
+                f.write_str("This primary has restarted without its data: it waits for a replica to take over")
             }
             Event::CameBackBehind => {
-                "This primary has restarted with older data than a replica, which should take over"
+                f.write_str("This primary has restarted with older data than a replica, which should take over")
             }
-            Event::LeadsNothing => {
-                "No replica has taken over from this primary, which has restarted with less data: it serves as it is"
+            Event::LeadsNothing => f.write_str(
+                "No replica has taken over from this primary, which has restarted with less data: it serves as it is",
+            ),
+            Event::ElectionRecalled => {
+                f.write_str("This node has won an election that its nodes.conf lacks, so it is a primary again")
             }
             Event::WritesWait => {
-                "Writes wait: a replica and too many primaries don't answer, so this node may be cut off"
+                f.write_str("Writes wait: a replica and too many primaries don't answer, so this node may be cut off")
             }
-            Event::WritesGoOn => "Writes go on",
-            _ => "",
-        }
-    }
-
-    /// The texts about slots that are moved key by key.
-    fn fmt_reshard(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
+            Event::WritesGoOn => f.write_str("Writes go on"),
+            Event::Forgotten { node, by } => write!(f, "Node {node} is forgotten at the request of node {by}"),
+            Event::ExportBegins { id, to, count } => write!(f, "Migration {id} of {count} slots to node {to} begins"),
+            Event::ImportBegins { id, from, count } => {
+                write!(f, "Migration {id} of {count} slots from node {from} begins")
+            }
+            Event::TransferInDoubt { id, node } => write!(
+                f,
+                "Migration {id} was incomplete when this node stopped: writes to its slots wait for node {node}"
+            ),
+            Event::TransferEnded { id, how, why } if why.is_empty() => write!(f, "Migration {id} has ended: {how}"),
+            Event::TransferEnded { id, how, why } => write!(f, "Migration {id} has ended: {how}. {why}"),
             Event::StraysKept(slots) => write!(
                 f,
                 "This node has keys of slots that belong to other nodes: {}. It keeps the keys, and marks the slots as \
@@ -218,30 +200,13 @@ impl Event {
                 "This node takes slots that it imports, because their owner no longer claims them: {}",
                 slots.to_words(" ")
             ),
-            Event::TargetReplaced { old, new } => {
-                write!(
-                    f,
-                    "Failover occurred in migration target. Slots that were moving to node {old} now move to node {new}"
-                )
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// The texts about slot migrations.
-    fn fmt_transfer(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Event::ExportBegins { id, to, count } => write!(f, "Migration {id} of {count} slots to node {to} begins"),
-            Event::ImportBegins { id, from, count } => {
-                write!(f, "Migration {id} of {count} slots from node {from} begins")
-            }
-            Event::TransferInDoubt { id, node } => write!(
+            Event::TargetReplaced { old, new } => write!(
                 f,
-                "Migration {id} was incomplete when this node stopped: writes to its slots wait for node {node}"
+                "Failover occurred in migration target. Slots that were moving to node {old} now move to node {new}"
             ),
-            Event::TransferEnded { id, how, why } if why.is_empty() => write!(f, "Migration {id} has ended: {how}"),
-            Event::TransferEnded { id, how, why } => write!(f, "Migration {id} has ended: {how}. {why}"),
-            _ => Ok(()),
+            Event::Impostor { expected, found } => {
+                write!(f, "Node {found} answers at the address of node {expected}, whose new address is unknown")
+            }
         }
     }
 }

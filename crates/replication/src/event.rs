@@ -10,9 +10,6 @@ use crate::primary::DropReason;
 use crate::replica::{Phase, RefusedOffer};
 use crate::{Addr, FullReason};
 
-const AWAITS_SENTINELS: &str =
-    "This replica has writes that its master lacks, and waits until the Sentinels have compared them";
-
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// An event of a replica, or of the history that replicas follow.
@@ -214,7 +211,9 @@ impl std::fmt::Display for LinkEvent {
                 "Full resync refused, {ours} keys kept: {refused}. quorate status names the next steps \
                  (replica-refuse-empty-primary)"
             ),
-            LinkEvent::AwaitsSentinels => f.write_str(AWAITS_SENTINELS),
+            LinkEvent::AwaitsSentinels => f.write_str(
+                "This replica has writes that its master lacks, and waits until the Sentinels have compared them",
+            ),
             LinkEvent::SettingAside => {
                 f.write_str("This replica has writes that its master lacks, and sets them aside")
             }
