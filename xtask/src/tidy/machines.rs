@@ -1,9 +1,11 @@
 //! Checks that machine crates name no sockets, files, threads, clocks, random numbers, or maps with a random order. With any of
 //! these, a run could not be replayed from its inputs. Tests may name them.
+//!
+//! Also checks that a machine declares its durations in its `timers.rs`, where they can be found and compared.
 
 use super::Findings;
 use super::layers::{LAYERS, Layer};
-use super::source::{Named, Sources};
+use super::source::{Named, Source, Sources};
 
 /// Modules of the standard library, as adjacent segments of a path.
 const MODULES: &[&[&str]] = &[
@@ -30,17 +32,32 @@ const TYPES: &[&str] = &[
     "RandomState",
 ];
 const MACROS: &[&str] = &["println", "print", "eprintln", "eprint"];
+/// Pure crates that need no `timers.rs`, because they run no protocol of their own.
+const WITHOUT_TIMERS: &[&str] = &["quorate-route", "quorate-topology"];
 
 pub(super) fn check(sources: &Sources<'_>, found: &mut Findings) {
     for source in &sources.0 {
-        if !LAYERS.iter().any(|layer| layer.is_machine && is_inside(layer, source.path)) {
+        let Some(layer) = LAYERS.iter().find(|layer| layer.is_machine && is_inside(layer, source.path)) else {
             continue;
+        };
+        if !WITHOUT_TIMERS.contains(&layer.name) && !source.path.ends_with("/src/timers.rs") {
+            check_durations(source, found);
         }
         for named in source.named.iter().filter(|named| !source.is_test_line(named.line)) {
             if is_banned(named) {
                 let path = named.segments.join("::");
                 found.push(source.path, named.line, format!("{path}: not allowed in a state machine"));
             }
+        }
+    }
+}
+
+fn check_durations(source: &Source<'_>, found: &mut Findings) {
+    for (line, text) in (1..).zip(source.text.lines()).filter(|(line, _)| !source.is_test_line(*line)) {
+        let code = text.split("//").next().unwrap_or(text);
+        let declaration = code.split_once("const ").and_then(|(_, rest)| rest.split_once(" ="));
+        if declaration.is_some_and(|(name_and_type, _)| name_and_type.contains("Duration")) {
+            found.push(source.path, line, "a duration of a machine belongs in its timers.rs");
         }
     }
 }
@@ -88,6 +105,16 @@ mod tests {
         assert!(places("crates/replication/src/a.rs", text).is_empty());
         assert!(places("crates/server/src/a.rs", "//! x\nuse std::fs;\n").is_empty());
         assert!(places("crates/replication/tests/a.rs", "//! x\nuse std::fs;\n").is_empty());
+    }
+
+    #[test]
+    fn a_machine_declares_durations_only_in_its_timers() {
+        let text = "//! const A: Duration = x;\npub(crate) const B: (Duration, u8) = x;\nconst C: u8 = Duration::X;\n\
+            #[cfg(test)]\nconst D: Duration = x;\n";
+        assert_eq!(places("crates/cluster/src/a.rs", text), ["crates/cluster/src/a.rs:2"]);
+        for free in ["crates/cluster/src/timers.rs", "crates/redlock/src/driver/node.rs", "crates/server/src/a.rs"] {
+            assert!(places(free, text).is_empty(), "{free}");
+        }
     }
 
     #[test]
