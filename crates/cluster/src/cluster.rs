@@ -31,7 +31,7 @@ use crate::slots::export::SlotExport;
 use crate::slots::import::{Claimed, SlotImport};
 use crate::slots::map::Map;
 use crate::slots::reshard::Reshard;
-use crate::slots::transfer::{Ended, TransferId};
+use crate::slots::transfer::{TransferId, TransferView};
 use crate::state::State;
 use crate::timers::{RANDOM_PING_PERIOD, TICK};
 use crate::{DataOrigin, Epoch, NodeId, SavedNode, ShardId, Slots, text};
@@ -65,7 +65,8 @@ pub struct Cluster {
     pub(crate) imports: BTreeMap<TransferId, SlotImport>,
     /// Ended imports whose source has not shown yet that it knows the new owner.
     pub(crate) claimed: BTreeMap<TransferId, Claimed>,
-    pub(crate) ended: Ended,
+    /// Ended migrations, the latest first.
+    pub(crate) ended: VecDeque<TransferView>,
     /// Exports for which `settle` must push [`Output::HoldSlots`].
     pub(crate) holds_due: Vec<TransferId>,
     /// `settle` must push [`Output::ResumeWrites`].
@@ -143,7 +144,7 @@ impl Cluster {
             exports: BTreeMap::new(),
             imports: BTreeMap::new(),
             claimed: BTreeMap::new(),
-            ended: Ended::default(),
+            ended: VecDeque::new(),
             holds_due: Vec::new(),
             resumes_writes: false,
             has_all: false,
@@ -206,8 +207,7 @@ impl Cluster {
             self.assign_slots(&node.slots.without(&taken), Some(node.id));
             taken = taken.and(&node.slots);
         }
-        let greatest = self.nodes.iter().map(|node| node.config_epoch).max().unwrap_or_default();
-        self.current_epoch = self.current_epoch.max(greatest);
+        self.current_epoch = self.current_epoch.max(self.nodes.greatest_epoch());
     }
 
     /// Copies the announced addresses and names from the configuration.
@@ -259,9 +259,8 @@ impl Cluster {
     /// Whether this replica may change shards by itself: it has no data of its shard, or gets the stream of a primary that serves.
     pub(crate) fn has_spare_copy(&self) -> bool {
         let serves = |primary: &Node| primary.is_fine() && !primary.is_preparing();
-        let primary = self.myself().primary().and_then(|primary| self.nodes.get(primary));
         let is_empty = !self.status.has_data && !self.status.is_loading;
-        let is_fed = self.status.is_linked && self.has_history() && primary.is_some_and(serves);
+        let is_fed = self.status.is_linked && self.has_history() && self.own_primary().is_some_and(serves);
         is_empty || is_fed || self.config.has(crate::config::Planted::MovesLastCopy)
     }
 
@@ -284,18 +283,21 @@ impl Cluster {
     }
 
     pub(crate) fn myself_mut(&mut self) -> &mut Node {
-        let me = self.me;
-        self.node_mut(me)
+        self.node_mut(self.me)
     }
 
     pub(crate) fn node_mut(&mut self, id: NodeId) -> &mut Node {
         self.nodes.get_mut(id).expect("the caller has looked it up, and nodes go in one place only")
     }
 
+    /// The primary that this node follows, if it is known.
+    pub(crate) fn own_primary(&self) -> Option<&Node> {
+        self.nodes.get(self.myself().primary()?)
+    }
+
     /// The node whose slots this one serves or copies: itself, or its primary.
     pub(crate) fn lead(&self) -> &Node {
-        let me = self.myself();
-        me.primary().and_then(|primary| self.nodes.get(primary)).unwrap_or(me)
+        self.own_primary().unwrap_or_else(|| self.myself())
     }
 
     /// Number of primaries with slots.
@@ -418,6 +420,13 @@ impl Cluster {
         self.push(Output::Persist(Box::new(conf)));
     }
 
+    /// Announces a change of this node's role, slots or vote to all nodes, once it is on disk.
+    pub(crate) fn persist_and_tell(&mut self) {
+        self.state.is_stale = true;
+        self.persist();
+        self.tell(|_| true);
+    }
+
     /// The content of nodes.conf.
     pub fn to_conf(&self) -> NodesConf {
         let known = self.nodes.iter().filter(|node| !node.is_in_handshake());
@@ -432,25 +441,19 @@ impl Cluster {
                 node.importing = self.importing.iter().map(|(&slot, &from)| (slot, from)).collect();
             }
         }
-        let Cluster { current_epoch, last_vote_epoch, .. } = *self;
-        let (granted, claimed) = (self.to_saved_grants(), self.to_saved_claims());
-        let (dirty, data, balance) = (self.dirty.clone(), self.data, self.balance.to_saved());
-        let (cluster, acceptor_state) = (self.membership.cluster, self.joining.acceptor_state.clone());
-        let voters = self.nodes.iter().filter(|node| node.has_vote).map(|node| node.id).collect();
-        let savers = self.replicas(self.me).filter(|node| node.has_saved_keys).map(|node| node.id).collect();
         NodesConf {
             nodes,
-            voters,
-            savers,
-            cluster,
-            acceptor_state,
-            current_epoch,
-            last_vote_epoch,
-            granted,
-            claimed,
-            dirty,
-            data,
-            balance,
+            voters: self.nodes.iter().filter(|node| node.has_vote).map(|node| node.id).collect(),
+            savers: self.replicas(self.me).filter(|node| node.has_saved_keys).map(|node| node.id).collect(),
+            cluster: self.membership.cluster,
+            acceptor_state: self.joining.acceptor_state.clone(),
+            current_epoch: self.current_epoch,
+            last_vote_epoch: self.last_vote_epoch,
+            granted: self.to_saved_grants(),
+            claimed: self.to_saved_claims(),
+            dirty: self.dirty.clone(),
+            data: self.data,
+            balance: self.balance.to_saved(),
         }
     }
 
@@ -499,8 +502,7 @@ impl Cluster {
 
     /// Tells replication which primary to follow, if that has changed.
     fn follow_or_lead(&mut self) {
-        let primary = self.myself().primary().and_then(|primary| self.nodes.get(primary));
-        let wanted = primary.and_then(|primary| {
+        let wanted = self.own_primary().and_then(|primary| {
             let ip = primary.address.ip.clone()?;
             Some((primary.id, ip, primary.address.port_for(self.config.follows_otherwise)))
         });

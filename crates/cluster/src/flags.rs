@@ -27,8 +27,6 @@ impl NodeFlags {
     pub const EXTENSIONS: NodeFlags = NodeFlags(1 << 10);
     /// The node understands Pub/Sub messages with a light header.
     pub const LIGHT_PUBLISH: NodeFlags = NodeFlags(1 << 11);
-    /// The node understands modules' messages with a light header.
-    pub const LIGHT_MODULE: NodeFlags = NodeFlags(1 << 12);
 
     /// Whether `self` has any flag of `other`.
     pub fn any(self, other: NodeFlags) -> bool {

@@ -6,7 +6,8 @@ use std::num::NonZeroU64;
 
 use quorate_stdx::Rng;
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// The default has only zeros.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct NodeId {
     // Three integers compare faster than twenty bytes, and in the same order.
     first: u64,

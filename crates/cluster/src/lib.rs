@@ -46,6 +46,8 @@ mod config;
 mod epoch;
 mod event;
 mod failover;
+#[cfg(test)]
+mod fixture;
 mod flags;
 mod id;
 mod interface;

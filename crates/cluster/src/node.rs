@@ -83,9 +83,10 @@ pub struct Reach {
     pub otherwise: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Role {
     /// The node has not announced its role yet.
+    #[default]
     Unknown,
     /// With slots or without.
     Primary,
@@ -95,10 +96,22 @@ pub enum Role {
     },
 }
 
+impl Role {
+    /// The role in a gossip entry, or in a line of nodes.conf.
+    pub(crate) fn of(flags: NodeFlags, primary: Option<NodeId>) -> Role {
+        match (flags.any(NodeFlags::REPLICA), flags.any(NodeFlags::PRIMARY)) {
+            (true, _) => Role::Replica { of: primary },
+            (false, true) => Role::Primary,
+            (false, false) => Role::Unknown,
+        }
+    }
+}
+
 /// Whether a node can be reached.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Health {
     /// As far as this node knows.
+    #[default]
     Fine,
     /// PFAIL: this node can't reach it.
     Suspected,
@@ -110,9 +123,10 @@ pub enum Health {
 }
 
 /// How this node has heard of another one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Contact {
     /// From other nodes, or from nodes.conf.
+    #[default]
     Gossip,
     /// An operator has told this node to meet it (CLUSTER MEET).
     Order,
@@ -122,7 +136,7 @@ pub(crate) enum Contact {
     Seed,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) address: Address,
@@ -217,67 +231,12 @@ pub(crate) struct Outgoing {
 
 impl Node {
     pub(crate) fn new(id: NodeId, address: Address, now: Mono) -> Node {
-        Node {
-            id,
-            address,
-            client: ClientAddress::default(),
-            hostname: String::new(),
-            human_name: String::new(),
-            zone: String::new(),
-            shard: None,
-            role: Role::Unknown,
-            slots: Slots::none(),
-            config_epoch: Epoch(0),
-            offset: 0,
-            health: Health::Fine,
-            missed_at: None,
-            reports: BTreeMap::new(),
-            reported: Mono(0),
-            is_gone: false,
-            replicas: 0,
-            had_replicas: false,
-            told: NodeFlags::default(),
-            claims_heard: false,
-            replaces: None,
-            tells_shard: false,
-            handshake_since: None,
-            greet: false,
-            contact: Contact::Gossip,
-            identity: None,
-            has_vote: false,
-            counts_all_voters: None,
-            absent_voters: None,
-            knows_us: None,
-            joined: now,
-            has_saved_keys: false,
-            resigned_at: None,
-            is_proven: false,
-            is_confirmed: false,
-            acceptor_state: None,
-            ping_sent: None,
-            is_late: false,
-            demoted_since: None,
-            is_doubted: false,
-            pong_received: None,
-            heard: now,
-            round_trips: [Duration::ZERO; 2],
-            backs_until: Mono(0),
-            link: None,
-            voted: None,
-            orphaned_since: None,
-        }
+        Node { id, address, joined: now, heard: now, ..Node::default() }
     }
 
     /// Restores a node without its slots, because two saved nodes may claim the same ones.
     pub(crate) fn of_saved(saved: &SavedNode, now: Now) -> Node {
         let SavedNode { ip, port, second_port, bus_port, .. } = saved.clone();
-        let role = if saved.flags.any(NodeFlags::REPLICA) {
-            Role::Replica { of: saved.primary }
-        } else if saved.flags.any(NodeFlags::PRIMARY) {
-            Role::Primary
-        } else {
-            Role::Unknown
-        };
         let health = if saved.flags.any(NodeFlags::FAILED) {
             Health::Failed { since: now.mono }
         } else if saved.flags.any(NodeFlags::SUSPECTED) {
@@ -290,7 +249,7 @@ impl Node {
             hostname: saved.hostname.clone(),
             human_name: saved.human_name.clone(),
             shard: saved.shard,
-            role,
+            role: Role::of(saved.flags, saved.primary),
             config_epoch: saved.config_epoch,
             joined: Mono(0),
             health,
@@ -387,6 +346,11 @@ impl Node {
     /// Whether another node has announced that it never holds data.
     pub(crate) fn is_witness(&self) -> bool {
         self.identity.is_some_and(|identity| identity.is_witness)
+    }
+
+    /// Whether it could take over as a replica.
+    pub(crate) fn may_stand(&self) -> bool {
+        !self.is_failed() && !self.told.any(NodeFlags::NO_FAILOVER)
     }
 
     /// Whether it is a primary with slots.

@@ -11,7 +11,7 @@ use quorate_stdx::Mono;
 
 use crate::node::{Health, Node};
 use crate::slots::map::NodeEndpoint;
-use crate::{NodeId, SLOTS, Slots};
+use crate::{Epoch, NodeId, SLOTS, Slots};
 
 /// Stands for the index of an owner if no node has the slot.
 pub(crate) const NOBODY: u16 = u16::MAX;
@@ -156,6 +156,10 @@ impl Nodes {
     /// In the order of the IDs.
     pub(crate) fn iter(&self) -> std::slice::Iter<'_, Node> {
         self.nodes.iter()
+    }
+
+    pub(crate) fn greatest_epoch(&self) -> Epoch {
+        self.iter().map(|node| node.config_epoch).max().unwrap_or_default()
     }
 
     /// All other nodes: first those after `id`, then those before it.

@@ -74,7 +74,7 @@ pub struct SavedGrant {
 }
 
 /// A line of nodes.conf or of CLUSTER NODES.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SavedNode {
     pub id: NodeId,
     /// `None` if unknown.
@@ -220,48 +220,31 @@ impl NodesConf {
 
 /// Reads the last line, without its first word.
 fn vars(words: &[&[u8]]) -> Result<NodesConf, &'static str> {
-    let (mut current, mut vote, mut granted, mut claimed) = (None, None, Vec::new(), Vec::new());
-    let (mut dirty, mut data, mut balance) = (Slots::none(), DataOrigin::Primary, SavedBalance::default());
-    let (mut cluster, mut acceptor_state, mut voters) = (None, AcceptorState::default(), Vec::new());
-    let mut savers = Vec::new();
+    let (mut conf, mut current, mut vote) = (NodesConf::default(), None, None);
     for pair in words.chunks(2) {
         let [name, value] = pair else { return Err("a variable has no value") };
         let epoch = || number::<u64>(value).map(Epoch).ok_or("an epoch is not a number");
         match *name {
             b"currentEpoch" => current = Some(epoch()?),
             b"lastVoteEpoch" => vote = Some(epoch()?),
-            b"granted" => granted.push(SavedGrant::parse(value)?),
-            b"claimed" => claimed.push(SavedGrant::parse(value)?),
-            b"dirty" => dirty = read_slots(value)?,
-            b"data" if value == b"earlier-primary" => data = DataOrigin::EarlierPrimary,
-            b"data" if value == b"other-shard" => data = DataOrigin::OtherShard,
+            b"granted" => conf.granted.push(SavedGrant::parse(value)?),
+            b"claimed" => conf.claimed.push(SavedGrant::parse(value)?),
+            b"dirty" => conf.dirty = read_slots(value)?,
+            b"data" if value == b"earlier-primary" => conf.data = DataOrigin::EarlierPrimary,
+            b"data" if value == b"other-shard" => conf.data = DataOrigin::OtherShard,
             b"founding" => {
-                acceptor_state = AcceptorState::parse(value).ok_or("the plan of a new cluster is invalid")?
+                conf.acceptor_state = AcceptorState::parse(value).ok_or("the plan of a new cluster is invalid")?
             }
-            b"cluster" => cluster = Some(ClusterId::parse(value).ok_or("the cluster's ID is invalid")?),
-            b"seats" => voters = NodeId::parse_list(value).ok_or("the ID of a voter is invalid")?,
-            b"savers" => savers = NodeId::parse_list(value).ok_or("the ID of a replica is invalid")?,
+            b"cluster" => conf.cluster = Some(ClusterId::parse(value).ok_or("the cluster's ID is invalid")?),
+            b"seats" => conf.voters = NodeId::parse_list(value).ok_or("the ID of a voter is invalid")?,
+            b"savers" => conf.savers = NodeId::parse_list(value).ok_or("the ID of a replica is invalid")?,
             // A later version may write more.
-            b"balance" => balance = SavedBalance::parse(value).unwrap_or_default(),
+            b"balance" => conf.balance = SavedBalance::parse(value).unwrap_or_default(),
             _ => {} // A later version may remember more.
         }
     }
-    let (current_epoch, last_vote_epoch) = current.zip(vote).ok_or("currentEpoch or lastVoteEpoch is missing")?;
-    let nodes = Vec::new();
-    Ok(NodesConf {
-        nodes,
-        voters,
-        savers,
-        cluster,
-        acceptor_state,
-        current_epoch,
-        last_vote_epoch,
-        granted,
-        claimed,
-        dirty,
-        data,
-        balance,
-    })
+    (conf.current_epoch, conf.last_vote_epoch) = current.zip(vote).ok_or("currentEpoch or lastVoteEpoch is missing")?;
+    Ok(conf)
 }
 
 /// Reads what the variable `nodes` says about the nodes: `id,key=value[,...][;...]`
@@ -289,20 +272,16 @@ impl SavedGrant {
 
 /// `0-100,200`
 pub(crate) fn read_slots(ranges: &[u8]) -> Result<Slots, &'static str> {
-    let mut slots = Slots::none();
-    for range in ranges.split(|&byte| byte == b',') {
-        let (first, last) = slot_range(range)?;
-        slots = slots.and(&Slots::of_range(first, last));
-    }
-    Ok(slots)
+    ranges.split(|&byte| byte == b',').try_fold(Slots::none(), |slots, range| Ok(slots.and(&slot_range(range)?)))
 }
 
 /// `5` or `0-100`
-fn slot_range(word: &[u8]) -> Result<(u16, u16), &'static str> {
-    match word.iter().position(|&byte| byte == b'-') {
-        Some(dash) => Ok((read_slot(&word[..dash])?, read_slot(&word[dash + 1..])?)),
-        None => read_slot(word).map(|slot| (slot, slot)),
-    }
+fn slot_range(word: &[u8]) -> Result<Slots, &'static str> {
+    let (first, last) = match word.iter().position(|&byte| byte == b'-') {
+        Some(dash) => (&word[..dash], &word[dash + 1..]),
+        None => (word, word),
+    };
+    Ok(Slots::of_range(read_slot(first)?, read_slot(last)?))
 }
 
 pub(crate) fn read_slot(digits: &[u8]) -> Result<u16, &'static str> {
@@ -320,26 +299,7 @@ fn number<N: std::str::FromStr>(word: &[u8]) -> Option<N> {
 impl SavedNode {
     /// A node of which only the ID is known.
     pub fn new(id: NodeId) -> SavedNode {
-        SavedNode {
-            id,
-            ip: None,
-            port: 0,
-            second_port: 0,
-            bus_port: 0,
-            client: ClientAddress::default(),
-            hostname: String::new(),
-            human_name: String::new(),
-            shard: None,
-            flags: NodeFlags::default(),
-            primary: None,
-            ping_sent: 0,
-            pong_received: 0,
-            config_epoch: Epoch(0),
-            is_linked: false,
-            slots: Slots::none(),
-            migrating: Vec::new(),
-            importing: Vec::new(),
-        }
+        SavedNode { id, ..SavedNode::default() }
     }
 
     /// Parses a line of CLUSTER NODES.
@@ -433,8 +393,7 @@ impl SavedNode {
             }
             return Ok(());
         }
-        let (first, last) = slot_range(word)?;
-        self.slots = self.slots.and(&Slots::of_range(first, last));
+        self.slots = self.slots.and(&slot_range(word)?);
         Ok(())
     }
 

@@ -191,9 +191,7 @@ impl Cluster {
         self.remove_node(node);
         self.state.is_stale = true;
         // Others learn of it at once, as long as it is news.
-        for id in self.linked(|node| node.knows_shards()) {
-            self.send_heartbeat(id, Heartbeat::Pong);
-        }
+        self.send_heartbeats(Heartbeat::Pong, |node| node.knows_shards());
         Ok(())
     }
 

@@ -11,7 +11,7 @@ use crate::node::{Health, Node};
 use crate::nodes::Count;
 use crate::timers::WRITABLE_DELAY;
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct State {
     pub(crate) is_ok: bool,
     /// Only slots without a working owner keep `is_ok` from being true.
@@ -27,14 +27,7 @@ pub(crate) struct State {
 
 impl State {
     pub(crate) fn starting(now: Mono) -> State {
-        State {
-            is_ok: false,
-            lacks_only_coverage: false,
-            is_stale: true,
-            is_due: true,
-            started: now,
-            minority_at: None,
-        }
+        State { is_stale: true, is_due: true, started: now, ..State::default() }
     }
 }
 
@@ -91,8 +84,8 @@ impl Cluster {
             return true;
         }
         let limit = self.config.election_timeout();
-        let can_stand = |node: &&Node| !node.is_failed() && !node.told.any(crate::NodeFlags::NO_FAILOVER);
-        let replaceable: BTreeSet<NodeId> = self.nodes.iter().filter(can_stand).filter_map(Node::primary).collect();
+        let replaceable: BTreeSet<NodeId> =
+            self.nodes.iter().filter(|node| node.may_stand()).filter_map(Node::primary).collect();
         let is_served = |node: &Node| match node.health {
             Health::Failed { since } => self.now.mono.since(since) <= limit && replaceable.contains(&node.id),
             Health::Fine | Health::Suspected => true,

@@ -6,7 +6,7 @@ use crate::bus::packet::Body;
 use crate::cluster::Cluster;
 use crate::interface::LinkId;
 use crate::node::{Address, ClientAddress, Health, Node};
-use crate::{ClusterId, Epoch, NodeFlags, NodeId, NodesConf, SavedNode, ShardId, Slots};
+use crate::{ClusterId, Epoch, NodeId, NodesConf, SavedNode, ShardId, Slots};
 
 /// Numbers of packets by type.
 #[derive(Debug, Default)]
@@ -206,6 +206,6 @@ impl Cluster {
 
     /// Whether the handshake with `node` is complete.
     pub fn knows(&self, node: NodeId) -> bool {
-        self.nodes.get(node).is_some_and(|node| !node.flags(self.me).any(NodeFlags::HANDSHAKE))
+        self.nodes.get(node).is_some_and(|node| !node.is_in_handshake())
     }
 }

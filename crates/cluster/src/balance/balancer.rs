@@ -88,6 +88,11 @@ impl Balancer {
         self.lead.filter(|(_, heard)| now.since(*heard) <= VACANCY).map(|(id, _)| id)
     }
 
+    /// The knowledge of this node as the coordinator; `None` unless a majority backs it.
+    pub(super) fn leading(&self) -> Option<&CoordinatorState> {
+        self.coordinating.as_ref().filter(|coordinating| coordinating.leads_since.is_some())
+    }
+
     /// Whether anything is under way, so that the machine has to tick often.
     pub(crate) fn is_at_work(&self) -> bool {
         self.doing.is_some() || self.coordinating.as_ref().is_some_and(|coordinating| coordinating.task.is_some())
@@ -149,9 +154,7 @@ impl Balancer {
                 self.log(format!("{from} coordinates the balance of the cluster instead of this node"));
             }
             self.obey(now, own, from, heartbeat);
-        } else if from < own.id
-            && self.coordinating.as_ref().is_none_or(|coordinating| coordinating.leads_since.is_none())
-        {
+        } else if from < own.id && self.leading().is_none() {
             // The candidate with the smallest ID goes first.
             (self.coordinating, self.waits_until) = (None, now + VACANCY);
             self.backed = self.backed.filter(|(to, _)| *to != own.id);
@@ -368,15 +371,11 @@ impl Balancer {
 
 #[cfg(test)]
 mod tests {
-    use quorate_stdx::Rng;
 
     use super::super::change::{Measure, TaskId};
     use super::super::message::Report;
     use super::*;
-
-    fn node(seed: u64) -> NodeId {
-        NodeId::random(&mut Rng::new(seed))
-    }
+    use crate::fixture::id;
 
     fn own() -> Own {
         let report = Report {
@@ -395,7 +394,7 @@ mod tests {
             pairs: Vec::new(),
             shares: Vec::new(),
         };
-        Own { id: node(1), is_voter: true, report }
+        Own { id: id(1), is_voter: true, report }
     }
 
     fn at(seconds: u64) -> Now {
@@ -442,32 +441,32 @@ mod tests {
     }
 
     fn task(number: u64) -> Task {
-        let change = Change::Follow { node: node(1), of: node(4) };
-        Task { id: TaskId { term: 1, number }, by: node(1), change }
+        let change = Change::Follow { node: id(1), of: id(4) };
+        Task { id: TaskId { term: 1, number }, by: id(1), change }
     }
 
     #[test]
     fn a_voter_backs_one_node_at_a_time() {
         let mut voter = voter();
         let asks = |term| Heartbeat { leads: false, ..heartbeat(term, at(0), None) };
-        assert!(!send(&mut voter, at(2), node(2), &asks(1)).0.backs, "it has just become a voter");
-        assert!(send(&mut voter, at(10), node(2), &asks(1)).0.backs);
-        assert!(!send(&mut voter, at(13), node(3), &asks(2)).0.backs, "its promise holds");
-        assert!(send(&mut voter, at(15), node(3), &asks(2)).0.backs);
-        let (status, _) = send(&mut voter, at(30), node(2), &asks(2));
+        assert!(!send(&mut voter, at(2), id(2), &asks(1)).0.backs, "it has just become a voter");
+        assert!(send(&mut voter, at(10), id(2), &asks(1)).0.backs);
+        assert!(!send(&mut voter, at(13), id(3), &asks(2)).0.backs, "its promise holds");
+        assert!(send(&mut voter, at(15), id(3), &asks(2)).0.backs);
+        let (status, _) = send(&mut voter, at(30), id(2), &asks(2));
         assert!(!status.backs && status.is_outdated && status.term == 2, "the term belongs to another node");
     }
 
     #[test]
     fn a_change_begins_once_and_only_by_a_fresh_heartbeat() {
         let mut voter = voter();
-        let (_, outputs) = send(&mut voter, at(10), node(2), &heartbeat(1, at(5), Some(task(1))));
+        let (_, outputs) = send(&mut voter, at(10), id(2), &heartbeat(1, at(5), Some(task(1))));
         assert_eq!(outputs, [], "it may have waited in a socket");
         let fresh = heartbeat(1, at(9), Some(task(1)));
-        assert_eq!(send(&mut voter, at(10), node(2), &fresh).1, [BalancerOutput::Begin(task(1).change)]);
-        assert_eq!(send(&mut voter, at(10), node(2), &fresh).1, []);
+        assert_eq!(send(&mut voter, at(10), id(2), &fresh).1, [BalancerOutput::Begin(task(1).change)]);
+        assert_eq!(send(&mut voter, at(10), id(2), &fresh).1, []);
         voter.finish(true);
-        let (status, outputs) = send(&mut voter, at(11), node(2), &fresh);
+        let (status, outputs) = send(&mut voter, at(11), id(2), &fresh);
         assert_eq!((status.done.map(|done| done.id), outputs), (Some(task(1).id), Vec::new()));
     }
 
@@ -475,12 +474,12 @@ mod tests {
     fn an_executor_gives_up_without_its_coordinator_and_when_it_is_told() {
         for is_told in [false, true] {
             let mut voter = voter();
-            send(&mut voter, at(10), node(2), &heartbeat(1, at(9), Some(task(1))));
+            send(&mut voter, at(10), id(2), &heartbeat(1, at(9), Some(task(1))));
             let cancelled = BalancerOutput::Cancel(task(1).change);
             if is_told {
                 let successor = Heartbeat { is_new: true, ..heartbeat(2, at(10), None) };
-                assert_eq!(send(&mut voter, at(11), node(3), &successor).1, [], "it may not know the change yet");
-                assert_eq!(send(&mut voter, at(11), node(3), &heartbeat(2, at(10), None)).1, [cancelled]);
+                assert_eq!(send(&mut voter, at(11), id(3), &successor).1, [], "it may not know the change yet");
+                assert_eq!(send(&mut voter, at(11), id(3), &heartbeat(2, at(10), None)).1, [cancelled]);
                 continue;
             }
             voter.tick(at(12), &own(), &Scene::default(), &BalanceSettings::default());
@@ -496,7 +495,7 @@ mod tests {
         voter.steer(at(5), Steering::Pause(None));
         voter.steer(at(5), Steering::Resume);
         let older = Limits { version: 1, paused_until: Limits::FOREVER, ..Limits::default() };
-        let (status, _) = send(&mut voter, at(10), node(2), &Heartbeat { limits: older, ..heartbeat(1, at(9), None) });
+        let (status, _) = send(&mut voter, at(10), id(2), &Heartbeat { limits: older, ..heartbeat(1, at(9), None) });
         assert!(!status.limits.is_paused(UnixMs(1)) && status.limits.version == 2);
     }
 }

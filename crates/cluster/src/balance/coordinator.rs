@@ -58,7 +58,7 @@ pub(super) struct Ordered {
 }
 
 /// The state of a coordinator, or of a candidate.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct CoordinatorState {
     pub(super) term: u64,
     /// Since when a majority has backed this node.
@@ -93,26 +93,8 @@ pub(super) struct CoordinatorState {
 
 impl CoordinatorState {
     pub(super) fn new(term: u64, now: Mono) -> CoordinatorState {
-        CoordinatorState {
-            term,
-            leads_since: None,
-            tried_at: now,
-            next_beat: now,
-            beats: 0,
-            number: 0,
-            members: BTreeMap::new(),
-            liveness: BTreeMap::new(),
-            led_at: BTreeMap::new(),
-            task: None,
-            rests_until: now,
-            setbacks: 0,
-            failed: None,
-            pace: FIRST_PACE,
-            planned: Vec::new(),
-            measure: Measure::Slots,
-            groups: Vec::new(),
-            released: BTreeSet::new(),
-        }
+        let (tried_at, next_beat, rests_until) = (now, now, now);
+        CoordinatorState { term, tried_at, next_beat, rests_until, pace: FIRST_PACE, ..CoordinatorState::default() }
     }
 
     /// Whether it may not know yet which change its predecessor has ordered.
@@ -251,29 +233,29 @@ impl CoordinatorState {
         self.led_at.extend(scene.nodes.iter().filter(|known| known.is_voter()).map(|known| (known.id, now)));
         self.led_at.retain(|_, at| now.since(*at) < SETTLING_TIME);
         let is_between_roles = |known: &Known| known.leaves && !known.is_voter() && self.led_at.contains_key(&known.id);
-        let report = |id: NodeId| match id == own.id {
+        let report_of = |id: NodeId| match id == own.id {
             true => Some(&own.report),
             false => self.members.get(&id).map(|member| &member.report),
         };
         // Weights are only comparable if all primaries measure the same.
         let is_other = |report: &Report| report.measure != wanted;
-        let differs = scene.nodes.iter().any(|known| known.is_voter() && report(known.id).is_some_and(is_other));
+        let differs = scene.nodes.iter().any(|known| known.is_voter() && report_of(known.id).is_some_and(is_other));
         let measure = if differs { Measure::Slots } else { wanted };
         // A node that has died must stop counting before its successor begins to, or they would be enough for another shard.
         let is_settled =
             |member: &Member| now.since(member.since) >= SETTLING_TIME && now.since(member.heard) < SETTLING_TIME;
-        let durability = |known: &Known| report(known.id).and_then(|report| report.is_durable);
+        let durability = |known: &Known| report_of(known.id).and_then(|report| report.is_durable);
         let mut primaries = scene.nodes.iter().filter(|known| known.is_voter());
         let is_durable = primaries.any(|known| durability(known) == Some(true));
         let entry = |known: &Known| {
-            let member = self.members.get(&known.id);
+            let (member, report) = (self.members.get(&known.id), report_of(known.id));
             let is_heard =
                 known.id == own.id || member.is_none_or(|member| now.since(member.heard) <= COORDINATOR_LEASE);
             let has_been = |is_up: bool, time: Duration| {
                 let seen = self.liveness.get(&known.id).filter(|seen| seen.is_up == is_up);
                 seen.is_some_and(|seen| now.since(seen.since) >= time)
             };
-            let (weight, lightest) = report(known.id).map_or((0, 0), |report| (report.weight, report.lightest));
+            let (weight, lightest) = report.map_or((0, 0), |report| (report.weight, report.lightest));
             PlannedNode {
                 id: known.id,
                 of: known.of,
@@ -285,25 +267,18 @@ impl CoordinatorState {
                     false if has_been(false, LOST_AFTER) => Presence::Lost,
                     false => Presence::Away,
                 },
-                takes_part: report(known.id).is_some(),
+                takes_part: report.is_some(),
                 is_settled: (known.id == own.id || member.is_some_and(is_settled)) && !is_between_roles(known),
                 // A replica that does not tell may have returned a moment ago.
-                is_synced: report(known.id).map_or_else(|| has_been(true, LOST_AFTER), |report| report.is_synced),
-                is_empty: report(known.id).is_some_and(|report| report.is_empty),
-                is_busy: report(known.id).is_some_and(|report| report.is_busy),
-                bytes: report(known.id).map_or(0, |report| report.bytes),
-                room: report(known.id).map_or(u64::MAX, |report| report.room),
-                shares: report(known.id)
-                    .filter(|_| known.is_voter())
-                    .map(|report| report.shares.clone())
-                    .unwrap_or_default(),
+                is_synced: report.map_or_else(|| has_been(true, LOST_AFTER), |report| report.is_synced),
+                is_empty: report.is_some_and(|report| report.is_empty),
+                is_busy: report.is_some_and(|report| report.is_busy),
+                bytes: report.map_or(0, |report| report.bytes),
+                room: report.map_or(u64::MAX, |report| report.room),
+                shares: report.filter(|_| known.is_voter()).map(|report| report.shares.clone()).unwrap_or_default(),
                 leaves: known.leaves,
                 is_gone: known.has_failed && has_been(false, COORDINATOR_LEASE),
-                zone: report(known.id)
-                    .map(|report| &report.zone)
-                    .filter(|zone| !zone.is_empty())
-                    .unwrap_or(&known.host)
-                    .clone(),
+                zone: report.map(|report| &report.zone).filter(|zone| !zone.is_empty()).unwrap_or(&known.host).clone(),
                 lacks_durability: is_durable && durability(known) == Some(false),
             }
         };

@@ -24,6 +24,7 @@ const CACHE_PART: u64 = 8;
 const FILL: u64 = 85;
 
 /// The part of the machine that belongs to the balance.
+#[derive(Default)]
 pub(crate) struct Balance {
     balancer: Balancer,
     /// When the change that this node carries out has begun.
@@ -64,10 +65,8 @@ impl Balance {
             balancer: Balancer::new(saved, now),
             begun: now,
             synced_at: now,
-            failure: Arc::default(),
-            moving: Slots::none(),
-            load: NodeLoad::default(),
             next_measurement: now,
+            ..Balance::default()
         }
     }
 
@@ -267,7 +266,8 @@ impl Cluster {
                     self.is_conf_dirty |= self.has_news;
                 }
                 BalancerOutput::Cancel(Change::Move { .. } | Change::Join { .. }) => {
-                    self.cancel_exports_of(&self.balance.moving.clone())
+                    let moving = self.balance.moving.clone();
+                    self.cancel_exports_where(|slots| !slots.common(&moving).is_empty());
                 }
                 // A replica goes on with its copy, and a failover with its election. Neither does harm.
                 BalancerOutput::Cancel(_) => {}
@@ -387,9 +387,7 @@ impl Cluster {
                 }
             });
         }
-        let Some(coordinating) = balancer.coordinating.as_ref().filter(|state| state.leads_since.is_some()) else {
-            return;
-        };
+        let Some(coordinating) = balancer.leading() else { return };
         let wishes = coordinating.wishes(settings, &balancer.limits);
         let memory = Table::new(&coordinating.planned, &wishes).lack_of_memory();
         for text in self.failed_change().into_iter().chain(memory) {
@@ -401,9 +399,7 @@ impl Cluster {
     fn balance_state(&self) -> &'static str {
         let Some(settings) = &self.config.balance else { return "off" };
         let (now, balancer) = (self.now, &self.balance.balancer);
-        let Some(coordinating) =
-            balancer.coordinating.as_ref().filter(|coordinating| coordinating.leads_since.is_some())
-        else {
+        let Some(coordinating) = balancer.leading() else {
             return if balancer.coordinator(now.mono).is_some() { "coordinated" } else { "no-coordinator" };
         };
         let wishes = coordinating.wishes(settings, &balancer.limits);
@@ -426,7 +422,7 @@ impl Cluster {
         let (now, balancer) = (self.now, &self.balance.balancer);
         let limits = &balancer.limits;
         let forbidden = ChangeKind::ALL.into_iter().filter(|kind| limits.forbids(*kind)).map(ChangeKind::word);
-        let coordinating = balancer.coordinating.as_ref().filter(|coordinating| coordinating.leads_since.is_some());
+        let coordinating = balancer.leading();
         let mut view = BalanceView {
             state: self.balance_state(),
             coordinator: balancer.coordinator(now.mono).filter(|_| self.config.balance.is_some()),
@@ -443,19 +439,14 @@ impl Cluster {
             plan: Vec::new(),
             lacks: Vec::new(),
         };
-        if let (false, "paused" | "waiting", Some(coordinating), Some(settings)) =
-            (has_plan, view.state, coordinating, &self.config.balance)
-        {
-            let next = Table::new(&coordinating.planned, &coordinating.wishes(settings, limits)).next_change();
-            view.plan.extend(next.map(|change| change.to_string()));
-        }
-        if let (true, Some(coordinating), Some(settings)) = (has_plan, coordinating, &self.config.balance) {
-            let wishes = coordinating.wishes(settings, limits);
+        let Some((coordinating, settings)) = coordinating.zip(self.config.balance.as_ref()) else { return view };
+        let wishes = coordinating.wishes(settings, limits);
+        let table = Table::new(&coordinating.planned, &wishes);
+        if has_plan {
             view.plan = plan::outlook(coordinating.planned.clone(), &wishes).iter().map(Change::to_string).collect();
             // Slots move in several steps.
             view.plan.dedup();
-            view.lacks =
-                self.failed_change().into_iter().chain(Table::new(&coordinating.planned, &wishes).lacks()).collect();
+            view.lacks = self.failed_change().into_iter().chain(table.lacks()).collect();
             if coordinating.measure != settings.measure && !coordinating.planned.is_empty() {
                 let word = settings.measure.word();
                 view.lacks.push(format!(
@@ -463,6 +454,8 @@ impl Cluster {
                      cluster-balance-by and cluster-slot-stats-enabled alike at all nodes"
                 ));
             }
+        } else if matches!(view.state, "paused" | "waiting") {
+            view.plan.extend(table.next_change().map(|change| change.to_string()));
         }
         view
     }

@@ -259,7 +259,7 @@ fn put_list<T>(out: &mut Vec<u8>, items: &[T], put_item: impl Fn(&mut Vec<u8>, &
     items.iter().take(count.into()).for_each(|item| put_item(out, item));
 }
 
-/// Four flags in a byte.
+/// Flags in a byte, the first one in the lowest bit.
 fn bits<const N: usize>(flags: [bool; N]) -> u8 {
     flags.iter().rev().fold(0, |bits, flag| (bits << 1) | u8::from(*flag))
 }
@@ -281,7 +281,7 @@ fn put_task(out: &mut Vec<u8>, task: &Task) {
 
 fn put_limits(out: &mut Vec<u8>, limits: &Limits) {
     put(out, [limits.version, limits.paused_until.0 as u64]);
-    out.push(bits([limits.forbids_slots, limits.forbids_replicas, false, false]));
+    out.push(bits([limits.forbids_slots, limits.forbids_replicas]));
 }
 
 /// The unread part of a message. No method reads beyond the end.
@@ -289,9 +289,7 @@ struct Fields<'a>(&'a [u8]);
 
 impl Fields<'_> {
     fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (taken, rest) = self.0.split_first_chunk()?;
-        self.0 = rest;
-        Some(*taken)
+        self.0.split_off(..N)?.try_into().ok()
     }
 
     fn numbers<const N: usize>(&mut self) -> Option<[u64; N]> {
@@ -309,8 +307,7 @@ impl Fields<'_> {
 
     fn text(&mut self) -> Option<Arc<str>> {
         let [length] = self.take()?;
-        let (text, rest) = self.0.split_at_checked(usize::from(length))?;
-        self.0 = rest;
+        let text = self.0.split_off(..usize::from(length))?;
         Some(std::str::from_utf8(text).ok()?.into())
     }
 
@@ -359,7 +356,7 @@ impl Fields<'_> {
 
     fn limits(&mut self) -> Option<Limits> {
         let [version, paused_until] = self.numbers()?;
-        let [forbids_slots, forbids_replicas, _, _] = self.bits()?;
+        let [forbids_slots, forbids_replicas] = self.bits()?;
         Some(Limits { version, paused_until: UnixMs(paused_until as i64), forbids_slots, forbids_replicas })
     }
 }
@@ -367,23 +364,19 @@ impl Fields<'_> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use quorate_stdx::Rng;
 
     use super::*;
-
-    fn node(seed: u64) -> NodeId {
-        NodeId::random(&mut Rng::new(seed))
-    }
+    use crate::fixture::id;
 
     fn samples() -> Vec<Message> {
         let limits = Limits { version: 7, paused_until: Limits::FOREVER, forbids_slots: false, forbids_replicas: true };
         let amount = Amount { measure: Measure::Traffic, most: Amount::ALL, enough: 5 };
         let changes = [
-            Change::Follow { node: node(1), of: node(2) },
-            Change::Promote { node: node(1), of: node(2) },
-            Change::Move { from: node(1), to: node(2), amount },
-            Change::Forget { node: node(3) },
-            Change::Join { from: node(1), to: node(2), group: 7 },
+            Change::Follow { node: id(1), of: id(2) },
+            Change::Promote { node: id(1), of: id(2) },
+            Change::Move { from: id(1), to: id(2), amount },
+            Change::Forget { node: id(3) },
+            Change::Join { from: id(1), to: id(2), group: 7 },
         ];
         let report = Report {
             zone: "eu-1\u{fc}".into(),
@@ -403,7 +396,7 @@ mod tests {
         };
         let mut samples = Vec::new();
         for change in changes {
-            let task = Task { id: TaskId { term: 4, number: 5 }, by: node(1), change };
+            let task = Task { id: TaskId { term: 4, number: 5 }, by: id(1), change };
             samples.push(Message::Heartbeat(Heartbeat {
                 term: 4,
                 sent: Mono(6),

@@ -187,9 +187,14 @@ impl<'s> Table<'s> {
         table
     }
 
+    /// The index of a replica's primary.
+    fn lead_of(&self, entry: &PlannedNode) -> Option<usize> {
+        place(self.planned, entry.of?)
+    }
+
     /// Whether a node that stays is a part of a shard, or can become one.
     fn is_useful(&self, entry: &PlannedNode) -> bool {
-        let can_serve = match entry.of.and_then(|of| place(self.planned, of)) {
+        let can_serve = match self.lead_of(entry) {
             // The balance does not touch the replicas of a primary that takes no part.
             Some(lead) => self.planned[lead].takes_part || self.planned[lead].slots == 0,
             None => entry.slots > 0 || entry.is_empty,
@@ -304,8 +309,7 @@ impl<'s> Table<'s> {
     fn employ(&self) -> Option<Change> {
         let is_idle = |node: &usize| {
             let entry = &self.planned[*node];
-            let leads_slots =
-                entry.of.and_then(|of| place(self.planned, of)).is_some_and(|of| self.planned[of].slots > 0);
+            let leads_slots = self.lead_of(entry).is_some_and(|of| self.planned[of].slots > 0);
             !leads_slots && self.is_spare(*node)
         };
         let node = (0..self.planned.len()).find(is_idle).filter(|_| self.wanted > 0 && self.wishes.may_place)?;
@@ -323,7 +327,7 @@ impl<'s> Table<'s> {
     fn separate(&self, new: Option<usize>) -> Option<Change> {
         let new = new.map(|new| self.planned[new].id);
         let is_missed = |entry: &PlannedNode| {
-            let Some(lead) = entry.of.and_then(|of| place(self.planned, of)) else { return false };
+            let Some(lead) = self.lead_of(entry) else { return false };
             let is_only_one = self.replicas[lead].apart_copies <= usize::from(entry.is_copy());
             is_only_one && entry.is_apart_from(&self.planned[lead])
         };
@@ -466,7 +470,7 @@ impl<'s> Table<'s> {
         }
         let giver = givers()
             .find(|lead| self.replicas[*lead].copies == self.wanted && entry.of != Some(self.planned[*lead].id));
-        let is_idle = entry.of.and_then(|of| place(self.planned, of)).is_none_or(|of| self.planned[of].slots == 0);
+        let is_idle = self.lead_of(entry).is_none_or(|of| self.planned[of].slots == 0);
         Some(giver.filter(|_| is_idle).map_or(change, |lead| Change::Follow { node, of: self.planned[lead].id }))
     }
 
@@ -563,7 +567,7 @@ impl<'s> Table<'s> {
 
     /// The nodes that may stop, because they have announced it and no node needs them any more.
     pub(crate) fn released(&self) -> impl Iterator<Item = NodeId> {
-        let is_unneeded = move |entry: &&PlannedNode| match entry.of.and_then(|of| place(self.planned, of)) {
+        let is_unneeded = move |entry: &&PlannedNode| match self.lead_of(entry) {
             _ if !entry.leaves || entry.slots > 0 => false,
             #[cfg(test)]
             _ if self.wishes.planted == Some(super::Planted::ReleasesAtOnce) => true,
@@ -654,30 +658,26 @@ pub(crate) fn apply(planned: &mut Vec<PlannedNode>, change: &Change) {
     match *change {
         Change::Follow { node, of } => attach(planned, node, of),
         Change::Promote { node, of } => {
-            let (Some(new), Some(old)) = (place(planned, node), place(planned, of)) else { return };
-            (planned[new].slots, planned[new].weight) = (planned[old].slots, planned[old].weight);
-            (planned[new].lightest, planned[old].lightest) = (planned[old].lightest, 0);
-            (planned[old].slots, planned[old].weight) = (0, 0);
-            planned[new].of = None;
+            let Some([new, old]) = pair(planned, node, of) else { return };
+            (new.of, new.slots, new.weight, new.lightest) = (None, old.slots, old.weight, old.lightest);
+            (old.slots, old.weight, old.lightest) = (0, 0, 0);
             attach(planned, of, node);
         }
         Change::Move { from, to, amount } => {
-            let (Some(giver), Some(taker)) = (place(planned, from), place(planned, to)) else { return };
-            let PlannedNode { slots, weight, .. } = planned[giver];
+            let Some([giver, taker]) = pair(planned, from, to) else { return };
+            let PlannedNode { slots, weight, .. } = *giver;
             let must_be_empty = amount.most == Amount::ALL;
             // As if all slots had the same weight.
             let each = (weight / slots.max(1)).max(1);
             let count = amount.enough.div_ceil(each).min(amount.most / each).min(slots - u64::from(!must_be_empty));
             let moved = if count == slots { weight } else { each * count };
-            (planned[giver].slots, planned[giver].weight, planned[giver].lightest) =
-                (slots - count, weight - moved, each);
-            (planned[taker].slots, planned[taker].weight) =
-                (planned[taker].slots + count, planned[taker].weight + moved);
-            planned[taker].lightest = each;
-            let bytes = (u128::from(planned[giver].bytes) * u128::from(moved) / u128::from(weight.max(1))) as u64;
-            planned[giver].bytes = planned[giver].bytes.saturating_sub(bytes);
-            planned[taker].bytes = planned[taker].bytes.saturating_add(bytes);
-            planned[taker].room = planned[taker].room.saturating_sub(bytes);
+            (giver.slots, giver.weight, giver.lightest) = (slots - count, weight - moved, each);
+            (taker.slots, taker.weight) = (taker.slots + count, taker.weight + moved);
+            taker.lightest = each;
+            let bytes = (u128::from(giver.bytes) * u128::from(moved) / u128::from(weight.max(1))) as u64;
+            giver.bytes = giver.bytes.saturating_sub(bytes);
+            taker.bytes = taker.bytes.saturating_add(bytes);
+            taker.room = taker.room.saturating_sub(bytes);
             if count == slots {
                 // A primary without slots and its replicas follow their new owner, unless they leave.
                 let follows = |entry: &&mut PlannedNode| !entry.leaves && (entry.id == from || entry.of == Some(from));
@@ -685,22 +685,22 @@ pub(crate) fn apply(planned: &mut Vec<PlannedNode>, change: &Change) {
             }
         }
         Change::Join { from, to, group } => {
-            let (Some(giver), Some(taker)) = (place(planned, from), place(planned, to)) else { return };
-            let Some(at) = planned[giver].shares.iter().position(|share| share.group == group) else { return };
-            let moved = planned[giver].shares.remove(at).slots;
-            planned[taker]
-                .shares
-                .iter_mut()
-                .filter(|share| share.group == group)
-                .for_each(|share| share.slots += moved);
+            let Some([giver, taker]) = pair(planned, from, to) else { return };
+            let Some(at) = giver.shares.iter().position(|share| share.group == group) else { return };
+            let moved = giver.shares.remove(at).slots;
+            taker.shares.iter_mut().filter(|share| share.group == group).for_each(|share| share.slots += moved);
             let moved = u64::from(moved);
-            (planned[giver].slots, planned[giver].weight) =
-                (planned[giver].slots - moved, planned[giver].weight - moved);
-            (planned[taker].slots, planned[taker].weight) =
-                (planned[taker].slots + moved, planned[taker].weight + moved);
+            (giver.slots, giver.weight) = (giver.slots - moved, giver.weight - moved);
+            (taker.slots, taker.weight) = (taker.slots + moved, taker.weight + moved);
         }
         Change::Forget { node } => planned.retain(|entry| entry.id != node),
     }
+}
+
+/// The two nodes of a change.
+fn pair(planned: &mut [PlannedNode], one: NodeId, other: NodeId) -> Option<[&mut PlannedNode; 2]> {
+    let places = [place(planned, one)?, place(planned, other)?];
+    planned.get_disjoint_mut(places).ok()
 }
 
 /// Makes a node and its replicas replicas of `of`.

@@ -57,6 +57,13 @@ impl Cluster {
         self.send(to, body);
     }
 
+    /// Sends each linked node that `wanted` selects a heartbeat of its own.
+    pub(crate) fn send_heartbeats(&mut self, kind: Heartbeat, wanted: impl Fn(&Node) -> bool) {
+        for id in self.linked(wanted) {
+            self.send_heartbeat(id, kind);
+        }
+    }
+
     /// `to` is `None` if the receiver is not a known node.
     pub(crate) fn heartbeat(&mut self, kind: Heartbeat, to: Option<NodeId>) -> Body {
         let extensions = self.extensions(to.map(|to| &self.nodes[to]));
@@ -74,7 +81,7 @@ impl Cluster {
         let header = self.header();
         let packet = |extensions: Vec<Extension>| {
             let body = Body::Heartbeat { kind: Heartbeat::Pong, entries: entries.clone(), extensions };
-            Arc::new(Packet { header: Some(Box::new(header.clone())), body })
+            Arc::new(Packet::new(header.clone(), body))
         };
         // Most nodes understand the same extensions, so a few packets serve all of them.
         let mut packets: Vec<(Vec<Extension>, Arc<Packet>)> = Vec::new();
@@ -545,15 +552,8 @@ impl Cluster {
         if is_nowhere || self.banned.contains_key(&entry.node) || entry.flags.any(NodeFlags::HANDSHAKE) {
             return;
         }
-        let mut node = Node::new(entry.node, address_in(entry), self.now.mono);
-        node.role = if entry.flags.any(NodeFlags::REPLICA) {
-            Role::Replica { of: None }
-        } else if entry.flags.any(NodeFlags::PRIMARY) {
-            Role::Primary
-        } else {
-            Role::Unknown
-        };
-        self.nodes.insert(node);
+        let role = Role::of(entry.flags, None);
+        self.nodes.insert(Node { role, ..Node::new(entry.node, address_in(entry), self.now.mono) });
         self.note_moved();
     }
 
@@ -595,73 +595,36 @@ fn at_unix(now: Now, unix: i64) -> Now {
 
 #[cfg(test)]
 mod tests {
-    use quorate_stdx::{Machine as _, Rng};
+    use quorate_stdx::Machine as _;
 
     use super::*;
-    use crate::{Announce, Config, Epoch, Input, NodesConf, Output, SavedNode, Slots};
-
-    const NOW: Now = Now { mono: Mono(1_000_000), unix: UnixMs(1_700_000_000_000) };
-    const LINK: LinkId = LinkId::From(1);
-
-    fn id(seed: u64) -> NodeId {
-        NodeId::random(&mut Rng::new(seed))
-    }
+    use crate::fixture::{LINK, NOW, empty_primary, header, id, ping, receive, started};
+    use crate::{Announce, Config, Epoch, Input, Output, SavedNode, Slots};
 
     /// A node that announces a client address, and knows one other node.
     fn machine() -> Cluster {
-        let me = SavedNode { flags: NodeFlags::MYSELF.and(NodeFlags::PRIMARY), ..SavedNode::new(id(1)) };
-        let other = SavedNode { flags: NodeFlags::PRIMARY, ..SavedNode::new(id(2)) };
         let client = ClientAddress { ipv4: Some([10, 1, 2, 3].into()), ..ClientAddress::default() };
         let announce = Announce { client, ..Config::default().announce };
-        let conf = NodesConf { nodes: vec![me, other], ..NodesConf::default() };
-        let mut machine = Cluster::new(Config { announce, ..Config::default() }, Some(conf), 1, NOW);
-        machine.handle(NOW, Input::Accepted { link: LINK, from: "10.0.0.2".into(), local: "10.0.0.1".into() });
-        machine
-    }
-
-    /// The header of the other node, as a primary without slots.
-    fn header(flags: NodeFlags) -> Header {
-        Header {
-            sender: id(2),
-            current_epoch: Epoch(0),
-            config_epoch: Epoch(0),
-            offset: 0,
-            slots: Slots::none(),
-            primary: None,
-            ip: None,
-            port: 7000,
-            second_port: 0,
-            bus_port: 17000,
-            flags: flags.and(NodeFlags::PRIMARY),
-            state_ok: true,
-            paused: false,
-            force_ack: false,
-            knows_extensions: true,
-            identity: None,
-        }
-    }
-
-    fn receive(machine: &mut Cluster, header: Header, body: Body) {
-        machine.handle(NOW, Input::Received { link: LINK, packet: Packet { header: Some(Box::new(header)), body } });
+        started(Config { announce, ..Config::default() }, vec![empty_primary(1), empty_primary(2)])
     }
 
     /// Lets the other node send a ping, and returns the extensions of the answer.
-    fn ping(machine: &mut Cluster, flags: NodeFlags, extensions: Vec<Extension>) -> Vec<Extension> {
-        receive(machine, header(flags), Body::Heartbeat { kind: Heartbeat::Ping, entries: Vec::new(), extensions });
-        let answers = std::iter::from_fn(|| machine.poll_output()).filter_map(|output| match output {
-            Output::Send { link: LINK, packet } => Some(packet),
+    fn exchange(machine: &mut Cluster, flags: NodeFlags, extensions: Vec<Extension>) -> Vec<Extension> {
+        let header = Header { flags: flags.and(NodeFlags::PRIMARY), ..header(2) };
+        let outputs =
+            receive(machine, header, Body::Heartbeat { kind: Heartbeat::Ping, entries: Vec::new(), extensions });
+        let answer = outputs.iter().rev().find_map(|output| match output {
+            Output::Send { link: LINK, packet } => Some(&packet.body),
             _ => None,
         });
-        let answer = answers.last().expect("a ping is answered");
-        let Body::Heartbeat { extensions, .. } = &answer.body else { panic!("{answer:?}") };
+        let Some(Body::Heartbeat { extensions, .. }) = answer else { panic!("{answer:?}") };
         extensions.clone()
     }
 
     #[test]
     fn a_late_packet_from_before_a_promotion_does_not_undo_it() {
-        let ping = || Body::Heartbeat { kind: Heartbeat::Ping, entries: Vec::new(), extensions: Vec::new() };
         let slots = Slots::of_range(0, 99);
-        let base = || Header { slots: slots.clone(), ..header(NodeFlags::default()) };
+        let base = || Header { slots: slots.clone(), ..header(2) };
         for (body, epoch, is_late) in
             [(ping(), 6, true), (Body::AuthRequest, 7, true), (ping(), 7, true), (Body::AuthRequest, 8, false)]
         {
@@ -678,29 +641,20 @@ mod tests {
 
     #[test]
     fn a_node_that_restarts_at_another_address_learns_it_from_the_first_ping() {
-        let flags = NodeFlags::MYSELF.and(NodeFlags::PRIMARY);
-        let me = SavedNode { flags, ip: Some("10.0.0.9".into()), ..SavedNode::new(id(1)) };
-        let conf = NodesConf { nodes: vec![me, SavedNode::new(id(2))], ..NodesConf::default() };
-        let mut machine = Cluster::new(Config::default(), Some(conf), 1, NOW);
-        machine.handle(NOW, Input::Accepted { link: LINK, from: "10.0.0.2".into(), local: "10.0.0.1".into() });
-        let ping = Body::Heartbeat { kind: Heartbeat::Ping, entries: Vec::new(), extensions: Vec::new() };
-        receive(&mut machine, header(NodeFlags::default()), ping);
+        let me = SavedNode { ip: Some("10.0.0.9".into()), ..empty_primary(1) };
+        let mut machine = started(Config::default(), vec![me, SavedNode::new(id(2))]);
+        receive(&mut machine, header(2), ping());
         assert_eq!(machine.myself().address.ip.as_deref(), Some("10.0.0.1"));
     }
 
     #[test]
     fn the_slots_of_a_node_that_has_become_a_replica_keep_an_owner() {
-        let ping = || Body::Heartbeat { kind: Heartbeat::Ping, entries: Vec::new(), extensions: Vec::new() };
-        let saved = |seed| SavedNode { flags: NodeFlags::PRIMARY, ..SavedNode::new(id(seed)) };
-        let me = SavedNode { flags: NodeFlags::MYSELF.and(NodeFlags::PRIMARY), ..saved(1) };
-        let conf = NodesConf { nodes: vec![me, saved(2), saved(3)], ..NodesConf::default() };
-        let mut machine = Cluster::new(Config::default(), Some(conf), 1, NOW);
-        machine.handle(NOW, Input::Accepted { link: LINK, from: "10.0.0.2".into(), local: "10.0.0.1".into() });
+        let mut machine = started(Config::default(), [1, 2, 3].map(empty_primary).into());
         let claim = |epoch, last| Header {
             current_epoch: Epoch(epoch),
             config_epoch: Epoch(epoch),
             slots: Slots::of_range(0, last),
-            ..header(NodeFlags::default())
+            ..header(2)
         };
         receive(&mut machine, claim(1, 99), ping());
         // Its new primary has half of its slots. The claim to the other half is still on its way.
@@ -709,7 +663,7 @@ mod tests {
         assert_eq!(machine.nodes[id(3)].slots, Slots::of_range(0, 49));
         assert_eq!(machine.nodes[id(2)].slots, Slots::of_range(50, 99));
 
-        let packet = Packet { header: Some(Box::new(of_replica())), body: ping() };
+        let packet = Packet::new(of_replica(), ping());
         machine.handle(Now { mono: NOW.mono + Duration::from_secs(2), ..NOW }, Input::Received { link: LINK, packet });
         assert!(machine.nodes[id(2)].is_replica() && machine.nodes[id(2)].slots.is_empty(), "no claim has come");
     }
@@ -724,9 +678,9 @@ mod tests {
         };
         let shard = Extension::Shard(id(3));
         let announced = vec![Extension::ClientIpv4([10, 9, 9, 9].into()), Extension::ClientPort(7777), shard.clone()];
-        ping(&mut machine, NodeFlags::LIGHT_PUBLISH, announced);
+        exchange(&mut machine, NodeFlags::LIGHT_PUBLISH, announced);
         assert_eq!(place(&mut machine), "10.9.9.9:7777");
-        ping(&mut machine, NodeFlags::LIGHT_PUBLISH, vec![shard]);
+        exchange(&mut machine, NodeFlags::LIGHT_PUBLISH, vec![shard]);
         assert_eq!(place(&mut machine), "10.0.0.2:7000");
     }
 
@@ -736,8 +690,8 @@ mod tests {
         let ours = Extension::ClientIpv4([10, 1, 2, 3].into());
         for (flags, is_told) in [(NodeFlags::LIGHT_PUBLISH, true), (NodeFlags::default(), false)] {
             let mut machine = machine();
-            ping(&mut machine, flags, vec![Extension::Shard(id(3))]);
-            let told = ping(&mut machine, flags, vec![Extension::Shard(id(3))]);
+            exchange(&mut machine, flags, vec![Extension::Shard(id(3))]);
+            let told = exchange(&mut machine, flags, vec![Extension::Shard(id(3))]);
             assert_eq!(told.contains(&ours), is_told, "{flags:?}: {told:?}");
             assert!(told.iter().any(|extension| matches!(extension, Extension::Shard(_))), "{flags:?}: {told:?}");
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_stdx::{Mono, Now};
 
 use crate::NodeId;
-use crate::bus::packet::{Body, Heartbeat, Packet, Published};
+use crate::bus::packet::{Body, Header, Heartbeat, Packet, Published};
 use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::interface::{CloseReason, LinkId, Output};
@@ -137,7 +137,7 @@ impl Cluster {
 
     /// Sends a packet on our link to a node, if the link is up.
     pub(crate) fn send(&mut self, to: NodeId, body: Body) {
-        let packet = Packet { header: Some(Box::new(self.header_for(Some(to)))), body };
+        let packet = Packet::new(self.header_for(Some(to)), body);
         self.send_packet(to, &Arc::new(packet));
     }
 
@@ -148,7 +148,7 @@ impl Cluster {
 
     /// Answers on the link on which the question came, in either direction.
     pub(crate) fn answer(&mut self, link: LinkId, body: Body) {
-        let packet = Packet { header: Some(Box::new(self.header_for(self.speaker(link)))), body };
+        let packet = Packet::new(self.header_for(self.speaker(link)), body);
         self.reply(link, Arc::new(packet));
     }
 
@@ -160,10 +160,10 @@ impl Cluster {
         self.push(Output::Send { link, packet });
     }
 
-    /// Sends one packet to all linked nodes that `wanted` selects.
-    pub(crate) fn broadcast(&mut self, body: Body, wanted: impl Fn(&Node) -> bool) {
-        let packet = Arc::new(Packet { header: Some(Box::new(self.header())), body });
-        for id in self.linked(wanted) {
+    /// Sends one packet to all linked nodes.
+    pub(crate) fn broadcast(&mut self, header: Header, body: Body) {
+        let packet = Arc::new(Packet::new(header, body));
+        for id in self.linked(|_| true) {
             self.send_packet(id, &packet);
         }
     }
@@ -181,7 +181,7 @@ impl Cluster {
         let sharded = published.sharded;
         let is_ours = move |node: &Node| node.shard() == shard || node.id == lead || node.primary() == Some(lead);
         let body = Body::Publish(published);
-        let full = Arc::new(Packet { header: Some(Box::new(self.header())), body: body.clone() });
+        let full = Arc::new(Packet::new(self.header(), body.clone()));
         let light = Arc::new(Packet { header: None, body });
         for id in self.linked(|node| !sharded || is_ours(node)) {
             let knows_light = self.nodes[id].told.any(crate::NodeFlags::LIGHT_PUBLISH);

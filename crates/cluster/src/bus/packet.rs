@@ -157,6 +157,11 @@ pub fn kind(bytes: &[u8]) -> Option<u16> {
 }
 
 impl Packet {
+    /// A packet with a full header.
+    pub(crate) fn new(header: Header, body: Body) -> Packet {
+        Packet { header: Some(Box::new(header)), body }
+    }
+
     /// Decodes a packet. `bytes` must have the length that [`length`] returns. Returns `None` for an unknown version or type, which
     /// a later release may send.
     ///
@@ -180,7 +185,7 @@ impl Packet {
         let (header, extensions) = Header::decode(number(10), &mut reader)?;
         let counts = body::Counts { entries: number(14), extensions };
         let body = Body::decode(kind, counts, &mut reader)?;
-        Ok(Some(Packet { header: Some(Box::new(header)), body }))
+        Ok(Some(Packet::new(header, body)))
     }
 
     /// The packet with the result of the check of its MAC.

@@ -124,7 +124,7 @@ impl Cluster {
     }
 
     fn is_election_wanted(&self) -> bool {
-        let Some(primary) = self.myself().primary().and_then(|primary| self.nodes.get(primary)) else { return false };
+        let Some(primary) = self.own_primary() else { return false };
         let by_hand = self.may_start_by_hand();
         let may = by_hand
             || (primary.is_failed()
@@ -198,8 +198,7 @@ impl Cluster {
 
     /// The replicas of `primary` that could take over.
     pub(crate) fn able_replicas(&self, primary: NodeId) -> impl Iterator<Item = &Node> {
-        let is_able = |node: &&Node| !node.is_failed() && !node.told.any(crate::NodeFlags::NO_FAILOVER);
-        self.replicas(primary).filter(is_able)
+        self.replicas(primary).filter(|node| node.may_stand())
     }
 
     /// Asks for votes if this node has the most data of all replicas that have reported. Before that, it waits for missing reports
@@ -258,24 +257,19 @@ impl Cluster {
         // A voter refuses a replica of which it does not know yet that it follows this primary, and gossip takes time.
         self.tell(|node| node.primary() != Some(primary));
         if self.nodes[primary].is_failed() {
-            self.broadcast(Body::Fail(primary), |_| true);
+            self.broadcast(self.header(), Body::Fail(primary));
         }
-        let force_ack = self.is_by_hand();
-        let packet = crate::bus::packet::Packet {
-            header: Some(Box::new(Header { force_ack, ..self.header() })),
-            body: Body::AuthRequest,
-        };
-        let packet = std::sync::Arc::new(packet);
-        for id in self.linked(|_| true) {
-            self.send_packet(id, &packet);
-        }
+        self.broadcast(self.candidate_header(), Body::AuthRequest);
         self.count_votes();
+    }
+
+    fn candidate_header(&self) -> Header {
+        Header { force_ack: self.is_by_hand(), ..self.header() }
     }
 
     /// A candidate with a vote judges itself like any other.
     fn vote_for_itself(&mut self) -> bool {
-        let header = Header { force_ack: self.is_by_hand(), ..self.header() };
-        let primary = self.may_vote(&header).ok().filter(|_| self.myself().has_vote);
+        let primary = self.may_vote(&self.candidate_header()).ok().filter(|_| self.myself().has_vote);
         primary.inspect(|primary| self.note_vote(self.me, *primary)).is_some()
     }
 
@@ -420,68 +414,35 @@ impl Cluster {
 
 #[cfg(test)]
 mod tests {
-    use quorate_stdx::{Machine as _, Mono, Now, UnixMs};
-
-    use crate::bus::packet::{Body, Header, Packet};
-    use crate::{Cluster, Config, Epoch, Input, LinkId, NodeFlags, NodeId, NodesConf, Output, Slots};
-
-    const OURS: &str = "07c37dfeb235213a872192d90877d0cd55635b91";
-    const PRIMARY: &str = "e7d1eecce10fd6bb5eb35b9f99a514335d9ba9ca";
-    const REPLICA: &str = "67ed2db8d677e59ec4a4cefb06858cf2a1a89fa1";
+    use super::*;
+    use crate::fixture::{header, id, primary, receive, replica, started};
+    use crate::{NodeFlags, Output, Slots};
 
     #[test]
     fn a_node_that_became_a_replica_just_now_gets_a_vote() {
-        let conf = format!(
-            "{OURS} 127.0.0.1:7000@17000 myself,master - 0 0 1 connected 0-8000\n\
-             {PRIMARY} 127.0.0.1:7001@17001 master - 0 0 2 connected 8001-16383\n\
-             {REPLICA} 127.0.0.1:7002@17002 master - 0 0 3 connected\n\
-             vars currentEpoch 3 lastVoteEpoch 0\n"
-        );
-        let saved = NodesConf::parse(conf.as_bytes()).expect("a file like ours");
-        let now = Now { mono: Mono(1_000_000), unix: UnixMs(1_700_000_000_000) };
-        let mut cluster = Cluster::new(Config::default(), saved, 1, now);
-        let link = LinkId::From(1);
-        cluster.handle(now, Input::Accepted { link, from: "127.0.0.1".into(), local: "127.0.0.1".into() });
+        let (ours, theirs) = (Slots::of_range(0, 8000), Slots::of_range(8001, 16383));
+        let nodes = vec![primary(1, 1, ours), primary(2, 2, theirs.clone()), primary(3, 3, Slots::none())];
         let request = Header {
-            sender: NodeId::parse(REPLICA.as_bytes()).expect("an id"),
             current_epoch: Epoch(4),
             config_epoch: Epoch(2),
-            offset: 0,
-            slots: (8001..16384).collect::<Slots>(),
-            primary: Some(NodeId::parse(PRIMARY.as_bytes()).expect("an id")),
-            ip: None,
-            port: 7002,
-            second_port: 0,
-            bus_port: 17002,
+            slots: theirs,
+            primary: Some(id(2)),
             flags: NodeFlags::REPLICA,
-            state_ok: true,
-            paused: false,
             force_ack: true,
             knows_extensions: false,
-            identity: None,
+            ..header(3)
         };
-        let packet = Packet { header: Some(Box::new(request)), body: Body::AuthRequest };
-        cluster.handle(now, Input::Received { link, packet });
-        let outputs: Vec<Output> = std::iter::from_fn(|| cluster.poll_output()).collect();
+        let outputs = receive(&mut started(Config::default(), nodes), request, Body::AuthRequest);
         let votes = |output: &Output| matches!(output, Output::Send { packet, .. } if packet.body == Body::AuthAck);
         assert!(outputs.iter().any(votes), "{outputs:?}");
     }
 
     #[test]
     fn a_stuck_replica_ranks_behind_a_rival_that_has_reported_less() {
-        let conf = format!(
-            "{OURS} 127.0.0.1:7000@17000 myself,slave {PRIMARY} 0 0 2 connected\n\
-             {PRIMARY} 127.0.0.1:7001@17001 master - 0 0 2 connected 0-16383\n\
-             {REPLICA} 127.0.0.1:7002@17002 slave {PRIMARY} 0 0 2 connected\n\
-             vars currentEpoch 2 lastVoteEpoch 0\n"
-        );
-        let saved = NodesConf::parse(conf.as_bytes()).expect("a file like ours");
-        let now = Now { mono: Mono(1_000_000), unix: UnixMs(1_700_000_000_000) };
-        let mut cluster = Cluster::new(Config::default(), saved, 1, now);
-        let primary = NodeId::parse(PRIMARY.as_bytes()).expect("an id");
+        let mut cluster = started(Config::default(), vec![replica(1, 2), primary(2, 2, Slots::all()), replica(3, 2)]);
         cluster.status.offset = 100;
-        assert_eq!(cluster.rank(primary), 0);
+        assert_eq!(cluster.rank(id(2)), 0);
         cluster.status.is_stuck = true;
-        assert!(cluster.rank(primary) > 1);
+        assert!(cluster.rank(id(2)) > 1);
     }
 }

@@ -47,7 +47,7 @@ impl Cluster {
         }
         node.health = Health::Suspected;
         self.announce(Event::ProcessGone(id));
-        self.note_changed();
+        self.state.is_stale = true;
         self.spread_suspicion();
         self.fail_if_agreed(id);
     }
@@ -102,7 +102,7 @@ impl Cluster {
             node.health = Health::Suspected;
             node.missed_at = Some(now);
             self.announce(Event::Suspected(id));
-            self.note_changed();
+            self.state.is_stale = true;
         }
         if !silent.is_empty() {
             self.spread_suspicion();
@@ -149,7 +149,7 @@ impl Cluster {
         }
         self.announce(Event::Failed(id));
         self.set_failed(id);
-        self.broadcast(Body::Fail(id), |_| true);
+        self.broadcast(self.header(), Body::Fail(id));
         self.tend_election();
     }
 
@@ -168,7 +168,7 @@ impl Cluster {
     fn set_failed(&mut self, id: NodeId) {
         let since = self.now.mono;
         self.node_mut(id).health = Health::Failed { since };
-        self.note_changed();
+        self.state.is_stale = true;
         self.has_news = true;
     }
 
@@ -192,13 +192,9 @@ impl Cluster {
         let node = self.node_mut(id);
         node.health = Health::Fine;
         node.missed_at = None;
-        self.note_changed();
+        self.state.is_stale = true;
         self.has_news |= was_failed;
         self.is_map_dirty |= was_failed && self.config.is_quick();
         self.withdraw_suspicion(id);
-    }
-
-    fn note_changed(&mut self) {
-        self.state.is_stale = true;
     }
 }

@@ -55,7 +55,7 @@ impl Cluster {
         }
         self.announce(if hangs { Event::DataPlaneHangs } else { Event::DataPlaneGetsOn });
         if hangs && self.myself().leads_shard() {
-            self.broadcast(Body::Fail(self.me), |_| true);
+            self.broadcast(self.header(), Body::Fail(self.me));
         }
         self.health_check.hangs = hangs;
         for link in std::mem::take(&mut self.health_check.owing) {
@@ -113,7 +113,7 @@ impl Cluster {
         let now = self.now.mono;
         if self.health_check.said.is_none_or(|said| now.since(said) >= RESIGNATION_PERIOD) && self.resigns() {
             self.health_check.said = Some(now);
-            self.broadcast(Body::Fail(self.me), |_| true);
+            self.broadcast(self.header(), Body::Fail(self.me));
         }
     }
 }

@@ -285,9 +285,7 @@ impl Cluster {
         if self.holds_writes() {
             self.renew_links();
         }
-        for id in self.linked(|node| node.is_voter() && node.ping_sent.is_none()) {
-            self.send_heartbeat(id, Heartbeat::Ping);
-        }
+        self.send_heartbeats(Heartbeat::Ping, |node| node.is_voter() && node.ping_sent.is_none());
     }
 
     /// Drops the links to primaries that have owed an answer for long. The next tick makes new ones.
@@ -307,18 +305,8 @@ mod tests {
     use quorate_stdx::{Now, UnixMs};
 
     use super::*;
-    use crate::{Config, NodesConf};
-
-    const IDS: [&str; 4] = [
-        "07c37dfeb235213a872192d90877d0cd55635b91",
-        "e7d1eecce10fd6bb5eb35b9f99a514335d9ba9ca",
-        "67ed2db8d677e59ec4a4cefb06858cf2a1a89fa1",
-        "6ec23923021cf3ffec47632106199cb7f496ce01",
-    ];
-
-    fn id(index: usize) -> NodeId {
-        NodeId::parse(IDS[index].as_bytes()).expect("an ID")
-    }
+    use crate::fixture::{self, id, replica, started};
+    use crate::{Config, Slots};
 
     fn at(millis: u64) -> Mono {
         Mono(millis * 1000)
@@ -326,18 +314,10 @@ mod tests {
 
     /// The first of three primaries, with a replica. With `is_alone`, it has all slots.
     fn primary(is_alone: bool) -> Cluster {
-        let slots = if is_alone { ["0-16383", "", ""] } else { ["0-5000", "5001-10000", "10001-16383"] };
-        let [ours, second, third, replica] = IDS;
-        let conf = format!(
-            "{ours} 127.0.0.1:7000@17000 myself,master - 0 0 1 connected {}\n\
-             {second} 127.0.0.1:7001@17001 master - 0 0 2 connected {}\n\
-             {third} 127.0.0.1:7002@17002 master - 0 0 3 connected {}\n\
-             {replica} 127.0.0.1:7003@17003 slave {ours} 0 0 1 connected\n\
-             vars currentEpoch 3 lastVoteEpoch 0\n",
-            slots[0], slots[1], slots[2]
-        );
-        let saved = NodesConf::parse(conf.as_bytes()).expect("a file like ours");
-        let mut cluster = Cluster::new(Config::default(), saved, 1, Now { mono: at(1), unix: UnixMs(0) });
+        let thirds = [(0, 5000), (5001, 10000), (10001, 16383)].map(|(first, last)| Slots::of_range(first, last));
+        let slots = if is_alone { [Slots::all(), Slots::none(), Slots::none()] } else { thirds };
+        let primaries = (1..).zip(slots).map(|(number, slots)| fixture::primary(number, number, slots));
+        let mut cluster = started(Config::default(), primaries.chain([replica(4, 1)]).collect());
         cluster.state.is_ok = true;
         cluster
     }
@@ -355,9 +335,9 @@ mod tests {
     /// The second primary answers a ping after 1 ms.
     fn answer(cluster: &mut Cluster, millis: u64, entries: &[Gossip]) {
         cluster.now.mono = at(millis);
-        cluster.node_mut(id(1)).ping_sent = Some(Now { mono: at(millis - 1), unix: UnixMs(0) });
-        cluster.note_backing(id(1), entries);
-        cluster.node_mut(id(1)).ping_sent = None;
+        cluster.node_mut(id(2)).ping_sent = Some(Now { mono: at(millis - 1), unix: UnixMs(0) });
+        cluster.note_backing(id(2), entries);
+        cluster.node_mut(id(2)).ping_sent = None;
     }
 
     #[test]
@@ -378,7 +358,7 @@ mod tests {
     fn the_answer_of_a_primary_that_considers_this_node_down_does_not_count() {
         let cluster = &mut primary(false);
         assert!(!report(cluster, 1000, 20, 10) && report(cluster, 1100, 20, 10));
-        let doubt = Gossip { flags: NodeFlags::FAILED, ..cluster.myself().gossip(id(1)) };
+        let doubt = Gossip { flags: NodeFlags::FAILED, ..cluster.myself().gossip(id(2)) };
         answer(cluster, 1101, &[doubt]);
         assert!(report(cluster, 1101, 20, 10));
         answer(cluster, 1102, &[]);
@@ -417,7 +397,7 @@ mod tests {
         assert!((1..200).all(|tick| !report(cluster, tick * 100, 20, 10)));
         // The same is true if its only replica has failed.
         let cluster = &mut primary(false);
-        cluster.node_mut(id(3)).health = crate::Health::Failed { since: at(1) };
+        cluster.node_mut(id(4)).health = crate::Health::Failed { since: at(1) };
         assert!((1..200).all(|tick| !report(cluster, tick * 50, 20, 10)));
     }
 

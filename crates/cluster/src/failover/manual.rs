@@ -175,7 +175,7 @@ impl Cluster {
         if !self.myself().is_replica() {
             return Err("You should send CLUSTER FAILOVER to a replica");
         }
-        let primary = self.myself().primary().and_then(|primary| self.nodes.get(primary)).ok_or(NO_PRIMARY)?;
+        let primary = self.own_primary().ok_or(NO_PRIMARY)?;
         let is_down = matches!(primary.health, Health::Failed { .. }) || !primary.is_linked();
         if needs_primary && is_down {
             return Err("Master is down or failed, please use CLUSTER FAILOVER FORCE");

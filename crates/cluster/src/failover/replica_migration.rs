@@ -27,7 +27,7 @@ impl Cluster {
         if std::mem::take(&mut self.has_turned) {
             self.count_replicas();
         }
-        let Some(primary) = self.myself().primary().and_then(|primary| self.nodes.get(primary)) else { return };
+        let Some(primary) = self.own_primary() else { return };
         let ours = primary.replicas;
         let may_go = self.config.replica_migration && self.state.is_ok && !self.is_by_hand() && !self.has_coordinator();
         if !may_go || !self.has_spare_copy() || ours < 2 || ours <= self.config.migration_barrier as usize {

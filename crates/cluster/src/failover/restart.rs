@@ -187,7 +187,7 @@ impl Cluster {
 
     /// Another node says that this one owns slots. It is believed if nothing has contradicted it since the start.
     pub(crate) fn recall_election(&mut self, claim: Claim<'_>) {
-        let Some(primary) = self.myself().primary().and_then(|primary| self.nodes.get(primary)) else { return };
+        let Some(primary) = self.own_primary() else { return };
         let is_newer = claim.config_epoch > primary.config_epoch.max(self.myself().config_epoch);
         if !is_newer || primary.claims_heard || primary.slots != *claim.slots || self.has_foreign_data() {
             return;

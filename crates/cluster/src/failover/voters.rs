@@ -97,8 +97,6 @@ impl Cluster {
         }
         self.myself_mut().has_vote = has_vote;
         self.announce(Event::Member(MemberEvent::Seat { is_taken: has_vote }));
-        self.state.is_stale = true;
-        self.persist();
-        self.tell(|_| true);
+        self.persist_and_tell();
     }
 }

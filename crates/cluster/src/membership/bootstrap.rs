@@ -101,8 +101,7 @@ impl AcceptorState {
         let Some(promised) = self.promised else { return String::new() };
         let mut word = format!("{}:{}", promised.round, promised.by);
         if let Some((ballot, plan)) = &self.accepted {
-            let names = |nodes: &Vec<NodeId>| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(",");
-            let shards = plan.shards.iter().map(names).collect::<Vec<_>>().join(";");
+            let shards = plan.shards.iter().map(|nodes| NodeId::join(nodes)).collect::<Vec<_>>().join(";");
             word += &format!(":{}:{}:{}:{shards}", ballot.round, ballot.by, plan.cluster);
         }
         word

@@ -242,56 +242,28 @@ impl Cluster {
 
 #[cfg(test)]
 mod tests {
-    use quorate_stdx::{Machine as _, Now, Rng, UnixMs};
-
     use super::*;
-    use crate::bus::packet::Packet;
-    use crate::{Config, Epoch, Input, NodeFlags, NodesConf, Output, SavedNode, Slots};
-
-    const NOW: Now = Now { mono: Mono(1_000_000), unix: UnixMs(1_700_000_000_000) };
-    const LINK: LinkId = LinkId::From(1);
-
-    fn id(seed: u64) -> NodeId {
-        NodeId::random(&mut Rng::new(seed))
-    }
-
-    fn cluster(number: u64) -> Option<ClusterId> {
-        ClusterId::of(number)
-    }
+    use crate::fixture::{self, LINK, empty_primary, id, ping, receive, started};
+    use crate::{Config, Output};
 
     /// A node of cluster 5 that knows the node with ID 2.
     fn machine(has_secret: bool) -> Cluster {
-        let me = SavedNode { flags: NodeFlags::MYSELF.and(NodeFlags::PRIMARY), ..SavedNode::new(id(1)) };
-        let other = SavedNode { flags: NodeFlags::PRIMARY, ..SavedNode::new(id(2)) };
-        let conf = NodesConf { nodes: vec![me, other], cluster: cluster(5), ..NodesConf::default() };
-        let mut machine = Cluster::new(Config { has_secret, ..Config::default() }, Some(conf), 1, NOW);
-        machine.handle(NOW, Input::Accepted { link: LINK, from: "10.0.0.2".into(), local: "10.0.0.1".into() });
+        let mut machine = started(Config { has_secret, ..Config::default() }, vec![empty_primary(1), empty_primary(2)]);
+        machine.membership.cluster = ClusterId::of(5);
         machine
     }
 
     fn header(sender: u64, identity: Option<Identity>) -> Header {
-        Header {
-            sender: id(sender),
-            current_epoch: Epoch(0),
-            config_epoch: Epoch(0),
-            offset: 0,
-            slots: Slots::none(),
-            primary: None,
-            ip: None,
-            port: 7000,
-            second_port: 0,
-            bus_port: 17000,
-            flags: NodeFlags::PRIMARY,
-            state_ok: true,
-            paused: false,
-            force_ack: false,
-            knows_extensions: true,
-            identity,
-        }
+        Header { identity, ..fixture::header(sender) }
     }
 
     fn told(number: u64, to: u64, proof: Proof) -> Option<Identity> {
-        Some(Identity { cluster: cluster(number), to: (to > 0).then(|| id(to).start()), proof, ..Identity::default() })
+        Some(Identity {
+            cluster: ClusterId::of(number),
+            to: (to > 0).then(|| id(to).start()),
+            proof,
+            ..Identity::default()
+        })
     }
 
     #[test]
@@ -322,26 +294,22 @@ mod tests {
         for (theirs, kept) in [(4, 4), (6, 5)] {
             let mut machine = machine(false);
             machine.note_identity(id(2), &header(2, told(theirs, 0, Proof::None)));
-            assert_eq!(machine.membership.cluster, cluster(5), "the sender does not know this node");
+            assert_eq!(machine.membership.cluster, ClusterId::of(5), "the sender does not know this node");
             machine.note_identity(id(2), &header(2, told(theirs, 1, Proof::None)));
-            assert_eq!(machine.membership.cluster, cluster(kept));
+            assert_eq!(machine.membership.cluster, ClusterId::of(kept));
         }
     }
 
     #[test]
     fn a_stranger_is_mentioned_once_and_learns_who_is_here() {
         let mut machine = machine(false);
-        let body = Body::Heartbeat { kind: Heartbeat::Ping, entries: Vec::new(), extensions: Vec::new() };
-        let header = header(3, told(6, 0, Proof::None));
-        let packet = Packet { header: Some(Box::new(header)), body };
-        let mut ping = || {
-            machine.handle(NOW, Input::Received { link: LINK, packet: packet.clone() });
-            let outputs: Vec<Output> = std::iter::from_fn(|| machine.poll_output()).collect();
+        let mut greet = || {
+            let outputs = receive(&mut machine, header(3, told(6, 0, Proof::None)), ping());
             let answers = outputs.iter().filter(|output| matches!(output, Output::Send { link: LINK, .. })).count();
             let is_mentioned = |output: &&Output| matches!(output, Output::Announce(Event::Member(_)));
             (answers, outputs.iter().filter(is_mentioned).count())
         };
-        assert_eq!([ping(), ping()], [(1, 1), (1, 0)]);
+        assert_eq!([greet(), greet()], [(1, 1), (1, 0)]);
         assert!(!machine.knows(id(3)));
     }
 }

@@ -413,9 +413,7 @@ impl Cluster {
         // If this node comes late, another one may lead the shard by now.
         let leader = self.nodes[primary].primary().and_then(|leader| self.known(leader)).unwrap_or(primary);
         self.follow(leader);
-        self.state.is_stale = true;
-        self.persist();
-        self.tell(|_| true);
+        self.persist_and_tell();
         true
     }
 
@@ -432,8 +430,6 @@ impl Cluster {
         me.config_epoch = me.config_epoch.max(epoch);
         self.current_epoch = self.current_epoch.max(Epoch(count as u64));
         self.assign_slots(&free, Some(self.me));
-        self.state.is_stale = true;
-        self.persist();
-        self.tell(|_| true);
+        self.persist_and_tell();
     }
 }

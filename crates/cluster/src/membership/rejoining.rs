@@ -106,9 +106,7 @@ impl Cluster {
         }
         if self.manages_itself() {
             self.rejoining.rejoins_until = now + FORGOTTEN_BAN;
-            for node in self.linked(is_estranged) {
-                self.send_heartbeat(node, Heartbeat::Meet);
-            }
+            self.send_heartbeats(Heartbeat::Meet, is_estranged);
         }
     }
 

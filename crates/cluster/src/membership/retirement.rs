@@ -69,6 +69,11 @@ pub(crate) struct Retirement {
     told_at: Mono,
 }
 
+/// Whether a node is a voter without slots that this one can't reach.
+fn is_absent(node: &Node) -> bool {
+    node.has_vote && node.slots.is_empty() && !node.is_fine()
+}
+
 impl Cluster {
     /// This node's report in a heartbeat to `to`.
     pub(crate) fn absent_voters_for(&self, to: &Node) -> Option<Extension> {
@@ -178,8 +183,7 @@ impl Cluster {
     }
 
     fn update_report(&mut self) {
-        let is_absent = |node: &&Node| node.has_vote && node.slots.is_empty() && !node.is_fine();
-        let absent = || self.nodes.iter().filter(is_absent).take(LONGEST_LIST);
+        let absent = || self.nodes.iter().filter(|node| is_absent(node)).take(LONGEST_LIST);
         let report = AbsentVoters {
             absent: absent().map(|node| node.id).collect(),
             due: absent().filter(|node| self.is_due(node)).map(|node| node.id).collect(),
@@ -191,9 +195,7 @@ impl Cluster {
         (retirement.report, retirement.voters) = (report, voters);
         if retirement.has_news && now.since(retirement.told_at) >= REPORT_PAUSE_A_NODE * self.nodes.len() as u32 {
             (retirement.has_news, retirement.told_at) = (false, now);
-            for node in self.linked(|node| node.identity.is_some()) {
-                self.send_heartbeat(node, Heartbeat::Pong);
-            }
+            self.send_heartbeats(Heartbeat::Pong, |node| node.identity.is_some());
         }
     }
 
@@ -234,7 +236,6 @@ impl Cluster {
     /// Drops the absent voters that a majority of the others has retired while this node was away.
     fn drop_retired_voters(&mut self) {
         let mut unknown = self.tally(|report| &report.unknown);
-        let is_absent = |node: &Node| node.has_vote && node.slots.is_empty() && !node.is_fine();
         unknown.retain(|id, _| self.nodes.get(*id).is_some_and(is_absent) && self.myself().primary() != Some(*id));
         let others = self.voters() - unknown.len();
         let retired: BTreeSet<NodeId> =
@@ -249,21 +250,20 @@ impl Cluster {
 
 #[cfg(test)]
 mod tests {
-    use quorate_stdx::{Now, Rng, UnixMs};
 
     use super::*;
     use crate::Config;
+    use crate::fixture::{NOW, id};
 
     #[test]
     fn an_absent_voter_counts_as_failed_also_if_gossip_has_named_it_first() {
-        let now = Now { mono: Mono(1), unix: UnixMs(1) };
-        let mut machine = Cluster::new(Config::default(), None, 1, now);
-        let [dead, first, second] = [2, 3, 4].map(|seed| NodeId::random(&mut Rng::new(seed)));
+        let mut machine = Cluster::new(Config::default(), None, 1, NOW);
+        let [dead, first, second] = [2, 3, 4].map(id);
         // Its successor has answered at its address. Without an address it gets no ping, so it would never be suspected.
-        machine.nodes.insert(Node::new(dead, Address::default(), now.mono));
+        machine.nodes.insert(Node::new(dead, Address::default(), NOW.mono));
         for id in [first, second] {
             let absent_voters = Some(AbsentVoters { absent: vec![dead], ..AbsentVoters::default() });
-            machine.nodes.insert(Node { has_vote: true, absent_voters, ..Node::new(id, Address::default(), now.mono) });
+            machine.nodes.insert(Node { has_vote: true, absent_voters, ..Node::new(id, Address::default(), NOW.mono) });
         }
         machine.tend_retirement();
         assert!(machine.nodes[dead].is_voter() && machine.nodes[dead].is_failed());

@@ -34,7 +34,9 @@ impl Cluster {
             if is_own {
                 self.note_unclaimed(sender, &header.slots);
             }
-            self.correct(sender, header);
+            if let Some(update) = self.correction(sender, header) {
+                self.send(sender, update);
+            }
         }
         if is_own {
             self.node_mut(sender).claims_heard = true;
@@ -52,13 +54,6 @@ impl Cluster {
         self.unclaimed = self.unclaimed.without(owned).and(&owned.without(claimed));
         // This node may have to take one that it imports.
         self.state.is_stale |= self.importing.keys().any(|slot| self.unclaimed.has(*slot));
-    }
-
-    /// Sends an UPDATE to a node that claims a slot whose owner has a greater epoch.
-    fn correct(&mut self, sender: NodeId, header: &Header) {
-        if let Some(update) = self.correction(sender, header) {
-            self.send(sender, update);
-        }
     }
 
     /// The UPDATE for a node that claims a slot whose owner has a greater epoch.
@@ -91,8 +86,7 @@ impl Cluster {
         }
         let epoch = self.myself().config_epoch;
         let new = self.current_epoch.next();
-        self.current_epoch = new;
-        self.myself_mut().config_epoch = new;
+        self.take_epoch(new);
         self.announce(Event::EpochCollision { node, epoch, new });
         self.is_conf_dirty = true;
     }
@@ -181,25 +175,23 @@ impl Cluster {
         !self.is_in_doubt() && !self.is_yielding()
     }
 
+    /// Claims this node's slots with an epoch that is greater than all known ones.
+    pub(crate) fn take_epoch(&mut self, epoch: Epoch) {
+        self.current_epoch = epoch;
+        self.myself_mut().config_epoch = epoch;
+    }
+
     /// Takes an unused epoch without votes. Returns false if this node keeps its epoch.
     pub(crate) fn bump_epoch(&mut self) -> bool {
-        let greatest = self.nodes.iter().map(|node| node.config_epoch).max().unwrap_or_default();
-        let ours = self.myself().config_epoch;
-        if !self.may_take_epoch() {
-            return false;
-        }
-        if ours != Epoch(0) && ours == greatest && self.is_only_one_with(ours) {
+        let (ours, greatest) = (self.myself().config_epoch, self.nodes.greatest_epoch());
+        let is_unique = self.nodes.iter().all(|node| node.id == self.me || node.config_epoch != ours);
+        if !self.may_take_epoch() || (ours != Epoch(0) && ours == greatest && is_unique) {
             return false;
         }
         let new = self.current_epoch.max(greatest).next();
-        self.current_epoch = new;
-        self.myself_mut().config_epoch = new;
+        self.take_epoch(new);
         self.announce(Event::EpochSet(new));
         self.is_conf_dirty = true;
         true
-    }
-
-    fn is_only_one_with(&self, epoch: Epoch) -> bool {
-        self.nodes.iter().all(|node| node.id == self.me || node.config_epoch != epoch)
     }
 }

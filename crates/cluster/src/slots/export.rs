@@ -221,20 +221,17 @@ impl Cluster {
 
     /// CLUSTER CANCELSLOTMIGRATIONS. Granted slots are not cancelled: the target decides about them.
     pub(crate) fn cancel_exports(&mut self) -> Result<(), String> {
-        let ids: Vec<_> = self.exports.iter().filter(|(_, export)| !export.is_granted()).map(|(id, _)| *id).collect();
-        if ids.is_empty() {
+        if self.exports.values().all(SlotExport::is_granted) {
             return Err("No migrations ongoing".into());
         }
-        for id in ids {
-            self.end_export(id, Ending::Cancelled);
-        }
+        self.cancel_exports_where(|_| true);
         Ok(())
     }
 
-    /// Cancels the migrations of these slots that have not been granted yet.
-    pub(crate) fn cancel_exports_of(&mut self, slots: &Slots) {
-        let is_meant = |export: &SlotExport| !export.is_granted() && !export.slots.common(slots).is_empty();
-        let ids: Vec<_> = self.exports.iter().filter(|(_, export)| is_meant(export)).map(|(id, _)| *id).collect();
+    /// Cancels the chosen migrations that have not been granted yet.
+    pub(crate) fn cancel_exports_where(&mut self, is_meant: impl Fn(&Slots) -> bool) {
+        let open = self.exports.iter().filter(|(_, export)| !export.is_granted() && is_meant(&export.slots));
+        let ids: Vec<_> = open.map(|(id, _)| *id).collect();
         ids.into_iter().for_each(|id| self.end_export(id, Ending::Cancelled));
     }
 
@@ -447,8 +444,7 @@ impl Cluster {
     /// Takes granted slots back with a greater epoch than the granted one. A target that comes back later loses with its claim.
     fn take_back(&mut self, id: TransferId, granted: Epoch) {
         let epoch = self.current_epoch.max(granted).next();
-        self.current_epoch = epoch;
-        self.myself_mut().config_epoch = epoch;
+        self.take_epoch(epoch);
         self.announce(Event::EpochSet(epoch));
         // The target has their keys. If a later epoch of its own wins all the same, the keys here are out of date.
         self.dirty = self.dirty.and(&self.exports[&id].slots);
@@ -460,16 +456,8 @@ impl Cluster {
     /// Ends an export, successful or not.
     fn end_export(&mut self, id: TransferId, ending: Ending) {
         let export = self.exports.remove(&id).expect("the caller has looked it up");
-        self.announce(Event::TransferEnded { id, how: ending.word(), why: ending.message() });
-        let view = TransferView {
-            state: ending.word(),
-            message: ending.message(),
-            updated: self.now.unix,
-            ..export.view(id, self.me)
-        };
-        self.ended.remember(view);
+        self.end_transfer(export.view(id, self.me), ending);
         self.push(Output::EndExport { id });
-        self.is_map_dirty = true;
         self.is_conf_dirty |= export.is_granted();
     }
 

@@ -115,13 +115,10 @@ impl Cluster {
         }
         let (from, slots) = (import.from, import.slots.clone());
         self.claimed.insert(id, Claimed { from, epoch, slots: slots.clone(), is_in_doubt: false });
-        self.current_epoch = epoch;
-        self.myself_mut().config_epoch = epoch;
+        self.take_epoch(epoch);
         self.assign_slots(&slots, Some(self.me));
         self.end_import(id, Ending::Success);
-        self.state.is_stale = true;
-        self.persist();
-        self.tell(|_| true);
+        self.persist_and_tell();
         Answer::Ok
     }
 
@@ -223,18 +220,10 @@ impl Cluster {
 
     fn end_import(&mut self, id: TransferId, ending: Ending) {
         let import = self.imports.remove(&id).expect("the caller has looked it up");
-        self.announce(Event::TransferEnded { id, how: ending.word(), why: ending.message() });
-        let view = TransferView {
-            state: ending.word(),
-            message: ending.message(),
-            updated: self.now.unix,
-            ..import.view(id, self.me)
-        };
-        self.ended.remember(view);
         if ending != Ending::Success && self.myself().is_primary() {
-            import.slots.iter().for_each(|slot| _ = self.drops_due.insert(slot));
+            self.drops_due = self.drops_due.and(&import.slots);
         }
-        self.is_map_dirty = true;
+        self.end_transfer(import.view(id, self.me), ending);
     }
 }
 

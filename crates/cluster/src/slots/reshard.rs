@@ -222,18 +222,14 @@ impl Cluster {
         self.reshard.abandoned = abandoned;
         if is_new {
             // A node that has one of these slots answers with its claim.
-            for id in self.linked(Node::is_primary) {
-                self.send_heartbeat(id, Heartbeat::Ping);
-            }
+            self.send_heartbeats(Heartbeat::Ping, Node::is_primary);
         }
         if !due.is_empty() && self.may_take_epoch() {
             self.announce(Event::SlotsAdopted(due.clone()));
             self.assign_slots(&due, Some(self.me));
             self.reshard.assigned = self.reshard.assigned.without(&due);
             self.bump_epoch();
-            self.state.is_stale = true;
-            self.persist();
-            self.tell(|_| true);
+            self.persist_and_tell();
         }
     }
 

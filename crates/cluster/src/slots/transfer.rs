@@ -22,11 +22,9 @@
 //!
 //! `export` is the source's side, `import` the target's.
 
-use std::collections::VecDeque;
-
 use quorate_stdx::UnixMs;
 
-use crate::{NodeId, Slots};
+use crate::{Cluster, Event, NodeId, Slots};
 
 /// The ID of a migration, the same on both sides.
 pub type TransferId = NodeId;
@@ -62,34 +60,17 @@ pub(crate) enum Ending {
     Failed(String),
 }
 
-impl Ending {
-    pub(crate) fn word(&self) -> &'static str {
-        match self {
-            Ending::Success => "success",
-            Ending::Cancelled => "cancelled",
-            Ending::Failed(_) => "failed",
-        }
-    }
-
-    pub(crate) fn message(&self) -> String {
-        match self {
-            Ending::Failed(why) => why.clone(),
-            Ending::Success | Ending::Cancelled => String::new(),
-        }
-    }
-}
-
-/// Ended migrations, the latest first.
-#[derive(Debug, Default)]
-pub(crate) struct Ended(VecDeque<TransferView>);
-
-impl Ended {
-    pub(crate) fn remember(&mut self, view: TransferView) {
-        self.0.push_front(view);
-        self.0.truncate(REMEMBERED);
-    }
-
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &TransferView> {
-        self.0.iter()
+impl Cluster {
+    /// Logs the end of a migration, and remembers it.
+    pub(crate) fn end_transfer(&mut self, view: TransferView, ending: Ending) {
+        let (state, message) = match ending {
+            Ending::Success => ("success", String::new()),
+            Ending::Cancelled => ("cancelled", String::new()),
+            Ending::Failed(why) => ("failed", why),
+        };
+        self.announce(Event::TransferEnded { id: view.id, how: state, why: message.clone() });
+        self.ended.push_front(TransferView { state, message, updated: self.now.unix, ..view });
+        self.ended.truncate(REMEMBERED);
+        self.is_map_dirty = true;
     }
 }

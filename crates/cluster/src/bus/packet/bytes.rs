@@ -24,9 +24,7 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn take(&mut self, count: usize, what: &'static str) -> Result<&'a [u8], Malformed> {
-        let (taken, rest) = self.0.split_at_checked(count).ok_or(Malformed::Truncated(what))?;
-        self.0 = rest;
-        Ok(taken)
+        self.0.split_off(..count).ok_or(Malformed::Truncated(what))
     }
 
     pub(super) fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], Malformed> {

@@ -1,15 +1,11 @@
 //! Packets as bytes: each field is at its offset, and malformed packets are refused.
 
 use proptest::prelude::*;
-use quorate_stdx::Rng;
 
 use super::*;
+use crate::ClusterId;
+use crate::fixture::id;
 use crate::membership::bootstrap::AcceptorState;
-use crate::{ClusterId, ShardId};
-
-fn id(seed: u64) -> NodeId {
-    NodeId::random(&mut Rng::new(seed))
-}
 
 fn header() -> Header {
     Header {
@@ -58,7 +54,7 @@ fn entry(seed: u64) -> Gossip {
 }
 
 fn full(body: Body) -> Packet {
-    Packet { header: Some(Box::new(header())), body }
+    Packet::new(header(), body)
 }
 
 /// One packet of each type.
@@ -70,7 +66,7 @@ fn samples() -> Vec<Packet> {
         Extension::Hostname("a.example".into()),
         Extension::HumanName("one".into()),
         Extension::Forgotten { node: id(7), seconds: 60 },
-        Extension::Shard(ShardId::random(&mut Rng::new(8))),
+        Extension::Shard(id(8)),
         Extension::ClientIpv4([10, 0, 0, 9].into()),
         Extension::ClientIpv6([0xfe80, 0, 0, 0, 0, 0, 0, 9].into()),
         Extension::ClientPort(7002),
@@ -122,7 +118,7 @@ fn each_field_has_its_place() {
     header.primary = Some(id(5));
     header.paused = true;
     header.state_ok = false;
-    let bytes = encoded(&Packet { header: Some(Box::new(header)), body: Body::Fail(id(4)) });
+    let bytes = encoded(&Packet::new(header, Body::Fail(id(4))));
     assert_eq!(bytes.len(), HEADER + 40);
     assert_eq!(&bytes[..16], b"RCmb\0\0\x08\xf8\0\x01\x18\xeb\0\x03\0\0");
     assert_eq!(bytes[16..24], [1, 2, 3, 4, 5, 6, 7, 8]);
@@ -149,7 +145,7 @@ fn only_a_full_header_with_an_identity_has_a_place_for_a_mac() {
     let published = Published { sharded: false, channel: Vec::new(), message: vec![1; 3000] };
     assert_eq!(mac_range(&encoded(&Packet { header: None, body: Body::Publish(published) })), None);
     let header = Header { identity: None, ..header() };
-    let foreign = encoded(&Packet { header: Some(Box::new(header)), body: Body::AuthAck });
+    let foreign = encoded(&Packet::new(header, Body::AuthAck));
     assert_eq!((&foreign[2216..2246], mac_range(&foreign)), (&[0; 30][..], None));
     assert_eq!(mac_range(b"RCmb"), None);
 }
