@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use quorate_stdx::{Mono, Now, ReplId, Rng};
 
+use crate::address::Addr;
 use crate::event::{Event, Level};
 use crate::machine::{ConnId, Output, Reply, Timer};
 use crate::names::Names;
@@ -83,8 +84,9 @@ pub(crate) struct Core {
     out: VecDeque<Output>,
     disk: Disk,
     /// Whether this pass changed something, so that another pass is needed.
-    acted: bool,
-    wake: Option<(Mono, Timer)>,
+    pub(crate) acted: bool,
+    /// The earliest wake-up that this pass has scheduled.
+    pub(crate) wake: Option<(Mono, Timer)>,
 }
 
 impl Core {
@@ -118,6 +120,11 @@ impl Core {
 
     pub(crate) fn mono(&self) -> Mono {
         self.now.mono
+    }
+
+    /// An address as clients and other Sentinels see it.
+    pub(crate) fn shown(&self, addr: &Addr) -> Addr {
+        Addr::new(self.names.shown(&addr.host, self.globals.announce_hostnames), addr.port)
     }
 
     /// The password for other Sentinels.
@@ -157,11 +164,6 @@ impl Core {
 
     pub(crate) fn begin_pass(&mut self) {
         (self.acted, self.wake) = (false, None);
-    }
-
-    /// Returns the next wake-up, or an error if the pass changed something and another pass is needed.
-    pub(crate) fn end_pass(&mut self) -> Result<Option<(Mono, Timer)>, MoreToDo> {
-        if self.acted { Err(MoreToDo) } else { Ok(self.wake.take()) }
     }
 
     /// Records a change that produced no output.
@@ -291,7 +293,3 @@ impl Core {
         }
     }
 }
-
-/// The pass changed something, so another pass is needed.
-#[derive(Debug)]
-pub(crate) struct MoreToDo;

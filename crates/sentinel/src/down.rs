@@ -36,15 +36,13 @@ impl Primary {
             self.server.emptied = None;
         }
         let down_at = primary_down_at(&self.server, &self.watch, &core.periods);
-        let is_down = down_at.is_some_and(|at| core.due(at, Timer::Down));
-        if is_down != self.server.node.down.is_some() {
-            self.server.node.down = is_down.then_some(core.mono());
-            if is_down {
+        if let Some(event) = self.server.node.judge(core, down_at) {
+            if self.server.node.down.is_some() {
                 self.suspect(core);
             } else {
                 self.server.script_killed = false;
             }
-            self.announce_self(core, Level::Warning, if is_down { "+sdown" } else { "-sdown" });
+            self.announce_self(core, Level::Warning, event);
         }
         self.judge_replicas(core);
         self.judge_peers(core);
@@ -68,30 +66,26 @@ impl Primary {
     fn judge_replicas(&mut self, core: &mut Core) {
         let mut changed = Vec::new();
         for replica in self.replicas.values_mut() {
-            let is_down = replica.node.down_at(&self.watch).is_some_and(|at| core.due(at, Timer::Down));
-            if is_down != replica.node.down.is_some() {
-                replica.node.down = is_down.then_some(core.mono());
+            if let Some(event) = replica.node.judge(core, replica.node.down_at(&self.watch)) {
                 replica.script_killed = false;
-                changed.push((replica.node.addr.clone(), is_down));
+                changed.push((replica.node.addr.clone(), event));
             }
         }
-        for (addr, is_down) in changed {
-            self.announce_replica(core, Level::Warning, if is_down { "+sdown" } else { "-sdown" }, &addr);
+        for (addr, event) in changed {
+            self.announce_replica(core, Level::Warning, event, &addr);
         }
     }
 
     fn judge_peers(&mut self, core: &mut Core) {
         let mut changed = Vec::new();
         for (id, peer) in &mut self.peers {
-            let is_down = peer.node.down_at(&self.watch).is_some_and(|at| core.due(at, Timer::Down));
-            if is_down != peer.node.down.is_some() {
-                peer.node.down = is_down.then_some(core.mono());
-                changed.push((*id, peer.node.addr.clone(), is_down));
+            if let Some(event) = peer.node.judge(core, peer.node.down_at(&self.watch)) {
+                changed.push((*id, peer.node.addr.clone(), event));
             }
         }
-        for (id, addr, is_down) in changed {
+        for (id, addr, event) in changed {
             let text = self.title_of(core, "sentinel", id.as_str(), &addr);
-            self.announce(core, Level::Warning, if is_down { "+sdown" } else { "-sdown" }, text);
+            self.announce(core, Level::Warning, event, text);
         }
     }
 
@@ -130,10 +124,9 @@ impl Primary {
         let is_eager = now.since(fresh_since) < EAGER_ASK_TIME;
         let period = if is_eager { EAGER_ASK_PERIOD.min(core.periods.ask) } else { core.periods.ask };
         let candidate = election.filter(|(_, _, saved)| core.is_saved(*saved)).map(|_| core.my_id);
-        let (addr, plain) = (&self.server.node.addr, Watch { renames: Default::default(), ..self.watch.clone() });
+        let (shown, plain) = (core.shown(&self.server.node.addr), self.watch.for_sentinels());
         // Ask for a vote in the epoch of the candidacy, even if a later epoch has begun.
         let epoch = election.map_or(core.epoch, |(epoch, ..)| epoch);
-        let shown = crate::Addr::new(core.names.shown(&addr.host, core.globals.announce_hostnames), addr.port);
         for peer in self.peers.values_mut() {
             // In an election, ask frequently only those Sentinels whose vote is unknown.
             let is_settled = match election {

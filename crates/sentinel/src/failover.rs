@@ -334,7 +334,7 @@ impl Primary {
             return false;
         }
         let watch = self.watch.clone();
-        let to = to.map(|to| Addr::new(core.names.shown(&to.host, core.globals.announce_hostnames), to.port));
+        let to = to.map(|to| core.shown(to));
         let Some(server) = self.servers_mut().find(|server| server.node.addr == *who) else { return false };
         if server.node.link.commands.up().is_none() {
             return false;

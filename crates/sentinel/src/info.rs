@@ -12,7 +12,7 @@ const LENGTH_MAX: usize = 4 << 20;
 const REPLICAS_MAX: usize = 1024;
 
 /// The fields of INFO that a Sentinel uses.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Info {
     /// Changes with each restart. `None` for very old servers.
     pub run_id: Option<ReplId>,
@@ -62,6 +62,12 @@ pub enum Role {
         replicas: Vec<Addr>,
     },
     Replica(Following),
+}
+
+impl Default for Role {
+    fn default() -> Role {
+        Role::Primary { replicas: Vec::new() }
+    }
 }
 
 /// The replication state of a replica.
@@ -118,50 +124,40 @@ pub fn parse(text: &[u8]) -> Result<Info, InfoError> {
     read.finish(Lineage::of_info_text(&String::from_utf8_lossy(text)))
 }
 
+/// The fields so far. Those beside `info` mean something only when the role is known.
 #[derive(Default)]
 struct Fields<'a> {
-    run_id: Option<ReplId>,
+    info: Info,
     role: &'a [u8],
     primary: (&'a [u8], &'a [u8]),
     is_linked: bool,
+    refuses: bool,
     down_for: Option<Duration>,
     priority: Option<u32>,
     unannounced: bool,
-    replica_offset: Option<u64>,
-    primary_offset: Option<u64>,
-    history: Option<ReplId>,
+    replica_offset: u64,
     replicas: Vec<Addr>,
-    settled: u64,
-    has_lease: bool,
-    is_loading: bool,
-    is_failing_over: bool,
-    refuses: bool,
-    has_keys: bool,
-    has_bad_disk: bool,
-    states_lineage: bool,
-    awaits_lease: bool,
-    shard: Option<ReplId>,
-    leads_shard: bool,
 }
 
 impl<'a> Fields<'a> {
     fn field(&mut self, name: &'a [u8], value: &'a [u8]) -> Result<(), InfoError> {
+        let info = &mut self.info;
         match name {
-            b"run_id" => self.run_id = ReplId::parse(value),
+            b"run_id" => info.run_id = ReplId::parse(value),
             b"role" => self.role = value,
-            b"tenure" => (self.has_lease, self.awaits_lease) = (true, value == b"held"),
-            b"lineage" => self.states_lineage = true,
-            b"sync_repl_shard" => self.shard = ReplId::parse(value),
-            b"sync_repl_wait_reason" => self.leads_shard = value == b"none" || value == b"lagging_member",
-            b"loading" => self.is_loading = value == b"1",
-            b"master_failover_state" => self.is_failing_over = value != b"no-failover",
+            b"tenure" => (info.has_lease, info.awaits_lease) = (true, value == b"held"),
+            b"lineage" => info.states_lineage = true,
+            b"sync_repl_shard" => info.shard = ReplId::parse(value),
+            b"sync_repl_wait_reason" => info.leads_shard = value == b"none" || value == b"lagging_member",
+            b"loading" => info.is_loading = value == b"1",
+            b"master_failover_state" => info.is_failing_over = value != b"no-failover",
             b"master_host" => self.primary.0 = value,
             b"master_port" => self.primary.1 = value,
             b"master_link_status" => self.is_linked = value == b"up",
             b"master_link_error" => self.refuses = value.starts_with(b"full resync refused"),
-            b"disk_status" | b"aof_last_write_status" => self.has_bad_disk |= value != b"ok",
-            b"writes_refused" => self.has_bad_disk |= value == b"1",
-            [b'd', b'b', b'0'..=b'9', ..] => self.has_keys = true,
+            b"disk_status" | b"aof_last_write_status" => info.has_bad_disk |= value != b"ok",
+            b"writes_refused" => info.has_bad_disk |= value == b"1",
+            [b'd', b'b', b'0'..=b'9', ..] => info.has_keys = true,
             // -1 means that the link was never up.
             b"master_link_down_since_seconds" => {
                 let seconds: i64 = number(value)?;
@@ -169,10 +165,10 @@ impl<'a> Fields<'a> {
             }
             b"slave_priority" => self.priority = Some(number(value)?),
             b"replica_announced" => self.unannounced = value == b"0",
-            b"slave_repl_offset" => self.replica_offset = Some(number(value)?),
-            b"master_replid" => self.history = ReplId::parse(value),
-            b"sync_repl_committed_offset" => self.settled = number(value)?,
-            b"master_repl_offset" => self.primary_offset = Some(number(value)?),
+            b"slave_repl_offset" => self.replica_offset = number(value)?,
+            b"master_replid" => info.history = ReplId::parse(value),
+            b"sync_repl_committed_offset" => info.settled = number(value)?,
+            b"master_repl_offset" => info.log_end = number(value)?,
             [b's', b'l', b'a', b'v', b'e', digits @ ..]
                 if !digits.is_empty() && digits.iter().all(u8::is_ascii_digit) =>
             {
@@ -200,28 +196,8 @@ impl<'a> Fields<'a> {
             }),
             _ => return Err(InfoError::Role),
         };
-        let offset = match &role {
-            Role::Primary { .. } => self.primary_offset,
-            Role::Replica(_) => self.replica_offset,
-        };
-        Ok(Info {
-            run_id: self.run_id,
-            role,
-            history: self.history,
-            offset: offset.unwrap_or(0),
-            log_end: self.primary_offset.unwrap_or(0),
-            settled: self.settled,
-            has_lease: self.has_lease,
-            is_loading: self.is_loading,
-            is_failing_over: self.is_failing_over,
-            has_bad_disk: self.has_bad_disk,
-            has_keys: self.has_keys,
-            lineage,
-            states_lineage: self.states_lineage,
-            awaits_lease: self.awaits_lease,
-            shard: self.shard,
-            leads_shard: self.leads_shard,
-        })
+        let offset = if matches!(role, Role::Primary { .. }) { self.info.log_end } else { self.replica_offset };
+        Ok(Info { role, offset, lineage, ..self.info })
     }
 }
 
@@ -288,25 +264,8 @@ mod tests {
         };
         let role = Role::Replica(following);
         let history = ReplId::parse(ID.as_bytes());
-        let (has_lease, is_loading, is_failing_over) = (false, false, false);
-        let expected = Info {
-            run_id: None,
-            role,
-            history,
-            offset: 9,
-            log_end: 12,
-            settled: 0,
-            has_lease,
-            is_loading,
-            is_failing_over,
-            has_keys: false,
-            has_bad_disk: false,
-            lineage: Lineage::of_file(None, history.map(|id| (id, quorate_stdx::Offset(12))), false).into(),
-            states_lineage: false,
-            awaits_lease: false,
-            shard: None,
-            leads_shard: false,
-        };
+        let lineage = Lineage::of_file(None, history.map(|id| (id, quorate_stdx::Offset(12))), false).into();
+        let expected = Info { role, history, offset: 9, log_end: 12, lineage, ..Info::default() };
         assert_eq!(parse(text), Ok(expected));
         let busy = parse(b"loading:1\nrole:master\nmaster_failover_state:waiting-for-sync\n");
         assert!(busy.is_ok_and(|info| info.is_loading && info.is_failing_over));

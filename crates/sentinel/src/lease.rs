@@ -19,7 +19,6 @@ use crate::core::Core;
 use crate::machine::Timer;
 use crate::primary::Primary;
 use crate::restart::DataCheck;
-use crate::settings::Watch;
 use crate::timers::OUTCOME_PERIOD;
 use crate::wire::{self, Tag};
 
@@ -41,7 +40,7 @@ impl Primary {
         self.backed.retain(|_, backing| is_waiting && !core.due(backing.until, Timer::Lease));
         for (id, backing) in self.backed.iter_mut().filter(|_| self.server.node.down.is_none()) {
             let Some(peer) = self.peers.get_mut(id).filter(|peer| peer.asked_outcome.is_none()) else { continue };
-            let plain = Watch { renames: Default::default(), ..self.watch.clone() };
+            let plain = self.watch.for_sentinels();
             let words = wire::words(&["SENTINEL", "MASTER", &self.name]);
             if core.due(backing.ask_at, Timer::Lease) && peer.node.send(core, Tag::Outcome, words, &plain) {
                 (peer.asked_outcome, backing.ask_at) = (Some(backing.epoch), core.mono() + OUTCOME_PERIOD);

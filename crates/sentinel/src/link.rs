@@ -251,6 +251,15 @@ impl Node {
         by_silence.into_iter().chain(by_evidence).min()
     }
 
+    /// Updates the subjective state by the time from which the node counts as down. Returns the event if the state has changed.
+    pub(crate) fn judge(&mut self, core: &mut Core, down_at: Option<Mono>) -> Option<&'static str> {
+        let is_down = down_at.is_some_and(|at| core.due(at, Timer::Down));
+        (is_down != self.down.is_some()).then(|| {
+            self.down = is_down.then_some(core.mono());
+            if is_down { "+sdown" } else { "-sdown" }
+        })
+    }
+
     /// Sends a request, and returns false if there is no connection.
     pub(crate) fn send(&mut self, core: &mut Core, tag: Tag, words: Vec<String>, watch: &Watch) -> bool {
         let Some(conn) = self.link.commands.up() else { return false };

@@ -437,10 +437,7 @@ impl Sentinel {
                 primary.server_mut(node).into_iter().for_each(|server| server.node.link.on_event(now));
             });
         }
-        if hello.id == self.core.my_id {
-            return Scope::One(hello.name.clone());
-        }
-        if let Some(primary) = self.primaries.get_mut(&hello.name) {
+        if let Some(primary) = self.primaries.get_mut(&hello.name).filter(|_| hello.id != self.core.my_id) {
             primary.on_hello(&mut self.core, hello, conn.is_none());
         }
         Scope::One(hello.name.clone())
@@ -561,9 +558,7 @@ impl Sentinel {
         let primary = self.primaries.get(name).ok_or(NoSuchPrimary)?;
         let is_unconfirmed = primary.is_unconfirmed && self.core.mono().since(primary.since) < CONFIRMATION_WAIT;
         let waits = is_unconfirmed || primary.may_lack_all_data() && primary.failover.promoted().is_none();
-        let addr = primary.current();
-        let shown = self.core.names.shown(&addr.host, self.core.globals.announce_hostnames);
-        Ok((!waits).then(|| Addr::new(shown, addr.port)))
+        Ok((!waits).then(|| self.core.shown(primary.current())))
     }
 
     /// Whether the driver still has to report about an [`Output::Persist`].
@@ -602,8 +597,8 @@ fn settle_one(core: &mut Core, primary: &mut Primary) {
     for _ in 0..PASSES_MAX {
         core.begin_pass();
         pass(core, primary);
-        if let Ok(wake) = core.end_pass() {
-            primary.wake = wake;
+        if !core.acted {
+            primary.wake = core.wake.take();
             return;
         }
     }

@@ -174,8 +174,8 @@ mod tests {
     }
 
     impl Member {
-        fn without_disk() -> Member {
-            let watch = Watch::new(2, &Periods::default());
+        fn without_disk(quorum: u32) -> Member {
+            let watch = Watch::new(quorum, &Periods::default());
             let primaries = [("m".to_owned(), SavedPrimary::new(primary(), watch))].into();
             Member::start(Saved { primaries, ..Saved::default() })
         }
@@ -236,7 +236,7 @@ mod tests {
 
     #[test]
     fn a_newcomer_votes_only_above_the_epochs_that_all_others_have_reported() {
-        let mut newcomer = Member::without_disk();
+        let mut newcomer = Member::without_disk(2);
         newcomer.hear(1, 5);
         assert_eq!(newcomer.ask(6), None, "Sentinel 2 may know a later epoch");
         newcomer.hear(2, 7);
@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn a_newcomer_that_restarts_is_still_one_until_it_has_heard_all_others() {
-        let mut first = Member::without_disk();
+        let mut first = Member::without_disk(2);
         first.hear(1, 5);
         let mut second = Member::start(first.saved);
         assert_eq!(second.ask(6), None);
@@ -260,7 +260,7 @@ mod tests {
 
     #[test]
     fn a_newcomer_that_misses_a_report_waits_and_then_leaves_out_many_epochs() {
-        let mut newcomer = Member::without_disk();
+        let mut newcomer = Member::without_disk(2);
         newcomer.hear(1, 5);
         newcomer.wait(9);
         assert_eq!(newcomer.ask(6), None);
@@ -273,9 +273,7 @@ mod tests {
     #[test]
     fn a_newcomer_that_is_alone_waits_without_a_limit_unless_it_is_a_quorum() {
         for (quorum, vote) in [(1, Some((id(1), 1))), (2, None)] {
-            let watch = Watch::new(quorum, &Periods::default());
-            let primaries = [("m".to_owned(), SavedPrimary::new(primary(), watch))].into();
-            let mut newcomer = Member::start(Saved { primaries, ..Saved::default() });
+            let mut newcomer = Member::without_disk(quorum);
             newcomer.wait(9);
             assert_eq!(newcomer.ask(0), None);
             newcomer.wait(2);

@@ -24,7 +24,7 @@ use crate::machine::{ConnId, LostReason, Timer};
 use crate::newcomer::Report;
 use crate::restart::DataCheck;
 use crate::saved::SavedPrimary;
-use crate::settings::{Periods, Watch};
+use crate::settings::{Periods, Secret, Watch};
 use crate::timeline::Timeline;
 use crate::timers::{BUSY_INFO_PERIOD, DATA_CHECK_PERIOD};
 use crate::wire::{Answer, Tag};
@@ -177,7 +177,8 @@ impl Primary {
     // ---- words ----------------------------------------------------------------------------------------------
 
     fn shown(&self, core: &Core, addr: &Addr) -> String {
-        format!("{} {}", core.names.shown(&addr.host, core.globals.announce_hostnames), addr.port)
+        let Addr { host, port } = core.shown(addr);
+        format!("{host} {port}")
     }
 
     /// `master mymaster 127.0.0.1 6379`
@@ -233,7 +234,7 @@ impl Primary {
 
     /// Finds the server with this number.
     pub(crate) fn server_mut(&mut self, id: NodeId) -> Option<&mut Server> {
-        std::iter::once(&mut self.server).chain(self.replicas.values_mut()).find(|server| server.node.id == id)
+        self.servers_mut().find(|server| server.node.id == id)
     }
 
     pub(crate) fn servers(&self) -> impl Iterator<Item = &Server> {
@@ -281,8 +282,6 @@ impl Primary {
 
     /// The address, the epoch and the configuration of this Sentinel, as one message.
     pub(crate) fn hello(&self, core: &Core) -> Hello {
-        let names = core.globals.announce_hostnames;
-        let current = self.current();
         // If no address is configured, each link inserts its own local address.
         let host = core.globals.announce_ip.clone().unwrap_or_default();
         Hello {
@@ -290,7 +289,7 @@ impl Primary {
             id: core.my_id,
             epoch: core.epoch,
             name: self.name.clone(),
-            primary: Addr::new(core.names.shown(&current.host, names), current.port),
+            primary: core.shown(self.current()),
             config_epoch: self.config_epoch,
         }
     }
@@ -303,7 +302,7 @@ impl Primary {
         let mut care = Care {
             primary: name,
             watch,
-            credentials: of_servers(watch),
+            credentials: credentials(&watch.user, &watch.password),
             listens: true,
             info_period: Some(info_period),
             hello: hello.as_ref(),
@@ -312,8 +311,8 @@ impl Primary {
             server.node.tend(core, &care);
         }
         let (user, password) = (core.globals.user.clone(), core.peer_password());
-        let plain = Watch { renames: BTreeMap::new(), ..watch.clone() };
-        care.credentials = of_sentinels(&user, &password);
+        let plain = watch.for_sentinels();
+        care.credentials = credentials(&user, &password);
         (care.listens, care.info_period, care.watch) = (false, None, &plain);
         for peer in peers.values_mut() {
             peer.node.tend(core, &care);
@@ -354,7 +353,7 @@ impl Primary {
         let mut care = Care {
             primary: name,
             watch,
-            credentials: of_servers(watch),
+            credentials: credentials(&watch.user, &watch.password),
             listens: true,
             info_period: None,
             hello: None,
@@ -363,7 +362,7 @@ impl Primary {
         {
             server.node.on_opened(core, conn, local, &care);
         } else if let Some(peer) = peers.values_mut().find(|peer| peer.node.id == node) {
-            care.credentials = of_sentinels(&user, &password);
+            care.credentials = credentials(&user, &password);
             (peer.was_asked_where, peer.report.was_asked, peer.asked_outcome) = (false, false, None);
             peer.node.on_opened(core, conn, local, &care);
         }
@@ -553,8 +552,7 @@ impl Primary {
             }
             let old = self.peers.remove(&hello.id);
             old.into_iter().for_each(|mut peer| peer.node.link.close(core, core.mono()));
-            let shown = self.shown(core, &addr);
-            let (host, port) = shown.split_once(' ').unwrap_or((&shown, ""));
+            let Addr { host, port } = core.shown(&addr);
             let text = format!("{} ip {host} port {port} for {}", self.title(core), hello.id);
             self.announce(core, Level::Notice, "+sentinel-address-switch", text);
         } else if let Some((old, _)) = self.peers.iter().find(|(_, peer)| core.names.same_place(&peer.node.addr, &addr))
@@ -718,10 +716,6 @@ impl Peer {
     }
 }
 
-fn of_servers(watch: &Watch) -> Credentials<'_> {
-    Credentials { user: watch.user.as_deref(), password: watch.password.as_ref().map(|secret| secret.0.as_slice()) }
-}
-
-fn of_sentinels<'a>(user: &'a Option<Vec<u8>>, password: &'a Option<crate::settings::Secret>) -> Credentials<'a> {
+fn credentials<'a>(user: &'a Option<Vec<u8>>, password: &'a Option<Secret>) -> Credentials<'a> {
     Credentials { user: user.as_deref(), password: password.as_ref().map(|secret| secret.0.as_slice()) }
 }

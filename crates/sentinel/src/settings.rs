@@ -87,4 +87,9 @@ impl Watch {
             renames: BTreeMap::new(),
         }
     }
+
+    /// The settings for links to other Sentinels, which know no renamed commands.
+    pub(crate) fn for_sentinels(&self) -> Watch {
+        Watch { renames: BTreeMap::new(), ..self.clone() }
+    }
 }

@@ -97,19 +97,16 @@ impl Sentinel {
 
     /// The data for the primaries' lines in INFO.
     pub fn summaries(&self) -> Vec<Summary> {
-        let summary = |primary: &Primary| {
-            let addr = primary.current();
-            Summary {
-                name: primary.name.clone(),
-                status: match (primary.o_down, primary.server.node.down) {
-                    (Some(_), _) => "odown",
-                    (None, Some(_)) => "sdown",
-                    (None, None) => "ok",
-                },
-                addr: Addr::new(self.core().names.shown(&addr.host, self.core().globals.announce_hostnames), addr.port),
-                replicas: primary.replicas.len(),
-                sentinels: primary.voters(),
-            }
+        let summary = |primary: &Primary| Summary {
+            name: primary.name.clone(),
+            status: match (primary.o_down, primary.server.node.down) {
+                (Some(_), _) => "odown",
+                (None, Some(_)) => "sdown",
+                (None, None) => "ok",
+            },
+            addr: self.core().shown(primary.current()),
+            replicas: primary.replicas.len(),
+            sentinels: primary.voters(),
         };
         self.primaries().values().map(summary).collect()
     }
@@ -202,15 +199,13 @@ fn millis(core: &Core, at: Mono) -> String {
 }
 
 fn common(core: &Core, name: &str, node: &Node, run_id: Option<ReplId>, flags: &[&str]) -> Fields {
-    let link = &node.link;
-    let shown = core.names.shown(&node.addr.host, core.globals.announce_hostnames);
     vec![
         ("name", name.to_owned()),
-        ("ip", shown),
+        ("ip", core.shown(&node.addr).host),
         ("port", node.addr.port.to_string()),
         ("runid", run_id.map(|id| id.to_string()).unwrap_or_default()),
         ("flags", flags.join(",")),
-        ("link-pending-commands", link.pending.to_string()),
+        ("link-pending-commands", node.link.pending.to_string()),
         ("link-refcount", "1".to_owned()),
     ]
 }
@@ -295,7 +290,7 @@ fn of_replica(core: &Core, primary: &Primary, server: &Server) -> Fields {
         Reconfiguration::Done => Some("reconf_done"),
     });
     flags.extend(server.script_killed.then_some("script_kill_sent"));
-    let mut fields = common(core, &server.name(), &server.node, server.run_id, &flags);
+    let mut fields = common(core, &server.node.addr.to_string(), &server.node, server.run_id, &flags);
     pings(core, &server.node, &mut fields);
     fields.push(("down-after-milliseconds", primary.watch.down_after.as_millis().to_string()));
     of_server(core, server, &mut fields);

@@ -87,9 +87,4 @@ impl Server {
             Role::Primary { .. } => None,
         }
     }
-
-    /// The name of a replica in events and replies.
-    pub(crate) fn name(&self) -> String {
-        self.node.addr.to_string()
-    }
 }
