@@ -33,6 +33,12 @@ impl Filter {
     pub const ALL: Filter = Filter { keys: true, functions: true };
 }
 
+impl Default for Filter {
+    fn default() -> Filter {
+        Filter::ALL
+    }
+}
+
 /// The newest format of snapshots that a replica can read, named by the first server that has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
@@ -53,7 +59,7 @@ pub struct Wanted {
 }
 
 /// The options that a replica has sent.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Introduction {
     /// The port that it announces; 0 if there is none.
     pub port: u16,
@@ -82,27 +88,6 @@ pub struct Introduction {
     pub rdb_only: bool,
     /// The parts of the dataset that it wants.
     pub filter: Filter,
-}
-
-impl Default for Introduction {
-    fn default() -> Introduction {
-        let filter = Filter::ALL;
-        Introduction {
-            port: 0,
-            ip: None,
-            eof: false,
-            psync2: false,
-            rdb_channel: false,
-            version: None,
-            member: None,
-            shard: None,
-            sync_disk: false,
-            names_node: false,
-            is_recorder: false,
-            rdb_only: false,
-            filter,
-        }
-    }
 }
 
 /// The kind of a REPLCONF.

@@ -122,7 +122,7 @@ struct Sentinel {
 }
 
 /// The lease of this server.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Lease {
     leads: bool,
     enabled: bool,
@@ -147,20 +147,8 @@ pub struct Lease {
 impl Lease {
     /// `wait` is the longest wait for the first Sentinel; `None` if no record of a majority's confirmation is on disk.
     pub fn new(leads: bool, enabled: bool, wait: Option<Duration>, now: Mono) -> Lease {
-        let mut lease = Lease {
-            leads,
-            enabled,
-            sentinels: BTreeMap::new(),
-            named: None,
-            hello: None,
-            announced_at: None,
-            demoted_at: None,
-            woken: wait.map(|wait| (now, now + wait)),
-            held: false,
-            is_remembered: wait.is_some(),
-            now,
-            outputs: VecDeque::new(),
-        };
+        let (woken, is_remembered) = (wait.map(|wait| (now, now + wait)), wait.is_some());
+        let mut lease = Lease { leads, enabled, woken, is_remembered, now, ..Lease::default() };
         lease.settle();
         lease
     }
@@ -278,21 +266,13 @@ impl Lease {
         // A stamp from the future comes from an earlier process of this server.
         let until = if stamp == Mono(0) || stamp > self.now { None } else { Some(stamp + term) };
         let sentinels = sentinels.max(1);
-        match self.sentinels.get_mut(&by) {
-            Some(known) => {
-                *known = Sentinel {
-                    until: until.map_or(known.until, |until| known.until.max(until)),
-                    term,
-                    sentinels,
-                    timeout,
-                };
-            }
-            // A Sentinel counts from its first valid confirmation on. So a new Sentinel can't cause a hold.
-            None if until.is_some_and(|until| until > self.now) => {
-                let until = until.unwrap_or(self.now);
-                self.sentinels.insert(by, Sentinel { until, term, sentinels, timeout });
-            }
-            None => {}
+        // A Sentinel counts from its first valid confirmation on. So a new Sentinel can't cause a hold.
+        let until = match self.sentinels.get(&by) {
+            Some(known) => until.max(Some(known.until)),
+            None => until.filter(|until| *until > self.now),
+        };
+        if let Some(until) = until {
+            self.sentinels.insert(by, Sentinel { until, term, sentinels, timeout });
         }
         if self.is_confirmed() {
             self.woken = None;
@@ -414,6 +394,13 @@ mod tests {
             Primary { lease, millis, holds, is_remembered: self.is_remembered }
         }
 
+        /// A primary that three of three Sentinels have confirmed at the time 1000.
+        fn confirmed() -> Primary {
+            let mut primary = Primary { millis: 1000, ..Primary::new() };
+            assert!((0..3).all(|sentinel| !primary.confirm(sentinel, 3, 1000)));
+            primary
+        }
+
         fn mono(&self) -> Mono {
             Mono(self.millis * 1000)
         }
@@ -469,11 +456,7 @@ mod tests {
 
     #[test]
     fn it_holds_when_a_majority_is_silent_and_no_sooner() {
-        let mut primary = Primary::new();
-        primary.millis = 1000;
-        for sentinel in 0..3 {
-            assert!(!primary.confirm(sentinel, 3, 1000));
-        }
+        let mut primary = Primary::confirmed();
         primary.millis = 1050;
         primary.confirm(0, 3, 1040);
         primary.confirm(1, 3, 1045);
@@ -487,11 +470,7 @@ mod tests {
 
     #[test]
     fn what_was_sent_before_a_freeze_does_not_count_after_it() {
-        let mut primary = Primary::new();
-        primary.millis = 1000;
-        for sentinel in 0..3 {
-            primary.confirm(sentinel, 3, 1000);
-        }
+        let mut primary = Primary::confirmed();
         assert!(primary.at(9000, Input::Timeout));
         for sentinel in 0..3 {
             assert!(primary.confirm(sentinel, 3, 1000), "it had been in the socket all the time");
@@ -503,11 +482,7 @@ mod tests {
 
     #[test]
     fn who_is_gone_is_not_silent_and_who_gave_us_up_is() {
-        let mut primary = Primary::new();
-        primary.millis = 1000;
-        for sentinel in 0..3 {
-            primary.confirm(sentinel, 3, 1000);
-        }
+        let mut primary = Primary::confirmed();
         for sentinel in 0..3 {
             primary.at(1001, Input::Closed { by: id(sentinel) });
         }
@@ -524,11 +499,7 @@ mod tests {
 
     #[test]
     fn who_was_forgotten_by_the_others_is_missed_by_nobody() {
-        let mut primary = Primary::new();
-        primary.millis = 1000;
-        for sentinel in 0..3 {
-            primary.confirm(sentinel, 3, 1000);
-        }
+        let mut primary = Primary::confirmed();
         primary.millis = 9000;
         assert!(primary.confirm(0, 3, 9000));
         assert!(!primary.confirm(0, 1, 9000), "SENTINEL RESET");

@@ -254,7 +254,7 @@ struct Snapshot {
 }
 
 /// The part that serves replicas.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Primary {
     peers: BTreeMap<PeerId, Peer>,
     snapshot: Option<Snapshot>,
@@ -269,18 +269,6 @@ pub(crate) struct Primary {
 }
 
 impl Primary {
-    pub(crate) fn new() -> Primary {
-        Primary {
-            peers: BTreeMap::new(),
-            snapshot: None,
-            snapshots: 0,
-            waits: Waits::default(),
-            pinged: Mono(0),
-            keep_alive_due: None,
-            good: 0,
-        }
-    }
-
     pub(crate) fn handle(&mut self, cx: &mut Cx<'_>, input: Input) {
         match input {
             Input::Asked { replica, ip, asks, introduction } => self.on_asked(cx, replica, ip, asks, introduction),
@@ -664,11 +652,10 @@ impl Primary {
                 earliest.at(Mono(peer.good_until(config.max_lag).0.saturating_add(1)), Timer::GoodReplicas);
             }
         }
-        let mut at = |due: Option<Mono>, timer| due.into_iter().for_each(|due| earliest.at(due, timer));
-        at(self.snapshot_due(config).map(|(due, ..)| due), Timer::SnapshotDelay);
-        at(self.keep_alive_due, Timer::KeepAlive);
-        at(self.ping_due(config, standing, quiet), Timer::Ping);
-        at(self.waits.first_deadline(), Timer::Wait);
+        earliest.at(self.snapshot_due(config).map(|(due, ..)| due), Timer::SnapshotDelay);
+        earliest.at(self.keep_alive_due, Timer::KeepAlive);
+        earliest.at(self.ping_due(config, standing, quiet), Timer::Ping);
+        earliest.at(self.waits.first_deadline(), Timer::Wait);
     }
 
     /// The announced address of a replica that has applied everything up to `goal`; only `target`, if it is given.

@@ -715,17 +715,13 @@ impl Replica {
     }
 
     pub(crate) fn wakes(&self, earliest: &mut Earliest, config: &crate::Config) {
-        if let Some(at) = self.silent_at(config.timeout) {
-            earliest.at(at, Timer::LinkSilent);
-        }
+        earliest.at(self.silent_at(config.timeout), Timer::LinkSilent);
         match &self.link {
             PrimaryLink::Waiting { until } => earliest.at(*until, Timer::Connect),
             PrimaryLink::Active { stage: Stage::Loading { broken: false, note_due, .. }, .. } => {
                 earliest.at(*note_due, Timer::Ack);
             }
-            PrimaryLink::Active { stage: Stage::Streaming { ack_due: Some(due), .. }, .. } => {
-                earliest.at(*due, Timer::Ack);
-            }
+            PrimaryLink::Active { stage: Stage::Streaming { ack_due, .. }, .. } => earliest.at(*ack_due, Timer::Ack),
             PrimaryLink::Idle | PrimaryLink::Active { .. } => {}
         }
     }

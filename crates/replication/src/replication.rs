@@ -244,7 +244,7 @@ impl Replication {
             writes: Writes::default(),
             former_primary: None,
             fsynced: Offset(0),
-            primary: Primary::new(),
+            primary: Primary::default(),
             replica: Replica::new(start.saved.is_some()),
             handover: Handover::None,
             held: false,
@@ -335,10 +335,7 @@ impl Replication {
 
     /// Whether our offset must not change.
     fn is_quiet(&self) -> bool {
-        if self.config.has(crate::config::Planted::IgnoresHold) {
-            return self.handover.is_under_way();
-        }
-        self.handover.is_under_way() || self.held
+        self.handover.is_under_way() || (self.held && !self.config.has(crate::config::Planted::IgnoresHold))
     }
 
     /// The parts of the machine, and the context in which they decide.
@@ -776,12 +773,8 @@ impl Machine for Replication {
         let mut earliest = Earliest::default();
         self.primary.wakes(&mut earliest, &self.config, self.standing(), self.is_quiet());
         self.replica.wakes(&mut earliest, &self.config);
-        if let Some(at) = self.backlog_release_at() {
-            earliest.at(at, Timer::BacklogTtl);
-        }
-        if let Some(at) = self.handover.deadline(self.replica.has_asked_takeover()) {
-            earliest.at(at, Timer::Handover);
-        }
+        earliest.at(self.backlog_release_at(), Timer::BacklogTtl);
+        earliest.at(self.handover.deadline(self.replica.has_asked_takeover()), Timer::Handover);
         earliest.0
     }
 }

@@ -35,9 +35,8 @@ pub enum Timer {
 pub(crate) struct Earliest(pub(crate) Option<(Mono, Timer)>);
 
 impl Earliest {
-    pub(crate) fn at(&mut self, at: Mono, timer: Timer) {
-        if self.0.is_none_or(|earliest| (at, timer) < earliest) {
-            self.0 = Some((at, timer));
-        }
+    /// Adds a wake-up, unless `at` is `None`.
+    pub(crate) fn at(&mut self, at: impl Into<Option<Mono>>, timer: Timer) {
+        self.0 = at.into().map(|at| (at, timer)).into_iter().chain(self.0).min();
     }
 }

@@ -33,7 +33,7 @@ use crate::{Addr, BEAT, Closed, Event, Membership, Reply, Request, Timer, Verdic
 /// Maximum number of possible voters that are asked in each round.
 const STRANGERS_MAX: usize = 8;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Candidate {
     /// It may replace a living leader.
     takes_over: bool,
@@ -86,8 +86,7 @@ impl Election {
 
 impl Candidate {
     pub(crate) fn new(core: &mut Core, now: Mono, takes_over: bool) -> Candidate {
-        let mut candidate = Candidate::idle(now);
-        candidate.takes_over = takes_over;
+        let mut candidate = Candidate { takes_over, ..Candidate::idle(now) };
         candidate.begin(core, now);
         candidate
     }
@@ -108,21 +107,7 @@ impl Candidate {
     }
 
     fn idle(now: Mono) -> Candidate {
-        Candidate {
-            takes_over: false,
-            since: now,
-            outdone_at: None,
-            led: 0,
-            told: None,
-            incomplete_at: None,
-            forced: None,
-            answers: Answers::default(),
-            election: None,
-            heard: 0,
-            is_resting: false,
-            beat: now,
-            until: now,
-        }
+        Candidate { since: now, beat: now, until: now, ..Candidate::default() }
     }
 
     fn rest(&mut self, now: Mono, time: Duration) {
@@ -133,8 +118,7 @@ impl Candidate {
 
     fn begin(&mut self, core: &mut Core, now: Mono) {
         (self.answers, self.election, self.is_resting) = (Answers::default(), None, false);
-        self.until = now + CANDIDATE_ROUND + core.jitter(CANDIDATE_ROUND);
-        self.repeat(core, now);
+        self.go_on(core, now);
         self.ask_strangers(core);
     }
 
