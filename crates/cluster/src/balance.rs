@@ -37,7 +37,7 @@ mod balancer;
 mod change;
 mod choice;
 mod coordinator;
-mod driver;
+pub(crate) mod driver;
 mod message;
 mod plan;
 #[cfg(test)]
@@ -52,8 +52,6 @@ use crate::NodeId;
 pub use affinity::{Pair, PairCounts};
 pub(crate) use change::SavedBalance;
 pub use change::{ChangeKind, Measure, Steering};
-pub(crate) use driver::Balance;
-pub use driver::BalanceView;
 
 /// `cluster-balance yes`, with the settings that belong to it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use quorate_stdx::{Machine, Mono, Now, Rng};
 
-use crate::balance::Balance;
+use crate::balance::driver::Balance;
+use crate::bus::counts::Counts;
 use crate::bus::links::Inbound;
 use crate::config::Config;
 use crate::event::Event;
@@ -19,7 +20,8 @@ use crate::failover::isolation::Isolation;
 use crate::failover::manual::Manual;
 use crate::failover::quick::Quick;
 use crate::failover::restart::Restart;
-use crate::interface::{Consent, Input, LinkId, Output, ReplicaStatus, Timer};
+use crate::id::LinkId;
+use crate::interface::{Consent, Input, Output, ReplicaStatus, Timer};
 use crate::membership::identity::Membership;
 use crate::membership::joining::Joining;
 use crate::membership::rejoining::Rejoining;
@@ -94,7 +96,7 @@ pub struct Cluster {
     pub(crate) next_tick: Mono,
     /// When one of a few random nodes is pinged before its time.
     pub(crate) next_question: Mono,
-    pub(crate) counts: crate::view::Counts,
+    pub(crate) counts: Counts,
     /// This node's role, slots or promises have changed.
     pub(crate) is_conf_dirty: bool,
     /// Other nodes have changed. Such news come in crowds and may be written later: if a crash loses them, this node hears them
@@ -164,7 +166,7 @@ impl Cluster {
             balance: Balance::new(saved.balance, now.mono),
             next_tick: now.mono + TICK,
             next_question: now.mono + RANDOM_PING_PERIOD,
-            counts: crate::view::Counts::default(),
+            counts: Counts::default(),
             is_conf_dirty: true,
             has_news: false,
             is_map_dirty: true,
@@ -472,7 +474,7 @@ impl Cluster {
         let has_map_changed = std::mem::take(&mut self.is_map_dirty);
         if has_map_changed {
             let endpoints = self.nodes.endpoints(self.config.encrypted);
-            let map = Map::of(self, endpoints);
+            let map = self.slot_map(endpoints);
             if self.published.as_deref() != Some(&map) {
                 let map = Arc::new(map);
                 self.published = Some(Arc::clone(&map));

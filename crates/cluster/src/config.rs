@@ -3,7 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::{BalanceSettings, ClientAddress, VotePolicy};
+use crate::{BalanceSettings, ClientAddress};
+
+/// `cluster-vote`
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum VotePolicy {
+    /// This node votes while it has slots, as in Redis.
+    #[default]
+    Primary,
+    /// It votes as a replica, too.
+    Always,
+    /// It votes, and takes neither slots nor a primary.
+    Witness,
+}
 
 /// The cluster's settings. Names in quotes are directives of redis.conf.
 #[derive(Debug, Clone, PartialEq, Eq)]

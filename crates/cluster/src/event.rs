@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::{Epoch, NodeId, Slots, TransferId};
 
+pub(crate) use member::NO_MEMBER;
 pub use member::{MemberEvent, Refusal};
 
 /// An event for the server's log.

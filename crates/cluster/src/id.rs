@@ -139,6 +139,15 @@ impl std::fmt::Debug for ClusterId {
     }
 }
 
+/// A link of the cluster bus.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum LinkId {
+    /// A link that this node made. The machine numbers these links.
+    To(u64),
+    /// A link that another node made. The driver numbers these links, and uses no number twice.
+    From(u64),
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

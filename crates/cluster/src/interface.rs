@@ -8,21 +8,13 @@ use quorate_stdx::Mono;
 use crate::bus::packet::{Packet, Published};
 use crate::config::Config;
 use crate::event::Event;
+use crate::id::LinkId;
 use crate::nodes_conf::NodesConf;
 use crate::orders::{Answer, Order, OrderId};
-use crate::slots::export::ExportNews;
 use crate::slots::map::Map;
+use crate::slots::transfer::ExportNews;
 use crate::slots::transfer::TransferId;
 use crate::{Address, Epoch, Measure, NodeId, NodeLoad, SlotStates, Slots};
-
-/// A link of the cluster bus.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum LinkId {
-    /// A link that this node made. The machine numbers these links.
-    To(u64),
-    /// A link that another node made. The driver numbers these links, and uses no number twice.
-    From(u64),
-}
 
 /// An event that the driver reports to the machine.
 #[derive(Debug, Clone)]

@@ -65,29 +65,29 @@ mod text;
 mod timers;
 mod view;
 
-pub use balance::{BalanceSettings, BalanceView, ChangeKind, Measure, NodeLoad, Pair, PairCounts, Steering};
+pub use balance::driver::BalanceView;
+pub use balance::{BalanceSettings, ChangeKind, Measure, NodeLoad, Pair, PairCounts, Steering};
 pub use bus::packet;
 pub use cluster::Cluster;
-pub use config::{Announce, Config, Planted};
+pub use config::{Announce, Config, Planted, VotePolicy};
 pub use epoch::Epoch;
 pub use event::{Event, Level, MemberEvent, Refusal};
-pub use failover::voters::VotePolicy;
 pub use flags::NodeFlags;
-pub use id::{ClusterId, NodeId, ShardId};
+pub use id::{ClusterId, LinkId, NodeId, ShardId};
 pub use interface::{
-    CloseReason, Consent, DiskHealth, Followers, Input, LinkId, MemoryUse, Output, ReplicaStatus, Seed, Timer,
+    CloseReason, Consent, DiskHealth, Followers, Input, MemoryUse, Output, ReplicaStatus, Seed, Timer,
 };
+pub use membership::absent_voters::AbsentVoters;
 pub use membership::bootstrap::AcceptorState;
 pub use membership::placement;
-pub use membership::retirement::AbsentVoters;
 pub use node::{Address, ClientAddress, Health, Reach, Role};
 pub use nodes_conf::{ConfError, DataOrigin, NodesConf, SavedGrant, SavedNode};
 pub use orders::{Answer, Order, OrderId, SlotOrder};
 pub use problems::Problems;
-pub use slots::export::ExportNews;
 pub use slots::import::is_temporary_refusal;
 pub use slots::map::{Asked, Map, NodeEndpoint, Route};
 pub use slots::slot_states::SlotStates;
+pub use slots::transfer::ExportNews;
 pub use slots::transfer::{TransferId, TransferView};
 pub use slots::{SLOTS, Slots};
 pub use view::{Info, LinkView, ShardView, View};

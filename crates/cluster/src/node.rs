@@ -8,8 +8,8 @@ use std::time::Duration;
 use quorate_stdx::{Mono, Now};
 
 use crate::bus::packet::{Extension, Gossip, Identity};
+use crate::membership::absent_voters::AbsentVoters;
 use crate::membership::bootstrap::AcceptorState;
-use crate::membership::retirement::AbsentVoters;
 use crate::{Epoch, LinkId, NodeFlags, NodeId, SavedNode, ShardId, Slots};
 
 /// The address and the ports of a node.

@@ -3,14 +3,12 @@
 
 use crate::NodeId;
 use crate::cluster::Cluster;
+use crate::event::NO_MEMBER;
 use crate::failover::restart::Standing;
 use crate::node::Node;
 
 /// Most nodes or addresses that one text names, and most texts of one kind.
 pub(crate) const MOST_NAMED: usize = 5;
-
-pub(crate) const NO_MEMBER: &str = "is no member of its cluster, which has forgotten it. Send it CLUSTER MEET with the address \
-                                    of each member to join again, or CLUSTER RESET to start anew";
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Problems {

@@ -5,6 +5,7 @@ mod demotion;
 pub(crate) mod export;
 pub(crate) mod import;
 pub(crate) mod map;
+mod reports;
 pub(crate) mod reshard;
 pub(crate) mod slot_states;
 pub(crate) mod transfer;

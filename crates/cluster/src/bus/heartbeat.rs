@@ -8,7 +8,7 @@ use quorate_stdx::{Mono, Now, UnixMs};
 use crate::bus::packet::{Body, Extension, Gossip, Header, Heartbeat, Packet};
 use crate::cluster::Cluster;
 use crate::event::Event;
-use crate::interface::LinkId;
+use crate::id::LinkId;
 use crate::node::{Address, ClientAddress, Contact, Health, Node, Role};
 use crate::nodes::Count;
 use crate::slots::claims::Claim;

@@ -3,6 +3,9 @@
 use super::Level;
 use crate::{ClusterId, NodeId};
 
+pub(crate) const NO_MEMBER: &str = "is no member of its cluster, which has forgotten it. Send it CLUSTER MEET with the address \
+                                    of each member to join again, or CLUSTER RESET to start anew";
+
 /// An event about the cluster's members. Its text, below, explains it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberEvent {
@@ -61,7 +64,7 @@ impl std::fmt::Display for MemberEvent {
             MemberEvent::WasForgotten { rejoins: true } => {
                 f.write_str("The cluster has forgotten this node, which joins it again")
             }
-            MemberEvent::WasForgotten { rejoins: false } => write!(f, "This node {}", crate::problems::NO_MEMBER),
+            MemberEvent::WasForgotten { rejoins: false } => write!(f, "This node {NO_MEMBER}"),
             MemberEvent::Seat { is_taken: true } => f.write_str("This node votes from now on, also without slots"),
             MemberEvent::Seat { is_taken: false } => f.write_str("This node no longer votes without slots"),
             MemberEvent::CountsOnlyPrimaries(node) => write!(

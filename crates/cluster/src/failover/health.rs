@@ -26,7 +26,8 @@ use crate::NodeId;
 use crate::bus::packet::{Body, Heartbeat};
 use crate::cluster::Cluster;
 use crate::event::Event;
-use crate::interface::{DiskHealth, LinkId};
+use crate::id::LinkId;
+use crate::interface::DiskHealth;
 use crate::node::Node;
 use crate::timers::{RESIGNATION_PERIOD, SHORTEST_HANG};
 

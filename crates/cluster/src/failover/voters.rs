@@ -15,19 +15,7 @@ use crate::bus::packet::Header;
 use crate::cluster::Cluster;
 use crate::event::{Event, MemberEvent};
 use crate::node::Node;
-use crate::{NodeId, Order, SlotOrder};
-
-/// `cluster-vote`
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum VotePolicy {
-    /// This node votes while it has slots, as in Redis.
-    #[default]
-    Primary,
-    /// It votes as a replica, too.
-    Always,
-    /// It votes, and takes neither slots nor a primary.
-    Witness,
-}
+use crate::{NodeId, Order, SlotOrder, VotePolicy};
 
 impl Cluster {
     /// A node that has slots or a primary already keeps its task.

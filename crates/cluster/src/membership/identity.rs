@@ -23,7 +23,7 @@ use quorate_stdx::Mono;
 use crate::bus::packet::{Body, Header, Heartbeat, Identity, Proof};
 use crate::cluster::Cluster;
 use crate::event::{Event, MemberEvent, Refusal};
-use crate::interface::LinkId;
+use crate::id::LinkId;
 use crate::membership::bootstrap::AcceptorState;
 use crate::node::{Address, Contact};
 use crate::timers::{NAMING_WAIT, REFUSAL_REMINDER};

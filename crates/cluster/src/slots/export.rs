@@ -5,7 +5,7 @@ use quorate_stdx::{Mono, UnixMs};
 use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::interface::Output;
-use crate::slots::transfer::{Ending, TransferId, TransferView};
+use crate::slots::transfer::{Ending, ExportNews, TransferId, TransferView};
 use crate::timers::{CLAIM_TIME, LONGEST_SLOT_HOLD, VERDICT_PERIOD};
 use crate::{Epoch, NodeId, SavedGrant, Slots};
 
@@ -17,29 +17,6 @@ const THROTTLE: (u64, u64) = (8 << 20, 1 << 20);
 
 /// Why a migration has failed whose granted slots its source has taken back.
 pub(crate) const TAKEN_BACK: &str = "The target node is down; this node keeps the slots";
-
-/// The progress of an export.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ExportNews {
-    /// The target accepts the migration.
-    Accepted,
-    /// All keys have been sent. From now on, the target gets clients' writes.
-    Copied,
-    /// Number of bytes in the log that the target has not confirmed.
-    Behind(u64),
-    /// Writes to a large value in this slot keep spoiling its copy, so they have to wait. `None` when that has ended.
-    Contended(Option<u16>),
-    /// The target has confirmed everything that [`Output::Drain`] asked for, up to this offset in the log, in bytes.
-    Drained(u64),
-    /// The target knows of this epoch, so it can't claim slots with the smaller one that it was granted.
-    Outdated(Epoch),
-    /// The target refuses the slots, for this reason.
-    Refused(String),
-    /// The connection is closed or can't be made, for this reason.
-    Broken(String),
-    /// Whether the target has taken the slots. If not, it never will.
-    Verdict(bool),
-}
 
 /// Slots that move from this node to another primary.
 #[derive(Debug, Clone)]

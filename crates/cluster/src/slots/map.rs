@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::cluster::Cluster;
 use crate::node::Node;
 use crate::{NodeId, SLOTS, Slots, TransferId};
 
@@ -16,20 +15,20 @@ pub struct Map {
     /// Whether it would be ok without `cluster-require-full-coverage`. The plain port goes by this.
     pub may_serve: bool,
     /// The known nodes. The other fields refer to them by index.
-    nodes: Arc<[NodeEndpoint]>,
-    owners: Box<[u16]>,
-    migrating: BTreeMap<u16, u16>,
-    importing: BTreeMap<u16, u16>,
+    pub(super) nodes: Arc<[NodeEndpoint]>,
+    pub(super) owners: Box<[u16]>,
+    pub(super) migrating: BTreeMap<u16, u16>,
+    pub(super) importing: BTreeMap<u16, u16>,
     /// Slots whose writes wait.
-    held: Slots,
+    pub(super) held: Slots,
     /// Imported slots by migration.
-    imports: BTreeMap<TransferId, Slots>,
+    pub(super) imports: BTreeMap<TransferId, Slots>,
     /// The nodes that count as failed; only with `cluster-quick-failover`.
-    failed: Vec<u16>,
+    pub(super) failed: Vec<u16>,
     /// This node.
-    me: u16,
+    pub(super) me: u16,
     /// The primary that this node follows.
-    primary: Option<u16>,
+    pub(super) primary: Option<u16>,
 }
 
 /// A node as clients see it.
@@ -95,30 +94,6 @@ pub enum Route<'m> {
 }
 
 impl Map {
-    /// Creates the map of `cluster`. `nodes` are all of its nodes, by index.
-    pub(crate) fn of(cluster: &Cluster, nodes: Arc<[NodeEndpoint]>) -> Map {
-        let place = |id: NodeId| cluster.nodes.place(id).map(|place| place as u16);
-        // A replica only keeps these states in case it becomes the primary.
-        let leads = cluster.myself().is_primary();
-        let moving = |slots: &BTreeMap<u16, NodeId>| {
-            slots.iter().filter(|_| leads).filter_map(|(&slot, node)| Some((slot, place(*node)?))).collect()
-        };
-        let failed = cluster.nodes.iter().filter(|node| cluster.config.is_quick() && node.is_failed());
-        Map {
-            is_ok: cluster.is_ok(),
-            may_serve: cluster.is_ok() || cluster.state.lacks_only_coverage,
-            nodes,
-            owners: cluster.nodes.owners().into(),
-            migrating: moving(&cluster.migrating),
-            importing: moving(&cluster.importing),
-            held: cluster.held(),
-            imports: cluster.imports.iter().map(|(id, import)| (*id, import.slots.clone())).collect(),
-            failed: failed.filter_map(|node| place(node.id)).collect(),
-            me: place(cluster.id()).expect("we know ourselves"),
-            primary: cluster.myself().primary().and_then(place),
-        }
-    }
-
     pub fn owner(&self, slot: u16) -> Option<&NodeEndpoint> {
         self.nodes.get(usize::from(self.owners[usize::from(slot)]))
     }

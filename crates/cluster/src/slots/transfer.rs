@@ -24,13 +24,10 @@
 
 use quorate_stdx::UnixMs;
 
-use crate::{Cluster, Event, NodeId, Slots};
+use crate::{Epoch, NodeId, Slots};
 
 /// The ID of a migration, the same on both sides.
 pub type TransferId = NodeId;
-
-/// Number of ended migrations that are remembered.
-const REMEMBERED: usize = 1000;
 
 /// A migration as CLUSTER GETSLOTMIGRATIONS shows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,17 +57,25 @@ pub(crate) enum Ending {
     Failed(String),
 }
 
-impl Cluster {
-    /// Logs the end of a migration, and remembers it.
-    pub(crate) fn end_transfer(&mut self, view: TransferView, ending: Ending) {
-        let (state, message) = match ending {
-            Ending::Success => ("success", String::new()),
-            Ending::Cancelled => ("cancelled", String::new()),
-            Ending::Failed(why) => ("failed", why),
-        };
-        self.announce(Event::TransferEnded { id: view.id, how: state, why: message.clone() });
-        self.ended.push_front(TransferView { state, message, updated: self.now.unix, ..view });
-        self.ended.truncate(REMEMBERED);
-        self.is_map_dirty = true;
-    }
+/// The progress of an export.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ExportNews {
+    /// The target accepts the migration.
+    Accepted,
+    /// All keys have been sent. From now on, the target gets clients' writes.
+    Copied,
+    /// Number of bytes in the log that the target has not confirmed.
+    Behind(u64),
+    /// Writes to a large value in this slot keep spoiling its copy, so they have to wait. `None` when that has ended.
+    Contended(Option<u16>),
+    /// The target has confirmed everything that [`crate::Output::Drain`] asked for, up to this offset in the log, in bytes.
+    Drained(u64),
+    /// The target knows of this epoch, so it can't claim slots with the smaller one that it was granted.
+    Outdated(Epoch),
+    /// The target refuses the slots, for this reason.
+    Refused(String),
+    /// The connection is closed or can't be made, for this reason.
+    Broken(String),
+    /// Whether the target has taken the slots. If not, it never will.
+    Verdict(bool),
 }

@@ -9,8 +9,8 @@ use quorate_stdx::UnixMs;
 
 use super::Malformed;
 use super::bytes::{Reader, Writer, until_zero};
+use crate::membership::absent_voters::AbsentVoters;
 use crate::membership::bootstrap::AcceptorState;
-use crate::membership::retirement::AbsentVoters;
 use crate::{NodeId, ShardId, text};
 
 const HOSTNAME: u16 = 0;
