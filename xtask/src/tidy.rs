@@ -68,7 +68,7 @@ pub(crate) fn run() -> Result<Tally> {
     let sources = Sources::parse(&tree, &mut found);
     layers::check(&workspace::metadata()?, &mut found)?;
     machines::check(&sources, &mut found);
-    folders::check(&imports::Imports::of_server(&sources), &mut found);
+    folders::check(&sources, &mut found);
     size::check(&tree, &sources, &mut found);
     text::check(&tree, &mut found);
     conventions::check(&sources, &mut found);

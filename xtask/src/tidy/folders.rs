@@ -1,8 +1,11 @@
 //! Checks the layers of the server: each imports only those below it. Otherwise every file could depend on every other, and no part
-//! could be understood or tested by itself.
+//! could be understood or tested by itself. For the same reason, the import cycles of all crates are limited.
+
+use std::collections::BTreeSet;
 
 use super::Findings;
 use super::imports::Imports;
+use super::source::Sources;
 
 /// The layers from the top, each with its modules. A module that is listed itself leaves the layer of its folder.
 const LAYERS: &[&[&str]] = &[
@@ -20,7 +23,18 @@ const LAYERS: &[&[&str]] = &[
 /// Most files in one import cycle.
 const CYCLE_MAX: usize = 20;
 
-pub(super) fn check(imports: &Imports<'_>, found: &mut Findings) {
+/// These files count as one. They are one table, split by subject: each declares fields of `Config`, and the rows that set them.
+const TABLE: &str = "crates/config/src/directives/";
+
+pub(super) fn check(sources: &Sources<'_>, found: &mut Findings) {
+    check_layers(&Imports::of("crates/server/src/", sources), found);
+    let roots = sources.0.iter().filter_map(|source| Some(&source.path[..source.path.find("/src/")? + "/src/".len()]));
+    for root in BTreeSet::from_iter(roots) {
+        check_cycles(&Imports::of(root, sources), found);
+    }
+}
+
+fn check_layers(imports: &Imports<'_>, found: &mut Findings) {
     for file in imports.files() {
         let Some(own) = layer(file.module) else {
             found.push(file.path, 0, "belongs to no layer of the server; see ARCHITECTURE.md");
@@ -36,12 +50,20 @@ pub(super) fn check(imports: &Imports<'_>, found: &mut Findings) {
             }
         }
     }
+}
+
+fn check_cycles(imports: &Imports<'_>, found: &mut Findings) {
     for cycle in imports.cycles() {
-        let modules: Vec<&str> = cycle.iter().map(|file| file.module).collect();
-        if cycle.len() > CYCLE_MAX {
-            let what =
-                format!("is in an import cycle of {} files, at most {CYCLE_MAX}: {}", cycle.len(), modules.join(" "));
-            found.push(cycle[0].path, 0, what);
+        let parts = BTreeSet::from_iter(
+            cycle.iter().map(|file| if file.path.starts_with(TABLE) { TABLE } else { file.module }),
+        );
+        if parts.len() > CYCLE_MAX {
+            let (count, names) = (parts.len(), Vec::from_iter(parts).join(" "));
+            found.push(
+                cycle[0].path,
+                0,
+                format!("is in an import cycle of {count} files, at most {CYCLE_MAX}: {names}"),
+            );
         }
     }
 }
@@ -55,16 +77,18 @@ fn layer(module: &str) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tidy::source::Sources;
     use crate::tidy::tree::Tree;
 
     fn places(files: &[(String, String)]) -> Vec<String> {
-        let paths: Vec<String> = files.iter().map(|(module, _)| format!("crates/server/src/{module}.rs")).collect();
-        let texts = files.iter().map(|(_, text)| text.as_str());
-        let tree = Tree::of(&paths.iter().map(String::as_str).zip(texts).collect::<Vec<_>>());
+        let file = |(module, text): &(String, String)| (format!("crates/server/src/{module}.rs"), text.clone());
+        places_of(&Vec::from_iter(files.iter().map(file)))
+    }
+
+    fn places_of(files: &[(String, String)]) -> Vec<String> {
+        let tree = Tree::of(&Vec::from_iter(files.iter().map(|(path, text)| (path.as_str(), text.as_str()))));
         let mut found = Findings::default();
         let sources = Sources::parse(&tree, &mut found);
-        check(&Imports::of_server(&sources), &mut found);
+        check(&sources, &mut found);
         found.places()
     }
 
@@ -98,6 +122,17 @@ mod tests {
         let ring = |size: usize| Vec::from_iter((0..size).map(|at| file(at, size)));
         assert!(places(&ring(CYCLE_MAX)).is_empty());
         assert_eq!(places(&ring(CYCLE_MAX + 1)).len(), 1);
+    }
+
+    #[test]
+    fn a_cycle_through_the_exports_of_another_crate_is_found() {
+        let size = CYCLE_MAX + 1;
+        let mut files =
+            vec![("crates/x/src/lib.rs".to_owned(), (0..size).map(|at| format!("pub use f{at}::A{at};")).collect())];
+        files.extend(
+            (0..size).map(|at| (format!("crates/x/src/f{at}.rs"), format!("use crate::A{};", (at + 1) % size))),
+        );
+        assert_eq!(places_of(&files), ["crates/x/src/f0.rs:0"]);
     }
 
     #[test]

@@ -1,10 +1,8 @@
-//! The graph of imports between the files of the server. Tests and `mod` declarations are no imports.
+//! The graph of imports between the files of a crate. Tests and `mod` declarations are no imports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::source::{Source, Sources};
-
-const SERVER: &str = "crates/server/src/";
 
 pub(super) struct Imports<'a>(BTreeMap<&'a str, File<'a>>);
 
@@ -22,17 +20,27 @@ pub(super) struct Import<'a> {
 }
 
 impl<'a> Imports<'a> {
-    pub(super) fn of_server(sources: &Sources<'a>) -> Imports<'a> {
+    /// `root` is the crate's folder of sources, such as `crates/server/src/`.
+    pub(super) fn of(root: &str, sources: &Sources<'a>) -> Imports<'a> {
         let module_of = |source: &Source<'a>| {
-            let module = source.path.strip_prefix(SERVER)?.strip_suffix(".rs")?;
+            let module = source.path.strip_prefix(root)?.strip_suffix(".rs")?;
             (!source.is_test && !["lib", "main"].contains(&module)).then_some(module)
         };
         let modules: BTreeSet<&str> = sources.0.iter().filter_map(module_of).collect();
+        // `crate::Name` leads to the file from which lib.rs takes the name.
+        let lib = sources.0.iter().filter(|source| source.path.strip_prefix(root) == Some("lib.rs"));
+        let exported: BTreeMap<&String, &str> = (lib.flat_map(|lib| &lib.named))
+            .filter_map(|named| Some((named.segments.last()?, resolve("", &named.segments, &modules)?)))
+            .collect();
+        let target_of = |from: &str, segments: &[String]| match segments {
+            [first, name, ..] if first == "crate" && exported.contains_key(name) => Some(exported[name]),
+            _ => resolve(from, segments, &modules),
+        };
         let files = sources.0.iter().filter_map(|source| {
             let module = module_of(source)?;
             let named = source.named.iter().filter(|named| !source.is_test_line(named.line));
             let imports = named.filter_map(|named| {
-                let target = resolve(module, &named.segments, &modules).filter(|target| *target != module)?;
+                let target = target_of(module, &named.segments).filter(|target| *target != module)?;
                 Some(Import { module: target, line: named.line })
             });
             Some((module, File { path: source.path, module, imports: imports.collect() }))
@@ -66,7 +74,7 @@ impl<'a> Imports<'a> {
 /// The file that a path in the module `from` leads to; `None` for a local name or another crate.
 fn resolve<'a>(from: &str, segments: &[String], modules: &BTreeSet<&'a str>) -> Option<&'a str> {
     let [first, _, ..] = segments else { return None };
-    let mut path: Vec<&str> = if first == "crate" { Vec::new() } else { from.split('/').collect() };
+    let mut path: Vec<&str> = if first == "crate" { Vec::new() } else { from.split_terminator('/').collect() };
     for segment in segments {
         match segment.as_str() {
             "crate" | "self" => {}
