@@ -3,72 +3,44 @@
 use quorate_keyspace::Expiry;
 use quorate_values::hll::{self, Corrupt, REGISTERS, Union};
 
+use crate::Arity::{AtLeast, Exactly};
 use crate::exec::as_str;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Spec};
 
 const HYPERLOGLOG: Spec = Spec { group: Group::HyperLogLog, since: "2.8.9", ..Spec::BLANK };
 
 /// PFADD key [element ...]
-pub(crate) static PFADD: Spec = Spec {
-    name: "pfadd",
-    arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::INSERT)],
-    complexity: "O(1) for each element",
-    summary: "Adds elements to a HyperLogLog. Creates it if it does not exist.",
-    run: Run::Data(pfadd),
-    ..HYPERLOGLOG
-};
+pub(crate) static PFADD: Spec = Spec::of(HYPERLOGLOG, "pfadd", AtLeast(2), pfadd)
+    .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::INSERT)])
+    .complexity("O(1) for each element")
+    .summary("Adds elements to a HyperLogLog. Creates it if it does not exist.");
 
 /// PFCOUNT key [key ...]
-pub(crate) static PFCOUNT: Spec = Spec {
-    name: "pfcount",
-    arity: Arity::AtLeast(2),
-    flags: Flags::READONLY.and(Flags::MAY_REPLICATE),
-    keys: &[(Keys::Span { first: 1, last: -1, step: 1 }, Access::of(&["RW", "access"]))],
-    complexity: "O(N) for N HyperLogLogs, O(1) for a single one with a cached count",
-    summary: "Estimates the number of distinct elements in one or more HyperLogLogs.",
-    run: Run::Data(pfcount),
-    ..HYPERLOGLOG
-};
+pub(crate) static PFCOUNT: Spec = Spec::of(HYPERLOGLOG, "pfcount", AtLeast(2), pfcount)
+    .on_keys(Flags::READONLY.and(Flags::MAY_REPLICATE), &[(Keys::all_from(1), Access::of(&["RW", "access"]))])
+    .complexity("O(N) for N HyperLogLogs, O(1) for a single one with a cached count")
+    .summary("Estimates the number of distinct elements in one or more HyperLogLogs.");
 
 /// PFDEBUG GETREG | DECODE | ENCODING | TODENSE key
-pub(crate) static PFDEBUG: Spec = Spec {
-    name: "pfdebug",
-    arity: Arity::Exactly(3),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::ADMIN).and(Flags::SYSTEM),
-    keys: &[(Keys::At(2), Access::of(&["RW", "access"]))],
-    complexity: "N/A",
-    summary: "Shows or converts the internal representation of a HyperLogLog.",
-    run: Run::Data(pfdebug),
-    ..HYPERLOGLOG
-};
+pub(crate) static PFDEBUG: Spec = Spec::of(HYPERLOGLOG, "pfdebug", Exactly(3), pfdebug)
+    .on_keys(Flags::GROWING.and(Flags::ADMIN).and(Flags::SYSTEM), &[(Keys::At(2), Access::of(&["RW", "access"]))])
+    .complexity("N/A")
+    .summary("Shows or converts the internal representation of a HyperLogLog.");
 
 /// PFMERGE destination [source ...]
-pub(crate) static PFMERGE: Spec = Spec {
-    name: "pfmerge",
-    arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.and(Flags::DENY_OOM),
-    keys: &[
-        (Keys::At(1), Access::of(&["RW", "access", "insert"])),
-        (Keys::Span { first: 2, last: -1, step: 1 }, Access::READ),
-    ],
-    complexity: "O(N) for N HyperLogLogs",
-    summary: "Merges HyperLogLogs into one.",
-    run: Run::Data(pfmerge),
-    ..HYPERLOGLOG
-};
+pub(crate) static PFMERGE: Spec = Spec::of(HYPERLOGLOG, "pfmerge", AtLeast(2), pfmerge)
+    .on_keys(
+        Flags::GROWING,
+        &[(Keys::At(1), Access::of(&["RW", "access", "insert"])), (Keys::all_from(2), Access::READ)],
+    )
+    .complexity("O(N) for N HyperLogLogs")
+    .summary("Merges HyperLogLogs into one.");
 
 /// PFSELFTEST
-pub(crate) static PFSELFTEST: Spec = Spec {
-    name: "pfselftest",
-    arity: Arity::Exactly(1),
-    flags: Flags::ADMIN.and(Flags::SYSTEM),
-    complexity: "N/A",
-    summary: "Tests the accuracy of HyperLogLogs.",
-    run: Run::Data(pfselftest),
-    ..HYPERLOGLOG
-};
+pub(crate) static PFSELFTEST: Spec = Spec::of(HYPERLOGLOG, "pfselftest", Exactly(1), pfselftest)
+    .with_flags(Flags::ADMIN.and(Flags::SYSTEM))
+    .complexity("N/A")
+    .summary("Tests the accuracy of HyperLogLogs.");
 
 impl From<Corrupt> for CommandError {
     fn from(_: Corrupt) -> CommandError {

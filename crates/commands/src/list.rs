@@ -8,7 +8,9 @@ pub(crate) mod transfer;
 
 use quorate_values::list::End;
 
-use crate::{Args, CommandError};
+use crate::{Args, CommandError, Group, Spec};
+
+const LIST: Spec = Spec { group: Group::List, ..Spec::BLANK };
 
 /// Parses LEFT or RIGHT at `index`.
 pub(crate) fn end(args: Args<'_>, index: usize) -> Result<End, CommandError> {

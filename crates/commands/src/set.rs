@@ -4,3 +4,7 @@ pub(crate) mod algebra;
 pub(crate) mod random;
 pub(crate) mod read;
 pub(crate) mod write;
+
+use crate::{Group, Spec};
+
+const SET: Spec = Spec { group: Group::Set, ..Spec::BLANK };

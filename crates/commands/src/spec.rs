@@ -122,7 +122,7 @@ impl Flags {
     pub const NO_MULTI: Flags = Flags(1 << 14);
     /// Allowed while a script is busy.
     pub const ALLOW_BUSY: Flags = Flags(1 << 15);
-    /// Its keys have no fixed positions among the arguments.
+    /// Its keys have no fixed positions among the arguments. COMMAND also derives this from [`Spec::keys`].
     pub const MOVABLE_KEYS: Flags = Flags(1 << 16);
     /// Available only on a Sentinel.
     pub const ONLY_SENTINEL: Flags = Flags(1 << 17);
@@ -146,6 +146,15 @@ impl Flags {
     pub const NO_EFFECT: Flags = Flags(1 << 37);
     /// In the ACL category `dangerous`, although it is not for administrators.
     pub const DANGEROUS: Flags = Flags(1 << 34);
+
+    /// A read in constant or logarithmic time.
+    pub const FAST_READ: Flags = Flags::READONLY.and(Flags::FAST);
+    /// A write in constant or logarithmic time that needs no more memory.
+    pub const FAST_WRITE: Flags = Flags::WRITE.and(Flags::FAST);
+    /// A write that may need more memory.
+    pub const GROWING: Flags = Flags::WRITE.and(Flags::DENY_OOM);
+    /// The same in constant or logarithmic time.
+    pub const FAST_GROWING: Flags = Flags::GROWING.and(Flags::FAST);
 
     /// The flags of both sets.
     pub const fn and(self, other: Flags) -> Flags {
@@ -176,6 +185,8 @@ impl Access {
     pub const LOOK: Access = Access(&["RO"]);
     /// Overwrites the value.
     pub const OVERWRITE: Access = Access(&["OW", "update"]);
+    /// Creates the key if it does not exist.
+    pub const CREATE: Access = Access(&["OW", "insert"]);
     /// Adds data, and keeps the existing data.
     pub const INSERT: Access = Access(&["RW", "insert"]);
     /// Changes the value.
@@ -245,6 +256,11 @@ pub enum Keys {
 pub type Indices = SmallVec<[usize; 8]>;
 
 impl Keys {
+    /// Each argument from `first` on.
+    pub(crate) const fn all_from(first: usize) -> Keys {
+        Keys::Span { first, last: -1, step: 1 }
+    }
+
     /// Pushes the indices of these keys in `args`. Malformed arguments give fewer keys and never a panic; the command
     /// itself then reports the error.
     #[inline]
@@ -278,11 +294,14 @@ impl Keys {
     }
 }
 
+/// The function of a data command.
+type Function = fn(&mut Exec<'_, '_>, Args<'_>) -> Outcome;
+
 /// The implementation of a command.
 #[derive(Clone, Copy)]
 pub enum Run {
     /// A function that needs only keys.
-    Data(fn(&mut Exec<'_, '_>, Args<'_>) -> Outcome),
+    Data(Function),
     /// A function of the server, which has it under the same name.
     Server,
     /// None: the command only has subcommands.
@@ -344,6 +363,51 @@ impl Spec {
         summary: "",
         run: Run::Container,
     };
+
+    /// A data command with the group of `family`, and with all else that its members share.
+    pub(crate) const fn of(family: Spec, name: &'static str, arity: Arity, run: Function) -> Spec {
+        Spec { name, arity, run: Run::Data(run), ..family }
+    }
+
+    pub(crate) const fn container(family: Spec, name: &'static str, subcommands: &'static [&'static Spec]) -> Spec {
+        Spec { name, arity: Arity::AtLeast(2), subcommands, complexity: "Depends on the subcommand", ..family }
+    }
+
+    /// The subcommand HELP of a container.
+    pub(crate) const fn help(family: Spec, run: Function) -> Spec {
+        Spec::of(family, "help", Arity::Exactly(2), run)
+            .with_flags(Flags::LOADING.and(Flags::STALE))
+            .summary("Lists the subcommands.")
+    }
+
+    /// Sets what the command does, and to which keys.
+    pub(crate) const fn on_keys(self, flags: Flags, keys: &'static [(Keys, Access)]) -> Spec {
+        Spec { flags, keys, ..self }
+    }
+
+    pub(crate) const fn with_flags(self, flags: Flags) -> Spec {
+        Spec { flags, ..self }
+    }
+
+    pub(crate) const fn with_precise_access(self, precisely: fn(Args<'_>) -> Access) -> Spec {
+        Spec { precisely: Some(precisely), ..self }
+    }
+
+    pub(crate) const fn with_split(self, split: Split) -> Spec {
+        Spec { split, ..self }
+    }
+
+    pub(crate) const fn since(self, since: &'static str) -> Spec {
+        Spec { since, ..self }
+    }
+
+    pub(crate) const fn complexity(self, complexity: &'static str) -> Spec {
+        Spec { complexity, ..self }
+    }
+
+    pub(crate) const fn summary(self, summary: &'static str) -> Spec {
+        Spec { summary, ..self }
+    }
 
     pub const fn with_tips(self, tips: &'static [&'static str]) -> Spec {
         Spec { tips, ..self }

@@ -8,3 +8,7 @@ pub(crate) mod many;
 pub(crate) mod number;
 pub(crate) mod part;
 pub(crate) mod set;
+
+use crate::{Group, Spec};
+
+const STRING: Spec = Spec { group: Group::String, ..Spec::BLANK };

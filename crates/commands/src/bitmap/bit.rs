@@ -3,32 +3,21 @@
 use quorate_values::{StrRef, parse_i64};
 
 use super::BITMAP;
+use crate::Arity::Exactly;
 use crate::exec::as_str;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// GETBIT key offset
-pub(crate) static GETBIT: Spec = Spec {
-    name: "getbit",
-    since: "2.2.0",
-    arity: Arity::Exactly(3),
-    flags: Flags::READONLY.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::READ)],
-    summary: "Returns the bit at an offset in a string.",
-    run: Run::Data(getbit),
-    ..BITMAP
-};
+pub(crate) static GETBIT: Spec = Spec::of(BITMAP, "getbit", Exactly(3), getbit)
+    .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::READ)])
+    .since("2.2.0")
+    .summary("Returns the bit at an offset in a string.");
 
 /// SETBIT key offset bit
-pub(crate) static SETBIT: Spec = Spec {
-    name: "setbit",
-    since: "2.2.0",
-    arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::DENY_OOM),
-    keys: &[(Keys::At(1), Access::of(&["RW", "access", "update"]))],
-    summary: "Sets or clears the bit at an offset in a string, and returns its old value.",
-    run: Run::Data(setbit),
-    ..BITMAP
-};
+pub(crate) static SETBIT: Spec = Spec::of(BITMAP, "setbit", Exactly(4), setbit)
+    .on_keys(Flags::GROWING, &[(Keys::At(1), Access::READ_UPDATE)])
+    .since("2.2.0")
+    .summary("Sets or clears the bit at an offset in a string, and returns its old value.");
 
 /// Parses the bit offset at index 2. Returns the index of its byte, and the mask of the bit in that byte.
 fn place(cx: &Exec<'_, '_>, args: Args<'_>) -> Result<(usize, u8), CommandError> {

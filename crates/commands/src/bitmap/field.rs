@@ -3,38 +3,27 @@
 use quorate_values::{StrRef, parse_i64};
 
 use super::BITMAP;
+use crate::Arity::AtLeast;
 use crate::exec::as_str;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// BITFIELD key [GET type offset | [OVERFLOW WRAP | SAT | FAIL] SET type offset value | INCRBY type offset by ...]
-pub(crate) static BITFIELD: Spec = Spec {
-    name: "bitfield",
-    arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.and(Flags::DENY_OOM),
-    keys: &[(Keys::At(1), Access::of(&["RW", "access", "update", "variable_flags"]))],
-    precisely: Some(|args| {
+pub(crate) static BITFIELD: Spec = Spec::of(BITMAP, "bitfield", AtLeast(2), |cx, args| bitfield(cx, args, true))
+    .on_keys(Flags::GROWING, &[(Keys::At(1), Access::of(&["RW", "access", "update", "variable_flags"]))])
+    .with_precise_access(|args| {
         let writes = (2..args.len()).any(|at| args.is(at, "SET") || args.is(at, "INCRBY"));
         if writes { Access::READ_UPDATE } else { Access::READ }
-    }),
-    since: "3.2.0",
-    complexity: "O(1) for each subcommand specified",
-    summary: "Reads, sets and increments integers of any width, up to 64 bits, within a string.",
-    run: Run::Data(|cx, args| bitfield(cx, args, true)),
-    ..BITMAP
-};
+    })
+    .since("3.2.0")
+    .complexity("O(1) for each subcommand specified")
+    .summary("Reads, sets and increments integers of any width, up to 64 bits, within a string.");
 
 /// BITFIELD_RO key [GET type offset ...]
-pub(crate) static BITFIELD_RO: Spec = Spec {
-    name: "bitfield_ro",
-    arity: Arity::AtLeast(2),
-    flags: Flags::READONLY.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::READ)],
-    since: "6.0.0",
-    complexity: "O(1) for each subcommand specified",
-    summary: "Reads integers of any width, up to 64 bits, within a string.",
-    run: Run::Data(|cx, args| bitfield(cx, args, false)),
-    ..BITMAP
-};
+pub(crate) static BITFIELD_RO: Spec = Spec::of(BITMAP, "bitfield_ro", AtLeast(2), |cx, args| bitfield(cx, args, false))
+    .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::READ)])
+    .since("6.0.0")
+    .complexity("O(1) for each subcommand specified")
+    .summary("Reads integers of any width, up to 64 bits, within a string.");
 
 /// The treatment of a value that doesn't fit into its field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,21 +6,16 @@ use quorate_values::ValueRef;
 use quorate_values::vector::{self, Bitwise};
 
 use super::BITMAP;
+use crate::Arity::AtLeast;
 use crate::exec::as_str;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destination key [key ...]
-pub(crate) static BITOP: Spec = Spec {
-    name: "bitop",
-    arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.and(Flags::DENY_OOM),
-    keys: &[(Keys::At(2), Access::OVERWRITE), (Keys::Span { first: 3, last: -1, step: 1 }, Access::READ)],
-    since: "2.6.0",
-    complexity: "O(N) for N bytes in all strings",
-    summary: "Combines strings with a bitwise operation and stores the result.",
-    run: Run::Data(bitop),
-    ..BITMAP
-};
+pub(crate) static BITOP: Spec = Spec::of(BITMAP, "bitop", AtLeast(4), bitop)
+    .on_keys(Flags::GROWING, &[(Keys::At(2), Access::OVERWRITE), (Keys::all_from(3), Access::READ)])
+    .since("2.6.0")
+    .complexity("O(N) for N bytes in all strings")
+    .summary("Combines strings with a bitwise operation and stores the result.");
 
 /// The operations; `X` is the first string.
 #[derive(Clone, Copy, PartialEq, Eq)]

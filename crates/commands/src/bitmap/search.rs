@@ -3,34 +3,23 @@
 use quorate_values::vector;
 
 use super::{BITMAP, Range};
+use crate::Arity::AtLeast;
 use crate::exec::as_str;
-use crate::{Access, Args, Arity, CommandError, Exec, Flags, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// BITCOUNT key [start [end [BYTE | BIT]]]
-pub(crate) static BITCOUNT: Spec = Spec {
-    name: "bitcount",
-    arity: Arity::AtLeast(2),
-    flags: Flags::READONLY,
-    keys: &[(Keys::At(1), Access::READ)],
-    since: "2.6.0",
-    complexity: "O(N) for N examined bytes",
-    summary: "Counts the set bits in a string or a part of it.",
-    run: Run::Data(bitcount),
-    ..BITMAP
-};
+pub(crate) static BITCOUNT: Spec = Spec::of(BITMAP, "bitcount", AtLeast(2), bitcount)
+    .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
+    .since("2.6.0")
+    .complexity("O(N) for N examined bytes")
+    .summary("Counts the set bits in a string or a part of it.");
 
 /// BITPOS key bit [start [end [BYTE | BIT]]]
-pub(crate) static BITPOS: Spec = Spec {
-    name: "bitpos",
-    arity: Arity::AtLeast(3),
-    flags: Flags::READONLY,
-    keys: &[(Keys::At(1), Access::READ)],
-    since: "2.8.7",
-    complexity: "O(N) for N examined bytes",
-    summary: "Finds the first set or clear bit in a string or a part of it.",
-    run: Run::Data(bitpos),
-    ..BITMAP
-};
+pub(crate) static BITPOS: Spec = Spec::of(BITMAP, "bitpos", AtLeast(3), bitpos)
+    .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
+    .since("2.8.7")
+    .complexity("O(N) for N examined bytes")
+    .summary("Finds the first set or clear bit in a string or a part of it.");
 
 /// A mask for the byte at index `byte`. It selects the bits in `from..to`, which count from the start of the string.
 fn mask(byte: usize, from: usize, to: usize) -> u8 {

@@ -12,51 +12,37 @@ use quorate_keyspace::{AccessPolicy, Entry, from_frequency, from_idle_seconds};
 use quorate_stdx::UnixMs;
 use quorate_values::{Value, ValueRef};
 
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Origin, Outcome, Run, Spec};
+use super::{GENERIC, SERVER};
+use crate::Arity::{AtLeast, Exactly};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Origin, Outcome, Spec};
 
 /// Most bytes of a key's name in the log.
 const NAMED: usize = 128;
 
-const GENERIC: Spec = Spec { group: Group::Generic, since: "2.6.0", ..Spec::BLANK };
-
 /// DUMP key
-pub(crate) static DUMP: Spec = Spec {
-    name: "dump",
-    arity: Arity::Exactly(2),
-    flags: Flags::READONLY,
-    keys: &[(Keys::At(1), Access::READ)],
-    tips: &["nondeterministic_output"],
-    complexity: "O(N) for a value of N bytes",
-    summary: "Returns the serialized value of a key, which RESTORE accepts.",
-    run: Run::Data(dump),
-    ..GENERIC
-};
+pub(crate) static DUMP: Spec = Spec::of(GENERIC, "dump", Exactly(2), dump)
+    .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
+    .with_tips(&["nondeterministic_output"])
+    .since("2.6.0")
+    .complexity("O(N) for a value of N bytes")
+    .summary("Returns the serialized value of a key, which RESTORE accepts.");
 
 /// RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
-pub(crate) static RESTORE: Spec = RESTORING;
+pub(crate) static RESTORE: Spec = Spec::of(GENERIC, "restore", AtLeast(4), restore)
+    .on_keys(Flags::GROWING.and(Flags::DANGEROUS), &[(Keys::At(1), Access::OVERWRITE)])
+    .since("2.6.0")
+    .complexity("O(N) for a value of N bytes; O(N*log(N)) for a sorted set")
+    .summary("Creates a key from the output of DUMP.");
 
 /// RESTORE-ASKING key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
-pub(crate) static RESTORE_ASKING: Spec = Spec {
-    name: "restore-asking",
-    group: Group::Server,
-    flags: RESTORING.flags.and(Flags::ASKING).and(Flags::SYSTEM),
-    // The group `server` implies no category, but the command works on keys.
-    categories: &["keyspace"],
-    since: "3.0.0",
-    summary: "Creates a key from the output of DUMP, in a slot that this node is importing.",
-    ..RESTORING
-};
-
-const RESTORING: Spec = Spec {
-    name: "restore",
-    arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::DANGEROUS),
-    keys: &[(Keys::At(1), Access::OVERWRITE)],
-    complexity: "O(N) for a value of N bytes; O(N*log(N)) for a sorted set",
-    summary: "Creates a key from the output of DUMP.",
-    run: Run::Data(restore),
-    ..GENERIC
-};
+pub(crate) static RESTORE_ASKING: Spec = Spec::of(SERVER, "restore-asking", AtLeast(4), restore)
+    .on_keys(
+        Flags::GROWING.and(Flags::DANGEROUS).and(Flags::ASKING).and(Flags::SYSTEM),
+        &[(Keys::At(1), Access::OVERWRITE)],
+    )
+    .since("3.0.0")
+    .complexity("O(N) for a value of N bytes; O(N*log(N)) for a sorted set")
+    .summary("Creates a key from the output of DUMP, in a slot that this node is importing.");
 
 fn dump(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     match cx.keys.read(cx.db, args.at(1)) {

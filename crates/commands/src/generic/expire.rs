@@ -5,61 +5,39 @@
 
 use quorate_stdx::UnixMs;
 
+use super::GENERIC;
+use crate::Arity::{AtLeast, Exactly};
 use crate::expiry::Unit;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
-const EXPIRING: Spec = Spec {
-    group: Group::Generic,
-    arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::UPDATE)],
-    ..Spec::BLANK
-};
+const EXPIRING: Spec = GENERIC.on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::UPDATE)]);
 
 /// EXPIRE key seconds [NX | XX | GT | LT]
-pub(crate) static EXPIRE: Spec = Spec {
-    name: "expire",
-    summary: "Sets the time to live of a key in seconds.",
-    run: Run::Data(|cx, args| expire(cx, args, Unit::Seconds, "expire")),
-    ..EXPIRING
-};
+pub(crate) static EXPIRE: Spec =
+    Spec::of(EXPIRING, "expire", AtLeast(3), |cx, args| expire(cx, args, Unit::Seconds, "expire"))
+        .summary("Sets the time to live of a key in seconds.");
 
 /// EXPIREAT key unix-seconds [NX | XX | GT | LT]
-pub(crate) static EXPIREAT: Spec = Spec {
-    name: "expireat",
-    since: "1.2.0",
-    summary: "Sets the expiration time of a key, as Unix time in seconds.",
-    run: Run::Data(|cx, args| expire(cx, args, Unit::UnixSeconds, "expireat")),
-    ..EXPIRING
-};
+pub(crate) static EXPIREAT: Spec =
+    Spec::of(EXPIRING, "expireat", AtLeast(3), |cx, args| expire(cx, args, Unit::UnixSeconds, "expireat"))
+        .since("1.2.0")
+        .summary("Sets the expiration time of a key, as Unix time in seconds.");
 
 /// PERSIST key
-pub(crate) static PERSIST: Spec = Spec {
-    name: "persist",
-    arity: Arity::Exactly(2),
-    since: "2.2.0",
-    summary: "Removes the expiration time of a key.",
-    run: Run::Data(persist),
-    ..EXPIRING
-};
+pub(crate) static PERSIST: Spec =
+    Spec::of(EXPIRING, "persist", Exactly(2), persist).since("2.2.0").summary("Removes the expiration time of a key.");
 
 /// PEXPIRE key milliseconds [NX | XX | GT | LT]
-pub(crate) static PEXPIRE: Spec = Spec {
-    name: "pexpire",
-    since: "2.6.0",
-    summary: "Sets the time to live of a key in milliseconds.",
-    run: Run::Data(|cx, args| expire(cx, args, Unit::Milliseconds, "pexpire")),
-    ..EXPIRING
-};
+pub(crate) static PEXPIRE: Spec =
+    Spec::of(EXPIRING, "pexpire", AtLeast(3), |cx, args| expire(cx, args, Unit::Milliseconds, "pexpire"))
+        .since("2.6.0")
+        .summary("Sets the time to live of a key in milliseconds.");
 
 /// PEXPIREAT key unix-milliseconds [NX | XX | GT | LT]
-pub(crate) static PEXPIREAT: Spec = Spec {
-    name: "pexpireat",
-    since: "2.6.0",
-    summary: "Sets the expiration time of a key, as Unix time in milliseconds.",
-    run: Run::Data(|cx, args| expire(cx, args, Unit::UnixMilliseconds, "pexpireat")),
-    ..EXPIRING
-};
+pub(crate) static PEXPIREAT: Spec =
+    Spec::of(EXPIRING, "pexpireat", AtLeast(3), |cx, args| expire(cx, args, Unit::UnixMilliseconds, "pexpireat"))
+        .since("2.6.0")
+        .summary("Sets the expiration time of a key, as Unix time in milliseconds.");
 
 /// Conditions for replacing an expiry. All that are set must hold.
 #[derive(Debug, Clone, Copy, Default)]

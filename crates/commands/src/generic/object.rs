@@ -2,66 +2,34 @@
 
 use quorate_keyspace::{AccessPolicy, decayed, idle_seconds};
 
-use crate::{Access, Args, Arity, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use super::GENERIC;
+use crate::Arity::Exactly;
+use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// OBJECT subcommand ...
-pub(crate) static OBJECT: Spec = Spec {
-    name: "object",
-    group: Group::Generic,
-    arity: Arity::AtLeast(2),
-    subcommands: &[&ENCODING, &FREQ, &HELP, &IDLETIME, &REFCOUNT],
-    since: "2.2.3",
-    complexity: "Depends on the subcommand",
-    summary: "A container for commands that show how values are stored.",
-    run: Run::Container,
-    ..Spec::BLANK
-};
+pub(crate) static OBJECT: Spec = Spec::container(GENERIC, "object", &[&ENCODING, &FREQ, &HELP, &IDLETIME, &REFCOUNT])
+    .since("2.2.3")
+    .summary("A container for commands that show how values are stored.");
 
-const ASKING: Spec = Spec {
-    group: Group::Generic,
-    arity: Arity::Exactly(3),
-    flags: Flags::READONLY,
-    keys: &[(Keys::At(2), Access::LOOK)],
-    tips: &["nondeterministic_output"],
-    since: "2.2.3",
-    ..Spec::BLANK
-};
+const ASKING: Spec = GENERIC
+    .on_keys(Flags::READONLY, &[(Keys::At(2), Access::LOOK)])
+    .with_tips(&["nondeterministic_output"])
+    .since("2.2.3");
 
 static ENCODING: Spec =
-    Spec { name: "encoding", summary: "Returns the internal encoding of a value.", run: Run::Data(encoding), ..ASKING };
+    Spec::of(ASKING, "encoding", Exactly(3), encoding).summary("Returns the internal encoding of a value.");
 
-static FREQ: Spec = Spec {
-    name: "freq",
-    since: "4.0.0",
-    summary: "Returns the access frequency of a key, as a logarithmic counter.",
-    run: Run::Data(freq),
-    ..ASKING
-};
+static FREQ: Spec = Spec::of(ASKING, "freq", Exactly(3), freq)
+    .since("4.0.0")
+    .summary("Returns the access frequency of a key, as a logarithmic counter.");
 
-static IDLETIME: Spec = Spec {
-    name: "idletime",
-    summary: "Returns the seconds since the last access to a key.",
-    run: Run::Data(idletime),
-    ..ASKING
-};
+static IDLETIME: Spec =
+    Spec::of(ASKING, "idletime", Exactly(3), idletime).summary("Returns the seconds since the last access to a key.");
 
-static REFCOUNT: Spec = Spec {
-    name: "refcount",
-    summary: "Returns the number of references to a value, which is 1.",
-    run: Run::Data(refcount),
-    ..ASKING
-};
+static REFCOUNT: Spec = Spec::of(ASKING, "refcount", Exactly(3), refcount)
+    .summary("Returns the number of references to a value, which is 1.");
 
-static HELP: Spec = Spec {
-    name: "help",
-    group: Group::Generic,
-    arity: Arity::Exactly(2),
-    flags: Flags::LOADING.and(Flags::STALE),
-    since: "6.2.0",
-    summary: "Lists the subcommands.",
-    run: Run::Data(help),
-    ..Spec::BLANK
-};
+static HELP: Spec = Spec::help(GENERIC, help).since("6.2.0");
 
 fn encoding(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     match cx.keys.inspect(cx.db, args.at(2)) {

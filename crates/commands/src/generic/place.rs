@@ -2,58 +2,35 @@
 
 use quorate_keyspace::{Db, Entry};
 
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec, Special};
+use super::GENERIC;
+use crate::Arity::{AtLeast, Exactly};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec, Special};
 
-const GENERIC: Spec = Spec { group: Group::Generic, ..Spec::BLANK };
 const SAME: CommandError = CommandError::text("ERR source and destination objects are the same");
 
 /// COPY source destination [DB db] [REPLACE]
-pub(crate) static COPY: Spec = Spec {
-    name: "copy",
-    arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::DENY_OOM),
-    keys: &[(Keys::At(1), Access::READ), (Keys::At(2), Access::OVERWRITE)],
-    special: Special::Copy,
-    since: "6.2.0",
-    complexity: "O(N) for N elements",
-    summary: "Copies the value and the expiry of a key to another key.",
-    run: Run::Data(copy),
-    ..GENERIC
-};
+pub(crate) static COPY: Spec = Spec::of(GENERIC, "copy", AtLeast(3), copy)
+    .on_keys(Flags::GROWING, &[(Keys::At(1), Access::READ), (Keys::At(2), Access::OVERWRITE)])
+    .with_special(Special::Copy)
+    .since("6.2.0")
+    .complexity("O(N) for N elements")
+    .summary("Copies the value and the expiry of a key to another key.");
 
 /// MOVE key db
-pub(crate) static MOVE: Spec = Spec {
-    name: "move",
-    arity: Arity::Exactly(3),
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::READ_UPDATE)],
-    special: Special::Move,
-    summary: "Moves a key to another database.",
-    run: Run::Data(move_key),
-    ..GENERIC
-};
+pub(crate) static MOVE: Spec = Spec::of(GENERIC, "move", Exactly(3), move_key)
+    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_UPDATE)])
+    .with_special(Special::Move)
+    .summary("Moves a key to another database.");
 
 /// RENAME key newkey
-pub(crate) static RENAME: Spec = Spec {
-    name: "rename",
-    arity: Arity::Exactly(3),
-    flags: Flags::WRITE,
-    keys: &[(Keys::At(1), Access::READ_DELETE), (Keys::At(2), Access::OVERWRITE)],
-    summary: "Renames a key. Overwrites a key that already has the new name.",
-    run: Run::Data(rename),
-    ..GENERIC
-};
+pub(crate) static RENAME: Spec = Spec::of(GENERIC, "rename", Exactly(3), rename)
+    .on_keys(Flags::WRITE, &[(Keys::At(1), Access::READ_DELETE), (Keys::At(2), Access::OVERWRITE)])
+    .summary("Renames a key. Overwrites a key that already has the new name.");
 
 /// RENAMENX key newkey
-pub(crate) static RENAMENX: Spec = Spec {
-    name: "renamenx",
-    arity: Arity::Exactly(3),
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::READ_DELETE), (Keys::At(2), Access::of(&["OW", "insert"]))],
-    summary: "Renames a key if no other key has the new name.",
-    run: Run::Data(renamenx),
-    ..GENERIC
-};
+pub(crate) static RENAMENX: Spec = Spec::of(GENERIC, "renamenx", Exactly(3), renamenx)
+    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_DELETE), (Keys::At(2), Access::CREATE)])
+    .summary("Renames a key if no other key has the new name.");
 
 /// Moves the entry to another key. It keeps its expiry and access data.
 fn renamed(entry: Entry, key: &[u8]) -> Entry {

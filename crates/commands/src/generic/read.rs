@@ -1,47 +1,28 @@
 //! EXISTS, TYPE and TOUCH: the existence, type and access time of keys.
 
-use crate::{Access, Args, Arity, Exec, Flags, Group, Keys, Outcome, Run, Spec, Split};
+use super::GENERIC;
+use crate::Arity::{AtLeast, Exactly};
+use crate::{Access, Args, Exec, Flags, Keys, Outcome, Spec, Split};
 
-const LOOK: Spec = Spec {
-    group: Group::Generic,
-    arity: Arity::AtLeast(2),
-    flags: Flags::READONLY.and(Flags::FAST),
-    keys: &[(Keys::Span { first: 1, last: -1, step: 1 }, Access::LOOK)],
-    tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
-    complexity: "O(N) for N keys",
-    ..Spec::BLANK
-};
+const LOOK: Spec = GENERIC
+    .on_keys(Flags::FAST_READ, &[(Keys::all_from(1), Access::LOOK)])
+    .with_split(Split::Sum)
+    .with_tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
+    .complexity("O(N) for N keys");
 
 /// EXISTS key [key ...]
-pub(crate) static EXISTS: Spec = Spec {
-    name: "exists",
-    split: Split::Sum,
-    summary: "Counts the given keys that exist.",
-    run: Run::Data(exists),
-    ..LOOK
-};
+pub(crate) static EXISTS: Spec =
+    Spec::of(LOOK, "exists", AtLeast(2), exists).summary("Counts the given keys that exist.");
 
 /// TOUCH key [key ...]
-pub(crate) static TOUCH: Spec = Spec {
-    name: "touch",
-    split: Split::Sum,
-    since: "3.2.1",
-    summary: "Updates the access time of keys, and counts those that exist.",
-    run: Run::Data(touch),
-    ..LOOK
-};
+pub(crate) static TOUCH: Spec = Spec::of(LOOK, "touch", AtLeast(2), touch)
+    .since("3.2.1")
+    .summary("Updates the access time of keys, and counts those that exist.");
 
 /// TYPE key
-pub(crate) static TYPE: Spec = Spec {
-    name: "type",
-    arity: Arity::Exactly(2),
-    keys: &[(Keys::At(1), Access::LOOK)],
-    tips: &[],
-    complexity: "O(1)",
-    summary: "Returns the type of the value at a key.",
-    run: Run::Data(type_of),
-    ..LOOK
-};
+pub(crate) static TYPE: Spec = Spec::of(GENERIC, "type", Exactly(2), type_of)
+    .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
+    .summary("Returns the type of the value at a key.");
 
 fn exists(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let found = args.from(1).iter().filter(|key| cx.keys.inspect(cx.db, key).is_some()).count();

@@ -1,44 +1,26 @@
 //! DEL and UNLINK: remove keys.
 
-use crate::{Access, Args, Arity, Class, Exec, Flags, Group, Keys, Outcome, Run, Spec, Split};
+use super::GENERIC;
+use crate::Arity::AtLeast;
+use crate::{Access, Args, Class, Exec, Flags, Keys, Outcome, Spec, Split};
 
-const EACH: &[(Keys, Access)] = &[(Keys::Span { first: 1, last: -1, step: 1 }, Access::REMOVE)];
-const TIPS: &[&str] = &["request_policy:multi_shard", "response_policy:agg_sum"];
+const EACH: &[(Keys, Access)] = &[(Keys::all_from(1), Access::REMOVE)];
+const REMOVING: Spec =
+    GENERIC.with_split(Split::Sum).with_tips(&["request_policy:multi_shard", "response_policy:agg_sum"]);
 
 /// DEL key [key ...]
-pub(crate) static DEL: Spec = Spec {
-    name: "del",
-    split: Split::Sum,
-    group: Group::Generic,
-    arity: Arity::AtLeast(2),
-    flags: Flags::WRITE,
-    keys: EACH,
-    tips: TIPS,
-    complexity: "O(N) for N keys, and O(M) for a key of M elements",
-    summary: "Removes keys.",
-    run: Run::Data(|cx, args| remove(cx, args, cx.settings.lazy_user_del)),
-    ..Spec::BLANK
-};
+pub(crate) static DEL: Spec =
+    Spec::of(REMOVING, "del", AtLeast(2), |cx, args| remove(cx, args, cx.settings.lazy_user_del))
+        .on_keys(Flags::WRITE, EACH)
+        .complexity("O(N) for N keys, and O(M) for a key of M elements")
+        .summary("Removes keys.");
 
 /// UNLINK key [key ...]
-pub(crate) static UNLINK: Spec = Spec {
-    name: "unlink",
-    split: Split::Sum,
-    flags: Flags::WRITE.and(Flags::FAST),
-    since: "4.0.0",
-    summary: "Removes keys, and may free their memory in the background.",
-    ..DEL_LIKE
-};
-
-const DEL_LIKE: Spec = Spec {
-    group: Group::Generic,
-    arity: Arity::AtLeast(2),
-    keys: EACH,
-    tips: TIPS,
-    complexity: "O(1) for each key",
-    run: Run::Data(|cx, args| remove(cx, args, true)),
-    ..Spec::BLANK
-};
+pub(crate) static UNLINK: Spec = Spec::of(REMOVING, "unlink", AtLeast(2), |cx, args| remove(cx, args, true))
+    .on_keys(Flags::FAST_WRITE, EACH)
+    .since("4.0.0")
+    .complexity("O(1) for each key")
+    .summary("Removes keys, and may free their memory in the background.");
 
 fn remove(cx: &mut Exec<'_, '_>, args: Args<'_>, lazily: bool) -> Outcome {
     let mut removed = 0;

@@ -2,64 +2,41 @@
 
 use quorate_values::{Case, glob_is_literal, glob_matches, glob_prefix, parse_u64_leniently};
 
+use super::{GENERIC, SERVER};
+use crate::Arity::{AtLeast, Exactly};
 use crate::split::Shards;
-use crate::{Args, Arity, CommandError, Exec, Flags, Group, Outcome, Run, Spec, Split};
+use crate::{Args, CommandError, Exec, Flags, Outcome, Spec, Split};
 
 /// DBSIZE
-pub(crate) static DBSIZE: Spec = Spec {
-    name: "dbsize",
-    split: Split::Shards(Shards::Count),
-    group: Group::Server,
-    arity: Arity::Exactly(1),
-    flags: Flags::READONLY.and(Flags::FAST),
-    categories: &["keyspace"],
-    tips: &["request_policy:all_shards", "response_policy:agg_sum"],
-    summary: "Returns the number of keys in the selected database.",
-    run: Run::Data(dbsize),
-    ..Spec::BLANK
-};
+pub(crate) static DBSIZE: Spec = Spec::of(SERVER, "dbsize", Exactly(1), dbsize)
+    .with_flags(Flags::FAST_READ)
+    .with_split(Split::Shards(Shards::Count))
+    .with_tips(&["request_policy:all_shards", "response_policy:agg_sum"])
+    .summary("Returns the number of keys in the selected database.");
 
 /// KEYS pattern
-pub(crate) static KEYS: Spec = Spec {
-    name: "keys",
-    split: Split::Shards(Shards::Names),
-    group: Group::Generic,
-    arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::EXCLUSIVE).and(Flags::DANGEROUS),
-    tips: &["request_policy:all_shards", "nondeterministic_output_order"],
-    complexity: "O(N) for N keys in the database",
-    summary: "Returns all keys that match a pattern.",
-    run: Run::Data(keys),
-    ..Spec::BLANK
-};
+pub(crate) static KEYS: Spec = Spec::of(GENERIC, "keys", Exactly(2), keys)
+    .with_flags(Flags::READONLY.and(Flags::EXCLUSIVE).and(Flags::DANGEROUS))
+    .with_split(Split::Shards(Shards::Names))
+    .with_tips(&["request_policy:all_shards", "nondeterministic_output_order"])
+    .complexity("O(N) for N keys in the database")
+    .summary("Returns all keys that match a pattern.");
 
 /// RANDOMKEY
-pub(crate) static RANDOMKEY: Spec = Spec {
-    name: "randomkey",
-    split: Split::Shards(Shards::Random),
-    group: Group::Generic,
-    arity: Arity::Exactly(1),
-    flags: Flags::READONLY.and(Flags::WALKS),
-    tips: &["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
-    summary: "Returns a key chosen at random.",
-    run: Run::Data(randomkey),
-    ..Spec::BLANK
-};
+pub(crate) static RANDOMKEY: Spec = Spec::of(GENERIC, "randomkey", Exactly(1), randomkey)
+    .with_flags(Flags::READONLY.and(Flags::WALKS))
+    .with_split(Split::Shards(Shards::Random))
+    .with_tips(&["request_policy:all_shards", "response_policy:special", "nondeterministic_output"])
+    .summary("Returns a key chosen at random.");
 
 /// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
-pub(crate) static SCAN: Spec = Spec {
-    name: "scan",
-    split: Split::Shards(Shards::Cursor),
-    group: Group::Generic,
-    arity: Arity::AtLeast(2),
-    flags: Flags::READONLY.and(Flags::WALKS),
-    tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
-    since: "2.8.0",
-    complexity: "O(1) for each call, O(N) for a complete iteration over N keys",
-    summary: "Iterates over the keys of the selected database.",
-    run: Run::Data(scan),
-    ..Spec::BLANK
-};
+pub(crate) static SCAN: Spec = Spec::of(GENERIC, "scan", AtLeast(2), scan)
+    .with_flags(Flags::READONLY.and(Flags::WALKS))
+    .with_split(Split::Shards(Shards::Cursor))
+    .with_tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
+    .since("2.8.0")
+    .complexity("O(1) for each call, O(N) for a complete iteration over N keys")
+    .summary("Iterates over the keys of the selected database.");
 
 /// What SCAN, HSCAN, SSCAN and ZSCAN iterate over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

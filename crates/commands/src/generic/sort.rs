@@ -15,43 +15,38 @@ use quorate_values::listpack::Item;
 use quorate_values::{List, Value, ValueRef, parse_double_bound};
 use smallvec::SmallVec;
 
+use super::GENERIC;
+use crate::Arity::AtLeast;
 use crate::spec::Indices;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Origin, Outcome, Run, Spec};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Origin, Outcome, Spec};
 
 const SORTED: Spec = Spec {
-    group: Group::Generic,
-    arity: Arity::AtLeast(2),
+    reaches: Some(reaches),
     categories: &["list", "set", "sortedset"],
     complexity: "O(N+M*log(M)) for N elements and M returned",
-    ..Spec::BLANK
+    ..GENERIC
 };
 
 /// SORT key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA] [STORE destination]
-pub(crate) static SORT: Spec = Spec {
-    name: "sort",
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::MOVABLE_KEYS).and(Flags::DANGEROUS),
-    keys: &[
-        (Keys::At(1), Access::READ),
-        (Keys::Parsed(|_, _| {}), Access::READ),
-        (Keys::Parsed(destination), Access::OVERWRITE),
-    ],
-    summary: "Sorts the elements of a list, set or sorted set, and returns or stores them.",
-    reaches: Some(reaches),
-    run: Run::Data(|cx, args| sort(cx, args, true)),
-    ..SORTED
-};
+pub(crate) static SORT: Spec = Spec::of(SORTED, "sort", AtLeast(2), |cx, args| sort(cx, args, true))
+    .on_keys(
+        Flags::GROWING.and(Flags::DANGEROUS),
+        &[
+            (Keys::At(1), Access::READ),
+            (Keys::Parsed(|_, _| {}), Access::READ),
+            (Keys::Parsed(destination), Access::OVERWRITE),
+        ],
+    )
+    .summary("Sorts the elements of a list, set or sorted set, and returns or stores them.");
 
 /// SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA]
-pub(crate) static SORT_RO: Spec = Spec {
-    name: "sort_ro",
-    flags: Flags::READONLY.and(Flags::MOVABLE_KEYS).and(Flags::DANGEROUS),
-    keys: &[(Keys::At(1), Access::READ), (Keys::Parsed(|_, _| {}), Access::READ)],
-    since: "7.0.0",
-    summary: "Sorts the elements of a list, set or sorted set, and returns them.",
-    reaches: Some(reaches),
-    run: Run::Data(|cx, args| sort(cx, args, false)),
-    ..SORTED
-};
+pub(crate) static SORT_RO: Spec = Spec::of(SORTED, "sort_ro", AtLeast(2), |cx, args| sort(cx, args, false))
+    .on_keys(
+        Flags::READONLY.and(Flags::DANGEROUS),
+        &[(Keys::At(1), Access::READ), (Keys::Parsed(|_, _| {}), Access::READ)],
+    )
+    .since("7.0.0")
+    .summary("Sorts the elements of a list, set or sorted set, and returns them.");
 
 /// The slot of all keys that match `pattern`, if they share one: the pattern has no wildcard, or a hash tag before it.
 pub fn slot_of_pattern(pattern: &[u8]) -> Option<Slot> {

@@ -1,51 +1,35 @@
 //! TTL, EXPIRETIME and related commands: return the expiry of a key.
 
-use crate::{Access, Args, Arity, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use super::GENERIC;
+use crate::Arity::Exactly;
+use crate::{Access, Args, Exec, Flags, Keys, Outcome, Spec};
 
-const ASKING: Spec = Spec {
-    group: Group::Generic,
-    arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::READ)],
-    ..Spec::BLANK
-};
+const ASKING: Spec = GENERIC.on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::READ)]);
 
 /// EXPIRETIME key
-pub(crate) static EXPIRETIME: Spec = Spec {
-    name: "expiretime",
-    since: "7.0.0",
-    summary: "Returns the expiration time of a key, as Unix time in seconds.",
-    run: Run::Data(|cx, args| answer(cx, args, |at, _| in_seconds(at))),
-    ..ASKING
-};
+pub(crate) static EXPIRETIME: Spec =
+    Spec::of(ASKING, "expiretime", Exactly(2), |cx, args| answer(cx, args, |at, _| in_seconds(at)))
+        .since("7.0.0")
+        .summary("Returns the expiration time of a key, as Unix time in seconds.");
 
 /// PEXPIRETIME key
-pub(crate) static PEXPIRETIME: Spec = Spec {
-    name: "pexpiretime",
-    since: "7.0.0",
-    summary: "Returns the expiration time of a key, as Unix time in milliseconds.",
-    run: Run::Data(|cx, args| answer(cx, args, |at, _| at)),
-    ..ASKING
-};
+pub(crate) static PEXPIRETIME: Spec =
+    Spec::of(ASKING, "pexpiretime", Exactly(2), |cx, args| answer(cx, args, |at, _| at))
+        .since("7.0.0")
+        .summary("Returns the expiration time of a key, as Unix time in milliseconds.");
 
 /// PTTL key
-pub(crate) static PTTL: Spec = Spec {
-    name: "pttl",
-    tips: &["nondeterministic_output"],
-    since: "2.6.0",
-    summary: "Returns the time to live of a key in milliseconds.",
-    run: Run::Data(|cx, args| answer(cx, args, |at, now| (at - now).max(0))),
-    ..ASKING
-};
+pub(crate) static PTTL: Spec =
+    Spec::of(ASKING, "pttl", Exactly(2), |cx, args| answer(cx, args, |at, now| (at - now).max(0)))
+        .with_tips(&["nondeterministic_output"])
+        .since("2.6.0")
+        .summary("Returns the time to live of a key in milliseconds.");
 
 /// TTL key
-pub(crate) static TTL: Spec = Spec {
-    name: "ttl",
-    tips: &["nondeterministic_output"],
-    summary: "Returns the time to live of a key in seconds.",
-    run: Run::Data(|cx, args| answer(cx, args, |at, now| in_seconds((at - now).max(0)))),
-    ..ASKING
-};
+pub(crate) static TTL: Spec =
+    Spec::of(ASKING, "ttl", Exactly(2), |cx, args| answer(cx, args, |at, now| in_seconds((at - now).max(0))))
+        .with_tips(&["nondeterministic_output"])
+        .summary("Returns the time to live of a key in seconds.");
 
 fn in_seconds(milliseconds: i64) -> i64 {
     milliseconds.saturating_add(500) / 1000

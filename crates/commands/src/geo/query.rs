@@ -12,7 +12,7 @@ use crate::{Args, CommandError};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Radius { may_store: bool },
-    RadiusByMember { may_store: bool },
+    ByMember { may_store: bool },
     Search,
     SearchStore,
 }
@@ -103,7 +103,7 @@ impl Query {
                 draft.shape = Some(circle(args.at(4), args.at(5))?);
                 6
             }
-            Kind::RadiusByMember { .. } => {
+            Kind::ByMember { .. } => {
                 draft.middle = Some(member(zset, args.at(2))?);
                 // Without a key, Redis and Valkey don't look at the radius either.
                 draft.shape = Some(match zset {
@@ -150,7 +150,7 @@ impl Query {
     ) -> Result<usize, CommandError> {
         let left = args.len() - at - 1;
         let searches = matches!(kind, Kind::Search | Kind::SearchStore);
-        let may_store = matches!(kind, Kind::Radius { may_store: true } | Kind::RadiusByMember { may_store: true });
+        let may_store = matches!(kind, Kind::Radius { may_store: true } | Kind::ByMember { may_store: true });
         let is = |word: &str| args.is(at, word);
         if is("WITHDIST") {
             self.with_distance = true;

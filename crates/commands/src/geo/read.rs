@@ -4,65 +4,32 @@ use quorate_values::ZSet;
 
 use super::earth::Point;
 use super::{GEO, meters, place};
+use crate::Arity::AtLeast;
 use crate::exec::as_zset;
-use crate::{Access, Args, Arity, CommandError, Exec, Flags, Keys, Outcome, Run, Spec, sorted_set};
+use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec, sorted_set};
 
 /// GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]
-pub(crate) static GEOADD: Spec = Spec {
-    name: "geoadd",
-    arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.and(Flags::DENY_OOM),
-    keys: &[(Keys::At(1), Access::UPDATE)],
-    complexity: "O(log(N)) for each position, with N members in the sorted set",
-    summary: "Adds members with longitude and latitude to a sorted set, or moves them.",
-    run: Run::Data(geoadd),
-    ..GEO
-};
+pub(crate) static GEOADD: Spec = Spec::of(GEO, "geoadd", AtLeast(5), geoadd)
+    .on_keys(Flags::GROWING, &[(Keys::At(1), Access::UPDATE)])
+    .complexity("O(log(N)) for each position, with N members in the sorted set")
+    .summary("Adds members with longitude and latitude to a sorted set, or moves them.");
 
 /// GEODIST key member1 member2 [M | KM | FT | MI]
-pub(crate) static GEODIST: Spec = Spec {
-    name: "geodist",
-    arity: Arity::AtLeast(4),
-    flags: Flags::READONLY,
-    keys: &[(Keys::At(1), Access::READ)],
-    complexity: "O(1)",
-    summary: "Returns the distance between two members of a sorted set.",
-    run: Run::Data(geodist),
-    ..GEO
-};
+pub(crate) static GEODIST: Spec = Spec::of(GEO, "geodist", AtLeast(4), geodist)
+    .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
+    .summary("Returns the distance between two members of a sorted set.");
 
 /// GEOHASH key [member ...]
-pub(crate) static GEOHASH: Spec = Spec {
-    name: "geohash",
-    arity: Arity::AtLeast(2),
-    flags: Flags::READONLY,
-    keys: &[(Keys::At(1), Access::READ)],
-    complexity: "O(1) for each member",
-    summary: "Returns the positions of members as geohash strings.",
-    run: Run::Data(|cx, args| {
-        answer_places(cx, args, |cx, point| cx.reply.bulk(&point.geohash()), |cx| cx.reply.null())
-    }),
-    ..GEO
-};
+pub(crate) static GEOHASH: Spec = Spec::of(GEO, "geohash", AtLeast(2), geohash)
+    .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
+    .complexity("O(1) for each member")
+    .summary("Returns the positions of members as geohash strings.");
 
 /// GEOPOS key [member ...]
-pub(crate) static GEOPOS: Spec = Spec {
-    name: "geopos",
-    arity: Arity::AtLeast(2),
-    flags: Flags::READONLY,
-    keys: &[(Keys::At(1), Access::READ)],
-    complexity: "O(1) for each member",
-    summary: "Returns the longitude and latitude of members.",
-    run: Run::Data(|cx, args| {
-        answer_places(
-            cx,
-            args,
-            |cx, point| super::query::answer_point(&mut cx.reply, point),
-            |cx| cx.reply.null_array(),
-        )
-    }),
-    ..GEO
-};
+pub(crate) static GEOPOS: Spec = Spec::of(GEO, "geopos", AtLeast(2), geopos)
+    .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
+    .complexity("O(1) for each member")
+    .summary("Returns the longitude and latitude of members.");
 
 fn geoadd(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let (mut nx, mut xx) = (false, false);
@@ -102,20 +69,25 @@ pub(super) fn position(zset: &ZSet, member: &[u8]) -> Option<Point> {
     zset.score(member).map(|score| Point::of_cell(score as u64))
 }
 
-fn answer_places(
-    cx: &mut Exec<'_, '_>,
-    args: Args<'_>,
-    answer: fn(&mut Exec<'_, '_>, Point),
-    answer_none: fn(&mut Exec<'_, '_>),
-) -> Outcome {
-    let zset = cx.zset(args.at(1))?;
-    let points: Vec<Option<Point>> =
-        args.from(2).iter().map(|member| zset.and_then(|zset| position(zset, member))).collect();
-    cx.reply.array(points.len());
-    for point in points {
-        match point {
-            Some(point) => answer(cx, point),
-            None => answer_none(cx),
+fn geohash(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
+    let zset = as_zset(cx.keys.read(cx.db, args.at(1)))?;
+    cx.reply.array(args.len() - 2);
+    for member in args.from(2) {
+        match zset.and_then(|zset| position(zset, member)) {
+            Some(point) => cx.reply.bulk(&point.geohash()),
+            None => cx.reply.null(),
+        }
+    }
+    Ok(())
+}
+
+fn geopos(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
+    let zset = as_zset(cx.keys.read(cx.db, args.at(1)))?;
+    cx.reply.array(args.len() - 2);
+    for member in args.from(2) {
+        match zset.and_then(|zset| position(zset, member)) {
+            Some(point) => super::query::answer_point(&mut cx.reply, point),
+            None => cx.reply.null_array(),
         }
     }
     Ok(())

@@ -6,102 +6,77 @@ use quorate_values::{ScoreBound, ScoreRange, Value, ZSet, ZSetView};
 use super::GEO;
 use super::earth::{Point, Shape};
 use super::query::{Kind, Order, Query, answer_distance, answer_point};
+use crate::Arity::AtLeast;
 use crate::exec::as_zset;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
-const WRITES: Flags = Flags::WRITE.and(Flags::DENY_OOM);
 const COST: &str = "O(N+log(M)) for N members in the cells around the shape and M members of the sorted set";
 
 /// GEORADIUS key longitude latitude radius unit [options] [STORE key | STOREDIST key]
-pub(crate) static GEORADIUS: Spec = Spec {
-    name: "georadius",
-    deprecated: Some(("6.2.0", "GEOSEARCH and GEOSEARCHSTORE with BYRADIUS")),
-    arity: Arity::AtLeast(6),
-    flags: WRITES,
-    keys: &[
-        (Keys::At(1), Access::READ),
-        (Keys::After { word: "STORE", from: 6, many: false }, Access::OVERWRITE),
-        (Keys::After { word: "STOREDIST", from: 6, many: false }, Access::OVERWRITE),
-    ],
-    complexity: COST,
-    summary: "Finds the members within a radius around a position, and returns or stores them.",
-    run: Run::Data(|cx, args| search(cx, args, Kind::Radius { may_store: true }, &GEORADIUS)),
-    ..GEO
-};
+pub(crate) static GEORADIUS: Spec =
+    Spec::of(GEO, "georadius", AtLeast(6), |cx, args| search(cx, args, Kind::Radius { may_store: true }))
+        .on_keys(
+            Flags::GROWING,
+            &[
+                (Keys::At(1), Access::READ),
+                (Keys::After { word: "STORE", from: 6, many: false }, Access::OVERWRITE),
+                (Keys::After { word: "STOREDIST", from: 6, many: false }, Access::OVERWRITE),
+            ],
+        )
+        .replaced_by("6.2.0", "GEOSEARCH and GEOSEARCHSTORE with BYRADIUS")
+        .complexity(COST)
+        .summary("Finds the members within a radius around a position, and returns or stores them.");
 
 /// GEORADIUSBYMEMBER key member radius unit [options] [STORE key | STOREDIST key]
-pub(crate) static GEORADIUSBYMEMBER: Spec = Spec {
-    name: "georadiusbymember",
-    deprecated: Some(("6.2.0", "GEOSEARCH and GEOSEARCHSTORE with BYRADIUS and FROMMEMBER")),
-    arity: Arity::AtLeast(5),
-    flags: WRITES,
-    keys: &[
-        (Keys::At(1), Access::READ),
-        (Keys::After { word: "STORE", from: 5, many: false }, Access::OVERWRITE),
-        (Keys::After { word: "STOREDIST", from: 5, many: false }, Access::OVERWRITE),
-    ],
-    complexity: COST,
-    summary: "Finds the members within a radius around another member, and returns or stores them.",
-    run: Run::Data(|cx, args| search(cx, args, Kind::RadiusByMember { may_store: true }, &GEORADIUSBYMEMBER)),
-    ..GEO
-};
+pub(crate) static GEORADIUSBYMEMBER: Spec =
+    Spec::of(GEO, "georadiusbymember", AtLeast(5), |cx, args| search(cx, args, Kind::ByMember { may_store: true }))
+        .on_keys(
+            Flags::GROWING,
+            &[
+                (Keys::At(1), Access::READ),
+                (Keys::After { word: "STORE", from: 5, many: false }, Access::OVERWRITE),
+                (Keys::After { word: "STOREDIST", from: 5, many: false }, Access::OVERWRITE),
+            ],
+        )
+        .replaced_by("6.2.0", "GEOSEARCH and GEOSEARCHSTORE with BYRADIUS and FROMMEMBER")
+        .complexity(COST)
+        .summary("Finds the members within a radius around another member, and returns or stores them.");
 
 /// GEORADIUSBYMEMBER_RO key member radius unit [options]
-pub(crate) static GEORADIUSBYMEMBER_RO: Spec = Spec {
-    name: "georadiusbymember_ro",
-    deprecated: Some(("6.2.0", "GEOSEARCH with BYRADIUS and FROMMEMBER")),
-    arity: Arity::AtLeast(5),
-    flags: Flags::READONLY,
-    keys: &[(Keys::At(1), Access::READ)],
-    since: "3.2.10",
-    complexity: COST,
-    summary: "Finds the members within a radius around another member.",
-    run: Run::Data(|cx, args| search(cx, args, Kind::RadiusByMember { may_store: false }, &GEORADIUSBYMEMBER_RO)),
-    ..GEO
-};
+pub(crate) static GEORADIUSBYMEMBER_RO: Spec =
+    Spec::of(GEO, "georadiusbymember_ro", AtLeast(5), |cx, args| search(cx, args, Kind::ByMember { may_store: false }))
+        .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
+        .since("3.2.10")
+        .replaced_by("6.2.0", "GEOSEARCH with BYRADIUS and FROMMEMBER")
+        .complexity(COST)
+        .summary("Finds the members within a radius around another member.");
 
 /// GEORADIUS_RO key longitude latitude radius unit [options]
-pub(crate) static GEORADIUS_RO: Spec = Spec {
-    name: "georadius_ro",
-    deprecated: Some(("6.2.0", "GEOSEARCH with BYRADIUS")),
-    arity: Arity::AtLeast(6),
-    flags: Flags::READONLY,
-    keys: &[(Keys::At(1), Access::READ)],
-    since: "3.2.10",
-    complexity: COST,
-    summary: "Finds the members within a radius around a position.",
-    run: Run::Data(|cx, args| search(cx, args, Kind::Radius { may_store: false }, &GEORADIUS_RO)),
-    ..GEO
-};
+pub(crate) static GEORADIUS_RO: Spec =
+    Spec::of(GEO, "georadius_ro", AtLeast(6), |cx, args| search(cx, args, Kind::Radius { may_store: false }))
+        .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
+        .since("3.2.10")
+        .replaced_by("6.2.0", "GEOSEARCH with BYRADIUS")
+        .complexity(COST)
+        .summary("Finds the members within a radius around a position.");
 
 /// GEOSEARCH key FROMMEMBER member | FROMLONLAT longitude latitude BYRADIUS radius unit | BYBOX width height unit
 /// [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]
 ///
 /// In place of FROM... and BY..., BYPOLYGON count longitude latitude [longitude latitude ...] (from Valkey 9).
-pub(crate) static GEOSEARCH: Spec = Spec {
-    name: "geosearch",
-    arity: Arity::AtLeast(7),
-    flags: Flags::READONLY,
-    keys: &[(Keys::At(1), Access::READ)],
-    since: "6.2.0",
-    complexity: COST,
-    summary: "Finds the members within a circle, a box or a polygon.",
-    run: Run::Data(|cx, args| search(cx, args, Kind::Search, &GEOSEARCH)),
-    ..GEO
-};
+pub(crate) static GEOSEARCH: Spec = Spec::of(GEO, "geosearch", AtLeast(7), |cx, args| search(cx, args, Kind::Search))
+    .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
+    .since("6.2.0")
+    .complexity(COST)
+    .summary("Finds the members within a circle, a box or a polygon.");
 
 /// GEOSEARCHSTORE destination key [options of GEOSEARCH except WITH...] [STOREDIST]
-pub(crate) static GEOSEARCHSTORE: Spec = Spec {
-    name: "geosearchstore",
-    arity: Arity::AtLeast(8),
-    flags: WRITES,
-    keys: &[(Keys::At(1), Access::OVERWRITE), (Keys::At(2), Access::READ)],
-    since: "6.2.0",
-    complexity: COST,
-    summary: "Stores the members within a circle, a box or a polygon.",
-    run: Run::Data(|cx, args| search(cx, args, Kind::SearchStore, &GEOSEARCHSTORE)),
-    ..GEO
-};
+pub(crate) static GEOSEARCHSTORE: Spec =
+    Spec::of(GEO, "geosearchstore", AtLeast(8), |cx, args| search(cx, args, Kind::SearchStore))
+        .on_keys(Flags::GROWING, &[(Keys::At(1), Access::OVERWRITE), (Keys::At(2), Access::READ)])
+        .since("6.2.0")
+        .complexity(COST)
+        .summary("Stores the members within a circle, a box or a polygon.");
 
 /// A member within the shape.
 struct Hit {
@@ -112,11 +87,16 @@ struct Hit {
     distance: f64,
 }
 
-fn search(cx: &mut Exec<'_, '_>, args: Args<'_>, kind: Kind, spec: &Spec) -> Outcome {
+fn search(cx: &mut Exec<'_, '_>, args: Args<'_>, kind: Kind) -> Outcome {
     let source = if kind == Kind::SearchStore { args.at(2) } else { args.at(1) };
     let zset = as_zset(cx.keys.read(cx.db, source))?;
     let query = Query::parse(args, kind, zset)?;
     // If a request repeats STORE, only the first key is declared. Another key must not be written to.
+    let spec = match kind {
+        Kind::Radius { .. } => &GEORADIUS,
+        Kind::ByMember { .. } => &GEORADIUSBYMEMBER,
+        Kind::Search | Kind::SearchStore => &GEOSEARCHSTORE,
+    };
     if query.store_at.is_some_and(|at| !spec.key_indices(args).contains(&at)) {
         return Err(CommandError::Syntax);
     }

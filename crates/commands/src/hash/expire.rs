@@ -4,107 +4,67 @@
 
 use quorate_stdx::UnixMs;
 
-use super::fields;
+use super::{HASH, fields};
+use crate::Arity::AtLeast;
 use crate::expiry::Unit;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Origin, Outcome, Run, Spec};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Origin, Outcome, Spec};
 
 /// The latest expiry of a field. Redis has 46 bits for it.
 const LATEST: UnixMs = UnixMs((1 << 46) - 1);
 
 const WORDING: fields::Wording = "ERR Parameter `numFields` should be greater than 0";
 
-const EXPIRING: Spec = Spec {
-    group: Group::Hash,
-    arity: Arity::AtLeast(6),
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::UPDATE)],
-    since: "7.4.0",
-    complexity: "O(N) for N fields",
-    ..Spec::BLANK
-};
+const EXPIRING: Spec =
+    HASH.on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::UPDATE)]).since("7.4.0").complexity("O(N) for N fields");
 
 /// HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]
-pub(crate) static HEXPIRE: Spec = Spec {
-    name: "hexpire",
-    summary: "Sets the time to live of fields of a hash in seconds.",
-    run: Run::Data(|cx, args| hexpire(cx, args, Unit::Seconds, "hexpire")),
-    ..EXPIRING
-};
+pub(crate) static HEXPIRE: Spec =
+    Spec::of(EXPIRING, "hexpire", AtLeast(6), |cx, args| hexpire(cx, args, Unit::Seconds, "hexpire"))
+        .summary("Sets the time to live of fields of a hash in seconds.");
 
 /// HEXPIREAT key unix-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]
-pub(crate) static HEXPIREAT: Spec = Spec {
-    name: "hexpireat",
-    summary: "Sets the expiration time of fields of a hash, as Unix time in seconds.",
-    run: Run::Data(|cx, args| hexpire(cx, args, Unit::UnixSeconds, "hexpireat")),
-    ..EXPIRING
-};
+pub(crate) static HEXPIREAT: Spec =
+    Spec::of(EXPIRING, "hexpireat", AtLeast(6), |cx, args| hexpire(cx, args, Unit::UnixSeconds, "hexpireat"))
+        .summary("Sets the expiration time of fields of a hash, as Unix time in seconds.");
 
 /// HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]
-pub(crate) static HPEXPIRE: Spec = Spec {
-    name: "hpexpire",
-    summary: "Sets the time to live of fields of a hash in milliseconds.",
-    run: Run::Data(|cx, args| hexpire(cx, args, Unit::Milliseconds, "hpexpire")),
-    ..EXPIRING
-};
+pub(crate) static HPEXPIRE: Spec =
+    Spec::of(EXPIRING, "hpexpire", AtLeast(6), |cx, args| hexpire(cx, args, Unit::Milliseconds, "hpexpire"))
+        .summary("Sets the time to live of fields of a hash in milliseconds.");
 
 /// HPEXPIREAT key unix-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]
-pub(crate) static HPEXPIREAT: Spec = Spec {
-    name: "hpexpireat",
-    summary: "Sets the expiration time of fields of a hash, as Unix time in milliseconds.",
-    run: Run::Data(|cx, args| hexpire(cx, args, Unit::UnixMilliseconds, "hpexpireat")),
-    ..EXPIRING
-};
+pub(crate) static HPEXPIREAT: Spec =
+    Spec::of(EXPIRING, "hpexpireat", AtLeast(6), |cx, args| hexpire(cx, args, Unit::UnixMilliseconds, "hpexpireat"))
+        .summary("Sets the expiration time of fields of a hash, as Unix time in milliseconds.");
 
 /// HPERSIST key FIELDS numfields field [field ...]
-pub(crate) static HPERSIST: Spec = Spec {
-    name: "hpersist",
-    arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.and(Flags::FAST),
-    summary: "Removes the expiration time of fields of a hash.",
-    run: Run::Data(hpersist),
-    ..EXPIRING
-};
+pub(crate) static HPERSIST: Spec =
+    Spec::of(EXPIRING, "hpersist", AtLeast(5), hpersist).summary("Removes the expiration time of fields of a hash.");
 
-const ASKING: Spec = Spec {
-    arity: Arity::AtLeast(5),
-    flags: Flags::READONLY.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::READ)],
-    ..EXPIRING
-};
+const ASKING: Spec =
+    HASH.on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::READ)]).since("7.4.0").complexity("O(N) for N fields");
 
 /// HEXPIRETIME key FIELDS numfields field [field ...]
-pub(crate) static HEXPIRETIME: Spec = Spec {
-    name: "hexpiretime",
-    summary: "Returns the expiration time of fields of a hash, as Unix time in seconds.",
-    run: Run::Data(|cx, args| show(cx, args, |at, _| in_seconds(at))),
-    ..ASKING
-};
+pub(crate) static HEXPIRETIME: Spec =
+    Spec::of(ASKING, "hexpiretime", AtLeast(5), |cx, args| show(cx, args, |at, _| in_seconds(at)))
+        .summary("Returns the expiration time of fields of a hash, as Unix time in seconds.");
 
 /// HPEXPIRETIME key FIELDS numfields field [field ...]
-pub(crate) static HPEXPIRETIME: Spec = Spec {
-    name: "hpexpiretime",
-    summary: "Returns the expiration time of fields of a hash, as Unix time in milliseconds.",
-    run: Run::Data(|cx, args| show(cx, args, |at, _| at)),
-    ..ASKING
-};
+pub(crate) static HPEXPIRETIME: Spec =
+    Spec::of(ASKING, "hpexpiretime", AtLeast(5), |cx, args| show(cx, args, |at, _| at))
+        .summary("Returns the expiration time of fields of a hash, as Unix time in milliseconds.");
 
 /// HTTL key FIELDS numfields field [field ...]
-pub(crate) static HTTL: Spec = Spec {
-    name: "httl",
-    tips: &["nondeterministic_output"],
-    summary: "Returns the time to live of fields of a hash in seconds.",
-    run: Run::Data(|cx, args| show(cx, args, |at, now| in_seconds((at - now).max(0)))),
-    ..ASKING
-};
+pub(crate) static HTTL: Spec =
+    Spec::of(ASKING, "httl", AtLeast(5), |cx, args| show(cx, args, |at, now| in_seconds((at - now).max(0))))
+        .with_tips(&["nondeterministic_output"])
+        .summary("Returns the time to live of fields of a hash in seconds.");
 
 /// HPTTL key FIELDS numfields field [field ...]
-pub(crate) static HPTTL: Spec = Spec {
-    name: "hpttl",
-    tips: &["nondeterministic_output"],
-    summary: "Returns the time to live of fields of a hash in milliseconds.",
-    run: Run::Data(|cx, args| show(cx, args, |at, now| (at - now).max(0))),
-    ..ASKING
-};
+pub(crate) static HPTTL: Spec =
+    Spec::of(ASKING, "hpttl", AtLeast(5), |cx, args| show(cx, args, |at, now| (at - now).max(0)))
+        .with_tips(&["nondeterministic_output"])
+        .summary("Returns the time to live of fields of a hash in milliseconds.");
 
 /// The point in time at which fields expire. A later one than [`LATEST`] is an error. But Valkey has later ones, which
 /// become this one in its replicas.

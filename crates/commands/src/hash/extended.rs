@@ -3,52 +3,31 @@
 use quorate_stdx::UnixMs;
 
 use super::expire::{self, pass_on};
-use super::fields;
+use super::{HASH, fields};
+use crate::Arity::AtLeast;
 use crate::exec::as_hash;
 use crate::expiry::Wish;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 const WORDING: fields::Wording = "ERR Number of fields must be a positive integer";
 
-const HASH: Spec = Spec {
-    group: Group::Hash,
-    arity: Arity::AtLeast(5),
-    since: "8.0.0",
-    complexity: "O(N) for N fields",
-    ..Spec::BLANK
-};
+const EXTENDED: Spec = HASH.since("8.0.0").complexity("O(N) for N fields");
 
 /// HGETDEL key FIELDS numfields field [field ...]
-pub(crate) static HGETDEL: Spec = Spec {
-    name: "hgetdel",
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::READ_DELETE)],
-    summary: "Returns the values of fields of a hash and removes them.",
-    run: Run::Data(hgetdel),
-    ..HASH
-};
+pub(crate) static HGETDEL: Spec = Spec::of(EXTENDED, "hgetdel", AtLeast(5), hgetdel)
+    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_DELETE)])
+    .summary("Returns the values of fields of a hash and removes them.");
 
 /// HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS numfields field [field ...]
-pub(crate) static HGETEX: Spec = Spec {
-    name: "hgetex",
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::READ_UPDATE)],
-    summary: "Returns the values of fields of a hash, and sets their expiration time.",
-    run: Run::Data(hgetex),
-    ..HASH
-};
+pub(crate) static HGETEX: Spec = Spec::of(EXTENDED, "hgetex", AtLeast(5), hgetex)
+    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_UPDATE)])
+    .summary("Returns the values of fields of a hash, and sets their expiration time.");
 
 /// HSETEX key [NX | XX] [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS numfields field value
 /// [field value ...]
-pub(crate) static HSETEX: Spec = Spec {
-    name: "hsetex",
-    arity: Arity::AtLeast(6),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::UPDATE)],
-    summary: "Sets fields of a hash and their expiration time.",
-    run: Run::Data(hsetex),
-    ..HASH
-};
+pub(crate) static HSETEX: Spec = Spec::of(EXTENDED, "hsetex", AtLeast(6), hsetex)
+    .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::UPDATE)])
+    .summary("Sets fields of a hash and their expiration time.");
 
 /// Replies with the values of `fields`, and returns the fields that exist.
 fn answer<'a>(cx: &mut Exec<'_, '_>, key: &[u8], fields: &[&'a [u8]]) -> Result<Vec<&'a [u8]>, CommandError> {

@@ -2,33 +2,20 @@
 
 use quorate_values::LongDouble;
 
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
-
-const COUNTER: Spec = Spec {
-    group: Group::Hash,
-    arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::READ_UPDATE)],
-    ..Spec::BLANK
-};
+use super::HASH;
+use crate::Arity::Exactly;
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// HINCRBY key field increment
-pub(crate) static HINCRBY: Spec = Spec {
-    name: "hincrby",
-    since: "2.0.0",
-    summary: "Increments the integer in a field of a hash. A missing field counts as 0.",
-    run: Run::Data(hincrby),
-    ..COUNTER
-};
+pub(crate) static HINCRBY: Spec = Spec::of(HASH, "hincrby", Exactly(4), hincrby)
+    .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::READ_UPDATE)])
+    .summary("Increments the integer in a field of a hash. A missing field counts as 0.");
 
 /// HINCRBYFLOAT key field increment
-pub(crate) static HINCRBYFLOAT: Spec = Spec {
-    name: "hincrbyfloat",
-    since: "2.6.0",
-    summary: "Increments the floating-point number in a field of a hash. A missing field counts as 0.",
-    run: Run::Data(hincrbyfloat),
-    ..COUNTER
-};
+pub(crate) static HINCRBYFLOAT: Spec = Spec::of(HASH, "hincrbyfloat", Exactly(4), hincrbyfloat)
+    .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::READ_UPDATE)])
+    .since("2.6.0")
+    .summary("Increments the floating-point number in a field of a hash. A missing field counts as 0.");
 
 fn hincrby(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let (key, field) = (args.at(1), args.at(2));

@@ -3,24 +3,19 @@
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_values::listpack::Item;
 
+use super::HASH;
+use crate::Arity::AtLeast;
 use crate::exec::as_hash;
 use crate::sample::{Count, distinct, draw_distinct, pick, repeat};
-use crate::{Access, Args, Arity, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// HRANDFIELD key [count [WITHVALUES]]
-pub(crate) static HRANDFIELD: Spec = Spec {
-    name: "hrandfield",
-    group: Group::Hash,
-    arity: Arity::AtLeast(2),
-    flags: Flags::READONLY,
-    keys: &[(Keys::At(1), Access::READ)],
-    tips: &["nondeterministic_output"],
-    since: "6.2.0",
-    complexity: "O(N) for N fields returned",
-    summary: "Returns one or more fields of a hash, chosen at random.",
-    run: Run::Data(hrandfield),
-    ..Spec::BLANK
-};
+pub(crate) static HRANDFIELD: Spec = Spec::of(HASH, "hrandfield", AtLeast(2), hrandfield)
+    .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
+    .with_tips(&["nondeterministic_output"])
+    .since("6.2.0")
+    .complexity("O(N) for N fields returned")
+    .summary("Returns one or more fields of a hash, chosen at random.");
 
 fn hrandfield(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let request = if args.len() == 2 { None } else { Some((Count::parse(args, 2)?, with_values(args)?)) };

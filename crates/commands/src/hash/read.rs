@@ -4,105 +4,61 @@ use quorate_resp::ReplyWriter;
 use quorate_values::Hash;
 use quorate_values::listpack::Item;
 
+use super::HASH;
+use crate::Arity::{AtLeast, Exactly};
 use crate::exec::as_hash;
 use crate::generic::cursor::Cursor;
 use crate::generic::scan::{Options, Scanned};
-use crate::{Access, Args, Arity, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Exec, Flags, Keys, Outcome, Spec};
 
-const FAST: Spec = Spec {
-    group: Group::Hash,
-    since: "2.0.0",
-    flags: Flags::READONLY.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::READ)],
-    ..Spec::BLANK
-};
+const FAST: Spec = HASH.on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::READ)]);
 
-const WHOLE: Spec = Spec {
-    arity: Arity::Exactly(2),
-    flags: Flags::READONLY,
-    tips: &["nondeterministic_output_order"],
-    complexity: "O(N) for a hash of N fields",
-    ..FAST
-};
+const WHOLE: Spec = HASH
+    .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
+    .with_tips(&["nondeterministic_output_order"])
+    .complexity("O(N) for a hash of N fields");
 
 /// HEXISTS key field
-pub(crate) static HEXISTS: Spec = Spec {
-    name: "hexists",
-    arity: Arity::Exactly(3),
-    keys: &[(Keys::At(1), Access::LOOK)],
-    summary: "Checks whether a hash has a field.",
-    run: Run::Data(hexists),
-    ..FAST
-};
+pub(crate) static HEXISTS: Spec = Spec::of(HASH, "hexists", Exactly(3), hexists)
+    .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
+    .summary("Checks whether a hash has a field.");
 
 /// HGET key field
-pub(crate) static HGET: Spec = Spec {
-    name: "hget",
-    arity: Arity::Exactly(3),
-    summary: "Returns the value of a field of a hash.",
-    run: Run::Data(hget),
-    ..FAST
-};
+pub(crate) static HGET: Spec =
+    Spec::of(FAST, "hget", Exactly(3), hget).summary("Returns the value of a field of a hash.");
 
 /// HGETALL key
-pub(crate) static HGETALL: Spec = Spec {
-    name: "hgetall",
-    summary: "Returns all fields of a hash with their values.",
-    run: Run::Data(hgetall),
-    ..WHOLE
-};
+pub(crate) static HGETALL: Spec =
+    Spec::of(WHOLE, "hgetall", Exactly(2), hgetall).summary("Returns all fields of a hash with their values.");
 
 /// HKEYS key
-pub(crate) static HKEYS: Spec =
-    Spec { name: "hkeys", summary: "Returns all fields of a hash.", run: Run::Data(hkeys), ..WHOLE };
+pub(crate) static HKEYS: Spec = Spec::of(WHOLE, "hkeys", Exactly(2), hkeys).summary("Returns all fields of a hash.");
 
 /// HLEN key
-pub(crate) static HLEN: Spec = Spec {
-    name: "hlen",
-    arity: Arity::Exactly(2),
-    keys: &[(Keys::At(1), Access::LOOK)],
-    summary: "Returns the number of fields of a hash.",
-    run: Run::Data(hlen),
-    ..FAST
-};
+pub(crate) static HLEN: Spec = Spec::of(HASH, "hlen", Exactly(2), hlen)
+    .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
+    .summary("Returns the number of fields of a hash.");
 
 /// HMGET key field [field ...]
-pub(crate) static HMGET: Spec = Spec {
-    name: "hmget",
-    arity: Arity::AtLeast(3),
-    complexity: "O(N) for N fields",
-    summary: "Returns the values of several fields of a hash.",
-    run: Run::Data(hmget),
-    ..FAST
-};
+pub(crate) static HMGET: Spec = Spec::of(FAST, "hmget", AtLeast(3), hmget)
+    .complexity("O(N) for N fields")
+    .summary("Returns the values of several fields of a hash.");
 
 /// HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]
-pub(crate) static HSCAN: Spec = Spec {
-    name: "hscan",
-    arity: Arity::AtLeast(3),
-    flags: Flags::READONLY,
-    tips: &["nondeterministic_output"],
-    since: "2.8.0",
-    complexity: "O(1) for each call, O(N) for a complete iteration over N fields",
-    summary: "Iterates over the fields and values of a hash.",
-    run: Run::Data(hscan),
-    ..FAST
-};
+pub(crate) static HSCAN: Spec = Spec::of(WHOLE, "hscan", AtLeast(3), hscan)
+    .with_tips(&["nondeterministic_output"])
+    .since("2.8.0")
+    .complexity("O(1) for each call, O(N) for a complete iteration over N fields")
+    .summary("Iterates over the fields and values of a hash.");
 
 /// HSTRLEN key field
-pub(crate) static HSTRLEN: Spec = Spec {
-    name: "hstrlen",
-    arity: Arity::Exactly(3),
-    keys: &[(Keys::At(1), Access::LOOK)],
-    since: "3.2.0",
-    summary: "Returns the length in bytes of the value of a field of a hash.",
-    run: Run::Data(hstrlen),
-    ..FAST
-};
+pub(crate) static HSTRLEN: Spec = Spec::of(HASH, "hstrlen", Exactly(3), hstrlen)
+    .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
+    .since("3.2.0")
+    .summary("Returns the length in bytes of the value of a field of a hash.");
 
 /// HVALS key
-pub(crate) static HVALS: Spec =
-    Spec { name: "hvals", summary: "Returns all values of a hash.", run: Run::Data(hvals), ..WHOLE };
+pub(crate) static HVALS: Spec = Spec::of(WHOLE, "hvals", Exactly(2), hvals).summary("Returns all values of a hash.");
 
 /// Replies with the text, or with null.
 fn answer(reply: &mut ReplyWriter<'_>, item: Option<Item<'_>>) {

@@ -1,56 +1,32 @@
 //! HSET, HDEL and related commands: set and remove hash fields.
 
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
-
-const HASH: Spec = Spec { group: Group::Hash, since: "2.0.0", ..Spec::BLANK };
+use super::HASH;
+use crate::Arity::{AtLeast, Exactly};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// HDEL key field [field ...]
-pub(crate) static HDEL: Spec = Spec {
-    name: "hdel",
-    arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::DELETE)],
-    complexity: "O(N) for N fields",
-    summary: "Removes fields of a hash. Removes the hash with its last field.",
-    run: Run::Data(hdel),
-    ..HASH
-};
+pub(crate) static HDEL: Spec = Spec::of(HASH, "hdel", AtLeast(3), hdel)
+    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::DELETE)])
+    .complexity("O(N) for N fields")
+    .summary("Removes fields of a hash. Removes the hash with its last field.");
 
 /// HMSET key field value [field value ...]
-pub(crate) static HMSET: Spec = Spec {
-    name: "hmset",
-    deprecated: Some(("4.0.0", "HSET")),
-    arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::UPDATE)],
-    complexity: "O(N) for N fields",
-    summary: "Sets fields of a hash like HSET, and replies OK.",
-    run: Run::Data(hmset),
-    ..HASH
-};
+pub(crate) static HMSET: Spec = Spec::of(HASH, "hmset", AtLeast(4), hmset)
+    .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::UPDATE)])
+    .replaced_by("4.0.0", "HSET")
+    .complexity("O(N) for N fields")
+    .summary("Sets fields of a hash like HSET, and replies OK.");
 
 /// HSET key field value [field value ...]
-pub(crate) static HSET: Spec = Spec {
-    name: "hset",
-    arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::UPDATE)],
-    complexity: "O(N) for N fields",
-    summary: "Sets fields of a hash. Creates the hash if it does not exist.",
-    run: Run::Data(hset),
-    ..HASH
-};
+pub(crate) static HSET: Spec = Spec::of(HASH, "hset", AtLeast(4), hset)
+    .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::UPDATE)])
+    .complexity("O(N) for N fields")
+    .summary("Sets fields of a hash. Creates the hash if it does not exist.");
 
 /// HSETNX key field value
-pub(crate) static HSETNX: Spec = Spec {
-    name: "hsetnx",
-    arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::INSERT)],
-    summary: "Sets a field of a hash if the field does not exist.",
-    run: Run::Data(hsetnx),
-    ..HASH
-};
+pub(crate) static HSETNX: Spec = Spec::of(HASH, "hsetnx", Exactly(4), hsetnx)
+    .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::INSERT)])
+    .summary("Sets a field of a hash if the field does not exist.");
 
 fn hset(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let added = set_fields(cx, args, "hset")?;

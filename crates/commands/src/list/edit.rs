@@ -2,59 +2,35 @@
 
 use quorate_values::list::{End, Needle};
 
+use super::LIST;
 use super::read::from_front;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
-
-const EDIT: Spec = Spec { group: Group::List, ..Spec::BLANK };
+use crate::Arity::Exactly;
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// LINSERT key BEFORE|AFTER pivot element
-pub(crate) static LINSERT: Spec = Spec {
-    name: "linsert",
-    arity: Arity::Exactly(5),
-    flags: Flags::WRITE.and(Flags::DENY_OOM),
-    keys: &[(Keys::At(1), Access::INSERT)],
-    since: "2.2.0",
-    complexity: "O(N) for N elements up to the pivot",
-    summary: "Inserts an element before or after another element of a list.",
-    run: Run::Data(linsert),
-    ..EDIT
-};
+pub(crate) static LINSERT: Spec = Spec::of(LIST, "linsert", Exactly(5), linsert)
+    .on_keys(Flags::GROWING, &[(Keys::At(1), Access::INSERT)])
+    .since("2.2.0")
+    .complexity("O(N) for N elements up to the pivot")
+    .summary("Inserts an element before or after another element of a list.");
 
 /// LREM key count element
-pub(crate) static LREM: Spec = Spec {
-    name: "lrem",
-    arity: Arity::Exactly(4),
-    flags: Flags::WRITE,
-    keys: &[(Keys::At(1), Access::DELETE)],
-    complexity: "O(N) for N elements",
-    summary: "Removes elements that equal a value. Removes the list with its last element.",
-    run: Run::Data(lrem),
-    ..EDIT
-};
+pub(crate) static LREM: Spec = Spec::of(LIST, "lrem", Exactly(4), lrem)
+    .on_keys(Flags::WRITE, &[(Keys::At(1), Access::DELETE)])
+    .complexity("O(N) for N elements")
+    .summary("Removes elements that equal a value. Removes the list with its last element.");
 
 /// LSET key index element
-pub(crate) static LSET: Spec = Spec {
-    name: "lset",
-    arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::DENY_OOM),
-    keys: &[(Keys::At(1), Access::UPDATE)],
-    complexity: "O(log N) for N nodes, and O(M) for the elements of one",
-    summary: "Replaces the element at an index.",
-    run: Run::Data(lset),
-    ..EDIT
-};
+pub(crate) static LSET: Spec = Spec::of(LIST, "lset", Exactly(4), lset)
+    .on_keys(Flags::GROWING, &[(Keys::At(1), Access::UPDATE)])
+    .complexity("O(log N) for N nodes, and O(M) for the elements of one")
+    .summary("Replaces the element at an index.");
 
 /// LTRIM key start stop
-pub(crate) static LTRIM: Spec = Spec {
-    name: "ltrim",
-    arity: Arity::Exactly(4),
-    flags: Flags::WRITE,
-    keys: &[(Keys::At(1), Access::DELETE)],
-    complexity: "O(N) for N elements removed",
-    summary: "Removes all elements outside a range of indices. Removes an empty list.",
-    run: Run::Data(ltrim),
-    ..EDIT
-};
+pub(crate) static LTRIM: Spec = Spec::of(LIST, "ltrim", Exactly(4), ltrim)
+    .on_keys(Flags::WRITE, &[(Keys::At(1), Access::DELETE)])
+    .complexity("O(N) for N elements removed")
+    .summary("Removes all elements outside a range of indices. Removes an empty list.");
 
 fn lset(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let (key, element) = (args.at(1), args.at(3));

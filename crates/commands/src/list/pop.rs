@@ -4,91 +4,51 @@
 
 use quorate_values::list::End;
 
+use super::LIST;
+use crate::Arity::AtLeast;
 use crate::exec::as_list;
-use crate::{
-    Access, Args, Arity, Block, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec, Split, Timeout,
-    TimeoutReply,
-};
+use crate::{Access, Args, Block, Class, CommandError, Exec, Flags, Keys, Outcome, Spec, Split, Timeout, TimeoutReply};
 
-const POP: Spec = Spec {
-    group: Group::List,
-    arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::READ_DELETE)],
-    complexity: "O(N) for N elements",
-    ..Spec::BLANK
-};
+const POP: Spec =
+    LIST.on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_DELETE)]).complexity("O(N) for N elements");
 
-const BPOP: Spec = Spec {
-    split: Split::FirstFound,
-    group: Group::List,
-    arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::BLOCKING),
-    keys: &[(Keys::Span { first: 1, last: -2, step: 1 }, Access::READ_DELETE)],
-    since: "2.0.0",
-    complexity: "O(N) for N keys",
-    ..Spec::BLANK
-};
+const BPOP: Spec = LIST
+    .on_keys(Flags::WRITE.and(Flags::BLOCKING), &[(Keys::Span { first: 1, last: -2, step: 1 }, Access::READ_DELETE)])
+    .with_split(Split::FirstFound)
+    .since("2.0.0")
+    .complexity("O(N) for N keys");
 
 /// BLMPOP timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]
-pub(crate) static BLMPOP: Spec = Spec {
-    name: "blmpop",
-    arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::MOVABLE_KEYS),
-    keys: &[(Keys::Counted { count_at: 2 }, Access::READ_DELETE)],
-    since: "7.0.0",
-    complexity: "O(N+M) for N keys and M elements",
-    summary: "Removes and returns elements from one end of the first non-empty list. Waits if all are empty.",
-    run: Run::Data(blmpop),
-    ..BPOP
-};
+pub(crate) static BLMPOP: Spec = Spec::of(LIST, "blmpop", AtLeast(5), blmpop)
+    .on_keys(Flags::WRITE.and(Flags::BLOCKING), &[(Keys::Counted { count_at: 2 }, Access::READ_DELETE)])
+    .with_split(Split::FirstFound)
+    .since("7.0.0")
+    .complexity("O(N+M) for N keys and M elements")
+    .summary("Removes and returns elements from one end of the first non-empty list. Waits if all are empty.");
 
 /// BLPOP key [key ...] timeout
-pub(crate) static BLPOP: Spec = Spec {
-    name: "blpop",
-    summary: "Removes and returns the first element of the first non-empty list. Waits if all are empty.",
-    run: Run::Data(|cx, args| bpop(cx, args, End::Front)),
-    ..BPOP
-};
+pub(crate) static BLPOP: Spec = Spec::of(BPOP, "blpop", AtLeast(3), |cx, args| bpop(cx, args, End::Front))
+    .summary("Removes and returns the first element of the first non-empty list. Waits if all are empty.");
 
 /// BRPOP key [key ...] timeout
-pub(crate) static BRPOP: Spec = Spec {
-    name: "brpop",
-    summary: "Removes and returns the last element of the first non-empty list. Waits if all are empty.",
-    run: Run::Data(|cx, args| bpop(cx, args, End::Back)),
-    ..BPOP
-};
+pub(crate) static BRPOP: Spec = Spec::of(BPOP, "brpop", AtLeast(3), |cx, args| bpop(cx, args, End::Back))
+    .summary("Removes and returns the last element of the first non-empty list. Waits if all are empty.");
 
 /// LMPOP numkeys key [key ...] LEFT|RIGHT [COUNT count]
-pub(crate) static LMPOP: Spec = Spec {
-    name: "lmpop",
-    split: Split::FirstFound,
-    group: Group::List,
-    arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.and(Flags::MOVABLE_KEYS),
-    keys: &[(Keys::Counted { count_at: 1 }, Access::READ_DELETE)],
-    since: "7.0.0",
-    complexity: "O(N+M) for N keys and M elements",
-    summary: "Removes and returns elements from one end of the first non-empty list.",
-    run: Run::Data(lmpop),
-    ..Spec::BLANK
-};
+pub(crate) static LMPOP: Spec = Spec::of(LIST, "lmpop", AtLeast(4), lmpop)
+    .on_keys(Flags::WRITE, &[(Keys::Counted { count_at: 1 }, Access::READ_DELETE)])
+    .with_split(Split::FirstFound)
+    .since("7.0.0")
+    .complexity("O(N+M) for N keys and M elements")
+    .summary("Removes and returns elements from one end of the first non-empty list.");
 
 /// LPOP key [count]
-pub(crate) static LPOP: Spec = Spec {
-    name: "lpop",
-    summary: "Removes and returns the first elements of a list. Removes the list with its last element.",
-    run: Run::Data(|cx, args| pop(cx, args, End::Front)),
-    ..POP
-};
+pub(crate) static LPOP: Spec = Spec::of(POP, "lpop", AtLeast(2), |cx, args| pop(cx, args, End::Front))
+    .summary("Removes and returns the first elements of a list. Removes the list with its last element.");
 
 /// RPOP key [count]
-pub(crate) static RPOP: Spec = Spec {
-    name: "rpop",
-    summary: "Removes and returns the last elements of a list. Removes the list with its last element.",
-    run: Run::Data(|cx, args| pop(cx, args, End::Back)),
-    ..POP
-};
+pub(crate) static RPOP: Spec = Spec::of(POP, "rpop", AtLeast(2), |cx, args| pop(cx, args, End::Back))
+    .summary("Removes and returns the last elements of a list. Removes the list with its last element.");
 
 /// The event of a pop at this end, which is also the command's name.
 pub(super) fn event(end: End) -> &'static str {

@@ -2,50 +2,30 @@
 
 use quorate_values::list::End;
 
-use crate::{Access, Args, Arity, Class, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use super::LIST;
+use crate::Arity::AtLeast;
+use crate::{Access, Args, Class, Exec, Flags, Keys, Outcome, Spec};
 
-const PUSH: Spec = Spec {
-    group: Group::List,
-    arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::INSERT)],
-    complexity: "O(N) for N elements",
-    ..Spec::BLANK
-};
+const PUSH: Spec =
+    LIST.on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::INSERT)]).complexity("O(N) for N elements");
 
 /// LPUSH key element [element ...]
-pub(crate) static LPUSH: Spec = Spec {
-    name: "lpush",
-    summary: "Adds elements at the start of a list. Creates the list if it does not exist.",
-    run: Run::Data(|cx, args| push(cx, args, End::Front)),
-    ..PUSH
-};
+pub(crate) static LPUSH: Spec = Spec::of(PUSH, "lpush", AtLeast(3), |cx, args| push(cx, args, End::Front))
+    .summary("Adds elements at the start of a list. Creates the list if it does not exist.");
 
 /// LPUSHX key element [element ...]
-pub(crate) static LPUSHX: Spec = Spec {
-    name: "lpushx",
-    since: "2.2.0",
-    summary: "Adds elements at the start of a list if it exists.",
-    run: Run::Data(|cx, args| push_if_there(cx, args, End::Front)),
-    ..PUSH
-};
+pub(crate) static LPUSHX: Spec = Spec::of(PUSH, "lpushx", AtLeast(3), |cx, args| push_if_there(cx, args, End::Front))
+    .since("2.2.0")
+    .summary("Adds elements at the start of a list if it exists.");
 
 /// RPUSH key element [element ...]
-pub(crate) static RPUSH: Spec = Spec {
-    name: "rpush",
-    summary: "Adds elements at the end of a list. Creates the list if it does not exist.",
-    run: Run::Data(|cx, args| push(cx, args, End::Back)),
-    ..PUSH
-};
+pub(crate) static RPUSH: Spec = Spec::of(PUSH, "rpush", AtLeast(3), |cx, args| push(cx, args, End::Back))
+    .summary("Adds elements at the end of a list. Creates the list if it does not exist.");
 
 /// RPUSHX key element [element ...]
-pub(crate) static RPUSHX: Spec = Spec {
-    name: "rpushx",
-    since: "2.2.0",
-    summary: "Adds elements at the end of a list if it exists.",
-    run: Run::Data(|cx, args| push_if_there(cx, args, End::Back)),
-    ..PUSH
-};
+pub(crate) static RPUSHX: Spec = Spec::of(PUSH, "rpushx", AtLeast(3), |cx, args| push_if_there(cx, args, End::Back))
+    .since("2.2.0")
+    .summary("Adds elements at the end of a list if it exists.");
 
 /// The event of a push at this end.
 pub(super) fn event(end: End) -> &'static str {

@@ -2,53 +2,33 @@
 
 use quorate_values::list::Needle;
 
+use super::LIST;
+use crate::Arity::{AtLeast, Exactly};
 use crate::exec::as_list;
-use crate::{Access, Args, Arity, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
-const READ: Spec =
-    Spec { group: Group::List, flags: Flags::READONLY, keys: &[(Keys::At(1), Access::READ)], ..Spec::BLANK };
+const READ: Spec = LIST.on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)]);
 
 /// LINDEX key index
-pub(crate) static LINDEX: Spec = Spec {
-    name: "lindex",
-    arity: Arity::Exactly(3),
-    complexity: "O(log N) for N nodes, and O(M) for the elements of one",
-    summary: "Returns the element at an index.",
-    run: Run::Data(lindex),
-    ..READ
-};
+pub(crate) static LINDEX: Spec = Spec::of(READ, "lindex", Exactly(3), lindex)
+    .complexity("O(log N) for N nodes, and O(M) for the elements of one")
+    .summary("Returns the element at an index.");
 
 /// LLEN key
-pub(crate) static LLEN: Spec = Spec {
-    name: "llen",
-    arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::LOOK)],
-    summary: "Returns the number of elements of a list.",
-    run: Run::Data(llen),
-    ..READ
-};
+pub(crate) static LLEN: Spec = Spec::of(LIST, "llen", Exactly(2), llen)
+    .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
+    .summary("Returns the number of elements of a list.");
 
 /// LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]
-pub(crate) static LPOS: Spec = Spec {
-    name: "lpos",
-    arity: Arity::AtLeast(3),
-    since: "6.0.6",
-    complexity: "O(N) for N elements",
-    summary: "Returns the indices of elements that equal a value.",
-    run: Run::Data(lpos),
-    ..READ
-};
+pub(crate) static LPOS: Spec = Spec::of(READ, "lpos", AtLeast(3), lpos)
+    .since("6.0.6")
+    .complexity("O(N) for N elements")
+    .summary("Returns the indices of elements that equal a value.");
 
 /// LRANGE key start stop
-pub(crate) static LRANGE: Spec = Spec {
-    name: "lrange",
-    arity: Arity::Exactly(4),
-    complexity: "O(log N) for N nodes, and O(M) for M elements returned",
-    summary: "Returns the elements between two indices.",
-    run: Run::Data(lrange),
-    ..READ
-};
+pub(crate) static LRANGE: Spec = Spec::of(READ, "lrange", Exactly(4), lrange)
+    .complexity("O(log N) for N nodes, and O(M) for M elements returned")
+    .summary("Returns the elements between two indices.");
 
 fn llen(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let len = cx.list(args.at(1))?.map_or(0, |list| list.len());

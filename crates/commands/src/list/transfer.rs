@@ -3,66 +3,40 @@
 use quorate_values::list::End;
 
 use super::pop::{taken, wait};
-use super::push;
+use super::{LIST, push};
+use crate::Arity::Exactly;
 use crate::exec::as_list;
-use crate::{
-    Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec, Split, Timeout,
-    TimeoutReply,
-};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec, Split, Timeout, TimeoutReply};
 
-const MOVE: Spec = Spec {
-    split: Split::Element,
-    group: Group::List,
-    flags: Flags::WRITE.and(Flags::DENY_OOM),
-    keys: &[(Keys::At(1), Access::READ_DELETE), (Keys::At(2), Access::INSERT)],
-    ..Spec::BLANK
-};
-
-const BLOCKING: Flags = Flags::WRITE.and(Flags::DENY_OOM).and(Flags::BLOCKING);
+const MOVE: Spec = LIST
+    .on_keys(Flags::GROWING, &[(Keys::At(1), Access::READ_DELETE), (Keys::At(2), Access::INSERT)])
+    .with_split(Split::Element);
 
 /// BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout
-pub(crate) static BLMOVE: Spec = Spec {
-    name: "blmove",
-    arity: Arity::Exactly(6),
-    flags: BLOCKING,
-    since: "6.2.0",
-    summary: "Moves an element from an end of one list to an end of another. Waits if the list is empty.",
-    run: Run::Data(blmove),
-    ..MOVE
-};
+pub(crate) static BLMOVE: Spec = Spec::of(LIST, "blmove", Exactly(6), blmove)
+    .on_keys(Flags::GROWING.and(Flags::BLOCKING), &[(Keys::At(1), Access::READ_DELETE), (Keys::At(2), Access::INSERT)])
+    .with_split(Split::Element)
+    .since("6.2.0")
+    .summary("Moves an element from an end of one list to an end of another. Waits if the list is empty.");
 
 /// BRPOPLPUSH source destination timeout
-pub(crate) static BRPOPLPUSH: Spec = Spec {
-    name: "brpoplpush",
-    deprecated: Some(("6.2.0", "BLMOVE with RIGHT and LEFT")),
-    arity: Arity::Exactly(4),
-    flags: BLOCKING,
-    since: "2.2.0",
-    summary: "Moves the last element of one list to the start of another. Waits if the list is empty.",
-    run: Run::Data(brpoplpush),
-    ..MOVE
-};
+pub(crate) static BRPOPLPUSH: Spec = Spec::of(LIST, "brpoplpush", Exactly(4), brpoplpush)
+    .on_keys(Flags::GROWING.and(Flags::BLOCKING), &[(Keys::At(1), Access::READ_DELETE), (Keys::At(2), Access::INSERT)])
+    .with_split(Split::Element)
+    .since("2.2.0")
+    .replaced_by("6.2.0", "BLMOVE with RIGHT and LEFT")
+    .summary("Moves the last element of one list to the start of another. Waits if the list is empty.");
 
 /// LMOVE source destination LEFT|RIGHT LEFT|RIGHT
-pub(crate) static LMOVE: Spec = Spec {
-    name: "lmove",
-    arity: Arity::Exactly(5),
-    since: "6.2.0",
-    summary: "Moves an element from an end of one list to an end of another.",
-    run: Run::Data(lmove),
-    ..MOVE
-};
+pub(crate) static LMOVE: Spec = Spec::of(MOVE, "lmove", Exactly(5), lmove)
+    .since("6.2.0")
+    .summary("Moves an element from an end of one list to an end of another.");
 
 /// RPOPLPUSH source destination
-pub(crate) static RPOPLPUSH: Spec = Spec {
-    name: "rpoplpush",
-    deprecated: Some(("6.2.0", "LMOVE with RIGHT and LEFT")),
-    arity: Arity::Exactly(3),
-    since: "1.2.0",
-    summary: "Moves the last element of one list to the start of another.",
-    run: Run::Data(rpoplpush),
-    ..MOVE
-};
+pub(crate) static RPOPLPUSH: Spec = Spec::of(MOVE, "rpoplpush", Exactly(3), rpoplpush)
+    .since("1.2.0")
+    .replaced_by("6.2.0", "LMOVE with RIGHT and LEFT")
+    .summary("Moves the last element of one list to the start of another.");
 
 fn lmove(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let (from, to) = (super::end(args, 3)?, super::end(args, 4)?);

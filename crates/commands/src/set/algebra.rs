@@ -6,93 +6,55 @@ use foldhash::{HashSet, HashSetExt as _};
 use quorate_values::listpack::Item;
 use quorate_values::{Intset, Limits, Set, SetView, Value};
 
+use super::SET;
+use crate::Arity::AtLeast;
 use crate::exec::as_set;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
-const READING: Spec = Spec {
-    group: Group::Set,
-    arity: Arity::AtLeast(2),
-    flags: Flags::READONLY,
-    keys: &[(Keys::Span { first: 1, last: -1, step: 1 }, Access::READ)],
-    tips: &["nondeterministic_output_order"],
-    complexity: "O(N) for N members in all sets",
-    ..Spec::BLANK
-};
+const READING: Spec = SET
+    .on_keys(Flags::READONLY, &[(Keys::all_from(1), Access::READ)])
+    .with_tips(&["nondeterministic_output_order"])
+    .complexity("O(N) for N members in all sets");
 
-const SOURCES: Keys = Keys::Span { first: 2, last: -1, step: 1 };
-
-const STORING: Spec = Spec {
-    group: Group::Set,
-    arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::DENY_OOM),
-    keys: &[(Keys::At(1), Access::OVERWRITE), (SOURCES, Access::READ)],
-    complexity: "O(N) for N members in all sets",
-    ..Spec::BLANK
-};
+const STORING: Spec = SET
+    .on_keys(Flags::GROWING, &[(Keys::At(1), Access::OVERWRITE), (Keys::all_from(2), Access::READ)])
+    .complexity("O(N) for N members in all sets");
 
 /// SDIFF key [key ...]
-pub(crate) static SDIFF: Spec = Spec {
-    name: "sdiff",
-    summary: "Returns the members of the first set that are in none of the others.",
-    run: Run::Data(|cx, args| answer(cx, args, difference)),
-    ..READING
-};
+pub(crate) static SDIFF: Spec = Spec::of(READING, "sdiff", AtLeast(2), |cx, args| answer(cx, args, difference))
+    .summary("Returns the members of the first set that are in none of the others.");
 
 /// SDIFFSTORE destination key [key ...]
-pub(crate) static SDIFFSTORE: Spec = Spec {
-    name: "sdiffstore",
-    summary: "Stores the members of the first set that are in none of the others.",
-    run: Run::Data(|cx, args| store(cx, args, difference, "sdiffstore")),
-    ..STORING
-};
+pub(crate) static SDIFFSTORE: Spec =
+    Spec::of(STORING, "sdiffstore", AtLeast(3), |cx, args| store(cx, args, difference, "sdiffstore"))
+        .summary("Stores the members of the first set that are in none of the others.");
 
 /// SINTER key [key ...]
-pub(crate) static SINTER: Spec = Spec {
-    name: "sinter",
-    complexity: "O(N*M) for M sets, the smallest of N members",
-    summary: "Returns the members that all sets have.",
-    run: Run::Data(|cx, args| answer(cx, args, intersection)),
-    ..READING
-};
+pub(crate) static SINTER: Spec = Spec::of(READING, "sinter", AtLeast(2), |cx, args| answer(cx, args, intersection))
+    .complexity("O(N*M) for M sets, the smallest of N members")
+    .summary("Returns the members that all sets have.");
 
 /// SINTERCARD numkeys key [key ...] [LIMIT limit]
-pub(crate) static SINTERCARD: Spec = Spec {
-    name: "sintercard",
-    arity: Arity::AtLeast(3),
-    flags: Flags::READONLY.and(Flags::MOVABLE_KEYS),
-    keys: &[(Keys::Counted { count_at: 1 }, Access::READ)],
-    tips: &[],
-    since: "7.0.0",
-    complexity: "O(N*M) for M sets, the smallest of N members",
-    summary: "Counts the members that all sets have.",
-    run: Run::Data(sintercard),
-    ..READING
-};
+pub(crate) static SINTERCARD: Spec = Spec::of(SET, "sintercard", AtLeast(3), sintercard)
+    .on_keys(Flags::READONLY, &[(Keys::Counted { count_at: 1 }, Access::READ)])
+    .since("7.0.0")
+    .complexity("O(N*M) for M sets, the smallest of N members")
+    .summary("Counts the members that all sets have.");
 
 /// SINTERSTORE destination key [key ...]
-pub(crate) static SINTERSTORE: Spec = Spec {
-    name: "sinterstore",
-    complexity: "O(N*M) for M sets, the smallest of N members",
-    summary: "Stores the members that all sets have.",
-    run: Run::Data(|cx, args| store(cx, args, intersection, "sinterstore")),
-    ..STORING
-};
+pub(crate) static SINTERSTORE: Spec =
+    Spec::of(STORING, "sinterstore", AtLeast(3), |cx, args| store(cx, args, intersection, "sinterstore"))
+        .complexity("O(N*M) for M sets, the smallest of N members")
+        .summary("Stores the members that all sets have.");
 
 /// SUNION key [key ...]
-pub(crate) static SUNION: Spec = Spec {
-    name: "sunion",
-    summary: "Returns the members that at least one set has.",
-    run: Run::Data(|cx, args| answer(cx, args, union)),
-    ..READING
-};
+pub(crate) static SUNION: Spec = Spec::of(READING, "sunion", AtLeast(2), |cx, args| answer(cx, args, union))
+    .summary("Returns the members that at least one set has.");
 
 /// SUNIONSTORE destination key [key ...]
-pub(crate) static SUNIONSTORE: Spec = Spec {
-    name: "sunionstore",
-    summary: "Stores the members that at least one set has.",
-    run: Run::Data(|cx, args| store(cx, args, union, "sunionstore")),
-    ..STORING
-};
+pub(crate) static SUNIONSTORE: Spec =
+    Spec::of(STORING, "sunionstore", AtLeast(3), |cx, args| store(cx, args, union, "sunionstore"))
+        .summary("Stores the members that at least one set has.");
 
 /// The sets at some keys in order; `None` for a missing key.
 type Sources<'s> = Vec<Option<&'s Set>>;

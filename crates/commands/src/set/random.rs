@@ -7,37 +7,25 @@ use quorate_stdx::Rng;
 use quorate_values::Set;
 use quorate_values::listpack::Item;
 
+use super::SET;
+use crate::Arity::AtLeast;
 use crate::exec::as_set;
 use crate::sample::{Count, distinct, draw_distinct, pick, repeat};
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// SPOP key [count]
-pub(crate) static SPOP: Spec = Spec {
-    name: "spop",
-    group: Group::Set,
-    arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::READ_DELETE)],
-    tips: &["nondeterministic_output"],
-    complexity: "O(N) for N members taken; O(M) for a set of M members if there are several",
-    summary: "Removes and returns one or more members of a set, chosen at random.",
-    run: Run::Data(spop),
-    ..Spec::BLANK
-};
+pub(crate) static SPOP: Spec = Spec::of(SET, "spop", AtLeast(2), spop)
+    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_DELETE)])
+    .with_tips(&["nondeterministic_output"])
+    .complexity("O(N) for N members taken; O(M) for a set of M members if there are several")
+    .summary("Removes and returns one or more members of a set, chosen at random.");
 
 /// SRANDMEMBER key [count]
-pub(crate) static SRANDMEMBER: Spec = Spec {
-    name: "srandmember",
-    group: Group::Set,
-    arity: Arity::AtLeast(2),
-    flags: Flags::READONLY,
-    keys: &[(Keys::At(1), Access::READ)],
-    tips: &["nondeterministic_output"],
-    complexity: "O(N) for N members returned; O(M) for a set of M members if there are several",
-    summary: "Returns one or more members of a set, chosen at random.",
-    run: Run::Data(srandmember),
-    ..Spec::BLANK
-};
+pub(crate) static SRANDMEMBER: Spec = Spec::of(SET, "srandmember", AtLeast(2), srandmember)
+    .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
+    .with_tips(&["nondeterministic_output"])
+    .complexity("O(N) for N members returned; O(M) for a set of M members if there are several")
+    .summary("Returns one or more members of a set, chosen at random.");
 
 /// Maximum number of members in one propagated SREM.
 const BATCH: usize = 1024;

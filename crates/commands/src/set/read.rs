@@ -2,74 +2,44 @@
 
 use quorate_values::Set;
 
+use super::SET;
+use crate::Arity::{AtLeast, Exactly};
 use crate::exec::as_set;
 use crate::generic::cursor::Cursor;
 use crate::generic::scan::{Options, Scanned};
-use crate::{Access, Args, Arity, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Exec, Flags, Keys, Outcome, Spec};
 
-const FAST: Spec = Spec {
-    group: Group::Set,
-    flags: Flags::READONLY.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::LOOK)],
-    ..Spec::BLANK
-};
+const FAST: Spec = SET.on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)]);
 
 /// SCARD key
-pub(crate) static SCARD: Spec = Spec {
-    name: "scard",
-    arity: Arity::Exactly(2),
-    summary: "Returns the number of members of a set.",
-    run: Run::Data(scard),
-    ..FAST
-};
+pub(crate) static SCARD: Spec =
+    Spec::of(FAST, "scard", Exactly(2), scard).summary("Returns the number of members of a set.");
 
 /// SISMEMBER key member
-pub(crate) static SISMEMBER: Spec = Spec {
-    name: "sismember",
-    arity: Arity::Exactly(3),
-    summary: "Checks whether a set has a member.",
-    run: Run::Data(sismember),
-    ..FAST
-};
+pub(crate) static SISMEMBER: Spec =
+    Spec::of(FAST, "sismember", Exactly(3), sismember).summary("Checks whether a set has a member.");
 
 /// SMEMBERS key
-pub(crate) static SMEMBERS: Spec = Spec {
-    name: "smembers",
-    arity: Arity::Exactly(2),
-    flags: Flags::READONLY,
-    keys: &[(Keys::At(1), Access::READ)],
-    tips: &["nondeterministic_output_order"],
-    complexity: "O(N) for a set of N members",
-    summary: "Returns all members of a set.",
-    run: Run::Data(smembers),
-    ..FAST
-};
+pub(crate) static SMEMBERS: Spec = Spec::of(SET, "smembers", Exactly(2), smembers)
+    .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
+    .with_tips(&["nondeterministic_output_order"])
+    .complexity("O(N) for a set of N members")
+    .summary("Returns all members of a set.");
 
 /// SMISMEMBER key member [member ...]
-pub(crate) static SMISMEMBER: Spec = Spec {
-    name: "smismember",
-    arity: Arity::AtLeast(3),
-    keys: &[(Keys::At(1), Access::READ)],
-    since: "6.2.0",
-    complexity: "O(N) for N members",
-    summary: "Checks whether a set has each of several members.",
-    run: Run::Data(smismember),
-    ..FAST
-};
+pub(crate) static SMISMEMBER: Spec = Spec::of(SET, "smismember", AtLeast(3), smismember)
+    .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::READ)])
+    .since("6.2.0")
+    .complexity("O(N) for N members")
+    .summary("Checks whether a set has each of several members.");
 
 /// SSCAN key cursor [MATCH pattern] [COUNT count]
-pub(crate) static SSCAN: Spec = Spec {
-    name: "sscan",
-    arity: Arity::AtLeast(3),
-    flags: Flags::READONLY,
-    keys: &[(Keys::At(1), Access::READ)],
-    tips: &["nondeterministic_output"],
-    since: "2.8.0",
-    complexity: "O(1) for each call, O(N) for a complete iteration over N members",
-    summary: "Iterates over the members of a set.",
-    run: Run::Data(sscan),
-    ..FAST
-};
+pub(crate) static SSCAN: Spec = Spec::of(SET, "sscan", AtLeast(3), sscan)
+    .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
+    .with_tips(&["nondeterministic_output"])
+    .since("2.8.0")
+    .complexity("O(1) for each call, O(N) for a complete iteration over N members")
+    .summary("Iterates over the members of a set.");
 
 fn scard(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let len = cx.set(args.at(1))?.map_or(0, Set::len);

@@ -1,45 +1,27 @@
 //! SADD, SREM and SMOVE: add, remove and move members.
 
+use super::SET;
+use crate::Arity::{AtLeast, Exactly};
 use crate::exec::as_set;
-use crate::{Access, Args, Arity, Class, Exec, Flags, Group, Keys, Outcome, Run, Spec, Split};
-
-const SET: Spec = Spec { group: Group::Set, ..Spec::BLANK };
+use crate::{Access, Args, Class, Exec, Flags, Keys, Outcome, Spec, Split};
 
 /// SADD key member [member ...]
-pub(crate) static SADD: Spec = Spec {
-    name: "sadd",
-    arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::INSERT)],
-    complexity: "O(N) for N members",
-    summary: "Adds members to a set. Creates the set if it does not exist.",
-    run: Run::Data(sadd),
-    ..SET
-};
+pub(crate) static SADD: Spec = Spec::of(SET, "sadd", AtLeast(3), sadd)
+    .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::INSERT)])
+    .complexity("O(N) for N members")
+    .summary("Adds members to a set. Creates the set if it does not exist.");
 
 /// SMOVE source destination member
-pub(crate) static SMOVE: Spec = Spec {
-    name: "smove",
-    split: Split::Member,
-    arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::READ_DELETE), (Keys::At(2), Access::INSERT)],
-    summary: "Moves a member from one set to another.",
-    run: Run::Data(smove),
-    ..SET
-};
+pub(crate) static SMOVE: Spec = Spec::of(SET, "smove", Exactly(4), smove)
+    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_DELETE), (Keys::At(2), Access::INSERT)])
+    .with_split(Split::Member)
+    .summary("Moves a member from one set to another.");
 
 /// SREM key member [member ...]
-pub(crate) static SREM: Spec = Spec {
-    name: "srem",
-    arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::DELETE)],
-    complexity: "O(N) for N members",
-    summary: "Removes members of a set. Removes the set with its last member.",
-    run: Run::Data(srem),
-    ..SET
-};
+pub(crate) static SREM: Spec = Spec::of(SET, "srem", AtLeast(3), srem)
+    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::DELETE)])
+    .complexity("O(N) for N members")
+    .summary("Removes members of a set. Removes the set with its last member.");
 
 fn sadd(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.at(1);

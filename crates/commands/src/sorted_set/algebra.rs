@@ -9,88 +9,61 @@ use foldhash::{HashMap, HashMapExt as _};
 use quorate_values::listpack::Item;
 use quorate_values::{Set, ValueRef, ZSet, parse_double};
 
+use super::SORTED_SET;
 use super::range::store;
 use super::reply::Scores;
-use crate::{Access, Args, Arity, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use crate::Arity::AtLeast;
+use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
-const READING: Spec = Spec {
-    group: Group::SortedSet,
-    arity: Arity::AtLeast(3),
-    flags: Flags::READONLY.and(Flags::MOVABLE_KEYS),
-    keys: &[(Keys::Counted { count_at: 1 }, Access::READ)],
-    since: "6.2.0",
-    complexity: "O(N)+O(M*log(M)) for N members in all sorted sets, and M members of the result",
-    ..Spec::BLANK
-};
+const READING: Spec = SORTED_SET
+    .on_keys(Flags::READONLY, &[(Keys::Counted { count_at: 1 }, Access::READ)])
+    .since("6.2.0")
+    .complexity("O(N)+O(M*log(M)) for N members in all sorted sets, and M members of the result");
 
-const STORING: Spec = Spec {
-    arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::MOVABLE_KEYS),
-    keys: &[(Keys::At(1), Access::OVERWRITE), (Keys::Counted { count_at: 2 }, Access::READ)],
-    ..READING
-};
+const STORING: Spec = SORTED_SET
+    .on_keys(Flags::GROWING, &[(Keys::At(1), Access::OVERWRITE), (Keys::Counted { count_at: 2 }, Access::READ)])
+    .since("6.2.0")
+    .complexity("O(N)+O(M*log(M)) for N members in all sorted sets, and M members of the result");
 
 /// ZDIFF numkeys key [key ...] [WITHSCORES]
-pub(crate) static ZDIFF: Spec = Spec {
-    name: "zdiff",
-    summary: "Returns the members of the first sorted set that are in none of the others.",
-    run: Run::Data(|cx, args| answer(cx, args, Operation::Difference, "zdiff")),
-    ..READING
-};
+pub(crate) static ZDIFF: Spec =
+    Spec::of(READING, "zdiff", AtLeast(3), |cx, args| answer(cx, args, Operation::Difference, "zdiff"))
+        .summary("Returns the members of the first sorted set that are in none of the others.");
 
 /// ZDIFFSTORE destination numkeys key [key ...]
-pub(crate) static ZDIFFSTORE: Spec = Spec {
-    name: "zdiffstore",
-    summary: "Stores the members of the first sorted set that are in none of the others.",
-    run: Run::Data(|cx, args| combine(cx, args, Operation::Difference, "zdiffstore")),
-    ..STORING
-};
+pub(crate) static ZDIFFSTORE: Spec =
+    Spec::of(STORING, "zdiffstore", AtLeast(4), |cx, args| combine(cx, args, Operation::Difference, "zdiffstore"))
+        .summary("Stores the members of the first sorted set that are in none of the others.");
 
 /// ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]
-pub(crate) static ZINTER: Spec = Spec {
-    name: "zinter",
-    complexity: "O(N*K)+O(M*log(M)) for K sorted sets, the smallest of N members, and M members of the result",
-    summary: "Returns the members that all sorted sets have.",
-    run: Run::Data(|cx, args| answer(cx, args, Operation::Intersection, "zinter")),
-    ..READING
-};
+pub(crate) static ZINTER: Spec =
+    Spec::of(READING, "zinter", AtLeast(3), |cx, args| answer(cx, args, Operation::Intersection, "zinter"))
+        .complexity("O(N*K)+O(M*log(M)) for K sorted sets, the smallest of N members, and M members of the result")
+        .summary("Returns the members that all sorted sets have.");
 
 /// ZINTERCARD numkeys key [key ...] [LIMIT limit]
-pub(crate) static ZINTERCARD: Spec = Spec {
-    name: "zintercard",
-    since: "7.0.0",
-    complexity: "O(N*K) for K sorted sets, the smallest of N members",
-    summary: "Counts the members that all sorted sets have.",
-    run: Run::Data(zintercard),
-    ..READING
-};
+pub(crate) static ZINTERCARD: Spec = Spec::of(READING, "zintercard", AtLeast(3), zintercard)
+    .since("7.0.0")
+    .complexity("O(N*K) for K sorted sets, the smallest of N members")
+    .summary("Counts the members that all sorted sets have.");
 
 /// ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX|COUNT]
-pub(crate) static ZINTERSTORE: Spec = Spec {
-    name: "zinterstore",
-    since: "2.0.0",
-    complexity: "O(N*K)+O(M*log(M)) for K sorted sets, the smallest of N members, and M members of the result",
-    summary: "Stores the members that all sorted sets have.",
-    run: Run::Data(|cx, args| combine(cx, args, Operation::Intersection, "zinterstore")),
-    ..STORING
-};
+pub(crate) static ZINTERSTORE: Spec =
+    Spec::of(STORING, "zinterstore", AtLeast(4), |cx, args| combine(cx, args, Operation::Intersection, "zinterstore"))
+        .since("2.0.0")
+        .complexity("O(N*K)+O(M*log(M)) for K sorted sets, the smallest of N members, and M members of the result")
+        .summary("Stores the members that all sorted sets have.");
 
 /// ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]
-pub(crate) static ZUNION: Spec = Spec {
-    name: "zunion",
-    summary: "Returns the members that at least one sorted set has.",
-    run: Run::Data(|cx, args| answer(cx, args, Operation::Union, "zunion")),
-    ..READING
-};
+pub(crate) static ZUNION: Spec =
+    Spec::of(READING, "zunion", AtLeast(3), |cx, args| answer(cx, args, Operation::Union, "zunion"))
+        .summary("Returns the members that at least one sorted set has.");
 
 /// ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX|COUNT]
-pub(crate) static ZUNIONSTORE: Spec = Spec {
-    name: "zunionstore",
-    since: "2.0.0",
-    summary: "Stores the members that at least one sorted set has.",
-    run: Run::Data(|cx, args| combine(cx, args, Operation::Union, "zunionstore")),
-    ..STORING
-};
+pub(crate) static ZUNIONSTORE: Spec =
+    Spec::of(STORING, "zunionstore", AtLeast(4), |cx, args| combine(cx, args, Operation::Union, "zunionstore"))
+        .since("2.0.0")
+        .summary("Stores the members that at least one sorted set has.");
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Operation {

@@ -4,91 +4,59 @@
 
 use quorate_values::listpack::Item;
 
+use super::SORTED_SET;
 use super::reply::Scores;
+use crate::Arity::AtLeast;
 use crate::exec::as_zset;
-use crate::{
-    Access, Args, Arity, Block, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec, Split, Timeout,
-    TimeoutReply,
-};
+use crate::{Access, Args, Block, Class, CommandError, Exec, Flags, Keys, Outcome, Spec, Split, Timeout, TimeoutReply};
 
-const POPPING: Spec = Spec {
-    group: Group::SortedSet,
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::READ_DELETE)],
-    since: "5.0.0",
-    complexity: "O(log(N)*M) for M members taken of N",
-    ..Spec::BLANK
-};
+const POPPING: Spec = SORTED_SET
+    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_DELETE)])
+    .since("5.0.0")
+    .complexity("O(log(N)*M) for M members taken of N");
 
-const BLOCKING: Spec = Spec {
-    split: Split::FirstFound,
-    arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::FAST).and(Flags::BLOCKING),
-    keys: &[(Keys::Span { first: 1, last: -2, step: 1 }, Access::READ_DELETE)],
-    complexity: "O(log(N)) for N members",
-    ..POPPING
-};
+const BLOCKING: Spec = SORTED_SET
+    .on_keys(
+        Flags::FAST_WRITE.and(Flags::BLOCKING),
+        &[(Keys::Span { first: 1, last: -2, step: 1 }, Access::READ_DELETE)],
+    )
+    .with_split(Split::FirstFound)
+    .since("5.0.0")
+    .complexity("O(log(N)) for N members");
 
 /// BZMPOP timeout numkeys key [key ...] MIN|MAX [COUNT count]
-pub(crate) static BZMPOP: Spec = Spec {
-    name: "bzmpop",
-    arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::MOVABLE_KEYS),
-    keys: &[(Keys::Counted { count_at: 2 }, Access::READ_DELETE)],
-    since: "7.0.0",
-    complexity: "O(K)+O(M*log(N)) for K keys and M members taken of N",
-    summary: "Removes and returns members from the first non-empty sorted set. Waits if all are empty.",
-    run: Run::Data(bzmpop),
-    ..BLOCKING
-};
+pub(crate) static BZMPOP: Spec = Spec::of(SORTED_SET, "bzmpop", AtLeast(5), bzmpop)
+    .on_keys(Flags::WRITE.and(Flags::BLOCKING), &[(Keys::Counted { count_at: 2 }, Access::READ_DELETE)])
+    .with_split(Split::FirstFound)
+    .since("7.0.0")
+    .complexity("O(K)+O(M*log(N)) for K keys and M members taken of N")
+    .summary("Removes and returns members from the first non-empty sorted set. Waits if all are empty.");
 
 /// BZPOPMAX key [key ...] timeout
-pub(crate) static BZPOPMAX: Spec = Spec {
-    name: "bzpopmax",
-    summary: "Removes and returns the highest-scored member of the first non-empty sorted set. Waits if all are empty.",
-    run: Run::Data(|cx, args| bzpop(cx, args, End::Max)),
-    ..BLOCKING
-};
+pub(crate) static BZPOPMAX: Spec = Spec::of(BLOCKING, "bzpopmax", AtLeast(3), |cx, args| bzpop(cx, args, End::Max))
+    .summary(
+        "Removes and returns the highest-scored member of the first non-empty sorted set. Waits if all are empty.",
+    );
 
 /// BZPOPMIN key [key ...] timeout
-pub(crate) static BZPOPMIN: Spec = Spec {
-    name: "bzpopmin",
-    summary: "Removes and returns the lowest-scored member of the first non-empty sorted set. Waits if all are empty.",
-    run: Run::Data(|cx, args| bzpop(cx, args, End::Min)),
-    ..BLOCKING
-};
+pub(crate) static BZPOPMIN: Spec = Spec::of(BLOCKING, "bzpopmin", AtLeast(3), |cx, args| bzpop(cx, args, End::Min))
+    .summary("Removes and returns the lowest-scored member of the first non-empty sorted set. Waits if all are empty.");
 
 /// ZMPOP numkeys key [key ...] MIN|MAX [COUNT count]
-pub(crate) static ZMPOP: Spec = Spec {
-    name: "zmpop",
-    split: Split::FirstFound,
-    arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.and(Flags::MOVABLE_KEYS),
-    keys: &[(Keys::Counted { count_at: 1 }, Access::READ_DELETE)],
-    since: "7.0.0",
-    complexity: "O(K)+O(M*log(N)) for K keys and M members taken of N",
-    summary: "Removes and returns members from the first non-empty sorted set.",
-    run: Run::Data(zmpop),
-    ..POPPING
-};
+pub(crate) static ZMPOP: Spec = Spec::of(SORTED_SET, "zmpop", AtLeast(4), zmpop)
+    .on_keys(Flags::WRITE, &[(Keys::Counted { count_at: 1 }, Access::READ_DELETE)])
+    .with_split(Split::FirstFound)
+    .since("7.0.0")
+    .complexity("O(K)+O(M*log(N)) for K keys and M members taken of N")
+    .summary("Removes and returns members from the first non-empty sorted set.");
 
 /// ZPOPMAX key [count]
-pub(crate) static ZPOPMAX: Spec = Spec {
-    name: "zpopmax",
-    arity: Arity::AtLeast(2),
-    summary: "Removes and returns the members with the highest scores.",
-    run: Run::Data(|cx, args| zpop(cx, args, End::Max)),
-    ..POPPING
-};
+pub(crate) static ZPOPMAX: Spec = Spec::of(POPPING, "zpopmax", AtLeast(2), |cx, args| zpop(cx, args, End::Max))
+    .summary("Removes and returns the members with the highest scores.");
 
 /// ZPOPMIN key [count]
-pub(crate) static ZPOPMIN: Spec = Spec {
-    name: "zpopmin",
-    arity: Arity::AtLeast(2),
-    summary: "Removes and returns the members with the lowest scores.",
-    run: Run::Data(|cx, args| zpop(cx, args, End::Min)),
-    ..POPPING
-};
+pub(crate) static ZPOPMIN: Spec = Spec::of(POPPING, "zpopmin", AtLeast(2), |cx, args| zpop(cx, args, End::Min))
+    .summary("Removes and returns the members with the lowest scores.");
 
 /// The end from which members are taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

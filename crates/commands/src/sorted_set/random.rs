@@ -3,25 +3,20 @@
 use quorate_values::ZSetView;
 use quorate_values::listpack::Item;
 
+use super::SORTED_SET;
 use super::reply::Scores;
+use crate::Arity::AtLeast;
 use crate::exec::as_zset;
 use crate::sample::{Count, distinct, pick, repeat};
-use crate::{Access, Args, Arity, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// ZRANDMEMBER key [count [WITHSCORES]]
-pub(crate) static ZRANDMEMBER: Spec = Spec {
-    name: "zrandmember",
-    group: Group::SortedSet,
-    arity: Arity::AtLeast(2),
-    flags: Flags::READONLY,
-    keys: &[(Keys::At(1), Access::READ)],
-    tips: &["nondeterministic_output"],
-    since: "6.2.0",
-    complexity: "O(N) for N members returned",
-    summary: "Returns one or more members of a sorted set, chosen at random.",
-    run: Run::Data(zrandmember),
-    ..Spec::BLANK
-};
+pub(crate) static ZRANDMEMBER: Spec = Spec::of(SORTED_SET, "zrandmember", AtLeast(2), zrandmember)
+    .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
+    .with_tips(&["nondeterministic_output"])
+    .since("6.2.0")
+    .complexity("O(N) for N members returned")
+    .summary("Returns one or more members of a sorted set, chosen at random.");
 
 fn zrandmember(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let request = if args.len() == 2 { None } else { Some((Count::parse(args, 2)?, with_scores(args)?)) };

@@ -6,91 +6,61 @@ use std::ops::Range;
 
 use quorate_values::{Members, Value, ZSet};
 
+use super::SORTED_SET;
 use super::bounds::{index_range, lex_range, score_range};
 use super::reply::Scores;
+use crate::Arity::AtLeast;
 use crate::exec::as_zset;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
-const READING: Spec = Spec {
-    group: Group::SortedSet,
-    arity: Arity::AtLeast(4),
-    flags: Flags::READONLY,
-    keys: &[(Keys::At(1), Access::READ)],
-    complexity: "O(log(N)+M) for M members returned of N",
-    ..Spec::BLANK
-};
+const RANGE: Spec = SORTED_SET
+    .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
+    .complexity("O(log(N)+M) for M members returned of N");
 
 /// ZRANGE key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]
-pub(crate) static ZRANGE: Spec = Spec {
-    name: "zrange",
-    since: "1.2.0",
-    summary: "Returns the members in a range, by rank, by score or in lexicographical order.",
-    run: Run::Data(|cx, args| answer(cx, args, None, None)),
-    ..READING
-};
+pub(crate) static ZRANGE: Spec = Spec::of(RANGE, "zrange", AtLeast(4), |cx, args| answer(cx, args, None, None))
+    .summary("Returns the members in a range, by rank, by score or in lexicographical order.");
 
 /// ZRANGEBYLEX key min max [LIMIT offset count]
-pub(crate) static ZRANGEBYLEX: Spec = Spec {
-    name: "zrangebylex",
-    deprecated: Some(("6.2.0", "ZRANGE with BYLEX")),
-    since: "2.8.9",
-    summary: "Returns the members in a lexicographical range. All scores must be equal.",
-    run: Run::Data(|cx, args| answer(cx, args, Some(By::Lex), Some(Order::Forward))),
-    ..READING
-};
+pub(crate) static ZRANGEBYLEX: Spec =
+    Spec::of(RANGE, "zrangebylex", AtLeast(4), |cx, args| answer(cx, args, Some(By::Lex), Some(Order::Forward)))
+        .since("2.8.9")
+        .replaced_by("6.2.0", "ZRANGE with BYLEX")
+        .summary("Returns the members in a lexicographical range. All scores must be equal.");
 
 /// ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]
-pub(crate) static ZRANGEBYSCORE: Spec = Spec {
-    name: "zrangebyscore",
-    deprecated: Some(("6.2.0", "ZRANGE with BYSCORE")),
-    since: "1.0.5",
-    summary: "Returns the members with scores in a range.",
-    run: Run::Data(|cx, args| answer(cx, args, Some(By::Score), Some(Order::Forward))),
-    ..READING
-};
+pub(crate) static ZRANGEBYSCORE: Spec =
+    Spec::of(RANGE, "zrangebyscore", AtLeast(4), |cx, args| answer(cx, args, Some(By::Score), Some(Order::Forward)))
+        .since("1.0.5")
+        .replaced_by("6.2.0", "ZRANGE with BYSCORE")
+        .summary("Returns the members with scores in a range.");
 
 /// ZRANGESTORE destination source min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]
-pub(crate) static ZRANGESTORE: Spec = Spec {
-    name: "zrangestore",
-    arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.and(Flags::DENY_OOM),
-    keys: &[(Keys::At(1), Access::OVERWRITE), (Keys::At(2), Access::READ)],
-    since: "6.2.0",
-    complexity: "O(log(N)+M) for M members stored of N",
-    summary: "Stores the members in a range, by rank, by score or in lexicographical order.",
-    run: Run::Data(zrangestore),
-    ..READING
-};
+pub(crate) static ZRANGESTORE: Spec = Spec::of(SORTED_SET, "zrangestore", AtLeast(5), zrangestore)
+    .on_keys(Flags::GROWING, &[(Keys::At(1), Access::OVERWRITE), (Keys::At(2), Access::READ)])
+    .since("6.2.0")
+    .complexity("O(log(N)+M) for M members stored of N")
+    .summary("Stores the members in a range, by rank, by score or in lexicographical order.");
 
 /// ZREVRANGE key start stop [WITHSCORES]
-pub(crate) static ZREVRANGE: Spec = Spec {
-    name: "zrevrange",
-    deprecated: Some(("6.2.0", "ZRANGE with REV")),
-    since: "1.2.0",
-    summary: "Returns the members in a range of ranks, counted from the highest score.",
-    run: Run::Data(|cx, args| answer(cx, args, Some(By::Rank), Some(Order::Reverse))),
-    ..READING
-};
+pub(crate) static ZREVRANGE: Spec =
+    Spec::of(RANGE, "zrevrange", AtLeast(4), |cx, args| answer(cx, args, Some(By::Rank), Some(Order::Reverse)))
+        .replaced_by("6.2.0", "ZRANGE with REV")
+        .summary("Returns the members in a range of ranks, counted from the highest score.");
 
 /// ZREVRANGEBYLEX key max min [LIMIT offset count]
-pub(crate) static ZREVRANGEBYLEX: Spec = Spec {
-    name: "zrevrangebylex",
-    deprecated: Some(("6.2.0", "ZRANGE with REV and BYLEX")),
-    since: "2.8.9",
-    summary: "Returns the members in a lexicographical range, in reverse order. All scores must be equal.",
-    run: Run::Data(|cx, args| answer(cx, args, Some(By::Lex), Some(Order::Reverse))),
-    ..READING
-};
+pub(crate) static ZREVRANGEBYLEX: Spec =
+    Spec::of(RANGE, "zrevrangebylex", AtLeast(4), |cx, args| answer(cx, args, Some(By::Lex), Some(Order::Reverse)))
+        .since("2.8.9")
+        .replaced_by("6.2.0", "ZRANGE with REV and BYLEX")
+        .summary("Returns the members in a lexicographical range, in reverse order. All scores must be equal.");
 
 /// ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]
-pub(crate) static ZREVRANGEBYSCORE: Spec = Spec {
-    name: "zrevrangebyscore",
-    deprecated: Some(("6.2.0", "ZRANGE with REV and BYSCORE")),
-    since: "2.2.0",
-    summary: "Returns the members with scores in a range, the highest first.",
-    run: Run::Data(|cx, args| answer(cx, args, Some(By::Score), Some(Order::Reverse))),
-    ..READING
-};
+pub(crate) static ZREVRANGEBYSCORE: Spec =
+    Spec::of(RANGE, "zrevrangebyscore", AtLeast(4), |cx, args| answer(cx, args, Some(By::Score), Some(Order::Reverse)))
+        .since("2.2.0")
+        .replaced_by("6.2.0", "ZRANGE with REV and BYSCORE")
+        .summary("Returns the members with scores in a range, the highest first.");
 
 /// The kind of the bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,106 +3,61 @@
 use quorate_values::listpack::Item;
 use quorate_values::{ZSet, ZSetView, write_double};
 
+use super::SORTED_SET;
 use super::bounds::{lex_range, score_range};
 use super::reply::push_score;
+use crate::Arity::{AtLeast, Exactly};
 use crate::exec::as_zset;
 use crate::generic::cursor::Cursor;
 use crate::generic::scan::{Options, Scanned};
-use crate::{Access, Args, Arity, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
-const FAST: Spec = Spec {
-    group: Group::SortedSet,
-    flags: Flags::READONLY.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::READ)],
-    since: "1.2.0",
-    complexity: "O(log(N)) for N members",
-    ..Spec::BLANK
-};
+const FAST: Spec =
+    SORTED_SET.on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::READ)]).complexity("O(log(N)) for N members");
 
 /// ZCARD key
-pub(crate) static ZCARD: Spec = Spec {
-    name: "zcard",
-    arity: Arity::Exactly(2),
-    keys: &[(Keys::At(1), Access::LOOK)],
-    complexity: "O(1)",
-    summary: "Returns the number of members of a sorted set.",
-    run: Run::Data(zcard),
-    ..FAST
-};
+pub(crate) static ZCARD: Spec = Spec::of(SORTED_SET, "zcard", Exactly(2), zcard)
+    .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
+    .summary("Returns the number of members of a sorted set.");
 
 /// ZCOUNT key min max
-pub(crate) static ZCOUNT: Spec = Spec {
-    name: "zcount",
-    arity: Arity::Exactly(4),
-    since: "2.0.0",
-    summary: "Counts the members with scores in a range.",
-    run: Run::Data(zcount),
-    ..FAST
-};
+pub(crate) static ZCOUNT: Spec =
+    Spec::of(FAST, "zcount", Exactly(4), zcount).since("2.0.0").summary("Counts the members with scores in a range.");
 
 /// ZLEXCOUNT key min max
-pub(crate) static ZLEXCOUNT: Spec = Spec {
-    name: "zlexcount",
-    arity: Arity::Exactly(4),
-    since: "2.8.9",
-    summary: "Counts the members in a lexicographical range. All scores must be equal.",
-    run: Run::Data(zlexcount),
-    ..FAST
-};
+pub(crate) static ZLEXCOUNT: Spec = Spec::of(FAST, "zlexcount", Exactly(4), zlexcount)
+    .since("2.8.9")
+    .summary("Counts the members in a lexicographical range. All scores must be equal.");
 
 /// ZMSCORE key member [member ...]
-pub(crate) static ZMSCORE: Spec = Spec {
-    name: "zmscore",
-    arity: Arity::AtLeast(3),
-    since: "6.2.0",
-    complexity: "O(N) for N requested members",
-    summary: "Returns the scores of several members.",
-    run: Run::Data(zmscore),
-    ..FAST
-};
+pub(crate) static ZMSCORE: Spec = Spec::of(FAST, "zmscore", AtLeast(3), zmscore)
+    .since("6.2.0")
+    .complexity("O(N) for N requested members")
+    .summary("Returns the scores of several members.");
 
 /// ZRANK key member [WITHSCORE]
-pub(crate) static ZRANK: Spec = Spec {
-    name: "zrank",
-    arity: Arity::AtLeast(3),
-    since: "2.0.0",
-    summary: "Returns the rank of a member, counted from the lowest score.",
-    run: Run::Data(|cx, args| rank(cx, args, "zrank", |rank, _| rank)),
-    ..FAST
-};
+pub(crate) static ZRANK: Spec = Spec::of(FAST, "zrank", AtLeast(3), |cx, args| rank(cx, args, "zrank", |rank, _| rank))
+    .since("2.0.0")
+    .summary("Returns the rank of a member, counted from the lowest score.");
 
 /// ZREVRANK key member [WITHSCORE]
-pub(crate) static ZREVRANK: Spec = Spec {
-    name: "zrevrank",
-    arity: Arity::AtLeast(3),
-    since: "2.0.0",
-    summary: "Returns the rank of a member, counted from the highest score.",
-    run: Run::Data(|cx, args| rank(cx, args, "zrevrank", |rank, len| len - 1 - rank)),
-    ..FAST
-};
+pub(crate) static ZREVRANK: Spec =
+    Spec::of(FAST, "zrevrank", AtLeast(3), |cx, args| rank(cx, args, "zrevrank", |rank, len| len - 1 - rank))
+        .since("2.0.0")
+        .summary("Returns the rank of a member, counted from the highest score.");
 
 /// ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]
-pub(crate) static ZSCAN: Spec = Spec {
-    name: "zscan",
-    arity: Arity::AtLeast(3),
-    flags: Flags::READONLY,
-    tips: &["nondeterministic_output"],
-    since: "2.8.0",
-    complexity: "O(1) for each call, O(N) for a complete iteration over N members",
-    summary: "Iterates over the members and scores of a sorted set.",
-    run: Run::Data(zscan),
-    ..FAST
-};
+pub(crate) static ZSCAN: Spec = Spec::of(SORTED_SET, "zscan", AtLeast(3), zscan)
+    .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
+    .with_tips(&["nondeterministic_output"])
+    .since("2.8.0")
+    .complexity("O(1) for each call, O(N) for a complete iteration over N members")
+    .summary("Iterates over the members and scores of a sorted set.");
 
 /// ZSCORE key member
-pub(crate) static ZSCORE: Spec = Spec {
-    name: "zscore",
-    arity: Arity::Exactly(3),
-    complexity: "O(1)",
-    summary: "Returns the score of a member.",
-    run: Run::Data(zscore),
-    ..FAST
-};
+pub(crate) static ZSCORE: Spec = Spec::of(SORTED_SET, "zscore", Exactly(3), zscore)
+    .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::READ)])
+    .summary("Returns the score of a member.");
 
 fn zcard(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let len = cx.zset(args.at(1))?.map_or(0, ZSet::len);

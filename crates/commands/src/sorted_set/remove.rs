@@ -1,43 +1,30 @@
 //! ZREMRANGEBYRANK, ZREMRANGEBYSCORE and ZREMRANGEBYLEX: remove members by range.
 
+use super::SORTED_SET;
 use super::range::{Bounds, By};
-use crate::{Access, Args, Arity, Class, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use crate::Arity::Exactly;
+use crate::{Access, Args, Class, Exec, Flags, Keys, Outcome, Spec};
 
-const REMOVING: Spec = Spec {
-    group: Group::SortedSet,
-    arity: Arity::Exactly(4),
-    flags: Flags::WRITE,
-    keys: &[(Keys::At(1), Access::DELETE)],
-    complexity: "O(log(N)+M) for M members removed of N",
-    ..Spec::BLANK
-};
+const REMOVING: Spec = SORTED_SET
+    .on_keys(Flags::WRITE, &[(Keys::At(1), Access::DELETE)])
+    .complexity("O(log(N)+M) for M members removed of N");
 
 /// ZREMRANGEBYLEX key min max
-pub(crate) static ZREMRANGEBYLEX: Spec = Spec {
-    name: "zremrangebylex",
-    since: "2.8.9",
-    summary: "Removes the members in a lexicographical range. All scores must be equal.",
-    run: Run::Data(|cx, args| remove(cx, args, By::Lex, "zremrangebylex")),
-    ..REMOVING
-};
+pub(crate) static ZREMRANGEBYLEX: Spec =
+    Spec::of(REMOVING, "zremrangebylex", Exactly(4), |cx, args| remove(cx, args, By::Lex, "zremrangebylex"))
+        .since("2.8.9")
+        .summary("Removes the members in a lexicographical range. All scores must be equal.");
 
 /// ZREMRANGEBYRANK key start stop
-pub(crate) static ZREMRANGEBYRANK: Spec = Spec {
-    name: "zremrangebyrank",
-    since: "2.0.0",
-    summary: "Removes the members in a range of ranks.",
-    run: Run::Data(|cx, args| remove(cx, args, By::Rank, "zremrangebyrank")),
-    ..REMOVING
-};
+pub(crate) static ZREMRANGEBYRANK: Spec =
+    Spec::of(REMOVING, "zremrangebyrank", Exactly(4), |cx, args| remove(cx, args, By::Rank, "zremrangebyrank"))
+        .since("2.0.0")
+        .summary("Removes the members in a range of ranks.");
 
 /// ZREMRANGEBYSCORE key min max
-pub(crate) static ZREMRANGEBYSCORE: Spec = Spec {
-    name: "zremrangebyscore",
-    since: "1.2.0",
-    summary: "Removes the members with scores in a range.",
-    run: Run::Data(|cx, args| remove(cx, args, By::Score, "zremrangebyscore")),
-    ..REMOVING
-};
+pub(crate) static ZREMRANGEBYSCORE: Spec =
+    Spec::of(REMOVING, "zremrangebyscore", Exactly(4), |cx, args| remove(cx, args, By::Score, "zremrangebyscore"))
+        .summary("Removes the members with scores in a range.");
 
 fn remove(cx: &mut Exec<'_, '_>, args: Args<'_>, by: By, event: &'static str) -> Outcome {
     let key = args.at(1);

@@ -6,46 +6,28 @@
 use quorate_values::{ZSet, parse_double};
 use smallvec::SmallVec;
 
+use super::SORTED_SET;
 use super::reply::push_score;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
-
-const SORTED_SET: Spec = Spec { group: Group::SortedSet, since: "1.2.0", ..Spec::BLANK };
+use crate::Arity::{AtLeast, Exactly};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]
-pub(crate) static ZADD: Spec = Spec {
-    name: "zadd",
-    arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::UPDATE)],
-    complexity: "O(log(N)) for each member, with N members in the sorted set",
-    summary: "Adds members to a sorted set, or updates their scores. Creates the sorted set if it does not exist.",
-    run: Run::Data(zadd),
-    ..SORTED_SET
-};
+pub(crate) static ZADD: Spec = Spec::of(SORTED_SET, "zadd", AtLeast(4), zadd)
+    .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::UPDATE)])
+    .complexity("O(log(N)) for each member, with N members in the sorted set")
+    .summary("Adds members to a sorted set, or updates their scores. Creates the sorted set if it does not exist.");
 
 /// ZINCRBY key increment member
-pub(crate) static ZINCRBY: Spec = Spec {
-    name: "zincrby",
-    arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::READ_UPDATE)],
-    complexity: "O(log(N)) for N members",
-    summary: "Increments the score of a member.",
-    run: Run::Data(zincrby),
-    ..SORTED_SET
-};
+pub(crate) static ZINCRBY: Spec = Spec::of(SORTED_SET, "zincrby", Exactly(4), zincrby)
+    .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::READ_UPDATE)])
+    .complexity("O(log(N)) for N members")
+    .summary("Increments the score of a member.");
 
 /// ZREM key member [member ...]
-pub(crate) static ZREM: Spec = Spec {
-    name: "zrem",
-    arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::DELETE)],
-    complexity: "O(M*log(N)) for M members of N",
-    summary: "Removes members of a sorted set. Removes the sorted set with its last member.",
-    run: Run::Data(zrem),
-    ..SORTED_SET
-};
+pub(crate) static ZREM: Spec = Spec::of(SORTED_SET, "zrem", AtLeast(3), zrem)
+    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::DELETE)])
+    .complexity("O(M*log(N)) for M members of N")
+    .summary("Removes members of a sorted set. Removes the sorted set with its last member.");
 
 /// The options of ZADD.
 #[derive(Debug, Clone, Copy, Default)]

@@ -8,34 +8,23 @@ use super::idempotent::Mark;
 use super::ids::{self, Wanted};
 use super::references::{References, Removal};
 use super::{STREAM, with_stream};
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Keys, Origin, Outcome, Run, Spec};
+use crate::Arity::AtLeast;
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Origin, Outcome, Spec};
 
 /// XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO producer | IDMP producer idempotent-id]
 /// [MAXLEN | MINID [= | ~] threshold [LIMIT count]] * | id field value [field value ...]
-pub(crate) static XADD: Spec = Spec {
-    name: "xadd",
-    arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::UPDATE)],
-    tips: &["nondeterministic_output"],
-    complexity: "O(1), and O(N) for N entries that are trimmed",
-    summary: "Adds an entry to a stream. Creates the stream if it does not exist.",
-    run: Run::Data(xadd),
-    ..STREAM
-};
+pub(crate) static XADD: Spec = Spec::of(STREAM, "xadd", AtLeast(5), xadd)
+    .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::UPDATE)])
+    .with_tips(&["nondeterministic_output"])
+    .complexity("O(1), and O(N) for N entries that are trimmed")
+    .summary("Adds an entry to a stream. Creates the stream if it does not exist.");
 
 /// XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]
-pub(crate) static XTRIM: Spec = Spec {
-    name: "xtrim",
-    arity: Arity::AtLeast(4),
-    flags: Flags::WRITE,
-    keys: &[(Keys::At(1), Access::DELETE)],
-    tips: &["nondeterministic_output"],
-    complexity: "O(N) for N entries that are removed",
-    summary: "Removes the oldest entries of a stream.",
-    run: Run::Data(xtrim),
-    ..STREAM
-};
+pub(crate) static XTRIM: Spec = Spec::of(STREAM, "xtrim", AtLeast(4), xtrim)
+    .on_keys(Flags::WRITE, &[(Keys::At(1), Access::DELETE)])
+    .with_tips(&["nondeterministic_output"])
+    .complexity("O(N) for N entries that are removed")
+    .summary("Removes the oldest entries of a stream.");
 
 /// The options of XADD and XTRIM.
 #[derive(Debug, Clone, Copy, Default)]

@@ -8,36 +8,25 @@ use std::borrow::Cow;
 use quorate_values::stream::{Group, Owner, Pending, Stream, StreamId};
 
 use super::{Reader, STREAM, delivered_again, ids, no_group, reply, with_stream};
+use crate::Arity::AtLeast;
 use crate::exec::as_stream;
-use crate::{Access, Args, Arity, CommandError, Exec, Flags, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]
-pub(crate) static XAUTOCLAIM: Spec = Spec {
-    name: "xautoclaim",
-    arity: Arity::AtLeast(6),
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::DELETE)],
-    tips: &["nondeterministic_output"],
-    since: "6.2.0",
-    complexity: "O(N) for N examined entries, at most ten times the count",
-    summary: "Transfers pending entries that have been idle for a minimum time to a consumer.",
-    run: Run::Data(xautoclaim),
-    ..STREAM
-};
+pub(crate) static XAUTOCLAIM: Spec = Spec::of(STREAM, "xautoclaim", AtLeast(6), xautoclaim)
+    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::DELETE)])
+    .with_tips(&["nondeterministic_output"])
+    .since("6.2.0")
+    .complexity("O(N) for N examined entries, at most ten times the count")
+    .summary("Transfers pending entries that have been idle for a minimum time to a consumer.");
 
 /// XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-ms] [RETRYCOUNT count] [FORCE] [JUSTID]
 /// [LASTID id]
-pub(crate) static XCLAIM: Spec = Spec {
-    name: "xclaim",
-    arity: Arity::AtLeast(6),
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::UPDATE)],
-    tips: &["nondeterministic_output"],
-    complexity: "O(log(N)) for each ID, with N pending entries",
-    summary: "Transfers the given pending entries to a consumer.",
-    run: Run::Data(xclaim),
-    ..STREAM
-};
+pub(crate) static XCLAIM: Spec = Spec::of(STREAM, "xclaim", AtLeast(6), xclaim)
+    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::UPDATE)])
+    .with_tips(&["nondeterministic_output"])
+    .complexity("O(log(N)) for each ID, with N pending entries")
+    .summary("Transfers the given pending entries to a consumer.");
 
 /// The arguments of XCLAIM.
 struct Claim {

@@ -3,41 +3,24 @@
 use quorate_values::stream::{Stream, StreamId};
 
 use super::{STREAM, ids, with_stream};
+use crate::Arity::{AtLeast, Exactly};
 use crate::exec::as_stream;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// XDEL key id [id ...]
-pub(crate) static XDEL: Spec = Spec {
-    name: "xdel",
-    arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::DELETE)],
-    summary: "Removes entries from a stream.",
-    run: Run::Data(xdel),
-    ..STREAM
-};
+pub(crate) static XDEL: Spec = Spec::of(STREAM, "xdel", AtLeast(3), xdel)
+    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::DELETE)])
+    .summary("Removes entries from a stream.");
 
 /// XLEN key
-pub(crate) static XLEN: Spec = Spec {
-    name: "xlen",
-    arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::LOOK)],
-    summary: "Counts the entries of a stream.",
-    run: Run::Data(xlen),
-    ..STREAM
-};
+pub(crate) static XLEN: Spec = Spec::of(STREAM, "xlen", Exactly(2), xlen)
+    .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
+    .summary("Counts the entries of a stream.");
 
 /// XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]
-pub(crate) static XSETID: Spec = Spec {
-    name: "xsetid",
-    arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::UPDATE)],
-    summary: "Sets the last ID of a stream. Replication and AOF rewrites use it.",
-    run: Run::Data(xsetid),
-    ..STREAM
-};
+pub(crate) static XSETID: Spec = Spec::of(STREAM, "xsetid", AtLeast(3), xsetid)
+    .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::UPDATE)])
+    .summary("Sets the last ID of a stream. Replication and AOF rewrites use it.");
 
 fn xlen(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let len = cx.stream(args.at(1))?.map_or(0, |stream| stream.len());

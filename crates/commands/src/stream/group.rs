@@ -4,80 +4,38 @@ use quorate_values::Value;
 use quorate_values::stream::{Group, Stream, StreamId};
 
 use super::{Reader, STREAM, ids, no_such_group, with_stream};
+use crate::Arity::{AtLeast, Exactly};
 use crate::exec::as_stream;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// XGROUP subcommand ...
-pub(crate) static XGROUP: Spec = Spec {
-    name: "xgroup",
-    arity: Arity::AtLeast(2),
-    subcommands: &[&CREATE, &CREATECONSUMER, &DELCONSUMER, &DESTROY, &HELP, &SETID],
-    complexity: "Depends on the subcommand",
-    summary: "A container for commands that manage consumer groups.",
-    run: Run::Container,
-    ..STREAM
-};
+pub(crate) static XGROUP: Spec =
+    Spec::container(STREAM, "xgroup", &[&CREATE, &CREATECONSUMER, &DELCONSUMER, &DESTROY, &HELP, &SETID])
+        .summary("A container for commands that manage consumer groups.");
 
-static CREATE: Spec = Spec {
-    name: "create",
-    arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.and(Flags::DENY_OOM),
-    keys: &[(Keys::At(2), Access::INSERT)],
-    summary: "Creates a consumer group.",
-    run: Run::Data(create),
-    ..STREAM
-};
+static CREATE: Spec = Spec::of(STREAM, "create", AtLeast(5), create)
+    .on_keys(Flags::GROWING, &[(Keys::At(2), Access::INSERT)])
+    .summary("Creates a consumer group.");
 
-static CREATECONSUMER: Spec = Spec {
-    name: "createconsumer",
-    arity: Arity::Exactly(5),
-    flags: Flags::WRITE.and(Flags::DENY_OOM),
-    keys: &[(Keys::At(2), Access::INSERT)],
-    since: "6.2.0",
-    summary: "Creates a consumer in a group.",
-    run: Run::Data(create_consumer),
-    ..STREAM
-};
+static CREATECONSUMER: Spec = Spec::of(STREAM, "createconsumer", Exactly(5), create_consumer)
+    .on_keys(Flags::GROWING, &[(Keys::At(2), Access::INSERT)])
+    .since("6.2.0")
+    .summary("Creates a consumer in a group.");
 
-static DELCONSUMER: Spec = Spec {
-    name: "delconsumer",
-    arity: Arity::Exactly(5),
-    flags: Flags::WRITE,
-    keys: &[(Keys::At(2), Access::DELETE)],
-    summary: "Removes a consumer of a group, with its pending entries.",
-    run: Run::Data(delete_consumer),
-    ..STREAM
-};
+static DELCONSUMER: Spec = Spec::of(STREAM, "delconsumer", Exactly(5), delete_consumer)
+    .on_keys(Flags::WRITE, &[(Keys::At(2), Access::DELETE)])
+    .summary("Removes a consumer of a group, with its pending entries.");
 
-static DESTROY: Spec = Spec {
-    name: "destroy",
-    arity: Arity::Exactly(4),
-    flags: Flags::WRITE,
-    keys: &[(Keys::At(2), Access::DELETE)],
-    complexity: "O(N) for N pending entries",
-    summary: "Removes a consumer group.",
-    run: Run::Data(destroy),
-    ..STREAM
-};
+static DESTROY: Spec = Spec::of(STREAM, "destroy", Exactly(4), destroy)
+    .on_keys(Flags::WRITE, &[(Keys::At(2), Access::DELETE)])
+    .complexity("O(N) for N pending entries")
+    .summary("Removes a consumer group.");
 
-static HELP: Spec = Spec {
-    name: "help",
-    arity: Arity::Exactly(2),
-    flags: Flags::LOADING.and(Flags::STALE),
-    summary: "Lists the subcommands.",
-    run: Run::Data(help),
-    ..STREAM
-};
+static HELP: Spec = Spec::help(STREAM, help);
 
-static SETID: Spec = Spec {
-    name: "setid",
-    arity: Arity::AtLeast(5),
-    flags: Flags::WRITE,
-    keys: &[(Keys::At(2), Access::UPDATE)],
-    summary: "Sets the last ID that a group has read.",
-    run: Run::Data(set_id),
-    ..STREAM
-};
+static SETID: Spec = Spec::of(STREAM, "setid", AtLeast(5), set_id)
+    .on_keys(Flags::WRITE, &[(Keys::At(2), Access::UPDATE)])
+    .summary("Sets the last ID that a group has read.");
 
 /// The options after the id.
 #[derive(Debug, Clone, Copy, Default)]

@@ -7,32 +7,21 @@ use quorate_values::stream::{Stream, StreamId, Window};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{STREAM, ids, with_stream};
+use crate::Arity::{AtLeast, Exactly};
 use crate::exec::as_stream;
-use crate::{Access, Args, Arity, CommandError, Exec, Flags, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE ids]
-pub(crate) static XCFGSET: Spec = Spec {
-    name: "xcfgset",
-    arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::UPDATE)],
-    since: "8.6.0",
-    summary: "Sets how long, and how many, idempotent IDs a stream keeps for each producer.",
-    run: Run::Data(xcfgset),
-    ..STREAM
-};
+pub(crate) static XCFGSET: Spec = Spec::of(STREAM, "xcfgset", AtLeast(2), xcfgset)
+    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::UPDATE)])
+    .since("8.6.0")
+    .summary("Sets how long, and how many, idempotent IDs a stream keeps for each producer.");
 
 /// XIDMPRECORD key producer idempotent-id id
-pub(crate) static XIDMPRECORD: Spec = Spec {
-    name: "xidmprecord",
-    arity: Arity::Exactly(5),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::UPDATE)],
-    since: "8.6.2",
-    summary: "Records the idempotent ID of an entry. AOF rewrites of Redis use it.",
-    run: Run::Data(xidmprecord),
-    ..STREAM
-};
+pub(crate) static XIDMPRECORD: Spec = Spec::of(STREAM, "xidmprecord", Exactly(5), xidmprecord)
+    .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::UPDATE)])
+    .since("8.6.2")
+    .summary("Records the idempotent ID of an entry. AOF rewrites of Redis use it.");
 
 /// The producer of a new entry, and the idempotent id that it has given; `None` for one made from the content.
 #[derive(Debug, Clone, Copy)]

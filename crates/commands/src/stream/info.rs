@@ -5,51 +5,26 @@ use quorate_values::stream::{Consumer, Group, Stream, StreamId};
 
 use super::group::wrong_arguments;
 use super::{STREAM, no_such_group, reply};
+use crate::Arity::{AtLeast, Exactly};
 use crate::exec::as_stream;
-use crate::{Access, Args, Arity, CommandError, Exec, Flags, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// XINFO subcommand ...
-pub(crate) static XINFO: Spec = Spec {
-    name: "xinfo",
-    arity: Arity::AtLeast(2),
-    subcommands: &[&CONSUMERS, &GROUPS, &HELP, &WHOLE],
-    complexity: "Depends on the subcommand",
-    summary: "A container for commands that describe streams.",
-    run: Run::Container,
-    ..STREAM
-};
+pub(crate) static XINFO: Spec = Spec::container(STREAM, "xinfo", &[&CONSUMERS, &GROUPS, &HELP, &WHOLE])
+    .summary("A container for commands that describe streams.");
 
-const ASKING: Spec =
-    Spec { arity: Arity::Exactly(3), flags: Flags::READONLY, keys: &[(Keys::At(2), Access::READ)], ..STREAM };
+const ASKING: Spec = STREAM.on_keys(Flags::READONLY, &[(Keys::At(2), Access::READ)]);
 
-static CONSUMERS: Spec = Spec {
-    name: "consumers",
-    arity: Arity::Exactly(4),
-    tips: &["nondeterministic_output"],
-    summary: "Lists the consumers of a group.",
-    run: Run::Data(consumers),
-    ..ASKING
-};
+static CONSUMERS: Spec = Spec::of(ASKING, "consumers", Exactly(4), consumers)
+    .with_tips(&["nondeterministic_output"])
+    .summary("Lists the consumers of a group.");
 
-static GROUPS: Spec =
-    Spec { name: "groups", summary: "Lists the groups of a stream.", run: Run::Data(groups), ..ASKING };
+static GROUPS: Spec = Spec::of(ASKING, "groups", Exactly(3), groups).summary("Lists the groups of a stream.");
 
-static HELP: Spec = Spec {
-    name: "help",
-    arity: Arity::Exactly(2),
-    flags: Flags::LOADING.and(Flags::STALE),
-    summary: "Lists the subcommands.",
-    run: Run::Data(help),
-    ..STREAM
-};
+static HELP: Spec = Spec::help(STREAM, help);
 
-static WHOLE: Spec = Spec {
-    name: "stream",
-    arity: Arity::AtLeast(3),
-    summary: "Describes a stream. FULL includes its entries and groups.",
-    run: Run::Data(stream),
-    ..ASKING
-};
+static WHOLE: Spec =
+    Spec::of(ASKING, "stream", AtLeast(3), stream).summary("Describes a stream. FULL includes its entries and groups.");
 
 fn there<'s>(cx: &'s mut Exec<'_, '_>, key: &[u8]) -> Result<&'s Stream, CommandError> {
     as_stream(cx.keys.read(cx.db, key))?.ok_or(CommandError::NoSuchKey)

@@ -3,33 +3,22 @@
 use quorate_values::stream::{Group, StreamId};
 
 use super::{STREAM, ids, no_group, reply, with_stream};
+use crate::Arity::AtLeast;
 use crate::exec::as_stream;
-use crate::{Access, Args, Arity, CommandError, Exec, Flags, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// XACK key group id [id ...]
-pub(crate) static XACK: Spec = Spec {
-    name: "xack",
-    arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::UPDATE)],
-    complexity: "O(log(N)) for each ID, with N pending entries",
-    summary: "Acknowledges entries, which removes them from the pending entries of a group.",
-    run: Run::Data(xack),
-    ..STREAM
-};
+pub(crate) static XACK: Spec = Spec::of(STREAM, "xack", AtLeast(4), xack)
+    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::UPDATE)])
+    .complexity("O(log(N)) for each ID, with N pending entries")
+    .summary("Acknowledges entries, which removes them from the pending entries of a group.");
 
 /// XPENDING key group [[IDLE min-idle-time] start end count [consumer]]
-pub(crate) static XPENDING: Spec = Spec {
-    name: "xpending",
-    arity: Arity::AtLeast(3),
-    flags: Flags::READONLY,
-    keys: &[(Keys::At(1), Access::READ)],
-    tips: &["nondeterministic_output"],
-    complexity: "O(N) for N examined entries; without a range, for N consumers",
-    summary: "Returns the pending entries of a group and their consumers.",
-    run: Run::Data(xpending),
-    ..STREAM
-};
+pub(crate) static XPENDING: Spec = Spec::of(STREAM, "xpending", AtLeast(3), xpending)
+    .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
+    .with_tips(&["nondeterministic_output"])
+    .complexity("O(N) for N examined entries; without a range, for N consumers")
+    .summary("Returns the pending entries of a group and their consumers.");
 
 fn xack(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let (key, name) = (args.at(1), args.at(2));

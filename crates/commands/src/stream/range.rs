@@ -1,32 +1,20 @@
 //! XRANGE and XREVRANGE: the entries between two ids.
 
 use super::{STREAM, ids, reply};
+use crate::Arity::AtLeast;
 use crate::exec::as_stream;
-use crate::{Access, Args, Arity, CommandError, Exec, Flags, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
-const RANGE: Spec = Spec {
-    arity: Arity::AtLeast(4),
-    flags: Flags::READONLY,
-    keys: &[(Keys::At(1), Access::READ)],
-    complexity: "O(N) for N entries returned",
-    ..STREAM
-};
+const RANGE: Spec =
+    STREAM.on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)]).complexity("O(N) for N entries returned");
 
 /// XRANGE key start end [COUNT count]
-pub(crate) static XRANGE: Spec = Spec {
-    name: "xrange",
-    summary: "Returns the entries between two IDs.",
-    run: Run::Data(|cx, args| range(cx, args, false)),
-    ..RANGE
-};
+pub(crate) static XRANGE: Spec = Spec::of(RANGE, "xrange", AtLeast(4), |cx, args| range(cx, args, false))
+    .summary("Returns the entries between two IDs.");
 
 /// XREVRANGE key end start [COUNT count]
-pub(crate) static XREVRANGE: Spec = Spec {
-    name: "xrevrange",
-    summary: "Returns the entries between two IDs, the last one first.",
-    run: Run::Data(|cx, args| range(cx, args, true)),
-    ..RANGE
-};
+pub(crate) static XREVRANGE: Spec = Spec::of(RANGE, "xrevrange", AtLeast(4), |cx, args| range(cx, args, true))
+    .summary("Returns the entries between two IDs, the last one first.");
 
 fn range(cx: &mut Exec<'_, '_>, args: Args<'_>, backwards: bool) -> Outcome {
     let (start_at, end_at) = if backwards { (3, 2) } else { (2, 3) };

@@ -11,36 +11,28 @@ use quorate_values::Stream;
 use quorate_values::stream::{ConsumerNumber, Owner, Pending, StreamId};
 
 use super::{Reader, STREAM, delivered_again, ids, no_group, reply};
+use crate::Arity::AtLeast;
 use crate::block::{Block, Timeout, TimeoutReply};
 use crate::exec::as_stream;
-use crate::{Access, Args, Arity, CommandError, Exec, Flags, Keys, Outcome, Run, Spec, Split};
+use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec, Split};
 
 /// XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]
-pub(crate) static XREAD: Spec = Spec {
-    name: "xread",
-    split: Split::Streams,
-    arity: Arity::AtLeast(4),
-    flags: Flags::READONLY.and(Flags::BLOCKING),
-    keys: &[(Keys::After { word: "STREAMS", from: 1, many: true }, Access::READ)],
-    complexity: "O(N) for N entries returned",
-    summary: "Returns the entries of streams after the given IDs. BLOCK waits for new ones.",
-    run: Run::Data(|cx, args| read(cx, args, false)),
-    ..STREAM
-};
+pub(crate) static XREAD: Spec = Spec::of(STREAM, "xread", AtLeast(4), |cx, args| read(cx, args, false))
+    .on_keys(
+        Flags::READONLY.and(Flags::BLOCKING),
+        &[(Keys::After { word: "STREAMS", from: 1, many: true }, Access::READ)],
+    )
+    .with_split(Split::Streams)
+    .complexity("O(N) for N entries returned")
+    .summary("Returns the entries of streams after the given IDs. BLOCK waits for new ones.");
 
 /// XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK]
 /// STREAMS key [key ...] id [id ...]
-pub(crate) static XREADGROUP: Spec = Spec {
-    name: "xreadgroup",
-    split: Split::Streams,
-    arity: Arity::AtLeast(7),
-    flags: Flags::WRITE.and(Flags::BLOCKING),
-    keys: &[(Keys::After { word: "STREAMS", from: 4, many: true }, Access::READ)],
-    complexity: "O(N) for N entries returned",
-    summary: "Returns new entries of streams to a consumer of a group, or its pending entries.",
-    run: Run::Data(|cx, args| read(cx, args, true)),
-    ..STREAM
-};
+pub(crate) static XREADGROUP: Spec = Spec::of(STREAM, "xreadgroup", AtLeast(7), |cx, args| read(cx, args, true))
+    .on_keys(Flags::WRITE.and(Flags::BLOCKING), &[(Keys::After { word: "STREAMS", from: 4, many: true }, Access::READ)])
+    .with_split(Split::Streams)
+    .complexity("O(N) for N entries returned")
+    .summary("Returns new entries of streams to a consumer of a group, or its pending entries.");
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Request<'a> {

@@ -10,33 +10,22 @@ use quorate_values::stream::{Keep, Stream, StreamId};
 
 use super::edit::delete;
 use super::{STREAM, ids, with_stream};
+use crate::Arity::AtLeast;
 use crate::exec::as_stream;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...]
-pub(crate) static XACKDEL: Spec = Spec {
-    name: "xackdel",
-    arity: Arity::AtLeast(6),
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::of(&["RW", "update", "delete"]))],
-    since: "8.2.0",
-    complexity: "O(log(N)) for each ID, with N pending entries",
-    summary: "Acknowledges entries of a group, and deletes them from the stream.",
-    run: Run::Data(|cx, args| run(cx, args, Some(args.at(2)))),
-    ..STREAM
-};
+pub(crate) static XACKDEL: Spec = Spec::of(STREAM, "xackdel", AtLeast(6), |cx, args| run(cx, args, Some(args.at(2))))
+    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::of(&["RW", "update", "delete"]))])
+    .since("8.2.0")
+    .complexity("O(log(N)) for each ID, with N pending entries")
+    .summary("Acknowledges entries of a group, and deletes them from the stream.");
 
 /// XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id ...]
-pub(crate) static XDELEX: Spec = Spec {
-    name: "xdelex",
-    arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::DELETE)],
-    since: "8.2.0",
-    summary: "Deletes entries of a stream, and optionally the references of groups to them.",
-    run: Run::Data(|cx, args| run(cx, args, None)),
-    ..STREAM
-};
+pub(crate) static XDELEX: Spec = Spec::of(STREAM, "xdelex", AtLeast(5), |cx, args| run(cx, args, None))
+    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::DELETE)])
+    .since("8.2.0")
+    .summary("Deletes entries of a stream, and optionally the references of groups to them.");
 
 /// The treatment of entries to which a group refers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

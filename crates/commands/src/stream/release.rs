@@ -4,21 +4,16 @@
 use quorate_values::stream::StreamId;
 
 use super::{STREAM, ids, no_group, with_stream};
+use crate::Arity::AtLeast;
 use crate::exec::as_stream;
-use crate::{Access, Args, Arity, CommandError, Exec, Flags, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// XNACK key group SILENT | FAIL | FATAL IDS numids id [id ...] [RETRYCOUNT count] [FORCE]
-pub(crate) static XNACK: Spec = Spec {
-    name: "xnack",
-    arity: Arity::AtLeast(7),
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::UPDATE)],
-    since: "8.8.0",
-    complexity: "O(log(N)) for each ID, with N pending entries",
-    summary: "Releases pending entries of a group, so that other consumers can claim them at once.",
-    run: Run::Data(xnack),
-    ..STREAM
-};
+pub(crate) static XNACK: Spec = Spec::of(STREAM, "xnack", AtLeast(7), xnack)
+    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::UPDATE)])
+    .since("8.8.0")
+    .complexity("O(log(N)) for each ID, with N pending entries")
+    .summary("Releases pending entries of a group, so that other consumers can claim them at once.");
 
 struct Request {
     /// Makes the new number of deliveries from the old one.

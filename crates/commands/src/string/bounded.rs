@@ -4,23 +4,18 @@ use quorate_resp::ReplyWriter;
 use quorate_stdx::UnixMs;
 use quorate_values::{LongDouble, parse_i64};
 
+use super::STRING;
+use crate::Arity::AtLeast;
 use crate::exec::as_str;
 use crate::expiry::{self, Wish};
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// INCREX key [BYFLOAT increment | BYINT increment] [LBOUND bound] [UBOUND bound] [SATURATE]
 /// [EX s | PX ms | EXAT s | PXAT ms | PERSIST] [ENX]
-pub(crate) static INCREX: Spec = Spec {
-    name: "increx",
-    group: Group::String,
-    arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::READ_UPDATE)],
-    since: "8.8.0",
-    summary: "Increments the number at a key within bounds, and sets its expiration time.",
-    run: Run::Data(increx),
-    ..Spec::BLANK
-};
+pub(crate) static INCREX: Spec = Spec::of(STRING, "increx", AtLeast(2), increx)
+    .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::READ_UPDATE)])
+    .since("8.8.0")
+    .summary("Increments the number at a key within bounds, and sets its expiration time.");
 
 /// The two kinds of numbers.
 trait Number: Copy + PartialOrd + From<i64> {

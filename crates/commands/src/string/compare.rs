@@ -3,47 +3,31 @@
 
 use quorate_values::StrRef;
 
+use super::STRING;
+use crate::Arity::{AtLeast, Exactly};
 use crate::exec::as_str;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
-
-const STRING: Spec = Spec { group: Group::String, since: "8.4.0", ..Spec::BLANK };
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]
-pub(crate) static DELEX: Spec = Spec {
-    name: "delex",
-    arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::of(&["RW", "delete", "variable_flags"]))],
-    precisely: Some(|args| if args.len() > 2 { Access::DELETE } else { Access::REMOVE }),
-    complexity: "O(N) for a string of N bytes",
-    summary: "Removes a key if its value, or the digest of its value, meets a condition.",
-    run: Run::Data(delex),
-    ..STRING
-};
+pub(crate) static DELEX: Spec = Spec::of(STRING, "delex", AtLeast(2), delex)
+    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::of(&["RW", "delete", "variable_flags"]))])
+    .with_precise_access(|args| if args.len() > 2 { Access::DELETE } else { Access::REMOVE })
+    .since("8.4.0")
+    .complexity("O(N) for a string of N bytes")
+    .summary("Removes a key if its value, or the digest of its value, meets a condition.");
 
 /// DELIFEQ key value (from Valkey 9)
-pub(crate) static DELIFEQ: Spec = Spec {
-    name: "delifeq",
-    arity: Arity::Exactly(3),
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::REMOVE)],
-    since: "9.0.0",
-    summary: "Removes a key if its value equals the given string.",
-    run: Run::Data(delifeq),
-    ..STRING
-};
+pub(crate) static DELIFEQ: Spec = Spec::of(STRING, "delifeq", Exactly(3), delifeq)
+    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::REMOVE)])
+    .since("9.0.0")
+    .summary("Removes a key if its value equals the given string.");
 
 /// DIGEST key
-pub(crate) static DIGEST: Spec = Spec {
-    name: "digest",
-    arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::READ)],
-    complexity: "O(N) for a string of N bytes",
-    summary: "Returns the XXH3 hash of a string in hexadecimal digits.",
-    run: Run::Data(digest),
-    ..STRING
-};
+pub(crate) static DIGEST: Spec = Spec::of(STRING, "digest", Exactly(2), digest)
+    .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::READ)])
+    .since("8.4.0")
+    .complexity("O(N) for a string of N bytes")
+    .summary("Returns the XXH3 hash of a string in hexadecimal digits.");
 
 /// Hexadecimal digits of a digest.
 const DIGITS: usize = 16;

@@ -3,58 +3,34 @@
 use quorate_keyspace::{Record, SHARED};
 use quorate_values::StrRef;
 
+use super::STRING;
+use crate::Arity::{AtLeast, Exactly};
 use crate::exec::as_str;
 use crate::expiry::{self, Wish};
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
-
-const STRING: Spec = Spec { group: Group::String, ..Spec::BLANK };
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// GET key
-pub(crate) static GET: Spec = Spec {
-    name: "get",
-    arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::READ)],
-    summary: "Returns the string value of a key.",
-    run: Run::Data(get),
-    ..STRING
-};
+pub(crate) static GET: Spec = Spec::of(STRING, "get", Exactly(2), get)
+    .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::READ)])
+    .summary("Returns the string value of a key.");
 
 /// GETDEL key
-pub(crate) static GETDEL: Spec = Spec {
-    name: "getdel",
-    arity: Arity::Exactly(2),
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::READ_DELETE)],
-    since: "6.2.0",
-    summary: "Returns the string value of a key and removes the key.",
-    run: Run::Data(getdel),
-    ..STRING
-};
+pub(crate) static GETDEL: Spec = Spec::of(STRING, "getdel", Exactly(2), getdel)
+    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_DELETE)])
+    .since("6.2.0")
+    .summary("Returns the string value of a key and removes the key.");
 
 /// GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]
-pub(crate) static GETEX: Spec = Spec {
-    name: "getex",
-    arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::READ_UPDATE)],
-    since: "6.2.0",
-    summary: "Returns the string value of a key, and sets or removes its expiration time.",
-    run: Run::Data(getex),
-    ..STRING
-};
+pub(crate) static GETEX: Spec = Spec::of(STRING, "getex", AtLeast(2), getex)
+    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_UPDATE)])
+    .since("6.2.0")
+    .summary("Returns the string value of a key, and sets or removes its expiration time.");
 
 /// GETSET key value
-pub(crate) static GETSET: Spec = Spec {
-    name: "getset",
-    deprecated: Some(("6.2.0", "SET with GET")),
-    arity: Arity::Exactly(3),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::READ_UPDATE)],
-    summary: "Sets the string value of a key, and returns the old value.",
-    run: Run::Data(getset),
-    ..STRING
-};
+pub(crate) static GETSET: Spec = Spec::of(STRING, "getset", Exactly(3), getset)
+    .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::READ_UPDATE)])
+    .replaced_by("6.2.0", "SET with GET")
+    .summary("Sets the string value of a key, and returns the old value.");
 
 /// Replies with the string at `key` or null, and returns whether there is one.
 #[inline]

@@ -1,21 +1,16 @@
 //! LCS: the longest common subsequence of two strings, by dynamic programming.
 
+use super::STRING;
+use crate::Arity::AtLeast;
 use crate::exec::as_str;
-use crate::{Access, Args, Arity, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// LCS key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]
-pub(crate) static LCS: Spec = Spec {
-    name: "lcs",
-    group: Group::String,
-    arity: Arity::AtLeast(3),
-    flags: Flags::READONLY,
-    keys: &[(Keys::Span { first: 1, last: 2, step: 1 }, Access::READ)],
-    since: "7.0.0",
-    complexity: "O(N*M) for strings of N and M bytes",
-    summary: "Finds the longest common subsequence of two strings.",
-    run: Run::Data(lcs),
-    ..Spec::BLANK
-};
+pub(crate) static LCS: Spec = Spec::of(STRING, "lcs", AtLeast(3), lcs)
+    .on_keys(Flags::READONLY, &[(Keys::Span { first: 1, last: 2, step: 1 }, Access::READ)])
+    .since("7.0.0")
+    .complexity("O(N*M) for strings of N and M bytes")
+    .summary("Finds the longest common subsequence of two strings.");
 
 #[derive(Default)]
 struct Options {

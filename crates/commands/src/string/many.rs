@@ -4,68 +4,45 @@ use std::ops::Range;
 
 use quorate_values::ValueRef;
 
+use super::STRING;
 use super::set::{self, Condition, Lifetime};
+use crate::Arity::AtLeast;
 use crate::spec::Indices;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec, Split};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec, Split};
 
-const STRING: Spec = Spec { group: Group::String, ..Spec::BLANK };
 const PAIRS: Keys = Keys::Span { first: 1, last: -1, step: 2 };
 
 /// MGET key [key ...]
-pub(crate) static MGET: Spec = Spec {
-    name: "mget",
-    split: Split::Items,
-    arity: Arity::AtLeast(2),
-    flags: Flags::READONLY.and(Flags::FAST),
-    keys: &[(Keys::Span { first: 1, last: -1, step: 1 }, Access::READ)],
-    tips: &["request_policy:multi_shard"],
-    complexity: "O(N) for N keys",
-    summary: "Returns the string values of several keys.",
-    run: Run::Data(mget),
-    ..STRING
-};
+pub(crate) static MGET: Spec = Spec::of(STRING, "mget", AtLeast(2), mget)
+    .on_keys(Flags::FAST_READ, &[(Keys::all_from(1), Access::READ)])
+    .with_split(Split::Items)
+    .with_tips(&["request_policy:multi_shard"])
+    .complexity("O(N) for N keys")
+    .summary("Returns the string values of several keys.");
 
 /// MSET key value [key value ...]
-pub(crate) static MSET: Spec = Spec {
-    name: "mset",
-    split: Split::Pairs,
-    arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::DENY_OOM),
-    keys: &[(PAIRS, Access::OVERWRITE)],
-    tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
-    since: "1.0.1",
-    complexity: "O(N) for N keys",
-    summary: "Sets the string values of several keys at once.",
-    run: Run::Data(mset),
-    ..STRING
-};
+pub(crate) static MSET: Spec = Spec::of(STRING, "mset", AtLeast(3), mset)
+    .on_keys(Flags::GROWING, &[(PAIRS, Access::OVERWRITE)])
+    .with_split(Split::Pairs)
+    .with_tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
+    .since("1.0.1")
+    .complexity("O(N) for N keys")
+    .summary("Sets the string values of several keys at once.");
 
 /// MSETEX numkeys key value [key value ...] [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] (from Valkey 9.1)
-pub(crate) static MSETEX: Spec = Spec {
-    name: "msetex",
-    arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::MOVABLE_KEYS),
-    keys: &[(Keys::Parsed(find_counted), Access::OVERWRITE)],
-    tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
-    since: "9.1.0",
-    complexity: "O(N) for N keys",
-    summary: "Sets the string values of several keys, and optionally their expiry.",
-    run: Run::Data(msetex),
-    ..STRING
-};
+pub(crate) static MSETEX: Spec = Spec::of(STRING, "msetex", AtLeast(4), msetex)
+    .on_keys(Flags::GROWING, &[(Keys::Parsed(find_counted), Access::OVERWRITE)])
+    .with_tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
+    .since("9.1.0")
+    .complexity("O(N) for N keys")
+    .summary("Sets the string values of several keys, and optionally their expiry.");
 
 /// MSETNX key value [key value ...]
-pub(crate) static MSETNX: Spec = Spec {
-    name: "msetnx",
-    arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::DENY_OOM),
-    keys: &[(PAIRS, Access::of(&["OW", "insert"]))],
-    since: "1.0.1",
-    complexity: "O(N) for N keys",
-    summary: "Sets the string values of several keys if none of the keys exists.",
-    run: Run::Data(msetnx),
-    ..STRING
-};
+pub(crate) static MSETNX: Spec = Spec::of(STRING, "msetnx", AtLeast(3), msetnx)
+    .on_keys(Flags::GROWING, &[(PAIRS, Access::CREATE)])
+    .since("1.0.1")
+    .complexity("O(N) for N keys")
+    .summary("Sets the string values of several keys if none of the keys exists.");
 
 fn mget(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     cx.reply.array(args.len() - 1);

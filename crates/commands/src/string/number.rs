@@ -2,61 +2,33 @@
 
 use quorate_values::LongDouble;
 
+use super::STRING;
+use crate::Arity::Exactly;
 use crate::exec::as_str;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
-const COUNTER: Spec = Spec {
-    group: Group::String,
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::READ_UPDATE)],
-    ..Spec::BLANK
-};
+const COUNTER: Spec = STRING.on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::READ_UPDATE)]);
 
 /// DECR key
-pub(crate) static DECR: Spec = Spec {
-    name: "decr",
-    arity: Arity::Exactly(2),
-    summary: "Decrements the integer at a key by one. A missing key counts as 0.",
-    run: Run::Data(decr),
-    ..COUNTER
-};
+pub(crate) static DECR: Spec = Spec::of(COUNTER, "decr", Exactly(2), decr)
+    .summary("Decrements the integer at a key by one. A missing key counts as 0.");
 
 /// DECRBY key decrement
-pub(crate) static DECRBY: Spec = Spec {
-    name: "decrby",
-    arity: Arity::Exactly(3),
-    summary: "Decrements the integer at a key by a number. A missing key counts as 0.",
-    run: Run::Data(decrby),
-    ..COUNTER
-};
+pub(crate) static DECRBY: Spec = Spec::of(COUNTER, "decrby", Exactly(3), decrby)
+    .summary("Decrements the integer at a key by a number. A missing key counts as 0.");
 
 /// INCR key
-pub(crate) static INCR: Spec = Spec {
-    name: "incr",
-    arity: Arity::Exactly(2),
-    summary: "Increments the integer at a key by one. A missing key counts as 0.",
-    run: Run::Data(incr),
-    ..COUNTER
-};
+pub(crate) static INCR: Spec = Spec::of(COUNTER, "incr", Exactly(2), incr)
+    .summary("Increments the integer at a key by one. A missing key counts as 0.");
 
 /// INCRBY key increment
-pub(crate) static INCRBY: Spec = Spec {
-    name: "incrby",
-    arity: Arity::Exactly(3),
-    summary: "Increments the integer at a key by a number. A missing key counts as 0.",
-    run: Run::Data(incrby),
-    ..COUNTER
-};
+pub(crate) static INCRBY: Spec = Spec::of(COUNTER, "incrby", Exactly(3), incrby)
+    .summary("Increments the integer at a key by a number. A missing key counts as 0.");
 
 /// INCRBYFLOAT key increment
-pub(crate) static INCRBYFLOAT: Spec = Spec {
-    name: "incrbyfloat",
-    arity: Arity::Exactly(3),
-    since: "2.6.0",
-    summary: "Increments the floating-point number at a key. A missing key counts as 0.",
-    run: Run::Data(incrbyfloat),
-    ..COUNTER
-};
+pub(crate) static INCRBYFLOAT: Spec = Spec::of(COUNTER, "incrbyfloat", Exactly(3), incrbyfloat)
+    .since("2.6.0")
+    .summary("Increments the floating-point number at a key. A missing key counts as 0.");
 
 fn incr(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     count(cx, args.at(1), 1)

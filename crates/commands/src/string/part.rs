@@ -1,72 +1,42 @@
 //! APPEND, STRLEN, SETRANGE and GETRANGE: parts of strings.
 
+use super::STRING;
+use crate::Arity::Exactly;
 use crate::exec::as_str;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
-
-const STRING: Spec = Spec { group: Group::String, ..Spec::BLANK };
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// APPEND key value
-pub(crate) static APPEND: Spec = Spec {
-    name: "append",
-    arity: Arity::Exactly(3),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::INSERT)],
-    since: "2.0.0",
-    summary: "Appends to the string at a key. Creates the key if it does not exist.",
-    run: Run::Data(append),
-    ..STRING
-};
+pub(crate) static APPEND: Spec = Spec::of(STRING, "append", Exactly(3), append)
+    .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::INSERT)])
+    .since("2.0.0")
+    .summary("Appends to the string at a key. Creates the key if it does not exist.");
 
 /// GETRANGE key start end
-pub(crate) static GETRANGE: Spec = Spec {
-    name: "getrange",
-    arity: Arity::Exactly(4),
-    flags: Flags::READONLY,
-    keys: &[(Keys::At(1), Access::READ)],
-    since: "2.4.0",
-    complexity: "O(N) for N bytes returned",
-    summary: "Returns a part of the string at a key.",
-    run: Run::Data(getrange),
-    ..STRING
-};
+pub(crate) static GETRANGE: Spec = Spec::of(STRING, "getrange", Exactly(4), getrange)
+    .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
+    .since("2.4.0")
+    .complexity("O(N) for N bytes returned")
+    .summary("Returns a part of the string at a key.");
 
 /// SETRANGE key offset value
-pub(crate) static SETRANGE: Spec = Spec {
-    name: "setrange",
-    arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::DENY_OOM),
-    keys: &[(Keys::At(1), Access::UPDATE)],
-    since: "2.2.0",
-    complexity: "O(N) for N bytes written",
-    summary: "Overwrites a part of the string at a key. Fills a gap with zero bytes.",
-    run: Run::Data(setrange),
-    ..STRING
-};
+pub(crate) static SETRANGE: Spec = Spec::of(STRING, "setrange", Exactly(4), setrange)
+    .on_keys(Flags::GROWING, &[(Keys::At(1), Access::UPDATE)])
+    .since("2.2.0")
+    .complexity("O(N) for N bytes written")
+    .summary("Overwrites a part of the string at a key. Fills a gap with zero bytes.");
 
 /// STRLEN key
-pub(crate) static STRLEN: Spec = Spec {
-    name: "strlen",
-    arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::LOOK)],
-    since: "2.2.0",
-    summary: "Returns the length in bytes of the string at a key.",
-    run: Run::Data(strlen),
-    ..STRING
-};
+pub(crate) static STRLEN: Spec = Spec::of(STRING, "strlen", Exactly(2), strlen)
+    .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
+    .since("2.2.0")
+    .summary("Returns the length in bytes of the string at a key.");
 
 /// SUBSTR key start end
-pub(crate) static SUBSTR: Spec = Spec {
-    name: "substr",
-    deprecated: Some(("2.0.0", "GETRANGE")),
-    arity: Arity::Exactly(4),
-    flags: Flags::READONLY,
-    keys: &[(Keys::At(1), Access::READ)],
-    complexity: "O(N) for N bytes returned",
-    summary: "Returns a part of the string at a key. It is the old name of GETRANGE.",
-    run: Run::Data(getrange),
-    ..STRING
-};
+pub(crate) static SUBSTR: Spec = Spec::of(STRING, "substr", Exactly(4), getrange)
+    .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
+    .replaced_by("2.0.0", "GETRANGE")
+    .complexity("O(N) for N bytes returned")
+    .summary("Returns a part of the string at a key. It is the old name of GETRANGE.");
 
 fn append(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let (key, more) = (args.at(1), args.at(2));

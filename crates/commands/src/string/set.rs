@@ -5,68 +5,40 @@
 
 use quorate_stdx::UnixMs;
 
+use super::STRING;
 use super::compare::Comparison;
+use crate::Arity::{AtLeast, Exactly};
 use crate::exec::{Origin, as_str};
 use crate::expiry::{self, Unit, Wish};
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// PSETEX key milliseconds value
-pub(crate) static PSETEX: Spec = Spec {
-    name: "psetex",
-    group: Group::String,
-    arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::DENY_OOM),
-    keys: &[(Keys::At(1), Access::OVERWRITE)],
-    since: "2.6.0",
-    summary: "Sets the string value of a key, and its time to live in milliseconds.",
-    run: Run::Data(psetex),
-    ..Spec::BLANK
-};
+pub(crate) static PSETEX: Spec = Spec::of(STRING, "psetex", Exactly(4), psetex)
+    .on_keys(Flags::GROWING, &[(Keys::At(1), Access::OVERWRITE)])
+    .since("2.6.0")
+    .summary("Sets the string value of a key, and its time to live in milliseconds.");
 
 /// SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
 /// [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
-pub(crate) static SET: Spec = Spec {
-    name: "set",
-    group: Group::String,
-    arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::DENY_OOM),
-    keys: &[(Keys::At(1), Access::of(&["RW", "access", "update", "variable_flags"]))],
-    precisely: Some(|args| {
+pub(crate) static SET: Spec = Spec::of(STRING, "set", AtLeast(3), set)
+    .on_keys(Flags::GROWING, &[(Keys::At(1), Access::of(&["RW", "access", "update", "variable_flags"]))])
+    .with_precise_access(|args| {
         // Only GET and the comparisons read the old value.
         let reads = (3..args.len()).any(|at| args.is(at, "GET") || Comparison::parse(args, at).is_some());
         if reads { Access::READ_UPDATE } else { Access::OVERWRITE }
-    }),
-    since: "1.0.0",
-    summary: "Sets the string value of a key, ignoring its type.",
-    run: Run::Data(set),
-    ..Spec::BLANK
-};
+    })
+    .summary("Sets the string value of a key, ignoring its type.");
 
 /// SETEX key seconds value
-pub(crate) static SETEX: Spec = Spec {
-    name: "setex",
-    group: Group::String,
-    arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::DENY_OOM),
-    keys: &[(Keys::At(1), Access::OVERWRITE)],
-    since: "2.0.0",
-    summary: "Sets the string value of a key, and its time to live in seconds.",
-    run: Run::Data(setex),
-    ..Spec::BLANK
-};
+pub(crate) static SETEX: Spec = Spec::of(STRING, "setex", Exactly(4), setex)
+    .on_keys(Flags::GROWING, &[(Keys::At(1), Access::OVERWRITE)])
+    .since("2.0.0")
+    .summary("Sets the string value of a key, and its time to live in seconds.");
 
 /// SETNX key value
-pub(crate) static SETNX: Spec = Spec {
-    name: "setnx",
-    group: Group::String,
-    arity: Arity::Exactly(3),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::of(&["OW", "insert"]))],
-    since: "1.0.0",
-    summary: "Sets the string value of a key if the key does not exist.",
-    run: Run::Data(setnx),
-    ..Spec::BLANK
-};
+pub(crate) static SETNX: Spec = Spec::of(STRING, "setnx", Exactly(3), setnx)
+    .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::CREATE)])
+    .summary("Sets the string value of a key if the key does not exist.");
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition<'a> {
