@@ -5,6 +5,8 @@ use quorate_values::{LongDouble, parse_double, parse_double_bound, parse_i64};
 
 use crate::CommandError;
 
+pub(crate) const NO_KEYS: CommandError = CommandError::text("ERR numkeys should be greater than 0");
+
 /// The arguments of one request. Borrows the words.
 #[derive(Debug, Clone, Copy)]
 pub struct Args<'a>(&'a [&'a [u8]]);
@@ -58,6 +60,22 @@ impl<'a> Args<'a> {
         self.get(index).and_then(parse_i64).ok_or(CommandError::NotInteger)
     }
 
+    /// The argument at `index` as a count; `None` if it is missing, negative or no integer.
+    #[inline]
+    pub(crate) fn count(self, index: usize) -> Option<usize> {
+        usize::try_from(self.int(index).ok()?).ok()
+    }
+
+    /// As [`Args::count`], but refuses 0 too.
+    pub(crate) fn positive(self, index: usize) -> Option<usize> {
+        self.count(index).filter(|count| *count > 0)
+    }
+
+    /// The meaning of the argument at `index`, if it is one of `words`.
+    pub(crate) fn choice<T: Copy>(self, index: usize, words: &[(&str, T)]) -> Option<T> {
+        words.iter().find(|(word, _)| self.is(index, word)).map(|(_, meaning)| *meaning)
+    }
+
     /// As [`Args::int`], but returns `error` for a value outside of `low` to `high`, both included.
     pub fn int_within(self, index: usize, low: i64, high: i64, error: CommandError) -> Result<i64, CommandError> {
         let value = self.int(index)?;
@@ -100,6 +118,41 @@ impl<'a> Args<'a> {
             wait => now.0.checked_add(wait).map(|at| Some(UnixMs(at))).ok_or(CommandError::TimeoutOutOfRange),
         }
     }
+}
+
+/// The keys of LMPOP or ZMPOP, the end to take from, and the number of elements.
+type Pop<'a, End> = (&'a [&'a [u8]], End, usize);
+
+/// Parses `numkeys key [key ...] end [COUNT count]` from the argument at `at` on. `ends` has the words for `end`.
+pub(crate) fn parse_pop<'a, End: Copy>(
+    args: Args<'a>,
+    at: usize,
+    ends: &[(&str, End)],
+) -> Result<Pop<'a, End>, CommandError> {
+    const COUNT: CommandError = CommandError::text("ERR count should be greater than 0");
+    let keys = args.from(at + 1).get(..args.positive(at).ok_or(NO_KEYS)?).ok_or(CommandError::Syntax)?;
+    let end_at = at + 1 + keys.len();
+    let end = args.choice(end_at, ends).ok_or(CommandError::Syntax)?;
+    let count = match args.len() - end_at - 1 {
+        0 => 1,
+        2 if args.is(end_at + 1, "COUNT") => args.positive(end_at + 2).ok_or(COUNT)?,
+        // An error in the count is reported before an error in the rest.
+        3.. if args.is(end_at + 1, "COUNT") && args.positive(end_at + 2).is_none() => return Err(COUNT),
+        _ => return Err(CommandError::Syntax),
+    };
+    Ok((keys, end, count))
+}
+
+/// Parses the `[LIMIT limit]` of SINTERCARD and ZINTERCARD from the argument at `from` on. 0 is no limit.
+pub(crate) fn parse_limit(args: Args<'_>, from: usize) -> Result<usize, CommandError> {
+    let mut limit = 0;
+    for at in (from..args.len()).step_by(2) {
+        if !args.is(at, "LIMIT") || at + 1 == args.len() {
+            return Err(CommandError::Syntax);
+        }
+        limit = args.count(at + 1).ok_or(CommandError::text("ERR LIMIT can't be negative"))?;
+    }
+    Ok(limit)
 }
 
 #[cfg(test)]

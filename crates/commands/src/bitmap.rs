@@ -44,16 +44,8 @@ impl Range {
     /// The range in a string of `len` bytes, as the index of the first bit and that after the last one. `None` if it is
     /// empty.
     fn bits(self, len: usize) -> Option<(usize, usize)> {
-        let total = if self.of_bits { len * 8 } else { len } as i64;
-        if self.start < 0 && self.end < 0 && self.start > self.end {
-            return None;
-        }
-        let from_front = |index: i64| if index < 0 { index.saturating_add(total).max(0) } else { index };
-        let (start, end) = (from_front(self.start), from_front(self.end).min(total - 1));
-        if start > end {
-            return None;
-        }
-        let unit = if self.of_bits { 1 } else { 8 };
-        Some((start as usize * unit, (end as usize + 1) * unit))
+        let (total, unit) = if self.of_bits { (len * 8, 1) } else { (len, 8) };
+        let span = crate::span::of_string(self.start, self.end, total);
+        (!span.is_empty()).then_some((span.start * unit, span.end * unit))
     }
 }

@@ -5,7 +5,7 @@ use quorate_resp::{Lent, Protocol, ReplyWriter};
 use quorate_stdx::UnixMs;
 use quorate_values::{Hash, Limits, List, Set, StrRef, Stream, Value, ValueRef, ZSet};
 
-use crate::block::Block;
+use crate::block::{Block, Timeout, TimeoutReply};
 use crate::effects::Effects;
 use crate::error::CommandError;
 use crate::events::{Class, Events};
@@ -94,6 +94,15 @@ impl<'a, 'v> Exec<'a, 'v> {
         self.origin == Origin::Client
     }
 
+    /// Blocks the client on `keys`. A command that must not block gets `reply` at once.
+    pub(crate) fn wait(&mut self, keys: &[&[u8]], timeout: Timeout, reply: TimeoutReply) {
+        match reply {
+            _ if self.may_block() => self.block = Some(Block::new(keys, timeout, TimeoutReply::NullArray)),
+            TimeoutReply::Null => self.reply.null(),
+            TimeoutReply::NullArray => self.reply.null_array(),
+        }
+    }
+
     /// Whether a key or field that gets this expiry time is removed now. A primary or an import source removes it
     /// itself, by its own clock.
     pub fn expires_at_once(&self, at: UnixMs) -> bool {
@@ -130,6 +139,16 @@ impl<'a, 'v> Exec<'a, 'v> {
     pub fn drop_if_empty(&mut self, key: &[u8]) {
         if self.keys.remove_if_empty(self.db, key) {
             self.notify(Class::GENERIC, "del", key);
+        }
+    }
+
+    /// Counts and notifies that `count` elements have left the collection at `key`, and removes it if it is empty now.
+    #[inline]
+    pub(crate) fn shrunk(&mut self, key: &[u8], count: usize, class: Class, event: &'static str) {
+        if count > 0 {
+            self.modified(key, count);
+            self.notify(class, event, key);
+            self.drop_if_empty(key);
         }
     }
 
@@ -265,17 +284,30 @@ impl<'a, 'v> Exec<'a, 'v> {
         Ok(result)
     }
 
-    /// Removes `key` for a command other than DEL, and returns whether it existed. Replicas get a DEL or UNLINK in
-    /// place of the command.
-    pub fn delete_instead(&mut self, key: &[u8], lazily: bool) -> bool {
+    /// As [`Exec::remove`], and counts and notifies the removal.
+    pub(crate) fn delete(&mut self, key: &[u8], lazily: bool) -> bool {
         let removed = self.remove(key, lazily);
         if removed {
             self.changed(1);
             self.notify(Class::GENERIC, "del", key);
+        }
+        removed
+    }
+
+    /// Removes `key` for a command other than DEL. Replicas get a DEL or UNLINK in place of the command.
+    pub fn delete_instead(&mut self, key: &[u8], lazily: bool) {
+        if self.delete(key, lazily) {
             let word: &[u8] = if lazily { b"UNLINK" } else { b"DEL" };
             self.propagate(&[word, key]);
         }
-        removed
+    }
+
+    /// Stores the result of a command at `key`, in place of any other value. That counts as `changes` changes.
+    pub(crate) fn store(&mut self, key: &[u8], value: Value, changes: usize, class: Class, event: &'static str) {
+        self.keys.settle(self.db, key);
+        self.keys.insert_value(self.db, key, value);
+        self.changed(changes);
+        self.notify(class, event, key);
     }
 
     /// Runs `change` on the list at `key`; `None` if there is no such key.

@@ -51,11 +51,11 @@ fn invert(entry: &Record, name: &str, args: Args<'_>, at: usize, limits: Limits)
 }
 
 fn of_string(bytes: &[u8], name: &str, args: Args<'_>) -> Option<Inverse> {
-    let (len, offset) = (bytes.len(), || usize::try_from(args.int(2).ok()?).ok());
+    let len = bytes.len();
     let (first, count) = match name {
         "append" => (len, 0),
-        "setrange" => (offset()?, args.at(3).len()),
-        "setbit" => (offset()? / 8, 1),
+        "setrange" => (args.count(2)?, args.at(3).len()),
+        "setbit" => (args.count(2)? / 8, 1),
         _ => return None,
     };
     let changed = first.min(len)..first.saturating_add(count).min(len);
@@ -70,7 +70,7 @@ fn of_string(bytes: &[u8], name: &str, args: Args<'_>) -> Option<Inverse> {
 
 /// The count of a pop at `index`; 1 if there is no such argument.
 fn count(args: Args<'_>, index: usize) -> Option<usize> {
-    if index < args.len() { usize::try_from(args.int(index).ok()?).ok() } else { Some(1) }
+    if index < args.len() { args.count(index) } else { Some(1) }
 }
 
 fn of_list(list: &List, name: &str, args: Args<'_>, at: usize, limits: Limits) -> Option<Inverse> {
@@ -92,8 +92,8 @@ fn of_list(list: &List, name: &str, args: Args<'_>, at: usize, limits: Limits) -
         ("brpop" | "rpoplpush" | "brpoplpush", _) => popped(End::Back, 1),
         ("lmpop" | "blmpop", _) => popped(end(at + 1)?, count(args, at + 3)?),
         ("ltrim", _) => {
-            let (first, kept) = crate::list::span(args.int(2).ok()?, args.int(3).ok()?, len);
-            trimmed(list, first, len - first - kept, limits)
+            let kept = crate::span::of_elements(args.int(2).ok()?, args.int(3).ok()?, len);
+            trimmed(list, kept.start, len - kept.end, limits)
         }
         ("lrem", _) => removed(list, args.negatable(2).ok()?, args.at(3), limits),
         _ => None,

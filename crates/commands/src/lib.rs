@@ -21,6 +21,7 @@ mod list;
 mod sample;
 mod set;
 mod sorted_set;
+mod span;
 mod spec;
 mod special;
 pub mod split;

@@ -24,10 +24,18 @@ impl Count {
         Ok(if count < 0 { Count::Repeating(amount) } else { Count::Distinct(amount) })
     }
 
-    /// The number of elements, for both variants.
-    pub(crate) fn amount(self) -> usize {
-        match self {
-            Count::Distinct(amount) | Count::Repeating(amount) => amount,
+    /// Parses `[count [word]]` after the key. Returns the count, and whether `word` asks for values or scores too.
+    pub(crate) fn parse_with(args: Args<'_>, word: &str) -> Result<Option<(Count, bool)>, CommandError> {
+        if args.len() == 2 {
+            return Ok(None);
+        }
+        let count @ (Count::Distinct(amount) | Count::Repeating(amount)) = Count::parse(args, 2)?;
+        match args.len() {
+            3 => Ok(Some((count, false))),
+            // The reply has two items for each element, and their number must fit an integer.
+            4 if args.is(3, word) && amount > i64::MAX as usize / 2 => Err(CommandError::OutOfRange),
+            4 if args.is(3, word) => Ok(Some((count, true))),
+            _ => Err(CommandError::Syntax),
         }
     }
 }

@@ -277,7 +277,7 @@ impl Keys {
                 indices.extend((first..end).step_by(step.max(1)));
             }
             Keys::Counted { count_at } => {
-                let count = args.int(count_at).ok().and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
+                let count = args.count(count_at).unwrap_or(0);
                 let first = count_at + 1;
                 if count <= args.len().saturating_sub(first) {
                     indices.extend(first..first + count);

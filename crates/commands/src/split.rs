@@ -104,8 +104,7 @@ pub fn block(spec: &Spec, args: Args<'_>, now: UnixMs) -> Option<Block> {
     }
     if spec.split == Split::Streams {
         let request = StreamRead::parse(args, spec.flags.has(Flags::WRITE), now).ok()?;
-        let block = Block::new(request.keys, request.block?, TimeoutReply::NullArray);
-        return Some(Block { polls: request.min_idle.is_some(), wakes_on_loss: request.group.is_some(), ..block });
+        return Some(request.wait(request.block?));
     }
     let at = if matches!(spec.keys, [(Keys::Counted { .. }, _)]) { 1 } else { args.len() - 1 };
     let awaited = if spec.split == Split::Element { 1 } else { usize::MAX };

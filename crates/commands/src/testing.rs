@@ -12,6 +12,8 @@ use quorate_stdx::{Rng, UnixMs};
 
 use crate::{Args, Block, Class, Effects, Events, Exec, Origin, Outcome, Run, Settings, Spec, TABLE, TimeoutReply};
 
+pub(crate) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
+
 pub(crate) struct Bench {
     member: Member,
     /// In milliseconds since 1970.
@@ -153,6 +155,18 @@ impl Bench {
     pub(crate) fn notifies(&mut self, expected: &str) -> &mut Bench {
         assert_eq!(self.events, expected);
         self
+    }
+
+    /// Runs `command cursor options` until the cursor is 0 again. Returns the words of all pages, and the number of pages.
+    pub(crate) fn scan(&mut self, command: &str, options: &str) -> (Vec<String>, usize) {
+        let (mut cursor, mut words, mut pages) = ("0".to_owned(), Vec::new(), 0);
+        while pages == 0 || cursor != "0" {
+            let reply = self.run(&format!("{command} {cursor} {options}"));
+            let (next, page) = reply[1..reply.len() - 2].split_once(" [").expect("two elements");
+            words.extend(page.split_whitespace().map(str::to_owned));
+            (cursor, pages) = (next.to_owned(), pages + 1);
+        }
+        (words, pages)
     }
 
     /// Runs lines of the form `request => reply`, and compares the replies.

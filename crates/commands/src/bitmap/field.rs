@@ -118,47 +118,38 @@ impl Field {
     }
 }
 
-fn parse(cx: &Exec<'_, '_>, args: Args<'_>, may_write: bool) -> Result<Vec<(Field, Action)>, CommandError> {
-    let (mut actions, mut writes) = (Vec::new(), false);
+fn parse(cx: &Exec<'_, '_>, args: Args<'_>) -> Result<Vec<(Field, Action)>, CommandError> {
+    let mut actions = Vec::new();
     let mut overflow = Overflow::Wrap;
     let mut at = 2;
     while at < args.len() {
         let left = args.len() - at - 1;
-        let action = if args.is(at, "GET") && left >= 2 {
-            Action::Get
+        let field = || Field::parse(cx, args.at(at + 1), args.at(at + 2));
+        if args.is(at, "GET") && left >= 2 {
+            actions.push((field()?, Action::Get));
+            at += 3;
         } else if args.is(at, "SET") && left >= 3 {
-            Action::Set(0, overflow)
+            actions.push((field()?, Action::Set(args.int(at + 3)?, overflow)));
+            at += 4;
         } else if args.is(at, "INCRBY") && left >= 3 {
-            Action::Increment(0, overflow)
+            actions.push((field()?, Action::Increment(args.int(at + 3)?, overflow)));
+            at += 4;
         } else if args.is(at, "OVERFLOW") && left >= 1 {
             let known = [("WRAP", Overflow::Wrap), ("SAT", Overflow::Saturate), ("FAIL", Overflow::Fail)];
-            let named = known.into_iter().find(|(name, _)| args.is(at + 1, name));
-            overflow = named.ok_or(CommandError::text("ERR Invalid OVERFLOW type specified"))?.1;
+            overflow = args.choice(at + 1, &known).ok_or(CommandError::text("ERR Invalid OVERFLOW type specified"))?;
             at += 2;
-            continue;
         } else {
             return Err(CommandError::Syntax);
-        };
-        let field = Field::parse(cx, args.at(at + 1), args.at(at + 2))?;
-        let (action, taken) = match action {
-            Action::Get => (action, 3),
-            Action::Set(..) => (Action::Set(args.int(at + 3)?, overflow), 4),
-            Action::Increment(..) => (Action::Increment(args.int(at + 3)?, overflow), 4),
-        };
-        writes |= action != Action::Get;
-        actions.push((field, action));
-        at += taken;
-    }
-    if writes && !may_write {
-        return Err(CommandError::text("ERR BITFIELD_RO only supports the GET subcommand"));
+        }
     }
     Ok(actions)
 }
 
 fn bitfield(cx: &mut Exec<'_, '_>, args: Args<'_>, may_write: bool) -> Outcome {
-    let actions = parse(cx, args, may_write)?;
+    let actions = parse(cx, args)?;
     let writes = actions.iter().filter(|(_, action)| *action != Action::Get);
     match writes.map(|(field, _)| field.end()).max() {
+        Some(_) if !may_write => Err(CommandError::text("ERR BITFIELD_RO only supports the GET subcommand")),
         Some(end) => write(cx, args.at(1), &actions, end),
         None => read(cx, args.at(1), &actions),
     }

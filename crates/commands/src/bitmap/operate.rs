@@ -140,9 +140,8 @@ fn bitop(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         }
         cx.changed(1);
         cx.notify(Class::STRING, "set", key);
-    } else if cx.remove(key, cx.keys.scope().lazy.server_del) {
-        cx.changed(1);
-        cx.notify(Class::GENERIC, "del", key);
+    } else {
+        cx.delete(key, cx.keys.scope().lazy.server_del);
     }
     cx.reply.count(len);
     Ok(())

@@ -8,7 +8,7 @@ use quorate_resp::ReplyWriter;
 use quorate_values::dict::{hash_bytes, position_of_cursor, short_cursor};
 
 use super::scan::parse_cursor;
-use crate::CommandError;
+use crate::{CommandError, Outcome};
 
 const PROCESS_BITS: u32 = 12;
 const RESTART_BITS: u32 = 2;
@@ -32,6 +32,13 @@ impl Cursor {
         let number = Cursor { position: next, ..self }.number(this_process());
         reply.array(2);
         reply.bulk(itoa::Buffer::new().format(number).as_bytes());
+    }
+
+    /// Replies for a key that doesn't exist.
+    pub(crate) fn empty_page(self, reply: &mut ReplyWriter<'_>) -> Outcome {
+        self.begin_page(reply, 0);
+        reply.array(0);
+        Ok(())
     }
 
     fn of(number: u64, process: u64) -> Cursor {

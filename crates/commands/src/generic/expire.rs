@@ -82,36 +82,39 @@ fn expire(cx: &mut Exec<'_, '_>, args: Args<'_>, unit: Unit, name: &'static str)
     let key = args.at(1);
     let conditions = Conditions::parse(args)?;
     let at = unit.at(args.int(2)?, cx.now).ok_or(CommandError::InvalidExpire(name))?;
-    let allowed = match cx.keys.find(cx.db, key) {
-        None => false,
-        Some(entry) => conditions.allow(entry.expiry(), at),
-    };
+    let allowed = cx.keys.find(cx.db, key).is_some_and(|entry| conditions.allow(entry.expiry(), at));
     cx.reply.int(i64::from(allowed));
-    if !allowed {
-        return Ok(());
+    if allowed {
+        expire_at(cx, key, at);
     }
+    Ok(())
+}
+
+/// Sets the expiry of an existing key, or removes the key if `at` has passed.
+#[inline(always)]
+pub(crate) fn expire_at(cx: &mut Exec<'_, '_>, key: &[u8], at: UnixMs) {
     if cx.expires_at_once(at) {
-        cx.delete_instead(key, cx.keys.scope().lazy.expire);
-        return Ok(());
+        return cx.delete_instead(key, cx.keys.scope().lazy.expire);
     }
+    set_expiry(cx, key, Some(at));
+    cx.propagate(&[b"PEXPIREAT", key, itoa::Buffer::new().format(at.0).as_bytes()]);
+}
+
+/// Sets or removes the expiry of an existing key, and counts and notifies the change.
+#[inline(always)]
+pub(crate) fn set_expiry(cx: &mut Exec<'_, '_>, key: &[u8], expiry: Option<UnixMs>) {
     if let Some(mut entry) = cx.keys.modify(cx.db, key) {
-        entry.set_expiry(Some(at));
+        entry.set_expiry(expiry);
     }
     cx.modified(key, 1);
-    cx.notify(Class::GENERIC, "expire", key);
-    cx.propagate(&[b"PEXPIREAT", key, itoa::Buffer::new().format(at.0).as_bytes()]);
-    Ok(())
+    cx.notify(Class::GENERIC, if expiry.is_some() { "expire" } else { "persist" }, key);
 }
 
 fn persist(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.at(1);
     let expires = cx.keys.find(cx.db, key).is_some_and(|entry| entry.expiry().is_some());
     if expires {
-        if let Some(mut entry) = cx.keys.modify(cx.db, key) {
-            entry.set_expiry(None);
-        }
-        cx.modified(key, 1);
-        cx.notify(Class::GENERIC, "persist", key);
+        set_expiry(cx, key, None);
     }
     cx.reply.int(i64::from(expires));
     Ok(())

@@ -186,20 +186,8 @@ mod tests {
         for number in 0..500 {
             bench.check(&format!("SET {{tag{}}}key{number} v", number % 7), "OK");
         }
-        let (mut cursor, mut seen, mut calls) = ("0".to_owned(), HashSet::new(), 0);
-        loop {
-            let reply = bench.run(&format!("SCAN {cursor} COUNT 20"));
-            let (next, keys) = reply[1..reply.len() - 2].split_once(" [").expect("two elements");
-            for key in keys.split_whitespace() {
-                assert!(seen.insert(key.to_owned()), "{key} comes twice");
-            }
-            calls += 1;
-            cursor = next.to_owned();
-            if cursor == "0" {
-                break;
-            }
-        }
-        assert_eq!(seen.len(), 500);
+        let (keys, calls) = bench.scan("SCAN", "COUNT 20");
+        assert_eq!((keys.len(), keys.iter().collect::<HashSet<_>>().len()), (500, 500));
         assert!(calls >= 15, "{calls} calls for 500 keys, 20 each");
     }
 

@@ -121,9 +121,10 @@ impl<'a> Pattern<'a> {
 }
 
 /// The weight by which elements are sorted.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 enum By<'a> {
     /// The element itself.
+    #[default]
     Element,
     /// The value that the pattern leads to.
     Pattern(Pattern<'a>),
@@ -132,6 +133,7 @@ enum By<'a> {
 }
 
 /// The options of SORT.
+#[derive(Default)]
 struct Query<'a> {
     by: By<'a>,
     alpha: bool,
@@ -145,15 +147,7 @@ struct Query<'a> {
 
 impl<'a> Query<'a> {
     fn parse(args: Args<'a>, may_store: bool) -> Result<Query<'a>, CommandError> {
-        let mut query = Query {
-            by: By::Element,
-            alpha: false,
-            descending: false,
-            offset: 0,
-            count: -1,
-            gets: SmallVec::new(),
-            store_at: None,
-        };
+        let mut query = Query { count: -1, ..Query::default() };
         let mut at = 2;
         while at < args.len() {
             let left = args.len() - at - 1;
@@ -423,11 +417,8 @@ fn store(cx: &mut Exec<'_, '_>, destination: &[u8], rows: &Rows, picked: &[Row],
         }
     }
     let len = list.len();
-    cx.keys.settle(cx.db, destination);
     if len > 0 {
-        cx.keys.insert_value(cx.db, destination, Value::List(Box::new(list)));
-        cx.changed(len);
-        cx.notify(Class::LIST, "sortstore", destination);
+        cx.store(destination, Value::List(Box::new(list)), len, Class::LIST, "sortstore");
     } else if cx.keys.remove(cx.db, destination).is_some() {
         cx.changed(1);
         cx.notify(Class::GENERIC, "del", destination);

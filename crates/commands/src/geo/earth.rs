@@ -15,7 +15,7 @@ pub(crate) const FINEST: u32 = 26;
 const RADIANS: f64 = 0.017_453_292_519_943_295;
 
 /// A position in degrees.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct Point {
     pub(crate) longitude: f64,
     pub(crate) latitude: f64,
@@ -208,6 +208,12 @@ pub(crate) enum Shape {
     },
     /// The vertices. The edges are straight on the map, and the middle is [`Point::center`].
     Polygon(Vec<Point>),
+}
+
+impl Default for Shape {
+    fn default() -> Shape {
+        Shape::Circle { radius: 0.0 }
+    }
 }
 
 impl Shape {

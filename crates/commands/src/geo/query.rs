@@ -17,14 +17,15 @@ pub(super) enum Kind {
     SearchStore,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Order {
+    #[default]
     None,
     Ascending,
     Descending,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Query {
     /// The center of the search.
     pub(super) middle: Point,
@@ -80,10 +81,7 @@ fn vertices(args: Args<'_>, at: usize) -> Result<Vec<Point>, CommandError> {
 /// The position of a member. Without a key nothing can be found, so the position doesn't matter.
 fn member(zset: Option<&ZSet>, name: &[u8]) -> Result<Point, CommandError> {
     const MISSING: CommandError = CommandError::text("ERR could not decode requested zset member");
-    match zset {
-        Some(zset) => position(zset, name).ok_or(MISSING),
-        None => Ok(Point { longitude: 0.0, latitude: 0.0 }),
-    }
+    zset.map_or(Ok(Point::default()), |zset| position(zset, name).ok_or(MISSING))
 }
 
 /// The required parts of a search, while its arguments are parsed.
@@ -97,7 +95,7 @@ impl Query {
     /// Parses the arguments of a search in `zset`, which is `None` if the key doesn't exist.
     pub(super) fn parse(args: Args<'_>, kind: Kind, zset: Option<&ZSet>) -> Result<Query, CommandError> {
         let mut draft = Draft::default();
-        let options_at = match kind {
+        let mut at = match kind {
             Kind::Radius { .. } => {
                 draft.middle = Some(place(args.at(2), args.at(3))?);
                 draft.shape = Some(circle(args.at(4), args.at(5))?);
@@ -108,27 +106,14 @@ impl Query {
                 // Without a key, Redis and Valkey don't look at the radius either.
                 draft.shape = Some(match zset {
                     Some(_) => circle(args.at(3), args.at(4))?,
-                    None => (Shape::Circle { radius: 0.0 }, 1.0),
+                    None => (Shape::default(), 1.0),
                 });
                 5
             }
             Kind::Search => 2,
             Kind::SearchStore => 3,
         };
-        let mut query = Query {
-            middle: Point { longitude: 0.0, latitude: 0.0 },
-            shape: Shape::Circle { radius: 0.0 },
-            unit: 1.0,
-            order: Order::None,
-            count: 0,
-            any: false,
-            with_distance: false,
-            with_hash: false,
-            with_place: false,
-            store_at: (kind == Kind::SearchStore).then_some(1),
-            store_distances: false,
-        };
-        let mut at = options_at;
+        let mut query = Query { store_at: (kind == Kind::SearchStore).then_some(1), ..Query::default() };
         while at < args.len() {
             at += query.option(args, at, kind, zset, &mut draft)?;
         }

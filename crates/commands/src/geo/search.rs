@@ -178,18 +178,8 @@ fn store(cx: &mut Exec<'_, '_>, key: &[u8], hits: Vec<Hit>, query: &Query, event
     let members: Vec<(Vec<u8>, f64)> = scored.collect();
     let told = matches!(query.shape, Shape::Polygon(_)).then(|| members.clone());
     match ZSet::from_members(members, &cx.settings.limits).filter(|zset| !zset.is_empty()) {
-        Some(zset) => {
-            cx.keys.settle(cx.db, key);
-            cx.keys.insert_value(cx.db, key, Value::ZSet(Box::new(zset)));
-            cx.changed(count);
-            cx.notify(Class::ZSET, event, key);
-        }
-        None => {
-            if cx.remove(key, cx.keys.scope().lazy.server_del) {
-                cx.changed(1);
-                cx.notify(Class::GENERIC, "del", key);
-            }
-        }
+        Some(zset) => cx.store(key, Value::ZSet(Box::new(zset)), count, Class::ZSET, event),
+        None => _ = cx.delete(key, cx.keys.scope().lazy.server_del),
     }
     if let Some(members) = told.filter(|_| !cx.effects.is_none()) {
         propagate_members(cx, key, &members);

@@ -89,16 +89,8 @@ enum Condition {
 }
 
 impl Condition {
-    /// The condition at `at`, if there is one.
-    fn parse(args: Args<'_>, at: usize) -> Option<Condition> {
-        match () {
-            () if args.is(at, "NX") => Some(Condition::IfNone),
-            () if args.is(at, "XX") => Some(Condition::IfAny),
-            () if args.is(at, "GT") => Some(Condition::IfLater),
-            () if args.is(at, "LT") => Some(Condition::IfSooner),
-            () => None,
-        }
-    }
+    const WORDS: [(&str, Condition); 4] =
+        [("NX", Condition::IfNone), ("XX", Condition::IfAny), ("GT", Condition::IfLater), ("LT", Condition::IfSooner)];
 
     /// Whether `at` may replace `current`. No expiry counts as later than any other.
     fn allows(self, current: Option<UnixMs>, at: UnixMs) -> bool {
@@ -128,7 +120,7 @@ fn hexpire(cx: &mut Exec<'_, '_>, args: Args<'_>, unit: Unit, name: &'static str
     let at = point(cx, unit, value, name)?;
     let mut condition = Condition::Always;
     let fields = fields::parse_among(args, 3, (1, WORDING), fields::MISSING, |at| {
-        condition = Condition::parse(args, at).filter(|_| condition == Condition::Always)?;
+        condition = args.choice(at, &Condition::WORDS).filter(|_| condition == Condition::Always)?;
         Some(1)
     })?;
     let goes_at_once = cx.expires_at_once(at);
@@ -169,10 +161,8 @@ pub(super) fn pass_on(cx: &mut Exec<'_, '_>, key: &[u8], at: UnixMs, set: &[&[u8
         cx.propagate(&fields::request(&[b"HPEXPIREAT", key, at], &count, set));
     }
     if !removed.is_empty() {
-        cx.modified(key, removed.len());
-        cx.notify(Class::HASH, "hdel", key);
+        cx.shrunk(key, removed.len(), Class::HASH, "hdel");
         cx.propagate(&[&[b"HDEL", key], removed].concat());
-        cx.drop_if_empty(key);
     }
 }
 
@@ -182,11 +172,14 @@ fn hpersist(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let fields = fields::parse(args, 2, 1, WORDING)?;
     let outcomes = cx.with_hash(key, fields, |hash, _| {
         let outcomes = fields.iter().map(|field| {
-            let outcome = if hash.contains(field) { outcome_of_persist(hash.expiry(field)) } else { ABSENT };
-            if outcome == SET {
-                hash.set_expiry(field, None);
+            if !hash.contains(field) {
+                return ABSENT;
             }
-            outcome
+            if hash.expiry(field).is_none() {
+                return -1;
+            }
+            hash.set_expiry(field, None);
+            SET
         });
         outcomes.collect::<Vec<i64>>()
     })?;
@@ -199,10 +192,6 @@ fn hpersist(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     cx.reply.array(outcomes.len());
     outcomes.iter().for_each(|outcome| cx.reply.int(*outcome));
     Ok(())
-}
-
-fn outcome_of_persist(expiry: Option<UnixMs>) -> i64 {
-    if expiry.is_some() { SET } else { -1 }
 }
 
 /// Replies for each field with `show(expiry, now)`, -1 without expiry, or -2 if there is no such field.

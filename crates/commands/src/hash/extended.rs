@@ -102,13 +102,12 @@ fn hgetex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         (Wish::None, _) => {}
         (_, Some(at)) => set_expiry(cx, key, at, &present)?,
         (_, None) => {
-            let persist = |hash: &mut quorate_values::Hash| {
-                let mut expiring = present.clone();
-                expiring.retain(|field| hash.expiry(field).is_some());
+            let changed = cx.with_hash(key, fields, |hash, _| {
+                let expiring = Vec::from_iter(present.into_iter().filter(|field| hash.expiry(field).is_some()));
                 expiring.iter().for_each(|field| hash.set_expiry(field, None));
                 expiring
-            };
-            let changed = cx.with_hash(key, fields, |hash, _| persist(hash))?.unwrap_or_default();
+            })?;
+            let changed = changed.unwrap_or_default();
             if !changed.is_empty() {
                 cx.modified(key, changed.len());
                 cx.notify(Class::HASH, "hpersist", key);
@@ -175,18 +174,17 @@ fn hsetex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     })?;
     cx.modified(key, names.len());
     cx.notify(Class::HASH, "hset", key);
-    if let Some(at) = until {
+    if keeps {
+        // The conditions are decided, and Redis 8 doesn't know all of them.
+        cx.propagate(&fields::request(&[b"HSETEX", key, b"KEEPTTL"], &names.len().to_string(), pairs));
+    } else {
         cx.propagate(&[&[b"HSET", key], pairs].concat());
+    }
+    if let Some(at) = until {
         let mut names = names;
         names.sort_unstable();
         names.dedup();
         set_expiry(cx, key, at, &names)?;
-    } else if keeps {
-        // The conditions are decided, and Redis 8 doesn't know all of them.
-        let count = names.len().to_string();
-        cx.propagate(&fields::request(&[b"HSETEX", key, b"KEEPTTL"], &count, pairs));
-    } else {
-        cx.propagate(&[&[b"HSET", key], pairs].concat());
     }
     Ok(())
 }

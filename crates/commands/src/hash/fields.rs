@@ -20,14 +20,9 @@ pub(super) fn parse<'a>(
     if !args.is(at, "FIELDS") {
         return Err(MISSING);
     }
-    let count = args.get(at + 1).and_then(quorate_values::parse_i64).filter(|&count| count > 0);
-    let Some(count) = count else { return Err(CommandError::text(wording)) };
-    let words = if at + 2 <= args.len() { args.from(at + 2) } else { &[] };
-    let fits = usize::try_from(count).ok().and_then(|count| count.checked_mul(each)) == Some(words.len());
-    if !fits {
-        return Err(MISMATCH);
-    }
-    Ok(words)
+    let count = args.positive(at + 1).ok_or(CommandError::text(wording))?;
+    let words = args.from(at + 2);
+    if count.checked_mul(each) == Some(words.len()) { Ok(words) } else { Err(MISMATCH) }
 }
 
 /// As [`parse`], for a command whose options may stand before and behind the fields, from `at` on. `option` reads the
@@ -43,7 +38,7 @@ pub(super) fn parse_among<'a>(
     while at < args.len() && !args.is(at, "FIELDS") {
         at += option(at).ok_or_else(|| unknown.clone())?;
     }
-    let count = args.int(at + 1).ok().and_then(|count| usize::try_from(count).ok());
+    let count = args.count(at + 1);
     let end = count.map_or(args.len(), |count| count.saturating_mul(each).saturating_add(at + 2).min(args.len()));
     let fields = parse(Args::new(&args.words()[..end]), at, each, wording)?;
     at = end;

@@ -7,7 +7,7 @@ use super::HASH;
 use crate::Arity::AtLeast;
 use crate::exec::as_hash;
 use crate::sample::{Count, distinct, draw_distinct, pick, repeat};
-use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
+use crate::{Access, Args, Exec, Flags, Keys, Outcome, Spec};
 
 /// HRANDFIELD key [count [WITHVALUES]]
 pub(crate) static HRANDFIELD: Spec = Spec::of(HASH, "hrandfield", AtLeast(2), hrandfield)
@@ -18,7 +18,7 @@ pub(crate) static HRANDFIELD: Spec = Spec::of(HASH, "hrandfield", AtLeast(2), hr
     .summary("Returns one or more fields of a hash, chosen at random.");
 
 fn hrandfield(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let request = if args.len() == 2 { None } else { Some((Count::parse(args, 2)?, with_values(args)?)) };
+    let request = Count::parse_with(args, "WITHVALUES")?;
     let rng = &cx.keys.scope().rng;
     let hash = as_hash(cx.keys.read(cx.db, args.at(1)))?;
     let mut rng = rng.borrow_mut();
@@ -63,21 +63,6 @@ fn hrandfield(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Whether the reply has values too.
-fn with_values(args: Args<'_>) -> Result<bool, CommandError> {
-    match args.len() {
-        3 => Ok(false),
-        4 if args.is(3, "WITHVALUES") => {
-            // The reply has two elements for each field, and their number must fit an integer.
-            if Count::parse(args, 2)?.amount() > i64::MAX as usize / 2 {
-                return Err(CommandError::OutOfRange);
-            }
-            Ok(true)
-        }
-        _ => Err(CommandError::Syntax),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use quorate_resp::Protocol;
@@ -100,10 +85,7 @@ mod tests {
              SET s v => OK
              HRANDFIELD s => WRONGTYPE Operation against a key holding the wrong kind of value",
         );
-        let mut seen = std::collections::HashSet::new();
-        for _ in 0..50 {
-            seen.insert(bench.run("HRANDFIELD h"));
-        }
+        let seen: std::collections::HashSet<String> = (0..50).map(|_| bench.run("HRANDFIELD h")).collect();
         assert_eq!(seen.len(), 3);
         assert_eq!(bench.run("HRANDFIELD h -10").split_whitespace().count(), 10);
         bench.protocol = Protocol::Resp3;

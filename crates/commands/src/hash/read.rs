@@ -133,10 +133,7 @@ fn hgetall(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 fn hscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let cursor = Cursor::parse(args.at(2))?;
     let Some(hash) = as_hash(cx.keys.read(cx.db, args.at(1)))? else {
-        cx.reply.array(2);
-        cx.reply.bulk(b"0");
-        cx.reply.array(0);
-        return Ok(());
+        return cursor.empty_page(&mut cx.reply);
     };
     let options = Options::parse(args, 3, Scanned::Hash)?;
     let mut found = Vec::new();
@@ -156,7 +153,7 @@ fn hscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::Bench;
+    use crate::testing::{Bench, WRONG_TYPE};
 
     #[test]
     fn a_hash_is_read_in_every_way() {
@@ -190,7 +187,7 @@ mod tests {
              SET s v => OK",
         );
         for line in ["HGET s a", "HMGET s a", "HGETALL s", "HKEYS s", "HLEN s", "HSCAN s 0", "HSTRLEN s a"] {
-            bench.check(line, "WRONGTYPE Operation against a key holding the wrong kind of value");
+            bench.check(line, WRONG_TYPE);
         }
         bench.protocol = quorate_resp::Protocol::Resp3;
         bench.check("HGETALL h", "{a: 1, b: two}");
@@ -202,20 +199,9 @@ mod tests {
         for number in 0..1000 {
             bench.check(&format!("HSET h field{number} {number}"), "1");
         }
-        let (mut cursor, mut seen, mut calls) = ("0".to_owned(), std::collections::HashSet::new(), 0);
-        loop {
-            let reply = bench.run(&format!("HSCAN h {cursor} COUNT 50"));
-            let (next, items) = reply[1..reply.len() - 2].split_once(" [").expect("two elements");
-            for field in items.split_whitespace().step_by(2) {
-                assert!(seen.insert(field.to_owned()), "{field} comes twice");
-            }
-            calls += 1;
-            cursor = next.to_owned();
-            if cursor == "0" {
-                break;
-            }
-        }
-        assert_eq!(seen.len(), 1000);
+        let (words, calls) = bench.scan("HSCAN h", "COUNT 50");
+        let fields: std::collections::HashSet<_> = words.iter().step_by(2).collect();
+        assert_eq!((words.len(), fields.len()), (2000, 1000));
         assert!(calls > 10, "{calls} calls for 1000 fields, 50 each");
     }
 }

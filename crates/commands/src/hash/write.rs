@@ -76,18 +76,14 @@ fn hdel(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let fields = args.from(2);
     let removed = cx.with_hash(key, fields, |hash, _| fields.iter().filter(|field| hash.remove(field)).count())?;
     let removed = removed.unwrap_or(0);
-    if removed > 0 {
-        cx.modified(key, removed);
-        cx.notify(Class::HASH, "hdel", key);
-        cx.drop_if_empty(key);
-    }
+    cx.shrunk(key, removed, Class::HASH, "hdel");
     cx.reply.count(removed);
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::Bench;
+    use crate::testing::{Bench, WRONG_TYPE};
 
     #[test]
     fn fields_come_and_go_and_with_the_last_one_the_hash() {
@@ -106,7 +102,7 @@ mod tests {
         bench.check("HDEL h c d e", "3").notifies("hdel h; del h").check("EXISTS h", "0");
         bench.check("SET s v", "OK").check("HDEL none a", "0");
         for line in ["HSET s a 1", "HSETNX s a 1", "HDEL s a"] {
-            bench.check(line, "WRONGTYPE Operation against a key holding the wrong kind of value").propagates("");
+            bench.check(line, WRONG_TYPE).propagates("");
         }
     }
 }

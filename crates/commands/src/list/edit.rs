@@ -56,13 +56,7 @@ fn lset(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn linsert(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let behind = if args.is(2, "AFTER") {
-        1
-    } else if args.is(2, "BEFORE") {
-        0
-    } else {
-        return Err(CommandError::Syntax);
-    };
+    let behind = args.choice(2, &[("BEFORE", 0), ("AFTER", 1)]).ok_or(CommandError::Syntax)?;
     let (key, pivot, element) = (args.at(1), Needle::new(args.at(3)), args.at(4));
     let Some(list) = crate::exec::as_list(cx.keys.find(cx.db, key))? else {
         cx.reply.int(0);
@@ -90,11 +84,7 @@ fn lrem(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         count => (usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX), End::Back),
     };
     let gone = cx.with_list(key, |list, limits| list.remove_matching(&needle, most, end, limits))?.unwrap_or(0);
-    if gone > 0 {
-        cx.modified(key, gone);
-        cx.notify(Class::LIST, "lrem", key);
-        cx.drop_if_empty(key);
-    }
+    cx.shrunk(key, gone, Class::LIST, "lrem");
     cx.reply.count(gone);
     Ok(())
 }
@@ -103,10 +93,10 @@ fn ltrim(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let (key, start, stop) = (args.at(1), args.int(2)?, args.int(3)?);
     let gone = cx.with_list(key, |list, _| {
         let len = list.len();
-        let (first, amount) = super::span(start, stop, len);
-        list.remove_front(first);
-        list.remove_back(len - first - amount);
-        len - amount
+        let kept = crate::span::of_elements(start, stop, len);
+        list.remove_front(kept.start);
+        list.remove_back(len - kept.end);
+        len - kept.len()
     })?;
     if let Some(gone) = gone {
         // As in Redis, a trim that removed nothing still counts for watching clients and subscribers. Replicas don't
@@ -121,9 +111,7 @@ fn ltrim(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::Bench;
-
-    const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
+    use crate::testing::{Bench, WRONG_TYPE};
 
     #[test]
     fn elements_are_replaced_by_index() {

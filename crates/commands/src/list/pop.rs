@@ -6,8 +6,9 @@ use quorate_values::list::End;
 
 use super::LIST;
 use crate::Arity::AtLeast;
+use crate::args::parse_pop;
 use crate::exec::as_list;
-use crate::{Access, Args, Block, Class, CommandError, Exec, Flags, Keys, Outcome, Spec, Split, Timeout, TimeoutReply};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec, Split, Timeout, TimeoutReply};
 
 const POP: Spec =
     LIST.on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_DELETE)]).complexity("O(N) for N elements");
@@ -50,6 +51,8 @@ pub(crate) static LPOP: Spec = Spec::of(POP, "lpop", AtLeast(2), |cx, args| pop(
 pub(crate) static RPOP: Spec = Spec::of(POP, "rpop", AtLeast(2), |cx, args| pop(cx, args, End::Back))
     .summary("Removes and returns the last elements of a list. Removes the list with its last element.");
 
+const ENDS: [(&str, End); 2] = [("LEFT", End::Front), ("RIGHT", End::Back)];
+
 /// The event of a pop at this end, which is also the command's name.
 pub(super) fn event(end: End) -> &'static str {
     match end {
@@ -74,8 +77,7 @@ fn pop(cx: &mut Exec<'_, '_>, args: Args<'_>, end: End) -> Outcome {
             }
         }
         3 => {
-            let count = args.int(2).ok().and_then(|count| usize::try_from(count).ok());
-            let count = count.ok_or(CommandError::NotPositive)?;
+            let count = args.count(2).ok_or(CommandError::NotPositive)?;
             if as_list(cx.keys.find(cx.db, key))?.is_none() {
                 cx.reply.null_array();
             } else {
@@ -145,24 +147,12 @@ fn bpop(cx: &mut Exec<'_, '_>, args: Args<'_>, end: End) -> Outcome {
             return Ok(());
         }
     }
-    wait(cx, keys, timeout, TimeoutReply::NullArray);
+    cx.wait(keys, timeout, TimeoutReply::NullArray);
     Ok(())
 }
 
-/// Blocks the client on `keys`. A command that must not block gets `reply` at once.
-pub(super) fn wait(cx: &mut Exec<'_, '_>, keys: &[&[u8]], timeout: Timeout, reply: TimeoutReply) {
-    if cx.may_block() {
-        cx.block = Some(Block::new(keys, timeout, TimeoutReply::NullArray));
-        return;
-    }
-    match reply {
-        TimeoutReply::Null => cx.reply.null(),
-        TimeoutReply::NullArray => cx.reply.null_array(),
-    }
-}
-
 fn lmpop(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (keys, end, count) = parse_many(args, 1)?;
+    let (keys, end, count) = parse_pop(args, 1, &ENDS)?;
     if !take_from_first(cx, keys, end, count)? {
         cx.reply.null_array();
     }
@@ -170,35 +160,12 @@ fn lmpop(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn blmpop(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (keys, end, count) = parse_many(args, 2)?;
+    let (keys, end, count) = parse_pop(args, 2, &ENDS)?;
     let timeout = Timeout::seconds(args, 1, cx.now)?;
     if !take_from_first(cx, keys, end, count)? {
-        wait(cx, keys, timeout, TimeoutReply::NullArray);
+        cx.wait(keys, timeout, TimeoutReply::NullArray);
     }
     Ok(())
-}
-
-/// Parses `numkeys key [key ...] LEFT|RIGHT [COUNT count]` from the argument at `at` on.
-fn parse_many<'a>(args: Args<'a>, at: usize) -> Result<(&'a [&'a [u8]], End, usize), CommandError> {
-    const KEYS: CommandError = CommandError::text("ERR numkeys should be greater than 0");
-    const COUNT: CommandError = CommandError::text("ERR count should be greater than 0");
-    let amount = args.int(at).ok().filter(|&amount| amount > 0).ok_or(KEYS)?;
-    let amount = usize::try_from(amount).unwrap_or(usize::MAX);
-    let keys = args.from(at + 1).get(..amount).ok_or(CommandError::Syntax)?;
-    let mut next = at + 1 + amount;
-    let end = super::end(args, next)?;
-    next += 1;
-    if next == args.len() {
-        return Ok((keys, end, 1));
-    }
-    if !args.is(next, "COUNT") || args.len() < next + 2 {
-        return Err(CommandError::Syntax);
-    }
-    let count = args.int(next + 1).ok().filter(|&count| count > 0).ok_or(COUNT)?;
-    if args.len() > next + 2 {
-        return Err(CommandError::Syntax);
-    }
-    Ok((keys, end, usize::try_from(count).unwrap_or(usize::MAX)))
 }
 
 /// Takes elements from the first list that exists, and returns whether there is one.

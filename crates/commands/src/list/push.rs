@@ -66,7 +66,7 @@ fn pushed(cx: &mut Exec<'_, '_>, key: &[u8], end: End, amount: usize) {
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::Bench;
+    use crate::testing::{Bench, WRONG_TYPE};
 
     #[test]
     fn elements_come_in_at_both_ends() {
@@ -79,7 +79,7 @@ mod tests {
         bench.check("LPUSHX none x", "0").propagates("").notifies("").check("RPUSHX none x", "0").propagates("");
         bench.check("EXISTS none", "0").check("SET text v", "OK");
         for name in ["LPUSH", "RPUSH", "LPUSHX", "RPUSHX"] {
-            bench.check(&format!("{name} text x"), "WRONGTYPE Operation against a key holding the wrong kind of value");
+            bench.check(&format!("{name} text x"), WRONG_TYPE);
         }
     }
 }

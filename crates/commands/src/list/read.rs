@@ -64,10 +64,10 @@ fn lrange(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         cx.reply.array(0);
         return Ok(());
     };
-    let (start, amount) = super::span(start, stop, list.len());
-    cx.reply.array(amount);
+    let span = crate::span::of_elements(start, stop, list.len());
+    cx.reply.array(span.len());
     let mut text = itoa::Buffer::new();
-    for element in list.iter_from(start).take(amount) {
+    for element in list.iter_from(span.start).take(span.len()) {
         cx.reply.bulk(element.text(&mut text));
     }
     Ok(())
@@ -91,10 +91,6 @@ impl Wanted {
         );
         const COUNT: CommandError = CommandError::text("ERR COUNT can't be negative");
         const MAXLEN: CommandError = CommandError::text("ERR MAXLEN can't be negative");
-        let amount = |index, error| {
-            let amount = args.int(index).ok().and_then(|amount| usize::try_from(amount).ok());
-            amount.ok_or(error)
-        };
         let mut wanted = Wanted { rank: 1, count: None, most: usize::MAX };
         for at in (3..args.len()).step_by(2) {
             let has_value = at + 1 < args.len();
@@ -104,9 +100,9 @@ impl Wanted {
                     rank => rank,
                 };
             } else if args.is(at, "COUNT") && has_value {
-                wanted.count = Some(amount(at + 1, COUNT)?);
+                wanted.count = Some(args.count(at + 1).ok_or(COUNT)?);
             } else if args.is(at, "MAXLEN") && has_value {
-                wanted.most = match amount(at + 1, MAXLEN)? {
+                wanted.most = match args.count(at + 1).ok_or(MAXLEN)? {
                     0 => usize::MAX,
                     most => most,
                 };

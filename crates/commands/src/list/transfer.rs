@@ -2,7 +2,7 @@
 
 use quorate_values::list::End;
 
-use super::pop::{taken, wait};
+use super::pop::taken;
 use super::{LIST, push};
 use crate::Arity::Exactly;
 use crate::exec::as_list;
@@ -59,7 +59,7 @@ fn blmove(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     if transfer(cx, args.at(1), from, args.at(2), to)? {
         cx.propagate(&[b"LMOVE", args.at(1), args.at(2), args.at(3), args.at(4)]);
     } else {
-        wait(cx, &[args.at(1)], timeout, TimeoutReply::Null);
+        cx.wait(&[args.at(1)], timeout, TimeoutReply::Null);
     }
     Ok(())
 }
@@ -69,7 +69,7 @@ fn brpoplpush(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     if transfer(cx, args.at(1), End::Back, args.at(2), End::Front)? {
         cx.propagate(&[b"RPOPLPUSH", args.at(1), args.at(2)]);
     } else {
-        wait(cx, &[args.at(1)], timeout, TimeoutReply::Null);
+        cx.wait(&[args.at(1)], timeout, TimeoutReply::Null);
     }
     Ok(())
 }
@@ -106,7 +106,7 @@ fn transfer(
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::Bench;
+    use crate::testing::{Bench, WRONG_TYPE};
 
     #[test]
     fn an_element_moves_from_list_to_list() {
@@ -121,7 +121,7 @@ mod tests {
         bench.check("LRANGE one 0 -1", "[x]").check("LMOVE a b LEFT LEFT", "nil").propagates("");
         bench.check("SET text v", "OK").check("LMOVE b text LEFT UP", "ERR syntax error");
         for line in ["LMOVE b text LEFT LEFT", "LMOVE text b LEFT LEFT", "RPOPLPUSH b text", "BRPOPLPUSH b text 0"] {
-            bench.check(line, "WRONGTYPE Operation against a key holding the wrong kind of value");
+            bench.check(line, WRONG_TYPE);
         }
         bench.check("RPOPLPUSH none text", "nil").check("LRANGE b 0 -1", "[3 1 2]");
     }

@@ -8,6 +8,7 @@ use quorate_values::{Intset, Limits, Set, SetView, Value};
 
 use super::SET;
 use crate::Arity::AtLeast;
+use crate::args::{NO_KEYS, parse_limit};
 use crate::exec::as_set;
 use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
@@ -63,7 +64,7 @@ type Operation = for<'s> fn(&Sources<'s>, &mut dyn FnMut(Item<'s>) -> Flow);
 
 /// Whether to go on with the next member.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Flow {
+pub(crate) enum Flow {
     More,
     Enough,
 }
@@ -147,43 +148,22 @@ fn collect(sources: &Sources<'_>, operation: Operation, limits: &Limits) -> Opti
 
 fn store(cx: &mut Exec<'_, '_>, args: Args<'_>, operation: Operation, event: &'static str) -> Outcome {
     let (key, limits) = (args.at(1), cx.settings.limits);
-    match collect(&sources(cx, args.from(2))?, operation, &limits) {
-        Some(set) => {
-            let len = set.len();
-            cx.keys.settle(cx.db, key);
-            cx.keys.insert_value(cx.db, key, Value::Set(Box::new(set)));
-            cx.changed(len);
-            cx.notify(Class::SET, event, key);
-            cx.reply.count(len);
-        }
-        None => {
-            if cx.remove(key, cx.keys.scope().lazy.server_del) {
-                cx.changed(1);
-                cx.notify(Class::GENERIC, "del", key);
-            }
-            cx.reply.int(0);
-        }
+    let set = collect(&sources(cx, args.from(2))?, operation, &limits);
+    let len = set.as_ref().map_or(0, Set::len);
+    match set {
+        Some(set) => cx.store(key, Value::Set(Box::new(set)), len, Class::SET, event),
+        None => _ = cx.delete(key, cx.keys.scope().lazy.server_del),
     }
+    cx.reply.count(len);
     Ok(())
 }
 
 fn sintercard(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    const NUMKEYS: CommandError = CommandError::text("ERR numkeys should be greater than 0");
-    const LIMIT: CommandError = CommandError::text("ERR LIMIT can't be negative");
-    let number = args.int(1).ok().and_then(|number| usize::try_from(number).ok()).filter(|&number| number > 0);
-    let number = number.ok_or(NUMKEYS)?;
+    let number = args.positive(1).ok_or(NO_KEYS)?;
     if number > args.len() - 2 {
         return Err(CommandError::text("ERR Number of keys can't be greater than number of args"));
     }
-    let mut limit = 0;
-    let mut at = 2 + number;
-    while at < args.len() {
-        if !args.is(at, "LIMIT") || at + 1 == args.len() {
-            return Err(CommandError::Syntax);
-        }
-        limit = args.int(at + 1).ok().and_then(|limit| usize::try_from(limit).ok()).ok_or(LIMIT)?;
-        at += 2;
-    }
+    let limit = parse_limit(args, 2 + number)?;
     let mut count = 0;
     intersection(&sources(cx, &args.words()[2..2 + number])?, &mut |_| {
         count += 1;
@@ -198,7 +178,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::testing::Bench;
+    use crate::testing::{Bench, WRONG_TYPE};
 
     #[test]
     fn sets_are_combined() {
@@ -229,7 +209,7 @@ mod tests {
              SET text v => OK",
         );
         for line in ["SINTER none text", "SUNION a text", "SDIFF none text", "SINTERSTORE d none text"] {
-            bench.check(line, "WRONGTYPE Operation against a key holding the wrong kind of value").propagates("");
+            bench.check(line, WRONG_TYPE).propagates("");
         }
     }
 

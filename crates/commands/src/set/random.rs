@@ -76,10 +76,7 @@ fn srandmember(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 fn spop(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     match args.len() {
         2 => spop_one(cx, args.at(1)),
-        3 => {
-            let count = args.int(2).ok().and_then(|count| usize::try_from(count).ok());
-            spop_many(cx, args.at(1), count.ok_or(CommandError::NotPositive)?)
-        }
+        3 => spop_many(cx, args.at(1), args.count(2).ok_or(CommandError::NotPositive)?),
         _ => Err(CommandError::Syntax),
     }
 }

@@ -74,10 +74,7 @@ fn smembers(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 fn sscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let cursor = Cursor::parse(args.at(2))?;
     let Some(set) = as_set(cx.keys.read(cx.db, args.at(1)))? else {
-        cx.reply.array(2);
-        cx.reply.bulk(b"0");
-        cx.reply.array(0);
-        return Ok(());
+        return cursor.empty_page(&mut cx.reply);
     };
     let options = Options::parse(args, 3, Scanned::Set)?;
     let mut found = Vec::new();
@@ -94,7 +91,7 @@ fn sscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::Bench;
+    use crate::testing::{Bench, WRONG_TYPE};
 
     #[test]
     fn a_set_is_read_in_every_way() {
@@ -117,7 +114,7 @@ mod tests {
              SET text v => OK",
         );
         for line in ["SCARD text", "SISMEMBER text a", "SMISMEMBER text a", "SMEMBERS text", "SSCAN text 0"] {
-            bench.check(line, "WRONGTYPE Operation against a key holding the wrong kind of value");
+            bench.check(line, WRONG_TYPE);
         }
     }
 }

@@ -40,11 +40,7 @@ fn srem(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.at(1);
     let members = args.from(2).iter();
     let removed = cx.with_set(key, |set, _| members.filter(|member| set.remove(member)).count())?.unwrap_or(0);
-    if removed > 0 {
-        cx.modified(key, removed);
-        cx.notify(Class::SET, "srem", key);
-        cx.drop_if_empty(key);
-    }
+    cx.shrunk(key, removed, Class::SET, "srem");
     cx.reply.count(removed);
     Ok(())
 }
@@ -62,9 +58,7 @@ fn smove(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         return Ok(());
     }
     cx.with_set(from, |set, _| set.remove(member))?;
-    cx.modified(from, 1);
-    cx.notify(Class::SET, "srem", from);
-    cx.drop_if_empty(from);
+    cx.shrunk(from, 1, Class::SET, "srem");
     if cx.with_set_or_new(to, member, |set, limits| set.insert(member, limits))? {
         cx.modified(to, 1);
         cx.notify(Class::SET, "sadd", to);
@@ -74,7 +68,7 @@ fn smove(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::Bench;
+    use crate::testing::{Bench, WRONG_TYPE};
 
     #[test]
     fn members_come_and_go_and_with_the_last_one_the_set() {
@@ -84,7 +78,7 @@ mod tests {
         bench.check("SREM s a", "1").notifies("srem s").check("SREM s b", "1").notifies("srem s; del s");
         bench.check("EXISTS s", "0").check("SREM s a", "0").check("SET text v", "OK");
         for line in ["SADD text a", "SREM text a", "SMOVE text s a"] {
-            bench.check(line, "WRONGTYPE Operation against a key holding the wrong kind of value");
+            bench.check(line, WRONG_TYPE);
         }
     }
 
@@ -94,9 +88,7 @@ mod tests {
         bench.check("SADD a 1 2", "2").check("SADD b 2", "1").check("SET text v", "OK");
         bench.check("SMOVE a b 1", "1").propagates("SMOVE a b 1").notifies("srem a; sadd b");
         bench.check("SMOVE a b 3", "0").propagates("").check("SMOVE none text 1", "0").check("SMOVE a a 2", "1");
-        bench
-            .propagates("")
-            .check("SMOVE a text 9", "WRONGTYPE Operation against a key holding the wrong kind of value");
+        bench.propagates("").check("SMOVE a text 9", WRONG_TYPE);
         bench.check("SMOVE a b 2", "1").notifies("srem a; del a").check("SMEMBERS b", "~[1 2]");
         bench.check("SMOVE b new 1", "1").check("SMEMBERS new", "[1]");
     }

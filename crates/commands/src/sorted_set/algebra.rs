@@ -3,8 +3,6 @@
 //!
 //! The commands that store a result are propagated as the client sent them, because replicas hold the same sets.
 
-use std::collections::hash_map::Entry;
-
 use foldhash::{HashMap, HashMapExt as _};
 use quorate_values::listpack::Item;
 use quorate_values::{Set, ValueRef, ZSet, parse_double};
@@ -13,6 +11,8 @@ use super::SORTED_SET;
 use super::range::store;
 use super::reply::Scores;
 use crate::Arity::AtLeast;
+use crate::args::parse_limit;
+use crate::set::algebra::Flow;
 use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 const READING: Spec = SORTED_SET
@@ -83,6 +83,9 @@ enum Aggregate {
 }
 
 impl Aggregate {
+    const WORDS: [(&str, Aggregate); 4] =
+        [("SUM", Aggregate::Sum), ("MIN", Aggregate::Min), ("MAX", Aggregate::Max), ("COUNT", Aggregate::Count)];
+
     fn of(self, one: f64, other: f64) -> f64 {
         match self {
             Aggregate::Sum | Aggregate::Count => number_or_zero(one + other),
@@ -154,13 +157,6 @@ impl Source<'_> {
     }
 }
 
-/// Whether to go on with the next member.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Flow {
-    More,
-    Enough,
-}
-
 /// The keys of a request, whose number stands at `at`. Also returns the index of the argument after them.
 fn keys<'a>(args: Args<'a>, at: usize, name: &str) -> Result<(&'a [&'a [u8]], usize), CommandError> {
     let number = args.int(at)?;
@@ -215,13 +211,7 @@ impl Options {
                 options.weights = weights.ok_or(CommandError::text("ERR weight value is not a float"))?;
                 at += 1 + keys;
             } else if is_weighted && behind >= 1 && args.is(at, "AGGREGATE") {
-                options.aggregate = match args.at(at + 1) {
-                    word if word.eq_ignore_ascii_case(b"SUM") => Aggregate::Sum,
-                    word if word.eq_ignore_ascii_case(b"MIN") => Aggregate::Min,
-                    word if word.eq_ignore_ascii_case(b"MAX") => Aggregate::Max,
-                    word if word.eq_ignore_ascii_case(b"COUNT") => Aggregate::Count,
-                    _ => return Err(CommandError::Syntax),
-                };
+                options.aggregate = args.choice(at + 1, &Aggregate::WORDS).ok_or(CommandError::Syntax)?;
                 at += 2;
             } else if !stores && args.is(at, "WITHSCORES") {
                 options.with_scores = true;
@@ -263,12 +253,7 @@ fn union(sources: &[Source<'_>], aggregate: Aggregate) -> Vec<(Vec<u8>, f64)> {
     let mut scores: HashMap<Vec<u8>, f64> = HashMap::with_capacity(sources.iter().map(Source::len).max().unwrap_or(0));
     for source in sources {
         source.each(|member, score| {
-            match scores.entry(member.to_vec()) {
-                Entry::Vacant(entry) => {
-                    entry.insert(score);
-                }
-                Entry::Occupied(mut entry) => *entry.get_mut() = aggregate.of(*entry.get(), score),
-            }
+            scores.entry(member.to_vec()).and_modify(|total| *total = aggregate.of(*total, score)).or_insert(score);
             Flow::More
         });
     }
@@ -320,18 +305,9 @@ fn combine(cx: &mut Exec<'_, '_>, args: Args<'_>, operation: Operation, name: &'
 }
 
 fn zintercard(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    const LIMIT: CommandError = CommandError::text("ERR LIMIT can't be negative");
     let (keys, behind) = keys(args, 1, "zintercard")?;
     let mut sources = sources(cx, keys)?;
-    let mut limit = 0;
-    let mut at = behind;
-    while at < args.len() {
-        if !args.is(at, "LIMIT") || at + 1 == args.len() {
-            return Err(CommandError::Syntax);
-        }
-        limit = args.int(at + 1).ok().and_then(|limit| usize::try_from(limit).ok()).ok_or(LIMIT)?;
-        at += 2;
-    }
+    let limit = parse_limit(args, behind)?;
     sources.sort_by_key(Source::len);
     let mut count = 0;
     intersection(&sources, Aggregate::Sum, |_, _| {

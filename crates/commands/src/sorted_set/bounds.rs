@@ -1,7 +1,5 @@
 //! Parses the bounds of ranges.
 
-use std::ops::Range;
-
 use quorate_values::{LexBound, LexRange, ScoreBound, ScoreRange, parse_double_bound};
 
 use crate::CommandError;
@@ -31,37 +29,9 @@ pub(super) fn lex_range<'a>(min: &'a [u8], max: &'a [u8]) -> Result<LexRange<'a>
     range.map(|(min, max)| LexRange { min, max }).ok_or(CommandError::MinMaxNotString)
 }
 
-/// The ranks from `start` to `end`, both included, among `len` members. Negative ones count from the end.
-pub(super) fn index_range(start: i64, end: i64, len: usize) -> Range<usize> {
-    let len = i64::try_from(len).unwrap_or(i64::MAX);
-    let absolute = |index: i64| if index < 0 { index + len } else { index };
-    let start = absolute(start).max(0);
-    let end = absolute(end).min(len - 1);
-    if start > end { 0..0 } else { start as usize..end as usize + 1 }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn indices_are_those_of_redis() {
-        for (start, end, expected) in [
-            (0, -1, 0..5),
-            (1, 3, 1..4),
-            (-2, -1, 3..5),
-            (-100, 1, 0..2),
-            (3, 100, 3..5),
-            (3, 2, 0..0),
-            (5, 9, 0..0),
-            (0, -6, 0..0),
-            (i64::MIN, i64::MAX, 0..5),
-            (i64::MAX, i64::MIN, 0..0),
-        ] {
-            assert_eq!(index_range(start, end, 5), expected, "{start} {end}");
-        }
-        assert_eq!(index_range(0, -1, 0), 0..0);
-    }
 
     #[test]
     fn bounds_are_read_or_refused() {

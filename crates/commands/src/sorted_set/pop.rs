@@ -7,8 +7,9 @@ use quorate_values::listpack::Item;
 use super::SORTED_SET;
 use super::reply::Scores;
 use crate::Arity::AtLeast;
+use crate::args::parse_pop;
 use crate::exec::as_zset;
-use crate::{Access, Args, Block, Class, CommandError, Exec, Flags, Keys, Outcome, Spec, Split, Timeout, TimeoutReply};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec, Split, Timeout, TimeoutReply};
 
 const POPPING: Spec = SORTED_SET
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_DELETE)])
@@ -65,6 +66,8 @@ enum End {
     Max,
 }
 
+const ENDS: [(&str, End); 2] = [("MIN", End::Min), ("MAX", End::Max)];
+
 impl End {
     fn event(self) -> &'static str {
         match self {
@@ -120,10 +123,7 @@ fn available(cx: &mut Exec<'_, '_>, key: &[u8]) -> Result<usize, CommandError> {
 fn zpop(cx: &mut Exec<'_, '_>, args: Args<'_>, end: End) -> Outcome {
     let count = match args.len() {
         2 => None,
-        3 => {
-            let count = args.int(2).map_err(|_| CommandError::NotPositive)?;
-            Some(usize::try_from(count).map_err(|_| CommandError::NotPositive)?)
-        }
+        3 => Some(args.count(2).ok_or(CommandError::NotPositive)?),
         _ => return Err(CommandError::Syntax),
     };
     let key = args.at(1);
@@ -142,69 +142,36 @@ fn zpop(cx: &mut Exec<'_, '_>, args: Args<'_>, end: End) -> Outcome {
     Ok(())
 }
 
-/// The arguments of ZMPOP and BZMPOP, without the timeout.
-struct Request<'a> {
-    keys: &'a [&'a [u8]],
-    end: End,
-    count: usize,
-}
-
-impl<'a> Request<'a> {
-    /// Parses the arguments from the number of keys at `at` on.
-    fn parse(args: Args<'a>, at: usize) -> Result<Request<'a>, CommandError> {
-        const NUMKEYS: CommandError = CommandError::text("ERR numkeys should be greater than 0");
-        const COUNT: CommandError = CommandError::text("ERR count should be greater than 0");
-        let positive = |index: usize, error: CommandError| {
-            let value = args.int(index).ok().filter(|&value| value > 0);
-            value.and_then(|value| usize::try_from(value).ok()).ok_or(error)
-        };
-        let number = positive(at, NUMKEYS)?;
-        let behind = at.saturating_add(1).saturating_add(number);
-        let end = match args.get(behind) {
-            Some(word) if word.eq_ignore_ascii_case(b"MIN") => End::Min,
-            Some(word) if word.eq_ignore_ascii_case(b"MAX") => End::Max,
-            _ => return Err(CommandError::Syntax),
-        };
-        let count = match args.len() - behind - 1 {
-            0 => 1,
-            2 if args.is(behind + 1, "COUNT") => positive(behind + 2, COUNT)?,
-            // An error in the count is reported before an error in the rest.
-            3.. if args.is(behind + 1, "COUNT") => positive(behind + 2, COUNT).and(Err(CommandError::Syntax))?,
-            _ => return Err(CommandError::Syntax),
-        };
-        Ok(Request { keys: &args.words()[at + 1..behind], end, count })
-    }
-
-    /// Takes members from the first sorted set that has any, and returns whether there is one.
-    fn serve(&self, cx: &mut Exec<'_, '_>) -> Result<bool, CommandError> {
-        for key in self.keys {
-            let taken = available(cx, key)?.min(self.count);
-            if taken == 0 {
-                continue;
-            }
-            cx.reply.array(2);
-            cx.reply.bulk(key);
-            cx.reply.array(taken);
-            take(cx, key, self.end, taken, Scores::Nested)?;
-            cx.propagate(&[self.end.command(), key, itoa::Buffer::new().format(taken).as_bytes()]);
-            return Ok(true);
+/// Takes members from the first sorted set that has any, and returns whether there is one.
+fn take_from_first(cx: &mut Exec<'_, '_>, keys: &[&[u8]], end: End, count: usize) -> Result<bool, CommandError> {
+    for key in keys {
+        let taken = available(cx, key)?.min(count);
+        if taken == 0 {
+            continue;
         }
-        Ok(false)
+        cx.reply.array(2);
+        cx.reply.bulk(key);
+        cx.reply.array(taken);
+        take(cx, key, end, taken, Scores::Nested)?;
+        cx.propagate(&[end.command(), key, itoa::Buffer::new().format(taken).as_bytes()]);
+        return Ok(true);
     }
+    Ok(false)
 }
 
 fn zmpop(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    if !Request::parse(args, 1)?.serve(cx)? {
+    let (keys, end, count) = parse_pop(args, 1, &ENDS)?;
+    if !take_from_first(cx, keys, end, count)? {
         cx.reply.null_array();
     }
     Ok(())
 }
 
 fn bzmpop(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let request = Request::parse(args, 2)?;
+    let (keys, end, count) = parse_pop(args, 2, &ENDS)?;
     let timeout = Timeout::seconds(args, 1, cx.now)?;
-    if !request.serve(cx)? {
-        wait(cx, request.keys, timeout);
+    if !take_from_first(cx, keys, end, count)? {
+        cx.wait(keys, timeout, TimeoutReply::NullArray);
     }
     Ok(())
 }
@@ -223,24 +190,15 @@ fn bzpop(cx: &mut Exec<'_, '_>, args: Args<'_>, end: End) -> Outcome {
         cx.propagate(&[end.command(), key]);
         return Ok(());
     }
-    wait(cx, keys, timeout);
+    cx.wait(keys, timeout, TimeoutReply::NullArray);
     Ok(())
-}
-
-/// Blocks the client on `keys`. A command that must not block replies as after a timeout.
-fn wait(cx: &mut Exec<'_, '_>, keys: &[&[u8]], timeout: Timeout) {
-    if !cx.may_block() {
-        cx.reply.null_array();
-        return;
-    }
-    cx.block = Some(Block::new(keys, timeout, TimeoutReply::NullArray));
 }
 
 #[cfg(test)]
 mod tests {
     use quorate_resp::Protocol;
 
-    use crate::testing::Bench;
+    use crate::testing::{Bench, WRONG_TYPE};
 
     #[test]
     fn members_are_taken_from_both_ends() {
@@ -300,8 +258,6 @@ mod tests {
         bench.protocol = Protocol::Resp3;
         bench.check("BZPOPMAX z 0.1", "[z b Double(2.0)]").propagates("ZPOPMAX z").notifies("zpopmax z; del z");
         bench.check("BZPOPMIN z x", "ERR timeout is not a float or out of range");
-        bench
-            .check("SET s v", "OK")
-            .check("BZPOPMIN none s 0", "WRONGTYPE Operation against a key holding the wrong kind of value");
+        bench.check("SET s v", "OK").check("BZPOPMIN none s 0", WRONG_TYPE);
     }
 }

@@ -8,7 +8,7 @@ use super::reply::Scores;
 use crate::Arity::AtLeast;
 use crate::exec::as_zset;
 use crate::sample::{Count, distinct, pick, repeat};
-use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
+use crate::{Access, Args, Exec, Flags, Keys, Outcome, Spec};
 
 /// ZRANDMEMBER key [count [WITHSCORES]]
 pub(crate) static ZRANDMEMBER: Spec = Spec::of(SORTED_SET, "zrandmember", AtLeast(2), zrandmember)
@@ -19,7 +19,7 @@ pub(crate) static ZRANDMEMBER: Spec = Spec::of(SORTED_SET, "zrandmember", AtLeas
     .summary("Returns one or more members of a sorted set, chosen at random.");
 
 fn zrandmember(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let request = if args.len() == 2 { None } else { Some((Count::parse(args, 2)?, with_scores(args)?)) };
+    let request = Count::parse_with(args, "WITHSCORES")?;
     let rng = &cx.keys.scope().rng;
     let zset = as_zset(cx.keys.read(cx.db, args.at(1)))?;
     let mut rng = rng.borrow_mut();
@@ -55,21 +55,6 @@ fn zrandmember(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         }
     }
     Ok(())
-}
-
-/// Whether the reply has scores too.
-fn with_scores(args: Args<'_>) -> Result<bool, CommandError> {
-    match args.len() {
-        3 => Ok(false),
-        4 if args.is(3, "WITHSCORES") => {
-            // The reply has two elements for each member, and their number must fit an integer.
-            if Count::parse(args, 2)?.amount() > i64::MAX as usize / 2 {
-                return Err(CommandError::OutOfRange);
-            }
-            Ok(true)
-        }
-        _ => Err(CommandError::Syntax),
-    }
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::ops::Range;
 use quorate_values::{Members, Value, ZSet};
 
 use super::SORTED_SET;
-use super::bounds::{index_range, lex_range, score_range};
+use super::bounds::{lex_range, score_range};
 use super::reply::Scores;
 use crate::Arity::AtLeast;
 use crate::exec::as_zset;
@@ -104,7 +104,7 @@ impl<'a> Bounds<'a> {
     /// The ranks of the members within the bounds. [`Bounds::Rank`] counts from the lowest score here.
     pub(crate) fn ranks(&self, zset: &ZSet) -> Range<usize> {
         match self {
-            Bounds::Rank(start, end) => index_range(*start, *end, zset.len()),
+            Bounds::Rank(start, end) => crate::span::of_elements(*start, *end, zset.len()),
             Bounds::Score(range) => zset.ranks_by_score(range),
             Bounds::Lex(range) => zset.ranks_by_lex(range),
         }
@@ -212,10 +212,7 @@ fn zrangestore(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 pub(super) fn store(cx: &mut Exec<'_, '_>, key: &[u8], zset: ZSet, event: &'static str) {
     let len = zset.len();
     if len > 0 {
-        cx.keys.settle(cx.db, key);
-        cx.keys.insert_value(cx.db, key, Value::ZSet(Box::new(zset)));
-        cx.changed(1);
-        cx.notify(Class::ZSET, event, key);
+        cx.store(key, Value::ZSet(Box::new(zset)), 1, Class::ZSET, event);
     } else if cx.keys.remove(cx.db, key).is_some() {
         cx.changed(1);
         cx.notify(Class::GENERIC, "del", key);

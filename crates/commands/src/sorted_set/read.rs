@@ -124,10 +124,7 @@ fn zlexcount(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 fn zscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let cursor = Cursor::parse(args.at(2))?;
     let Some(zset) = as_zset(cx.keys.read(cx.db, args.at(1)))? else {
-        cx.reply.array(2);
-        cx.reply.bulk(b"0");
-        cx.reply.array(0);
-        return Ok(());
+        return cursor.empty_page(&mut cx.reply);
     };
     let options = Options::parse(args, 3, Scanned::SortedSet)?;
     let (mut found, mut count) = (Vec::new(), 0);
@@ -226,16 +223,6 @@ mod tests {
         );
         bench.settings.limits.zset_max_listpack_entries = 0;
         (0..100).for_each(|number| assert_eq!(bench.run(&format!("ZADD large {number} m{number}")), "1"));
-        let (mut cursor, mut seen) = ("0".to_owned(), 0);
-        loop {
-            let reply = bench.run(&format!("ZSCAN large {cursor}"));
-            let words: Vec<&str> = reply.trim_matches(|bracket| bracket == '[' || bracket == ']').split(' ').collect();
-            seen += (words.len() - 1) / 2;
-            cursor = words[0].to_owned();
-            if cursor == "0" {
-                break;
-            }
-        }
-        assert_eq!(seen, 100);
+        assert_eq!(bench.scan("ZSCAN large", "").0.len(), 200);
     }
 }

@@ -36,11 +36,7 @@ fn remove(cx: &mut Exec<'_, '_>, args: Args<'_>, by: By, event: &'static str) ->
         count
     })?;
     let removed = removed.unwrap_or(0);
-    if removed > 0 {
-        cx.modified(key, removed);
-        cx.notify(Class::ZSET, event, key);
-        cx.drop_if_empty(key);
-    }
+    cx.shrunk(key, removed, Class::ZSET, event);
     cx.reply.count(removed);
     Ok(())
 }

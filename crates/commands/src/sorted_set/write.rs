@@ -197,11 +197,7 @@ fn zrem(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let removed =
         cx.with_zset(key, |zset, _| args.from(2).iter().filter(|member| zset.remove(member).is_some()).count())?;
     let removed = removed.unwrap_or(0);
-    if removed > 0 {
-        cx.modified(key, removed);
-        cx.notify(Class::ZSET, "zrem", key);
-        cx.drop_if_empty(key);
-    }
+    cx.shrunk(key, removed, Class::ZSET, "zrem");
     cx.reply.count(removed);
     Ok(())
 }

@@ -3,8 +3,6 @@
 //! Both also find pending entries that were deleted from the stream, and remove them from the pending entries of the
 //! group.
 
-use std::borrow::Cow;
-
 use quorate_values::stream::{Group, Owner, Pending, Stream, StreamId};
 
 use super::{Reader, STREAM, delivered_again, ids, no_group, reply, with_stream};
@@ -44,11 +42,8 @@ struct Claim {
 
 /// Parses the integer at `at`. Errors call it `what`.
 fn number(args: Args<'_>, at: usize, what: &str) -> Result<i64, CommandError> {
-    args.int(at).map_err(|_| CommandError::Text(Cow::Owned(format!("ERR Invalid {what} for {}", name(args)))))
-}
-
-fn name(args: Args<'_>) -> String {
-    String::from_utf8_lossy(args.at(0)).to_uppercase()
+    let name = || String::from_utf8_lossy(args.at(0)).to_uppercase();
+    args.int(at).map_err(|_| CommandError::Text(format!("ERR Invalid {what} for {}", name()).into()))
 }
 
 impl Claim {
@@ -103,8 +98,8 @@ impl Claim {
 struct Outcomes {
     /// The entries that are pending for the consumer now.
     claimed: Vec<(StreamId, Pending)>,
-    /// The deleted entries, with their last pending state.
-    lost: Vec<(StreamId, Pending)>,
+    /// The deleted entries, with their last pending state and the name of their consumer.
+    lost: Vec<(StreamId, Pending, Vec<u8>)>,
     /// Whether the consumer was created.
     is_new: bool,
     /// Whether the last id of the group changed.
@@ -151,7 +146,7 @@ fn answer(cx: &mut Exec<'_, '_>, reader: Reader<'_>, claimed: &[(StreamId, Pendi
 
 impl Outcomes {
     /// Propagates the changes.
-    fn propagate(&self, cx: &mut Exec<'_, '_>, reader: Reader<'_>, lost_names: &[Vec<u8>]) {
+    fn propagate(&self, cx: &mut Exec<'_, '_>, reader: Reader<'_>) {
         cx.effects.keep_local();
         if self.is_new {
             reader.tell_made(cx);
@@ -160,7 +155,7 @@ impl Outcomes {
             }
         }
         // A replica that gets an XCLAIM for a deleted entry removes it from the pending entries too.
-        for ((id, pending), name) in self.lost.iter().zip(lost_names) {
+        for (id, pending, name) in &self.lost {
             if let Owner::Released(_) = pending.owner {
                 cx.changed(1);
                 cx.propagate(&[b"XACK", reader.key, reader.group, &id.text()]);
@@ -173,22 +168,21 @@ impl Outcomes {
         }
         if self.moved
             && self.claimed.is_empty()
-            && self.lost.iter().all(|(_, lost)| matches!(lost.owner, Owner::Released(_)))
+            && self.lost.iter().all(|(_, lost, _)| matches!(lost.owner, Owner::Released(_)))
         {
             reader.propagate_position(cx, self.last_id, self.entries_read);
         }
     }
 }
 
-/// Applies `plan` to the group. `renew` returns the new state of a claimed entry. Also returns the consumer of each
-/// lost entry.
+/// Applies `plan` to the group, and propagates the changes. `renew` returns the new state of a claimed entry.
 fn apply(
     cx: &mut Exec<'_, '_>,
     reader: Reader<'_>,
     plan: &[(StreamId, Step)],
     last_id: StreamId,
     renew: impl Fn(Pending, Owner) -> Pending,
-) -> Result<(Outcomes, Vec<Vec<u8>>), CommandError> {
+) -> Result<Outcomes, CommandError> {
     let now = cx.now.0;
     let done = with_stream(cx, reader.key, |stream, _| {
         let group = stream.group_mut(reader.group)?;
@@ -197,14 +191,12 @@ fn apply(
         (outcomes.last_id, outcomes.entries_read) = (group.last_id, group.entries_read);
         let (consumer, is_new) = reader.appear(group, now);
         outcomes.is_new = is_new;
-        let mut lost_names = Vec::new();
         for (id, step) in plan {
             match step {
                 Step::Skip => {}
                 Step::Lose(pending) => {
-                    lost_names.push(group.owner_name(*pending).to_vec());
+                    outcomes.lost.push((*id, *pending, group.owner_name(*pending).to_vec()));
                     group.acknowledge(*id);
-                    outcomes.lost.push((*id, *pending));
                 }
                 Step::Claim(pending) => {
                     let pending = renew(*pending, Owner::Consumer(consumer));
@@ -216,9 +208,16 @@ fn apply(
         if !outcomes.claimed.is_empty() {
             group.consumer_mut(consumer).active = Some(now);
         }
-        Some((outcomes, lost_names))
+        Some(outcomes)
     })?;
-    done.flatten().ok_or_else(|| no_group(reader.key, reader.group, b""))
+    let outcomes = done.flatten().ok_or_else(|| no_group(reader.key, reader.group, b""))?;
+    outcomes.propagate(cx, reader);
+    Ok(outcomes)
+}
+
+/// The number of deliveries after a claim. JUSTID delivers nothing.
+fn deliveries(pending: Pending, just_id: bool) -> u64 {
+    if just_id { pending.deliveries } else { delivered_again(pending.deliveries) }
 }
 
 fn xclaim(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
@@ -239,16 +238,11 @@ fn xclaim(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         };
         plan.push((*id, step));
     }
-    let (outcomes, lost_names) = apply(cx, reader, &plan, claim.last_id, |pending, owner| Pending {
+    let outcomes = apply(cx, reader, &plan, claim.last_id, |pending, owner| Pending {
         delivered: claim.delivered,
-        deliveries: claim.deliveries.unwrap_or(if claim.just_id {
-            pending.deliveries
-        } else {
-            delivered_again(pending.deliveries)
-        }),
+        deliveries: claim.deliveries.unwrap_or(deliveries(pending, claim.just_id)),
         owner,
     })?;
-    outcomes.propagate(cx, reader, &lost_names);
     answer(cx, reader, &outcomes.claimed, claim.just_id)
 }
 
@@ -263,14 +257,13 @@ struct Search {
 impl Search {
     fn parse(args: Args<'_>) -> Result<Search, CommandError> {
         const COUNT: CommandError = CommandError::text("ERR COUNT must be > 0");
-        const COUNT_MAX: i64 = i64::MAX / 16;
+        const COUNT_MAX: usize = i64::MAX as usize / 16;
         let min_idle = number(args, 4, "min-idle-time argument")?.max(0);
         let mut search = Search { min_idle, start: ids::start(args.at(5))?, count: 100, just_id: false };
         let mut at = 6;
         while at < args.len() {
             if args.is(at, "COUNT") && at + 1 < args.len() {
-                let count = args.int_within(at + 1, 1, COUNT_MAX, COUNT).map_err(|_| COUNT)?;
-                search.count = usize::try_from(count).map_err(|_| COUNT)?;
+                search.count = args.positive(at + 1).filter(|count| *count <= COUNT_MAX).ok_or(COUNT)?;
                 at += 2;
             } else if args.is(at, "JUSTID") {
                 search.just_id = true;
@@ -309,17 +302,16 @@ fn xautoclaim(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     as_stream(cx.keys.find(cx.db, reader.key))?;
     let (stream, group) = group_of(cx, reader)?;
     let (plan, next) = search.plan(stream, group, now);
-    let (outcomes, lost_names) = apply(cx, reader, &plan, StreamId::MIN, |pending, owner| Pending {
+    let outcomes = apply(cx, reader, &plan, StreamId::MIN, |pending, owner| Pending {
         delivered: now,
-        deliveries: if search.just_id { pending.deliveries } else { delivered_again(pending.deliveries) },
+        deliveries: deliveries(pending, search.just_id),
         owner,
     })?;
-    outcomes.propagate(cx, reader, &lost_names);
     cx.reply.array(3);
     reply::id(&mut cx.reply, next);
     answer(cx, reader, &outcomes.claimed, search.just_id)?;
     cx.reply.array(outcomes.lost.len());
-    for (id, _) in &outcomes.lost {
+    for (id, ..) in &outcomes.lost {
         reply::id(&mut cx.reply, *id);
     }
     Ok(())

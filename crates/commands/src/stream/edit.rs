@@ -63,8 +63,7 @@ fn xsetid(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.at(1);
     let id = ids::strict(args.at(2))?;
     let (mut added, mut max_deleted) = (None, None);
-    let mut at = 3;
-    while at < args.len() {
+    for at in (3..args.len()).step_by(2) {
         if args.is(at, "ENTRIESADDED") && at + 1 < args.len() {
             const POSITIVE: CommandError = CommandError::text("ERR entries_added must be positive");
             added = Some(u64::try_from(args.int(at + 1)?).map_err(|_| POSITIVE)?);
@@ -78,7 +77,6 @@ fn xsetid(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         } else {
             return Err(CommandError::Syntax);
         }
-        at += 2;
     }
     let stream = as_stream(cx.keys.find(cx.db, key))?.ok_or(CommandError::NoSuchKey)?;
     if id < stream.max_deleted_id() {

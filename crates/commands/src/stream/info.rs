@@ -26,8 +26,15 @@ static HELP: Spec = Spec::help(STREAM, help);
 static WHOLE: Spec =
     Spec::of(ASKING, "stream", AtLeast(3), stream).summary("Describes a stream. FULL includes its entries and groups.");
 
-fn there<'s>(cx: &'s mut Exec<'_, '_>, key: &[u8]) -> Result<&'s Stream, CommandError> {
-    as_stream(cx.keys.read(cx.db, key))?.ok_or(CommandError::NoSuchKey)
+/// Writes a pair of a map.
+fn number(reply: &mut ReplyWriter<'_>, name: &str, number: i64) {
+    reply.bulk(name.as_bytes());
+    reply.int(number);
+}
+
+fn text(reply: &mut ReplyWriter<'_>, name: &str, text: &[u8]) {
+    reply.bulk(name.as_bytes());
+    reply.bulk(text);
 }
 
 fn groups(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
@@ -36,12 +43,9 @@ fn groups(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     reply.array(stream.group_count());
     for (name, group) in stream.groups() {
         reply.map(6);
-        reply.bulk(b"name");
-        reply.bulk(name);
-        reply.bulk(b"consumers");
-        reply.count(group.consumers().len());
-        reply.bulk(b"pending");
-        reply.count(group.pending_len());
+        text(reply, "name", name);
+        number(reply, "consumers", group.consumers().len() as i64);
+        number(reply, "pending", group.pending_len() as i64);
         progress(reply, stream, group);
     }
     Ok(())
@@ -49,8 +53,7 @@ fn groups(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// Writes three pairs: the last id that a group has read, the number of entries it has read, and its lag.
 fn progress(reply: &mut ReplyWriter<'_>, stream: &Stream, group: &Group) {
-    reply.bulk(b"last-delivered-id");
-    reply::id(reply, group.last_id);
+    text(reply, "last-delivered-id", &group.last_id.text());
     let numbers = [(&b"entries-read"[..], group.entries_read.map(|read| read as i64)), (b"lag", stream.lag(group))];
     for (name, number) in numbers {
         reply.bulk(name);
@@ -69,14 +72,10 @@ fn consumers(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     cx.reply.array(group.consumers().len());
     for consumer in group.consumers() {
         cx.reply.map(4);
-        cx.reply.bulk(b"name");
-        cx.reply.bulk(consumer.name());
-        cx.reply.bulk(b"pending");
-        cx.reply.count(consumer.pending_len());
-        cx.reply.bulk(b"idle");
-        cx.reply.int(since(consumer.seen));
-        cx.reply.bulk(b"inactive");
-        cx.reply.int(consumer.active.map_or(-1, since));
+        text(&mut cx.reply, "name", consumer.name());
+        number(&mut cx.reply, "pending", consumer.pending_len() as i64);
+        number(&mut cx.reply, "idle", since(consumer.seen));
+        number(&mut cx.reply, "inactive", consumer.active.map_or(-1, since));
     }
     Ok(())
 }
@@ -85,7 +84,7 @@ fn consumers(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 const SHOWN: usize = 10;
 
 fn stream(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    there(cx, args.at(2))?;
+    let stream = as_stream(cx.keys.read(cx.db, args.at(2)))?.ok_or(CommandError::NoSuchKey)?;
     let shown = match args.len() {
         3 => None,
         4 if args.is(3, "FULL") => Some(SHOWN),
@@ -96,40 +95,25 @@ fn stream(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         },
         _ => return Err(wrong_arguments("XINFO", args)),
     };
-    let stream = as_stream(cx.keys.peek(cx.db, args.at(2)))?.ok_or(CommandError::NoSuchKey)?;
     let reply = &mut cx.reply;
     // Some clients read the fields by position, so those of Redis 8 appear only where they say something.
     let of_producers = if stream.producers().is_some() { 6 } else { 0 };
     reply.map(of_producers + if shown.is_some() { 9 } else { 10 });
-    let nodes = stream.node_count();
-    let numbers = [("length", stream.len()), ("radix-tree-keys", nodes as u64), ("radix-tree-nodes", nodes as u64 + 1)];
-    for (name, number) in numbers {
-        reply.bulk(name.as_bytes());
-        reply.int(number as i64);
-    }
-    let pair = |reply: &mut ReplyWriter<'_>, name: &str, id: StreamId| {
-        reply.bulk(name.as_bytes());
-        reply::id(reply, id);
-    };
-    pair(reply, "last-generated-id", stream.last_id);
-    pair(reply, "max-deleted-entry-id", stream.max_deleted_id());
-    reply.bulk(b"entries-added");
-    reply.int(stream.entries_added() as i64);
-    pair(reply, "recorded-first-entry-id", stream.first_id());
+    number(reply, "length", stream.len() as i64);
+    number(reply, "radix-tree-keys", stream.node_count() as i64);
+    number(reply, "radix-tree-nodes", stream.node_count() as i64 + 1);
+    text(reply, "last-generated-id", &stream.last_id.text());
+    text(reply, "max-deleted-entry-id", &stream.max_deleted_id().text());
+    number(reply, "entries-added", stream.entries_added() as i64);
+    text(reply, "recorded-first-entry-id", &stream.first_id().text());
     if let Some(producers) = stream.producers() {
         let (window, (names, ids)) = (producers.window(), producers.count(cx.now.0 as u64));
-        let numbers = [
-            ("idmp-duration", window.seconds.into()),
-            ("idmp-maxsize", window.ids.into()),
-            ("pids-tracked", names as u64),
-            ("iids-tracked", ids as u64),
-            ("iids-added", producers.added),
-            ("iids-duplicates", producers.duplicates),
-        ];
-        for (name, number) in numbers {
-            reply.bulk(name.as_bytes());
-            reply.int(number as i64);
-        }
+        number(reply, "idmp-duration", window.seconds.into());
+        number(reply, "idmp-maxsize", window.ids.into());
+        number(reply, "pids-tracked", names as i64);
+        number(reply, "iids-tracked", ids as i64);
+        number(reply, "iids-added", producers.added as i64);
+        number(reply, "iids-duplicates", producers.duplicates as i64);
     }
     match shown {
         Some(shown) => whole(reply, stream, shown),
@@ -140,8 +124,7 @@ fn stream(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// Writes three pairs: the number of groups, the first entry and the last entry.
 fn ends(reply: &mut ReplyWriter<'_>, stream: &Stream) {
-    reply.bulk(b"groups");
-    reply.count(stream.group_count());
+    number(reply, "groups", stream.group_count() as i64);
     let all = (StreamId::MIN, StreamId::MAX);
     let ends =
         [("first-entry", stream.range(all.0, all.1).next()), ("last-entry", stream.range_rev(all.0, all.1).next())];
@@ -162,14 +145,11 @@ fn whole(reply: &mut ReplyWriter<'_>, stream: &Stream, shown: usize) {
     reply.array(stream.group_count());
     for (name, group) in stream.groups() {
         reply.map(7 + usize::from(group.released_len() > 0));
-        reply.bulk(b"name");
-        reply.bulk(name);
+        text(reply, "name", name);
         progress(reply, stream, group);
-        reply.bulk(b"pel-count");
-        reply.count(group.pending_len());
+        number(reply, "pel-count", group.pending_len() as i64);
         if group.released_len() > 0 {
-            reply.bulk(b"nacked-count");
-            reply.count(group.released_len());
+            number(reply, "nacked-count", group.released_len() as i64);
         }
         reply.bulk(b"pending");
         reply.array(group.pending_len().min(shown));
@@ -188,14 +168,10 @@ fn whole(reply: &mut ReplyWriter<'_>, stream: &Stream, shown: usize) {
 
 fn whole_consumer(reply: &mut ReplyWriter<'_>, group: &Group, consumer: &Consumer, shown: usize) {
     reply.map(5);
-    reply.bulk(b"name");
-    reply.bulk(consumer.name());
-    reply.bulk(b"seen-time");
-    reply.int(consumer.seen);
-    reply.bulk(b"active-time");
-    reply.int(consumer.active.unwrap_or(-1));
-    reply.bulk(b"pel-count");
-    reply.count(consumer.pending_len());
+    text(reply, "name", consumer.name());
+    number(reply, "seen-time", consumer.seen);
+    number(reply, "active-time", consumer.active.unwrap_or(-1));
+    number(reply, "pel-count", consumer.pending_len() as i64);
     reply.bulk(b"pending");
     reply.array(consumer.pending_len().min(shown));
     for (id, pending) in

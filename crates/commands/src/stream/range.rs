@@ -20,13 +20,11 @@ fn range(cx: &mut Exec<'_, '_>, args: Args<'_>, backwards: bool) -> Outcome {
     let (start_at, end_at) = if backwards { (3, 2) } else { (2, 3) };
     let (start, end) = (ids::start(args.at(start_at))?, ids::end(args.at(end_at))?);
     let mut count = None;
-    let mut at = 4;
-    while at < args.len() {
+    for at in (4..args.len()).step_by(2) {
         if !args.is(at, "COUNT") || at + 1 == args.len() {
             return Err(CommandError::Syntax);
         }
         count = Some(usize::try_from(args.int(at + 1)?).unwrap_or(0));
-        at += 2;
     }
     match as_stream(cx.keys.read(cx.db, args.at(1)))? {
         None => cx.reply.array(0),

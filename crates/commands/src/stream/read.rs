@@ -44,7 +44,7 @@ pub(crate) struct Request<'a> {
     pub(crate) group: Option<(&'a [u8], &'a [u8])>,
     no_ack: bool,
     /// Pending entries that have been idle for this many milliseconds are delivered before new ones (CLAIM).
-    pub(crate) min_idle: Option<i64>,
+    min_idle: Option<i64>,
     pub(crate) keys: &'a [&'a [u8]],
     pub(crate) ids: &'a [&'a [u8]],
 }
@@ -67,8 +67,8 @@ impl<'a> Request<'a> {
         let mut request =
             Request { count: usize::MAX, block: None, group: None, no_ack: false, min_idle: None, keys: &[], ids: &[] };
         let only_group = |option: &str| {
-            let text = format!("ERR The {option} option is only supported by XREADGROUP. You called XREAD instead.");
-            Err(CommandError::Text(text.into()))
+            let text = || format!("ERR The {option} option is only supported by XREADGROUP. You called XREAD instead.");
+            if by_group { Ok(()) } else { Err(CommandError::Text(text().into())) }
         };
         let mut at = 1;
         while at < args.len() {
@@ -87,21 +87,15 @@ impl<'a> Request<'a> {
                 (request.keys, request.ids) = rest.split_at(rest.len() / 2);
                 break;
             } else if args.is(at, "GROUP") && left >= 2 {
-                if !by_group {
-                    return only_group("GROUP");
-                }
+                only_group("GROUP")?;
                 request.group = Some((args.at(at + 1), args.at(at + 2)));
                 at += 3;
             } else if args.is(at, "CLAIM") && left >= 1 {
-                if !by_group {
-                    return only_group("CLAIM");
-                }
+                only_group("CLAIM")?;
                 request.min_idle = Some(min_idle(args, at + 1)?);
                 at += 2;
             } else if args.is(at, "NOACK") {
-                if !by_group {
-                    return only_group("NOACK");
-                }
+                only_group("NOACK")?;
                 request.no_ack = true;
                 at += 1;
             } else {
@@ -115,6 +109,12 @@ impl<'a> Request<'a> {
             return Err(CommandError::text("ERR Missing GROUP option for XREADGROUP"));
         }
         Ok(request)
+    }
+
+    /// The wait of this request if it has found nothing.
+    pub(crate) fn wait(&self, timeout: Timeout) -> Block {
+        let block = Block::new(self.keys, timeout, TimeoutReply::NullArray);
+        Block { wakes_on_loss: self.group.is_some(), polls: self.min_idle.is_some(), ..block }
     }
 
     /// Whether XREADGROUP accepts `text` as a position.
@@ -204,14 +204,7 @@ fn wait(cx: &mut Exec<'_, '_>, args: Args<'_>, request: &Request<'_>, from: &[Fr
             *word = id.to_string().into_bytes();
         }
     }
-    cx.block = Some(Block {
-        keys: request.keys.iter().map(|key| Box::from(*key)).collect(),
-        timeout,
-        reply: TimeoutReply::NullArray,
-        again: Some(words),
-        wakes_on_loss: request.group.is_some(),
-        polls: request.min_idle.is_some(),
-    });
+    cx.block = Some(Block { again: Some(words), ..request.wait(timeout) });
 }
 
 /// Begins the reply for one stream. The streams are a map in RESP3, and an array of pairs in RESP2.

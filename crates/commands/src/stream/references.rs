@@ -42,8 +42,10 @@ pub(super) enum References {
 impl References {
     /// The option at `at`, if there is one.
     pub(super) fn parse(args: Args<'_>, at: usize) -> Option<References> {
-        let options = [("KEEPREF", References::Keep), ("DELREF", References::Delete), ("ACKED", References::Respect)];
-        options.into_iter().find(|(word, _)| args.is(at, word)).map(|(_, references)| references)
+        args.choice(
+            at,
+            &[("KEEPREF", References::Keep), ("DELREF", References::Delete), ("ACKED", References::Respect)],
+        )
     }
 }
 
@@ -148,8 +150,7 @@ fn options<'a>(args: Args<'a>, mut at: usize) -> Result<(References, &'a [&'a [u
             references = Some(option);
             at += 1;
         } else if args.is(at, "IDS") && at + 1 < args.len() {
-            let count = args.int(at + 1).ok().and_then(|count| usize::try_from(count).ok()).filter(|count| *count > 0);
-            let found = args.from(at + 2).get(..count.ok_or(POSITIVE)?).ok_or(COUNT)?;
+            let found = args.from(at + 2).get(..args.positive(at + 1).ok_or(POSITIVE)?).ok_or(COUNT)?;
             at += 2 + found.len();
             ids = Some(found);
         } else {

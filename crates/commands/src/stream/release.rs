@@ -40,8 +40,7 @@ impl Request {
         while at < args.len() {
             let has_value = at + 1 < args.len();
             if args.is(at, "IDS") && has_value {
-                let number = args.int(at + 1).ok().and_then(|number| usize::try_from(number).ok());
-                let number = number.filter(|number| *number > 0).ok_or(POSITIVE)?;
+                let number = args.positive(at + 1).ok_or(POSITIVE)?;
                 texts = Some(args.from(at + 2).get(..number).ok_or(MISMATCH)?);
                 at += 2 + number;
             } else if args.is(at, "RETRYCOUNT") && has_value {

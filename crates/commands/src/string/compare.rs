@@ -6,7 +6,7 @@ use quorate_values::StrRef;
 use super::STRING;
 use crate::Arity::{AtLeast, Exactly};
 use crate::exec::as_str;
-use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
+use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]
 pub(crate) static DELEX: Spec = Spec::of(STRING, "delex", AtLeast(2), delex)
@@ -100,10 +100,8 @@ fn delifeq(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn remove_if(cx: &mut Exec<'_, '_>, key: &[u8], is_wanted: bool) -> Outcome {
-    let removed = is_wanted && cx.remove(key, cx.settings.lazy_user_del);
+    let removed = is_wanted && cx.delete(key, cx.settings.lazy_user_del);
     if removed {
-        cx.changed(1);
-        cx.notify(Class::GENERIC, "del", key);
         cx.propagate(&[b"DEL", key]);
     }
     cx.reply.int(removed.into());

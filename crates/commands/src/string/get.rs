@@ -7,6 +7,7 @@ use super::STRING;
 use crate::Arity::{AtLeast, Exactly};
 use crate::exec::as_str;
 use crate::expiry::{self, Wish};
+use crate::generic::expire::{expire_at, set_expiry};
 use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// GET key
@@ -69,49 +70,21 @@ fn getdel(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Parses the options of GETEX.
-fn wish<'a>(args: Args<'a>) -> Result<Wish<'a>, CommandError> {
-    let mut wish = Wish::None;
-    let mut at = 2;
+fn getex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
+    let (key, mut wish, mut at) = (args.at(1), Wish::None, 2);
     while at < args.len() {
         at += wish.option(args, at, "PERSIST").ok_or(CommandError::Syntax)?;
     }
-    Ok(wish)
-}
-
-fn getex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let key = args.at(1);
-    let wish = wish(args)?;
     if !answer(cx, key)? {
         return Ok(());
     }
-    let until = match wish {
-        Wish::At(unit, value) => Some(expiry::parse(value, unit, cx.now, "getex")?),
-        Wish::None | Wish::Word => None,
-    };
-    match (wish, until) {
-        (Wish::None, _) => {}
-        (_, Some(at)) if cx.expires_at_once(at) => {
-            cx.delete_instead(key, cx.keys.scope().lazy.expire);
+    match wish {
+        Wish::At(unit, value) => expire_at(cx, key, expiry::parse(value, unit, cx.now, "getex")?),
+        Wish::Word if cx.keys.peek(cx.db, key).is_some_and(|entry| entry.expiry().is_some()) => {
+            set_expiry(cx, key, None);
+            cx.propagate(&[b"PERSIST", key]);
         }
-        (_, Some(at)) => {
-            if let Some(mut entry) = cx.keys.modify(cx.db, key) {
-                entry.set_expiry(Some(at));
-            }
-            cx.modified(key, 1);
-            cx.notify(Class::GENERIC, "expire", key);
-            cx.propagate(&[b"PEXPIREAT", key, itoa::Buffer::new().format(at.0).as_bytes()]);
-        }
-        (_, None) => {
-            if cx.keys.peek(cx.db, key).is_some_and(|entry| entry.expiry().is_some()) {
-                if let Some(mut entry) = cx.keys.modify(cx.db, key) {
-                    entry.set_expiry(None);
-                }
-                cx.modified(key, 1);
-                cx.notify(Class::GENERIC, "persist", key);
-                cx.propagate(&[b"PERSIST", key]);
-            }
-        }
+        Wish::Word | Wish::None => {}
     }
     Ok(())
 }
@@ -128,7 +101,7 @@ fn getset(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::Bench;
+    use crate::testing::{Bench, WRONG_TYPE};
 
     #[test]
     fn a_value_is_read_and_its_key_removed_or_replaced() {
@@ -138,7 +111,7 @@ mod tests {
         bench.check("GETSET k 5", "nil").propagates("SET k 5").check("GETSET k x", "5").check("GET k", "x");
         bench.check("HSET h f v", "1");
         for line in ["GET h", "GETDEL h", "GETEX h", "GETSET h v"] {
-            bench.check(line, "WRONGTYPE Operation against a key holding the wrong kind of value").propagates("");
+            bench.check(line, WRONG_TYPE).propagates("");
         }
     }
 

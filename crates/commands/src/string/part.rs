@@ -79,13 +79,7 @@ fn getrange(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// The bytes from `start` to `end`, both included; negative indices count from the end.
 fn part(text: &[u8], start: i64, end: i64) -> &[u8] {
-    if start < 0 && end < 0 && start > end {
-        return b"";
-    }
-    let len = text.len() as i64;
-    let from_front = |index: i64| if index < 0 { index.saturating_add(len).max(0) } else { index };
-    let (start, end) = (from_front(start), from_front(end).min(len - 1));
-    if start > end { b"" } else { &text[start as usize..=end as usize] }
+    &text[crate::span::of_string(start, end, text.len())]
 }
 
 fn setrange(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {

@@ -13,10 +13,11 @@ use crate::expiry::{self, Unit, Wish};
 use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// PSETEX key milliseconds value
-pub(crate) static PSETEX: Spec = Spec::of(STRING, "psetex", Exactly(4), psetex)
-    .on_keys(Flags::GROWING, &[(Keys::At(1), Access::OVERWRITE)])
-    .since("2.6.0")
-    .summary("Sets the string value of a key, and its time to live in milliseconds.");
+pub(crate) static PSETEX: Spec =
+    Spec::of(STRING, "psetex", Exactly(4), |cx, args| set_until(cx, args, Unit::Milliseconds, "psetex"))
+        .on_keys(Flags::GROWING, &[(Keys::At(1), Access::OVERWRITE)])
+        .since("2.6.0")
+        .summary("Sets the string value of a key, and its time to live in milliseconds.");
 
 /// SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
 /// [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
@@ -30,10 +31,11 @@ pub(crate) static SET: Spec = Spec::of(STRING, "set", AtLeast(3), set)
     .summary("Sets the string value of a key, ignoring its type.");
 
 /// SETEX key seconds value
-pub(crate) static SETEX: Spec = Spec::of(STRING, "setex", Exactly(4), setex)
-    .on_keys(Flags::GROWING, &[(Keys::At(1), Access::OVERWRITE)])
-    .since("2.0.0")
-    .summary("Sets the string value of a key, and its time to live in seconds.");
+pub(crate) static SETEX: Spec =
+    Spec::of(STRING, "setex", Exactly(4), |cx, args| set_until(cx, args, Unit::Seconds, "setex"))
+        .on_keys(Flags::GROWING, &[(Keys::At(1), Access::OVERWRITE)])
+        .since("2.0.0")
+        .summary("Sets the string value of a key, and its time to live in seconds.");
 
 /// SETNX key value
 pub(crate) static SETNX: Spec = Spec::of(STRING, "setnx", Exactly(3), setnx)
@@ -201,14 +203,6 @@ fn setnx(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     }
     cx.reply.int(i64::from(absent));
     Ok(())
-}
-
-fn setex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    set_until(cx, args, Unit::Seconds, "setex")
-}
-
-fn psetex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    set_until(cx, args, Unit::Milliseconds, "psetex")
 }
 
 fn set_until(cx: &mut Exec<'_, '_>, args: Args<'_>, unit: Unit, command: &'static str) -> Outcome {
