@@ -13,24 +13,14 @@ pub(crate) trait Choice: Copy + PartialEq + 'static {
         own.expect("every value has a word").0
     }
 
-    /// The value of a word that [`Words::find`] has returned.
+    /// The value of a word that [`find`] has returned.
     fn named(word: &str) -> Self {
         let named = Self::WORDS.iter().find(|(own, _)| *own == word);
         named.expect("only words of the list are looked up").1
     }
 
-    fn words() -> Words {
-        Words(Self::WORDS.iter().map(|(word, _)| *word).collect())
-    }
-}
-
-#[derive(Debug)]
-pub(crate) struct Words(pub(crate) Vec<&'static str>);
-
-impl Words {
-    /// Finds the word that equals `argument`, ignoring case.
-    pub(crate) fn find(&self, argument: &[u8]) -> Result<&'static str, Refusal> {
-        find(&self.0, argument)
+    fn words() -> Vec<&'static str> {
+        Self::WORDS.iter().map(|(word, _)| *word).collect()
     }
 }
 
@@ -65,14 +55,14 @@ mod tests {
 
     #[test]
     fn a_word_is_found_in_any_case_and_the_first_word_is_shown() {
-        assert_eq!(Colour::named(Colour::words().find(b"CRIMSON").unwrap()), Colour::Red);
+        assert_eq!(Colour::named(find(&Colour::words(), b"CRIMSON").unwrap()), Colour::Red);
         assert_eq!(Colour::Red.as_word(), "red");
         assert_eq!(Colour::Blue.as_word(), "blue");
     }
 
     #[test]
     fn a_refusal_lists_the_words() {
-        let refusal = Colour::words().find(b"green").unwrap_err();
+        let refusal = find(&Colour::words(), b"green").unwrap_err();
         assert_eq!(refusal.to_string(), "argument(s) must be one of the following: red, crimson, blue");
     }
 }

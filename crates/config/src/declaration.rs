@@ -35,8 +35,9 @@
 
 use std::time::Duration;
 
-use crate::choice::{Choice, Words};
+use crate::choice::Choice;
 use crate::config::Config;
+use crate::spec::Words;
 
 /// Defines the struct of an area, its `Default` and its `TABLE`. The top of this file explains the syntax.
 macro_rules! directives {
@@ -162,6 +163,6 @@ impl DurationField for Option<Duration> {
 }
 
 /// The words of a field's type. The getter only tells the compiler that type.
-pub(crate) const fn words_of<T: Choice>(_getter: fn(&Config) -> T) -> fn() -> Words {
+pub(crate) const fn words_of<T: Choice>(_getter: fn(&Config) -> T) -> Words {
     T::words
 }

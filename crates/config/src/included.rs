@@ -50,8 +50,8 @@ pub(crate) fn merged(old: &[u8], mode: Mode, users: UserLines<'_>) -> Merged {
 
 fn without_files(text: &[u8], mode: Mode, must_go: &dyn Fn(&Loaded) -> bool, gone: &mut Vec<PathBuf>) -> Vec<u8> {
     let mut out: Vec<Vec<u8>> = Vec::new();
-    for line in line::without_mark(text).split(|&byte| byte == b'\n') {
-        let files = included(line).map(|pattern| include::files(&pattern)).unwrap_or_default();
+    for line in line::all(text) {
+        let files = line::value_of(b"include", line).map(|pattern| include::files(&pattern)).unwrap_or_default();
         let goes = |file: &PathBuf| load_each(mode, &[Source::File(file.clone())]).is_ok_and(|loaded| must_go(&loaded));
         if !files.iter().any(goes) {
             out.push(line.to_vec());
@@ -72,29 +72,14 @@ fn without_files(text: &[u8], mode: Mode, must_go: &dyn Fn(&Loaded) -> bool, gon
     out.join(&b'\n')
 }
 
-/// The pattern of an `include` line; `None` for other lines.
-fn included(text: &[u8]) -> Option<Vec<u8>> {
-    let text = line::trimmed(text);
-    if text.starts_with(b"#") {
-        return None;
-    }
-    match line::arguments(text).ok()?.as_slice() {
-        [name, pattern] if name.eq_ignore_ascii_case(b"include") => Some(pattern.clone()),
-        _ => None,
-    }
-}
-
 pub(crate) fn has_includes(text: &[u8]) -> bool {
-    line::without_mark(text).split(|&byte| byte == b'\n').any(|line| included(line).is_some())
+    line::all(text).any(|line| line::value_of(b"include", line).is_some())
 }
 
 /// The `user` lines to write into a file with the text `old`; `None` if its own `user` lines stay.
 pub(crate) fn lines_to_write(old: &[u8], mode: Mode, users: UserLines<'_>) -> Option<Vec<Vec<u8>>> {
-    let is_user = |line: &[u8]| {
-        let words = line::arguments(line::trimmed(line)).unwrap_or_default();
-        words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"user"))
-    };
-    let has_users = line::without_mark(old).split(|&byte| byte == b'\n').any(is_user);
+    let is_user = |line: &[u8]| line::words(line).first().is_some_and(|name| name.eq_ignore_ascii_case(b"user"));
+    let has_users = line::all(old).any(is_user);
     let of_files = if has_includes(old) { read_back(old, mode).users } else { Vec::new() };
     if of_files.iter().any(|kept| kept.place.file.is_some()) {
         // `None`, because otherwise `merged` would have copied these users into the text.
@@ -109,8 +94,7 @@ pub(crate) fn lines_to_write(old: &[u8], mode: Mode, users: UserLines<'_>) -> Op
 pub(crate) fn read_back(text: &[u8], mode: Mode) -> Loaded {
     let read = |text: Vec<u8>| load_each(mode, &[Source::Text(text)]);
     read(text.to_vec()).unwrap_or_else(|_| {
-        let lines = line::without_mark(text).split(|&byte| byte == b'\n');
-        let fine: Vec<&[u8]> = lines.filter(|line| read(line.to_vec()).is_ok()).collect();
+        let fine: Vec<&[u8]> = line::all(text).filter(|line| read(line.to_vec()).is_ok()).collect();
         read(fine.join(&b'\n')).or_else(|_| read(Vec::new())).expect("an empty text can be read")
     })
 }

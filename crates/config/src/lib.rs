@@ -47,7 +47,7 @@ pub use directives::process::{OomScore, Process};
 pub use directives::replication::{DisklessLoad, Primary, Replication, Witness};
 pub use directives::security::{DefaultChannels, Security};
 pub use directives::shutdown::{Saving, Shutdown, ShutdownOptions};
-pub use directives::slow_log::{SizeLog, SlowLog};
+pub use directives::slow_log::SlowLog;
 pub use directives::snapshots::{SaveRule, Snapshots};
 pub use directives::testing::Testing;
 pub use directives::tls::{ClientAuthentication, Tls};
@@ -57,7 +57,7 @@ pub use parse::{Kept, Loaded, Mode, ParseError, Place, Rename, Source, load};
 pub use profile::Profile;
 pub use quantity::parse_memory;
 pub use rewrite::{Scope, UserLines, rewrite, rewritten};
-pub use sentinel_lines::{rewrite_sentinel, sentinel_rewritten};
+pub use sentinel_lines::rewrite_sentinel;
 pub use spec::{Apply, Meaning, Origin, Refusal, Spec};
 pub use text::{Secret, Text};
 

@@ -142,9 +142,21 @@ pub(crate) fn joined<A: AsRef<[u8]>>(arguments: &[A]) -> Vec<u8> {
     quoted.join(&b' ')
 }
 
-/// Removes the byte-order mark that some editors write at the beginning of a file.
-pub(crate) fn without_mark(text: &[u8]) -> &[u8] {
-    text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text)
+/// The lines of a file, without the byte-order mark that some editors write at its beginning.
+pub(crate) fn all(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text).split(|&byte| byte == b'\n')
+}
+
+/// The arguments of a line; none for a comment, or if its quotes are unbalanced.
+pub(crate) fn words(line: &[u8]) -> Vec<Vec<u8>> {
+    let line = trimmed(line);
+    if line.starts_with(b"#") { Vec::new() } else { arguments(line).unwrap_or_default() }
+}
+
+/// The value of a line that has the directive `name` and one argument.
+pub(crate) fn value_of(name: &[u8], line: &[u8]) -> Option<Vec<u8>> {
+    let [own, value] = words(line).try_into().ok()?;
+    own.eq_ignore_ascii_case(name).then_some(value)
 }
 
 /// Removes blanks at both ends, for messages and for the comparison with `#`.

@@ -102,7 +102,7 @@ fn values(spec: &Spec) -> String {
         Kind::Number { bounds, .. } | Kind::Kept { form: Form::Number(bounds), .. } => {
             range(*bounds, spec.takes.unwrap_or_default())
         }
-        Kind::Choice { words, .. } => listed(&words().0),
+        Kind::Choice { words, .. } => listed(&words()),
         Kind::Kept { form: Form::Choice(words), .. } => listed(words),
         Kind::Kept { form: Form::Empty, .. } => listed(&["\"\""]),
         Kind::Text { .. } | Kind::Special { .. } | Kind::Kept { .. } => spec.takes.unwrap_or("text").to_owned(),

@@ -18,7 +18,7 @@ use crate::include;
 use crate::line;
 use crate::profile;
 use crate::replace;
-use crate::spec::{Flags, How, Refusal};
+use crate::spec::{Flags, How};
 
 /// As the value of `dir`, it stands for the folder of the file with that line.
 pub(crate) const CONFIG_DIR: &[u8] = b"$CONFIG_DIR";
@@ -216,7 +216,7 @@ struct Reader {
 
 impl Reader {
     fn text(&mut self, file: Option<&Path>, text: &[u8], before: usize, depth: usize) -> Result<(), ParseError> {
-        for (index, raw) in line::without_mark(text).split(|&byte| byte == b'\n').enumerate() {
+        for (index, raw) in line::all(text).enumerate() {
             let trimmed = line::trimmed(raw);
             if trimmed.is_empty() || trimmed[0] == b'#' {
                 continue;
@@ -248,14 +248,13 @@ impl Reader {
             };
             let arguments: Vec<&[u8]> = words.as_deref().unwrap_or(arguments).iter().map(Vec::as_slice).collect();
             let set = spec.set(&mut self.loaded.config, &arguments, how);
-            return set.map_err(|refusal| ParseError::at(place(), refusal.into_text()));
+            return set.map_err(|refusal| ParseError::at(place(), refusal.to_string()));
         }
         let kept = || Kept { place: place(), arguments: arguments.to_vec() };
         match (name.to_ascii_lowercase().as_slice(), arguments) {
-            (b"include", [pattern]) => self.include(pattern, &place, depth),
+            (b"include", [pattern]) => self.include(pattern, &place, depth)?,
             (b"rename-command", [from, to]) => {
                 self.loaded.renames.push(Rename { place: place(), from: from.clone(), to: to.clone() });
-                Ok(())
             }
             (b"user", [user, ..]) => {
                 let before = self.users.insert(user.clone(), self.source);
@@ -273,25 +272,20 @@ impl Reader {
                     self.loaded.users.retain(|earlier| earlier.arguments.first() != Some(user));
                 }
                 self.loaded.users.push(kept());
-                Ok(())
             }
-            (b"loadmodule", [_, ..]) => {
-                self.loaded.modules.push(kept());
-                Ok(())
+            (b"loadmodule", [_, ..]) => self.loaded.modules.push(kept()),
+            (b"sentinel", [_, ..]) if self.mode == Mode::Sentinel => self.loaded.sentinel.push(kept()),
+            (b"sentinel", [_, ..]) => {
+                return Err(ParseError::at(place(), "sentinel directive while not in sentinel mode"));
             }
-            (b"sentinel", [_, ..]) if self.mode == Mode::Sentinel => {
-                self.loaded.sentinel.push(kept());
-                Ok(())
-            }
-            (b"sentinel", [_, ..]) => Err(ParseError::at(place(), "sentinel directive while not in sentinel mode")),
             // Redis and Valkey ignore these, too: they belong to parts that Redis removed long ago.
-            (b"list-max-ziplist-entries" | b"list-max-ziplist-value" | b"lua-replicate-commands", [_]) => Ok(()),
-            (name, _) => Err(ParseError {
-                place: Some(place()),
-                reason: "Bad directive or wrong number of arguments".into(),
-                hint: nearest(name),
-            }),
+            (b"list-max-ziplist-entries" | b"list-max-ziplist-value" | b"lua-replicate-commands", [_]) => {}
+            (name, _) => {
+                let error = ParseError::at(place(), "Bad directive or wrong number of arguments");
+                return Err(ParseError { hint: nearest(name), ..error });
+            }
         }
+        Ok(())
     }
 
     fn include(&mut self, pattern: &[u8], place: &impl Fn() -> Place, depth: usize) -> Result<(), ParseError> {
@@ -307,12 +301,6 @@ impl Reader {
             self.text(Some(&path), &text, 0, depth + 1)?;
         }
         Ok(())
-    }
-}
-
-impl Refusal {
-    fn into_text(self) -> Cow<'static, str> {
-        self.to_string().into()
     }
 }
 

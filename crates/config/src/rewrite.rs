@@ -64,11 +64,7 @@ pub fn rewrite(path: &Path, config: &Config, scope: Scope, users: UserLines<'_>)
 
 /// Keeps the line `dir $CONFIG_DIR` of the old text while it holds, so that the folder can still move.
 fn with_config_dir(text: Vec<u8>, old: &[u8], path: &Path) -> Vec<u8> {
-    let names = |line: &[u8], folder: &[u8]| {
-        line::arguments(line::trimmed(line)).is_ok_and(
-            |words| matches!(&words[..], [name, value] if name.eq_ignore_ascii_case(b"dir") && value == folder),
-        )
-    };
+    let names = |line: &[u8], folder: &[u8]| line::value_of(b"dir", line).is_some_and(|value| value == folder);
     let kept = old.split(|&byte| byte == b'\n').find(|line| names(line, CONFIG_DIR));
     let Some((kept, folder)) = kept.zip(folder_of(path)) else { return text };
     let lines = text.split(|&byte| byte == b'\n').map(|line| if names(line, &folder[0]) { kept } else { line });
@@ -98,7 +94,7 @@ fn updated(old: &[u8], config: &Config, scope: Scope, users: UserLines<'_>) -> V
 }
 
 fn updated_once(old: &[u8], config: &Config, scope: Scope, users: UserLines<'_>) -> Vec<u8> {
-    let old_lines: Vec<&[u8]> = line::without_mark(old).split(|&byte| byte == b'\n').collect();
+    let old_lines: Vec<&[u8]> = line::all(old).collect();
     if says(old, config, scope, users) {
         let lines: Vec<Vec<u8>> = old_lines.iter().map(|line| line.to_vec()).collect();
         return text_of(&lines, &[], &[]);

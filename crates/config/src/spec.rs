@@ -12,7 +12,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use crate::choice::{self, Words};
+use crate::choice;
 use crate::config::Config;
 use crate::line;
 use crate::quantity::Bounds;
@@ -138,18 +138,16 @@ impl Flags {
     pub(crate) const IMMUTABLE: Flags = Flags(1);
     /// Its value must not appear in logs.
     pub(crate) const SENSITIVE: Flags = Flags(1 << 1);
-    /// Its value matters for a bug report.
-    pub(crate) const DEBUG: Flags = Flags(1 << 2);
     /// CONFIG GET answers its exact name; patterns don't find it.
-    pub(crate) const HIDDEN: Flags = Flags(1 << 3);
+    pub(crate) const HIDDEN: Flags = Flags(1 << 2);
     /// Accepts any number of arguments.
-    pub(crate) const MANY: Flags = Flags(1 << 4);
+    pub(crate) const MANY: Flags = Flags(1 << 3);
     /// CONFIG SET requires `enable-protected-configs`.
-    pub(crate) const PROTECTED: Flags = Flags(1 << 5);
+    pub(crate) const PROTECTED: Flags = Flags(1 << 4);
     /// CONFIG SET is refused while the dataset is loading.
-    pub(crate) const NOT_WHILE_LOADING: Flags = Flags(1 << 6);
+    pub(crate) const NOT_WHILE_LOADING: Flags = Flags(1 << 5);
     /// Applied even if the value is unchanged, because the file that it names may have changed.
-    pub(crate) const ALWAYS_APPLIED: Flags = Flags(1 << 7);
+    pub(crate) const ALWAYS_APPLIED: Flags = Flags(1 << 6);
 
     pub(crate) const fn and(self, other: Flags) -> Flags {
         Flags(self.0 | other.0)
@@ -174,11 +172,14 @@ pub(crate) enum How {
 pub(crate) enum Kind {
     Switch { get: fn(&Config) -> bool, set: fn(&mut Config, bool) },
     Number { bounds: Bounds, get: fn(&Config) -> i128, set: fn(&mut Config, i128) },
-    Choice { words: fn() -> Words, get: fn(&Config) -> &'static str, set: fn(&mut Config, &str) },
+    Choice { words: Words, get: fn(&Config) -> &'static str, set: fn(&mut Config, &str) },
     Text { get: fn(&Config) -> &[u8], set: fn(&mut Config, &[u8]), check: Check },
     Special { get: fn(&Config) -> Vec<u8>, set: SetSpecial, lines: Lines },
     Kept { form: Form, default: &'static str },
 }
+
+/// Returns the words of a choice.
+pub(crate) type Words = fn() -> Vec<&'static str>;
 
 /// Checks a text before it is stored.
 pub(crate) type Check = fn(&[u8]) -> Result<(), Refusal>;
@@ -240,11 +241,6 @@ impl Spec {
         self.flags.has(Flags::SENSITIVE)
     }
 
-    /// Whether its value matters for a bug report.
-    pub fn is_for_debugging(&self) -> bool {
-        self.flags.has(Flags::DEBUG)
-    }
-
     /// The value as CONFIG GET shows it.
     pub fn get(&self, config: &Config) -> Vec<u8> {
         match &self.kind {
@@ -279,33 +275,21 @@ impl Spec {
         {
             return self.set(config, &[ours.as_bytes()], how);
         }
-        if let Kind::Special { set, .. } = &self.kind {
-            return set(config, arguments, how);
-        }
-        if let Kind::Choice { words, set, .. } = &self.kind {
-            // Redis reports `a b` as an unknown word only for choices of several words, which `shutdown.rs` has.
-            let [argument] = arguments else { return Err("wrong number of arguments".into()) };
-            set(config, words().find(argument)?);
-            return Ok(());
-        }
-        if let Kind::Kept { form, default } = &self.kind {
-            let text = form.canonical(arguments)?;
-            if text == default.as_bytes() {
-                config.accepted.remove(self.name);
-            } else {
-                config.accepted.insert(self.name, Text::from(&*text));
-            }
-            return Ok(());
-        }
-        let &[argument] = arguments else { return Err("wrong number of arguments".into()) };
-        match &self.kind {
-            Kind::Switch { set, .. } => set(config, parse_yes_or_no(argument)?),
-            Kind::Number { bounds, set, .. } => set(config, bounds.parse(argument)?),
-            Kind::Text { set, check, .. } => {
+        match (&self.kind, arguments) {
+            (Kind::Special { set, .. }, _) => set(config, arguments, how)?,
+            (Kind::Kept { form, default }, _) => match form.canonical(arguments)? {
+                text if text == default.as_bytes() => _ = config.accepted.remove(self.name),
+                text => _ = config.accepted.insert(self.name, Text::from(&*text)),
+            },
+            (Kind::Switch { set, .. }, [argument]) => set(config, parse_yes_or_no(argument)?),
+            (Kind::Number { bounds, set, .. }, [argument]) => set(config, bounds.parse(argument)?),
+            (Kind::Choice { words, set, .. }, [argument]) => set(config, choice::find(&words(), argument)?),
+            (Kind::Text { set, check, .. }, [argument]) => {
                 check(argument)?;
                 set(config, argument);
             }
-            Kind::Choice { .. } | Kind::Special { .. } | Kind::Kept { .. } => unreachable!("handled above"),
+            // Redis reports `a b` as an unknown word only for choices of several words, which `shutdown.rs` has.
+            _ => return Err("wrong number of arguments".into()),
         }
         Ok(())
     }
@@ -404,7 +388,7 @@ pub(crate) const fn number(
 
 pub(crate) const fn choice(
     name: &'static str,
-    words: fn() -> Words,
+    words: Words,
     get: fn(&Config) -> &'static str,
     set: fn(&mut Config, &str),
 ) -> Spec {
@@ -433,6 +417,11 @@ pub(crate) const fn kept(name: &'static str, form: Form, default: &'static str, 
     let mut spec = spec(name, Kind::Kept { form, default });
     spec.meaning = Meaning::Accepted(why);
     spec
+}
+
+/// As [`kept`], for a directive that a later version will obey.
+pub(crate) const fn to_come(name: &'static str, form: Form, default: &'static str, why: &'static str) -> Spec {
+    spec(name, Kind::Kept { form, default }).not_yet(why)
 }
 
 impl Spec {
@@ -471,15 +460,9 @@ impl Spec {
         self
     }
 
-    /// Marks a directive that has a field, but that the server does not obey yet.
+    /// Marks a directive that the server does not obey yet.
     pub(crate) const fn not_yet(mut self, why: &'static str) -> Spec {
         self.meaning = Meaning::ToCome(why);
-        self
-    }
-
-    /// Marks a directive that has a field because the data types expect it, though no data type uses it.
-    pub(crate) const fn without_effect(mut self, why: &'static str) -> Spec {
-        self.meaning = Meaning::Accepted(why);
         self
     }
 

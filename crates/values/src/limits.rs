@@ -24,9 +24,6 @@ pub struct Limits {
     pub zset_max_listpack_value: usize,
     /// Above 0: most elements in a node of a list. -1 to -5: 4, 8, 16, 32 or 64 KiB per node.
     pub list_max_listpack_size: i32,
-    /// Nodes at each end of a list that stay uncompressed; 0 compresses none. It has no effect, because nodes are never
-    /// compressed.
-    pub list_compress_depth: i32,
     /// An element of at least this many bytes gets a list node of its own. 0 leaves that to the size of a node. Only
     /// DEBUG QUICKLIST-PACKED-THRESHOLD and tests set it.
     pub list_packed_threshold: usize,
@@ -51,7 +48,6 @@ impl Default for Limits {
             zset_max_listpack_entries: 128,
             zset_max_listpack_value: 64,
             list_max_listpack_size: -2,
-            list_compress_depth: 0,
             list_packed_threshold: 0,
             hll_sparse_max_bytes: 3000,
             stream_node_max_bytes: 4096,

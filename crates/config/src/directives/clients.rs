@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use quorate_values::parse_u64;
-
 use crate::config::Config;
 use crate::declaration::directives;
 use crate::quantity::{LONG, decimal, memory, memory_or_percent, parse_memory};
@@ -27,13 +25,13 @@ directives! {
     ///
     /// In bytes.
     pub query_buffer_max: u64 = 1 << 30,
-        number("client-query-buffer-limit", memory(MEGABYTE, LONG)).is(Flags::DEBUG);
+        number("client-query-buffer-limit", memory(MEGABYTE, LONG));
 
     /// The largest argument of a request, and the longest string value.
     ///
     /// In bytes.
     pub bulk_len_max: u64 = 512 << 20,
-        number("proto-max-bulk-len", memory(MEGABYTE, LONG)).is(Flags::DEBUG);
+        number("proto-max-bulk-len", memory(MEGABYTE, LONG));
 
     /// Close a client whose unread replies exceed HARD bytes, or SOFT bytes for SECONDS. The classes are `normal`,
     /// `replica` and `pubsub`. 0 is no limit.
@@ -180,14 +178,7 @@ fn set_output_buffer(config: &mut Config, arguments: &[&[u8]], _: How) -> Result
 
 /// A number of seconds. A leading `+` and leading zeros are allowed.
 fn parse_lenient_seconds(text: &[u8]) -> Option<u64> {
-    let digits = text.strip_prefix(b"+").unwrap_or(text);
-    if digits.is_empty() {
-        return None;
-    }
-    let zeros = digits.iter().take_while(|&&digit| digit == b'0').count();
-    let significant = &digits[zeros..];
-    let seconds = if significant.is_empty() { Some(0) } else { parse_u64(significant) };
-    seconds.filter(|&seconds| seconds <= i64::MAX as u64)
+    str::from_utf8(text).ok()?.parse().ok().filter(|&seconds| seconds <= i64::MAX as u64)
 }
 
 fn output_buffer_lines(config: &Config) -> Vec<Vec<Vec<u8>>> {

@@ -34,8 +34,12 @@ pub(super) static TABLE: &[Spec] = &[
         .also(&["list-max-ziplist-size"])
         .takes("elements")
         .means("The most elements in one node of a list. -1 to -5 limit its size instead: to 4, 8, 16, 32 or 64 KiB."),
-    row!(encodings.limits.list_compress_depth, number("list-compress-depth", decimal(0, INT)))
-        .without_effect("inner nodes of long lists are never compressed in memory"),
+    kept(
+        "list-compress-depth",
+        Form::Number(decimal(0, INT)),
+        "0",
+        "inner nodes of long lists are never compressed in memory",
+    ),
     row!(encodings.limits.set_max_intset_entries, number("set-max-intset-entries", COUNT))
         .takes("members")
         .means("A set of integers with more members leaves its compact encoding."),

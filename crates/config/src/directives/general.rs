@@ -5,7 +5,7 @@ use crate::config::Config;
 use crate::declaration::directives;
 use crate::profile::Profile;
 use crate::quantity::{INT, decimal};
-use crate::spec::{Apply, Flags, Form, Lines, Refusal, kept};
+use crate::spec::{Apply, Flags, Form, Lines, Refusal, kept, to_come};
 use crate::text::{Text, TextField};
 
 directives! {
@@ -59,10 +59,7 @@ directives! {
 
     kept("hide-user-data-from-log", Form::Switch, "no", "log lines never contain keys or values").later();
 
-    /// Write a report before the process dies of a fault.
-    pub crash_log: bool = true,
-        switch("crash-log-enabled").applies(Apply::CrashLog).not_yet("the server writes no crash report yet");
-
+    to_come("crash-log-enabled", Form::Switch, "yes", "the server writes no crash report yet").applies(Apply::CrashLog);
     kept("crash-memcheck-enabled", Form::Switch, "yes", "the server does not test the memory after a crash");
     kept("debug-context", Form::Text, "", "reports of a crash do not contain it").is(Flags::HIDDEN).later();
 
@@ -74,9 +71,7 @@ directives! {
     pub always_show_logo: bool = false,
         switch("always-show-logo").is(Flags::IMMUTABLE);
 
-    /// Show `proc-title-template` in process lists.
-    pub set_process_title: bool = true,
-        switch("set-proc-title").is(Flags::IMMUTABLE).not_yet(NO_TITLE);
+    to_come("set-proc-title", Form::Switch, "yes", NO_TITLE).is(Flags::IMMUTABLE);
 
     /// The title in process lists. May contain `{title}`, `{listen-addr}`, `{server-mode}`, `{port}`, `{tls-port}`,
     /// `{unixsocket}` and `{config-file}`.

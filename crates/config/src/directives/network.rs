@@ -73,10 +73,9 @@ directives! {
     pub io_uring: bool = true,
         switch("io-uring").is(Flags::IMMUTABLE.and(Flags::HIDDEN)).ours();
 
-    kept("io-threads", Form::Number(decimal(1, 256)), "1", "`network-threads` sets the number of threads for clients")
-        .is(Flags::DEBUG);
+    kept("io-threads", Form::Number(decimal(1, 256)), "1", "`network-threads` sets the number of threads for clients");
     kept("io-threads-do-reads", Form::Switch, "no", "each network thread reads, runs commands and replies")
-        .is(Flags::IMMUTABLE.and(Flags::DEBUG));
+        .is(Flags::IMMUTABLE);
     kept("io-threads-always-active", Form::Switch, "no", "each network thread does all work for its clients")
         .is(Flags::HIDDEN)
         .later();

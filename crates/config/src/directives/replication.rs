@@ -92,11 +92,11 @@ directives! {
 
     /// A replica refuses writes of its own clients.
     pub read_only: bool = true,
-        switch("replica-read-only").also(&["slave-read-only"]).is(Flags::DEBUG);
+        switch("replica-read-only").also(&["slave-read-only"]);
 
     /// Send the snapshot of a full sync while it is taken, and not from a file.
     pub diskless_sync: bool = true,
-        switch("repl-diskless-sync").is(Flags::DEBUG);
+        switch("repl-diskless-sync");
 
     /// Wait for further replicas before such a snapshot starts.
     pub diskless_sync_delay: Duration = Duration::ZERO,
@@ -109,7 +109,7 @@ directives! {
     /// When a replica loads a snapshot while it arrives: never, if it has no data, beside its old data (`swapdb`), or
     /// after it has dropped them.
     pub diskless_load: DisklessLoad = DisklessLoad::OnEmptyDb,
-        choice("repl-diskless-load").is(Flags::DEBUG.and(Flags::NOT_WHILE_LOADING));
+        choice("repl-diskless-load").is(Flags::NOT_WHILE_LOADING);
 
     kept("dual-channel-replication-enabled", Form::Switch, "no", LOG_KEEPS_ALL).later();
     kept("repl-rdb-channel", Form::Switch, "yes", LOG_KEEPS_ALL).is(Flags::HIDDEN).later();

@@ -36,8 +36,7 @@ directives! {
         Form::Choice(&["no", "yes", "clients"]),
         "no",
         "the server always checks loaded and restored data in full",
-    )
-    .is(Flags::DEBUG);
+    );
 
     /// The name of the snapshot, inside of `dir`.
     pub file_name: Text = "dump.rdb".into(),

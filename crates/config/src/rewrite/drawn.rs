@@ -75,11 +75,7 @@ impl Dice {
             Kind::Switch { .. } | Kind::Kept { form: Form::Switch, .. } => self.of::<str>(&["yes", "no", "YES"]).into(),
             Kind::Number { bounds, .. } | Kind::Kept { form: Form::Number(bounds), .. } => self.number(*bounds),
             Kind::Kept { form: Form::Choice(words), .. } => self.of(words).into(),
-            Kind::Choice { words, .. } => {
-                let refusal = words().find(b"").unwrap_err().to_string();
-                let words: Vec<&str> = refusal.rsplit(": ").next().unwrap().split(", ").collect();
-                self.of(&words).into()
-            }
+            Kind::Choice { words, .. } => self.of(&words()).into(),
             Kind::Text { check, .. } => match self.text() {
                 text if check(&text).is_ok() => text,
                 _ => spec.get(&Config::default()),
