@@ -31,21 +31,19 @@ fn is_of_a_name(byte: u8) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::{catalog, terms, user};
+    use crate::testing::{terms, user};
     use crate::{RuleError, User};
 
     #[test]
     fn a_rule_about_what_only_other_servers_have_is_kept() {
-        let catalog = catalog();
-        let rules = user(&catalog, "-@all +get +ARGET -@array +JSON.GET +ft.config|get").rules();
+        let rules = user("-@all +get +ARGET -@array +JSON.GET +ft.config|get").rules();
         assert!(rules.ends_with(b"-@all +get +arget -@array +json.get +ft.config|get"), "{}", rules.escape_ascii());
     }
 
     #[test]
     fn a_misspelled_name_is_still_an_error() {
-        let catalog = catalog();
         for rule in ["-gett", "-@arrays", "-config.set", "+json.a(b"] {
-            let applied = User::new(b"u", terms(&catalog)).apply(rule.as_bytes(), terms(&catalog));
+            let applied = User::new(b"u", terms()).apply(rule.as_bytes(), terms());
             assert_eq!(applied, Err(RuleError::Unknown), "{rule}");
         }
     }

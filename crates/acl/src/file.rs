@@ -3,7 +3,6 @@
 //! Lines that begin with `#` are comments. A file is loaded as a whole or not at all, so the errors of all lines are reported together.
 
 use std::collections::HashSet;
-use std::fmt::Write as _;
 
 use thiserror::Error;
 
@@ -37,9 +36,9 @@ pub fn parse(text: &[u8], name: &str, terms: Terms<'_>) -> Result<Users, FileErr
         if line.is_empty() || line.starts_with(b"#") {
             continue;
         }
-        match parse_line(line, &mut seen, terms) {
+        match parse_line(line, (name, index + 1), &mut seen, terms) {
             Ok(user) => users.insert(user),
-            Err(fault) => fault.tell(&mut errors, name, index + 1),
+            Err(sentences) => errors += &sentences,
         }
     }
     if errors.is_empty() { Ok(users) } else { Err(FileError(errors)) }
@@ -52,89 +51,63 @@ pub fn text(users: &Users) -> Vec<u8> {
     text
 }
 
-/// The error in a line.
-enum Fault<'l> {
-    /// With the first word of the line.
-    NoUser(&'l [u8]),
-    BadName(&'l [u8]),
-    Twice(&'l [u8]),
-    Unclosed(&'l [u8]),
-    /// The invalid rules, each with its error.
-    Rules(Vec<(Vec<u8>, crate::RuleError)>),
-}
-
-impl Fault<'_> {
-    fn tell(&self, errors: &mut String, file: &str, line: usize) {
-        let show = String::from_utf8_lossy;
-        // Writing to a string can't fail.
-        let _ = match self {
-            Fault::NoUser(word) => {
-                write!(
-                    errors,
-                    "{file}:{line} should start with user keyword followed by the username, but starts with '{}'. ",
-                    shown(word)
-                )
-            }
-            Fault::BadName(name) => {
-                write!(errors, "'{file}:{line}: username '{}' contains invalid characters. ", show(name))
-            }
-            Fault::Twice(name) => write!(errors, "WARNING: Duplicate user '{}' found on line {line}. ", show(name)),
-            Fault::Unclosed(word) => {
-                write!(errors, "{file}:{line}: Unmatched parenthesis in selector definition, at '{}'. ", shown(word))
-            }
-            Fault::Rules(rules) => rules.iter().try_for_each(|(rule, error)| {
-                write!(errors, "{file}:{line}: Error in applying operation '{}': {error}. ", shown(rule))
-            }),
-        };
-    }
-}
-
-fn parse_line<'l>(line: &'l [u8], seen: &mut HashSet<&'l [u8]>, terms: Terms<'_>) -> Result<User, Fault<'l>> {
+/// The user on line `number` of `file`, or the sentences about its errors.
+fn parse_line<'l>(
+    line: &'l [u8],
+    (file, number): (&str, usize),
+    seen: &mut HashSet<&'l [u8]>,
+    terms: Terms<'_>,
+) -> Result<User, String> {
+    let no_user = |word| {
+        let word = shown(word);
+        format!("{file}:{number} should start with user keyword followed by the username, but starts with '{word}'. ")
+    };
     let words: Vec<&[u8]> = line.split(|byte| matches!(byte, b' ' | b'\t')).filter(|word| !word.is_empty()).collect();
-    let [keyword, name, words @ ..] = words.as_slice() else { return Err(Fault::NoUser(line)) };
+    let [keyword, name, words @ ..] = words.as_slice() else { return Err(no_user(line)) };
     if !keyword.eq_ignore_ascii_case(b"user") {
-        return Err(Fault::NoUser(keyword));
+        return Err(no_user(keyword));
     }
+    let shown_name = String::from_utf8_lossy(name);
     if !is_valid_name(name) {
-        return Err(Fault::BadName(name));
+        return Err(format!("'{file}:{number}: username '{shown_name}' contains invalid characters. "));
     }
     if !seen.insert(name) {
-        return Err(Fault::Twice(name));
+        return Err(format!("WARNING: Duplicate user '{shown_name}' found on line {number}. "));
     }
-    let rules = merge(words).map_err(|begun| Fault::Unclosed(words[begun]))?;
-    let mut user = User::new(name, terms);
-    let wrong: Vec<_> = rules
-        .into_iter()
-        .filter_map(|rule| user.apply(rule.trim_ascii(), terms).err().map(|error| (rule, error)))
-        .collect();
-    if wrong.is_empty() { Ok(user) } else { Err(Fault::Rules(wrong)) }
+    let rules = merge(words).map_err(|begun| {
+        format!("{file}:{number}: Unmatched parenthesis in selector definition, at '{}'. ", shown(words[begun]))
+    })?;
+    let (mut user, mut errors) = (User::new(name, terms), String::new());
+    for rule in rules {
+        if let Err(error) = user.apply(rule.trim_ascii(), terms) {
+            errors += &format!("{file}:{number}: Error in applying operation '{}': {error}. ", shown(&rule));
+        }
+    }
+    if errors.is_empty() { Ok(user) } else { Err(errors) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{catalog, terms};
+    use crate::testing::terms;
 
     #[test]
     fn a_file_reads_as_it_is_written() {
-        let catalog = catalog();
-        let users =
-            parse(b"user a on nopass (~x +get) ~* &* +@all\r\n\nuser b on +get\n", "f", terms(&catalog)).unwrap();
+        let users = parse(b"user a on nopass (~x +get) ~* &* +@all\r\n\nuser b on +get\n", "f", terms()).unwrap();
         let written = text(&users);
         assert_eq!(
             String::from_utf8(written.clone()).unwrap(),
             "user a on nopass ~* &* +@all (~x resetchannels -@all +get)\nuser b on resetchannels -@all +get\nuser default on \
              nopass ~* &* +@all\n"
         );
-        assert_eq!(text(&parse(&written, "f", terms(&catalog)).unwrap()).len(), written.len());
+        assert_eq!(text(&parse(&written, "f", terms()).unwrap()).len(), written.len());
     }
 
     #[test]
     fn all_that_is_wrong_is_told_at_once() {
-        let catalog = catalog();
         let file = b"c\nuser a on\nuser a on\nuser q +foo\nuser \"z z\" on\nuser z (a\nuser \0 on\n\
                      USER\tt  on\t<secret (~a >secret)\n# a comment";
-        let error = parse(file, "f", terms(&catalog)).unwrap_err().to_string();
+        let error = parse(file, "f", terms()).unwrap_err().to_string();
         assert_eq!(
             error,
             "f:1 should start with user keyword followed by the username, but starts with 'c'. WARNING: Duplicate user 'a' \

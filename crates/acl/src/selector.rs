@@ -100,23 +100,13 @@ impl Selector {
             b"" | b"alldbs" => {}
             b"resetdbs" => return Err(RuleError::Databases),
             rule if rule.starts_with(b"db=") => return Err(RuleError::Databases),
-            b"allkeys" | b"~*" => {
-                self.all_keys = true;
+            rule @ (b"allkeys" | b"~*" | b"resetkeys") => {
+                self.all_keys = rule != b"resetkeys";
                 self.keys.clear();
                 self.key_places.clear();
             }
-            b"resetkeys" => {
-                self.all_keys = false;
-                self.keys.clear();
-                self.key_places.clear();
-            }
-            b"allchannels" | b"&*" => {
-                self.all_channels = true;
-                self.channels.clear();
-                self.channel_set.clear();
-            }
-            b"resetchannels" => {
-                self.all_channels = false;
+            rule @ (b"allchannels" | b"&*" | b"resetchannels") => {
+                self.all_channels = rule != b"resetchannels";
                 self.channels.clear();
                 self.channel_set.clear();
             }

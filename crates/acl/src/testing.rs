@@ -1,11 +1,13 @@
 //! A small catalog for tests.
 
+use std::sync::LazyLock;
+
 use crate::{Catalog, Listed, Terms, User};
 
 const CATEGORIES: &[&str] = &["read", "write", "string", "connection", "admin", "fast", "slow", "dangerous"];
 
 /// A few commands of each kind.
-pub(crate) fn catalog() -> Catalog {
+fn catalog() -> Catalog {
     let listed = |name: &str, container, categories: &[&'static str]| Listed {
         name: name.to_owned(),
         container,
@@ -26,13 +28,14 @@ pub(crate) fn catalog() -> Catalog {
     )
 }
 
-pub(crate) fn terms(catalog: &Catalog) -> Terms<'_> {
-    Terms { catalog, all_channels: false }
+pub(crate) fn terms() -> Terms<'static> {
+    static CATALOG: LazyLock<Catalog> = LazyLock::new(catalog);
+    Terms { catalog: &CATALOG, all_channels: false }
 }
 
 /// A user with these rules, which are separated by spaces.
-pub(crate) fn user(catalog: &Catalog, rules: &str) -> User {
+pub(crate) fn user(rules: &str) -> User {
     let words: Vec<&str> = rules.split(' ').collect();
     let rules = crate::merge(&words).unwrap();
-    User::new(b"u", terms(catalog)).with(&rules, terms(catalog)).unwrap()
+    User::new(b"u", terms()).with(&rules, terms()).unwrap()
 }

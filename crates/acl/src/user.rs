@@ -49,11 +49,6 @@ impl User {
         &self.name
     }
 
-    /// Whether the user can log in at all.
-    pub fn is_on(&self) -> bool {
-        self.is_on
-    }
-
     /// Whether any password is accepted.
     pub fn has_no_password(&self) -> bool {
         self.no_password
@@ -226,14 +221,14 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::testing::{catalog, terms, user};
+    use crate::testing::{terms, user};
     use crate::{Key, Need};
 
     const READ: Need = Need { read: true, write: false };
     const WRITE: Need = Need { read: false, write: true };
 
     fn text(rules: &str) -> String {
-        String::from_utf8(user(&catalog(), rules).rules()).unwrap()
+        String::from_utf8(user(rules).rules()).unwrap()
     }
 
     /// Checks the command `name` with this first argument on these keys.
@@ -243,7 +238,7 @@ mod tests {
             .enumerate()
             .map(|(index, (name, need))| Key { index: index + 1, name: name.as_bytes(), need: *need })
             .collect();
-        let command = catalog().find(name.as_bytes()).unwrap();
+        let command = terms().catalog.find(name.as_bytes()).unwrap();
         let first_argument = first.map(str::as_bytes);
         user.check(&Request { command, is_free: false, first_argument, keys: &keys, channels: &[] })
     }
@@ -283,7 +278,6 @@ mod tests {
 
     #[test]
     fn wrong_rules_are_refused_in_redis_words() {
-        let catalog = catalog();
         let refused = [
             ("+nosuch", RuleError::Unknown),
             ("+@nosuch", RuleError::Unknown),
@@ -309,41 +303,38 @@ mod tests {
             ("(+get DB=0,1)", RuleError::Databases),
         ];
         for (rule, expected) in refused {
-            assert_eq!(user(&catalog, "").apply(rule.as_bytes(), terms(&catalog)), Err(expected), "{rule}");
+            assert_eq!(user("").apply(rule.as_bytes(), terms()), Err(expected), "{rule}");
         }
-        assert_eq!(user(&catalog, "~*").apply(b"~a", terms(&catalog)), Err(RuleError::AllKeysAlready));
+        assert_eq!(user("~*").apply(b"~a", terms()), Err(RuleError::AllKeysAlready));
     }
 
     #[test]
     fn passwords_are_told_apart_from_their_digests() {
-        let catalog = catalog();
-        let mut one = user(&catalog, "on >a >b >a");
+        let mut one = user("on >a >b >a");
         assert_eq!(one.passwords().len(), 2);
         assert!(one.lets_in(b"a") && one.lets_in(b"b") && !one.lets_in(b"c"));
-        one.apply(b"<a", terms(&catalog)).unwrap();
+        one.apply(b"<a", terms()).unwrap();
         assert!(!one.lets_in(b"a"));
-        one.apply(b"off", terms(&catalog)).unwrap();
+        one.apply(b"off", terms()).unwrap();
         assert!(!one.lets_in(b"b"));
-        assert!(user(&catalog, "on nopass").lets_in(b"anything"));
-        assert!(!user(&catalog, "on").lets_in(b""));
+        assert!(user("on nopass").lets_in(b"anything"));
+        assert!(!user("on").lets_in(b""));
     }
 
     #[test]
     fn one_selector_alone_has_to_allow_a_request() {
-        let catalog = catalog();
-        let one = user(&catalog, "(+@write ~w*) (+@read ~r* %R~x)");
+        let one = user("(+@write ~w*) (+@read ~r* %R~x)");
         assert_eq!(check(&one, "set", None, &[("w", WRITE)]), Ok(()));
         assert_eq!(check(&one, "get", None, &[("r", READ)]), Ok(()));
         assert_eq!(check(&one, "get", None, &[("w", READ)]), Err(Denied::Key(1)));
         assert_eq!(check(&one, "select", None, &[]), Err(Denied::Command));
-        let one = user(&catalog, "+mget ~key (+mget ~key ~other)");
+        let one = user("+mget ~key (+mget ~key ~other)");
         assert_eq!(check(&one, "mget", None, &[("other", READ), ("third", READ)]), Err(Denied::Key(2)));
     }
 
     #[test]
     fn what_only_looks_at_a_key_is_allowed_wherever_anything_is() {
-        let catalog = catalog();
-        let one = user(&catalog, "+get %R~r %W~w");
+        let one = user("+get %R~r %W~w");
         assert_eq!(check(&one, "get", None, &[("r", Need::default()), ("w", Need::default())]), Ok(()));
         assert_eq!(check(&one, "get", None, &[("w", READ)]), Err(Denied::Key(1)));
         assert_eq!(check(&one, "get", None, &[("x", Need::default())]), Err(Denied::Key(1)));
@@ -351,30 +342,28 @@ mod tests {
 
     #[test]
     fn a_first_argument_and_a_subcommand_can_be_all_that_is_allowed() {
-        let catalog = catalog();
-        let one = user(&catalog, "+select|a +config -config|set");
+        let one = user("+select|a +config -config|set");
         assert_eq!(check(&one, "select", Some("A"), &[]), Ok(()));
         assert_eq!(check(&one, "select", Some("b"), &[]), Err(Denied::Command));
         assert_eq!(check(&one, "select", None, &[]), Err(Denied::Command));
         assert_eq!(check(&one, "config|get", None, &[]), Ok(()));
         assert_eq!(check(&one, "config|set", None, &[]), Err(Denied::Command));
-        let one = user(&catalog, "+select|a -@connection");
+        let one = user("+select|a -@connection");
         assert_eq!(check(&one, "select", Some("a"), &[]), Err(Denied::Command));
     }
 
     #[test]
     fn only_who_may_do_everything_is_unrestricted() {
-        let catalog = catalog();
-        assert!(User::new_default(terms(&catalog)).is_unrestricted());
-        assert!(user(&catalog, "allkeys allchannels +@all -get +get").is_unrestricted());
+        assert!(User::new_default(terms()).is_unrestricted());
+        assert!(user("allkeys allchannels +@all -get +get").is_unrestricted());
         for rules in ["~* &* +@all -get", "~a &* +@all", "~* +@all", "(~* &* +@all)"] {
-            assert!(!user(&catalog, rules).is_unrestricted(), "{rules}");
+            assert!(!user(rules).is_unrestricted(), "{rules}");
         }
     }
 
     #[test]
     fn who_listens_by_a_pattern_needs_that_very_pattern() {
-        let one = user(&catalog(), "&a:* (&b)");
+        let one = user("&a:* (&b)");
         assert!(one.may_listen(b"a:1", false) && one.may_listen(b"a:*", true) && one.may_listen(b"b", false));
         assert!(!one.may_listen(b"a:1", true) && !one.may_listen(b"c", false));
     }
@@ -393,17 +382,16 @@ mod tests {
                 0..12,
             )
         ) {
-            let catalog = catalog();
-            let mut one = user(&catalog, "");
+            let mut one = user("");
             for rule in &rules {
                 // An invalid rule changes nothing.
-                let _ = one.apply(rule.as_bytes(), terms(&catalog));
+                let _ = one.apply(rule.as_bytes(), terms());
             }
             let told = String::from_utf8(one.rules()).unwrap();
-            let again = user(&catalog, &told);
+            let again = user(&told);
             // Patterns before a last `~*` have no effect, and are gone when the text has been read.
             let shorter = String::from_utf8(again.rules()).unwrap();
-            prop_assert_eq!(String::from_utf8(user(&catalog, &shorter).rules()).unwrap(), &*shorter);
+            prop_assert_eq!(String::from_utf8(user(&shorter).rules()).unwrap(), &*shorter);
             prop_assert!(shorter == told || told.contains(" ~* "), "{}", told);
             for name in ["get", "set", "mget", "select", "config|get", "config|set", "publish"] {
                 for first in [None, Some("a"), Some("c")] {
