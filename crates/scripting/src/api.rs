@@ -18,28 +18,23 @@ const KEPT_REPLY: usize = 1 << 20;
 pub(crate) fn push(frame: &mut Frame<'_>, world: World) {
     frame.push_table(0, 32);
     let table = frame.top();
-    macro_rules! functions {
-        ($($name:literal: $function:expr,)*) => {
-            $(frame.push_function($name, $function); frame.raw_set_field(table, $name);)*
-        };
-    }
-    functions! {
-        c"call": |frame: &mut Frame<'_>| command(frame, OnError::Raise),
-        c"pcall": |frame: &mut Frame<'_>| command(frame, OnError::Return),
-        c"log": log,
-        c"setresp": setresp,
-        c"set_repl": set_repl,
-        c"acl_check_cmd": acl_check_cmd,
-        c"error_reply": error_reply,
-        c"status_reply": status_reply,
-        c"sha1hex": sha1hex,
-    }
+    frame.set_function(table, c"call", |frame| command(frame, OnError::Raise));
+    frame.set_function(table, c"pcall", |frame| command(frame, OnError::Return));
+    frame.set_function(table, c"log", log);
+    frame.set_function(table, c"setresp", setresp);
+    frame.set_function(table, c"set_repl", set_repl);
+    frame.set_function(table, c"acl_check_cmd", acl_check_cmd);
+    frame.set_function(table, c"error_reply", error_reply);
+    frame.set_function(table, c"status_reply", status_reply);
+    frame.set_function(table, c"sha1hex", sha1hex);
     match world.whose {
         Whose::Scripts => {
-            functions! { c"replicate_commands": replicate_commands, c"breakpoint": nothing, c"debug": nothing, }
+            frame.set_function(table, c"replicate_commands", replicate_commands);
+            frame.set_function(table, c"breakpoint", nothing);
+            frame.set_function(table, c"debug", nothing);
         }
         Whose::Functions | Whose::Newcomers => {
-            functions! { c"register_function": library::register_function, }
+            frame.set_function(table, c"register_function", library::register_function);
         }
     }
     let [major, minor, patch] = world.version;

@@ -8,25 +8,18 @@ use crate::lua::{Frame, Raised, Results};
 pub(crate) fn push(frame: &mut Frame<'_>) {
     frame.push_table(0, 12);
     let table = frame.top();
-    macro_rules! functions {
-        ($($name:literal: $function:expr,)*) => {
-            $(frame.push_function($name, $function); frame.raw_set_field(table, $name);)*
-        };
-    }
-    functions! {
-        c"tobit": |frame: &mut Frame<'_>| unary(frame, |bits| bits),
-        c"bnot": |frame: &mut Frame<'_>| unary(frame, |bits| !bits),
-        c"bswap": |frame: &mut Frame<'_>| unary(frame, u32::swap_bytes),
-        c"band": |frame: &mut Frame<'_>| fold(frame, |left, right| left & right),
-        c"bor": |frame: &mut Frame<'_>| fold(frame, |left, right| left | right),
-        c"bxor": |frame: &mut Frame<'_>| fold(frame, |left, right| left ^ right),
-        c"lshift": |frame: &mut Frame<'_>| shift(frame, |bits, by| bits << by),
-        c"rshift": |frame: &mut Frame<'_>| shift(frame, |bits, by| bits >> by),
-        c"arshift": |frame: &mut Frame<'_>| shift(frame, |bits, by| (bits.cast_signed() >> by).cast_unsigned()),
-        c"rol": |frame: &mut Frame<'_>| shift(frame, u32::rotate_left),
-        c"ror": |frame: &mut Frame<'_>| shift(frame, u32::rotate_right),
-        c"tohex": tohex,
-    }
+    frame.set_function(table, c"tobit", |frame| unary(frame, |bits| bits));
+    frame.set_function(table, c"bnot", |frame| unary(frame, |bits| !bits));
+    frame.set_function(table, c"bswap", |frame| unary(frame, u32::swap_bytes));
+    frame.set_function(table, c"band", |frame| fold(frame, |left, right| left & right));
+    frame.set_function(table, c"bor", |frame| fold(frame, |left, right| left | right));
+    frame.set_function(table, c"bxor", |frame| fold(frame, |left, right| left ^ right));
+    frame.set_function(table, c"lshift", |frame| shift(frame, |bits, by| bits << by));
+    frame.set_function(table, c"rshift", |frame| shift(frame, |bits, by| bits >> by));
+    frame.set_function(table, c"arshift", |frame| shift(frame, |bits, by| (bits.cast_signed() >> by).cast_unsigned()));
+    frame.set_function(table, c"rol", |frame| shift(frame, u32::rotate_left));
+    frame.set_function(table, c"ror", |frame| shift(frame, u32::rotate_right));
+    frame.set_function(table, c"tohex", tohex);
 }
 
 /// The argument at `index` as 32 bits.

@@ -69,12 +69,13 @@ pub(crate) fn push(frame: &mut Frame<'_>) {
         c"encode": encode::encode,
         c"decode": decode::decode,
         c"encode_sparse_array": encode_sparse_array,
-        c"encode_max_depth": |frame: &mut Frame<'_>| depth(frame, |settings| &mut settings.encode_max_depth),
-        c"decode_max_depth": |frame: &mut Frame<'_>| depth(frame, |settings| &mut settings.decode_max_depth),
-        c"encode_number_precision": encode_number_precision,
-        c"encode_keep_buffer": encode_keep_buffer,
+        c"encode_max_depth": |frame| limit(frame, i32::MAX, |settings| &mut settings.encode_max_depth),
+        c"decode_max_depth": |frame| limit(frame, i32::MAX, |settings| &mut settings.decode_max_depth),
+        c"encode_number_precision": |frame| limit(frame, 14, |settings| &mut settings.number_precision),
+        // It is accepted without effect.
+        c"encode_keep_buffer": |frame| switch(frame, |settings| &mut settings.keep_buffer),
         c"encode_invalid_numbers": encode_invalid_numbers,
-        c"decode_invalid_numbers": decode_invalid_numbers,
+        c"decode_invalid_numbers": |frame| switch(frame, |settings| &mut settings.decode_invalid),
         c"new": new,
     }
     frame.pop(1);
@@ -155,36 +156,25 @@ fn encode_sparse_array(frame: &mut Frame<'_>) -> Results {
     Ok(3)
 }
 
-/// `encode_max_depth([depth])` and `decode_max_depth([depth])`
-fn depth(frame: &mut Frame<'_>, field: fn(&mut Settings) -> &mut i32) -> Results {
+/// Returns a setting from 1 to `most`, after the optional argument has replaced it.
+fn limit(frame: &mut Frame<'_>, most: i32, field: fn(&mut Settings) -> &mut i32) -> Results {
     at_most(frame, 1)?;
-    if let Some(depth) = integer_option(frame, 1, 1, i32::MAX)? {
-        *field(settings(frame)) = depth;
+    if let Some(limit) = integer_option(frame, 1, 1, most)? {
+        *field(settings(frame)) = limit;
     }
-    let depth = *field(settings(frame));
-    frame.push_number(f64::from(depth));
+    let limit = *field(settings(frame));
+    frame.push_number(f64::from(limit));
     Ok(1)
 }
 
-/// `encode_number_precision([digits])`
-fn encode_number_precision(frame: &mut Frame<'_>) -> Results {
+/// As [`limit`], for a setting that is on or off.
+fn switch(frame: &mut Frame<'_>, field: fn(&mut Settings) -> &mut bool) -> Results {
     at_most(frame, 1)?;
-    if let Some(digits) = integer_option(frame, 1, 1, 14)? {
-        settings(frame).number_precision = digits;
+    if let Some(choice) = choice(frame, 1, false)? {
+        *field(settings(frame)) = choice == Invalid::Write;
     }
-    let digits = settings(frame).number_precision;
-    frame.push_number(f64::from(digits));
-    Ok(1)
-}
-
-/// `encode_keep_buffer([keep])`: accepted without effect.
-fn encode_keep_buffer(frame: &mut Frame<'_>) -> Results {
-    at_most(frame, 1)?;
-    if let Some(keep) = choice(frame, 1, false)? {
-        settings(frame).keep_buffer = keep == Invalid::Write;
-    }
-    let keep = settings(frame).keep_buffer;
-    frame.push_boolean(keep);
+    let is_on = *field(settings(frame));
+    frame.push_boolean(is_on);
     Ok(1)
 }
 
@@ -199,16 +189,5 @@ fn encode_invalid_numbers(frame: &mut Frame<'_>) -> Results {
         Invalid::Write => frame.push_boolean(true),
         Invalid::Null => frame.push_bytes(b"null"),
     }
-    Ok(1)
-}
-
-/// `decode_invalid_numbers([accept])`
-fn decode_invalid_numbers(frame: &mut Frame<'_>) -> Results {
-    at_most(frame, 1)?;
-    if let Some(accept) = choice(frame, 1, false)? {
-        settings(frame).decode_invalid = accept == Invalid::Write;
-    }
-    let accept = settings(frame).decode_invalid;
-    frame.push_boolean(accept);
     Ok(1)
 }

@@ -17,14 +17,10 @@ const MOST_RESULTS: i32 = 7990;
 pub(crate) fn push(frame: &mut Frame<'_>) {
     frame.push_table(0, 8);
     let table = frame.top();
-    frame.push_function(c"pack", pack);
-    frame.raw_set_field(table, c"pack");
-    frame.push_function(c"unpack", unpack);
-    frame.raw_set_field(table, c"unpack");
-    frame.push_function(c"unpack_one", unpack_one);
-    frame.raw_set_field(table, c"unpack_one");
-    frame.push_function(c"unpack_limit", unpack_limit);
-    frame.raw_set_field(table, c"unpack_limit");
+    frame.set_function(table, c"pack", pack);
+    frame.set_function(table, c"unpack", unpack);
+    frame.set_function(table, c"unpack_one", unpack_one);
+    frame.set_function(table, c"unpack_limit", unpack_limit);
     for (name, text) in [
         (c"_NAME", "cmsgpack"),
         (c"_VERSION", "lua-cmsgpack 0.4.0"),

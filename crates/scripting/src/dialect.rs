@@ -117,10 +117,7 @@ fn translate_syntax(complaint: &str) -> Option<String> {
     let (wanted, found) = complaint.strip_prefix("Expected ")?.split_once(", got ")?;
     let found = found.split_once("; did you").map_or(found, |(found, _)| found);
     let found = if found == "<eof>" { "'<eof>'" } else { found };
-    let (wanted, context) = match wanted.split_once(" when parsing ") {
-        Some((wanted, context)) => (wanted, context),
-        None => (wanted, ""),
-    };
+    let (wanted, context) = wanted.split_once(" when parsing ").unwrap_or((wanted, ""));
     match (wanted, context) {
         ("identifier", "expression") => Some(format!("unexpected symbol near {found}")),
         ("identifier", _) => Some(format!("<name> expected near {found}")),

@@ -49,16 +49,12 @@ pub struct Engine {
     options: Options,
     vm: Vm,
     scripts: HashMap<ScriptId, Script, RandomState>,
-    /// Total size of all sources in bytes.
-    source_bytes: usize,
 }
 
 struct Script {
     function: Kept,
     flags: Option<Flags>,
     hex: [u8; 40],
-    /// Length of the source in bytes.
-    bytes: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -112,7 +108,7 @@ impl std::error::Error for LoadError {}
 
 impl Engine {
     pub fn new(options: Options) -> Engine {
-        Engine { vm: fresh_vm(&options, Whose::Scripts), options, scripts: HashMap::default(), source_bytes: 0 }
+        Engine { vm: fresh_vm(&options, Whose::Scripts), options, scripts: HashMap::default() }
     }
 
     /// Compiles `source`, unless this engine has already done so, and returns the script's name.
@@ -139,8 +135,7 @@ impl Engine {
             (Err(failure), _) => return Err(LoadError::Compile(failure.text)),
             (Ok(()), None) => unreachable!("the task sets its result before it ends"),
         };
-        self.scripts.insert(id, Script { function, flags, hex: id.hex(), bytes: source.len() });
-        self.source_bytes += source.len();
+        self.scripts.insert(id, Script { function, flags, hex: id.hex() });
         Ok(id)
     }
 
@@ -148,10 +143,6 @@ impl Engine {
     /// line. The host must then apply the rules from before there were flags.
     pub fn flags(&self, id: &ScriptId) -> Option<Option<Flags>> {
         self.scripts.get(id).map(|script| script.flags)
-    }
-
-    pub fn exists(&self, id: &ScriptId) -> bool {
-        self.scripts.contains_key(id)
     }
 
     pub fn len(&self) -> usize {
@@ -165,7 +156,6 @@ impl Engine {
     /// Removes a script, if this engine has it.
     pub fn remove(&mut self, id: &ScriptId) {
         let Some(script) = self.scripts.remove(id) else { return };
-        self.source_bytes -= script.bytes;
         let released = self.vm.protect(&mut |frame| {
             frame.release(&script.function);
             Ok(())
@@ -177,7 +167,6 @@ impl Engine {
     /// Removes all scripts and everything that they have left in memory.
     pub fn flush(&mut self) {
         self.scripts = HashMap::default();
-        self.source_bytes = 0;
         self.vm = fresh_vm(&self.options, Whose::Scripts);
     }
 
@@ -190,11 +179,6 @@ impl Engine {
     /// Bytes that Lua's values use (`used_memory_vm_eval`).
     pub fn vm_memory(&self) -> usize {
         self.vm.memory()
-    }
-
-    /// Approximate bytes that the list of scripts uses (`used_memory_scripts_eval`).
-    pub fn cache_memory(&self) -> usize {
-        self.scripts.allocation_size() + self.source_bytes
     }
 
     /// Runs a script and appends its reply to `out`. Returns `None` and writes nothing if the script does not exist.

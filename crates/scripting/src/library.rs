@@ -175,13 +175,6 @@ impl Functions {
     pub fn vm_memory(&self) -> usize {
         self.vm.memory()
     }
-
-    /// Removes all libraries and everything that they have left in memory.
-    pub fn flush(&mut self) {
-        if !self.libraries.is_empty() {
-            *self = Functions::new(self.options.clone());
-        }
-    }
 }
 
 /// Parses the first line. Returns the library's name and the remaining source, which begins with the newline.
@@ -195,10 +188,9 @@ fn split(source: &[u8]) -> Result<(Vec<u8>, &[u8]), LibraryError> {
     let words = words.ok_or_else(|| refuse("Invalid library metadata"))?;
     let mut name = None;
     for word in &words[1..] {
-        let Some((key, value)) = word.split_at_checked(5).filter(|(key, _)| key.eq_ignore_ascii_case(b"name=")) else {
+        let Some((_, value)) = word.split_at_checked(5).filter(|(key, _)| key.eq_ignore_ascii_case(b"name=")) else {
             return Err(refuse(&format!("Invalid metadata value given: {}", String::from_utf8_lossy(word))));
         };
-        debug_assert_eq!(key.len(), 5);
         if name.replace(value.to_vec()).is_some() {
             return Err(refuse("Invalid metadata value, name argument was given multiple times"));
         }
@@ -223,32 +215,29 @@ fn is_name(text: &[u8]) -> bool {
 /// `redis.register_function(name, callback)` and
 /// `redis.register_function{function_name=..., callback=..., flags=..., description=...}`
 pub(crate) fn register_function(frame: &mut Frame<'_>) -> Results {
+    register(frame).map(|()| 0).map_err(|complaint| refuse(frame, complaint))
+}
+
+fn register(frame: &mut Frame<'_>) -> Result<(), &'static str> {
     if frame.session().registering.is_none() {
-        return Err(refuse(frame, "ERR redis.register_function can only be called on FUNCTION LOAD command"));
+        return Err("ERR redis.register_function can only be called on FUNCTION LOAD command");
     }
     let registered = match frame.arguments() {
-        1 => from_table(frame),
-        2 => from_values(frame),
-        _ => Err("ERR wrong number of arguments to redis.register_function"),
+        1 => from_table(frame)?,
+        2 => from_values(frame)?,
+        _ => return Err("ERR wrong number of arguments to redis.register_function"),
     };
-    let registered = registered.and_then(|registered| {
-        if !is_name(&registered.function.name) {
-            return Err(
-                "ERR Library names can only contain letters, numbers, or underscores(_) and must be at least one \
-                 character long",
-            );
-        }
-        Ok(registered)
-    });
-    let outcome = registered.and_then(|registered| {
-        let all = frame.session().registering.get_or_insert_default();
-        if !all.names.insert(registered.function.name.clone()) {
-            return Err("ERR Function already exists in the library");
-        }
-        all.in_order.push(registered);
-        Ok(())
-    });
-    outcome.map(|()| 0).map_err(|complaint| refuse(frame, complaint))
+    if !is_name(&registered.function.name) {
+        return Err(
+            "ERR Library names can only contain letters, numbers, or underscores(_) and must be at least one character long",
+        );
+    }
+    let all = frame.session().registering.get_or_insert_default();
+    if !all.names.insert(registered.function.name.clone()) {
+        return Err("ERR Function already exists in the library");
+    }
+    all.in_order.push(registered);
+    Ok(())
 }
 
 fn from_values(frame: &mut Frame<'_>) -> Result<Registered, &'static str> {
@@ -429,7 +418,6 @@ mod tests {
         let mut out = Vec::new();
         functions.call(b"lib", b"bad", &call, &mut host, &mut out);
         assert!(String::from_utf8(out).unwrap().ends_with(" script: bad, on @user_function:4.\r\n"));
-        functions.flush();
-        assert_eq!(functions.call(b"lib", b"f", &call, &mut host, &mut Vec::new()), None);
+        assert_eq!(functions.call(b"other", b"f", &call, &mut host, &mut Vec::new()), None);
     }
 }

@@ -25,12 +25,9 @@ const MOST_RESULTS: i32 = 7990;
 pub(crate) fn push(frame: &mut Frame<'_>) {
     frame.push_table(0, 3);
     let table = frame.top();
-    frame.push_function(c"pack", pack);
-    frame.raw_set_field(table, c"pack");
-    frame.push_function(c"unpack", unpack);
-    frame.raw_set_field(table, c"unpack");
-    frame.push_function(c"size", size);
-    frame.raw_set_field(table, c"size");
+    frame.set_function(table, c"pack", pack);
+    frame.set_function(table, c"unpack", unpack);
+    frame.set_function(table, c"size", size);
 }
 
 /// A letter of the format, with its size in bytes.
@@ -63,23 +60,6 @@ impl Item {
     }
 }
 
-/// The reason why a format is refused.
-enum Flaw {
-    SizeOverflow,
-    TooWide(usize),
-    Misaligned(usize),
-}
-
-impl Flaw {
-    fn text(&self) -> String {
-        match self {
-            Flaw::SizeOverflow => "integral size overflow".to_owned(),
-            Flaw::TooWide(size) => format!("integral size {size} is larger than limit of {MAX_INTEGER}"),
-            Flaw::Misaligned(alignment) => format!("alignment {alignment} is not a power of 2"),
-        }
-    }
-}
-
 /// Parses a format letter by letter.
 struct Format<'f> {
     rest: &'f [u8],
@@ -95,10 +75,15 @@ impl<'f> Format<'f> {
     }
 
     /// The next item, and the padding in bytes that aligns it after `offset` bytes.
-    fn next(&mut self, offset: usize) -> Result<Option<(Item, usize)>, Flaw> {
-        let Some((&letter, rest)) = self.rest.split_first() else { return Ok(None) };
-        self.rest = rest;
-        let item = match letter {
+    fn next(&mut self, frame: &mut Frame<'_>, offset: usize) -> Result<Option<(Item, usize)>, Raised> {
+        let Some(&letter) = self.rest.split_off_first() else { return Ok(None) };
+        let item = self.item(letter).map_err(|complaint| frame.raise_here(complaint.as_bytes()))?;
+        Ok(Some((item, self.padding(item, offset))))
+    }
+
+    /// The item that begins with `letter`, or the reason why the format is refused.
+    fn item(&mut self, letter: u8) -> Result<Item, String> {
+        Ok(match letter {
             b'x' => Item::Padding,
             b'b' => Item::Signed(1),
             b'B' => Item::Unsigned(1),
@@ -118,14 +103,13 @@ impl<'f> Format<'f> {
             b'!' => {
                 let alignment = self.number(MAX_ALIGNMENT)?;
                 if !alignment.is_power_of_two() {
-                    return Err(Flaw::Misaligned(alignment));
+                    return Err(format!("alignment {alignment} is not a power of 2"));
                 }
                 self.alignment = alignment;
                 Item::Control
             }
             other => Item::Unknown(other),
-        };
-        Ok(Some((item, self.padding(item, offset))))
+        })
     }
 
     fn set_order(&mut self, big_endian: bool) -> Item {
@@ -133,15 +117,15 @@ impl<'f> Format<'f> {
         Item::Control
     }
 
-    fn integer_size(&mut self) -> Result<usize, Flaw> {
+    fn integer_size(&mut self) -> Result<usize, String> {
         match self.number(4)? {
-            size if size > MAX_INTEGER => Err(Flaw::TooWide(size)),
+            size if size > MAX_INTEGER => Err(format!("integral size {size} is larger than limit of {MAX_INTEGER}")),
             size => Ok(size),
         }
     }
 
     /// Parses a number at the current position; without one, returns `default`.
-    fn number(&mut self, default: usize) -> Result<usize, Flaw> {
+    fn number(&mut self, default: usize) -> Result<usize, String> {
         if !self.rest.first().is_some_and(u8::is_ascii_digit) {
             return Ok(default);
         }
@@ -150,7 +134,7 @@ impl<'f> Format<'f> {
             number = number
                 .checked_mul(10)
                 .and_then(|number| number.checked_add(i32::from(digit - b'0')))
-                .ok_or(Flaw::SizeOverflow)?;
+                .ok_or("integral size overflow")?;
             self.rest = rest;
         }
         Ok(number as usize)
@@ -170,12 +154,7 @@ fn pack(frame: &mut Frame<'_>) -> Results {
     let mut format = Format::new(frame.check_bytes(1)?);
     let mut bytes = Vec::new();
     let mut argument = 2;
-    loop {
-        let (item, padding) = match format.next(bytes.len()) {
-            Ok(Some(next)) => next,
-            Ok(None) => break,
-            Err(flaw) => return Err(frame.raise_here(flaw.text().as_bytes())),
-        };
+    while let Some((item, padding)) = format.next(frame, bytes.len())? {
         bytes.resize(bytes.len() + padding, 0);
         match item {
             Item::Control => continue,
@@ -285,12 +264,7 @@ fn unpack(frame: &mut Frame<'_>) -> Results {
         },
     };
     let mut results = 0;
-    loop {
-        let (item, padding) = match format.next(at) {
-            Ok(Some(next)) => next,
-            Ok(None) => break,
-            Err(flaw) => return Err(frame.raise_here(flaw.text().as_bytes())),
-        };
+    while let Some((item, padding)) = format.next(frame, at)? {
         at += padding;
         let Some(mut taken) = data.get(at..).and_then(|rest| rest.get(..item.size())) else {
             return Err(frame.argument_error(2, TOO_SHORT));
@@ -358,13 +332,11 @@ fn signed(bytes: &[u8], big_endian: bool) -> i64 {
 fn size(frame: &mut Frame<'_>) -> Results {
     let mut format = Format::new(frame.check_bytes(1)?);
     let mut total = 0usize;
-    loop {
-        match format.next(total) {
-            Ok(None) => break,
-            Ok(Some((Item::Terminated, _))) => return Err(frame.argument_error(1, "option 's' has no fixed size")),
-            Ok(Some((Item::Bytes(0), _))) => return Err(frame.argument_error(1, "option 'c0' has no fixed size")),
-            Ok(Some((item, padding))) => total = total.saturating_add(padding + item.size()),
-            Err(flaw) => return Err(frame.raise_here(flaw.text().as_bytes())),
+    while let Some((item, padding)) = format.next(frame, total)? {
+        match item {
+            Item::Terminated => return Err(frame.argument_error(1, "option 's' has no fixed size")),
+            Item::Bytes(0) => return Err(frame.argument_error(1, "option 'c0' has no fixed size")),
+            _ => total = total.saturating_add(padding + item.size()),
         }
     }
     frame.push_number(total as f64);

@@ -205,19 +205,15 @@ fn from_library(frame: &mut Frame<'_>, globals: i32, library: &CStr, name: &CStr
 }
 
 fn add_functions(frame: &mut Frame<'_>, globals: i32) {
-    frame.push_function(c"loadstring", loadstring);
-    frame.raw_set_field(globals, c"loadstring");
-    frame.push_function(c"collectgarbage", collectgarbage);
-    frame.raw_set_field(globals, c"collectgarbage");
+    frame.set_function(globals, c"loadstring", loadstring);
+    frame.set_function(globals, c"collectgarbage", collectgarbage);
     frame.push_bytes(b"Lua 5.1");
     frame.raw_set_field(globals, c"_VERSION");
 
     frame.raw_get_field(globals, c"math");
     let math = frame.top();
-    frame.push_function(c"random", random::random);
-    frame.raw_set_field(math, c"random");
-    frame.push_function(c"randomseed", random::randomseed);
-    frame.raw_set_field(math, c"randomseed");
+    frame.set_function(math, c"random", random::random);
+    frame.set_function(math, c"randomseed", random::randomseed);
     frame.raw_get_field(math, c"fmod");
     frame.raw_set_field(math, c"mod");
     frame.pop(1);
@@ -244,8 +240,7 @@ fn add_libraries(frame: &mut Frame<'_>, globals: i32, world: World) {
     frame.raw_set_field(globals, c"bit");
     frame.push_table(0, 1);
     let os = frame.top();
-    frame.push_function(c"clock", clock);
-    frame.raw_set_field(os, c"clock");
+    frame.set_function(os, c"clock", clock);
     frame.raw_set_field(globals, c"os");
 }
 
@@ -276,8 +271,7 @@ fn lock(frame: &mut Frame<'_>, globals: i32) {
 fn refuse_others(frame: &mut Frame<'_>, table: i32) {
     frame.push_table(0, 1);
     let metatable = frame.top();
-    frame.push_function(c"__index", nonexistent);
-    frame.raw_set_field(metatable, c"__index");
+    frame.set_function(metatable, c"__index", nonexistent);
     frame.set_readonly(metatable, true);
     frame.set_metatable(table);
 }

@@ -184,7 +184,7 @@ fn scripts_answer_as_they_do_on_redis() {
     let mut host = Passing { connection: server.connect() };
     let mut engine = engine();
     let mut differences = Vec::new();
-    let mut unused: Vec<&str> = known::DIFFERENCES.iter().map(|known| known.script).collect();
+    let mut unused: Vec<&str> = known::DIFFERENCES.iter().map(|(script, _)| *script).collect();
     let mut compared = 0;
     for protocol in [Protocol::Resp2, Protocol::Resp3] {
         for (file, text) in FILES {
@@ -199,10 +199,10 @@ fn scripts_answer_as_they_do_on_redis() {
                 if ours == theirs {
                     continue;
                 }
-                let expected = known::DIFFERENCES.iter().find(|known| known.script == line);
+                let expected = known::DIFFERENCES.iter().find(|(script, _)| *script == line);
                 unused.retain(|script| *script != line);
                 match expected {
-                    Some(known) if ours.contains(known.ours) => {}
+                    Some((_, part)) if ours.contains(part) => {}
                     _ => differences.push(format!("{file}: {line}\n  redis: {theirs}\n  ours:  {ours}")),
                 }
             }

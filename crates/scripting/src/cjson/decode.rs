@@ -13,11 +13,12 @@ pub(super) fn decode(frame: &mut Frame<'_>) -> Results {
     let mut decoder = Decoder { frame, settings, text, at: 0, open: Vec::new(), string: Vec::new() };
     match decoder.run() {
         Ok(()) => Ok(1),
-        Err(complaint) => Err(frame.raise_here(complaint.0.as_bytes())),
+        Err(complaint) => Err(frame.raise_here(complaint.as_bytes())),
     }
 }
 
-struct Complaint(String);
+/// The message of an error.
+type Complaint = String;
 
 struct Decoder<'d, 'f> {
     frame: &'d mut Frame<'f>,
@@ -130,8 +131,7 @@ impl Decoder<'_, '_> {
     fn check_depth(&self, at: usize) -> Result<(), Complaint> {
         let depth = self.open.len() + 1;
         if depth > self.settings.decode_max_depth as usize {
-            let complaint = format!("Found too many nested data structures ({depth}) at character {}", at + 1);
-            return Err(Complaint(complaint));
+            return Err(format!("Found too many nested data structures ({depth}) at character {}", at + 1));
         }
         Ok(())
     }
@@ -290,7 +290,7 @@ impl Decoder<'_, '_> {
 const INVALID_TOKEN: Token = Token::Wrong("invalid token");
 
 fn expected(what: &str, (token, at): Placed) -> Complaint {
-    Complaint(format!("Expected {what} but found {} at character {}", token.name(), at + 1))
+    format!("Expected {what} but found {} at character {}", token.name(), at + 1)
 }
 
 /// The character of `\uXXXX` or of a surrogate pair, and the length of the sequence in bytes.

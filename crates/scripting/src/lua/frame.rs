@@ -278,6 +278,15 @@ impl<'f> Frame<'f> {
         self.push_closure(name, function, 0);
     }
 
+    /// Stores `function` in the field `name` of the table at index `table`.
+    pub(crate) fn set_function<F>(&mut self, table: c_int, name: &'static CStr, function: F)
+    where
+        F: Fn(&mut Frame<'_>) -> Results + Copy + 'static,
+    {
+        self.push_function(name, function);
+        self.raw_set_field(table, name);
+    }
+
     /// Pops `upvalues` values and pushes `function` with them as its upvalues. Luau counts them in a byte.
     pub(crate) fn push_closure<F>(&mut self, name: &'static CStr, _function: F, upvalues: u8)
     where
