@@ -22,41 +22,29 @@ use crate::rdb::Malformed;
 const HEADER: usize = 10;
 const END: u8 = 0xff;
 
-/// The entries of a ziplist, front to back.
-///
-/// The iteration ends after the first error. The entries are known to be complete only if it ends without one.
-#[derive(Debug)]
-pub(crate) struct Entries<'a> {
+/// Passes the entries of `ziplist` to `each`, front to back. They are known to be complete only if no error follows.
+pub(crate) fn read<'a>(
+    ziplist: &'a [u8],
+    mut each: impl FnMut(Item<'a>) -> Result<(), Malformed>,
+) -> Result<(), Malformed> {
+    let promised = ziplist.first_chunk().map(|bytes| u32::from_le_bytes(*bytes) as usize);
+    if ziplist.len() < HEADER + 1 || promised != Some(ziplist.len()) {
+        return Err(Malformed("a ziplist of the announced length"));
+    }
+    let mut entries = Entries { ziplist, at: HEADER, previous: HEADER, seen: 0 };
+    while ziplist.get(entries.at) != Some(&END) {
+        each(entries.entry()?)?;
+    }
+    entries.check_end()
+}
+
+struct Entries<'a> {
     ziplist: &'a [u8],
     at: usize,
     /// Offset of the entry before this one.
     previous: usize,
     /// Entries seen so far.
     seen: usize,
-    over: bool,
-}
-
-/// Starts to read `ziplist` and checks its header.
-pub(crate) fn entries(ziplist: &[u8]) -> Result<Entries<'_>, Malformed> {
-    let promised = ziplist.first_chunk().map(|bytes| u32::from_le_bytes(*bytes) as usize);
-    if ziplist.len() < HEADER + 1 || promised != Some(ziplist.len()) {
-        return Err(Malformed("a ziplist of the announced length"));
-    }
-    Ok(Entries { ziplist, at: HEADER, previous: HEADER, seen: 0, over: false })
-}
-
-impl<'a> Iterator for Entries<'a> {
-    type Item = Result<Item<'a>, Malformed>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.over {
-            return None;
-        }
-        let item =
-            if self.ziplist.get(self.at) == Some(&END) { self.check_end().err().map(Err) } else { Some(self.entry()) };
-        self.over = !matches!(item, Some(Ok(_)));
-        item
-    }
 }
 
 impl<'a> Entries<'a> {
@@ -199,7 +187,12 @@ mod tests {
     use super::*;
 
     fn read(bytes: &[u8]) -> Result<Vec<Item<'_>>, Malformed> {
-        entries(bytes)?.collect()
+        let mut all = Vec::new();
+        super::read(bytes, |item| {
+            all.push(item);
+            Ok(())
+        })?;
+        Ok(all)
     }
 
     #[test]

@@ -11,45 +11,37 @@ use crate::rdb::Malformed;
 const END: u8 = 0xff;
 const LONG: u8 = 0xfe;
 
-/// The fields and values of a zipmap, in order; the iteration ends after the first error.
-#[derive(Debug)]
-pub(crate) struct Pairs<'a> {
-    rest: &'a [u8],
-    promised: u8,
-    seen: usize,
-    over: bool,
-}
-
-pub(crate) fn pairs(zipmap: &[u8]) -> Result<Pairs<'_>, Malformed> {
+/// Passes the fields and values of `zipmap` to `each`, in order. They are known to be complete only if no error follows.
+pub(crate) fn read<'a>(
+    zipmap: &'a [u8],
+    mut each: impl FnMut(&'a [u8], &'a [u8]) -> Result<(), Malformed>,
+) -> Result<(), Malformed> {
     let [promised, rest @ ..] = zipmap else { return Err(Malformed("a zipmap")) };
-    Ok(Pairs { rest, promised: *promised, seen: 0, over: false })
+    let (mut input, mut seen) = (Input { rest }, 0);
+    while input.rest.first() != Some(&END) {
+        let len = input.length()?;
+        let field = input.bytes(len)?;
+        let len = input.length()?;
+        let [unused] = input.array()?;
+        let value = input.bytes(len)?;
+        input.bytes(usize::from(unused))?;
+        each(field, value)?;
+        seen += 1;
+    }
+    if input.rest.len() != 1 {
+        return Err(Malformed("a zipmap that ends with its end mark"));
+    }
+    if *promised < LONG && usize::from(*promised) != seen {
+        return Err(Malformed("a zipmap with the announced number of pairs"));
+    }
+    Ok(())
 }
 
-impl<'a> Iterator for Pairs<'a> {
-    type Item = Result<(&'a [u8], &'a [u8]), Malformed>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.over {
-            return None;
-        }
-        let item = if self.rest.first() == Some(&END) { self.check_end().err().map(Err) } else { Some(self.pair()) };
-        self.over = !matches!(item, Some(Ok(_)));
-        item
-    }
+struct Input<'a> {
+    rest: &'a [u8],
 }
 
-impl<'a> Pairs<'a> {
-    fn pair(&mut self) -> Result<(&'a [u8], &'a [u8]), Malformed> {
-        let len = self.length()?;
-        let field = self.bytes(len)?;
-        let len = self.length()?;
-        let [unused] = self.array()?;
-        let value = self.bytes(len)?;
-        self.bytes(usize::from(unused))?;
-        self.seen += 1;
-        Ok((field, value))
-    }
-
+impl<'a> Input<'a> {
     fn length(&mut self) -> Result<usize, Malformed> {
         match self.array()? {
             [END] => Err(Malformed("a length in a zipmap")),
@@ -59,16 +51,6 @@ impl<'a> Pairs<'a> {
             },
             [short] => Ok(usize::from(short)),
         }
-    }
-
-    fn check_end(&self) -> Result<(), Malformed> {
-        if self.rest.len() != 1 {
-            return Err(Malformed("a zipmap that ends with its end mark"));
-        }
-        if self.promised < LONG && usize::from(self.promised) != self.seen {
-            return Err(Malformed("a zipmap with the announced number of pairs"));
-        }
-        Ok(())
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
@@ -123,7 +105,12 @@ mod tests {
     type Pairs<'a> = Vec<(&'a [u8], &'a [u8])>;
 
     fn read(bytes: &[u8]) -> Result<Pairs<'_>, Malformed> {
-        pairs(bytes)?.collect()
+        let mut all = Vec::new();
+        super::read(bytes, |field, value| {
+            all.push((field, value));
+            Ok(())
+        })?;
+        Ok(all)
     }
 
     #[test]

@@ -203,20 +203,6 @@ impl Hash {
         Ok(Hash(State::Lasting(form)))
     }
 
-    /// A hash of these fields and values. A field that comes twice is an error.
-    pub fn from_pairs<F: AsRef<[u8]>, V: AsRef<[u8]>>(
-        pairs: impl IntoIterator<Item = (F, V)>,
-        limits: &Limits,
-    ) -> Result<Hash, Corrupt> {
-        let mut hash = Hash::new();
-        for (index, (field, value)) in pairs.into_iter().enumerate() {
-            if !hash.insert(field.as_ref(), value.as_ref(), limits) {
-                return Err(Corrupt { at: index });
-            }
-        }
-        Ok(hash)
-    }
-
     /// Frees the hash, and calls `pause` after every few hundred fields.
     pub fn free_in_pieces(self, pause: impl FnMut()) {
         let form = match self.0 {

@@ -93,7 +93,7 @@ impl List {
     }
 
     /// A list of these nodes, which stay as they are. Empty nodes are left out.
-    pub fn from_nodes(nodes: impl IntoIterator<Item = Node>, _limits: &Limits) -> List {
+    pub fn from_nodes(nodes: impl IntoIterator<Item = Node>) -> List {
         let mut chunks = Vec::new();
         for node in nodes {
             match node {

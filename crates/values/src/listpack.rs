@@ -356,12 +356,6 @@ impl Listpack {
         self.insert_all_before(pos, [item.into()])
     }
 
-    /// Adds an element behind the one at `pos`, and returns its position.
-    pub fn insert_after<'a>(&mut self, pos: Pos, item: impl Into<Item<'a>>) -> Pos {
-        let behind = Pos(self.skip(pos.0 as usize) as u32);
-        self.insert_before(behind, item)
-    }
-
     /// Adds elements in their order before `pos`, and returns the position of the first. The elements behind them move
     /// only once.
     #[inline]
@@ -479,13 +473,6 @@ impl Listpack {
     /// `index`.
     pub fn delete_range(&mut self, index: i64, count: usize) -> usize {
         self.at(index).map_or(0, |pos| self.delete_from(pos, count))
-    }
-
-    /// Removes all elements, but keeps the allocation.
-    pub fn clear(&mut self) {
-        let end = self.bytes.len() - 1;
-        self.resize_gap(HEADER, end - HEADER, 0);
-        self.set_stated(0);
     }
 
     /// Splits off the elements from `pos` on, and returns them. `pos` may be the end.
@@ -763,12 +750,10 @@ mod tests {
     enum Change {
         Insert(usize, Vec<u8>),
         InsertPair(usize, Vec<u8>, i64),
-        After(usize, Vec<u8>),
         Replace(usize, Vec<u8>),
         Delete(usize, usize),
         DeleteFromEnd(usize, usize),
         SplitAndJoin(usize),
-        Clear,
     }
 
     fn element() -> impl Strategy<Value = Vec<u8>> {
@@ -787,12 +772,10 @@ mod tests {
         prop_oneof![
             8 => (at.clone(), element()).prop_map(|(at, text)| Change::Insert(at, text)),
             4 => (at.clone(), element(), any::<i64>()).prop_map(|(at, text, n)| Change::InsertPair(at, text, n)),
-            4 => (at.clone(), element()).prop_map(|(at, text)| Change::After(at, text)),
             4 => (at.clone(), element()).prop_map(|(at, text)| Change::Replace(at, text)),
             3 => (at.clone(), 0usize..4).prop_map(|(at, count)| Change::Delete(at, count)),
             1 => (at.clone(), 0usize..4).prop_map(|(at, count)| Change::DeleteFromEnd(at, count)),
             1 => at.prop_map(Change::SplitAndJoin),
-            1 => Just(Change::Clear),
         ]
     }
 
@@ -810,11 +793,6 @@ mod tests {
                 let at = index(at);
                 listpack.insert_all_before(pos(listpack, at), [Item::Bytes(&text), Item::Int(number)]);
                 model.splice(at as usize..at as usize, [text, number.to_string().into_bytes()]);
-            }
-            Change::After(at, text) => {
-                let Some(at) = (at % (model.len() + 1)).checked_sub(1) else { return };
-                listpack.insert_after(listpack.at(at as i64).expect("counted"), &text);
-                model.insert(at + 1, text);
             }
             Change::Replace(at, text) => {
                 let Some(at) = (at % (model.len() + 1)).checked_sub(1) else { return };
@@ -843,10 +821,6 @@ mod tests {
                 check(&tail);
                 assert_eq!(texts(listpack), model[..at as usize]);
                 listpack.append(&tail);
-            }
-            Change::Clear => {
-                listpack.clear();
-                model.clear();
             }
         }
     }

@@ -242,10 +242,6 @@ impl ZSet {
         }
     }
 
-    pub fn contains(&self, member: &[u8]) -> bool {
-        self.score(member).is_some()
-    }
-
     /// The rank of `member`, counted from 0, and its score.
     pub fn rank(&self, member: &[u8]) -> Option<(usize, f64)> {
         match &self.0 {
@@ -264,7 +260,7 @@ impl ZSet {
     }
 
     /// Makes room for members if the set is empty. The caller must add them next. `pairs` has the text of each score
-    /// with the member, and `scores` has the same scores as numbers. See also [`crate::Hash::expect`].
+    /// with the member, and `scores` has the same scores as numbers. See also [`crate::Hash::reserve_for`].
     pub fn reserve_for(&mut self, pairs: &[[&[u8]; 2]], scores: &[f64], limits: &Limits) {
         let Form::Packed(pack) = &mut self.0 else { return };
         let stays_packed = || {
@@ -659,7 +655,7 @@ mod tests {
                             let expected = ordered(&model)[start..end].to_vec();
     zset.remove_range(start..end);
                             expected.iter().for_each(|(member, _)| assert!(model.remove(member).is_some()));
-                            prop_assert!(zset.len() == model.len() && expected.iter().all(|(member, _)| !zset.contains(member)));
+                            prop_assert!(zset.len() == model.len() && expected.iter().all(|(member, _)| zset.score(member).is_none()));
                         }
                     }
                 }

@@ -46,12 +46,12 @@ pub(crate) fn value<R: BufRead>(
     match kind {
         Type::String => string(source).map(Some),
         Type::List => plain_list(source, options),
-        Type::ListZiplist => ziplist_list(source, options, 1),
+        Type::ListZiplist => ziplist_list(source, 1),
         Type::ListQuicklist => {
             let nodes = source.length()?;
-            ziplist_list(source, options, nodes)
+            ziplist_list(source, nodes)
         }
-        Type::ListQuicklist2 => quicklist(source, options),
+        Type::ListQuicklist2 => quicklist(source),
         Type::Set => plain_set(source, options),
         Type::SetIntset => intset(source, options),
         Type::SetListpack => packed(source, listpack, |packed| set_of(packed, options)),
@@ -105,19 +105,15 @@ fn listpack(bytes: Vec<u8>) -> Result<Listpack, Malformed> {
 
 fn ziplist(bytes: Vec<u8>) -> Result<Listpack, Malformed> {
     let mut packed = Listpack::with_capacity(bytes.len());
-    for item in ziplist::entries(&bytes)? {
-        push(&mut packed, item?)?;
-    }
+    ziplist::read(&bytes, |item| push(&mut packed, item))?;
     Ok(packed)
 }
 
 fn zipmap(bytes: Vec<u8>) -> Result<Listpack, Malformed> {
     let mut packed = Listpack::with_capacity(bytes.len());
-    for pair in zipmap::pairs(&bytes)? {
-        let (field, value) = pair?;
-        push(&mut packed, field.into())?;
-        push(&mut packed, value.into())?;
-    }
+    zipmap::read(&bytes, |field, value| {
+        push(&mut packed, field.into()).and_then(|()| push(&mut packed, value.into()))
+    })?;
     Ok(packed)
 }
 
@@ -260,7 +256,7 @@ fn plain_list<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Resu
 }
 
 /// Reads a list of `nodes` ziplists and leaves out the empty ones.
-fn ziplist_list<R: BufRead>(source: &mut Source<R>, options: &ReadOptions, nodes: u64) -> Result<Option<Value>, Error> {
+fn ziplist_list<R: BufRead>(source: &mut Source<R>, nodes: u64) -> Result<Option<Value>, Error> {
     let mut list = Vec::new();
     for _ in 0..nodes {
         let mut bytes = Vec::new();
@@ -270,11 +266,11 @@ fn ziplist_list<R: BufRead>(source: &mut Source<R>, options: &ReadOptions, nodes
             list.push(Node::Packed(packed));
         }
     }
-    Ok(list_of(list, options))
+    Ok(list_of(list))
 }
 
 /// Reads a list of listpacks and large elements, and leaves out empty listpacks.
-fn quicklist<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Result<Option<Value>, Error> {
+fn quicklist<R: BufRead>(source: &mut Source<R>) -> Result<Option<Value>, Error> {
     let mut list = Vec::new();
     for _ in 0..source.length()? {
         let container = source.length()?;
@@ -292,11 +288,11 @@ fn quicklist<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Resul
             _ => return Err(source.malformed(Malformed("a packed or plain list node"))),
         }
     }
-    Ok(list_of(list, options))
+    Ok(list_of(list))
 }
 
-fn list_of(nodes: Vec<Node>, options: &ReadOptions) -> Option<Value> {
-    (!nodes.is_empty()).then(|| Value::List(Box::new(List::from_nodes(nodes, &options.limits))))
+fn list_of(nodes: Vec<Node>) -> Option<Value> {
+    (!nodes.is_empty()).then(|| Value::List(Box::new(List::from_nodes(nodes))))
 }
 
 fn stream<R: BufRead>(source: &mut Source<R>, kind: Type, options: &ReadOptions) -> Result<Value, Error> {

@@ -137,11 +137,6 @@ impl<R: BufRead> Reader<R> {
         self.source.position()
     }
 
-    /// Returns the input, positioned exactly behind the last record that was read.
-    pub fn into_inner(self) -> R {
-        self.source.into_input()
-    }
-
     /// Reads the next record. After an error no more can be read.
     // This is not an Iterator, because an entry borrows its key from the reader.
     #[allow(clippy::should_implement_trait)]

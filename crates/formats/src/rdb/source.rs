@@ -46,12 +46,6 @@ impl<R: BufRead> Source<R> {
         self.taken + (self.decoded - self.settled) as u64
     }
 
-    /// Returns the reader, positioned exactly behind the last decoded byte.
-    pub(crate) fn into_input(mut self) -> R {
-        self.settle();
-        self.input
-    }
-
     /// The checksum of all bytes decoded so far; `None` if none is computed.
     pub(crate) fn checksum(&mut self) -> Option<u64> {
         self.settle();
@@ -215,7 +209,8 @@ mod tests {
         let mut source = source(b"abcdefgh", 4);
         source.skip(5).unwrap();
         let mut rest = String::new();
-        source.into_input().read_to_string(&mut rest).unwrap();
+        source.settle();
+        source.input.read_to_string(&mut rest).unwrap();
         assert_eq!(rest, "fgh");
     }
 

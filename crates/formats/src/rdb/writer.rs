@@ -7,8 +7,8 @@ use quorate_values::ValueRef;
 
 use super::Access;
 use super::record::{
-    Preamble, WriteOptions, write_aux, write_end, write_entry, write_function, write_header, write_preamble,
-    write_resize_db, write_select_db,
+    Preamble, WriteOptions, write_end, write_entry, write_function, write_header, write_preamble, write_resize_db,
+    write_select_db,
 };
 use crate::crc64::Digest;
 
@@ -27,8 +27,6 @@ pub struct Writer<W> {
     pending: Vec<u8>,
     /// The checksum of the bytes written to the output; `None` if the file gets none.
     digest: Option<Digest>,
-    /// Number of bytes written to the output.
-    written: u64,
 }
 
 impl<W: Write> Writer<W> {
@@ -37,18 +35,7 @@ impl<W: Write> Writer<W> {
         let mut pending = Vec::with_capacity(FLUSH_AT + FLUSH_AT / 4);
         write_header(&mut pending, options.version);
         write_preamble(&mut pending, preamble);
-        Writer { output, options, pending, digest: options.checksum.then(Digest::new), written: 0 }
-    }
-
-    /// Length of the file so far in bytes, including pending records.
-    pub fn position(&self) -> u64 {
-        self.written + self.pending.len() as u64
-    }
-
-    /// Writes an AUX field beyond those of the preamble.
-    pub fn aux(&mut self, name: &str, value: &[u8]) -> io::Result<()> {
-        write_aux(&mut self.pending, name, value);
-        self.flush_if_worth()
+        Writer { output, options, pending, digest: options.checksum.then(Digest::new) }
     }
 
     /// Writes the source code of a function library.
@@ -77,16 +64,6 @@ impl<W: Write> Writer<W> {
         self.flush_if_worth()
     }
 
-    /// Writes whole records that the functions beside this type have made, with the same options.
-    pub fn records(&mut self, records: &[u8]) -> io::Result<()> {
-        if self.pending.len() + records.len() <= FLUSH_AT {
-            self.pending.extend_from_slice(records);
-            return Ok(());
-        }
-        self.flush_pending()?;
-        self.put(records)
-    }
-
     /// Ends the file, flushes the output and returns it.
     pub fn finish(mut self) -> io::Result<W> {
         self.flush_pending()?;
@@ -101,19 +78,11 @@ impl<W: Write> Writer<W> {
     }
 
     fn flush_pending(&mut self) -> io::Result<()> {
-        let mut pending = std::mem::take(&mut self.pending);
-        self.put(&pending)?;
-        pending.clear();
-        self.pending = pending;
-        Ok(())
-    }
-
-    fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
         if let Some(digest) = &mut self.digest {
-            digest.update(bytes);
+            digest.update(&self.pending);
         }
-        self.output.write_all(bytes)?;
-        self.written += bytes.len() as u64;
+        self.output.write_all(&self.pending)?;
+        self.pending.clear();
         Ok(())
     }
 }

@@ -3,12 +3,14 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 mod dataset;
+mod listpacks;
 mod server;
 
 use quorate_formats::dump;
 use quorate_formats::rdb::{Item, Preamble, ReadOptions, Reader, Sanitize, WriteOptions, Writer};
+use quorate_resp::Reply;
 use quorate_stdx::UnixMs;
-use server::{Reply, Server, check_rdb, installed};
+use server::{Server, check_rdb, installed};
 
 /// Reads a file and writes its whole content to another.
 fn rewritten(rdb: &[u8], options: WriteOptions) -> Vec<u8> {
@@ -63,15 +65,15 @@ fn payloads_go_both_ways() {
     let Reply::Array(keys) = server.run("KEYS *") else { panic!("KEYS answers with an array") };
     assert!(keys.len() > 20);
     for key in keys {
-        let Reply::Bulk(Some(key)) = key else { panic!("a key is a string") };
+        let Reply::Bulk(key) = key else { panic!("a key is a string") };
         // A payload does not include the expiry, but a digest does.
         server.ask(&[b"PERSIST", &key]);
         let name = String::from_utf8_lossy(&key).into_owned();
-        let Reply::Bulk(Some(theirs)) = server.ask(&[b"DUMP", &key]) else { panic!("{name} can't be dumped") };
+        let Reply::Bulk(theirs) = server.ask(&[b"DUMP", &key]) else { panic!("{name} can't be dumped") };
         let value = dump::decode(&theirs, &ReadOptions::default()).unwrap_or_else(|error| panic!("{name}: {error}"));
         let mut ours = Vec::new();
         dump::encode(&mut ours, value.as_ref(), &WriteOptions::default());
-        assert_eq!(server.ask(&[b"RESTORE", b"copy", b"0", &ours, b"REPLACE"]), Reply::Status("OK".into()), "{name}");
+        assert_eq!(server.ask(&[b"RESTORE", b"copy", b"0", &ours, b"REPLACE"]), Reply::Simple("OK".into()), "{name}");
         let digests = [&key[..], b"copy"].map(|key| server.ask(&[b"DEBUG", b"DIGEST-VALUE", key]));
         assert_eq!(digests[0], digests[1], "{name}");
     }

@@ -2,9 +2,10 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
+use quorate_resp::{Reply, encode_request, parse_reply};
 use tempfile::TempDir;
 
 /// A running server and a connection to it.
@@ -12,18 +13,8 @@ pub(crate) struct Server {
     process: Child,
     /// Kept open: a server that logs into a closed pipe dies.
     _log: BufReader<ChildStdout>,
-    connection: BufReader<UnixStream>,
+    connection: UnixStream,
     directory: TempDir,
-}
-
-/// A server's reply (RESP2).
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Reply {
-    Status(String),
-    Error(String),
-    Int(i64),
-    Bulk(Option<Vec<u8>>),
-    Array(Vec<Reply>),
 }
 
 /// Whether redis-server is installed; if not, the test is skipped.
@@ -65,36 +56,42 @@ impl Server {
         while !said.contains("ready to accept connections") && !said.contains("Ready to accept connections") {
             assert!(log.read_line(&mut said).unwrap() > 0, "redis-server did not start:\n{said}");
         }
-        let connection = BufReader::new(UnixStream::connect(&socket).unwrap());
+        let connection = UnixStream::connect(&socket).unwrap();
         Server { process, _log: log, connection, directory }
     }
 
     /// Sends a command and returns the reply, which may be an error.
     pub(crate) fn ask(&mut self, words: &[&[u8]]) -> Reply {
-        let mut request = format!("*{}\r\n", words.len()).into_bytes();
-        for word in words {
-            request.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-            request.extend_from_slice(word);
-            request.extend_from_slice(b"\r\n");
+        let (mut request, mut received, mut chunk) = (Vec::new(), Vec::new(), [0; 65536]);
+        encode_request(&mut request, words);
+        self.connection.write_all(&request).unwrap();
+        loop {
+            if let Some((reply, _)) = parse_reply(&received).unwrap() {
+                return reply;
+            }
+            let read = self.connection.read(&mut chunk).unwrap();
+            assert!(read > 0, "redis-server has closed the connection");
+            received.extend_from_slice(&chunk[..read]);
         }
-        self.connection.get_mut().write_all(&request).unwrap();
-        self.reply()
     }
 
-    /// Runs a command given as one line of words, which must succeed.
-    pub(crate) fn run(&mut self, line: &str) -> Reply {
-        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        match self.ask(&words) {
-            Reply::Error(error) => panic!("{line}: {error}"),
+    /// Runs a command that must succeed.
+    pub(crate) fn call(&mut self, words: &[&[u8]]) -> Reply {
+        match self.ask(words) {
+            Reply::Error(error) => panic!("{}: {}", words[0].escape_ascii(), error.escape_ascii()),
             reply => reply,
         }
+    }
+
+    /// As [`Server::call`], for a command given as one line of words.
+    pub(crate) fn run(&mut self, line: &str) -> Reply {
+        self.call(&Vec::from_iter(line.split(' ').map(str::as_bytes)))
     }
 
     /// As [`Server::run`], for commands that answer with a string.
     pub(crate) fn bytes(&mut self, line: &str) -> Vec<u8> {
         match self.run(line) {
-            Reply::Bulk(Some(bytes)) => bytes,
-            Reply::Status(text) => text.into_bytes(),
+            Reply::Bulk(bytes) | Reply::Simple(bytes) => bytes,
             reply => panic!("{line}: {reply:?} is no string"),
         }
     }
@@ -102,30 +99,7 @@ impl Server {
     /// Saves the dataset and returns the file.
     pub(crate) fn save(&mut self) -> Vec<u8> {
         self.run("SAVE");
-        std::fs::read(self.path("dump.rdb")).unwrap()
-    }
-
-    fn path(&self, file: &str) -> PathBuf {
-        self.directory.path().join(file)
-    }
-
-    fn reply(&mut self) -> Reply {
-        let mut line = String::new();
-        self.connection.read_line(&mut line).unwrap();
-        let (kind, text) = line.trim_end().split_at(1);
-        match kind {
-            "+" => Reply::Status(text.to_owned()),
-            "-" => Reply::Error(text.to_owned()),
-            ":" => Reply::Int(text.parse().unwrap()),
-            "$" => Reply::Bulk(text.parse().ok().map(|len: usize| {
-                let mut bytes = vec![0; len + 2];
-                self.connection.read_exact(&mut bytes).unwrap();
-                bytes.truncate(len);
-                bytes
-            })),
-            "*" => Reply::Array((0..text.parse().unwrap_or(0)).map(|_| self.reply()).collect()),
-            _ => panic!("no reply: {line}"),
-        }
+        std::fs::read(self.directory.path().join("dump.rdb")).unwrap()
     }
 }
 

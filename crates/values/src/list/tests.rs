@@ -112,7 +112,7 @@ fn apply(list: &mut List, model: &mut VecDeque<Vec<u8>>, change: Change, limits:
                 NodeRef::Packed(pack) => Node::Packed(pack.clone()),
                 NodeRef::Plain(element) => Node::Plain(element.to_vec()),
             });
-            *list = List::from_nodes(nodes.collect::<Vec<_>>(), limits);
+            *list = List::from_nodes(nodes.collect::<Vec<_>>());
         }
     }
 }
@@ -254,7 +254,7 @@ fn a_loaded_node_keeps_all_its_elements_however_many_they_are() {
     for count in [65_535, 65_536, 140_000] {
         let mut pack = Listpack::new();
         (0..count).for_each(|number| pack.push_back(Item::Int(number)));
-        let list = List::from_nodes([Node::Packed(pack)], &Limits::default());
+        let list = List::from_nodes([Node::Packed(pack)]);
         assert_eq!(list.len() as i64, count);
         assert!(list.iter().eq((0..count).map(Item::Int)));
     }

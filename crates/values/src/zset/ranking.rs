@@ -128,11 +128,6 @@ impl Ranking {
         self.table.is_empty()
     }
 
-    /// The members with their scores, in order.
-    pub fn iter(&self) -> impl Iterator<Item = (&[u8], f64)> {
-        self.tree.iter_from(0).map(|ranked| (ranked.member(), ranked.score))
-    }
-
     /// The members with their scores, the last one first.
     pub fn iter_rev(&self) -> impl Iterator<Item = (&[u8], f64)> {
         self.tree.iter_rev_from(self.len()).map(|ranked| (ranked.member(), ranked.score))

@@ -1,84 +1,28 @@
 //! Compares our listpacks with those of a live Redis: the same changes must give the same bytes.
-//!
-//! Without `redis-server` on the machine, the tests are skipped with a message.
-
-use std::io::{BufRead, BufReader, Read, Write};
-use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
 
 use quorate_stdx::Rng;
 use quorate_values::Listpack;
 
-/// A `redis-server` with a socket in a directory of its own. Dropping it stops the server and deletes the directory.
-struct Oracle {
-    process: Child,
-    directory: PathBuf,
-    connection: BufReader<UnixStream>,
+use crate::server::{Server, installed};
+
+/// A server that keeps large hashes in listpacks, and dumps them uncompressed.
+fn oracle() -> Option<Server> {
+    installed()?;
+    let mut server = Server::start();
+    server.run("CONFIG SET rdbcompression no hash-max-listpack-entries 100000 hash-max-listpack-value 1000000");
+    Some(server)
 }
 
-impl Oracle {
-    fn start(name: &str) -> Option<Oracle> {
-        let directory = std::env::temp_dir().join(format!("quorate-values-{name}-{}", std::process::id()));
-        std::fs::create_dir_all(&directory).expect("the temporary directory is writable");
-        let socket = directory.join("socket");
-        let process = Command::new("redis-server")
-            .args(["--port", "0", "--save", "", "--rdbcompression", "no", "--unixsocket"])
-            .arg(&socket)
-            .args(["--hash-max-listpack-entries", "100000", "--hash-max-listpack-value", "1000000", "--dir"])
-            .arg(&directory)
-            .stdout(Stdio::piped())
-            .spawn();
-        let Ok(mut process) = process else {
-            quorate_stdx::skip_without("redis-server");
-            return None;
-        };
-        let log = BufReader::new(process.stdout.take().expect("it is piped"));
-        let is_ready = |line: &String| line.contains("ready to accept connections");
-        log.lines().map_while(Result::ok).find(is_ready).expect("the server starts");
-        let connection = BufReader::new(UnixStream::connect(&socket).expect("it is ready"));
-        Some(Oracle { process, directory, connection })
-    }
-
-    /// Sends a command. Returns the bytes of a bulk string (none if it is null), or the line of any other reply.
-    fn call(&mut self, args: &[&[u8]]) -> Vec<u8> {
-        let mut request = format!("*{}\r\n", args.len()).into_bytes();
-        for arg in args {
-            request.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
-            request.extend_from_slice(arg);
-            request.extend_from_slice(b"\r\n");
-        }
-        self.connection.get_mut().write_all(&request).expect("the server lives");
-        let mut line = String::new();
-        self.connection.read_line(&mut line).expect("the server lives");
-        assert!(!line.starts_with('-'), "{line}");
-        let Some(len) = line.strip_prefix('$') else { return line.trim_end().as_bytes().to_vec() };
-        let Ok(len) = len.trim_end().parse::<usize>() else { return Vec::new() };
-        let mut bulk = vec![0; len + 2];
-        self.connection.read_exact(&mut bulk).expect("the server lives");
-        bulk.truncate(bulk.len() - 2);
-        bulk
-    }
-
-    /// The listpack in a DUMP payload. `prefix` is the part before it: the type byte, and for a list two more numbers.
-    fn dumped(&mut self, key: &str, prefix: &[u8]) -> Vec<u8> {
-        let payload = self.call(&[b"DUMP", key.as_bytes()]);
-        let body = payload[..payload.len() - 10].strip_prefix(prefix).expect("the expected encoding");
-        let skip = match body[0] >> 6 {
-            0 => 1,
-            1 => 2,
-            _ => 5,
-        };
-        body[skip..].to_vec()
-    }
-}
-
-impl Drop for Oracle {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-        let _ = std::fs::remove_dir_all(&self.directory);
-    }
+/// The listpack in a DUMP payload. `prefix` is the part before it: the type byte, and for a list two more numbers.
+fn dumped(oracle: &mut Server, key: &str, prefix: &[u8]) -> Vec<u8> {
+    let payload = oracle.bytes(&format!("DUMP {key}"));
+    let body = payload[..payload.len() - 10].strip_prefix(prefix).expect("the expected encoding");
+    let skip = match body[0] >> 6 {
+        0 => 1,
+        1 => 2,
+        _ => 5,
+    };
+    body[skip..].to_vec()
 }
 
 /// Strings and integers of about every length at which the format changes its form.
@@ -100,7 +44,7 @@ fn element(rng: &mut Rng, longest: u64) -> Vec<u8> {
 
 #[test]
 fn a_hash_changed_in_the_same_way_has_the_same_bytes() {
-    let Some(mut oracle) = Oracle::start("hash") else { return };
+    let Some(mut oracle) = oracle() else { return };
     for seed in 0..30 {
         let mut rng = Rng::new(seed);
         let mut ours = Listpack::new();
@@ -123,7 +67,7 @@ fn a_hash_changed_in_the_same_way_has_the_same_bytes() {
                 }
             }
         }
-        let theirs = oracle.dumped(&key, &[16]);
+        let theirs = dumped(&mut oracle, &key, &[16]);
         assert!(ours.as_bytes() == theirs, "seed {seed}: ours {:?}", ours);
         assert_eq!(Listpack::from_bytes(theirs), Ok(ours));
     }
@@ -131,7 +75,7 @@ fn a_hash_changed_in_the_same_way_has_the_same_bytes() {
 
 #[test]
 fn a_list_changed_in_the_same_way_has_the_same_bytes() {
-    let Some(mut oracle) = Oracle::start("list") else { return };
+    let Some(mut oracle) = oracle() else { return };
     for seed in 0..30 {
         let mut rng = Rng::new(seed);
         let mut ours = Listpack::new();
@@ -154,7 +98,7 @@ fn a_list_changed_in_the_same_way_has_the_same_bytes() {
                     let pivot = ours.get(index).expect("in range").to_vec();
                     oracle.call(&[b"LINSERT", key, b"AFTER", &pivot, &text]);
                     let first = ours.find(ours.first(), &pivot, 1).expect("it is there");
-                    ours.insert_after(first, &text);
+                    ours.insert_before(ours.next(first).unwrap_or(ours.end()), &text);
                 }
                 3 => {
                     oracle.call(&[b"LPUSH", key, &text]);
@@ -167,7 +111,7 @@ fn a_list_changed_in_the_same_way_has_the_same_bytes() {
             }
         }
         // The payload has one node, which is a listpack.
-        let theirs = oracle.dumped(std::str::from_utf8(key).expect("ASCII"), &[18, 1, 2]);
+        let theirs = dumped(&mut oracle, std::str::from_utf8(key).expect("ASCII"), &[18, 1, 2]);
         assert!(ours.as_bytes() == theirs, "seed {seed}: ours {ours:?}");
     }
 }
