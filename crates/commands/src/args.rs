@@ -96,10 +96,6 @@ impl<'a> Args<'a> {
         i32::try_from(self.int(index)?).map_err(|_| BOUNDS)
     }
 
-    pub fn double(self, index: usize) -> Result<f64, CommandError> {
-        self.get(index).and_then(parse_double).ok_or(CommandError::NotFloat)
-    }
-
     /// Parses the argument at `index` as a timeout in seconds, and returns when it ends. `None` (0 seconds) is no
     /// timeout.
     pub fn deadline(self, index: usize, now: UnixMs) -> Result<Option<UnixMs>, CommandError> {

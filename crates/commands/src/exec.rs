@@ -1,7 +1,7 @@
 //! The context of a command: its keys, its reply, its effects and the time.
 
 use quorate_keyspace::{Db, Entry, EntryMut, KeyView, Record, ValueMut};
-use quorate_resp::{Lent, Protocol, ReplyWriter};
+use quorate_resp::{Lent, ReplyWriter};
 use quorate_stdx::UnixMs;
 use quorate_values::{Hash, Limits, List, Set, StrRef, Stream, Value, ValueRef, ZSet};
 
@@ -78,10 +78,6 @@ pub struct Exec<'a, 'v> {
 pub type Outcome = Result<(), CommandError>;
 
 impl<'a, 'v> Exec<'a, 'v> {
-    pub fn protocol(&self) -> Protocol {
-        self.reply.protocol()
-    }
-
     /// Replies to a HELP subcommand.
     pub fn help(&mut self, lines: &[&str]) -> Outcome {
         self.reply.array(lines.len());

@@ -7,11 +7,13 @@ use crate::slot::{SLOTS, Slot};
 /// Bits that are set and cleared under their slot's lock and read without it.
 pub(crate) struct Bitmap(Box<[AtomicU64]>);
 
-impl Bitmap {
-    pub(crate) fn new() -> Bitmap {
+impl Default for Bitmap {
+    fn default() -> Bitmap {
         Bitmap((0..SLOTS / 64).map(|_| AtomicU64::new(0)).collect())
     }
+}
 
+impl Bitmap {
     #[cold]
     pub(crate) fn set(&self, slot: Slot, value: bool) {
         let (word, bit) = (&self.0[slot.index() / 64], 1 << (slot.index() % 64));
@@ -55,7 +57,7 @@ mod tests {
 
     #[test]
     fn the_next_slot_is_found_across_words() {
-        let bitmap = Bitmap::new();
+        let bitmap = Bitmap::default();
         for number in [0, 63, 64, 5000, SLOTS - 1] {
             bitmap.set(Slot::new(number).unwrap(), true);
         }

@@ -30,6 +30,7 @@ impl Tally {
 }
 
 /// One thread's changes to the keyspace.
+#[derive(Default)]
 pub struct Counters {
     /// Keys of each database: added minus removed by this thread, so it may be negative.
     pub keys: Box<[Tally]>,
@@ -56,18 +57,7 @@ pub struct Counters {
 impl Counters {
     fn new(databases: usize) -> Counters {
         let tallies = || (0..databases).map(|_| Tally::default()).collect();
-        Counters {
-            keys: tallies(),
-            expires: tallies(),
-            fielded: tallies(),
-            watched: Tally::default(),
-            awaited: Tally::default(),
-            hits: Tally::default(),
-            misses: Tally::default(),
-            expired: Tally::default(),
-            expired_fields: Tally::default(),
-            evicted: Tally::default(),
-        }
+        Counters { keys: tallies(), expires: tallies(), fielded: tallies(), ..Counters::default() }
     }
 }
 

@@ -32,16 +32,17 @@ use crossbeam_utils::CachePadded;
 
 use crate::sync::{AtomicBool, Condvar, Mutex, MutexGuard, Ordering, Turn, in_one_order};
 
-/// Interval at which a waiting thread checks whether to give up, and whether it delays other threads for too long.
-const SOMETIMES: Duration = Duration::from_millis(50);
-/// Polling interval of a thread that waits with the flag lowered.
+/// Interval at which a waiting thread checks whether to give up, and whether it delays other threads for too long. Clients hardly
+/// notice such a delay, and the checks cost nothing at this rate.
+pub(crate) const GIVE_UP_CHECK: Duration = Duration::from_millis(50);
+/// Polling interval of a thread that waits with the flag lowered. Nothing wakes it, since participants report only to a raised flag.
 #[cfg(not(loom))]
-const SHORTLY: Duration = Duration::from_millis(1);
-/// Such a thread polls this often for each [`SOMETIMES`] in which it has delayed the others. So they lose at most 5 % of their time.
+const ASIDE_POLL: Duration = Duration::from_millis(1);
+/// Such a thread polls this often for each [`GIVE_UP_CHECK`] in which it has delayed the others. So they lose at most 5 % of their time.
 #[cfg(not(loom))]
 const POLLS: u32 = 1000;
 /// Timeout of a wait that starts again at once.
-const LONG: Duration = Duration::from_secs(3600);
+const ENDLESS_WAIT: Duration = Duration::from_secs(3600);
 
 /// The state that the participants of one keyspace share.
 pub struct Exclusion {
@@ -90,7 +91,7 @@ impl Participant {
     /// Becomes active, so that the thread may touch data. Waits while another thread has exclusive access.
     #[inline]
     pub fn enter(&mut self) {
-        while !self.enter_within(LONG) {}
+        while !self.enter_within(ENDLESS_WAIT) {}
     }
 
     /// As [`Participant::enter`], but returns false, still quiet, if it has waited for `timeout`. The time starts
@@ -240,7 +241,7 @@ enum Wait {
 }
 
 impl Exclusion {
-    /// Waits until `member` is quiet, at most `rounds` times [`SOMETIMES`].
+    /// Waits until `member` is quiet, at most `rounds` times [`GIVE_UP_CHECK`].
     fn await_quiet(&self, member: &AtomicBool, mut rounds: u32, gives_up: &impl Fn() -> bool) -> Wait {
         // Spins first: the other thread's command usually ends before this thread could fall asleep.
         #[cfg(not(loom))]
@@ -252,7 +253,7 @@ impl Exclusion {
         }
         let mut door = locked(&self.door);
         while member.load(Ordering::SeqCst) {
-            let waited = self.went_quiet.wait_timeout(door, SOMETIMES);
+            let waited = self.went_quiet.wait_timeout(door, GIVE_UP_CHECK);
             let (again, in_vain) = waited.expect("no thread panics while it holds the door");
             door = again;
             if !in_vain.timed_out() {
@@ -276,7 +277,7 @@ impl Exclusion {
             if gives_up() {
                 return None;
             }
-            std::thread::sleep(SHORTLY);
+            std::thread::sleep(ASIDE_POLL);
         }
         Some(())
     }
@@ -306,7 +307,7 @@ impl Drop for Reopen<'_> {
 #[cfg(not(loom))]
 fn take_turn<'q>(owner: &'q Turn<()>, gives_up: &impl Fn() -> bool) -> Option<parking_lot::MutexGuard<'q, ()>> {
     loop {
-        let turn = owner.try_lock_for(SOMETIMES);
+        let turn = owner.try_lock_for(GIVE_UP_CHECK);
         if turn.is_some() || gives_up() {
             return turn;
         }

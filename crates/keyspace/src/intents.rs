@@ -49,17 +49,14 @@ impl Intents {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use quorate_stdx::UnixMs;
 
-    use crate::{Db, Expiry, Keyspace, Scope, Slot, SlotSet, Sweep};
+    use crate::{Db, Expiry, Member, Scope, Slot, SlotSet, Sweep};
 
     #[test]
     fn a_key_under_an_intent_neither_expires_nor_is_evicted() {
-        let space = Arc::new(Keyspace::new(1));
-        let (mut member, slot, scope) = (space.join(), Slot::of(b"k"), Scope::for_test(10, Expiry::Remove));
-        member.enter();
+        let (space, mut member) = Member::for_test(1);
+        let (slot, scope) = (Slot::of(b"k"), Scope::for_test(10, Expiry::Remove));
         let mut view = member.view(SlotSet::One(slot), &scope);
         view.set_str(Db(0), b"k", b"v", Some(UnixMs(5)));
         space.intents().add(slot);

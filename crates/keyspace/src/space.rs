@@ -26,7 +26,7 @@ use quorate_values::dict::{hash_bytes, prefetch};
 
 use crate::bitmap::Bitmap;
 use crate::counters::{Counters, Registry, Tally};
-use crate::exclusive::{Exclusion, Participant};
+use crate::exclusive::{Exclusion, GIVE_UP_CHECK, Participant};
 use crate::extras::Extras;
 use crate::intents::Intents;
 use crate::reclaim::Reclaim;
@@ -37,9 +37,6 @@ use crate::tracking::Tracking;
 use crate::view::drafts::Drafts;
 use crate::view::{KeyView, Scope};
 use crate::walk::Walk;
-
-/// Interval at which a thread that waits for a slot checks whether to give up.
-const SOMETIMES: Duration = Duration::from_millis(50);
 
 /// The number of a database, as in SELECT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -133,7 +130,7 @@ impl Keyspace {
         Keyspace {
             cells,
             databases,
-            occupied: (0..databases).map(|_| Bitmap::new()).collect(),
+            occupied: (0..databases).map(|_| Bitmap::default()).collect(),
             soonest: (0..SLOTS).map(|_| AtomicI64::new(i64::MAX)).collect(),
             exclusion: Arc::new(Exclusion::default()),
             registry: Registry::new(databases),
@@ -141,7 +138,7 @@ impl Keyspace {
             tracking: Tracking::default(),
             intents: Intents::default(),
             drafts: Drafts::new(databases),
-            foreign: Bitmap::new(),
+            foreign: Bitmap::default(),
             walking: AtomicBool::new(false),
             walk: UnsafeCell::new(None),
         }
@@ -263,7 +260,7 @@ impl Keyspace {
     #[cold]
     fn lock_slowly(&self, slot: Slot, gives_up: &impl Fn() -> bool) -> bool {
         while !gives_up() {
-            if self.cells[slot.index()].lock.try_lock_for(SOMETIMES) {
+            if self.cells[slot.index()].lock.try_lock_for(GIVE_UP_CHECK) {
                 return true;
             }
         }
@@ -336,6 +333,11 @@ impl SlotData {
             return Some(&self.first);
         }
         self.others.iter().find(|(other, _)| *other == db).map(|(_, table)| table)
+    }
+
+    /// Whether `key` exists, expired or not.
+    fn has(&self, db: Db, key: &[u8]) -> bool {
+        self.table(db).is_some_and(|table| table.get(hash_bytes(key), key).is_some())
     }
 
     /// The table of `db`, created if the slot has none.
@@ -516,6 +518,17 @@ impl Member {
     }
 }
 
+#[cfg(test)]
+impl Member {
+    /// A new keyspace, and an active member of it.
+    pub(crate) fn for_test(databases: usize) -> (Arc<Keyspace>, Member) {
+        let space = Arc::new(Keyspace::new(databases));
+        let mut member = space.join();
+        member.enter();
+        (space, member)
+    }
+}
+
 /// Proof that no other thread touches data.
 pub struct Exclusive<'a> {
     space: &'a Arc<Keyspace>,
@@ -544,11 +557,7 @@ impl<'a> Exclusive<'a> {
             // SAFETY: this thread has exclusive access.
             let data = unsafe { self.space.data_mut(slot) };
             if let Some(extras) = &data.extras {
-                let table = data.table(db);
-                extras.touch_where(|at, key| {
-                    at == db
-                        && table.is_some_and(|table| table.get(quorate_values::dict::hash_bytes(key), key).is_some())
-                });
+                extras.touch_where(|at, key| at == db && data.has(db, key));
             }
             let table = std::mem::take(data.table_mut(db));
             keys += table.len();
@@ -581,11 +590,7 @@ impl<'a> Exclusive<'a> {
             let data = unsafe { self.space.data_mut(slot) };
             let has = [a, b].map(|db| data.table(db).is_some_and(|table| table.len() > 0));
             if let Some(extras) = &data.extras {
-                extras.touch_where(|at, key| {
-                    let hash = quorate_values::dict::hash_bytes(key);
-                    let in_db = |db| data.table(db).is_some_and(|table| table.get(hash, key).is_some());
-                    (at == a || at == b) && (in_db(a) || in_db(b))
-                });
+                extras.touch_where(|at, key| (at == a || at == b) && (data.has(a, key) || data.has(b, key)));
             }
             let mut held = std::mem::take(data.table_mut(a));
             std::mem::swap(&mut held, data.table_mut(b));
@@ -618,11 +623,7 @@ impl<'a> Exclusive<'a> {
             // SAFETY: exclusive access to both.
             let (data, fresh) = unsafe { (self.space.data_mut(slot), other.space.data_mut(slot)) };
             if let Some(extras) = &data.extras {
-                let has = |data: &SlotData, db, key: &[u8]| {
-                    let hash = quorate_values::dict::hash_bytes(key);
-                    data.table(db).is_some_and(|table| table.get(hash, key).is_some())
-                };
-                extras.touch_where(|db, key| has(data, db, key) || has(fresh, db, key));
+                extras.touch_where(|db, key| data.has(db, key) || fresh.has(db, key));
             }
             std::mem::swap(&mut data.first, &mut fresh.first);
             std::mem::swap(&mut data.others, &mut fresh.others);
@@ -813,8 +814,7 @@ mod tests {
 
     #[test]
     fn to_expect_keys_waits_for_no_slot_and_keeps_none() {
-        let (space, member) = filled(&[(0, "a"), (1, "b")]);
-        let mut member = member;
+        let (space, mut member) = filled(&[(0, "a"), (1, "b")]);
         member.enter();
         let (held, free) = (Slot::of(b"a"), Slot::of(b"b"));
         space.lock(held);

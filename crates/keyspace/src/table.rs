@@ -67,7 +67,7 @@ impl Table {
         self.entries.renew(cursor, budget, copy)
     }
 
-    /// See [`Dict::expect`].
+    /// See [`Dict::reserve_for`].
     pub(crate) fn expect(&mut self, entries: usize) {
         self.entries.reserve_for(entries);
     }

@@ -50,6 +50,7 @@ impl Held {
 }
 
 /// The state shared by all slots; see the module's text.
+#[derive(Default)]
 pub struct Tracking {
     keys: AtomicUsize,
     items: AtomicUsize,
@@ -58,18 +59,6 @@ pub struct Tracking {
     /// Whether anything is queued.
     any: AtomicBool,
     stale: Mutex<Vec<Stale>>,
-}
-
-impl Default for Tracking {
-    fn default() -> Tracking {
-        Tracking {
-            keys: AtomicUsize::new(0),
-            items: AtomicUsize::new(0),
-            slots: Bitmap::new(),
-            any: AtomicBool::new(false),
-            stale: Mutex::default(),
-        }
-    }
 }
 
 impl Tracking {
@@ -218,8 +207,6 @@ impl KeyView<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use quorate_stdx::UnixMs;
 
     use super::*;
@@ -230,12 +217,6 @@ mod tests {
 
     fn scope(now: i64, broadcasts: bool) -> Scope {
         Scope { broadcasts, ..Scope::for_test(now, Expiry::Remove) }
-    }
-
-    fn member() -> Member {
-        let mut member = Arc::new(Keyspace::new(2)).join();
-        member.enter();
-        member
     }
 
     fn view<'m>(member: &'m mut Member, scope: &'m Scope, key: &str) -> KeyView<'m> {
@@ -254,8 +235,7 @@ mod tests {
 
     #[test]
     fn a_change_is_told_once_to_each_who_has_read_the_key_in_whatever_database() {
-        let mut member = member();
-        let space = Arc::clone(member.space());
+        let (space, mut member) = Member::for_test(2);
         let scope = scope(0, false);
         for holder in [TWO, ONE, TWO] {
             view(&mut member, &scope, "k").remember(b"k", holder);
@@ -272,8 +252,7 @@ mod tests {
 
     #[test]
     fn what_expires_is_nobodys_deed() {
-        let mut member = member();
-        let space = Arc::clone(member.space());
+        let (space, mut member) = Member::for_test(2);
         let scope = scope(0, true);
         scope.acting.set(7);
         view(&mut member, &scope, "k").set_str(Db(0), b"k", b"v", Some(UnixMs(5)));
@@ -285,8 +264,7 @@ mod tests {
     #[test]
     fn who_wants_to_hear_of_every_change_hears_of_those_of_keys_that_nobody_holds() {
         for broadcasts in [false, true] {
-            let mut member = member();
-            let space = Arc::clone(member.space());
+            let (space, mut member) = Member::for_test(2);
             let scope = scope(0, broadcasts);
             view(&mut member, &scope, "k").set_str(Db(0), b"k", b"v", None);
             view(&mut member, &scope, "k").remove(Db(0), b"k");
@@ -297,8 +275,7 @@ mod tests {
 
     #[test]
     fn a_key_is_forgotten_to_make_room_and_its_copies_are_stale() {
-        let mut member = member();
-        let space = Arc::clone(member.space());
+        let (space, mut member) = Member::for_test(2);
         let scope = scope(0, true);
         view(&mut member, &scope, "k").remember(b"k", ONE);
         let slot = space.tracking().next_slot(0).unwrap();
@@ -310,8 +287,7 @@ mod tests {
 
     #[test]
     fn when_databases_are_emptied_or_exchanged_everything_is_stale() {
-        let mut member = member();
-        let space = Arc::clone(member.space());
+        let (space, mut member) = Member::for_test(2);
         let scope = scope(0, false);
         for what in ["flush", "swap"] {
             view(&mut member, &scope, "k").remember(b"k", ONE);

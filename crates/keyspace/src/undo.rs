@@ -87,10 +87,9 @@ impl Undo {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Expiry, Keyspace, Scope, SlotSet};
+    use crate::{Expiry, Member, Scope, SlotSet};
     use quorate_stdx::UnixMs;
     use quorate_values::{Limits, Set, Value};
-    use std::sync::Arc;
 
     fn scope(now: i64) -> Scope {
         Scope::for_test(now, Expiry::Remove)
@@ -98,10 +97,8 @@ mod tests {
 
     #[test]
     fn what_is_taken_back_was_never_there() {
-        let space = Arc::new(Keyspace::new(2));
-        let mut member = space.join();
+        let (space, mut member) = Member::for_test(2);
         let early = scope(1_000);
-        member.enter();
         let keys: [&[u8]; 4] = [b"{t}changed", b"{t}gone", b"{t}fresh", b"{t}due"];
         {
             let mut view = member.view(SlotSet::of_keys(keys.into_iter()), &early);

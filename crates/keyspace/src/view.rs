@@ -195,11 +195,6 @@ impl<'a> KeyView<'a> {
         self.space
     }
 
-    /// Whether the view has exclusive access to all slots.
-    pub fn is_exclusive(&self) -> bool {
-        matches!(self.held, Held::All)
-    }
-
     /// The slot of a view that covers exactly one.
     #[inline]
     pub fn only_slot(&self) -> Option<Slot> {
@@ -696,27 +691,20 @@ impl Scope {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
-
-    fn scope(now: i64, expiry: Expiry) -> Scope {
-        Scope::for_test(now, expiry)
-    }
+    use crate::Member;
 
     #[test]
     fn walks_keep_in_mind_what_has_expired_where_it_may_be_removed() {
-        let space = Arc::new(Keyspace::new(1));
-        let mut member = space.join();
-        member.enter();
-        let early = scope(0, Expiry::Remove);
+        let (_, mut member) = Member::for_test(1);
+        let early = Scope::for_test(0, Expiry::Remove);
         for (key, at) in [("stays", None), ("goes", Some(UnixMs(5))), ("went", Some(UnixMs(4)))] {
             let key = key.as_bytes();
             member.view(SlotSet::One(Slot::of(key)), &early).set_str(Db(0), key, b"v", at);
         }
         for (expiry, expected) in [(Expiry::Remove, &["goes", "went"][..]), (Expiry::Hide, &[]), (Expiry::Ignore, &[])]
         {
-            let late = scope(5, expiry);
+            let late = Scope::for_test(5, expiry);
             let mut names = |walk: &mut dyn FnMut(&mut KeyView<'_>)| {
                 let mut view = member.view(SlotSet::None, &late);
                 walk(&mut view);
@@ -737,10 +725,8 @@ mod tests {
     #[test]
     fn what_befalls_keys_is_told_in_order_and_what_is_new_only_to_who_wants_it() {
         let told = |reports_new| {
-            let space = Arc::new(Keyspace::new(1));
-            let mut member = space.join();
-            member.enter();
-            let scope = Scope { reports_new, ..scope(5, Expiry::Remove) };
+            let (_, mut member) = Member::for_test(1);
+            let scope = Scope { reports_new, ..Scope::for_test(5, Expiry::Remove) };
             let mut view = member.view(SlotSet::One(Slot::of(b"k")), &scope);
             view.set_str(Db(0), b"k", b"v", Some(UnixMs(5)));
             view.set_str(Db(0), b"k", b"w", Some(UnixMs(5)));
@@ -757,10 +743,8 @@ mod tests {
 
     #[test]
     fn an_entry_is_added_only_where_none_is() {
-        let space = Arc::new(Keyspace::new(1));
-        let mut member = space.join();
-        member.enter();
-        let scope = scope(5, Expiry::Remove);
+        let (_, mut member) = Member::for_test(1);
+        let scope = Scope::for_test(5, Expiry::Remove);
         let mut view = member.view(SlotSet::of_keys([&b"k"[..]].into_iter()), &scope);
         assert!(view.add(Db(0), Entry::string(b"k", b"old", None)).is_ok());
         let refused = view.add(Db(0), Entry::string(b"k", b"new", None)).expect_err("the key is there");
@@ -771,9 +755,8 @@ mod tests {
     /// Both read the slot's data at the same time. Miri reports it if one of them claims them for itself.
     #[test]
     fn a_scan_of_a_slot_may_look_up_its_keys() {
-        let mut member = Arc::new(Keyspace::new(1)).join();
-        member.enter();
-        let scope = scope(5, Expiry::Remove);
+        let (_, mut member) = Member::for_test(1);
+        let scope = Scope::for_test(5, Expiry::Remove);
         let mut view = member.view(SlotSet::One(Slot::of(b"t")), &scope);
         [&b"{t}a"[..], b"{t}b"].iter().for_each(|key| view.set_str(Db(0), key, b"v", None));
         let mut found = 0;

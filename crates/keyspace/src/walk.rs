@@ -118,11 +118,6 @@ impl Walk {
         self.cancelled.load(Ordering::Relaxed)
     }
 
-    /// The walked share of the keyspace, from 0 to 1.
-    pub fn progress(&self) -> f64 {
-        self.cursor.load(Ordering::Relaxed) as f64 / SLOTS as f64
-    }
-
     /// Walks about `budget` more entries. The member must be active and hold no view.
     pub fn step(&self, member: &mut Member, scope: &Scope, budget: usize) -> Step {
         let step = self.bite(member, scope, budget);

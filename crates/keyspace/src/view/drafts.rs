@@ -30,7 +30,7 @@ pub struct Drafts {
 impl Drafts {
     pub(crate) fn new(databases: usize) -> Drafts {
         let added = (0..databases).map(|_| AtomicI64::new(0)).collect();
-        Drafts { slots: Bitmap::new(), added, bytes: AtomicUsize::new(0) }
+        Drafts { slots: Bitmap::default(), added, bytes: AtomicUsize::new(0) }
     }
 
     /// Whether the slot has a draft; a hint unless its lock is held.

@@ -104,10 +104,6 @@ mod tests {
     use super::*;
     use crate::{Entry, Keyspace, Member, Scope, Slot, SlotSet, Sweep};
 
-    fn scope(now: i64, expiry: Expiry) -> Scope {
-        Scope::for_test(now, expiry)
-    }
-
     fn hash(fields: &[(&str, Option<i64>)]) -> Value {
         let mut hash = Hash::new();
         for (field, at) in fields {
@@ -117,12 +113,11 @@ mod tests {
         Value::Hash(Box::new(hash))
     }
 
-    fn member(fields: &[(&str, Option<i64>)]) -> Member {
-        let mut member = Arc::new(Keyspace::new(1)).join();
-        member.enter();
-        let scope = scope(0, Expiry::Remove);
+    fn member(fields: &[(&str, Option<i64>)]) -> (Arc<Keyspace>, Member) {
+        let (space, mut member) = Member::for_test(1);
+        let scope = Scope::for_test(0, Expiry::Remove);
         view(&mut member, &scope).insert(Db(0), Entry::new(b"h", hash(fields)));
-        member
+        (space, member)
     }
 
     fn view<'m>(member: &'m mut Member, scope: &'m Scope) -> KeyView<'m> {
@@ -140,11 +135,10 @@ mod tests {
 
     #[test]
     fn who_may_remove_fields_does_so_at_a_look_and_the_hash_goes_with_the_last() {
-        let mut member = member(&[("a", Some(5)), ("b", Some(6)), ("c", Some(7))]);
-        let space = Arc::clone(member.space());
+        let (space, mut member) = member(&[("a", Some(5)), ("b", Some(6)), ("c", Some(7))]);
         let mut looks = Vec::new();
         for now in [4, 5, 7, 8] {
-            let scope = scope(now, Expiry::Remove);
+            let scope = Scope::for_test(now, Expiry::Remove);
             let mut view = view(&mut member, &scope);
             looks.push((len(&mut view), view.take_notices()));
         }
@@ -161,15 +155,14 @@ mod tests {
 
     #[test]
     fn who_may_not_sees_none_of_them_and_who_must_not_know_sees_all() {
-        let mut member = member(&[("a", Some(5)), ("b", Some(6))]);
-        let space = Arc::clone(member.space());
+        let (space, mut member) = member(&[("a", Some(5)), ("b", Some(6))]);
         for (now, expiry, seen) in [
             (5, Expiry::Hide, Some(1)),
             (6, Expiry::Hide, None),
             (6, Expiry::Ignore, Some(2)),
             (4, Expiry::Hide, Some(2)),
         ] {
-            let scope = scope(now, expiry);
+            let scope = Scope::for_test(now, expiry);
             let mut view = view(&mut member, &scope);
             assert_eq!((len(&mut view), view.take_notices()), (seen, vec![]), "{now} {expiry:?}");
         }
@@ -181,11 +174,10 @@ mod tests {
         let names: Vec<String> = (0..2000).map(|number| format!("f{number}")).collect();
         let all: Vec<(&str, Option<i64>)> =
             names.iter().enumerate().map(|(number, name)| (&**name, (number % 4 != 0).then_some(10))).collect();
-        let mut member = member(&all);
-        let space = Arc::clone(member.space());
+        let (space, mut member) = member(&all);
         let slot = Slot::of(b"h");
         assert_eq!((space.next_due(0, UnixMs(9)), space.next_due(0, UnixMs(10))), (None, Some(slot)));
-        let late = scope(10, Expiry::Remove);
+        let late = Scope::for_test(10, Expiry::Remove);
         for _ in 0..1000 {
             let Some(slot) = space.next_due(0, UnixMs(10)) else { break };
             let mut sweep = Sweep::new(slot);
@@ -197,9 +189,8 @@ mod tests {
 
     #[test]
     fn hashes_with_fields_that_expire_are_counted_wherever_they_go() {
-        let mut member = member(&[("a", Some(5))]);
-        let space = Arc::clone(member.space());
-        let scope = scope(0, Expiry::Remove);
+        let (space, mut member) = member(&[("a", Some(5))]);
+        let scope = Scope::for_test(0, Expiry::Remove);
         let mut counts = vec![space.fielded(Db(0))];
         let mut count = |member: &mut Member, change: &dyn Fn(&mut KeyView<'_>)| {
             change(&mut view(member, &scope));

@@ -46,12 +46,10 @@ impl KeyView<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use quorate_stdx::UnixMs;
 
     use super::*;
-    use crate::{Db, Scope, SlotSet, Sweep};
+    use crate::{Db, Member, Scope, SlotSet, Sweep};
 
     #[test]
     fn only_the_owner_removes_a_key_and_a_write_meets_no_hidden_one() {
@@ -64,10 +62,9 @@ mod tests {
             (Expiry::Defer, false, true, true),
             (Expiry::Hide, false, true, false),
         ] {
-            let space = Arc::new(Keyspace::new(1));
+            let (space, mut member) = Member::for_test(1);
             space.set_foreign(|_| is_foreign);
-            let (mut member, scope) = (space.join(), Scope::for_test(5, expiry));
-            member.enter();
+            let scope = Scope::for_test(5, expiry);
             let mut view = member.view(SlotSet::One(Slot::of(b"k")), &scope);
             view.set_str(Db(0), b"k", b"v", Some(UnixMs(5)));
             view.set_writes(writes);
@@ -78,9 +75,8 @@ mod tests {
 
     #[test]
     fn a_foreign_slot_is_swept_and_evicted_once_it_is_ours() {
-        let space = Arc::new(Keyspace::new(1));
-        let (mut member, scope, slot) = (space.join(), Scope::for_test(5, Expiry::Remove), Slot::of(b"t"));
-        member.enter();
+        let (space, mut member) = Member::for_test(1);
+        let (scope, slot) = (Scope::for_test(5, Expiry::Remove), Slot::of(b"t"));
         let mut view = member.view(SlotSet::One(slot), &scope);
         view.set_str(Db(0), b"{t}expired", b"v", Some(UnixMs(5)));
         view.set_str(Db(0), b"{t}lasting", b"v", None);

@@ -119,7 +119,7 @@ mod tests {
     use quorate_values::{Hash, Limits, List, Set, Value, ValueRef, ZSet};
 
     use super::*;
-    use crate::{Expiry, Keyspace, Scope, SlotSet};
+    use crate::{Expiry, Keyspace, Member, Scope, SlotSet};
 
     /// One of four kinds of collections, with `elements` elements.
     fn collection(kind: i64, elements: u32) -> Value {
@@ -166,8 +166,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "does not cover")]
     fn a_relocation_needs_the_lock_of_its_slot() {
-        let mut member = Arc::new(Keyspace::new(1)).join();
-        member.enter();
+        let (_, mut member) = Member::for_test(1);
         let scope = Scope::for_test(0, Expiry::Remove);
         let mut view = member.view(SlotSet::One(Slot::of(b"a")), &scope);
         view.relocate(&mut Relocation::new(Slot::of(b"b")), 1, |_| ());

@@ -96,12 +96,11 @@ fn sample_table(table: &Table, volatile: bool, count: usize, start: u64, mut eac
 #[cfg(test)]
 mod tests {
     use std::collections::HashMap;
-    use std::sync::Arc;
 
     use quorate_stdx::Rng;
 
     use super::*;
-    use crate::{Expiry, Keyspace, Scope, Slot, SlotSet};
+    use crate::{Expiry, Member, Scope, Slot, SlotSet};
 
     fn scope(seed: u64) -> Scope {
         Scope { rng: Rng::new(seed).into(), ..Scope::for_test(0, Expiry::Remove) }
@@ -109,10 +108,8 @@ mod tests {
 
     /// Takes a thousand samples of five from keys of which every tenth expires.
     fn tally(volatile: bool) -> HashMap<Vec<u8>, usize> {
-        let space = Arc::new(Keyspace::new(2));
-        let mut member = space.join();
+        let (_, mut member) = Member::for_test(2);
         let scope = scope(7);
-        member.enter();
         for number in 0..1000 {
             let key = format!("key:{number}");
             let at = (number % 10 == 0).then_some(UnixMs(5));
@@ -146,10 +143,8 @@ mod tests {
 
     #[test]
     fn an_entry_that_has_changed_its_mind_is_not_evicted() {
-        let space = Arc::new(Keyspace::new(1));
-        let mut member = space.join();
+        let (space, mut member) = Member::for_test(1);
         let scope = scope(1);
-        member.enter();
         let mut view = member.view(SlotSet::One(Slot::of(b"k")), &scope);
         view.set_str(Db(0), b"k", b"v", None);
         assert!(!view.evict(Db(0), b"k", false, |_| false));

@@ -111,10 +111,8 @@ impl KeyView<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
-    use crate::{Expiry, Keyspace, Member, Scope, SlotSet};
+    use crate::{Expiry, Member, Scope, SlotSet};
 
     fn scope(now: i64) -> Scope {
         Scope::for_test(now, Expiry::Remove)
@@ -140,9 +138,7 @@ mod tests {
 
     #[test]
     fn a_slot_far_larger_than_the_budget_is_swept_to_its_end() {
-        let space = Arc::new(Keyspace::new(16));
-        let mut member = space.join();
-        member.enter();
+        let (space, mut member) = Member::for_test(16);
         for number in 0..5000 {
             let at = if number % 2 == 0 { 10 } else { 1000 + number };
             set(&mut member, (number % 3) as u16, &format!("{{tag}}{number}"), Some(at));
@@ -158,9 +154,7 @@ mod tests {
 
     #[test]
     fn an_expiry_set_in_the_midst_of_a_sweep_is_not_forgotten() {
-        let space = Arc::new(Keyspace::new(1));
-        let mut member = space.join();
-        member.enter();
+        let (space, mut member) = Member::for_test(1);
         for number in 0..1000 {
             set(&mut member, 0, &format!("{{tag}}{number}"), Some(5000));
         }
@@ -177,17 +171,14 @@ mod tests {
     #[test]
     #[should_panic(expected = "does not cover")]
     fn a_sweep_needs_the_lock_of_its_slot() {
-        let mut member = Arc::new(Keyspace::new(1)).join();
-        member.enter();
+        let (_, mut member) = Member::for_test(1);
         let scope = scope(0);
         member.view(SlotSet::One(Slot::of(b"a")), &scope).sweep(&mut Sweep::new(Slot::of(b"b")), 1);
     }
 
     #[test]
     fn a_slot_without_expiries_is_not_due_after_its_sweep() {
-        let space = Arc::new(Keyspace::new(1));
-        let mut member = space.join();
-        member.enter();
+        let (space, mut member) = Member::for_test(1);
         set(&mut member, 0, "k", Some(10));
         set(&mut member, 0, "k", None);
         assert_eq!(sweep_all(&mut member, &mut Sweep::new(Slot::of(b"k")), 20, 100), 0);
