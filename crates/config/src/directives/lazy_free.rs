@@ -1,6 +1,7 @@
 //! The directives that free memory in the background instead of in the command that removes the key.
 
 use crate::declaration::directives;
+use crate::spec::{Form, kept};
 
 directives! {
     pub struct LazyFree in Config.lazy_free;
@@ -25,7 +26,6 @@ directives! {
     pub user_flush: bool = false,
         switch("lazyfree-lazy-user-flush");
 
-    /// Free the old dataset in the background when a full sync replaces it.
-    pub replica_flush: bool = false,
-        switch("replica-lazy-flush").also(&["slave-lazy-flush"]);
+    kept("replica-lazy-flush", Form::Switch, "no", "a full sync always frees the old dataset in the background")
+        .also(&["slave-lazy-flush"]);
 }

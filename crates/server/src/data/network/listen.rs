@@ -26,6 +26,7 @@ use crate::data::clients::permit::ConnectionPermit;
 use crate::data::mail::Mail;
 use crate::data::state::Data;
 use crate::os::descriptors;
+use crate::os::group;
 use crate::os::log;
 use crate::os::process::plain;
 
@@ -413,6 +414,14 @@ fn bind_unix(path: &Text, config: &Config) -> io::Result<Listener> {
     let socket = RawSocket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.bind(&socket2::SockAddr::unix(name)?)?;
     let file = file_id(name)?;
+    if let Some(group) = &config.network.unix_socket_group {
+        let changed = group::id_of(group.as_bytes()).and_then(|id| std::os::unix::fs::chown(name, None, Some(id)));
+        changed.map_err(|error| {
+            // No listener will remove the file.
+            let _ = std::fs::remove_file(name);
+            io::Error::other(format!("can't give it to the group {group}: {}; check unixsocketgroup", plain(&error)))
+        })?;
+    }
     if config.network.unix_socket_mode != 0 {
         std::fs::set_permissions(name, std::fs::Permissions::from_mode(config.network.unix_socket_mode))?;
     }
@@ -497,6 +506,18 @@ mod tests {
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         all.close();
         assert!(!path.exists());
+    }
+
+    #[test]
+    fn a_unix_socket_gets_its_group_or_does_not_open() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("s");
+        let with = |group: &str| config(&format!("port 0\nunixsocket {}\nunixsocketgroup {group}", path.display()));
+        let (_poll, mut all) = listeners();
+        assert!(all.open(&with("no-such-group"), Which::All).is_err() && !path.exists());
+        // Only root may give a file to a group that is not its own.
+        let group = all.open(&with("daemon"), Which::All).ok().map(|_| std::fs::metadata(&path).unwrap().gid());
+        assert_eq!(group, rustix::process::geteuid().is_root().then(|| group::id_of(b"daemon").unwrap()));
     }
 
     #[test]
