@@ -25,7 +25,7 @@ const FRESH: u64 = 1 << 32;
 /// Play simulations with the seeds of CI or with others, or print the trace of one seed
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Play only the simulations with this text in their name, such as syncset:: (default: all)
+    /// Play only the simulations with this text in their name, such as world:: (default: all)
     #[arg(default_value = "", hide_default_value = true)]
     name: String,
     /// Play this many seeds instead of those of CI

@@ -1,5 +1,6 @@
 //! Simulates a whole cluster in one thread: the machines, an unreliable network, crashes that lose all unwritten state, and
-//! checkers.
+//! checkers. The crate `world` plays whole nodes. This simulation reaches what that can't: a death between two outputs of the
+//! machine, moves key by key, nodes of the first release, two clusters, and a thousand nodes.
 //!
 //! - `world.rs`: the queue of events, the network and the drivers of all nodes;
 //! - `membership.rs`: nodes that join and leave;

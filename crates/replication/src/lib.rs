@@ -45,8 +45,6 @@ pub mod primary;
 pub mod replica;
 mod replication;
 mod resync;
-#[cfg(test)]
-mod sim;
 mod timers;
 mod view;
 mod wakes;

@@ -1,5 +1,6 @@
 //! Simulates a whole deployment in one thread. The Sentinels are real. Servers and clients are models, and the network
-//! and the disks have faults.
+//! and the disks have faults. The crate `world` has Sentinels over our own servers. This simulation adds servers that behave
+//! like Redis, disks that are slow, fail or get lost in an election, and the checks of each vote and of each leader's choice.
 //!
 //! - `server.rs` models a server: its role, its replication offset and its replies to Sentinels.
 //! - `world.rs` has the event queue, the network, and the drivers of the machines with their slow disks.

@@ -2,7 +2,7 @@
 
 use quorate_stdx::Rng;
 
-const HOSTS_MAX: usize = u32::BITS as usize;
+pub(crate) const HOSTS_MAX: usize = u32::BITS as usize;
 
 /// For each of at most 32 hosts, the hosts that its messages don't reach. A host always reaches itself.
 #[derive(Debug, Clone, Default)]
@@ -47,12 +47,12 @@ pub struct Drift(pub i64);
 impl Drift {
     /// The time that the clock shows at the simulated time `now`.
     pub fn local(self, now: u64) -> u64 {
-        now.saturating_add_signed((i128::from(now) * i128::from(self.0)).div_euclid(1_000_000) as i64)
+        now.saturating_add_signed((now as i64 * self.0).div_euclid(1_000_000))
     }
 
-    /// The first simulated time after the clock has reached `local`.
+    /// The first simulated time at which the clock has reached `local`.
     pub fn global(self, local: u64) -> u64 {
-        (i128::from(local) * 1_000_000 / i128::from(1_000_000 + self.0)) as u64 + 1
+        (u128::from(local) * 1_000_000).div_ceil((1_000_000 + self.0) as u128).try_into().unwrap_or(u64::MAX)
     }
 }
 

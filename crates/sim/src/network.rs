@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use quorate_stdx::Rng;
 
-use crate::Paths;
+use crate::faults::{HOSTS_MAX, Paths};
 
 /// The delay of a message: `least`, and a random addition of at most `jitter`.
 #[derive(Debug, Clone, Copy)]
@@ -62,12 +62,14 @@ pub struct Network<S, M> {
     pub conns: BTreeMap<u64, Connection<S, M>>,
     pub paths: Paths,
     pub delay: Delay,
+    /// The time that each host adds to the delay of its connections. The greater one of both ends counts.
+    pub lags: [u64; HOSTS_MAX],
     opened: u64,
 }
 
 impl<S, M> Network<S, M> {
     pub fn new(delay: Delay) -> Network<S, M> {
-        Network { conns: BTreeMap::new(), paths: Paths::default(), delay, opened: 0 }
+        Network { conns: BTreeMap::new(), paths: Paths::default(), delay, lags: [0; HOSTS_MAX], opened: 0 }
     }
 
     pub fn open(&mut self, client: usize, server: usize, state: S) -> u64 {
@@ -81,6 +83,7 @@ impl<S, M> Network<S, M> {
     pub fn send(&mut self, id: u64, from: End, message: Option<M>, now: u64, dice: &mut Rng) -> Option<u64> {
         let (at, way) = (now + self.delay.draw(dice), from as usize);
         let conn = self.conns.get_mut(&id).filter(|conn| conn.is_open(from))?;
+        let at = at + self.lags[conn.client].max(self.lags[conn.server]);
         (conn.open[way], conn.last[way]) = (message.is_some(), at.max(conn.last[way] + 1));
         conn.queues[way].push_back(message);
         if conn.open == [false; 2] {
@@ -96,6 +99,11 @@ impl<S, M> Network<S, M> {
         let conn =
             self.conns.get_mut(&id).filter(|conn| !self.paths.is_blocked(conn.host(from), conn.host(from.other())))?;
         conn.queues[from as usize].pop_front().filter(|_| conn.is_open(from.other()))
+    }
+
+    /// Drops the messages on a connection. The next delivery in each direction is the end of the stream.
+    pub fn reset(&mut self, id: u64) {
+        self.conns.entry(id).and_modify(|conn| conn.queues = [VecDeque::from([None]), VecDeque::from([None])]);
     }
 
     /// Changes the paths. Returns an entry for each delayed message that must be delivered now.

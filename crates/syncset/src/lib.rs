@@ -79,7 +79,6 @@
 //! | `codec.rs` | messages and the saved state as text |
 //! | `timers.rs` | all durations |
 //! | `planted.rs` | a bug for each rule, with the schedule that shows it |
-//! | `sim/` | whole deployments under faults, with a check of what clients see |
 
 mod answers;
 mod candidate;
@@ -93,12 +92,8 @@ mod machine;
 mod membership;
 mod message;
 mod planted;
-#[cfg(test)]
-mod sim;
 mod survey;
 mod timers;
-#[cfg(test)]
-mod trace;
 mod voter;
 
 pub use codec::Unreadable;

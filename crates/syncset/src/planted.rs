@@ -1,5 +1,5 @@
-//! Deliberate bugs, with which the simulation tests its checks. Each one breaks a rule of the protocol, and its text
-//! has a schedule that shows it. A release build contains none.
+//! Deliberate bugs, with which the simulated world tests its checks. Each one breaks a rule of the protocol, and its
+//! text has a schedule that shows it. A release build contains none.
 
 use crate::Config;
 
@@ -30,9 +30,6 @@ pub enum Planted {
     ForgetsPromises,
     /// Rule 7: a server that has lost data may lead.
     LeadsIncomplete,
-    /// Rule 8: a server that doesn't lead replaces the data of members. This is a bug of the driver.
-    #[cfg(test)]
-    ReplacesFreely,
     /// A server founds a shard without a replica. It may have lost its folder, and then it acknowledges writes beside
     /// the old shard.
     FoundsAlone,
@@ -45,15 +42,6 @@ pub enum Planted {
     HurriesElections,
     /// After a restart, a voter assumes that its last promise was a short one, although its leader is distant.
     ForgetsLongPromises,
-    /// Rule 8: the first handshake after a start names no shard, so any primary sends a snapshot. A bug of the driver.
-    #[cfg(test)]
-    StartsWithoutShard,
-    /// Rule 7: a server takes its files for intact because of its present settings. A bug of the driver.
-    #[cfg(test)]
-    TrustsSettings,
-    /// Rule 8: members load the snapshot of a primary without `sync-replication`. A bug of the driver.
-    #[cfg(test)]
-    TrustsPlainPrimary,
     /// Rule 9: only members are compared. A leader that was alone returns with less than the removed member has.
     IgnoresOutsiders,
     /// Rule 9: a restarted leader doesn't lead although the members continue with its data.
@@ -70,40 +58,6 @@ pub enum Planted {
     StaysBehindReplica,
     /// A refusing primary doesn't tell a candidate where the other replicas are.
     HidesAddresses,
-}
-
-#[cfg(test)]
-impl Planted {
-    pub(crate) const UNDER_FAULTS: [Planted; 15] = [
-        Planted::ForgetsMember,
-        Planted::RemovesEarly,
-        Planted::JoinsUncounted,
-        Planted::LeadsUnlisted,
-        Planted::AcceptsOldTerms,
-        Planted::VotesTwice,
-        Planted::SkipsPromises,
-        Planted::CountsFromArrival,
-        Planted::ForgetsPromises,
-        Planted::LeadsIncomplete,
-        Planted::ReplacesFreely,
-        Planted::FoundsAlone,
-        Planted::ChangesVotersEarly,
-        Planted::CountsUnsaved,
-        Planted::HurriesElections,
-    ];
-
-    pub(crate) const IN_MAINTENANCE: [Planted; 10] = [
-        Planted::ForgetsLongPromises,
-        Planted::StartsWithoutShard,
-        Planted::TrustsSettings,
-        Planted::TrustsPlainPrimary,
-        Planted::IgnoresOutsiders,
-        Planted::NeverCompares,
-        Planted::NeverLeaves,
-        Planted::GuardsNothing,
-        Planted::NeedsLeaseToRetire,
-        Planted::MissesCircles,
-    ];
 }
 
 /// The planted bug of this run, if there is one.

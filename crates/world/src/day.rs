@@ -8,14 +8,14 @@ mod steps;
 
 use std::time::Duration;
 
-use quorate_replication::{Addr, Authority, Order};
+use quorate_replication::{Authority, Order};
 use quorate_sentinel::saved::{Saved, SavedPrimary};
 use quorate_sentinel::settings::{Periods, Watch};
 use quorate_sim::{MS, Outcome, SECOND};
 use quorate_stdx::Rng;
 
 use crate::Bug;
-use crate::env::{PORT, ip_of};
+use crate::env::{PORT, ip_of, primary_at};
 use crate::folder::{Folder, Persistence, Settings};
 use crate::sentinel::{NAME, Watcher};
 use crate::server::Server;
@@ -127,7 +127,7 @@ impl Day {
         self.primary = primary;
         self.command(primary, Order::Lead);
         self.configure_roles(primary);
-        let follow = Order::Follow { to: Addr::new(ip_of(primary), PORT), by: Authority::Operator };
+        let follow = Order::Follow { to: primary_at(primary), by: Authority::Operator };
         let mut untold = self.replicas();
         for _ in 0..RECOVERY / LOOK {
             untold.retain(|host| self.command(*host, follow.clone()) == Some("-LOADING"));

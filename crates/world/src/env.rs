@@ -5,15 +5,19 @@ use quorate_cluster::{self as cluster, TransferId};
 use quorate_replication::{self as replication, wire};
 use quorate_sentinel::ConnId;
 use quorate_sentinel::wire::Tag;
-use quorate_sim::{Delay, End, Network, Queue, Trace};
+use quorate_sim::{Delay, Drift, End, MS, Network, Queue, Trace};
 use quorate_stdx::{Mono, Now, Rng, UnixMs};
 use quorate_syncset as syncset;
 
 use crate::Bug;
 use crate::folder::Image;
+use crate::history::History;
 use crate::keys::Ledger;
-use crate::server::{Entry, Transfer};
+use crate::server::{Audit, Entry, Transfer};
 
+pub(crate) const HOSTS: usize = 20;
+/// `cluster-join` names the first hosts. They keep their addresses.
+pub(crate) const SEEDS: usize = 2;
 /// The port of every process.
 pub(crate) const PORT: u16 = 7000;
 
@@ -23,6 +27,10 @@ pub(crate) fn ip_of(host: usize) -> String {
 
 pub(crate) fn host_at(ip: &str) -> usize {
     ip.strip_prefix("10.0.0.").and_then(|last| last.parse().ok()).expect("addresses are of this world")
+}
+
+pub(crate) fn primary_at(host: usize) -> replication::Addr {
+    replication::Addr::new(ip_of(host), PORT)
 }
 
 pub(crate) fn voter_at(host: usize) -> syncset::Addr {
@@ -49,9 +57,10 @@ pub(crate) enum Message {
     Packet(std::sync::Arc<Packet>),
     /// From a replica to its primary, and back.
     Request(wire::Request),
-    Reply(wire::Reply),
-    Snapshot(Image),
-    Stream(Vec<Entry>),
+    Reply(Box<wire::Reply>),
+    Snapshot(Box<Image>),
+    /// Each entry comes with the digest that the primary's dataset had after it.
+    Stream(Vec<(Entry, u64)>),
     Vote(Box<syncset::Request>),
     Verdict(Box<syncset::Reply>),
     Transfer(Box<Transfer>),
@@ -78,6 +87,9 @@ pub(crate) enum Timer {
     Started,
     /// nodes.conf is on disk.
     Persisted,
+    /// The next state of sync-set.conf is on disk.
+    VotesWritten,
+    SnapshotWritten(replication::SnapshotId),
     SnapshotSent(replication::SnapshotId, replication::PeerId),
     SnapshotLoaded(replication::LinkId),
     /// A replica that was busy applies its stream.
@@ -101,12 +113,54 @@ pub(crate) enum Event {
     Clients,
 }
 
+/// The longest times of the steps that other threads of a server take.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Pace {
+    /// The load of the dataset at the start.
+    pub(crate) start: u64,
+    /// The write of a snapshot to disk, its transfer, and its load by the replica.
+    pub(crate) snapshot: u64,
+    pub(crate) transfer: u64,
+    pub(crate) load: u64,
+    /// A replica's work on the beginning of a stream.
+    pub(crate) catch_up: u64,
+}
+
+impl Pace {
+    const USUAL: Pace =
+        Pace { start: 300 * MS, snapshot: 100 * MS, transfer: 100 * MS, load: 100 * MS, catch_up: 400 * MS };
+    pub(crate) const QUICK: Pace = Pace { start: 1, snapshot: MS, transfer: MS, load: MS, catch_up: MS };
+}
+
+/// Each of these mishaps strikes once in this number of occasions; 0 for never.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Odds {
+    /// A request to a voter or its reply is lost. As often, a request takes a new connection, and may overtake others.
+    pub(crate) lost_vote: u64,
+    pub(crate) failed_snapshot: u64,
+    /// A replica can't apply an entry of its stream.
+    pub(crate) unapplied: u64,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Hardware {
+    pub(crate) drift: Drift,
+    /// The usual time of a write of sync-set.conf; 0 if each is durable at once.
+    pub(crate) disk: u64,
+}
+
 pub(crate) struct Env {
     pub(crate) now: u64,
     pub(crate) dice: Rng,
     pub(crate) queue: Queue<Event>,
     pub(crate) net: Network<Purpose, Message>,
+    pub(crate) pace: Pace,
+    pub(crate) odds: Odds,
+    pub(crate) hardware: [Hardware; HOSTS],
     pub(crate) ledger: Ledger,
+    /// With it, half of the requests only read, and each reply is compared with all earlier ones.
+    pub(crate) history: Option<History>,
+    pub(crate) audit: Option<Audit>,
     pub(crate) trace: Trace,
     pub(crate) violation: Option<String>,
     pub(crate) bug: Option<Bug>,
@@ -125,7 +179,12 @@ impl Env {
             dice,
             queue: Queue::default(),
             net: Network::new(delay),
+            pace: Pace::USUAL,
+            odds: Odds::default(),
+            hardware: Default::default(),
             ledger: Ledger::default(),
+            history: None,
+            audit: None,
             trace: Trace::new(is_traced),
             violation: None,
             bug,
@@ -137,11 +196,21 @@ impl Env {
 
     /// The clocks of the running process.
     pub(crate) fn clock(&self) -> Now {
-        Now { mono: self.mono(), unix: UnixMs(1_700_000_000_000 + (self.now / 1000) as i64) }
+        self.clock_at(self.host, self.started)
+    }
+
+    pub(crate) fn clock_at(&self, host: usize, started: u64) -> Now {
+        let mono = Mono(self.hardware[host].drift.local(self.now - started));
+        Now { mono, unix: UnixMs(1_700_000_000_000 + (self.now / 1000) as i64) }
     }
 
     pub(crate) fn mono(&self) -> Mono {
-        Mono(self.now - self.started)
+        self.clock().mono
+    }
+
+    /// Draws whether something happens that has one chance in `odds`. With 0, it draws nothing.
+    pub(crate) fn one_in(&mut self, odds: u64) -> bool {
+        odds > 0 && self.dice.below(odds) == 0
     }
 
     pub(crate) fn note(&mut self, line: impl FnOnce() -> String) {
@@ -154,13 +223,18 @@ impl Env {
 
     /// Sets a timer for a random time of at most `longest`.
     pub(crate) fn within(&mut self, longest: u64, timer: Timer) {
-        let at = self.now + 1 + self.dice.below(longest);
-        self.queue.put(at, Event::Timer { host: self.host, started: self.started, timer });
+        let time = 1 + self.dice.below(longest);
+        self.after(time, timer);
+    }
+
+    pub(crate) fn after(&mut self, time: u64, timer: Timer) {
+        self.queue.put(self.now + time, Event::Timer { host: self.host, started: self.started, timer });
     }
 
     /// Plans [`Timer::Wake`], unless `planned` names an earlier one. `planned` is a time of the world.
     pub(crate) fn wake_at(&mut self, at: Option<Mono>, planned: &mut u64) {
-        let at = at.map_or(u64::MAX, |at| at.0.saturating_add(self.started).max(self.now + 1));
+        let drift = self.hardware[self.host].drift;
+        let at = at.map_or(u64::MAX, |at| drift.global(at.0).saturating_add(self.started).max(self.now + 1));
         if at < *planned {
             *planned = at;
             self.queue.put(at, Event::Timer { host: self.host, started: self.started, timer: Timer::Wake });
@@ -176,6 +250,26 @@ impl Env {
 
     pub(crate) fn send(&mut self, conn: u64, from: End, message: Message) {
         self.transmit(conn, from, Some(message));
+    }
+
+    /// Some requests to voters cross the network as text.
+    pub(crate) fn send_vote(&mut self, conn: u64, mut request: syncset::Request) {
+        if self.now.is_multiple_of(32) {
+            request = syncset::Request::parse(&request.to_text()).expect("a request can be read");
+        }
+        if !self.one_in(self.odds.lost_vote) {
+            self.send(conn, End::Client, Message::Vote(Box::new(request)));
+        }
+    }
+
+    /// Like [`Env::send_vote`], for the reply.
+    pub(crate) fn send_verdict(&mut self, conn: u64, mut reply: syncset::Reply) {
+        if self.now.is_multiple_of(32) {
+            reply = syncset::Reply::parse(&reply.to_text()).expect("a reply can be read");
+        }
+        if !self.one_in(self.odds.lost_vote) {
+            self.send(conn, End::Server, Message::Verdict(Box::new(reply)));
+        }
     }
 
     pub(crate) fn close(&mut self, conn: u64, end: End) {

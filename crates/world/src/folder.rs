@@ -1,9 +1,13 @@
 //! The settings of a process, and the files that outlive it.
 
+use std::collections::VecDeque;
+
 use quorate_cluster::NodesConf;
 use quorate_sim::Disk;
 use quorate_stdx::{Lineage, Offset, ReplId};
+use quorate_syncset::Saved;
 
+use crate::env::{Env, Timer};
 use crate::keys::Keys;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -31,12 +35,18 @@ pub(crate) struct Settings {
     pub(crate) persistence: Persistence,
     /// `sync-replication`
     pub(crate) is_durable: bool,
+    /// `min-sync-replicas`
+    pub(crate) min_replicas: usize,
+    /// Like a node of a cluster, it follows only orders, and not the leader that its sync set names.
+    pub(crate) is_directed: bool,
     /// `sync-witnesses`
     pub(crate) witnesses: Vec<usize>,
     /// `repl-backlog-size`, in writes.
     pub(crate) backlog: u64,
     /// Its INFO and its snapshots have no lineage, like those of Redis.
     pub(crate) hides_lineage: bool,
+    /// The other directives of replication; `None` for the usual ones.
+    pub(crate) replication: Option<quorate_replication::Config>,
     /// With `cluster-enabled`.
     pub(crate) cluster: Option<quorate_cluster::Config>,
 }
@@ -47,6 +57,8 @@ pub(crate) struct Image {
     pub(crate) keys: Keys,
     /// The numbers of all writes that have led to these keys. Only the checks know them.
     pub(crate) writes: Keys,
+    /// A hash of all entries that have led to these keys, in their order. Only the checks know it.
+    pub(crate) digest: u64,
     pub(crate) lineage: Option<Lineage>,
     pub(crate) position: Option<(ReplId, Offset)>,
 }
@@ -71,7 +83,11 @@ pub(crate) struct Folder {
     pub(crate) is_full: bool,
     pub(crate) nodes: Option<NodesConf>,
     /// sync-set.conf
-    pub(crate) votes: Option<(ReplId, quorate_syncset::Saved)>,
+    pub(crate) votes: Option<(ReplId, Saved)>,
+    /// Its next states, which are on their way to a slow disk.
+    pub(crate) unwritten: VecDeque<(ReplId, Saved)>,
+    /// The number of states that have arrived there.
+    pub(crate) written: usize,
     pub(crate) record: Option<Record>,
     /// primary.tenure
     pub(crate) was_confirmed: bool,
@@ -95,6 +111,35 @@ impl Folder {
         self.data.sync();
     }
 
+    /// Begins to write sync-set.conf. On a slow disk, [`Timer::VotesWritten`] follows.
+    pub(crate) fn write_votes(&mut self, env: &mut Env, id: ReplId, saved: Saved) {
+        self.unwritten.push_back((id, saved));
+        match self.unwritten.len() {
+            1 if env.hardware[env.host].disk == 0 => self.on_votes_written(env),
+            1 => begin_write(env),
+            _ => {}
+        }
+    }
+
+    pub(crate) fn on_votes_written(&mut self, env: &mut Env) {
+        (self.votes, self.written) = (self.unwritten.pop_front(), self.written + 1);
+        if !self.unwritten.is_empty() {
+            begin_write(env);
+        }
+    }
+
+    /// The value of `written` when the disk has caught up.
+    pub(crate) fn last_write(&self) -> usize {
+        self.written + self.unwritten.len()
+    }
+
+    /// The process has ended. A write that it has begun may have reached the disk.
+    pub(crate) fn interrupt(&mut self, env: &mut Env) {
+        if let Some(votes) = std::mem::take(&mut self.unwritten).pop_front().filter(|_| env.one_in(2)) {
+            self.votes = Some(votes);
+        }
+    }
+
     /// Whether the record holds for the data file.
     pub(crate) fn is_intact(&self) -> bool {
         match (self.record, self.data.read().as_ref().and_then(|image| image.position)) {
@@ -103,4 +148,10 @@ impl Folder {
             _ => false,
         }
     }
+}
+
+fn begin_write(env: &mut Env) {
+    let usual = env.hardware[env.host].disk;
+    let time = usual / 2 + env.dice.below(usual + 1);
+    env.after(time, Timer::VotesWritten);
 }

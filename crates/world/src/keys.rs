@@ -47,6 +47,10 @@ impl Keys {
         })
     }
 
+    pub(crate) fn covers(&self, other: &Keys) -> bool {
+        other.without(self).next().is_none()
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = Key> {
         static NONE: Keys = Keys { words: Vec::new(), count: 0 };
         self.without(&NONE)

@@ -8,20 +8,24 @@
 //! | `day.rs` | one shard, with or without Sentinels and durable writes, through maintenance and accidents |
 //! | `day/outage.rs` | the same shard after an outage of all processes, with an operator who follows `quorate status` |
 //! | `year.rs` | a cluster that forms, balances and repairs itself |
+//! | `swarm/` | random faults in quick succession, each swarm aimed at one machine |
 //! | `world.rs` | hosts, their faults, and the loop of events |
 //! | `env.rs` | what a process sees of the world: the time, timers and connections |
 //! | `server.rs`, `server/` | the driver of a node, with a model of its data |
 //! | `sentinel.rs`, `witness.rs` | the drivers of a Sentinel, and of a voter without data |
 //! | `folder.rs` | the settings and the files of a process |
 //! | `keys.rs` | datasets, and the writes that must survive |
+//! | `history.rs` | checks that the replies to reads and writes are strictly serializable |
 #![cfg(test)]
 
 mod day;
 mod env;
 mod folder;
+mod history;
 mod keys;
 mod sentinel;
 mod server;
+mod swarm;
 mod tests;
 mod witness;
 mod world;
@@ -38,6 +42,8 @@ enum Bug {
     SentinelsSeeNoLineage,
     /// The plan of `quorate status` has REPLICAOF for every server.
     AdvisesReplicaof,
+    /// A server that doesn't lead sends its snapshot to members of the sync set.
+    ReplacesFreely,
     Replication(quorate_replication::Planted),
     SyncSet(quorate_syncset::Planted),
 }

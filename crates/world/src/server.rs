@@ -3,6 +3,7 @@
 //! After each event, [`Server::settle`] runs all parts until none has anything left to do. Some steps take a random time, as
 //! they do between real threads: the load of the dataset, the start of the sync set's thread, and each write of nodes.conf.
 
+mod audit;
 mod cluster;
 mod commit_point;
 mod data;
@@ -18,11 +19,12 @@ use quorate_replication::{Authority, Input, Order, Replication, Start, lease};
 use quorate_sim::{End, MS};
 use quorate_stdx::{Lineage, Machine as _, Mono};
 
-use crate::env::{Env, Message, PORT, Purpose, Socket, Timer, ip_of};
+use crate::env::{Env, Message, Purpose, Socket, Timer, primary_at};
 use crate::folder::{Folder, Persistence, Record};
 use crate::keys::{Key, Keys, slot_of};
 use crate::witness::Witness;
 use crate::world::Stop;
+pub(crate) use audit::Audit;
 use cluster::ClusterNode;
 use commit_point::Reply;
 use data::Data;
@@ -49,7 +51,7 @@ impl Server {
         let image = folder.data.read().clone().unwrap_or_default();
         let (saved, lineage) =
             (image.position, Lineage::of_file(image.lineage, image.position, !image.keys.is_empty()));
-        let follow = folder.settings.replica_of.map(|host| quorate_replication::Addr::new(ip_of(host), PORT));
+        let follow = folder.settings.replica_of.map(primary_at);
         let cluster = ClusterNode::open(env, &folder);
         let mut data = Data::new(env, folder, sync_set.as_ref().map(|thread| thread.identity));
         let start = Start { saved, lineage, held: 0, follow };
@@ -67,7 +69,7 @@ impl Server {
             wakes_at: u64::MAX,
         };
         let longest = [5 * MS, 300 * MS][env.dice.below(2) as usize];
-        env.within(longest, Timer::Started);
+        env.within(longest.min(env.pace.start), Timer::Started);
         server.settle(env);
         server
     }
@@ -92,6 +94,10 @@ impl Server {
         &mut self.data.folder
     }
 
+    pub(crate) fn files(&self) -> &Folder {
+        &self.data.folder
+    }
+
     pub(crate) fn write_files(&mut self, env: &Env) {
         self.data.write_file(env.mono());
         self.save();
@@ -107,6 +113,20 @@ impl Server {
 
     pub(crate) fn offset(&self) -> u64 {
         self.data.end().0
+    }
+
+    /// See [`crate::folder::Image::digest`].
+    pub(crate) fn digest(&self) -> u64 {
+        self.data.digest
+    }
+
+    /// The host that this replica is told to follow.
+    pub(crate) fn primary(&self) -> Option<usize> {
+        self.data.primary
+    }
+
+    pub(crate) fn replication(&self) -> &Replication {
+        &self.replication.machine
     }
 
     /// The host whose stream this replica receives, and has caught up with.
@@ -149,6 +169,21 @@ impl Server {
         let unseen = env.ledger.promised.without(&self.data.keys).find(|key| self.serves(*key));
         self.change(env, Entry::Set(key));
         self.data.commit_point.hold(env.mono(), self.data.end(), Reply::Write { key, unseen });
+        self.show_keys(env, true);
+    }
+
+    /// Runs a request that only reads all keys.
+    pub(crate) fn read(&mut self, env: &mut Env) {
+        if self.may_write(env) {
+            self.show_keys(env, false);
+        }
+    }
+
+    fn show_keys(&mut self, env: &Env, is_write: bool) {
+        if let Some(history) = &env.history {
+            let operation = history.begin(env.now, is_write, self.data.keys.clone());
+            self.data.commit_point.hold(env.mono(), self.data.end(), Reply::Keys(operation));
+        }
     }
 
     fn may_write(&mut self, env: &mut Env) -> bool {
@@ -167,7 +202,7 @@ impl Server {
     /// Changes a key as a primary.
     fn change(&mut self, env: &mut Env, entry: Entry) {
         let was_idle = self.data.is_idle(env.mono());
-        self.data.apply(env.mono(), entry);
+        self.data.apply(env, entry);
         if was_idle {
             self.report_to_cluster(env);
         }
@@ -195,8 +230,11 @@ impl Server {
             Timer::Started => {
                 self.has_begun = true;
                 self.data.load();
+                self.audit_start(env);
             }
             Timer::Persisted => self.on_persisted(),
+            Timer::VotesWritten => self.on_votes_written(env),
+            Timer::SnapshotWritten(id) => self.on_snapshot_written(id),
             Timer::SnapshotSent(id, replica) => self.on_snapshot_sent(env, id, replica),
             Timer::SnapshotLoaded(link) => self.on_snapshot_loaded(env, link),
             Timer::Apply(link) => self.begin_to_apply(env, link),
@@ -210,6 +248,7 @@ impl Server {
         let now = env.mono();
         if self.replication.machine.poll_timeout().is_some_and(|(at, _)| at <= now) && self.has_begun {
             self.replication.inputs.push_back(Input::Timeout);
+            self.audit_timeout(env);
         }
         if self.data.lease.poll_timeout().is_some_and(|(at, _)| at <= now) {
             self.data.submit_to_lease(env.clock(), lease::Input::Timeout);
@@ -234,7 +273,7 @@ impl Server {
             self.replication.machine.poll_timeout().filter(|_| self.has_begun).map(|(at, _)| at),
             self.data.lease.poll_timeout().map(|(at, _)| at),
             self.cluster().and_then(|machine| machine.poll_timeout()).map(|(at, _)| at),
-            self.sync_set.as_ref().map(|thread| thread.wakes_at(now)),
+            self.sync_set.as_ref().and_then(|thread| thread.wakes_at(now)),
         ];
         timeouts.into_iter().flatten().min()
     }

@@ -1,26 +1,39 @@
 //! A voter without data: a Sentinel, or a server without `sync-replication`.
 
-use quorate_sim::End;
-use quorate_stdx::ReplId;
-use quorate_syncset::{Request, Saved, Voter};
+use std::collections::VecDeque;
 
-use crate::env::{Env, Message};
+use quorate_stdx::ReplId;
+use quorate_syncset::{Reply, Request, Saved, Voter};
+
+use crate::env::Env;
 use crate::folder::Folder;
 
-/// It reads its file with the first request.
 #[derive(Default)]
-pub(crate) struct Witness(Option<(ReplId, Voter)>);
+pub(crate) struct Witness {
+    /// It reads its file with the first request.
+    voter: Option<(ReplId, Voter)>,
+    /// Each reply with its connection, and the write that it waits for.
+    held: VecDeque<(usize, u64, Reply)>,
+}
 
 impl Witness {
     pub(crate) fn answer(&mut self, env: &mut Env, folder: &mut Folder, conn: u64, request: &Request) {
-        let (id, voter) = self.0.get_or_insert_with(|| {
+        let (id, voter) = self.voter.get_or_insert_with(|| {
             let (id, saved) = folder.votes.clone().unwrap_or_else(|| (ReplId::random(&mut env.dice), Saved::default()));
             (id, Voter::new(id, Saved { is_complete: false, ..saved }, env.mono()))
         });
         let (reply, must_store) = voter.handle(env.mono(), request, None);
         if must_store {
-            folder.votes = Some((*id, voter.saved().clone()));
+            folder.write_votes(env, *id, voter.saved().clone());
         }
-        env.send(conn, End::Server, Message::Verdict(Box::new(reply)));
+        self.held.push_back((folder.last_write(), conn, reply));
+        self.release(env, folder);
+    }
+
+    /// Sends the replies whose votes are on disk.
+    pub(crate) fn release(&mut self, env: &mut Env, folder: &Folder) {
+        while let Some((_, conn, reply)) = self.held.pop_front_if(|(write, ..)| *write <= folder.written) {
+            env.send_verdict(conn, reply);
+        }
     }
 }

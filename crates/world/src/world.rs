@@ -1,15 +1,14 @@
 //! The hosts with their processes and faults, the clients, and the loop of events.
 
 use quorate_sim::{End, MS, Outcome, Paths};
-use quorate_stdx::Rng;
+use quorate_stdx::{Now, Rng};
 
 use crate::Bug;
-use crate::env::{Env, Event, Message, Socket};
+use crate::env::{Env, Event, HOSTS, Message, Socket};
 use crate::folder::Folder;
+use crate::keys::Key;
 use crate::sentinel::Watcher;
 use crate::server::Server;
-
-const HOSTS: usize = 20;
 
 /// The way in which a process ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,6 +44,8 @@ pub(crate) struct World {
     pub(crate) bystanders: Vec<usize>,
     /// The time until which clients don't write.
     pub(crate) quiet_until: u64,
+    /// A primary that gets only reads, so that no uncommitted write delays them. It needs [`Env::history`].
+    pub(crate) reads_only: Option<usize>,
 }
 
 impl World {
@@ -59,6 +60,7 @@ impl World {
             pause,
             bystanders: Vec::new(),
             quiet_until: 0,
+            reads_only: None,
         }
     }
 
@@ -68,6 +70,15 @@ impl World {
 
     pub(crate) fn draw(&mut self, count: usize) -> usize {
         self.env.dice.below(count as u64) as usize
+    }
+
+    /// A time of less than `longest`.
+    pub(crate) fn draw_time(&mut self, longest: u64) -> u64 {
+        self.env.dice.below(longest)
+    }
+
+    pub(crate) fn one_in(&mut self, odds: u64) -> bool {
+        self.env.one_in(odds)
     }
 
     pub(crate) fn pick<T: Copy>(&mut self, items: &[T]) -> T {
@@ -88,18 +99,22 @@ impl World {
         if let Process::Server(server) = &self.hosts[host].process { Some(server) } else { None }
     }
 
-    /// The monotonic clock of the process on a host.
-    pub(crate) fn mono_at(&self, host: usize) -> quorate_stdx::Mono {
-        quorate_stdx::Mono(self.env.now - self.hosts[host].started)
+    /// The clocks of the process on a host.
+    pub(crate) fn clock_at(&self, host: usize) -> Now {
+        self.env.clock_at(host, self.hosts[host].started)
     }
 
     pub(crate) fn sentinel(&self, host: usize) -> Option<&Watcher> {
         if let Process::Sentinel(watcher) = &self.hosts[host].process { Some(watcher) } else { None }
     }
 
+    pub(crate) fn is_up(&self, host: usize) -> bool {
+        self.resting_folder(host).is_none()
+    }
+
     /// A host that has no process, and is not among `taken`.
     pub(crate) fn free_host(&mut self, taken: &[usize]) -> usize {
-        let is_free = |host: &usize| matches!(self.hosts[*host].process, Process::None(_)) && !taken.contains(host);
+        let is_free = |host: &usize| !self.is_up(*host) && !taken.contains(host);
         let free: Vec<usize> = (0..HOSTS).filter(is_free).collect();
         self.pick(&free)
     }
@@ -109,6 +124,14 @@ impl World {
             Process::None(folder) => folder,
             Process::Server(server) => server.folder(),
             Process::Sentinel(watcher) => &mut watcher.folder,
+        }
+    }
+
+    pub(crate) fn files(&self, host: usize) -> &Folder {
+        match &self.hosts[host].process {
+            Process::None(folder) => folder,
+            Process::Server(server) => server.files(),
+            Process::Sentinel(watcher) => &watcher.folder,
         }
     }
 
@@ -155,7 +178,7 @@ impl World {
         let folder = std::mem::take(&mut **folder);
         // Timers tell processes apart by the time of their start.
         self.hosts[host].started = self.env.now.max(self.hosts[host].started + 1);
-        self.env.now = self.hosts[host].started;
+        (self.env.now, self.hosts[host].frozen_until) = (self.hosts[host].started, 0);
         self.set_dark(host, false);
         let (process, env) = self.enter(host);
         env.note(|| format!("starts with {:?} as a replica of {:?}", folder.data.read(), folder.settings.replica_of));
@@ -163,6 +186,15 @@ impl World {
             Some(_) => Process::Sentinel(Box::new(Watcher::start(env, folder))),
             None => Process::Server(Box::new(Server::start(env, folder))),
         };
+    }
+
+    /// Starts a server, and waits until it has loaded its dataset.
+    pub(crate) fn boot(&mut self, host: usize) -> Result<(), String> {
+        if self.is_up(host) {
+            return Ok(());
+        }
+        self.start(host);
+        self.pass(self.env.pace.start)
     }
 
     pub(crate) fn stop(&mut self, host: usize, how: Stop) {
@@ -173,6 +205,7 @@ impl World {
             Process::Server(server) => server.stop(env, how),
             Process::Sentinel(watcher) => watcher.folder,
         };
+        folder.interrupt(env);
         if how == Stop::Power {
             folder.data.lose_power();
             self.set_dark(host, true);
@@ -200,10 +233,41 @@ impl World {
         change(&mut self.partition);
         let mut paths = self.partition.clone();
         (0..HOSTS).filter(|host| self.hosts[*host].is_dark).for_each(|host| paths.isolate(&[host]));
-        for (conn, from) in self.env.net.reroute(paths) {
-            let at = self.env.now + self.env.net.delay.draw(&mut self.env.dice);
-            self.env.queue.put(at, Event::Deliver { conn, from });
+        self.env.net.reroute(paths).into_iter().for_each(|(conn, from)| self.deliver_soon(conn, from));
+    }
+
+    pub(crate) fn isolate(&mut self, group: &[usize]) {
+        self.narrate(|| format!("hosts {group:?} are cut off"));
+        self.partition(|paths| paths.isolate(group));
+    }
+
+    pub(crate) fn cut(&mut self, a: usize, b: usize) {
+        self.block(a, b);
+        self.block(b, a);
+    }
+
+    pub(crate) fn block(&mut self, from: usize, to: usize) {
+        self.narrate(|| format!("host {from} doesn't reach host {to}"));
+        self.partition(|paths| paths.block(from, to));
+    }
+
+    pub(crate) fn heal(&mut self) {
+        self.narrate(|| "the network heals".to_owned());
+        self.partition(Paths::heal);
+    }
+
+    /// Resets the connections between two hosts. Their messages are lost.
+    pub(crate) fn reset_links(&mut self, a: usize, b: usize) {
+        self.narrate(|| format!("the links between hosts {a} and {b} are reset"));
+        for conn in self.env.net.between(a, b) {
+            self.env.net.reset(conn);
+            [End::Client, End::Server].into_iter().for_each(|from| self.deliver_soon(conn, from));
         }
+    }
+
+    fn deliver_soon(&mut self, conn: u64, from: End) {
+        let at = self.env.now + self.env.net.delay.draw(&mut self.env.dice);
+        self.env.queue.put(at, Event::Deliver { conn, from });
     }
 
     // ---- time -------------------------------------------------------------------------------------------
@@ -211,19 +275,25 @@ impl World {
     /// Lets time pass, and stops at the first violation.
     pub(crate) fn pass(&mut self, time: u64) -> Result<(), String> {
         let until = self.env.now + time;
-        while self.env.violation.is_none()
-            && let Some((at, event)) = self.env.queue.pop(until)
-        {
-            self.env.now = self.env.now.max(at);
-            self.happen(event);
-        }
-        self.env.now = until;
-        self.env.violation.take().map_or(Ok(()), Err)
+        while self.step(until)? {}
+        Ok(())
+    }
+
+    /// Lets the next event happen. Returns false if there is none before `until`, which is the time then.
+    pub(crate) fn step(&mut self, until: u64) -> Result<bool, String> {
+        self.env.violation.take().map_or(Ok(()), Err)?;
+        let Some((at, event)) = self.env.queue.pop(until) else {
+            self.env.now = until;
+            return Ok(false);
+        };
+        self.env.now = self.env.now.max(at);
+        self.happen(event);
+        Ok(true)
     }
 
     /// Lets a random time of at most `longest` pass.
     pub(crate) fn pass_some(&mut self, longest: u64) -> Result<(), String> {
-        let time = self.env.dice.below(longest);
+        let time = self.draw_time(longest);
         self.pass(time)
     }
 
@@ -266,10 +336,18 @@ impl World {
             let is_asked =
                 !self.bystanders.contains(&host) && self.server(host).is_some_and(|server| server.serves(key));
             if is_asked && self.hosts[host].frozen_until <= self.env.now {
-                self.at_server(host, |server, env| server.write(env, key));
+                self.request(host, key);
                 // A second primary gets another key.
                 self.env.ledger.attempts += 1;
             }
+        }
+    }
+
+    fn request(&mut self, host: usize, key: Key) {
+        if self.env.history.is_some() && (self.reads_only == Some(host) || self.one_in(2)) {
+            self.at_server(host, |server, env| server.read(env));
+        } else {
+            self.at_server(host, |server, env| server.write(env, key));
         }
     }
 }

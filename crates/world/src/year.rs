@@ -15,14 +15,12 @@ use quorate_sim::{MS, Outcome, SECOND};
 use quorate_stdx::Rng;
 
 use crate::Bug;
-use crate::env::{PORT, host_at};
+use crate::env::{PORT, SEEDS, host_at};
 use crate::folder::{Folder, Image, Persistence, Settings};
 use crate::keys::slot_of;
 use crate::server::Server;
 use crate::world::{Stop, World};
 
-/// `cluster-join` names the first hosts. They keep their addresses.
-pub(crate) const SEEDS: usize = 2;
 const FEWEST_NODES: usize = 3;
 const MOST_NODES: usize = 12;
 /// Time for the cluster to become whole after an incident.

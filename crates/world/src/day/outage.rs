@@ -3,15 +3,15 @@
 //! The operator runs only the commands that `quorate status` prints, and the shard must become whole again. Meanwhile, no server may
 //! drop an acknowledged write (`server/lineage.rs`), and no lineage may claim writes that its copy lacks.
 
-use quorate_replication::{Addr, Authority, Order};
-use quorate_sim::{MS, Outcome, Paths, SECOND};
+use quorate_replication::{Authority, Order};
+use quorate_sim::{MS, Outcome, SECOND};
 use quorate_stdx::{Relation, Rng};
 use quorate_topology::recovery::{self, Copy, Plan, Step, Watch};
 use quorate_topology::{Address, Info};
 
 use super::Day;
 use crate::Bug;
-use crate::env::{PORT, host_at, ip_of};
+use crate::env::{PORT, host_at, ip_of, primary_at};
 use crate::folder::{Folder, Image, Persistence, Settings};
 use crate::keys::Keys;
 use crate::sentinel::NAME;
@@ -91,7 +91,7 @@ impl Day {
         }
         self.recover()?;
         let leader = self.leader().and_then(|host| self.world.server(host)?.copy()).expect("the shard is whole").1;
-        if copies.iter().any(|copy| copy.without(leader).next().is_some()) {
+        if !copies.iter().all(|copy| leader.covers(copy)) {
             return Err("a worse copy leads, although the best one has returned in time".to_owned());
         }
         stranger.map_or(Ok(()), |host| self.check_stranger(host))
@@ -134,7 +134,7 @@ impl Day {
         self.world.narrate(|| format!("a stranger gets the address of host {host}"));
         let (replica, mut keys) = (self.world.free_host(&self.processes()), Keys::default());
         self.servers.pop();
-        self.world.partition(Paths::heal);
+        self.world.heal();
         self.world.env.ledger.attempts += 2;
         keys.set(self.world.env.ledger.attempts - 1, true);
         for (at, replica_of) in [(host, None), (replica, Some(host))] {
@@ -170,14 +170,14 @@ impl Day {
             4 if is_by_hand => {
                 let others: Vec<usize> = self.servers.iter().copied().filter(|host| *host != replica).collect();
                 let other = self.world.pick(&others);
-                self.command(replica, Order::Follow { to: Addr::new(ip_of(other), PORT), by: Authority::Standing });
+                self.command(replica, Order::Follow { to: primary_at(other), by: Authority::Standing });
                 self.world.at_server(replica, |server, _| server.rewrite_config());
             }
             5 => self.world.folder(replica).settings.hides_lineage = true,
             // With two of these, a partition has two promotions.
             6 | 7 => {
                 let apart = if event == 6 { replica } else { primary };
-                self.world.partition(|paths| paths.isolate(&[apart]));
+                self.world.isolate(&[apart]);
                 if is_by_hand {
                     self.command(replica, Order::Lead);
                 }
@@ -217,7 +217,7 @@ impl Day {
         for ((host, ours), (other, theirs)) in
             copies.iter().flat_map(|one| copies.iter().map(move |other| (one, other)))
         {
-            if ours.0.compare(&theirs.0) == Relation::Covered && ours.1.without(theirs.1).next().is_some() {
+            if ours.0.compare(&theirs.0) == Relation::Covered && !theirs.1.covers(ours.1) {
                 return Err(format!("host {host} is covered by host {other}, which lacks one of its writes"));
             }
         }
@@ -225,7 +225,7 @@ impl Day {
     }
 
     fn recover(&mut self) -> Result<(), String> {
-        self.world.partition(Paths::heal);
+        self.world.heal();
         let (began, mut since) = (self.world.env.now, self.world.env.now);
         loop {
             let before = self.world.env.now;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use quorate_replication::{Addr, Authority, Order};
-use quorate_sim::{MS, Paths, SECOND};
+use quorate_replication::{Authority, Order};
+use quorate_sim::{MS, SECOND};
 
 use super::Day;
-use crate::env::{PORT, ip_of};
+use crate::env::primary_at;
 use crate::folder::{Folder, Image, Persistence, Settings};
 use crate::sentinel::NAME;
 use crate::world::Stop;
@@ -96,7 +96,7 @@ impl Day {
     /// Cuts a host off, or freezes it. Returns the time of the end.
     fn isolate(&mut self, host: usize, time: u64) -> u64 {
         match self.world.draw(2) {
-            0 => self.world.partition(|paths| paths.isolate(&[host])),
+            0 => self.world.isolate(&[host]),
             _ => self.world.freeze(host, time),
         }
         self.world.env.now + time
@@ -104,7 +104,7 @@ impl Day {
 
     fn heal_at(&mut self, end: u64) -> Result<(), String> {
         self.world.pass(end.saturating_sub(self.world.env.now))?;
-        self.world.partition(Paths::heal);
+        self.world.heal();
         Ok(())
     }
 
@@ -140,7 +140,7 @@ fn hand_over(day: &mut Day) -> Result<(), String> {
             .at_sentinel(sentinel, quorate_sentinel::Order::Failover { name: NAME.to_owned(), is_coordinated: true });
         return day.replace_primary();
     }
-    let (target, timeout) = (Some(Addr::new(ip_of(new), PORT)), Some(Duration::from_secs(5)));
+    let (target, timeout) = (Some(primary_at(new)), Some(Duration::from_secs(5)));
     day.command(old, Order::Failover { target, force: false, timeout });
     day.await_none(|day| (day.leader() != Some(new)).then_some("the replica doesn't take over"))?;
     day.calm()?;
@@ -337,13 +337,13 @@ fn promote_plain_replica(day: &mut Day) -> Result<(), String> {
     *day.world.folder(plain) = Folder::new(Settings { replica_of: Some(primary), ..Settings::default() });
     day.world.start(plain);
     day.await_none(|day| day.world.server(plain)?.source().is_none().then_some("the replica gets no stream"))?;
-    day.world.partition(|paths| paths.cut(primary, plain));
+    day.world.cut(primary, plain);
     day.world.pass(300 * MS)?;
     day.world.quiet_until = u64::MAX;
     day.command(plain, Order::Lead);
-    day.world.partition(Paths::heal);
+    day.world.heal();
     for host in day.servers.clone() {
-        day.command(host, Order::Follow { to: Addr::new(ip_of(plain), PORT), by: Authority::Operator });
+        day.command(host, Order::Follow { to: primary_at(plain), by: Authority::Operator });
     }
     day.world.pass(500 * MS)?;
     day.world.stop(plain, Stop::Clean);
@@ -356,7 +356,7 @@ fn follow_replica(day: &mut Day) -> Result<(), String> {
     let replicas = day.replicas();
     let (replica, other) = (replicas[0], replicas[1]);
     if day.world.draw(2) == 0 {
-        day.command(replica, Order::Follow { to: Addr::new(ip_of(other), PORT), by: Authority::Operator });
+        day.command(replica, Order::Follow { to: primary_at(other), by: Authority::Operator });
         return Ok(());
     }
     day.world.stop(replica, Stop::Clean);

@@ -16,10 +16,9 @@ use quorate_stdx::Machine as _;
 use super::Server;
 use super::data::Entry;
 use super::exports::Export;
-use crate::env::{Env, Message, PORT, Purpose, Socket, Timer, host_at, ip_of, planted};
+use crate::env::{Env, Message, PORT, Purpose, SEEDS, Socket, Timer, host_at, ip_of, planted};
 use crate::folder::{Folder, Persistence};
 use crate::keys::slot_of;
-use crate::year::SEEDS;
 
 pub(super) struct ClusterNode {
     pub(super) part: ClusterPart,
@@ -282,7 +281,7 @@ impl Server {
             }
             Output::FindOccupied => self.node().wants_occupied = true,
             Output::ShareSlotStates(states) if self.data.state.leads() => {
-                self.data.apply(env.mono(), Entry::SlotStates(Box::new(states)))
+                self.data.apply(env, Entry::SlotStates(Box::new(states)))
             }
             Output::ShareSlotStates(_) => {}
             Output::DropEverything => {

@@ -8,16 +8,19 @@ use quorate_node::Planted;
 use quorate_node::leadership::{Leadership, UNKNOWN_AFTER};
 use quorate_sim::End;
 use quorate_stdx::{Mono, Offset, ReplId};
-use quorate_syncset::Rule;
+use quorate_syncset::{Closed, Rule};
 
 use super::{Server, Transfer};
 use crate::env::{Env, Message};
+use crate::history::Operation;
 use crate::keys::Key;
 
 #[derive(Debug)]
 pub(super) enum Reply {
     /// `unseen` is a key that was promised before the request, and that the request has not found.
     Write { key: Key, unseen: Option<Key> },
+    /// All keys, for the check of [`Env::history`].
+    Keys(Operation),
     /// The target of an export confirms the keys up to this offset of the source.
     Import { conn: u64, upto: u64 },
 }
@@ -27,6 +30,8 @@ pub(super) struct CommitPoint {
     is_on: bool,
     /// The replicas whose acknowledgements count; `None` while this server may not lead.
     members: Option<BTreeSet<ReplId>>,
+    /// The term of the last rule that has let it lead.
+    term: u64,
     /// `None` while no replica is needed.
     pub(super) committed: Option<Offset>,
     pub(super) lease: Mono,
@@ -46,6 +51,7 @@ impl CommitPoint {
             leadership: Leadership::new(identity, planted),
             is_on: identity.is_some(),
             members: None,
+            term: 0,
             committed: Some(Offset(0)),
             lease: Mono(if leads { 0 } else { u64::MAX }),
             is_used: Cell::new(false),
@@ -95,7 +101,10 @@ impl CommitPoint {
         // While no replica was needed, replies may have shown everything.
         let shown = self.committed.unwrap_or(end);
         (self.committed, self.members) = match rule {
-            Rule::Open { replicas, .. } => ((!replicas.is_empty()).then_some(shown), Some(replicas)),
+            Rule::Open { replicas, term } => {
+                self.term = term;
+                ((!replicas.is_empty()).then_some(shown), Some(replicas))
+            }
             Rule::Closed(_) => {
                 self.lease = Mono(if self.leadership.closed().is_some() { 0 } else { u64::MAX });
                 (Some(shown), None)
@@ -105,6 +114,24 @@ impl CommitPoint {
 }
 
 impl Server {
+    /// The term in which this primary leads, and the replicas whose acknowledgements it waits for.
+    pub(crate) fn rule(&self) -> Option<(u64, &BTreeSet<ReplId>)> {
+        Some((self.data.commit_point.term, self.data.commit_point.members.as_ref()?))
+    }
+
+    pub(crate) fn closed(&self) -> Option<Closed> {
+        self.data.commit_point.leadership.closed()
+    }
+
+    /// Whether it has a lease, or has let it lapse only because nothing needs it.
+    pub(crate) fn has_lease(&self, now: Mono) -> bool {
+        now < self.data.commit_point.lease || self.sync_set.as_ref().is_some_and(|thread| thread.part.is_idle_leader())
+    }
+
+    pub(crate) fn has_committed_all(&self) -> bool {
+        self.data.commit_point.committed.is_none_or(|committed| committed >= self.data.end())
+    }
+
     /// Counts the acknowledgements of the members.
     pub(super) fn count_acks(&mut self) {
         let has =
@@ -129,6 +156,11 @@ impl Server {
                     env.fail(format!("a reply lacks the acknowledged key {key}"));
                 }
                 Some(Reply::Write { key, .. }) => env.ledger.acknowledge(key, env.now),
+                Some(Reply::Keys(operation)) => {
+                    if let Some(Err(why)) = env.history.as_mut().map(|history| history.succeed(env.now, operation)) {
+                        env.fail(why);
+                    }
+                }
                 Some(Reply::Import { conn, upto }) => {
                     env.send(conn, End::Server, Message::Transfer(Box::new(Transfer::News(ExportNews::Drained(upto)))));
                 }

@@ -46,11 +46,18 @@ impl Entry {
     pub(super) fn number(&self) -> Option<Key> {
         if let Entry::Set(number) | Entry::Remove { number, .. } = self { Some(*number) } else { None }
     }
+
+    /// The digest of a dataset after this entry, which ends at the offset `end`.
+    fn mix(&self, digest: u64, end: Offset) -> u64 {
+        let word = self.number().map_or(0, |number| u64::from(number) + 1) ^ end.0 << 32;
+        (digest ^ word).wrapping_add(1).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(23)
+    }
 }
 
 pub(super) struct Log {
     pub(super) start: Offset,
-    pub(super) entries: Vec<Entry>,
+    /// Each with the digest of the dataset after it.
+    pub(super) entries: Vec<(Entry, u64)>,
 }
 
 pub(super) struct Data {
@@ -58,6 +65,8 @@ pub(super) struct Data {
     pub(super) keys: Keys,
     /// See [`Image::writes`].
     pub(super) writes: Keys,
+    /// See [`Image::digest`].
+    pub(super) digest: u64,
     changes: u64,
     /// An operator has told this server to follow, and no stream has begun since.
     pub(super) is_given_up: bool,
@@ -94,6 +103,7 @@ impl Data {
         Data {
             keys: Keys::default(),
             writes: Keys::default(),
+            digest: 0,
             changes: 0,
             is_given_up: false,
             awaits_sentinels: wait.is_some(),
@@ -117,15 +127,15 @@ impl Data {
 
     pub(super) fn replication_config(&self, env: &Env) -> Config {
         let member = self.commit_point.leadership.identity();
+        let backlog_ttl = if member.is_some() { Duration::ZERO } else { BACKLOG_TTL };
         Config {
             port: PORT,
             announce_ip: member.map(|_| ip_of(env.host)),
             member,
-            backlog_ttl: if member.is_some() { Duration::ZERO } else { BACKLOG_TTL },
             append_only: self.folder.settings.persistence.appends(),
             sets_aside: self.sets_aside(),
             planted: planted!(env, Link).or(planted!(env, Replication)),
-            ..Config::default()
+            ..self.folder.settings.replication.clone().unwrap_or_else(|| Config { backlog_ttl, ..Config::default() })
         }
     }
 
@@ -142,7 +152,8 @@ impl Data {
     }
 
     /// Runs a command, and appends it to the log if that is open.
-    pub(super) fn apply(&mut self, now: Mono, entry: Entry) {
+    pub(super) fn apply(&mut self, env: &mut Env, entry: Entry) {
+        let now = env.mono();
         if now.since(self.synced_at) >= SYNC {
             self.write_file(now);
         }
@@ -156,8 +167,12 @@ impl Data {
             entry.number().into_iter().for_each(|number| self.writes.set(number, true));
             (self.written, self.changed_at, self.changes) = (self.end().advance(1), now, self.changes + 1);
         }
+        self.digest = entry.mix(self.digest, self.end().advance(1));
+        if let Some(audit) = &mut env.audit {
+            audit.on_applied(env.host, env.now, self.digest, entry.number());
+        }
         if let Some(log) = &mut self.log {
-            log.entries.push(entry);
+            log.entries.push((entry, self.digest));
         }
     }
 
@@ -171,6 +186,7 @@ impl Data {
         Image {
             keys: self.keys.clone(),
             writes: self.writes.clone(),
+            digest: self.digest,
             lineage: (!self.folder.settings.hides_lineage).then(|| self.lineage()),
             position: self.log.as_ref().map(|_| (self.history.id(), self.end())),
         }
@@ -205,7 +221,8 @@ impl Data {
 
     /// Loads the dataset at the start, and takes the record of the last process.
     pub(super) fn load(&mut self) {
-        Image { keys: self.keys, writes: self.writes, .. } = self.folder.data.read().clone().unwrap_or_default();
+        Image { keys: self.keys, writes: self.writes, digest: self.digest, .. } =
+            self.folder.data.read().clone().unwrap_or_default();
         (self.loaded_keys, self.state.is_loading) = (self.keys.len(), false);
         let is_intact = self.folder.is_intact();
         let stays = is_intact && self.waits_for_disk() && matches!(self.folder.record, Some(Record::Synced(_)));

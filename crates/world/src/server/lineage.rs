@@ -19,7 +19,12 @@ impl Data {
         }
         let after = |from: Offset| {
             let log = self.log.as_ref().filter(|_| self.backlog().is_some_and(|held| held.start <= from))?;
-            Some(log.entries[(from.0 - log.start.0) as usize..].iter().filter_map(Entry::number).collect::<Vec<_>>())
+            Some(
+                log.entries[(from.0 - log.start.0) as usize..]
+                    .iter()
+                    .filter_map(|(entry, _)| entry.number())
+                    .collect::<Vec<_>>(),
+            )
         };
         let saved = tail.and_then(after).unwrap_or_else(|| self.writes.iter().collect());
         let held = self.backlog().and_then(|held| after(held.start)).unwrap_or_default();
@@ -45,7 +50,10 @@ impl Data {
     }
 
     pub(super) fn sets_aside(&self) -> bool {
-        self.commit_point.is_on() || self.folder.settings.persistence != Persistence::None
+        match &self.folder.settings.replication {
+            Some(config) => config.sets_aside,
+            None => self.commit_point.is_on() || self.folder.settings.persistence != Persistence::None,
+        }
     }
 }
 

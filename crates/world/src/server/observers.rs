@@ -119,7 +119,7 @@ impl Server {
         self.observers.hellos.insert(host_at(&hello.from.host), env.mono());
         self.data.submit_to_lease(env.clock(), lease::Input::Hello { by: hello.id, names: hello.primary.to_string() });
         if self.data.state.leads() && !self.data.state.hands_over && !self.data.is_closed() {
-            self.data.apply(env.mono(), Entry::Ping);
+            self.data.apply(env, Entry::Ping);
         }
         self.observers.listeners.iter().for_each(|conn| env.send(*conn, End::Server, Message::Hello(text.to_vec())));
         Reply::Int(self.observers.listeners.len() as i64)

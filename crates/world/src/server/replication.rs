@@ -5,21 +5,24 @@ use std::time::Duration;
 
 use quorate_node::leadership::Application;
 use quorate_node::{LinkState, Role};
-use quorate_replication::primary::{self, Asks};
-use quorate_replication::wire::{self, Origin, Reply, Request};
+use quorate_replication::primary::{self, Asks, Target};
+use quorate_replication::wire::{self, KEEP_YOUR_DATA, Origin, Reply, Request};
 use quorate_replication::{
-    Answer, Event, Input, Introduction, LinkId, Order, Output, PeerEvent, PeerId, Psync, Resync, SnapshotId, replica,
-    resync,
+    Answer, Event, Input, Introduction, LinkId, Order, Output, PeerEvent, PeerId, Psync, Resync, SnapshotId, WaitId,
+    replica, resync,
 };
 use quorate_sim::{End, MS};
 use quorate_stdx::{Mono, Offset, ReplId};
 
 use super::Server;
 use super::data::{Entry, Log, Moment};
+use crate::Bug;
 use crate::env::{Env, Message, Purpose, Socket, Timer, host_at, ip_of, voter_at};
 use crate::folder::Image;
-use crate::keys::Keys;
+use crate::keys::{Key, Keys};
 
+/// The digest of a dataset that is being replaced, or that has got half of an entry. No primary has had it.
+const DAMAGED: u64 = u64::MAX;
 /// A replica tells its machine at most this often that the stream flows.
 const NEWS: Duration = Duration::from_secs(1);
 
@@ -28,7 +31,7 @@ pub(super) struct Links {
     /// The options of connections that have not sent PSYNC yet.
     introductions: BTreeMap<u64, Introduction>,
     pub(super) peers: BTreeMap<u64, Peer>,
-    snapshots: BTreeMap<SnapshotId, Image>,
+    pub(super) snapshots: BTreeMap<SnapshotId, Image>,
     upstream: Option<Upstream>,
     /// When our primary's stream last began or ended.
     pub(super) streamed_at: Option<Mono>,
@@ -36,6 +39,8 @@ pub(super) struct Links {
     pub(super) syncs: u64,
     /// Writes are paused, and some replies still wait for replicas.
     pub(super) is_draining: bool,
+    /// Writes are held for a handover that isn't the machine's.
+    pub(super) is_held: bool,
 }
 
 /// A replica of ours.
@@ -61,7 +66,7 @@ struct Upstream {
     streams: bool,
     /// The beginning of a stream may take long, because it has all that the replica has missed.
     applies: bool,
-    unapplied: Vec<Entry>,
+    unapplied: Vec<(Entry, u64)>,
     noted_at: Mono,
     acked: Offset,
 }
@@ -76,31 +81,58 @@ impl Links {
         self.upstream.as_ref().is_some_and(|upstream| upstream.applies)
     }
 
+    /// The connection to our primary.
+    pub(super) fn upstream_conn(&self) -> Option<u64> {
+        self.upstream.as_ref().map(|upstream| upstream.conn)
+    }
+
     fn upstream(&mut self, link: LinkId) -> Option<&mut Upstream> {
         self.upstream.as_mut().filter(|upstream| upstream.link == link)
     }
 }
 
 fn send_line(env: &mut Env, replica: PeerId, line: &str) {
-    env.send(replica.0, End::Server, Message::Reply(Reply::parse(line.as_bytes())));
+    env.send(replica.0, End::Server, Message::Reply(Box::new(Reply::parse(line.as_bytes()))));
 }
 
 impl Server {
-    pub(super) fn order(&mut self, env: &mut Env, order: Order) -> Answer {
+    /// Unlike a command, it is also obeyed while a snapshot is loaded.
+    pub(crate) fn order(&mut self, env: &mut Env, order: Order) -> Answer {
         env.note(|| format!("is told {order:?}"));
+        self.audit_order(env, &order);
         let by = self.replication.order(order);
         self.run_replication(env);
         self.replication.take_answer(by)
+    }
+
+    /// Begins or ends a hold of writes, as a cluster does for a handover. It may ask for acknowledgements at any time.
+    pub(crate) fn hold_writes(&mut self, held: bool) {
+        (self.data.state.hands_over, self.links.is_held) = (held, held);
+        self.replication.inputs.push_back(Input::WritesHeld { held });
+        self.tell_primary(primary::Input::AcksWanted);
+    }
+
+    pub(crate) fn holds_writes(&self) -> bool {
+        self.links.is_held
+    }
+
+    /// WAIT, after the write of `key`.
+    pub(crate) fn wait(&mut self, env: &Env, key: Key, replicas: usize, timeout: u64) {
+        let goal = primary::Goal { offset: self.data.end(), replicas, durable: false, local: false };
+        let deadline = Some(env.mono() + Duration::from_micros(timeout));
+        self.tell_primary(primary::Input::Wait { id: WaitId(key.into()), goal, deadline });
     }
 
     pub(super) fn run_replication(&mut self, env: &mut Env) {
         while self.has_begun {
             if let Some(output) = self.replication.next_output() {
                 if let Some(output) = self.replication.relay(&mut Moment(&mut self.data, env.clock()), output) {
+                    self.audit_output(env, &output);
                     self.perform(env, output);
                 }
                 continue;
             }
+            self.audit_state(env);
             if let Role::Replica(published) = &mut self.data.state.role {
                 let link =
                     self.replication.link_state(self.links.upstream.as_ref().is_some_and(|upstream| upstream.streams));
@@ -159,15 +191,10 @@ impl Server {
                 self.links.peers.remove(&replica.0);
                 send_line(env, replica, why.line());
             }
-            P::TakeSnapshot { id, .. } => {
-                self.links.snapshots.insert(id, self.data.image());
-                self.replication
-                    .inputs
-                    .push_front(Input::Primary(primary::Input::SnapshotTaken { id, at: self.data.end() }));
-            }
+            P::TakeSnapshot { id, target, .. } => self.take_snapshot(env, id, target),
             P::SendSnapshot { id, replica, framing } => {
                 send_line(env, replica, &framing.line());
-                env.within(100 * MS, Timer::SnapshotSent(id, replica));
+                env.within(env.pace.transfer, Timer::SnapshotSent(id, replica));
             }
             P::EndSnapshot { id } => drop(self.links.snapshots.remove(&id)),
             P::StreamFrom { replica, from } => {
@@ -178,9 +205,9 @@ impl Server {
                 self.links.peers.remove(&replica.0);
                 env.close(replica.0, End::Server);
             }
-            P::PingReplicas => self.data.apply(env.mono(), Entry::Ping),
+            P::PingReplicas => self.data.apply(env, Entry::Ping),
             P::AskAcks => {
-                self.data.apply(env.mono(), Entry::GetAck);
+                self.data.apply(env, Entry::GetAck);
                 self.data
                     .backlog()
                     .into_iter()
@@ -190,9 +217,34 @@ impl Server {
         }
     }
 
+    fn take_snapshot(&mut self, env: &mut Env, id: SnapshotId, target: Target) {
+        if !self.links.snapshots.is_empty() {
+            env.fail("an earlier snapshot still holds the log".to_owned());
+        }
+        let fails = env.one_in(env.odds.failed_snapshot);
+        if fails {
+            self.replication.inputs.push_front(Input::Primary(primary::Input::SnapshotFailed { id }));
+        } else if target == Target::Disk {
+            env.within(env.pace.snapshot, Timer::SnapshotWritten(id));
+        }
+        // Every other failure comes after the snapshot has begun.
+        if !fails || env.one_in(2) {
+            self.links.snapshots.insert(id, self.data.image());
+            self.replication
+                .inputs
+                .push_front(Input::Primary(primary::Input::SnapshotTaken { id, at: self.data.end() }));
+        }
+    }
+
+    pub(super) fn on_snapshot_written(&mut self, id: SnapshotId) {
+        if let Some(image) = self.links.snapshots.get(&id) {
+            self.tell_primary(primary::Input::SnapshotWritten { id, bytes: 100 + image.keys.len() });
+        }
+    }
+
     pub(super) fn on_snapshot_sent(&mut self, env: &mut Env, id: SnapshotId, replica: PeerId) {
         if let Some(image) = self.links.snapshots.get(&id).filter(|_| self.links.peers.contains_key(&replica.0)) {
-            env.send(replica.0, End::Server, Message::Snapshot(image.clone()));
+            env.send(replica.0, End::Server, Message::Snapshot(Box::new(image.clone())));
             self.tell_primary(primary::Input::SnapshotSent { id, replica });
         }
     }
@@ -220,11 +272,8 @@ impl Server {
             }
             Some(Message::Request(Request::KeepAlive)) => self.tell_primary(primary::Input::Heard { replica }),
             Some(Message::Request(Request::Info)) => {
-                env.send(
-                    socket.conn,
-                    End::Server,
-                    Message::Reply(Reply::Info(Origin::parse(self.info(env).as_bytes()))),
-                );
+                let reply = Reply::Info(Origin::parse(self.info(env).as_bytes()));
+                env.send(socket.conn, End::Server, Message::Reply(Box::new(reply)));
             }
             Some(Message::Request(request)) => {
                 if let Some(line) = self.on_handshake(env, socket, &request) {
@@ -289,7 +338,10 @@ impl Server {
             lease: self.data.commit_point.lease,
             is_clustered: self.data.state.is_clustered,
         };
-        self.data.commit_point.leadership.admit(&application, env.mono())?;
+        match self.data.commit_point.leadership.admit(&application, env.mono()) {
+            Err(KEEP_YOUR_DATA) if env.bug == Some(Bug::ReplacesFreely) => {}
+            verdict => verdict?,
+        }
         for view in earlier {
             env.close(view.id.0, End::Server);
             self.forget_replica(view.id.0);
@@ -299,6 +351,7 @@ impl Server {
         }
         let peer = Peer { host: socket.peer, member: introduction.member, sent: None, acked: Offset(0), heard: None };
         self.links.peers.insert(socket.conn, peer);
+        self.audit_psync(env, socket.peer);
         let (replica, ip) = (PeerId(socket.conn), ip_of(socket.peer));
         self.tell_primary(primary::Input::Asked { replica, ip, asks: Asks::Psync(psync), introduction });
         Ok(())
@@ -341,6 +394,10 @@ impl Server {
             (_, None) => {}
             (R::Disconnect { .. }, Some(upstream)) => {
                 env.close(upstream.conn, End::Client);
+                if upstream.streams {
+                    let applied = replica::Input::Applied { link, upto: self.data.end() };
+                    self.replication.inputs.push_front(Input::Replica(applied));
+                }
                 (self.links.upstream, self.data.state.is_loading) = (None, false);
             }
             (R::Send { request, .. } | R::Acknowledge { request, .. }, Some(upstream)) => {
@@ -354,15 +411,17 @@ impl Server {
             (R::Load { is_covered, .. }, Some(upstream)) => {
                 upstream.must_save = !is_covered;
                 self.data.check_replacement(env, upstream.snapshot.as_ref().expect("it was offered"));
-                (self.data.keys, self.data.writes, self.data.state.is_loading) =
-                    (Keys::default(), Keys::default(), true);
-                env.within(100 * MS, Timer::SnapshotLoaded(link));
+                (self.data.keys, self.data.writes, self.data.digest) = (Keys::default(), Keys::default(), DAMAGED);
+                self.data.state.is_loading = true;
+                env.within(env.pace.load, Timer::SnapshotLoaded(link));
             }
-            (R::AbortLoad { .. }, Some(upstream)) => (upstream.snapshot, upstream.receives) = (None, false),
+            (R::AbortLoad { .. }, Some(upstream)) => {
+                (upstream.snapshot, upstream.receives, self.data.state.is_loading) = (None, false, false)
+            }
             (R::Stream { .. }, Some(upstream)) => {
                 (upstream.streams, self.links.streamed_at) = (true, Some(env.mono()));
                 self.data.is_given_up = false;
-                let longest = [MS, MS, MS, 400 * MS][env.dice.below(4) as usize];
+                let longest = [MS, MS, MS, env.pace.catch_up][env.dice.below(4) as usize];
                 env.within(longest, Timer::Apply(link));
             }
         }
@@ -372,10 +431,10 @@ impl Server {
         let Some(upstream) = self.links.upstream(link) else { return };
         match message {
             Some(Message::Opened) => self.tell_replica(replica::Input::LinkUp { link }),
-            Some(Message::Reply(reply)) => self.tell_replica(replica::Input::Replied { link, reply }),
+            Some(Message::Reply(reply)) => self.tell_replica(replica::Input::Replied { link, reply: *reply }),
             Some(Message::Snapshot(image)) if upstream.receives => {
                 let (theirs, ours, lineage) = (Some(image.keys.len()), self.data.keys.len(), image.lineage.clone());
-                (upstream.snapshot, upstream.receives) = (Some(image), false);
+                (upstream.snapshot, upstream.receives) = (Some(*image), false);
                 self.tell_replica(replica::Input::Offered { link, theirs, ours, lineage });
             }
             Some(Message::Snapshot(_)) => {}
@@ -390,7 +449,7 @@ impl Server {
     pub(super) fn on_snapshot_loaded(&mut self, env: &mut Env, link: LinkId) {
         let Some(upstream) = self.links.upstream(link) else { return };
         let (Some(image), must_save) = (upstream.snapshot.take(), upstream.must_save) else { return };
-        self.data.writes = image.writes;
+        (self.data.writes, self.data.digest) = (image.writes, image.digest);
         (self.data.loaded_keys, self.data.keys, self.data.state.is_loading) = (image.keys.len(), image.keys, false);
         self.tell_replica(replica::Input::Loaded {
             link,
@@ -423,7 +482,10 @@ impl Server {
             upstream.noted_at = env.mono();
             self.tell_replica(replica::Input::Heard { link, read: 0 });
         }
-        for entry in entries {
+        for (entry, digest) in entries {
+            if env.one_in(env.odds.unapplied) {
+                return self.fail_to_apply(env, link, &entry);
+            }
             match &entry {
                 Entry::GetAck => self.tell_replica(replica::Input::AckWanted { link }),
                 Entry::SlotStates(states) => {
@@ -431,7 +493,21 @@ impl Server {
                 }
                 Entry::Set(_) | Entry::Delete(_) | Entry::Remove { .. } | Entry::Ping => {}
             }
-            self.data.apply(env.mono(), entry);
+            self.data.apply(env, entry);
+            if self.data.digest != digest {
+                env.fail(format!("it has no prefix of its primary's stream at {}", self.data.end()));
+            }
         }
+    }
+
+    fn fail_to_apply(&mut self, env: &mut Env, link: LinkId, entry: &Entry) {
+        let partly = env.one_in(2);
+        if partly {
+            // Neither the log nor the files get this part.
+            self.data.close_log(env.mono());
+            self.data.digest = DAMAGED;
+            entry.number().into_iter().for_each(|key| self.data.keys.set(key, true));
+        }
+        self.tell_replica(replica::Input::Unapplied { link, why: "'new': ERR unknown command".to_owned(), partly });
     }
 }

@@ -1,4 +1,6 @@
 //! The thread of the sync set, and its connections to the voters.
+//!
+//! The thread stands still while it stores a state on a slow disk. Replication and the clients go on meanwhile.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -28,10 +30,22 @@ pub(super) struct Thread {
     /// The state at the last beat.
     pub(super) view: Option<View>,
     inputs: VecDeque<Input>,
-    voters: BTreeMap<usize, Voter>,
     /// The scheduler doesn't run the thread before this time.
     runs_from: Mono,
+    ports: Ports,
+}
+
+/// The state that the thread keeps for its part.
+#[derive(Default)]
+struct Ports {
+    voters: BTreeMap<usize, Voter>,
     reported_at: Mono,
+    /// The number of the last state that was handed to the disk.
+    states: u64,
+    /// The write that the thread waits for.
+    awaited: Option<usize>,
+    /// The actions after it, each with the write that it waits for.
+    held: VecDeque<(usize, Action)>,
 }
 
 enum Voter {
@@ -48,16 +62,29 @@ impl Thread {
             return None;
         }
         let (id, saved) = folder.votes.clone().unwrap_or_else(|| (ReplId::random(&mut env.dice), Saved::default()));
-        let config = Config { id, addr: voter_at(env.host), min_replicas: 0, planted: planted!(env, SyncSet) };
+        let config = Config {
+            id,
+            addr: voter_at(env.host),
+            min_replicas: folder.settings.min_replicas,
+            planted: planted!(env, SyncSet),
+        };
         let identity = (id, saved.shard);
         let mut part = SyncSetPart::new(SyncSet::new(config, saved, env.dice.next_u64(), env.clock()));
         part.planted = planted!(env, Node);
-        let (inputs, voters, runs_from) = (VecDeque::new(), BTreeMap::new(), Mono(env.dice.below(60 * MS)));
-        Some(Box::new(Thread { part, identity, view: None, inputs, voters, runs_from, reported_at: Mono(0) }))
+        let runs_from = Mono(env.dice.below(env.pace.start.min(60 * MS)));
+        Some(Box::new(Thread {
+            part,
+            identity,
+            view: None,
+            inputs: VecDeque::new(),
+            runs_from,
+            ports: Ports::default(),
+        }))
     }
 
-    pub(super) fn wakes_at(&self, now: Mono) -> Mono {
-        self.part.wakes_at(now).max(self.runs_from)
+    /// `None` while it waits for the disk.
+    pub(super) fn wakes_at(&self, now: Mono) -> Option<Mono> {
+        self.ports.awaited.is_none().then(|| self.part.wakes_at(now).max(self.runs_from))
     }
 }
 
@@ -69,6 +96,21 @@ impl Server {
 
     pub(crate) fn has_all_writes(&self) -> bool {
         self.sync_set().is_some_and(|(own, view)| sync_set::has_all_writes(view, own))
+    }
+
+    /// Whether the machine takes its data for complete now. [`Server::sync_set`] shows the last beat.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.sync_set.as_ref().is_some_and(|thread| thread.part.is_loaded() && thread.part.view().is_complete)
+    }
+
+    pub(crate) fn tell_sync_set(&mut self, input: Input) {
+        self.data.tell_sync_set(input);
+    }
+
+    /// The scheduler doesn't run the thread for this time.
+    pub(crate) fn stall(&mut self, env: &Env, time: u64) {
+        let until = env.mono() + Duration::from_micros(time);
+        self.sync_set.iter_mut().for_each(|thread| thread.runs_from = thread.runs_from.max(until));
     }
 
     /// SYNCSET RETIRE. Returns whether it is accepted.
@@ -87,35 +129,58 @@ impl Server {
                 thread.inputs.push_back(Input::Asked { by: RequestId(socket.conn), request: *request });
             }
             (Some(Message::Verdict(reply)), Some(thread)) => {
-                thread.voters.insert(socket.peer, Voter::Connected(socket.conn, None));
+                thread.ports.voters.insert(socket.peer, Voter::Connected(socket.conn, None));
                 thread.inputs.push_back(Input::Replied { from: voter_at(socket.peer), reply: *reply });
             }
             (None | Some(Message::Refused), Some(thread)) if socket.end == End::Client => {
-                thread.voters.insert(socket.peer, Voter::PausedUntil(env.mono() + PAUSE));
+                thread.ports.voters.insert(socket.peer, Voter::PausedUntil(env.mono() + PAUSE));
             }
             _ => {}
         }
     }
 
+    pub(super) fn on_votes_written(&mut self, env: &mut Env) {
+        self.data.folder.on_votes_written(env);
+        let Some(mut thread) = self.sync_set.take() else { return self.witness.release(env, &self.data.folder) };
+        let written = self.data.folder.written;
+        thread.ports.awaited.take_if(|write| *write <= written);
+        let mut host = Turn { server: self, env, id: thread.identity.0, ports: &mut thread.ports };
+        while let Some((_, action)) = host.ports.held.pop_front_if(|(write, _)| *write <= written) {
+            host.act(action);
+        }
+        // The part looks at the disk with each input.
+        thread.inputs.push_back(Input::Timeout);
+        self.sync_set = Some(thread);
+    }
+
     /// Runs one turn of the thread's loop, if it has a reason to wake up.
     pub(super) fn run_sync_set(&mut self, env: &mut Env) -> bool {
-        let (now, has_orders) = (env.mono(), !self.data.orders.is_empty());
+        let (now, orders) = (env.mono(), self.data.orders.len());
         let is_used = self.data.commit_point.is_used.get();
         let wakes = |thread: &mut Box<Thread>| {
             if is_used && thread.part.is_idle_leader() {
                 thread.part.wake();
             }
-            now >= thread.runs_from && (has_orders || !thread.inputs.is_empty() || thread.part.wakes_at(now) <= now)
+            let may_run = now >= thread.runs_from && thread.ports.awaited.is_none();
+            may_run && (orders > 0 || !thread.inputs.is_empty() || thread.part.wakes_at(now) <= now)
         };
         let Some(mut thread) = self.sync_set.take_if(wakes) else { return false };
-        let Thread { part, identity: (id, _), view, inputs, voters, reported_at, .. } = &mut *thread;
-        let (orders, input) = (std::mem::take(&mut self.data.orders), inputs.pop_front());
-        let has_acted = has_orders || input.is_some();
-        let host = &mut Turn { server: self, env, id: *id, voters, reported_at };
-        orders.into_iter().for_each(|order| part.order(host, order));
-        input.into_iter().for_each(|input| part.take(host, input));
-        part.tick(host);
-        let beats = part.is_beat_due(now);
+        let Thread { part, identity: (id, _), view, inputs, ports, .. } = &mut *thread;
+        let has_acted = orders > 0 || !inputs.is_empty();
+        let host = &mut Turn { server: self, env, id: *id, ports };
+        for _ in 0..orders {
+            if let Some(order) = host.server.data.orders.pop_front_if(|_| host.ports.awaited.is_none()) {
+                host.env.note(|| format!("its sync set hears {order:?}"));
+                part.order(host, order);
+            }
+        }
+        if let Some(input) = inputs.pop_front_if(|_| host.ports.awaited.is_none()) {
+            part.take(host, input);
+        }
+        if host.ports.awaited.is_none() {
+            part.tick(host);
+        }
+        let beats = host.ports.awaited.is_none() && part.is_beat_due(now);
         if beats {
             if part.is_loaded() {
                 host.server.data.tend_record();
@@ -133,24 +198,55 @@ struct Turn<'a> {
     server: &'a mut Server,
     env: &'a mut Env,
     id: ReplId,
-    voters: &'a mut BTreeMap<usize, Voter>,
-    reported_at: &'a mut Mono,
+    ports: &'a mut Ports,
 }
 
 impl Turn<'_> {
     fn send(&mut self, to: usize, request: Request) {
         let now = self.env.mono();
-        let (conn, since) = match self.voters.get(&to) {
+        let (conn, since) = match self.ports.voters.get(&to) {
             Some(Voter::PausedUntil(until)) if now < *until => return,
             Some(Voter::Connected(conn, Some(since))) if now.since(*since) >= REPLY_TIMEOUT => {
                 self.env.close(*conn, End::Client);
                 (self.env.dial(to, Purpose::Votes), now)
             }
-            Some(Voter::Connected(conn, since)) => (*conn, since.unwrap_or(now)),
+            Some(Voter::Connected(conn, since)) if !self.env.one_in(self.env.odds.lost_vote) => {
+                (*conn, since.unwrap_or(now))
+            }
             _ => (self.env.dial(to, Purpose::Votes), now),
         };
-        self.voters.insert(to, Voter::Connected(conn, Some(since)));
-        self.env.send(conn, End::Client, Message::Vote(Box::new(request)));
+        self.ports.voters.insert(to, Voter::Connected(conn, Some(since)));
+        self.env.send_vote(conn, request);
+    }
+
+    fn act(&mut self, action: Action) {
+        let (server, env) = (&mut *self.server, &mut *self.env);
+        match action {
+            Action::Send { to, request } => {
+                if !matches!(request, Request::Propose { .. }) {
+                    env.note(|| format!("asks {}: {request:?}", to.host));
+                }
+                self.send(host_at(&to.host), request);
+            }
+            Action::Answer { by, reply } => env.send_verdict(by.0, reply),
+            Action::Rule(rule) => {
+                env.note(|| format!("{rule:?}"));
+                let end = server.data.end();
+                server.data.commit_point.apply(rule, end, env.mono());
+                server.count_acks();
+            }
+            Action::Lease { until } => server.data.commit_point.lease = server.data.commit_point.lease.max(until),
+            Action::Committed(upto) => server.data.commit_point.advance(upto),
+            Action::Follow(_) if server.data.folder.settings.is_directed => {}
+            Action::Follow(order) => drop(server.order(env, order)),
+            Action::Resume => drop(server.order(env, Order::Lead)),
+            Action::Reconfigure => {
+                server.reconfigure(env);
+                server.run_replication(env);
+            }
+            Action::Refuse => env.note(|| "refuses requests".to_owned()),
+            Action::Announce(event) => env.note(|| format!("{event:?}")),
+        }
     }
 }
 
@@ -166,7 +262,7 @@ impl Host for Turn<'_> {
     fn data(&mut self) -> Data {
         let (data, now) = (&self.server.data, self.env.mono());
         // A process that stood still has read nothing.
-        let is_heard = now.since(std::mem::replace(self.reported_at, now)) < 2 * BEAT;
+        let is_heard = now.since(std::mem::replace(&mut self.ports.reported_at, now)) < 2 * BEAT;
         let replicas = self.server.links.peers.values().filter_map(|peer| {
             Some(Replica {
                 id: peer.member?,
@@ -208,39 +304,24 @@ impl Host for Turn<'_> {
 
     fn store(&mut self, number: u64, saved: &Saved) -> bool {
         self.save(number, saved.clone());
+        let folder = &self.server.data.folder;
+        self.ports.awaited = Some(folder.last_write()).filter(|write| *write > folder.written);
         true
     }
 
-    fn save(&mut self, _: u64, saved: Saved) {
-        self.server.data.folder.votes = Some((self.id, saved));
+    fn save(&mut self, number: u64, saved: Saved) {
+        self.ports.states = number;
+        self.server.data.folder.write_votes(self.env, self.id, saved);
     }
 
-    /// Here, each state is durable at once.
     fn saved(&self) -> u64 {
-        u64::MAX
+        self.ports.states - self.server.data.folder.unwritten.len() as u64
     }
 
     fn perform(&mut self, action: Action) {
-        let (server, env) = (&mut *self.server, &mut *self.env);
-        match action {
-            Action::Send { to, request } => self.send(host_at(&to.host), request),
-            Action::Answer { by, reply } => env.send(by.0, End::Server, Message::Verdict(Box::new(reply))),
-            Action::Rule(rule) => {
-                env.note(|| format!("{rule:?}"));
-                let end = server.data.end();
-                server.data.commit_point.apply(rule, end, env.mono());
-                server.count_acks();
-            }
-            Action::Lease { until } => server.data.commit_point.lease = server.data.commit_point.lease.max(until),
-            Action::Committed(upto) => server.data.commit_point.advance(upto),
-            Action::Follow(order) => drop(server.order(env, order)),
-            Action::Resume => drop(server.order(env, Order::Lead)),
-            Action::Reconfigure => {
-                server.reconfigure(env);
-                server.run_replication(env);
-            }
-            Action::Refuse => env.note(|| "refuses requests".to_owned()),
-            Action::Announce(event) => env.note(|| format!("{event:?}")),
+        match self.ports.awaited {
+            Some(write) => self.ports.held.push_back((write, action)),
+            None => self.act(action),
         }
     }
 }

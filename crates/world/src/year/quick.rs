@@ -57,7 +57,7 @@ impl Year {
         match way {
             0 => self.world.stop(primary, Stop::Power),
             1 => self.world.freeze(primary, 3 * SECOND),
-            2 => self.world.partition(|paths| paths.isolate(&[primary])),
+            2 => self.world.isolate(&[primary]),
             3 => self.world.partition(|paths| others.iter().for_each(|other| paths.block(primary, *other))),
             _ => self.world.partition(|paths| others.iter().for_each(|other| paths.block(*other, primary))),
         }
@@ -78,13 +78,13 @@ impl Year {
             return Err(format!("writes stop for {} ms after the silence {way} of host {primary}", pause / MS));
         }
         self.world.pass(3 * SECOND)?;
-        self.world.partition(Paths::heal);
+        self.world.heal();
         self.world.start(primary);
         Ok(())
     }
 
     fn patience(&self, host: usize) -> u64 {
-        let patience = self.machine(host).patience(self.world.mono_at(host));
+        let patience = self.machine(host).patience(self.world.clock_at(host).mono);
         patience.map_or(u64::MAX, |patience| patience.as_micros() as u64)
     }
 
@@ -122,9 +122,9 @@ impl Year {
     /// The replicas lose their primary one after the other, so the majority hears it at each moment.
     fn flap_in_turn(&mut self, primary: usize, replicas: &[usize]) -> Result<(), String> {
         for replica in replicas.iter().cycle().take(6) {
-            self.world.partition(|paths| paths.cut(primary, *replica));
+            self.world.cut(primary, *replica);
             self.write_for(600 * MS)?;
-            self.world.partition(Paths::heal);
+            self.world.heal();
             self.write_for(50 * MS)?;
         }
         Ok(())
@@ -141,7 +141,7 @@ impl Year {
             let time = self.world.pick(&[50, 150, 300, 600]) * MS;
             self.write_for(time)?;
         }
-        self.world.partition(Paths::heal);
+        self.world.heal();
         Ok(())
     }
 
