@@ -25,7 +25,7 @@ use crate::workspace;
 /// The file with the counts, from the repository's root.
 const FILE: &str = "bench/counts.toml";
 /// Writes the file anew, with a build like that of `.ci/run`.
-const COMMAND: &str = "CARGO_INCREMENTAL=0 cargo xtask bench counts --write";
+const COMMAND: &str = "cargo xtask bench counts --write";
 
 /// Growth of the instructions per request that is reported, as a share.
 const TOLERANCE: f64 = 0.02;

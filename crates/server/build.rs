@@ -17,9 +17,10 @@ fn main() {
     for source in &sources {
         println!("cargo::rerun-if-changed={}", source.display());
     }
-    let profile = match std::env::var("OPT_LEVEL").as_deref() {
-        Ok("3") => "dist",
-        Ok("2") => "release",
+    // Cargo names only the profile from which this one inherits.
+    let profile = match (std::env::var("PROFILE").as_deref(), std::env::var("OPT_LEVEL").as_deref()) {
+        (Ok("release"), Ok("3")) => "dist",
+        (Ok("release"), _) => "release",
         _ => "dev",
     };
     println!("cargo::rustc-env=QUORATE_PROFILE={profile}");

@@ -2,7 +2,7 @@
 
 use std::process::{Command, ExitCode};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use crate::ci::build;
 use crate::process::exit_code_of;
@@ -12,8 +12,12 @@ use crate::workspace;
 pub(crate) fn run(words: &[String]) -> Result<ExitCode> {
     // Instructions are counted in the build of the tests, and don't depend on the benchmark's speed.
     let mut bench = if words.first().is_some_and(|word| word == "counts") {
-        build::build(build::PROGRAMS)?;
-        Command::new(build::program("quorate-bench")?)
+        let mut cargo = build::cargo();
+        cargo.envs(build::SETTINGS).args(["build", "--workspace"]).args(build::PROGRAMS);
+        ensure!(cargo.status()?.success(), "the build has failed");
+        let mut counts = Command::new(build::program("quorate-bench")?);
+        counts.envs(build::SETTINGS);
+        counts
     } else {
         optimized()?
     };

@@ -94,8 +94,7 @@ fn spawn(step: &Step) -> Result<Tally> {
     let program = format!("/proc/{}/exe", std::process::id());
     let mut command = Command::new("nice");
     command.args(["-n", if step.lane == Lane::Idle { "19" } else { "0" }, &program, "ci", step.name, "--report"]);
-    // Incremental builds take a third longer and inline less, so their instructions could not be compared.
-    command.env("CARGO_INCREMENTAL", "0");
+    command.envs(build::SETTINGS);
     let out = File::create(&log)?;
     if step.lane == Lane::Main {
         println!("== {}", step.name);

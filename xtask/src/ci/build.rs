@@ -17,6 +17,11 @@ use crate::workspace;
 pub(crate) const PROGRAMS: &[&str] = &["--bins", "--test", "it"];
 pub(crate) const EVERYTHING: &[&str] = &["--all-targets"];
 
+/// The environment of CI's builds. They are not incremental, so they need no small units and no link-time optimization of these.
+/// That saves a third of the time. Instructions can be compared only between builds with these settings.
+pub(crate) const SETTINGS: [(&str, &str); 3] =
+    [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1"), ("CARGO_PROFILE_DEV_LTO", "off")];
+
 /// The result of a build.
 pub(crate) struct Build {
     /// Fails if there was a warning.
