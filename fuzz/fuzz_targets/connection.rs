@@ -14,7 +14,8 @@ use std::time::{Duration, Instant};
 use libfuzzer_sys::{Corpus, fuzz_target};
 use quorate_commands::{Args, Flags, Group, TABLE};
 use quorate_resp::Requests;
-use quorate_server::data::request::{dispatch, table};
+use quorate_server::data::request::call::functions;
+use quorate_server::data::request::dispatch;
 use quorate_server::os::allocator::Jemalloc;
 use quorate_server::program::command_line::Options;
 use quorate_server::program::start;
@@ -26,18 +27,45 @@ static ALLOCATOR: Jemalloc = Jemalloc;
 
 const NAME: u8 = 0xFF;
 const OF_THE_SERVER: &[&str] = &[
-    "multi", "exec", "discard", "watch", "unwatch", "select", "hello", "reset", "quit", "ping", "echo", "subscribe", "psubscribe",
-    "ssubscribe", "unsubscribe", "publish", "spublish", "pubsub", "client reply", "client tracking", "client caching", "client setname",
-    "info", "command", "wait", "flushdb", "swapdb", "memory usage", "object",
+    "multi",
+    "exec",
+    "discard",
+    "watch",
+    "unwatch",
+    "select",
+    "hello",
+    "reset",
+    "quit",
+    "ping",
+    "echo",
+    "subscribe",
+    "psubscribe",
+    "ssubscribe",
+    "unsubscribe",
+    "publish",
+    "spublish",
+    "pubsub",
+    "client reply",
+    "client tracking",
+    "client caching",
+    "client setname",
+    "info",
+    "command",
+    "wait",
+    "flushdb",
+    "swapdb",
+    "memory usage",
+    "object",
 ];
 const SETTINGS: &str = "bind 127.0.0.1\nsave \"\"\nloglevel nothing\nnetwork-threads 1\nmaxmemory 256mb\nmaxmemory-policy allkeys-random\n\
     proto-max-bulk-len 1mb\nclient-output-buffer-limit normal 1mb 0 0\n";
 
-static NAMES: LazyLock<Vec<&str>> = LazyLock::new(|| TABLE.iter().map(|spec| spec.name).chain(OF_THE_SERVER.iter().copied()).collect());
+static NAMES: LazyLock<Vec<&str>> =
+    LazyLock::new(|| TABLE.iter().map(|spec| spec.name).chain(OF_THE_SERVER.iter().copied()).collect());
 
 /// The normal port of the standalone server and of a node, and the plain ports of two nodes.
 static PORTS: LazyLock<[u16; 4]> = LazyLock::new(|| {
-    table::set_server_commands(quorate_server::admin::table());
+    functions::set_server_commands(quorate_server::admin::table());
     let folder = std::env::temp_dir().join(format!("quorate-fuzz-{}", std::process::id()));
     std::fs::create_dir_all(&folder).expect("a temporary directory can be created");
     let (alone, ports) = (free_port(), [(); 3].map(|()| [(); 3].map(|()| free_port())));
@@ -51,7 +79,9 @@ static PORTS: LazyLock<[u16; 4]> = LazyLock::new(|| {
     });
     for lines in nodes.chain([format!("port {alone}\n")]) {
         let lines = format!("{lines}{SETTINGS}dir {:?}\n", folder).into_bytes();
-        std::thread::spawn(|| panic!("a server has ended: {:?}", start::run(&Options { file: None, from_stdin: false, lines })));
+        std::thread::spawn(|| {
+            panic!("a server has ended: {:?}", start::run(&Options { file: None, from_stdin: false, lines }))
+        });
     }
     let began = Instant::now();
     for port in [alone, plain_0, plain_1] {
@@ -70,7 +100,10 @@ fn is_harmless(stream: &[u8]) -> bool {
     while let Some(request) = requests.read() {
         let Ok(command) = dispatch::resolve(Args::new(&request.words)) else { continue };
         let spec = command.spec;
-        if spec.flags.has(Flags::ADMIN) || matches!(spec.group, Group::Scripting | Group::Cluster) || spec.name == "migrate" {
+        if spec.flags.has(Flags::ADMIN)
+            || matches!(spec.group, Group::Scripting | Group::Cluster)
+            || spec.name == "migrate"
+        {
             return false;
         }
     }

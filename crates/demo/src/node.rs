@@ -85,7 +85,9 @@ impl Node {
     }
 
     pub(crate) fn info(&mut self) -> Result<Info> {
-        Ok(Info::read(&self.call(&["INFO"])?))
+        let info = Info::read(&self.call(&["INFO"])?);
+        ensure!(info.get("master_repl_offset").is_some(), "INFO has no master_repl_offset");
+        Ok(info)
     }
 
     /// Whether it answers, and is in sync with the server at this port.

@@ -99,7 +99,10 @@ impl Balance {
 
     fn read(reply: &Reply) -> Option<Balance> {
         let text = |name| reply.field(name).map(Reply::text);
-        let list = |name| Some(reply.field(name)?.items().iter().map(Reply::text).collect());
+        let list = |name| match reply.field(name)? {
+            Reply::Array(items) => Some(items.iter().map(Reply::text).collect()),
+            _ => None,
+        };
         Some(Balance {
             state: text("state")?,
             coordinator: text("coordinator")?,

@@ -440,6 +440,9 @@ impl Cluster {
             lacks: Vec::new(),
         };
         let Some((coordinating, settings)) = coordinating.zip(self.config.balance.as_ref()) else { return view };
+        if !has_plan && !matches!(view.state, "paused" | "waiting") {
+            return view;
+        }
         let wishes = coordinating.wishes(settings, limits);
         let table = Table::new(&coordinating.planned, &wishes);
         if has_plan {
@@ -454,7 +457,7 @@ impl Cluster {
                      cluster-balance-by and cluster-slot-stats-enabled alike at all nodes"
                 ));
             }
-        } else if matches!(view.state, "paused" | "waiting") {
+        } else {
             view.plan.extend(table.next_change().map(|change| change.to_string()));
         }
         view

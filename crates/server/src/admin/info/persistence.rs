@@ -28,8 +28,9 @@ pub(super) fn persistence(lines: &mut Lines, Subject { server, .. }: &Subject<'_
         DiskState::BlocksWrites => "blocks_writes",
     };
     lines.word("disk_status", disk);
-    lines.field("current_cow_peak", progress.map_or(0, Progress::old_bytes));
-    lines.field("current_cow_size", progress.map_or(0, Progress::old_bytes));
+    let old_bytes = progress.map_or(0, Progress::old_bytes);
+    lines.field("current_cow_peak", old_bytes);
+    lines.field("current_cow_size", old_bytes);
     lines.field("current_cow_size_age", 0);
     lines.field("current_fork_perc", Decimal(progress.map_or(0.0, Progress::percent), ""));
     lines.field("current_save_keys_processed", progress.map_or(0, Progress::keys));
