@@ -149,12 +149,21 @@ pub fn fields(reply: &Reply) -> BTreeMap<String, String> {
     items(reply).as_chunks().0.iter().map(|[name, value]| (shown(name), shown(value))).collect()
 }
 
+/// The first words of the errors that tests expect.
+const ERROR_CODES: &str = "ASK BUSY BUSYKEY CLUSTERDOWN CROSSSLOT DENIED ERR EXECABORT IOERR LOADING MASTERDOWN MISCONF MOVED NOAUTH \
+                           NOPERM NOREPLICAS NOSCRIPT OOM READONLY REDIRECT TRYAGAIN UNBLOCKED WRONGPASS WRONGTYPE";
+
 /// A reply in one line: `OK`, `ERR no`, `7`, `nil`, `[a b]`, a map as `%[key value]`, and a push as `>[message a b]`.
+/// A string that looks like an error gets a `+`, so that no test takes it for one.
 pub fn shown(reply: &Reply) -> String {
     let list = |items: &[Reply]| format!("[{}]", items.iter().map(shown).collect::<Vec<_>>().join(" "));
     match reply {
-        Reply::Simple(text) | Reply::Bulk(text) | Reply::Error(text) | Reply::Verbatim(_, text) => {
-            String::from_utf8_lossy(text).into()
+        Reply::Error(text) => String::from_utf8_lossy(text).into(),
+        Reply::Simple(_) | Reply::Bulk(_) | Reply::Verbatim(..) => {
+            let text = reply.text();
+            let has_code = |code: &str| text.strip_prefix(code).is_some_and(|rest| rest.starts_with(' '));
+            let is_like_error = text.starts_with(char::is_uppercase) && ERROR_CODES.split(' ').any(has_code);
+            if is_like_error { format!("+{text}") } else { text }
         }
         Reply::Int(number) => number.to_string(),
         Reply::Null => "nil".to_owned(),
@@ -165,5 +174,16 @@ pub fn shown(reply: &Reply) -> String {
             format!("%{}", list(&items))
         }
         other => format!("{other:?}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_error_is_shown_as_one() {
+        let replies = [Reply::Error, Reply::Simple, Reply::Bulk].map(|kind| shown(&kind(b"NOPERM no".to_vec())));
+        assert_eq!(replies, ["NOPERM no", "+NOPERM no", "+NOPERM no"]);
     }
 }

@@ -48,10 +48,14 @@ impl Traffic {
         self.steps.fetch_add(1, Relaxed);
     }
 
+    pub fn steps(&self) -> u64 {
+        self.steps.load(Relaxed)
+    }
+
     /// Waits until the clients have made so many more steps.
     #[track_caller]
     pub fn await_steps(&self, more: u64) {
-        let goal = self.steps.load(Relaxed) + more;
-        await_that("the clients go on", || self.steps.load(Relaxed) >= goal);
+        let goal = self.steps() + more;
+        await_that("the clients go on", || self.steps() >= goal);
     }
 }

@@ -79,12 +79,20 @@ impl Wire {
 
     /// The first bytes that have arrived, without reading them. `None` if there are none, and the connection is open.
     pub fn arrived(&self) -> Option<String> {
+        self.peek().map(|peeked| String::from_utf8_lossy(&peeked.unwrap_or_default()).into_owned())
+    }
+
+    /// Whether the server has closed the connection, which must not be a reset.
+    pub fn has_ended(&self) -> bool {
+        self.peek().is_some_and(|peeked| peeked.expect("the connection ends in order").is_empty())
+    }
+
+    fn peek(&self) -> Option<std::io::Result<Vec<u8>>> {
         let mut bytes = [0; 256];
         self.0.set_nonblocking(true).expect("the socket is open");
-        let peeked = self.0.peek(&mut bytes);
+        let peeked = self.0.peek(&mut bytes).map(|count| bytes[..count].to_vec());
         self.0.set_nonblocking(false).expect("the socket is open");
-        let is_silent = peeked.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
-        (!is_silent).then(|| String::from_utf8_lossy(&bytes[..peeked.unwrap_or(0)]).into_owned())
+        Some(peeked).filter(|peeked| !peeked.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock))
     }
 
     pub fn is_silent(&self) -> bool {

@@ -211,7 +211,10 @@ fn what_is_denied_is_denied_wherever_it_is_asked() {
     ]);
     server.order("ACL SETUSER u -set");
     let told = client.ask("EXEC");
-    assert!(told.contains("allowed for the following reason: no permission to execute the command"), "{told}");
+    assert!(
+        told.contains("no longer allowed for the following reason: no permission to execute the command"),
+        "{told}"
+    );
     assert_eq!(server.ask("GET a"), "1");
     let log = server.ask("ACL LOG 1");
     assert!(log.contains("reason command context multi object set username u"), "{log}");
@@ -310,7 +313,7 @@ fn keys_are_handed_over_as_a_user() {
         for (key, password, reply) in [("moved", "wrong", "WRONGPASS"), ("other", "p", "NOPERM"), ("moved", "p", "OK")]
         {
             let said = here.ask(&format!("MIGRATE 127.0.0.1 {} {key} 0 30000 AUTH2 mover {password}", there.port()));
-            assert!(said.contains(reply), "{said}");
+            assert!(if reply == "OK" { said == reply } else { said.contains(reply) }, "{said}");
         }
         assert_eq!([there.ask("GET moved"), here.ask("EXISTS moved other")], ["v", "1"]);
         there.order("ACL SETUSER default +@all; FLUSHALL");

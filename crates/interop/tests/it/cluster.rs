@@ -8,7 +8,7 @@ use quorate_client::Reply;
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::cluster::{addresses, ask_any, lone, start_all};
 use quorate_interop::peers::has_program;
-use quorate_interop::{Make, Nodes, Ran, Server, assert_in_time, await_data, await_that};
+use quorate_interop::{Make, Nodes, Ran, Server, TIMEOUT, Talk, assert_in_time, await_data, await_that};
 
 const MIXED: [Make; 6] = [Ours, Redis, Ours, Redis, Ours, Redis];
 const KEYS: usize = 300;
@@ -96,8 +96,12 @@ fn a_replica_whose_primary_dies_as_soon_as_it_has_its_data_takes_over() {
     nodes.nodes.push(Some(lone(&[])));
     nodes.node(3).meet(nodes.node(0));
     nodes.await_all("all know each other", |node| node.cluster_info("cluster_known_nodes") == "4");
+    let (mut replica, deadline) = (nodes.node(3).connect(), Instant::now() + TIMEOUT);
     nodes.node(3).replicate(nodes.node(0));
-    nodes.node(3).await_link();
+    // With a pause, the link would be older when the primary dies.
+    while replica.info("master_link_status") != "up" {
+        assert_in_time!(Instant::now() < deadline, "{}", nodes.node(3).log());
+    }
     nodes.kill(0);
     await_data("the cluster has all keys", || has_all_keys(&nodes));
 }

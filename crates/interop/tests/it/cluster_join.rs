@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_interop::cluster::{form, node, slot};
+use quorate_interop::cluster::{ask_owner, form, node, slot};
 use quorate_interop::steady::{Plan, Steady};
 use quorate_interop::{
     Make, Nodes, Server, assert_in_time, await_data, await_that, free_port, is_measurement, memory_of, tool,
@@ -81,8 +81,10 @@ fn nodes_find_each_other_again_when_all_have_new_addresses() {
     nodes.push(start(free_ports(1)[0], &seeds, ""));
     assert_eq!(await_cluster(&nodes), id, "a later node joins the cluster");
     nodes[0].write_keys(KEYS);
-    await_that("each replica is linked", || nodes[..6].iter().all(|node| node.is_primary() || node.is_linked()));
+    await_data("each replica is linked", || nodes[..6].iter().all(|node| node.is_primary() || node.is_linked()));
 
+    // No node may see another one end.
+    nodes.iter().for_each(|node| node.signal("-STOP"));
     nodes.iter_mut().for_each(Server::kill);
     let seeds = free_ports(7);
     for (node, ports) in nodes.iter_mut().zip(&seeds) {
@@ -193,7 +195,9 @@ fn one_command_recovers_a_cluster_that_has_lost_its_majority() {
     recover("--yes").must();
 
     let of_first = (0..KEYS).map(|number| format!("key:{number}")).filter(|key| slot(key.as_bytes()) < 5461);
-    assert_eq!(nodes[0].lost_keys(KEYS), Vec::from_iter(of_first));
+    let (lost, mut router) = (nodes[0].lost_keys(KEYS), nodes[0].router());
+    assert_eq!(lost, Vec::from_iter(of_first));
+    lost.iter().for_each(|key| assert_eq!(ask_owner(&mut router, &format!("GET {key}")), "nil"));
     nodes[0].write_keys(KEYS);
 }
 

@@ -59,8 +59,8 @@ fn redis_cli_removes_nodes_without_and_with_replicas() {
                 node.ask("CLUSTER NODES").lines().any(|line| line.contains(&format!("slave {id}")))
             });
         }
-        let text = redis_cli(&format!("del-node {} {id}", cluster.node(1).address())).must();
-        assert!(!text.contains("ERR"), "{text}");
+        let ran = redis_cli(&format!("del-node {} {id}", cluster.node(1).address()));
+        assert!(ran.is_ok() && !ran.said().contains("ERR"), "{}", ran.said());
         cluster.nodes[spare] = None;
         cluster.await_all("no node knows the removed one", |node| !knows(node, &id));
     }

@@ -21,7 +21,7 @@ struct Told {
 
 fn write(mut client: Client, writer: usize, from: u64, traffic: &Traffic) -> Told {
     let mut told = Told { acknowledged: from, sent: from };
-    loop {
+    while traffic.goes_on() {
         told.sent += 1;
         let requests = format!("MULTI\r\nINCR counter:{writer}\r\nRPUSH list:{writer} {}\r\nEXEC\r\n", told.sent);
         client.push_bytes(requests.as_bytes());
@@ -31,6 +31,7 @@ fn write(mut client: Client, writer: usize, from: u64, traffic: &Traffic) -> Tol
         told.acknowledged = told.sent;
         traffic.step();
     }
+    told
 }
 
 fn nothing_is_lost_with(lines: &str) {

@@ -39,7 +39,12 @@ fn suffer_with(options: &[&str], name: &str, answer: Vec<u8>, close: bool, keys_
         hears.recv_timeout(TIMEOUT).unwrap_or_else(|_| panic!("{name}: the replica never {time}"));
     }
     // The replica may have asked for another snapshot, which takes a moment to load.
-    await_that(&format!("{name}: the replica answers"), || client.ask("PING") == "PONG");
+    let mut said = String::new();
+    await_that(&format!("{name}: the replica answers"), || {
+        said = client.ask("PING");
+        !said.starts_with("LOADING")
+    });
+    assert_eq!(said, "PONG", "{name}");
     let used = client.figure("used_memory");
     assert!(used < 64 << 20, "{name}: {used} bytes");
     client.ask("REPLICAOF NO ONE");

@@ -43,7 +43,8 @@ fn the_tail_of_an_old_primary_is_set_aside_and_replayed_in_its_databases() {
 
         let refused = tool(&format!("set-aside replay {file} {}", old.address()));
         ["--skip 0", "READONLY"].iter().for_each(|text| refused.require(1, text));
-        tool(&format!("set-aside replay {file} {address}")).require(0, "Applied 3 writes; 1 left out, 0 failed");
+        let said = tool(&format!("set-aside replay {file} {address}")).must();
+        assert!(said.starts_with("Applied 3 writes; 1 left out, 0 failed"), "{said}");
         assert_eq!(new.ask("SELECT 3; MGET shared a; SELECT 4; GET b; SELECT 5; GET c"), "OK; [2 1]; OK; 2; OK; 3");
 
         assert_eq!(tool(&format!("set-aside remove {file} {}", old.file().display())).code, Some(1));

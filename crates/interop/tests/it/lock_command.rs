@@ -21,6 +21,12 @@ fn three() -> Vec<Server> {
     (0..3).map(|_| Server::start(&[])).collect()
 }
 
+/// The standard output belongs to the command.
+#[track_caller]
+fn require_own_error(ran: &Ran, text: &str) {
+    assert!(ran.code == Some(122) && ran.errors.contains(text), "{:?}: {}", ran.code, ran.said());
+}
+
 #[test]
 fn the_command_runs_under_the_lock_with_its_token_and_ends_with_its_own_status() {
     let (servers, mut last) = (three(), 0);
@@ -56,7 +62,7 @@ fn each_reason_to_run_nothing_has_its_status() {
     }
     for (list, said) in [("", "is no address"), ("127.0.0.1:1,127.0.0.1:2", "list 1 or 3"), ("127.0.0.1:1", "refused")]
     {
-        Ran::of(quorate("lock r -- true").env("QUORATE_LOCK_NODES", list)).require(122, said);
+        require_own_error(&Ran::of(quorate("lock r -- true").env("QUORATE_LOCK_NODES", list)), said);
     }
 }
 
@@ -100,5 +106,5 @@ fn a_lock_on_a_durable_shard_outlives_its_primary() {
 
     // Without durable writes, a failover could lose the lock.
     let alone = Server::start(&[]);
-    run(&format!("--shard {} r -- true", alone.address())).require(122, "sync-replication yes");
+    require_own_error(&run(&format!("--shard {} r -- true", alone.address())), "sync-replication yes");
 }

@@ -275,7 +275,7 @@ fn a_relayed_connection_ends_together_with_its_last_reply() {
             old.signal("-TERM");
         }
         // A pool of connections looks like this before it hands one out.
-        if wire.arrived().is_some_and(|bytes| bytes.is_empty()) {
+        if wire.has_ended() {
             return assert!(old.await_end());
         }
     }

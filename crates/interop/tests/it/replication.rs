@@ -132,8 +132,9 @@ fn write_for_a_while(server: &Server, seed: u64) {
     // The time only determines how much is written. The test does not measure speed.
     let until = Instant::now() + Duration::from_secs(setting("QUORATE_SECONDS", 2));
     under_writes(server, seed, |traffic| {
+        wait_until("the clients have written", || traffic.steps() > 100);
         while Instant::now() < until {
-            traffic.await_steps(100);
+            pause();
         }
     });
 }
@@ -143,10 +144,11 @@ fn cut_links(primary: &Server, replicas: u64, seed: u64) {
     for cut in 0..3 {
         let (partial, full) = (primary.figure("sync_partial_ok"), primary.figure("sync_full"));
         under_writes(primary, seed + cut, |traffic| {
-            traffic.await_steps(1);
+            wait_until("the clients write", || traffic.steps() > 0);
             primary.ask("CLIENT KILL TYPE replica");
             wait_until("the links are taken up again", || primary.figure("sync_partial_ok") >= partial + replicas);
         });
+        assert!(replicas > 1 || primary.figure("sync_partial_ok") == partial + 1, "the link has broken again");
         assert_eq!(primary.figure("sync_full"), full, "an unnecessary full sync");
     }
 }
@@ -326,7 +328,7 @@ fn a_killed_primary_has_passed_on_all_that_it_acknowledged() {
         let mut client = primary.connect();
         let write =
             |number: &u64| matches!(client.call(&["SET", &format!("{thread}:{number}"), "v"]), Ok(Reply::Simple(_)));
-        (0..).take_while(write).inspect(|_| traffic.step()).count()
+        (0..).take_while(|_| traffic.goes_on()).take_while(write).inspect(|_| traffic.step()).count()
     };
     let acknowledged = Traffic::during(4, writer, |traffic| {
         traffic.await_steps(5000);

@@ -31,7 +31,9 @@ fn kill_while_counting(primary: &mut Server) -> i64 {
     let port = primary.port();
     let counter = |_, traffic: &Traffic| {
         let (mut client, mut seen) = (connect(port), 0);
-        while let Ok(Reply::Int(number)) = client.call(&["INCR", "counter"]) {
+        while traffic.goes_on()
+            && let Ok(Reply::Int(number)) = client.call(&["INCR", "counter"])
+        {
             seen = number;
             traffic.step();
         }

@@ -14,7 +14,7 @@ fn replicas_change_shards_and_leave_the_cluster_while_their_primaries_go_on() {
     set(second, "a", "2");
     let term = sync_set(first, "term");
 
-    nodes[3].replicate(second);
+    nodes[3].order(&format!("CLUSTER REPLICATE {}", second.id()));
     await_members(second, 3);
     await_members(first, 2);
 

@@ -88,7 +88,7 @@ fn wait_counts_the_replicas_that_have_the_writes_from_before() {
 fn a_scan_misses_no_key_across_a_handover() {
     let [old, _new] = pair(LONG);
     let mut client = old.connect();
-    client.fill(100, (0..300).flat_map(|key| [format!("SADD {{a}}set member{key}"), format!("SET {{a}}{key} 1")]));
+    (0..300).for_each(|key| assert_eq!(client.ask(&format!("SADD {{a}}set member{key}; SET {{a}}{key} 1")), "1; OK"));
     let mut scans = ["SCAN", "SSCAN {a}set"].map(|command| (command, "0".to_owned(), BTreeSet::new()));
     let mut step = |(command, cursor, found): &mut (&str, String, BTreeSet<String>)| {
         let said = client.ask(&format!("{command} {cursor} COUNT 50")).replace(['[', ']'], "");
