@@ -50,7 +50,7 @@ pub struct Options {
 
 impl Options {
     /// # Errors
-    /// A program or a privilege is missing, or no day fits the self.
+    /// A program or a privilege is missing, or no day fits the options.
     pub fn run(mut self) -> Result<Score, String> {
         let existing = |path: &PathBuf| path.canonicalize().map_err(|error| format!("{}: {error}", path.display()));
         let builds = Builds {
