@@ -194,6 +194,8 @@ pub fn limit_exclusively(data: &Data, exclusive: &mut quorate_keyspace::Exclusiv
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data::clients::prefixes::Prefixes;
+    use crate::data::clients::tracking::{Mode, Tracking};
     use crate::data::push::trackers::Trackers;
 
     fn tracking(client: u64, mode: Mode, noloop: bool) -> Tracking {
