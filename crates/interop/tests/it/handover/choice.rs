@@ -111,8 +111,12 @@ fn a_primary_writes_again_as_soon_as_an_attempt_to_replace_it_has_failed() {
         sentinel.order("SENTINEL DEBUG ELECTION-TIMEOUT 300000");
     }
     primary.kill();
-    let has_failed = |sentinel: &Server| sentinel.log().contains("-failover-abort-no-good-slave");
-    await_that("an elected Sentinel finds no replica", || deployment.sentinels.iter().any(has_failed));
+    let aborted = |why: &str| {
+        let event = format!("-failover-abort-{why}");
+        deployment.sentinels.iter().filter(|sentinel| sentinel.log().contains(&event)).count()
+    };
+    // Sentinels that know no replica don't stand again after a split vote.
+    await_that("the attempt has failed", || aborted("no-good-slave") > 0 || aborted("not-elected") == 3);
     primary.restart();
     await_that("all Sentinels confirm it again", || primary.info("tenure_monitors") == "3");
     primary.order("SET key value");
