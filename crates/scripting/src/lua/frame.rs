@@ -208,7 +208,7 @@ impl<'f> Frame<'f> {
         assert!(self.kind(index) == Kind::Table, "the caller has checked that this is a table");
     }
 
-    /// Ensures that there is room for another value.
+    /// Ensures that there is room for two more values.
     #[inline]
     fn room(&mut self) {
         // SAFETY: the state is valid. If the stack exceeds its limit, Luau raises an error.
@@ -467,25 +467,23 @@ impl<'f> Frame<'f> {
     /// Sets `KEYS` and `ARGV` for the running script. Both tables stay the same objects, because compiled scripts refer
     /// to them. Changes that an earlier script made to them are removed.
     pub(crate) fn set_call_globals(&mut self, keys: &[&[u8]], argv: &[&[u8]]) {
+        let table = self.top() + 1;
+        self.room();
         for (name, strings) in [(c"KEYS", keys), (c"ARGV", argv)] {
-            self.push_globals();
-            let globals = self.top();
-            self.raw_get_field(globals, name);
-            let table = self.top();
-            self.expect_table(table);
-            self.set_readonly(table, false);
-            self.push_nil();
-            self.room();
-            // SAFETY: there is a table with nothing above it, and room for one string at a time.
+            // SAFETY: there is room for the table and for one value above it, and the table's type is checked before its use.
             unsafe {
+                let kind = ffi::lua_rawgetfield(self.state, ffi::LUA_GLOBALSINDEX, name.as_ptr());
+                assert!(kind == ffi::LUA_TTABLE, "no script can replace a global");
+                ffi::lua_setreadonly(self.state, table, 0);
+                ffi::lua_pushnil(self.state);
                 ffi::lua_setmetatable(self.state, table);
                 ffi::lua_cleartable(self.state, table);
                 for (string, position) in strings.iter().zip(1..) {
                     ffi::lua_pushlstring_(self.state, string.as_ptr().cast::<c_char>(), string.len());
                     ffi::lua_rawseti_(self.state, table, position);
                 }
+                ffi::lua_settop(self.state, table - 1);
             }
-            self.pop(2);
         }
     }
 
