@@ -5,9 +5,9 @@
 //! Metatables are ignored, so writing a reply runs no code.
 
 use quorate_resp::{Protocol, ReplyWriter};
+use quorate_values::DoubleText;
 
 use crate::lua::{Frame, Kind};
-use crate::number::text_shortest;
 
 /// Maximum nesting of tables in a reply. Redis' limit is the size of its Lua stack, about 8000.
 const MAX_DEPTH: usize = 1000;
@@ -85,7 +85,7 @@ impl Writer<'_, '_, '_> {
         self.frame.pop(1);
         if self.frame.raw_get_field(table, c"double") == Kind::Number {
             let number = self.frame.number(self.frame.top()).unwrap_or_default();
-            self.writer.double_text(text_shortest(number).as_bytes());
+            self.writer.double_text(DoubleText::shortest(number).as_bytes());
             return Answer::Value;
         }
         self.frame.pop(1);

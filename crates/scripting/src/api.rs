@@ -1,12 +1,12 @@
 //! The `redis` table, through which a script reaches the server. Valkey calls it `server`.
 
 use quorate_resp::Protocol;
+use quorate_values::DoubleText;
 use smallvec::SmallVec;
 
 use crate::host::{Host, LogLevel, Replicate};
 use crate::library;
 use crate::lua::{Frame, Kind, Raised, Results};
-use crate::number::text_shortest;
 use crate::reply::{self, Pushed, push_error};
 use crate::sandbox::{Whose, World, raise_nonexistent};
 use crate::session::Session;
@@ -133,7 +133,7 @@ fn arguments<'f: 'n, 'n>(frame: &mut Frame<'f>, numbers: &'n mut SmallVec<[u8; 6
             Kind::String => argv.push(frame.arg_bytes(index).unwrap_or_default()),
             Kind::Number => {
                 let start = numbers.len();
-                numbers.extend_from_slice(text_shortest(frame.number(index).unwrap_or_default()).as_bytes());
+                numbers.extend_from_slice(DoubleText::shortest(frame.number(index).unwrap_or_default()).as_bytes());
                 places.push((argv.len(), start, numbers.len()));
                 argv.push(b"");
             }

@@ -209,7 +209,9 @@ impl Failure {
             }
             Kind::String => text.extend_from_slice(&crate::dialect::to_lua51(frame.bytes(1).unwrap_or_default())),
             Kind::Number => {
-                text.extend_from_slice(crate::number::text_g(frame.number(1).unwrap_or_default(), 14).as_bytes());
+                text.extend_from_slice(
+                    quorate_values::DoubleText::general(frame.number(1).unwrap_or_default(), 14).as_bytes(),
+                );
             }
             Kind::Boolean => text.extend_from_slice(if frame.truthy(1) { b"true" } else { b"false" }),
             Kind::Nil | Kind::None => text.extend_from_slice(b"nil"),

@@ -70,6 +70,6 @@ mod tests {
     fn a_seed_gives_the_numbers_that_redis_gives() {
         let mut generator = Rand48::new(10);
         let fraction = f64::from(generator.next() % MOST) / f64::from(MOST);
-        assert_eq!(crate::number::text_g(fraction, 14).as_bytes(), b"0.87885112309775");
+        assert_eq!(quorate_values::DoubleText::general(fraction, 14).as_bytes(), b"0.87885112309775");
     }
 }

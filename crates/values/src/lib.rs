@@ -28,8 +28,8 @@ pub use limits::Limits;
 pub use list::{List, Node, NodeRef};
 pub use listpack::Listpack;
 pub use number::{
-    LongDouble, double_as_integer, parse_double, parse_double_bound, parse_i64, parse_u64, parse_u64_leniently,
-    write_double, write_double_17g, write_double_fixed, write_i64, write_u64,
+    DoubleText, LongDouble, double_as_integer, parse_double, parse_double_bound, parse_i64, parse_u64,
+    parse_u64_leniently, write_double, write_double_17g, write_double_fixed, write_i64, write_u64,
 };
 pub use set::{Set, SetView};
 pub use size_class::{growth_class, set_page_size, size_class};

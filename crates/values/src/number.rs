@@ -12,11 +12,11 @@
 //! The tests' tables were recorded from a live Redis 7.0.15, with ZADD, ZSCORE and INCRBYFLOAT. The exceptions are the
 //! shortest form, which came with 7.2, and the bounds, which are those of Redis 8 and Valkey 9.
 
+mod double_text;
 mod fraction;
 mod long_double;
 
-use std::io::Write as _;
-
+pub use double_text::DoubleText;
 pub use long_double::{LongDouble, write_double_fixed};
 
 /// Reads a decimal integer in its canonical form: without `+`, leading zeros or blanks, and not `-0`.
@@ -249,162 +249,17 @@ pub fn double_as_integer(value: f64) -> Option<i64> {
 /// DIFFERS: the digits are always the fewest possible and, of those, the nearest. Redis' algorithm misses that for
 /// about one double in a thousand. Its text still reads back as the same double.
 pub fn write_double(out: &mut Vec<u8>, value: f64) {
-    if value == 0.0 && value.is_sign_negative() {
-        out.extend_from_slice(b"-0");
-    } else if let Some(integer) = double_as_integer(value) {
-        write_i64(out, integer);
-    } else if value.is_finite() {
-        write_shortest(out, value);
-    } else {
-        write_not_finite(out, value);
+    match double_as_integer(value) {
+        Some(integer) if integer != 0 || value.is_sign_positive() => write_i64(out, integer),
+        _ => out.extend_from_slice(DoubleText::shortest(value).as_bytes()),
     }
 }
 
 /// Appends a double with 17 significant digits, like C's `%.17g`. Redis writes this form into AOF files, DEBUG DIGEST
 /// and the oldest kind of RDB files.
 pub fn write_double_17g(out: &mut Vec<u8>, value: f64) {
-    if !value.is_finite() {
-        return write_not_finite(out, value);
-    }
-    if value == 0.0 && value.is_sign_negative() {
-        return out.extend_from_slice(b"-0");
-    }
-    match double_as_integer(value) {
-        Some(integer) if integer.unsigned_abs() < 10u64.pow(17) => write_i64(out, integer),
-        _ => Decimal::with_17_digits(value).write_general(out),
-    }
-}
-
-fn write_not_finite(out: &mut Vec<u8>, value: f64) {
-    let text: &[u8] = match value {
-        f64::INFINITY => b"inf",
-        f64::NEG_INFINITY => b"-inf",
-        _ => b"nan",
-    };
-    out.extend_from_slice(text);
-}
-
-fn write_shortest(out: &mut Vec<u8>, value: f64) {
-    let mut buffer = ryu::Buffer::new();
-    Decimal::from_text(value < 0.0, buffer.format_finite(value.abs()).as_bytes()).write_compact(out);
-}
-
-/// A decimal number: `digits` × 10^`scale`. The digits neither begin nor end with 0.
-struct Decimal {
-    negative: bool,
-    digits: [u8; 17],
-    len: usize,
-    scale: i32,
-}
-
-impl Decimal {
-    /// Parses a number that ryu or Rust's formatter printed: digits, an optional point, an optional exponent. It must
-    /// have at most 17 significant digits, and one that is not 0.
-    fn from_text(negative: bool, text: &[u8]) -> Decimal {
-        let mut decimal = Decimal { negative, digits: [b'0'; 17], len: 0, scale: 0 };
-        let mut behind_point = false;
-        let mut trailing_zeros = 0;
-        for (at, &byte) in text.iter().enumerate() {
-            match byte {
-                b'.' => behind_point = true,
-                b'e' => {
-                    let exponent = std::str::from_utf8(&text[at + 1..]).ok().and_then(|text| text.parse::<i32>().ok());
-                    decimal.scale += exponent.expect("a formatter's exponent is a small integer");
-                    break;
-                }
-                digit => {
-                    decimal.scale -= i32::from(behind_point);
-                    match digit {
-                        b'0' if decimal.len == 0 => {}
-                        b'0' => trailing_zeros += 1,
-                        digit => {
-                            // Zeros count only if another digit follows.
-                            decimal.len += trailing_zeros;
-                            trailing_zeros = 0;
-                            decimal.digits[decimal.len] = digit;
-                            decimal.len += 1;
-                        }
-                    }
-                }
-            }
-        }
-        decimal.scale += trailing_zeros as i32;
-        decimal
-    }
-
-    /// The 17 significant digits that are nearest to a finite double other than zero.
-    fn with_17_digits(value: f64) -> Decimal {
-        let mut text = [0; 32];
-        let mut rest = &mut text[..];
-        write!(rest, "{:.16e}", value.abs()).expect("17 digits, a point and an exponent fit into 32 bytes");
-        let unused = rest.len();
-        Decimal::from_text(value < 0.0, &text[..text.len() - unused])
-    }
-
-    fn digits(&self) -> &[u8] {
-        &self.digits[..self.len]
-    }
-
-    /// The exponent if one digit is in front of the point.
-    fn exponent(&self) -> i32 {
-        self.scale + self.len as i32 - 1
-    }
-
-    fn write_sign(&self, out: &mut Vec<u8>) {
-        if self.negative {
-            out.push(b'-');
-        }
-    }
-
-    /// Appends the number as Redis 7.2 prints the shortest digits.
-    fn write_compact(&self, out: &mut Vec<u8>) {
-        self.write_sign(out);
-        let exponent = self.exponent();
-        let is_plain = match self.scale {
-            0.. => exponent < self.len as i32 + 7,
-            scale => scale > -7 || exponent.abs() < 4,
-        };
-        if is_plain { self.write_plain(out) } else { self.write_exponential(out, 1) }
-    }
-
-    /// Appends the number as C's `%.17g` prints it.
-    fn write_general(&self, out: &mut Vec<u8>) {
-        self.write_sign(out);
-        if (-4..17).contains(&self.exponent()) { self.write_plain(out) } else { self.write_exponential(out, 2) }
-    }
-
-    fn write_plain(&self, out: &mut Vec<u8>) {
-        let digits = self.digits();
-        let integral = self.len as i32 + self.scale;
-        if self.scale >= 0 {
-            out.extend_from_slice(digits);
-            out.resize(out.len() + self.scale as usize, b'0');
-        } else if integral > 0 {
-            let (whole, fraction) = digits.split_at(integral as usize);
-            out.extend_from_slice(whole);
-            out.push(b'.');
-            out.extend_from_slice(fraction);
-        } else {
-            out.extend_from_slice(b"0.");
-            out.resize(out.len() + integral.unsigned_abs() as usize, b'0');
-            out.extend_from_slice(digits);
-        }
-    }
-
-    fn write_exponential(&self, out: &mut Vec<u8>, exponent_digits_min: usize) {
-        let digits = self.digits();
-        out.push(digits[0]);
-        if digits.len() > 1 {
-            out.push(b'.');
-            out.extend_from_slice(&digits[1..]);
-        }
-        let exponent = self.exponent();
-        out.extend_from_slice(if exponent < 0 { b"e-" } else { b"e+" });
-        let mut buffer = itoa::Buffer::new();
-        let text = buffer.format(exponent.unsigned_abs()).as_bytes();
-        out.resize(out.len() + exponent_digits_min.saturating_sub(text.len()), b'0');
-        out.extend_from_slice(text);
-    }
+    let value = if value.is_nan() { value.abs() } else { value };
+    out.extend_from_slice(DoubleText::general(value, 17).as_bytes());
 }
 
 #[cfg(test)]

@@ -74,7 +74,7 @@ pub(super) const LAYERS: &[Layer] = &[
         ]),
     ),
     // Scripts call requests and return replies.
-    layer("quorate-scripting", Only(&["quorate-resp", "quorate-stdx"])),
+    layer("quorate-scripting", Only(&["quorate-resp", "quorate-stdx", "quorate-values"])),
     // Patterns of keys and channels are the same globs as in KEYS.
     layer("quorate-acl", Only(&["quorate-values", "quorate-stdx"])),
     layer("quorate-config", Only(&["quorate-values", "quorate-stdx"])),

@@ -1,8 +1,9 @@
 //! `cjson.encode`: converts a Lua value to JSON.
 
+use quorate_values::DoubleText;
+
 use super::{Invalid, Settings, settings};
 use crate::lua::{Frame, Kind, Raised, Results};
-use crate::number::text_g;
 
 /// Maximum length of the JSON text in bytes. The text of a sparse array is much longer than the array in memory, so
 /// Lua's memory limit alone is not enough.
@@ -78,7 +79,7 @@ impl Encoder<'_, '_> {
             }
             return Ok(());
         }
-        self.text.extend_from_slice(text_g(number, self.settings.number_precision as usize).as_bytes());
+        self.text.extend_from_slice(DoubleText::general(number, self.settings.number_precision as usize).as_bytes());
         Ok(())
     }
 

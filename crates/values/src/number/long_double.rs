@@ -89,7 +89,7 @@ pub fn write_double_fixed(out: &mut Vec<u8>, value: f64) {
         return write_i64(out, integer);
     }
     if !value.is_finite() {
-        return super::write_not_finite(out, value);
+        return super::write_double(out, value);
     }
     let bits = value.to_bits();
     let biased = ((bits >> 52) & 0x7ff) as i32;
