@@ -4,77 +4,45 @@ pub(crate) mod change;
 pub(crate) mod show;
 
 use quorate_acl::Catalog;
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
+use quorate_commands::Arity::{AtLeast, Exactly};
+use quorate_commands::Group::Server;
+use quorate_commands::{Args, CommandError, Flags, Outcome};
 
+use crate::admin::declaration::{ANY_STATE, Declaration, TO_ALL_NODES, command, container};
 use crate::admin::reply::error;
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions::{Entry, ServerRun};
 use crate::data::request::dispatch::bad_subcommand;
 use crate::data::table::table;
 
-const TELLS: Flags = Flags::NO_SCRIPT.and(Flags::LOADING).and(Flags::STALE);
-const HELPS: Flags = Flags::LOADING.and(Flags::STALE);
+const TELLS: Flags = Flags::NO_SCRIPT.and(ANY_STATE);
 const RULES: Flags = TELLS.and(Flags::ADMIN);
 const CHANGES: Flags = RULES.and(Flags::EXCLUSIVE);
 
-const fn sub(name: &'static str, arity: Arity, flags: Flags, summary: &'static str) -> Spec {
-    Spec { name, group: Group::Server, arity, flags, since: "6.0.0", summary, run: Run::Server, ..Spec::BLANK }
-}
+pub(super) static COMMANDS: &[Declaration] =
+    &[container(Server, "acl", SUBCOMMANDS).about("6.0.0", "A container for commands on users.")];
 
-static CAT: Spec = sub("cat", Arity::AtLeast(2), TELLS, "Lists the command categories, or the commands in one.");
-static DELUSER: Spec = Spec {
-    tips: TO_ALL_NODES,
-    ..sub("deluser", Arity::AtLeast(3), CHANGES, "Removes users, and closes their connections.")
-};
-static DRYRUN: Spec =
-    Spec { since: "7.0.0", ..sub("dryrun", Arity::AtLeast(4), RULES, "Checks whether a user may run a command.") };
-static GENPASS: Spec = sub("genpass", Arity::AtLeast(2), TELLS, "Generates a password.");
-static GETUSER: Spec = sub("getuser", Arity::Exactly(3), RULES, "Returns the rules of a user.");
-static HELP: Spec = sub("help", Arity::Exactly(2), HELPS, "Explains the subcommands.");
-static LIST: Spec = sub("list", Arity::Exactly(2), RULES, "Lists all users with their rules.");
-static LOAD: Spec = sub("load", Arity::Exactly(2), CHANGES, "Reloads the users from the ACL file.");
-static LOG: Spec = sub("log", Arity::AtLeast(2), RULES, "Lists denied commands and logins.");
-static SAVE: Spec =
-    Spec { tips: TO_ALL_NODES, ..sub("save", Arity::Exactly(2), RULES, "Saves the users to the ACL file.") };
-static SETUSER: Spec = Spec {
-    tips: TO_ALL_NODES,
-    ..sub("setuser", Arity::AtLeast(3), CHANGES, "Creates a user, or changes the rules of a user.")
-};
-static USERS: Spec = sub("users", Arity::Exactly(2), RULES, "Lists the names of all users.");
-static WHOAMI: Spec = sub("whoami", Arity::Exactly(2), TELLS, "Returns the user of the connection.");
-
-const TO_ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
-
-#[rustfmt::skip]
-pub static ACL: Spec = Spec {
-    name: "acl",
-    group: Group::Server,
-    arity: Arity::AtLeast(2),
-    subcommands: &[
-        &CAT, &DELUSER, &DRYRUN, &GENPASS, &GETUSER, &HELP, &LIST, &LOAD, &LOG, &SAVE, &SETUSER, &USERS, &WHOAMI,
-    ],
-    since: "6.0.0",
-    complexity: "Depends on subcommand.",
-    summary: "A container for commands on users.",
-    ..Spec::BLANK
-};
-
-pub(super) static RUNS: [Entry; 1] = [(&ACL, &SUBCOMMANDS)];
-
-static SUBCOMMANDS: [(&str, ServerRun); 13] = [
-    ("cat", cat),
-    ("deluser", change::deluser),
-    ("dryrun", show::dryrun),
-    ("genpass", genpass),
-    ("getuser", show::getuser),
-    ("help", help),
-    ("list", show::list),
-    ("load", change::load),
-    ("log", show::log),
-    ("save", change::save),
-    ("setuser", change::setuser),
-    ("users", show::users),
-    ("whoami", show::whoami),
+static SUBCOMMANDS: &[Declaration] = &[
+    command(Server, "cat", AtLeast(2), TELLS, cat)
+        .about("6.0.0", "Lists the command categories, or the commands in one."),
+    command(Server, "deluser", AtLeast(3), CHANGES, change::deluser)
+        .about("6.0.0", "Removes users, and closes their connections.")
+        .tips(TO_ALL_NODES),
+    command(Server, "dryrun", AtLeast(4), RULES, show::dryrun)
+        .about("7.0.0", "Checks whether a user may run a command."),
+    command(Server, "genpass", AtLeast(2), TELLS, genpass).about("6.0.0", "Generates a password."),
+    command(Server, "getuser", Exactly(3), RULES, show::getuser).about("6.0.0", "Returns the rules of a user."),
+    command(Server, "help", Exactly(2), ANY_STATE, help).about("6.0.0", "Explains the subcommands."),
+    command(Server, "list", Exactly(2), RULES, show::list).about("6.0.0", "Lists all users with their rules."),
+    command(Server, "load", Exactly(2), CHANGES, change::load).about("6.0.0", "Reloads the users from the ACL file."),
+    command(Server, "log", AtLeast(2), RULES, show::log).about("6.0.0", "Lists denied commands and logins."),
+    command(Server, "save", Exactly(2), RULES, change::save)
+        .about("6.0.0", "Saves the users to the ACL file.")
+        .tips(TO_ALL_NODES),
+    command(Server, "setuser", AtLeast(3), CHANGES, change::setuser)
+        .about("6.0.0", "Creates a user, or changes the rules of a user.")
+        .tips(TO_ALL_NODES),
+    command(Server, "users", Exactly(2), RULES, show::users).about("6.0.0", "Lists the names of all users."),
+    command(Server, "whoami", Exactly(2), TELLS, show::whoami).about("6.0.0", "Returns the user of the connection."),
 ];
 
 /// Most bits of a password from GENPASS.

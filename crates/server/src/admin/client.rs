@@ -6,98 +6,63 @@ mod maintenance;
 mod pause;
 mod tracking;
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
+use quorate_commands::Arity::{AtLeast, Exactly};
+use quorate_commands::Group::Connection;
+use quorate_commands::{Args, CommandError, Flags, Outcome};
 
+use crate::admin::declaration::{ANY_STATE, Declaration, TO_ALL_NODES, command, container};
 use crate::admin::reply::error;
 use crate::control::observers;
 use crate::data::clients::client::{ReplyMode, Session};
 use crate::data::clients::client_list::{describe, is_printable};
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions::{Entry, ServerRun};
 
-const OWN: Flags = Flags::NO_SCRIPT.and(Flags::LOADING).and(Flags::STALE);
+const OWN: Flags = Flags::NO_SCRIPT.and(ANY_STATE);
 const OTHERS: Flags = OWN.and(Flags::ADMIN).and(Flags::EXCLUSIVE);
 
-const fn sub(name: &'static str, arity: Arity, flags: Flags, since: &'static str, summary: &'static str) -> Spec {
-    Spec { name, group: Group::Connection, arity, flags, since, summary, run: Run::Server, ..Spec::BLANK }
-}
+pub(super) static COMMANDS: &[Declaration] =
+    &[container(Connection, "client", SUBCOMMANDS).about("2.4.0", "A container for client connection commands.")];
 
-static CACHING: Spec = sub("caching", Arity::Exactly(3), OWN, "6.0.0", "Turns tracking on or off for one command.");
-static CAPA: Spec = sub("capa", Arity::AtLeast(3), OWN, "8.0.0", "Declares the capabilities of the client.");
-static GETNAME: Spec = sub("getname", Arity::Exactly(2), OWN, "2.6.9", "Returns the connection's name.");
-static GETREDIR: Spec =
-    sub("getredir", Arity::Exactly(2), OWN, "6.0.0", "Returns the ID of the client that gets invalidation messages.");
-static HELP: Spec =
-    sub("help", Arity::Exactly(2), Flags::LOADING.and(Flags::STALE), "5.0.0", "Explains the subcommands.");
-static ID: Spec = sub("id", Arity::Exactly(2), OWN, "5.0.0", "Returns the connection's ID.");
-static IMPORT_SOURCE: Spec =
-    sub("import-source", Arity::Exactly(3), OWN, "8.1.0", "Lets the connection use expired keys during an import.");
-static INFO: Spec =
-    sub("info", Arity::Exactly(2), OWN, "6.2.0", "Describes the connection.").with_tips(&["nondeterministic_output"]);
-static KILL: Spec = sub("kill", Arity::AtLeast(3), OTHERS, "2.4.0", "Closes connections.");
-static LIST: Spec = sub("list", Arity::AtLeast(2), OTHERS, "2.4.0", "Describes all connections.")
-    .with_tips(&["nondeterministic_output"]);
-static NO_EVICT: Spec =
-    sub("no-evict", Arity::Exactly(3), OWN.and(Flags::ADMIN), "7.0.0", "Exempts the connection from client eviction.");
-static NO_TOUCH: Spec = sub("no-touch", Arity::Exactly(3), OWN, "7.2.0", "Keeps reads from updating access times.");
-static PAUSE: Spec = sub("pause", Arity::AtLeast(3), OTHERS, "3.0.0", "Delays the commands of all clients.");
-static REPLY: Spec = sub("reply", Arity::Exactly(3), OWN, "3.2.0", "Switches replies on or off.");
-static SETINFO: Spec =
-    sub("setinfo", Arity::Exactly(4), OWN, "7.2.0", "Sets the name or version of the client library.")
-        .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]);
-static SETNAME: Spec = sub("setname", Arity::Exactly(3), OWN, "2.6.9", "Names the connection.")
-    .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]);
-static SYNC_REPLICATION: Spec =
-    sub("sync-replication", Arity::Exactly(3), OWN, "7.2.0", "Chooses whether replies wait for replicas.");
-static TRACKING: Spec = sub("tracking", Arity::AtLeast(3), OWN, "6.0.0", "Switches the tracking of keys on or off.");
-static TRACKINGINFO: Spec =
-    sub("trackinginfo", Arity::Exactly(2), OWN, "6.2.0", "Describes the connection's tracking.");
-static UNBLOCK: Spec =
-    sub("unblock", Arity::AtLeast(3), OTHERS, "5.0.0", "Unblocks a client that waits in a blocking command.");
-static UNPAUSE: Spec = sub("unpause", Arity::Exactly(2), OTHERS, "6.2.0", "Ends CLIENT PAUSE.");
-
-#[rustfmt::skip]
-pub static CLIENT: Spec = Spec {
-    name: "client",
-    group: Group::Connection,
-    arity: Arity::AtLeast(2),
-    subcommands: &[
-        &CACHING, &CAPA, &GETNAME, &GETREDIR, &HELP, &ID, &IMPORT_SOURCE, &INFO, &KILL, &LIST,
-        &maintenance::MAINT_NOTIFICATIONS,
-        &NO_EVICT, &NO_TOUCH, &PAUSE, &REPLY, &SETINFO, &SETNAME, &SYNC_REPLICATION, &TRACKING, &TRACKINGINFO,
-        &UNBLOCK, &UNPAUSE,
-    ],
-    since: "2.4.0",
-    complexity: "Depends on subcommand.",
-    summary: "A container for client connection commands.",
-    ..Spec::BLANK
-};
-
-pub(super) static RUNS: [Entry; 1] = [(&CLIENT, &SUBCOMMANDS)];
-
-static SUBCOMMANDS: [(&str, ServerRun); 22] = [
-    ("caching", tracking::caching),
-    ("capa", capa),
-    ("getname", getname),
-    ("getredir", tracking::getredir),
-    ("help", help),
-    ("id", id),
-    ("import-source", import_source),
-    ("info", info),
-    ("kill", kill::kill),
-    ("list", kill::list),
-    ("maint_notifications", maintenance::maint_notifications),
-    ("no-evict", no_evict),
-    ("no-touch", no_touch),
-    ("pause", pause::pause),
-    ("reply", reply),
-    ("setinfo", setinfo),
-    ("setname", setname),
-    ("sync-replication", sync_replication),
-    ("tracking", tracking::tracking),
-    ("trackinginfo", tracking::trackinginfo),
-    ("unblock", pause::unblock),
-    ("unpause", pause::unpause),
+static SUBCOMMANDS: &[Declaration] = &[
+    command(Connection, "caching", Exactly(3), OWN, tracking::caching)
+        .about("6.0.0", "Turns tracking on or off for one command."),
+    command(Connection, "capa", AtLeast(3), OWN, capa).about("8.0.0", "Declares the capabilities of the client."),
+    command(Connection, "getname", Exactly(2), OWN, getname).about("2.6.9", "Returns the connection's name."),
+    command(Connection, "getredir", Exactly(2), OWN, tracking::getredir)
+        .about("6.0.0", "Returns the ID of the client that gets invalidation messages."),
+    command(Connection, "help", Exactly(2), ANY_STATE, help).about("5.0.0", "Explains the subcommands."),
+    command(Connection, "id", Exactly(2), OWN, id).about("5.0.0", "Returns the connection's ID."),
+    command(Connection, "import-source", Exactly(3), OWN, import_source)
+        .about("8.1.0", "Lets the connection use expired keys during an import."),
+    command(Connection, "info", Exactly(2), OWN, info)
+        .about("6.2.0", "Describes the connection.")
+        .tips(&["nondeterministic_output"]),
+    command(Connection, "kill", AtLeast(3), OTHERS, kill::kill).about("2.4.0", "Closes connections."),
+    command(Connection, "list", AtLeast(2), OTHERS, kill::list)
+        .about("2.4.0", "Describes all connections.")
+        .tips(&["nondeterministic_output"]),
+    command(Connection, "maint_notifications", AtLeast(3), OWN, maintenance::maint_notifications)
+        .about("7.2.0", "Announces planned operations."),
+    command(Connection, "no-evict", Exactly(3), OWN.and(Flags::ADMIN), no_evict)
+        .about("7.0.0", "Exempts the connection from client eviction."),
+    command(Connection, "no-touch", Exactly(3), OWN, no_touch)
+        .about("7.2.0", "Keeps reads from updating access times."),
+    command(Connection, "pause", AtLeast(3), OTHERS, pause::pause)
+        .about("3.0.0", "Delays the commands of all clients."),
+    command(Connection, "reply", Exactly(3), OWN, reply).about("3.2.0", "Switches replies on or off."),
+    command(Connection, "setinfo", Exactly(4), OWN, setinfo)
+        .about("7.2.0", "Sets the name or version of the client library.")
+        .tips(TO_ALL_NODES),
+    command(Connection, "setname", Exactly(3), OWN, setname).about("2.6.9", "Names the connection.").tips(TO_ALL_NODES),
+    command(Connection, "sync-replication", Exactly(3), OWN, sync_replication)
+        .about("7.2.0", "Chooses whether replies wait for replicas."),
+    command(Connection, "tracking", AtLeast(3), OWN, tracking::tracking)
+        .about("6.0.0", "Switches the tracking of keys on or off."),
+    command(Connection, "trackinginfo", Exactly(2), OWN, tracking::trackinginfo)
+        .about("6.2.0", "Describes the connection's tracking."),
+    command(Connection, "unblock", AtLeast(3), OTHERS, pause::unblock)
+        .about("5.0.0", "Unblocks a client that waits in a blocking command."),
+    command(Connection, "unpause", Exactly(2), OTHERS, pause::unpause).about("6.2.0", "Ends CLIENT PAUSE."),
 ];
 
 pub(crate) const INVALID_NAME: CommandError =

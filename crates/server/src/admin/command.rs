@@ -2,80 +2,49 @@
 
 pub(crate) mod arguments;
 pub(crate) mod describe;
-mod modules;
+pub(super) mod modules;
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Indices, Keys, Outcome, Run, Spec, categories};
+use quorate_commands::Arity::{AtLeast, Exactly};
+use quorate_commands::Group::Server;
+use quorate_commands::{Args, Arity, CommandError, Flags, Indices, Keys, Outcome, categories};
 use quorate_values::{Case, glob_matches};
 
+use crate::admin::declaration::{ANY_STATE, Declaration, command};
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions::{Entry, ServerRun};
+use crate::data::request::call::functions::ServerRun;
 use crate::data::table::{Command, table};
 
-const ANYTIME: Flags = Flags::LOADING.and(Flags::STALE).and(Flags::SENTINEL);
-
-const fn sub(name: &'static str, arity: Arity, since: &'static str, summary: &'static str) -> Spec {
-    Spec {
-        name,
-        group: Group::Server,
-        arity,
-        flags: ANYTIME,
-        categories: &["connection"],
-        since,
-        summary,
-        run: Run::Server,
-        ..Spec::BLANK
-    }
+const fn describing(name: &'static str, arity: Arity, run: ServerRun) -> Declaration {
+    command(Server, name, arity, ANY_STATE.and(Flags::SENTINEL), run).categories(&["connection"])
 }
 
-static COUNT: Spec = sub("count", Arity::Exactly(2), "2.8.13", "Returns the number of commands.");
-static DOCS: Spec = Spec {
-    complexity: "O(N) where N is the number of commands to look up",
-    tips: &["nondeterministic_output_order"],
-    ..sub("docs", Arity::AtLeast(2), "7.0.0", "Returns the documentation of commands.")
-};
-static GETKEYS: Spec = Spec {
-    complexity: "O(N) where N is the number of arguments to the command",
-    ..sub("getkeys", Arity::AtLeast(3), "2.8.13", "Returns the keys among a command's arguments.")
-};
-static GETKEYSANDFLAGS: Spec = Spec {
-    complexity: "O(N) where N is the number of arguments to the command",
-    ..sub(
-        "getkeysandflags",
-        Arity::AtLeast(3),
-        "7.0.0",
-        "Returns the keys among a command's arguments, with access flags.",
-    )
-};
-static HELP: Spec = sub("help", Arity::Exactly(2), "5.0.0", "Describes the subcommands.");
-static INFO: Spec = Spec {
-    complexity: "O(N) where N is the number of commands to look up",
-    tips: &["nondeterministic_output_order"],
-    ..sub("info", Arity::AtLeast(2), "2.8.13", "Describes the given commands, or all.")
-};
-static LIST: Spec = Spec {
-    complexity: "O(N) where N is the total number of commands",
-    tips: &["nondeterministic_output_order"],
-    ..sub("list", Arity::AtLeast(2), "7.0.0", "Lists the names of commands.")
-};
+pub(super) static COMMANDS: &[Declaration] = &[describing("command", AtLeast(1), all)
+    .about("2.8.13", "Describes all commands.")
+    .complexity("O(N) where N is the total number of commands")
+    .tips(&["nondeterministic_output_order"])
+    .subcommands(SUBCOMMANDS)];
 
-pub static COMMAND: Spec = Spec {
-    subcommands: &[&COUNT, &DOCS, &GETKEYS, &GETKEYSANDFLAGS, &HELP, &INFO, &LIST],
-    complexity: "O(N) where N is the total number of commands",
-    tips: &["nondeterministic_output_order"],
-    ..sub("command", Arity::AtLeast(1), "2.8.13", "Describes all commands.")
-};
-
-pub(super) static RUNS: [Entry; 2] = [(&COMMAND, &FUNCTIONS), (&modules::MODULE, &modules::FUNCTIONS)];
-
-static FUNCTIONS: [(&str, ServerRun); 8] = [
-    ("", all),
-    ("count", count),
-    ("docs", docs),
-    ("getkeys", getkeys),
-    ("getkeysandflags", getkeysandflags),
-    ("help", help),
-    ("info", info),
-    ("list", list),
+static SUBCOMMANDS: &[Declaration] = &[
+    describing("count", Exactly(2), count).about("2.8.13", "Returns the number of commands."),
+    describing("docs", AtLeast(2), docs)
+        .about("7.0.0", "Returns the documentation of commands.")
+        .complexity("O(N) where N is the number of commands to look up")
+        .tips(&["nondeterministic_output_order"]),
+    describing("getkeys", AtLeast(3), getkeys)
+        .about("2.8.13", "Returns the keys among a command's arguments.")
+        .complexity("O(N) where N is the number of arguments to the command"),
+    describing("getkeysandflags", AtLeast(3), getkeysandflags)
+        .about("7.0.0", "Returns the keys among a command's arguments, with access flags.")
+        .complexity("O(N) where N is the number of arguments to the command"),
+    describing("help", Exactly(2), help).about("5.0.0", "Describes the subcommands."),
+    describing("info", AtLeast(2), info)
+        .about("2.8.13", "Describes the given commands, or all.")
+        .complexity("O(N) where N is the number of commands to look up")
+        .tips(&["nondeterministic_output_order"]),
+    describing("list", AtLeast(2), list)
+        .about("7.0.0", "Lists the names of commands.")
+        .complexity("O(N) where N is the total number of commands")
+        .tips(&["nondeterministic_output_order"]),
 ];
 
 fn all(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {

@@ -1,66 +1,38 @@
 //! CONFIG: reads, changes and saves the configuration.
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec, Special};
+use quorate_commands::Arity::{AtLeast, Exactly};
+use quorate_commands::Group::Server;
+use quorate_commands::{Args, CommandError, Flags, Outcome, Special};
 use quorate_config::shared::Subject;
 use quorate_config::{Change, Conditions, Scope, directives};
 
+use crate::admin::declaration::{ANY_STATE, Declaration, OPERATOR, TO_ALL_NODES, command, container};
 use crate::admin::{config_file, shared_settings};
 use crate::control::apply;
 use crate::data::published::Loading;
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions::{Entry, ServerRun};
 use crate::data::request::user_changes;
 
-const ANYTIME: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE);
-const HELPS: Flags = Flags::LOADING.and(Flags::STALE);
+pub(super) static COMMANDS: &[Declaration] =
+    &[container(Server, "config", SUBCOMMANDS).about("2.0.0", "A container for server configuration commands.")];
 
-const fn sub(name: &'static str, arity: Arity, flags: Flags, since: &'static str, summary: &'static str) -> Spec {
-    Spec { name, group: Group::Server, arity, flags, since, summary, run: Run::Server, ..Spec::BLANK }
-}
-
-const TO_ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
-
-static GET: Spec = Spec {
-    complexity: "O(N) where N is the number of directives times that of patterns",
-    ..sub("get", Arity::AtLeast(3), ANYTIME, "2.0.0", "Returns the values of directives.")
-};
-static SET: Spec = Spec {
-    complexity: "O(N) where N is the number of directives",
-    special: Special::ConfigSet,
-    tips: TO_ALL_NODES,
-    ..sub("set", Arity::AtLeast(4), ANYTIME.and(Flags::EXCLUSIVE), "2.0.0", "Changes directives while the server runs.")
-};
-static REWRITE: Spec = Spec {
-    tips: TO_ALL_NODES,
-    ..sub("rewrite", Arity::Exactly(2), ANYTIME, "2.8.0", "Saves the current configuration to the configuration file.")
-};
-static RESETSTAT: Spec = Spec {
-    tips: TO_ALL_NODES,
-    ..sub(
-        "resetstat",
-        Arity::Exactly(2),
-        ANYTIME.and(Flags::EXCLUSIVE),
-        "2.0.0",
-        "Sets the statistics of INFO to zero.",
-    )
-};
-static HELP: Spec = sub("help", Arity::Exactly(2), HELPS, "5.0.0", "Describes the subcommands.");
-
-pub static CONFIG: Spec = Spec {
-    name: "config",
-    group: Group::Server,
-    arity: Arity::AtLeast(2),
-    subcommands: &[&GET, &HELP, &RESETSTAT, &REWRITE, &SET],
-    since: "2.0.0",
-    complexity: "Depends on subcommand.",
-    summary: "A container for server configuration commands.",
-    ..Spec::BLANK
-};
-
-pub(super) static RUNS: [Entry; 1] = [(&CONFIG, &SUBCOMMANDS)];
-
-static SUBCOMMANDS: [(&str, ServerRun); 5] =
-    [("get", get), ("set", set), ("rewrite", rewrite), ("resetstat", resetstat), ("help", help)];
+static SUBCOMMANDS: &[Declaration] = &[
+    command(Server, "get", AtLeast(3), OPERATOR, get)
+        .about("2.0.0", "Returns the values of directives.")
+        .complexity("O(N) where N is the number of directives times that of patterns"),
+    command(Server, "help", Exactly(2), ANY_STATE, help).about("5.0.0", "Describes the subcommands."),
+    command(Server, "resetstat", Exactly(2), OPERATOR.and(Flags::EXCLUSIVE), resetstat)
+        .about("2.0.0", "Sets the statistics of INFO to zero.")
+        .tips(TO_ALL_NODES),
+    command(Server, "rewrite", Exactly(2), OPERATOR, rewrite)
+        .about("2.8.0", "Saves the current configuration to the configuration file.")
+        .tips(TO_ALL_NODES),
+    command(Server, "set", AtLeast(4), OPERATOR.and(Flags::EXCLUSIVE), set)
+        .about("2.0.0", "Changes directives while the server runs.")
+        .complexity("O(N) where N is the number of directives")
+        .special(Special::ConfigSet)
+        .tips(TO_ALL_NODES),
+];
 
 fn get(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let found = quorate_config::get(&cx.data.config.load(), args.from(2));

@@ -2,60 +2,47 @@
 
 use quorate_acl::{DEFAULT, Reason};
 use quorate_cluster::SlotStates;
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec, Special};
+use quorate_commands::Arity::{AtLeast, Exactly};
+use quorate_commands::Group::Connection;
+use quorate_commands::{Args, CommandError, Flags, Origin, Outcome, Special};
 use quorate_keyspace::Db;
 use quorate_resp::{Protocol, ReplyWriter};
 
+use crate::admin::declaration::{ANY_STATE, Declaration, TO_ALL_SHARDS, command};
 use crate::admin::reply::{Compound, error};
 use crate::data::clients::client::{Closing, Kind, ReplyMode};
 use crate::data::clients::client_list::is_printable;
 use crate::data::forward::login::{NODE_USER, Secrets};
 use crate::data::push::{pubsub, tracking};
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions::Entry;
 use crate::data::request::guard;
 use crate::data::request::route;
 
-const ANYTIME: Flags = Flags::LOADING.and(Flags::STALE).and(Flags::FAST);
+const ANYTIME: Flags = ANY_STATE.and(Flags::FAST);
 const FIRST: Flags = ANYTIME.and(Flags::NO_SCRIPT).and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY);
 
-const fn of(name: &'static str, arity: Arity, flags: Flags, since: &'static str, summary: &'static str) -> Spec {
-    Spec { name, group: Group::Connection, arity, flags, since, summary, run: Run::Server, ..Spec::BLANK }
-}
-
-pub static PING: Spec = Spec {
-    special: Special::Ping,
-    tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-    ..of(
-        "ping",
-        Arity::AtLeast(1),
-        Flags::FAST.and(Flags::SENTINEL).and(Flags::NO_EFFECT),
-        "1.0.0",
-        "Returns PONG, or the argument.",
-    )
-};
-pub static ECHO: Spec = of("echo", Arity::Exactly(2), ANYTIME.and(Flags::NO_EFFECT), "1.0.0", "Returns the argument.");
-pub static SELECT: Spec =
-    of("select", Arity::Exactly(2), ANYTIME.and(Flags::NO_EFFECT), "1.0.0", "Selects the connection's database.")
-        .with_special(Special::Select);
-pub static HELLO: Spec =
-    of("hello", Arity::AtLeast(1), FIRST, "6.0.0", "Sets the protocol version, and describes the server.")
-        .with_special(Special::Login);
-pub static AUTH: Spec =
-    of("auth", Arity::AtLeast(2), FIRST, "1.0.0", "Authenticates the connection.").with_special(Special::Login);
-pub static QUIT: Spec =
-    of("quit", Arity::AtLeast(1), FIRST, "1.0.0", "Closes the connection.").with_special(Special::Quit);
-pub static RESET: Spec = of("reset", Arity::Exactly(1), FIRST, "6.2.0", "Resets the connection to its initial state.")
-    .with_special(Special::Reset);
-
-pub(super) static RUNS: [Entry; 7] = [
-    (&PING, &[("", ping)]),
-    (&ECHO, &[("", echo)]),
-    (&SELECT, &[("", select)]),
-    (&HELLO, &[("", hello)]),
-    (&AUTH, &[("", auth)]),
-    (&QUIT, &[("", quit)]),
-    (&RESET, &[("", reset)]),
+pub(super) static COMMANDS: &[Declaration] = &[
+    command(Connection, "ping", AtLeast(1), Flags::FAST.and(Flags::SENTINEL).and(Flags::NO_EFFECT), ping)
+        .about("1.0.0", "Returns PONG, or the argument.")
+        .special(Special::Ping)
+        .tips(TO_ALL_SHARDS),
+    command(Connection, "echo", Exactly(2), ANYTIME.and(Flags::NO_EFFECT), echo)
+        .about("1.0.0", "Returns the argument."),
+    command(Connection, "select", Exactly(2), ANYTIME.and(Flags::NO_EFFECT), select)
+        .about("1.0.0", "Selects the connection's database.")
+        .special(Special::Select),
+    command(Connection, "hello", AtLeast(1), FIRST, hello)
+        .about("6.0.0", "Sets the protocol version, and describes the server.")
+        .special(Special::Login),
+    command(Connection, "auth", AtLeast(2), FIRST, auth)
+        .about("1.0.0", "Authenticates the connection.")
+        .special(Special::Login),
+    command(Connection, "quit", AtLeast(1), FIRST, quit)
+        .about("1.0.0", "Closes the connection.")
+        .special(Special::Quit),
+    command(Connection, "reset", Exactly(1), FIRST, reset)
+        .about("6.2.0", "Resets the connection to its initial state.")
+        .special(Special::Reset),
 ];
 
 pub(crate) const WRONG_LOGIN: CommandError =

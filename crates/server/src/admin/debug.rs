@@ -11,13 +11,15 @@ mod values;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec, Special};
+use quorate_commands::Arity::{AtLeast, Exactly};
+use quorate_commands::Group::Server;
+use quorate_commands::{Args, Arity, CommandError, Flags, Outcome, Special};
 use quorate_replication::Order;
 use quorate_values::{Case, glob_matches, parse_double, parse_i64};
 
+use crate::admin::declaration::{Declaration, OPERATOR, command};
 use crate::control::replication;
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions::Entry;
 use crate::data::request::dispatch::bad_subcommand;
 use crate::data::request::gates;
 pub use crate::data::request::gates::DEBUG_NOT_ALLOWED as NOT_ALLOWED;
@@ -25,64 +27,55 @@ use crate::os::allocator;
 use crate::os::log;
 use crate::os::partition::{self, Peer};
 
-pub static DEBUG: Spec = Spec {
-    name: "debug",
-    group: Group::Server,
-    arity: Arity::AtLeast(2),
-    flags: Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE).and(Flags::SYSTEM),
-    reaches: Some(|args| !args.is(1, "SLEEP-THREAD")),
-    special: Special::Debug,
-    since: "1.0.0",
-    complexity: "Depends on the subcommand.",
-    summary: "Inspects the server or provokes faults, for tests.",
-    run: Run::Server,
-    ..Spec::BLANK
-};
-
-pub(super) static RUNS: [Entry; 1] = [(&DEBUG, &[("", debug)])];
+pub(super) static COMMANDS: &[Declaration] =
+    &[command(Server, "debug", AtLeast(2), OPERATOR.and(Flags::SYSTEM), debug)
+        .about("1.0.0", "Inspects the server or provokes faults, for tests.")
+        .complexity("Depends on the subcommand.")
+        .reaches(|args| !args.is(1, "SLEEP-THREAD"))
+        .special(Special::Debug)];
 
 type Sub = (&'static str, Arity, fn(&mut Cx<'_, '_>, Args<'_>) -> Outcome);
 
 /// The subcommands. The arity includes DEBUG and the subcommand.
 static SUBCOMMANDS: &[Sub] = &[
-    ("aof-flush-sleep", Arity::Exactly(3), delay_writes),
-    ("assert", Arity::AtLeast(2), abort),
-    ("change-repl-id", Arity::Exactly(2), change_history),
-    ("clusterlink", Arity::Exactly(5), super::cluster::debug_link),
-    ("config-rewrite-force-all", Arity::Exactly(2), rewrite_configuration),
-    ("dict-resizing", Arity::Exactly(3), accept),
-    ("digest", Arity::Exactly(2), digest::dataset),
-    ("digest-value", Arity::AtLeast(2), digest::values),
-    ("drop-cluster-packet-filter", Arity::Exactly(3), super::cluster::debug_drop),
-    ("drop-from", Arity::AtLeast(2), drop_from),
-    ("error", Arity::Exactly(3), error),
-    ("help", Arity::Exactly(2), help),
-    ("htstats", Arity::AtLeast(3), values::table_of_database),
-    ("htstats-key", Arity::AtLeast(3), values::table_of_key),
-    ("listpack", Arity::Exactly(3), values::listpack),
-    ("loadaof", Arity::Exactly(2), reload::append_only_file),
-    ("log", Arity::Exactly(3), write_log),
-    ("mallctl", Arity::AtLeast(3), control_allocator),
-    ("mallctl-str", Arity::Exactly(4), order_allocator),
-    ("object", Arity::AtLeast(3), values::object),
-    ("oom", Arity::Exactly(2), abort),
-    ("panic", Arity::Exactly(2), abort),
-    ("pause-cron", Arity::Exactly(3), pause_cron),
-    ("populate", Arity::AtLeast(3), populate),
-    ("protocol", Arity::Exactly(3), protocol::sample),
-    ("quicklist", Arity::AtLeast(3), values::quicklist),
-    ("quicklist-packed-threshold", Arity::Exactly(3), packed_threshold),
-    ("reload", Arity::AtLeast(2), reload::reload),
-    ("replicate", Arity::AtLeast(3), replicate),
-    ("replybuffer", Arity::Exactly(4), reply_buffer),
-    ("sdslen", Arity::Exactly(3), values::string_sizes),
-    ("segfault", Arity::Exactly(2), segfault),
-    ("set-active-expire", Arity::Exactly(3), set_active_expire),
-    ("set-disable-deny-scripts", Arity::Exactly(3), set_disable_deny_scripts),
-    ("set-skip-checksum-validation", Arity::Exactly(3), set_skip_checksums),
-    ("sleep", Arity::Exactly(3), sleep),
-    ("sleep-thread", Arity::Exactly(3), sleep),
-    ("stringmatch-len", Arity::Exactly(4), string_match),
+    ("aof-flush-sleep", Exactly(3), delay_writes),
+    ("assert", AtLeast(2), abort),
+    ("change-repl-id", Exactly(2), change_history),
+    ("clusterlink", Exactly(5), super::cluster::debug_link),
+    ("config-rewrite-force-all", Exactly(2), rewrite_configuration),
+    ("dict-resizing", Exactly(3), accept),
+    ("digest", Exactly(2), digest::dataset),
+    ("digest-value", AtLeast(2), digest::values),
+    ("drop-cluster-packet-filter", Exactly(3), super::cluster::debug_drop),
+    ("drop-from", AtLeast(2), drop_from),
+    ("error", Exactly(3), error),
+    ("help", Exactly(2), help),
+    ("htstats", AtLeast(3), values::table_of_database),
+    ("htstats-key", AtLeast(3), values::table_of_key),
+    ("listpack", Exactly(3), values::listpack),
+    ("loadaof", Exactly(2), reload::append_only_file),
+    ("log", Exactly(3), write_log),
+    ("mallctl", AtLeast(3), control_allocator),
+    ("mallctl-str", Exactly(4), order_allocator),
+    ("object", AtLeast(3), values::object),
+    ("oom", Exactly(2), abort),
+    ("panic", Exactly(2), abort),
+    ("pause-cron", Exactly(3), pause_cron),
+    ("populate", AtLeast(3), populate),
+    ("protocol", Exactly(3), protocol::sample),
+    ("quicklist", AtLeast(3), values::quicklist),
+    ("quicklist-packed-threshold", Exactly(3), packed_threshold),
+    ("reload", AtLeast(2), reload::reload),
+    ("replicate", AtLeast(3), replicate),
+    ("replybuffer", Exactly(4), reply_buffer),
+    ("sdslen", Exactly(3), values::string_sizes),
+    ("segfault", Exactly(2), segfault),
+    ("set-active-expire", Exactly(3), set_active_expire),
+    ("set-disable-deny-scripts", Exactly(3), set_disable_deny_scripts),
+    ("set-skip-checksum-validation", Exactly(3), set_skip_checksums),
+    ("sleep", Exactly(3), sleep),
+    ("sleep-thread", Exactly(3), sleep),
+    ("stringmatch-len", Exactly(4), string_match),
 ];
 
 /// Writes all directives to the configuration file, including those with default values.

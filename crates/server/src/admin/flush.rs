@@ -3,60 +3,42 @@
 //! They run while every other thread is quiet. The slow part is to free the removed data. This happens after the other
 //! threads have continued: on the freeing thread if the client asks for it (ASYNC).
 
+use quorate_commands::Arity::{AtLeast, Exactly};
+use quorate_commands::Group::Server;
 use quorate_commands::split::Shards;
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec, Split};
+use quorate_commands::{Args, CommandError, Flags, Origin, Outcome, Split};
 use quorate_keyspace::{Db, Flushed, SlotSet};
 
+use crate::admin::declaration::{Declaration, TO_ALL_SHARDS, command};
 use crate::data::published::Role;
-use crate::data::request::call::functions::Entry;
 use crate::data::request::call::{Cx, gather_notices, log_notices};
 use crate::data::request::gates::VALKEY_IGNORES_SWAP;
 use crate::data::request::route::swapped_databases;
 
-const FLUSHING: Spec = Spec {
-    group: Group::Server,
-    arity: Arity::AtLeast(1),
-    flags: Flags::WRITE.and(Flags::EXCLUSIVE).and(Flags::DANGEROUS),
-    categories: &["keyspace"],
-    tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-    complexity: "O(N) for N keys",
-    run: Run::Server,
-    ..Spec::BLANK
-};
+const WHOLE: Flags = Flags::WRITE.and(Flags::EXCLUSIVE).and(Flags::DANGEROUS);
 
-/// FLUSHALL [ASYNC | SYNC]
-pub static FLUSHALL: Spec = Spec {
-    name: "flushall",
-    split: Split::Shards(Shards::FlushAll),
-    summary: "Removes all keys of all databases.",
-    ..FLUSHING
-};
-
-/// FLUSHDB [ASYNC | SYNC]
-pub static FLUSHDB: Spec = Spec {
-    name: "flushdb",
-    split: Split::Shards(Shards::Flush),
-    summary: "Removes all keys of the selected database.",
-    ..FLUSHING
-};
-
-/// SWAPDB index index
-pub static SWAPDB: Spec = Spec {
-    name: "swapdb",
-    split: Split::Shards(Shards::Swap),
-    group: Group::Server,
-    arity: Arity::Exactly(3),
-    flags: Flags::WRITE.and(Flags::FAST).and(Flags::EXCLUSIVE).and(Flags::DANGEROUS),
-    categories: &["keyspace"],
-    since: "4.0.0",
-    complexity: "O(N) for N hash slots with keys in either database",
-    summary: "Swaps two databases.",
-    run: Run::Server,
-    ..Spec::BLANK
-};
-
-pub(super) static RUNS: [Entry; 3] =
-    [(&FLUSHALL, &[("", flushall)]), (&FLUSHDB, &[("", flushdb)]), (&SWAPDB, &[("", swapdb)])];
+pub(super) static COMMANDS: &[Declaration] = &[
+    // FLUSHALL [ASYNC | SYNC]
+    command(Server, "flushall", AtLeast(1), WHOLE, flushall)
+        .about("1.0.0", "Removes all keys of all databases.")
+        .complexity("O(N) for N keys")
+        .categories(&["keyspace"])
+        .tips(TO_ALL_SHARDS)
+        .split(Split::Shards(Shards::FlushAll)),
+    // FLUSHDB [ASYNC | SYNC]
+    command(Server, "flushdb", AtLeast(1), WHOLE, flushdb)
+        .about("1.0.0", "Removes all keys of the selected database.")
+        .complexity("O(N) for N keys")
+        .categories(&["keyspace"])
+        .tips(TO_ALL_SHARDS)
+        .split(Split::Shards(Shards::Flush)),
+    // SWAPDB index index
+    command(Server, "swapdb", Exactly(3), WHOLE.and(Flags::FAST), swapdb)
+        .about("4.0.0", "Swaps two databases.")
+        .complexity("O(N) for N hash slots with keys in either database")
+        .split(Split::Shards(Shards::Swap))
+        .categories(&["keyspace"]),
+];
 
 /// Whether the freeing thread frees the removed data.
 fn lazily(cx: &Cx<'_, '_>, args: Args<'_>) -> Result<bool, CommandError> {

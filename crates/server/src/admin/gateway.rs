@@ -1,44 +1,36 @@
 //! GATEWAY: the login of another node, which forwards the requests of its plain port. `data/forward/login.rs` has the other end.
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec, Special};
+use quorate_commands::Arity::{AtLeast, Exactly};
+use quorate_commands::Group::Server;
+use quorate_commands::{Args, CommandError, Flags, Outcome, Special};
 
+use crate::admin::declaration::{ANY_STATE, Declaration, command, container};
 use crate::admin::shared_settings::{adopt, settings};
 use crate::data::clients::client::{Blocked, Kind, NodeLogin};
 use crate::data::forward::login::{Prover, Secrets, VERSION};
 use crate::data::mail::Mail;
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions::Entry;
 
-const ANYTIME: Flags = Flags::NO_SCRIPT.and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST);
+const ANYTIME: Flags = Flags::NO_SCRIPT.and(ANY_STATE).and(Flags::FAST);
 const OF_NODES: Flags = ANYTIME.and(Flags::ADMIN).and(Flags::NO_MULTI).and(Flags::SKIP_SLOWLOG);
 const LOGIN: Flags = OF_NODES.and(Flags::NO_AUTH);
 
-const fn sub(name: &'static str, arity: Arity, flags: Flags, summary: &'static str) -> Spec {
-    Spec { name, group: Group::Server, arity, flags, since: "7.2.0", summary, run: Run::Server, ..Spec::BLANK }
-}
+pub(super) static COMMANDS: &[Declaration] = &[container(Server, "gateway", SUBCOMMANDS)
+    .about("7.2.0", "A container for the commands with which nodes link their plain ports.")
+    .complexity("O(1)")];
 
-static ADOPT: Spec = Spec {
-    special: Special::GatewayAdopt,
-    ..sub("adopt", Arity::AtLeast(3), OF_NODES.and(Flags::EXCLUSIVE), "Applies directives and users from another node.")
-};
-static HELLO: Spec = sub("hello", Arity::Exactly(3), LOGIN, "Returns a challenge for the login of another node.");
-static HELP: Spec = sub("help", Arity::Exactly(2), ANYTIME, "Explains the subcommands.");
-static OPEN: Spec = sub("open", Arity::Exactly(5), LOGIN, "Logs another node in, which then acts for any user.");
-static SETTINGS: Spec =
-    sub("settings", Arity::Exactly(3), OF_NODES, "Returns the shared directives and users to another node.");
-
-pub static GATEWAY: Spec = Spec {
-    name: "gateway",
-    group: Group::Server,
-    arity: Arity::AtLeast(2),
-    subcommands: &[&ADOPT, &HELLO, &HELP, &OPEN, &SETTINGS],
-    since: "7.2.0",
-    summary: "A container for the commands with which nodes link their plain ports.",
-    ..Spec::BLANK
-};
-
-pub(super) static RUNS: [Entry; 1] =
-    [(&GATEWAY, &[("adopt", adopt), ("hello", hello), ("help", help), ("open", open), ("settings", settings)])];
+static SUBCOMMANDS: &[Declaration] = &[
+    command(Server, "adopt", AtLeast(3), OF_NODES.and(Flags::EXCLUSIVE), adopt)
+        .about("7.2.0", "Applies directives and users from another node.")
+        .special(Special::GatewayAdopt),
+    command(Server, "hello", Exactly(3), LOGIN, hello)
+        .about("7.2.0", "Returns a challenge for the login of another node."),
+    command(Server, "help", Exactly(2), ANYTIME, help).about("7.2.0", "Explains the subcommands."),
+    command(Server, "open", Exactly(5), LOGIN, open)
+        .about("7.2.0", "Logs another node in, which then acts for any user."),
+    command(Server, "settings", Exactly(3), OF_NODES, settings)
+        .about("7.2.0", "Returns the shared directives and users to another node."),
+];
 
 fn hello(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if args.at(2) != VERSION {

@@ -6,36 +6,32 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
+use quorate_commands::Arity::{AtLeast, Exactly};
+use quorate_commands::Group::Server;
+use quorate_commands::{Args, CommandError, Flags, Outcome};
 use quorate_resp::ReplyWriter;
 
+use crate::admin::declaration::{ANY_STATE, Declaration, command, container};
 use crate::admin::reply::{Compound, error};
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions::Entry;
 use crate::data::stats::hot_keys::{HotKeys, Plan, Ranking, Total};
 
 const READING: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT);
 const CHANGING: Flags = READING.and(Flags::EXCLUSIVE);
 
-const fn sub(name: &'static str, arity: Arity, flags: Flags, summary: &'static str) -> Spec {
-    Spec { name, group: Group::Server, arity, flags, since: "8.6.0", summary, run: Run::Server, ..Spec::BLANK }
-}
+pub(super) static COMMANDS: &[Declaration] = &[container(Server, "hotkeys", SUBCOMMANDS)
+    .about("8.6.0", "A container for commands that find the keys with the most load.")
+    .complexity("O(1)")];
 
-static HOTKEYS: Spec = Spec {
-    subcommands: &[
-        &sub("get", Arity::Exactly(2), READING, "Returns the keys with the most load.")
-            .with_tips(&["nondeterministic_output"]),
-        &sub("help", Arity::Exactly(2), Flags::LOADING.and(Flags::STALE), "Explains the subcommands."),
-        &sub("reset", Arity::Exactly(2), CHANGING, "Forgets the result of the last measurement."),
-        &sub("start", Arity::AtLeast(2), CHANGING, "Starts to measure the load of keys."),
-        &sub("stop", Arity::Exactly(2), CHANGING, "Ends the measurement, and keeps its result."),
-    ],
-    run: Run::Container,
-    ..sub("hotkeys", Arity::AtLeast(2), Flags::NONE, "A container for commands that find the keys with the most load.")
-};
-
-pub(super) static RUNS: [Entry; 1] =
-    [(&HOTKEYS, &[("get", get), ("help", help), ("reset", reset), ("start", start), ("stop", stop)])];
+static SUBCOMMANDS: &[Declaration] = &[
+    command(Server, "get", Exactly(2), READING, get)
+        .about("8.6.0", "Returns the keys with the most load.")
+        .tips(&["nondeterministic_output"]),
+    command(Server, "help", Exactly(2), ANY_STATE, help).about("8.6.0", "Explains the subcommands."),
+    command(Server, "reset", Exactly(2), CHANGING, reset).about("8.6.0", "Forgets the result of the last measurement."),
+    command(Server, "start", AtLeast(2), CHANGING, start).about("8.6.0", "Starts to measure the load of keys."),
+    command(Server, "stop", Exactly(2), CHANGING, stop).about("8.6.0", "Ends the measurement, and keeps its result."),
+];
 
 /// Parses the number at `at`, from 1 to `most`. Errors call it `name`.
 fn number(args: Args<'_>, at: usize, name: &str, most: i64) -> Result<usize, CommandError> {

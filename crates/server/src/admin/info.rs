@@ -18,7 +18,8 @@ use std::cell::RefCell;
 use std::sync::{Arc, LazyLock};
 
 use arc_swap::Guard;
-use quorate_commands::{Args, Arity, Flags, Group, Outcome, Run, Spec, Special};
+use quorate_commands::Arity::AtLeast;
+use quorate_commands::{Args, Flags, Group, Outcome, Special};
 use quorate_config::Config;
 use quorate_stdx::Mono;
 use smallvec::SmallVec;
@@ -29,28 +30,20 @@ pub use replication::replication;
 pub(crate) use server::{Identity, identity, listeners};
 pub(crate) use stats::{denials, kilobytes};
 
+use crate::admin::declaration::{ANY_STATE, Declaration, command};
 use crate::control::server::Server;
 use crate::data::clients::client::Peer;
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions::Entry;
 use crate::data::stats::Statistics;
 use crate::os::process::{self, CpuTime};
 
-/// INFO [section ...]
-pub static INFO: Spec = Spec {
-    name: "info",
-    group: Group::Server,
-    arity: Arity::AtLeast(1),
-    flags: Flags::LOADING.and(Flags::STALE).and(Flags::SENTINEL).and(Flags::DANGEROUS),
-    special: Special::Info,
-    tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
-    since: "1.0.0",
-    summary: "Returns the state and the statistics of the server.",
-    run: Run::Server,
-    ..Spec::BLANK
-};
-
-pub(super) static RUNS: [Entry; 1] = [(&INFO, &[("", info)])];
+pub(super) static COMMANDS: &[Declaration] = &[
+    // INFO [section ...]
+    command(Group::Server, "info", AtLeast(1), ANY_STATE.and(Flags::SENTINEL).and(Flags::DANGEROUS), info)
+        .about("1.0.0", "Returns the state and the statistics of the server.")
+        .special(Special::Info)
+        .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
+];
 
 thread_local! {
     /// The thread's last reply, most of which the next one can keep.

@@ -4,15 +4,18 @@ mod apply;
 
 use std::time::Duration;
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
+use quorate_commands::Arity::{AtLeast, Exactly};
+use quorate_commands::Group::Server;
+use quorate_commands::{Args, Arity, CommandError, Flags, Origin, Outcome};
 use quorate_journal::{Record, Registration};
 use quorate_keyspace::Db;
 use quorate_stdx::codec::Wire as _;
 
+use crate::admin::declaration::{ANY_STATE, Declaration, command, container};
 use crate::data::clients::client::Kind;
 use crate::data::journal::Report;
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions::{Entry, ServerRun};
+use crate::data::request::call::functions::ServerRun;
 
 /// Most backups and links of one deployment.
 const MOST_NAMES: usize = 64;
@@ -22,55 +25,30 @@ const LONGEST_TEXT: usize = 1000;
 const LOOKS: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::NO_MULTI);
 const LOGS: Flags = LOOKS.and(Flags::EXCLUSIVE).and(Flags::MAY_REPLICATE);
 
-const fn sub(name: &'static str, arity: Arity, flags: Flags, summary: &'static str) -> Spec {
-    Spec { name, group: Group::Server, arity, flags, since: "7.2.0", summary, run: Run::Server, ..Spec::BLANK }
-}
-
 /// It waits until no transaction over shards has a lock here. It lacks the flag WRITE, so that `+@write` doesn't grant it.
-const fn writing(name: &'static str, arity: Arity, summary: &'static str) -> Spec {
-    Spec { reaches: Some(|_| true), ..sub(name, arity, LOGS.and(Flags::SKIP_SLOWLOG), summary) }
+const fn writing(name: &'static str, arity: Arity, run: ServerRun) -> Declaration {
+    command(Server, name, arity, LOGS.and(Flags::SKIP_SLOWLOG), run).reaches(|_| true)
 }
 
-static APPLY: Spec = writing("apply", Arity::AtLeast(5), "Applies batches of a journal to slots, exactly once.");
-static FENCE: Spec = writing("fence", Arity::Exactly(4), "Stops the writes of a site whose standby was promoted.");
-static FORGET: Spec = sub("forget", Arity::Exactly(3), LOGS, "Makes this shard forget a backup or a link.");
-static FUNCTIONS: Spec = writing("functions", Arity::Exactly(3), "Replaces the function libraries of a standby.");
-static HELP: Spec = sub("help", Arity::Exactly(2), Flags::LOADING.and(Flags::STALE), "Explains the subcommands.");
-static POLL: Spec = sub("poll", Arity::Exactly(2), LOOKS, "Returns the offset and the slots of this primary.");
-static POSITIONS: Spec = sub("positions", Arity::Exactly(2), LOOKS, "Returns the last batch that each slot has got.");
-static REGISTER: Spec = sub("register", Arity::Exactly(5), LOGS, "Makes this shard expect a backup or a link.");
-static RELEASE: Spec = writing("release", Arity::Exactly(2), "Lets clients write to this shard of a standby.");
-static REPORT: Spec = sub(
-    "report",
-    Arity::Exactly(5),
-    LOOKS.and(Flags::LOADING).and(Flags::STALE),
-    "Tells this server the lag of a backup or a link.",
-);
+pub(super) static COMMANDS: &[Declaration] =
+    &[container(Server, "journal", SUBCOMMANDS)
+        .about("7.2.0", "A container for the commands of backups and standbys.")];
 
-pub static JOURNAL: Spec = Spec {
-    name: "journal",
-    group: Group::Server,
-    arity: Arity::AtLeast(2),
-    since: "7.2.0",
-    subcommands: &[&APPLY, &FENCE, &FORGET, &FUNCTIONS, &HELP, &POLL, &POSITIONS, &REGISTER, &RELEASE, &REPORT],
-    complexity: "Depends on subcommand.",
-    summary: "A container for the commands of backups and standbys.",
-    ..Spec::BLANK
-};
-
-pub(super) static RUNS: [Entry; 1] = [(&JOURNAL, &SUBCOMMANDS)];
-
-static SUBCOMMANDS: [(&str, ServerRun); 10] = [
-    ("apply", apply::apply),
-    ("fence", apply::fence),
-    ("forget", register),
-    ("functions", apply::functions),
-    ("help", help),
-    ("poll", poll),
-    ("positions", positions),
-    ("register", register),
-    ("release", apply::release),
-    ("report", report),
+static SUBCOMMANDS: &[Declaration] = &[
+    writing("apply", AtLeast(5), apply::apply).about("7.2.0", "Applies batches of a journal to slots, exactly once."),
+    writing("fence", Exactly(4), apply::fence).about("7.2.0", "Stops the writes of a site whose standby was promoted."),
+    command(Server, "forget", Exactly(3), LOGS, register).about("7.2.0", "Makes this shard forget a backup or a link."),
+    writing("functions", Exactly(3), apply::functions).about("7.2.0", "Replaces the function libraries of a standby."),
+    command(Server, "help", Exactly(2), ANY_STATE, help).about("7.2.0", "Explains the subcommands."),
+    command(Server, "poll", Exactly(2), LOOKS, poll)
+        .about("7.2.0", "Returns the offset and the slots of this primary."),
+    command(Server, "positions", Exactly(2), LOOKS, positions)
+        .about("7.2.0", "Returns the last batch that each slot has got."),
+    command(Server, "register", Exactly(5), LOGS, register)
+        .about("7.2.0", "Makes this shard expect a backup or a link."),
+    writing("release", Exactly(2), apply::release).about("7.2.0", "Lets clients write to this shard of a standby."),
+    command(Server, "report", Exactly(5), LOOKS.and(ANY_STATE), report)
+        .about("7.2.0", "Tells this server the lag of a backup or a link."),
 ];
 
 /// Follows a record from our primary, or from the source of a slot migration.

@@ -4,72 +4,43 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use quorate_commands::{Args, Arity, Flags, Group, Outcome, Run, Spec};
+use quorate_commands::Arity::{AtLeast, Exactly};
+use quorate_commands::Group::Server;
+use quorate_commands::{Args, Flags, Outcome};
 
 use crate::admin::command::{every, family, find};
+use crate::admin::declaration::{ANY_STATE, Declaration, OPERATOR, command, container};
 use crate::admin::reply::{Compound, error};
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions::Entry;
 use crate::data::stats::histogram::Sum;
 use crate::data::stats::latency::{Sample, Series};
 use crate::data::table::Command;
 use crate::os::clock::unix_now;
 
-const ASKING: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE);
+/// The tips of subcommands to which each node has its own answer.
+const REPORTS: &[&str] = &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"];
 
-const fn sub(name: &'static str, arity: Arity, flags: Flags, since: &'static str, summary: &'static str) -> Spec {
-    Spec { name, group: Group::Server, arity, flags, since, summary, run: Run::Server, ..Spec::BLANK }
-}
+pub(super) static COMMANDS: &[Declaration] =
+    &[container(Server, "latency", SUBCOMMANDS).about("2.8.13", "A container for commands on latency.")];
 
-static DOCTOR: Spec = sub("doctor", Arity::Exactly(2), ASKING, "2.8.13", "Reports latency problems.").with_tips(&[
-    "nondeterministic_output",
-    "request_policy:all_nodes",
-    "response_policy:special",
-]);
-static GRAPH: Spec = sub("graph", Arity::Exactly(3), ASKING, "2.8.13", "Draws an event's samples.").with_tips(&[
-    "nondeterministic_output",
-    "request_policy:all_nodes",
-    "response_policy:special",
-]);
-static HISTOGRAM: Spec = sub("histogram", Arity::AtLeast(2), ASKING, "7.0.0", "Returns the durations of commands.")
-    .with_tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"]);
-static HISTORY: Spec = sub("history", Arity::Exactly(3), ASKING, "2.8.13", "Lists an event's samples.").with_tips(&[
-    "nondeterministic_output",
-    "request_policy:all_nodes",
-    "response_policy:special",
-]);
-/// This runs with exclusive access, so that the current commands of other threads have ended and are included.
-static LATEST: Spec =
-    sub("latest", Arity::Exactly(2), ASKING.and(Flags::EXCLUSIVE), "2.8.13", "Lists each event's latest sample.")
-        .with_tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"]);
-static RESET: Spec = sub("reset", Arity::AtLeast(2), ASKING, "2.8.13", "Removes the samples of events.")
-    .with_tips(&["request_policy:all_nodes", "response_policy:agg_sum"]);
-static HELP: Spec =
-    sub("help", Arity::Exactly(2), Flags::LOADING.and(Flags::STALE), "2.8.13", "Explains the subcommands.");
-
-pub static LATENCY: Spec = Spec {
-    name: "latency",
-    group: Group::Server,
-    arity: Arity::AtLeast(2),
-    subcommands: &[&DOCTOR, &GRAPH, &HELP, &HISTOGRAM, &HISTORY, &LATEST, &RESET],
-    since: "2.8.13",
-    complexity: "Depends on subcommand.",
-    summary: "A container for commands on latency.",
-    ..Spec::BLANK
-};
-
-pub(super) static RUNS: [Entry; 1] = [(
-    &LATENCY,
-    &[
-        ("doctor", doctor),
-        ("graph", graph),
-        ("histogram", histogram),
-        ("history", history),
-        ("latest", latest),
-        ("reset", reset),
-        ("help", help),
-    ],
-)];
+static SUBCOMMANDS: &[Declaration] = &[
+    command(Server, "doctor", Exactly(2), OPERATOR, doctor).about("2.8.13", "Reports latency problems.").tips(REPORTS),
+    command(Server, "graph", Exactly(3), OPERATOR, graph).about("2.8.13", "Draws an event's samples.").tips(REPORTS),
+    command(Server, "help", Exactly(2), ANY_STATE, help).about("2.8.13", "Explains the subcommands."),
+    command(Server, "histogram", AtLeast(2), OPERATOR, histogram)
+        .about("7.0.0", "Returns the durations of commands.")
+        .tips(REPORTS),
+    command(Server, "history", Exactly(3), OPERATOR, history)
+        .about("2.8.13", "Lists an event's samples.")
+        .tips(REPORTS),
+    // This runs with exclusive access, so that the current commands of other threads have ended and are included.
+    command(Server, "latest", Exactly(2), OPERATOR.and(Flags::EXCLUSIVE), latest)
+        .about("2.8.13", "Lists each event's latest sample.")
+        .tips(REPORTS),
+    command(Server, "reset", AtLeast(2), OPERATOR, reset)
+        .about("2.8.13", "Removes the samples of events.")
+        .tips(&["request_policy:all_nodes", "response_policy:agg_sum"]),
+];
 
 fn latest(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let events = cx.data.latency.events();

@@ -5,41 +5,31 @@
 
 use std::time::Duration;
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
+use quorate_commands::Arity::Exactly;
+use quorate_commands::{Args, CommandError, Flags, Group, Outcome};
 use quorate_replication::lease::{Confirmation, Input};
 use quorate_stdx::{Mono, ReplId};
 
+use crate::admin::declaration::{Declaration, OPERATOR, command, container};
 use crate::control::server::Server;
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions::{Entry, ServerRun};
 
-const ANYTIME: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST);
+const ANYTIME: Flags = OPERATOR.and(Flags::FAST);
 
-const fn sub(name: &'static str, arity: Arity, summary: &'static str) -> Spec {
-    Spec { name, group: Group::Server, arity, flags: ANYTIME, since: "7.2.0", summary, run: Run::Server, ..Spec::BLANK }
-}
+pub(super) static COMMANDS: &[Declaration] = &[
+    container(Group::Server, "lease", SUBCOMMANDS)
+        .about("7.2.0", "A container for commands on a primary's leader lease.")
+        .complexity("O(N) in the number of Sentinels."),
+    container(Group::Server, "tenure", SUBCOMMANDS)
+        .about("7.2.0", "A container for commands on a primary's leader lease.")
+        .complexity("O(N) in the number of Sentinels."),
+];
 
-static CONFIRM: Spec = sub("confirm", Arity::Exactly(7), "Confirms this server as primary for a short time.");
-static HELP: Spec = sub("help", Arity::Exactly(2), "Explains the subcommands.");
-
-const fn container(name: &'static str) -> Spec {
-    Spec {
-        name,
-        group: Group::Server,
-        arity: Arity::AtLeast(2),
-        since: "7.2.0",
-        complexity: "O(N) in the number of Sentinels.",
-        summary: "A container for commands on a primary's leader lease.",
-        ..Spec::BLANK
-    }
-}
-
-pub static LEASE: Spec = Spec { subcommands: &[&CONFIRM, &HELP], ..container("lease") };
-pub static TENURE: Spec = Spec { subcommands: &[&CONFIRM, &HELP], ..container("tenure") };
-
-pub(super) static RUNS: [Entry; 2] = [(&LEASE, &FUNCTIONS), (&TENURE, &FUNCTIONS)];
-
-static FUNCTIONS: [(&str, ServerRun); 2] = [("confirm", confirm), ("help", help)];
+static SUBCOMMANDS: &[Declaration] = &[
+    command(Group::Server, "confirm", Exactly(7), ANYTIME, confirm)
+        .about("7.2.0", "Confirms this server as primary for a short time."),
+    command(Group::Server, "help", Exactly(2), ANYTIME, help).about("7.2.0", "Explains the subcommands."),
+];
 
 /// Processes LEASE CONFIRM. Returns the ID of the sender, and the stamp that it must send the next time.
 ///

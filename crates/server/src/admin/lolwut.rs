@@ -1,23 +1,16 @@
 //! LOLWUT: a small majority.
 
-use quorate_commands::{Args, Arity, Flags, Group, Outcome, Run, Spec};
+use quorate_commands::Arity::AtLeast;
+use quorate_commands::Group::Server;
+use quorate_commands::{Args, Flags, Outcome};
 
+use crate::admin::declaration::{Declaration, command};
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions::Entry;
 
-/// LOLWUT [VERSION version] [voters]
-pub static LOLWUT: Spec = Spec {
-    name: "lolwut",
-    group: Group::Server,
-    arity: Arity::AtLeast(1),
-    flags: Flags::READONLY.and(Flags::FAST),
-    since: "5.0.0",
-    summary: "Holds a vote.",
-    run: Run::Server,
-    ..Spec::BLANK
-};
-
-pub(super) static RUNS: [Entry; 1] = [(&LOLWUT, &[("", lolwut)])];
+pub(super) static COMMANDS: &[Declaration] = &[
+    // LOLWUT [VERSION version] [voters]
+    command(Server, "lolwut", AtLeast(1), Flags::READONLY.and(Flags::FAST), lolwut).about("5.0.0", "Holds a vote."),
+];
 
 /// Most voters that fit into a line.
 const MOST_VOTERS: i64 = 31;

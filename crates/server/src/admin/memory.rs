@@ -2,67 +2,42 @@
 
 use std::sync::atomic::Ordering;
 
-use quorate_commands::{Access, Args, Arity, CommandError, Flags, Group, Keys, Origin, Outcome, Run, Spec};
+use quorate_commands::Arity::{AtLeast, Exactly};
+use quorate_commands::Group::Server;
+use quorate_commands::{Access, Args, CommandError, Flags, Keys, Origin, Outcome};
 use quorate_keyspace::{Slot, SlotSet};
 
+use crate::admin::declaration::{ANY_STATE, Declaration, TO_ALL_SHARDS, command, container};
 use crate::data::memory::Survey;
-use crate::data::request::call::functions::Entry;
 use crate::data::request::call::{After, Cx};
 use crate::data::txn::intents;
 use crate::os::allocator::{self, Allocator};
 
-const fn sub(name: &'static str, arity: Arity, flags: Flags, since: &'static str, summary: &'static str) -> Spec {
-    Spec { name, group: Group::Server, arity, flags, since, summary, run: Run::Server, ..Spec::BLANK }
-}
+/// The tips of subcommands to which each shard has its own answer.
+const REPORTS: &[&str] = &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"];
 
-static DOCTOR: Spec = sub("doctor", Arity::Exactly(2), Flags::NONE, "4.0.0", "Reports problems with memory usage.")
-    .with_tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]);
-static MALLOC_STATS: Spec =
-    sub("malloc-stats", Arity::Exactly(2), Flags::NONE, "4.0.0", "Returns the statistics of the memory allocator.")
-        .with_tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]);
-static PURGE: Spec = sub("purge", Arity::Exactly(2), Flags::NONE, "4.0.0", "Returns unused memory to the system.")
-    .with_tips(&["request_policy:all_shards", "response_policy:all_succeeded"]);
-static STATS: Spec = sub("stats", Arity::Exactly(2), Flags::NONE, "4.0.0", "Returns memory statistics.").with_tips(&[
-    "nondeterministic_output",
-    "request_policy:all_shards",
-    "response_policy:special",
-]);
-static USAGE: Spec = Spec {
-    keys: &[(Keys::At(2), Access::LOOK)],
-    complexity: "O(N) in the number of elements of the value.",
-    ..sub(
-        "usage",
-        Arity::AtLeast(3),
-        Flags::READONLY.and(Flags::NO_EFFECT),
-        "4.0.0",
-        "Returns the memory usage of a key in bytes.",
-    )
-};
-static HELP: Spec =
-    sub("help", Arity::Exactly(2), Flags::LOADING.and(Flags::STALE), "4.0.0", "Explains the subcommands.");
+pub(super) static COMMANDS: &[Declaration] =
+    &[container(Server, "memory", SUBCOMMANDS).about("4.0.0", "A container for commands on memory.")];
 
-pub static MEMORY: Spec = Spec {
-    name: "memory",
-    group: Group::Server,
-    arity: Arity::AtLeast(2),
-    subcommands: &[&DOCTOR, &HELP, &MALLOC_STATS, &PURGE, &STATS, &USAGE],
-    since: "4.0.0",
-    complexity: "Depends on subcommand.",
-    summary: "A container for commands on memory.",
-    ..Spec::BLANK
-};
-
-pub(super) static RUNS: [Entry; 1] = [(
-    &MEMORY,
-    &[
-        ("doctor", doctor),
-        ("malloc-stats", malloc_stats),
-        ("purge", purge),
-        ("stats", report),
-        ("usage", usage),
-        ("help", help),
-    ],
-)];
+static SUBCOMMANDS: &[Declaration] = &[
+    command(Server, "doctor", Exactly(2), Flags::NONE, doctor)
+        .about("4.0.0", "Reports problems with memory usage.")
+        .tips(REPORTS),
+    command(Server, "help", Exactly(2), ANY_STATE, help).about("4.0.0", "Explains the subcommands."),
+    command(Server, "malloc-stats", Exactly(2), Flags::NONE, malloc_stats)
+        .about("4.0.0", "Returns the statistics of the memory allocator.")
+        .tips(REPORTS),
+    command(Server, "purge", Exactly(2), Flags::NONE, purge)
+        .about("4.0.0", "Returns unused memory to the system.")
+        .tips(TO_ALL_SHARDS),
+    command(Server, "stats", Exactly(2), Flags::NONE, report)
+        .about("4.0.0", "Returns memory statistics.")
+        .tips(REPORTS),
+    command(Server, "usage", AtLeast(3), Flags::READONLY.and(Flags::NO_EFFECT), usage)
+        .about("4.0.0", "Returns the memory usage of a key in bytes.")
+        .complexity("O(N) in the number of elements of the value.")
+        .keys(&[(Keys::At(2), Access::LOOK)]),
+];
 
 /// The fewest elements that MEMORY USAGE measures.
 const SAMPLES: usize = 64;

@@ -14,17 +14,16 @@ mod link;
 
 use std::time::Duration;
 
-use quorate_commands::{
-    Access, Args, Arity, Class, CommandError, Flags, Group, Indices, Keys, Origin, Outcome, Special,
-};
-use quorate_commands::{Run, Spec};
+use quorate_commands::Arity::AtLeast;
+use quorate_commands::Group::Generic;
+use quorate_commands::{Access, Args, Class, CommandError, Flags, Indices, Keys, Origin, Outcome, Special};
 use quorate_formats::dump;
 use quorate_formats::rdb::{Version, WriteOptions};
 use quorate_keyspace::{Db, KeyView, SlotSet};
 use quorate_stdx::{Mono, UnixMs};
 
+use crate::admin::declaration::{Declaration, command};
 use crate::data::clients::client::{Blocked, Session};
-use crate::data::request::call::functions::Entry;
 use crate::data::request::call::{self, After, Cx, Local};
 use crate::data::state::Data;
 use crate::data::stats::secrets::{FIRST_MIGRATE_OPTION, credentials_len};
@@ -34,24 +33,16 @@ use link::{Broken, Link};
 /// The longest time for which other writes are held back, so that the earlier ones are committed.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// MIGRATE host port key|"" destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username password]
-/// [KEYS key ...]
-static MIGRATE: Spec = Spec {
-    name: "migrate",
-    group: Group::Generic,
-    arity: Arity::AtLeast(6),
-    flags: Flags::WRITE.and(Flags::MOVABLE_KEYS).and(Flags::DANGEROUS),
-    keys: &[(Keys::Parsed(find_keys), Access::READ_DELETE)],
-    special: Special::Migrate,
-    tips: &["nondeterministic_output"],
-    since: "2.6.0",
-    complexity: "O(N) for values of N bytes, plus their transfer to the other server.",
-    summary: "Moves or copies keys to another server.",
-    run: Run::Server,
-    ..Spec::BLANK
-};
-
-pub(super) static RUNS: [Entry; 1] = [(&MIGRATE, &[("", migrate)])];
+pub(super) static COMMANDS: &[Declaration] = &[
+    // MIGRATE host port key|"" destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username password]
+    // [KEYS key ...]
+    command(Generic, "migrate", AtLeast(6), Flags::WRITE.and(Flags::MOVABLE_KEYS).and(Flags::DANGEROUS), migrate)
+        .about("2.6.0", "Moves or copies keys to another server.")
+        .complexity("O(N) for values of N bytes, plus their transfer to the other server.")
+        .keys(&[(Keys::Parsed(find_keys), Access::READ_DELETE)])
+        .special(Special::Migrate)
+        .tips(&["nondeterministic_output"]),
+];
 
 /// Finds the keys: after KEYS, or at their usual index.
 fn find_keys(args: Args<'_>, indices: &mut Indices) {

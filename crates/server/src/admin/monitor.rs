@@ -1,24 +1,16 @@
 //! MONITOR: shows every command to clients, without its secrets.
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
+use quorate_commands::Arity::Exactly;
+use quorate_commands::Group::Server;
+use quorate_commands::{Args, CommandError, Origin, Outcome};
 
+use crate::admin::declaration::{Declaration, OPERATOR, command};
 use crate::data::clients::client::Kind;
 use crate::data::push::pubsub::Listener;
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions::Entry;
 
-pub static MONITOR: Spec = Spec {
-    name: "monitor",
-    group: Group::Server,
-    arity: Arity::Exactly(1),
-    flags: Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE),
-    since: "1.0.0",
-    summary: "Shows the commands of all clients as the server runs them.",
-    run: Run::Server,
-    ..Spec::BLANK
-};
-
-pub(super) static RUNS: [Entry; 1] = [(&MONITOR, &[("", monitor)])];
+pub(super) static COMMANDS: &[Declaration] = &[command(Server, "monitor", Exactly(1), OPERATOR, monitor)
+    .about("1.0.0", "Shows the commands of all clients as the server runs them.")];
 
 fn monitor(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     if cx.origin != Origin::Client {

@@ -1,63 +1,29 @@
 //! SAVE, BGSAVE and LASTSAVE for the RDB file, and BGREWRITEAOF for the append-only file.
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec, Special};
+use quorate_commands::Arity::{AtLeast, Exactly};
+use quorate_commands::Group::Server;
+use quorate_commands::{Args, CommandError, Flags, Origin, Outcome, Special};
 
+use crate::admin::declaration::{ANY_STATE, Declaration, command};
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions::Entry;
 use crate::persist::aof::rewriter::Asked;
 
-const SAVING: Spec = Spec {
-    group: Group::Server,
-    flags: Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::NO_ASYNC_LOADING).and(Flags::EXCLUSIVE),
-    complexity: "O(N) for N keys",
-    run: Run::Server,
-    ..Spec::BLANK
-};
+const SAVING: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::NO_ASYNC_LOADING).and(Flags::EXCLUSIVE);
 
-pub static SAVE: Spec = Spec {
-    name: "save",
-    arity: Arity::Exactly(1),
-    flags: SAVING.flags.and(Flags::NO_MULTI),
-    summary: "Saves the dataset while all clients wait.",
-    ..SAVING
-};
-
-/// BGSAVE [SCHEDULE | CANCEL]
-pub static BGSAVE: Spec = Spec {
-    name: "bgsave",
-    arity: Arity::AtLeast(1),
-    complexity: "O(1)",
-    special: Special::BgSave,
-    summary: "Saves the dataset in the background.",
-    ..SAVING
-};
-
-pub static LASTSAVE: Spec = Spec {
-    name: "lastsave",
-    group: Group::Server,
-    arity: Arity::Exactly(1),
-    flags: Flags::LOADING.and(Flags::STALE).and(Flags::FAST),
-    categories: &["admin", "dangerous"],
-    tips: &["nondeterministic_output"],
-    summary: "Returns the Unix time of the last successful save.",
-    run: Run::Server,
-    ..Spec::BLANK
-};
-
-pub static BGREWRITEAOF: Spec = Spec {
-    name: "bgrewriteaof",
-    arity: Arity::Exactly(1),
-    flags: SAVING.flags,
-    complexity: "O(1)",
-    summary: "Rewrites the append-only file in the background.",
-    ..SAVING
-};
-
-pub(super) static RUNS: [Entry; 4] = [
-    (&SAVE, &[("", save)]),
-    (&BGSAVE, &[("", bgsave)]),
-    (&LASTSAVE, &[("", last_save)]),
-    (&BGREWRITEAOF, &[("", rewrite_append_only_file)]),
+pub(super) static COMMANDS: &[Declaration] = &[
+    command(Server, "save", Exactly(1), SAVING.and(Flags::NO_MULTI), save)
+        .about("1.0.0", "Saves the dataset while all clients wait.")
+        .complexity("O(N) for N keys"),
+    // BGSAVE [SCHEDULE | CANCEL]
+    command(Server, "bgsave", AtLeast(1), SAVING, bgsave)
+        .about("1.0.0", "Saves the dataset in the background.")
+        .special(Special::BgSave),
+    command(Server, "lastsave", Exactly(1), ANY_STATE.and(Flags::FAST), last_save)
+        .about("1.0.0", "Returns the Unix time of the last successful save.")
+        .categories(&["admin", "dangerous"])
+        .tips(&["nondeterministic_output"]),
+    command(Server, "bgrewriteaof", Exactly(1), SAVING, rewrite_append_only_file)
+        .about("1.0.0", "Rewrites the append-only file in the background."),
 ];
 
 const IN_PROGRESS: CommandError = CommandError::text("ERR Background save already in progress");

@@ -2,49 +2,31 @@
 
 use std::time::Duration;
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec, Special};
+use quorate_commands::Arity::{AtLeast, Exactly};
+use quorate_commands::Group::Server;
+use quorate_commands::{Args, CommandError, Flags, Origin, Outcome, Special};
 
+use crate::admin::declaration::{ANY_STATE, Declaration, OPERATOR, command};
 use crate::control::shutdown;
 use crate::data::clients::client::Blocked;
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions::Entry;
 use crate::data::request::shutdown::Order;
 use crate::os::log;
 
-/// SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [FAILOVER] [ABORT]
-pub static SHUTDOWN: Spec = Spec {
-    name: "shutdown",
-    group: Group::Server,
-    arity: Arity::AtLeast(1),
-    flags: Flags::ADMIN
-        .and(Flags::NO_SCRIPT)
-        .and(Flags::LOADING)
-        .and(Flags::STALE)
-        .and(Flags::NO_MULTI)
-        .and(Flags::SENTINEL)
-        .and(Flags::ALLOW_BUSY)
-        .and(Flags::EXCLUSIVE),
-    special: Special::Shutdown,
-    since: "1.0.0",
-    complexity: "O(N) when saving, where N is the total number of keys in all databases when saving data, otherwise O(1)",
-    summary: "Stops the server, and saves the dataset first if configured.",
-    run: Run::Server,
-    ..Spec::BLANK
-};
+const STOPPING: Flags = OPERATOR.and(Flags::NO_MULTI).and(Flags::SENTINEL).and(Flags::ALLOW_BUSY).and(Flags::EXCLUSIVE);
 
-pub static TIME: Spec = Spec {
-    name: "time",
-    group: Group::Server,
-    arity: Arity::Exactly(1),
-    flags: Flags::LOADING.and(Flags::STALE).and(Flags::FAST).and(Flags::NO_EFFECT),
-    tips: &["nondeterministic_output"],
-    since: "2.6.0",
-    summary: "Returns the server's clock: seconds, and microseconds of the second.",
-    run: Run::Server,
-    ..Spec::BLANK
-};
-
-pub(super) static RUNS: [Entry; 2] = [(&SHUTDOWN, &[("", shutdown)]), (&TIME, &[("", time)])];
+pub(super) static COMMANDS: &[Declaration] = &[
+    // SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [FAILOVER] [ABORT]
+    command(Server, "shutdown", AtLeast(1), STOPPING, shutdown)
+        .about("1.0.0", "Stops the server, and saves the dataset first if configured.")
+        .complexity(
+            "O(N) when saving, where N is the total number of keys in all databases when saving data, otherwise O(1)",
+        )
+        .special(Special::Shutdown),
+    command(Server, "time", Exactly(1), ANY_STATE.and(Flags::FAST).and(Flags::NO_EFFECT), time)
+        .about("2.6.0", "Returns the server's clock: seconds, and microseconds of the second.")
+        .tips(&["nondeterministic_output"]),
+];
 
 fn shutdown(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let Order::Begin(options) = Order::parse(args)? else {

@@ -1,125 +1,65 @@
 //! The commands of Pub/Sub.
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec, Split};
+use quorate_commands::Arity::{AtLeast, Exactly};
+use quorate_commands::Group::PubSub;
+use quorate_commands::{Args, CommandError, Flags, Origin, Outcome, Split};
 use quorate_resp::ReplyWriter;
 use quorate_sentinel::hello::CHANNEL;
 use quorate_values::{Case, glob_matches};
 
+use crate::admin::declaration::{ANY_STATE, Declaration, command, container};
 use crate::admin::observed;
 use crate::data::clients::client::Session;
 use crate::data::clients::subscriptions::Kind;
 use crate::data::push::pubsub::{Listener, leave};
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions::Entry;
 use crate::data::request::dispatch::bad_subcommand;
 
-const SUBSCRIBING: Flags = Flags::PUBSUB.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE);
-const PUBLISHING: Flags =
-    Flags::PUBSUB.and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST).and(Flags::MAY_REPLICATE);
+const SUBSCRIBING: Flags = Flags::PUBSUB.and(Flags::NO_SCRIPT).and(ANY_STATE);
+const PUBLISHING: Flags = ASKING.and(Flags::FAST).and(Flags::MAY_REPLICATE);
+const ASKING: Flags = Flags::PUBSUB.and(ANY_STATE);
 
-const fn subscribing(name: &'static str, arity: Arity, since: &'static str, summary: &'static str) -> Spec {
-    Spec {
-        name,
-        group: Group::PubSub,
-        arity,
-        flags: SUBSCRIBING,
-        since,
-        complexity: "O(N) in the number of names.",
-        summary,
-        run: Run::Server,
-        ..Spec::BLANK
-    }
-}
+pub(super) static COMMANDS: &[Declaration] = &[
+    command(PubSub, "subscribe", AtLeast(2), SUBSCRIBING, |cx, args| subscribe(cx, args, Kind::Channel))
+        .about("2.0.0", "Subscribes to channels.")
+        .complexity("O(N) in the number of names."),
+    command(PubSub, "psubscribe", AtLeast(2), SUBSCRIBING, |cx, args| subscribe(cx, args, Kind::Pattern))
+        .about("2.0.0", "Subscribes to patterns of channels.")
+        .complexity("O(N) in the number of names."),
+    command(PubSub, "ssubscribe", AtLeast(2), SUBSCRIBING, |cx, args| subscribe(cx, args, Kind::Shard))
+        .about("7.0.0", "Subscribes to shard channels.")
+        .complexity("O(N) in the number of names."),
+    command(PubSub, "unsubscribe", AtLeast(1), SUBSCRIBING, |cx, args| unsubscribe(cx, args, Kind::Channel))
+        .about("2.0.0", "Unsubscribes from channels.")
+        .complexity("O(N) in the number of names."),
+    command(PubSub, "punsubscribe", AtLeast(1), SUBSCRIBING, |cx, args| unsubscribe(cx, args, Kind::Pattern))
+        .about("2.0.0", "Unsubscribes from patterns of channels.")
+        .complexity("O(N) in the number of names."),
+    command(PubSub, "sunsubscribe", AtLeast(1), SUBSCRIBING, |cx, args| unsubscribe(cx, args, Kind::Shard))
+        .about("7.0.0", "Unsubscribes from shard channels.")
+        .complexity("O(N) in the number of names."),
+    command(PubSub, "publish", Exactly(3), PUBLISHING, publish)
+        .about("2.0.0", "Sends a message to a channel.")
+        .complexity("O(N+M) for N subscribers of the channel and M patterns of all clients.")
+        .split(Split::Message { is_sharded: false }),
+    command(PubSub, "spublish", Exactly(3), PUBLISHING, spublish)
+        .about("7.0.0", "Sends a message to a shard channel.")
+        .complexity("O(N) for N subscribers of the channel.")
+        .split(Split::Message { is_sharded: true }),
+    container(PubSub, "pubsub", SUBCOMMANDS).about("2.8.0", "A container for Pub/Sub commands."),
+];
 
-pub static SUBSCRIBE: Spec = subscribing("subscribe", Arity::AtLeast(2), "2.0.0", "Subscribes to channels.");
-pub static UNSUBSCRIBE: Spec = subscribing("unsubscribe", Arity::AtLeast(1), "2.0.0", "Unsubscribes from channels.");
-pub static PSUBSCRIBE: Spec =
-    subscribing("psubscribe", Arity::AtLeast(2), "2.0.0", "Subscribes to patterns of channels.");
-pub static PUNSUBSCRIBE: Spec =
-    subscribing("punsubscribe", Arity::AtLeast(1), "2.0.0", "Unsubscribes from patterns of channels.");
-pub static SSUBSCRIBE: Spec = subscribing("ssubscribe", Arity::AtLeast(2), "7.0.0", "Subscribes to shard channels.");
-pub static SUNSUBSCRIBE: Spec =
-    subscribing("sunsubscribe", Arity::AtLeast(1), "7.0.0", "Unsubscribes from shard channels.");
-
-pub static PUBLISH: Spec = Spec {
-    name: "publish",
-    split: Split::Message { is_sharded: false },
-    group: Group::PubSub,
-    arity: Arity::Exactly(3),
-    flags: PUBLISHING,
-    since: "2.0.0",
-    complexity: "O(N+M) for N subscribers of the channel and M patterns of all clients.",
-    summary: "Sends a message to a channel.",
-    run: Run::Server,
-    ..Spec::BLANK
-};
-
-pub static SPUBLISH: Spec = Spec {
-    name: "spublish",
-    split: Split::Message { is_sharded: true },
-    group: Group::PubSub,
-    arity: Arity::Exactly(3),
-    flags: PUBLISHING,
-    since: "7.0.0",
-    complexity: "O(N) for N subscribers of the channel.",
-    summary: "Sends a message to a shard channel.",
-    run: Run::Server,
-    ..Spec::BLANK
-};
-
-const fn asking(name: &'static str, arity: Arity, since: &'static str, summary: &'static str) -> Spec {
-    Spec {
-        name,
-        group: Group::PubSub,
-        arity,
-        flags: Flags::PUBSUB.and(Flags::LOADING).and(Flags::STALE),
-        since,
-        summary,
-        run: Run::Server,
-        ..Spec::BLANK
-    }
-}
-
-static CHANNELS: Spec = asking("channels", Arity::AtLeast(2), "2.8.0", "Lists the channels that have subscribers.");
-static NUMSUB: Spec = asking("numsub", Arity::AtLeast(2), "2.8.0", "Counts the subscribers of channels.");
-static NUMPAT: Spec = asking("numpat", Arity::Exactly(2), "2.8.0", "Counts the patterns that have subscribers.");
-static SHARDCHANNELS: Spec =
-    asking("shardchannels", Arity::AtLeast(2), "7.0.0", "Lists the shard channels that have subscribers.");
-static SHARDNUMSUB: Spec =
-    asking("shardnumsub", Arity::AtLeast(2), "7.0.0", "Counts the subscribers of shard channels.");
-static HELP: Spec = asking("help", Arity::Exactly(2), "6.2.0", "Explains the subcommands.");
-
-pub static PUBSUB: Spec = Spec {
-    name: "pubsub",
-    group: Group::PubSub,
-    arity: Arity::AtLeast(2),
-    subcommands: &[&CHANNELS, &HELP, &NUMPAT, &NUMSUB, &SHARDCHANNELS, &SHARDNUMSUB],
-    since: "2.8.0",
-    complexity: "Depends on subcommand.",
-    summary: "A container for Pub/Sub commands.",
-    ..Spec::BLANK
-};
-
-pub(super) static RUNS: [Entry; 9] = [
-    (&SUBSCRIBE, &[("", |cx, args| subscribe(cx, args, Kind::Channel))]),
-    (&PSUBSCRIBE, &[("", |cx, args| subscribe(cx, args, Kind::Pattern))]),
-    (&SSUBSCRIBE, &[("", |cx, args| subscribe(cx, args, Kind::Shard))]),
-    (&UNSUBSCRIBE, &[("", |cx, args| unsubscribe(cx, args, Kind::Channel))]),
-    (&PUNSUBSCRIBE, &[("", |cx, args| unsubscribe(cx, args, Kind::Pattern))]),
-    (&SUNSUBSCRIBE, &[("", |cx, args| unsubscribe(cx, args, Kind::Shard))]),
-    (&PUBLISH, &[("", publish)]),
-    (&SPUBLISH, &[("", spublish)]),
-    (
-        &PUBSUB,
-        &[
-            ("channels", |cx, args| channels(cx, args, Kind::Channel)),
-            ("shardchannels", |cx, args| channels(cx, args, Kind::Shard)),
-            ("numsub", |cx, args| numsub(cx, args, Kind::Channel)),
-            ("shardnumsub", |cx, args| numsub(cx, args, Kind::Shard)),
-            ("numpat", numpat),
-            ("help", help),
-        ],
-    ),
+static SUBCOMMANDS: &[Declaration] = &[
+    command(PubSub, "channels", AtLeast(2), ASKING, |cx, args| channels(cx, args, Kind::Channel))
+        .about("2.8.0", "Lists the channels that have subscribers."),
+    command(PubSub, "help", Exactly(2), ASKING, help).about("6.2.0", "Explains the subcommands."),
+    command(PubSub, "numpat", Exactly(2), ASKING, numpat).about("2.8.0", "Counts the patterns that have subscribers."),
+    command(PubSub, "numsub", AtLeast(2), ASKING, |cx, args| numsub(cx, args, Kind::Channel))
+        .about("2.8.0", "Counts the subscribers of channels."),
+    command(PubSub, "shardchannels", AtLeast(2), ASKING, |cx, args| channels(cx, args, Kind::Shard))
+        .about("7.0.0", "Lists the shard channels that have subscribers."),
+    command(PubSub, "shardnumsub", AtLeast(2), ASKING, |cx, args| numsub(cx, args, Kind::Shard))
+        .about("7.0.0", "Counts the subscribers of shard channels."),
 ];
 
 fn words(kind: Kind) -> (&'static [u8], &'static [u8]) {

@@ -7,7 +7,8 @@
 
 use std::time::Duration;
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec, Special};
+use quorate_commands::Arity::{AtLeast, Exactly};
+use quorate_commands::{Args, CommandError, Flags, Group, Origin, Outcome, Special};
 use quorate_replication::primary::{self, Asks, Goal};
 use quorate_replication::{
     Addr, Authority, Input, Order, PeerId, PeerState, PrimaryView, Psync, Replconf, Resync, RoleView, View, resync,
@@ -15,6 +16,7 @@ use quorate_replication::{
 use quorate_resp::ReplyWriter;
 use quorate_stdx::Offset;
 
+use crate::admin::declaration::{ANY_STATE, Declaration, OPERATOR, command};
 use crate::admin::reply::Compound;
 use crate::control::replication::{self, clock};
 use crate::control::server::Server;
@@ -23,7 +25,6 @@ use crate::data::published::Role;
 use crate::data::replication::appender::BUFFERED;
 use crate::data::replication::replicas::Link;
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions::Entry;
 use crate::persist::aof::Phase;
 
 const ORDER: Flags =
@@ -31,62 +32,39 @@ const ORDER: Flags =
 const HANDOVER: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::STALE).and(Flags::EXCLUSIVE);
 const SYNCHRONISE: Flags =
     Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::NO_ASYNC_LOADING).and(Flags::NO_MULTI).and(Flags::EXCLUSIVE);
-const ANYTIME: Flags = Flags::LOADING.and(Flags::STALE).and(Flags::FAST).and(Flags::NO_SCRIPT);
+const ANYTIME: Flags = ANY_STATE.and(Flags::FAST).and(Flags::NO_SCRIPT);
 
-const fn of(name: &'static str, arity: Arity, flags: Flags, since: &'static str, summary: &'static str) -> Spec {
-    Spec { name, group: Group::Server, arity, flags, since, summary, run: Run::Server, ..Spec::BLANK }
-}
-
-pub static REPLICAOF: Spec = of("replicaof", Arity::Exactly(3), ORDER, "5.0.0", "Follows a primary, or becomes one.")
-    .with_special(Special::ReplicaOf);
-pub static REJOIN: Spec =
-    of("rejoin", Arity::AtLeast(1), ORDER, "7.2.0", "Follows a primary, and sets aside the writes that it lacks.");
-pub static SLAVEOF: Spec = of("slaveof", Arity::Exactly(3), ORDER, "1.0.0", "Follows a primary, or becomes one.")
-    .replaced_by("5.0.0", "REPLICAOF")
-    .with_special(Special::ReplicaOf);
-pub static FAILOVER: Spec =
-    of("failover", Arity::AtLeast(1), HANDOVER, "6.2.0", "Hands the primary role over to an up-to-date replica.");
-pub static ROLE: Spec = Spec {
-    categories: &["admin", "dangerous"],
-    ..of("role", Arity::Exactly(1), ANYTIME, "2.8.12", "Returns the replication role, offset and linked servers.")
-};
-pub static PSYNC: Spec =
-    of("psync", Arity::AtLeast(3), SYNCHRONISE, "2.8.0", "Starts a partial or full sync of a replica.");
-pub static SYNC: Spec = of("sync", Arity::Exactly(1), SYNCHRONISE, "1.0.0", "Starts a full sync of a replica.");
-pub static REPLCONF: Spec = of(
-    "replconf",
-    Arity::AtLeast(1),
-    Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE).and(Flags::ALLOW_BUSY).and(Flags::SYSTEM),
-    "3.0.0",
-    "Reports the options and the offset of a replica to its primary.",
-)
-.with_special(Special::ReplConf);
-pub static WAIT: Spec = Spec {
-    group: Group::Generic,
-    special: Special::Wait,
-    categories: &["keyspace", "connection"],
-    ..of("wait", Arity::Exactly(3), Flags::BLOCKING, "3.0.0", "Waits until replicas have this connection's writes.")
-        .with_tips(&["request_policy:all_shards", "response_policy:agg_min"])
-};
-pub static WAITAOF: Spec = Spec {
-    group: Group::Generic,
-    special: Special::WaitAof,
-    categories: &["keyspace", "connection"],
-    ..of("waitaof", Arity::Exactly(4), Flags::BLOCKING, "7.2.0", "Waits until this connection's writes are on disk.")
-        .with_tips(&["request_policy:all_shards", "response_policy:agg_min"])
-};
-
-pub(super) static RUNS: [Entry; 10] = [
-    (&REPLICAOF, &[("", replicaof)]),
-    (&REJOIN, &[("", rejoin)]),
-    (&SLAVEOF, &[("", replicaof)]),
-    (&FAILOVER, &[("", failover)]),
-    (&ROLE, &[("", role)]),
-    (&PSYNC, &[("", psync)]),
-    (&SYNC, &[("", sync)]),
-    (&REPLCONF, &[("", replconf)]),
-    (&WAIT, &[("", wait)]),
-    (&WAITAOF, &[("", waitaof)]),
+pub(super) static COMMANDS: &[Declaration] = &[
+    command(Group::Server, "replicaof", Exactly(3), ORDER, replicaof)
+        .about("5.0.0", "Follows a primary, or becomes one.")
+        .special(Special::ReplicaOf),
+    command(Group::Server, "rejoin", AtLeast(1), ORDER, rejoin)
+        .about("7.2.0", "Follows a primary, and sets aside the writes that it lacks."),
+    command(Group::Server, "slaveof", Exactly(3), ORDER, replicaof)
+        .about("1.0.0", "Follows a primary, or becomes one.")
+        .replaced_by("5.0.0", "REPLICAOF")
+        .special(Special::ReplicaOf),
+    command(Group::Server, "failover", AtLeast(1), HANDOVER, failover)
+        .about("6.2.0", "Hands the primary role over to an up-to-date replica."),
+    command(Group::Server, "role", Exactly(1), ANYTIME, role)
+        .about("2.8.12", "Returns the replication role, offset and linked servers.")
+        .categories(&["admin", "dangerous"]),
+    command(Group::Server, "psync", AtLeast(3), SYNCHRONISE, psync)
+        .about("2.8.0", "Starts a partial or full sync of a replica."),
+    command(Group::Server, "sync", Exactly(1), SYNCHRONISE, sync).about("1.0.0", "Starts a full sync of a replica."),
+    command(Group::Server, "replconf", AtLeast(1), OPERATOR.and(Flags::ALLOW_BUSY).and(Flags::SYSTEM), replconf)
+        .about("3.0.0", "Reports the options and the offset of a replica to its primary.")
+        .special(Special::ReplConf),
+    command(Group::Generic, "wait", Exactly(3), Flags::BLOCKING, wait)
+        .about("3.0.0", "Waits until replicas have this connection's writes.")
+        .tips(&["request_policy:all_shards", "response_policy:agg_min"])
+        .special(Special::Wait)
+        .categories(&["keyspace", "connection"]),
+    command(Group::Generic, "waitaof", Exactly(4), Flags::BLOCKING, waitaof)
+        .about("7.2.0", "Waits until this connection's writes are on disk.")
+        .tips(&["request_policy:all_shards", "response_policy:agg_min"])
+        .special(Special::WaitAof)
+        .categories(&["keyspace", "connection"]),
 ];
 
 // ---- orders -----------------------------------------------------------------------------------------------

@@ -1,74 +1,48 @@
 //! SLOWLOG and COMMANDLOG: commands that took longer than `slowlog-log-slower-than`.
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
+use quorate_commands::Arity::{AtLeast, Exactly};
+use quorate_commands::Group::Server;
+use quorate_commands::{Args, CommandError, Flags, Outcome};
 
+use crate::admin::declaration::{ANY_STATE, Declaration, TO_ALL_NODES, command, container};
 use crate::admin::reply::Compound;
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions;
 use crate::data::request::dispatch::bad_subcommand;
 use crate::data::stats::slowlog::Entry;
 
-const ASKING: Flags = Flags::ADMIN.and(Flags::LOADING).and(Flags::STALE);
+const ASKING: Flags = Flags::ADMIN.and(ANY_STATE);
 
-const fn sub(name: &'static str, arity: Arity, flags: Flags, since: &'static str, summary: &'static str) -> Spec {
-    Spec { name, group: Group::Server, arity, flags, since, summary, run: Run::Server, ..Spec::BLANK }
-}
+pub(super) static COMMANDS: &[Declaration] = &[
+    container(Server, "slowlog", SUBCOMMANDS).about("2.2.12", "A container for slow log commands."),
+    // Valkey's command for several logs, of which SLOWLOG shows one.
+    container(Server, "commandlog", COMMANDLOG_SUBCOMMANDS)
+        .about("8.1.0", "A container for commands on logs of expensive commands."),
+];
 
-const fn get_of(arity: Arity, since: &'static str) -> Spec {
-    sub("get", arity, ASKING, since, "Lists slow commands, the latest first.")
-        .with_tips(&["request_policy:all_nodes", "nondeterministic_output"])
-}
+static SUBCOMMANDS: &[Declaration] = &[
+    command(Server, "get", AtLeast(2), ASKING, get)
+        .about("2.2.12", "Lists slow commands, the latest first.")
+        .tips(&["request_policy:all_nodes", "nondeterministic_output"]),
+    command(Server, "help", Exactly(2), ANY_STATE, help).about("6.2.0", "Explains the subcommands."),
+    command(Server, "len", Exactly(2), ASKING, len)
+        .about("2.2.12", "Returns the number of entries in the slow log.")
+        .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"]),
+    command(Server, "reset", Exactly(2), ASKING, reset)
+        .about("2.2.12", "Removes all entries of the slow log.")
+        .tips(TO_ALL_NODES),
+];
 
-const fn len_of(arity: Arity, since: &'static str) -> Spec {
-    sub("len", arity, ASKING, since, "Returns the number of entries in the slow log.").with_tips(&[
-        "request_policy:all_nodes",
-        "response_policy:agg_sum",
-        "nondeterministic_output",
-    ])
-}
-
-const fn reset_of(arity: Arity, since: &'static str) -> Spec {
-    sub("reset", arity, ASKING, since, "Removes all entries of the slow log.")
-        .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-}
-
-const fn help_of(since: &'static str) -> Spec {
-    sub("help", Arity::Exactly(2), Flags::LOADING.and(Flags::STALE), since, "Explains the subcommands.")
-}
-
-static GET: Spec = get_of(Arity::AtLeast(2), "2.2.12");
-static LEN: Spec = len_of(Arity::Exactly(2), "2.2.12");
-static RESET: Spec = reset_of(Arity::Exactly(2), "2.2.12");
-static HELP: Spec = help_of("6.2.0");
-
-const CONTAINER: Spec =
-    Spec { group: Group::Server, arity: Arity::AtLeast(2), complexity: "Depends on subcommand.", ..Spec::BLANK };
-
-pub static SLOWLOG: Spec = Spec {
-    name: "slowlog",
-    subcommands: &[&GET, &HELP, &LEN, &RESET],
-    since: "2.2.12",
-    summary: "A container for slow log commands.",
-    ..CONTAINER
-};
-
-static GET_OF_KIND: Spec = get_of(Arity::Exactly(4), "8.1.0");
-static LEN_OF_KIND: Spec = len_of(Arity::Exactly(3), "8.1.0");
-static RESET_OF_KIND: Spec = reset_of(Arity::Exactly(3), "8.1.0");
-static HELP_OF_KINDS: Spec = help_of("8.1.0");
-
-/// Valkey's command for several logs, of which SLOWLOG shows one.
-pub static COMMANDLOG: Spec = Spec {
-    name: "commandlog",
-    subcommands: &[&GET_OF_KIND, &HELP_OF_KINDS, &LEN_OF_KIND, &RESET_OF_KIND],
-    since: "8.1.0",
-    summary: "A container for commands on logs of expensive commands.",
-    ..CONTAINER
-};
-
-pub(super) static RUNS: [functions::Entry; 2] = [
-    (&SLOWLOG, &[("get", get), ("len", len), ("reset", reset), ("help", help)]),
-    (&COMMANDLOG, &[("get", get_of_kind), ("len", len_of_kind), ("reset", reset_of_kind), ("help", help_of_kinds)]),
+static COMMANDLOG_SUBCOMMANDS: &[Declaration] = &[
+    command(Server, "get", Exactly(4), ASKING, get_of_kind)
+        .about("8.1.0", "Lists slow commands, the latest first.")
+        .tips(&["request_policy:all_nodes", "nondeterministic_output"]),
+    command(Server, "help", Exactly(2), ANY_STATE, help_of_kinds).about("8.1.0", "Explains the subcommands."),
+    command(Server, "len", Exactly(3), ASKING, len_of_kind)
+        .about("8.1.0", "Returns the number of entries in the slow log.")
+        .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"]),
+    command(Server, "reset", Exactly(3), ASKING, reset_of_kind)
+        .about("8.1.0", "Removes all entries of the slow log.")
+        .tips(TO_ALL_NODES),
 ];
 
 /// Whether COMMANDLOG names the slow log. Its logs of large requests and replies are always empty.

@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
+use quorate_commands::Arity::Exactly;
+use quorate_commands::{Args, CommandError, Flags, Group, Origin, Outcome};
 use quorate_node::leadership::Application;
 use quorate_node::sync_set::{forced_election, retirement};
 use quorate_replication::Introduction;
@@ -11,6 +12,7 @@ use quorate_replication::{Authority, Order};
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_syncset::{Addr, Input, Request};
 
+use crate::admin::declaration::{Declaration, OPERATOR, command, container};
 use crate::admin::reply::Compound;
 use crate::control::replication::{self, settings};
 use crate::control::server::Server;
@@ -19,39 +21,26 @@ use crate::data::clients::client::Blocked;
 use crate::data::mail::Mail;
 use crate::data::published::{Loading, Role};
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions::{Entry, ServerRun};
 
-const ANYTIME: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE).and(Flags::NO_MULTI);
+const ANYTIME: Flags = OPERATOR.and(Flags::NO_MULTI);
 
-const fn sub(name: &'static str, arity: Arity, summary: &'static str) -> Spec {
-    Spec { name, group: Group::Server, arity, flags: ANYTIME, since: "7.2.0", summary, run: Run::Server, ..Spec::BLANK }
-}
+pub(super) static COMMANDS: &[Declaration] = &[container(Group::Server, "syncset", SUBCOMMANDS)
+    .about("7.2.0", "A container for commands on the sync set.")
+    .complexity("O(N) in the number of members.")];
 
-static FORCE: Spec = sub("force", Arity::Exactly(2), "Makes this primary lead with the data that it has.");
-static HELP: Spec = sub("help", Arity::Exactly(2), "Explains the subcommands.");
-static INFO: Spec = sub("info", Arity::Exactly(2), "Returns the members of the sync set and of the voters.");
-static LEAVE: Spec = Spec {
-    flags: ANYTIME.and(Flags::EXCLUSIVE),
-    ..sub("leave", Arity::Exactly(2), "Makes this replica give up its shard and its claim to the data.")
-};
-static RETIRE: Spec = sub("retire", Arity::Exactly(3), "Removes a voter from the shard of this primary.");
-static VOTE: Spec = sub("vote", Arity::Exactly(3), "Asks this server for its vote. Members use it among themselves.");
-
-pub static SYNCSET: Spec = Spec {
-    name: "syncset",
-    group: Group::Server,
-    arity: Arity::AtLeast(2),
-    since: "7.2.0",
-    subcommands: &[&FORCE, &HELP, &INFO, &LEAVE, &RETIRE, &VOTE],
-    complexity: "O(N) in the number of members.",
-    summary: "A container for commands on the sync set.",
-    ..Spec::BLANK
-};
-
-pub(super) static RUNS: [Entry; 1] = [(&SYNCSET, &FUNCTIONS)];
-
-static FUNCTIONS: [(&str, ServerRun); 6] =
-    [("force", force), ("help", help), ("info", info), ("leave", leave), ("retire", retire), ("vote", vote)];
+static SUBCOMMANDS: &[Declaration] = &[
+    command(Group::Server, "force", Exactly(2), ANYTIME, force)
+        .about("7.2.0", "Makes this primary lead with the data that it has."),
+    command(Group::Server, "help", Exactly(2), ANYTIME, help).about("7.2.0", "Explains the subcommands."),
+    command(Group::Server, "info", Exactly(2), ANYTIME, info)
+        .about("7.2.0", "Returns the members of the sync set and of the voters."),
+    command(Group::Server, "leave", Exactly(2), ANYTIME.and(Flags::EXCLUSIVE), leave)
+        .about("7.2.0", "Makes this replica give up its shard and its claim to the data."),
+    command(Group::Server, "retire", Exactly(3), ANYTIME, retire)
+        .about("7.2.0", "Removes a voter from the shard of this primary."),
+    command(Group::Server, "vote", Exactly(3), ANYTIME, vote)
+        .about("7.2.0", "Asks this server for its vote. Members use it among themselves."),
+];
 
 /// Asks the node whether the sync set lets a replica follow this server. `ip` is the address of its connection, and `needs_all` means
 /// that a snapshot would replace its data. A refused replica keeps its data, and asks again.

@@ -4,18 +4,18 @@
 //! EXEC runs with exclusive access.
 
 use quorate_acl::Context;
-use quorate_commands::{
-    Access as KeyAccess, Args, Arity, CommandError, Flags, Group, Keys, Origin, Outcome, Run, Spec, Special,
-};
+use quorate_commands::Arity::{AtLeast, Exactly};
+use quorate_commands::Group::Transactions;
+use quorate_commands::{Access as KeyAccess, Args, CommandError, Flags, Keys, Origin, Outcome, Special};
 use quorate_keyspace::SlotSet;
 use smallvec::SmallVec;
 
+use crate::admin::declaration::{ANY_STATE, Declaration, command};
 use crate::data::clients::client::{Client, Session};
 use crate::data::clients::transaction::{Queued, Transaction};
 use crate::data::push::monitors;
 use crate::data::push::tracking;
 use crate::data::request::blocked;
-use crate::data::request::call::functions::Entry;
 use crate::data::request::call::{
     After, Cx, End, Job, Local, gather_effects, log_notices, log_total, run_data, write_error,
 };
@@ -29,78 +29,28 @@ use crate::data::stats::slot_load::TransactionLoad;
 use crate::data::table::{Command, Runner};
 use crate::data::txn::intents;
 
-const BASE: Flags = Flags::NO_SCRIPT.and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST).and(Flags::ALLOW_BUSY);
+const BASE: Flags = Flags::NO_SCRIPT.and(ANY_STATE).and(Flags::FAST).and(Flags::ALLOW_BUSY);
 
-pub static MULTI: Spec = Spec {
-    name: "multi",
-    group: Group::Transactions,
-    arity: Arity::Exactly(1),
-    flags: BASE,
-    special: Special::Multi,
-    since: "1.2.0",
-    summary: "Begins a transaction.",
-    run: Run::Server,
-    ..Spec::BLANK
-};
-
-pub static EXEC: Spec = Spec {
-    name: "exec",
-    group: Group::Transactions,
-    arity: Arity::Exactly(1),
-    flags: Flags::NO_SCRIPT.and(Flags::LOADING).and(Flags::STALE).and(Flags::SKIP_SLOWLOG),
-    special: Special::Exec,
-    since: "1.2.0",
-    complexity: "Depends on the queued commands.",
-    summary: "Runs the queued commands of a transaction.",
-    run: Run::Server,
-    ..Spec::BLANK
-};
-
-pub static DISCARD: Spec = Spec {
-    name: "discard",
-    group: Group::Transactions,
-    arity: Arity::Exactly(1),
-    flags: BASE,
-    special: Special::Discard,
-    since: "2.0.0",
-    complexity: "O(N) in the number of queued commands.",
-    summary: "Drops the queued commands of a transaction.",
-    run: Run::Server,
-    ..Spec::BLANK
-};
-
-pub static WATCH: Spec = Spec {
-    name: "watch",
-    group: Group::Transactions,
-    arity: Arity::AtLeast(2),
-    flags: BASE,
-    keys: &[(Keys::Span { first: 1, last: -1, step: 1 }, KeyAccess::LOOK)],
-    special: Special::Watch,
-    since: "2.2.0",
-    complexity: "O(1) for every key.",
-    summary: "Cancels the next transaction if one of the keys changes before EXEC.",
-    run: Run::Server,
-    ..Spec::BLANK
-};
-
-pub static UNWATCH: Spec = Spec {
-    name: "unwatch",
-    group: Group::Transactions,
-    arity: Arity::Exactly(1),
-    flags: BASE.and(Flags::NO_EFFECT),
-    special: Special::Unwatch,
-    since: "2.2.0",
-    summary: "Forgets all watched keys.",
-    run: Run::Server,
-    ..Spec::BLANK
-};
-
-pub(super) static RUNS: [Entry; 5] = [
-    (&MULTI, &[("", multi)]),
-    (&EXEC, &[("", exec)]),
-    (&DISCARD, &[("", discard)]),
-    (&WATCH, &[("", watch)]),
-    (&UNWATCH, &[("", unwatch)]),
+pub(super) static COMMANDS: &[Declaration] = &[
+    command(Transactions, "multi", Exactly(1), BASE, multi)
+        .about("1.2.0", "Begins a transaction.")
+        .special(Special::Multi),
+    command(Transactions, "exec", Exactly(1), Flags::NO_SCRIPT.and(ANY_STATE).and(Flags::SKIP_SLOWLOG), exec)
+        .about("1.2.0", "Runs the queued commands of a transaction.")
+        .complexity("Depends on the queued commands.")
+        .special(Special::Exec),
+    command(Transactions, "discard", Exactly(1), BASE, discard)
+        .about("2.0.0", "Drops the queued commands of a transaction.")
+        .complexity("O(N) in the number of queued commands.")
+        .special(Special::Discard),
+    command(Transactions, "watch", AtLeast(2), BASE, watch)
+        .about("2.2.0", "Cancels the next transaction if one of the keys changes before EXEC.")
+        .complexity("O(1) for every key.")
+        .keys(&[(Keys::Span { first: 1, last: -1, step: 1 }, KeyAccess::LOOK)])
+        .special(Special::Watch),
+    command(Transactions, "unwatch", Exactly(1), BASE.and(Flags::NO_EFFECT), unwatch)
+        .about("2.2.0", "Forgets all watched keys.")
+        .special(Special::Unwatch),
 ];
 
 fn multi(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {

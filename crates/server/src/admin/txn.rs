@@ -1,31 +1,19 @@
 //! TXN: a message of a transaction over shards, from another node (`control/txn/links.rs`).
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
+use quorate_commands::Arity::AtLeast;
+use quorate_commands::Group::Cluster;
+use quorate_commands::{Args, CommandError, Flags, Outcome};
 
+use crate::admin::declaration::{Declaration, OPERATOR, command};
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions::Entry;
 use crate::data::txn::{Event, Sender};
 
-pub static TXN: Spec = Spec {
-    name: "txn",
-    group: Group::Cluster,
-    arity: Arity::AtLeast(3),
-    flags: Flags::ADMIN
-        .and(Flags::NO_SCRIPT)
-        .and(Flags::NO_MULTI)
-        .and(Flags::LOADING)
-        .and(Flags::STALE)
-        .and(Flags::ALLOW_BUSY)
-        .and(Flags::SKIP_SLOWLOG)
-        .and(Flags::SYSTEM),
-    since: "7.2.0",
-    complexity: "Depends on the message.",
-    summary: "Carries a message of a transaction over shards between two nodes.",
-    run: Run::Server,
-    ..Spec::BLANK
-};
+const OF_NODES: Flags =
+    OPERATOR.and(Flags::NO_MULTI).and(Flags::ALLOW_BUSY).and(Flags::SKIP_SLOWLOG).and(Flags::SYSTEM);
 
-pub(super) static RUNS: [Entry; 1] = [(&TXN, &[("", txn)])];
+pub(super) static COMMANDS: &[Declaration] = &[command(Cluster, "txn", AtLeast(3), OF_NODES, txn)
+    .about("7.2.0", "Carries a message of a transaction over shards between two nodes.")
+    .complexity("Depends on the message.")];
 
 /// The driver sends the response later, when the replicas have what it shows.
 fn txn(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {

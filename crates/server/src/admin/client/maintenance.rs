@@ -1,13 +1,10 @@
 //! CLIENT MAINT_NOTIFICATIONS: lets a client listen to maintenance notifications.
 
-use quorate_commands::{Args, Arity, CommandError, Outcome, Spec};
+use quorate_commands::{Args, CommandError, Outcome};
 use quorate_resp::Protocol;
 
 use crate::data::clients::client::Endpoint;
 use crate::data::request::call::Cx;
-
-pub(super) static MAINT_NOTIFICATIONS: Spec =
-    super::sub("maint_notifications", Arity::AtLeast(3), super::OWN, "7.2.0", "Announces planned operations.");
 
 pub(super) fn maint_notifications(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let on = super::on_or_off(args, 2)?;

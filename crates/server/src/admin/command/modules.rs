@@ -1,38 +1,27 @@
 //! MODULE. Modules are not supported, so the list is empty and none can be loaded.
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
+use quorate_commands::Arity::{AtLeast, Exactly};
+use quorate_commands::Group::Server;
+use quorate_commands::{Args, CommandError, Flags, Outcome};
 
+use crate::admin::declaration::{ANY_STATE, Declaration, command, container};
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions::ServerRun;
 
 const LISTING: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT);
 const CHANGING: Flags = LISTING.and(Flags::NO_ASYNC_LOADING);
 
-const fn sub(name: &'static str, arity: Arity, flags: Flags, since: &'static str, summary: &'static str) -> Spec {
-    Spec { name, group: Group::Server, arity, flags, since, summary, run: Run::Server, ..Spec::BLANK }
-}
+pub(in crate::admin) static COMMANDS: &[Declaration] =
+    &[container(Server, "module", SUBCOMMANDS).about("4.0.0", "A container for module commands.")];
 
-static HELP: Spec =
-    sub("help", Arity::Exactly(2), Flags::LOADING.and(Flags::STALE), "5.0.0", "Explains the subcommands.");
-static LIST: Spec = sub("list", Arity::Exactly(2), LISTING, "4.0.0", "Lists the loaded modules: always none.")
-    .with_tips(&["nondeterministic_output_order"]);
-static LOAD: Spec = sub("load", Arity::AtLeast(3), CHANGING, "4.0.0", "Fails: modules are not supported.");
-static LOADEX: Spec = sub("loadex", Arity::AtLeast(3), CHANGING, "7.0.0", "Fails: modules are not supported.");
-static UNLOAD: Spec = sub("unload", Arity::Exactly(3), CHANGING, "4.0.0", "Fails: no module is loaded.");
-
-pub(super) static MODULE: Spec = Spec {
-    name: "module",
-    group: Group::Server,
-    arity: Arity::AtLeast(2),
-    subcommands: &[&HELP, &LIST, &LOAD, &LOADEX, &UNLOAD],
-    since: "4.0.0",
-    complexity: "Depends on subcommand.",
-    summary: "A container for module commands.",
-    ..Spec::BLANK
-};
-
-pub(super) static FUNCTIONS: [(&str, ServerRun); 5] =
-    [("help", help), ("list", list), ("load", load), ("loadex", load), ("unload", unload)];
+static SUBCOMMANDS: &[Declaration] = &[
+    command(Server, "help", Exactly(2), ANY_STATE, help).about("5.0.0", "Explains the subcommands."),
+    command(Server, "list", Exactly(2), LISTING, list)
+        .about("4.0.0", "Lists the loaded modules: always none.")
+        .tips(&["nondeterministic_output_order"]),
+    command(Server, "load", AtLeast(3), CHANGING, load).about("4.0.0", "Fails: modules are not supported."),
+    command(Server, "loadex", AtLeast(3), CHANGING, load).about("7.0.0", "Fails: modules are not supported."),
+    command(Server, "unload", Exactly(3), CHANGING, unload).about("4.0.0", "Fails: no module is loaded."),
+];
 
 fn list(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     cx.reply().array(0);
