@@ -65,9 +65,7 @@ pub(crate) fn names<'c>(catalog: &'c Catalog, args: Args<'_>) -> Result<Vec<&'c 
 }
 
 fn genpass(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let password = password(args)?;
-    cx.reply().bulk(password.as_bytes());
-    Ok(())
+    cx.bulk(password(args)?.as_bytes())
 }
 
 /// Creates the password for ACL GENPASS.

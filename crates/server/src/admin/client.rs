@@ -16,6 +16,7 @@ use crate::control::observers;
 use crate::data::clients::client::{ReplyMode, Session};
 use crate::data::clients::client_list::{describe, is_printable};
 use crate::data::request::call::Cx;
+use crate::data::stats::slot_load::request_bytes;
 
 const OWN: Flags = Flags::NO_SCRIPT.and(ANY_STATE);
 const OTHERS: Flags = OWN.and(Flags::ADMIN).and(Flags::EXCLUSIVE);
@@ -69,9 +70,7 @@ pub(crate) const INVALID_NAME: CommandError =
     CommandError::text("ERR Client names cannot contain spaces, newlines or special characters.");
 
 fn id(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let id = cx.client.id.0;
-    cx.reply().int(id as i64);
-    Ok(())
+    cx.int(cx.client.id.0 as i64)
 }
 
 fn getname(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
@@ -116,15 +115,8 @@ fn setinfo(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     cx.ok()
 }
 
-/// Length of a request in bytes, encoded as an array of bulk strings.
-fn wire_len(args: Args<'_>) -> usize {
-    let mut wire = Vec::new();
-    quorate_resp::encode_request(&mut wire, args.words());
-    wire.len()
-}
-
 fn info(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let line = cx.with_output_in_place(|cx| describe(cx.client, &cx.session, cx.now, wire_len(args))) + "\n";
+    let line = cx.with_output_in_place(|cx| describe(cx.client, &cx.session, cx.now, request_bytes(args))) + "\n";
     cx.text(line)
 }
 

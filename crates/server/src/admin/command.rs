@@ -55,8 +55,7 @@ fn all(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 }
 
 fn count(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.reply().count(table().commands().len());
-    Ok(())
+    cx.count(table().commands().len())
 }
 
 /// A command, followed by its subcommands.
@@ -104,7 +103,7 @@ fn docs(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             break;
         }
         reply.bulk(command.full_name.as_bytes());
-        describe::docs(&mut reply, command);
+        describe::documentation(&mut reply, &command.full_name, command.spec, command.spec.subcommands);
     }
     Ok(())
 }

@@ -93,8 +93,7 @@ pub(crate) fn pong(reply: &mut ReplyWriter<'_>, in_subscription: bool, text: Opt
 }
 
 fn echo(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    cx.reply().bulk(args.at(1));
-    Ok(())
+    cx.bulk(args.at(1))
 }
 
 fn select(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -247,6 +246,5 @@ fn reset(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         cx.data.monitors.remove(cx.client.id);
     }
     session.greet(&cx.data.published());
-    cx.reply().simple("RESET");
-    Ok(())
+    cx.simple("RESET")
 }

@@ -87,7 +87,7 @@ fn rewrite_configuration(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 /// DEBUG AOF-FLUSH-SLEEP: delays each write to the append-only file by this number of microseconds.
 fn delay_writes(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let micros = u64::try_from(args.int(2)?).map_err(|_| CommandError::text("ERR value is out of range"))?;
-    cx.server().aof.flush_sleep.store(micros, std::sync::atomic::Ordering::Relaxed);
+    cx.server().aof.flush_sleep.store(micros, Ordering::Relaxed);
     cx.ok()
 }
 
@@ -95,9 +95,7 @@ fn delay_writes(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 fn control_allocator(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let value = if args.len() > 3 { Some(args.int(3)?) } else { None };
     let was = allocator::control(args.at(2), value);
-    cx.reply()
-        .int(was.ok_or(CommandError::text("ERR the allocator has no such number, or takes no such value for it"))?);
-    Ok(())
+    cx.int(was.ok_or(CommandError::text("ERR the allocator has no such number, or takes no such value for it"))?)
 }
 
 /// DEBUG MALLCTL-STR name VOID
@@ -311,8 +309,7 @@ fn reply_buffer(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 fn string_match(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let len = usize::try_from(args.int(2)?).ok().filter(|len| *len <= 1 << 30).ok_or(CommandError::OutOfRange)?;
     let matches = glob_matches(args.at(3), &vec![b'a'; len], Case::Sensitive);
-    cx.reply().int(matches.into());
-    Ok(())
+    cx.int(matches.into())
 }
 
 /// Sets the size in bytes above which an element of a list gets its own node.

@@ -38,8 +38,7 @@ fn hello(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let challenge: [u8; 16] = rand::random();
     cx.session.node_login = NodeLogin::Challenged(Box::new(challenge));
-    cx.reply().bulk(&challenge);
-    Ok(())
+    cx.bulk(&challenge)
 }
 
 /// Whether the connection's login gives it the right to act for any user.

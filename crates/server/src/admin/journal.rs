@@ -8,7 +8,6 @@ use quorate_commands::Arity::{AtLeast, Exactly};
 use quorate_commands::Group::Server;
 use quorate_commands::{Args, Arity, CommandError, Flags, Origin, Outcome};
 use quorate_journal::{Record, Registration};
-use quorate_keyspace::Db;
 use quorate_stdx::codec::Wire as _;
 
 use crate::admin::declaration::{ANY_STATE, Declaration, command, container};
@@ -75,11 +74,10 @@ fn poll(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     require_lead(cx, false)?;
     let (data, history) = (cx.data, cx.server().history.load().id());
     let journal = data.journal.lock();
-    let keys: usize = (0..data.space.databases()).map(|db| data.space.len(Db(db as u16))).sum();
+    let keys = data.keys();
     let promoted = journal.promoted.map(|(at, offset)| (data.mono().since(at).as_micros() as u64, offset));
     let place = (history, data.replog.end());
-    cx.reply().bulk(&((place, promoted), (journal.service.clone(), keys as u64)).encode());
-    Ok(())
+    cx.bulk(&((place, promoted), (journal.service.clone(), keys)).encode())
 }
 
 fn positions(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
@@ -87,8 +85,7 @@ fn positions(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let journal = cx.data.journal.lock();
     let (databases, positions) =
         (cx.data.space.databases() as u32, journal.logged.positions_of(&journal.service.serves));
-    cx.reply().bulk(&(databases, positions).encode());
-    Ok(())
+    cx.bulk(&(databases, positions).encode())
 }
 
 /// A word that can stand in a line of INFO.
@@ -123,8 +120,7 @@ fn register(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     journal.log(&cx.data.replog, &Record::Register { name, registration });
     drop(journal);
     cx.data.publish(|_| {});
-    cx.reply().int(is_known.into());
-    Ok(())
+    cx.int(is_known.into())
 }
 
 /// REPORT name lag-ms problem

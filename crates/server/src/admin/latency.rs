@@ -70,17 +70,14 @@ fn history(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn reset(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let gone = cx.data.latency.reset(args.from(2));
-    cx.reply().count(gone);
-    Ok(())
+    cx.count(cx.data.latency.reset(args.from(2)))
 }
 
 fn graph(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let Some(series) = cx.data.latency.find(args.at(2)) else {
         return Err(error(format!("No samples available for event '{}'", String::from_utf8_lossy(args.at(2)))));
     };
-    let text = draw(&String::from_utf8_lossy(args.at(2)), &series, unix_now().0 / 1000);
-    cx.text(text)
+    cx.text(draw(&String::from_utf8_lossy(args.at(2)), &series, unix_now().0 / 1000))
 }
 
 /// Draws a bar for each of the latest 80 samples. The sample's age is written below it, from top to bottom.

@@ -51,8 +51,7 @@ pub fn take_confirmation(server: &Server, args: Args<'_>) -> Result<(ReplId, Mon
 
 fn confirm(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let (_, stamp) = take_confirmation(cx.server(), args)?;
-    cx.reply().int(stamp.0 as i64);
-    Ok(())
+    cx.int(stamp.0 as i64)
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {

@@ -24,8 +24,7 @@ fn lolwut(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let voters = if args.len() > first { args.int(first)?.clamp(1, MOST_VOTERS) } else { 5 } as u32;
     let votes = rand::random::<u32>() & ((1 << voters) - 1);
-    let text = minutes(voters, votes);
-    cx.text(text)
+    cx.text(minutes(voters, votes))
 }
 
 /// The minutes of the meeting: one bit of `votes` for each voter.

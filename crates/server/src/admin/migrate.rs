@@ -132,8 +132,7 @@ fn migrate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let any = request.keys.iter().any(|key| view.peek(db, key).is_some());
     drop(view);
     if !any {
-        cx.reply().simple("NOKEY");
-        return Ok(());
+        return cx.simple("NOKEY");
     }
     // Encrypted if the connections between the nodes of a cluster are.
     let contexts = data.tls.load();
@@ -180,8 +179,7 @@ fn migrate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         }
         None if parcels.is_empty() => {
             // All keys have disappeared while the connection was made.
-            cx.reply().simple("NOKEY");
-            Ok(())
+            cx.simple("NOKEY")
         }
         None => cx.ok(),
     }

@@ -49,46 +49,39 @@ fn bgsave(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let waits = cx.origin == Origin::Transaction || (schedule && persistence.is_walking());
     if waits {
         persistence.schedule();
-        cx.reply().simple("Background saving scheduled");
+        cx.simple("Background saving scheduled")
     } else if persistence.begin(cx.server(), cx.access.exclusive()) {
-        cx.reply().simple("Background saving started");
+        cx.simple("Background saving started")
     } else if cx.server().aof.has_current() {
-        return Err(CommandError::text(
+        Err(CommandError::text(
             "ERR Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE in order to schedule a \
              BGSAVE whenever possible.",
-        ));
+        ))
     } else {
-        return Err(IN_PROGRESS);
+        Err(IN_PROGRESS)
     }
-    Ok(())
 }
 
 fn cancel(cx: &mut Cx<'_, '_>) -> Outcome {
     let persistence = &cx.server().persistence;
     if persistence.is_saving() {
         persistence.drop_current();
-        cx.reply().simple("Background saving cancelled");
+        cx.simple("Background saving cancelled")
     } else if persistence.unschedule() {
-        cx.reply().simple("Scheduled background saving cancelled");
+        cx.simple("Scheduled background saving cancelled")
     } else {
-        return Err(CommandError::text("ERR Background saving is currently not in progress or scheduled"));
+        Err(CommandError::text("ERR Background saving is currently not in progress or scheduled"))
     }
-    Ok(())
 }
 
 fn rewrite_append_only_file(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     match cx.server().aof.ask(cx.server(), cx.origin == Origin::Transaction) {
-        Asked::Started => cx.reply().simple("Background append only file rewriting started"),
-        Asked::Scheduled => cx.reply().simple("Background append only file rewriting scheduled"),
-        Asked::Already => {
-            return Err(CommandError::text("ERR Background append only file rewriting already in progress"));
-        }
+        Asked::Started => cx.simple("Background append only file rewriting started"),
+        Asked::Scheduled => cx.simple("Background append only file rewriting scheduled"),
+        Asked::Already => Err(CommandError::text("ERR Background append only file rewriting already in progress")),
     }
-    Ok(())
 }
 
 fn last_save(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let seconds = cx.server().persistence.last_save().seconds();
-    cx.reply().int(seconds);
-    Ok(())
+    cx.int(cx.server().persistence.last_save().seconds())
 }

@@ -55,9 +55,5 @@ fn time(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         Origin::Script => Duration::from_millis(u64::try_from(cx.now.unix.0).unwrap_or(0)),
         _ => std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default(),
     };
-    let mut reply = cx.reply();
-    reply.array(2);
-    reply.bulk(since.as_secs().to_string().as_bytes());
-    reply.bulk(since.subsec_micros().to_string().as_bytes());
-    Ok(())
+    cx.strings(&[since.as_secs().to_string(), since.subsec_micros().to_string()])
 }

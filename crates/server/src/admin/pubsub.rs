@@ -125,15 +125,13 @@ fn publish(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     cx.session.durability.shows_data |= args.at(1) != CHANNEL.as_bytes();
     let count = cx.data.pubsub.publish(cx.data, args.at(1), args.at(2));
     pass_on(cx, args, false);
-    cx.reply().count(count);
-    Ok(())
+    cx.count(count)
 }
 
 fn spublish(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let count = cx.data.pubsub.publish_to_shard(cx.data, args.at(1), args.at(2));
     pass_on(cx, args, true);
-    cx.reply().count(count);
-    Ok(())
+    cx.count(count)
 }
 
 /// Forwards a message to our replicas, or in a cluster to the other nodes.
@@ -169,9 +167,7 @@ fn numsub(cx: &mut Cx<'_, '_>, args: Args<'_>, kind: Kind) -> Outcome {
 }
 
 fn numpat(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let count = cx.data.pubsub.len(Kind::Pattern);
-    cx.reply().count(count);
-    Ok(())
+    cx.count(cx.data.pubsub.len(Kind::Pattern))
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {

@@ -20,7 +20,7 @@ use crate::admin::declaration::{ANY_STATE, Declaration, OPERATOR, command};
 use crate::admin::reply::Compound;
 use crate::control::replication::{self, clock};
 use crate::control::server::Server;
-use crate::data::clients::client::{Blocked, Kind, Peer};
+use crate::data::clients::client::{Blocked, Kind};
 use crate::data::published::Role;
 use crate::data::replication::appender::BUFFERED;
 use crate::data::replication::replicas::Link;
@@ -226,10 +226,7 @@ fn synchronise(cx: &mut Cx<'_, '_>, asks: Asks) -> Outcome {
         return Err(CommandError::text("ERR PSYNC can't be part of a transaction"));
     }
     let introduction = cx.session.introduction.as_deref().cloned().unwrap_or_default();
-    let ip = match &cx.session.peer {
-        Peer::Inet { remote, .. } => remote.ip().to_string(),
-        Peer::Unix(path) => path.clone(),
-    };
+    let ip = cx.session.peer.host();
     let is_replica = introduction.port != 0 && !introduction.rdb_only;
     if is_replica && cx.data.is_clustered && cx.data.space.databases() > 1 && !introduction.knows_cluster_databases() {
         return Err(CommandError::text("ERR With cluster-databases, replicas must run Quorate or Valkey 9"));
@@ -327,8 +324,7 @@ fn wait(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         // The client can't be relayed. This server only knows that its successor has the client's writes.
         args.int(1)?;
         timeout(cx, args, 2)?;
-        cx.reply().int(1);
-        return Ok(());
+        return cx.int(1);
     }
     if cx.data.published().role != Role::Primary {
         return Err(CommandError::text(
@@ -343,8 +339,7 @@ fn wait(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let offset = written(cx);
     let have = cx.data.replicas.count_acked(offset);
     if have >= replicas || cx.origin != Origin::Client {
-        cx.reply().int(have as i64);
-        return Ok(());
+        return cx.int(have as i64);
     }
     block(cx, Goal { offset, replicas, durable: false, local: false }, timeout);
     Ok(())

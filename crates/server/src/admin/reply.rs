@@ -38,6 +38,30 @@ impl Cx<'_, '_> {
         Ok(())
     }
 
+    #[inline]
+    pub(super) fn int(&mut self, number: i64) -> Outcome {
+        self.reply().int(number);
+        Ok(())
+    }
+
+    #[inline]
+    pub(super) fn count(&mut self, count: usize) -> Outcome {
+        self.reply().count(count);
+        Ok(())
+    }
+
+    #[inline]
+    pub(super) fn bulk(&mut self, bytes: &[u8]) -> Outcome {
+        self.reply().bulk(bytes);
+        Ok(())
+    }
+
+    #[inline]
+    pub(super) fn simple(&mut self, text: &str) -> Outcome {
+        self.reply().simple(text);
+        Ok(())
+    }
+
     /// A text that clients print as it is.
     pub(super) fn text(&mut self, text: impl AsRef<[u8]>) -> Outcome {
         self.reply().verbatim(b"txt", text.as_ref());

@@ -91,15 +91,12 @@ fn write(cx: &mut Cx<'_, '_>, entries: &[Entry]) -> Outcome {
 }
 
 fn len(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let len = cx.data.slow_log.len(&cx.data.config.load());
-    cx.reply().count(len);
-    Ok(())
+    cx.count(cx.data.slow_log.len(&cx.data.config.load()))
 }
 
 fn len_of_kind(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let len = if is_slow(args.at(2))? { cx.data.slow_log.len(&cx.data.config.load()) } else { 0 };
-    cx.reply().count(len);
-    Ok(())
+    cx.count(len)
 }
 
 fn reset(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {

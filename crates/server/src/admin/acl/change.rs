@@ -46,8 +46,7 @@ pub(super) fn deluser(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     }
     // Another node may have a user that this one lacks.
     share(cx, args.from(2).iter().map(|name| Subject::User(name.to_vec())));
-    cx.reply().count(count);
-    Ok(())
+    cx.count(count)
 }
 
 /// The users after ACL SETUSER with these arguments.

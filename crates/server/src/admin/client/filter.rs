@@ -8,7 +8,7 @@ use quorate_stdx::Now;
 use quorate_values::parse_i64;
 
 use crate::admin::reply::error;
-use crate::data::clients::client::{Client, Kind, Peer, Session};
+use crate::data::clients::client::{Client, Kind, Session};
 use crate::data::clients::client_list::describe;
 use crate::data::state::Data;
 
@@ -170,10 +170,7 @@ impl<'a> Property<'a> {
             Property::User(name) => session.user_name() == name,
             Property::Address(address) => session.peer.remote().as_bytes() == address,
             Property::LocalAddress(address) => session.peer.local().as_bytes() == address,
-            Property::Ip(ip) => match &session.peer {
-                Peer::Inet { remote, .. } => remote.ip().to_string().as_bytes() == ip,
-                Peer::Unix(path) => path.as_bytes() == ip,
-            },
+            Property::Ip(ip) => session.peer.host().as_bytes() == ip,
             Property::Name(name) => session.name == name,
             Property::LibraryName(name) => session.library.name == name,
             Property::LibraryVersion(version) => session.library.version == version,

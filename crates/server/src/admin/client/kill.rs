@@ -8,6 +8,7 @@ use super::filter::{Filter, INVALID_ID};
 use crate::data::clients::client::{Client, ClientId, Closing, Session};
 use crate::data::clients::client_list::describe;
 use crate::data::request::call::Cx;
+use crate::data::stats::slot_load::request_bytes;
 
 /// Calls `work` for each connection to which `filter` applies, in the order of their IDs. The calling thread has
 /// exclusive access.
@@ -35,7 +36,7 @@ pub(super) fn list(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         if client.id == own && filter.skips_me == Some(true) {
             return;
         }
-        let under_way = if client.id == own { super::wire_len(args) } else { 0 };
+        let under_way = if client.id == own { request_bytes(args) } else { 0 };
         text += &describe(client, session, now, under_way);
         text.push('\n');
     };
@@ -53,8 +54,7 @@ pub(super) fn kill(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if old_form {
         return if killed > 0 { cx.ok() } else { Err(CommandError::text("ERR No such client")) };
     }
-    cx.reply().count(killed);
-    Ok(())
+    cx.count(killed)
 }
 
 /// Closes the selected connections, and returns their number. Our own is closed after its reply, unless `spares_me` is

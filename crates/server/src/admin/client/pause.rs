@@ -46,8 +46,7 @@ pub(super) fn unblock(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let id = if cx.session.plain.is_some() { blocked_guest(cx, id).unwrap_or(ClientId(0)) } else { id };
     let error = with_error.then_some(UNBLOCKED);
     let unblocked = cx.data.waiters.unblock(cx.server(), id, error) || replication::end_wait(cx.server(), id, error);
-    cx.reply().int(i64::from(unblocked));
-    Ok(())
+    cx.int(i64::from(unblocked))
 }
 
 /// The guest that waits on this node for a client of a plain port.

@@ -2,7 +2,7 @@
 
 use quorate_commands::{Args, CommandError, Outcome};
 
-use crate::admin::reply::Compound;
+use crate::admin::reply::{Compound, error};
 use crate::data::clients::client::ClientId;
 use crate::data::clients::prefixes::Prefixes;
 use crate::data::clients::tracking::{Mode, Tracking, redirect};
@@ -93,12 +93,9 @@ impl Options {
 fn additions(known: Option<&Prefixes>, new: &[Box<[u8]>]) -> Result<Prefixes, CommandError> {
     let text = |new: &[u8], other: &[u8], whose: &str| {
         let (new, other) = (new.escape_ascii(), other.escape_ascii());
-        CommandError::Bytes(
-            format!(
-                "ERR Prefix '{new}' overlaps with {whose} prefix '{other}'. Prefixes for a single client must not overlap."
-            )
-            .into_bytes(),
-        )
+        error(format!(
+            "Prefix '{new}' overlaps with {whose} prefix '{other}'. Prefixes for a single client must not overlap."
+        ))
     };
     let mut added = Prefixes::default();
     for prefix in new {
@@ -169,9 +166,7 @@ pub(super) fn caching(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 pub(super) fn getredir(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let id = redirect(cx.session.tracking.as_deref());
-    cx.reply().int(id);
-    Ok(())
+    cx.int(redirect(cx.session.tracking.as_deref()))
 }
 
 pub(super) fn trackinginfo(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {

@@ -200,12 +200,7 @@ fn search(reply: &mut ReplyWriter<'_>, kind: &str, numbers: &[(&str, i64)]) {
     }
 }
 
-/// Writes a command's entry in the reply of COMMAND DOCS.
-pub(super) fn docs(reply: &mut ReplyWriter<'_>, command: &Command) {
-    documentation(reply, &command.full_name, command.spec, command.spec.subcommands);
-}
-
-/// Writes the documentation of a command with this full name and these subcommands.
+/// Writes the entry in COMMAND DOCS of a command with this full name and these subcommands.
 pub(crate) fn documentation(reply: &mut ReplyWriter<'_>, name: &str, spec: &Spec, subcommands: &[&Spec]) {
     let fields = [
         ("summary", spec.summary),

@@ -120,25 +120,19 @@ pub(super) fn dataset(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         }
     }
     drop(view);
-    cx.reply().simple(&total.hex());
-    Ok(())
+    cx.simple(&total.hex())
 }
 
 /// DEBUG DIGEST-VALUE key ...
 pub(super) fn values(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let db = cx.session.db;
     let view = cx.access.exclusive().view(cx.scope);
-    let prints: Vec<Print> = args
-        .from(2)
-        .iter()
-        .map(|key| {
-            let mut print = Print::default();
-            if let Some(entry) = view.peek_raw(db, key) {
-                print.take(entry);
-            }
-            print
-        })
-        .collect();
+    let mut prints = vec![Print::default(); args.len() - 2];
+    for (print, key) in prints.iter_mut().zip(args.from(2)) {
+        if let Some(entry) = view.peek_raw(db, key) {
+            print.take(entry);
+        }
+    }
     drop(view);
     let mut reply = cx.reply();
     reply.array(prints.len());

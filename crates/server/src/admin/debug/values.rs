@@ -54,8 +54,7 @@ pub(super) fn object(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         }
         Ok(text)
     })?;
-    cx.reply().simple(&text);
-    Ok(())
+    cx.simple(&text)
 }
 
 /// Length of a payload's footer in bytes: version and checksum.
@@ -81,28 +80,17 @@ fn describe(text: &mut String, pack: &Listpack) {
 pub(super) fn listpack(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let text = look(cx, args.at(2), |entry| {
         let pack = match entry.value() {
-            ValueRef::Hash(hash) => match hash.view() {
-                HashView::Listpack(pack) => Some(pack),
-                HashView::Table(_) => None,
-            },
-            ValueRef::Set(set) => match set.view() {
-                SetView::Listpack(pack) => Some(pack),
-                SetView::Intset(_) | SetView::Table(_) => None,
-            },
-            ValueRef::ZSet(zset) => match zset.view() {
-                ZSetView::Listpack(pack) => Some(pack),
-                ZSetView::Table(_) => None,
-            },
-            _ => None,
+            ValueRef::Hash(hash) if let HashView::Listpack(pack) = hash.view() => pack,
+            ValueRef::Set(set) if let SetView::Listpack(pack) = set.view() => pack,
+            ValueRef::ZSet(zset) if let ZSetView::Listpack(pack) = zset.view() => pack,
+            _ => return Err(CommandError::text("ERR Not a listpack encoded object.")),
         };
-        let pack = pack.ok_or(CommandError::text("ERR Not a listpack encoded object."))?;
         let mut text = "Listpack:\n".to_owned();
         describe(&mut text, pack);
         Ok(text)
     })?;
     log::notice(text.trim_end());
-    cx.reply().simple("Listpack structure printed on stdout");
-    Ok(())
+    cx.simple("Listpack structure printed on stdout")
 }
 
 /// DEBUG QUICKLIST key [0|1]
@@ -127,8 +115,7 @@ pub(super) fn quicklist(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         Ok(text)
     })?;
     log::notice(text.trim_end());
-    cx.reply().simple("Quicklist structure printed on stdout");
-    Ok(())
+    cx.simple("Quicklist structure printed on stdout")
 }
 
 /// DEBUG SDSLEN key: the sizes of a key and of its string. A string is stored within its entry, so it never has spare
@@ -145,8 +132,7 @@ pub(super) fn string_sizes(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         }
         _ => Err(CommandError::text("ERR Not an sds encoded string.")),
     })?;
-    cx.reply().simple(&text);
-    Ok(())
+    cx.simple(&text)
 }
 
 /// DEBUG HTSTATS db
@@ -156,8 +142,7 @@ pub(super) fn table_of_database(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome 
     let db = u16::try_from(number).ok().filter(|number| usize::from(*number) < databases).map(Db);
     let db = db.ok_or(CommandError::text("ERR Out of range database"))?;
     let (keys, volatile) = (cx.data.space.len(db), cx.data.space.volatile(db));
-    let text = format!("[Dictionary HT]\n{}[Expires HT]\n{}", table_text(keys, None), table_text(volatile, None));
-    cx.text(text)
+    cx.text(format!("[Dictionary HT]\n{}[Expires HT]\n{}", table_text(keys, None), table_text(volatile, None)))
 }
 
 /// DEBUG HTSTATS-KEY key

@@ -65,8 +65,7 @@ pub(super) fn fence(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let open: Slots = positions.iter().filter(|(position, _)| position.is_none()).map(|(_, slots)| slots).sum();
     let count = open.len();
     reach(cx, open, Some(Position::VOID));
-    cx.reply().int(count as i64);
-    Ok(())
+    cx.int(count as i64)
 }
 
 /// FUNCTIONS payload

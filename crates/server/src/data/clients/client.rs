@@ -92,9 +92,15 @@ impl Peer {
             Peer::Unix(_) => true,
         }
     }
-}
 
-impl Peer {
+    /// The client's address without its port, or the path of the Unix socket.
+    pub fn host(&self) -> String {
+        match self {
+            Peer::Inet { remote, .. } => remote.ip().to_string(),
+            Peer::Unix(path) => path.clone(),
+        }
+    }
+
     /// The client's address, as CLIENT LIST shows it.
     pub fn remote(&self) -> String {
         match self {
