@@ -55,7 +55,7 @@ fn apply_one(server: &Server, old: &Config, new: &Config, apply: Apply, directiv
         }
         Apply::Tls => read_certificates(server, new, directive),
         Apply::Log => {
-            log::set_level(new.general.log_level.into());
+            log::set_level(new.general.log_level);
             log::set_form(new.general.log_format, new.general.log_time);
             Ok(())
         }

@@ -15,81 +15,31 @@ use quorate_config::{LogFormat, LogTime};
 use quorate_stdx::printable;
 
 pub use queue::{flush, never_wait};
+pub use quorate_config::LogLevel as Level;
 
-/// The importance of a line. Lines below `loglevel` are not written.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[repr(u8)]
-pub enum Level {
-    /// `.`
-    Debug = 0,
-    /// `-`
-    Verbose = 1,
-    /// `*`
-    Notice = 2,
-    /// `#`
-    Warning = 3,
-    /// As `loglevel`, this writes no lines.
-    Nothing = 4,
-}
-
-impl From<quorate_config::LogLevel> for Level {
-    fn from(level: quorate_config::LogLevel) -> Level {
-        match level {
-            quorate_config::LogLevel::Debug => Level::Debug,
-            quorate_config::LogLevel::Verbose => Level::Verbose,
-            quorate_config::LogLevel::Notice => Level::Notice,
-            quorate_config::LogLevel::Warning => Level::Warning,
-            quorate_config::LogLevel::Nothing => Level::Nothing,
-        }
-    }
-}
-
+/// Lines below this level are not written.
 static LEVEL: AtomicU8 = AtomicU8::new(Level::Notice as u8);
 static ROLE: AtomicU8 = AtomicU8::new(b'M');
 /// Empty for standard output. The file is opened for each line, so that log rotation works.
 static FILE: RwLock<String> = RwLock::new(String::new());
 
-/// The bits of `LogFormat` and `LogTime`.
-static FORM: AtomicU8 = AtomicU8::new(0);
-const LOGFMT: u8 = 1;
-const JSON: u8 = 2;
-const ISO_8601: u8 = 4;
-const MILLISECONDS: u8 = 8;
+type Form = (LogFormat, LogTime);
+
+static FORM: RwLock<Form> = RwLock::new((LogFormat::Legacy, LogTime::Legacy));
 
 /// Sets `log-format` and `log-timestamp-format`.
 pub fn set_form(format: LogFormat, time: LogTime) {
-    let format = match format {
-        LogFormat::Legacy => 0,
-        LogFormat::Logfmt => LOGFMT,
-        LogFormat::Json => JSON,
-    };
-    let time = match time {
-        LogTime::Legacy => 0,
-        LogTime::Iso8601 => ISO_8601,
-        LogTime::Milliseconds => MILLISECONDS,
-    };
-    FORM.store(format | time, Ordering::Relaxed);
+    *FORM.write() = (format, time);
 }
 
 /// Whether the lines are for programs rather than for people.
 pub fn is_for_programs() -> bool {
-    FORM.load(Ordering::Relaxed) & (LOGFMT | JSON) != 0
+    FORM.read().0 != LogFormat::Legacy
 }
 
 /// Sets `loglevel`.
 pub fn set_level(level: Level) {
     LEVEL.store(level as u8, Ordering::Relaxed);
-}
-
-/// The lowest level that is written.
-pub fn level() -> Level {
-    match LEVEL.load(Ordering::Relaxed) {
-        0 => Level::Debug,
-        1 => Level::Verbose,
-        2 => Level::Notice,
-        3 => Level::Warning,
-        _ => Level::Nothing,
-    }
 }
 
 /// Sets `logfile`; empty for standard output.
@@ -151,17 +101,17 @@ pub fn write(level: Level, message: &str) {
         return;
     }
     let for_syslog = SYSLOG.get().map(|_| (level, printable::line(message).to_string()));
-    let role = ROLE.load(Ordering::Relaxed);
-    let text = line(FORM.load(Ordering::Relaxed), &ZonedDateTime::now(), role, level, message);
+    let (role, form) = (ROLE.load(Ordering::Relaxed), *FORM.read());
+    let text = line(form, &ZonedDateTime::now(), role, level, message);
     queue::add(Entry { text, for_syslog });
 }
 
 /// Formats a line, including its line end.
-fn line(form: u8, now: &ZonedDateTime, role: u8, level: Level, message: &str) -> String {
+fn line((format, time_format): Form, now: &ZonedDateTime, role: u8, level: Level, message: &str) -> String {
     let pid = std::process::id();
-    let time = if form & MILLISECONDS != 0 {
+    let time = if time_format == LogTime::Milliseconds {
         now.timestamp().as_millisecond().to_string()
-    } else if form & (ISO_8601 | JSON) != 0 {
+    } else if time_format == LogTime::Iso8601 || format == LogFormat::Json {
         now.strftime("%Y-%m-%dT%H:%M:%S%.3f%:z").to_string()
     } else {
         now.strftime("%d %b %Y %H:%M:%S%.3f").to_string()
@@ -178,15 +128,15 @@ fn line(form: u8, now: &ZonedDateTime, role: u8, level: Level, message: &str) ->
         b'C' => "start",
         _ => "primary",
     };
-    if form & JSON != 0 {
-        let time = if form & MILLISECONDS != 0 { time } else { format!("\"{time}\"") };
+    if format == LogFormat::Json {
+        let time = if time_format == LogTime::Milliseconds { time } else { format!("\"{time}\"") };
         let message = serde_json::Value::from(message).to_string();
         let message = printable::line(&message);
         return format!(
             "{{\"time\":{time},\"level\":\"{word}\",\"pid\":{pid},\"role\":\"{part}\",\"message\":{message}}}\n"
         );
     }
-    if form & LOGFMT != 0 {
+    if format == LogFormat::Logfmt {
         let message: String = message.chars().map(|c| if printable::is_control(c) { ' ' } else { c }).collect();
         let message = message.replace('"', "'");
         return format!("pid={pid} role={part} timestamp=\"{time}\" level={word} message=\"{message}\"\n");
@@ -255,10 +205,11 @@ mod tests {
     #[test]
     fn each_line_of_json_is_one_object_whatever_the_message_holds() {
         for message in HOSTILE {
-            for (time, expected) in
-                [(0, "2023-11-14T22:13:20.123+00:00".into()), (MILLISECONDS, serde_json::json!(1_700_000_000_123_u64))]
-            {
-                let text = line(JSON | time, &now(), b'S', Level::Warning, message);
+            for (time, expected) in [
+                (LogTime::Legacy, "2023-11-14T22:13:20.123+00:00".into()),
+                (LogTime::Milliseconds, serde_json::json!(1_700_000_000_123_u64)),
+            ] {
+                let text = line((LogFormat::Json, time), &now(), b'S', Level::Warning, message);
                 assert_eq!((text.matches('\n').count(), text.ends_with('\n')), (1, true), "{text:?}");
                 let object: serde_json::Value = serde_json::from_str(&text).unwrap();
                 assert_eq!(object["message"], message);
@@ -272,7 +223,7 @@ mod tests {
     #[test]
     fn each_line_of_logfmt_is_one_line_and_its_message_ends_where_the_line_does() {
         for message in HOSTILE {
-            let text = line(LOGFMT | ISO_8601, &now(), b'M', Level::Notice, message);
+            let text = line((LogFormat::Logfmt, LogTime::Iso8601), &now(), b'M', Level::Notice, message);
             let (head, said) = text.split_once(" message=\"").unwrap();
             assert!(
                 head.ends_with("role=primary timestamp=\"2023-11-14T22:13:20.123+00:00\" level=notice"),
@@ -284,7 +235,7 @@ mod tests {
 
     #[test]
     fn the_usual_line_is_that_of_redis() {
-        let text = line(0, &now(), b'M', Level::Notice, "Ready");
+        let text = line((LogFormat::Legacy, LogTime::Legacy), &now(), b'M', Level::Notice, "Ready");
         assert_eq!(text, format!("{}:M 14 Nov 2023 22:13:20.123 * Ready\n", std::process::id()));
     }
 }

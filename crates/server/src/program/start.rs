@@ -86,7 +86,7 @@ pub(crate) fn enter_directory(config: &mut Config) -> Result<(), ParseError> {
 }
 
 pub(crate) fn open_log(config: &Config) -> Result<(), ParseError> {
-    log::set_level(config.general.log_level.into());
+    log::set_level(config.general.log_level);
     log::set_form(config.general.log_format, config.general.log_time);
     log::set_file(&config.general.log_file.to_string())
         .map_err(|error| ParseError::of(format!("Can't open the log file: {}", plain(&error))))

@@ -134,7 +134,7 @@ fn set_globals(cx: &mut Cx<'_>) -> Outcome {
     }
     if let Some(level) = level {
         cx.shell.context.config.general.log_level = level;
-        log::set_level(level.into());
+        log::set_level(level);
     }
     order(cx, Order::Globals(Box::new(globals)))
 }
