@@ -26,13 +26,13 @@ pub enum Task {
     Truncate(i64),
 }
 
-/// The result for one file.
+/// The result for one file. A text is the last line of its report.
 enum Verdict {
     Valid,
-    Invalid,
+    Invalid(String),
     Empty,
     /// Its end has been cut off.
-    Cut,
+    Cut(String),
 }
 
 /// A check of one file, or of all files of a manifest.
@@ -113,10 +113,9 @@ impl Check<'_> {
         match verdict {
             Verdict::Valid => writeln!(self.out, "{kind} {name} is valid")?,
             Verdict::Empty => writeln!(self.out, "{kind} {name} is empty")?,
-            Verdict::Cut => {}
-            Verdict::Invalid => return Ok(false),
+            Verdict::Cut(text) | Verdict::Invalid(text) => writeln!(self.out, "{text}")?,
         }
-        Ok(true)
+        Ok(!matches!(verdict, Verdict::Invalid(_)))
     }
 
     /// Checks one file, and cuts off its end if the task says so.
@@ -128,16 +127,15 @@ impl Check<'_> {
         let mut file = match File::open(path) {
             Ok(file) => BufReader::with_capacity(1 << 20, file),
             Err(error) => {
-                writeln!(self.out, "Cannot open file {}: {}, aborting...", path.display(), plain(&error))?;
-                return Ok(Verdict::Invalid);
+                let text = format!("Cannot open file {}: {}, aborting...", path.display(), plain(&error));
+                return Ok(Verdict::Invalid(text));
             }
         };
         let mut begin = 0;
         if begins_with_snapshot(path) {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             let Some(end) = check_snapshot(&mut file, &name, self.now, self.out)? else {
-                writeln!(self.out, "RDB preamble of AOF file is not sane, aborting.")?;
-                return Ok(Verdict::Invalid);
+                return Ok(Verdict::Invalid("RDB preamble of AOF file is not sane, aborting.".to_owned()));
             };
             writeln!(self.out, "RDB preamble is OK, proceeding with AOF tail...")?;
             begin = end;
@@ -159,16 +157,14 @@ impl Check<'_> {
             return Ok(Verdict::Valid);
         }
         if self.task != Task::Fix {
-            writeln!(self.out, "AOF {name} is not valid. Use the --fix option to try fixing it.")?;
-            return Ok(Verdict::Invalid);
+            return Ok(Verdict::Invalid(format!("AOF {name} is not valid. Use the --fix option to try fixing it.")));
         }
         self.fix(path, name, is_last, (size, upto))
     }
 
     fn fix(&mut self, path: &Path, name: &str, is_last: bool, (size, upto): (u64, u64)) -> io::Result<Verdict> {
         if !is_last {
-            writeln!(self.out, "Failed to truncate AOF {name} because it is not the last file")?;
-            return Ok(Verdict::Invalid);
+            return Ok(Verdict::Invalid(format!("Failed to truncate AOF {name} because it is not the last file")));
         }
         let diff = size - upto;
         writeln!(self.out, "This will shrink the AOF {name} from {size} bytes, with {diff} bytes, to {upto} bytes")?;
@@ -177,15 +173,12 @@ impl Check<'_> {
         let mut answer = String::new();
         (&mut *self.answers).take(16).read_line(&mut answer)?;
         if !answer.trim_start().to_ascii_lowercase().starts_with('y') {
-            writeln!(self.out, "Aborting...")?;
-            return Ok(Verdict::Invalid);
+            return Ok(Verdict::Invalid("Aborting...".to_owned()));
         }
         if let Err(error) = cut(path, upto) {
-            writeln!(self.out, "Failed to truncate AOF {name}: {}", plain(&error))?;
-            return Ok(Verdict::Invalid);
+            return Ok(Verdict::Invalid(format!("Failed to truncate AOF {name}: {}", plain(&error))));
         }
-        writeln!(self.out, "Successfully truncated AOF {name}")?;
-        Ok(Verdict::Cut)
+        Ok(Verdict::Cut(format!("Successfully truncated AOF {name}")))
     }
 
     /// Cuts off everything from the first timestamp after `moment`.
@@ -205,23 +198,18 @@ impl Check<'_> {
                 self.out,
                 "Failed to truncate AOF {name} to timestamp {moment} to offset {at} because it is not the last file."
             )?;
-            writeln!(
-                self.out,
-                "If you insist, please delete all files after this file according to the manifest file and \
-                                delete the corresponding records in manifest file manually. Then re-run redis-check-aof."
-            )?;
-            return Ok(Verdict::Invalid);
+            let remedy = "If you insist, please delete all files after this file according to the manifest file and \
+                                delete the corresponding records in manifest file manually. Then re-run redis-check-aof.";
+            return Ok(Verdict::Invalid(remedy.to_owned()));
         }
         if at == begin {
-            writeln!(self.out, "AOF {name} has nothing before timestamp {moment}, aborting...")?;
-            return Ok(Verdict::Invalid);
+            return Ok(Verdict::Invalid(format!("AOF {name} has nothing before timestamp {moment}, aborting...")));
         }
         if let Err(error) = cut(path, at) {
-            writeln!(self.out, "Failed to truncate AOF {name} to timestamp {moment}: {}", plain(&error))?;
-            return Ok(Verdict::Invalid);
+            let text = format!("Failed to truncate AOF {name} to timestamp {moment}: {}", plain(&error));
+            return Ok(Verdict::Invalid(text));
         }
-        writeln!(self.out, "Successfully truncated AOF {name} to timestamp {moment}")?;
-        Ok(Verdict::Cut)
+        Ok(Verdict::Cut(format!("Successfully truncated AOF {name} to timestamp {moment}")))
     }
 }
 

@@ -86,11 +86,11 @@ impl Folder {
         }
     }
 
-    /// Reads the manifest; `None` if there is none.
-    pub fn read(&self) -> Result<Option<Manifest>, Trouble> {
+    /// Reads the manifest. It is empty if there is none.
+    pub fn read(&self) -> Result<Manifest, Trouble> {
         match replace::read(&self.manifest()) {
-            Ok(bytes) => Manifest::parse(&bytes).map(Some).map_err(Trouble::Manifest),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Ok(bytes) => Manifest::parse(&bytes).map_err(Trouble::Manifest),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Manifest::default()),
             Err(error) => Err(Trouble::Io(error)),
         }
     }

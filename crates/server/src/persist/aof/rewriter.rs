@@ -305,7 +305,7 @@ impl Rewriter {
     /// Takes over the manifest of the files that are there, if any.
     fn read_manifest(&self, folder: &Folder) -> io::Result<()> {
         let manifest = match folder.read() {
-            Ok(manifest) => manifest.unwrap_or_default(),
+            Ok(manifest) => manifest,
             Err(Trouble::Io(error)) => return Err(error),
             Err(Trouble::Manifest(error)) => return Err(io::Error::new(ErrorKind::InvalidData, error)),
         };

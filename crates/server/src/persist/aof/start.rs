@@ -57,7 +57,7 @@ fn length(folder: &Folder, manifest: &Manifest) -> Result<u64, String> {
 
 fn read_manifest(folder: &Folder) -> Result<Manifest, String> {
     match folder.read() {
-        Ok(manifest) => Ok(manifest.unwrap_or_default()),
+        Ok(manifest) => Ok(manifest),
         Err(folder::Trouble::Io(error)) => Err(format!(
             "Fatal error: can't open the AOF manifest file {} for reading: {}",
             folder.manifest().display(),
@@ -114,66 +114,54 @@ impl Files {
             let is_base = index == 0 && self.manifest.base.is_some();
             let (path, kind) = (self.folder.part(part), if is_base { "base" } else { "incr" });
             let name = String::from_utf8_lossy(&part.name);
-            let result = player.play(&path, is_base);
-            self.judge(storage, result, &path, &name, index + 1 == last)?;
+            player.play(&path, is_base).or_else(|trouble| judge(storage, trouble, &path, &name, index + 1 == last))?;
             log::notice(&format!("DB loaded from {kind} file {name}: {:.3} seconds", since.elapsed().as_secs_f64()));
         }
         log::notice(&format!("DB loaded from append only file: {:.3} seconds", began.elapsed().as_secs_f64()));
         Ok(player.finish())
     }
+}
 
-    /// Decides whether to continue after loading a file. An incomplete end may be cut off.
-    fn judge(
-        &self,
-        storage: &Storage,
-        result: Result<(), Trouble>,
-        path: &Path,
-        name: &str,
-        is_last: bool,
-    ) -> Result<(), String> {
-        let trouble = match result {
-            Ok(()) => return Ok(()),
-            Err(trouble) => trouble,
-        };
-        Err(match trouble {
-            Trouble::Stopping | Trouble::Snapshot(LoadError::Stopping) => {
-                "Loading cancelled: the server is shutting down".to_owned()
+/// Decides whether to continue after a file has not loaded completely. An incomplete end may be cut off.
+fn judge(storage: &Storage, trouble: Trouble, path: &Path, name: &str, is_last: bool) -> Result<(), String> {
+    Err(match trouble {
+        Trouble::Stopping | Trouble::Snapshot(LoadError::Stopping) => {
+            "Loading cancelled: the server is shutting down".to_owned()
+        }
+        Trouble::Truncated { valid, in_transaction } => {
+            if in_transaction {
+                log::warning(&format!("Revert incomplete MULTI/EXEC transaction from AOF file {name}"));
             }
-            Trouble::Truncated { valid, in_transaction } => {
-                if in_transaction {
-                    log::warning(&format!("Revert incomplete MULTI/EXEC transaction from AOF file {name}"));
-                }
-                if storage.config.load().append_only.load_truncated && is_last {
-                    return shorten(path, name, valid);
-                }
-                if is_last {
-                    format!(
-                        "Unexpected end of file reading the append only file {name}. You can: 1) Make a backup of your AOF \
-                         file, then use ./redis-check-aof --fix <filename.manifest>. 2) Alternatively you can set the \
-                         'aof-load-truncated' configuration option to yes and restart the server."
-                    )
-                } else {
-                    format!(
-                        "Fatal error: the truncated file is not the last file: Unexpected end of file reading the append \
-                         only file {name}"
-                    )
-                }
+            if storage.config.load().append_only.load_truncated && is_last {
+                return shorten(path, name, valid);
             }
-            Trouble::Malformed { at, expected } => format!(
-                "Bad file format reading the append only file {name} (byte {at}: expected {expected}): make a backup of \
-                 your AOF file, then use ./redis-check-aof --fix <filename.manifest>"
-            ),
-            Trouble::Unknown(command) => {
-                format!("Unknown command '{command}' reading the append only file {name}")
+            if is_last {
+                format!(
+                    "Unexpected end of file reading the append only file {name}. You can: 1) Make a backup of your AOF \
+                     file, then use ./redis-check-aof --fix <filename.manifest>. 2) Alternatively you can set the \
+                     'aof-load-truncated' configuration option to yes and restart the server."
+                )
+            } else {
+                format!(
+                    "Fatal error: the truncated file is not the last file: Unexpected end of file reading the append \
+                     only file {name}"
+                )
             }
-            Trouble::Snapshot(error) => {
-                format!("Error reading the RDB preamble of the AOF file {name}, AOF loading aborted: {error}")
-            }
-            Trouble::Io(error) => {
-                format!("Fatal error: can't open the append log file {name} for reading: {}", plain(&error))
-            }
-        })
-    }
+        }
+        Trouble::Malformed { at, expected } => format!(
+            "Bad file format reading the append only file {name} (byte {at}: expected {expected}): make a backup of \
+             your AOF file, then use ./redis-check-aof --fix <filename.manifest>"
+        ),
+        Trouble::Unknown(command) => {
+            format!("Unknown command '{command}' reading the append only file {name}")
+        }
+        Trouble::Snapshot(error) => {
+            format!("Error reading the RDB preamble of the AOF file {name}, AOF loading aborted: {error}")
+        }
+        Trouble::Io(error) => {
+            format!("Fatal error: can't open the append log file {name} for reading: {}", plain(&error))
+        }
+    })
 }
 
 /// Cuts off the incomplete end of a file.
