@@ -39,7 +39,7 @@ fn shutdown(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         log::warning("SHUTDOWN SAFE is refused, because this primary owns slots and votes in the cluster");
         return Err(CommandError::text("ERR Errors trying to SHUTDOWN. Check logs."));
     }
-    cx.session.blocked = Some(Blocked::OnAnswer { until: None });
+    cx.session.blocked = Some(Blocked::OnAnswer);
     shutdown::begin(cx.server(), options, Some(cx.client));
     Ok(())
 }

@@ -387,7 +387,7 @@ fn timeout(cx: &Cx<'_, '_>, args: Args<'_>, index: usize) -> Result<Option<Durat
 }
 
 fn block(cx: &mut Cx<'_, '_>, goal: Goal, timeout: Option<Duration>) {
-    cx.session.blocked = Some(Blocked::OnAnswer { until: None });
+    cx.session.blocked = Some(Blocked::OnAnswer);
     let deadline = timeout.map(|timeout| cx.data.mono() + timeout);
     replication::wait(cx.server(), cx.client.id, goal, deadline);
 }

@@ -93,7 +93,7 @@ fn vote(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         Some(thread) => thread.ask(cx.client.id, request),
         None => ask_witness(cx, request)?,
     }
-    cx.session.blocked = Some(Blocked::OnAnswer { until: None });
+    cx.session.blocked = Some(Blocked::OnAnswer);
     Ok(())
 }
 

@@ -45,8 +45,18 @@ pub struct CommandStats {
     pub durations: Histogram,
 }
 
+/// By [`Command::index`].
+struct AllCommands(Box<[CommandStats]>);
+
+impl Default for AllCommands {
+    fn default() -> AllCommands {
+        AllCommands((0..table().count()).map(|_| CommandStats::default()).collect())
+    }
+}
+
+#[derive(Default)]
 pub struct Statistics {
-    commands: Box<[CommandStats]>,
+    commands: AllCommands,
     /// Number of error replies by error code.
     errors: Mutex<BTreeMap<String, u64>>,
     /// Shows that the thread makes progress; see `data/stats/progress.rs`.
@@ -191,36 +201,6 @@ impl Traffic {
 /// The most error codes to count separately, because a script can invent codes. All others count as one.
 const MOST_ERROR_CODES: usize = 128;
 
-impl Default for Statistics {
-    fn default() -> Statistics {
-        Statistics {
-            commands: (0..table().count()).map(|_| CommandStats::default()).collect(),
-            errors: Mutex::default(),
-            steps: Tally::default(),
-            idles: Tally::default(),
-            error_replies: Tally::default(),
-            processed: Tally::default(),
-            command_nanos: Tally::default(),
-            dirty: Tally::default(),
-            bytes_in: Tally::default(),
-            bytes_out: Tally::default(),
-            reads: Tally::default(),
-            writes: Tally::default(),
-            batches: Tally::default(),
-            input_overflows: Tally::default(),
-            output_overflows: Tally::default(),
-            replica_waits: Tally::default(),
-            replica_wait_micros: Tally::default(),
-            turns: Tally::default(),
-            cpu_nanos: Tally::default(),
-            cpu_clock_read: Tally::default(),
-            cpu_clock: Tally::default(),
-            gauges: Gauges::default(),
-            gateway: GatewayStats::default(),
-        }
-    }
-}
-
 /// CPU time of the calling thread, in nanoseconds. Rustix can't be used for it: valgrind hides the vDSO, and the search
 /// for that crashes then.
 fn thread_cpu_nanos() -> i64 {
@@ -234,7 +214,7 @@ impl Statistics {
     /// Counts a command that has run, with its duration in nanoseconds.
     #[inline]
     pub fn called(&self, command: &Command, nanos: u64, verdict: Verdict) {
-        let stats = &self.commands[command.index];
+        let stats = &self.commands.0[command.index];
         stats.calls.add(1);
         stats.nanos.add(nanos as i64);
         self.command_nanos.add(nanos as i64);
@@ -246,20 +226,20 @@ impl Statistics {
 
     /// Counts the failure of a blocked command that was served late. Its run has been counted already.
     pub fn failed_at_last(&self, command: &Command) {
-        self.commands[command.index].failed.add(1);
+        self.commands.0[command.index].failed.add(1);
     }
 
     /// Counts a blocked command as rejected, because its user may no longer run it. Its run has been counted already, by
     /// the same thread.
     pub fn rejected_at_last(&self, command: &Command) {
-        let stats = &self.commands[command.index];
+        let stats = &self.commands.0[command.index];
         // CONFIG RESETSTAT may have reset the number since.
         stats.calls.add(-i64::from(stats.calls.get() > 0));
         stats.rejected.add(1);
     }
 
     pub fn rejected(&self, command: &Command) {
-        self.commands[command.index].rejected.add(1);
+        self.commands.0[command.index].rejected.add(1);
     }
 
     /// Adds the CPU time that the calling thread has used since the last call. Only the owning thread may call this. A
@@ -307,7 +287,7 @@ impl Statistics {
     }
 
     pub fn of(&self, command: &Command) -> &CommandStats {
-        &self.commands[command.index]
+        &self.commands.0[command.index]
     }
 
     /// Adds this thread's error counts to `sum`.
@@ -319,7 +299,7 @@ impl Statistics {
 
     /// Resets the statistics (CONFIG RESETSTAT). The caller must have exclusive access.
     pub fn reset(&self) {
-        for stats in &self.commands {
+        for stats in &self.commands.0 {
             for tally in [&stats.calls, &stats.nanos, &stats.rejected, &stats.failed] {
                 tally.add(-tally.get());
             }

@@ -37,6 +37,7 @@ pub enum Runner {
     Container,
 }
 
+#[derive(Clone)]
 pub struct Command {
     /// Its specification. The name there identifies the command, even after `rename-command`.
     pub spec: &'static Spec,
@@ -272,19 +273,7 @@ fn join(spec: &'static Spec, parent: Option<&'static Spec>, count: &mut usize) -
 
 /// The same command under another name. It is never freed, as the table lives as long as the process.
 fn renamed(command: &Command, name: &str) -> &'static Command {
-    Box::leak(Box::new(Command {
-        spec: command.spec,
-        full_name: command.full_name.clone(),
-        name: name.to_owned(),
-        runner: command.runner,
-        index: command.index,
-        descriptions: Default::default(),
-        subcommands: command.subcommands.clone(),
-        has_one_key_first: command.has_one_key_first,
-        plain: command.plain,
-        shows_data: command.shows_data,
-        changes_session: command.changes_session,
-    }))
+    Box::leak(Box::new(Command { name: name.to_owned(), ..command.clone() }))
 }
 
 /// The first eight and the last eight bytes of a name, and its length. Up to 16 bytes, that is the whole name.

@@ -191,10 +191,8 @@ pub enum Blocked {
         keys: Vec<(Db, Box<[u8]>)>,
     },
     /// It waits for replicas or the disk (WAIT, WAITAOF), or for the answer of another thread.
-    OnAnswer {
-        /// Unix time in milliseconds at which it times out; `None` waits forever.
-        until: Option<i64>,
-    },
+    /// The control plane watches its timeout, and answers.
+    OnAnswer,
     /// It waits while CLIENT PAUSE, a failover or the leader lease holds it back. The stream of our primary also waits
     /// so for a busy script. The request is parsed again afterwards.
     OnPause,

@@ -79,56 +79,31 @@ pub fn describe(client: &Client, session: &Session, now: Now, under_way: usize) 
 
 /// Whether its last command waits for keys, replicas, the disk or another thread.
 fn is_waiting(session: &Session) -> bool {
-    matches!(session.blocked, Some(Blocked::OnKeys { .. } | Blocked::OnAnswer { .. }))
+    matches!(session.blocked, Some(Blocked::OnKeys { .. } | Blocked::OnAnswer))
         || session.front().is_some_and(|front| front.is_blocked())
 }
 
 fn flags(session: &Session) -> String {
-    let mut flags = String::new();
-    match session.kind {
-        Kind::Normal => {}
-        Kind::Replica => flags.push('S'),
-        Kind::Primary => flags.push('M'),
-        Kind::Monitor => flags.push('O'),
-        Kind::Importer => flags.push('o'),
-    }
-    if session.is_subscriber() {
-        flags.push('P');
-    }
-    if session.transaction.is_some() {
-        flags.push('x');
-    }
-    if is_waiting(session) {
-        flags.push('b');
-    }
-    if let Some(tracking) = &session.tracking {
-        flags.push('t');
-        flags.extend(tracking.broken.then_some('R'));
-        flags.extend((tracking.mode == Mode::Broadcast).then_some('B'));
-    }
-    if session.watch.as_ref().is_some_and(|watch| watch.flag.load(Ordering::Acquire)) {
-        flags.push('d');
-    }
-    if session.closing.is_some() {
-        flags.push('c');
-    }
-    if matches!(session.peer, Peer::Unix(_)) {
-        flags.push('U');
-    }
-    if session.routing.readonly {
-        flags.push('r');
-    }
-    if session.no_evict {
-        flags.push('e');
-    }
-    if session.is_import_source {
-        flags.push('I');
-    }
-    if session.no_touch {
-        flags.push('T');
-    }
-    if flags.is_empty() {
-        flags.push('N');
-    }
-    flags
+    let tracking = session.tracking.as_deref();
+    let all = [
+        ('S', session.kind == Kind::Replica),
+        ('M', session.kind == Kind::Primary),
+        ('O', session.kind == Kind::Monitor),
+        ('o', session.kind == Kind::Importer),
+        ('P', session.is_subscriber()),
+        ('x', session.transaction.is_some()),
+        ('b', is_waiting(session)),
+        ('t', tracking.is_some()),
+        ('R', tracking.is_some_and(|tracking| tracking.broken)),
+        ('B', tracking.is_some_and(|tracking| tracking.mode == Mode::Broadcast)),
+        ('d', session.watch.as_ref().is_some_and(|watch| watch.flag.load(Ordering::Acquire))),
+        ('c', session.closing.is_some()),
+        ('U', matches!(session.peer, Peer::Unix(_))),
+        ('r', session.routing.readonly),
+        ('e', session.no_evict),
+        ('I', session.is_import_source),
+        ('T', session.no_touch),
+    ];
+    let flags: String = all.iter().filter(|(_, is_set)| *is_set).map(|(letter, _)| letter).collect();
+    if flags.is_empty() { "N".to_owned() } else { flags }
 }

@@ -52,7 +52,7 @@ pub fn on_request(thread: &mut Thread, client: &Arc<Client>, command: &'static C
     session.front_mut().into_iter().for_each(|front| front.note_sent(command.spec.flags, args));
     let Some(transaction) = session.transaction.take() else {
         submit(data, client, &mut session, JobKind::Command, vec![Call::new(command, args)], None);
-        session.blocked = Some(Blocked::OnAnswer { until: None });
+        session.blocked = Some(Blocked::OnAnswer);
         return Step::Done;
     };
     let Some(watched) = take_watched(&mut session) else {
@@ -77,7 +77,7 @@ pub fn on_request(thread: &mut Thread, client: &Arc<Client>, command: &'static C
     };
     let calls = transaction.queue.iter().map(call).collect();
     submit(data, client, &mut session, JobKind::Transaction, calls, watched);
-    session.blocked = Some(Blocked::OnAnswer { until: None });
+    session.blocked = Some(Blocked::OnAnswer);
     Step::Done
 }
 

@@ -79,19 +79,13 @@ impl OwnExpiries {
         for (db, key) in self.next() {
             member.pause();
             let mut view = member.view(SlotSet::of_keys(std::iter::once(&*key)), scope);
-            let expiry = view.peek_raw(db, &key).map(|entry| entry.expiry());
-            let over = match expiry {
-                Some(Some(at)) if at > scope.now => continue,
-                Some(Some(_)) => {
-                    view.expire_own(db, &key);
-                    true
-                }
-                Some(None) | None => true,
-            };
-            drop(view);
-            if over {
-                self.keys.lock().remove(&(db, key));
+            match view.peek_raw(db, &key).and_then(|entry| entry.expiry()) {
+                Some(at) if at > scope.now => continue,
+                Some(_) => _ = view.expire_own(db, &key),
+                None => {}
             }
+            drop(view);
+            self.keys.lock().remove(&(db, key));
         }
         if self.keys.lock().is_empty() {
             self.any.store(false, Ordering::Relaxed);

@@ -356,13 +356,16 @@ impl Worker {
     /// Sends the requests that wait for the end of a pause through the gates again.
     fn resume(&mut self) {
         let clients: Vec<_> = self.thread.net.clients.values().cloned().collect();
-        for client in clients {
-            let mut session = self.thread.presence.session(&client);
-            if matches!(session.blocked, Some(Blocked::OnPause)) {
-                session.blocked = None;
-                self.thread.local.stats.gauges.blocked.add(-1);
-                self.go_on(&client);
-            }
+        clients.iter().for_each(|client| self.end_pause(client));
+    }
+
+    /// Tries the postponed request of a client again, if it has one.
+    fn end_pause(&mut self, client: &Arc<Client>) {
+        let mut session = self.thread.presence.session(client);
+        if matches!(session.blocked, Some(Blocked::OnPause)) {
+            session.blocked = None;
+            self.thread.local.stats.gauges.blocked.add(-1);
+            self.go_on(client);
         }
     }
 
@@ -486,11 +489,7 @@ impl Worker {
                     }
                     None => continue,
                 },
-                Some(Blocked::OnAnswer { .. }) => {
-                    // The control plane watches this timeout, and answers.
-                    continue;
-                }
-                Some(Blocked::OnPause | Blocked::OnDisk | Blocked::OnLink) | None => continue,
+                Some(Blocked::OnAnswer | Blocked::OnPause | Blocked::OnDisk | Blocked::OnLink) | None => continue,
             };
             if let Some(Blocked::OnKeys { ticket, slots, keys, .. }) = session.blocked.take() {
                 self.thread.local.stats.gauges.blocked.add(-1);

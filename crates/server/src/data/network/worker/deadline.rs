@@ -12,8 +12,8 @@ impl Deadline {
     #[inline]
     pub(super) fn of(session: &Session) -> Deadline {
         match &session.blocked {
-            Some(Blocked::OnKeys { until, .. } | Blocked::OnAnswer { until }) => Deadline(*until),
-            Some(Blocked::OnPause | Blocked::OnDisk | Blocked::OnLink) | None => Deadline(None),
+            Some(Blocked::OnKeys { until, .. }) => Deadline(*until),
+            Some(Blocked::OnAnswer | Blocked::OnPause | Blocked::OnDisk | Blocked::OnLink) | None => Deadline(None),
         }
     }
 

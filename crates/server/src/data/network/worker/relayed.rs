@@ -25,7 +25,7 @@ impl Worker {
             return;
         }
         if let Some(batch) = batch::collect(data, &local.published, &client, &mut session) {
-            session.blocked = Some(Blocked::OnAnswer { until: None });
+            session.blocked = Some(Blocked::OnAnswer);
             return data.drivers().relay(batch);
         }
         // The role has changed again since the request passed the gates.

@@ -61,9 +61,7 @@ impl Worker {
                 continue;
             }
             if !paused && matches!(session.blocked, Some(Blocked::OnPause)) {
-                session.blocked = None;
-                self.thread.local.stats.gauges.blocked.add(-1);
-                self.go_on(&client);
+                self.end_pause(&client);
                 continue;
             }
             let waits = matches!(session.blocked, Some(Blocked::OnPause)) || session.socket.is_shaking_hands();
@@ -150,12 +148,7 @@ impl Worker {
                 }
                 self.leave_queues(client, ticket, until, slots, &keys);
             }
-            Blocked::OnAnswer { until } => {
-                if let Some(at) = until {
-                    self.deadlines.remove(&(at, client.id));
-                }
-                data.drivers().abandon_wait(client.id);
-            }
+            Blocked::OnAnswer => data.drivers().abandon_wait(client.id),
             Blocked::OnPause | Blocked::OnDisk | Blocked::OnLink => {}
         }
     }
