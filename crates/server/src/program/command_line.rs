@@ -116,10 +116,10 @@ fn dispatch(what: &str, rest: &[Vec<u8>]) -> Invocation {
             [folder] => Invocation::Manual(PathBuf::from(std::ffi::OsStr::from_bytes(folder))),
             _ => Invocation::Refuse(manual::help(what)),
         },
+        "check-rdb" | "check-aof" if rest.len() == 1 && asks_for_version(rest) => {
+            Invocation::Say(format!("redis-{what} {REDIS_VERSION}"))
+        }
         "check-rdb" => match rest {
-            [option] if option == b"-v" || option == b"--version" => {
-                Invocation::Say(format!("redis-check-rdb {REDIS_VERSION}"))
-            }
             [file] => Invocation::CheckRdb(PathBuf::from(std::ffi::OsStr::from_bytes(file))),
             _ => Invocation::Refuse("Usage: redis-check-rdb <rdb-file-name>".to_owned()),
         },
@@ -127,18 +127,10 @@ fn dispatch(what: &str, rest: &[Vec<u8>]) -> Invocation {
             Invocation::Server(options) => Invocation::Sentinel(options),
             other => other,
         },
-        "check-aof" => match rest {
-            [option] if option == b"-v" || option == b"--version" => {
-                Invocation::Say(format!("redis-check-aof {REDIS_VERSION}"))
-            }
-            _ => aof::check::arguments(rest).map_or_else(
-                || {
-                    Invocation::Refuse(
-                        "Usage: redis-check-aof [--fix|--truncate-to-timestamp $timestamp] <file.manifest|file.aof>"
-                            .to_owned(),
-                    )
-                },
-                |(task, path)| Invocation::CheckAof(task, path),
+        "check-aof" => match aof::check::arguments(rest) {
+            Some((task, path)) => Invocation::CheckAof(task, path),
+            None => Invocation::Refuse(
+                "Usage: redis-check-aof [--fix|--truncate-to-timestamp $timestamp] <file.manifest|file.aof>".to_owned(),
             ),
         },
         "demo" => Invocation::Demo(rest.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect()),
@@ -200,16 +192,10 @@ fn server(arguments: &[Vec<u8>]) -> Invocation {
         rest = behind;
     }
     // `-` comes before or after the options.
-    if let Some((first, behind)) = rest.split_first()
-        && first == b"-"
-    {
+    let dash = [b"-".to_vec()];
+    if let Some(others) = rest.strip_prefix(&dash).or_else(|| rest.strip_suffix(&dash)) {
         options.from_stdin = true;
-        rest = behind;
-    } else if let Some((last, before)) = rest.split_last()
-        && last == b"-"
-    {
-        options.from_stdin = true;
-        rest = before;
+        rest = others;
     }
     options.lines = quorate_config::as_text(rest);
     if is_sentinel { Invocation::Sentinel(options) } else { Invocation::Server(options) }

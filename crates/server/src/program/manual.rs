@@ -61,28 +61,23 @@ pub fn command() -> Command {
     root
 }
 
+fn file(help: &'static str) -> Arg {
+    Arg::new("file").value_name("FILE").help(help).value_hint(clap::ValueHint::FilePath)
+}
+
 fn own(name: &'static str, about: &'static str) -> Command {
-    Command::new(name)
-        .about(about)
-        .arg(
-            Arg::new("file")
-                .value_name("FILE")
-                .help("Configuration file, or - for standard input")
-                .value_hint(clap::ValueHint::FilePath),
-        )
-        .arg(
-            Arg::new("directives")
-                .value_name("--DIRECTIVE VALUE")
-                .help("Directives to read after the file")
-                .num_args(0..)
-                .trailing_var_arg(true)
-                .allow_hyphen_values(true),
-        )
+    Command::new(name).about(about).arg(file("Configuration file, or - for standard input")).arg(
+        Arg::new("directives")
+            .value_name("--DIRECTIVE VALUE")
+            .help("Directives to read after the file")
+            .num_args(0..)
+            .trailing_var_arg(true)
+            .allow_hyphen_values(true),
+    )
 }
 
 fn check_rdb() -> Command {
-    let file =
-        Arg::new("file").value_name("FILE").required(true).help("RDB file").value_hint(clap::ValueHint::FilePath);
+    let file = file("RDB file").required(true);
     Command::new("check-rdb")
         .about("Check a whole RDB file for errors")
         .arg(file)
@@ -97,11 +92,7 @@ fn check_aof() -> Command {
         .value_name("SECONDS")
         .value_parser(value_parser!(u64))
         .help("Cut off all writes after this time, in seconds since 1970");
-    let file = Arg::new("file")
-        .value_name("FILE")
-        .required(true)
-        .help("Manifest, or a single append-only file")
-        .value_hint(clap::ValueHint::FilePath);
+    let file = file("Manifest, or a single append-only file").required(true);
     Command::new("check-aof").about("Check or repair an append-only file").args([fix, moment, file]).after_help(
         "Examples:\n  quorate check-aof appendonlydir/appendonly.aof.manifest\n  \
              quorate check-aof --fix appendonlydir/appendonly.aof.manifest",

@@ -1,6 +1,6 @@
 //! The events of the sync set as lines of the log.
 
-use quorate_syncset::{Closed, Event};
+use quorate_syncset::{Addr, Closed, Event};
 
 use super::FILE;
 use crate::data::state::Data;
@@ -8,6 +8,7 @@ use crate::os::log;
 
 /// Writes an event to the log. An obstacle that an operator must remove also goes into the errors for clients.
 pub(super) fn announce(data: &Data, event: &Event) {
+    let name = |addr: &Addr| format!("{}:{}", addr.host, addr.port);
     let explain = |text: String| {
         log::warning(&text);
         data.commit_point.leadership().explain(&text);
@@ -15,36 +16,26 @@ pub(super) fn announce(data: &Data, event: &Event) {
     match event {
         Event::Founded { .. } => log::notice("Writes are accepted from now on: the sync set has its first replica"),
         Event::Elected { term } => log::notice(&format!("This server leads its shard in term {term}")),
-        Event::Joined { replica } => {
-            log::notice(&format!("Replica {}:{} is in the sync set from now on", replica.host, replica.port));
-        }
+        Event::Joined { replica } => log::notice(&format!("Replica {} is in the sync set from now on", name(replica))),
         Event::Removed { replica, silent_for } => log::warning(&format!(
-            "Replica {}:{} was silent for {} ms. Writes no longer wait for it",
-            replica.host,
-            replica.port,
+            "Replica {} was silent for {} ms. Writes no longer wait for it",
+            name(replica),
             silent_for.as_millis()
         )),
         Event::Deposed { term, by } => {
-            log::warning(&format!(
-                "{}:{} leads this shard in term {term}, and this server no longer does",
-                by.host, by.port
-            ));
+            log::warning(&format!("{} leads this shard in term {term}, and this server no longer does", name(by)))
         }
-        Event::Retired { voter } => {
-            log::notice(&format!("{}:{} no longer votes in this shard", voter.host, voter.port))
-        }
+        Event::Retired { voter } => log::notice(&format!("{} no longer votes in this shard", name(voter))),
         Event::Left { shard } => log::notice(&format!("This server has left the shard {shard}")),
-        Event::Outdone { by } => {
-            explain(format!("{}:{} has more data than this server. Promote that one", by.host, by.port))
-        }
+        Event::Outdone { by } => explain(format!("{} has more data than this server. Promote that one", name(by))),
         Event::Misses { voter } => explain(format!(
-            "This server has lost acknowledged writes, and {}:{} may have them. Start that server",
-            voter.host, voter.port
+            "This server has lost acknowledged writes, and {} may have them. Start that server",
+            name(voter)
         )),
         Event::Duplicate { of } => explain(format!(
-            "{}:{} has the id of this server, so this folder is a copy. Stop this server, delete its {FILE}, and start it as a \
+            "{} has the id of this server, so this folder is a copy. Stop this server, delete its {FILE}, and start it as a \
              replica",
-            of.host, of.port
+            name(of)
         )),
         Event::Waits(why) => log::warning(&format!("Writes wait: {}", reason(*why))),
     }
