@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -174,8 +174,7 @@ fn a_snapshot_is_the_state_of_its_moment_whatever_is_written_meanwhile() {
 
 #[test]
 fn a_large_value_is_written_in_small_pieces() {
-    let server = server(Path::new("unused.rdb"));
-    let mut member = server.space.join();
+    let (server, mut member) = filled(0);
     let mut rng = Rng::new(1);
     // Random bytes can't be compressed.
     let value: Vec<u8> = (0..1 << 20).map(|_| rng.below(256) as u8).collect();
@@ -267,18 +266,23 @@ fn a_snapshot_of_a_dataset_that_is_replaced_is_no_snapshot() {
     assert_eq!(error.kind(), io::ErrorKind::Interrupted);
 }
 
-/// A server with a running saver, which stops when this is dropped.
+/// A server with a folder of its own and a running saver, which stops when this is dropped.
 struct Running {
     server: Arc<Server>,
     member: Member,
     thread: Option<std::thread::JoinHandle<()>>,
+    folder: tempfile::TempDir,
+    file: PathBuf,
 }
 
 impl Running {
-    fn new(file: &Path) -> Running {
-        let server = server(file);
-        let thread = Some(saver::start(&server.storage).unwrap());
-        Running { member: server.space.join(), server, thread }
+    fn with_keys(count: i64) -> Running {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("dump.rdb");
+        let server = server(&file);
+        let (mut member, thread) = (server.space.join(), Some(saver::start(&server.storage).unwrap()));
+        fill(&server, &mut member, count);
+        Running { server, member, thread, folder, file }
     }
 
     fn begin(&mut self) -> bool {
@@ -312,18 +316,14 @@ impl Drop for Running {
 
 #[test]
 fn a_background_save_becomes_the_file_and_is_loaded_again() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("dump.rdb");
-    let mut running = Running::new(&file);
-    let server = Arc::clone(&running.server);
-    fill(&server, &mut running.member, 3_000);
+    let mut running = Running::with_keys(3_000);
     assert!(running.begin());
     let figures = running.finished();
     assert!(!figures.runs.last_failed && figures.runs.done == 1 && figures.runs.last_took.is_some());
-    let saved = dataset(&fs::read(&file).unwrap());
+    let saved = dataset(&fs::read(&running.file).unwrap());
     assert_eq!(saved.len(), 3_000);
 
-    let second = self::server(&file);
+    let second = server(&running.file);
     let source = boot::prepare(&second).unwrap().expect("there is a file");
     assert_ne!(second.published().loading, crate::data::published::Loading::No);
     let loaded = boot::finish(&second.storage, source).unwrap();
@@ -335,67 +335,57 @@ fn a_background_save_becomes_the_file_and_is_loaded_again() {
 
 #[test]
 fn a_save_that_fails_is_reported_and_leaves_the_last_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("dump.rdb");
-    fs::write(&file, "the last one").unwrap();
-    let mut running = Running::new(&folder.path().join("missing/dump.rdb"));
-    let server = Arc::clone(&running.server);
-    fill(&server, &mut running.member, 100);
+    let mut running = Running::with_keys(100);
+    fs::write(&running.file, "the last one").unwrap();
+    let missing = running.folder.path().join("missing/dump.rdb");
+    running.configure(|config| config.snapshots.file_name = missing.to_str().unwrap().into());
     assert!(running.begin());
     assert!(running.finished().runs.last_failed);
-    until("writes are held up", || server.published().save_failed);
-    assert_eq!(fs::read(&file).unwrap(), b"the last one");
+    until("writes are held up", || running.server.published().save_failed);
+    assert_eq!(fs::read(&running.file).unwrap(), b"the last one");
 
-    running.configure(|config| config.snapshots.file_name = file.to_str().unwrap().into());
+    running.configure(|config| config.snapshots.file_name = running.file.to_str().unwrap().into());
     assert!(running.begin());
     assert!(!running.finished().runs.last_failed);
-    until("writes are let through again", || !server.published().save_failed);
-    assert_eq!(dataset(&fs::read(&file).unwrap()).len(), 100);
-    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "no temporary file is left");
+    until("writes are let through again", || !running.server.published().save_failed);
+    assert_eq!(dataset(&fs::read(&running.file).unwrap()).len(), 100);
+    assert_eq!(fs::read_dir(running.folder.path()).unwrap().count(), 1, "no temporary file is left");
 }
 
 #[test]
 fn flushall_ends_a_background_save_and_flushdb_has_it_begun_again() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("dump.rdb");
-    let mut running = Running::new(&file);
-    let server = Arc::clone(&running.server);
+    let mut running = Running::with_keys(300);
     running.configure(|config| {
         config.testing.key_save_delay = Duration::from_secs(100);
         config.snapshots.save.clear();
     });
-    fill(&server, &mut running.member, 300);
     assert!(running.begin());
     assert!(!running.begin(), "one at a time");
     running.member.exclusively(|exclusive| {
         (0..16).for_each(|db| drop(exclusive.flush(Db(db))));
-        assert!(!server.persistence.flushed_all(&server, exclusive), "without rules nothing is saved");
+        assert!(!running.server.persistence.flushed_all(&running.server, exclusive), "without rules nothing is saved");
     });
     assert_eq!(running.finished().runs.done, 0);
-    assert!(!file.exists());
+    assert!(!running.file.exists());
 
-    fill(&server, &mut running.member, 300);
+    fill(&running.server, &mut running.member, 300);
     assert!(running.begin());
     running.configure(|config| config.testing.key_save_delay = Duration::ZERO);
     running.member.exclusively(|exclusive| drop(exclusive.flush(Db(1))));
     until("the save is begun again and ends", || running.figures().runs.done == 1);
-    assert_eq!(dataset(&fs::read(&file).unwrap()).len(), 200);
+    assert_eq!(dataset(&fs::read(&running.file).unwrap()).len(), 200);
 }
 
 #[test]
 fn a_foreground_save_takes_the_place_of_one_in_the_background() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("dump.rdb");
-    let mut running = Running::new(&file);
-    let server = Arc::clone(&running.server);
+    let mut running = Running::with_keys(10);
     running.configure(|config| config.testing.key_save_delay = Duration::from_secs(100));
-    fill(&server, &mut running.member, 10);
     assert!(running.begin());
     running.configure(|config| config.testing.key_save_delay = Duration::ZERO);
-    running.member.exclusively(|exclusive| server.persistence.save_now(&server, exclusive)).unwrap();
+    running.member.exclusively(|exclusive| running.server.persistence.save_now(&running.server, exclusive)).unwrap();
     assert_eq!(running.finished().runs.done, 1);
-    assert_eq!(dataset(&fs::read(&file).unwrap()).len(), 10);
-    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "no temporary file is left");
+    assert_eq!(dataset(&fs::read(&running.file).unwrap()).len(), 10);
+    assert_eq!(fs::read_dir(running.folder.path()).unwrap().count(), 1, "no temporary file is left");
 }
 
 #[test]

@@ -45,9 +45,13 @@ fn started(folder: &Path) -> Arc<Server> {
 
 /// Appends a request to the log, as if it had been run.
 fn log(server: &Server, db: u16, words: &[&str]) {
+    server.replog.append(Db(db), &encoded(words));
+}
+
+fn encoded(words: &[&str]) -> Vec<u8> {
     let mut request = Vec::new();
     quorate_resp::encode_request(&mut request, words);
-    server.replog.append(Db(db), &request);
+    request
 }
 
 /// All keys with their values.
@@ -72,11 +76,12 @@ fn dataset(server: &Server) -> Vec<String> {
     found
 }
 
-/// Writes a few requests through the log, in several databases and a transaction. Returns the length of the increment
-/// after each step, and the dataset at that moment.
-fn sample(folder: &Path) -> Vec<(u64, Vec<String>)> {
-    let first = started(folder);
-    let path = folder.join("appendonly.aof.1.incr.aof");
+/// Writes a few requests through the log, in several databases and a transaction. Returns the folder, the length
+/// of the increment after each step, and the dataset at that moment.
+fn sample() -> (tempfile::TempDir, Vec<(u64, Vec<String>)>) {
+    let folder = tempfile::tempdir().unwrap();
+    let first = started(folder.path());
+    let path = folder.path().join("appendonly.aof.1.incr.aof");
     let mut states = vec![(0, Vec::new())];
     let mut note = |keys: &[&str]| {
         assert!(first.aof.write(&first));
@@ -90,15 +95,10 @@ fn sample(folder: &Path) -> Vec<(u64, Vec<String>)> {
     log(&first, 3, &["SET", "b", "line\r\nline"]);
     note(&["3/b=line\\r\\nline"]);
     first.replog.append_aside(b"*1\r\n$4\r\nPING\r\n");
-    let mut requests = Vec::new();
-    for words in [["SET", "c", "3"], ["SET", "d", "4"]] {
-        let mut request = Vec::new();
-        quorate_resp::encode_request(&mut request, &words);
-        requests.push(request);
-    }
+    let requests = [encoded(&["SET", "c", "3"]), encoded(&["SET", "d", "4"])];
     first.replog.append_all(requests.iter().map(|request| (Db(3), request.as_slice())));
     note(&["3/c=3", "3/d=4"]);
-    states
+    (folder, states)
 }
 
 fn copy(from: &Path) -> tempfile::TempDir {
@@ -112,8 +112,7 @@ fn copy(from: &Path) -> tempfile::TempDir {
 
 #[test]
 fn what_the_log_holds_comes_back_and_goes_on_behind_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let states = sample(folder.path());
+    let (folder, states) = sample();
     let second = started(folder.path());
     assert_eq!(dataset(&second), states.last().unwrap().1);
     log(&second, 0, &["SET", "e", "5"]);
@@ -128,8 +127,7 @@ fn what_the_log_holds_comes_back_and_goes_on_behind_it() {
 
 #[test]
 fn what_another_server_has_written_behind_the_log_is_loaded_and_is_not_of_the_history() {
-    let folder = tempfile::tempdir().unwrap();
-    sample(folder.path());
+    let (folder, _) = sample();
     let continues = |foreign: &[&[&str]]| {
         let copied = copy(folder.path());
         let path = copied.path().join("appendonly.aof.1.incr.aof");
@@ -156,8 +154,7 @@ fn what_another_server_has_written_behind_the_log_is_loaded_and_is_not_of_the_hi
 
 #[test]
 fn an_increment_that_is_cut_anywhere_is_taken_up_to_its_last_whole_request_or_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let states = sample(folder.path());
+    let (folder, states) = sample();
     let whole = fs::read(folder.path().join("appendonly.aof.1.incr.aof")).unwrap();
     for len in 0..whole.len() {
         let cut = copy(folder.path());
@@ -185,8 +182,7 @@ fn an_increment_that_is_cut_anywhere_is_taken_up_to_its_last_whole_request_or_re
 
 #[test]
 fn a_file_that_is_not_the_last_and_a_base_must_be_whole() {
-    let folder = tempfile::tempdir().unwrap();
-    sample(folder.path());
+    let (folder, _) = sample();
     let base = fs::read(folder.path().join("appendonly.aof.1.base.rdb")).unwrap();
     for len in 1..base.len() {
         fs::write(folder.path().join("appendonly.aof.1.base.rdb"), &base[..len]).unwrap();
@@ -207,8 +203,7 @@ fn a_file_that_is_not_the_last_and_a_base_must_be_whole() {
 
 #[test]
 fn a_byte_that_is_altered_anywhere_is_loaded_or_refused_and_nothing_else() {
-    let folder = tempfile::tempdir().unwrap();
-    sample(folder.path());
+    let (folder, _) = sample();
     for name in ["appendonly.aof.1.incr.aof", "appendonly.aof.manifest"] {
         let whole = fs::read(folder.path().join(name)).unwrap();
         for at in 0..whole.len() {
@@ -226,8 +221,7 @@ fn a_byte_that_is_altered_anywhere_is_loaded_or_refused_and_nothing_else() {
 
 #[test]
 fn a_start_between_any_two_steps_of_a_rewrite_finds_the_dataset() {
-    let folder = tempfile::tempdir().unwrap();
-    let states = sample(folder.path());
+    let (folder, states) = sample();
     let expected = &states.last().unwrap().1;
     let finds = |what: &str| {
         let copied = copy(folder.path());
