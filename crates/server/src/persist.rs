@@ -41,7 +41,7 @@ use quorate_config::Config;
 use quorate_formats::rdb::WriteOptions;
 use quorate_stdx::UnixMs;
 
-pub use load::{LoadError, Loaded, load};
+pub use load::{Loaded, load};
 pub use save::Snapshot;
 
 use self::aof::Aof;

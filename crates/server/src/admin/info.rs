@@ -26,7 +26,6 @@ use smallvec::SmallVec;
 
 pub use lines::Lines;
 use parts::Own;
-pub use replication::replication;
 pub(crate) use server::{Identity, identity, listeners};
 pub(crate) use stats::{denials, kilobytes};
 

@@ -86,10 +86,6 @@ impl Drivers for Arc<Server> {
         replication::disk_moved(self);
     }
 
-    fn is_cluster_replica(&self) -> bool {
-        self.node().is_some_and(|node| node.look(|cluster| cluster.is_replica()))
-    }
-
     fn await_newer_map(&self) -> bool {
         self.node().is_some_and(|node| node.await_newer_map())
     }

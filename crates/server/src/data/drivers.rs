@@ -49,9 +49,6 @@ pub trait Drivers: Any + Send + Sync {
     /// Reports that more of the log is on disk.
     fn on_disk_moved(&self);
 
-    /// Whether the cluster knows this server as a replica. That role takes effect only after loading.
-    fn is_cluster_replica(&self) -> bool;
-
     /// Whether a newer slot map only waits for exclusive access. If so, postponed requests are resumed after it.
     fn await_newer_map(&self) -> bool;
 

@@ -195,14 +195,6 @@ impl Waiters {
         }
     }
 
-    pub fn len(&self) -> usize {
-        self.all.lock().by_ticket.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
     /// Ends the wait of `client` early (CLIENT UNBLOCK): with `error`, a whole reply, or else as if its timeout had
     /// passed. Returns whether it was blocked on keys.
     pub fn unblock(&self, data: &Data, client: ClientId, error: Option<&[u8]>) -> bool {

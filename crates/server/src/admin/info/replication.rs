@@ -104,7 +104,7 @@ fn sync_set(lines: &mut Lines, server: &Server, set: &SyncSetThread) {
 }
 
 /// Writes the section for `view`.
-pub fn replication(lines: &mut Lines, view: &View, config: &Config) {
+fn replication(lines: &mut Lines, view: &View, config: &Config) {
     lines.section("Replication");
     match &view.role {
         RoleView::Primary => lines.word("role", "master"),

@@ -146,7 +146,7 @@ pub(super) fn clients(lines: &mut Lines, subject: &Subject<'_>) {
     lines.field("client_recent_max_input_buffer", largest(|gauges| &gauges.longest_input));
     lines.field("client_recent_max_output_buffer", largest(|gauges| &gauges.longest_output));
     lines.field("blocked_clients", subject.sum(|stats| stats.gauges.blocked.get()).max(0));
-    lines.field("tracking_clients", server.trackers.len());
+    lines.field("tracking_clients", server.trackers.count());
     lines.field("maintenance_clients", server.maintenance.listeners());
     lines.field("pubsub_clients", subject.sum(|stats| stats.gauges.subscribers.get()));
     lines.field("watching_clients", subject.sum(|stats| stats.gauges.watchers.get()));

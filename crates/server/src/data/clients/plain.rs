@@ -69,7 +69,7 @@ impl Front {
         match &self.task {
             Task::Batch(batch) => batch.is_blocking,
             Task::Gather(gather) => gather.kind == GatherKind::Wait,
-            Task::None | Task::Ready(_) | Task::Waiting(_) | Task::Scatter(_) | Task::Bundle { .. } => false,
+            Task::None | Task::Ready(_) | Task::Waiting | Task::Scatter(_) | Task::Bundle { .. } => false,
         }
     }
 }
@@ -95,8 +95,8 @@ pub enum Task {
     None,
     /// Its next requests go to this link before the turn ends.
     Ready(usize),
-    /// Its next request is routed again at this time.
-    Waiting(Mono),
+    /// Its next request is routed again when its timer ends.
+    Waiting,
     Batch(SentBatch),
     Gather(Box<Gather>),
     Scatter(Box<Scatter>),

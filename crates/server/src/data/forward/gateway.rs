@@ -102,7 +102,7 @@ impl Gateway<'_> {
         let at = deadline.min(self.now + (BACKOFF.0 * (1 << attempt.repeats.min(8))).min(BACKOFF.1));
         (attempt.repeats, attempt.asks) = (attempt.repeats + 1, None);
         self.links.timers.insert((at, self.client.id));
-        self.begin(Task::Waiting(at));
+        self.begin(Task::Waiting);
     }
 
     /// Answers the next request with LOADING. Nothing of it was done.

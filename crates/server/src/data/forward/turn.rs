@@ -84,8 +84,7 @@ impl Worker {
     fn resume_front(&mut self, id: ClientId) {
         let Some(client) = self.thread.client(id) else { return };
         let mut session = self.thread.presence.session(&client);
-        let Some(front) = session.front_mut().filter(|front| matches!(front.task, Task::None | Task::Waiting(_)))
-        else {
+        let Some(front) = session.front_mut().filter(|front| matches!(front.task, Task::None | Task::Waiting)) else {
             return;
         };
         front.task = Task::None;
@@ -231,7 +230,7 @@ impl Worker {
                     gateway.invalidate_all();
                 }
                 gateway.on_tick();
-                waiting += i64::from(matches!(gateway.front.task, Task::Waiting(_)));
+                waiting += i64::from(matches!(gateway.front.task, Task::Waiting));
                 gateway.links.is_restless |= !matches!(gateway.front.task, Task::None) && !gateway.front.is_blocked();
                 if let Task::Batch(sent) = &gateway.front.task {
                     Some(sent.guest.link).filter(|_| !sent.is_blocking)

@@ -81,7 +81,7 @@ impl OwnExpiries {
             let mut view = member.view(SlotSet::of_keys(std::iter::once(&*key)), scope);
             match view.peek_raw(db, &key).and_then(|entry| entry.expiry()) {
                 Some(at) if at > scope.now => continue,
-                Some(_) => _ = view.expire_own(db, &key),
+                Some(_) => view.expire_own(db, &key),
                 None => {}
             }
             drop(view);

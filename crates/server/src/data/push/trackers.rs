@@ -23,12 +23,8 @@ pub struct Trackers {
 
 impl Trackers {
     /// Number of clients that track keys.
-    pub fn len(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.clients.lock().len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
     }
 
     /// Number of prefixes that any client has in broadcast mode.

@@ -61,11 +61,6 @@ impl DiskMarks {
         self.durable.load(Ordering::Acquire)
     }
 
-    /// Whether a reply could be sent now: the file has the whole log, and replies don't wait for the disk.
-    pub fn has_written(&self, replog: &ReplicationLog) -> bool {
-        !self.holds() && (!self.follows() || self.written.load(Ordering::Acquire) >= self.mark(replog))
-    }
-
     pub fn wake_syncer(&self) {
         if let Some(thread) = self.syncer.get() {
             thread.unpark();
