@@ -2,10 +2,23 @@
 //!
 //! All requests of a case have the same length. So a batch is encoded once. Before each send, only the digits that differ are
 //! overwritten: the number of a key or a member, or a score. The load generator never allocates memory and hardly computes.
+//!
+//! A request is written as an inline command, and the word `;` separates the commands of a transaction. These words stand for others:
+//!
+//! | word | argument |
+//! | --- | --- |
+//! | `$key` | 16 bytes. Every key is visited once per lap |
+//! | `$numbered:TEXT` | as `$key`, but with this text before its eight digits |
+//! | `$value`, `$bytes:N` | 64 or N bytes, always the same |
+//! | `$element:N` | an element of 16 bytes, for fills: one of the [`ELEMENTS`] that each lap adds to a key |
+//! | `$any:N` | one of N elements that the fill stored |
+//! | `$new` | an element that no request has used before |
+//! | `$score` | a whole number of eight digits |
 
 mod families;
 
 use anyhow::{Context, Result};
+use quorate_resp::{push_bulk, push_multibulk, split_words};
 
 use super::server::Kind;
 
@@ -18,7 +31,7 @@ const DIGITS: usize = 8;
 /// The most keys that these digits can number.
 pub(super) const MOST_KEYS: u64 = 100_000_000;
 /// Number of elements in each key before an ordinary case begins.
-const ELEMENTS: u8 = 4;
+const ELEMENTS: u64 = 4;
 /// Number of elements in a large collection: enough for every server to leave its compact encoding.
 const LARGE: u64 = 1000;
 /// The cases beyond the caches have this many times the keys of the run. By default, that is over a gigabyte.
@@ -32,12 +45,12 @@ pub(super) const ALWAYS: &[&str] =
 
 pub(super) struct Case {
     pub(super) name: &'static str,
-    pub(super) request: &'static [Part],
+    pub(super) request: &'static str,
     pub(super) reply: Reply,
     /// Number of requests that each connection sends without waiting for replies.
     pub(super) pipeline: usize,
     /// Sent for each key before the case; empty if the case needs an empty server.
-    pub(super) fill: &'static [Part],
+    pub(super) fill: &'static str,
     pub(super) fill_reply: Reply,
     /// Number of times that the fill visits each key.
     pub(super) fill_laps: u64,
@@ -55,7 +68,7 @@ pub(super) struct Case {
     /// Directives for the servers, in addition to those of the run.
     pub(super) directives: &'static [&'static str],
     /// Each connection sends this request first. Its reply is OK.
-    pub(super) greeting: &'static [Part],
+    pub(super) greeting: &'static str,
     /// Another case makes the server execute the same code. Only the data, the clients or the threads differ.
     pub(super) repeats_code: bool,
 }
@@ -71,30 +84,15 @@ pub(super) enum Supply {
     Grows,
 }
 
-/// One argument of a request.
+/// The meaning of digits that differ between requests.
 #[derive(Clone, Copy)]
-pub(super) enum Part {
-    Word(&'static str),
-    /// 16 bytes. Every key is visited once per lap, in a scattered order.
+enum Variable {
     Key,
-    /// As `Key`, but with this text before its eight digits.
-    Numbered(&'static str),
-    /// 64 bytes, always the same.
-    Value,
-    /// This many bytes, always the same.
-    Bytes(usize),
-    /// An element of 16 bytes, for fills: one of the [`ELEMENTS`] that each lap adds to a key.
-    Element(u8),
-    /// One of this many elements that the fill stored.
+    Element(u64),
     AnyElement(u64),
-    /// An element that no request has used before.
     NewElement,
-    /// A whole number of eight digits.
     Score,
-    /// No argument: the next command of a transaction begins.
-    Next,
 }
-use Part::{AnyElement, Bytes, Element, Key, NewElement, Next, Numbered, Score, Value, Word};
 
 /// The expected reply.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -112,33 +110,22 @@ pub(super) enum Reply {
 }
 
 /// One element stays in each key. Otherwise a server that pops faster would delete more keys in its round.
-const POPS: Supply = Supply::Laps(ELEMENTS as u64 - 1);
-const ANY: Part = AnyElement(ELEMENTS as u64);
-const SET_4K: &[Part] = &[Word("SET"), Key, Bytes(4 << 10)];
-const SET_64K: &[Part] = &[Word("SET"), Key, Bytes(64 << 10)];
-const FILL_HASHES: &[Part] =
-    &[Word("HSET"), Key, Element(0), Value, Element(1), Value, Element(2), Value, Element(3), Value];
-const FILL_SORTED_SETS: &[Part] =
-    &[Word("ZADD"), Key, Score, Element(0), Score, Element(1), Score, Element(2), Score, Element(3)];
+const POPS: Supply = Supply::Laps(ELEMENTS - 1);
+const SET_4K: &str = "SET $key $bytes:4096";
+const SET_64K: &str = "SET $key $bytes:65536";
+const FILL_HASHES: &str = "HSET $key $element:0 $value $element:1 $value $element:2 $value $element:3 $value";
+const FILL_SORTED_SETS: &str = "ZADD $key $score $element:0 $score $element:1 $score $element:2 $score $element:3";
 
 /// Streams of four entries, with a group that has read none of them.
-const FILL_STREAMS: &[Part] = &[
-    Word("EVAL"),
-    Word(
-        "for id = 1, 4 do redis.call('XADD', KEYS[1], id, 'field', ARGV[1]) end \
-         return redis.call('XGROUP', 'CREATE', KEYS[1], 'group', 0)",
-    ),
-    Word("1"),
-    Key,
-    Value,
-];
+const FILL_STREAMS: &str = "EVAL \"for id = 1, 4 do redis.call('XADD', KEYS[1], id, 'field', ARGV[1]) end \
+         return redis.call('XGROUP', 'CREATE', KEYS[1], 'group', 0)\" 1 $key $value";
 
 const BLANK: Case = Case {
     name: "",
-    request: &[],
+    request: "",
     reply: Reply::Ok,
     pipeline: 16,
-    fill: &[Word("SET"), Key, Value],
+    fill: "SET $key $value",
     fill_reply: Reply::Ok,
     fill_laps: 1,
     supply: Supply::Steady,
@@ -148,35 +135,31 @@ const BLANK: Case = Case {
     threads: None,
     encrypted: false,
     directives: &[],
-    greeting: &[],
+    greeting: "",
     repeats_code: false,
 };
 
-const GET: Case = Case { request: &[Word("GET"), Key], reply: Reply::Bulk(VALUE_LEN), ..BLANK };
-const SET: Case = Case { request: &[Word("SET"), Key, Value], ..BLANK };
+const GET: Case = Case { request: "GET $key", reply: Reply::Bulk(VALUE_LEN), ..BLANK };
+const SET: Case = Case { request: "SET $key $value", ..BLANK };
 const INCR: Case = Case {
-    request: &[Word("INCR"), Key],
+    request: "INCR $key",
     reply: Reply::Integer,
-    fill: &[Word("INCRBY"), Key, Word("100000")],
+    fill: "INCRBY $key 100000",
     fill_reply: Reply::Integer,
     ..BLANK
 };
-const LISTS: Case =
-    Case { fill: &[Word("RPUSH"), Key, Value, Value, Value, Value], fill_reply: Reply::Integer, ..BLANK };
-const SETS: Case = Case {
-    fill: &[Word("SADD"), Key, Element(0), Element(1), Element(2), Element(3)],
-    fill_reply: Reply::Integer,
-    ..BLANK
-};
+const LISTS: Case = Case { fill: "RPUSH $key $value $value $value $value", fill_reply: Reply::Integer, ..BLANK };
+const SETS: Case =
+    Case { fill: "SADD $key $element:0 $element:1 $element:2 $element:3", fill_reply: Reply::Integer, ..BLANK };
 const HSET: Case = Case {
-    request: &[Word("HSET"), Key, ANY, Value],
+    request: "HSET $key $any:4 $value",
     reply: Reply::Integer,
     fill: FILL_HASHES,
     fill_reply: Reply::Integer,
     ..BLANK
 };
 const ZADD: Case = Case {
-    request: &[Word("ZADD"), Key, Score, ANY],
+    request: "ZADD $key $score $any:4",
     reply: Reply::Integer,
     fill: FILL_SORTED_SETS,
     fill_reply: Reply::Integer,
@@ -220,44 +203,20 @@ pub(super) static CASES: &[Case] = &[
     Case { name: "get-one-key-2-threads-p16", threads: Some(2), most_keys: 1, repeats_code: true, ..GET },
     Case { name: "incr-one-key-2-threads-p16", threads: Some(2), most_keys: 1, repeats_code: true, ..INCR },
     Case { name: "incr-p16", ..INCR },
-    Case {
-        name: "lpush-p16",
-        request: &[Word("LPUSH"), Key, Value],
-        reply: Reply::Integer,
-        supply: Supply::Grows,
-        ..LISTS
-    },
-    Case { name: "rpop-p16", request: &[Word("RPOP"), Key], reply: Reply::Bulk(VALUE_LEN), supply: POPS, ..LISTS },
-    Case {
-        name: "sadd-p16",
-        request: &[Word("SADD"), Key, NewElement],
-        reply: Reply::Integer,
-        supply: Supply::Grows,
-        ..SETS
-    },
-    Case { name: "spop-p16", request: &[Word("SPOP"), Key], reply: Reply::Bulk(16), supply: POPS, ..SETS },
-    Case { name: "hget-p16", request: &[Word("HGET"), Key, ANY], reply: Reply::Bulk(VALUE_LEN), ..HSET },
+    Case { name: "lpush-p16", request: "LPUSH $key $value", reply: Reply::Integer, supply: Supply::Grows, ..LISTS },
+    Case { name: "rpop-p16", request: "RPOP $key", reply: Reply::Bulk(VALUE_LEN), supply: POPS, ..LISTS },
+    Case { name: "sadd-p16", request: "SADD $key $new", reply: Reply::Integer, supply: Supply::Grows, ..SETS },
+    Case { name: "spop-p16", request: "SPOP $key", reply: Reply::Bulk(16), supply: POPS, ..SETS },
+    Case { name: "hget-p16", request: "HGET $key $any:4", reply: Reply::Bulk(VALUE_LEN), ..HSET },
     Case { name: "hset-p16", ..HSET },
-    Case {
-        name: "hset-large-p16",
-        request: &[Word("HSET"), Key, AnyElement(LARGE), Value],
-        fill_laps: LARGE / ELEMENTS as u64,
-        most_keys: 1000,
-        ..HSET
-    },
-    Case { name: "zscore-p16", request: &[Word("ZSCORE"), Key, ANY], reply: Reply::AnyBulk, ..ZADD },
+    Case { name: "hset-large-p16", request: "HSET $key $any:1000 $value", ..HSET.large(1000) },
+    Case { name: "zscore-p16", request: "ZSCORE $key $any:4", reply: Reply::AnyBulk, ..ZADD },
     Case { name: "zadd-p16", ..ZADD },
-    Case {
-        name: "zadd-large-p16",
-        request: &[Word("ZADD"), Key, Score, AnyElement(LARGE)],
-        fill_laps: LARGE / ELEMENTS as u64,
-        most_keys: 1000,
-        ..ZADD
-    },
-    Case { name: "zrange-p16", request: &[Word("ZRANGE"), Key, Word("0"), Word("-1")], reply: Reply::Array, ..ZADD },
+    Case { name: "zadd-large-p16", request: "ZADD $key $score $any:1000", ..ZADD.large(1000) },
+    Case { name: "zrange-p16", request: "ZRANGE $key 0 -1", reply: Reply::Array, ..ZADD },
     Case {
         name: "xadd-p16",
-        request: &[Word("XADD"), Key, Word("*"), Word("field"), Value],
+        request: "XADD $key * field $value",
         reply: Reply::AnyBulk,
         fill: FILL_STREAMS,
         supply: Supply::Grows,
@@ -265,17 +224,7 @@ pub(super) static CASES: &[Case] = &[
     },
     Case {
         name: "xreadgroup-p16",
-        request: &[
-            Word("XREADGROUP"),
-            Word("GROUP"),
-            Word("group"),
-            Word("consumer"),
-            Word("COUNT"),
-            Word("1"),
-            Word("STREAMS"),
-            Key,
-            Word(">"),
-        ],
+        request: "XREADGROUP GROUP group consumer COUNT 1 STREAMS $key >",
         reply: Reply::Array,
         fill: FILL_STREAMS,
         supply: POPS,
@@ -283,13 +232,13 @@ pub(super) static CASES: &[Case] = &[
     },
     Case {
         name: "eval-get-p16",
-        request: &[Word("EVAL"), Word("return redis.call('GET', KEYS[1])"), Word("1"), Key],
+        request: r#"EVAL "return redis.call('GET', KEYS[1])" 1 $key"#,
         reply: Reply::Bulk(VALUE_LEN),
         ..BLANK
     },
     Case {
         name: "eval-set-p16",
-        request: &[Word("EVAL"), Word("return redis.call('SET', KEYS[1], ARGV[1])"), Word("1"), Key, Value],
+        request: r#"EVAL "return redis.call('SET', KEYS[1], ARGV[1])" 1 $key $value"#,
         ..BLANK
     },
     Case { name: "set-everysec-p16", directives: EVERYSEC, ..SET },
@@ -308,6 +257,11 @@ pub(super) fn find(name: &str) -> Result<&'static Case> {
 }
 
 impl Case {
+    /// The same with at most this many keys, each with [`LARGE`] elements.
+    const fn large(self, most_keys: u64) -> Case {
+        Case { fill_laps: LARGE / ELEMENTS, most_keys, ..self }
+    }
+
     /// A batch of this case's requests, in a run with `keys` keys.
     pub(super) fn batch(&self, keys: u64) -> Batch {
         Batch::new(self.request, self.pipeline, Walk::scattered(self.keys(keys)))
@@ -323,7 +277,7 @@ impl Case {
         // kevy has other settings than Redis, but takes any number of clients. Its SCAN ignores COUNT, and returns all keys.
         let needs_settings =
             self.encrypted || !self.greeting.is_empty() || !matches!(self.directives, [] | ["--maxclients", _]);
-        kind != Kind::Kevy || !needs_settings && !matches!(self.request, [Word("SCAN"), ..])
+        kind != Kind::Kevy || !needs_settings && !self.request.starts_with("SCAN ")
     }
 
     /// Number of requests that a server can serve before it must be filled again.
@@ -340,7 +294,7 @@ pub(super) struct Batch {
     bytes: Vec<u8>,
     request_len: usize,
     /// The offsets of the digits that differ, from the start of a request.
-    variables: Vec<(usize, Part)>,
+    variables: Vec<(usize, Variable)>,
     keys: Walk,
     /// Number of new elements so far.
     fresh: u64,
@@ -349,7 +303,7 @@ pub(super) struct Batch {
 impl Batch {
     /// `pipeline` requests over the numbers of `keys`. Cases visit their keys in scattered order, and fills in ascending order. If
     /// both orders were the same, the memory would be laid out in the order of the visits, which would flatter every server.
-    pub(super) fn new(request: &[Part], pipeline: usize, keys: Walk) -> Batch {
+    pub(super) fn new(request: &str, pipeline: usize, keys: Walk) -> Batch {
         let (one, variables) = encode(request);
         Batch { request_len: one.len(), bytes: one.repeat(pipeline), variables, keys, fresh: 0 }
     }
@@ -370,15 +324,14 @@ impl Batch {
         for request in bytes.chunks_exact_mut(self.request_len) {
             for &(at, variable) in &self.variables {
                 let number = match variable {
-                    Key | Numbered(_) => self.keys.step(),
-                    Element(number) => self.keys.lap() * u64::from(ELEMENTS) + u64::from(number),
-                    AnyElement(stored) => self.keys.noise() % stored,
-                    NewElement => {
+                    Variable::Key => self.keys.step(),
+                    Variable::Element(number) => self.keys.lap() * ELEMENTS + number,
+                    Variable::AnyElement(stored) => self.keys.noise() % stored,
+                    Variable::NewElement => {
                         self.fresh += 1;
-                        u64::from(ELEMENTS) + self.fresh
+                        ELEMENTS + self.fresh
                     }
-                    Score => self.keys.noise() % 100_000_000,
-                    Word(_) | Value | Bytes(_) | Next => unreachable!("these parts have no digits that differ"),
+                    Variable::Score => self.keys.noise() % 100_000_000,
                 };
                 write_digits(&mut request[at..at + DIGITS], number);
             }
@@ -387,29 +340,37 @@ impl Batch {
     }
 }
 
-fn encode(request: &[Part]) -> (Vec<u8>, Vec<(usize, Part)>) {
-    let mut lengths = request.split(|part| matches!(part, Next)).map(<[Part]>::len);
+/// The bytes of a request, and the offsets of its variables.
+fn encode(request: &str) -> (Vec<u8>, Vec<(usize, Variable)>) {
+    let words = split_words(request.as_bytes()).expect("the quotes of a request are balanced");
     let (mut bytes, mut variables) = (Vec::new(), Vec::new());
-    for part in [Next].iter().chain(request) {
-        let text = match part {
-            Next => {
-                bytes.extend_from_slice(format!("*{}\r\n", lengths.next().unwrap_or(0)).as_bytes());
-                continue;
-            }
-            Word(word) => word.to_string(),
-            Value => "x".repeat(VALUE_LEN),
-            Bytes(len) => "x".repeat(*len),
-            Key => format!("key:{:012}", 0),
-            Numbered(prefix) => format!("{prefix}{}", "0".repeat(DIGITS)),
-            Element(_) | AnyElement(_) | NewElement => format!("mem:{:012}", 0),
-            Score => "0".repeat(DIGITS),
-        };
-        bytes.extend_from_slice(format!("${}\r\n{text}\r\n", text.len()).as_bytes());
-        if !matches!(part, Word(_) | Value | Bytes(_)) {
-            variables.push((bytes.len() - 2 - DIGITS, *part));
+    for command in words.split(|word| word == b";") {
+        push_multibulk(&mut bytes, command.len());
+        for word in command {
+            let (text, variable) = argument(&String::from_utf8_lossy(word));
+            push_bulk(&mut bytes, text.as_bytes());
+            variables.extend(variable.map(|variable| (bytes.len() - 2 - DIGITS, variable)));
         }
     }
     (bytes, variables)
+}
+
+/// The text that a word stands for, and the variable at its end.
+fn argument(word: &str) -> (String, Option<Variable>) {
+    let Some(placeholder) = word.strip_prefix('$') else { return (word.to_owned(), None) };
+    let (name, parameter) = placeholder.split_once(':').unwrap_or((placeholder, ""));
+    let (prefix, variable) = match (name, parameter.parse::<u64>()) {
+        ("value", _) => return ("x".repeat(VALUE_LEN), None),
+        ("bytes", Ok(len)) => return ("x".repeat(len as usize), None),
+        ("key", _) => ("key:0000", Variable::Key),
+        ("numbered", _) => (parameter, Variable::Key),
+        ("element", Ok(number)) => ("mem:0000", Variable::Element(number)),
+        ("any", Ok(stored)) => ("mem:0000", Variable::AnyElement(stored)),
+        ("new", _) => ("mem:0000", Variable::NewElement),
+        ("score", _) => ("", Variable::Score),
+        _ => panic!("{word} stands for no argument"),
+    };
+    (format!("{prefix}{}", "0".repeat(DIGITS)), Some(variable))
 }
 
 fn write_digits(digits: &mut [u8], mut number: u64) {
@@ -516,28 +477,28 @@ mod tests {
 
     #[test]
     fn requests_of_a_batch_differ_in_their_keys_only() {
-        let mut batch = Batch::new(&[Word("GET"), Key], 2, Walk::ascending(3));
+        let mut batch = Batch::new("GET $key", 2, Walk::ascending(3));
         assert_eq!(
             batch.next(2),
             b"*2\r\n$3\r\nGET\r\n$16\r\nkey:000000000000\r\n*2\r\n$3\r\nGET\r\n$16\r\nkey:000000000001\r\n"
         );
         assert_eq!(batch.next(1), b"*2\r\n$3\r\nGET\r\n$16\r\nkey:000000000002\r\n");
         assert_eq!(batch.next(1), b"*2\r\n$3\r\nGET\r\n$16\r\nkey:000000000000\r\n");
-        let mut batch = Batch::new(&[Numbered("item:0")], 1, Walk::ascending(3));
+        let mut batch = Batch::new("$numbered:item:0", 1, Walk::ascending(3));
         assert_eq!(batch.next(1), b"*1\r\n$14\r\nitem:000000000\r\n");
         assert_eq!(batch.next(1), b"*1\r\n$14\r\nitem:000000001\r\n");
     }
 
     #[test]
     fn a_new_element_is_none_of_the_stored_ones() {
-        let mut batch = Batch::new(&[NewElement], 1, Walk::ascending(1));
+        let mut batch = Batch::new("$new", 1, Walk::ascending(1));
         assert_eq!(batch.next(1), b"*1\r\n$16\r\nmem:000000000005\r\n");
         assert_eq!(batch.next(1), b"*1\r\n$16\r\nmem:000000000006\r\n");
     }
 
     #[test]
     fn each_lap_of_a_fill_adds_other_elements() {
-        let mut batch = Batch::new(&[Key, Element(1)], 1, Walk::ascending(2));
+        let mut batch = Batch::new("$key $element:1", 1, Walk::ascending(2));
         let elements: Vec<String> = (0..5)
             .map(|_| String::from_utf8_lossy(batch.next(1)).trim_end().rsplit("mem:").next().unwrap_or("").to_owned())
             .collect();
@@ -563,8 +524,9 @@ mod tests {
     }
 
     #[test]
-    fn case_names_are_unique() {
+    fn each_case_has_a_name_of_its_own_and_only_known_words() {
         for case in all() {
+            let _ = [case.request, case.fill, case.greeting].map(encode);
             assert!(std::ptr::eq(find(case.name).unwrap(), case), "{}", case.name);
         }
     }

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-use super::cases::Part::{Numbered, Value, Word};
 use super::cases::{Batch, CLIENTS, EVERYSEC, Reply, SET_P16, Walk};
 use super::client::Client;
 use super::load::Load;
@@ -17,8 +16,9 @@ use super::wait::until;
 const NO_DELAY: &[&str] = &["--repl-diskless-sync-delay", "0"];
 /// Defragmentation starts at once, with the most CPU time that it gets by default.
 const EAGER_DEFRAG: &[&str] = &["--active-defrag-ignore-bytes", "1mb", "--active-defrag-cycle-min", "25"];
-/// The beginning of the keys that only a disturbance uses.
-const OTHER: &str = "other:00";
+/// Requests for the keys that only a disturbance uses.
+const SET_OTHER: &str = "SET $numbered:other:00 $value";
+const DEL_OTHER: &str = "DEL $numbered:other:00";
 /// Time between two questions whether the work is over. More questions would be a load of their own.
 const PROGRESS_CHECKS: Duration = Duration::from_millis(5);
 
@@ -84,15 +84,14 @@ impl<'a> Scene<'a> {
             }
             Disturbance::Defrag => {
                 // The keys that were left last time lie close together now.
-                server.send_to_each(&[Word("DEL"), Numbered(OTHER)], Reply::Integer, *keys, 1)?;
-                server.send_to_each(&[Word("SET"), Numbered(OTHER), Value], Reply::Ok, *keys, 1)?;
-                let batch = Batch::new(&[Word("DEL"), Numbered(OTHER)], SET_P16.pipeline, Walk::scattered(*keys));
+                server.send_to_each(DEL_OTHER, Reply::Integer, *keys, 1)?;
+                server.send_to_each(SET_OTHER, Reply::Ok, *keys, 1)?;
+                let batch = Batch::new(DEL_OTHER, SET_P16.pipeline, Walk::scattered(*keys));
                 Load::connect(&server.endpoint, CLIENTS, batch, Reply::Integer)?.exactly(keys / 4 * 3)?;
             }
             Disturbance::Expiry => {
                 server.client()?.call(&["DEBUG", "SET-ACTIVE-EXPIRE", "0"])?;
-                let request = [Word("SET"), Numbered(OTHER), Value, Word("PX"), Word("1")];
-                server.send_to_each(&request, Reply::Ok, *keys, 1)?;
+                server.send_to_each(&format!("{SET_OTHER} PX 1"), Reply::Ok, *keys, 1)?;
             }
             Disturbance::Bgsave | Disturbance::Rewrite | Disturbance::Migration => {}
         }
@@ -109,7 +108,9 @@ impl<'a> Scene<'a> {
                 Ok(took)
             }
             (Disturbance::Bgsave, _) => save(&mut client),
-            (Disturbance::Rewrite, _) => rewrite(&mut client),
+            (Disturbance::Rewrite, _) => {
+                persist(&mut client, "BGREWRITEAOF", "aof_rewrite_in_progress", "aof_last_bgrewrite_status")
+            }
             (Disturbance::Defrag, _) => defragment(&mut client),
             (Disturbance::Expiry, _) => expire(&mut client, self.keys),
             (Disturbance::Migration, Some(target)) => {
@@ -158,10 +159,6 @@ pub(super) fn follow(replica: &Server, primary: &Server) -> Result<Duration> {
 /// Runs one BGSAVE. Returns its duration.
 pub(super) fn save(client: &mut Client) -> Result<Duration> {
     persist(client, "BGSAVE", "rdb_bgsave_in_progress", "rdb_last_bgsave_status")
-}
-
-fn rewrite(client: &mut Client) -> Result<Duration> {
-    persist(client, "BGREWRITEAOF", "aof_rewrite_in_progress", "aof_last_bgrewrite_status")
 }
 
 /// Runs a command that writes a file in the background. The fields of INFO tell its progress and its result.

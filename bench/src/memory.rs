@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::cases::Part::{self, Bytes, Key, Numbered, Score, Value, Word};
 use super::cases::{MOST_KEYS, Reply};
 use super::options::Effort;
 use super::probe::{Rate, Writers};
@@ -13,49 +12,39 @@ use super::report::{Figure, excuse};
 use super::server::{Affinity, Kind, Launch, Launcher, Server};
 use super::wait::{sleep, until};
 
-/// The names of fields and members in small collections.
-const NAMES: [&str; 10] =
-    ["name:00", "name:01", "name:02", "name:03", "name:04", "name:05", "name:06", "name:07", "name:08", "name:09"];
-
 /// One kind of data.
 struct Content {
     /// The name of its figure, behind "resident bytes per".
     name: &'static str,
     /// Adds a key, or an element of the only key.
-    request: Vec<Part>,
+    request: String,
     reply: Reply,
     /// Its number, in percent of the run's keys. Resident memory grows in pages of 2 MiB, so small elements must be many.
     percent: u64,
 }
 
 fn contents() -> Vec<Content> {
-    let content = |name, percent, request: &[Part], reply| Content { name, request: request.to_vec(), reply, percent };
-    let ten = |command, pair: fn(&'static str) -> [Part; 2]| -> Vec<Part> {
-        [Word(command), Key].into_iter().chain(NAMES.into_iter().flat_map(pair)).collect()
-    };
-    let three = |command, [a, b, c]: [&'static str; 3]| [Word(command), Key, Word(a), Word(b), Word(c)];
-    let (hash, sorted) =
-        (ten("HSET", |name| [Word(name), Word("value:0")]), ten("ZADD", |name| [Word("10"), Word(name)]));
-    let (set, member, names) = (Word("SET"), Numbered("member:0"), [NAMES[0], NAMES[1], NAMES[2]]);
-    let entry = [Word("XADD"), Word("stream"), Word("*"), Word("name"), member];
+    let content = |name, percent, request: &str, reply| Content { name, request: request.to_owned(), reply, percent };
+    let fields = String::from_iter((0..10).map(|number| format!(" name:0{number} value:0")));
+    let members = String::from_iter((0..10).map(|number| format!(" 10 name:0{number}")));
     let number = Reply::Integer;
     vec![
-        content("key (16-byte key, 64-byte value)", 100, &[set, Key, Value], Reply::Ok),
-        content("key with an expiry", 100, &[set, Key, Value, Word("EX"), Word("3600")], Reply::Ok),
-        content("counter", 200, &[Word("INCRBY"), Key, Word("100000")], number),
-        content("string of 1,000 bytes", 50, &[set, Key, Bytes(1000)], Reply::Ok),
-        content("string of 16,000 bytes", 5, &[set, Key, Bytes(16_000)], Reply::Ok),
-        content("string of 33,000 bytes", 2, &[set, Key, Bytes(33_000)], Reply::Ok),
-        content("hash (10 fields and values of 7 bytes)", 100, &hash, number),
-        content("sorted set (10 members of 7 bytes)", 100, &sorted, number),
-        content("set (3 members of 7 bytes)", 100, &three("SADD", names), number),
-        content("set (3 integers)", 100, &three("SADD", ["1000", "2000", "3000"]), number),
-        content("list (3 elements of 7 bytes)", 100, &three("RPUSH", names), number),
-        content("member of a large set (16 bytes)", 100, &[Word("SADD"), Word("set"), member], number),
-        content("field of a large hash (16 and 64 bytes)", 100, &[Word("HSET"), Word("hash"), member, Value], number),
-        content("member of a large sorted set (16 bytes)", 100, &[Word("ZADD"), Word("zset"), Score, member], number),
-        content("element of a long list (14 bytes)", 1000, &[Word("RPUSH"), Word("list"), Numbered("item:0")], number),
-        content("entry of a long stream (16 bytes)", 1000, &entry, Reply::AnyBulk),
+        content("key (16-byte key, 64-byte value)", 100, "SET $key $value", Reply::Ok),
+        content("key with an expiry", 100, "SET $key $value EX 3600", Reply::Ok),
+        content("counter", 200, "INCRBY $key 100000", number),
+        content("string of 1,000 bytes", 50, "SET $key $bytes:1000", Reply::Ok),
+        content("string of 16,000 bytes", 5, "SET $key $bytes:16000", Reply::Ok),
+        content("string of 33,000 bytes", 2, "SET $key $bytes:33000", Reply::Ok),
+        content("hash (10 fields and values of 7 bytes)", 100, &format!("HSET $key{fields}"), number),
+        content("sorted set (10 members of 7 bytes)", 100, &format!("ZADD $key{members}"), number),
+        content("set (3 members of 7 bytes)", 100, "SADD $key name:00 name:01 name:02", number),
+        content("set (3 integers)", 100, "SADD $key 1000 2000 3000", number),
+        content("list (3 elements of 7 bytes)", 100, "RPUSH $key name:00 name:01 name:02", number),
+        content("member of a large set (16 bytes)", 100, "SADD set $numbered:member:0", number),
+        content("field of a large hash (16 and 64 bytes)", 100, "HSET hash $numbered:member:0 $value", number),
+        content("member of a large sorted set (16 bytes)", 100, "ZADD zset $score $numbered:member:0", number),
+        content("element of a long list (14 bytes)", 1000, "RPUSH list $numbered:item:0", number),
+        content("entry of a long stream (16 bytes)", 1000, "XADD stream * name $numbered:member:0", Reply::AnyBulk),
     ]
 }
 

@@ -16,7 +16,7 @@ use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, setrlimit};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tempfile::TempDir;
 
-use super::cases::{Batch, Case, Part, Reply, SET_P16, Walk};
+use super::cases::{Batch, Case, Reply, SET_P16, Walk};
 use super::client::Client;
 use super::interrupt;
 use super::load::Load;
@@ -267,7 +267,7 @@ impl Server {
     }
 
     /// Sends this request to each of `keys` keys, `laps` times.
-    pub(super) fn send_to_each(&self, request: &[Part], reply: Reply, keys: u64, laps: u64) -> Result<()> {
+    pub(super) fn send_to_each(&self, request: &str, reply: Reply, keys: u64, laps: u64) -> Result<()> {
         let batch = Batch::new(request, FILL_PIPELINE, Walk::ascending(keys));
         Load::connect(&Endpoint::plain(self.port), FILL_CLIENTS, batch, reply)?.exactly(keys * laps)
     }
