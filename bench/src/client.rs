@@ -20,9 +20,7 @@ impl Client {
     /// Sends a command. Returns its reply as text, which is empty for nil. An error reply is an error.
     pub(super) fn call(&mut self, words: &[&str]) -> Result<String> {
         match self.0.call(words).with_context(|| words.join(" "))? {
-            Reply::Simple(text) | Reply::Bulk(text) => Ok(String::from_utf8_lossy(&text).into_owned()),
-            Reply::Int(number) => Ok(number.to_string()),
-            Reply::Null => Ok(String::new()),
+            reply @ (Reply::Simple(_) | Reply::Bulk(_) | Reply::Int(_) | Reply::Null) => Ok(reply.text()),
             Reply::Error(error) => bail!("{}: {}", words.join(" "), String::from_utf8_lossy(&error)),
             other => bail!("{}: unexpected reply {other:?}", words.join(" ")),
         }

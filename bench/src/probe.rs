@@ -37,20 +37,16 @@ impl Background {
         Background { stop, thread: Some(std::thread::spawn(move || work(&told))) }
     }
 
-    fn finish(mut self) -> Result<()> {
-        self.join().unwrap_or(Ok(()))
-    }
-
-    fn join(&mut self) -> Option<Result<()>> {
+    fn finish(&mut self) -> Result<()> {
         self.stop.store(true, Ordering::Relaxed);
-        let ended = self.thread.take()?.join();
-        Some(ended.unwrap_or_else(|_| bail!("a thread of the benchmark panicked")))
+        let Some(thread) = self.thread.take() else { return Ok(()) };
+        thread.join().unwrap_or_else(|_| bail!("a thread of the benchmark panicked"))
     }
 }
 
 impl Drop for Background {
     fn drop(&mut self) {
-        self.join();
+        let _ = self.finish();
     }
 }
 
@@ -107,7 +103,7 @@ impl Probe {
         Latency::of(taken).filter(|_| running()).context("the latency probe ended too early")
     }
 
-    pub(super) fn finish(self) -> Result<()> {
+    pub(super) fn finish(mut self) -> Result<()> {
         self.background.finish().context("the latency probe failed")
     }
 }
@@ -210,7 +206,7 @@ impl Writers {
         }))
     }
 
-    pub(super) fn finish(self) -> Result<()> {
+    pub(super) fn finish(mut self) -> Result<()> {
         self.0.finish().context("the writers failed")
     }
 }

@@ -1,4 +1,4 @@
-//! Figures that the kernel keeps for a process: CPU time, resident memory, descendants.
+//! Figures that the kernel keeps for a process: CPU time, resident memory, children.
 //!
 //! The CPU time comes from the scheduler, in nanoseconds (`/proc/PID/task/*/schedstat`). `utime` and `stime` count clock ticks,
 //! which are too coarse for a ratio. The value is at most a tick old, at both ends of a window alike.
@@ -51,11 +51,11 @@ pub(super) fn collapse_huge_pages(pid: u32) -> Result<()> {
     Ok(())
 }
 
-/// Bytes that a process and its descendants occupy together. Shared pages count once.
+/// Bytes that a process and its children occupy together. Shared pages count once.
 pub(super) fn footprint(pid: u32) -> Result<u64> {
     let own = rollup(pid, "Pss:").with_context(|| format!("can't read the memory of process {pid}"))?;
     // A child that has ended meanwhile occupies no memory.
-    Ok(own + descendants(pid)?.into_iter().filter_map(|child| rollup(child, "Pss:")).sum::<u64>())
+    Ok(own + children(pid)?.into_iter().filter_map(|child| rollup(child, "Pss:")).sum::<u64>())
 }
 
 fn rollup(pid: u32, field: &str) -> Option<u64> {
@@ -64,23 +64,10 @@ fn rollup(pid: u32, field: &str) -> Option<u64> {
     Some(line.trim().strip_suffix(" kB")?.parse::<u64>().ok()? * 1024)
 }
 
-/// Children, their children, and so on.
-fn descendants(pid: u32) -> Result<Vec<u32>> {
-    let mut parents = Vec::new();
-    for entry in fs::read_dir("/proc")? {
-        let path = entry?.path();
-        if let Some(pair) = parentage(&path) {
-            parents.push(pair);
-        }
-    }
-    let mut found = vec![pid];
-    let mut next = 0;
-    while let Some(&parent) = found.get(next) {
-        found.extend(parents.iter().filter(|pair| pair.1 == parent).map(|pair| pair.0));
-        next += 1;
-    }
-    found.remove(0);
-    Ok(found)
+/// A server that forks for a snapshot has no other descendants.
+fn children(pid: u32) -> Result<Vec<u32>> {
+    let processes = fs::read_dir("/proc")?.filter_map(|entry| parentage(&entry.ok()?.path()));
+    Ok(processes.filter(|&(_, parent)| parent == pid).map(|(child, _)| child).collect())
 }
 
 /// The process that `path` describes, and its parent; `None` if it describes none.
@@ -104,16 +91,17 @@ mod tests {
         let pid = std::process::id();
         let before = cpu(pid).unwrap();
         let deadline = Instant::now() + Duration::from_secs(30);
-        while cpu(pid).unwrap() - before < Duration::from_millis(30) {
+        // The sum falls when the thread of another test ends.
+        while cpu(pid).unwrap() < before + Duration::from_millis(30) {
             assert!(Instant::now() < deadline, "the CPU time does not grow");
         }
     }
 
     #[test]
-    fn a_child_is_a_descendant_and_adds_to_the_footprint() {
+    fn a_child_is_found_and_adds_to_the_footprint() {
         let own = std::process::id();
         let mut child = Command::new("cat").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        assert!(descendants(own).unwrap().contains(&child.id()));
+        assert!(children(own).unwrap().contains(&child.id()));
         assert!(footprint(own).unwrap() > rollup(own, "Pss:").unwrap() / 2);
         assert!(resident(own).unwrap() > 100 * 1024);
         child.kill().unwrap();

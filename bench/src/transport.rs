@@ -2,7 +2,6 @@
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
-use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ClientConnection, RootCertStore};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 /// A port of a server. For a TLS port, it includes the certificate that clients trust.
 #[derive(Clone)]
@@ -47,7 +46,7 @@ impl Endpoint {
 /// A non-blocking connection.
 pub(super) enum Transport {
     Plain(TcpStream),
-    Encrypted(Box<ClientConnection>, TcpStream),
+    Encrypted(Box<StreamOwned<ClientConnection, TcpStream>>),
 }
 
 impl Transport {
@@ -64,66 +63,41 @@ impl Transport {
             tls.complete_io(&mut stream).context("the TLS handshake failed")?;
         }
         stream.set_nonblocking(true)?;
-        Ok(Transport::Encrypted(Box::new(tls), stream))
+        Ok(Transport::Encrypted(Box::new(StreamOwned::new(tls, stream))))
     }
 
     pub(super) fn socket(&self) -> &TcpStream {
         match self {
-            Transport::Plain(stream) | Transport::Encrypted(_, stream) => stream,
+            Transport::Plain(stream) => stream,
+            Transport::Encrypted(tls) => &tls.sock,
         }
     }
 
     /// Reads the available bytes. Returns 0 at the end of the stream.
     pub(super) fn read(&mut self, inbox: &mut [u8]) -> io::Result<usize> {
-        let (tls, stream) = match self {
-            Transport::Plain(stream) => return Ok(rustix::io::read(stream, inbox)?),
-            Transport::Encrypted(tls, stream) => (tls, stream),
-        };
-        let mut filled = 0;
-        loop {
-            match tls.read_tls(stream) {
-                Ok(0) => return Ok(filled),
-                Ok(_) => {
-                    tls.process_new_packets().map_err(io::Error::other)?;
-                }
-                Err(error) if error.kind() == ErrorKind::WouldBlock && filled > 0 => return Ok(filled),
-                Err(error) => return Err(error),
-            }
-            match tls.reader().read(&mut inbox[filled..]) {
-                Ok(count) => filled += count,
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                Err(error) => return Err(error),
-            }
+        match self {
+            Transport::Plain(stream) => Ok(rustix::io::read(stream, inbox)?),
+            Transport::Encrypted(tls) => tls.read(inbox),
         }
     }
 
     /// Writes all bytes. If the socket is full, waits for at most `timeout`. Only the long requests of fills ever fill it.
     pub(super) fn write_all(&mut self, mut bytes: &[u8], timeout: Duration) -> Result<()> {
-        if let Transport::Encrypted(tls, _) = self {
-            tls.writer().write_all(bytes)?;
-        }
-        loop {
+        while !bytes.is_empty() || matches!(self, Transport::Encrypted(tls) if tls.conn.wants_write()) {
             let written = match self {
                 Transport::Plain(stream) => rustix::io::write(&*stream, bytes).map_err(io::Error::from),
-                Transport::Encrypted(tls, stream) => tls.write_tls(stream),
+                // A write of the stream may also read replies, which epoll would then not report.
+                Transport::Encrypted(tls) => {
+                    tls.conn.writer().write_all(std::mem::take(&mut bytes))?;
+                    tls.conn.write_tls(&mut tls.sock).map(|_| 0)
+                }
             };
             match written {
-                Ok(written) => {
-                    let is_over = match self {
-                        Transport::Plain(_) => {
-                            bytes = &bytes[written..];
-                            bytes.is_empty()
-                        }
-                        Transport::Encrypted(tls, _) => !tls.wants_write(),
-                    };
-                    if is_over {
-                        return Ok(());
-                    }
-                }
+                Ok(written) => bytes = &bytes[written..],
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     let limit = Timespec { tv_sec: timeout.as_secs() as i64, tv_nsec: 0 };
-                    let mut polled = [PollFd::from_borrowed_fd(self.socket().as_fd(), PollFlags::OUT)];
+                    let mut polled = [PollFd::new(self.socket(), PollFlags::OUT)];
                     ensure!(
                         rustix::event::poll(&mut polled, Some(&limit))? > 0,
                         "the server has read nothing for {timeout:?}"
@@ -132,5 +106,6 @@ impl Transport {
                 Err(error) => return Err(error).context("can't write requests"),
             }
         }
+        Ok(())
     }
 }
