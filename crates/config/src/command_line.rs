@@ -33,7 +33,7 @@ pub fn as_text(arguments: &[Vec<u8>]) -> Vec<u8> {
                 } else {
                     text.push(b' ');
                 }
-                text.extend(line::always_quoted(argument));
+                text.extend(quorate_resp::always_quoted(argument));
                 waiting = false;
             }
         }

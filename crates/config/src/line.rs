@@ -10,6 +10,8 @@
 //! **Theory.** For all bytes, [`arguments`] reads back the argument that [`quoted`] has written. Quotes are added only
 //! where they are necessary, so a rewritten file stays readable.
 
+use quorate_resp::{always_quoted, take_quoted};
+
 /// A quote is not closed, or text follows the closing quote directly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Unbalanced;
@@ -39,8 +41,7 @@ fn argument(rest: &mut &[u8]) -> Result<Vec<u8>, Unbalanced> {
                 return Ok(taken);
             }
             [quote @ (b'"' | b'\''), ref inside @ ..] => {
-                *rest =
-                    if quote == b'"' { double_quoted(inside, &mut taken)? } else { single_quoted(inside, &mut taken)? };
+                *rest = take_quoted(quote, inside, &mut taken).ok_or(Unbalanced)?;
                 return match rest.first() {
                     None | Some(b' ' | b'\t'..=b'\r') => Ok(taken),
                     Some(_) => Err(Unbalanced),
@@ -54,80 +55,12 @@ fn argument(rest: &mut &[u8]) -> Result<Vec<u8>, Unbalanced> {
     }
 }
 
-/// Appends the text up to the closing quote to `taken`, and returns the text after the quote.
-fn double_quoted<'a>(mut rest: &'a [u8], taken: &mut Vec<u8>) -> Result<&'a [u8], Unbalanced> {
-    loop {
-        let (byte, after) = match *rest {
-            [] => return Err(Unbalanced),
-            [b'"', ref after @ ..] => return Ok(after),
-            [b'\\', b'x', high, low, ref after @ ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
-                (nibble(high) << 4 | nibble(low), after)
-            }
-            [b'\\', escaped, ref after @ ..] => (unescaped(escaped), after),
-            [byte, ref after @ ..] => (byte, after),
-        };
-        taken.push(byte);
-        rest = after;
-    }
-}
-
-fn single_quoted<'a>(mut rest: &'a [u8], taken: &mut Vec<u8>) -> Result<&'a [u8], Unbalanced> {
-    loop {
-        let (byte, after) = match *rest {
-            [] => return Err(Unbalanced),
-            [b'\'', ref after @ ..] => return Ok(after),
-            [b'\\', b'\'', ref after @ ..] => (b'\'', after),
-            [byte, ref after @ ..] => (byte, after),
-        };
-        taken.push(byte);
-        rest = after;
-    }
-}
-
-fn nibble(digit: u8) -> u8 {
-    match digit {
-        b'0'..=b'9' => digit - b'0',
-        _ => (digit | 0x20) - b'a' + 10,
-    }
-}
-
-fn unescaped(byte: u8) -> u8 {
-    match byte {
-        b'n' => b'\n',
-        b'r' => b'\r',
-        b't' => b'\t',
-        b'b' => 0x08,
-        b'a' => 0x07,
-        other => other,
-    }
-}
-
 /// The argument as it is written to a file, in quotes only if necessary.
 pub fn quoted(argument: &[u8]) -> Vec<u8> {
     if is_plain(argument) {
         return argument.to_vec();
     }
     always_quoted(argument)
-}
-
-/// The argument in double quotes, even if it does not need them.
-pub(crate) fn always_quoted(argument: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(argument.len() + 2);
-    out.push(b'"');
-    for &byte in argument {
-        match byte {
-            b'\\' | b'"' => out.extend([b'\\', byte]),
-            b'\n' => out.extend(b"\\n"),
-            b'\r' => out.extend(b"\\r"),
-            b'\t' => out.extend(b"\\t"),
-            0x07 => out.extend(b"\\a"),
-            0x08 => out.extend(b"\\b"),
-            b' '..=b'~' => out.push(byte),
-            _ => out.extend(format!("\\x{byte:02x}").into_bytes()),
-        }
-    }
-    out.push(b'"');
-    out
 }
 
 /// Whether an argument can be written without quotes at any position of a line.

@@ -214,7 +214,7 @@ fn mention(text: &[u8], rewrites_users: bool) -> Mention {
 /// A `user` line, with quotes around words that need them. A `#`, which begins a digest, needs none here.
 pub(crate) fn user_line(line: &[u8]) -> Vec<u8> {
     let is_plain = |byte: &u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\'' | b'\\');
-    let word = |word: &[u8]| if word.iter().all(is_plain) { word.to_vec() } else { line::always_quoted(word) };
+    let word = |word: &[u8]| if word.iter().all(is_plain) { word.to_vec() } else { quorate_resp::always_quoted(word) };
     line.split(|&byte| byte == b' ').map(word).collect::<Vec<_>>().join(&b' ')
 }
 

@@ -1,4 +1,4 @@
-//! Splits a line into words, for inline requests and for redis.conf.
+//! Splits a line into words, and quotes words. redis.conf and the manifest of append-only files have the same quotes.
 
 /// Splits `line` into words at blanks. `"..."` may contain the escapes `\n \r \t \b \a \" \\ \xHH`, and `'...'` only
 /// `\'`.
@@ -30,8 +30,7 @@ fn take_word<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
         match rest {
             [] => return Some(rest),
-            [b'"', tail @ ..] => return take_double_quoted(tail, word),
-            [b'\'', tail @ ..] => return take_single_quoted(tail, word),
+            [quote @ (b'"' | b'\''), tail @ ..] => return after_quote(take_quoted(*quote, tail, word)?),
             [byte, ..] if is_blank(*byte) => return Some(rest),
             [byte, tail @ ..] => {
                 word.push(*byte);
@@ -41,48 +40,32 @@ fn take_word<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
     }
 }
 
-fn take_double_quoted<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
+/// Appends the text up to the closing `quote` to `word`. Returns the text after the quote; `None` if it is not closed.
+pub fn take_quoted<'a>(quote: u8, mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
-        rest = match rest {
-            [] => return None,
-            [b'"', tail @ ..] => return after_quote(tail),
-            [b'\\', b'x', high, low, tail @ ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
-                word.push((hex_value(*high) << 4) | hex_value(*low));
-                tail
+        let (byte, tail) = match (quote, rest) {
+            (_, []) => return None,
+            (_, [byte, tail @ ..]) if *byte == quote => return Some(tail),
+            (b'"', [b'\\', b'x', high, low, tail @ ..]) if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
+                ((hex_value(*high) << 4) | hex_value(*low), tail)
             }
-            [b'\\', escaped, tail @ ..] => {
-                word.push(match escaped {
-                    b'n' => b'\n',
-                    b'r' => b'\r',
-                    b't' => b'\t',
-                    b'b' => 8,
-                    b'a' => 7,
-                    other => *other,
-                });
-                tail
-            }
-            [byte, tail @ ..] => {
-                word.push(*byte);
-                tail
-            }
-        }
+            (b'"', [b'\\', escaped, tail @ ..]) => (unescaped(*escaped), tail),
+            (b'\'', [b'\\', b'\'', tail @ ..]) => (b'\'', tail),
+            (_, [byte, tail @ ..]) => (*byte, tail),
+        };
+        word.push(byte);
+        rest = tail;
     }
 }
 
-fn take_single_quoted<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
-    loop {
-        rest = match rest {
-            [] => return None,
-            [b'\'', tail @ ..] => return after_quote(tail),
-            [b'\\', b'\'', tail @ ..] => {
-                word.push(b'\'');
-                tail
-            }
-            [byte, tail @ ..] => {
-                word.push(*byte);
-                tail
-            }
-        }
+fn unescaped(byte: u8) -> u8 {
+    match byte {
+        b'n' => b'\n',
+        b'r' => b'\r',
+        b't' => b'\t',
+        b'b' => 0x08,
+        b'a' => 0x07,
+        other => other,
     }
 }
 
@@ -92,6 +75,26 @@ fn after_quote(rest: &[u8]) -> Option<&[u8]> {
 
 fn hex_value(digit: u8) -> u8 {
     (digit as char).to_digit(16).map_or(0, |value| value as u8)
+}
+
+/// The word in double quotes, even if it does not need them.
+pub fn always_quoted(word: &[u8]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(word.len() + 2);
+    out.push(b'"');
+    for &byte in word {
+        match byte {
+            b'\\' | b'"' => out.extend([b'\\', byte]),
+            b'\n' => out.extend(b"\\n"),
+            b'\r' => out.extend(b"\\r"),
+            b'\t' => out.extend(b"\\t"),
+            0x07 => out.extend(b"\\a"),
+            0x08 => out.extend(b"\\b"),
+            b' '..=b'~' => out.push(byte),
+            _ => out.extend(format!("\\x{byte:02x}").into_bytes()),
+        }
+    }
+    out.push(b'"');
+    out
 }
 
 #[cfg(test)]

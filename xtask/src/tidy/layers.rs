@@ -77,7 +77,8 @@ pub(super) const LAYERS: &[Layer] = &[
     layer("quorate-scripting", Only(&["quorate-resp", "quorate-stdx", "quorate-values"])),
     // Patterns of keys and channels are the same globs as in KEYS.
     layer("quorate-acl", Only(&["quorate-values", "quorate-stdx"])),
-    layer("quorate-config", Only(&["quorate-values", "quorate-stdx"])),
+    // Its files have the quotes of inline commands.
+    layer("quorate-config", Only(&["quorate-values", "quorate-resp", "quorate-stdx"])),
     // It creates connections from directives.
     layer("quorate-tls", Only(&["quorate-config", "quorate-stdx"])),
     layer("quorate-client", Only(&["quorate-resp", "quorate-tls"])),

@@ -120,7 +120,7 @@ impl Dice {
     fn spelled(&mut self, argument: &[u8]) -> Vec<u8> {
         let is_tame = argument.iter().all(|byte| matches!(byte, b' '..=b'~') && !matches!(byte, b'\'' | b'\\'));
         match self.below(3) {
-            0 => line::always_quoted(argument),
+            0 => quorate_resp::always_quoted(argument),
             1 if is_tame => [b"'", argument, b"'"].concat(),
             _ => line::quoted(argument),
         }

@@ -3,7 +3,7 @@
 //!
 //! Its content is always replaced as a whole, so that it never describes a state that did not exist.
 
-use quorate_resp::split_words;
+use quorate_resp::{always_quoted, split_words};
 
 /// Longest line in bytes, including its end.
 const LINE: usize = 1023;
@@ -159,22 +159,9 @@ fn push_name(text: &mut Vec<u8>, name: &[u8]) {
     let is_plain = |byte: &u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\'' | b'\\');
     if !name.is_empty() && name.iter().all(is_plain) {
         text.extend_from_slice(name);
-        return;
+    } else {
+        text.extend(always_quoted(name));
     }
-    text.push(b'"');
-    for &byte in name {
-        match byte {
-            b'"' | b'\\' => text.extend_from_slice(&[b'\\', byte]),
-            b' '..=b'~' => text.push(byte),
-            b'\n' => text.extend_from_slice(b"\\n"),
-            b'\r' => text.extend_from_slice(b"\\r"),
-            b'\t' => text.extend_from_slice(b"\\t"),
-            0x07 => text.extend_from_slice(b"\\a"),
-            0x08 => text.extend_from_slice(b"\\b"),
-            _ => text.extend_from_slice(format!("\\x{byte:02x}").as_bytes()),
-        }
-    }
-    text.push(b'"');
 }
 
 #[cfg(test)]
