@@ -22,7 +22,6 @@ mod iter;
 
 use self::chunk::{Caps, Chunk};
 pub use self::chunk::{End, Needle};
-pub use self::iter::{Iter, IterRev, Nodes};
 use crate::Limits;
 use crate::counted_tree::CountedTree;
 use crate::dict::prefetch;
@@ -144,11 +143,6 @@ impl List {
         }
     }
 
-    /// The nodes, for code that serialises the list.
-    pub fn nodes(&self) -> Nodes<'_> {
-        Nodes::new(self)
-    }
-
     // ---- Looking ------------------------------------------------------------------------------------
 
     pub fn get(&self, index: usize) -> Option<Item<'_>> {
@@ -159,53 +153,20 @@ impl List {
     }
 
     #[inline]
-    pub fn front(&self) -> Option<Item<'_>> {
-        match &self.form {
-            Form::One(chunk) if chunk.is_empty() => None,
-            Form::One(chunk) => Some(chunk.get(0)),
-            Form::Many(chain) => Some(chain.head.get(0)),
-        }
-    }
-
-    #[inline]
-    pub fn back(&self) -> Option<Item<'_>> {
-        let chunk = match &self.form {
-            Form::One(chunk) => chunk,
-            Form::Many(chain) => &chain.tail,
-        };
-        Some(chunk.get(chunk.count().checked_sub(1)?))
-    }
-
-    #[inline]
     pub fn peek(&self, end: End) -> Option<Item<'_>> {
-        match end {
-            End::Front => self.front(),
-            End::Back => self.back(),
-        }
-    }
-
-    pub fn iter(&self) -> Iter<'_> {
-        Iter::new(self, 0)
-    }
-
-    /// The elements from `index` to the last.
-    pub fn iter_from(&self, index: usize) -> Iter<'_> {
-        Iter::new(self, index)
-    }
-
-    pub fn iter_rev(&self) -> IterRev<'_> {
-        IterRev::new(self, usize::MAX)
-    }
-
-    /// The elements from `index` back to the first. An `index` behind the end means the last element.
-    pub fn iter_rev_from(&self, index: usize) -> IterRev<'_> {
-        IterRev::new(self, index)
+        let chunk = match (&self.form, end) {
+            (Form::One(chunk), _) => chunk,
+            (Form::Many(chain), End::Front) => &chain.head,
+            (Form::Many(chain), End::Back) => &chain.tail,
+        };
+        let last = chunk.count().checked_sub(1)?;
+        Some(chunk.get(if end == End::Front { 0 } else { last }))
     }
 
     /// The index of the first element that equals `needle`.
     pub fn position(&self, needle: &Needle<'_>) -> Option<usize> {
         let mut before = 0;
-        for chunk in iter::Chunks::from(self, 0).0 {
+        for chunk in self.chunks_from(0).0 {
             if let Some(index) = chunk.position(needle) {
                 return Some(before + index);
             }

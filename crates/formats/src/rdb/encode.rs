@@ -95,9 +95,8 @@ fn push_set(out: &mut Vec<u8>, set: &Set, options: &WriteOptions) {
 }
 
 fn push_list(out: &mut Vec<u8>, list: &List, compress: bool) {
-    let nodes = list.nodes();
-    push_length(out, nodes.len() as u64);
-    for node in nodes {
+    push_length(out, list.nodes().count() as u64);
+    for node in list.nodes() {
         match node {
             NodeRef::Packed(packed) => {
                 push_length(out, PACKED);

@@ -22,7 +22,7 @@ fn list(elements: &[&str], limits: &Limits) -> List {
 
 /// Checks the properties of every list.
 fn check(list: &List) {
-    let chunks: Vec<&Chunk> = iter::Chunks::from(list, 0).0.collect();
+    let chunks: Vec<&Chunk> = list.chunks_from(0).0.collect();
     assert!(chunks.len() == 1 || chunks.iter().all(|chunk| !chunk.is_empty()));
     for chunk in &chunks {
         if let Chunk::Packed { count, pack } = chunk {
@@ -31,8 +31,7 @@ fn check(list: &List) {
     }
     assert_eq!(list.len(), chunks.iter().map(|chunk| chunk.count()).sum::<usize>());
     assert_eq!(matches!(list.form, Form::One(_)), chunks.len() == 1);
-    assert_eq!(list.nodes().len(), if list.is_empty() { 0 } else { chunks.len() });
-    assert_eq!(list.nodes().count(), list.nodes().len());
+    assert_eq!(list.nodes().count(), if list.is_empty() { 0 } else { chunks.len() });
 }
 
 #[derive(Debug, Clone)]
@@ -129,20 +128,16 @@ proptest! {
         for change in changes {
             apply(&mut list, &mut model, change, &limits);
             check(&list);
-            prop_assert_eq!(list.front().map(|item| item.to_vec()), model.front().cloned());
-            prop_assert_eq!(list.back().map(|item| item.to_vec()), model.back().cloned());
+            prop_assert_eq!(list.peek(End::Front).map(|item| item.to_vec()), model.front().cloned());
+            prop_assert_eq!(list.peek(End::Back).map(|item| item.to_vec()), model.back().cloned());
         }
         prop_assert_eq!(texts(&list), Vec::from(model.clone()));
         prop_assert_eq!(texts(&list.clone()), Vec::from(model.clone()));
+        prop_assert!(list.iter_rev().map(|item| item.to_vec()).eq(model.iter().rev().cloned()));
         for index in 0..=model.len() {
             prop_assert_eq!(list.get(index).map(|item| item.to_vec()), model.get(index).cloned());
             let ahead: Vec<_> = list.iter_from(index).map(|item| item.to_vec()).collect();
-            prop_assert_eq!(list.iter_from(index).len(), ahead.len());
             prop_assert_eq!(ahead, model.iter().skip(index).cloned().collect::<Vec<_>>());
-            let mut back: Vec<_> = list.iter_rev_from(index).map(|item| item.to_vec()).collect();
-            prop_assert_eq!(list.iter_rev_from(index).len(), back.len());
-            back.reverse();
-            prop_assert_eq!(back, model.iter().take(index + 1).cloned().collect::<Vec<_>>());
         }
         for element in &model {
             let first = model.iter().position(|other| other == element);
@@ -191,7 +186,7 @@ fn a_long_list_is_changed_anywhere_without_touching_the_rest() {
     list.remove_front(150_000);
     list.remove_back(49_990);
     assert_eq!(list.len(), 10);
-    assert!(list.front().is_some_and(|item| item.is(b"150000")));
+    assert!(list.peek(End::Front).is_some_and(|item| item.is(b"150000")));
     check(&list);
 }
 
