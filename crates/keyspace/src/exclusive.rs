@@ -45,6 +45,7 @@ const POLLS: u32 = 1000;
 const ENDLESS_WAIT: Duration = Duration::from_secs(3600);
 
 /// The state that the participants of one keyspace share.
+#[derive(Default)]
 pub struct Exclusion {
     wanted: CachePadded<AtomicBool>,
     /// Held by the thread that has exclusive access, or is the next to get it.
@@ -57,19 +58,6 @@ pub struct Exclusion {
     went_quiet: Condvar,
     /// The flag was lowered, so that waiting participants may enter.
     reopened: Condvar,
-}
-
-impl Default for Exclusion {
-    fn default() -> Exclusion {
-        Exclusion {
-            wanted: CachePadded::new(AtomicBool::new(false)),
-            owner: Turn::new(()),
-            members: Mutex::new(Vec::new()),
-            door: Mutex::new(0),
-            went_quiet: Condvar::new(),
-            reopened: Condvar::new(),
-        }
-    }
 }
 
 /// One thread's membership; only that thread uses it.

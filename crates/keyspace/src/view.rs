@@ -22,7 +22,7 @@ use std::mem::ManuallyDrop;
 use std::sync::atomic::Ordering;
 
 use quorate_stdx::{Rng, UnixMs};
-use quorate_values::dict::{hash_bytes, position};
+use quorate_values::dict::hash_bytes;
 use quorate_values::{Value, ValueRef};
 use smallvec::SmallVec;
 
@@ -637,7 +637,7 @@ impl<'a> KeyView<'a> {
         if let Some(walk) = unsafe { self.space.walk() } {
             // SAFETY: the slot is held, and no other reference into it is alive.
             let data = unsafe { self.space.data_mut(slot) };
-            walk.before_change(data, slot, db, position(hash), hash, key);
+            walk.before_change(data, slot, db, hash, key);
         }
     }
 

@@ -18,7 +18,6 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-use quorate_values::dict::position;
 use quorate_values::size_class;
 
 use crate::entry::Record;
@@ -187,8 +186,7 @@ impl Walk {
 
     /// Called before `key` changes, under the lock of its slot.
     #[cold]
-    pub(crate) fn before_change(&self, data: &mut SlotData, slot: Slot, db: Db, at: u64, hash: u64, key: &[u8]) {
-        debug_assert_eq!(position(hash), at);
+    pub(crate) fn before_change(&self, data: &mut SlotData, slot: Slot, db: Db, hash: u64, key: &[u8]) {
         // Only the walker moves the cursor, and only under the lock of its current slot. So for our slot the comparison
         // can't change while we hold the lock.
         let cursor = self.cursor.load(Ordering::Acquire);
@@ -196,7 +194,7 @@ impl Walk {
             return;
         }
         let within = || (self.db.load(Ordering::Relaxed), self.position.load(Ordering::Relaxed));
-        if slot.index() == cursor && (db.index(), at) < within() {
+        if slot.index() == cursor && (db.index(), hash) < within() {
             return;
         }
         let saved = &mut data.extras().saved;

@@ -37,13 +37,9 @@ use self::segment::{
     rebuilt, start_of, tag_in, tag_of,
 };
 
-/// The scan cursor at which an item with this hash appears. Scans go from low to high cursors.
-#[inline]
-pub fn position(hash: u64) -> u64 {
-    hash
-}
-
-/// The form of a scan's position for clients. Many keep it in a double or an `int`, or print it with 14 digits.
+/// An item's position in a scan is its hash, and scans go from low to high positions.
+///
+/// This is the form of a position for clients. Many keep it in a double or an `int`, or print it with 14 digits.
 ///
 /// A scan stops only at positions that consist of a segment's prefix and a tag, with zeros behind them. So the reversed
 /// bits are a small number: below 2^16 for a table of one segment, and twice as much each time that the table doubles.

@@ -12,15 +12,18 @@ use crate::listpack::{Corrupt, Item, Listpack, Pos};
 use crate::thin::{FieldValue, Pair};
 use crate::{Limits, distinct};
 
+#[derive(Clone)]
 pub struct Hash(State);
 
 /// A hash lies beside its key, and few hashes have expiring fields. So only these pay for the expiry times.
+#[derive(Clone)]
 enum State {
     /// No field has an expiry time.
     Lasting(Form),
     Expiring(Box<Expiring>),
 }
 
+#[derive(Clone)]
 struct Expiring {
     form: Form,
     /// Never empty between two calls.
@@ -43,16 +46,6 @@ pub enum HashView<'a> {
 impl Default for Hash {
     fn default() -> Hash {
         Hash::new()
-    }
-}
-
-impl Clone for Hash {
-    fn clone(&self) -> Hash {
-        let form = self.form().clone();
-        Hash(match &self.0 {
-            State::Lasting(_) => State::Lasting(form),
-            State::Expiring(both) => State::Expiring(Box::new(Expiring { form, expiries: both.expiries.clone() })),
-        })
     }
 }
 

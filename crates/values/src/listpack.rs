@@ -78,15 +78,6 @@ impl fmt::Debug for Listpack {
     }
 }
 
-impl<'a> IntoIterator for &'a Listpack {
-    type Item = Item<'a>;
-    type IntoIter = Iter<'a>;
-
-    fn into_iter(self) -> Iter<'a> {
-        self.iter()
-    }
-}
-
 impl Listpack {
     /// Prefetches the start of the listpack, where every search begins. A short listpack is prefetched whole.
     #[inline]
@@ -175,7 +166,7 @@ impl Listpack {
     /// Bytes that `item` takes as an element.
     #[inline]
     pub fn element_bytes<'a>(item: impl Into<Item<'a>>) -> usize {
-        item.into().stored().stored_len()
+        item.into().canonical().stored_len()
     }
 
     /// Whether `bytes` more bytes of text may be added: a listpack has at most 1 GiB. Callers must ask before they add
@@ -330,13 +321,7 @@ impl Listpack {
 
     #[inline]
     pub fn iter_rev(&self) -> IterRev<'_> {
-        self.iter_rev_from(self.end())
-    }
-
-    /// The elements before `pos`, the nearest first. `pos` may be the end.
-    #[inline]
-    pub fn iter_rev_from(&self, pos: Pos) -> IterRev<'_> {
-        IterRev { listpack: self, at: pos }
+        IterRev { listpack: self, at: self.end() }
     }
 
     // ---- Changes ------------------------------------------------------------------------------------
@@ -360,7 +345,7 @@ impl Listpack {
     /// only once.
     #[inline]
     pub fn insert_all_before<const N: usize>(&mut self, pos: Pos, items: [Item<'_>; N]) -> Pos {
-        let items = items.map(Item::stored);
+        let items = items.map(Item::canonical);
         if pos == self.end() {
             self.append_stored(items.into_iter(), Growth::Slow);
         } else {
@@ -372,21 +357,21 @@ impl Listpack {
     /// Adds elements at the end, and makes room for more. It is meant for listpacks that are appended to again and
     /// again.
     pub fn extend<'a>(&mut self, items: impl Iterator<Item = Item<'a>>) {
-        let items: SmallVec<[Item<'a>; 16]> = items.map(Item::stored).collect();
+        let items: SmallVec<[Item<'a>; 16]> = items.map(Item::canonical).collect();
         self.append_stored(items.iter().copied(), Growth::Steady);
     }
 
     /// A listpack of these elements, without room for more. The caller checks [`Listpack::has_room_for`].
     pub(crate) fn of(items: &[Item<'_>]) -> Listpack {
         let mut pack = Listpack::new();
-        pack.append_stored(items.iter().map(|item| item.stored()), Growth::Slow);
+        pack.append_stored(items.iter().map(|item| item.canonical()), Growth::Slow);
         pack
     }
 
     /// Like [`Listpack::extend`], but in fewer steps because the number of elements is known.
     #[inline]
     pub fn extend_by<const N: usize>(&mut self, items: [Item<'_>; N]) {
-        self.append_stored(items.map(Item::stored).into_iter(), Growth::Steady);
+        self.append_stored(items.map(Item::canonical).into_iter(), Growth::Steady);
     }
 
     /// Appends elements. Nothing has to move for them, so while there is room enough, their exact length is not
@@ -426,7 +411,7 @@ impl Listpack {
 
     /// Replaces the element at `pos`. The position stays valid.
     pub fn replace<'a>(&mut self, pos: Pos, item: impl Into<Item<'a>>) {
-        let (item, at) = (item.into().stored(), pos.0 as usize);
+        let (item, at) = (item.into().canonical(), pos.0 as usize);
         if let (Item::Int(number @ 0..=127), 0..=127) = (item, self.bytes[at]) {
             self.bytes[at] = number as u8;
             return;

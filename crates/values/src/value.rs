@@ -1,9 +1,8 @@
 //! A value of any type, owned or borrowed.
 
-use std::borrow::Cow;
-
 use crate::hash::Hash;
 use crate::list::List;
+use crate::listpack::Item;
 use crate::set::Set;
 use crate::stream::Stream;
 use crate::zset::ZSet;
@@ -28,50 +27,8 @@ impl std::fmt::Debug for Value {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StrRef<'a> {
-    Int(i64),
-    Bytes(&'a [u8]),
-}
-
-impl<'a> StrRef<'a> {
-    /// The text. `buffer` holds the text of an integer.
-    #[inline]
-    pub fn text<'b>(self, buffer: &'b mut itoa::Buffer) -> &'b [u8]
-    where
-        'a: 'b,
-    {
-        match self {
-            StrRef::Int(number) => buffer.format(number).as_bytes(),
-            StrRef::Bytes(bytes) => bytes,
-        }
-    }
-
-    /// The text, copied only if it is stored as an integer.
-    pub fn to_cow(self) -> Cow<'a, [u8]> {
-        match self {
-            StrRef::Int(number) => Cow::Owned(number.to_string().into_bytes()),
-            StrRef::Bytes(bytes) => Cow::Borrowed(bytes),
-        }
-    }
-
-    pub fn to_vec(self) -> Vec<u8> {
-        self.to_cow().into_owned()
-    }
-
-    /// Length of the text, bytes.
-    pub fn text_len(self) -> usize {
-        self.text(&mut itoa::Buffer::new()).len()
-    }
-
-    /// The integer, if the text is a canonical one.
-    pub fn as_int(self) -> Option<i64> {
-        match self {
-            StrRef::Int(number) => Some(number),
-            StrRef::Bytes(bytes) => crate::parse_i64(bytes),
-        }
-    }
-}
+/// A string value. Like an element of a collection, it may be stored as an integer.
+pub type StrRef<'a> = Item<'a>;
 
 #[derive(Clone, Copy)]
 pub enum ValueRef<'a> {

@@ -1,6 +1,6 @@
 //! The keys of one slot, for moving the slot to another node.
 
-use quorate_values::dict::{hash_bytes, position};
+use quorate_values::dict::hash_bytes;
 
 use super::KeyView;
 use crate::entry::Record;
@@ -10,7 +10,7 @@ use crate::space::Db;
 
 /// The position at which [`KeyView::scan_slot`] visits a key.
 pub fn place_in_walk(key: &[u8]) -> u64 {
-    position(hash_bytes(key))
+    hash_bytes(key)
 }
 
 /// Entries scanned at a time.

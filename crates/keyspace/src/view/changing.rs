@@ -5,7 +5,7 @@ use quorate_stdx::UnixMs;
 
 use super::note_expiry;
 use crate::counters::Counters;
-use crate::entry::{Entry, ValueMut};
+use crate::entry::Entry;
 use crate::slot::Slot;
 use crate::space::{Db, Keyspace};
 use crate::table::EntryGuard;
@@ -44,12 +44,6 @@ impl std::ops::Deref for EntryMut<'_> {
 impl std::ops::DerefMut for EntryMut<'_> {
     fn deref_mut(&mut self) -> &mut Entry {
         &mut self.entry
-    }
-}
-
-impl EntryMut<'_> {
-    pub fn value_mut(&mut self) -> ValueMut<'_> {
-        self.entry.value_mut()
     }
 }
 

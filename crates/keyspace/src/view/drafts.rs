@@ -8,7 +8,7 @@
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 
 use quorate_stdx::Rng;
-use quorate_values::dict::{hash_bytes, position};
+use quorate_values::dict::hash_bytes;
 use smallvec::SmallVec;
 
 use super::{KeyView, Scope};
@@ -76,7 +76,7 @@ impl Draft {
         };
         let next = table.map_or(0, |table| table.scan(from, budget, unchanged));
         let is_passed = |key: &[u8]| {
-            let at = position(hash_bytes(key));
+            let at = hash_bytes(key);
             at >= from && (next == 0 || at < next)
         };
         self.undo.old_entries(db).filter(|entry| is_passed(entry.key())).for_each(each);

@@ -1,5 +1,7 @@
 //! One element of a listpack, and its encoding.
 
+use std::borrow::Cow;
+
 use crate::number::parse_i64;
 
 /// Bytes of the longest encoded integer. The prefix of a string is shorter.
@@ -41,10 +43,13 @@ impl From<i64> for Item<'_> {
 }
 
 impl<'a> Item<'a> {
-    /// The form in which two items are equal if their texts are.
+    /// The stored form: an integer, if the text is a canonical one. In this form, two items are equal if their texts are.
     #[inline]
     pub fn canonical(self) -> Item<'a> {
-        self.as_int().map_or(self, Item::Int)
+        match self {
+            Item::Bytes(bytes) => parse_i64(bytes).map_or(self, Item::Int),
+            Item::Int(_) => self,
+        }
     }
 
     /// Whether the element's text is `text`.
@@ -73,13 +78,21 @@ impl<'a> Item<'a> {
         out.extend_from_slice(self.text(&mut itoa::Buffer::new()));
     }
 
+    /// The text, copied only if it is stored as an integer.
+    pub fn to_cow(self) -> Cow<'a, [u8]> {
+        match self {
+            Item::Int(number) => Cow::Owned(number.to_string().into_bytes()),
+            Item::Bytes(bytes) => Cow::Borrowed(bytes),
+        }
+    }
+
     pub fn to_vec(&self) -> Vec<u8> {
         self.text(&mut itoa::Buffer::new()).to_vec()
     }
 
     /// Length of the element's text, bytes.
-    pub fn text_len(&self) -> usize {
-        match *self {
+    pub fn text_len(self) -> usize {
+        match self {
             Item::Bytes(bytes) => bytes.len(),
             Item::Int(number) => usize::from(number < 0) + number.unsigned_abs().max(1).ilog10() as usize + 1,
         }
@@ -97,23 +110,14 @@ impl<'a> Item<'a> {
 
     /// The element as an integer, if its text is a canonical one.
     #[inline]
-    pub fn as_int(&self) -> Option<i64> {
-        match *self {
+    pub fn as_int(self) -> Option<i64> {
+        match self {
             Item::Int(number) => Some(number),
             Item::Bytes(bytes) => parse_i64(bytes),
         }
     }
 
-    /// The element as it is stored: as an integer, if its text is a canonical one.
-    #[inline]
-    pub(super) fn stored(self) -> Self {
-        match self {
-            Item::Bytes(bytes) => parse_i64(bytes).map_or(self, Item::Int),
-            Item::Int(_) => self,
-        }
-    }
-
-    /// Bytes that the element takes in a listpack. It must be in its [stored](Item::stored) form.
+    /// Bytes that the element takes in a listpack. It must be in its [stored](Item::canonical) form.
     #[inline]
     pub(super) fn stored_len(self) -> usize {
         let len = match self {

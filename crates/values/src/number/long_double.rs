@@ -265,23 +265,15 @@ mod tests {
         }
 
         #[test]
-        fn a_double_is_printed_as_by_rust_with_seventeen_places(bits: u64) {
-            let value = f64::from_bits(bits);
-            prop_assume!(value.is_finite());
-            let mut out = Vec::new();
-            write_double_fixed(&mut out, value);
-            let exact = format!("{value:.17}");
-            let expected = exact.trim_end_matches('0').trim_end_matches('.');
-            let expected = if expected == "-0" { "0" } else { expected };
-            prop_assert_eq!(String::from_utf8_lossy(&out), expected);
-        }
-
-        #[test]
-        fn a_double_between_readable_sizes_is_printed_as_by_rust(value in -1e12..1e12) {
-            let mut out = Vec::new();
-            write_double_fixed(&mut out, value);
-            let exact = format!("{value:.17}");
-            prop_assert_eq!(String::from_utf8_lossy(&out), exact.trim_end_matches('0').trim_end_matches('.'));
+        fn a_double_is_printed_as_by_rust_with_seventeen_places(bits: u64, readable in -1e12..1e12) {
+            for value in [f64::from_bits(bits), readable].into_iter().filter(|value| value.is_finite()) {
+                let mut out = Vec::new();
+                write_double_fixed(&mut out, value);
+                let exact = format!("{value:.17}");
+                let expected = exact.trim_end_matches('0').trim_end_matches('.');
+                let expected = if expected == "-0" { "0" } else { expected };
+                prop_assert_eq!(String::from_utf8_lossy(&out), expected);
+            }
         }
     }
 }
