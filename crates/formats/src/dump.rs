@@ -84,7 +84,7 @@ pub fn decode(payload: &[u8], options: &ReadOptions) -> Result<Value, Error> {
 /// Reads the function libraries of a payload from FUNCTION DUMP.
 pub fn decode_functions(payload: &[u8], options: &ReadOptions) -> Result<Vec<Vec<u8>>, Error> {
     let (body, _) = unseal(payload, options)?;
-    Ok(rdb::read_functions(body, options)?)
+    Ok(rdb::read_functions(body)?)
 }
 
 /// Checks the footer, and returns the bytes before it and the version of the format.

@@ -93,8 +93,7 @@ fn packed<R: BufRead>(
     unpack: fn(Vec<u8>) -> Result<Listpack, Malformed>,
     build: impl FnOnce(Listpack) -> Result<Value, Malformed>,
 ) -> Result<Option<Value>, Error> {
-    let mut bytes = Vec::new();
-    source.string(&mut bytes)?;
+    let bytes = source.new_string()?;
     let value = unpack(bytes).and_then(|packed| if packed.is_empty() { Ok(None) } else { build(packed).map(Some) });
     value.map_err(|malformed| source.malformed(malformed))
 }
@@ -141,8 +140,7 @@ fn zset_of(packed: Listpack, options: &ReadOptions) -> Result<Value, Malformed> 
 }
 
 fn intset<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Result<Option<Value>, Error> {
-    let mut bytes = Vec::new();
-    source.string(&mut bytes)?;
+    let bytes = source.new_string()?;
     let ints = Intset::from_bytes(bytes).map_err(|_| source.malformed(Malformed("an intset")))?;
     Ok((!ints.is_empty()).then(|| Value::Set(Box::new(Set::from_intset(ints, &options.limits)))))
 }
@@ -259,8 +257,7 @@ fn plain_list<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Resu
 fn ziplist_list<R: BufRead>(source: &mut Source<R>, nodes: u64) -> Result<Option<Value>, Error> {
     let mut list = Vec::new();
     for _ in 0..nodes {
-        let mut bytes = Vec::new();
-        source.string(&mut bytes)?;
+        let bytes = source.new_string()?;
         let packed = ziplist(bytes).map_err(|malformed| source.malformed(malformed))?;
         if !packed.is_empty() {
             list.push(Node::Packed(packed));
@@ -274,8 +271,7 @@ fn quicklist<R: BufRead>(source: &mut Source<R>) -> Result<Option<Value>, Error>
     let mut list = Vec::new();
     for _ in 0..source.length()? {
         let container = source.length()?;
-        let mut bytes = Vec::new();
-        source.string(&mut bytes)?;
+        let bytes = source.new_string()?;
         match container {
             PLAIN if bytes.is_empty() => return Err(source.malformed(Malformed("a large element"))),
             PLAIN => list.push(Node::Plain(bytes)),

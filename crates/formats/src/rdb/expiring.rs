@@ -148,8 +148,7 @@ pub(super) fn read<R: BufRead>(
 }
 
 fn read_packed<R: BufRead>(source: &mut Source<R>, hash: &mut Hash, options: &ReadOptions) -> Result<(), Error> {
-    let mut bytes = Vec::new();
-    source.string(&mut bytes)?;
+    let bytes = source.new_string()?;
     let fill = |hash: &mut Hash| {
         let packed = Listpack::from_bytes(bytes).map_err(|_| Malformed("a listpack"))?;
         let mut items = packed.iter();

@@ -189,17 +189,12 @@ impl<R: BufRead> Reader<R> {
 
     fn aux(&mut self) -> Result<Item<'_>, Error> {
         self.source.expected = "an auxiliary field";
-        let (mut key, mut value) = (Vec::new(), Vec::new());
-        self.source.string(&mut key)?;
-        self.source.string(&mut value)?;
-        Ok(Item::Aux { key, value })
+        Ok(Item::Aux { key: self.source.new_string()?, value: self.source.new_string()? })
     }
 
     fn function(&mut self) -> Result<Item<'_>, Error> {
         self.source.expected = "a function library";
-        let mut code = Vec::new();
-        self.source.string(&mut code)?;
-        Ok(Item::Function(code))
+        Ok(Item::Function(self.source.new_string()?))
     }
 
     fn entry(&mut self, byte: u8, announced: Announced) -> Result<Item<'_>, Error> {
@@ -253,24 +248,14 @@ impl<R: BufRead> Reader<R> {
 }
 
 /// Reads function libraries, and nothing else, up to the end of `bytes`.
-pub(crate) fn read_functions(bytes: &[u8], options: &ReadOptions) -> Result<Vec<Vec<u8>>, Error> {
-    let mut reader = Reader {
-        source: Source::new(bytes, false),
-        options: options.clone(),
-        version: 0,
-        key: Vec::new(),
-        ended: None,
-        keys_with_module_data: 0,
-    };
-    let mut codes = Vec::new();
-    while reader.position() < bytes.len() as u64 {
-        reader.source.expected = "a function library";
-        if reader.source.byte()? != opcode::FUNCTION {
-            return Err(reader.source.malformed(Malformed("a function library")));
+pub(crate) fn read_functions(bytes: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
+    let (mut source, mut codes) = (Source::new(bytes, false), Vec::new());
+    source.expected = "a function library";
+    while source.position() < bytes.len() as u64 {
+        if source.byte()? != opcode::FUNCTION {
+            return Err(source.malformed(Malformed("a function library")));
         }
-        if let Item::Function(code) = reader.function()? {
-            codes.push(code);
-        }
+        codes.push(source.new_string()?);
     }
     Ok(codes)
 }

@@ -90,8 +90,7 @@ pub(crate) fn read<R: BufRead>(source: &mut Source<R>, form: Form, options: &Rea
     source.expected = "a stream's consumer group";
     for _ in 0..source.length()? {
         source.expected = "a stream's consumer group";
-        let mut name = Vec::new();
-        source.string(&mut name)?;
+        let name = source.new_string()?;
         let last_id = read_id(source)?;
         let entries_read = match form {
             Form::One => stream.entries_up_to(last_id),
@@ -151,8 +150,7 @@ fn read_nodes<R: BufRead>(source: &mut Source<R>, stream: &mut Stream) -> Result
         source.string(&mut id)?;
         let base = id.as_slice().try_into().map(StreamId::from_bytes);
         let base = base.map_err(|_| source.malformed(Malformed("a stream node's id of 16 bytes")))?;
-        let mut entries = Vec::new();
-        source.string(&mut entries)?;
+        let entries = source.new_string()?;
         let pack = Listpack::from_bytes(entries);
         let pack = pack.map_err(|_| source.malformed(Malformed("a stream node's listpack")))?;
         if !stream.push_node(base, pack) {
@@ -209,8 +207,7 @@ fn read_consumer<R: BufRead>(
     group: &mut Group,
     unclaimed: &mut Unclaimed,
 ) -> Result<(), Error> {
-    let mut name = Vec::new();
-    source.string(&mut name)?;
+    let name = source.new_string()?;
     if group.find_consumer(&name).is_some() {
         return Err(source.malformed(Malformed("a group's consumers to have different names")));
     }

@@ -108,6 +108,13 @@ impl<R: BufRead> Source<R> {
         self.any_string(out)
     }
 
+    /// Like [`Source::string`], into a vector of its own.
+    pub(crate) fn new_string(&mut self) -> Result<Vec<u8>, Error> {
+        let mut bytes = Vec::new();
+        self.string(&mut bytes)?;
+        Ok(bytes)
+    }
+
     fn any_string(&mut self, out: &mut Vec<u8>) -> Result<(), Error> {
         match self.form()? {
             Form::Raw { len } => self.bytes(len, out),
