@@ -5,7 +5,7 @@ use quorate_resp::{Lent, ReplyWriter};
 use quorate_stdx::UnixMs;
 use quorate_values::{Hash, Limits, List, Set, StrRef, Stream, Value, ValueRef, ZSet};
 
-use crate::block::{Block, Timeout, TimeoutReply};
+use crate::block::{Block, Timeout};
 use crate::effects::Effects;
 use crate::error::CommandError;
 use crate::events::{Class, Events};
@@ -91,11 +91,11 @@ impl<'a, 'v> Exec<'a, 'v> {
     }
 
     /// Blocks the client on `keys`. A command that must not block gets `reply` at once.
-    pub(crate) fn wait(&mut self, keys: &[&[u8]], timeout: Timeout, reply: TimeoutReply) {
-        match reply {
-            _ if self.may_block() => self.block = Some(Block::new(keys, timeout, TimeoutReply::NullArray)),
-            TimeoutReply::Null => self.reply.null(),
-            TimeoutReply::NullArray => self.reply.null_array(),
+    pub(crate) fn wait(&mut self, keys: &[&[u8]], timeout: Timeout, reply: fn(&mut ReplyWriter<'a>)) {
+        if self.may_block() {
+            self.block = Some(Block::new(keys, timeout));
+        } else {
+            reply(&mut self.reply);
         }
     }
 

@@ -32,7 +32,7 @@ mod table;
 mod testing;
 
 pub use args::Args;
-pub use block::{Block, Timeout, TimeoutReply};
+pub use block::{Block, Timeout};
 pub use categories::{CATEGORIES, categories};
 pub use effects::{Effects, Readers, file_only_request};
 pub use error::CommandError;

@@ -11,14 +11,9 @@ use quorate_values::list::End;
 use crate::{Args, CommandError, Group, Spec};
 
 const LIST: Spec = Spec { group: Group::List, ..Spec::BLANK };
+const ENDS: [(&str, End); 2] = [("LEFT", End::Front), ("RIGHT", End::Back)];
 
 /// Parses LEFT or RIGHT at `index`.
 pub(crate) fn end(args: Args<'_>, index: usize) -> Result<End, CommandError> {
-    if args.is(index, "LEFT") {
-        Ok(End::Front)
-    } else if args.is(index, "RIGHT") {
-        Ok(End::Back)
-    } else {
-        Err(CommandError::Syntax)
-    }
+    args.choice(index, &ENDS).ok_or(CommandError::Syntax)
 }

@@ -7,7 +7,7 @@ use quorate_stdx::UnixMs;
 use quorate_values::list::End;
 
 use crate::stream::read::Request as StreamRead;
-use crate::{Args, Block, CommandError, Flags, Keys, Spec, Timeout, TimeoutReply};
+use crate::{Args, Block, CommandError, Flags, Keys, Spec, Timeout};
 
 /// How a command runs if its keys are on several shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,7 +109,7 @@ pub fn block(spec: &Spec, args: Args<'_>, now: UnixMs) -> Option<Block> {
     let at = if matches!(spec.keys, [(Keys::Counted { .. }, _)]) { 1 } else { args.len() - 1 };
     let awaited = if spec.split == Split::Element { 1 } else { usize::MAX };
     let keys = Vec::from_iter(spec.keys_of(args).take(awaited));
-    Some(Block::new(&keys, Timeout::seconds(args, at, now).ok()?, TimeoutReply::NullArray))
+    Some(Block::new(&keys, Timeout::seconds(args, at, now).ok()?))
 }
 
 pub fn is_null(reply: &[u8]) -> bool {

@@ -10,7 +10,7 @@ use quorate_keyspace::{AccessPolicy, Db, Expiry, KeyView, Keyspace, Lazy, Member
 use quorate_resp::{Protocol, Reply, ReplyWriter, parse_reply, split_words};
 use quorate_stdx::{Rng, UnixMs};
 
-use crate::{Args, Block, Class, Effects, Events, Exec, Origin, Outcome, Run, Settings, Spec, TABLE, TimeoutReply};
+use crate::{Args, Block, Class, Effects, Events, Exec, Origin, Run, Settings, Spec, TABLE};
 
 pub(crate) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
@@ -84,9 +84,8 @@ impl Bench {
             let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
             let args = Args::new(&words);
             let spec = lookup(args);
-            let Run::Data(run) = spec.run else { panic!("{} is no data command", spec.name) };
             crate::add_inverses(view, db, spec, args, &settings.limits);
-            let done = Job { run, args, db, protocol, settings, origin }.run(view);
+            let done = Job { spec, args, db, protocol, settings, origin }.run(view);
             view.end_inverses();
             done.propagated.len()
         };
@@ -106,10 +105,9 @@ impl Bench {
         let args = Args::new(words);
         let spec = lookup(args);
         assert!(spec.arity.accepts(args.len()), "wrong number of arguments for {}", spec.name);
-        let Run::Data(run) = spec.run else { panic!("{} is no data command", spec.name) };
         let scope = self.scope();
         let job =
-            Job { run, args, db: self.db, protocol: self.protocol, settings: &self.settings, origin: self.origin };
+            Job { spec, args, db: self.db, protocol: self.protocol, settings: &self.settings, origin: self.origin };
         let done = if spec.needs_exclusive(args) {
             self.member.exclusively(|exclusive| job.run(&mut exclusive.view(&scope)))
         } else {
@@ -190,7 +188,7 @@ pub(crate) fn lookup(args: Args<'_>) -> &'static Spec {
 }
 
 struct Job<'a> {
-    run: fn(&mut Exec<'_, '_>, Args<'_>) -> Outcome,
+    spec: &'a Spec,
     args: Args<'a>,
     db: Db,
     protocol: Protocol,
@@ -223,7 +221,8 @@ impl Job<'_> {
             origin: self.origin,
             block: None,
         };
-        if let Err(error) = (self.run)(&mut exec, self.args) {
+        let Run::Data(run) = self.spec.run else { panic!("{} is no data command", self.spec.name) };
+        if let Err(error) = run(&mut exec, self.args) {
             out.clear();
             ReplyWriter::new(&mut out, self.protocol).error(&error.wire());
         } else if let Some(block) = exec.block.take() {
@@ -251,10 +250,9 @@ impl Job<'_> {
 /// The keys, the timeout and the request of a blocked command as text.
 fn describe(block: &Block) -> String {
     let until = block.timeout.until.map(|at| format!(" until {}", at.0)).unwrap_or_default();
-    let reply = if block.reply == TimeoutReply::Null { ", else nil" } else { "" };
     let again = block.again.iter().map(|words| format!(", again as {}", join(words.iter().map(Vec::as_slice))));
     let again: String = again.collect();
-    format!("(waits for {}{until}{reply}{again})", join(block.keys.iter().map(|key| &**key)))
+    format!("(waits for {}{until}{again})", join(block.keys.iter().map(|key| &**key)))
 }
 
 fn join<'w>(words: impl Iterator<Item = &'w [u8]>) -> String {

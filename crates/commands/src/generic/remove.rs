@@ -2,7 +2,7 @@
 
 use super::GENERIC;
 use crate::Arity::AtLeast;
-use crate::{Access, Args, Class, Exec, Flags, Keys, Outcome, Spec, Split};
+use crate::{Access, Args, Exec, Flags, Keys, Outcome, Spec, Split};
 
 const EACH: &[(Keys, Access)] = &[(Keys::all_from(1), Access::REMOVE)];
 const REMOVING: Spec =
@@ -23,14 +23,7 @@ pub(crate) static UNLINK: Spec = Spec::of(REMOVING, "unlink", AtLeast(2), |cx, a
     .summary("Removes keys, and may free their memory in the background.");
 
 fn remove(cx: &mut Exec<'_, '_>, args: Args<'_>, lazily: bool) -> Outcome {
-    let mut removed = 0;
-    for key in args.from(1) {
-        if cx.remove(key, lazily) {
-            cx.notify(Class::GENERIC, "del", key);
-            removed += 1;
-        }
-    }
-    cx.changed(removed);
+    let removed = args.from(1).iter().filter(|key| cx.delete(key, lazily)).count();
     cx.reply.count(removed);
     Ok(())
 }

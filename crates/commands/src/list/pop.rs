@@ -2,13 +2,14 @@
 //!
 //! LMPOP and the blocking forms are propagated as the LPOP or RPOP that they performed.
 
+use quorate_resp::ReplyWriter;
 use quorate_values::list::End;
 
-use super::LIST;
+use super::{ENDS, LIST};
 use crate::Arity::AtLeast;
 use crate::args::parse_pop;
 use crate::exec::as_list;
-use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec, Split, Timeout, TimeoutReply};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec, Split, Timeout};
 
 const POP: Spec =
     LIST.on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_DELETE)]).complexity("O(N) for N elements");
@@ -50,8 +51,6 @@ pub(crate) static LPOP: Spec = Spec::of(POP, "lpop", AtLeast(2), |cx, args| pop(
 /// RPOP key [count]
 pub(crate) static RPOP: Spec = Spec::of(POP, "rpop", AtLeast(2), |cx, args| pop(cx, args, End::Back))
     .summary("Removes and returns the last elements of a list. Removes the list with its last element.");
-
-const ENDS: [(&str, End); 2] = [("LEFT", End::Front), ("RIGHT", End::Back)];
 
 /// The event of a pop at this end, which is also the command's name.
 pub(super) fn event(end: End) -> &'static str {
@@ -147,7 +146,7 @@ fn bpop(cx: &mut Exec<'_, '_>, args: Args<'_>, end: End) -> Outcome {
             return Ok(());
         }
     }
-    cx.wait(keys, timeout, TimeoutReply::NullArray);
+    cx.wait(keys, timeout, ReplyWriter::null_array);
     Ok(())
 }
 
@@ -163,7 +162,7 @@ fn blmpop(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let (keys, end, count) = parse_pop(args, 2, &ENDS)?;
     let timeout = Timeout::seconds(args, 1, cx.now)?;
     if !take_from_first(cx, keys, end, count)? {
-        cx.wait(keys, timeout, TimeoutReply::NullArray);
+        cx.wait(keys, timeout, ReplyWriter::null_array);
     }
     Ok(())
 }

@@ -1,28 +1,26 @@
 //! LMOVE, RPOPLPUSH and their blocking forms BLMOVE and BRPOPLPUSH: move an element from one list to another.
 
+use quorate_resp::ReplyWriter;
 use quorate_values::list::End;
 
 use super::pop::taken;
 use super::{LIST, push};
 use crate::Arity::Exactly;
 use crate::exec::as_list;
-use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec, Split, Timeout, TimeoutReply};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec, Split, Timeout};
 
 const MOVE: Spec = LIST
     .on_keys(Flags::GROWING, &[(Keys::At(1), Access::READ_DELETE), (Keys::At(2), Access::INSERT)])
     .with_split(Split::Element);
+const BLOCKING_MOVE: Spec = MOVE.with_flags(Flags::GROWING.and(Flags::BLOCKING));
 
 /// BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout
-pub(crate) static BLMOVE: Spec = Spec::of(LIST, "blmove", Exactly(6), blmove)
-    .on_keys(Flags::GROWING.and(Flags::BLOCKING), &[(Keys::At(1), Access::READ_DELETE), (Keys::At(2), Access::INSERT)])
-    .with_split(Split::Element)
+pub(crate) static BLMOVE: Spec = Spec::of(BLOCKING_MOVE, "blmove", Exactly(6), blmove)
     .since("6.2.0")
     .summary("Moves an element from an end of one list to an end of another. Waits if the list is empty.");
 
 /// BRPOPLPUSH source destination timeout
-pub(crate) static BRPOPLPUSH: Spec = Spec::of(LIST, "brpoplpush", Exactly(4), brpoplpush)
-    .on_keys(Flags::GROWING.and(Flags::BLOCKING), &[(Keys::At(1), Access::READ_DELETE), (Keys::At(2), Access::INSERT)])
-    .with_split(Split::Element)
+pub(crate) static BRPOPLPUSH: Spec = Spec::of(BLOCKING_MOVE, "brpoplpush", Exactly(4), brpoplpush)
     .since("2.2.0")
     .replaced_by("6.2.0", "BLMOVE with RIGHT and LEFT")
     .summary("Moves the last element of one list to the start of another. Waits if the list is empty.");
@@ -59,7 +57,7 @@ fn blmove(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     if transfer(cx, args.at(1), from, args.at(2), to)? {
         cx.propagate(&[b"LMOVE", args.at(1), args.at(2), args.at(3), args.at(4)]);
     } else {
-        cx.wait(&[args.at(1)], timeout, TimeoutReply::Null);
+        cx.wait(&[args.at(1)], timeout, ReplyWriter::null);
     }
     Ok(())
 }
@@ -69,7 +67,7 @@ fn brpoplpush(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     if transfer(cx, args.at(1), End::Back, args.at(2), End::Front)? {
         cx.propagate(&[b"RPOPLPUSH", args.at(1), args.at(2)]);
     } else {
-        cx.wait(&[args.at(1)], timeout, TimeoutReply::Null);
+        cx.wait(&[args.at(1)], timeout, ReplyWriter::null);
     }
     Ok(())
 }

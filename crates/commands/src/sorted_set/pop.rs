@@ -2,6 +2,7 @@
 //!
 //! ZMPOP and the blocking forms are propagated as the ZPOPMIN or ZPOPMAX that they performed.
 
+use quorate_resp::ReplyWriter;
 use quorate_values::listpack::Item;
 
 use super::SORTED_SET;
@@ -9,7 +10,7 @@ use super::reply::Scores;
 use crate::Arity::AtLeast;
 use crate::args::parse_pop;
 use crate::exec::as_zset;
-use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec, Split, Timeout, TimeoutReply};
+use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec, Split, Timeout};
 
 const POPPING: Spec = SORTED_SET
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_DELETE)])
@@ -171,7 +172,7 @@ fn bzmpop(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let (keys, end, count) = parse_pop(args, 2, &ENDS)?;
     let timeout = Timeout::seconds(args, 1, cx.now)?;
     if !take_from_first(cx, keys, end, count)? {
-        cx.wait(keys, timeout, TimeoutReply::NullArray);
+        cx.wait(keys, timeout, ReplyWriter::null_array);
     }
     Ok(())
 }
@@ -190,7 +191,7 @@ fn bzpop(cx: &mut Exec<'_, '_>, args: Args<'_>, end: End) -> Outcome {
         cx.propagate(&[end.command(), key]);
         return Ok(());
     }
-    cx.wait(keys, timeout, TimeoutReply::NullArray);
+    cx.wait(keys, timeout, ReplyWriter::null_array);
     Ok(())
 }
 

@@ -12,7 +12,7 @@ use quorate_values::stream::{ConsumerNumber, Owner, Pending, StreamId};
 
 use super::{Reader, STREAM, delivered_again, ids, no_group, reply};
 use crate::Arity::AtLeast;
-use crate::block::{Block, Timeout, TimeoutReply};
+use crate::block::{Block, Timeout};
 use crate::exec::as_stream;
 use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec, Split};
 
@@ -113,7 +113,7 @@ impl<'a> Request<'a> {
 
     /// The wait of this request if it has found nothing.
     pub(crate) fn wait(&self, timeout: Timeout) -> Block {
-        let block = Block::new(self.keys, timeout, TimeoutReply::NullArray);
+        let block = Block::new(self.keys, timeout);
         Block { wakes_on_loss: self.group.is_some(), polls: self.min_idle.is_some(), ..block }
     }
 

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use quorate_acl::User;
-use quorate_commands::{Args, Block, CommandError, Group, Timeout, TimeoutReply};
+use quorate_commands::{Args, Block, CommandError, Group, Timeout};
 use quorate_keyspace::{Db, Holder, KeyView, SlotSet, Ticket};
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_stdx::UnixMs;
@@ -37,8 +37,6 @@ pub struct Waiter {
     /// The client uses TLS, so that redirections name TLS ports.
     is_encrypted: bool,
     timeout: Timeout,
-    /// The reply when the timeout has passed.
-    on_timeout: TimeoutReply,
     /// It replies with an error when one of its keys is removed or changes its type.
     wakes_on_loss: bool,
     /// It may be served without a change of its keys, so the upkeep thread runs it again in each round.
@@ -70,11 +68,7 @@ impl Waiter {
     /// The reply when the timeout has passed.
     pub fn vain_reply(&self) -> Vec<u8> {
         let mut reply = Vec::new();
-        let mut writer = ReplyWriter::new(&mut reply, self.protocol);
-        match self.on_timeout {
-            TimeoutReply::Null => writer.null(),
-            TimeoutReply::NullArray => writer.null_array(),
-        }
+        ReplyWriter::new(&mut reply, self.protocol).null_array();
         reply
     }
 
@@ -239,7 +233,6 @@ pub fn begin(
         slots,
         is_encrypted: session.socket.is_encrypted(),
         timeout: block.timeout,
-        on_timeout: block.reply,
         wakes_on_loss: block.wakes_on_loss,
         polls: block.polls,
         over: AtomicBool::new(false),
