@@ -103,11 +103,6 @@ impl<'a> ReplyWriter<'a> {
         self.protocol
     }
 
-    /// Changes the version from here on (HELLO, `redis.setresp`).
-    pub fn set_protocol(&mut self, protocol: Protocol) {
-        self.protocol = protocol;
-    }
-
     /// Bytes in the buffer, earlier replies included.
     pub fn len(&self) -> usize {
         self.out.len()
