@@ -38,7 +38,10 @@ fn clippy() -> Option<PathBuf> {
 /// Cargo for every command that builds, or uses the build.
 pub(crate) fn cargo() -> Command {
     let mut command = workspace::cargo();
-    command.envs(clippy().map(|driver| ("RUSTC_WORKSPACE_WRAPPER", driver)));
+    if let Some(driver) = clippy() {
+        command.env("QUORATE_CLIPPY", driver);
+        command.env("RUSTC_WORKSPACE_WRAPPER", workspace::root().join("xtask/compiler.sh"));
+    }
     command
 }
 
