@@ -92,8 +92,10 @@ fn spawn(step: &Step) -> Result<Tally> {
     let _ = fs::remove_file(&report);
     // The build replaces this program's file.
     let program = format!("/proc/{}/exe", std::process::id());
-    let mut command = Command::new("nice");
-    command.args(["-n", if step.lane == Lane::Idle { "19" } else { "0" }, &program, "ci", step.name, "--report"]);
+    // An idle process yields to each server that wakes up. With `nice`, it would finish its time slice first.
+    let policy = if step.lane == Lane::Idle { "--idle" } else { "--other" };
+    let mut command = Command::new("chrt");
+    command.args([policy, "0", &program, "ci", step.name, "--report"]);
     command.envs(build::SETTINGS);
     let out = File::create(&log)?;
     if step.lane == Lane::Main {
@@ -101,7 +103,7 @@ fn spawn(step: &Step) -> Result<Tally> {
     } else {
         command.stdout(out.try_clone()?).stderr(out);
     }
-    let status = command.arg(&report).status().context("can't start nice")?;
+    let status = command.arg(&report).status().context("can't start chrt; install util-linux")?;
     let tally = fs::read(&report).ok().and_then(|text| serde_json::from_slice::<Tally>(&text).ok());
     let verdict = if tally.as_ref().is_some_and(|tally| tally.failed.is_empty()) { "done" } else { "FAILED" };
     let printed = fs::read(&log)?;
