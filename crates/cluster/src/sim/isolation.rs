@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_stdx::Mono;
 
-use super::swarm::Swarm;
+use super::checks::ensure;
 use super::world::{Fault, What, World};
 use crate::Followers;
 
@@ -35,11 +35,16 @@ pub(super) struct Ledger {
     accepted: Vec<Write>,
     /// By primary and replica: the number of acknowledged writes, and when it last grew.
     acks: BTreeMap<(usize, usize), (usize, Mono)>,
-    /// Hosts whose processes stand still, and until when.
-    pub(super) frozen: BTreeMap<usize, Mono>,
+    /// The process of the first host stands still until this time.
+    frozen_until: Mono,
 }
 
 impl World {
+    /// How much longer the process of a host stands still.
+    pub(super) fn standstill(&self, host: usize) -> Duration {
+        if host == 0 { self.ledger.frozen_until.since(self.now) } else { Duration::ZERO }
+    }
+
     /// What a primary knows of its replicas. The connection to a host that is cut off or without power stays open.
     pub(super) fn followers(&self, host: usize) -> Followers {
         let written = self.ledger.held.get(host).map_or(0, Vec::len);
@@ -56,18 +61,15 @@ impl World {
 
     /// The replicas in reach acknowledge the writes that they have.
     pub(super) fn ask_replicas(&mut self, host: usize) {
-        let Some(incarnation) = self.processes[host].as_ref().map(|process| process.incarnation) else { return };
+        let Some(party) = self.party(host) else { return };
         for replica in self.in_sync(host) {
-            let count = self.ledger.held[replica].len();
-            let there = self.delay();
-            let at = self.now + there + self.delay();
-            self.at(at, What::Acked { host, incarnation, replica, count });
+            let delay = self.delay() + self.delay();
+            self.after(delay, party, What::Acked { replica, writes: self.ledger.held[replica].len() });
         }
     }
 
-    pub(super) fn on_acked(&mut self, host: usize, incarnation: u64, replica: usize, count: usize) {
-        let is_there = self.processes[host].as_ref().is_some_and(|process| process.incarnation == incarnation);
-        if !is_there || !self.can_talk(host, replica) {
+    pub(super) fn on_acked(&mut self, host: usize, replica: usize, count: usize) {
+        if !self.can_talk(host, replica) {
             return;
         }
         let now = self.now;
@@ -79,25 +81,19 @@ impl World {
 
     /// Whether a client can write to a host now. This is the check of a network thread.
     fn accepts(&mut self, host: usize) -> bool {
-        let now = self.now;
-        if self.ledger.frozen.get(&host).is_some_and(|until| *until > now + LEAD) {
+        let serves = self.processes[host].as_ref().is_some_and(|process| process.takes_writes_to(SLOT));
+        if !serves || self.standstill(host) > LEAD {
             return false;
         }
-        let process = self.processes[host].as_ref().filter(|process| process.takes_writes());
-        let Some(process) = process else { return false };
-        let serves = process.map.as_ref().is_some_and(|map| map.is_ok && map.is_ours(SLOT) && !map.is_held(SLOT));
-        if !serves {
-            return false;
-        }
-        if process.machine.writable_until().is_some_and(|until| now >= until) {
+        if self.node(host).writable_until().is_some_and(|until| self.now >= until) {
             self.replicate(host);
         }
-        self.processes[host].as_ref().is_some_and(|process| !process.machine.holds_writes())
+        self.is(host, |node| !node.holds_writes())
     }
 
     /// Clients write to each host that accepts it. The replicas in reach get everything that their primary has.
     fn write_everywhere(&mut self) {
-        for host in 0..self.processes.len() {
+        for host in self.all() {
             if self.accepts(host) {
                 let write = (self.now, host);
                 self.ledger.held[host].push(write);
@@ -117,108 +113,94 @@ impl World {
         }
     }
 
-    /// The longest time between two writes that a host accepted after `since`.
-    fn longest_pause(&self, host: usize, since: Mono) -> Duration {
-        let times = self.ledger.accepted.iter().filter(|(at, by)| *by == host && *at >= since).map(|(at, _)| *at);
-        let (mut last, mut longest) = (since, Duration::ZERO);
-        for at in times.chain([self.now]) {
-            longest = longest.max(at.since(last));
-            last = at;
-        }
-        longest
+    /// Checks the times between the writes that the first host has accepted after `since`.
+    fn check_pause(&self, since: Mono) -> Result<(), String> {
+        let times = self.ledger.accepted.iter().filter(|(at, by)| *by == 0 && *at >= since).map(|(at, _)| *at);
+        let mut last = since;
+        times.chain([self.now]).try_for_each(|at| {
+            let pause = at.since(std::mem::replace(&mut last, at));
+            ensure(pause <= PAUSE_MAX, || format!("writes waited for {pause:?} although no other node could lead"))
+        })
     }
 
     /// Checks that the owner of the slot has the accepted writes, except for those of at most this time.
     fn check_loss(&self, allowed: Duration) -> Result<(), String> {
-        let owns = |host: &usize| self.machine(*host).is_some_and(|machine| machine.owner(SLOT) == Some(machine.id()));
-        let owner = (0..self.processes.len()).find(owns).ok_or("the slot has no owner")?;
+        let owner = self.owner(SLOT)?;
         let held: BTreeSet<Write> = self.ledger.held[owner].iter().copied().collect();
         let lost: Vec<&Write> = self.ledger.accepted.iter().filter(|write| !held.contains(write)).collect();
-        match STEP * lost.len() as u32 <= allowed {
-            true => Ok(()),
-            false => Err(format!("{} writes were lost, from {:?} to {:?}", lost.len(), lost.first(), lost.last())),
-        }
+        ensure(STEP * lost.len() as u32 <= allowed, || {
+            format!("{} writes were lost, from {:?} to {:?}", lost.len(), lost.first(), lost.last())
+        })
     }
-}
 
-impl Swarm {
     /// Lets clients write for this long.
     fn write_for(&mut self, time: Duration) -> Result<(), String> {
-        let end = self.world.now + time;
-        while self.world.now < end {
+        let end = self.now + time;
+        while self.now < end {
             self.pass(STEP)?;
-            self.world.write_everywhere();
+            self.write_everywhere();
         }
         Ok(())
     }
 
     pub(super) fn play_isolation(&mut self) -> Result<(), String> {
-        self.form()?;
+        self.config.full_coverage = false;
+        let (primaries, replicas) = self.draw_size(3..6);
+        self.form_of(primaries, replicas)?;
         let hosts = self.hosts();
-        self.world.ledger.held = vec![Vec::new(); hosts];
-        (0..hosts).for_each(|host| self.world.ask_replicas(host));
+        self.ledger.held = vec![Vec::new(); hosts];
+        (0..hosts).for_each(|host| self.ask_replicas(host));
         self.write_for(Duration::from_secs(1))?;
-        let length = Duration::from_millis(100 + self.rng.below(4000));
+        let length = self.dice.millis(100..4100);
         let mut allowed = Duration::ZERO;
-        match self.rng.below(4) {
+        match self.dice.index(4) {
             0 => self.lose_replica(length)?,
             1 => self.stand_still(length)?,
             _ => {
                 self.cut_off(length)?;
-                allowed = self.world.config().unreplicated_max + MARGIN;
+                allowed = self.config.unreplicated_max + MARGIN;
             }
         }
         self.write_for(Duration::from_secs(2))?;
-        self.await_lasting("all to agree", Swarm::agrees)?;
-        let count = self.world.ledger.accepted.len();
+        self.await_agreement()?;
+        let count = self.ledger.accepted.len();
         self.write_for(Duration::from_secs(1))?;
-        if self.world.ledger.accepted.len() == count {
-            return Err("no host accepts writes although all agree".into());
-        }
-        self.world.check_loss(allowed)
+        ensure(self.ledger.accepted.len() > count, || "no host accepts writes although all agree".into())?;
+        self.check_loss(allowed)
     }
 
     /// The host of the first primary's replica loses power. That must not disturb clients.
     fn lose_replica(&mut self, length: Duration) -> Result<(), String> {
-        let (begun, replica) = (self.world.now, self.primaries);
-        self.world.fault_at(begun, Fault::PowerOff(replica));
+        let (begun, replica) = (self.now, self.primaries);
+        self.fault_at(begun, Fault::PowerOff(replica));
         self.write_for(length)?;
         self.check_pause(begun)?;
-        self.world.fault_at(self.world.now, Fault::Start { host: replica, keeps_data: true });
+        self.fault_now(Fault::Start { host: replica, keeps_data: true });
         Ok(())
     }
 
     /// The first primary stands still, and a client's request is the first thing that it sees afterwards.
     fn stand_still(&mut self, length: Duration) -> Result<(), String> {
-        if self.rng.below(2) == 0 {
+        if self.dice.one_in(2) {
             // Nobody writes, so the replicas have everything.
             self.pass(Duration::from_millis(200))?;
         }
-        let until = self.world.now + length + LEAD;
-        self.world.ledger.frozen.insert(0, until);
+        self.ledger.frozen_until = self.now + length + LEAD;
         self.write_for(length)
     }
 
     /// The first primary and a random part of the others are cut off from the rest.
     fn cut_off(&mut self, length: Duration) -> Result<(), String> {
-        let begun = self.world.now;
-        let hosts = 0..self.hosts();
-        let side: BTreeSet<usize> = hosts.filter(|host| *host == 0 || self.rng.below(3) == 0).collect();
+        let begun = self.now;
+        let mut side = self.dice.third_of(1..self.hosts());
+        side.insert(0);
         let has_majority = side.iter().filter(|host| **host < self.primaries).count() > self.primaries / 2;
-        self.world.fault_at(begun, Fault::Partition(side));
+        self.fault_at(begun, Fault::Partition(side));
         self.write_for(length)?;
         if has_majority {
             self.check_pause(begun)?;
         }
-        self.world.fault_at(self.world.now, Fault::Heal);
+        self.fault_now(Fault::Heal);
         Ok(())
-    }
-
-    fn check_pause(&self, since: Mono) -> Result<(), String> {
-        let pause = self.world.longest_pause(0, since);
-        match pause <= PAUSE_MAX {
-            true => Ok(()),
-            false => Err(format!("writes waited for {pause:?} although no other node could lead")),
-        }
     }
 }

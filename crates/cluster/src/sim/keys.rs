@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use quorate_stdx::Mono;
 
-use super::transfers::Party;
-use super::world::World;
+use super::world::{Party, World};
 use crate::{Input, ReplicaStatus, SlotStates, Slots};
 
 /// Keys as pairs of a slot and a number.
@@ -19,9 +18,10 @@ pub(super) type Keys = BTreeSet<(u16, u32)>;
 const WRITES: u64 = 10;
 
 /// The state of a replica's sync with its primary.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Sync {
     /// The replica has not reached its primary yet.
+    #[default]
     None,
     /// The replica receives a snapshot from this process until this time.
     Full(Party, Mono),
@@ -44,7 +44,7 @@ impl World {
 
     /// A primary writes. A replica gets the data of its primary, if it can reach it.
     pub(super) fn replicate(&mut self, host: usize) {
-        let now = self.now;
+        let (now, is_ok) = (self.now, self.node(host).is_ok());
         let is_linked = self.sync(host);
         let mut followers = self.followers(host);
         if self.process(host).disk != crate::DiskHealth::Works {
@@ -52,8 +52,7 @@ impl World {
             followers.count = self.in_sync(host).len();
         }
         let process = self.process(host);
-        let hangs_since = process.hangs_since;
-        if process.following.is_none() && hangs_since.is_none() && process.machine.is_ok() && !process.is_paused {
+        if process.following.is_none() && is_ok && process.takes_writes() {
             process.offset += WRITES;
             process.has_data = true;
         }
@@ -65,7 +64,7 @@ impl World {
             is_linked,
             linked_at: process.linked_at,
             has_data: process.has_data,
-            rests_for: hangs_since.map_or(Duration::ZERO, |since| now.since(since)),
+            rests_for: process.hangs_since.map_or(Duration::ZERO, |since| now.since(since)),
             disk: process.disk,
             has_history: is_linked,
             syncs: process.syncs,
@@ -106,7 +105,7 @@ impl World {
     fn is_refused(&mut self, host: usize, primary: usize) -> bool {
         let is_related = self.histories[host] == self.histories[primary];
         let needs_snapshot = !is_related || self.process(host).offset > self.process(primary).offset;
-        needs_snapshot && !self.process(primary).machine.may_lead()
+        needs_snapshot && !self.node(primary).may_lead()
     }
 
     /// Whether the full sync has ended. Starts one if there is none.
@@ -115,7 +114,7 @@ impl World {
         let ends = match sync {
             Sync::Full(from, ends) if from == source => ends,
             _ if self.longest_sync.is_zero() => self.now,
-            _ => self.now + Duration::from_micros(self.rng.below(self.longest_sync.as_micros() as u64)),
+            _ => self.now + self.rng.micros(0..self.longest_sync.as_micros() as u64),
         };
         self.process(host).sync = Sync::Full(source, ends);
         self.now >= ends
@@ -128,7 +127,7 @@ impl World {
             let process = self.processes[*replica].as_ref();
             process.is_some_and(|process| process.sync == Sync::Stream(source)) && self.can_talk(host, *replica)
         };
-        (0..self.processes.len()).filter(is_in_sync).collect()
+        self.all().filter(is_in_sync).collect()
     }
 
     /// Changes the keys of a primary and of its replicas in sync.

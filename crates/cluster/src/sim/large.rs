@@ -5,9 +5,6 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use quorate_stdx::Rng;
-
-use super::swarm::Swarm;
 use super::world::{Fault, World};
 use crate::node::Node;
 use crate::{Address, Config, Epoch, NodeFlags, NodeId, NodesConf, SLOTS, SavedNode};
@@ -27,56 +24,35 @@ const MARGIN: f64 = 48.0;
 /// Points in time, with the number of nodes that knew of the failure by then.
 type Curve = Vec<(Duration, usize)>;
 
-pub(crate) struct Report {
-    pub(crate) text: String,
-    /// The same curves as SVG.
-    pub(crate) svg: String,
-    pub(crate) crash: Duration,
-    pub(crate) silence: Duration,
-    pub(crate) replaced: Duration,
-    pub(crate) settled: Duration,
-}
-
-/// Measures a cluster of `hosts` nodes, half of them replicas, at the default node timeout.
-pub(crate) fn report(hosts: usize, seed: u64) -> Result<Report, String> {
-    let mut rng = Rng::new(seed);
-    let config = Config::default();
-    let timeout = config.node_timeout;
-    let mut world = World::new(hosts, config, rng.next_u64());
+/// Measures a cluster in which half of the nodes are replicas, at the default node timeout. Prints the results, and draws them
+/// into the file SIM_SVG: `cargo xtask cluster large`.
+#[test]
+fn a_large_cluster_agrees_on_a_failure_and_settles_after_a_cut() -> Result<(), String> {
+    let hosts: usize = std::env::var("SIM_NODES").ok().and_then(|nodes| nodes.parse().ok()).unwrap_or(20);
+    let mut world = World::new(1, Config::default());
+    let timeout = world.config.node_timeout;
+    world.lay_out(hosts / 2, 1, hosts % 2);
     world.is_large = true;
-    let mut swarm = Swarm {
-        length: Duration::ZERO,
-        world,
-        primaries: hosts / 2,
-        replicas: 1,
-        rng,
-        has_faults: false,
-        is_lopsided: false,
-    };
-    start_formed(&mut swarm)?;
-    swarm.world.traffic = Some((0, 0));
-    swarm.pass(QUIET)?;
-    let (packets, bytes) = swarm.world.traffic.take().unwrap_or_default();
+    start_formed(&mut world)?;
+    world.traffic = Some((0, 0));
+    world.pass(QUIET)?;
+    let (packets, bytes) = world.traffic.take().unwrap_or_default();
     let a_node = |sum: u64| sum as f64 / QUIET.as_secs_f64() / hosts as f64;
     let (packets, bytes) = (a_node(packets), a_node(bytes));
-    let crash = watch(&mut swarm, 0, Fault::Crash(0), timeout)?;
-    swarm.world.fault_at(swarm.world.now, Fault::Start { host: 0, keeps_data: true });
-    swarm.await_all("all to agree again", Swarm::agrees)?;
-    let silence = watch(&mut swarm, 1, Fault::PowerOff(1), timeout)?;
-    swarm.world.fault_at(swarm.world.now, Fault::Start { host: 1, keeps_data: true });
-    swarm.await_all("all to agree again", Swarm::agrees)?;
+    let crash = watch(&mut world, 0, Fault::Crash(0), timeout)?;
+    let silence = watch(&mut world, 1, Fault::PowerOff(1), timeout)?;
     // The third never contains both a primary and its replica.
-    let is_in_third = |host: &usize| (host % swarm.primaries + host / swarm.primaries).is_multiple_of(3);
+    let is_in_third = |host: &usize| (host % world.primaries + host / world.primaries).is_multiple_of(3);
     let third: BTreeSet<usize> = (0..hosts).filter(is_in_third).collect();
-    let replaced = watch_cut(&mut swarm, third, timeout)?;
-    swarm.pass((timeout * CUT_OFF).saturating_sub(replaced))?;
-    let healed = swarm.world.now;
-    swarm.world.fault_at(healed, Fault::Heal);
-    swarm.await_all("all to agree after the cut", Swarm::agrees)?;
-    let settled = swarm.world.now.since(healed);
+    let replaced = watch_cut(&mut world, third, timeout)?;
+    world.pass((timeout * CUT_OFF).saturating_sub(replaced))?;
+    let healed = world.now;
+    world.fault_at(healed, Fault::Heal);
+    world.await_all("all to agree after the cut", World::agrees)?;
+    let settled = world.now.since(healed);
     let time = |curve: &Curve, part: f64| reached(curve, (hosts as f64 * part) as usize);
-    let mut text = format!("{hosts} nodes, half of them replicas, cluster-node-timeout {} s\n\n", timeout.as_secs());
-    let mut line = |name: &str, value: String| _ = writeln!(text, "{name:<58} {value}");
+    println!("{hosts} nodes, half of them replicas, cluster-node-timeout {} s\n", timeout.as_secs());
+    let line = |name: &str, value: String| println!("{name:<58} {value}");
     line("packets a node and second, while nothing happens", format!("{packets:.1}"));
     line("KiB a node and second", format!("{:.1}", bytes / 1024.0));
     for (name, curve) in [("a process dies", &crash), ("a machine falls silent", &silence)] {
@@ -85,18 +61,28 @@ pub(crate) fn report(hosts: usize, seed: u64) -> Result<Report, String> {
     }
     line("a third is cut off: others lead for all of its primaries after", format!("{replaced:.2?}"));
     line("a third was cut off: all agree again after", format!("{settled:.2?}"));
-    plot(&mut text, "nodes that know that a process has died", &crash, hosts);
-    plot(&mut text, "nodes that know that a machine is silent", &silence, hosts);
+    plot("nodes that know that a process has died", &crash, hosts);
+    plot("nodes that know that a machine is silent", &silence, hosts);
     let svg = picture(hosts, &[("a process dies", &crash), ("a machine falls silent", &silence)]);
-    Ok(Report { text, svg, crash: time(&crash, 0.999), silence: time(&silence, 0.999), replaced, settled })
+    assert!(svg.contains("<polyline") && svg.ends_with("</svg>\n"));
+    if let Some(path) = std::env::var_os("SIM_SVG") {
+        std::fs::write(&path, &svg).expect("the plot's place can be written to");
+        println!("\ndrawn: {}", path.display());
+    }
+    assert!(time(&crash, 0.999) < Duration::from_secs(1));
+    assert!(time(&silence, 0.999) < timeout * 3 / 2);
+    // In a cluster of a thousand nodes, the replicas of 167 primaries take turns.
+    assert!(replaced < timeout * 5 / 2);
+    assert!(settled < timeout * 3);
+    Ok(())
 }
 
 /// Starts nodes that know each other from their files. Introducing them to each other would take far longer than the measurement.
-fn start_formed(swarm: &mut Swarm) -> Result<(), String> {
-    let (hosts, primaries) = (swarm.hosts(), swarm.primaries);
-    let ids: Vec<NodeId> = (0..hosts).map(|_| NodeId::random(&mut swarm.rng)).collect();
+fn start_formed(world: &mut World) -> Result<(), String> {
+    let (hosts, primaries) = (world.hosts(), world.primaries);
+    let ids: Vec<NodeId> = (0..hosts).map(|_| NodeId::random(&mut world.dice.0)).collect();
     let node = |host: usize| {
-        let Address { ip, port, bus_port, .. } = World::address_for_meet(host);
+        let Address { ip, port, bus_port, .. } = world.address(host);
         let known = SavedNode { ip, port, bus_port, ..SavedNode::new(ids[host]) };
         if host >= primaries {
             return SavedNode { flags: NodeFlags::REPLICA, primary: Some(ids[host % primaries]), ..known };
@@ -111,60 +97,37 @@ fn start_formed(swarm: &mut Swarm) -> Result<(), String> {
         nodes[host].flags = nodes[host].flags.and(NodeFlags::MYSELF);
         let current_epoch = Epoch(primaries as u64);
         let conf = NodesConf { nodes, current_epoch, ..NodesConf::default() };
-        swarm.world.disks[host] = Some(conf);
-        swarm.world.members.insert(host);
-        swarm.world.start(host, true);
+        world.disks[host] = Some(conf);
+        world.start(host, true);
     }
-    swarm.await_all("a cluster that works", |swarm| {
-        (0..swarm.hosts()).all(|host| swarm.world.machine(host).is_some_and(crate::Cluster::is_ok))
-    })?;
+    world.await_all("a cluster that works", |world| world.running().all(crate::Cluster::is_ok))?;
     // By then, every node has heard every other one.
-    swarm.pass(Config::default().node_timeout)
+    world.pass(Config::default().node_timeout)
 }
 
-/// Applies a fault to a host, and counts the nodes that mark it as failed until all others do.
-fn watch(swarm: &mut Swarm, host: usize, fault: Fault, timeout: Duration) -> Result<Curve, String> {
-    let victim = swarm.world.id(host);
-    let begun = swarm.world.now;
-    swarm.world.fault_at(begun, fault);
+/// Applies a fault to a host, and counts the nodes that mark it as failed until all others do. Then the host returns.
+fn watch(world: &mut World, host: usize, fault: Fault, timeout: Duration) -> Result<Curve, String> {
+    let victim = world.id(host);
+    let begun = world.now;
+    world.fault_at(begun, fault);
     let mut curve = Curve::new();
-    loop {
-        swarm.pass(LOOK)?;
-        let knows = |index: &usize| {
-            let machine = swarm.world.machine(*index);
-            machine.is_some_and(|machine| machine.nodes.get(victim).is_some_and(Node::is_failed))
-        };
-        let known = (0..swarm.hosts()).filter(knows).count();
-        let spent = swarm.world.now.since(begun);
-        curve.push((spent, known));
-        if known + 1 >= swarm.hosts() {
-            return Ok(curve);
-        }
-        if spent > timeout * 6 {
-            return Err(format!("{known} nodes know after {spent:?}"));
-        }
-    }
+    world.time_until("all to know of the failure", LOOK, timeout * 6, |world| {
+        let known = world.running().filter(|machine| machine.nodes.get(victim).is_some_and(Node::is_failed)).count();
+        curve.push((world.now.since(begun), known));
+        known + 1 >= world.hosts()
+    })?;
+    world.fault_now(Fault::Start { host, keeps_data: true });
+    world.await_all("all to agree again", World::agrees)?;
+    Ok(curve)
 }
 
 /// Cuts hosts off, and waits until all primaries among them are replaced, in the view of one of the other nodes.
-fn watch_cut(swarm: &mut Swarm, cut: BTreeSet<usize>, timeout: Duration) -> Result<Duration, String> {
-    let lost: BTreeSet<NodeId> = cut.iter().map(|host| swarm.world.id(*host)).collect();
-    let witness = (0..swarm.hosts()).find(|host| !cut.contains(host)).expect("two thirds are left");
-    let begun = swarm.world.now;
-    swarm.world.fault_at(begun, Fault::Partition(cut));
-    loop {
-        swarm.pass(LOOK)?;
-        let leads = |node: &Node| node.leads_shard() && lost.contains(&node.id);
-        let left =
-            swarm.world.machine(witness).map_or(0, |machine| machine.nodes.iter().filter(|node| leads(node)).count());
-        let spent = swarm.world.now.since(begun);
-        if left == 0 {
-            return Ok(spent);
-        }
-        if spent > timeout * 6 {
-            return Err(format!("{left} primaries that were cut off are not replaced after {spent:?}"));
-        }
-    }
+fn watch_cut(world: &mut World, cut: BTreeSet<usize>, timeout: Duration) -> Result<Duration, String> {
+    let lost: BTreeSet<NodeId> = cut.iter().map(|host| world.id(*host)).collect();
+    let witness = (0..world.hosts()).find(|host| !cut.contains(host)).expect("two thirds are left");
+    world.fault_now(Fault::Partition(cut));
+    let leads = |node: &Node| node.leads_shard() && lost.contains(&node.id);
+    world.time_until("new primaries", LOOK, timeout * 6, |world| !world.node(witness).nodes.iter().any(leads))
 }
 
 fn reached(curve: &Curve, count: usize) -> Duration {
@@ -173,12 +136,12 @@ fn reached(curve: &Curve, count: usize) -> Duration {
 }
 
 /// Draws up to about twenty bars, one for each point in time.
-fn plot(text: &mut String, name: &str, curve: &Curve, hosts: usize) {
-    let _ = writeln!(text, "\n{name}");
+fn plot(name: &str, curve: &Curve, hosts: usize) {
+    println!("\n{name}");
     let first = curve.iter().position(|(_, known)| *known > 0).unwrap_or(0).saturating_sub(1);
     let shown = &curve[first..];
     for (time, known) in shown.iter().step_by(shown.len().div_ceil(20).max(1)).chain(curve.last()) {
-        let _ = writeln!(text, "{:>9.2} s |{:<WIDTH$}| {known}", time.as_secs_f64(), "#".repeat(known * WIDTH / hosts));
+        println!("{:>9.2} s |{:<WIDTH$}| {known}", time.as_secs_f64(), "#".repeat(known * WIDTH / hosts));
     }
 }
 

@@ -10,7 +10,6 @@ impl World {
         if self.members.contains(&host) {
             return;
         }
-        self.members.insert(host);
         self.start(host, false);
         self.meet_somebody(host);
     }
@@ -20,12 +19,12 @@ impl World {
         let is_free = |machine: &Cluster| {
             machine.myself().is_primary() && machine.myself().slots.is_empty() && machine.imports.is_empty()
         };
-        let Some(machine) = self.machine(host).filter(|machine| is_free(machine)) else { return };
+        let Some(machine) = self.machines[host].as_ref().filter(|machine| is_free(machine)) else { return };
         let leading: Vec<NodeId> = machine.nodes.iter().filter(|node| node.leads_shard()).map(|node| node.id).collect();
         if leading.is_empty() {
             return;
         }
-        let primary = leading[self.rng.below(leading.len() as u64) as usize];
+        let primary = leading[self.rng.index(leading.len())];
         self.order(host, Order::Replicate { primary, is_empty: true });
     }
 
@@ -43,36 +42,32 @@ impl World {
 
     /// Whether no node sees slots of this one or exports any to it, and its primary, if it has one, runs.
     fn may_leave(&self, host: usize) -> bool {
-        let Some(machine) = self.machine(host) else { return false };
+        let Some(machine) = self.machines[host].as_ref() else { return false };
         let id = machine.id();
-        let running = || (0..self.processes.len()).filter_map(|host| self.machine(host));
-        let is_fine = |primary: NodeId| running().any(|other| other.id() == primary && other.myself().leads_shard());
+        let is_fine =
+            |primary: NodeId| self.running().any(|other| other.id() == primary && other.myself().leads_shard());
         let is_spare = match machine.myself().primary() {
             Some(primary) => is_fine(primary) && !machine.nodes[primary].is_failed(),
             None => machine.imports.is_empty(),
         };
         let owns = |other: &Cluster| other.nodes.get(id).is_some_and(|node| !node.slots.is_empty());
         let exports_to_it = |other: &Cluster| other.exports.values().any(|export| export.to == id);
-        is_spare && self.members.len() > 4 && !running().any(|other| owns(other) || exports_to_it(other))
+        is_spare && self.members.len() > 4 && !self.running().any(|other| owns(other) || exports_to_it(other))
     }
 
     fn forget(&mut self, id: NodeId) {
-        for host in self.members.clone() {
-            if self.machine(host).is_some_and(|machine| machine.knows(id)) {
-                self.order(host, Order::Forget(id));
-            }
+        for host in self.hosts_where(|node| node.knows(id)) {
+            self.order(host, Order::Forget(id));
         }
     }
 
     fn meet_somebody(&mut self, host: usize) {
-        let belongs = |other: &usize| self.machine(*other).is_some_and(|machine| !is_astray(machine));
-        let others: Vec<usize> =
-            self.members.iter().copied().filter(|other| *other != host && belongs(other)).collect();
+        let others = self.hosts_where(|node| !is_astray(node));
         if others.is_empty() {
             return;
         }
-        let through = others[self.rng.below(others.len() as u64) as usize];
-        self.order(host, Order::Meet { address: World::address_for_meet(through) });
+        let through = others[self.rng.index(others.len())];
+        self.order(host, Order::Meet { address: self.address(through) });
     }
 
     /// Repeats commands that may have failed: members forget the nodes that have left, and nodes that know no member meet one.
@@ -80,10 +75,8 @@ impl World {
         for id in self.left.clone() {
             self.forget(id);
         }
-        for host in self.members.clone() {
-            if self.machine(host).is_some_and(is_astray) {
-                self.meet_somebody(host);
-            }
+        for host in self.hosts_where(is_astray) {
+            self.meet_somebody(host);
         }
     }
 }

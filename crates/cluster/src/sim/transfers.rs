@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::world::{What, World};
+use super::checks::ensure;
+use super::world::{Party, What, World};
 use crate::{Answer, Epoch, ExportNews, Input, NodeId, Order, OrderId, Output, SLOTS, Slots, TransferId};
 
 /// Time until silence is noticed.
@@ -14,76 +15,64 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// Only every 512th slot holds keys.
 const STRIDE: usize = 512;
 
-/// A process. The incarnation tells it from a later process on the same host.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Party {
-    host: usize,
-    incarnation: u64,
-}
-
 /// The connection of an export.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Export {
+pub(super) struct Export {
     to: usize,
     /// The process at the other end, once it has answered.
     peer: Option<Party>,
 }
 
-/// The content of a message, in either direction.
+/// A message from the source to the target.
 #[derive(Debug, Clone)]
-pub(crate) enum Freight {
+pub(super) enum Freight {
     Establish { from: NodeId, slots: Slots },
     Keys(BTreeMap<u16, u64>),
     Grant(Epoch),
     Ask { from: NodeId, slots: Slots },
-    News(ExportNews),
 }
 
-/// A message that is under way.
-#[derive(Debug, Clone)]
-pub(crate) struct Parcel {
-    id: TransferId,
-    source: Party,
-    to: usize,
-    freight: Freight,
+/// An event for the source of a migration. Only the last one is for the target.
+pub(super) enum Transfer {
+    /// Its message reaches this host.
+    Arrived(usize, Freight),
+    /// The answer of this host comes back.
+    Answered(usize, ExportNews),
+    Copied,
+    Lost,
+    ImportClosed,
 }
 
 impl World {
-    pub(super) fn party(&self, host: usize) -> Option<Party> {
-        self.processes[host].as_ref().map(|process| Party { host, incarnation: process.incarnation })
-    }
-
-    fn lives(&self, party: Party) -> bool {
-        self.party(party.host) == Some(party)
-    }
-
     /// Performs an output for migrations.
-    pub(super) fn perform_transfer(&mut self, host: usize, output: Output) {
-        let source = self.party(host).expect("it has just said so");
+    pub(super) fn perform_transfer(&mut self, source: Party, output: Output) {
+        let (host, from) = (source.host, self.id(source.host));
         match output {
             Output::StartExport { id, slots, ip, .. } => {
-                let to = World::host_of(&ip);
+                let to = self.host_at(&ip);
                 self.process(host).exports.insert(id, Export { to, peer: None });
-                let from = self.id(host);
-                self.dispatch(Parcel { id, source, to, freight: Freight::Establish { from, slots } });
+                self.dispatch(source, id, to, Freight::Establish { from, slots });
             }
             Output::HoldSlots { id } => self.hand(host, Input::SlotsHeld { id, offset: 0 }),
             Output::Drain { id, .. } => {
                 let Some(export) = self.process(host).exports.get(&id).copied() else { return };
-                let slots = self.machine(host).expect("it runs").exports[&id].slots.clone();
+                let slots = self.node(host).exports[&id].slots.clone();
                 let keys = self.data[host].iter().filter(|(slot, _)| slots.has(**slot));
                 let keys = keys.map(|(slot, count)| (*slot, *count)).collect();
-                self.dispatch(Parcel { id, source, to: export.to, freight: Freight::Keys(keys) });
+                self.dispatch(source, id, export.to, Freight::Keys(keys));
             }
             Output::Grant { id, epoch } => {
                 let Some(export) = self.process(host).exports.get(&id).copied() else { return };
-                self.dispatch(Parcel { id, source, to: export.to, freight: Freight::Grant(epoch) });
+                self.dispatch(source, id, export.to, Freight::Grant(epoch));
             }
             Output::AskVerdict { id, slots, ip, .. } => {
-                let from = self.id(host);
-                self.dispatch(Parcel { id, source, to: World::host_of(&ip), freight: Freight::Ask { from, slots } });
+                self.dispatch(source, id, self.host_at(&ip), Freight::Ask { from, slots });
             }
-            Output::EndExport { id } => self.close(source, id, self.delay_of_news(host, id)),
+            Output::EndExport { id } => {
+                let Some(export) = self.process(host).exports.remove(&id) else { return };
+                let after = if self.can_talk(host, export.to) { Duration::from_millis(1) } else { TIMEOUT };
+                self.close_import(id, export, after);
+            }
             Output::DropKeys(slots) => {
                 self.data[host].retain(|slot, _| !slots.has(*slot));
                 self.change_keys(host, |keys| keys.retain(|(slot, _)| !slots.has(*slot)));
@@ -92,62 +81,54 @@ impl World {
         }
     }
 
-    fn delay_of_news(&self, host: usize, id: TransferId) -> Duration {
-        let export = self.processes[host].as_ref().and_then(|process| process.exports.get(&id));
-        match export.is_some_and(|export| self.can_talk(host, export.to)) {
-            true => Duration::from_millis(1),
-            false => TIMEOUT,
+    /// The connection of an export is closed. The target notices this after the given time.
+    pub(super) fn close_import(&mut self, id: TransferId, export: Export, after: Duration) {
+        if let Some(peer) = export.peer {
+            self.after(after, peer, What::Transfer(id, Box::new(Transfer::ImportClosed)));
         }
     }
 
-    /// Closes the connection of an export. The target notices this after the given time.
-    fn close(&mut self, source: Party, id: TransferId, after: Duration) {
-        if !self.lives(source) {
-            return;
-        }
-        if let Some(Export { peer: Some(peer), .. }) = self.process(source.host).exports.remove(&id) {
-            self.at(self.now + after, What::ImportClosed { peer, id });
-        }
+    fn dispatch(&mut self, source: Party, id: TransferId, to: usize, freight: Freight) {
+        let is_slow = matches!(freight, Freight::Keys(_));
+        let delay = self.delay() + if is_slow { self.rng.millis(0..200) } else { Duration::ZERO };
+        self.after(delay, source, What::Transfer(id, Box::new(Transfer::Arrived(to, freight))));
     }
 
-    /// A process is gone, and its connections are closed.
-    pub(super) fn close_all(&mut self, exports: BTreeMap<TransferId, Export>, after: Duration) {
-        for (id, export) in exports {
-            if let Some(peer) = export.peer {
-                self.at(self.now + after, What::ImportClosed { peer, id });
+    pub(super) fn on_transfer(&mut self, party: Party, id: TransferId, event: Transfer) {
+        let host = party.host;
+        match (event, self.process(host).exports.get(&id).copied()) {
+            (Transfer::Arrived(to, _) | Transfer::Answered(to, _), _) if !self.can_talk(host, to) => {
+                self.lose(party, id)
             }
+            (Transfer::Arrived(to, freight), _) => self.arrive(party, id, to, freight),
+            (Transfer::Answered(_, news @ ExportNews::Verdict(_)), _) | (Transfer::Answered(_, news), Some(_)) => {
+                let has_begun = news == ExportNews::Accepted;
+                self.hand(host, Input::ExportProgress { id, news });
+                if has_begun && self.lives(party) {
+                    // The keys take a while. The writes that are counted follow when the source drains.
+                    let delay = self.rng.millis(10..2010);
+                    self.after(delay, party, What::Transfer(id, Box::new(Transfer::Copied)));
+                }
+            }
+            (Transfer::Copied, Some(Export { to, peer: Some(peer) }))
+                if self.lives(peer) && self.can_talk(host, to) =>
+            {
+                self.hand(host, Input::ExportProgress { id, news: ExportNews::Copied });
+            }
+            (Transfer::Copied, Some(_)) => self.lose(party, id),
+            (Transfer::Lost, Some(export)) => {
+                self.process(host).exports.remove(&id);
+                self.close_import(id, export, TIMEOUT);
+                self.hand(host, Input::ExportProgress { id, news: ExportNews::Broken("timed out".into()) });
+            }
+            (Transfer::ImportClosed, _) => self.hand(host, Input::ImportClosed { id }),
+            (Transfer::Answered(..) | Transfer::Copied | Transfer::Lost, None) => {}
         }
-    }
-
-    pub(super) fn on_import_closed(&mut self, peer: Party, id: TransferId) {
-        if self.lives(peer) {
-            self.hand(peer.host, Input::ImportClosed { id });
-        }
-    }
-
-    fn dispatch(&mut self, parcel: Parcel) {
-        let is_news = matches!(parcel.freight, Freight::News(_));
-        let slow = matches!(parcel.freight, Freight::Keys(_)) || is_news;
-        let delay = self.delay() + if slow { Duration::from_millis(self.rng.below(200)) } else { Duration::ZERO };
-        self.at(self.now + delay, What::Carried(Box::new(parcel)));
     }
 
     /// Delivers a message, unless a process or the connection is gone.
-    pub(super) fn arrive(&mut self, parcel: Parcel) {
-        let Parcel { id, source, to, freight } = parcel;
-        if !self.lives(source) {
-            return;
-        }
-        let reaches = self.can_talk(source.host, to);
-        if let Freight::News(news) = freight {
-            let is_open = self.process(source.host).exports.contains_key(&id) || matches!(news, ExportNews::Verdict(_));
-            return match reaches {
-                true if is_open => self.tell(source, id, news),
-                true => {}
-                false => self.lose(source, id),
-            };
-        }
-        let Some(target) = self.party(to).filter(|_| reaches) else { return self.lose(source, id) };
+    fn arrive(&mut self, source: Party, id: TransferId, to: usize, freight: Freight) {
+        let Some(target) = self.party(to) else { return self.lose(source, id) };
         let asks = matches!(freight, Freight::Ask { .. });
         if !asks {
             let Some(export) = self.process(source.host).exports.get_mut(&id) else { return };
@@ -156,7 +137,8 @@ impl World {
             }
         }
         if let Some(news) = self.receive(target.host, id, freight) {
-            self.dispatch(Parcel { id, source, to, freight: Freight::News(news) });
+            let delay = self.delay() + self.rng.millis(0..200);
+            self.after(delay, source, What::Transfer(id, Box::new(Transfer::Answered(to, news))));
         } else if !self.lives(target) {
             self.lose(source, id); // The target died over the message, and will not answer.
         }
@@ -173,7 +155,7 @@ impl World {
                 }
             }
             Freight::Keys(keys) => {
-                if !self.machine(host)?.imports.contains_key(&id) {
+                if !self.node(host).imports.contains_key(&id) {
                     return Some(ExportNews::Refused("it is no more".into()));
                 }
                 self.data[host].extend(keys);
@@ -188,7 +170,6 @@ impl World {
                 Answer::Word(word) => Some(ExportNews::Verdict(word == "TAKEN")),
                 _ => None,
             },
-            Freight::News(_) => unreachable!("it goes the other way"),
         }
     }
 
@@ -200,42 +181,14 @@ impl World {
         self.processes[host].as_mut()?.answer.take()
     }
 
-    fn tell(&mut self, source: Party, id: TransferId, news: ExportNews) {
-        let has_begun = news == ExportNews::Accepted;
-        self.hand(source.host, Input::ExportProgress { id, news });
-        if has_begun && self.lives(source) {
-            // The keys take a while. The writes that are counted follow when the source drains.
-            let after = Duration::from_millis(10 + self.rng.below(2000));
-            self.at(self.now + after, What::Copied { source, id });
-        }
-    }
-
-    pub(super) fn on_copied(&mut self, source: Party, id: TransferId) {
-        let Some(export) = self.lives(source).then(|| self.process(source.host).exports.get(&id).copied()).flatten()
-        else {
-            return;
-        };
-        if !export.peer.is_some_and(|peer| self.lives(peer) && self.can_talk(source.host, peer.host)) {
-            return self.lose(source, id);
-        }
-        self.hand(source.host, Input::ExportProgress { id, news: ExportNews::Copied });
-    }
-
     /// The source will notice that the connection is gone.
     fn lose(&mut self, source: Party, id: TransferId) {
-        self.at(self.now + TIMEOUT, What::Lost { source, id });
-    }
-
-    pub(super) fn on_lost(&mut self, source: Party, id: TransferId) {
-        if self.lives(source) && self.process(source.host).exports.contains_key(&id) {
-            self.close(source, id, TIMEOUT);
-            self.hand(source.host, Input::ExportProgress { id, news: ExportNews::Broken("timed out".into()) });
-        }
+        self.after(TIMEOUT, source, What::Transfer(id, Box::new(Transfer::Lost)));
     }
 
     /// Moves a quarter of a host's slots to another host, if it has any.
     pub(super) fn migrate(&mut self, host: usize, to: usize, share: usize) {
-        let (Some(source), Some(target)) = (self.machine(host), self.machine(to)) else { return };
+        let (Some(source), Some(target)) = (&self.machines[host], &self.machines[to]) else { return };
         let quarter = source.myself().slots.len() / 4;
         let slots: Slots = source.myself().slots.iter().skip(quarter * share).take(quarter).collect();
         let target = target.id();
@@ -246,11 +199,10 @@ impl World {
 
     /// Lets clients write to slots that a host counts as its own.
     pub(super) fn write(&mut self, host: usize) {
+        let Some(process) = &self.processes[host] else { return };
         for _ in 0..4 {
-            let slot = (self.rng.below(u64::from(SLOTS) / STRIDE as u64) as usize * STRIDE) as u16;
-            let process = self.processes[host].as_ref().expect("the caller has looked");
-            let Some(map) = &process.map else { return };
-            if map.is_ok && map.is_ours(slot) && !map.is_held(slot) && process.takes_writes() {
+            let slot = (self.rng.index(usize::from(SLOTS) / STRIDE) * STRIDE) as u16;
+            if process.takes_writes_to(slot) {
                 *self.data[host].entry(slot).or_default() += 1;
                 *self.acknowledged.entry(slot).or_default() += 1;
             }
@@ -258,29 +210,17 @@ impl World {
     }
 
     /// Whether the owner of each slot holds exactly the acknowledged writes, and no other host any.
-    pub(crate) fn check_writes(&self) -> Result<(), String> {
+    pub(super) fn check_writes(&self) -> Result<(), String> {
         for (&slot, &count) in &self.acknowledged {
-            let owns = |host: &usize| {
-                let machine = self.machine(*host);
-                machine.is_some_and(|machine| machine.owner(slot) == Some(machine.id()))
-            };
-            let owner = (0..self.processes.len()).find(owns).ok_or(format!("slot {slot} has no owner"))?;
+            let owner = self.owner(slot)?;
             let held = self.data[owner].get(&slot).copied().unwrap_or_default();
-            if held != count {
-                return Err(format!(
-                    "host {owner} holds {held} writes of slot {slot}, of {count} that were acknowledged"
-                ));
-            }
-            let others = (0..self.processes.len()).filter(|host| *host != owner);
-            if let Some(other) = others.into_iter().find(|host| self.data[*host].contains_key(&slot)) {
+            ensure(held == count, || {
+                format!("host {owner} holds {held} writes of slot {slot}, of {count} that were acknowledged")
+            })?;
+            if let Some(other) = self.all().find(|host| *host != owner && self.data[*host].contains_key(&slot)) {
                 return Err(format!("host {other} still holds keys of slot {slot}, which is host {owner}'s"));
             }
         }
         Ok(())
-    }
-
-    /// Whether any export is under way.
-    pub(crate) fn transfers_under_way(&self) -> bool {
-        self.processes.iter().flatten().any(|process| !process.machine.exports.is_empty())
     }
 }

@@ -5,21 +5,23 @@
 //! happens. A node finds only its persisted state again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_sim::{Queue, Trace};
 use quorate_stdx::{Machine as _, Mono, Now, Rng, UnixMs};
 
-use super::checks::{Witness, check_slot};
+use super::checks::{Witness, check_owners, owners};
+use super::dice::Dice;
 use super::isolation::Ledger;
 use super::joining::Sites;
 use super::keys::{Keys, Sync};
-use super::transfers::{Export, Parcel, Party};
+use super::transfers::{Export, Transfer};
 use crate::bus::packet::{Body, Packet};
 use crate::slots::export::TAKEN_BACK;
 use crate::{
-    Announce, Answer, CloseReason, Cluster, Config, Epoch, Event, Input, LinkId, Map, MemberEvent, NodeId, NodeLoad,
+    Announce, Answer, CloseReason, Cluster, Config, Event, Input, LinkId, Map, MemberEvent, NodeId, NodeLoad,
     NodesConf, Order, OrderId, Output, TransferId,
 };
 
@@ -27,64 +29,42 @@ const PORT: u16 = 7000;
 const BUS: u16 = 17000;
 /// Longest interval between two steps of a node, even if its machine has no earlier timeout.
 const BEAT: Duration = Duration::from_millis(100);
-/// Slots whose owners are watched.
-const WATCHED: [u16; 8] = [0, 2048, 4096, 6144, 8192, 10240, 12288, 14336];
 
-/// One end of a connection.
+/// A process. The incarnation tells it from a later process on the same host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct End {
-    host: usize,
+pub(super) struct Party {
+    pub(super) host: usize,
     incarnation: u64,
-    link: LinkId,
 }
 
 /// The state of a connection at one end.
 #[derive(Debug, Clone, Copy)]
 struct Line {
-    far: End,
+    far: Party,
+    /// The name of the connection at the other end.
+    link: LinkId,
     /// Arrival time of the last message at the other end. The next one must not overtake it.
     last: Mono,
 }
 
-pub(super) enum What {
-    Wake {
-        host: usize,
-        incarnation: u64,
-    },
-    Handed {
-        to: End,
-        input: Box<Input>,
-    },
-    Connecting {
-        from: End,
-        to: usize,
-    },
+enum Planned {
     Fault(Fault),
-    Carried(Box<Parcel>),
-    Copied {
-        source: Party,
-        id: TransferId,
-    },
-    Lost {
-        source: Party,
-        id: TransferId,
-    },
-    ImportClosed {
-        peer: Party,
-        id: TransferId,
-    },
-    /// A replica acknowledges this number of writes to a process.
-    Acked {
-        host: usize,
-        incarnation: u64,
-        replica: usize,
-        count: usize,
-    },
+    /// It is dropped if the process has ended.
+    For(Party, What),
+}
+
+/// An event for a process.
+pub(super) enum What {
+    Wake,
+    Handed(LinkId, Box<Input>),
+    Connecting { link: LinkId, to: usize },
+    Transfer(TransferId, Box<Transfer>),
+    Acked { replica: usize, writes: usize },
 }
 
 /// An event that happens to a host.
 #[derive(Debug, Clone)]
-pub(crate) enum Fault {
+pub(super) enum Fault {
     Crash(usize),
     PowerOff(usize),
     Start {
@@ -128,10 +108,10 @@ enum Stakes {
     TakeBack,
 }
 
-/// A running node.
-pub(crate) struct Process {
-    pub(crate) machine: Cluster,
-    pub(super) incarnation: u64,
+/// The state of a running node besides its machine.
+#[derive(Default)]
+pub(super) struct Process {
+    incarnation: u64,
     next_inbound: u64,
     links: BTreeMap<LinkId, Line>,
     pub(super) following: Option<usize>,
@@ -157,15 +137,30 @@ impl Process {
     pub(super) fn takes_writes(&self) -> bool {
         !self.is_paused && self.hangs_since.is_none()
     }
+
+    pub(super) fn takes_writes_to(&self, slot: u16) -> bool {
+        self.takes_writes() && self.map.as_ref().is_some_and(|map| map.is_ok && map.is_ours(slot) && !map.is_held(slot))
+    }
 }
 
-pub(crate) struct World {
-    pub(crate) now: Mono,
-    pub(crate) rng: Rng,
-    pub(crate) processes: Vec<Option<Process>>,
+#[derive(Default)]
+pub(super) struct World {
+    pub(super) now: Mono,
+    pub(super) seed: u64,
+    /// Draws the scenario.
+    pub(super) dice: Dice,
+    /// Draws delays and all else that follows from the outputs of the machines.
+    pub(super) rng: Dice,
+    pub(super) primaries: usize,
+    /// For each primary.
+    pub(super) replicas: usize,
+    /// The last primary has only the last slot.
+    pub(super) is_lopsided: bool,
+    pub(super) machines: Vec<Option<Cluster>>,
+    pub(super) processes: Vec<Option<Process>>,
     pub(super) disks: Vec<Option<NodesConf>>,
-    config: Config,
-    queue: Queue<What>,
+    pub(super) config: Config,
+    queue: Queue<Planned>,
     pub(super) sequence: u64,
     cut_off: BTreeSet<usize>,
     /// Hosts without power, which do not even refuse connections.
@@ -173,18 +168,18 @@ pub(crate) struct World {
     witness: Witness,
     violation: Option<String>,
     /// Whether processes may die between two outputs.
-    pub(crate) dooms: bool,
+    pub(super) dooms: bool,
     stakes: Stakes,
     /// The next persisted state contains a claim.
     pub(super) claims: bool,
     /// The next persisted state takes slots back.
     takes_back: bool,
-    pub(crate) trace: Trace,
-    pub(crate) sent: u64,
+    pub(super) trace: Trace,
+    pub(super) sent: u64,
     /// The cluster is too large to read each file back and to watch the owners of slots.
-    pub(crate) is_large: bool,
+    pub(super) is_large: bool,
     /// Numbers of sent packets and bytes; `None` while they are not counted.
-    pub(crate) traffic: Option<(u64, u64)>,
+    pub(super) traffic: Option<(u64, u64)>,
     /// Number of writes that each host holds, by slot. They survive a crash if the data do.
     pub(super) data: Vec<BTreeMap<u16, u64>>,
     /// The single keys of each host. They survive a crash if the data do.
@@ -193,8 +188,8 @@ pub(crate) struct World {
     pub(super) histories: Vec<u64>,
     /// Longest duration of a full sync.
     pub(super) longest_sync: Duration,
-    /// Numbers of successful and other ends of migrations, counted on both sides.
-    pub(crate) endings: (usize, usize),
+    /// Has `true` if a migration has succeeded, and `false` if one has ended otherwise.
+    pub(super) endings: BTreeSet<bool>,
     /// Number of acknowledged writes, by slot.
     pub(super) acknowledged: BTreeMap<u16, u64>,
     /// Hosts whose nodes belong to the cluster, whether they run or not.
@@ -209,39 +204,22 @@ pub(crate) struct World {
 }
 
 impl World {
-    pub(crate) fn new(hosts: usize, config: Config, seed: u64) -> World {
-        World {
-            now: Mono(1_000_000),
-            rng: Rng::new(seed),
-            processes: (0..hosts).map(|_| None).collect(),
-            disks: vec![None; hosts],
-            config,
-            queue: Queue::default(),
-            sequence: 0,
-            cut_off: BTreeSet::new(),
-            dark: BTreeSet::new(),
-            witness: Witness::default(),
-            violation: None,
-            dooms: false,
-            stakes: Stakes::Nothing,
-            claims: false,
-            takes_back: false,
-            trace: Trace::default(),
-            sent: 0,
-            is_large: false,
-            traffic: None,
-            data: vec![BTreeMap::new(); hosts],
-            keys: vec![Keys::new(); hosts],
-            histories: (0..hosts as u64).collect(),
-            longest_sync: Duration::ZERO,
-            endings: (0, 0),
-            acknowledged: BTreeMap::new(),
-            members: BTreeSet::new(),
-            left: Vec::new(),
-            ledger: Ledger::default(),
-            sites: Sites::default(),
-            old: BTreeSet::new(),
-        }
+    /// A world without hosts.
+    pub(super) fn new(seed: u64, config: Config) -> World {
+        World { now: Mono(1_000_000), seed, dice: Dice(Rng::new(seed)), config, ..World::default() }
+    }
+
+    /// Sets up the hosts: the primaries, then rows of replicas, and then spares without a node. No node may run yet.
+    pub(super) fn lay_out(&mut self, primaries: usize, replicas: usize, spares: usize) {
+        (self.primaries, self.replicas) = (primaries, replicas);
+        self.rng = Dice(Rng::new(self.dice.0.next_u64()));
+        let hosts = self.hosts() + spares;
+        self.machines.resize_with(hosts, || None);
+        self.processes.resize_with(hosts, || None);
+        self.disks = vec![None; hosts];
+        self.data = vec![BTreeMap::new(); hosts];
+        self.keys = vec![Keys::new(); hosts];
+        self.histories = (0..hosts as u64).collect();
     }
 
     fn clock(&self) -> Now {
@@ -252,28 +230,45 @@ impl World {
         self.trace.note(self.now.0, line);
     }
 
-    pub(super) fn at(&mut self, at: Mono, what: What) {
+    fn plan(&mut self, at: Mono, event: Planned) {
         self.sequence += 1;
-        self.queue.put(at.0, what);
+        self.queue.put(at.0, event);
     }
 
-    pub(crate) fn fault_at(&mut self, at: Mono, fault: Fault) {
-        self.at(at, What::Fault(fault));
+    pub(super) fn after(&mut self, delay: Duration, party: Party, what: What) {
+        self.plan(self.now + delay, Planned::For(party, what));
+    }
+
+    pub(super) fn fault_at(&mut self, at: Mono, fault: Fault) {
+        self.plan(at, Planned::Fault(fault));
+    }
+
+    pub(super) fn fault_now(&mut self, fault: Fault) {
+        self.fault_at(self.now, fault);
+    }
+
+    /// Keeps the first violation.
+    fn check(&mut self, checked: Result<(), String>) {
+        self.violation = self.violation.take().or(checked.err());
     }
 
     pub(super) fn delay(&mut self) -> Duration {
-        Duration::from_micros(100 + self.rng.below(900))
+        self.rng.micros(100..1000)
     }
 
     pub(super) fn can_talk(&self, a: usize, b: usize) -> bool {
         self.cut_off.contains(&a) == self.cut_off.contains(&b)
     }
 
-    /// Runs until `end`, or until an invariant is violated.
-    pub(crate) fn run_until(&mut self, end: Mono) -> Result<(), String> {
-        while let Some((at, what)) = self.queue.pop(end.0) {
+    /// Runs for this time, or until an invariant is violated.
+    pub(super) fn pass(&mut self, time: Duration) -> Result<(), String> {
+        let end = self.now + time;
+        while let Some((at, event)) = self.queue.pop(end.0) {
             self.now = self.now.max(Mono(at));
-            self.happen(what);
+            match event {
+                Planned::Fault(fault) => self.suffer(fault),
+                Planned::For(party, what) => self.happen(party, what),
+            }
             if let Some(violation) = self.violation.take() {
                 return Err(violation);
             }
@@ -282,50 +277,28 @@ impl World {
         Ok(())
     }
 
-    /// Until when the process stands still that an event is for.
-    fn stands_still_until(&self, what: &What) -> Option<Mono> {
-        let host = match what {
-            What::Wake { host, .. } | What::Acked { host, .. } => *host,
-            What::Handed { to, .. } => to.host,
-            _ => return None,
-        };
-        self.ledger.frozen.get(&host).copied().filter(|until| *until > self.now)
-    }
-
-    fn happen(&mut self, what: What) {
-        if let Some(until) = self.stands_still_until(&what) {
-            return self.at(until, what);
-        }
+    fn happen(&mut self, party: Party, what: What) {
+        let host = party.host;
+        let standstill = self.standstill(host);
         match what {
-            What::Wake { host, incarnation } => {
-                let Some(process) = self.processes[host].as_ref() else { return };
-                if process.incarnation == incarnation {
-                    self.replicate(host);
-                    if self.processes[host].is_some() {
-                        self.write(host);
-                    }
-                    self.hand(host, Input::Timeout);
-                    self.wake_later(host);
-                }
+            _ if !self.lives(party) => {}
+            What::Connecting { link, to } => self.connect(party, link, to),
+            _ if !standstill.is_zero() => self.after(standstill, party, what),
+            What::Wake => {
+                self.replicate(host);
+                self.write(host);
+                self.hand(host, Input::Timeout);
+                self.wake_later(host);
             }
-            What::Handed { to, input } => {
-                let alive =
-                    |process: &Process| process.incarnation == to.incarnation && process.links.contains_key(&to.link);
-                if !self.processes[to.host].as_ref().is_some_and(alive) {
-                    return;
+            What::Handed(link, _) if !self.process(host).links.contains_key(&link) => {}
+            What::Handed(link, input) => {
+                if matches!(*input, Input::Closed { .. }) {
+                    self.process(host).links.remove(&link);
                 }
-                if let Input::Closed { link, .. } = &*input {
-                    self.process(to.host).links.remove(link);
-                }
-                self.hand(to.host, *input);
+                self.hand(host, *input);
             }
-            What::Connecting { from, to } => self.connect(from, to),
-            What::Fault(fault) => self.suffer(fault),
-            What::Carried(parcel) => self.arrive(*parcel),
-            What::Copied { source, id } => self.on_copied(source, id),
-            What::Lost { source, id } => self.on_lost(source, id),
-            What::ImportClosed { peer, id } => self.on_import_closed(peer, id),
-            What::Acked { host, incarnation, replica, count } => self.on_acked(host, incarnation, replica, count),
+            What::Transfer(id, event) => self.on_transfer(party, id, *event),
+            What::Acked { replica, writes } => self.on_acked(host, replica, writes),
         }
     }
 
@@ -334,47 +307,27 @@ impl World {
     }
 
     fn wake_later(&mut self, host: usize) {
-        let Some(process) = &self.processes[host] else { return };
-        let incarnation = process.incarnation;
-        if let Some((at, _)) = process.machine.poll_timeout() {
+        let Some(party) = self.party(host) else { return };
+        if let Some((at, _)) = self.node(host).poll_timeout() {
             // Replication and writes continue in any case.
-            let at = at.min(self.now + BEAT).max(self.now + Duration::from_micros(1));
-            self.at(at, What::Wake { host, incarnation });
+            self.after(at.since(self.now).clamp(Duration::from_micros(1), BEAT), party, What::Wake);
         }
     }
 
     // ---- hosts ------------------------------------------------------------------------------------------
 
-    pub(crate) fn start(&mut self, host: usize, keeps_data: bool) {
+    pub(super) fn start(&mut self, host: usize, keeps_data: bool) {
         if !keeps_data {
             self.lose_data(host);
         }
         let announce = Announce { port: PORT, bus_port: BUS, ..self.config.announce.clone() };
         let config = Config { announce, ..self.config.clone() };
         let saved = self.disks[host].clone();
-        let seed = self.rng.next_u64();
+        self.machines[host] = Some(Cluster::new(config, saved, self.rng.0.next_u64(), self.clock()));
         self.sequence += 1;
-        let incarnation = self.sequence;
-        let process = Process {
-            machine: Cluster::new(config, saved, seed, self.clock()),
-            incarnation,
-            next_inbound: 0,
-            links: BTreeMap::new(),
-            following: None,
-            leader: None,
-            offset: u64::from(keeps_data),
-            has_data: keeps_data,
-            linked_at: None,
-            sync: Sync::None,
-            syncs: 0,
-            is_paused: false,
-            hangs_since: None,
-            disk: crate::DiskHealth::Works,
-            map: None,
-            exports: BTreeMap::new(),
-            answer: None,
-        };
-        self.processes[host] = Some(process);
+        let (incarnation, offset) = (self.sequence, u64::from(keeps_data));
+        self.processes[host] = Some(Process { incarnation, offset, has_data: keeps_data, ..Process::default() });
+        self.members.insert(host);
         self.dark.remove(&host);
         self.perform(host);
         self.wake_later(host);
@@ -388,7 +341,6 @@ impl World {
             Fault::Start { host, keeps_data } if self.processes[host].is_none() && self.members.contains(&host) => {
                 self.start(host, keeps_data);
             }
-            Fault::Start { .. } => {}
             Fault::Partition(hosts) => self.cut_off = hosts,
             Fault::Heal => self.cut_off.clear(),
             Fault::Join(host) => self.join(host),
@@ -397,16 +349,12 @@ impl World {
             Fault::SettleMembership => self.settle_membership(),
             Fault::Migrate { host, to, share } => self.migrate(host, to, share),
             Fault::Hang { host, hangs } => {
-                let now = self.now;
                 if let Some(process) = &mut self.processes[host] {
-                    process.hangs_since = hangs.then(|| process.hangs_since.unwrap_or(now));
+                    process.hangs_since = hangs.then(|| process.hangs_since.unwrap_or(self.now));
                 }
             }
-            Fault::Failover(host) => {
-                if self.processes[host].is_some() {
-                    self.order(host, Order::Failover);
-                }
-            }
+            Fault::Failover(host) if self.processes[host].is_some() => self.order(host, Order::Failover),
+            Fault::Start { .. } | Fault::Failover(_) => {}
         }
     }
 
@@ -419,7 +367,10 @@ impl World {
 
     fn stop(&mut self, host: usize, closes: bool) {
         let Some(process) = self.processes[host].take() else { return };
-        self.close_all(process.exports, Duration::from_millis(if closes { 1 } else { 2000 }));
+        self.machines[host] = None;
+        for (id, export) in process.exports {
+            self.close_import(id, export, Duration::from_millis(if closes { 1 } else { 2000 }));
+        }
         if !closes {
             self.dark.insert(host);
             return;
@@ -429,56 +380,60 @@ impl World {
         }
     }
 
-    pub(crate) fn order(&mut self, host: usize, order: Order) {
+    pub(super) fn order(&mut self, host: usize, order: Order) {
         self.note(|| format!("{host} ORDER {order:?}"));
         self.hand(host, Input::Ordered { by: OrderId(0), order });
     }
 
     // ---- the network ------------------------------------------------------------------------------------
 
-    pub(super) fn host_of(ip: &str) -> usize {
-        ip.rsplit('.').next().and_then(|last| last.parse().ok()).expect("addresses are of this world")
+    /// The host that has an address now.
+    pub(super) fn host_at(&self, ip: &str) -> usize {
+        let number = ip.rsplit('.').next().and_then(|last| last.parse::<usize>().ok());
+        let hosts = self.all().len();
+        (number.expect("addresses are of this world") + hosts - self.sites.shift) % hosts
     }
 
-    fn address(host: usize) -> String {
-        format!("10.0.0.{host}")
+    fn ip(&self, host: usize) -> String {
+        format!("10.0.0.{}", (host + self.sites.shift) % self.all().len())
     }
 
-    /// Hands an input to the other end of a connection, not before `earliest`. Returns the time of arrival.
-    fn deliver(&mut self, to: End, earliest: Mono, input: Input) -> Mono {
-        let at = (self.now + self.delay()).max(earliest);
-        self.at(at, What::Handed { to, input: Box::new(input) });
-        at
+    pub(super) fn address(&self, host: usize) -> crate::Address {
+        crate::Address { ip: Some(self.ip(host).into()), port: PORT, second_port: 0, bus_port: BUS }
+    }
+
+    /// Hands an input to the other end of a connection. Returns the new state of this end.
+    fn deliver(&mut self, line: Line, input: Input) -> Line {
+        let last = (self.now + self.delay()).max(line.last);
+        self.plan(last, Planned::For(line.far, What::Handed(line.link, Box::new(input))));
+        Line { last, ..line }
     }
 
     /// One end of a connection is closed. The other end hears of it, unless the hosts are cut off from each other.
-    fn close_far_end(&mut self, host: usize, Line { far, last }: Line) {
-        if self.can_talk(host, far.host) {
-            self.deliver(far, last, Input::Closed { link: far.link, why: CloseReason::Broken });
+    fn close_far_end(&mut self, host: usize, line: Line) {
+        if self.can_talk(host, line.far.host) {
+            self.deliver(line, Input::Closed { link: line.link, why: CloseReason::Broken });
         }
     }
 
-    fn connect(&mut self, from: End, to: usize) {
-        let is_there =
-            self.processes[from.host].as_ref().is_some_and(|process| process.incarnation == from.incarnation);
-        if !is_there || !self.can_talk(from.host, to) || self.dark.contains(&to) {
+    fn connect(&mut self, from: Party, link: LinkId, to: usize) {
+        if !self.can_talk(from.host, to) || self.dark.contains(&to) {
             return;
         }
-        let Some(process) = self.processes[to].as_mut() else {
-            let last = self.now;
-            self.process(from.host).links.insert(from.link, Line { far: from, last });
-            self.deliver(from, last, Input::Closed { link: from.link, why: CloseReason::Refused });
+        let back = Line { far: from, link, last: self.now };
+        let Some(far) = self.party(to) else {
+            self.process(from.host).links.insert(link, back);
+            self.deliver(back, Input::Closed { link, why: CloseReason::Refused });
             return;
         };
-        process.next_inbound += 1;
-        let link = LinkId::From(process.next_inbound);
-        let far = End { host: to, incarnation: process.incarnation, link };
-        let [here, there] = [from.host, to].map(|host| World::address(self.number_of(host)));
+        self.process(to).next_inbound += 1;
+        let forth = Line { far, link: LinkId::From(self.process(to).next_inbound), last: self.now };
+        let [here, there] = [from.host, to].map(|host| self.ip(host));
         // Neither end gets packets before it knows of the connection.
-        let last = self.deliver(from, self.now, Input::Connected { link: from.link, local: here.clone() });
-        self.process(to).links.insert(link, Line { far: from, last });
-        let last = self.deliver(far, self.now, Input::Accepted { link, from: here, local: there });
-        self.process(from.host).links.insert(from.link, Line { far, last });
+        let back = self.deliver(back, Input::Connected { link, local: here.clone() });
+        let forth = self.deliver(forth, Input::Accepted { link: forth.link, from: here, local: there });
+        self.process(to).links.insert(forth.link, back);
+        self.process(from.host).links.insert(link, forth);
     }
 
     // ---- the driver -------------------------------------------------------------------------------------
@@ -491,49 +446,30 @@ impl World {
             };
             self.note(|| format!("{host} < {shown}"));
         }
-        if self.processes[host].is_none() {
-            return; // The node died while it performed earlier outputs.
-        }
         let now = self.clock();
+        let Some(machine) = &mut self.machines[host] else {
+            return; // The node died while it performed earlier outputs.
+        };
         // No other input has news of the owners.
         let tells_owners = matches!(input, Input::Received { .. } | Input::Ordered { .. }) && !self.is_large;
         // An operator may name any owner. A better claim corrects this.
         let tells_owners = tells_owners && !matches!(input, Input::Ordered { order: Order::SetSlot { .. }, .. });
-        let before = tells_owners.then(|| self.owners(host));
-        self.process(host).machine.handle(now, input);
+        let before = tells_owners.then(|| owners(machine));
+        machine.handle(now, input);
         if let Some(before) = before {
-            self.check_owners(host, &before);
+            self.check(check_owners(before, owners(self.node(host))));
         }
         self.perform(host);
-    }
-
-    /// The epochs of the owners of the watched slots.
-    fn owners(&self, host: usize) -> [Option<Epoch>; WATCHED.len()] {
-        let machine = &self.processes[host].as_ref().expect("the caller has looked").machine;
-        // An unclaimed slot may go to any node.
-        let owner = |slot: u16| machine.owner(slot).filter(|_| !machine.unclaimed.has(slot));
-        let epoch = |slot: u16| owner(slot).map(|owner| machine.nodes[owner].config_epoch);
-        WATCHED.map(epoch)
-    }
-
-    fn check_owners(&mut self, host: usize, before: &[Option<Epoch>]) {
-        let after = self.owners(host);
-        for (slot, (before, after)) in WATCHED.into_iter().zip(before.iter().zip(after)) {
-            if let Err(violation) = check_slot(slot, *before, after) {
-                self.violation.get_or_insert(violation);
-            }
-        }
     }
 
     fn perform(&mut self, host: usize) {
         loop {
             let stakes = std::mem::take(&mut self.stakes);
             let odds = if stakes == Stakes::Nothing { 20_000 } else { 3 };
-            if self.dooms && self.processes[host].is_some() && self.rng.below(odds) == 0 {
+            if self.dooms && self.processes[host].is_some() && self.rng.one_in(odds) {
                 return self.die(host, stakes);
             }
-            let Some(process) = self.processes[host].as_mut() else { return };
-            let Some(output) = process.machine.poll_output() else { return };
+            let Some(output) = self.machines[host].as_mut().and_then(Cluster::poll_output) else { return };
             self.perform_one(host, output);
         }
     }
@@ -543,26 +479,29 @@ impl World {
     fn die(&mut self, host: usize, stakes: Stakes) {
         self.note(|| format!("{host} DIES between two outputs, over {stakes:?}"));
         let me = self.id(host);
-        let soon = Duration::from_millis(1 + self.rng.below(100) * self.rng.below(30));
-        let late = Duration::from_millis(1000 + self.rng.below(7000));
-        let joins_in = stakes == Stakes::Claim && self.rng.below(2) == 0;
+        let soon = Duration::from_millis(1 + self.rng.0.below(100) * self.rng.0.below(30));
+        let late = self.rng.millis(1000..8000);
+        let joins_in = stakes == Stakes::Claim && self.rng.one_in(2);
         let back = self.now + if joins_in || stakes == Stakes::TakeBack { late } else { soon };
         self.fault_at(back, Fault::Start { host, keeps_data: true });
-        let exports_to_us = |source: &usize| {
-            let machine = self.machine(*source);
-            machine.is_some_and(|machine| machine.exports.values().any(|export| export.is_granted() && export.to == me))
-        };
-        let sources: Vec<usize> = (0..self.processes.len()).filter(exports_to_us).filter(|_| joins_in).collect();
-        for source in sources {
-            let at = self.now + Duration::from_millis(self.rng.below(300));
+        let has_granted = |node: &Cluster| node.exports.values().any(|export| export.is_granted() && export.to == me);
+        for source in self.hosts_where(|node| joins_in && has_granted(node)) {
+            let at = self.now + self.rng.millis(0..300);
             self.fault_at(at, Fault::Crash(source));
-            let back = at + Duration::from_millis(20 + self.rng.below(500));
+            let back = at + self.rng.millis(20..520);
             self.fault_at(back, Fault::Start { host: source, keeps_data: true });
         }
         self.stop(host, true);
     }
 
-    fn note_stakes_of_file(&mut self) {
+    fn persist(&mut self, host: usize, mut conf: NodesConf) {
+        // Reading a file back takes time, and other tests check the content, too.
+        if !self.is_large && self.sequence.is_multiple_of(8) {
+            let text = conf.to_text(false);
+            conf = NodesConf::parse(text.as_bytes()).expect("a node can read its own file").expect("it is not empty");
+            assert_eq!(conf.to_text(false), text);
+        }
+        self.disks[host] = Some(conf);
         if std::mem::take(&mut self.claims) {
             self.stakes = Stakes::Claim;
         } else if std::mem::take(&mut self.takes_back) {
@@ -571,24 +510,12 @@ impl World {
     }
 
     fn perform_one(&mut self, host: usize, output: Output) {
-        let incarnation = self.process(host).incarnation;
+        let party = self.party(host).expect("it has just said so");
         match output {
-            // Reading a file back takes time, and other tests check the content, too.
-            Output::Persist(conf) if self.is_large || !self.sequence.is_multiple_of(8) => {
-                self.disks[host] = Some(*conf);
-                self.note_stakes_of_file();
-            }
-            Output::Persist(conf) => {
-                let text = conf.to_text(false);
-                let read = NodesConf::parse(text.as_bytes()).expect("a node can read its own file");
-                let read = read.expect("it is not empty");
-                assert_eq!(read.to_text(false), text);
-                self.disks[host] = Some(read);
-                self.note_stakes_of_file();
-            }
+            Output::Persist(conf) => self.persist(host, *conf),
             Output::Connect { link, ip, .. } => {
-                let (at, to) = (self.now + self.delay(), self.host_at(&ip));
-                self.at(at, What::Connecting { from: End { host, incarnation, link }, to });
+                let delay = self.delay();
+                self.after(delay, party, What::Connecting { link, to: self.host_at(&ip) });
             }
             Output::Disconnect { link } => {
                 if let Some(line) = self.process(host).links.remove(&link) {
@@ -615,19 +542,19 @@ impl World {
             }
             Output::ShareSlotStates(states) => self.share(host, &states),
             Output::FindOccupied => self.find_occupied(host),
-            Output::Announce(event) => self.witness(host, &event),
+            Output::Announce(event) => {
+                let seen = self.witness(host, &event);
+                self.check(seen);
+            }
             Output::Publish(map) => self.process(host).map = Some(map),
             Output::AskReplicas => self.ask_replicas(host),
             Output::MeasureLoad(..) => {
-                let load = NodeLoad {
-                    is_empty: self.data[host].is_empty() && self.keys[host].is_empty(),
-                    ..NodeLoad::default()
-                };
-                self.hand(host, Input::Load(load));
+                let is_empty = self.data[host].is_empty() && self.keys[host].is_empty();
+                self.hand(host, Input::Load(NodeLoad { is_empty, ..NodeLoad::default() }));
             }
             Output::Answer { by: OrderId(1), answer } => self.process(host).answer = Some(answer),
             Output::Deliver(_) | Output::Answer { .. } | Output::ReleaseWrites => {}
-            transfer => self.perform_transfer(host, transfer),
+            transfer => self.perform_transfer(party, transfer),
         }
     }
 
@@ -638,70 +565,84 @@ impl World {
             packet.encode(&mut bytes);
             (*packets, *sum) = (*packets + 1, *sum + bytes.len() as u64);
         }
-        let Some(&Line { far, last }) = self.process(host).links.get(&link) else { return };
+        let Some(&line) = self.process(host).links.get(&link) else { return };
         if matches!(packet.body, Body::AuthAck) {
             self.stakes = Stakes::Promise;
             let header = packet.header.as_ref().expect("a vote has a full header");
-            let machine = &self.process(host).machine;
-            let candidate = machine.speaker(link).expect("a vote goes to the candidate");
+            let candidate = self.node(host).speaker(link).expect("a vote goes to the candidate");
             let voted = self.witness.voted(header.sender, header.current_epoch, candidate);
-            if let Err(violation) = voted {
-                self.violation.get_or_insert(violation);
-            }
+            self.check(voted);
         }
-        if self.can_talk(host, far.host) {
+        if self.can_talk(host, line.far.host) {
             let mut packet = Arc::unwrap_or_clone(packet);
-            self.simplify(host, far.host, &mut packet);
-            let last = self.deliver(far, last, Input::Received { link: far.link, packet });
-            self.process(host).links.insert(link, Line { far, last });
+            self.simplify(host, line.far.host, &mut packet);
+            let line = self.deliver(line, Input::Received { link: line.link, packet });
+            self.process(host).links.insert(link, line);
         }
     }
 
-    fn witness(&mut self, host: usize, event: &Event) {
+    fn witness(&mut self, host: usize, event: &Event) -> Result<(), String> {
         self.note(|| format!("{host} * {event:?}"));
-        if let Event::TransferEnded { how, why, .. } = event {
-            match *how {
-                "success" => self.endings.0 += 1,
-                _ => self.endings.1 += 1,
+        let (id, site) = (self.id(host), self.sites.of(host));
+        match event {
+            Event::TransferEnded { how, why, .. } => {
+                self.endings.insert(*how == "success");
+                self.takes_back |= why == TAKEN_BACK;
             }
-            self.takes_back |= why == TAKEN_BACK;
+            Event::Member(MemberEvent::Founded { cluster, .. }) => self.witness.founded(site, *cluster)?,
+            // A candidate's own vote is in no packet.
+            Event::VoteGranted { to, epoch } if *to == id => self.witness.stood(id, *epoch),
+            Event::ElectionWon(epoch) => self.witness.won(site, *epoch, id, self.node(host).majority())?,
+            _ => {}
         }
-        if let Event::Member(MemberEvent::Founded { cluster, .. }) = event
-            && let Err(violation) = self.sites.note_founded(host, *cluster)
-        {
-            self.violation.get_or_insert(violation);
-        }
-        // A candidate's own vote is in no packet.
-        if let Event::VoteGranted { to, epoch } = event
-            && *to == self.id(host)
-        {
-            self.witness.stood(*to, *epoch);
-        }
-        if let Event::ElectionWon(epoch) = event {
-            let machine = &self.process(host).machine;
-            let (id, majority) = (machine.id(), machine.majority());
-            if let Err(violation) = self.witness.won(self.sites.of(host), *epoch, id, majority) {
-                self.violation.get_or_insert(violation);
-            }
-        }
+        Ok(())
     }
 
-    pub(crate) fn config(&self) -> &Config {
-        &self.config
+    // ---- queries ----------------------------------------------------------------------------------------
+
+    /// Number of hosts with a node at the start.
+    pub(super) fn hosts(&self) -> usize {
+        self.primaries * (1 + self.replicas)
     }
 
-    // ---- queries of the swarm ---------------------------------------------------------------------------
-
-    pub(crate) fn machine(&self, host: usize) -> Option<&Cluster> {
-        self.processes[host].as_ref().map(|process| &process.machine)
+    /// All hosts, including the spares.
+    pub(super) fn all(&self) -> Range<usize> {
+        0..self.processes.len()
     }
 
-    pub(crate) fn id(&self, host: usize) -> NodeId {
-        self.machine(host).expect("it runs").id()
+    pub(super) fn party(&self, host: usize) -> Option<Party> {
+        self.processes[host].as_ref().map(|process| Party { host, incarnation: process.incarnation })
     }
 
-    pub(crate) fn address_for_meet(host: usize) -> crate::Address {
-        crate::Address { ip: Some(World::address(host).into()), port: PORT, second_port: 0, bus_port: BUS }
+    pub(super) fn lives(&self, party: Party) -> bool {
+        self.party(party.host) == Some(party)
+    }
+
+    pub(super) fn running(&self) -> impl Iterator<Item = &Cluster> {
+        self.machines.iter().flatten()
+    }
+
+    pub(super) fn node(&self, host: usize) -> &Cluster {
+        self.machines[host].as_ref().expect("it runs")
+    }
+
+    /// Whether a node runs on the host and meets the condition.
+    pub(super) fn is(&self, host: usize, is_so: impl Fn(&Cluster) -> bool) -> bool {
+        self.machines[host].as_ref().is_some_and(is_so)
+    }
+
+    pub(super) fn hosts_where(&self, is_so: impl Fn(&Cluster) -> bool) -> Vec<usize> {
+        self.all().filter(|host| self.is(*host, &is_so)).collect()
+    }
+
+    /// The first host whose node counts the slot as its own.
+    pub(super) fn owner(&self, slot: u16) -> Result<usize, String> {
+        let owners = self.hosts_where(|node| node.owner(slot) == Some(node.id()));
+        owners.first().copied().ok_or(format!("slot {slot} has no owner"))
+    }
+
+    pub(super) fn id(&self, host: usize) -> NodeId {
+        self.node(host).id()
     }
 }
 
