@@ -372,29 +372,13 @@ impl Balancer {
 #[cfg(test)]
 mod tests {
 
-    use super::super::change::{Measure, TaskId};
+    use super::super::change::TaskId;
     use super::super::message::Report;
     use super::*;
     use crate::fixture::id;
 
     fn own() -> Own {
-        let report = Report {
-            zone: "".into(),
-            is_durable: None,
-            is_empty: false,
-            is_synced: true,
-            is_busy: false,
-            strain: 0,
-            measure: Measure::Slots,
-            weight: 1,
-            lightest: 1,
-            bytes: 0,
-            room: u64::MAX,
-            failure: "".into(),
-            pairs: Vec::new(),
-            shares: Vec::new(),
-        };
-        Own { id: id(1), is_voter: true, report }
+        Own { id: id(1), is_voter: true, report: Report::default() }
     }
 
     fn at(seconds: u64) -> Now {
@@ -410,18 +394,7 @@ mod tests {
     }
 
     fn heartbeat(term: u64, echo: Now, task: Option<Task>) -> Heartbeat {
-        Heartbeat {
-            term,
-            sent: Mono(5),
-            run: 7,
-            echo: echo.mono,
-            leads: true,
-            is_new: false,
-            releases: false,
-            task,
-            limits: Limits::default(),
-            groups: Vec::new(),
-        }
+        Heartbeat { term, sent: Mono(5), run: 7, echo: echo.mono, leads: true, task, ..Heartbeat::default() }
     }
 
     fn send(

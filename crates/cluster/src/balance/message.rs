@@ -32,7 +32,7 @@ pub(crate) enum Message {
 }
 
 /// A coordinator, or a candidate for that, to another node. Clocks are monotonic, and each node understands only its own.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Heartbeat {
     pub(crate) term: u64,
     /// The sender's clock. The answer repeats it.
@@ -78,7 +78,7 @@ pub(crate) struct StatusReport {
 }
 
 /// The state of a node, as it reports it itself.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Report {
     /// `availability-zone`; empty if unknown.
     pub(crate) zone: Arc<str>,

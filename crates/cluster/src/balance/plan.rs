@@ -714,18 +714,8 @@ fn attach(planned: &mut [PlannedNode], node: NodeId, of: NodeId) {
 mod tests {
     use quorate_stdx::Rng;
 
-    use super::super::sim::{check_copies, sketch};
+    use super::super::sim::{WISHES, check_copies, planned_primary, sketch};
     use super::*;
-
-    const WISHES: Wishes = Wishes {
-        measure: Measure::Slots,
-        replicas: None,
-        fewest_shards: None,
-        pace: WHOLE,
-        may_move: true,
-        may_place: true,
-        planted: None,
-    };
 
     fn id(number: u8) -> NodeId {
         NodeId::parse(format!("{number:040x}").as_bytes()).unwrap()
@@ -733,26 +723,7 @@ mod tests {
 
     /// A primary with these slots; or, without any, a new node.
     fn primary(number: u8, slots: u64) -> PlannedNode {
-        PlannedNode {
-            lacks_durability: false,
-            id: id(number),
-            of: None,
-            slots,
-            weight: slots,
-            lightest: slots.min(1),
-            bytes: 0,
-            room: u64::MAX,
-            presence: Presence::Up,
-            takes_part: true,
-            is_settled: true,
-            is_synced: true,
-            is_empty: slots == 0,
-            is_busy: false,
-            leaves: false,
-            is_gone: false,
-            zone: "".into(),
-            shares: Vec::new(),
-        }
+        planned_primary(id(number), slots)
     }
 
     fn replica(number: u8, of: u8) -> PlannedNode {

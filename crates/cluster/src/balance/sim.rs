@@ -51,6 +51,7 @@ enum Fault {
     Pause,
 }
 
+#[derive(Default)]
 struct Host {
     balancer: Balancer,
     /// It has left for good.
@@ -88,6 +89,40 @@ pub(crate) struct World {
     told_at: Mono,
     /// Number of changes that have begun.
     pub(crate) changes: usize,
+}
+
+pub(super) const WISHES: Wishes = Wishes {
+    measure: Measure::Slots,
+    replicas: None,
+    fewest_shards: None,
+    pace: WHOLE,
+    may_move: true,
+    may_place: true,
+    planted: None,
+};
+
+/// A primary with these slots; or, without any, a new node.
+pub(super) fn planned_primary(id: NodeId, slots: u64) -> PlannedNode {
+    PlannedNode {
+        lacks_durability: false,
+        id,
+        of: None,
+        slots,
+        weight: slots,
+        lightest: slots.min(1),
+        bytes: 0,
+        room: u64::MAX,
+        presence: Presence::Up,
+        takes_part: true,
+        is_settled: true,
+        is_synced: true,
+        is_empty: slots == 0,
+        is_busy: false,
+        leaves: false,
+        is_gone: false,
+        zone: "".into(),
+        shares: Vec::new(),
+    }
 }
 
 /// One word for each node: its ID, its work, and everything unusual.
@@ -165,40 +200,10 @@ impl World {
 
     fn add(&mut self, zone: &str) -> NodeId {
         let id = NodeId::random(&mut self.rng);
-        let entry = PlannedNode {
-            lacks_durability: false,
-            id,
-            of: None,
-            slots: 0,
-            weight: 0,
-            lightest: 0,
-            bytes: 0,
-            room: u64::MAX,
-            presence: Presence::Up,
-            takes_part: true,
-            is_settled: true,
-            is_synced: true,
-            is_empty: true,
-            is_busy: false,
-            leaves: false,
-            is_gone: false,
-            zone: zone.into(),
-            shares: Vec::new(),
-        };
+        let entry = PlannedNode { zone: zone.into(), ..planned_primary(id, 0) };
         let place = self.planned.partition_point(|other| other.id < id);
         self.planned.insert(place, entry);
-        let host = Host {
-            balancer: self.start(SavedBalance::default()),
-            is_gone: false,
-            down_until: Mono(0),
-            frozen_until: Mono(0),
-            silent_since: None,
-            released_since: None,
-            inbox: VecDeque::new(),
-            running: None,
-            synced_at: Mono(0),
-            sound_at: self.now,
-        };
+        let host = Host { balancer: self.start(SavedBalance::default()), sound_at: self.now, ..Host::default() };
         self.hosts.insert(id, host);
         id
     }
@@ -321,7 +326,7 @@ impl World {
             is_up: self.is_reachable(entry.id),
             has_failed: self.hosts[&entry.id].silent_since.is_some_and(|since| self.now.since(since) > FAILOVER),
             leaves: entry.leaves,
-            host: "".into(),
+            host: Default::default(),
         };
         let nodes: Vec<Known> = self.planned.iter().map(known).collect();
         let is_whole = nodes.iter().all(|known| known.is_up || !known.is_voter());
@@ -342,15 +347,15 @@ impl World {
             return Ok(());
         }
         let side = usize::from(self.cut.contains(&id));
-        let (now, own, settings) = (self.clock(), self.own(id, side), self.settings.clone());
+        let (now, own) = (self.clock(), self.own(id, side));
         let host = self.hosts.get_mut(&id).expect("it runs");
-        for (from, message) in std::mem::take(&mut host.inbox) {
+        for (from, message) in host.inbox.drain(..) {
             match message {
                 Message::Heartbeat(heartbeat) => host.balancer.on_heartbeat(now.mono, &own, from, &heartbeat),
                 Message::StatusReport(status) => host.balancer.on_status_report(now.mono, from, &status),
             }
         }
-        host.balancer.tick(now, &own, &self.scenes[side], &settings);
+        host.balancer.tick(now, &own, &self.scenes[side], &self.settings);
         while let Some(output) = self.host(id).balancer.poll_act() {
             match output {
                 BalancerOutput::Tell(to, message) => {
@@ -373,19 +378,13 @@ impl World {
         let entry = &self.planned[self.place(id)];
         let report = Report {
             zone: entry.zone.clone(),
-            is_durable: None,
             is_empty: entry.is_empty,
             is_synced: entry.is_synced,
-            is_busy: false,
-            strain: 0,
-            measure: Measure::Slots,
             weight: entry.slots,
             lightest: entry.slots.min(1),
             bytes: entry.bytes,
             room: entry.room,
-            failure: "".into(),
-            pairs: Vec::new(),
-            shares: Vec::new(),
+            ..Report::default()
         };
         Own { id, is_voter: known.is_some_and(|known| known.is_voter()), report }
     }
@@ -404,8 +403,7 @@ impl World {
     }
 
     fn wishes(&self) -> Wishes {
-        let BalanceSettings { measure, replicas, fewest_shards, .. } = self.settings;
-        Wishes { measure, replicas, fewest_shards, pace: WHOLE, may_move: true, may_place: true, planted: None }
+        Wishes { replicas: self.settings.replicas, ..WISHES }
     }
 
     fn begin_change(&mut self, id: NodeId, change: Change) -> Result<(), String> {
