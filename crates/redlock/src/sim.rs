@@ -32,34 +32,41 @@ pub(crate) enum Planted {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::Planted;
-    use super::swarm::{Outcome, run};
+    use super::swarm::run;
+    use super::world::CASES;
 
     /// A planted bug must show within this many seeds.
     const TRIES: u64 = 10_000;
 
     #[test]
     fn nothing_breaks_under_faults_and_nobody_is_stuck_when_they_end() {
-        quorate_stdx::print_trace(|seed| {
-            run(seed, None, true).map_or_else(|violation| violation, |outcome| outcome.trace)
+        quorate_stdx::print_trace(|seed| run(seed, None, true).trace.take());
+        let seen = quorate_sim::play_all(quorate_stdx::seeds(10_000), |seed| {
+            let world = run(seed, None, false);
+            world.violation.map_or(Ok(world.seen), Err)
         });
-        let outcomes = quorate_sim::play_all(quorate_stdx::seeds(10_000), |seed| run(seed, None, false));
-        let (count, mut sum) = (outcomes.len(), Outcome::default());
-        outcomes.iter().for_each(|outcome| sum.add(outcome));
-        println!("{count} seeds: {sum:?}");
-        if count >= 10_000 {
-            assert!(sum.reaches_all(), "something was never seen: {sum:?}");
+        if seen.len() >= 10_000 {
+            assert_eq!(BTreeSet::from_iter(seen.into_iter().flatten()), CASES.into(), "something was never seen");
         }
     }
 
     #[test]
     fn the_same_seed_gives_the_same_trace() {
-        quorate_sim::assert_replays([1, 2, 3, 500, 1_000_000], 50, |seed| run(seed, None, true).unwrap().trace);
+        quorate_sim::assert_replays([1, 2, 3, 500, 1_000_000], 50, |seed| {
+            let mut world = run(seed, None, true);
+            assert_eq!(world.violation, None);
+            world.trace.take()
+        });
     }
 
     /// Checks that a checker works: with the planted bug, some seed must fail with this message.
     fn is_caught(bug: Planted, property: &str) {
-        quorate_sim::assert_caught(bug, TRIES, property, |seed, bug| run(seed, bug, false).map(drop));
+        quorate_sim::assert_caught(bug, TRIES, property, |seed, bug| {
+            run(seed, bug, false).violation.map_or(Ok(()), Err)
+        });
     }
 
     #[test]

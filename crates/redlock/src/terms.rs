@@ -153,9 +153,7 @@ impl Terms {
         }
         Ok(())
     }
-}
 
-impl Terms {
     /// Checks the TTL of an extension.
     ///
     /// # Errors

@@ -36,6 +36,12 @@ async fn connect(address: &str) -> MultiplexedConnection {
     client.get_multiplexed_async_connection().await.unwrap()
 }
 
+async fn tell_all(addresses: &[String], cmd: &redis::Cmd) {
+    for address in addresses {
+        cmd.exec_async(&mut connect(address).await).await.unwrap();
+    }
+}
+
 /// Acquires a lock that may have been released only a moment ago.
 async fn eventually(redlock: &RedLock, resource: &str) -> Guard {
     redlock.request([resource], TTL).wait(TIMEOUT).lock().await.unwrap()
@@ -182,18 +188,12 @@ fn a_waiter_wakes_when_another_library_releases_if_the_server_tells_of_keys() {
     runtime.block_on(async {
         let retry = Retry { delay: Duration::from_secs(15), jitter: Duration::ZERO };
         let redlock = RedLock::builder().nodes(servers.addresses()).retry(retry).wait(TIMEOUT).build().unwrap();
-        for address in servers.addresses() {
-            let mut other = connect(&address).await;
-            let () = redis::cmd("SET").arg("r").arg("theirs").query_async(&mut other).await.unwrap();
-        }
+        tell_all(&servers.addresses(), redis::cmd("SET").arg("r").arg("theirs")).await;
         let waiting = tokio::spawn(redlock.request(["r"], TTL).lock());
         let listeners = |seen: &(String, i64)| seen.1 > 0;
         until_all(&servers, redis::cmd("PUBSUB").arg("NUMSUB").arg("__keyspace@0__:r"), listeners).await;
         let released = Instant::now();
-        for address in servers.addresses() {
-            let mut other = connect(&address).await;
-            let () = redis::cmd("DEL").arg("r").query_async(&mut other).await.unwrap();
-        }
+        tell_all(&servers.addresses(), redis::cmd("DEL").arg("r")).await;
         waiting.await.unwrap().unwrap().release().await;
         assert!(released.elapsed() < Duration::from_secs(5), "{:?}", released.elapsed());
     });
@@ -253,9 +253,7 @@ fn an_extension_keeps_what_is_ours_and_revives_nothing() {
         lock.extend(TTL).await.unwrap();
         assert!(lock.valid_for() > TTL / 2);
         // The keys are deleted elsewhere, so there is no lock to extend.
-        for address in servers.addresses() {
-            let () = redis::cmd("DEL").arg("r").query_async(&mut connect(&address).await).await.unwrap();
-        }
+        tell_all(&servers.addresses(), redis::cmd("DEL").arg("r")).await;
         assert_eq!(lock.extend(TTL).await, Err(ExtendError::Lost(Loss::Taken)));
         assert_eq!(lock.lost().await, Loss::Taken);
         assert!(!lock.is_valid());
@@ -318,8 +316,7 @@ fn replicas_and_second_names_of_one_server_are_refused() {
     story(3, async |servers, _| {
         let addresses = servers.addresses();
         let port = addresses[0].rsplit_once(':').unwrap().1.to_owned();
-        let mut third = connect(&addresses[2]).await;
-        let () = redis::cmd("REPLICAOF").arg("127.0.0.1").arg(&port).query_async(&mut third).await.unwrap();
+        tell_all(&addresses[2..], redis::cmd("REPLICAOF").arg("127.0.0.1").arg(&port)).await;
 
         let refused = RedLock::builder().nodes(addresses.clone()).connect().await.err().unwrap().to_string();
         let reason = format!("{} is a replica of 127.0.0.1:{port}; list independent primaries only", addresses[2]);
@@ -340,10 +337,7 @@ fn a_primary_that_becomes_a_replica_loses_its_vote() {
         redlock.lock("r", TTL).await.unwrap().release().await;
         let addresses = servers.addresses();
         let port = addresses[0].rsplit_once(':').unwrap().1.to_owned();
-        for address in &addresses[1..] {
-            let mut connection = connect(address).await;
-            let () = redis::cmd("REPLICAOF").arg("127.0.0.1").arg(&port).query_async(&mut connection).await.unwrap();
-        }
+        tell_all(&addresses[1..], redis::cmd("REPLICAOF").arg("127.0.0.1").arg(&port)).await;
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let error = redlock.try_lock("r", TTL).await.unwrap_err();

@@ -252,19 +252,17 @@ pub(crate) fn with_source(request: &Request) -> Option<Cmd> {
 
 /// Interprets a reply.
 pub(crate) fn answer(reply: RedisResult<Value>) -> Answer {
-    let reply = match reply {
-        Ok(Value::ServerError(error)) => return Answer::Failed(fault(&RedisError::from(error))),
-        Ok(reply) => reply,
-        Err(error) => return Answer::Failed(fault(&error)),
-    };
     match reply {
-        Value::Okay | Value::Int(1) => Answer::Done { fence: None },
-        Value::Nil | Value::Int(0) => Answer::NotOurs,
-        Value::BulkString(digits) => match std::str::from_utf8(&digits).ok().and_then(|digits| digits.parse().ok()) {
+        Ok(Value::ServerError(error)) => Answer::Failed(fault(&RedisError::from(error))),
+        Err(error) => Answer::Failed(fault(&error)),
+        Ok(Value::Okay | Value::Int(1)) => Answer::Done { fence: None },
+        Ok(Value::Nil | Value::Int(0)) => Answer::NotOurs,
+        Ok(Value::BulkString(digits)) => match std::str::from_utf8(&digits).ok().and_then(|digits| digits.parse().ok())
+        {
             Some(fence) => Answer::Done { fence: Some(fence) },
             None => Answer::Failed(Fault::Refused("invalid answer".into())),
         },
-        other => Answer::Failed(Fault::Refused(format!("invalid answer: {other:?}"))),
+        Ok(other) => Answer::Failed(Fault::Refused(format!("invalid answer: {other:?}"))),
     }
 }
 

@@ -7,8 +7,6 @@ use super::node::Resource;
 /// A lock that was granted, with all data for the checkers.
 #[derive(Debug, Clone)]
 pub(crate) struct Granted {
-    /// The number of the grant, in the order in which holders learned of their grants.
-    pub(crate) number: u64,
     /// The start of its attempt in simulated time.
     pub(crate) began: u64,
     /// The time of the grant in simulated time.
@@ -21,10 +19,7 @@ pub(crate) struct Granted {
 /// No two locks on a resource are valid at the same time, if clocks and memory behave as assumed.
 pub(crate) fn check_exclusion(new: &Granted, other: &Granted) -> Result<(), String> {
     match new.resources.iter().find(|resource| other.resources.contains(resource)) {
-        Some(resource) => Err(format!(
-            "clients {} and {} both hold resource {resource} (grants {} and {})",
-            other.client, new.client, other.number, new.number
-        )),
+        Some(resource) => Err(format!("two clients both hold resource {resource}: {other:?}, {new:?}")),
         None => Ok(()),
     }
 }
@@ -65,7 +60,7 @@ impl Tokens {
 pub(crate) struct Store {
     seen: BTreeMap<Resource, u64>,
     accepted: BTreeMap<Resource, Granted>,
-    pub(crate) refused: u64,
+    pub(crate) has_refused: bool,
 }
 
 impl Store {
@@ -75,13 +70,12 @@ impl Store {
         let Some(fence) = by.fence else { return Ok(()) };
         for resource in &by.resources {
             if self.seen.get(resource).is_some_and(|seen| *seen > fence) {
-                self.refused += 1;
+                self.has_refused = true;
                 continue;
             }
             if let Some(last) = self.accepted.get(resource)
                 && is_checked
                 && last.began > by.at
-                && last.number != by.number
             {
                 return Err(format!("a stale writer got through with its token: {by:?} after {last:?}"));
             }

@@ -1,7 +1,6 @@
 //! A model of a server: keys with a TTL, counters and queues. It executes commands as the driver's scripts do.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use super::Planted;
 use crate::command::{Command, Place};
@@ -53,14 +52,7 @@ impl Node {
     }
 
     fn expire(&mut self, now: Local) {
-        let gone = &mut self.gone;
-        self.locks.retain(|_, (token, until)| {
-            let stays = *until > now;
-            if !stays {
-                gone.insert(token.clone());
-            }
-            stays
-        });
+        self.gone.extend(self.locks.extract_if(.., |_, (_, until)| *until <= now).map(|(_, (token, _))| token));
         for waiting in self.waiting.values_mut() {
             waiting.retain(|(_, until)| *until > now);
         }
@@ -76,10 +68,20 @@ impl Node {
     ) -> (Answer, Effects) {
         self.expire(now);
         let mut effects = Effects::default();
+        let is_free = !resources.iter().any(|resource| self.locks.contains_key(resource));
+        let may_revive = is_free && self.planted == Some(Planted::ExtendsBySetNx);
         let answer = match command {
+            Command::Acquire { .. } if now < self.quarantine && self.planted != Some(Planted::SkipsQuarantine) => {
+                Answer::Failed(Fault::Refused("QUARANTINE".into()))
+            }
             Command::Acquire { token, ttl, is_fenced, place } => {
-                let fence = is_fenced.then_some(wall);
-                self.acquire(now, resources, token, *ttl, fence, place.as_ref(), &mut effects)
+                let is_our_turn = place.as_ref().is_none_or(|place| self.enqueue(now, resources, place));
+                if !is_our_turn || !is_free {
+                    return (Answer::NotOurs, effects);
+                }
+                self.set(resources, token, now + ttl.as_micros() as u64);
+                resources.iter().for_each(|resource| self.leave(*resource, place.as_ref()));
+                Answer::Done { fence: is_fenced.then(|| self.next_fence(resources, wall, &mut effects)) }
             }
             Command::Raise { token, fence } if self.holds(resources, token) => {
                 for resource in resources {
@@ -88,11 +90,15 @@ impl Node {
                 }
                 Answer::Done { fence: None }
             }
-            Command::Extend { token, ttl } => self.extend(now, resources, token, *ttl, &mut effects),
+            Command::Extend { token, ttl } if self.holds(resources, token) || may_revive => {
+                effects.revived = (is_free && self.gone.contains(token)).then(|| token.clone());
+                self.set(resources, token, now + ttl.as_micros() as u64);
+                Answer::Done { fence: None }
+            }
             Command::Release { token, is_told, leave } => {
                 self.release(resources, token, *is_told, leave.as_ref(), &mut effects)
             }
-            Command::Raise { .. } => not_ours(),
+            Command::Raise { .. } | Command::Extend { .. } => Answer::NotOurs,
         };
         (answer, effects)
     }
@@ -101,38 +107,18 @@ impl Node {
         resources.iter().all(|resource| self.locks.get(resource).is_some_and(|(holder, _)| holder == token))
     }
 
-    #[expect(clippy::too_many_arguments, reason = "it is the script's")]
-    fn acquire(
-        &mut self,
-        now: Local,
-        resources: &[Resource],
-        token: &Token,
-        ttl: Duration,
-        fence: Option<u64>,
-        place: Option<&Place>,
-        effects: &mut Effects,
-    ) -> Answer {
-        if now < self.quarantine && self.planted != Some(Planted::SkipsQuarantine) {
-            return Answer::Failed(Fault::Refused("QUARANTINE".into()));
-        }
-        let is_our_turn = place.is_none_or(|place| self.enqueue(now, resources, place));
-        if !is_our_turn || resources.iter().any(|resource| self.locks.contains_key(resource)) {
-            return not_ours();
-        }
-        for resource in resources {
-            self.locks.insert(*resource, (token.clone(), now + ttl.as_micros() as u64));
-            if let Some(place) = place {
-                self.leave(*resource, place);
-            }
-        }
-        let fence = fence.map(|wall| {
-            effects.has_seeded = resources.iter().any(|resource| !self.counters.contains_key(resource));
-            let known = |resource: &Resource| self.counters.get(resource).copied().unwrap_or(wall);
-            let next = resources.iter().map(known).max().unwrap_or_default() + 1;
-            self.counters.extend(resources.iter().map(|resource| (*resource, next)));
-            next
-        });
-        Answer::Done { fence }
+    /// Locks the resources until this time.
+    fn set(&mut self, resources: &[Resource], token: &Token, until: Local) {
+        self.locks.extend(resources.iter().map(|resource| (*resource, (token.clone(), until))));
+    }
+
+    /// Raises the counters of the resources above the greatest one.
+    fn next_fence(&mut self, resources: &[Resource], wall: u64, effects: &mut Effects) -> u64 {
+        effects.has_seeded = resources.iter().any(|resource| !self.counters.contains_key(resource));
+        let known = |resource: &Resource| self.counters.get(resource).copied().unwrap_or(wall);
+        let next = resources.iter().map(known).max().unwrap_or_default() + 1;
+        self.counters.extend(resources.iter().map(|resource| (*resource, next)));
+        next
     }
 
     /// Takes a place in the queue of each resource. Returns whether it is the first in all of them.
@@ -148,28 +134,10 @@ impl Node {
         is_first
     }
 
-    fn leave(&mut self, resource: Resource, place: &Place) {
-        if let Some(waiting) = self.waiting.get_mut(&resource) {
+    fn leave(&mut self, resource: Resource, place: Option<&Place>) {
+        if let Some((waiting, place)) = self.waiting.get_mut(&resource).zip(place) {
             waiting.retain(|(other, _)| other.waiter != place.waiter);
         }
-    }
-
-    fn extend(
-        &mut self,
-        now: Local,
-        resources: &[Resource],
-        token: &Token,
-        ttl: Duration,
-        effects: &mut Effects,
-    ) -> Answer {
-        let until = now + ttl.as_micros() as u64;
-        let is_free = !resources.iter().any(|resource| self.locks.contains_key(resource));
-        if self.holds(resources, token) || is_free && self.planted == Some(Planted::ExtendsBySetNx) {
-            effects.revived = is_free.then(|| token.clone()).filter(|token| self.gone.contains(token));
-            self.locks.extend(resources.iter().map(|resource| (*resource, (token.clone(), until))));
-            return Answer::Done { fence: None };
-        }
-        not_ours()
     }
 
     fn release(
@@ -182,9 +150,7 @@ impl Node {
     ) -> Answer {
         let mut removed = 0;
         for resource in resources {
-            if let Some(place) = leave {
-                self.leave(*resource, place);
-            }
+            self.leave(*resource, leave);
             let is_ours = self.locks.get(resource).is_some_and(|(holder, _)| holder == token);
             if is_ours || self.planted == Some(Planted::ReleasesWithoutToken) {
                 self.gone.extend(self.locks.remove(resource).map(|(token, _)| token));
@@ -195,10 +161,6 @@ impl Node {
                 effects.freed.push((*resource, first.map(|(place, _)| place.waiter.clone())));
             }
         }
-        if removed == resources.len() { Answer::Done { fence: None } } else { not_ours() }
+        if removed == resources.len() { Answer::Done { fence: None } } else { Answer::NotOurs }
     }
-}
-
-fn not_ours() -> Answer {
-    Answer::NotOurs
 }

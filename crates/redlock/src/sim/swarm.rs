@@ -15,53 +15,8 @@ use super::node::{Node, Resource};
 use super::world::{Server, Wish, World};
 use crate::Terms;
 
-/// Counts of events, so that a test can check that the seeds reach all of them.
-#[derive(Debug, Default, Clone)]
-pub(crate) struct Outcome {
-    pub(crate) granted: u64,
-    pub(crate) refused: u64,
-    pub(crate) extended: u64,
-    pub(crate) not_extended: u64,
-    pub(crate) lost: u64,
-    pub(crate) released: u64,
-    pub(crate) crashed: u64,
-    pub(crate) forgotten: u64,
-    /// Grants while another lock was valid, in runs that break the assumptions.
-    pub(crate) doubled: u64,
-    /// Writes that the store refused because of an old token.
-    pub(crate) refused_writes: u64,
-    pub(crate) trace: String,
-}
-
-impl Outcome {
-    pub(crate) fn add(&mut self, other: &Outcome) {
-        for (sum, more) in self.figures().into_iter().zip(other.clone().figures()) {
-            *sum += *more;
-        }
-    }
-
-    fn figures(&mut self) -> [&mut u64; 10] {
-        [
-            &mut self.granted,
-            &mut self.refused,
-            &mut self.extended,
-            &mut self.not_extended,
-            &mut self.lost,
-            &mut self.released,
-            &mut self.crashed,
-            &mut self.forgotten,
-            &mut self.doubled,
-            &mut self.refused_writes,
-        ]
-    }
-
-    pub(crate) fn reaches_all(&self) -> bool {
-        self.clone().figures().into_iter().all(|figure| *figure > 0)
-    }
-}
-
-/// Runs one seed. Returns the counts, or the first violation.
-pub(crate) fn run(seed: u64, planted: Option<Planted>, is_traced: bool) -> Result<Outcome, String> {
+/// Runs one seed. Returns the world at the end, or at the first violation.
+pub(crate) fn run(seed: u64, planted: Option<Planted>, is_traced: bool) -> World {
     let mut dice = Rng::new(seed ^ 0x10C4);
     let mut world = deploy(&mut dice, planted);
     world.trace = Trace::new(is_traced);
@@ -70,20 +25,14 @@ pub(crate) fn run(seed: u64, planted: Option<Planted>, is_traced: bool) -> Resul
     let steps = 10 + dice.below(30);
     for _ in 0..steps {
         let pause = [2 * MS, 20 * MS, 200 * MS][dice.below(3) as usize];
-        let until = world.now + 1 + dice.below(pause);
-        world.run_until(until);
+        world.run_until(world.now + 1 + dice.below(pause));
         ACTIONS[mix.pick(&mut dice)].1(&mut world, &mut dice);
         if world.violation.is_some() {
-            break;
+            return world;
         }
     }
-    if world.violation.is_none() {
-        heal(&mut world, &mut dice, planted);
-    }
-    match world.violation {
-        Some(violation) => Err(violation + "\n" + &world.trace.take()),
-        None => Ok(Outcome { trace: world.trace.take(), ..world.outcome }),
-    }
+    heal(&mut world, &mut dice, planted);
+    world
 }
 
 /// The longest TTL in a simulation, in milliseconds. A quarantine must last longer.
@@ -149,32 +98,15 @@ fn client_of(world: &World, dice: &mut Rng) -> usize {
 /// The possible actions, each with its greatest weight.
 const ACTIONS: [(u64, Action); 8] = [
     (20, |_, _| {}),
-    (10, |world, dice| {
-        let (client, node) = (client_of(world, dice), server_of(world, dice));
-        world.cut(client, node);
-    }),
-    (6, |world, dice| {
-        let node = server_of(world, dice);
-        world.crash_server(node);
-    }),
-    (12, |world, dice| {
-        let node = server_of(world, dice);
-        let forgets = dice.below(2) == 0;
-        world.restart_server(node, forgets, quarantine(world, dice));
-    }),
+    (10, |world, dice| world.cut(client_of(world, dice), server_of(world, dice))),
+    (6, |world, dice| world.crash_server(server_of(world, dice))),
+    (12, |world, dice| world.restart_server(server_of(world, dice), dice.below(2) == 0, quarantine(world, dice))),
     (8, |world, dice| {
         let node = server_of(world, dice);
         world.servers[node].hung_until = world.now + dice.below(600 * MS);
     }),
-    (10, |world, dice| {
-        let client = client_of(world, dice);
-        let time = dice.below(900 * MS);
-        world.pause(client, time);
-    }),
-    (4, |world, dice| {
-        let client = client_of(world, dice);
-        world.crash_client(client);
-    }),
+    (10, |world, dice| world.pause(client_of(world, dice), dice.below(900 * MS))),
+    (4, |world, dice| world.crash_client(client_of(world, dice))),
     (4, |world, dice| {
         let node = server_of(world, dice);
         let most = [10 * MS, 1000 * MS, 3_600_000 * MS][dice.below(3) as usize];
@@ -205,8 +137,7 @@ fn heal(world: &mut World, dice: &mut Rng, planted: Option<Planted>) {
         world.begin(client, 0);
     }
     settle(world, "what was under way");
-    let longest = world.now + 2 * LONGEST * MS;
-    world.run_until(longest);
+    world.run_until(world.now + 2 * LONGEST * MS);
     world.check_nothing_is_left();
     for client in 0..world.clients.len() {
         let mut wish = wish(dice, world.servers.len(), planted);
@@ -224,8 +155,7 @@ fn heal(world: &mut World, dice: &mut Rng, planted: Option<Planted>) {
 fn settle(world: &mut World, what: &str) {
     let deadline = world.now + 120_000 * MS;
     while !world.is_quiet() && world.violation.is_none() {
-        let until = world.now + 100 * MS;
-        world.run_until(until);
+        world.run_until(world.now + 100 * MS);
         if world.now > deadline {
             world.violation.get_or_insert(format!("{what} never ends"));
         }

@@ -8,7 +8,6 @@ use quorate_stdx::{Machine, Mono, Now, Rng, UnixMs};
 
 use super::checks::{self, Granted, Store, Tokens};
 use super::node::{Node, Resource};
-use super::swarm::Outcome;
 use crate::{Answer, Command, Fault, Input, Lock, NodeId, Output, RequestId, Terms, Token};
 
 /// The start of the servers' wall clocks, in microseconds since 1970.
@@ -16,10 +15,14 @@ const EPOCH: u64 = 1_700_000_000_000_000;
 /// A wall clock counts as wrong if it is off by more than this, in microseconds.
 const WRONG: i64 = 5_000;
 
+/// The cases that the seeds must reach.
+pub(crate) const CASES: [&str; 10] =
+    ["granted", "refused", "extended", "not extended", "lost", "released", "crashed", "forgotten", "doubled", "stale"];
+
 pub(crate) struct World {
     pub(crate) now: u64,
     pub(crate) dice: Rng,
-    events: Queue<Event>,
+    events: Queue<(Asker, Event)>,
     pub(crate) servers: Vec<Server>,
     pub(crate) clients: Vec<Client>,
     /// The shortest delay of a message, and the greatest addition to it, in microseconds.
@@ -31,7 +34,8 @@ pub(crate) struct World {
     tokens: Tokens,
     store: Store,
     pub(crate) violation: Option<String>,
-    pub(crate) outcome: Outcome,
+    /// Those of [`CASES`] that have happened.
+    pub(crate) seen: BTreeSet<&'static str>,
     pub(crate) trace: Trace,
 }
 
@@ -50,7 +54,8 @@ pub(crate) struct Client {
     drift: Drift,
     paused_until: u64,
     session: Option<Session>,
-    next_lock: u64,
+    /// The number of locks that it has begun.
+    locks: u64,
     connections: Vec<Connection>,
     /// The locks that it has yet to request.
     pub(crate) wishes: Vec<Wish>,
@@ -70,7 +75,6 @@ pub(crate) struct Wish {
 }
 
 struct Session {
-    number: u64,
     lock: Lock,
     wish: Wish,
     began: u64,
@@ -87,35 +91,29 @@ struct Connection {
     last_reply: u64,
 }
 
-#[derive(Debug)]
+/// A client, and the number of one of its locks.
+#[derive(Debug, Clone, Copy)]
+struct Asker {
+    client: usize,
+    lock: u64,
+}
+
+struct Request {
+    node: usize,
+    generation: u64,
+    id: RequestId,
+    resources: Vec<Resource>,
+    command: Command,
+}
+
 enum Event {
-    Begin {
-        client: usize,
-    },
-    Request {
-        client: usize,
-        node: usize,
-        generation: u64,
-        lock: u64,
-        request: RequestId,
-        resources: Vec<Resource>,
-        command: Command,
-    },
-    Input {
-        client: usize,
-        generation: Option<(usize, u64)>,
-        lock: u64,
-        input: Input,
-    },
-    Wake {
-        client: usize,
-        lock: u64,
-    },
-    Work {
-        client: usize,
-        lock: u64,
-        left: u32,
-    },
+    Begin,
+    Request(Request),
+    /// It is lost if the connection with this node and generation has broken.
+    Input(Option<(usize, u64)>, Input),
+    Wake,
+    /// With the number of extensions that are left.
+    Work(u32),
 }
 
 impl World {
@@ -132,26 +130,37 @@ impl World {
             tokens: Tokens::default(),
             store: Store::default(),
             violation: None,
-            outcome: Outcome::default(),
+            seen: BTreeSet::new(),
             trace: Trace::default(),
         }
     }
 
     pub(crate) fn add_client(&mut self, drift: Drift, wishes: Vec<Wish>) {
         let connections = self.servers.iter().map(|_| Connection::default()).collect();
-        self.clients.push(Client { drift, paused_until: 0, session: None, next_lock: 0, connections, wishes });
+        self.clients.push(Client { drift, paused_until: 0, session: None, locks: 0, connections, wishes });
     }
 
     pub(crate) fn trace(&mut self, line: impl FnOnce() -> String) {
         self.trace.note(self.now, line);
     }
 
-    fn schedule(&mut self, at: u64, event: Event) {
-        self.events.put(at.max(self.now), event);
+    fn schedule(&mut self, at: u64, asker: Asker, event: Event) {
+        self.events.put(at.max(self.now), (asker, event));
     }
 
     pub(crate) fn begin(&mut self, client: usize, delay: u64) {
-        self.schedule(self.now + delay, Event::Begin { client });
+        self.schedule(self.now + delay, self.asker(client), Event::Begin);
+    }
+
+    /// The latest lock of a client.
+    fn asker(&self, client: usize) -> Asker {
+        Asker { client, lock: self.clients[client].locks }
+    }
+
+    /// `None` if that lock has ended.
+    fn session(&mut self, asker: Asker) -> Option<&mut Session> {
+        let client = &mut self.clients[asker.client];
+        client.session.as_mut().filter(|_| client.locks == asker.lock)
     }
 
     fn fail(&mut self, checked: Result<(), String>) {
@@ -164,10 +173,10 @@ impl World {
     /// Processes all events up to this time.
     pub(crate) fn run_until(&mut self, until: u64) {
         while self.violation.is_none()
-            && let Some((at, event)) = self.events.pop(until)
+            && let Some((at, (asker, event))) = self.events.pop(until)
         {
             self.now = at;
-            self.perform(event);
+            self.perform(asker, event);
         }
         self.now = self.now.max(until);
     }
@@ -176,61 +185,37 @@ impl World {
         self.events.is_empty() && self.clients.iter().all(|client| client.session.is_none() && client.wishes.is_empty())
     }
 
-    fn perform(&mut self, event: Event) {
-        let client = match event {
-            Event::Begin { client }
-            | Event::Request { client, .. }
-            | Event::Input { client, .. }
-            | Event::Wake { client, .. }
-            | Event::Work { client, .. } => client,
+    fn perform(&mut self, asker: Asker, event: Event) {
+        let client = &self.clients[asker.client];
+        let resumes_at = match &event {
+            Event::Request(request) => self.servers[request.node].hung_until,
+            _ => client.paused_until,
         };
-        let paused_until = self.clients[client].paused_until;
-        if paused_until > self.now && !matches!(event, Event::Request { .. }) {
-            return self.schedule(paused_until, event);
-        }
         match event {
-            Event::Begin { client } => self.on_begin(client),
-            Event::Request { client, node, generation, lock, request, resources, command } => {
-                let hung_until = self.servers[node].hung_until;
-                if hung_until > self.now {
-                    let event = Event::Request { client, node, generation, lock, request, resources, command };
-                    return self.schedule(hung_until, event);
-                }
-                self.on_request(client, node, generation, lock, request, &resources, &command);
+            _ if resumes_at > self.now => self.schedule(resumes_at, asker, event),
+            Event::Begin => self.on_begin(asker.client),
+            Event::Request(request) => self.on_request(asker, &request),
+            Event::Input(Some((node, generation)), _) if client.connections[node].generation != generation => {}
+            Event::Input(_, input) => self.handle(asker, input),
+            Event::Wake => {
+                let Some(session) = self.session(asker) else { return };
+                session.wake = None;
+                self.handle(asker, Input::Timeout);
             }
-            Event::Input { client, generation, lock, input } => {
-                let is_open =
-                    |(node, generation): (usize, u64)| self.clients[client].connections[node].generation == generation;
-                if generation.is_none_or(is_open) {
-                    self.handle(client, lock, input);
-                }
-            }
-            Event::Wake { client, lock } => {
-                if let Some(session) = self.clients[client].session.as_mut().filter(|session| session.number == lock) {
-                    session.wake = None;
-                }
-                self.handle(client, lock, Input::Timeout);
-            }
-            Event::Work { client, lock, left } => self.on_work(client, lock, left),
+            Event::Work(left) => self.on_work(asker, left),
         }
     }
 
     fn on_begin(&mut self, client: usize) {
-        let asker = &mut self.clients[client];
-        if asker.session.is_some() {
-            return;
-        }
-        let Some(mut wish) = asker.wishes.pop() else { return };
-        asker.next_lock += 1;
-        let number = asker.next_lock;
-        wish.terms.identity = (client as u128) << 64 | u128::from(number);
+        let Client { session: session @ None, wishes, locks, .. } = &mut self.clients[client] else { return };
+        let Some(mut wish) = wishes.pop() else { return };
+        *locks += 1;
+        wish.terms.identity = (client as u128) << 64 | u128::from(*locks);
         wish.terms.arrival = (EPOCH + self.now) as i64 + client as i64 * 900;
         wish.terms.seed = self.dice.next_u64();
         let lock = Lock::new(wish.terms.clone());
-        let began = self.now;
-        let session = Session { number, lock, wish, began, granted: None, is_listening: false, wake: None };
-        self.clients[client].session = Some(session);
-        self.handle(client, number, Input::Begin);
+        *session = Some(Session { lock, wish, began: self.now, granted: None, is_listening: false, wake: None });
+        self.handle(self.asker(client), Input::Begin);
     }
 
     /// The clocks of a client: a monotonic clock that is fast or slow, and an exact wall clock.
@@ -239,79 +224,51 @@ impl World {
         Now { mono: Mono(mono), unix: UnixMs(((EPOCH + self.now) / 1000) as i64) }
     }
 
-    fn handle(&mut self, client: usize, lock: u64, input: Input) {
-        let now = self.clock(client);
-        let Some(session) = self.clients[client].session.as_mut().filter(|session| session.number == lock) else {
-            return;
-        };
-        let line = self.trace.is_on().then(|| format!("client {client} lock {lock} {input:?}"));
-        if matches!(input, Input::Timeout) && session.lock.poll_timeout().is_none_or(|(at, _)| at > now.mono) {
-            session.lock.handle(now, input);
-            assert_eq!(session.lock.poll_output(), None, "a timeout that comes early changes nothing");
-        } else {
-            session.lock.handle(now, input);
+    fn handle(&mut self, asker: Asker, input: Input) {
+        let (now, drift) = (self.clock(asker.client), self.clients[asker.client].drift);
+        self.trace(|| format!("{asker:?} {input:?}"));
+        let Some(session) = self.session(asker) else { return };
+        let is_early = input == Input::Timeout && session.lock.poll_timeout().is_none_or(|(at, _)| at > now.mono);
+        session.lock.handle(now, input);
+        while let Some(output) = self.session(asker).and_then(|session| session.lock.poll_output()) {
+            assert!(!is_early, "a timeout that comes early changes nothing");
+            self.trace(|| format!("{asker:?}   {output:?}"));
+            self.perform_output(asker, output);
         }
-        if let Some(line) = line {
-            self.trace(|| line);
-        }
-        while let Some(session) = &mut self.clients[client].session {
-            let Some(output) = session.lock.poll_output() else { break };
-            self.trace(|| format!("client {client} lock {lock}   {output:?}"));
-            self.perform_output(client, lock, output);
-        }
-        self.arm(client);
-    }
-
-    fn arm(&mut self, client: usize) {
-        let (now, drift) = (self.now, self.clients[client].drift);
-        let Some(session) = &mut self.clients[client].session else { return };
+        let Some(session) = &mut self.clients[asker.client].session else { return };
         let Some((at, _)) = session.lock.poll_timeout() else { return };
-        let at = drift.global(at.0).max(now);
+        let at = drift.global(at.0).max(self.now);
         if session.wake.is_none_or(|wake| wake > at) {
             session.wake = Some(at);
-            let lock = session.number;
-            self.schedule(at, Event::Wake { client, lock });
+            self.schedule(at, asker, Event::Wake);
         }
     }
 
-    fn perform_output(&mut self, client: usize, lock: u64, output: Output) {
+    fn perform_output(&mut self, asker: Asker, output: Output) {
         match output {
-            Output::Send { node, request, command } => self.send(client, lock, node, request, command),
-            Output::Listen => self.listen(client, lock),
-            Output::Granted(grant) => self.on_granted(client, lock, grant.fence, grant.valid_until),
-            Output::Refused(refusal) => {
-                self.outcome.refused += 1;
-                let is_demanded = self.clients[client].session.as_ref().is_some_and(|session| session.wish.is_demanded);
-                if is_demanded {
-                    self.fail(Err(format!("client {client} is stuck though all is well: {refusal:?}")));
-                }
-                self.finish(client);
+            Output::Send { node, request, command } => self.send(asker, node, request, command),
+            Output::Listen => self.listen(asker),
+            Output::Granted(grant) => self.on_granted(asker, grant.fence, grant.valid_until),
+            Output::Refused(refusal) if self.session(asker).is_some_and(|session| session.wish.is_demanded) => {
+                self.fail(Err(format!("client {} is stuck though all is well: {refusal:?}", asker.client)));
             }
-            Output::Extended { .. } => self.outcome.extended += 1,
-            Output::NotExtended(_) => self.outcome.not_extended += 1,
-            Output::Lost(_) => {
-                self.outcome.lost += 1;
-                self.finish(client);
-            }
-            Output::Released(_) => {
-                self.outcome.released += 1;
-                self.finish(client);
-            }
+            Output::Refused(_) => self.finish(asker, "refused"),
+            Output::Extended { .. } => _ = self.seen.insert("extended"),
+            Output::NotExtended(_) => _ = self.seen.insert("not extended"),
+            Output::Lost(_) => self.finish(asker, "lost"),
+            Output::Released(_) => self.finish(asker, "released"),
         }
     }
 
-    fn finish(&mut self, client: usize) {
+    fn finish(&mut self, asker: Asker, case: &'static str) {
+        self.seen.insert(case);
         // Remaining requests are sent. Later answers are ignored, as after the end of a program.
-        while let Some(session) = &mut self.clients[client].session {
-            let Some(output) = session.lock.poll_output() else { break };
-            let lock = session.number;
-            if let Output::Send { node, request, command } = output {
-                self.send(client, lock, node, request, command);
-            }
+        while let Some(output) = self.session(asker).and_then(|session| session.lock.poll_output()) {
+            self.perform_output(asker, output);
         }
-        self.clients[client].session = None;
+        self.clients[asker.client].session = None;
         let pause = self.dice.below(20_000);
-        self.begin(client, pause);
+        self.begin(asker.client, pause);
     }
 
     fn way(&mut self) -> u64 {
@@ -321,61 +278,49 @@ impl World {
         least + self.dice.below(more + 1)
     }
 
-    fn send(&mut self, client: usize, lock: u64, NodeId(node): NodeId, request: RequestId, command: Command) {
+    fn send(&mut self, asker: Asker, NodeId(node): NodeId, id: RequestId, command: Command) {
         let way = self.way();
-        let sender = &mut self.clients[client];
+        let sender = &mut self.clients[asker.client];
         let connection = &mut sender.connections[node];
         let at = (self.now + way).max(connection.last_request + 1);
         connection.last_request = at;
         let generation = connection.generation;
         let resources = sender.session.as_ref().map(|session| session.wish.resources.clone()).unwrap_or_default();
-        self.schedule(at, Event::Request { client, node, generation, lock, request, resources, command });
+        self.schedule(at, asker, Event::Request(Request { node, generation, id, resources, command }));
     }
 
-    fn listen(&mut self, client: usize, lock: u64) {
-        if let Some(session) = &mut self.clients[client].session {
-            session.is_listening = true;
-        }
+    fn listen(&mut self, asker: Asker) {
+        self.session(asker).expect("it has just asked").is_listening = true;
         for node in 0..self.servers.len() {
             if self.servers[node].is_up && self.servers[node].hung_until <= self.now {
                 let at = self.now + 2 * self.delay.0;
-                let input = Input::Listening(NodeId(node));
-                let generation = Some((node, self.clients[client].connections[node].generation));
-                self.schedule(at, Event::Input { client, generation, lock, input });
+                let generation = self.clients[asker.client].connections[node].generation;
+                self.schedule(at, asker, Event::Input(Some((node, generation)), Input::Listening(NodeId(node))));
             }
         }
     }
 
-    fn reply(&mut self, client: usize, node: usize, generation: u64, lock: u64, input: Input) {
+    fn reply(&mut self, asker: Asker, node: usize, generation: u64, input: Input) {
         let way = self.way();
-        let connection = &mut self.clients[client].connections[node];
+        let connection = &mut self.clients[asker.client].connections[node];
         if connection.generation != generation {
             return;
         }
         let at = (self.now + way).max(connection.last_reply + 1);
         connection.last_reply = at;
-        self.schedule(at, Event::Input { client, generation: Some((node, generation)), lock, input });
+        self.schedule(at, asker, Event::Input(Some((node, generation)), input));
     }
 
-    #[expect(clippy::too_many_arguments, reason = "it is the event's")]
-    fn on_request(
-        &mut self,
-        client: usize,
-        node: usize,
-        generation: u64,
-        lock: u64,
-        request: RequestId,
-        resources: &[Resource],
-        command: &Command,
-    ) {
-        let replied = |answer| Input::Replied { node: NodeId(node), request, answer };
+    fn on_request(&mut self, asker: Asker, request: &Request) {
+        let &Request { node, generation, id, ref resources, ref command } = request;
+        let replied = |answer| Input::Replied { node: NodeId(node), request: id, answer };
         if !self.servers[node].is_up {
             let answer = Answer::Failed(Fault::Unreachable("connection refused".into()));
-            return self.reply(client, node, generation, lock, replied(answer));
+            return self.reply(asker, node, generation, replied(answer));
         }
         let (local, wall) = (self.local(node), self.wall(node));
         let (answer, effects) = self.servers[node].node.perform(local, wall, resources, command);
-        self.trace(|| format!("server {node} {command:?} of client {client} {resources:?}: {answer:?}"));
+        self.trace(|| format!("server {node} {command:?} of {asker:?} {resources:?}: {answer:?}"));
         // Resources that are locked together get the same token, so a wrong start of one counter affects the others.
         let is_wrong = self.servers[node].jump.abs() > WRONG && effects.has_seeded;
         if is_wrong || resources.iter().any(|resource| self.suspect.contains(resource)) {
@@ -384,7 +329,7 @@ impl World {
         if let Some(token) = effects.revived {
             self.fail(Err(format!("the lock {token} was revived on server {node}")));
         }
-        self.reply(client, node, generation, lock, replied(answer));
+        self.reply(asker, node, generation, replied(answer));
         for (resource, next) in effects.freed {
             self.tell(node, resource, next.as_ref());
         }
@@ -395,32 +340,29 @@ impl World {
         for client in 0..self.clients.len() {
             let Some(session) = &self.clients[client].session else { continue };
             if session.is_listening && session.wish.resources.contains(&resource) {
-                let (lock, generation) = (session.number, self.clients[client].connections[node].generation);
+                let generation = self.clients[client].connections[node].generation;
                 let input = Input::Freed { node: NodeId(node), next: next.cloned() };
-                self.reply(client, node, generation, lock, input);
+                self.reply(self.asker(client), node, generation, input);
             }
         }
     }
 
-    fn on_granted(&mut self, client: usize, lock: u64, fence: Option<u64>, valid_until: Mono) {
-        self.outcome.granted += 1;
+    fn on_granted(&mut self, asker @ Asker { client, .. }: Asker, fence: Option<u64>, valid_until: Mono) {
+        self.seen.insert("granted");
         let now = self.clock(client).mono;
-        let number = self.outcome.granted;
         let Some(session) = &mut self.clients[client].session else { return };
         let resources = session.wish.resources.clone();
-        let granted = Granted { number, began: session.began, at: self.now, client, resources, fence };
+        let granted = Granted { began: session.began, at: self.now, client, resources, fence };
         session.granted = Some(granted.clone());
         let (work, extensions) = (session.wish.work, session.wish.extensions);
         self.fail(checks::check_in_time(&granted, now.0, valid_until.0));
-        for other in self.holders().filter(|other| *other != client).collect::<Vec<_>>() {
-            let Some(theirs) = self.clients[other].session.as_ref().and_then(|session| session.granted.clone()) else {
-                continue;
-            };
-            let checked = checks::check_exclusion(&granted, &theirs);
+        for other in (0..self.clients.len()).filter(|other| *other != client) {
+            let Some(theirs) = self.valid_grant(other) else { continue };
+            let checked = checks::check_exclusion(&granted, theirs);
             if self.is_within {
                 self.fail(checked);
             } else if checked.is_err() {
-                self.outcome.doubled += 1;
+                self.seen.insert("doubled");
             }
         }
         if !granted.resources.iter().any(|resource| self.suspect.contains(resource)) {
@@ -428,33 +370,30 @@ impl World {
             self.fail(checked);
         }
         let step = work / u64::from(extensions + 1);
-        self.schedule(self.now + step, Event::Work { client, lock, left: extensions });
+        self.schedule(self.now + step, asker, Event::Work(extensions));
     }
 
-    /// Clients whose lock is valid now, even if they have not looked yet.
-    fn holders(&self) -> impl Iterator<Item = usize> {
-        (0..self.clients.len()).filter(|client| {
-            let valid_until = self.clients[*client].session.as_ref().and_then(|session| session.lock.valid_until());
-            valid_until.is_some_and(|until| self.clock(*client).mono < until)
-        })
+    /// The lock of a client if it is valid now, even if the client has not looked yet.
+    fn valid_grant(&self, client: usize) -> Option<&Granted> {
+        let session = self.clients[client].session.as_ref()?;
+        let valid_until = session.lock.valid_until()?;
+        session.granted.as_ref().filter(|_| self.clock(client).mono < valid_until)
     }
 
     /// The holder writes, even if its lock is no longer valid. Then it continues or releases the lock.
-    fn on_work(&mut self, client: usize, lock: u64, left: u32) {
-        let Some(session) = self.clients[client].session.as_ref().filter(|session| session.number == lock) else {
-            return;
-        };
+    fn on_work(&mut self, asker: Asker, left: u32) {
+        let Some(session) = self.session(asker) else { return };
         let Some(granted) = session.granted.clone() else { return };
         let (ttl, step) = (session.wish.terms.ttl, session.wish.work / u64::from(session.wish.extensions + 1));
         let is_checked = !granted.resources.iter().any(|resource| self.suspect.contains(resource));
         let written = self.store.write(&granted, is_checked);
-        self.outcome.refused_writes = self.store.refused;
+        self.seen.extend(self.store.has_refused.then_some("stale"));
         self.fail(written);
         if left == 0 {
-            return self.handle(client, lock, Input::Release);
+            return self.handle(asker, Input::Release);
         }
-        self.schedule(self.now + step, Event::Work { client, lock, left: left - 1 });
-        self.handle(client, lock, Input::Extend { ttl });
+        self.schedule(self.now + step, asker, Event::Work(left - 1));
+        self.handle(asker, Input::Extend { ttl });
     }
 
     /// The clock that determines the expiry of a server's keys, in microseconds.
@@ -471,16 +410,15 @@ impl World {
     /// Suspends a client. When it resumes, it writes before it checks its lock.
     pub(crate) fn pause(&mut self, client: usize, time: u64) {
         self.clients[client].paused_until = self.now + time;
-        if let Some(session) = self.clients[client].session.as_ref().filter(|session| session.granted.is_some()) {
-            let lock = session.number;
-            self.schedule(self.now + time, Event::Work { client, lock, left: 1 });
+        if self.clients[client].session.as_ref().is_some_and(|session| session.granted.is_some()) {
+            self.schedule(self.now + time, self.asker(client), Event::Work(1));
         }
     }
 
     /// Ends a client without any message.
     pub(crate) fn crash_client(&mut self, client: usize) {
         if self.clients[client].session.take().is_some() {
-            self.outcome.crashed += 1;
+            self.seen.insert("crashed");
             self.begin(client, 1000);
         }
     }
@@ -493,19 +431,17 @@ impl World {
         *connection = Connection { generation, ..Connection::default() };
         let is_lost = self.dice.below(2) == 0;
         let mut failed = Vec::new();
-        self.events.retain(|event| match event {
-            Event::Request { client: c, node: n, generation: g, lock, request, .. }
-                if (*c, *n) == (client, node) && *g < generation =>
-            {
-                failed.push((*lock, *request));
+        self.events.retain(|(asker, event)| match event {
+            Event::Request(request) if (asker.client, request.node) == (client, node) => {
+                failed.push((*asker, request.id));
                 !is_lost
             }
             _ => true,
         });
-        for (lock, request) in failed {
+        for (asker, request) in failed {
             let answer = Answer::Failed(Fault::Unreachable("connection reset".into()));
             let input = Input::Replied { node: NodeId(node), request, answer };
-            self.schedule(self.now, Event::Input { client, generation: None, lock, input });
+            self.schedule(self.now, asker, Event::Input(None, input));
         }
     }
 
@@ -528,7 +464,7 @@ impl World {
             if forgets {
                 server.node.forget();
                 server.node.quarantine = local + quarantine.as_micros() as u64;
-                self.outcome.forgotten += 1;
+                self.seen.insert("forgotten");
             }
         }
     }
