@@ -39,7 +39,6 @@ pub enum Event {
     ElectionStarted(Epoch),
     ElectionWon(Epoch),
     ElectionExpired,
-    CannotStand(&'static str),
     VoteGranted { to: NodeId, epoch: Epoch },
     VoteDenied { to: NodeId, why: &'static str },
     ManualAccepted(&'static str),
@@ -145,7 +144,6 @@ impl std::fmt::Display for Event {
                 "Failover election won: I'm the new master. configEpoch set to {epoch} after successful failover"
             ),
             Event::ElectionExpired => f.write_str("Currently unable to failover: Failover attempt expired."),
-            Event::CannotStand(why) => write!(f, "Currently unable to failover: {why}"),
             Event::VoteGranted { to, epoch } => write!(f, "Failover auth granted to {to} for epoch {epoch}"),
             Event::VoteDenied { to, why } => write!(f, "Failover auth denied to {to}: {why}"),
             Event::ManualAccepted(text) => f.write_str(text),
