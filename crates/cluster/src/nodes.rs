@@ -186,9 +186,11 @@ impl Nodes {
         self.looks.insert(place, Mono(0));
         self.answers.insert(place, Mono(0));
         self.lent = place;
-        // The nodes behind it have moved by one.
+        // The nodes behind it have moved by one. No index can overflow, and a check for that would keep the loop from using vectors.
         let place = place as u16;
-        self.owners.iter_mut().for_each(|owner| *owner += u16::from((*owner >= place) & (*owner != NOBODY)));
+        for owner in &mut self.owners {
+            *owner = owner.wrapping_add(u16::from((*owner >= place) & (*owner != NOBODY)));
+        }
         self.endpoints = None;
     }
 
@@ -204,7 +206,9 @@ impl Nodes {
         self.lent = 0;
         let node = self.nodes.remove(place);
         let place = place as u16;
-        self.owners.iter_mut().for_each(|owner| *owner -= u16::from((*owner > place) & (*owner != NOBODY)));
+        for owner in &mut self.owners {
+            *owner = owner.wrapping_sub(u16::from((*owner > place) & (*owner != NOBODY)));
+        }
         self.endpoints = None;
         Some(node)
     }
