@@ -8,13 +8,12 @@
 //! | `deployment.rs`, `health.rs` | start the servers and Sentinels of a topology, and tell whether they work together |
 //! | `fault.rs` | causes and undoes all that can happen to them |
 //! | `journal.rs` | records all that as shell commands |
-//! | `crew.rs` | runs clients and other threads beside a test |
+//! | `writer.rs` | stores numbers meanwhile, and records the replies |
 //! | `runs.rs` | plays many runs, and reports on them |
 //!
-//! [`crate::days`], [`crate::faults`], [`crate::jepsen`] and [`crate::soak`] are its profiles. Each adds its clients, its choice of
-//! faults and its oracles, and is a subcommand of `bin/harness.rs`.
+//! [`crate::days`], [`crate::faults`], [`crate::jepsen`] and [`crate::soak`] are its profiles. Each adds the turns of its clients, its
+//! choice of faults and its oracles, and is a subcommand of `bin/harness.rs`.
 
-pub(crate) mod crew;
 pub(crate) mod deployment;
 mod disk;
 pub(crate) mod fault;
@@ -25,6 +24,7 @@ pub(crate) mod journal;
 mod lan;
 mod latency;
 pub mod runs;
+pub(crate) mod writer;
 
 pub use deployment::Topology;
 pub use disk::Disk;

@@ -20,8 +20,6 @@ pub mod release;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde_json::Value;
@@ -31,7 +29,7 @@ use self::container::Entrance;
 use self::control_plane::ControlPlane;
 pub use self::network::Family;
 use self::network::Network;
-use crate::{crash, peers};
+use crate::{Shared, Traffic, crash, peers};
 
 /// The time between two looks of our controllers at the objects.
 const TICK: Duration = Duration::from_millis(200);
@@ -52,10 +50,11 @@ pub struct Kubernetes {
     network: Network,
     api: Api,
     /// The running containers, by namespace and name of their pods.
-    containers: Mutex<BTreeMap<(String, String), Entrance>>,
+    containers: Shared<BTreeMap<(String, String), Entrance>>,
     /// The warnings that a kubelet would give, each with its namespace.
-    warnings: Mutex<Vec<(String, String)>>,
-    is_over: AtomicBool,
+    warnings: Shared<Vec<(String, String)>>,
+    /// Ends our controllers.
+    traffic: Traffic,
 }
 
 /// Starts Kubernetes, and runs `work` on its node. If a program or a privilege is missing, prints a line instead.
@@ -71,8 +70,8 @@ pub fn run(plan: Plan, work: impl FnOnce(&Kubernetes) + Send) {
     let on_node = move || {
         let (network, place) = (Network::enter(plan.family), tempfile::tempdir().expect("a folder can be created"));
         let (control_plane, api) = ControlPlane::start(&network, place.path());
-        let (containers, warnings, is_over) = Default::default();
-        let kubernetes = Kubernetes { plan, place, helm, kubectl, network, api, containers, warnings, is_over };
+        let (containers, warnings, traffic) = Default::default();
+        let kubernetes = Kubernetes { plan, place, helm, kubectl, network, api, containers, warnings, traffic };
         std::thread::scope(|scope| {
             // The threads end when this is dropped, also by a panic.
             let _end = End(&kubernetes, control_plane);
@@ -93,18 +92,18 @@ struct End<'a>(&'a Kubernetes, ControlPlane);
 
 impl Drop for End<'_> {
     fn drop(&mut self) {
-        self.0.is_over.store(true, Ordering::Relaxed);
+        self.0.traffic.end();
         self.1.stop();
     }
 }
 
 impl Kubernetes {
     fn is_over(&self) -> bool {
-        self.is_over.load(Ordering::Relaxed)
+        !self.traffic.goes_on()
     }
 
     fn warn(&self, namespace: &str, warning: String) {
-        lock(&self.warnings).push((namespace.to_owned(), warning));
+        self.warnings.lock().push((namespace.to_owned(), warning));
     }
 
     /// The folder with a log for each name of a pod.
@@ -135,11 +134,6 @@ impl Kubernetes {
         assert!(output.status.success(), "{namespace}: {} {words:?}: {said}", program.display());
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
-}
-
-/// Locks also after a panic, so that its own message ends the test.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The elements of an array; none if the field is missing.

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
@@ -12,7 +11,7 @@ use quorate_tls::Outgoing;
 
 use crate::cluster::slot;
 use crate::deployment::NAME;
-use crate::{TIMEOUT, pause};
+use crate::{Shared, TIMEOUT, pause};
 
 /// After a node did not answer, a client ignores redirections to it for this time.
 const REDIRECTION_BAN: Duration = Duration::from_millis(100);
@@ -86,26 +85,6 @@ impl Directory {
     }
 }
 
-/// A [`Directory`] that an operator changes while clients use it.
-#[derive(Debug, Clone)]
-pub struct SharedDirectory(Arc<Mutex<Directory>>);
-
-impl SharedDirectory {
-    pub fn lock(&self) -> MutexGuard<'_, Directory> {
-        self.0.lock().expect("no thread panics while it holds the directory")
-    }
-
-    pub fn get(&self) -> Directory {
-        self.lock().clone()
-    }
-}
-
-impl From<Directory> for SharedDirectory {
-    fn from(directory: Directory) -> SharedDirectory {
-        SharedDirectory(Arc::new(Mutex::new(directory)))
-    }
-}
-
 /// Time limits for a connection attempt and for a reply.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
@@ -123,12 +102,15 @@ pub enum Unanswered {
 }
 
 pub struct Router {
-    directory: SharedDirectory,
+    /// An operator may change it meanwhile.
+    directory: Shared<Directory>,
     limits: Limits,
     /// Whether the client stays with a server after NOREPLICAS and UNCOMMITTED.
     pub is_patient: bool,
     /// A request for the beginning of each connection.
     pub greeting: Option<Vec<String>>,
+    /// The server of the last requests, and a time before they were sent.
+    pub(crate) last_sent: Option<(SocketAddr, Instant)>,
     /// The server of each slot that was used.
     owners: HashMap<u16, SocketAddr>,
     /// The server of all other slots.
@@ -147,13 +129,14 @@ impl Router {
         Router::with(directory.into(), Limits { connect: TIMEOUT, reply: TIMEOUT })
     }
 
-    pub fn with(directory: SharedDirectory, limits: Limits) -> Router {
+    pub fn with(directory: Shared<Directory>, limits: Limits) -> Router {
         let (owners, clients, silent) = Default::default();
         Router {
             directory,
             limits,
             is_patient: false,
             greeting: None,
+            last_sent: None,
             owners,
             fallback: None,
             clients,
@@ -273,6 +256,7 @@ impl Router {
         to: SocketAddr,
         requests: &[impl AsRef<[W]>],
     ) -> Result<Vec<Reply>, Unanswered> {
+        self.last_sent = Some((to, Instant::now()));
         let client = self.clients.remove(&to).map_or_else(|| self.connect(to), Ok);
         let replies = client.map_err(|error| Unanswered::NotSent(error.kind())).and_then(|mut client| {
             let replies = pipeline(&mut client, requests);

@@ -6,17 +6,17 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
 
-use crate::harness::crew::{Crew, Stop};
 use crate::router::{Directory, Discovery, Limits, Router, Unanswered};
-use crate::{TIMEOUT, await_that, pause};
+use crate::traffic::Crew;
+use crate::{Shared, TIMEOUT, Traffic, pause};
 
 const KEYS: usize = 500;
+/// The pause between two batches of requests.
+const BATCH_PAUSE: Duration = Duration::from_millis(2);
 
 pub struct Plan {
     /// The nodes to ask first, and after a broken connection.
@@ -53,10 +53,9 @@ impl fmt::Display for Report {
 }
 
 /// The client's thread. It ends with this value.
-#[derive(Default)]
 pub struct Steady {
-    answered: Arc<AtomicU64>,
-    crew: Crew<Report>,
+    counters: Shared<Counters>,
+    crew: Crew,
 }
 
 impl Steady {
@@ -65,19 +64,17 @@ impl Steady {
         let directory =
             Directory { login: Vec::from_iter(plan.password), ..Directory::new(Discovery::Nodes, plan.seeds) };
         let router = Router::with(directory.into(), Limits { connect: plan.timeout, reply: plan.timeout });
-        let writer = Writer { rate: plan.rate, values: vec![0; KEYS], router, report: Report::default() };
-        let mut steady = Steady::default();
-        let answered = Arc::clone(&steady.answered);
-        steady.crew.spawn(move |stop| writer.run(&answered, &stop));
+        let counters = Shared::from(Counters { values: vec![0; KEYS], router, report: Report::default() });
+        let mut steady = Steady { counters: counters.clone(), crew: Crew::default() };
+        let (begun, interval) = (Instant::now(), Duration::from_secs(1) / plan.rate);
+        steady.crew.repeat(move |traffic| counters.lock().take_turn(begun, interval, traffic));
         steady.await_round();
         steady
     }
 
     fn await_round(&self) {
-        let answered = || self.answered.load(Ordering::Relaxed);
         // The first of these may be under way already.
-        let goal = answered() + 2 * KEYS as u64;
-        await_that("the client has incremented all counters", || answered() >= goal);
+        self.crew.traffic().for_each(|traffic| traffic.await_steps(2 * KEYS as u64));
     }
 
     /// Lets the client use all counters once more, so that it notices each loss.
@@ -86,12 +83,14 @@ impl Steady {
     /// If a request finds no node for 30 s.
     pub fn finish(mut self) -> Report {
         self.await_round();
-        self.crew.finish().remove(0)
+        self.crew.finish();
+        let mut report = std::mem::take(&mut self.counters.lock().report);
+        report.latencies.sort_unstable();
+        report
     }
 }
 
-struct Writer {
-    rate: u32,
+struct Counters {
     /// The last reply for each counter.
     values: Vec<i64>,
     router: Router,
@@ -101,25 +100,21 @@ struct Writer {
 /// The index of a counter, and when its increment was due.
 type Request = (usize, Instant);
 
-impl Writer {
-    fn run(mut self, answered: &AtomicU64, stop: &Stop) -> Report {
-        let (begun, interval) = (Instant::now(), Duration::from_secs(1) / self.rate);
-        while !stop.is_due() {
-            pause();
-            let (now, next) = (Instant::now(), self.report.latencies.len());
-            let requests = (next..next + KEYS).map(|number| (number % KEYS, begun + interval * number as u32));
-            let mut open: Vec<Request> = requests.take_while(|(_, due)| *due <= now).collect();
-            while let Some((first, _)) = open.first() {
-                crate::assert_in_time!(now.elapsed() < TIMEOUT, "no node takes a write: {:?}", self.report.errors);
-                let mut owner = |key| self.router.route(name(key).as_bytes()).expect("there is a seed");
-                let to = owner(*first);
-                let batch: Vec<Request> = open.extract_if(.., |(key, _)| owner(*key) == to).collect();
-                open.extend(self.send(to, batch));
-            }
-            answered.store(self.report.latencies.len() as u64, Ordering::Relaxed);
+impl Counters {
+    /// Repeats the requests that are due until all are done.
+    fn take_turn(&mut self, begun: Instant, interval: Duration, traffic: &Traffic) -> Duration {
+        let (now, next) = (Instant::now(), self.report.latencies.len());
+        let requests = (next..next + KEYS).map(|number| (number % KEYS, begun + interval * number as u32));
+        let mut open: Vec<Request> = requests.take_while(|(_, due)| *due <= now).collect();
+        while let Some((first, _)) = open.first() {
+            crate::assert_in_time!(now.elapsed() < TIMEOUT, "no node takes a write: {:?}", self.report.errors);
+            let mut owner = |key| self.router.route(name(key).as_bytes()).expect("there is a seed");
+            let to = owner(*first);
+            let batch: Vec<Request> = open.extract_if(.., |(key, _)| owner(*key) == to).collect();
+            open.extend(self.send(to, batch));
         }
-        self.report.latencies.sort_unstable();
-        self.report
+        (next..self.report.latencies.len()).for_each(|_| traffic.step());
+        BATCH_PAUSE
     }
 
     /// Returns the requests that must be repeated.

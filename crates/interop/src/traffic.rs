@@ -1,6 +1,11 @@
 //! Lets clients work in threads of their own while a test disturbs the servers.
+//!
+//! The clients of [`Traffic::during`] can borrow from the test. Those of a [`Crew`] outlive the function that starts them.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, RwLock};
+use std::thread::JoinHandle;
+use std::time::Duration;
 
 use crate::await_that;
 
@@ -25,7 +30,7 @@ impl Traffic {
         struct End<'t>(&'t Traffic);
         impl Drop for End<'_> {
             fn drop(&mut self) {
-                self.0.is_over.store(true, Relaxed);
+                self.0.end();
             }
         }
         let (traffic, client) = (&Traffic::default(), &client);
@@ -43,6 +48,15 @@ impl Traffic {
         !self.is_over.load(Relaxed)
     }
 
+    pub(crate) fn end(&self) {
+        self.is_over.store(true, Relaxed);
+    }
+
+    /// Counts from 0 again.
+    pub(crate) fn reset(&self) {
+        self.steps.store(0, Relaxed);
+    }
+
     /// Counts a success of a client.
     pub fn step(&self) {
         self.steps.fetch_add(1, Relaxed);
@@ -57,5 +71,62 @@ impl Traffic {
     pub fn await_steps(&self, more: u64) {
         let goal = self.steps() + more;
         await_that("the clients go on", || self.steps() >= goal);
+    }
+}
+
+/// Threads that take turn after turn: clients, an operator, or a fault that needs constant work. Dropping it stops them, so the clients
+/// of a failed run don't disturb the next one.
+///
+/// A thread belongs to the host of the thread that starts it. So `lan.within(host, || crew.repeat(turn))` starts a client on a host.
+#[derive(Default)]
+pub(crate) struct Crew {
+    /// While this is locked for writing, no thread takes a turn.
+    pub(crate) gate: Arc<RwLock<()>>,
+    members: Vec<(Arc<Traffic>, JoinHandle<()>)>,
+}
+
+impl Crew {
+    /// Starts a thread with a [`Traffic`] of its own. Each turn returns the pause before the next one.
+    pub(crate) fn repeat(&mut self, mut turn: impl FnMut(&Traffic) -> Duration + Send + 'static) {
+        let (traffic, gate) = (Arc::<Traffic>::default(), Arc::clone(&self.gate));
+        let own = Arc::clone(&traffic);
+        let thread = std::thread::spawn(move || {
+            while own.goes_on() {
+                let open = gate.read();
+                let pause = turn(&own);
+                drop(open);
+                std::thread::sleep(pause);
+            }
+        });
+        self.members.push((traffic, thread));
+    }
+
+    /// That of each thread, in the order of their starts.
+    pub(crate) fn traffic(&self) -> impl Iterator<Item = &Traffic> {
+        self.members.iter().map(|(traffic, _)| &**traffic)
+    }
+
+    pub(crate) fn begin_round(&self) {
+        self.traffic().for_each(Traffic::reset);
+    }
+
+    /// The first thread that has made at most so many steps in this round.
+    pub(crate) fn laggard(&self, steps: usize) -> Option<usize> {
+        self.traffic().position(|traffic| traffic.steps() <= steps as u64)
+    }
+
+    /// Waits until each thread has ended its turn. New threads may follow.
+    ///
+    /// # Panics
+    /// If a thread has panicked.
+    pub(crate) fn finish(&mut self) {
+        self.traffic().for_each(Traffic::end);
+        self.members.drain(..).for_each(|(_, thread)| thread.join().expect("no thread beside the test panics"));
+    }
+}
+
+impl Drop for Crew {
+    fn drop(&mut self) {
+        self.traffic().for_each(Traffic::end);
     }
 }

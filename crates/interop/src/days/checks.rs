@@ -5,17 +5,18 @@ use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
 
-use super::clients::{LIMITS, first_error, transaction};
-use super::dataset::{self, CACHE_TAGS, FIRST_VALUES, LIBRARY, TAGS, cached, key, numbers};
+use super::clients::{LIMITS, transaction};
+use super::dataset::{self, CACHE_TAGS, FIRST_VALUES, LIBRARY, TAGS, cached, key};
 use super::day::Setting;
 use super::model::{Loss, Promise};
-use super::oracles::{self, Copy, Notice, Oracle, Truth, Usage, Violation, Write};
+use super::oracles::{self, Copy, Oracle, Truth, Usage, Violation};
 use super::site::{Done, NODE_TIMEOUT, Site};
 use crate::deployment::NAME;
 use crate::field;
 use crate::harness::deployment::{Role, Topology};
 use crate::harness::health::Shards;
 use crate::harness::journal::quoted;
+use crate::harness::writer::{Notice, Write, first_error, numbers};
 use crate::router::{Router, words};
 
 /// The time that `quorate status` gets to agree, and the copies to become equal. Sentinels ask for roles every 10 s.
@@ -170,7 +171,7 @@ impl Site {
 
     /// Waits until all clients succeed again.
     pub(super) fn await_clients(&mut self) -> Done {
-        self.clients.begin_round();
+        self.clients.crew.begin_round();
         self.wait("the deployment serves its clients", |site| site.clients.check_round())
     }
 
@@ -246,10 +247,10 @@ impl Site {
 
     /// Judges the data, and what clients have noticed, after a step.
     pub(super) fn judge_step(&mut self, promise: Promise, begun: Instant) -> Done {
-        let (writes, mut notices, permanent) = {
-            let mut record = self.clients.record();
-            (std::mem::take(&mut record.writes), std::mem::take(&mut record.notices), record.permanent.clone())
-        };
+        let writes = std::mem::take(&mut self.clients.ledger.lock().writes);
+        let mut notices = std::mem::take(&mut self.clients.ledger.lock().notices);
+        // This comes later, so that it has the key of each of these writes.
+        let permanent = self.clients.board.lock().permanent.clone();
         let items = dataset::items(&self.model);
         let of_tag = |tag: usize| {
             let sets = ["left", "right", "written", "session"].map(|name| format!("SMEMBERS {}", key(tag, name)));
@@ -278,7 +279,7 @@ impl Site {
         let (kept, mut missing): (Vec<Write>, Vec<Write>) =
             writes.into_iter().partition(|write| held.contains(&write.number));
         missing.retain(|write| !set_aside.contains(&write.number));
-        self.clients.record().writes.extend(kept);
+        self.clients.ledger.lock().writes.extend(kept);
         let compared = items.iter().zip(read.iter().zip(&self.expected));
         let differing = compared.filter(|(_, (read, expected))| !oracles::is_same(read, expected));
         let changed: Vec<String> = differing.map(|(item, _)| item.read.join(" ")).collect();
@@ -291,7 +292,7 @@ impl Site {
         if !changed.is_empty() {
             self.fill()?;
             self.await_clients()?;
-            self.clients.record().notices.clear();
+            self.clients.ledger.lock().notices.clear();
         }
         if self.model.has(Setting::Cache) { self.judge_evictions() } else { Ok(()) }
     }
@@ -321,7 +322,7 @@ impl Site {
 
     /// Stops the clients, and judges the copies.
     pub(super) fn judge_copies(&mut self) -> Done {
-        self.clients.stop();
+        self.clients.crew.finish();
         let deadline = Instant::now() + CATCH_UP_MAX;
         loop {
             let shards = self.heal()?;

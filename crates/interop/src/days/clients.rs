@@ -1,25 +1,21 @@
-//! Runs the clients of a day, and records what they have written and noticed.
-//!
-//! Each write adds a new number to a set or a list. So one read of each tag shows which writes are missing.
+//! Runs the clients of a day. They share a ledger, so one read of each tag shows which writes are missing.
 
 mod pressure;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, RwLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_client::{Client, Reply};
 
 use super::dataset::{SCANNED, TAGS, key};
 use super::day::Setting;
 use super::model::Model;
-use super::oracles::{Notice, Write};
-use crate::harness::crew::{Crew, Stop};
 use crate::harness::deployment::{Deployment, PLAIN_OFFSET};
-use crate::router::{Limits, Router, SharedDirectory, Unanswered, text, texts, words};
+use crate::harness::writer::{Ledger, Notice, Writer};
+use crate::router::{Directory, Limits, Router, text, texts, words};
+use crate::traffic::Crew;
+use crate::{Shared, Traffic};
 
 /// A server answers UNCOMMITTED after 5 s, and a client waits for that.
 pub(super) const LIMITS: Limits = Limits { connect: Duration::from_millis(500), reply: Duration::from_secs(8) };
@@ -60,37 +56,21 @@ const CLIENTS: [(Setting, Turn); 18] = [
     (Setting::Pipes, |player, tag| player.now_and_then(tag, Player::pipe)),
 ];
 
+/// The notes that clients leave for each other, and for the oracles.
 #[derive(Default)]
-pub(super) struct Record {
-    pub(super) writes: Vec<Write>,
-    pub(super) notices: BTreeMap<Notice, usize>,
+pub(super) struct Board {
     /// The keys that were made permanent. Each holds its number.
     pub(super) permanent: Vec<String>,
     /// The writer's last acknowledged number with its tag, and the same for the request that is under way.
     latest: [Option<(usize, u64)>; 2],
-    /// For each client, the turns that have succeeded since the last failure or [`Clients::begin_round`].
-    streaks: Vec<usize>,
-    last_notice: Option<Notice>,
-}
-
-#[derive(Default)]
-struct Shared {
-    record: Mutex<Record>,
-    numbers: AtomicU64,
-    /// Clients hold it for reading during a turn.
-    gate: Arc<RwLock<()>>,
-}
-
-impl Shared {
-    fn record(&self) -> MutexGuard<'_, Record> {
-        self.record.lock().expect("no thread panics while it holds the record")
-    }
 }
 
 #[derive(Default)]
 pub(super) struct Clients {
-    shared: Arc<Shared>,
-    crew: Crew,
+    /// The steps of a client are its turns since the last failure.
+    pub(super) crew: Crew,
+    pub(super) ledger: Shared<Ledger>,
+    pub(super) board: Shared<Board>,
 }
 
 impl Clients {
@@ -98,14 +78,13 @@ impl Clients {
     pub(super) fn start(&mut self, deployment: &Deployment, model: &Model) -> Result<(), String> {
         let others = CLIENTS.iter().filter(|client| model.has(client.0)).map(|client| client.1);
         for (index, turn) in [Player::write as Turn].into_iter().chain(others).enumerate() {
-            self.record().streaks.push(0);
             let (directory, has_script) = (deployment.directory.clone(), model.has(Setting::Scripts));
             let mut router = Router::with(directory.clone(), LIMITS);
             router.greeting = has_script.then(|| ["SCRIPT", "LOAD", SCRIPT].map(str::to_owned).into());
-            let player = Player {
-                shared: Arc::clone(&self.shared),
+            let mut player = Player {
+                writer: Writer { router, ledger: self.ledger.clone(), insists: true },
+                board: self.board.clone(),
                 directory,
-                router,
                 has_script,
                 has_plain_port: model.has(Setting::PlainClient),
                 turns: 0,
@@ -115,43 +94,23 @@ impl Clients {
                 subscription: None,
                 gateway: None,
             };
-            let start = || self.crew.spawn(move |stop| player.run(index, turn, &stop));
+            let start = || self.crew.repeat(move |traffic| player.take_turn(turn, PACE[index.min(1)], traffic));
             deployment.hosts.lan.within(deployment.client_host(), start)?;
         }
         Ok(())
     }
 
-    pub(super) fn record(&self) -> MutexGuard<'_, Record> {
-        self.shared.record()
-    }
-
-    /// While this is locked for writing, no client sends a request.
-    pub(super) fn gate(&self) -> Arc<RwLock<()>> {
-        Arc::clone(&self.shared.gate)
-    }
-
-    pub(super) fn begin_round(&self) {
-        self.record().streaks.fill(0);
-    }
-
-    /// Checks that each client has succeeded with all tags in a row since [`Clients::begin_round`].
+    /// Checks that each client has succeeded with all tags in a row since [`Crew::begin_round`].
     pub(super) fn check_round(&self) -> Result<(), String> {
-        let record = self.record();
-        match record.streaks.iter().position(|streak| *streak <= TAGS.len()) {
-            None => Ok(()),
-            Some(client) => Err(format!("client {client} fails; the last notice is {:?}", record.last_notice)),
-        }
-    }
-
-    pub(super) fn stop(&mut self) {
-        self.crew.finish();
+        let Some(client) = self.crew.laggard(TAGS.len()) else { return Ok(()) };
+        Err(format!("client {client} fails; the last notice is {:?}", self.ledger.lock().last_notice))
     }
 }
 
 struct Player {
-    shared: Arc<Shared>,
-    directory: SharedDirectory,
-    router: Router,
+    writer: Writer,
+    board: Shared<Board>,
+    directory: Shared<Directory>,
     has_script: bool,
     has_plain_port: bool,
     /// The number of turns that have ended.
@@ -167,74 +126,40 @@ struct Player {
 }
 
 impl Player {
-    fn run(mut self, index: usize, turn: Turn, stop: &Stop) {
-        let shared = Arc::clone(&self.shared);
-        for tag in (0..TAGS.len()).cycle().take_while(|_| !stop.is_due()) {
-            let open = shared.gate.read();
-            let has_succeeded = turn(&mut self, tag).is_some();
-            drop(open);
-            self.turns += 1;
-            let mut record = shared.record();
-            record.streaks[index] = if has_succeeded { record.streaks[index] + 1 } else { 0 };
-            drop(record);
-            // A subscriber waits for its messages instead.
-            if self.subscription.is_none() {
-                std::thread::sleep(PACE[index.min(1)]);
-            }
+    fn take_turn(&mut self, turn: Turn, pause: Duration, traffic: &Traffic) -> Duration {
+        match turn(self, self.turns % TAGS.len()) {
+            Some(()) => traffic.step(),
+            None => traffic.reset(),
         }
+        self.turns += 1;
+        // A subscriber waits for its messages instead.
+        if self.subscription.is_none() { pause } else { Duration::ZERO }
     }
 
-    fn notice(&self, notice: Notice) {
-        let mut record = self.shared.record();
-        record.last_notice = Some(notice.clone());
-        *record.notices.entry(notice).or_default() += 1;
-    }
-
-    /// Sends requests about a tag, and returns the last reply.
     fn ask(&mut self, tag: usize, lines: &[String]) -> Option<Reply> {
-        let replies = self.router.follow(TAGS[tag].as_bytes(), &Vec::from_iter(lines.iter().map(words)));
-        self.last_reply(replies.map_err(|unanswered| match unanswered {
-            Unanswered::NotSent(_) => Notice::Timeout,
-            Unanswered::Broken(kind) => notice_of(kind),
-        }))
+        self.writer.ask(&TAGS[tag], lines)
     }
 
-    /// Notes anything but success.
-    fn last_reply(&self, replies: Result<Vec<Reply>, Notice>) -> Option<Reply> {
-        let checked = replies.and_then(|replies| first_error(&replies).map(Notice::Error).map_or(Ok(replies), Err));
-        checked.map_err(|notice| self.notice(notice)).ok()?.pop()
-    }
-
-    /// Sends the requests that store a new number, and records it if they succeed.
     fn store(&mut self, tag: usize, lines: impl FnOnce(u64) -> Vec<String>) -> Option<()> {
-        let number = self.shared.numbers.fetch_add(1, Relaxed);
-        self.ask(tag, &lines(number))?;
-        self.note(number, true);
-        Some(())
-    }
-
-    fn note(&self, number: u64, is_acknowledged: bool) {
-        self.shared.record().writes.push(Write { number, at: Instant::now(), is_acknowledged });
+        self.writer.store(&TAGS[tag], lines).map(drop)
     }
 
     fn write(&mut self, tag: usize) -> Option<()> {
-        let shared = Arc::clone(&self.shared);
-        self.store(tag, |number| {
-            shared.record().latest[1] = Some((tag, number));
+        let (number, _) = self.writer.store(&TAGS[tag], |number| {
+            self.board.lock().latest[1] = Some((tag, number));
             vec![format!("SADD {} {number}", key(tag, "written"))]
         })?;
-        let latest = &mut shared.record().latest;
-        latest[0] = latest[1];
+        self.board.lock().latest[0] = Some((tag, number));
         Some(())
     }
 
     /// Reads the writer's last acknowledged number and its next one, in turn.
     fn read(&mut self, turn: usize) -> Option<()> {
         let is_acknowledged = turn.is_multiple_of(2);
-        let (tag, number) = self.shared.record().latest[usize::from(!is_acknowledged)]?;
+        let (tag, number) = self.board.lock().latest[usize::from(!is_acknowledged)]?;
         match self.ask(tag, &[format!("SISMEMBER {} {number}", key(tag, "written"))])? {
-            Reply::Int(0) if is_acknowledged => self.notice(Notice::StaleRead),
-            Reply::Int(1) if !is_acknowledged => self.note(number, false),
+            Reply::Int(0) if is_acknowledged => self.writer.notice(Notice::StaleRead),
+            Reply::Int(1) if !is_acknowledged => self.writer.note(number, false),
             _ => {}
         }
         Some(())
@@ -258,15 +183,16 @@ impl Player {
                 // The request finds a server that works.
                 self.ask(0, &[format!("EXISTS {}", TAGS[0])])?;
                 let limits = Limits { reply: Duration::from_secs(1), ..LIMITS };
-                let mut client = self.directory.get().connect(self.router.route(TAGS[0].as_bytes())?, limits).ok()?;
+                let mut client =
+                    self.directory.get().connect(self.writer.router.route(TAGS[0].as_bytes())?, limits).ok()?;
                 client.push(&["SUBSCRIBE", "numbers"]);
                 client.flush().ok()?;
                 client
             }
         };
-        let reply = self.last_reply(Ok(vec![client.receive().ok()?]))?;
+        let reply = self.writer.last_reply(Ok(vec![client.receive().ok()?]))?;
         if let Some(number) = texts(reply).get(2).and_then(|number| number.parse().ok()) {
-            self.note(number, false);
+            self.writer.note(number, false);
         }
         self.subscription = Some(client);
         Some(())
@@ -275,7 +201,7 @@ impl Player {
     /// Finds the plain port of a replica, or of a primary that has none.
     fn find_gateway(&mut self) -> Option<SocketAddr> {
         self.ask(0, &[format!("EXISTS {}", TAGS[0])])?;
-        let (directory, mut address) = (self.directory.get(), self.router.route(TAGS[0].as_bytes())?);
+        let (directory, mut address) = (self.directory.get(), self.writer.router.route(TAGS[0].as_bytes())?);
         let Reply::Array(mut role) = self.connect(address)?.call(&["ROLE"]).ok()? else { return None };
         if let Some(Reply::Array(mut replicas)) = role.pop()
             && let Some([host, port, _]) = replicas.pop().map(texts).as_deref()
@@ -295,7 +221,7 @@ impl Player {
         let mut client =
             self.gateway.take().or_else(|| self.find_gateway().and_then(|address| self.connect(address)))?;
         let replies: Result<_, _> = lines.iter().map(|line| client.call(&words(line))).collect();
-        let reply = self.last_reply(replies.map_err(|error| notice_of(error.kind())))?;
+        let reply = self.writer.last_reply(replies.map_err(|error| error.kind().into()))?;
         self.gateway = Some(client);
         Some(reply)
     }
@@ -303,13 +229,13 @@ impl Player {
     /// Stores numbers through a plain port, and reads the last one back. Every second turn writes to two shards in a transaction.
     fn use_plain_port(&mut self, tag: usize) -> Option<()> {
         let tags = [tag, tag + TAGS.len() / 2].into_iter().take(1 + tag % 2);
-        let parts: Vec<_> = tags.map(|tag| (key(tag, "written"), self.shared.numbers.fetch_add(1, Relaxed))).collect();
+        let parts: Vec<_> = tags.map(|tag| (key(tag, "written"), self.writer.next_number())).collect();
         let writes: Vec<String> = parts.iter().map(|(key, number)| format!("SADD {key} {number}")).collect();
         self.ask_gateway(&if writes.len() > 1 { transaction(writes) } else { writes })?;
-        parts.iter().for_each(|(_, number)| self.note(*number, true));
+        parts.iter().for_each(|(_, number)| self.writer.note(*number, true));
         let (key, number) = parts.last()?;
         if self.ask_gateway(&[format!("SISMEMBER {key} {number}")])? == Reply::Int(0) {
-            self.notice(Notice::StaleRead);
+            self.writer.notice(Notice::StaleRead);
         }
         Some(())
     }
@@ -323,29 +249,13 @@ impl Player {
         members.extend(texts(parts.pop()?));
         match text(parts.pop()?)? {
             cursor if cursor != "0" => self.scan = Some((cursor, members)),
-            _ if members.len() < SCANNED => self.notice(Notice::IncompleteScan),
+            _ if members.len() < SCANNED => self.writer.notice(Notice::IncompleteScan),
             _ => {}
         }
         Some(())
     }
 }
 
-fn notice_of(error: ErrorKind) -> Notice {
-    match error {
-        ErrorKind::WouldBlock | ErrorKind::TimedOut => Notice::Timeout,
-        _ => Notice::ClosedConnection,
-    }
-}
-
 pub(super) fn transaction(lines: impl IntoIterator<Item = String>) -> Vec<String> {
     ["MULTI".to_owned()].into_iter().chain(lines).chain(["EXEC".to_owned()]).collect()
-}
-
-/// The text of the first error, also within the reply to EXEC.
-pub(super) fn first_error(replies: &[Reply]) -> Option<String> {
-    replies.iter().find_map(|reply| match reply {
-        Reply::Error(text) => Some(String::from_utf8_lossy(text).into_owned()),
-        Reply::Array(inner) => first_error(inner),
-        _ => None,
-    })
 }

@@ -1,14 +1,11 @@
 //! The data that a deployment holds before its day begins, and the requests that tell whether they are still there.
 
-use std::collections::BTreeSet;
 use std::sync::LazyLock;
-
-use quorate_client::Reply;
 
 use super::day::Setting;
 use super::model::Model;
 use crate::cluster::slot;
-use crate::router::{texts, words};
+use crate::router::words;
 
 /// Hash tags with slots at both ends and in the middle of three shards. So any move of slots takes some of them.
 pub(super) static TAGS: LazyLock<[String; 8]> = LazyLock::new(|| {
@@ -31,11 +28,6 @@ pub(super) const LIBRARY: &str =
 
 pub(super) fn key(tag: usize, name: &str) -> String {
     format!("{}{name}", TAGS[tag % TAGS.len()])
-}
-
-/// The numbers in a reply that is a list or a set.
-pub(super) fn numbers(reply: Reply) -> BTreeSet<u64> {
-    texts(reply).iter().filter_map(|number| number.parse().ok()).collect()
 }
 
 /// The request that puts `size` bytes into the cache.

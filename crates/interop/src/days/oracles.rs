@@ -8,6 +8,7 @@ use quorate_client::Reply;
 
 use super::dataset::CACHE_BYTES;
 use super::model::{Loss, Promise};
+use crate::harness::writer::{Notice, Write};
 
 /// Limits for one process, far above the needs of a day's data and clients.
 const MEMORY_MAX: u64 = 400 << 20;
@@ -62,16 +63,6 @@ fn violated(oracle: Oracle, text: String) -> Option<Violation> {
     Some(Violation { oracle, text })
 }
 
-/// A number that a client has stored.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Write {
-    pub(super) number: u64,
-    /// When a client learned of it.
-    pub(super) at: Instant,
-    /// Whether the writer got its reply. Otherwise another client has seen the number.
-    pub(super) is_acknowledged: bool,
-}
-
 /// Judges the writes that are missing after a step that has `begun` at this time, and the changed keys of the dataset.
 pub(super) fn loss(promise: Promise, begun: Instant, missing: &[Write], changed: &[String]) -> Option<Violation> {
     let is_promised = |write: &&Write| match promise.loss {
@@ -103,22 +94,6 @@ pub(super) fn is_same(read: &Reply, earlier: &Reply) -> bool {
         (Reply::Int(read), Reply::Int(earlier)) if *earlier >= UNIX_MS_MIN => read.abs_diff(*earlier) < 5000,
         _ => read == earlier,
     }
-}
-
-/// Something that a client has noticed, other than a redirection.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Notice {
-    /// A read lacked a write that was acknowledged before.
-    StaleRead,
-    /// Only a part of a transaction took effect.
-    HalfTransaction,
-    IncompleteScan,
-    /// A job has left its list, but the worker that waited for it got no reply.
-    LostJob,
-    Error(String),
-    /// No server answered a request in time.
-    Timeout,
-    ClosedConnection,
 }
 
 /// Judges what clients have noticed during a step, and how often.
@@ -261,7 +236,7 @@ mod tests {
         let (begun, late) = (early + Duration::from_secs(1), early + Duration::from_secs(2));
         let fails = |loss_allowed, is_durable, at, is_acknowledged| {
             let promise = Promise { loss: loss_allowed, is_durable, ..STRICT };
-            loss(promise, begun, &[Write { number: 1, at, is_acknowledged }], &[]).is_some()
+            loss(promise, begun, &[Write { number: 1, sent: None, at, is_acknowledged }], &[]).is_some()
         };
         assert!(fails(Loss::Nothing, false, late, true) && fails(Loss::Recent, false, early, true));
         assert!(!fails(Loss::Recent, false, late, true) && !fails(Loss::Everything, false, early, true));

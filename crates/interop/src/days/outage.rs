@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use quorate_stdx::Rng;
 
-use super::dataset::{TAGS, key, numbers};
+use super::dataset::{TAGS, key};
 use super::day::{Action, Step};
 use super::oracles::{Oracle, Violation};
 use super::site::{Done, Site};
 use crate::Server;
 use crate::drawing::{one_of, take_one};
+use crate::harness::writer::numbers;
 use crate::router::Discovery;
 
 impl Site {

@@ -3,8 +3,6 @@
 use std::fmt;
 use std::fs;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use super::day::{Action, Day, Setting, Step};
@@ -12,6 +10,8 @@ use super::model::Loss;
 use super::offsite::Plan;
 use super::oracles::{Oracle, Violation};
 use super::site::{Builds, Done, Site};
+use crate::Shared;
+use crate::traffic::Crew;
 
 /// A violation, with the place in the day at which it was found.
 #[derive(Debug, Clone)]
@@ -56,26 +56,15 @@ pub struct Outcome {
 }
 
 /// Measures how late a sleeping thread wakes up. On a machine that starves it, servers starve too.
-struct Stalls(Arc<AtomicU64>);
-
-impl Stalls {
-    fn watch() -> Stalls {
-        const NAP: Duration = Duration::from_millis(20);
-        let longest = Arc::new(AtomicU64::new(0));
-        let weak = Arc::downgrade(&longest);
-        std::thread::spawn(move || {
-            while let Some(longest) = Weak::upgrade(&weak) {
-                let begun = Instant::now();
-                std::thread::sleep(NAP);
-                longest.fetch_max(begun.elapsed().saturating_sub(NAP).as_millis() as u64, Relaxed);
-            }
-        });
-        Stalls(longest)
-    }
-
-    fn take(&self) -> Duration {
-        Duration::from_millis(self.0.swap(0, Relaxed))
-    }
+fn watch_stalls(crew: &mut Crew, longest: Shared<Duration>) {
+    const NAP: Duration = Duration::from_millis(20);
+    let mut due = Instant::now();
+    crew.repeat(move |_| {
+        let mut longest = longest.lock();
+        *longest = due.elapsed().max(*longest);
+        due = Instant::now() + NAP;
+        NAP
+    });
 }
 
 /// Plays a day. If it fails, `folder` gets its logs, its configuration files, and the script `day.sh`.
@@ -83,7 +72,9 @@ impl Stalls {
 /// # Errors
 /// The hosts can't be created, a program is missing, or the folder can't be written.
 pub fn play(day: &Day, builds: &Builds, folder: &Path) -> Result<Outcome, String> {
-    let (mut site, stalls, begun) = (Site::create(day, builds)?, Stalls::watch(), Instant::now());
+    let (mut site, begun) = (Site::create(day, builds)?, Instant::now());
+    let (mut watcher, longest_stall) = (Crew::default(), Shared::default());
+    watch_stalls(&mut watcher, longest_stall.clone());
     let (mut findings, mut steps) = (Vec::new(), 0);
     // Returns whether the day can go on.
     let mut conclude = |site: &mut Site, step, done: Done| {
@@ -93,7 +84,7 @@ pub fn play(day: &Day, builds: &Builds, folder: &Path) -> Result<Outcome, String
             // The first failure is the one that counts.
             let _ = site.judge_status_of_failure();
         }
-        let stall = stalls.take();
+        let stall = std::mem::take(&mut *longest_stall.lock());
         let new = site.violations[findings.len()..].iter().cloned();
         findings.extend(new.map(|violation| Finding { step, violation, stall }));
         failure.is_none()
@@ -128,7 +119,7 @@ pub fn play(day: &Day, builds: &Builds, folder: &Path) -> Result<Outcome, String
     for host in (0..site.deployment.client_host()).filter(|_| !findings.is_empty()) {
         site.deployment.hosts.take_exit(host);
     }
-    let writes = site.clients.record().writes.iter().filter(|write| write.is_acknowledged).count();
+    let writes = site.clients.ledger.lock().writes.iter().filter(|write| write.is_acknowledged).count();
     let (has_needed_operator, commands) = (site.has_needed_operator, script[set_up..].to_owned());
     Ok(Outcome { findings, steps, writes, has_needed_operator, commands })
 }
@@ -144,7 +135,7 @@ fn begin(site: &mut Site, plan: Plan) -> Done {
     site.clients.start(&site.deployment, &site.model)?;
     site.open_offsite(plan)?;
     site.await_clients()?;
-    site.clients.record().notices.clear();
+    site.clients.ledger.lock().notices.clear();
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use crate::harness::deployment::{Program, Role, SERVER_PORT};
 
 impl Site {
     pub(super) fn restore(&mut self) -> Done {
-        let gate = self.clients.gate();
+        let gate = self.clients.crew.gate.clone();
         let _closed = gate.write();
         self.await_replicas()?;
         let backup = self.file("backup");

@@ -12,7 +12,7 @@ use quorate_client::Reply;
 use quorate_stdx::Rng;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::clients::{LIMITS, first_error};
+use super::clients::LIMITS;
 use super::day::{Setting, Step};
 use super::directives::Process;
 use super::model::Model;
@@ -22,6 +22,7 @@ use crate::cluster::{assemble, shares};
 use crate::harness::Topology;
 use crate::harness::deployment::Role;
 use crate::harness::journal::quoted;
+use crate::harness::writer::first_error;
 use crate::router::{Directory, pipeline, text, words};
 
 /// In the command of a service, this stands for all addresses of the deployment.

@@ -9,7 +9,7 @@ use quorate_client::Reply;
 
 use super::load::Load;
 use super::table::pause_table;
-use super::written::{Writers, count, longest_wait, lost};
+use super::written::Writers;
 use crate::harness::deployment::{Deployment, Layout, Program, Topology};
 use crate::harness::fault::{Fault, around};
 use crate::harness::runs::{Score, Verdict, name, play_all, seconds};
@@ -102,11 +102,13 @@ fn start(trial: &Trial) -> Result<Deployment, String> {
 
 /// Starts a client for the plain port of each of these hosts.
 fn start_clients(deployment: &Deployment, hosts: &[usize]) -> Result<Writers, String> {
-    let client = |host: &usize| {
+    let mut writers = Writers::default();
+    for host in hosts {
         let gateway = Directory::new(Discovery::Pinned, vec![deployment.plain_address(*host)]);
-        (format!("{TAG}{host}"), Router::with(gateway.into(), LIMITS))
-    };
-    Writers::start(deployment, deployment.client_host(), hosts.iter().map(client).collect())
+        let start = || writers.add(format!("{TAG}{host}"), Router::with(gateway.into(), LIMITS));
+        deployment.hosts.lan.within(deployment.client_host(), start)?;
+    }
+    Ok(writers)
 }
 
 fn owner(deployment: &Deployment) -> Result<usize, String> {
@@ -177,10 +179,8 @@ impl Trial {
         clients.await_more(&deployment, 10)?;
         if !self.idleness.is_zero() {
             // The numbers of the next clients begin again, so the present ones must not stand in for lost writes.
-            clients
-                .finish()
-                .iter()
-                .try_for_each(|written| deployment.say(primary, &format!("DEL {}", written.key)).map(drop))?;
+            clients.crew.finish();
+            clients.sets.iter().try_for_each(|(key, _)| deployment.say(primary, &format!("DEL {key}")).map(drop))?;
         }
         // Each run hits another moment between two heartbeats.
         let phase = u64::from(UNIX_EPOCH.elapsed().unwrap_or_default().subsec_nanos()) % 400;
@@ -193,16 +193,16 @@ impl Trial {
         }
         outlast(&deployment, failure, self, primary)?;
         clients.await_more(&deployment, 10)?;
-        let written = clients.finish();
+        clients.crew.finish();
         faults.iter().try_for_each(|fault| fault.undo(&mut deployment))?;
         deployment.hosts.await_that("the deployment has recovered", || deployment.check_shards().is_ok())?;
         Ok(Pause {
             failure,
-            longest: longest_wait(&written, since),
+            longest: clients.longest_wait(since),
             failovers: failovers(&deployment) - before,
-            errors: written.iter().map(|client| client.errors).sum(),
-            lost: lost(&deployment, &written)?.len(),
-            acknowledged: count(&written),
+            errors: clients.sets.iter().map(|(_, ledger)| ledger.lock().notices.values().sum::<usize>()).sum(),
+            lost: clients.lost(&deployment)?.len(),
+            acknowledged: clients.writes().len(),
         })
     }
 }

@@ -3,10 +3,11 @@
 use std::time::{Duration, Instant};
 
 use super::cases::{Case, EARLY, REPLICA};
-use super::written::{Writers, count, longest_wait, lost, outage, overlap};
+use super::written::{Writers, overlap};
 use crate::cluster::slot;
 use crate::harness::deployment::{Deployment, Layout, Program, Role};
 use crate::harness::fault::Fault;
+use crate::harness::writer::outage;
 use crate::router::{Directory, Discovery, Limits, Router};
 
 /// Connection attempts at a silent host add at most 20 ms to a measured outage.
@@ -80,7 +81,10 @@ impl Kind {
             Kind::Pinned => Router::with(pinned(0), if is_cluster { LIMITS } else { patient }),
             Kind::Apart => Router::with(pinned(APART), LIMITS),
         };
-        Writers::start(deployment, host, self.keys(is_cluster).into_iter().map(|key| (key, router())).collect())
+        let mut writers = Writers::default();
+        let start = || self.keys(is_cluster).into_iter().for_each(|key| writers.add(key, router()));
+        deployment.hosts.lan.within(host, start)?;
+        Ok(writers)
     }
 }
 
@@ -125,9 +129,8 @@ impl Case {
         let [roaming, pinned, elsewhere, apart] =
             [Kind::Roaming, Kind::Pinned, Kind::Elsewhere, Kind::Apart].map(|kind| kind.start(&deployment));
         let mut clients = [roaming?, pinned?, elsewhere?, apart?];
-        deployment
-            .hosts
-            .await_that("clients write", || clients.iter().flat_map(Writers::counts).all(|count| count > 50))?;
+        let all_write = || clients.iter().all(|group| group.crew.laggard(50).is_none());
+        deployment.hosts.await_that("clients write", all_write)?;
         let (faults, struck) = ((self.faults)(), Instant::now());
         let times = faults.iter().map(|fault| fault.cause(&mut deployment)).collect::<Result<Vec<_>, _>>()?;
         let hit = times[faults.iter().position(|fault| matches!(fault, Fault::Cut(_))).unwrap_or(0)];
@@ -147,21 +150,22 @@ impl Case {
         deployment.hosts.await_that("the deployment has recovered", || deployment.check_roles().is_ok())?;
         let healed = undone.elapsed();
         clients[0].await_more(&deployment, 25)?;
-        let [roaming, pinned, elsewhere, apart] = clients.each_mut().map(Writers::finish);
-        let lost_roaming = lost(&deployment, &roaming)?.len() + lost(&deployment, &elsewhere)?.len();
-        let lost_pinned = lost(&deployment, &pinned)?;
+        clients.iter_mut().for_each(|group| group.crew.finish());
+        let [roaming, pinned, elsewhere, apart] = clients;
+        let lost_roaming = roaming.lost(&deployment)?.len() + elsewhere.lost(&deployment)?.len();
+        let lost_pinned = pinned.lost(&deployment)?;
         Ok(Row {
             name: self.name,
             timeout: self.timeout,
             is_durable,
-            outage: outage(&roaming, struck),
-            elsewhere: longest_wait(&elsewhere, struck),
-            apart: longest_wait(&apart, struck),
+            outage: outage(&roaming.writes(), struck),
+            elsewhere: elsewhere.longest_wait(struck),
+            apart: apart.longest_wait(struck),
             replaced: (self.replaces == Some(true)).then_some(replaced),
             lost: (lost_roaming, lost_pinned.len()),
-            lost_for: lost_pinned.iter().map(|at| at.saturating_duration_since(hit)).max().unwrap_or_default(),
-            overlap: overlap(roaming.iter().chain(&pinned), deployment.address(0)),
-            acknowledged: (count(&roaming) + count(&elsewhere), count(&pinned)),
+            lost_for: lost_pinned.iter().map(|write| write.at.saturating_duration_since(hit)).max().unwrap_or_default(),
+            overlap: overlap(&[roaming.writes(), pinned.writes()].concat(), deployment.address(0)),
+            acknowledged: (roaming.writes().len() + elsewhere.writes().len(), pinned.writes().len()),
             healed,
         })
     }

@@ -16,8 +16,8 @@ use super::hosts::Hosts;
 use super::journal::quoted;
 use crate::cluster::{assemble, shares};
 use crate::deployment::NAME;
-use crate::router::{Directory, Discovery, Limits, SharedDirectory, text};
-use crate::{binary, is_redis_installed};
+use crate::router::{Directory, Discovery, Limits, text};
+use crate::{Shared, binary, is_redis_installed};
 
 pub(crate) const SERVER_PORT: u16 = 6379;
 /// The distance from the normal port of a server to its plain port.
@@ -163,7 +163,7 @@ pub(crate) struct Deployment {
     /// The hosts that have a process, although a fault may have ended it.
     pub(crate) nodes: BTreeMap<usize, (Role, Program)>,
     pub(crate) hosts: Hosts,
-    pub(crate) directory: SharedDirectory,
+    pub(crate) directory: Shared<Directory>,
     disks: BTreeMap<usize, Disk>,
 }
 

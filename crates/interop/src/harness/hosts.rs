@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::Lan;
-use super::crew::Crew;
 use super::hardware::Hardware;
 use super::journal::quoted;
 use crate::deadline::MISSED_DEADLINE;
+use crate::traffic::Crew;
 
 /// Time limit for each condition that is awaited. It allows for several failovers on a busy machine.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -160,13 +160,13 @@ impl Hosts {
         let pid = Pid::from_child(self.processes.get(&host).ok_or("the process does not run")?);
         let turn = format!("signal STOP {host}; sleep 0.08; signal CONT {host}; sleep 0.02");
         self.note(format!("while :; do {turn}; done & throttle=$!"));
-        self.throttle.spawn(move |stop| {
-            for (signal, millis) in [(Signal::STOP, 80), (Signal::CONT, 20)].into_iter().cycle() {
-                if stop.is_due() || kill_process(pid, signal).is_err() {
-                    return;
-                }
-                std::thread::sleep(Duration::from_millis(millis));
+        let mut runs = true;
+        self.throttle.repeat(move |traffic| {
+            runs = !runs;
+            if kill_process(pid, if runs { Signal::CONT } else { Signal::STOP }).is_err() {
+                traffic.end();
             }
+            Duration::from_millis(if runs { 20 } else { 80 })
         });
         Ok(())
     }

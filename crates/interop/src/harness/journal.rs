@@ -3,7 +3,8 @@
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, MutexGuard};
+
+use crate::Shared;
 
 #[derive(Default)]
 struct Pages {
@@ -13,21 +14,17 @@ struct Pages {
 }
 
 #[derive(Default)]
-pub(crate) struct Journal(Mutex<Pages>);
+pub(crate) struct Journal(Shared<Pages>);
 
 impl Journal {
-    fn pages(&self) -> MutexGuard<'_, Pages> {
-        self.0.lock().expect("no thread panics while it holds the journal")
-    }
-
     /// Writes `variable` in place of `text` from now on.
     pub(crate) fn abbreviate(&self, text: impl ToString, variable: &str) {
-        self.pages().variables.push((text.to_string(), variable.to_owned()));
+        self.0.lock().variables.push((text.to_string(), variable.to_owned()));
     }
 
     /// Adds a command, unless it repeats the last one.
     pub(crate) fn note(&self, line: impl AsRef<str>) {
-        let mut pages = self.pages();
+        let mut pages = self.0.lock();
         let line = pages
             .variables
             .iter()
@@ -46,7 +43,7 @@ impl Journal {
     }
 
     pub(crate) fn script(&self) -> String {
-        self.pages().script.clone()
+        self.0.lock().script.clone()
     }
 }
 

@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use super::crew::Crew;
 use super::journal::{Journal, run};
 use super::latency;
+use crate::traffic::Crew;
 
 pub struct Lan {
     names: Vec<String>,
@@ -150,7 +150,7 @@ impl Lan {
         for host in (0..self.names.len()).filter(|host| *host != near && self.machines[*host] == *host) {
             let tun =
                 self.within(host, latency::create)?.map_err(|error| format!("can't create a TUN device: {error}"))?;
-            self.relays.spawn(move |stop| latency::relay(&tun, delay, &stop));
+            self.relays.repeat(latency::relay(tun, delay));
             let lines = format!(
                 "link set {device} up\nroute add default dev {device} table 1\nroute add throw {to_near} table 1\n\
                  rule add iif lo lookup 1\n"

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
 
-use super::crew::Stop;
+use crate::Traffic;
 
 pub(super) const DEVICE: &str = "delay";
 /// `TUNSETIFF`
@@ -38,17 +38,21 @@ pub(super) fn create() -> io::Result<File> {
     Ok(device)
 }
 
-pub(super) fn relay(mut device: &File, delay: Duration, stop: &Stop) {
+/// Returns the turn of the thread.
+pub(super) fn relay(mut device: File, delay: Duration) -> impl FnMut(&Traffic) -> Duration {
     let (mut waiting, mut packet) = (VecDeque::<(Instant, Vec<u8>)>::new(), [0; 2048]);
-    while !stop.is_due() {
+    move |traffic| {
         while let Some((_, due)) = waiting.pop_front_if(|(due, _)| *due <= Instant::now()) {
             // A network may lose a packet.
             let _ = device.write(&due);
         }
         let time = waiting.front().map_or(PACKET_WAIT_MAX, |(due, _)| due.saturating_duration_since(Instant::now()));
-        if poll(&mut [PollFd::new(device, PollFlags::IN)], Timespec::try_from(time).ok().as_ref()) == Ok(1) {
-            let Ok(length) = device.read(&mut packet) else { return };
-            waiting.push_back((Instant::now() + delay, packet[..length].to_vec()));
+        if poll(&mut [PollFd::new(&device, PollFlags::IN)], Timespec::try_from(time).ok().as_ref()) == Ok(1) {
+            match device.read(&mut packet) {
+                Ok(length) => waiting.push_back((Instant::now() + delay, packet[..length].to_vec())),
+                Err(_) => traffic.end(),
+            }
         }
+        Duration::ZERO
     }
 }

@@ -8,7 +8,8 @@ use quorate_client::Reply;
 use super::history::{Outcome, Step};
 use super::transfer::{ACCOUNTS, Audits, Mistake, Transfer, put_reads_first};
 use super::workload::name_of;
-use crate::router::{Limits, Router, SharedDirectory, Unanswered, error_code, text, words};
+use crate::Shared;
+use crate::router::{Directory, Limits, Router, Unanswered, error_code, text, words};
 
 const LIMITS: Limits = Limits { connect: Duration::from_millis(300), reply: Duration::from_secs(1) };
 /// Errors that a server sends only if it has not run the command and never will.
@@ -21,7 +22,7 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn new(directory: SharedDirectory, planted: Option<Mistake>) -> Link {
+    pub(super) fn new(directory: Shared<Directory>, planted: Option<Mistake>) -> Link {
         let mut router = Router::with(directory, LIMITS);
         // A client that stays with a replaced primary would see its old data.
         router.is_patient = true;
@@ -64,9 +65,9 @@ impl Link {
     }
 
     /// Reads all balances.
-    pub(super) fn audit(&mut self, audits: &mut Audits) {
+    pub(super) fn audit(&mut self, audits: &Shared<Audits>) {
         if let Ok((_, replies)) = self.router.send(ACCOUNTS[0].as_bytes(), &[[&["MGET"][..], &ACCOUNTS].concat()]) {
-            audits.check(&replies[0]);
+            audits.lock().check(&replies[0]);
         }
     }
 
@@ -156,7 +157,7 @@ mod tests {
     use std::io::{Read as _, Write as _};
     use std::net::{SocketAddr, TcpListener};
 
-    use crate::router::{Directory, Discovery};
+    use crate::router::Discovery;
 
     /// The outcome of two appends to a node of a cluster that sends these bytes, and the redirection that it contains.
     fn outcome(replies: &'static str, count: usize) -> (Outcome, Option<SocketAddr>) {

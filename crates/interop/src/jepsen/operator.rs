@@ -4,17 +4,16 @@
 //! It chooses the next primary at random: the promise of durable writes does not depend on the choice.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
 use quorate_stdx::Rng;
 
+use crate::Shared;
 use crate::harness::Lan;
-use crate::harness::crew::{Crew, Stop};
 use crate::harness::deployment::{Deployment, SERVER_PORT};
-use crate::router::{SharedDirectory, pipeline, text, words};
+use crate::router::{pipeline, text, words};
+use crate::traffic::Crew;
 
 /// Time between two looks at the servers.
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
@@ -25,51 +24,48 @@ const OUTAGE_MAX: Duration = Duration::from_secs(2);
 
 pub(super) struct Operator {
     /// Another primary is ordered.
-    replaces: Arc<AtomicBool>,
+    replaces: Shared<bool>,
     crew: Crew,
 }
 
 impl Operator {
     /// Starts an operator on the clients' host. It keeps the address of the primary in their directory.
     pub(super) fn start(deployment: &Deployment, seed: u64) -> Result<Operator, String> {
-        let mut operator = Operator { replaces: Arc::default(), crew: Crew::default() };
+        let mut operator = Operator { replaces: Shared::default(), crew: Crew::default() };
         let (servers, directory, replaces) =
             (deployment.servers(), deployment.directory.clone(), operator.replaces.clone());
-        let work = move |stop| watch(&servers, &directory, &replaces, Rng::new(seed), &stop);
-        deployment.hosts.lan.within(deployment.client_host(), || operator.crew.spawn(work))?;
+        let (mut primary, mut written, mut rng) = (0, Instant::now(), Rng::new(seed));
+        let look = move |_: &_| {
+            if matches!(ask(primary, &["SET", "operator", "works"]), Some(Reply::Simple(_))) {
+                written = Instant::now();
+            }
+            if std::mem::take(&mut *replaces.lock()) || written.elapsed() > OUTAGE_MAX {
+                written = Instant::now();
+                let others =
+                    Vec::from_iter(servers.iter().filter(|host| **host != primary && leader_of(**host).is_some()));
+                if let Some(&&next) = others.get(rng.below(others.len() as u64) as usize)
+                    && follow(next, None)
+                {
+                    primary = next;
+                    directory.lock().seeds = vec![SocketAddr::from((Lan::ip(next), SERVER_PORT))];
+                }
+            }
+            // A server may have missed its order, or forgotten it in a restart. If it does not obey, the next turn repeats the order.
+            for &host in &servers {
+                let wanted = (host != primary).then_some(Lan::ip(primary));
+                if leader_of(host).is_some_and(|leader| leader != wanted) {
+                    follow(host, wanted);
+                }
+            }
+            LOOK_PAUSE
+        };
+        deployment.hosts.lan.within(deployment.client_host(), || operator.crew.repeat(look))?;
         Ok(operator)
     }
 
     /// Orders another primary, although the present one may work.
     pub(super) fn replace_primary(&self) {
-        self.replaces.store(true, Ordering::Relaxed);
-    }
-}
-
-fn watch(servers: &[usize], directory: &SharedDirectory, replaces: &AtomicBool, mut rng: Rng, stop: &Stop) {
-    let (mut primary, mut written) = (0, Instant::now());
-    while !stop.is_due() {
-        std::thread::sleep(LOOK_PAUSE);
-        if matches!(ask(primary, &["SET", "operator", "works"]), Some(Reply::Simple(_))) {
-            written = Instant::now();
-        }
-        if replaces.swap(false, Ordering::Relaxed) || written.elapsed() > OUTAGE_MAX {
-            written = Instant::now();
-            let others = Vec::from_iter(servers.iter().filter(|host| **host != primary && leader_of(**host).is_some()));
-            if let Some(&&next) = others.get(rng.below(others.len() as u64) as usize)
-                && follow(next, None)
-            {
-                primary = next;
-                directory.lock().seeds = vec![SocketAddr::from((Lan::ip(next), SERVER_PORT))];
-            }
-        }
-        // A server may have missed its order, or forgotten it in a restart. If it does not obey, the next turn repeats the order.
-        for &host in servers {
-            let wanted = (host != primary).then_some(Lan::ip(primary));
-            if leader_of(host).is_some_and(|leader| leader != wanted) {
-                follow(host, wanted);
-            }
-        }
+        *self.replaces.lock() = true;
     }
 }
 

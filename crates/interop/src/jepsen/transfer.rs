@@ -90,11 +90,6 @@ impl Audits {
             self.wrong += usize::from(balances.iter().map(balance).sum::<Option<i64>>() != Some(0));
         }
     }
-
-    pub(super) fn add(&mut self, other: Audits) {
-        (self.count, self.wrong) = (self.count + other.count, self.wrong + other.wrong);
-        self.transfers = [0, 1].map(|kind| self.transfers[kind] + other.transfers[kind]);
-    }
 }
 
 impl fmt::Display for Audits {

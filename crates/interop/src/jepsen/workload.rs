@@ -4,7 +4,6 @@
 //! are consecutive numbers. A list that has been used enough is replaced by a new one, because each read costs its
 //! length. After the run, every list is read once more, so that no lost append goes unnoticed.
 
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use quorate_stdx::Rng;
@@ -13,9 +12,10 @@ use super::history::{Outcome, Step, Transaction};
 use super::link::Link;
 use super::transfer::{Audits, Mistake, Transfer};
 use super::{Options, PLAIN_PORT};
-use crate::harness::crew::{Crew, Stop};
+use crate::Shared;
 use crate::harness::deployment::Deployment;
-use crate::router::SharedDirectory;
+use crate::router::Directory;
+use crate::traffic::Crew;
 
 /// The hash tags. In a cluster, each belongs to another shard, and a transaction uses only lists with the same tag,
 /// unless it goes to a plain port.
@@ -40,16 +40,17 @@ pub(super) fn name_of(key: u32) -> String {
 }
 
 /// The lists in use: their keys, and the last elements that were given to clients.
-struct Lists(Mutex<Vec<(u32, u32)>>);
+#[derive(Clone)]
+struct Lists(Shared<Vec<(u32, u32)>>);
 
 impl Lists {
     fn new() -> Lists {
-        Lists(Mutex::new((0..(TAGS.len() * LISTS) as u32).map(|key| (key, 0)).collect()))
+        Lists(Vec::from_iter((0..(TAGS.len() * LISTS) as u32).map(|key| (key, 0))).into())
     }
 
     /// Draws a step for a list with this tag.
     fn step(&self, tag: usize, rng: &mut Rng) -> Step {
-        let mut lists = self.0.lock().expect("no thread panics here");
+        let mut lists = self.0.lock();
         let count = lists.len() as u32;
         let (key, last) = &mut lists[tag + TAGS.len() * rng.below(LISTS as u64) as usize];
         if rng.below(2) == 0 {
@@ -65,8 +66,7 @@ impl Lists {
 
     /// The number of keys that were used so far.
     fn keys(&self) -> u32 {
-        let lists = self.0.lock().expect("no thread panics here");
-        lists.iter().map(|(key, _)| key + 1).max().unwrap_or(0)
+        self.0.lock().iter().map(|(key, _)| key + 1).max().unwrap_or(0)
     }
 }
 
@@ -77,16 +77,11 @@ struct Player {
     begun: Instant,
     /// The last time that was recorded, in nanoseconds.
     last: u64,
-    history: Vec<Transaction>,
-    audits: Audits,
+    history: Shared<Vec<Transaction>>,
+    audits: Shared<Audits>,
 }
 
 impl Player {
-    fn new(client: u32, directory: &SharedDirectory, begun: Instant, planted: Option<Mistake>) -> Player {
-        let links = TAGS.iter().map(|_| Link::new(directory.clone(), planted)).collect();
-        Player { client, links, begun, last: 0, history: Vec::new(), audits: Audits::default() }
-    }
-
     /// Nanoseconds since the start of the run. Each call returns a later time.
     fn now(&mut self) -> u64 {
         self.last = (self.last + 1).max(self.begun.elapsed().as_nanos() as u64);
@@ -98,10 +93,10 @@ impl Player {
         let outcome = self.links[tag].perform(&mut steps, transfer);
         let returned = self.now();
         if let Some(transfer) = transfer {
-            self.audits.transfers[usize::from(transfer.is_script)] += usize::from(outcome == Outcome::Ok);
-            self.links[tag].audit(&mut self.audits);
+            self.audits.lock().transfers[usize::from(transfer.is_script)] += usize::from(outcome == Outcome::Ok);
+            self.links[tag].audit(&self.audits);
         }
-        self.history.push(Transaction { client: self.client, called, returned, outcome, steps });
+        self.history.lock().push(Transaction { client: self.client, called, returned, outcome, steps });
         outcome
     }
 
@@ -110,7 +105,7 @@ impl Player {
         let outcomes = self.links[0].pipeline(&mut steps);
         let returned = self.now();
         for ((step, outcome), client) in steps.into_iter().zip(outcomes).zip((self.client..).step_by(LANE as usize)) {
-            self.history.push(Transaction { client, called, returned, outcome, steps: vec![step] });
+            self.history.lock().push(Transaction { client, called, returned, outcome, steps: vec![step] });
         }
     }
 
@@ -144,7 +139,7 @@ impl Player {
 }
 
 /// The plain ports of all servers, beginning with the server of this number.
-fn plain_ports(deployment: &Deployment, first: usize) -> SharedDirectory {
+fn plain_ports(deployment: &Deployment, first: usize) -> Shared<Directory> {
     let mut directory = deployment.directory.get();
     let count = directory.seeds.len();
     directory.seeds.iter_mut().for_each(|seed| seed.set_port(PLAIN_PORT));
@@ -154,42 +149,45 @@ fn plain_ports(deployment: &Deployment, first: usize) -> SharedDirectory {
 
 pub(super) struct Clients {
     begun: Instant,
-    lists: Arc<Lists>,
-    crew: Crew<(Vec<Transaction>, Audits)>,
+    lists: Lists,
+    history: Shared<Vec<Transaction>>,
+    audits: Shared<Audits>,
+    crew: Crew,
 }
 
 impl Clients {
+    /// The player gets the next number.
+    fn player(&self, directory: &Shared<Directory>, planted: Option<Mistake>) -> Player {
+        let links = TAGS.iter().map(|_| Link::new(directory.clone(), planted)).collect();
+        let client = self.crew.traffic().count() as u32;
+        Player { client, links, begun: self.begun, last: 0, history: self.history.clone(), audits: self.audits.clone() }
+    }
+
     pub(super) fn start(deployment: &Deployment, options: &Options, seed: u64) -> Result<Clients, String> {
         let hosts = deployment.servers().into_iter().chain([deployment.client_host(); ELSEWHERE]);
         let (longest_pause, spans) = (2_000_000 * hosts.clone().count() as u64 / options.rate, options.spans);
-        let mut clients = Clients { begun: Instant::now(), lists: Arc::new(Lists::new()), crew: Crew::default() };
-        for (client, host) in (0..).zip(hosts) {
-            let directory = if spans { plain_ports(deployment, client as usize) } else { deployment.directory.clone() };
-            let mut player = Player::new(client, &directory, clients.begun, options.planted);
-            let (lists, mut rng) = (Arc::clone(&clients.lists), Rng::new(seed ^ u64::from(client + 1) << 32));
-            let work = move |stop: Stop| {
-                while !stop.is_due() {
-                    player.take_turn(&lists, spans, &mut rng);
-                    std::thread::sleep(Duration::from_micros(rng.below(longest_pause)));
-                }
-                (player.history, player.audits)
+        let (history, audits, crew) = Default::default();
+        let mut clients = Clients { begun: Instant::now(), lists: Lists::new(), history, audits, crew };
+        for (client, host) in hosts.enumerate() {
+            let directory = if spans { plain_ports(deployment, client) } else { deployment.directory.clone() };
+            let mut player = clients.player(&directory, options.planted);
+            let (lists, mut rng) = (clients.lists.clone(), Rng::new(seed ^ (client as u64 + 1) << 32));
+            let turn = move |_: &_| {
+                player.take_turn(&lists, spans, &mut rng);
+                Duration::from_micros(rng.below(longest_pause))
             };
-            deployment.hosts.lan.within(host, || clients.crew.spawn(work))?;
+            deployment.hosts.lan.within(host, || clients.crew.repeat(turn))?;
         }
         Ok(clients)
     }
 
     /// Stops the clients, and reads every list once more. Returns the history, the audits, and an error if a list can't be read.
     pub(super) fn finish(mut self, deployment: &Deployment) -> (Vec<Transaction>, Audits, Result<(), String>) {
-        let results = self.crew.finish();
-        let mut reader = Player::new(results.len() as u32, &deployment.directory, self.begun, None);
-        for (history, audits) in results {
-            reader.history.extend(history);
-            reader.audits.add(audits);
-        }
+        let mut reader = self.player(&deployment.directory, None);
+        self.crew.finish();
         let keys = self.lists.keys();
         let read = deployment.hosts.lan.within(deployment.client_host(), || reader.read_all(keys));
-        (reader.history, reader.audits, read.and_then(|read| read))
+        (std::mem::take(&mut self.history.lock()), self.audits.get(), read.and_then(|read| read))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use quorate_config::{Text, Tls};
 use quorate_tls::Web;
@@ -12,7 +12,8 @@ use ureq::http::{Request, Response};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::{Agent, Body};
 
-use super::{TICK, key, lock, text};
+use super::{TICK, key, text};
+use crate::Shared;
 
 pub(super) const TOKEN: &str = "token-of-a-test";
 
@@ -30,7 +31,7 @@ type Objects = BTreeMap<(String, String), Arc<Value>>;
 pub(super) struct Api {
     agent: Agent,
     url: String,
-    objects: Mutex<BTreeMap<&'static str, Objects>>,
+    objects: Shared<BTreeMap<&'static str, Objects>>,
 }
 
 impl Api {
@@ -41,7 +42,11 @@ impl Api {
         let tls = TlsConfig::builder().root_certs(RootCerts::from(authorities));
         let tls = tls.unversioned_rustls_crypto_provider(web.provider).build();
         let config = Agent::config_builder().tls_config(tls).proxy(None).http_status_as_error(false);
-        Api { agent: config.timeout_recv_response(Some(crate::TIMEOUT)).build().into(), url, objects: Mutex::default() }
+        Api {
+            agent: config.timeout_recv_response(Some(crate::TIMEOUT)).build().into(),
+            url,
+            objects: Shared::default(),
+        }
     }
 
     /// Sends a request. PATCH merges its body into the object.
@@ -73,7 +78,7 @@ impl Api {
             let lines = answer.into_iter().flat_map(|answer| BufReader::new(answer.into_body().into_reader()).lines());
             for mut event in lines.map_while(|line| serde_json::from_str::<Value>(&line.ok()?).ok()) {
                 let object = event["object"].take();
-                let mut all = lock(&self.objects);
+                let mut all = self.objects.lock();
                 let objects = all.entry(resource).or_default();
                 text(&object["metadata"]["resourceVersion"]).clone_into(&mut version);
                 match text(&event["type"]) {
@@ -87,11 +92,11 @@ impl Api {
     }
 
     pub(super) fn all(&self, resource: &str) -> Vec<Arc<Value>> {
-        lock(&self.objects).get(resource).into_iter().flat_map(Objects::values).cloned().collect()
+        self.objects.lock().get(resource).into_iter().flat_map(Objects::values).cloned().collect()
     }
 
     pub(super) fn get(&self, resource: &str, namespace: &str, name: &str) -> Option<Arc<Value>> {
-        lock(&self.objects).get(resource)?.get(&(namespace.to_owned(), name.to_owned())).cloned()
+        self.objects.lock().get(resource)?.get(&(namespace.to_owned(), name.to_owned())).cloned()
     }
 
     /// The EndpointSlices of a Service.

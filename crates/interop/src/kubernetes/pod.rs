@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::api::PODS;
 use super::container::{Entrance, Parts};
 use super::network::Sandbox;
-use super::{Kubernetes, TICK, key, list, lock, text};
+use super::{Kubernetes, TICK, key, list, text};
 
 /// The delay before a container restarts, and between two updates of its files. A real kubelet takes 10 s and more.
 const KUBELET_DELAY: Duration = Duration::from_secs(2);
@@ -72,7 +72,7 @@ pub(super) fn run(kubernetes: &Kubernetes, pod: Arc<Value>) {
         }
         std::thread::park_timeout(TICK);
     }
-    lock(&kubernetes.containers).remove(&(namespace, name));
+    kubernetes.containers.lock().remove(&(namespace, name));
 }
 
 impl Worker<'_> {
@@ -97,7 +97,7 @@ impl Worker<'_> {
     fn tend(&mut self) {
         let Some(mut container) = self.container.take() else { return self.start() };
         if let Ok(Some(status)) = container.process.try_wait() {
-            lock(&self.kubernetes.containers).remove(&key(&self.pod));
+            self.kubernetes.containers.lock().remove(&key(&self.pod));
             if self.is_deleted() || self.pod["spec"]["restartPolicy"] == "Never" {
                 self.phase = if status.success() { "Succeeded" } else { "Failed" };
             } else if container.end.is_none() {
@@ -125,7 +125,7 @@ impl Worker<'_> {
             return;
         }
         let Some((process, entrance)) = self.parts().start() else { return };
-        lock(&self.kubernetes.containers).insert(key(&self.pod), entrance.clone());
+        self.kubernetes.containers.lock().insert(key(&self.pod), entrance.clone());
         let probe = |name: &str| {
             let spec = self.pod["spec"]["containers"][0][name].clone();
             Probe { has_succeeded: spec.is_null(), spec, due: Instant::now() + 2 * TICK, failures: 0 }

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::api::{PODS, SECRETS, SERVICES};
 use super::load::Load;
-use super::{Kubernetes, control_plane, key, list, lock, text};
+use super::{Kubernetes, control_plane, key, list, text};
 use crate::certificates::Authority;
 use crate::router::{Directory, Discovery};
 use crate::{assert_in_time, await_that, crash};
@@ -117,7 +117,7 @@ impl<'a> Release<'a> {
     /// # Errors
     /// The output, if the command fails.
     pub fn exec(&self, pod: &str, words: &[&str]) -> Result<(), String> {
-        let entrance = lock(&self.kubernetes.containers).get(&(self.namespace.clone(), pod.to_owned())).cloned();
+        let entrance = self.kubernetes.containers.lock().get(&(self.namespace.clone(), pod.to_owned())).cloned();
         let command = entrance.and_then(|entrance| entrance.command(words));
         let output =
             command.and_then(|mut command| command.output().ok()).ok_or_else(|| format!("{pod} does not run"))?;
@@ -127,7 +127,7 @@ impl<'a> Release<'a> {
 
     /// Stops the process of a pod, as if it hung.
     pub fn freeze(&self, pod: &str) {
-        lock(&self.kubernetes.containers)[&(self.namespace.clone(), pod.to_owned())].signal(Signal::STOP);
+        self.kubernetes.containers.lock()[&(self.namespace.clone(), pod.to_owned())].signal(Signal::STOP);
     }
 
     /// Starts a client of the Service that has the name of the release.
@@ -145,7 +145,7 @@ impl<'a> Release<'a> {
 
     /// Takes the kubelet's warnings: crashes, failed probes and hooks, and pods that it had to kill.
     pub fn warnings(&self) -> Vec<String> {
-        let mut all = lock(&self.kubernetes.warnings);
+        let mut all = self.kubernetes.warnings.lock();
         all.extract_if(.., |(namespace, _)| *namespace == self.namespace).map(|(_, warning)| warning).collect()
     }
 

@@ -1,15 +1,13 @@
 //! Generates the load: connections that send mixed requests at a steady pace, and one that measures the latency.
 
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use quorate_client::Client;
 use quorate_stdx::Rng;
 
 use super::Options;
-use crate::Server;
-use crate::harness::crew::{Crew, Stop};
-use crate::router::{error_code, pipeline};
+use crate::router::pipeline;
+use crate::traffic::Crew;
+use crate::{Server, Shared, Talk as _, Traffic};
 
 const CONNECTIONS: u64 = 4;
 /// Requests in flight on each connection.
@@ -32,10 +30,10 @@ pub(super) struct Latency {
 
 #[derive(Default)]
 pub(super) struct Load {
-    /// Each thread returns the requests of the load that were answered.
-    crew: Crew<u64>,
+    /// A step is a request of the load that was answered.
+    crew: Crew,
     /// Those of the probe in the current stretch.
-    round_trips: Arc<Mutex<Vec<Duration>>>,
+    round_trips: Shared<Vec<Duration>>,
 }
 
 impl Load {
@@ -43,21 +41,36 @@ impl Load {
         let mut load = Load::default();
         let pause = Duration::from_secs_f64(BATCH as f64 * CONNECTIONS as f64 / options.pace.max(100) as f64);
         for number in 0..CONNECTIONS {
-            let (client, rng, longest) =
-                (server.connect(), Rng::new(options.seed.wrapping_add(number)), options.longest);
-            load.crew.spawn(move |stop| send_batches(client, rng, longest, pause, &stop));
+            let (mut client, mut rng) = (server.connect(), Rng::new(options.seed.wrapping_add(number)));
+            let (mut due, longest) = (Instant::now(), options.longest);
+            load.crew.repeat(move |traffic| {
+                let requests: [_; BATCH] = std::array::from_fn(|_| request(&mut rng, longest));
+                for reply in pipeline(&mut client, &requests).expect("the server answers") {
+                    assert_eq!(reply.error(), None);
+                    traffic.step();
+                }
+                // A connection that is late skips the requests that it missed.
+                due = (due + pause).max(Instant::now());
+                due.saturating_duration_since(Instant::now())
+            });
         }
-        let (client, round_trips) = (server.connect(), Arc::clone(&load.round_trips));
-        load.crew.spawn(move |stop| {
-            probe(client, &round_trips, &stop);
-            0
+        let (mut probe, mut turn, round_trips) = (server.connect(), 0_u64, load.round_trips.clone());
+        load.crew.repeat(move |_| {
+            turn += 1;
+            let key = format!("probe:{}", turn % 100);
+            let request: &[&str] = if turn.is_multiple_of(2) { &["GET", &key] } else { &["SET", &key, "v"] };
+            let began = Instant::now();
+            probe.reply_to(request);
+            let took = began.elapsed();
+            round_trips.lock().push(took);
+            PROBE_PAUSE
         });
         load
     }
 
     /// Returns the latency since the last call.
     pub(super) fn take_latency(&self) -> Latency {
-        let mut times = std::mem::take(&mut *self.round_trips.lock().expect("no thread panics here"));
+        let mut times = std::mem::take(&mut *self.round_trips.lock());
         times.sort_unstable();
         let at = |percent: usize| times.get(times.len() * percent / 100).or(times.last()).copied().unwrap_or_default();
         Latency { median: at(50), tail: at(99), longest: at(100) }
@@ -65,35 +78,9 @@ impl Load {
 
     /// Returns the number of requests that were answered.
     pub(super) fn finish(mut self) -> u64 {
-        self.crew.finish().iter().sum()
-    }
-}
-
-/// Returns the number of requests.
-fn send_batches(mut client: Client, mut rng: Rng, longest: u64, pause: Duration, stop: &Stop) -> u64 {
-    let (mut due, mut answered) = (Instant::now(), 0);
-    while !stop.is_due() {
-        let requests: [_; BATCH] = std::array::from_fn(|_| request(&mut rng, longest));
-        for reply in pipeline(&mut client, &requests).expect("the server answers") {
-            assert!(error_code(&reply).is_none(), "{}", crate::shown(&reply));
-        }
-        answered += BATCH as u64;
-        // A connection that is late skips the requests that it missed.
-        due = (due + pause).max(Instant::now());
-        std::thread::sleep(due.saturating_duration_since(Instant::now()));
-    }
-    answered
-}
-
-fn probe(mut client: Client, round_trips: &Mutex<Vec<Duration>>, stop: &Stop) {
-    for turn in (1_u64..).take_while(|_| !stop.is_due()) {
-        let key = format!("probe:{}", turn % 100);
-        let request: &[&str] = if turn.is_multiple_of(2) { &["GET", &key] } else { &["SET", &key, "v"] };
-        let began = Instant::now();
-        client.call(request).expect("the server answers");
-        let took = began.elapsed();
-        round_trips.lock().expect("no thread panics here").push(took);
-        std::thread::sleep(PROBE_PAUSE);
+        let answered = self.crew.traffic().map(Traffic::steps).sum();
+        self.crew.finish();
+        answered
     }
 }
 

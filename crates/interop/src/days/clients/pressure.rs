@@ -2,7 +2,6 @@
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpStream};
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
@@ -10,8 +9,8 @@ use quorate_tls::Connection;
 
 use super::super::dataset::{CACHE_TAGS, FIRST_VALUES, TAGS, cached, key};
 use super::super::directives::IDLE;
-use super::super::oracles::Notice;
-use super::{LIMITS, PACE, Player, Turn, notice_of, transaction};
+use super::{LIMITS, PACE, Player, Turn, transaction};
+use crate::harness::writer::Notice;
 use crate::router::words;
 
 /// The sizes of cached values in bytes. Each lasts for [`PHASE`] turns, which replace about half of the cache.
@@ -36,7 +35,11 @@ impl Player {
 
     /// The primary of a tag. For every second tag, it is a plain port if there is one.
     fn entrance(&mut self, tag: usize) -> Option<SocketAddr> {
-        if self.has_plain_port && tag % 2 == 1 { self.find_gateway() } else { self.router.route(TAGS[tag].as_bytes()) }
+        if self.has_plain_port && tag % 2 == 1 {
+            self.find_gateway()
+        } else {
+            self.writer.router.route(TAGS[tag].as_bytes())
+        }
     }
 
     /// Writes new values. One in 20 of the first values stays in use, so their memory does not become free in one piece.
@@ -73,7 +76,7 @@ impl Player {
             // The others may wait at a host that is gone, too, and each would take the whole time limit.
             self.workers.clear();
             if self.ask(tag, &[format!("DEL {}", worker.list)])? == Reply::Int(0) {
-                self.notice(Notice::LostJob);
+                self.writer.notice(Notice::LostJob);
             }
         }
         Some(())
@@ -98,7 +101,7 @@ impl Player {
     pub(super) fn write_to_expired_field(&mut self, tag: usize) -> Option<()> {
         const FIELDS: u64 = 1000;
         const BRIEF: Duration = Duration::from_millis(40);
-        let (hash, number) = (key(tag, "fields"), self.shared.numbers.fetch_add(1, Relaxed));
+        let (hash, number) = (key(tag, "fields"), self.writer.next_number());
         // The old value is no number of a write, and neither is its sum with one.
         let fields: String = (0..FIELDS).map(|field| format!(" {number}-{field} -1000000000")).collect();
         self.ask(tag, &[format!("HSETEX {hash} PX {} FIELDS {FIELDS}{fields}", BRIEF.as_millis())])?;
@@ -106,7 +109,7 @@ impl Player {
         if self.ask(tag, &[format!("HINCRBY {hash} {number}-{} {number}", number % FIELDS)])?
             == Reply::Int(number as i64)
         {
-            self.note(number, true);
+            self.writer.note(number, true);
         }
         Some(())
     }
@@ -117,10 +120,10 @@ impl Player {
         if let Some((tag, number)) = self.expiring.take()
             && self.ask(tag, &[format!("PERSIST {}", name(tag, number))])? == Reply::Int(1)
         {
-            self.shared.record().permanent.push(name(tag, number));
-            self.note(number, true);
+            self.board.lock().permanent.push(name(tag, number));
+            self.writer.note(number, true);
         }
-        let number = self.shared.numbers.fetch_add(1, Relaxed);
+        let number = self.writer.next_number();
         self.ask(tag, &[format!("SET {} {number} PX {}", name(tag, number), (PACE[1] * 3 / 2).as_millis())])?;
         self.expiring = Some((tag, number));
         Some(())
@@ -128,15 +131,15 @@ impl Player {
 
     /// Stores a number as `redis-cli --pipe` does, which follows no redirection.
     pub(super) fn pipe(&mut self, tag: usize) -> Option<()> {
-        let (directory, number) = (self.directory.get(), self.shared.numbers.fetch_add(1, Relaxed));
+        let (directory, number) = (self.directory.get(), self.writer.next_number());
         let socket = TcpStream::connect_timeout(&self.entrance(tag)?, LIMITS.connect).ok()?;
         let connection = Connection::over(socket, directory.tls.as_ref(), LIMITS.reply).ok()?;
         let login =
             if directory.login.is_empty() { String::new() } else { format!("AUTH {}\n", directory.login.join(" ")) };
         match exchange_inline(connection, &format!("{login}\r\nSADD {} {number}\r\n", key(tag, "written"))) {
-            Ok(lines) if lines.iter().any(|line| line == ":1") => self.note(number, true),
+            Ok(lines) if lines.iter().any(|line| line == ":1") => self.writer.note(number, true),
             Ok(_) => {}
-            Err(error) => self.notice(notice_of(error.kind())),
+            Err(error) => self.writer.notice(error.kind().into()),
         }
         Some(())
     }

@@ -224,7 +224,7 @@ impl Operator<'_> {
 
     fn judge(&self, step: Step, service: &str, load: &Load) -> String {
         let (name, report) = (format!("{} at {service}", self.run.name), load.report());
-        assert!(report.lost.is_empty(), "{name} {step:?} has lost acknowledged writes: {report:?}");
+        assert!(report.lost == 0, "{name} {step:?} has lost acknowledged writes: {report:?}");
         let rough =
             [Step::Upgrade, Step::LoseVolume, Step::Hang, Step::PowerFailure, Step::SwitchDurable, Step::AddStandby];
         let is_smooth = !rough.contains(&step);
