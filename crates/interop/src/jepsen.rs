@@ -177,7 +177,7 @@ impl Options {
         nemesis::await_whole(&deployment)?;
         let clients = Clients::start(&deployment, self, rng.next_u64())?;
         let mut faults = Vec::new();
-        let mut nemesis = Nemesis { deployment: &mut deployment, operator: operator.as_ref(), rng, damage: Vec::new() };
+        let mut nemesis = Nemesis { deployment: &mut deployment, operator: operator.as_ref(), rng };
         let played = nemesis.play(&kinds, self.length, &mut faults);
         let (history, audits, read) = clients.finish(&deployment);
         let file = folder(None, "jepsen")?.join(format!("{}-{seed}.json", name(self.topology)));

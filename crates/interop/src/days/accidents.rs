@@ -49,9 +49,9 @@ impl Site {
             Action::FullDisk => Fault::FullDisk(host),
             _ => partition(host, self.deployment.client_host(), &mut Rng::new(step.pick.into())).1,
         };
-        fault.cause(&mut self.deployment)?;
+        self.deployment.cause(&fault)?;
         self.wait_out(if step.is_quick() { 2 * MOMENT } else { 2 * NODE_TIMEOUT })?;
-        fault.undo(&mut self.deployment)?;
+        self.deployment.mend()?;
         // persistence.md: with `appendfsync always`, a server exits if it can't write. Its supervisor starts it again.
         if step.action == Action::FullDisk && self.model.has(Setting::Always) {
             self.wait_out(MOMENT)?;
@@ -154,10 +154,10 @@ impl Site {
         let is_lost = step.action == Action::LoseFolder && self.model.topology.is_cluster();
         let id = if is_lost { Some(self.id(host)?) } else { None };
         let fault = if step.action == Action::Pause { Fault::Pause(host) } else { Fault::Kill(host) };
-        fault.cause(&mut self.deployment)?;
+        self.deployment.cause(&fault)?;
         if step.is_quick() && matches!(step.action, Action::Kill | Action::Pause) {
             self.wait_out(if step.action == Action::Pause { MOMENT } else { Duration::ZERO })?;
-            return Ok(fault.undo(&mut self.deployment)?);
+            return Ok(self.deployment.mend()?);
         }
         match &replicas {
             Some(replicas) => primary = self.await_successor(replicas)?,
@@ -165,7 +165,7 @@ impl Site {
         }
         let is_by_hand = self.model.topology.discovery() == Discovery::Configured && replicas.is_some();
         if step.action == Action::Pause {
-            fault.undo(&mut self.deployment)?;
+            self.deployment.mend()?;
             return if is_by_hand { self.follow(host, primary) } else { Ok(()) };
         }
         // The old primary of a pair without a coordinator is unknown to its successor.
@@ -182,6 +182,8 @@ impl Site {
         if is_by_hand {
             self.edit(host, "replicaof", &format!("{} {SERVER_PORT}", self.deployment.name(primary)))?;
         }
+        // The operator starts the process, after the changes to its files.
+        self.deployment.damage.clear();
         self.bring_back(step.action, host, primary, id)
     }
 
@@ -250,8 +252,8 @@ impl Site {
     /// All servers lose power, or all processes are killed. Then the server `victim` loses its data, too.
     pub(super) fn black_out(&mut self, step: Step, victim: Option<usize>) -> Done {
         if step.action == Action::PowerLoss {
-            let fault = Fault::PowerOff(self.deployment.servers());
-            return Ok(fault.cause(&mut self.deployment).and_then(|_| fault.undo(&mut self.deployment))?);
+            self.deployment.cause(&Fault::PowerOff(self.deployment.servers()))?;
+            return Ok(self.deployment.mend()?);
         }
         let hosts = step.rotate(self.deployment.all());
         self.deployment.kill_together(&hosts)?;

@@ -306,7 +306,7 @@ impl Site {
             Some(accident) if accident.ends.is_none() && now >= accident.begins => {
                 accident.ends = Some(now + NODE_TIMEOUT * 3 / 2);
                 (self.has_accident, self.was_interrupted) = (true, true);
-                accident.fault.cause(&mut self.deployment)?;
+                self.deployment.cause(&accident.fault)?;
             }
             Some(Interruption { ends: Some(ends), .. }) if now >= *ends => self.end_interruption()?,
             _ => {}
@@ -315,9 +315,9 @@ impl Site {
     }
 
     fn end_interruption(&mut self) -> Done {
-        let Some(accident) = self.interruption.take() else { return Ok(()) };
+        self.interruption = None;
         self.note("sleep 3");
-        Ok(accident.fault.undo(&mut self.deployment)?)
+        Ok(self.deployment.mend()?)
     }
 
     /// Waits until the interruption has begun and ended.

@@ -29,11 +29,10 @@ impl Site {
             (Rng::new(u64::from(step.pick) << 8 | step.action as u64), self.deployment.primaries());
         let victims = if rng.below(3) == 0 || primaries.is_empty() { &hosts } else { &primaries };
         let host = one_of(&mut rng, victims);
-        let cut = self.deployment.isolation(host);
-        cut.cause(&mut self.deployment)?;
+        self.deployment.cause(&self.deployment.isolation(host))?;
         let promise = format!("writes go on without host {host}, as status has promised");
         let served = self.wait_for(SURVIVAL_MAX, &promise, Site::probe);
-        cut.undo(&mut self.deployment)?;
+        self.deployment.mend()?;
         self.violations.extend(served.err().map(|violation| Violation { oracle: Oracle::Survival, ..violation }));
         Ok(true)
     }

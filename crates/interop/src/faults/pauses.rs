@@ -186,7 +186,7 @@ impl Trial {
         let phase = u64::from(UNIX_EPOCH.elapsed().unwrap_or_default().subsec_nanos()) % 400;
         std::thread::sleep(self.idleness + Duration::from_millis(500 + phase));
         let (before, mut since) = (failovers(&deployment), Instant::now());
-        faults.iter().try_for_each(|fault| fault.cause(&mut deployment).map(drop))?;
+        faults.iter().try_for_each(|fault| deployment.cause(fault).map(drop))?;
         if !self.idleness.is_zero() {
             since = Instant::now();
             clients = start_clients(&deployment, &survivors)?;
@@ -194,7 +194,7 @@ impl Trial {
         outlast(&deployment, failure, self, primary)?;
         clients.await_more(&deployment, 10)?;
         clients.crew.finish();
-        faults.iter().try_for_each(|fault| fault.undo(&mut deployment))?;
+        deployment.mend()?;
         deployment.hosts.await_that("the deployment has recovered", || deployment.check_shards().is_ok())?;
         Ok(Pause {
             failure,

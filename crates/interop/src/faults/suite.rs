@@ -132,20 +132,20 @@ impl Case {
         let all_write = || clients.iter().all(|group| group.crew.laggard(50).is_none());
         deployment.hosts.await_that("clients write", all_write)?;
         let (faults, struck) = ((self.faults)(), Instant::now());
-        let times = faults.iter().map(|fault| fault.cause(&mut deployment)).collect::<Result<Vec<_>, _>>()?;
+        let times = faults.iter().map(|fault| deployment.cause(fault)).collect::<Result<Vec<_>, _>>()?;
         let hit = times[faults.iter().position(|fault| matches!(fault, Fault::Cut(_))).unwrap_or(0)];
         let done = Instant::now();
         if self.replaces == Some(true) {
             deployment.hosts.await_that("the primary is replaced", || !verdicts(&deployment).contains(&false))?;
         }
         let replaced = hit.elapsed();
-        while done.elapsed() < length && faults.iter().any(Fault::lasts) {
+        while done.elapsed() < length && !deployment.damage.is_empty() {
             if self.replaces == Some(false) && verdicts(&deployment).contains(&true) {
                 return Err(format!("the primary was replaced without need\n{}", deployment.hosts.logs()));
             }
             std::thread::sleep(Duration::from_millis(100));
         }
-        faults.iter().try_for_each(|fault| fault.undo(&mut deployment))?;
+        deployment.mend()?;
         let undone = Instant::now();
         deployment.hosts.await_that("the deployment has recovered", || deployment.check_roles().is_ok())?;
         let healed = undone.elapsed();

@@ -12,6 +12,7 @@ use clap::ValueEnum;
 use quorate_client::{Client, Reply};
 
 use super::disk::Disk;
+use super::fault::Fault;
 use super::hosts::Hosts;
 use super::journal::quoted;
 use crate::cluster::{assemble, shares};
@@ -164,6 +165,8 @@ pub(crate) struct Deployment {
     pub(crate) nodes: BTreeMap<usize, (Role, Program)>,
     pub(crate) hosts: Hosts,
     pub(crate) directory: Shared<Directory>,
+    /// The faults that have to be undone.
+    pub(crate) damage: Vec<Fault>,
     disks: BTreeMap<usize, Disk>,
 }
 
@@ -216,7 +219,7 @@ impl Deployment {
         };
         let nodes = roles.into_iter().map(node).enumerate().collect();
         let directory = Directory::new(topology.discovery(), Vec::new()).into();
-        let deployment = Deployment { layout, nodes, hosts, directory, disks: BTreeMap::new() };
+        let deployment = Deployment { layout, nodes, hosts, directory, damage: Vec::new(), disks: BTreeMap::new() };
         deployment.tell_clients(0);
         deployment.publish_names().map(|()| deployment)
     }

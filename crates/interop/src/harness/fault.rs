@@ -47,71 +47,72 @@ pub(crate) enum Fault {
     NewSentinels,
 }
 
-impl Fault {
-    /// Returns the time at which the fault took effect.
-    pub(crate) fn cause(&self, deployment: &mut Deployment) -> Result<Instant, String> {
+impl Deployment {
+    /// Causes a fault until [`Deployment::mend`]. Returns the time at which the fault took effect.
+    pub(crate) fn cause(&mut self, fault: &Fault) -> Result<Instant, String> {
+        if !matches!(fault, Fault::Restart(_) | Fault::Clock(..) | Fault::Failover(_) | Fault::NewSentinels) {
+            self.damage.push(fault.clone());
+        }
         let begun = Instant::now();
-        match self {
-            Fault::Kill(host) => deployment.hosts.kill(*host),
+        match fault {
+            Fault::Kill(host) => self.hosts.kill(*host),
             Fault::Restart(host) => {
-                deployment.hosts.kill(*host);
-                deployment.start_and_await(*host)?;
+                self.hosts.kill(*host);
+                self.start_and_await(*host)?;
             }
             Fault::PowerOff(hosts) => {
                 // The cables go one by one. Meanwhile a primary could go on without its replica, and have the only copy.
-                hosts.iter().try_for_each(|host| deployment.hosts.signal(*host, Signal::STOP).map(drop))?;
+                hosts.iter().try_for_each(|host| self.hosts.signal(*host, Signal::STOP).map(drop))?;
                 // They are cut before the kill, so that no peer sees how the connections close.
-                deployment.hosts.lan.cut(&cables(hosts, deployment.client_host()))?;
-                hosts.iter().for_each(|host| deployment.hosts.kill(*host));
-                hosts.iter().try_for_each(|host| deployment.lose_power(*host))?;
-                hosts.iter().try_for_each(|host| deployment.hosts.hardware.boot(*host))?;
+                self.hosts.lan.cut(&cables(hosts, self.client_host()))?;
+                hosts.iter().for_each(|host| self.hosts.kill(*host));
+                hosts.iter().try_for_each(|host| self.lose_power(*host))?;
+                hosts.iter().try_for_each(|host| self.hosts.hardware.boot(*host))?;
             }
-            Fault::Pause(host) => return deployment.hosts.signal(*host, Signal::STOP),
+            Fault::Pause(host) => return self.hosts.signal(*host, Signal::STOP),
             Fault::Block(host) => {
-                let sent = deployment.with_client(*host, |client| {
+                let sent = self.with_client(*host, |client| {
                     client.push(&["DEBUG", "SLEEP", "5"]);
                     client.flush()
                 });
                 sent.ok_or("the server takes no command")?;
             }
-            Fault::Cut(ends) => return deployment.hosts.lan.cut(ends),
-            Fault::Lossy(ends, percent) => return deployment.hosts.lan.add_loss(ends, *percent),
-            Fault::HungDisk(host) => deployment.hosts.hardware.slow_disk(*host, HUNG_SYNC)?,
-            Fault::SlowDisk(host) => deployment.hosts.hardware.slow_disk(*host, SLOW_SYNC)?,
-            Fault::Throttle(host) => deployment.hosts.throttle(*host)?,
-            Fault::FullDisk(host) => deployment.set_disk_full(*host, true)?,
-            Fault::Clock(host, seconds) => jump(deployment, *host, *seconds)?,
-            Fault::Failover(host) => deployment.order(*host, "CLUSTER FAILOVER")?,
-            Fault::NewSentinels => deployment.renew_sentinels()?,
+            Fault::Cut(ends) => return self.hosts.lan.cut(ends),
+            Fault::Lossy(ends, percent) => return self.hosts.lan.add_loss(ends, *percent),
+            Fault::HungDisk(host) => self.hosts.hardware.slow_disk(*host, HUNG_SYNC)?,
+            Fault::SlowDisk(host) => self.hosts.hardware.slow_disk(*host, SLOW_SYNC)?,
+            Fault::Throttle(host) => self.hosts.throttle(*host)?,
+            Fault::FullDisk(host) => self.set_disk_full(*host, true)?,
+            Fault::Clock(host, seconds) => jump(self, *host, *seconds)?,
+            Fault::Failover(host) => self.order(*host, "CLUSTER FAILOVER")?,
+            Fault::NewSentinels => self.renew_sentinels()?,
         }
         Ok(begun)
     }
 
-    /// Whether the fault lasts until it is undone.
-    pub(crate) fn lasts(&self) -> bool {
-        !matches!(self, Fault::Restart(_) | Fault::Clock(..) | Fault::Failover(_) | Fault::NewSentinels)
+    /// Ends all faults, the cuts first. Processes that start again don't have to be ready then.
+    pub(crate) fn mend(&mut self) -> Result<(), String> {
+        self.damage.sort_by_key(|fault| !matches!(fault, Fault::Cut(_)));
+        std::mem::take(&mut self.damage).iter().try_for_each(|fault| self.undo(fault))
     }
 
-    /// Ends the fault. Processes that start again don't have to be ready then.
-    pub(crate) fn undo(&self, deployment: &mut Deployment) -> Result<(), String> {
-        match self {
-            Fault::Kill(host) => deployment.start_process(*host),
+    fn undo(&mut self, fault: &Fault) -> Result<(), String> {
+        match fault {
+            Fault::Kill(host) => self.start_process(*host),
             Fault::PowerOff(hosts) => {
-                deployment.hosts.lan.mend(&cables(hosts, deployment.client_host()))?;
-                hosts.iter().try_for_each(|host| deployment.start_process(*host))
+                self.hosts.lan.mend(&cables(hosts, self.client_host()))?;
+                hosts.iter().try_for_each(|host| self.start_process(*host))
             }
-            Fault::Pause(host) => deployment.hosts.signal(*host, Signal::CONT).map(drop),
-            Fault::Throttle(host) => deployment.hosts.end_throttle(*host),
-            Fault::FullDisk(host) => deployment.set_disk_full(*host, false),
-            Fault::Cut(ends) => deployment.hosts.lan.mend(ends).map(drop),
-            Fault::Lossy(ends, _) => deployment.hosts.lan.remove_loss(ends).map(drop),
-            Fault::SlowDisk(host) | Fault::HungDisk(host) => deployment.hosts.hardware.mend_disk(*host),
+            Fault::Pause(host) => self.hosts.signal(*host, Signal::CONT).map(drop),
+            Fault::Throttle(host) => self.hosts.end_throttle(*host),
+            Fault::FullDisk(host) => self.set_disk_full(*host, false),
+            Fault::Cut(ends) => self.hosts.lan.mend(ends).map(drop),
+            Fault::Lossy(ends, _) => self.hosts.lan.remove_loss(ends).map(drop),
+            Fault::SlowDisk(host) | Fault::HungDisk(host) => self.hosts.hardware.mend_disk(*host),
             Fault::Restart(_) | Fault::Block(_) | Fault::Clock(..) | Fault::Failover(_) | Fault::NewSentinels => Ok(()),
         }
     }
-}
 
-impl Deployment {
     /// The fault that cuts a host off from all others, and from its clients.
     pub(crate) fn isolation(&self, host: usize) -> Fault {
         Fault::Cut(around(&[host], self.client_host()))

@@ -67,8 +67,6 @@ pub(super) struct Nemesis<'a> {
     pub(super) deployment: &'a mut Deployment,
     pub(super) operator: Option<&'a Operator>,
     pub(super) rng: Rng,
-    /// The faults that have to be undone.
-    pub(super) damage: Vec<Fault>,
 }
 
 impl Nemesis<'_> {
@@ -97,7 +95,7 @@ impl Nemesis<'_> {
             let lasts = longest.mul_f64((25 + self.rng.below(75)) as f64 / 100.0);
             played.push(format!("{seconds:.1} s: {what}, for {:.1} s", lasts.as_secs_f64()));
             std::thread::sleep(lasts);
-            self.damage.drain(..).rev().try_for_each(|fault| fault.undo(self.deployment))?;
+            self.deployment.mend()?;
             await_whole(self.deployment)?;
         }
         Ok(())
@@ -132,8 +130,7 @@ impl Nemesis<'_> {
                 (format!("clock of host {host} at {seconds:+} s"), Fault::Clock(host, seconds))
             }
         };
-        fault.cause(self.deployment)?;
-        self.damage.push(fault);
+        self.deployment.cause(&fault)?;
         Ok(what)
     }
 
