@@ -9,18 +9,6 @@ use std::collections::{BTreeSet, HashSet};
 use std::hash::Hash;
 use std::ops::Bound::{Excluded, Unbounded};
 
-/// The behaviour of one object.
-pub trait Model {
-    type State: Clone + Eq + Hash;
-    /// A request with its reply.
-    type Operation;
-
-    fn start(&self) -> Self::State;
-
-    /// The state after the operation took effect in `state`; `None` if the object can't give this reply there.
-    fn step(&self, state: &Self::State, operation: &Self::Operation) -> Option<Self::State>;
-}
-
 /// An operation with the times of its call and its return, in any unit. No two times of a history may be equal.
 #[derive(Debug)]
 pub struct Record<O> {
@@ -28,21 +16,28 @@ pub struct Record<O> {
     pub called: u64,
     /// After the reply was read.
     pub returned: u64,
+    /// A request with its reply.
     pub operation: O,
 }
 
 /// Returns an order in which the operations can have taken effect, as indexes; if there is none, the longest prefix
 /// found.
-pub fn linearize<M: Model>(model: &M, history: &[Record<M::Operation>]) -> Result<Vec<usize>, Vec<usize>> {
+///
+/// The object begins in its default state. `step` is its model: it returns the state after an operation, or `None` if the object
+/// can't give that reply.
+pub fn linearize<S: Clone + Default + Eq + Hash, O>(
+    history: &[Record<O>],
+    step: impl Fn(S, &O) -> Option<S>,
+) -> Result<Vec<usize>, Vec<usize>> {
     assert!(history.iter().all(|record| record.called < record.returned), "an operation returns after its call");
     let events_of = |index: usize| [(history[index].called, index), (history[index].returned, index)];
     // The calls and returns of the operations that have no place, in the order of their times.
     let mut events: BTreeSet<(u64, usize)> = (0..history.len()).flat_map(events_of).collect();
     let mut placed = vec![0_u64; history.len().div_ceil(64)];
-    let mut seen: HashSet<(Vec<u64>, M::State)> = HashSet::new();
-    let mut order: Vec<(usize, M::State)> = Vec::new();
+    let mut seen: HashSet<(Vec<u64>, S)> = HashSet::new();
+    let mut order: Vec<(usize, S)> = Vec::new();
     let mut longest: Vec<usize> = Vec::new();
-    let mut state = model.start();
+    let mut state = S::default();
     // The search goes on behind this event.
     let mut tried = Unbounded;
     while let Some(&(time, index)) = events.range((tried, Unbounded)).next() {
@@ -56,7 +51,7 @@ pub fn linearize<M: Model>(model: &M, history: &[Record<M::Operation>]) -> Resul
             continue;
         }
         tried = Excluded((time, index));
-        let Some(after) = model.step(&state, &history[index].operation) else { continue };
+        let Some(after) = step(state.clone(), &history[index].operation) else { continue };
         placed[index / 64] |= 1 << (index % 64);
         if !seen.insert((placed.clone(), after.clone())) {
             placed[index / 64] &= !(1 << (index % 64));
@@ -76,8 +71,6 @@ pub fn linearize<M: Model>(model: &M, history: &[Record<M::Operation>]) -> Resul
 mod tests {
     use super::*;
 
-    struct Register;
-
     #[derive(Debug)]
     enum Access {
         Write(u8),
@@ -86,27 +79,22 @@ mod tests {
         Swap(u8, u8, bool),
     }
 
-    impl Model for Register {
-        type State = u8;
-        type Operation = Access;
-
-        fn start(&self) -> u8 {
-            0
-        }
-
-        fn step(&self, state: &u8, operation: &Access) -> Option<u8> {
-            match *operation {
-                Access::Write(value) => Some(value),
-                Access::Read(value) => (value == *state).then_some(*state),
-                Access::Swap(from, to, done) => (done == (from == *state)).then_some(if done { to } else { *state }),
-            }
+    fn register(state: u8, operation: &Access) -> Option<u8> {
+        match *operation {
+            Write(value) => Some(value),
+            Read(value) => (value == state).then_some(state),
+            Swap(from, to, done) => (done == (from == state)).then_some(if done { to } else { state }),
         }
     }
 
+    /// Also checks that the order found explains every reply.
     fn is_linearizable(history: Vec<(u64, u64, Access)>) -> bool {
         let record = |(called, returned, operation)| Record { called, returned, operation };
         let history: Vec<_> = history.into_iter().map(record).collect();
-        linearize(&Register, &history).is_ok()
+        let Ok(order) = linearize(&history, register) else { return false };
+        let last = order.iter().map(|index| &history[*index].operation).try_fold(0, register);
+        assert!(last.is_some() && order.len() == history.len(), "{order:?}");
+        true
     }
 
     use Access::{Read, Swap, Write};
@@ -117,6 +105,7 @@ mod tests {
         assert!(is_linearizable(vec![(1, 4, Write(1)), (2, 3, Read(0))]));
         assert!(is_linearizable(vec![(1, 4, Write(1)), (2, 3, Read(1))]));
         assert!(is_linearizable(vec![(1, 10, Write(1)), (2, 3, Read(0)), (4, 5, Read(1)), (6, 7, Read(1))]));
+        assert!(is_linearizable(vec![(1, 8, Write(1)), (2, 7, Write(2)), (3, 6, Read(2)), (4, 5, Read(1))]));
     }
 
     #[test]
@@ -138,16 +127,5 @@ mod tests {
             |last| vec![(1, 20, Write(1)), (2, 19, Write(2)), (3, 4, Read(1)), (5, 6, Read(2)), (7, 8, Read(last))];
         assert!(is_linearizable(history(2)));
         assert!(!is_linearizable(history(1)));
-    }
-
-    #[test]
-    fn the_order_found_explains_every_reply() {
-        let history: Vec<Record<Access>> = [(1, 8, Write(1)), (2, 7, Write(2)), (3, 6, Read(2)), (4, 5, Read(1))]
-            .into_iter()
-            .map(|(called, returned, operation)| Record { called, returned, operation })
-            .collect();
-        let order = linearize(&Register, &history).unwrap();
-        let last = order.iter().try_fold(0, |state, &index| Register.step(&state, &history[index].operation));
-        assert!(last.is_some() && order.len() == 4, "{order:?}");
     }
 }

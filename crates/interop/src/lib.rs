@@ -56,7 +56,7 @@ mod traffic;
 mod wire;
 
 pub use binary::binary;
-pub use checker::{Model, Record, linearize};
+pub use checker::{Record, linearize};
 pub use deadline::{TIMEOUT, await_data, await_that, pause};
 pub use measurement::{is_measurement, median, setting, size};
 pub use nodes::Nodes;

@@ -5,39 +5,20 @@
 //! operation uses two groups, so each is checked alone. `QUORATE_SEED` repeats the choice of the commands, but not the
 //! timing of the threads.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Model, Record, Server, linearize, setting};
+use quorate_interop::{Record, Server, linearize, setting};
 use quorate_stdx::Rng;
 
 const CONNECTIONS: u64 = 8;
 const ROUNDS: usize = 600;
 const GROUPS: u64 = 4;
 
-type Key = usize;
-const TEXTS: [Key; 2] = [0, 1];
-const LISTS: [Key; 2] = [2, 3];
-
-#[derive(Clone, Debug)]
-enum Command {
-    Get(Key),
-    Set(Key, u64),
-    Incr(Key),
-    Append(Key, u64),
-    Del(Key),
-    Exchange(Key, u64),
-    SetBoth(u64),
-    GetBoth,
-    Push(Key, u64),
-    Pop(Key),
-    Length(Key),
-    Move(Key, Key),
-    Await(Key),
-    Swap,
-}
+/// The words of a request.
+type Command = Vec<String>;
 
 #[derive(Clone, Debug)]
 enum Operation {
@@ -46,9 +27,9 @@ enum Operation {
     Transaction(Vec<Command>, Reply),
     /// WATCH and GET, then SET in a transaction. `reply` is that of EXEC.
     Checked {
-        key: Key,
+        key: String,
         read: Reply,
-        new: u64,
+        new: String,
         reply: Reply,
     },
 }
@@ -56,185 +37,130 @@ enum Operation {
 const SWAP: &str = "local a, b = redis.call('GET', KEYS[1]), redis.call('GET', KEYS[2]) \
     redis.call('SET', KEYS[1], b or 'none') redis.call('SET', KEYS[2], a or 'none') return {a, b}";
 
-fn name(group: u64, key: Key) -> String {
+/// The first two keys of a group have strings, and the next two lists.
+fn name(group: u64, key: u64) -> String {
     format!("group{group}:key{key}")
 }
 
-impl Command {
-    fn random(rng: &mut Rng) -> Command {
-        let text = TEXTS[rng.below(2) as usize];
-        let list = LISTS[rng.below(2) as usize];
-        let value = rng.below(1_000);
-        match rng.below(16) {
-            0 | 1 => Command::Get(text),
-            2 => Command::Set(text, value),
-            3 | 4 => Command::Incr(text),
-            5 => Command::Append(text, value % 10),
-            6 => Command::Del([text, list][rng.below(2) as usize]),
-            7 => Command::Exchange(text, value),
-            8 => Command::SetBoth(value),
-            9 => Command::GetBoth,
-            10 => Command::Push(list, value),
-            11 => Command::Pop(list),
-            12 => Command::Length(list),
-            13 => Command::Move(list, LISTS[0] + LISTS[1] - list),
-            14 => Command::Await(list),
-            _ => Command::Swap,
-        }
-    }
-
-    fn words(&self, group: u64) -> Vec<String> {
-        let key = |key: &Key| name(group, *key);
-        let words = |words: &[&str]| words.iter().map(|&word| word.to_owned()).collect::<Vec<String>>();
-        match self {
-            Command::Get(of) => words(&["GET", &key(of)]),
-            Command::Set(of, value) => words(&["SET", &key(of), &value.to_string()]),
-            Command::Incr(of) => words(&["INCR", &key(of)]),
-            Command::Append(of, value) => words(&["APPEND", &key(of), &value.to_string()]),
-            Command::Del(of) => words(&["DEL", &key(of)]),
-            Command::Exchange(of, value) => words(&["GETSET", &key(of), &value.to_string()]),
-            Command::SetBoth(value) => {
-                words(&["MSET", &key(&TEXTS[0]), &value.to_string(), &key(&TEXTS[1]), &value.to_string()])
-            }
-            Command::GetBoth => words(&["MGET", &key(&TEXTS[0]), &key(&TEXTS[1])]),
-            Command::Push(of, value) => words(&["RPUSH", &key(of), &value.to_string()]),
-            Command::Pop(of) => words(&["LPOP", &key(of)]),
-            Command::Length(of) => words(&["LLEN", &key(of)]),
-            Command::Move(from, to) => words(&["LMOVE", &key(from), &key(to), "LEFT", "RIGHT"]),
-            Command::Await(of) => words(&["BLPOP", &key(of), "0.005"]),
-            Command::Swap => words(&["EVAL", SWAP, "2", &key(&TEXTS[0]), &key(&TEXTS[1])]),
-        }
-    }
+fn random_command(group: u64, rng: &mut Rng) -> Command {
+    let [texts, lists] = [[0, 1], [2, 3]].map(|keys| keys.map(|key| name(group, key)));
+    let (text, side) = (&texts[rng.below(2) as usize], rng.below(2) as usize);
+    let (list, value) = (&lists[side], &rng.below(1_000).to_string());
+    let words: &[&str] = match rng.below(16) {
+        0 | 1 => &["GET", text],
+        2 => &["SET", text, value],
+        3 | 4 => &["INCR", text],
+        5 => &["APPEND", text, &value[value.len() - 1..]],
+        6 => &["DEL", [text, list][rng.below(2) as usize]],
+        7 => &["GETSET", text, value],
+        8 => &["MSET", &texts[0], value, &texts[1], value],
+        9 => &["MGET", &texts[0], &texts[1]],
+        10 => &["RPUSH", list, value],
+        11 => &["LPOP", list],
+        12 => &["LLEN", list],
+        13 => &["LMOVE", list, &lists[1 - side], "LEFT", "RIGHT"],
+        14 => &["BLPOP", list, "0.005"],
+        _ => &["EVAL", SWAP, "2", &texts[0], &texts[1]],
+    };
+    words.iter().map(|&word| word.to_owned()).collect()
 }
 
-struct Group {
-    number: u64,
-}
-
+/// The model of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct State {
-    texts: BTreeMap<Key, Vec<u8>>,
+    texts: BTreeMap<String, String>,
     /// As in Redis, an empty list does not exist.
-    lists: BTreeMap<Key, Vec<u64>>,
+    lists: BTreeMap<String, VecDeque<String>>,
 }
 
-fn bulk(text: impl ToString) -> Reply {
-    Reply::Bulk(text.to_string().into_bytes())
-}
-
-fn or_null(text: Option<&Vec<u8>>) -> Reply {
-    text.map_or(Reply::Null, |text| Reply::Bulk(text.clone()))
+fn or_null(text: Option<String>) -> Reply {
+    text.map_or(Reply::Null, |text| Reply::Bulk(text.into()))
 }
 
 impl State {
-    fn pop(&mut self, list: Key) -> Option<u64> {
-        let items = self.lists.get_mut(&list)?;
-        let first = items.remove(0);
-        if items.is_empty() {
-            self.lists.remove(&list);
-        }
-        Some(first)
+    fn get(&self, key: &str) -> Option<String> {
+        self.texts.get(key).cloned()
     }
 
-    fn incr(&mut self, key: Key) -> Reply {
-        let old = self.texts.get(&key).map_or(Some(0), |text| std::str::from_utf8(text).ok()?.parse::<i64>().ok());
-        let canonical =
-            self.texts.get(&key).is_none_or(|text| old.is_some_and(|old| old.to_string().as_bytes() == text));
-        match old.filter(|_| canonical).and_then(|old| old.checked_add(1)) {
-            Some(new) => {
-                self.texts.insert(key, new.to_string().into_bytes());
-                Reply::Int(new)
-            }
-            None => Reply::Error(b"ERR value is not an integer or out of range".to_vec()),
-        }
+    /// Returns the old value.
+    fn set(&mut self, key: &str, value: &str) -> Option<String> {
+        self.texts.insert(key.to_owned(), value.to_owned())
     }
 
-    fn perform(&mut self, command: &Command, group: u64) -> Reply {
-        let ok = || Reply::Simple(b"OK".to_vec());
+    /// Returns the new length.
+    fn push(&mut self, list: &str, item: &str) -> usize {
+        let items = self.lists.entry(list.to_owned()).or_default();
+        items.push_back(item.to_owned());
+        items.len()
+    }
+
+    fn pop(&mut self, list: &str) -> Option<String> {
+        let first = self.lists.get_mut(list)?.pop_front();
+        self.lists.retain(|_, items| !items.is_empty());
+        first
+    }
+
+    fn incr(&mut self, key: &str) -> Option<i64> {
+        let text = self.texts.entry(key.to_owned()).or_insert_with(|| "0".to_owned());
+        let new = text.parse::<i64>().ok().filter(|old| old.to_string() == *text)?.checked_add(1)?;
+        *text = new.to_string();
+        Some(new)
+    }
+
+    fn perform(&mut self, command: &Command) -> Reply {
         let int = |number: usize| Reply::Int(number as i64);
-        match command {
-            Command::Get(key) => or_null(self.texts.get(key)),
-            Command::Set(key, value) => {
-                self.texts.insert(*key, value.to_string().into_bytes());
-                ok()
+        let pair = |one, other| Reply::Array(vec![or_null(one), or_null(other)]);
+        let no_integer = || Reply::Error(b"ERR value is not an integer or out of range".to_vec());
+        match Vec::from_iter(command.iter().map(String::as_str))[..] {
+            ["GET", key] => or_null(self.get(key)),
+            ["MGET", one, other] => pair(self.get(one), self.get(other)),
+            ["SET" | "MSET", ref pairs @ ..] => {
+                pairs.chunks(2).for_each(|pair| _ = self.set(pair[0], pair[1]));
+                Reply::Simple(b"OK".to_vec())
             }
-            Command::Incr(key) => self.incr(*key),
-            Command::Append(key, value) => {
-                let text = self.texts.entry(*key).or_default();
-                text.extend_from_slice(value.to_string().as_bytes());
+            ["INCR", key] => self.incr(key).map_or_else(no_integer, Reply::Int),
+            ["APPEND", key, value] => {
+                let text = self.texts.entry(key.to_owned()).or_default();
+                text.push_str(value);
                 int(text.len())
             }
-            Command::Del(key) => int(usize::from(self.texts.remove(key).is_some() || self.lists.remove(key).is_some())),
-            Command::Exchange(key, value) => or_null(self.texts.insert(*key, value.to_string().into_bytes()).as_ref()),
-            Command::SetBoth(value) => {
-                self.texts.extend(TEXTS.map(|key| (key, value.to_string().into_bytes())));
-                ok()
-            }
-            Command::GetBoth => Reply::Array(TEXTS.map(|key| or_null(self.texts.get(&key))).to_vec()),
-            Command::Push(key, value) => {
-                let items = self.lists.entry(*key).or_default();
-                items.push(*value);
-                int(items.len())
-            }
-            Command::Pop(key) => self.pop(*key).map_or(Reply::Null, bulk),
-            Command::Length(key) => int(self.lists.get(key).map_or(0, Vec::len)),
-            Command::Move(from, to) => match self.pop(*from) {
-                Some(item) => {
-                    self.lists.entry(*to).or_default().push(item);
-                    bulk(item)
-                }
-                None => Reply::Null,
-            },
-            Command::Await(key) => match self.pop(*key) {
-                Some(item) => Reply::Array(vec![bulk(name(group, *key)), bulk(item)]),
-                None => Reply::Null,
-            },
-            Command::Swap => {
-                let [a, b] = TEXTS.map(|key| self.texts.get(&key).cloned());
-                let none = || b"none".to_vec();
-                self.texts.insert(TEXTS[0], b.clone().unwrap_or_else(none));
-                self.texts.insert(TEXTS[1], a.clone().unwrap_or_else(none));
+            ["DEL", key] => int(usize::from(self.texts.remove(key).is_some() || self.lists.remove(key).is_some())),
+            ["GETSET", key, value] => or_null(self.set(key, value)),
+            ["RPUSH", list, item] => int(self.push(list, item)),
+            ["LPOP", list] => or_null(self.pop(list)),
+            ["LLEN", list] => int(self.lists.get(list).map_or(0, VecDeque::len)),
+            ["LMOVE", from, to, "LEFT", "RIGHT"] => or_null(self.pop(from).inspect(|item| _ = self.push(to, item))),
+            ["BLPOP", list, _] => self.pop(list).map_or(Reply::Null, |item| pair(Some(list.to_owned()), Some(item))),
+            ["EVAL", SWAP, _, one, other] => {
+                let [a, b] = [one, other].map(|key| self.get(key).unwrap_or_else(|| "none".to_owned()));
                 // A script sees a missing key as false, which becomes nil in its reply.
-                Reply::Array([a, b].iter().map(|text| or_null(text.as_ref())).collect())
+                pair(self.set(one, &b), self.set(other, &a))
             }
+            _ => panic!("the model lacks {command:?}"),
         }
     }
-}
 
-impl Model for Group {
-    type State = State;
-    type Operation = Operation;
-
-    fn start(&self) -> State {
-        State::default()
-    }
-
-    fn step(&self, state: &State, operation: &Operation) -> Option<State> {
-        let mut after = state.clone();
-        match operation {
-            Operation::One(command, reply) => (after.perform(command, self.number) == *reply).then_some(after),
+    fn step(mut self, operation: &Operation) -> Option<State> {
+        let fits = match operation {
+            Operation::One(command, reply) => *reply == self.perform(command),
             Operation::Transaction(commands, reply) => {
-                let replies = commands.iter().map(|command| after.perform(command, self.number)).collect();
-                (*reply == Reply::Array(replies)).then_some(after)
+                *reply == Reply::Array(commands.iter().map(|command| self.perform(command)).collect())
             }
             // EXEC may always fail, because another client can have written the watched key, even with the same value.
-            Operation::Checked { reply: Reply::Null, .. } => Some(after),
-            Operation::Checked { key, read, new, .. } => {
-                let holds = or_null(state.texts.get(key)) == *read;
-                after.texts.insert(*key, new.to_string().into_bytes());
-                holds.then_some(after)
-            }
-        }
+            Operation::Checked { reply: Reply::Null, .. } => true,
+            Operation::Checked { key, read, new, .. } => *read == or_null(self.set(key, new)),
+        };
+        fits.then_some(self)
     }
 }
 
 fn operate(client: &mut Client, group: u64, rng: &mut Rng) -> std::io::Result<Operation> {
     match rng.below(10) {
         0 | 1 => {
-            let commands: Vec<Command> = (0..2 + rng.below(2)).map(|_| Command::random(rng)).collect();
+            let commands: Vec<Command> = (0..2 + rng.below(2)).map(|_| random_command(group, rng)).collect();
             client.push(&["MULTI"]);
             for command in &commands {
-                client.push(&command.words(group));
+                client.push(command);
             }
             client.push(&["EXEC"]);
             client.flush()?;
@@ -245,17 +171,16 @@ fn operate(client: &mut Client, group: u64, rng: &mut Rng) -> std::io::Result<Op
             Ok(Operation::Transaction(commands, client.receive()?))
         }
         2 => {
-            let (key, new) = (TEXTS[rng.below(2) as usize], rng.below(1_000));
-            let key_name = name(group, key);
-            client.call(&["WATCH", &key_name])?;
-            let read = client.call(&["GET", &key_name])?;
+            let (key, new) = (name(group, rng.below(2)), rng.below(1_000).to_string());
+            client.call(&["WATCH", &key])?;
+            let read = client.call(&["GET", &key])?;
             client.call(&["MULTI"])?;
-            client.call(&["SET", &key_name, &new.to_string()])?;
+            client.call(&["SET", &key, &new])?;
             Ok(Operation::Checked { key, read, new, reply: client.call(&["EXEC"])? })
         }
         _ => {
-            let command = Command::random(rng);
-            let reply = client.call(&command.words(group))?;
+            let command = random_command(group, rng);
+            let reply = client.call(&command)?;
             Ok(Operation::One(command, reply))
         }
     }
@@ -286,27 +211,21 @@ fn what_many_connections_see_could_have_happened_one_after_the_other() {
     println!("QUORATE_SEED={seed}");
     for (number, history) in (0..).zip(record(&server, seed)) {
         assert!(history.len() > 100, "group {number} has too few operations");
-        if let Err(longest) = linearize(&Group { number }, &history) {
-            explain(number, &history, &longest);
+        if let Err(longest) = linearize(&history, State::step) {
+            explain(&history, &longest);
             panic!("the history of group {number} is not linearizable (QUORATE_SEED={seed})");
         }
     }
 }
 
-fn explain(number: u64, history: &[Record<Operation>], longest: &[usize]) {
-    let model = Group { number };
-    let state = longest.iter().try_fold(model.start(), |state, &index| model.step(&state, &history[index].operation));
+fn explain(history: &[Record<Operation>], longest: &[usize]) {
+    let state = longest.iter().map(|index| &history[*index].operation).try_fold(State::default(), State::step);
+    let show = |index: &usize| println!("  {:?}", history[*index]);
     println!("{} of {} operations have a valid order; then the state is {state:?}", longest.len(), history.len());
     println!("the last of them:");
-    for &index in &longest[longest.len().saturating_sub(5)..] {
-        let Record { called, returned, operation } = &history[index];
-        println!("  {called}..{returned} {operation:?}");
-    }
+    longest[longest.len().saturating_sub(5)..].iter().for_each(show);
     let mut rest: Vec<usize> = (0..history.len()).filter(|index| !longest.contains(index)).collect();
     rest.sort_by_key(|&index| history[index].returned);
     println!("candidates for the next one:");
-    for &index in rest.iter().take(8) {
-        let Record { called, returned, operation } = &history[index];
-        println!("  {called}..{returned} {operation:?}");
-    }
+    rest.iter().take(8).for_each(show);
 }

@@ -6,7 +6,7 @@
 //! each one precedes all later ones.
 
 use std::collections::hash_map::Entry;
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 
 use super::super::history::{Outcome, Step, Transaction};
 use super::lists::List;
@@ -43,14 +43,9 @@ struct Graph {
 
 pub(super) fn check(history: &[Transaction], lists: &[List<'_>], report: &mut Report) {
     let graph = Graph::new(history, lists);
-    let components = graph.components();
-    // The smallest one has the simplest explanation.
-    let Some(smallest) = components.iter().min_by_key(|component| component.len()) else { return };
-    let cycle = graph.short_cycle(smallest);
+    let Some(cycle) = graph.any_cycle().map(|vertices| graph.short_cycle(&vertices)) else { return };
     let of: Vec<usize> = cycle.iter().map(|(vertex, _)| *vertex).collect();
-    for _ in &components {
-        report.note(Anomaly::Cycle, history, &of, || explain(&cycle));
-    }
+    report.note(Anomaly::Cycle, history, &of, || explain(&cycle));
 }
 
 impl Graph {
@@ -114,65 +109,31 @@ impl Graph {
         }
     }
 
-    /// The sets of vertices that reach each other, without those of a single vertex (Tarjan's algorithm).
-    fn components(&self) -> Vec<Vec<usize>> {
-        const NEW: usize = usize::MAX;
-        let vertices = self.edges.len();
-        // The order of the visits, and the earliest open vertex that each one reaches.
-        let (mut visits, mut lowest, mut visited) = (vec![NEW; vertices], vec![NEW; vertices], 0);
-        let (mut open, mut is_open) = (Vec::new(), vec![false; vertices]);
-        // The vertices on the way from the root, with the number of edges that were followed.
-        let mut path: Vec<(usize, usize)> = Vec::new();
-        let mut found = Vec::new();
-        for root in 0..vertices {
-            let mut next = Some(root).filter(|root| visits[*root] == NEW);
-            loop {
-                if let Some(vertex) = next.take() {
-                    visits[vertex] = visited;
-                    lowest[vertex] = visited;
-                    visited += 1;
-                    open.push(vertex);
-                    is_open[vertex] = true;
-                    path.push((vertex, 0));
-                }
-                let Some((vertex, followed)) = path.last_mut() else { break };
-                let at = *vertex;
-                if let Some(&Edge { to, .. }) = self.edges[at].get(*followed) {
-                    *followed += 1;
-                    if visits[to] == NEW {
-                        next = Some(to);
-                    } else if is_open[to] {
-                        lowest[at] = lowest[at].min(visits[to]);
-                    }
-                    continue;
-                }
-                path.pop();
-                if let Some((before, _)) = path.last() {
-                    lowest[*before] = lowest[*before].min(lowest[at]);
-                }
-                if lowest[at] == visits[at] {
-                    let start = open.iter().rposition(|one| *one == at).expect("the vertex is still open");
-                    let component = open.split_off(start);
-                    for one in &component {
-                        is_open[*one] = false;
-                    }
-                    if component.len() > 1 {
-                        found.push(component);
-                    }
+    /// The vertices of the first cycle that a depth-first search meets. It follows each edge once.
+    fn any_cycle(&self) -> Option<Vec<usize>> {
+        let mut unfollowed = Vec::from_iter(self.edges.iter().map(|edges| edges.iter()));
+        let mut is_on_path = vec![false; self.edges.len()];
+        for root in 0..self.edges.len() {
+            let mut path = vec![root];
+            while let Some(&at) = path.last() {
+                let next = unfollowed[at].next().map(|edge| edge.to);
+                is_on_path[at] = next.is_some();
+                match next {
+                    Some(to) if is_on_path[to] => return Some(path.into_iter().skip_while(|one| *one != to).collect()),
+                    Some(to) => path.push(to),
+                    None => _ = path.pop(),
                 }
             }
         }
-        found
+        None
     }
 
-    /// A cycle in a component: its transactions, each with the reason why it comes before the next. It is the shortest
-    /// one, unless the component is very large.
-    fn short_cycle(&self, component: &[usize]) -> Vec<(usize, Why)> {
-        let members: HashSet<usize> = component.iter().copied().collect();
-        let transactions = component.iter().filter(|vertex| self.is_transaction(**vertex));
-        let starts = transactions.take((EFFORT / component.len()).max(1));
-        let cycles = starts.filter_map(|start| self.cycle_through(*start, &members));
-        cycles.min_by_key(Vec::len).unwrap_or_default()
+    /// A cycle through one of these vertices: its transactions, each with the reason why it comes before the next. It is the shortest
+    /// one, unless the graph is very large.
+    fn short_cycle(&self, vertices: &[usize]) -> Vec<(usize, Why)> {
+        let transactions = vertices.iter().filter(|vertex| self.is_transaction(**vertex));
+        let starts = transactions.take((EFFORT / self.edges.len()).max(1));
+        starts.filter_map(|start| self.cycle_through(*start)).min_by_key(Vec::len).unwrap_or_default()
     }
 
     fn is_transaction(&self, vertex: usize) -> bool {
@@ -180,12 +141,12 @@ impl Graph {
     }
 
     /// The cycle with the fewest transactions among those that contain `start`.
-    fn cycle_through(&self, start: usize, members: &HashSet<usize>) -> Option<Vec<(usize, Why)>> {
+    fn cycle_through(&self, start: usize) -> Option<Vec<(usize, Why)>> {
         // By vertex: the one before, and the reason why that comes before it.
         let mut before: HashMap<usize, (usize, Why)> = HashMap::new();
         let mut queue = VecDeque::from([start]);
         while let Some(from) = queue.pop_front() {
-            for Edge { to, why } in self.edges[from].iter().filter(|edge| members.contains(&edge.to)) {
+            for Edge { to, why } in &self.edges[from] {
                 let Entry::Vacant(place) = before.entry(*to) else { continue };
                 place.insert((from, *why));
                 if *to == start {
@@ -200,19 +161,10 @@ impl Graph {
 
     /// The transactions on the way that `before` describes, from `start` on.
     fn way_back(&self, start: usize, before: &HashMap<usize, (usize, Why)>) -> Vec<(usize, Why)> {
-        let mut cycle = Vec::new();
-        let mut at = start;
-        loop {
-            let (from, why) = before[&at];
-            if self.is_transaction(from) {
-                cycle.push((from, why));
-            }
-            at = from;
-            if at == start {
-                cycle.reverse();
-                return cycle;
-            }
-        }
+        let steps = std::iter::successors(Some(before[&start]), |(at, _)| (*at != start).then(|| before[at]));
+        let mut cycle = Vec::from_iter(steps.filter(|(vertex, _)| self.is_transaction(*vertex)));
+        cycle.reverse();
+        cycle
     }
 }
 

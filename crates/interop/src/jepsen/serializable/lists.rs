@@ -10,6 +10,8 @@ use super::{Anomaly, Report};
 pub(super) struct List<'h> {
     /// The elements in the order of their appends: the longest list that a client has read.
     pub(super) order: &'h [u32],
+    /// The first transaction that has read all of them.
+    reader: usize,
     /// The transaction that appended each of them.
     pub(super) writers: Vec<usize>,
     /// Transactions whose append no read shows. Those that may never have taken effect are left out.
@@ -34,7 +36,7 @@ pub(super) fn infer<'h>(history: &'h [Transaction], report: &mut Report) -> Vec<
                     let known = &mut lists[*key as usize];
                     known.reads.push((index, list.len()));
                     if list.len() > known.order.len() {
-                        known.order = list;
+                        (known.order, known.reader) = (list, index);
                     }
                 }
                 Step::Read { .. } => {}
@@ -57,9 +59,9 @@ pub(super) fn infer<'h>(history: &'h [Transaction], report: &mut Report) -> Vec<
             Outcome::Info | Outcome::Fail => {}
         }
     }
-    for (index, transaction) in history.iter().enumerate().filter(|(_, one)| one.outcome == Outcome::Ok) {
-        compare_reads(index, transaction, &lists, history, report);
-        judge_own_steps(index, transaction, &lists, history, report);
+    for index in (0..history.len()).filter(|index| history[*index].outcome == Outcome::Ok) {
+        compare_reads(index, &lists, history, report);
+        judge_own_steps(index, &lists, history, report);
     }
     lists
 }
@@ -72,10 +74,6 @@ fn find_writers(
     history: &[Transaction],
     report: &mut Report,
 ) {
-    let reader = |list: &List<'_>| {
-        let longest = list.reads.iter().find(|(_, length)| *length == list.order.len());
-        longest.map_or(0, |(index, _)| *index)
-    };
     // By transaction: the number of its appends to this list that have a place.
     let mut placed: HashMap<usize, usize> = HashMap::new();
     for (place, element) in list.order.iter().enumerate() {
@@ -85,12 +83,12 @@ fn find_writers(
             } else {
                 (Anomaly::Unknown, "although no client appended it")
             };
-            report.note(anomaly, history, &[reader(list)], || format!("list {key} has {element} {why}"));
+            report.note(anomaly, history, &[list.reader], || format!("list {key} has {element} {why}"));
             continue;
         };
         if history[writer].outcome == Outcome::Fail {
             let why = || format!("T1 reads {element} in list {key}, and T2, which appended it, has failed");
-            report.note(Anomaly::AbortedRead, history, &[reader(list), writer], why);
+            report.note(Anomaly::AbortedRead, history, &[list.reader, writer], why);
         }
         let mut own = history[writer].steps.iter().filter_map(|step| match step {
             Step::Append { key: other, element } if *other == key => Some(element),
@@ -107,50 +105,37 @@ fn find_writers(
 }
 
 /// Reports reads that are not the beginning of the longest one.
-fn compare_reads(
-    index: usize,
-    transaction: &Transaction,
-    lists: &[List<'_>],
-    history: &[Transaction],
-    report: &mut Report,
-) {
-    for step in &transaction.steps {
+fn compare_reads(index: usize, lists: &[List<'_>], history: &[Transaction], report: &mut Report) {
+    for step in &history[index].steps {
         let Step::Read { key, list } = step else { continue };
         let known = &lists[*key as usize];
         if known.order.starts_with(list) {
             continue;
         }
-        let longest = known.reads.iter().find(|(_, length)| *length == known.order.len());
         let place = list.iter().zip(known.order).take_while(|(one, other)| one == other).count();
         let why = || {
             let [one, other] = [list.as_slice(), known.order].map(|list| shown(&list[..=place]));
             format!("list {key} begins with {one} for T1 and with {other} for T2")
         };
-        report.note(Anomaly::Divergence, history, &[index, longest.map_or(index, |(other, _)| *other)], why);
+        report.note(Anomaly::Divergence, history, &[index, known.reader], why);
     }
 }
 
 /// Compares each step with the earlier steps of the same transaction.
-fn judge_own_steps(
-    index: usize,
-    transaction: &Transaction,
-    lists: &[List<'_>],
-    history: &[Transaction],
-    report: &mut Report,
-) {
-    for (at, step) in transaction.steps.iter().enumerate() {
+fn judge_own_steps(index: usize, lists: &[List<'_>], history: &[Transaction], report: &mut Report) {
+    for (at, step) in history[index].steps.iter().enumerate() {
         let Step::Read { key, list } = step else { continue };
         let is_own = |later: &Step| matches!(later, Step::Append { key: other, element } if other == key && list.contains(element));
-        if transaction.steps[at + 1..].iter().any(is_own) {
+        if history[index].steps[at + 1..].iter().any(is_own) {
             let why = || format!("T1 reads an element of list {key} before it appends it");
             report.note(Anomaly::Incoherence, history, &[index], why);
         }
     }
-    for (at, step) in transaction.steps.iter().enumerate().skip(1) {
+    for (at, step) in history[index].steps.iter().enumerate().skip(1) {
         let (Step::Append { key, .. } | Step::Read { key, .. }) = step;
         // The last read of this key before the step, and the own appends since then.
         let (mut before, mut own) = (None, Vec::new());
-        for earlier in &transaction.steps[..at] {
+        for earlier in &history[index].steps[..at] {
             match earlier {
                 Step::Append { key: other, element } if other == key => own.push(*element),
                 Step::Read { key: other, list } if other == key => {

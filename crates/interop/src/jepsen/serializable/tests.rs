@@ -6,7 +6,7 @@ use quorate_stdx::{Rng, seeds};
 
 use super::super::history::{Outcome, Step, Transaction};
 use super::{Anomaly, check};
-use crate::{Model, Record, linearize};
+use crate::{Record, linearize};
 
 fn append(key: u32, element: u32) -> Step {
     Step::Append { key, element }
@@ -200,27 +200,15 @@ fn an_append_that_vanishes_is_found() {
 }
 
 /// The lists as one object that runs whole transactions.
-struct Lists;
-
-impl Model for Lists {
-    type State = BTreeMap<u32, Vec<u32>>;
-    type Operation = Vec<Step>;
-
-    fn start(&self) -> Self::State {
-        BTreeMap::new()
-    }
-
-    fn step(&self, state: &Self::State, steps: &Vec<Step>) -> Option<Self::State> {
-        let mut after = state.clone();
-        for step in steps {
-            match step {
-                Step::Append { key, element } => after.entry(*key).or_default().push(*element),
-                Step::Read { key, list } if after.get(key).map_or(&[][..], Vec::as_slice) != list => return None,
-                Step::Read { .. } => {}
-            }
+fn perform(mut lists: BTreeMap<u32, Vec<u32>>, steps: &[Step]) -> Option<BTreeMap<u32, Vec<u32>>> {
+    for step in steps {
+        match step {
+            Step::Append { key, element } => lists.entry(*key).or_default().push(*element),
+            Step::Read { key, list } if lists.get(key).map_or(&[][..], Vec::as_slice) != list => return None,
+            Step::Read { .. } => {}
         }
-        Some(after)
     }
+    Some(lists)
 }
 
 /// Whether some order explains the history, with any choice of the transactions whose outcome is unknown.
@@ -237,7 +225,7 @@ fn is_explained(history: &[Transaction]) -> bool {
             Record { called: one.called, returned: u64::MAX - place, operation: appends.collect() }
         });
         let records: Vec<Record<Vec<Step>>> = certain.chain(chosen).collect();
-        linearize(&Lists, &records).is_ok()
+        linearize(&records, |lists, steps| perform(lists, steps)).is_ok()
     })
 }
 
