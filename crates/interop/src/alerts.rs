@@ -1,9 +1,10 @@
 //! Lets `promtool test rules` evaluate `deploy/prometheus/alerts.yml` on metrics that a test has read.
 
-use std::path::Path;
 use std::process::Command;
 
 use serde_json::{Value, json};
+
+use crate::{Ran, repository};
 
 /// How long the metrics keep their values, in minutes. No rule waits longer before it fires.
 const MINUTES: usize = 15;
@@ -45,18 +46,13 @@ pub fn check_series(lines: &[String], names: &[&str], wakes: bool) -> Result<(),
     let mut expected = vec![expect(r#"group by (alertname) (ALERTS{alertstate="firing"})"#, firing)];
     expected.extend(wakes.then(|| expect(r#"group(ALERTS{severity="critical"})"#, vec!["{}".to_owned()])));
     let test = json!({
-        "rule_files": [Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/prometheus/alerts.yml")],
+        "rule_files": [repository("deploy/prometheus/alerts.yml")],
         "tests": [{ "interval": "1m", "input_series": input, "promql_expr_test": expected }],
     });
     // JSON is also YAML.
     let file = tempfile::NamedTempFile::new().expect("a temporary file can be created");
     std::fs::write(&file, test.to_string()).expect("the file can be written");
-    let output = Command::new("promtool").args(["test", "rules"]).arg(file.path()).output().expect("promtool starts");
-    if output.status.success() {
-        Ok(())
-    } else {
-        Err(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into())
-    }
+    Ran::of(Command::new("promtool").args(["test", "rules"]).arg(file.path())).result().map(drop)
 }
 
 /// A line of a page with the labels that Prometheus adds.

@@ -1,15 +1,14 @@
 //! Drives a headless Chromium, by Debian's chromedriver and the WebDriver protocol.
 
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
 use crate::peers::has_program;
-use crate::server::{TIMEOUT, free_port, pause};
-use crate::{assert_in_time, http};
+use crate::{Process, TIMEOUT, assert_in_time, await_that, free_port, http};
 
 /// No window, and no traffic of the browser's own.
 const OPTIONS: &[&str] = &[
@@ -26,7 +25,7 @@ const POLL: Duration = Duration::from_millis(25);
 /// A browser with one window. It ends with the test.
 #[derive(Debug)]
 pub struct Browser {
-    driver: Child,
+    _driver: Process,
     port: u16,
     session: String,
 }
@@ -56,13 +55,9 @@ impl Browser {
         let port = free_port();
         let mut driver = Command::new("chromedriver");
         driver.arg(format!("--port={port}")).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        let driver = driver.spawn().expect("chromedriver can be started");
-        let mut browser = Browser { driver, port, session: String::new() };
-        let deadline = Instant::now() + 2 * TIMEOUT;
-        while !browser.try_ask("GET", "/status", &Value::Null).is_ok_and(|status| status["ready"] == true) {
-            assert_in_time!(Instant::now() < deadline, "chromedriver does not answer");
-            pause();
-        }
+        let mut browser = Browser { _driver: Process::start(&mut driver), port, session: String::new() };
+        let is_ready = |status: Value| status["ready"] == true;
+        await_that("chromedriver answers", || browser.try_ask("GET", "/status", &Value::Null).is_ok_and(is_ready));
         let window = format!("--window-size={width},{height}");
         let mut arguments = [OPTIONS, options, &[&window]].concat();
         // Chromium refuses to run its sandbox as root.
@@ -161,7 +156,5 @@ impl Drop for Browser {
     fn drop(&mut self) {
         // Deleting the session ends the browser. Killing the driver does not.
         let _ = self.try_ask("DELETE", &format!("/session/{}", self.session), &Value::Null);
-        let _ = self.driver.kill();
-        let _ = self.driver.wait();
     }
 }

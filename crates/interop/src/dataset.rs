@@ -2,8 +2,10 @@
 
 use std::io;
 
-use quorate_client::Client;
+use quorate_client::{Client, Reply};
 use quorate_stdx::Rng;
+
+use crate::router::{pipeline, words};
 
 /// Kinds of values. [`samples`] names one key of each.
 const KINDS: &[&str] = &[
@@ -43,7 +45,7 @@ pub fn samples() -> Vec<String> {
 /// The connection breaks, or the server refuses a request.
 pub fn fill(client: &mut Client, keys: u64, seed: u64) -> io::Result<()> {
     let mut rng = Rng::new(seed);
-    let mut pending = 0;
+    let mut pending = Vec::new();
     let kinds = KINDS.len() as u64;
     for number in 0..keys {
         // The first keys are one of each kind.
@@ -53,24 +55,17 @@ pub fn fill(client: &mut Client, keys: u64, seed: u64) -> io::Result<()> {
             _ => rng.below(STRINGS - 1) as usize,
         };
         let key = format!("{}:{}", KINDS[kind], if number < kinds { 0 } else { number });
-        for request in requests(KINDS[kind], &key, &mut rng) {
-            client.push(&request);
-            pending += 1;
-        }
+        pending.extend(requests(KINDS[kind], &key, &mut rng));
         // Samples have no TTL, because a test compares them with copies that have none.
         if number >= kinds && rng.below(10) == 0 {
-            client.push(&["PEXPIRE", &key, &(3_600_000 + rng.below(3_600_000)).to_string()]);
-            pending += 1;
+            pending.push(words(format!("PEXPIRE {key} {}", 3_600_000 + rng.below(3_600_000))));
         }
-        if pending > 500 || number + 1 == keys {
-            settle(client, &mut pending)?;
+        if pending.len() > 500 {
+            send(client, &std::mem::take(&mut pending))?;
         }
     }
-    client.push(&["SELECT", "5"]);
-    client.push(&["SET", "elsewhere", "too"]);
-    client.push(&["SELECT", "0"]);
-    pending = 3;
-    settle(client, &mut pending)
+    pending.extend(["SELECT 5", "SET elsewhere too", "SELECT 0"].map(words));
+    send(client, &pending)
 }
 
 /// Creates what [`fill`] leaves out because it is slow: a library of functions, and values of 4 MiB to 16 MiB. With the
@@ -80,43 +75,35 @@ pub fn fill(client: &mut Client, keys: u64, seed: u64) -> io::Result<()> {
 /// The connection breaks, or the server refuses a request.
 pub fn fill_large(client: &mut Client) -> io::Result<()> {
     let library = "#!lua name=numbers\n redis.register_function('twice', function(keys, args) return args[1] * 2 end)";
-    client.push(&["FUNCTION", "LOAD", library]);
-    client.push(&["SETRANGE", "large:string", &(16 << 20).to_string(), "the end"]);
+    let end = (16 << 20).to_string();
+    let mut requests = vec![vec!["FUNCTION", "LOAD", library], vec!["SETRANGE", "large:string", &end, "the end"]];
     let mut noise = Rng::new(9);
     let text: String = (0..1 << 20).map(|_| char::from(b'a' + noise.below(26) as u8)).collect();
     for _ in 0..4 {
-        client.push(&["APPEND", "large:noise", &text]);
-        client.push(&["RPUSH", "large:list", &text, "and a short one"]);
-        client.push(&["HSET", "large:hash", &text[..noise.below(1 << 16) as usize], &text]);
-        client.push(&["XADD", "large:stream", "*", "field", &text]);
+        requests.push(vec!["APPEND", "large:noise", &text]);
+        requests.push(vec!["RPUSH", "large:list", &text, "and a short one"]);
+        requests.push(vec!["HSET", "large:hash", &text[..noise.below(1 << 16) as usize], &text]);
+        requests.push(vec!["XADD", "large:stream", "*", "field", &text]);
     }
-    let mut pending = 18;
-    settle(client, &mut pending)
+    send(client, &requests)
 }
 
-fn settle(client: &mut Client, pending: &mut usize) -> io::Result<()> {
-    client.flush()?;
-    for _ in 0..std::mem::take(pending) {
-        if let quorate_client::Reply::Error(text) = client.receive()? {
-            return Err(io::Error::other(String::from_utf8_lossy(&text).into_owned()));
-        }
-    }
-    Ok(())
+fn send(client: &mut Client, requests: &[Vec<impl AsRef<[u8]>>]) -> io::Result<()> {
+    let refusal = pipeline(client, requests)?.iter().find_map(Reply::error);
+    refusal.map_or(Ok(()), |text| Err(io::Error::other(text)))
 }
 
 fn requests(kind: &str, key: &str, rng: &mut Rng) -> Vec<Vec<String>> {
-    let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
     let with = |command: &str, members: &mut dyn Iterator<Item = String>| {
-        let mut request = words(&[command, key]);
-        request.extend(members);
-        vec![request]
+        vec![[command.to_owned(), key.to_owned()].into_iter().chain(members).collect()]
     };
+    let set = |value: String| with("SET", &mut std::iter::once(value));
     let n = rng.below(1_000_000);
     match kind {
-        "integer" => vec![words(&["SET", key, &n.to_string()])],
-        "embedded" => vec![words(&["SET", key, &format!("value {n}")])],
-        "raw" => vec![words(&["SET", key, &format!("{n:>100}")])],
-        "compressible" => vec![words(&["SET", key, &"abcd".repeat(500)])],
+        "integer" => set(n.to_string()),
+        "embedded" => set(format!("value {n}")),
+        "raw" => set(format!("{n:>100}")),
+        "compressible" => set("abcd".repeat(500)),
         "list" => with("RPUSH", &mut (0..5).map(|i| format!("{}", i * n))),
         "long-list" => with("RPUSH", &mut (0..400).map(|i| format!("element {} {i}", n))),
         "large-elements" => with("RPUSH", &mut (0..3).map(|i| format!("{i}").repeat(9000))),
@@ -128,21 +115,8 @@ fn requests(kind: &str, key: &str, rng: &mut Rng) -> Vec<Vec<String>> {
         "small-hash" => with("HSET", &mut (0..8).flat_map(|i| [format!("f{i}"), format!("{}", n + i)])),
         "large-hash" => with("HSET", &mut (0..200).flat_map(|i| [format!("field {i}"), format!("value {n}")])),
         "bitmap" => vec![
-            words(&["SETBIT", key, &(n % 5000).to_string(), "1"]),
-            words(&[
-                "BITFIELD",
-                key,
-                "SET",
-                "u17",
-                "#7",
-                &n.to_string(),
-                "OVERFLOW",
-                "SAT",
-                "INCRBY",
-                "i5",
-                "100",
-                "30",
-            ]),
+            words(format!("SETBIT {key} {} 1", n % 5000)),
+            words(format!("BITFIELD {key} SET u17 #7 {n} OVERFLOW SAT INCRBY i5 100 30")),
         ],
         "sparse-hyperloglog" => with("PFADD", &mut (0..50).map(|i| format!("{n} {i}"))),
         "dense-hyperloglog" => with("PFADD", &mut (0..3000).map(|i| format!("{n} {i}"))),

@@ -1,12 +1,12 @@
 //! Delays and cuts TCP connections in a relay, because not every kernel can delay packets.
 
 use std::io::{Read as _, Write as _};
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use crate::{Make, Server, free_port, localhost};
+use crate::{Make, Server, fake, free_port, localhost};
 
 /// A network between two sites. Its relays last as long as the process.
 #[derive(Clone)]
@@ -28,8 +28,7 @@ impl Network {
 
     /// An address that leads to `server` through this network.
     pub fn relay(&self, server: SocketAddr) -> SocketAddr {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port is free");
-        let (address, network) = (listener.local_addr().expect("the socket is open"), self.clone());
+        let ((listener, address), network) = (fake::listen(), self.clone());
         std::thread::spawn(move || {
             for near in listener.incoming().map_while(Result::ok) {
                 let Ok(far) = TcpStream::connect(server) else { continue };

@@ -3,7 +3,7 @@
 
 use quorate_client::Reply;
 
-use crate::{Make, Server, await_that, fields, is_redis_installed};
+use crate::{Make, Server, await_that, is_redis_installed, shown};
 
 /// The name by which the Sentinels know the primary.
 pub const NAME: &str = "mymaster";
@@ -14,15 +14,14 @@ pub const QUICK: &str = "sentinel down-after-milliseconds mymaster 1000\nsentine
 impl Server {
     /// The port of the primary that this Sentinel names.
     pub fn named_primary(&self) -> Option<u16> {
-        let Some(Reply::Array(items)) = self.call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME]) else { return None };
-        let [_, Reply::Bulk(port)] = &items[..] else { return None };
-        std::str::from_utf8(port).ok()?.parse().ok()
+        let reply = self.call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME])?;
+        let [_, port @ Reply::Bulk(_)] = reply.items() else { return None };
+        port.text().parse().ok()
     }
 
     /// Reads a field of this Sentinel's reply to SENTINEL MASTER.
     pub fn field(&self, name: &str) -> Option<String> {
-        let reply = self.call(&["SENTINEL", "MASTER", NAME]).filter(|reply| matches!(reply, Reply::Array(_)))?;
-        fields(&reply).remove(name)
+        self.call(&["SENTINEL", "MASTER", NAME])?.field(name).map(shown)
     }
 }
 

@@ -29,7 +29,7 @@ use self::container::Entrance;
 use self::control_plane::ControlPlane;
 pub use self::network::Family;
 use self::network::Network;
-use crate::{Shared, Traffic, crash, peers};
+use crate::{Ran, Shared, Traffic, crash, peers};
 
 /// The time between two looks of our controllers at the objects.
 const TICK: Duration = Duration::from_millis(200);
@@ -128,11 +128,7 @@ impl Kubernetes {
     fn tool(&self, program: &PathBuf, namespace: &str, words: &[&str]) -> String {
         let mut command = Command::new(program);
         command.env_clear().env("HOME", self.place.path()).env("KUBECONFIG", self.place.path().join("kubeconfig"));
-        let output = command.args(["--namespace", namespace]).args(words).stdin(Stdio::null()).output();
-        let output = output.expect("the program can be started");
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{namespace}: {} {words:?}: {said}", program.display());
-        String::from_utf8_lossy(&output.stdout).into_owned()
+        Ran::of(command.args(["--namespace", namespace]).args(words).stdin(Stdio::null())).must()
     }
 }
 

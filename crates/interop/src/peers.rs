@@ -2,11 +2,11 @@
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{ChildStdout, Command, Stdio};
 
 use quorate_stdx::skip_without;
 
-use crate::{Ran, repository};
+use crate::{Process, Ran, repository};
 
 pub(crate) fn installed(what: &str) -> PathBuf {
     repository("target/peers").join(what)
@@ -91,7 +91,7 @@ pub fn node_in(folder: &str, module: &str, name: &str) -> Option<Command> {
 /// A program that writes until it is told to end, even if servers fail meanwhile.
 #[derive(Debug)]
 pub struct BackgroundWriter {
-    child: Child,
+    child: Process,
     lines: BufReader<ChildStdout>,
     first: String,
     directory: tempfile::TempDir,
@@ -106,8 +106,7 @@ impl BackgroundWriter {
     pub fn start(mut program: Command, ports: impl Iterator<Item = u16>) -> BackgroundWriter {
         let directory = tempfile::tempdir().expect("a temporary directory can be created");
         program.arg(directory.path().join("stop")).args(ports.map(|port| port.to_string()));
-        let child = program.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-        let mut child = child.expect("the program can be started");
+        let mut child = Process::start(program.stdout(Stdio::piped()).stderr(Stdio::piped()));
         let mut lines = BufReader::new(child.stdout.take().expect("its output is a pipe"));
         let mut first = String::new();
         lines.read_line(&mut first).expect("the output is text");
@@ -142,13 +141,5 @@ impl BackgroundWriter {
             Some(out) => Ok(out.to_owned()),
             None => Err(format!("{status}\n{}{out}{errors}", self.first)),
         }
-    }
-}
-
-impl Drop for BackgroundWriter {
-    fn drop(&mut self) {
-        // The program may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

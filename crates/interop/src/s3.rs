@@ -2,12 +2,12 @@
 
 use std::fs::{self, File};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use quorate_archive::Archive;
 use serde_json::json;
 
-use crate::{await_that, crash, deadline, free_port, http, peers};
+use crate::{Process, await_that, crash, deadline, free_port, http, peers};
 
 pub const ACCESS_KEY: &str = "AKIAOFTHETEST";
 pub const SECRET_KEY: &str = "secret/of+the/test";
@@ -19,9 +19,9 @@ const PARTS: [&str; 4] = ["s3", "filer", "master", "volume"];
 pub struct S3 {
     program: PathBuf,
     /// All parts that hold objects.
-    child: Option<Child>,
+    child: Option<Process>,
     /// It only assigns volumes, and is never killed: after each start it refuses uploads for 15 s.
-    master: Option<Child>,
+    master: Option<Process>,
     /// The ports for HTTP and gRPC of each part.
     ports: [[u16; 2]; 4],
     place: tempfile::TempDir,
@@ -74,10 +74,10 @@ impl S3 {
 
     /// Ends the server with SIGKILL. It keeps the objects that it has acknowledged.
     pub fn kill(&mut self) {
-        end(self.child.take());
+        self.child = None;
     }
 
-    fn spawn(&self, parts: &[&str]) -> Child {
+    fn spawn(&self, parts: &[&str]) -> Process {
         let mut command = Command::new(&self.program);
         command.args(["-logtostderr", "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1"]).args(parts);
         command.args(["-master.telemetry=false", "-volume.max=1000", "-volume.minFreeSpace=0"]);
@@ -89,7 +89,7 @@ impl S3 {
         let log = File::options().create(true).append(true).open(self.place.path().join("log"));
         command.current_dir(&self.place).env_clear().env("HOME", self.place.path());
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.expect("the log can be opened"));
-        command.spawn().expect("SeaweedFS can be started")
+        Process::start(&mut command)
     }
 
     /// Kills the server if it runs, and starts it with the same ports and objects. That takes about 3 s.
@@ -102,7 +102,7 @@ impl S3 {
         self.child = Some(self.spawn(&["-s3", "-master=false", &format!("-master.peers=127.0.0.1:{master}.{grpc}")]));
         let [[port, _], [filer, _], ..] = self.ports;
         await_that("SeaweedFS takes objects", || {
-            if self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(Some(_)))) {
+            if self.child.as_mut().is_some_and(Process::has_ended) {
                 deadline::ended_at_start(port, &self.log().replace("address already", "Address already"));
             }
             http::get(port, "/status").is_some()
@@ -116,15 +116,10 @@ impl S3 {
     }
 }
 
-fn end(child: Option<Child>) {
-    // The process may have ended already.
-    let _ = child.map(|mut child| (child.kill(), child.wait()));
-}
-
 impl Drop for S3 {
     fn drop(&mut self) {
         self.kill();
-        end(self.master.take());
+        self.master = None;
         // No option moves these sockets into our folder.
         for (_, path) in self.log().lines().filter_map(|line| line.split_once("gRPC also listening on Unix socket ")) {
             let _ = fs::remove_file(path);

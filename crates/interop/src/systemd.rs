@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use crate::{await_that, crash, peers};
+use crate::{Ran, await_that, crash, peers};
 
 /// A container that runs until it is dropped.
 pub struct Container {
@@ -75,10 +75,7 @@ impl Container {
     fn try_run(&self, script: &str) -> Result<String, String> {
         let mut command = Command::new("nsenter");
         command.args(["--all", "--target", &self.init, "sh", "-ec", script]).stdin(Stdio::null());
-        let output = command.env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").output();
-        let output = output.expect("nsenter can be started");
-        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        if output.status.success() { Ok(text) } else { Err(text) }
+        Ran::of(command.env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")).result()
     }
 
     /// Runs `work` in a thread whose sockets belong to the network of the container.

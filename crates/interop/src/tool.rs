@@ -70,6 +70,11 @@ impl Ran {
         format!("{}{}", self.out, self.errors)
     }
 
+    /// The same, as an error if it has failed.
+    pub(crate) fn result(&self) -> Result<String, String> {
+        if self.is_ok() { Ok(self.said()) } else { Err(self.said()) }
+    }
+
     /// Its standard output as JSON; null if that is none.
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.out).unwrap_or_default()

@@ -343,13 +343,11 @@ impl Site {
             client.call(&["READONLY"])?;
             (0..TAGS.len()).map(|tag| client.call(&["PEXPIRETIME", &key(tag, "expiring")])).collect()
         });
-        let time = |reply| if let Reply::Int(time) = reply { Some(time) } else { None };
-        let libraries = self.deployment.ask(host, &["FUNCTION", "LIST"]);
         Copy {
             host,
             digest: self.deployment.say(host, "DEBUG DIGEST").unwrap_or_else(|why| why),
-            libraries: if let Some(Reply::Array(all)) = libraries { all.len() } else { 0 },
-            expiries: expiries.into_iter().flatten().filter_map(time).collect(),
+            libraries: self.deployment.ask(host, &["FUNCTION", "LIST"]).map_or(0, |all| all.items().len()),
+            expiries: expiries.iter().flatten().filter_map(Reply::integer).collect(),
         }
     }
 }

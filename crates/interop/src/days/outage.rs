@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use quorate_stdx::Rng;
@@ -10,10 +11,10 @@ use super::dataset::{TAGS, key};
 use super::day::{Action, Step};
 use super::oracles::{Oracle, Violation};
 use super::site::{Done, Site};
-use crate::Server;
 use crate::drawing::{one_of, take_one};
 use crate::harness::writer::numbers;
 use crate::router::Discovery;
+use crate::{Ran, Server};
 
 impl Site {
     /// Kills all processes, and starts them in a drawn order. Some servers have lost their files, or have old ones.
@@ -119,13 +120,10 @@ fn tool_for_lost_nodes(report: &str, entry: &str) -> Option<String> {
 
 /// The numbers of the clients' writes in a file.
 fn numbers_in(program: &Path, file: &Path, is_snapshot: bool) -> Result<BTreeSet<u64>, String> {
-    let run = |words: &[&str]| {
-        let output = std::process::Command::new(program).arg("set-aside").args(words).output().ok()?;
-        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
-    };
+    let run = |words: &[&str]| Some(Ran::of(Command::new(program).arg("set-aside").args(words))).filter(Ran::is_ok);
     let (name, failed) = (file.to_string_lossy(), || format!("can't read {}", file.display()));
     if !is_snapshot {
-        let shown = run(&["show", &name]).ok_or_else(failed)?;
+        let shown = run(&["show", &name]).ok_or_else(failed)?.out;
         let writes = shown
             .lines()
             .filter(|line| ["SADD", "PUSH", "HINCRBY", "HSET", "permanent"].iter().any(|word| line.contains(word)));

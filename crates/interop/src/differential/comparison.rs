@@ -124,9 +124,7 @@ fn sorted(reply: &Reply) -> Reply {
 /// RESP2 has no maps, so names and values alternate there.
 fn paired(reply: &Reply) -> Reply {
     match reply {
-        Reply::Array(items) => {
-            Reply::Map(items.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect())
-        }
+        Reply::Array(_) => Reply::Map(reply.pairs().map(|(name, value)| (name.clone(), value.clone())).collect()),
         other => other.clone(),
     }
 }

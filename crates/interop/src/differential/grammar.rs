@@ -60,8 +60,7 @@ impl Grammar {
 
     pub(super) fn draw(&mut self) -> Request {
         loop {
-            let index = self.below(self.lines.len());
-            let line = self.lines[index];
+            let line = crate::drawing::one_of(&mut self.rng, &self.lines);
             let (command, words) = (line.split(' ').next().unwrap_or(line), self.request(line));
             let count = words.get(2).and_then(|word| String::from_utf8_lossy(word).parse::<i64>().ok());
             let rule = match command {

@@ -17,48 +17,24 @@ const LENIENT: &str = "an empty weight counts as 0 as in Redis 7.0, whose replic
 const SHORTEST: &str = "a score has its shortest text here too, and not 17 digits";
 
 const DIFFERENCES: &[Known] = &[
-    Known {
-        commands: &["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"],
-        request: "",
-        given: "a nil value",
-        expected: "",
-        why: "Luau does not name the variable that is nil",
-    },
-    Known {
-        commands: &["eval", "eval_ro", "function load", "script load"],
-        request: "",
-        given: "Error compiling",
-        expected: "",
-        why: "Luau words syntax errors in its own way",
-    },
-    Known {
-        commands: &["exec"],
-        request: "",
-        given: " script: ",
-        expected: "",
-        why: "the error of a script names the script in a transaction, too",
-    },
-    Known {
-        commands: &["hsetex"],
-        request: "",
-        given: "invalid expire time",
-        expected: "",
-        why: "the latest expiry of a field is that of Redis, not that of Valkey",
-    },
-    Known {
-        commands: &["object encoding"],
-        request: "",
-        given: "int",
-        expected: "",
-        why: "an integral result of INCRBYFLOAT is stored as an integer",
-    },
-    Known {
-        commands: &["zrangebylex", "zrevrangebylex", "zremrangebylex", "zlexcount"],
-        request: "",
-        given: "",
-        expected: "",
-        why: "the order of members with different scores has no meaning here",
-    },
+    by_reply(
+        &["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"],
+        "a nil value",
+        "Luau does not name the variable that is nil",
+    ),
+    by_reply(
+        &["eval", "eval_ro", "function load", "script load"],
+        "Error compiling",
+        "Luau words syntax errors in its own way",
+    ),
+    by_reply(&["exec"], " script: ", "the error of a script names the script in a transaction, too"),
+    by_reply(&["hsetex"], "invalid expire time", "the latest expiry of a field is that of Redis, not that of Valkey"),
+    by_reply(&["object encoding"], "int", "an integral result of INCRBYFLOAT is stored as an integer"),
+    by_reply(
+        &["zrangebylex", "zrevrangebylex", "zremrangebylex", "zlexcount"],
+        "",
+        "the order of members with different scores has no meaning here",
+    ),
     Known { commands: &["sort", "sort_ro"], request: "", given: "", expected: "converted into double", why: LENIENT },
     Known {
         commands: &["sort", "sort_ro"],
@@ -73,19 +49,21 @@ const DIFFERENCES: &[Known] = &[
 
 /// The differences of the plain port from one server. `docs/plain-port.md` describes them.
 const ON_PLAIN_PORT: &[Known] = &[
-    on_plain_port("can't be part of a request on several shards", "most commands of the server can't be taken back"),
-    on_plain_port("after its SWAPDB", "a request on several shards uses no database that it has swapped"),
-    on_plain_port(
+    by_reply(&[], "can't be part of a request on several shards", "most commands of the server can't be taken back"),
+    by_reply(&[], "after its SWAPDB", "a request on several shards uses no database that it has swapped"),
+    by_reply(
+        &[],
         "both use data and change its connection",
         "the gateway has the connection, and other nodes have the data",
     ),
-    on_plain_port("refuses it inside a transaction", "a command for several nodes is not atomic"),
-    on_plain_port("This command is about one node", "the plain port stands for all nodes"),
-    on_plain_port("embstr", "the copy of a short string doesn't show that it has been changed in place"),
+    by_reply(&[], "refuses it inside a transaction", "a command for several nodes is not atomic"),
+    by_reply(&[], "This command is about one node", "the plain port stands for all nodes"),
+    by_reply(&[], "embstr", "the copy of a short string doesn't show that it has been changed in place"),
 ];
 
-const fn on_plain_port(given: &'static str, why: &'static str) -> Known {
-    Known { commands: &[], request: "", given, expected: "", why }
+/// A difference that Quorate's reply alone identifies.
+const fn by_reply(commands: &'static [&'static str], given: &'static str, why: &'static str) -> Known {
+    Known { commands, request: "", given, expected: "", why }
 }
 
 /// Why Quorate gives this reply; `None` if the difference is not deliberate.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_client::Reply;
 
-use super::syntax::{self, items, text};
+use super::syntax;
 use crate::Make;
 use crate::server::Server;
 
@@ -26,7 +26,7 @@ pub fn lacking(version: Make) -> Option<BTreeSet<String>> {
         }
     }
     let all = theirs.call(&["CONFIG", "GET", "*"]).expect("the server answers");
-    for name in items(Some(&all)).iter().step_by(2).map(text) {
+    for name in all.pairs().map(|(name, _)| name.text()) {
         if ours.call(&["CONFIG", "GET", &name]).expect("the server answers") == Reply::Array(Vec::new()) {
             lines.insert(format!("directive {name}"));
         }

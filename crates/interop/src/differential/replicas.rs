@@ -8,7 +8,7 @@ use quorate_client::{Client, Reply};
 use super::comparison::Rule;
 use super::report::{line, shown};
 use super::requests::{Request, Requests};
-use super::syntax::{self, items};
+use super::syntax;
 use super::values::LETTERS;
 use super::{CLEAN, OPTIONS, expect_success};
 use crate::router::{pipeline, words};
@@ -74,7 +74,7 @@ pub fn compare_replicas(make: Make, count: usize, seed: u64) -> Option<()> {
 /// A group's lag is not replicated, but computed. Quorate does that as Redis 8 does, unlike Redis 7 and Valkey.
 fn without_lag(read: &str, reply: &Reply) -> Reply {
     let group = |group: &Reply| {
-        let fields = items(Some(group)).chunks(2).filter(|field| field[0] != Reply::Bulk(b"lag".to_vec()));
+        let fields = group.items().chunks(2).filter(|field| field[0] != Reply::Bulk(b"lag".to_vec()));
         Reply::Array(fields.flatten().cloned().collect())
     };
     match reply {

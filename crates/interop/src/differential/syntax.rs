@@ -51,8 +51,8 @@ pub(super) struct Argument {
 }
 
 impl Syntax {
-    fn read(command: String, fields: &[Reply]) -> Syntax {
-        let group = field(fields, "group").map(text).unwrap_or_default();
+    fn read(command: String, fields: &Reply) -> Syntax {
+        let group = fields.field("group").map(Reply::text).unwrap_or_default();
         let weight = match &*command {
             "multi" => 60,
             "watch" => 10,
@@ -121,87 +121,57 @@ pub(super) fn read(client: &mut Client) -> Vec<Syntax> {
 }
 
 fn commands(docs: &Reply) -> Vec<Syntax> {
-    let mut found = Vec::new();
-    for command in items(Some(docs)).chunks_exact(2) {
-        let fields = items(Some(&command[1]));
-        let subcommands = items(field(fields, "subcommands"));
-        if subcommands.is_empty() {
-            found.push(Syntax::read(text(&command[0]).to_lowercase(), fields));
-        }
-        for subcommand in subcommands.chunks_exact(2) {
-            let name = text(&subcommand[0]).to_lowercase().replace('|', " ");
-            found.push(Syntax::read(name, items(Some(&subcommand[1]))));
-        }
-    }
-    found
+    let read = |(name, fields): (&Reply, &Reply)| match fields.field("subcommands").map(commands) {
+        Some(subcommands) if !subcommands.is_empty() => subcommands,
+        _ => vec![Syntax::read(name.text().to_lowercase().replace('|', " "), fields)],
+    };
+    docs.pairs().flat_map(read).collect()
 }
 
-fn arguments(fields: &[Reply]) -> Vec<Argument> {
+fn arguments(fields: &Reply) -> Vec<Argument> {
     let read = |argument: &Reply| {
-        let fields = items(Some(argument));
-        let flags: Vec<String> = items(field(fields, "flags")).iter().map(text).collect();
-        let has = |flag: &str| flags.iter().any(|known| known == flag);
+        let text = |name| argument.field(name).map(Reply::text);
+        let has = |flag| argument.field("flags").into_iter().flat_map(Reply::items).any(|known| known.text() == flag);
         Argument {
-            name: field(fields, "name").map(text).unwrap_or_default(),
-            kind: field(fields, "type").map(text).unwrap_or_default(),
-            token: field(fields, "token").map(text),
+            name: text("name").unwrap_or_default(),
+            kind: text("type").unwrap_or_default(),
+            token: text("token"),
             is_optional: has("optional"),
             is_repeated: has("multiple"),
             repeats_token: has("multiple_token"),
-            parts: arguments(fields),
+            parts: arguments(argument),
         }
     };
-    items(field(fields, "arguments")).iter().map(read).collect()
-}
-
-/// The value behind a name, in a list where names and values alternate.
-fn field<'r>(fields: &'r [Reply], name: &str) -> Option<&'r Reply> {
-    fields.chunks_exact(2).find(|pair| text(&pair[0]) == name).map(|pair| &pair[1])
-}
-
-pub(super) fn items(reply: Option<&Reply>) -> &[Reply] {
-    match reply {
-        Some(Reply::Array(items)) => items,
-        _ => &[],
-    }
-}
-
-pub(super) fn text(reply: &Reply) -> String {
-    match reply {
-        Reply::Simple(text) | Reply::Bulk(text) => String::from_utf8_lossy(text).into_owned(),
-        _ => String::new(),
-    }
+    fields.field("arguments").into_iter().flat_map(Reply::items).map(read).collect()
 }
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::*;
+    use quorate_client::Reply::Array;
 
-    fn list(items: Vec<Reply>) -> Reply {
-        Reply::Array(items)
-    }
+    use super::*;
 
     fn word(text: &str) -> Reply {
         Reply::Bulk(text.as_bytes().to_vec())
     }
 
     fn argument(name: &str, kind: &str, more: Vec<Reply>) -> Reply {
-        list([vec![word("name"), word(name), word("type"), word(kind)], more].concat())
+        Array([vec![word("name"), word(name), word("type"), word(kind)], more].concat())
     }
 
     /// Two commands, as a server describes them.
     pub(in crate::differential) fn samples() -> Vec<Syntax> {
-        let flags = |flags: &[&str]| vec![word("flags"), list(flags.iter().map(|flag| word(flag)).collect())];
+        let flags = |flags: &[&str]| vec![word("flags"), Array(flags.iter().map(|flag| word(flag)).collect())];
         let members = argument("member", "string", flags(&["multiple"]));
-        let sadd = list(vec![
+        let sadd = Array(vec![
             word("group"),
             word("set"),
             word("arguments"),
-            list(vec![argument("key", "key", vec![]), members]),
+            Array(vec![argument("key", "key", vec![]), members]),
         ]);
-        let list_of_clients = list(vec![word("group"), word("connection")]);
-        let client = list(vec![word("subcommands"), list(vec![word("client|list"), list_of_clients])]);
-        commands(&list(vec![word("sadd"), sadd, word("client"), client]))
+        let list_of_clients = Array(vec![word("group"), word("connection")]);
+        let client = Array(vec![word("subcommands"), Array(vec![word("client|list"), list_of_clients])]);
+        commands(&Array(vec![word("sadd"), sadd, word("client"), client]))
     }
 
     #[test]
@@ -215,7 +185,7 @@ pub(super) mod tests {
 
     #[test]
     fn a_container_is_excluded_with_its_subcommands() {
-        let is_excluded = |command: &str| Syntax::read(command.to_owned(), &[]).is_excluded();
+        let is_excluded = |command: &str| Syntax::read(command.to_owned(), &Reply::Null).is_excluded();
         assert!(is_excluded("module list") && is_excluded("client kill") && is_excluded("object help"));
         assert!(!is_excluded("client list") && !is_excluded("saver"));
     }

@@ -2,8 +2,10 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::Duration;
+
+use crate::Process;
 
 /// Each limited server gets this many microseconds in each period of 100 ms.
 const QUOTA: u32 = 10_000;
@@ -11,7 +13,7 @@ const QUOTA: u32 = 10_000;
 /// Dropping it ends the busy processes, and removes the cgroups.
 #[derive(Default)]
 pub(super) struct Load {
-    spinners: Vec<Child>,
+    spinners: Vec<Process>,
     /// Each with the server in it.
     groups: Vec<(PathBuf, u32)>,
 }
@@ -32,11 +34,15 @@ fn own_cgroup() -> Result<(PathBuf, bool), String> {
     }
 }
 
+/// Starts a busy process, which ends with this one at the latest.
+fn spin() -> Process {
+    Process::start(Command::new("sh").args(["-c", "while kill -0 $PPID; do :; done"]))
+}
+
 impl Load {
-    pub(super) fn busy() -> Result<Load, String> {
-        let (mut load, cores) = (Load::default(), std::thread::available_parallelism().map_or(1, usize::from));
-        (0..2 * cores).try_for_each(|_| load.spin().map(drop))?;
-        Ok(load)
+    pub(super) fn busy() -> Load {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        Load { spinners: (0..2 * cores).map(|_| spin()).collect(), groups: Vec::new() }
     }
 
     /// The busy process in each cgroup uses the quota up, so the server stands still for most of each period.
@@ -48,18 +54,11 @@ impl Load {
             load.groups.push((group.clone(), *server));
             write(&group.join(if is_first_version { "cpu.cfs_quota_us" } else { "cpu.max" }), QUOTA)?;
             write(&group.join("cgroup.procs"), server)?;
-            write(&group.join("cgroup.procs"), load.spin()?)?;
+            let spinner = spin();
+            write(&group.join("cgroup.procs"), spinner.id())?;
+            load.spinners.push(spinner);
         }
         Ok(load)
-    }
-
-    /// Starts a busy process, which ends with this one at the latest.
-    fn spin(&mut self) -> Result<u32, String> {
-        let child = Command::new("sh").args(["-c", "while kill -0 $PPID; do :; done"]).spawn();
-        let child = child.map_err(|error| error.to_string())?;
-        let pid = child.id();
-        self.spinners.push(child);
-        Ok(pid)
     }
 
     /// # Errors
@@ -78,10 +77,7 @@ impl Load {
 
 impl Drop for Load {
     fn drop(&mut self) {
-        for spinner in &mut self.spinners {
-            // It may have ended already.
-            let _ = spinner.kill().and_then(|()| spinner.wait());
-        }
+        self.spinners.clear();
         for (group, server) in &self.groups {
             let moved = write(&group.with_file_name("cgroup.procs"), server);
             if let Err(error) = fs::remove_dir(group) {

@@ -141,7 +141,7 @@ fn faults(failure: Failure, victim: usize, clients: usize) -> Vec<Fault> {
 fn outlast(deployment: &Deployment, failure: Failure, trial: &Trial, primary: usize) -> Result<(), String> {
     let pids = || deployment.servers().into_iter().filter_map(|host| deployment.hosts.pid(host)).collect::<Vec<_>>();
     match failure {
-        Failure::Busy => Load::busy()?.run_for(trial.load_for),
+        Failure::Busy => Load::busy().run_for(trial.load_for),
         Failure::CpuLimit => Load::limit(&pids())?.run_for(trial.load_for),
         Failure::LongScript => deployment.say_words(primary, &["EVAL", LONG_SCRIPT, "0"]).map(drop),
         _ => {

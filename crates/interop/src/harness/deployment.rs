@@ -443,12 +443,10 @@ impl Deployment {
     }
 
     pub(crate) fn say_words(&self, host: usize, words: &[&str]) -> Result<String, String> {
-        match self.ask(host, words) {
-            Some(Reply::Error(error)) => {
-                Err(format!("host {host} answers {} with {}", words.join(" "), String::from_utf8_lossy(&error)))
-            }
-            Some(reply) => Ok(text(reply).unwrap_or_default()),
-            None => Err(format!("host {host} does not answer")),
+        let reply = self.ask(host, words).ok_or_else(|| format!("host {host} does not answer"))?;
+        match reply.error() {
+            Some(error) => Err(format!("host {host} answers {} with {error}", words.join(" "))),
+            None => Ok(text(reply).unwrap_or_default()),
         }
     }
 

@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_client::Reply;
-
 use super::Topology;
 use super::deployment::Deployment;
 use crate::deployment::NAME;
@@ -82,14 +80,8 @@ impl Deployment {
 
     /// The number of members and of voters in the sync set of a primary.
     pub(crate) fn sync_set(&self, host: usize) -> Option<(usize, usize)> {
-        let Reply::Array(items) = self.ask(host, &["SYNCSET", "INFO"])? else { return None };
-        let count = |wanted: &str| {
-            items.chunks(2).find_map(|pair| match pair {
-                [Reply::Bulk(name), Reply::Array(servers)] if name == wanted.as_bytes() => Some(servers.len()),
-                _ => None,
-            })
-        };
-        count("sync-set").zip(count("voters"))
+        let info = self.ask(host, &["SYNCSET", "INFO"])?;
+        Some((info.field("sync-set")?.items().len(), info.field("voters")?.items().len()))
     }
 
     pub(crate) fn check_sentinels(&self) -> Result<(), String> {

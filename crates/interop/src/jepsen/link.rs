@@ -155,14 +155,12 @@ fn take(step: &mut Step, reply: Reply) -> Option<()> {
 mod tests {
     use super::*;
     use std::io::{Read as _, Write as _};
-    use std::net::{SocketAddr, TcpListener};
 
     use crate::router::Discovery;
 
     /// The outcome of two appends to a node of a cluster that sends these bytes, and the redirection that it contains.
     fn outcome(replies: &'static str, count: usize) -> (Outcome, Option<SocketAddr>) {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let server = listener.local_addr().unwrap();
+        let (listener, server) = crate::fake::listen();
         let thread = std::thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
             assert!(stream.read(&mut [0; 1024]).unwrap() > 0);

@@ -16,7 +16,7 @@ use super::load::Load;
 use super::{Kubernetes, control_plane, key, list, text};
 use crate::certificates::Authority;
 use crate::router::{Directory, Discovery};
-use crate::{assert_in_time, await_that, crash};
+use crate::{Ran, assert_in_time, await_that, crash};
 
 /// The name of each release.
 pub const NAME: &str = "db";
@@ -119,10 +119,7 @@ impl<'a> Release<'a> {
     pub fn exec(&self, pod: &str, words: &[&str]) -> Result<(), String> {
         let entrance = self.kubernetes.containers.lock().get(&(self.namespace.clone(), pod.to_owned())).cloned();
         let command = entrance.and_then(|entrance| entrance.command(words));
-        let output =
-            command.and_then(|mut command| command.output().ok()).ok_or_else(|| format!("{pod} does not run"))?;
-        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        if output.status.success() { Ok(()) } else { Err(said) }
+        Ran::of(&mut command.ok_or_else(|| format!("{pod} does not run"))?).result().map(drop)
     }
 
     /// Stops the process of a pod, as if it hung.

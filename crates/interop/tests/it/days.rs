@@ -1,11 +1,12 @@
 //! Plays a few short operator days, if this machine allows network namespaces. `cargo xtask days` draws many more.
 
 use std::path::Path;
+use std::process::Command;
 
 use clap::ValueEnum as _;
-use quorate_interop::binary;
 use quorate_interop::days::{Action, Builds, Oracle, Outcome, Restrictions, Setting, draw, play, seed_of_commit};
 use quorate_interop::harness::{Topology, are_possible};
+use quorate_interop::{Ran, binary};
 
 fn outcome(day: &str, server: &Path, logs: &Path) -> Outcome {
     let builds = Builds { server: server.to_owned(), release: None, redis: None, valkey: None };
@@ -85,16 +86,12 @@ fn a_server_that_forgets_its_data_is_caught_and_leaves_a_script() {
         binary().display()
     );
     // Another program writes the file. A descriptor of this process could keep it busy in a child of another test.
-    let create = std::process::Command::new("sh")
-        .args(["-c", r#"printf %s "$1" > "$0" && chmod +x "$0""#])
-        .arg(&server)
-        .arg(script)
-        .status();
-    assert!(create.unwrap().success());
+    let create = r#"printf %s "$1" > "$0" && chmod +x "$0""#;
+    Ran::of(Command::new("sh").args(["-c", create]).arg(&server).arg(script)).must();
     let outcome = outcome("replication rdb restart-all:0", &server, &logs);
     assert!(outcome.findings.iter().any(|finding| finding.violation.oracle == Oracle::Loss), "{outcome:?}");
     assert!(outcome.commands.contains("signal TERM 2\n") && logs.join("host0.log").is_file(), "{outcome:?}");
-    assert!(std::process::Command::new("bash").arg("-n").arg(logs.join("day.sh")).status().unwrap().success());
+    Ran::of(Command::new("bash").arg("-n").arg(logs.join("day.sh"))).must();
 }
 
 #[test]
