@@ -77,7 +77,7 @@ fn follow(primary: &Server) -> Server {
 impl Options {
     pub fn run(self) -> Score {
         let judge = |outcome: Outcome| {
-            let is_good = are_equal(&outcome.digests) && outcome.flatness.is_flat();
+            let is_good = are_equal(&outcome.digests) && outcome.flatness.is_flat;
             Verdict { is_good, text: outcome.to_string(), result: () }
         };
         play_all(1, [(format!("seed {}", self.seed), ())], |()| Ok(judge(self.play()))).1

@@ -51,24 +51,11 @@ impl fmt::Display for Sample {
 /// at most 10 % plus its slack, which covers noise of the machine, and if it is within its absolute bound.
 #[derive(Debug)]
 pub struct FlatnessReport {
-    rows: Vec<Row>,
-}
-
-#[derive(Debug)]
-struct Row {
-    name: &'static str,
-    unit: &'static str,
-    second: f64,
-    last: f64,
-    slack: f64,
-    /// Absolute upper bound; `None` if there is none.
-    most: Option<f64>,
-}
-
-impl Row {
-    fn is_flat(&self) -> bool {
-        self.last <= self.second * 1.1 + self.slack && self.most.is_none_or(|most| self.last <= most)
-    }
+    /// A line for each figure.
+    lines: String,
+    pub(super) is_flat: bool,
+    /// Whether the used memory stayed below 105 % of `maxmemory` plus 1 MiB.
+    pub is_within_limit: bool,
 }
 
 impl FlatnessReport {
@@ -77,48 +64,30 @@ impl FlatnessReport {
         let quarter = (samples.len() / 4).max(1);
         let second = &samples[quarter.min(samples.len() - 1)..(2 * quarter).min(samples.len())];
         let last = &samples[samples.len() - quarter..];
-        let row = |name, unit, slack, most, of: &dyn Fn(&Sample) -> f64| Row {
-            name,
-            unit,
-            second: median(second.iter().map(of).collect()),
-            last: median(last.iter().map(of).collect()),
-            slack,
-            most,
+        let (mut lines, mut is_steady) = (String::new(), true);
+        // Returns the figure of the last quarter.
+        let mut compare = |name: &str, unit: &str, slack: f64, of: fn(&Sample) -> f64| {
+            let [second, last] = [second, last].map(|samples| median(samples.iter().map(of).collect()));
+            is_steady &= last <= second * 1.1 + slack;
+            lines += &format!("{name}: {second:.2} {unit} in the second quarter, {last:.2} {unit} in the last ");
+            lines += &format!("(limit: 10 % plus {slack} {unit} more)\n");
+            last
         };
+        let used = compare("used memory", "MiB", 1.0, |sample| mib(sample.used));
+        compare("resident memory", "MiB", 4.0, |sample| mib(sample.resident));
+        compare("resident memory of the replica", "MiB", 4.0, |sample| mib(sample.of_replica));
+        compare("median latency", "ms", 0.2, |sample| millis(sample.latency.median));
+        compare("99th percentile of latency", "ms", 2.0, |sample| millis(sample.latency.tail));
         // The server checks `maxmemory` between requests, so one request may exceed it.
         let most = mib(max_memory) * 1.05 + 1.0;
-        FlatnessReport {
-            rows: vec![
-                row("used memory", "MiB", 1.0, Some(most), &|sample| mib(sample.used)),
-                row("resident memory", "MiB", 4.0, None, &|sample| mib(sample.resident)),
-                row("resident memory of the replica", "MiB", 4.0, None, &|sample| mib(sample.of_replica)),
-                row("median latency", "ms", 0.2, None, &|sample| millis(sample.latency.median)),
-                row("99th percentile of latency", "ms", 2.0, None, &|sample| millis(sample.latency.tail)),
-            ],
-        }
-    }
-
-    pub(super) fn is_flat(&self) -> bool {
-        self.rows.iter().all(Row::is_flat)
-    }
-
-    /// Whether the used memory stayed below 105 % of `maxmemory` plus 1 MiB.
-    pub fn is_within_limit(&self) -> bool {
-        self.rows.iter().all(|row| row.most.is_none_or(|most| row.last <= most))
+        lines += &format!("used memory may be at most {most:.1} MiB\n");
+        FlatnessReport { lines, is_flat: is_steady && used <= most, is_within_limit: used <= most }
     }
 }
 
 impl fmt::Display for FlatnessReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for Row { name, unit, second, last, slack, most } in &self.rows {
-            let bound = most.map_or(String::new(), |most| format!(", at most {most:.1} {unit}"));
-            writeln!(
-                f,
-                "{name}: {second:.2} {unit} in the second quarter, {last:.2} {unit} in the last (limit: 10 % plus \
-                 {slack} {unit} more{bound})"
-            )?;
-        }
-        write!(f, "flat: {}", if self.is_flat() { "yes" } else { "NO" })
+        write!(f, "{}flat: {}", self.lines, if self.is_flat { "yes" } else { "NO" })
     }
 }
 
@@ -140,10 +109,10 @@ mod tests {
                 figures.iter().flat_map(|&(mib, micros)| std::iter::repeat_n(sample(mib, micros), 5)).collect();
             FlatnessReport::of(&samples, 100 << 20)
         };
-        assert!(run([(1, 9000), (100, 500), (90, 700), (102, 600)]).is_flat());
-        assert!(!run([(1, 500), (100, 500), (90, 500), (120, 500)]).is_flat(), "memory has grown");
-        assert!(!run([(1, 500), (100, 500), (90, 500), (100, 800)]).is_flat(), "the median has grown");
-        assert!(!run([(1, 500), (130, 500), (130, 500), (130, 500)]).is_within_limit());
+        assert!(run([(1, 9000), (100, 500), (90, 700), (102, 600)]).is_flat);
+        assert!(!run([(1, 500), (100, 500), (90, 500), (120, 500)]).is_flat, "memory has grown");
+        assert!(!run([(1, 500), (100, 500), (90, 500), (100, 800)]).is_flat, "the median has grown");
+        assert!(!run([(1, 500), (130, 500), (130, 500), (130, 500)]).is_within_limit);
         assert!(run([(1, 500), (100, 500), (90, 500), (100, 800)]).to_string().ends_with("flat: NO"));
     }
 }

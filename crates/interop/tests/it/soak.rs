@@ -10,5 +10,5 @@ fn after_a_day_in_ten_seconds_all_nodes_hold_the_same_within_their_limit() {
     }
     assert_eq!(outcome.digests.len(), 4);
     assert!(outcome.digests.iter().all(|digest| *digest == outcome.digests[0]), "{:?}", outcome.digests);
-    assert!(outcome.flatness.is_within_limit(), "{}", outcome.flatness);
+    assert!(outcome.flatness.is_within_limit, "{}", outcome.flatness);
 }
