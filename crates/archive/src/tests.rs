@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use quorate_config::{ClientAuthentication, Text, Tls};
-use quorate_tls::{Blocking, Contexts};
+use quorate_tls::{Connection, Contexts};
 
 use super::*;
 use crate::credentials::{Account, may_receive_token};
@@ -33,9 +33,8 @@ impl Mock {
             for (index, socket) in listener.incoming().flatten().take(1000).enumerate() {
                 let text = &answers[index.min(answers.len() - 1)];
                 let _ = match &tls {
-                    Some(tls) => {
-                        Blocking::over(tls.accept().unwrap(), socket, None).and_then(|it| answer(it, text, &sender))
-                    }
+                    Some(tls) => Connection::encrypted(socket, tls.accept().unwrap(), std::time::Duration::MAX)
+                        .and_then(|it| answer(it, text, &sender)),
                     None => answer(socket, text, &sender),
                 };
             }

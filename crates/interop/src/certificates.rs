@@ -118,7 +118,7 @@ impl Authority {
             settings.client_certificate = text(&format!("{name}.crt"));
             settings.client_key = text(&format!("{name}.key"));
         }
-        Outgoing::load(&settings).expect("the certificates are valid")
+        Outgoing::load(&settings, None).expect("the certificates are valid")
     }
 }
 

@@ -1,4 +1,4 @@
-//! Blocking connections, for threads that have no other work: encrypted ones, and those that may be plain.
+//! Blocking connections, for threads that have no other work.
 
 use std::fmt;
 use std::io::{self, ErrorKind, Read, Write};
@@ -9,55 +9,12 @@ use rustix::event::{PollFd, PollFlags, Timespec};
 
 use crate::{Outgoing, Stream};
 
-/// An encrypted connection with blocking reads and writes.
-pub struct Blocking {
-    socket: TcpStream,
-    stream: Stream,
-    timeout: Option<Duration>,
-}
-
-impl Blocking {
-    /// Performs the handshake over a connected socket. No wait takes longer than `timeout`; `None` is no limit.
-    ///
-    /// # Errors
-    /// If the handshake fails or takes too long.
-    pub fn connect(context: &Outgoing, socket: TcpStream, timeout: Option<Duration>) -> io::Result<Blocking> {
-        Blocking::over(context.connect().map_err(io::Error::other)?, socket, timeout)
-    }
-
-    /// As [`Blocking::connect`], over a stream that exists already.
-    ///
-    /// # Errors
-    /// As [`Blocking::connect`].
-    pub fn over(stream: Stream, socket: TcpStream, timeout: Option<Duration>) -> io::Result<Blocking> {
-        socket.set_nonblocking(true)?;
-        stream.shake_hands(&socket, timeout.unwrap_or(Duration::MAX))?;
-        Ok(Blocking { socket, stream, timeout })
-    }
-
-    /// Limits each further wait to `timeout`; `None` is no limit.
-    pub fn set_timeout(&mut self, timeout: Option<Duration>) {
-        self.timeout = timeout;
-    }
-
-    pub fn socket(&self) -> &TcpStream {
-        &self.socket
-    }
-
-    fn wait(&self, wanted: PollFlags) -> io::Result<()> {
-        let timeout = self.timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
-        match rustix::event::poll(&mut [PollFd::new(&self.socket, wanted)], timeout.as_ref()) {
-            Ok(0) => Err(ErrorKind::TimedOut.into()),
-            Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
-    }
-}
-
 /// A plain or encrypted connection with blocking reads and writes.
-pub enum Connection {
-    Plain(TcpStream),
-    Encrypted(Box<Blocking>),
+pub struct Connection {
+    /// With TLS it doesn't block, and this type waits for it.
+    socket: TcpStream,
+    tls: Option<Box<Stream>>,
+    timeout: Duration,
 }
 
 impl Connection {
@@ -67,12 +24,22 @@ impl Connection {
     /// # Errors
     /// If the handshake fails or takes too long.
     pub fn over(socket: TcpStream, context: Option<&Outgoing>, timeout: Duration) -> io::Result<Connection> {
-        let mut connection = match context {
-            None => Connection::Plain(socket),
-            Some(context) => Connection::Encrypted(Box::new(Blocking::connect(context, socket, Some(timeout))?)),
-        };
+        if let Some(context) = context {
+            return Connection::encrypted(socket, context.connect().map_err(io::Error::other)?, timeout);
+        }
+        let mut connection = Connection { socket, tls: None, timeout };
         connection.set_timeout(timeout)?;
         Ok(connection)
+    }
+
+    /// Performs the handshake of either end. No wait takes longer than `timeout`.
+    ///
+    /// # Errors
+    /// If the handshake fails or takes too long.
+    pub fn encrypted(socket: TcpStream, tls: Stream, timeout: Duration) -> io::Result<Connection> {
+        socket.set_nonblocking(true)?;
+        tls.shake_hands(&socket, timeout)?;
+        Ok(Connection { socket, tls: Some(Box::new(tls)), timeout })
     }
 
     /// Limits each further wait to `timeout`.
@@ -80,16 +47,12 @@ impl Connection {
     /// # Errors
     /// If `timeout` is zero and the connection is plain.
     pub fn set_timeout(&mut self, timeout: Duration) -> io::Result<()> {
-        match self {
-            Connection::Plain(socket) => {
-                socket.set_read_timeout(Some(timeout))?;
-                socket.set_write_timeout(Some(timeout))
-            }
-            Connection::Encrypted(blocking) => {
-                blocking.set_timeout(Some(timeout));
-                Ok(())
-            }
+        if self.tls.is_none() {
+            self.socket.set_read_timeout(Some(timeout))?;
+            self.socket.set_write_timeout(Some(timeout))?;
         }
+        self.timeout = timeout;
+        Ok(())
     }
 
     /// Reads the bytes that are there or arrive within `timeout`; `None` if there are none.
@@ -97,21 +60,19 @@ impl Connection {
     /// # Errors
     /// If the connection is broken.
     pub fn read_within(&mut self, buffer: &mut [u8], timeout: Duration) -> io::Result<Option<usize>> {
-        let timeout = Timespec::try_from(timeout).ok();
-        if let Connection::Encrypted(blocking) = self {
-            match blocking.stream.read(&blocking.socket, buffer) {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                other => return other.map(Some),
-            }
+        if self.tls.is_some()
+            && let Some(count) = self.read_present(buffer)?
+        {
+            return Ok(Some(count));
         }
-        let ready = rustix::event::poll(&mut [PollFd::new(self.socket(), PollFlags::IN)], timeout.as_ref());
-        if !ready.is_ok_and(|ready| ready > 0) {
-            return Ok(None);
-        }
-        let read = match self {
-            Connection::Plain(socket) => socket.read(buffer),
-            // The bytes that have arrived need not contain data for the caller.
-            Connection::Encrypted(blocking) => blocking.stream.read(&blocking.socket, buffer),
+        if self.is_ready(PollFlags::IN, timeout) == Ok(true) { self.read_present(buffer) } else { Ok(None) }
+    }
+
+    /// With TLS, the bytes that have arrived need not contain data for the caller.
+    fn read_present(&mut self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
+        let read = match &self.tls {
+            None => self.socket.read(buffer),
+            Some(tls) => tls.read(&self.socket, buffer),
         };
         match read {
             Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(None),
@@ -119,28 +80,41 @@ impl Connection {
         }
     }
 
-    pub fn socket(&self) -> &TcpStream {
-        match self {
-            Connection::Plain(socket) => socket,
-            Connection::Encrypted(blocking) => &blocking.socket,
+    fn is_ready(&self, wanted: PollFlags, within: Duration) -> rustix::io::Result<bool> {
+        let timeout = Timespec::try_from(within).ok();
+        Ok(rustix::event::poll(&mut [PollFd::new(&self.socket, wanted)], timeout.as_ref())? > 0)
+    }
+
+    /// Repeats an attempt that would block whenever the socket is ready.
+    fn until_done(&self, wanted: PollFlags, mut attempt: impl FnMut() -> io::Result<usize>) -> io::Result<usize> {
+        loop {
+            match attempt() {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                other => return other,
+            }
+            match self.is_ready(wanted, self.timeout) {
+                Ok(false) => return Err(ErrorKind::TimedOut.into()),
+                Ok(true) | Err(rustix::io::Errno::INTR) => {}
+                Err(error) => return Err(error.into()),
+            }
         }
     }
 }
 
 impl Read for Connection {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        match self {
-            Connection::Plain(socket) => socket.read(buffer),
-            Connection::Encrypted(blocking) => blocking.read(buffer),
+        match &self.tls {
+            None => self.socket.read(buffer),
+            Some(tls) => self.until_done(PollFlags::IN, || tls.read(&self.socket, buffer)),
         }
     }
 }
 
 impl Write for Connection {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match self {
-            Connection::Plain(socket) => socket.write(bytes),
-            Connection::Encrypted(blocking) => blocking.write(bytes),
+        match &self.tls {
+            None => self.socket.write(bytes),
+            Some(tls) => self.until_done(PollFlags::OUT, || tls.write(&self.socket, bytes)),
         }
     }
 
@@ -151,38 +125,14 @@ impl Write for Connection {
 
 impl fmt::Debug for Connection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.socket().fmt(f)
+        self.socket.fmt(f)
     }
 }
 
-impl Read for Blocking {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        loop {
-            match self.stream.read(&self.socket, buffer) {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => self.wait(PollFlags::IN)?,
-                other => return other,
-            }
-        }
-    }
-}
-
-impl Write for Blocking {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        loop {
-            match self.stream.write(&self.socket, bytes) {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => self.wait(PollFlags::OUT)?,
-                other => return other,
-            }
-        }
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl Drop for Blocking {
+impl Drop for Connection {
     fn drop(&mut self) {
-        self.stream.say_goodbye(&self.socket);
+        if let Some(tls) = &self.tls {
+            tls.say_goodbye(&self.socket);
+        }
     }
 }

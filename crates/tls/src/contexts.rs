@@ -40,7 +40,7 @@ pub enum Error {
     #[error("{path}: {1}", path = .0.display())]
     Unreadable(PathBuf, std::io::Error),
     #[error("{path} is no valid PEM file: {1}", path = .0.display())]
-    NotPem(PathBuf, String),
+    NotPem(PathBuf, rustls::pki_types::pem::Error),
     #[error("{} contains no certificate", .0.display())]
     NoCertificate(PathBuf),
     #[error("{} contains no private key", .0.display())]
@@ -68,12 +68,6 @@ pub enum Error {
     /// Each setting is valid, but the library refuses their combination.
     #[error(transparent)]
     Library(#[from] rustls::Error),
-}
-
-impl Error {
-    pub(crate) fn not_pem(path: &Path, error: &rustls::pki_types::pem::Error) -> Error {
-        Error::NotPem(path.to_owned(), error.to_string())
-    }
 }
 
 /// The settings for incoming and outgoing connections.
@@ -104,17 +98,19 @@ impl Contexts {
         let provider = provider(settings)?;
         let own = identity(&provider, certificate.as_path(), key.as_path(), settings.key_password.as_ref())?;
         let theirs = client_identity(settings, &provider)?.unwrap_or_else(|| Arc::clone(&own));
-        let authorities = files::store(&authorities(settings)?)?;
+        let authorities = files::store(&files::authorities(settings)?)?;
         let judges = settings.client_authentication != ClientAuthentication::No;
         if authorities.is_empty() && (judges || settings.cluster || settings.replication) {
             return Err(Error::NoAuthorities);
         }
         let (provider, authorities) = (Arc::new(provider), Arc::new(authorities));
         let versions = versions(settings)?;
+        let algorithms = provider.signature_verification_algorithms;
+        let verifier = Chain { authorities: Arc::clone(&authorities), checks_name: false, algorithms };
         Ok(Contexts {
             expires_at: own.cert.first().and_then(|certificate| crate::expiry::not_after(certificate)),
             incoming: Arc::new(incoming(settings, &provider, &versions, &authorities, own)?),
-            outgoing: Outgoing::of(&provider, &versions, Trust::in_any_name(authorities), Some(theirs))?,
+            outgoing: Outgoing::of(&provider, &versions, verifier, Some(theirs))?,
         })
     }
 
@@ -133,46 +129,32 @@ impl Contexts {
 
 impl Outgoing {
     /// Reads the files that the directives name for a client: the trusted CAs, and the client's certificate if it has
-    /// one.
-    ///
-    /// # Errors
-    /// As [`Contexts::load`].
-    pub fn load(settings: &Tls) -> Result<Outgoing, Error> {
-        let provider = provider(settings)?;
-        let own = client_identity(settings, &provider)?;
-        let authorities = files::store(&authorities(settings)?)?;
-        if authorities.is_empty() {
-            return Err(Error::NoAuthorities);
-        }
-        Outgoing::of(&Arc::new(provider), &versions(settings)?, Trust::in_any_name(Arc::new(authorities)), own)
-    }
-
-    /// As [`Outgoing::load`], for a command that a user runs. If the directives name no CA, it trusts those of the
-    /// system. They sign certificates for everybody, so `name` must then be in the server's certificate.
+    /// one. If the directives name no CA, it trusts those of the system. They sign certificates for everybody, so `name`
+    /// must then be in the server's certificate.
     ///
     /// # Errors
     /// If a file is invalid, or no CA is trusted.
-    pub(crate) fn load_for_command(settings: &Tls, name: Option<ServerName<'static>>) -> Result<Outgoing, Error> {
+    pub fn load(settings: &Tls, name: Option<ServerName<'static>>) -> Result<Outgoing, Error> {
         let provider = provider(settings)?;
         let own = client_identity(settings, &provider)?;
-        let named = authorities(settings)?;
+        let named = files::authorities(settings)?;
         let trusts_system = named.is_empty();
         let authorities = if trusts_system { files::store_of_the_system() } else { files::store(&named)? };
         if authorities.is_empty() {
             return Err(Error::NobodyTrusted);
         }
-        let trust = Trust { authorities: Arc::new(authorities), checks_name: trusts_system && name.is_some() };
-        let outgoing = Outgoing::of(&Arc::new(provider), &versions(settings)?, trust, own)?;
+        let (authorities, algorithms) = (Arc::new(authorities), provider.signature_verification_algorithms);
+        let verifier = Chain { authorities, checks_name: trusts_system && name.is_some(), algorithms };
+        let outgoing = Outgoing::of(&Arc::new(provider), &versions(settings)?, verifier, own)?;
         Ok(Outgoing { name, ..outgoing })
     }
 
     fn of(
         provider: &Arc<CryptoProvider>,
         versions: &[&'static SupportedProtocolVersion],
-        trust: Trust,
+        verifier: Chain,
         own: Option<Arc<CertifiedKey>>,
     ) -> Result<Outgoing, Error> {
-        let verifier = Chain { trust, algorithms: provider.signature_verification_algorithms };
         let builder = ClientConfig::builder_with_provider(Arc::clone(provider))
             .with_protocol_versions(versions)?
             .dangerous()
@@ -216,7 +198,7 @@ impl Web {
     /// # Errors
     /// If a file is invalid, no CA is trusted, or no cipher suite is left.
     pub fn load(settings: &Tls) -> Result<Web, Error> {
-        let mut authorities = authorities(settings)?;
+        let mut authorities = files::authorities(settings)?;
         authorities.extend(files::authorities_of_the_system());
         if authorities.is_empty() {
             return Err(Error::NobodyTrusted);
@@ -228,11 +210,6 @@ impl Web {
         ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&versions)?;
         Ok(Web { provider, authorities })
     }
-}
-
-/// The certificates of the CAs that the directives name.
-fn authorities(settings: &Tls) -> Result<Vec<CertificateDer<'static>>, Error> {
-    files::authorities(settings.authorities.as_ref(), settings.authorities_directory.as_ref())
 }
 
 /// The certificate for outgoing connections; `None` if they have no separate one.
@@ -293,14 +270,11 @@ fn incoming(
     let builder = ServerConfig::builder_with_provider(Arc::clone(provider)).with_protocol_versions(versions)?;
     let verifier = || WebPkiClientVerifier::builder_with_provider(Arc::clone(authorities), Arc::clone(provider));
     let verifier = match settings.client_authentication {
-        ClientAuthentication::No => None,
-        ClientAuthentication::Required => Some(verifier().build()),
-        ClientAuthentication::Optional => Some(verifier().allow_unauthenticated().build()),
+        ClientAuthentication::No => Ok(WebPkiClientVerifier::no_client_auth()),
+        ClientAuthentication::Required => verifier().build(),
+        ClientAuthentication::Optional => verifier().allow_unauthenticated().build(),
     };
-    let builder = match verifier {
-        None => builder.with_no_client_auth(),
-        Some(verifier) => builder.with_client_cert_verifier(verifier.map_err(|_| Error::NoAuthorities)?),
-    };
+    let builder = builder.with_client_cert_verifier(verifier.map_err(|_| Error::NoAuthorities)?);
     let mut context = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
     context.ignore_client_order = settings.prefer_server_ciphers;
     if settings.session_caching {
@@ -312,26 +286,13 @@ fn incoming(
     Ok(context)
 }
 
-/// The certificates of servers that a client accepts.
-#[derive(Debug)]
-struct Trust {
-    authorities: Arc<RootCertStore>,
-    /// Whether the certificate must contain the server's name.
-    checks_name: bool,
-}
-
-impl Trust {
-    /// Accepts every certificate that one of these CAs has signed. This is Redis' rule, because nodes are known by
-    /// addresses that change, and a deployment has its own CA.
-    fn in_any_name(authorities: Arc<RootCertStore>) -> Trust {
-        Trust { authorities, checks_name: false }
-    }
-}
-
 /// Verifies the chain from a server's certificate to a trusted CA.
 #[derive(Debug)]
 struct Chain {
-    trust: Trust,
+    authorities: Arc<RootCertStore>,
+    /// Whether the certificate must contain the server's name. Redis accepts every certificate that a trusted CA has
+    /// signed, because nodes are known by addresses that change, and a deployment has its own CA.
+    checks_name: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -345,9 +306,9 @@ impl ServerCertVerifier for Chain {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let certificate = ParsedCertificate::try_from(end_entity)?;
-        let (authorities, algorithms) = (&self.trust.authorities, self.algorithms.all);
+        let (authorities, algorithms) = (&self.authorities, self.algorithms.all);
         verify_server_cert_signed_by_trust_anchor(&certificate, authorities, intermediates, now, algorithms)?;
-        if self.trust.checks_name {
+        if self.checks_name {
             verify_server_name(&certificate, name)?;
         }
         Ok(ServerCertVerified::assertion())

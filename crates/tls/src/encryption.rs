@@ -49,7 +49,7 @@ impl Encryption {
             client_key: text(&self.key),
             ..Tls::default()
         };
-        match Outgoing::load_for_command(&settings, self.sni.clone()) {
+        match Outgoing::load(&settings, self.sni.clone()) {
             Err(Error::NobodyTrusted) => Err(Error::Unset("--cacert or --cacertdir")),
             other => other.map(Some),
         }

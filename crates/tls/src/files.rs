@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_config::{Secret, Text};
+use quorate_config::{Secret, Tls};
 use rustls::RootCertStore;
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -18,7 +18,9 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
 
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let bytes = read(path)?;
-    CertificateDer::pem_slice_iter(&bytes).collect::<Result<_, _>>().map_err(|error| Error::not_pem(path, &error))
+    CertificateDer::pem_slice_iter(&bytes)
+        .collect::<Result<_, _>>()
+        .map_err(|error| Error::NotPem(path.to_owned(), error))
 }
 
 /// The PEM label of an encrypted key.
@@ -37,31 +39,29 @@ pub(crate) fn key(path: &Path, password: Option<&Secret>) -> Result<PrivateKeyDe
     match PrivateKeyDer::from_pem_slice(&bytes) {
         Ok(key) => Ok(key),
         Err(pem::Error::NoItemsFound) => Err(Error::NoKey(path.to_owned())),
-        Err(error) => Err(Error::not_pem(path, &error)),
+        Err(error) => Err(Error::NotPem(path.to_owned(), error)),
     }
 }
 
 fn decrypted(path: &Path, bytes: &[u8], password: &Secret) -> Result<PrivateKeyDer<'static>, Error> {
     // The library knows only the label of plain keys. The text between the labels has the same form.
     let plain = String::from_utf8_lossy(bytes).replace(ENCRYPTED, "PRIVATE KEY");
-    let der = PrivatePkcs8KeyDer::from_pem_slice(plain.as_bytes()).map_err(|error| Error::not_pem(path, &error))?;
+    let der =
+        PrivatePkcs8KeyDer::from_pem_slice(plain.as_bytes()).map_err(|error| Error::NotPem(path.to_owned(), error))?;
     let key = encrypted_key::decrypt(der.secret_pkcs8_der(), password.reveal());
     let key = key.ok_or_else(|| Error::EncryptedKey(path.to_owned()))?;
     Ok(PrivatePkcs8KeyDer::from(key).into())
 }
 
 /// The certificates of the trusted CAs: those of a file, and those of every file in a directory.
-pub(crate) fn authorities(
-    file: Option<&Text>,
-    directory: Option<&Text>,
-) -> Result<Vec<CertificateDer<'static>>, Error> {
+pub(crate) fn authorities(settings: &Tls) -> Result<Vec<CertificateDer<'static>>, Error> {
     let mut found = Vec::new();
-    if let Some(file) = file {
+    if let Some(file) = &settings.authorities {
         let path = file.as_path();
         found = certificates(path)?;
         store(&found).map_err(|error| Error::Certificate(path.to_owned(), error))?;
     }
-    if let Some(directory) = directory {
+    if let Some(directory) = &settings.authorities_directory {
         for path in files_of(directory.as_path())? {
             // A directory made for OpenSSL holds each certificate under two names, and perhaps other files. These are
             // ignored.

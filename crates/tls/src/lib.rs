@@ -21,7 +21,7 @@ mod suites;
 #[cfg(test)]
 mod tests;
 
-pub use blocking::{Blocking, Connection};
+pub use blocking::Connection;
 pub use contexts::{Contexts, Error, Outgoing, Web};
 pub use encryption::Encryption;
 pub use stream::Stream;

@@ -9,42 +9,18 @@ use rustls::{CipherSuite, ProtocolVersion, SupportedCipherSuite};
 
 use crate::contexts::Error;
 
-/// The suites of TLS 1.2 with their OpenSSL names, and the groups that contain them.
-const OLDER: [(CipherSuite, &str, &[&str]); 6] = [
-    (
-        CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
-        "ECDHE-ECDSA-AES256-GCM-SHA384",
-        &["ECDSA", "AES", "AESGCM", "AES256"],
-    ),
-    (
-        CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
-        "ECDHE-ECDSA-AES128-GCM-SHA256",
-        &["ECDSA", "AES", "AESGCM", "AES128"],
-    ),
-    (
-        CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
-        "ECDHE-ECDSA-CHACHA20-POLY1305",
-        &["ECDSA", "CHACHA20"],
-    ),
-    (
-        CipherSuite::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
-        "ECDHE-RSA-AES256-GCM-SHA384",
-        &["RSA", "aRSA", "AES", "AESGCM", "AES256"],
-    ),
-    (
-        CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
-        "ECDHE-RSA-AES128-GCM-SHA256",
-        &["RSA", "aRSA", "AES", "AESGCM", "AES128"],
-    ),
-    (
-        CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
-        "ECDHE-RSA-CHACHA20-POLY1305",
-        &["RSA", "aRSA", "CHACHA20"],
-    ),
+/// The suites of TLS 1.2 with their OpenSSL names.
+const OLDER: [(CipherSuite, &str); 6] = [
+    (CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384, "ECDHE-ECDSA-AES256-GCM-SHA384"),
+    (CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, "ECDHE-ECDSA-AES128-GCM-SHA256"),
+    (CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256, "ECDHE-ECDSA-CHACHA20-POLY1305"),
+    (CipherSuite::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384, "ECDHE-RSA-AES256-GCM-SHA384"),
+    (CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256, "ECDHE-RSA-AES128-GCM-SHA256"),
+    (CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256, "ECDHE-RSA-CHACHA20-POLY1305"),
 ];
 
 /// The groups that contain all of our suites.
-const EVERY: [&str; 7] = ["ALL", "DEFAULT", "HIGH", "COMPLEMENTOFDEFAULT", "ECDHE", "EECDH", "AEAD"];
+const EVERY: [&str; 8] = ["ALL", "DEFAULT", "HIGH", "COMPLEMENTOFDEFAULT", "ECDHE", "EECDH", "AEAD", "TLSv1.2"];
 
 /// The suites of `provider` that the two directives select, in the order of the directives.
 pub(crate) fn chosen(
@@ -99,11 +75,8 @@ fn older_of(all: &[SupportedCipherSuite], list: &str) -> Result<Vec<SupportedCip
         let meant: Vec<SupportedCipherSuite> = all.iter().filter(|suite| is_meant(suite, word)).copied().collect();
         match sign {
             b'!' | b'-' => chosen.retain(|suite| !meant.contains(suite)),
-            b'+' => {
-                let (moved, kept) = chosen.into_iter().partition(|suite| meant.contains(suite));
-                chosen = kept;
-                chosen.extend::<Vec<_>>(moved);
-            }
+            // The sort is stable, and moves them to the end.
+            b'+' => chosen.sort_by_key(|suite| meant.contains(suite)),
             _ => {
                 let fresh = meant.iter().filter(|suite| !chosen.contains(suite) && !banned.contains(suite));
                 let fresh: Vec<_> = fresh.copied().collect();
@@ -119,9 +92,14 @@ fn older_of(all: &[SupportedCipherSuite], list: &str) -> Result<Vec<SupportedCip
 
 /// Whether a word of a list selects a suite. The word may join several groups with `+`.
 fn is_meant(suite: &SupportedCipherSuite, word: &str) -> bool {
-    let Some((_, name, kinds)) = OLDER.iter().find(|(id, ..)| *id == suite.suite()) else { return false };
-    let is_of_kind = |kind: &str| EVERY.contains(&kind) || kinds.contains(&kind) || kind == "TLSv1.2";
-    word == *name || word == format!("{:?}", suite.suite()) || word.split('+').all(is_of_kind)
+    let Some((_, name)) = OLDER.iter().find(|(id, ..)| *id == suite.suite()) else { return false };
+    let is_in = |group: &str| match group {
+        "ECDSA" | "RSA" | "AES" | "AES128" | "AES256" | "CHACHA20" => name.contains(group),
+        "aRSA" => name.contains("RSA"),
+        "AESGCM" => name.contains("GCM"),
+        _ => EVERY.contains(&group),
+    };
+    word == *name || word == format!("{:?}", suite.suite()) || word.split('+').all(is_in)
 }
 
 fn words(list: &str) -> impl Iterator<Item = &str> {

@@ -19,6 +19,7 @@ struct Authority {
 }
 
 impl Authority {
+    /// It has issued the certificate `node`.
     fn new() -> Authority {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -26,7 +27,9 @@ impl Authority {
         let key = KeyPair::generate().unwrap();
         let place = tempfile::tempdir().unwrap();
         std::fs::write(place.path().join("ca.crt"), params.self_signed(&key).unwrap().pem()).unwrap();
-        Authority { issuer: Issuer::new(params, key), place }
+        let authority = Authority { issuer: Issuer::new(params, key), place };
+        authority.issue("node");
+        authority
     }
 
     /// Issues a certificate for `name`, as files `name.crt` and `name.key`.
@@ -43,13 +46,13 @@ impl Authority {
         self.place.path().join(name)
     }
 
-    /// Directives for a server with the certificate of that name.
-    fn settings(&self, name: &str, more: &str) -> Tls {
+    /// Directives for a server with the certificate `node`.
+    fn settings(&self, more: &str) -> Tls {
         let path = |file: &str| self.file(file).display().to_string();
         settings(&format!(
             "tls-cert-file {}\ntls-key-file {}\ntls-client-cert-file {0}\ntls-client-key-file {1}\ntls-ca-cert-file {}\n{more}",
-            path(&format!("{name}.crt")),
-            path(&format!("{name}.key")),
+            path("node.crt"),
+            path("node.key"),
             path("ca.crt"),
         ))
     }
@@ -67,26 +70,21 @@ fn pair() -> (UnixStream, UnixStream) {
 }
 
 /// Performs the handshake and returns the first error of either end.
-fn meet(server: (&Stream, &UnixStream), client: (&Stream, &UnixStream)) -> std::io::Result<()> {
+fn met(server: &Contexts, client: &Outgoing) -> std::io::Result<[(Stream, UnixStream); 2]> {
+    let (near, far) = pair();
+    let (server, client) = (server.accept().unwrap(), client.connect().unwrap());
     let mut errors = Vec::new();
     for _ in 0..20 {
-        for (stream, socket) in [client, server] {
+        for (stream, socket) in [(&client, &far), (&server, &near)] {
             stream.advance(socket)?;
             match stream.read(socket, &mut [0; 16]) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 Err(error) => errors.push(error),
-                Ok(0) => {}
-                Ok(count) => panic!("{count} bytes from nowhere"),
+                Ok(count) => assert_eq!(count, 0, "bytes from nowhere"),
             }
         }
     }
-    errors.into_iter().next().map_or(Ok(()), Err)
-}
-
-fn met(server: &Contexts, client: &Outgoing) -> std::io::Result<[(Stream, UnixStream); 2]> {
-    let (near, far) = pair();
-    let (server, client) = (server.accept().unwrap(), client.connect().unwrap());
-    meet((&server, &near), (&client, &far))?;
+    errors.into_iter().next().map_or(Ok(()), Err)?;
     assert!(server.is_established() && client.is_established());
     Ok([(server, near), (client, far)])
 }
@@ -94,9 +92,8 @@ fn met(server: &Contexts, client: &Outgoing) -> std::io::Result<[(Stream, UnixSt
 #[test]
 fn what_is_written_arrives_however_little_the_socket_takes_at_once() {
     let authority = Authority::new();
-    authority.issue("node");
     for protocols in ["TLSv1.2", "TLSv1.3"] {
-        let contexts = Contexts::load(&authority.settings("node", &format!("tls-protocols {protocols}"))).unwrap();
+        let contexts = Contexts::load(&authority.settings(&format!("tls-protocols {protocols}"))).unwrap();
         let [(server, near), (client, far)] = met(&contexts, contexts.outgoing()).unwrap();
         let sent: Vec<u8> = (0..5_000_000_u32).map(|number| (number.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
         let (mut written, mut arrived, mut blocked) = (0, Vec::new(), 0);
@@ -128,9 +125,7 @@ fn what_is_written_arrives_however_little_the_socket_takes_at_once() {
 
 #[test]
 fn a_read_that_does_not_fill_the_room_has_emptied_the_socket() {
-    let authority = Authority::new();
-    authority.issue("node");
-    let contexts = Contexts::load(&authority.settings("node", "")).unwrap();
+    let contexts = Contexts::load(&Authority::new().settings("")).unwrap();
     let [(server, near), (client, far)] = met(&contexts, contexts.outgoing()).unwrap();
     for _ in 0..9 {
         assert_eq!(client.write(&far, &[7; 5000]).unwrap(), 5000);
@@ -147,9 +142,7 @@ fn a_read_that_does_not_fill_the_room_has_emptied_the_socket() {
 
 #[test]
 fn an_end_that_comes_with_data_leaves_the_socket_readable() {
-    let authority = Authority::new();
-    authority.issue("node");
-    let contexts = Contexts::load(&authority.settings("node", "")).unwrap();
+    let contexts = Contexts::load(&Authority::new().settings("")).unwrap();
     let [(server, near), (client, far)] = met(&contexts, contexts.outgoing()).unwrap();
     assert_eq!(client.write(&far, b"last").unwrap(), 4);
     client.say_goodbye(&far);
@@ -163,35 +156,25 @@ fn an_end_that_comes_with_data_leaves_the_socket_readable() {
 #[test]
 fn who_has_no_certificate_that_is_vouched_for_is_refused_unless_none_is_asked_for() {
     let (authority, stranger) = (Authority::new(), Authority::new());
-    authority.issue("node");
-    stranger.issue("node");
-    let anonymous = {
-        let mut settings = authority.settings("node", "");
-        (settings.client_certificate, settings.client_key) = (None, None);
-        Outgoing::load(&settings).unwrap()
-    };
-    let known = Outgoing::load(&authority.settings("node", "")).unwrap();
-    let unknown = {
-        let mut settings = stranger.settings("node", "");
-        settings.authorities = authority.settings("node", "").authorities;
-        Outgoing::load(&settings).unwrap()
-    };
+    let client = |settings: Tls| Outgoing::load(&settings, None).unwrap();
+    let anonymous = client(Tls { client_certificate: None, client_key: None, ..authority.settings("") });
+    let known = client(authority.settings(""));
+    let unknown = client(Tls { authorities: authority.settings("").authorities, ..stranger.settings("") });
     for (word, accepts) in [("yes", [true, false, false]), ("optional", [true, true, false]), ("no", [true; 3])] {
-        let server = Contexts::load(&authority.settings("node", &format!("tls-auth-clients {word}"))).unwrap();
+        let server = Contexts::load(&authority.settings(&format!("tls-auth-clients {word}"))).unwrap();
         for (client, accepts) in [&known, &anonymous, &unknown].into_iter().zip(accepts) {
             assert_eq!(met(&server, client).is_ok(), accepts, "{word}");
         }
     }
-    let distrustful = Outgoing::load(&stranger.settings("node", "")).unwrap();
-    let server = Contexts::load(&authority.settings("node", "tls-auth-clients no")).unwrap();
+    let distrustful = client(stranger.settings(""));
+    let server = Contexts::load(&authority.settings("tls-auth-clients no")).unwrap();
     assert!(met(&server, &distrustful).is_err(), "the client trusts another CA");
 }
 
 #[test]
 fn a_client_sends_the_first_name_that_it_is_given_and_no_address() {
     let authority = Authority::new();
-    authority.issue("node");
-    let unnamed = Outgoing::load(&authority.settings("node", "")).unwrap();
+    let unnamed = Outgoing::load(&authority.settings(""), None).unwrap();
     let hello = |outgoing: &Outgoing| {
         let (mut near, far) = pair();
         outgoing.connect().unwrap().advance(&far).unwrap();
@@ -211,9 +194,7 @@ fn a_client_sends_the_first_name_that_it_is_given_and_no_address() {
 
 #[test]
 fn what_is_not_tls_is_refused_and_the_error_stays() {
-    let authority = Authority::new();
-    authority.issue("node");
-    let contexts = Contexts::load(&authority.settings("node", "")).unwrap();
+    let contexts = Contexts::load(&Authority::new().settings("")).unwrap();
     let mut record = vec![0x16, 3, 1, 0xff, 0xff];
     record.resize(1000, 0x41);
     let hello = [0x16, 3, 1, 0, 4, 1, 0xff, 0xff, 0xff];
@@ -240,7 +221,6 @@ fn what_is_not_tls_is_refused_and_the_error_stays() {
 #[test]
 fn what_cant_be_read_or_obeyed_is_an_error_that_names_it() {
     let authority = Authority::new();
-    authority.issue("node");
     authority.issue("other");
     let place = |name: &str| authority.file(name);
     std::fs::write(place("empty.crt"), "").unwrap();
@@ -250,7 +230,7 @@ fn what_cant_be_read_or_obeyed_is_an_error_that_names_it() {
     )
     .unwrap();
     let why = |change: &dyn Fn(&mut Tls)| {
-        let mut settings = authority.settings("node", "");
+        let mut settings = authority.settings("");
         change(&mut settings);
         Contexts::load(&settings).map(|_| ()).unwrap_err().to_string()
     };
@@ -277,12 +257,11 @@ fn what_cant_be_read_or_obeyed_is_an_error_that_names_it() {
 #[test]
 fn a_directory_of_authorities_may_hold_other_things_too() {
     let (authority, other) = (Authority::new(), Authority::new());
-    authority.issue("node");
     let directory = tempfile::tempdir().unwrap();
     std::fs::copy(authority.file("ca.crt"), directory.path().join("0a1b2c3d.0")).unwrap();
     std::fs::copy(other.file("ca.crt"), directory.path().join("other.pem")).unwrap();
     std::fs::write(directory.path().join("README"), "Not a certificate.").unwrap();
-    let mut settings = authority.settings("node", "");
+    let mut settings = authority.settings("");
     settings.authorities = None;
     settings.authorities_directory = Some(directory.path().to_str().unwrap().into());
     let contexts = Contexts::load(&settings).unwrap();

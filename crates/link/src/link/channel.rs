@@ -9,7 +9,7 @@ use std::net::TcpStream;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use aws_lc_rs::hmac;
 use quorate_stdx::codec::Wire;
-use quorate_tls::{Blocking, Connection, Contexts, Outgoing};
+use quorate_tls::{Connection, Contexts, Outgoing};
 use quorate_topology::Address;
 
 use super::message::{Message, Order};
@@ -80,9 +80,7 @@ impl Security {
     pub(super) fn accept(&self, socket: TcpStream) -> Result<Channel> {
         socket.set_nodelay(true)?;
         let connection = match &self.incoming {
-            Some(contexts) => {
-                Connection::Encrypted(Box::new(Blocking::over(contexts.accept()?, socket, Some(SILENCE))?))
-            }
+            Some(contexts) => Connection::encrypted(socket, contexts.accept()?, SILENCE)?,
             None => Connection::over(socket, None, SILENCE)?,
         };
         let mut channel = self.greet(connection, false)?;

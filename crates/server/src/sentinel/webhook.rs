@@ -154,7 +154,7 @@ mod tests {
     use std::net::{SocketAddr, TcpListener};
 
     use quorate_config::{ClientAuthentication, Text};
-    use quorate_tls::{Blocking, Contexts};
+    use quorate_tls::{Connection, Contexts};
 
     fn event(text: &str) -> Event {
         Event { level: Level::Warning, name: "+sdown", text: text.to_owned(), primary: Some("m".to_owned()) }
@@ -244,7 +244,7 @@ mod tests {
         let server = std::thread::spawn(move || {
             let take = || {
                 let (socket, _) = listener.accept()?;
-                let mut stream = Blocking::over(contexts.accept().unwrap(), socket, Some(STEP_TIMEOUT * 10))?;
+                let mut stream = Connection::encrypted(socket, contexts.accept().unwrap(), STEP_TIMEOUT * 10)?;
                 answer(&mut stream, "204 Yes")
             };
             [take(), take()]
