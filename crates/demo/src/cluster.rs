@@ -133,10 +133,11 @@ impl Story {
             self.nodes.push(node);
         }
         let [seventh, eighth] = [6, 7].map(|index: usize| self.nodes[index].port());
+        let [primary, replica] = [6, 7].map(|index: usize| self.nodes[index].address().to_string());
         self.screen.event(format!("a seventh node, on port {seventh}, joins: quorate cluster add-node"));
         self.pauses();
         let begun = Instant::now();
-        manage("add-node", &[&at(seventh), &known, "--yes"], || interrupt::check().and_then(|()| self.show_state()))?;
+        add_node(&[&primary, &known, "--yes"], || interrupt::check().and_then(|()| self.show_state()))?;
         let after = begun.elapsed().as_millis();
         self.routes.refresh()?;
         let (count, pauses) = (self.routes.count(seventh), self.pauses());
@@ -144,7 +145,7 @@ impl Story {
         self.screen
             .event(format!("it owns {count} slots after {after} ms; the longest pause of a client was {longest} ms"));
         ensure!(count > 0, "no slot has moved to the new node");
-        manage("add-node", &[&at(eighth), &known, "--replica-of", &at(seventh), "--yes"], interrupt::check)?;
+        add_node(&[&replica, &known, "--replica-of", &primary, "--yes"], interrupt::check)?;
         until("the eighth node is in sync", || Ok(self.nodes[7].info()?.is_linked().then_some(())))?;
         self.screen.event(format!("an eighth node, on port {eighth}, follows it and is in sync"));
         Ok(())
@@ -161,14 +162,10 @@ impl Story {
     }
 }
 
-fn at(port: u16) -> String {
-    format!("127.0.0.1:{port}")
-}
-
-/// Runs `quorate cluster`, and calls `meanwhile` until it ends.
-fn manage(what: &str, words: &[&str], mut meanwhile: impl FnMut() -> Result<()>) -> Result<()> {
+/// Runs `quorate cluster add-node`, and calls `meanwhile` until it ends.
+fn add_node(words: &[&str], mut meanwhile: impl FnMut() -> Result<()>) -> Result<()> {
     let mut command = Command::new(std::env::current_exe().context("can't find the program file of this process")?);
-    command.args(["cluster", what]).args(words).stdin(Stdio::null());
+    command.args(["cluster", "add-node"]).args(words).stdin(Stdio::null());
     // The output is short enough for the pipes to hold it until the process has ended.
     let mut child =
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().context("can't run quorate cluster")?;
@@ -187,6 +184,6 @@ fn manage(what: &str, words: &[&str], mut meanwhile: impl FnMut() -> Result<()>)
     }
     let output = child.wait_with_output()?;
     let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    ensure!(output.status.success(), "quorate cluster {what} {}: {}\n{said}", words.join(" "), output.status);
+    ensure!(output.status.success(), "quorate cluster add-node {}: {}\n{said}", words.join(" "), output.status);
     Ok(())
 }

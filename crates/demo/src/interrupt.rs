@@ -1,7 +1,7 @@
 //! Lets Ctrl-C end a demonstration and its servers at any point, even while it waits.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -11,20 +11,19 @@ pub(crate) const STEP_LIMIT: Duration = Duration::from_secs(60);
 /// The delay between two probes. The times in the timeline are as exact as this.
 pub(crate) const PROBE_PAUSE: Duration = Duration::from_millis(5);
 
-static RAISED: OnceLock<Arc<AtomicBool>> = OnceLock::new();
+static RAISED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
 /// Makes [`check`] report SIGINT and SIGTERM from now on.
 pub(crate) fn listen() -> Result<()> {
-    let raised = RAISED.get_or_init(Arc::default);
     for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM] {
-        signal_hook::flag::register(signal, Arc::clone(raised))?;
+        signal_hook::flag::register(signal, Arc::clone(&RAISED))?;
     }
     Ok(())
 }
 
 /// Fails once a signal has arrived.
 pub(crate) fn check() -> Result<()> {
-    ensure!(!RAISED.get().is_some_and(|raised| raised.load(Ordering::Relaxed)), "interrupted");
+    ensure!(!RAISED.load(Ordering::Relaxed), "interrupted");
     Ok(())
 }
 

@@ -5,12 +5,13 @@ use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use parking_lot::Mutex;
 use quorate_client::{Client, Reply};
+use quorate_topology::Address;
 
 use crate::writer::{Background, key};
 
@@ -68,10 +69,6 @@ impl Routes {
         *self.owners.lock() = map;
         Ok(())
     }
-
-    fn moved(&self, slot: u16, port: u16) {
-        self.owners.lock()[usize::from(slot)] = port;
-    }
 }
 
 fn connect(port: u16) -> std::io::Result<Client> {
@@ -100,44 +97,39 @@ pub(crate) struct Lane {
 struct Shared {
     range: RangeInclusive<u16>,
     routes: Arc<Routes>,
-    /// All numbers up to this one are acknowledged, as far as their keys are in the range.
-    acknowledged: AtomicU64,
-    /// The number of acknowledged writes.
-    count: AtomicU64,
-    pause: Mutex<Pause>,
+    progress: Mutex<Progress>,
 }
 
-/// The longest time between two acknowledgements.
-#[derive(Clone, Copy)]
-struct Pause {
+struct Progress {
+    /// All numbers up to this one are acknowledged, as far as their keys are in the range.
+    acknowledged: u64,
+    /// The number of acknowledged writes.
+    count: u64,
+    /// The time of the last acknowledgement.
     last: Instant,
+    /// The longest time between two acknowledgements.
     longest: Duration,
 }
 
 impl Lane {
     pub(crate) fn start(routes: &Arc<Routes>, range: RangeInclusive<u16>) -> Lane {
-        let shared = Arc::new(Shared {
-            range,
-            routes: Arc::clone(routes),
-            acknowledged: AtomicU64::new(0),
-            count: AtomicU64::new(0),
-            pause: Mutex::new(Pause { last: Instant::now(), longest: Duration::ZERO }),
-        });
+        let progress = Progress { acknowledged: 0, count: 0, last: Instant::now(), longest: Duration::ZERO };
+        let shared = Arc::new(Shared { range, routes: Arc::clone(routes), progress: Mutex::new(progress) });
         Lane { thread: Background::start(&shared, Shared::run), shared }
     }
 
     pub(crate) fn count(&self) -> u64 {
-        self.shared.count.load(Ordering::Acquire)
+        self.shared.progress.lock().count
     }
 
     /// Whether a write was acknowledged after `since`.
     pub(crate) fn has_written_since(&self, since: Instant) -> bool {
-        self.shared.pause.lock().last > since
+        self.shared.progress.lock().last > since
     }
 
     /// The longest time between two acknowledgements since the last call.
     pub(crate) fn longest_pause(&self) -> Duration {
-        std::mem::take(&mut self.shared.pause.lock().longest)
+        std::mem::take(&mut self.shared.progress.lock().longest)
     }
 
     pub(crate) fn stop(&mut self) {
@@ -146,8 +138,8 @@ impl Lane {
 
     /// Reads back all acknowledged writes, and returns the number that is missing.
     pub(crate) fn missing(&self) -> Result<u64> {
-        let Shared { range, routes, acknowledged, .. } = &*self.shared;
-        let numbers = 1..=acknowledged.load(Ordering::Acquire);
+        let Shared { range, routes, progress } = &*self.shared;
+        let numbers = 1..=progress.lock().acknowledged;
         let mut of: HashMap<u16, Vec<u64>> = HashMap::new();
         for number in numbers {
             let slot = slot(&key(number));
@@ -186,7 +178,7 @@ impl Shared {
     fn run(&self, stop: &AtomicBool) {
         let mut clients = HashMap::new();
         for number in 1.. {
-            let (key, slot) = (key(number), slot(&key(number)));
+            let slot = slot(&key(number));
             if !self.range.contains(&slot) {
                 continue;
             }
@@ -195,53 +187,38 @@ impl Shared {
                 if stop.load(Ordering::Acquire) {
                     return;
                 }
-                match self.attempt(&mut clients, slot, asked.take(), [&key, &number.to_string()]) {
+                match self.attempt(&mut clients, slot, asked.take(), number) {
                     Attempt::Done => break,
                     Attempt::Ask(port) => asked = Some(port),
                     Attempt::Again => {}
                 }
             }
-            let mut pause = self.pause.lock();
-            let now = Instant::now();
-            pause.longest = pause.longest.max(now.duration_since(pause.last));
-            pause.last = now;
-            self.acknowledged.store(number, Ordering::Release);
-            self.count.fetch_add(1, Ordering::Release);
+            let (mut progress, now) = (self.progress.lock(), Instant::now());
+            let longest = progress.longest.max(now.duration_since(progress.last));
+            *progress = Progress { acknowledged: number, count: progress.count + 1, last: now, longest };
         }
     }
 
-    fn attempt(
-        &self,
-        clients: &mut HashMap<u16, Client>,
-        slot: u16,
-        asked: Option<u16>,
-        [key, value]: [&str; 2],
-    ) -> Attempt {
+    fn attempt(&self, clients: &mut HashMap<u16, Client>, slot: u16, asked: Option<u16>, number: u64) -> Attempt {
         let port = asked.unwrap_or_else(|| self.routes.owner(slot));
         let mut set = || {
-            let client = match clients.remove(&port) {
-                Some(client) => client,
-                None => connect(port)?,
-            };
+            let client = clients.remove(&port).map_or_else(|| connect(port), Ok)?;
             let client = clients.entry(port).or_insert(client);
             if asked.is_some() {
                 client.call(&["ASKING"])?;
             }
-            client.call(&["SET", key, value])
+            client.call(&["SET", &key(number), &number.to_string()])
         };
-        let reply = set();
-        match reply {
+        match set() {
             Ok(Reply::Simple(text)) if text == b"OK" => return Attempt::Done,
             Ok(Reply::Error(text)) => {
-                let text = String::from_utf8_lossy(&text).into_owned();
-                let words: Vec<&str> = text.split(' ').collect();
-                let to = words.get(2).and_then(|address| address.rsplit_once(':')?.1.parse().ok());
-                match (words[0], to) {
-                    ("MOVED", Some(to)) => {
-                        self.routes.moved(slot, to);
+                let text = String::from_utf8_lossy(&text);
+                match (text.split(' ').next(), text.split(' ').nth(2).and_then(Address::parse)) {
+                    (Some("MOVED"), Some(to)) => {
+                        self.routes.owners.lock()[usize::from(slot)] = to.port;
                         return Attempt::Again;
                     }
-                    ("ASK", Some(to)) => return Attempt::Ask(to),
+                    (Some("ASK"), Some(to)) => return Attempt::Ask(to.port),
                     _ => {}
                 }
             }

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use quorate_client::Reply;
 use quorate_console::Strategy;
 use quorate_topology::Info;
@@ -25,7 +25,6 @@ const HALF_STALL: Duration = Duration::from_millis(300);
 pub(crate) fn show(options: &Options, is_durable: bool) -> Result<u64> {
     let mut story = Story::begin(options, is_durable)?;
     let [primary, first, second] = [0, 1, 2];
-    story.start_writing(primary)?;
     story.watch(Duration::from_secs(options.seconds))?;
     if is_durable {
         story.stall(primary, [first, second])?;
@@ -45,7 +44,7 @@ pub(crate) fn show(options: &Options, is_durable: bool) -> Result<u64> {
 
 struct Story {
     nodes: Vec<Node>,
-    writer: Option<Writer>,
+    writer: Writer,
     screen: Screen,
     local: Local,
     /// The time of the last display, and the number of acknowledged writes then.
@@ -64,9 +63,18 @@ impl Story {
             plan.directives.extend(["--sync-replication", "yes"].map(str::to_owned));
         }
         let local = Local::up(plan, &mut screen)?;
-        let (nodes, port) = (local.nodes(local.plan.servers()), local.plan.port);
+        let (mut nodes, port) = (local.nodes(local.plan.servers()), local.plan.port);
         screen.event(format!("a primary runs on port {port} of 127.0.0.1, and its two replicas are in sync"));
-        Ok(Story { nodes, writer: None, screen, local, pace: (Instant::now(), 0) })
+        let pace = (Instant::now(), 0);
+        // Acknowledged writes are safe only once the replicas receive them.
+        interrupt::until("both replicas hold a first write", || {
+            nodes[0].order(&["SET", "demo:first", "0"])?;
+            Ok((nodes[0].call(&["WAIT", "2", "1000"])? == Reply::Int(2)).then_some(()))
+        })?;
+        screen.event("a first write is on both replicas (WAIT 2)");
+        let writer = Writer::start(nodes[0].address());
+        screen.event("a client writes numbered values, and notes which are acknowledged");
+        Ok(Story { nodes, writer, screen, local, pace })
     }
 
     /// Repeats `ask` until it returns a value, and shows the state meanwhile.
@@ -88,19 +96,6 @@ impl Story {
         self.nodes[index].port()
     }
 
-    fn start_writing(&mut self, primary: usize) -> Result<()> {
-        // Acknowledged writes are safe only once the replicas receive them.
-        self.until("both replicas hold a first write", |story| {
-            story.nodes[primary].order(&["SET", "demo:first", "0"])?;
-            let reply = story.nodes[primary].call(&["WAIT", "2", "1000"])?;
-            Ok((reply == Reply::Int(2)).then_some(()))
-        })?;
-        self.screen.event("a first write is on both replicas (WAIT 2)");
-        self.writer = Some(Writer::start(self.nodes[primary].address()));
-        self.screen.event("a client writes numbered values, and notes which are acknowledged");
-        Ok(())
-    }
-
     /// Lets the writes go on for this time.
     fn watch(&mut self, time: Duration) -> Result<()> {
         interrupt::during(time, || {
@@ -109,30 +104,26 @@ impl Story {
         })
     }
 
-    fn writer(&self) -> Result<&Writer> {
-        self.writer.as_ref().context("no client is writing")
-    }
-
     /// Shows that no write is acknowledged while the replicas stand still.
     fn stall(&mut self, primary: usize, replicas: [usize; 2]) -> Result<()> {
         replicas.iter().try_for_each(|index| self.nodes[*index].signal(Signal::STOP))?;
         self.screen.event("SIGSTOP to both replicas");
         // Replies that were on their way arrive first. The display would wait for the replicas.
         std::thread::sleep(HALF_STALL);
-        let before = self.writer()?.acknowledged();
+        let before = self.writer.acknowledged();
         std::thread::sleep(HALF_STALL);
-        let during = self.writer()?.acknowledged() - before;
+        let during = self.writer.acknowledged() - before;
         replicas.iter().try_for_each(|index| self.nodes[*index].signal(Signal::CONT))?;
         self.screen.event(format!("{during} writes were acknowledged meanwhile; SIGCONT to both replicas"));
         self.until("all servers are in the sync set, and writes go on", |story| {
-            let goes_on = story.writer()?.acknowledged() > before + during;
+            let goes_on = story.writer.acknowledged() > before + during;
             Ok((goes_on && story.info(primary)?.says("sync_repl_members", "3")).then_some(()))
         })
     }
 
     fn lose(&mut self, primary: usize) -> Result<()> {
         self.nodes[primary].kill()?;
-        let acknowledged = self.writer()?.acknowledged();
+        let acknowledged = self.writer.acknowledged();
         let port = self.port(primary);
         self.screen.event(format!("SIGKILL to the primary on port {port}; {acknowledged} writes are acknowledged"));
         Ok(())
@@ -154,17 +145,16 @@ impl Story {
     }
 
     fn promote(&mut self, best: usize, other: usize) -> Result<()> {
-        let before = self.writer()?.acknowledged();
+        let before = self.writer.acknowledged();
         self.nodes[best].order(&["REPLICAOF", "NO", "ONE"])?;
         ensure!(self.info(best)?.is_primary(), "port {} is no primary after REPLICAOF NO ONE", self.port(best));
         let port = self.port(best).to_string();
         self.screen.event(format!("REPLICAOF NO ONE on port {port}: it is the primary now"));
-        self.writer()?.turn_to(self.nodes[best].address());
+        self.writer.turn_to(self.nodes[best].address());
         self.nodes[other].order(&["REPLICAOF", "127.0.0.1", &port])?;
         self.screen.event(format!("REPLICAOF 127.0.0.1 {port} on port {}", self.port(other)));
         let outage = self.until("writes are acknowledged again", |story| {
-            let writer = story.writer()?;
-            Ok(writer.outage().filter(|_| writer.acknowledged() > before))
+            Ok(story.writer.outage().filter(|_| story.writer.acknowledged() > before))
         })?;
         self.screen.event(format!("writes are acknowledged again, after a pause of {} ms", outage.as_millis()));
         self.until("the other replica is in sync", |story| Ok(story.info(other)?.is_linked().then_some(())))?;
@@ -175,11 +165,10 @@ impl Story {
 
     /// Reads back all acknowledged writes, and returns the larger number of missing ones on the two servers.
     fn count(&mut self, primary: usize, replica: usize) -> Result<u64> {
-        let mut writer = self.writer.take().context("no client is writing")?;
-        let acknowledged = writer.stop();
+        let acknowledged = self.writer.stop();
         self.screen.event(format!("the client stops after {acknowledged} acknowledged writes"));
-        self.until("the replica has caught up", |story| {
-            let (ours, theirs) = (story.info(primary)?, story.info(replica)?);
+        interrupt::until("the replica has caught up", || {
+            let (ours, theirs) = (self.info(primary)?, self.info(replica)?);
             Ok((theirs.is_linked() && theirs.offset() >= ours.offset()).then_some(()))
         })?;
         let mut worst = 0;
@@ -192,12 +181,11 @@ impl Story {
     }
 
     fn show_state(&mut self) {
-        let Some(acknowledged) = self.writer.as_ref().filter(|_| self.screen.is_due()).map(Writer::acknowledged) else {
+        if !self.screen.is_due() {
             return;
-        };
-        let views: Vec<Option<Info>> = (0..self.nodes.len())
-            .map(|index| if self.nodes[index].is_alive() { self.info(index).ok() } else { None })
-            .collect();
+        }
+        let acknowledged = self.writer.acknowledged();
+        let views = Vec::from_iter(self.nodes.iter_mut().map(|node| node.is_alive().then(|| node.info())?.ok()));
         let head = views.iter().flatten().filter(|view| view.is_primary()).map(|view| view.offset()).max();
         let mut lines: Vec<String> =
             (0..views.len()).map(|index| self.describe(index, views[index].as_ref(), head)).collect();

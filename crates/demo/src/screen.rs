@@ -15,7 +15,7 @@ pub(crate) struct Screen {
     /// The number of lines of the state that are on the terminal now.
     drawn: usize,
     shown: Option<Instant>,
-    timeline: Vec<(Duration, String)>,
+    timeline: Vec<String>,
 }
 
 impl Screen {
@@ -26,10 +26,10 @@ impl Screen {
 
     /// Adds an event to the timeline.
     pub(crate) fn event(&mut self, text: impl Into<String>) {
-        let (at, text) = (self.start.elapsed(), text.into());
+        let line = format!("{}  {}", clock(self.start.elapsed()), text.into());
         self.clear();
-        println!("{}", entry(at, &text));
-        self.timeline.push((at, text));
+        println!("{line}");
+        self.timeline.push(line);
     }
 
     /// Whether it is time to show the state again.
@@ -63,15 +63,8 @@ impl Screen {
     /// Prints the timeline again, without the states in between.
     pub(crate) fn tell(&mut self) {
         self.clear();
-        println!("\nTimeline");
-        for (at, text) in &self.timeline {
-            println!("{}", entry(*at, text));
-        }
+        println!("\nTimeline\n{}", self.timeline.join("\n"));
     }
-}
-
-fn entry(at: Duration, text: &str) -> String {
-    format!("{}  {text}", clock(at))
 }
 
 fn clock(at: Duration) -> String {
