@@ -115,32 +115,28 @@ impl Cluster {
     /// Reads both replies. Invalid lines are left out.
     pub fn read(nodes: &Reply, state: &Reply) -> Cluster {
         let state = Info::read(state);
+        let mut moving = Vec::new();
+        let members: Vec<Member> = nodes.text().lines().filter_map(|line| member(line, &mut moving)).collect();
         let text = |field| state.get(field).unwrap_or_default();
+        let with_addresses = |field| {
+            let known = members.iter().filter_map(|member| Some((&member.id, member.address.as_ref()?)));
+            known.fold(text(field).to_owned(), |text, (id, address)| text.replace(id, &address.to_string()))
+        };
         let balance = state.get("cluster_balance_state").map(|balance| Balance {
             state: balance.to_owned(),
-            change: text("cluster_balance_change").to_owned(),
-            next: text("cluster_balance_next").to_owned(),
+            change: with_addresses("cluster_balance_change"),
+            next: with_addresses("cluster_balance_next"),
             forbidden: text("cluster_balance_forbidden").split_terminator(',').map(str::to_owned).collect(),
         });
-        let mut moving = Vec::new();
-        let mut cluster = Cluster {
-            members: nodes.text().lines().filter_map(|line| member(line, &mut moving)).collect(),
+        Cluster {
+            members,
             moving,
             is_ok: state.says("cluster_state", "ok"),
             epoch: state.number("cluster_current_epoch"),
             is_witness: state.flag("cluster_witness"),
             balance,
             ..Cluster::default()
-        };
-        if let Some(balance) = &mut cluster.balance {
-            for Member { id, address, .. } in &cluster.members {
-                if let Some(address) = address {
-                    balance.change = balance.change.replace(id.as_str(), &address.to_string());
-                    balance.next = balance.next.replace(id.as_str(), &address.to_string());
-                }
-            }
         }
-        cluster
     }
 
     /// Adds the fields of INFO about the cluster.

@@ -69,7 +69,7 @@ pub struct Event {
     pub kind: EventKind,
     pub tone: Tone,
     /// The node that changed, or that reported the event.
-    pub node: Option<Address>,
+    pub node: Address,
     /// Other nodes that the event concerns.
     pub others: Vec<Address>,
     /// A description for people, without the address of `node`.
@@ -77,6 +77,11 @@ pub struct Event {
 }
 
 impl Event {
+    fn concerning(mut self, other: &Address) -> Event {
+        self.others.push(other.clone());
+        self
+    }
+
     /// Whether only a close look needs this event. Sentinels announce every step that they take, so most of their messages are details.
     pub fn is_detail(&self) -> bool {
         matches!(self.kind, EventKind::Announced(_)) && self.tone != Tone::Bad
@@ -94,55 +99,35 @@ impl Event {
     }
 }
 
-/// An event without number and time.
-pub(crate) struct Draft {
-    pub(crate) kind: EventKind,
-    pub(crate) tone: Tone,
-    pub(crate) node: Option<Address>,
-    pub(crate) others: Vec<Address>,
-    pub(crate) text: String,
+/// An event of this node. It gets its number and its time when the explorer records it.
+pub(crate) fn draft(node: &Address, kind: EventKind, tone: Tone, text: impl Into<String>) -> Event {
+    Event { number: 0, at: UnixMs(0), kind, tone, node: node.clone(), others: Vec::new(), text: text.into() }
 }
 
-fn draft(node: &Node, kind: EventKind, tone: Tone, text: impl Into<String>) -> Draft {
-    Draft { kind, tone, node: Some(node.address.clone()), others: Vec::new(), text: text.into() }
-}
-
-impl Draft {
-    fn concerning(mut self, other: &Address) -> Draft {
-        self.others.push(other.clone());
-        self
-    }
-}
-
-/// The events of a node. `before` is its previous state, None if it is new.
-pub(crate) fn of_node(topology: &Topology, before: Option<&Node>, after: &Node) -> Vec<Draft> {
+/// The events between two states of a node.
+pub(crate) fn of_node(topology: &Topology, before: &Node, after: &Node) -> Vec<Event> {
+    let (node, was_down) = (&after.address, before.fault().is_some());
     let mut events = Vec::new();
-    let was_down = before.is_some_and(|node| node.fault().is_some());
-    match (&after.state, before.map(|node| &node.state)) {
-        (State::Down { .. }, Some(State::Down { .. })) => {}
-        (State::Down { fault, .. }, _) => {
-            events.push(draft(after, EventKind::Lost(fault.clone()), Tone::Bad, format!("does not answer: {fault}")));
+    match (&before.state, &after.state) {
+        (State::Unknown | State::Up, State::Down { fault, .. }) => {
+            events.push(draft(node, EventKind::Lost(fault.clone()), Tone::Bad, format!("does not answer: {fault}")));
         }
-        (State::Up, None | Some(State::Unknown)) => {
+        (State::Unknown, State::Up) => {
             let text = after.facts.as_ref().map_or_else(|| "found".to_owned(), description);
-            events.push(draft(after, EventKind::Found, Tone::Plain, text));
+            events.push(draft(node, EventKind::Found, Tone::Plain, text));
         }
-        (State::Up, Some(State::Down { .. })) => {
-            events.push(draft(after, EventKind::Back, Tone::Good, "answers again"));
-        }
+        (State::Down { .. }, State::Up) => events.push(draft(node, EventKind::Back, Tone::Good, "answers again")),
         _ => {}
     }
-    let (Some(before), Some(facts)) = (before.and_then(|node| node.facts.as_ref()), after.live()) else {
-        return events;
-    };
+    let (Some(before), Some(facts)) = (&before.facts, after.live()) else { return events };
     if before.run_id != facts.run_id && !before.run_id.is_empty() {
-        events.push(draft(after, EventKind::Restarted, Tone::Warning, "has restarted"));
+        events.push(draft(node, EventKind::Restarted, Tone::Warning, "has restarted"));
     }
-    of_role(after, before, facts, was_down, &mut events);
-    of_planned(after, before, facts, &mut events);
-    of_watched(topology, after, before, facts, &mut events);
+    of_role(node, before, facts, was_down, &mut events);
+    of_planned(node, before, facts, &mut events);
+    of_watched(topology, node, before, facts, &mut events);
     if let (Some(old), Some(new)) = (&before.cluster, &facts.cluster) {
-        of_cluster(after, old, new, &mut events);
+        of_cluster(node, old, new, &mut events);
     }
     events
 }
@@ -155,7 +140,7 @@ fn description(facts: &Facts) -> String {
     }
 }
 
-fn of_role(node: &Node, before: &Facts, facts: &Facts, was_down: bool, events: &mut Vec<Draft>) {
+fn of_role(node: &Address, before: &Facts, facts: &Facts, was_down: bool, events: &mut Vec<Event>) {
     match (&before.role, &facts.role) {
         (Role::Replica { of, .. }, Role::Primary) => {
             let event =
@@ -186,7 +171,7 @@ fn of_role(node: &Node, before: &Facts, facts: &Facts, was_down: bool, events: &
 }
 
 /// Reports a planned operation, with the clients that have noticed it so far.
-fn of_planned(node: &Node, before: &Facts, facts: &Facts, events: &mut Vec<Draft>) {
+fn of_planned(node: &Address, before: &Facts, facts: &Facts, events: &mut Vec<Event>) {
     let (old, new) = (&before.planned, &facts.planned);
     if before.run_id != facts.run_id || new.operations <= old.operations {
         return;
@@ -203,7 +188,7 @@ fn of_planned(node: &Node, before: &Facts, facts: &Facts, events: &mut Vec<Draft
     events.push(draft(node, EventKind::Planned, Tone::Plain, text));
 }
 
-fn of_watched(topology: &Topology, node: &Node, before: &Facts, facts: &Facts, events: &mut Vec<Draft>) {
+fn of_watched(topology: &Topology, node: &Address, before: &Facts, facts: &Facts, events: &mut Vec<Event>) {
     for watched in &facts.watched {
         let Some(old) = before.watched.iter().find(|old| old.name == watched.name) else { continue };
         let (from, to) = (topology.known_as(&old.primary), topology.known_as(&watched.primary));
@@ -214,7 +199,7 @@ fn of_watched(topology: &Topology, node: &Node, before: &Facts, facts: &Facts, e
     }
 }
 
-fn of_cluster(node: &Node, before: &Cluster, after: &Cluster, events: &mut Vec<Draft>) {
+fn of_cluster(node: &Address, before: &Cluster, after: &Cluster, events: &mut Vec<Event>) {
     match (before.is_ok, after.is_ok) {
         (true, false) => events.push(draft(node, EventKind::State, Tone::Bad, "says that the cluster is down")),
         (false, true) => events.push(draft(node, EventKind::State, Tone::Good, "says that the cluster works")),
@@ -238,7 +223,7 @@ fn of_cluster(node: &Node, before: &Cluster, after: &Cluster, events: &mut Vec<D
 }
 
 /// Reports changes in the slots of a cluster node.
-fn of_slots(node: &Node, old: &Member, new: &Member, events: &mut Vec<Draft>) {
+fn of_slots(node: &Address, old: &Member, new: &Member, events: &mut Vec<Event>) {
     let (had, has) = (old.slot_count(), new.slot_count());
     let text = match (had, has) {
         _ if old.slots == new.slots => return,
@@ -251,7 +236,7 @@ fn of_slots(node: &Node, old: &Member, new: &Member, events: &mut Vec<Draft>) {
 }
 
 /// Reads a message from a Sentinel, such as `+sdown master mymaster 127.0.0.1 6379`.
-pub(crate) fn announced(sentinel: &Address, channel: &str, payload: &str) -> Option<Draft> {
+pub(crate) fn announced(sentinel: &Address, channel: &str, payload: &str) -> Option<Event> {
     let tone = match channel {
         "+sdown" | "+odown" | "+tilt" => Tone::Warning,
         "-sdown" | "-odown" | "+failover-end" | "-tilt" => Tone::Good,
@@ -265,7 +250,7 @@ pub(crate) fn announced(sentinel: &Address, channel: &str, payload: &str) -> Opt
     others.extend(words.windows(2).filter_map(|pair| Address::of(pair[0], pair[1]).filter(|_| is_host(pair[0]))));
     others.dedup();
     let text = format!("{channel} {payload}");
-    Some(Draft { kind: EventKind::Announced(channel.to_owned()), tone, node: Some(sentinel.clone()), others, text })
+    Some(Event { others, ..draft(sentinel, EventKind::Announced(channel.to_owned()), tone, text) })
 }
 
 /// Whether a word of a message is a host rather than a name.

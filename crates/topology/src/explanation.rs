@@ -60,7 +60,7 @@ impl Failover {
     fn nodes(&self, is_it: impl Fn(&Event) -> bool) -> Option<(usize, UnixMs)> {
         let (mut nodes, mut last) = (BTreeSet::new(), None);
         for event in self.events.iter().filter(|event| is_it(event)) {
-            if event.node.as_ref().is_some_and(|node| nodes.insert(node)) {
+            if nodes.insert(&event.node) {
                 last = Some(event.at);
             }
         }
@@ -94,12 +94,11 @@ impl Failover {
 
     fn leader(&self) -> Option<String> {
         let elected = self.announced("+elected-leader").next()?;
-        Some(format!("The Sentinel {} was elected to lead the failover.", elected.node.as_ref()?))
+        Some(format!("The Sentinel {} was elected to lead the failover.", elected.node))
     }
 
     fn promotion(&self) -> String {
-        let has_slots =
-            self.events.iter().any(|event| event.kind == EventKind::Slots && event.node.as_ref() == Some(&self.to));
+        let has_slots = self.events.iter().any(|event| event.kind == EventKind::Slots && event.node == self.to);
         let slots = if has_slots { ", and took over the slots" } else { "" };
         format!("{} became the primary{slots}", self.to)
     }
@@ -117,7 +116,7 @@ impl Failover {
     }
 
     fn return_of_old(&self) -> Option<Stage> {
-        let is_it = |event: &&Event| event.kind == EventKind::Demoted && event.node.as_ref() == Some(&self.from);
+        let is_it = |event: &&Event| event.kind == EventKind::Demoted && event.node == self.from;
         let back = self.events.iter().find(is_it)?;
         Some((back.at, format!("{} was a replica of the new primary", self.from)))
     }
@@ -149,26 +148,16 @@ fn word(number: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::events::Tone;
     use crate::question::Question;
-    use crate::sample::{at, bulk, list, node, topology};
+    use crate::sample::{at, bulk, event, list, node, topology};
 
-    fn failover(events: &[(i64, EventKind, &str, &str, &str)]) -> Failover {
-        let event = |(at, kind, node, other, text): &(i64, EventKind, &str, &str, &str)| Event {
-            number: 1,
-            at: UnixMs(*at),
-            kind: kind.clone(),
-            tone: Tone::Plain,
-            node: Address::parse(node),
-            others: Address::parse(other).into_iter().collect(),
-            text: (*text).to_owned(),
-        };
-        let events = events.iter().map(event).collect();
-        Failover { number: 1, at: UnixMs(600), from: at("a:1"), to: at("b:1"), summary: String::new(), events }
+    fn failover(events: &[Event]) -> Failover {
+        Failover { number: 1, at: UnixMs(600), from: at("a:1"), to: at("b:1"), events: events.to_vec() }
     }
 
-    fn announced(channel: &str) -> EventKind {
-        EventKind::Announced(channel.to_owned())
+    fn announced(millis: i64, sentinel: &str, text: &str) -> Event {
+        let channel = text.split(' ').next().unwrap().to_owned();
+        Event { text: text.to_owned(), ..event(millis, EventKind::Announced(channel), sentinel, "a:1") }
     }
 
     #[test]
@@ -179,17 +168,17 @@ mod tests {
         ];
         let topology = topology(["s:1", "s:2", "s:3"].map(|at| node(at, answers.clone())));
         let told = failover(&[
-            (0, EventKind::Lost(Fault::Refused), "a:1", "", ""),
-            (10, announced("+sdown"), "s:1", "a:1", "+sdown master m a 1"),
-            (110, announced("+odown"), "s:1", "a:1", "+odown master m a 1 #quorum 2/2"),
-            (120, announced("+vote-for-leader"), "s:2", "a:1", "+vote-for-leader x 1"),
-            (200, announced("+elected-leader"), "s:1", "a:1", "+elected-leader master m a 1"),
-            (600, EventKind::Promoted, "b:1", "a:1", ""),
-            (700, EventKind::Switched, "s:1", "b:1", ""),
-            (800, EventKind::Switched, "s:2", "b:1", ""),
-            (850, EventKind::Switched, "s:3", "b:1", ""),
-            (900, EventKind::Follows, "c:1", "b:1", ""),
-            (9_900, EventKind::Demoted, "a:1", "b:1", ""),
+            event(0, EventKind::Lost(Fault::Refused), "a:1", ""),
+            announced(10, "s:1", "+sdown master m a 1"),
+            announced(110, "s:1", "+odown master m a 1 #quorum 2/2"),
+            announced(120, "s:2", "+vote-for-leader x 1"),
+            announced(200, "s:1", "+elected-leader master m a 1"),
+            event(600, EventKind::Promoted, "b:1", "a:1"),
+            event(700, EventKind::Switched, "s:1", "b:1"),
+            event(800, EventKind::Switched, "s:2", "b:1"),
+            event(850, EventKind::Switched, "s:3", "b:1"),
+            event(900, EventKind::Follows, "c:1", "b:1"),
+            event(9_900, EventKind::Demoted, "a:1", "b:1"),
         ]);
         let expected = [
             "a:1 refused connections.",
@@ -208,12 +197,12 @@ mod tests {
         let answers = [(Question::Info, bulk("redis_mode:cluster\r\nrole:master\r\n"))];
         let topology = topology(["a:1", "b:1", "c:1", "d:1"].map(|at| node(at, answers.clone())));
         let told = failover(&[
-            (0, EventKind::Lost(Fault::Silent), "a:1", "", ""),
-            (500, EventKind::Failed, "c:1", "a:1", ""),
-            (510, EventKind::Failed, "d:1", "a:1", ""),
-            (520, EventKind::Failed, "d:1", "a:1", ""),
-            (600, EventKind::Promoted, "b:1", "a:1", ""),
-            (610, EventKind::Slots, "b:1", "", ""),
+            event(0, EventKind::Lost(Fault::Silent), "a:1", ""),
+            event(500, EventKind::Failed, "c:1", "a:1"),
+            event(510, EventKind::Failed, "d:1", "a:1"),
+            event(520, EventKind::Failed, "d:1", "a:1"),
+            event(600, EventKind::Promoted, "b:1", "a:1"),
+            event(610, EventKind::Slots, "b:1", ""),
         ]);
         let expected = [
             "a:1 stopped answering.",
@@ -221,7 +210,7 @@ mod tests {
             "After 0.6 s, b:1 became the primary, and took over the slots.",
         ];
         assert_eq!(told.sentences(&topology), expected);
-        let planned = failover(&[(600, EventKind::Promoted, "b:1", "a:1", "")]).sentences(&topology);
+        let planned = failover(&[event(600, EventKind::Promoted, "b:1", "a:1")]).sentences(&topology);
         assert_eq!(planned, ["a:1 still answered when the failover began.", "At once, b:1 became the primary."]);
     }
 }

@@ -17,7 +17,7 @@ use quorate_stdx::{Machine, Mono, Now, UnixMs};
 
 use crate::activity::Meter;
 use crate::address::Address;
-use crate::events::{self, Draft, Event, EventKind, Tone};
+use crate::events::{self, Event, EventKind, Tone};
 use crate::facts::{Answers, Facts, Part};
 use crate::failover::{Failover, Failovers};
 use crate::node::{Fault, Node, State, Topology};
@@ -101,22 +101,23 @@ struct Track {
 }
 
 /// Whether to wait for Sentinels that must exist but were not reported yet.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, Default)]
 enum Hello {
+    #[default]
     Unneeded,
     Until(Mono),
     Over,
 }
 
 /// The machine. See the top of this file.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Explorer {
     topology: Topology,
+    /// One for each node of the topology.
     tracks: BTreeMap<Address, Track>,
     outputs: VecDeque<Output>,
     events: VecDeque<Event>,
     failovers: Failovers,
-    numbered: u64,
     hello: Hello,
     /// Whether nodes were left out because there are too many.
     is_full: bool,
@@ -125,16 +126,7 @@ pub struct Explorer {
 impl Explorer {
     /// Starts the exploration at these addresses.
     pub fn new(seeds: &[Address], now: Now) -> Explorer {
-        let mut explorer = Explorer {
-            topology: Topology::default(),
-            tracks: BTreeMap::new(),
-            outputs: VecDeque::new(),
-            events: VecDeque::new(),
-            failovers: Failovers::default(),
-            numbered: 0,
-            hello: Hello::Unneeded,
-            is_full: false,
-        };
+        let mut explorer = Explorer::default();
         for seed in seeds {
             explorer.meet(now, seed, true);
         }
@@ -249,8 +241,7 @@ impl Explorer {
         if let Some(cluster) = &mut facts.cluster {
             cluster.answers_at(address);
         }
-        let named: Vec<Address> = facts.named().into_iter().cloned().collect();
-        for named in &named {
+        for named in facts.named() {
             self.meet(now, named, false);
         }
         let listen = match facts.part {
@@ -263,21 +254,19 @@ impl Explorer {
             }
             Part::Server | Part::ClusterNode => None,
         };
-        if let Some(track) = self.tracks.get_mut(address) {
-            facts.totals.at = now.mono;
-            facts.recent = track.meter.take(&facts.totals);
-        }
+        let next = self.next_round(now);
+        let Some(track) = self.tracks.get_mut(address) else { return };
+        facts.totals.at = now.mono;
+        facts.recent = track.meter.take(&facts.totals);
         if let Some(ops) = facts.recent.filter(|_| facts.totals.has_durations).and_then(|recent| recent.ops()) {
             facts.load.ops = ops.round() as u64;
         }
-        self.set_state(now, address, State::Up, Some(facts));
-        let next = self.next_round(now);
-        let Some(track) = self.tracks.get_mut(address) else { return };
         track.turn = next;
         if let (Some(channels), false) = (listen, track.is_listened_to) {
             track.is_listened_to = true;
             self.outputs.push_back(Output::Listen(address.clone(), channels));
         }
+        self.set_state(now, address, State::Up, Some(facts));
     }
 
     /// Another address at which the same process answers.
@@ -322,37 +311,27 @@ impl Explorer {
         // The next process at this address may be a newer version.
         track.hides_durations = false;
         if was_asked {
-            let since = match self.topology.nodes.get(address).map(|node| &node.state) {
-                Some(State::Down { since, .. }) => *since,
-                _ => now.unix,
-            };
-            let facts = self.topology.nodes.get(address).and_then(|node| node.facts.clone());
-            self.set_state(now, address, State::Down { fault, since }, facts);
+            let node = &self.topology.nodes[address];
+            let since = if let State::Down { since, .. } = node.state { since } else { now.unix };
+            self.set_state(now, address, State::Down { fault, since }, node.facts.clone());
         }
     }
 
     fn set_state(&mut self, now: Now, address: &Address, state: State, facts: Option<Facts>) {
-        let before = self.topology.nodes.get(address).cloned();
-        let is_seed = before.as_ref().is_some_and(|node| node.is_seed);
-        let after = Node { address: address.clone(), state, facts, is_seed };
-        for draft in events::of_node(&self.topology, before.as_ref(), &after) {
+        let before = &self.topology.nodes[address];
+        let after = Node { address: address.clone(), state, facts, is_seed: before.is_seed };
+        for draft in events::of_node(&self.topology, before, &after) {
             self.record(now, draft);
         }
         self.topology.nodes.insert(address.clone(), after);
     }
 
-    fn record(&mut self, now: Now, draft: Draft) {
-        self.numbered += 1;
-        let known = |address: Address| self.topology.known_as(&address).clone();
-        let event = Event {
-            number: self.numbered,
-            at: now.unix,
-            kind: draft.kind,
-            tone: draft.tone,
-            node: draft.node.map(known),
-            others: draft.others.into_iter().map(known).collect(),
-            text: draft.text,
-        };
+    fn record(&mut self, now: Now, draft: Event) {
+        let number = self.events.back().map_or(1, |last| last.number + 1);
+        let mut event = Event { number, at: now.unix, ..draft };
+        for address in event.others.iter_mut().chain([&mut event.node]) {
+            *address = self.topology.known_as(address).clone();
+        }
         self.failovers.take(&event, &self.events);
         if self.events.len() == EVENTS {
             self.events.pop_front();
@@ -418,8 +397,7 @@ impl Explorer {
         }
         self.topology.nodes.remove(&address);
         self.outputs.push_back(Output::Leave(address.clone()));
-        let (kind, text) = (EventKind::Forgotten, text.to_owned());
-        self.record(now, Draft { kind, tone: Tone::Plain, node: Some(address), others: Vec::new(), text });
+        self.record(now, events::draft(&address, EventKind::Forgotten, Tone::Plain, text));
     }
 }
 

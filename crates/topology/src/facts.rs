@@ -95,10 +95,6 @@ pub struct Load {
     pub max_memory: u64,
     /// Keys in all databases.
     pub keys: u64,
-    /// Successful lookups of keys since the start.
-    pub hits: u64,
-    /// Failed lookups of keys since the start.
-    pub misses: u64,
     /// Evicted keys since the start.
     pub evicted: u64,
 }
@@ -277,9 +273,7 @@ impl Facts {
     /// The addresses of all other nodes that this one reports.
     pub fn named(&self) -> Vec<&Address> {
         let mut named: Vec<&Address> = self.replicas.iter().map(|replica| &replica.address).collect();
-        if let Role::Replica { of, .. } = &self.role {
-            named.push(of);
-        }
+        named.extend(self.primary());
         for watched in &self.watched {
             named.push(&watched.primary);
             named.extend(watched.replicas.iter().chain(&watched.sentinels).map(|peer| &peer.address));
@@ -372,8 +366,6 @@ fn load(info: &Info) -> Load {
         memory: info.number("used_memory"),
         max_memory: info.number("maxmemory"),
         keys: info.keys(),
-        hits: info.number("keyspace_hits"),
-        misses: info.number("keyspace_misses"),
         evicted: info.number("evicted_keys"),
     }
 }

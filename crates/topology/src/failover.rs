@@ -31,8 +31,6 @@ pub struct Failover {
     pub from: Address,
     /// The new primary.
     pub to: Address,
-    /// The failover in one sentence.
-    pub summary: String,
     /// The events that belong to the failover, oldest first.
     pub events: Vec<Event>,
 }
@@ -49,14 +47,13 @@ impl Failovers {
     /// Adds an event. `past` has the events before it, oldest first.
     pub(crate) fn take(&mut self, event: &Event, past: &VecDeque<Event>) {
         if event.kind == EventKind::Promoted
-            && let (Some(to), Some(from)) = (&event.node, event.others.first())
+            && let Some(from) = event.others.first()
         {
             let mut failover = Failover {
                 number: event.number,
                 at: event.at,
                 from: from.clone(),
-                to: to.clone(),
-                summary: String::new(),
+                to: event.node.clone(),
                 events: Vec::new(),
             };
             let mut led: Vec<&Event> = past.iter().filter(|past| failover.led_to(past)).collect();
@@ -68,7 +65,6 @@ impl Failovers {
             }
             failover.events.extend(led.into_iter().cloned());
             failover.events.push(event.clone());
-            failover.summarize();
             if self.0.len() == FAILOVERS {
                 self.0.pop_front();
             }
@@ -78,7 +74,6 @@ impl Failovers {
         for failover in self.0.iter_mut().rev() {
             if event.at - failover.at <= AFTER && failover.concerns(event) && failover.events.len() < EVENTS {
                 failover.events.push(event.clone());
-                failover.summarize();
                 return;
             }
         }
@@ -92,13 +87,13 @@ impl Failover {
 
     /// Whether the old primary was at work after this event, so that everything before belongs to another failure.
     fn ends_earlier_trouble(&self, event: &Event) -> bool {
-        matches!(event.kind, EventKind::Back | EventKind::Promoted) && event.node.as_ref() == Some(&self.from)
+        matches!(event.kind, EventKind::Back | EventKind::Promoted) && event.node == self.from
     }
 
     /// Whether the event is a sign that the old primary has failed, or that it is being replaced.
     fn may_begin_with(&self, event: &Event) -> bool {
         match &event.kind {
-            EventKind::Lost(_) | EventKind::Planned | EventKind::Demoted => event.node.as_ref() == Some(&self.from),
+            EventKind::Lost(_) | EventKind::Planned | EventKind::Demoted => event.node == self.from,
             EventKind::Suspected | EventKind::Failed => event.others.contains(&self.from),
             EventKind::Switched => event.others.first() == Some(&self.from),
             // A message about a replica names its primary in the second place.
@@ -123,63 +118,50 @@ impl Failover {
 
     fn concerns(&self, event: &Event) -> bool {
         let is_ours = |address: &Address| *address == self.from || *address == self.to;
-        event.node.as_ref().is_some_and(is_ours) || event.others.iter().any(is_ours)
+        is_ours(&event.node) || event.others.iter().any(is_ours)
     }
 
     /// The time at which the old primary stopped answering, and the reason. None if it still answered as a replica.
     pub(crate) fn lost(&self) -> Option<(UnixMs, &Fault)> {
-        let still_leads = |event: &&Event| event.kind != EventKind::Demoted || event.node.as_ref() != Some(&self.from);
+        let still_leads = |event: &&Event| event.kind != EventKind::Demoted || event.node != self.from;
         self.events.iter().take_while(still_leads).find_map(|event| match &event.kind {
-            EventKind::Lost(fault) if event.node.as_ref() == Some(&self.from) => Some((event.at, fault)),
+            EventKind::Lost(fault) if event.node == self.from => Some((event.at, fault)),
             _ => None,
         })
     }
 
-    fn summarize(&mut self) {
+    /// The failover in one sentence.
+    pub fn summary(&self) -> String {
         let (from, to) = (&self.from, &self.to);
         let took = self.elapsed(self.at).unwrap_or_else(|| "less than 0.1 s".to_owned());
-        self.summary = match self.lost() {
+        match self.lost() {
             // The failure was noticed only after the promotion, so its time is unknown.
             Some((at, fault)) if at > self.at => {
                 format!("{to} took over from {from}, which stopped answering ({fault})")
             }
             Some((_, fault)) => format!("{to} took over {took} after {from} stopped answering ({fault})"),
             None => format!("{to} took over from {from}, which still answered, in {took}"),
-        };
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::events::Tone;
-
-    fn event(number: u64, at: i64, kind: EventKind, node: &str, other: Option<&str>) -> Event {
-        Event {
-            number,
-            at: UnixMs(at),
-            kind,
-            tone: Tone::Plain,
-            node: Address::parse(node),
-            others: other.and_then(Address::parse).into_iter().collect(),
-            text: "a text for people, which may change".to_owned(),
-        }
-    }
+    use crate::sample::event;
 
     #[test]
     fn a_promotion_is_told_with_what_led_to_it_and_what_followed() {
-        let mut failovers = Failovers::default();
-        let past = VecDeque::from([
-            event(1, 0, EventKind::Lost(Fault::Silent), "a:1", None),
-            event(2, 100_000, EventKind::Lost(Fault::Refused), "a:1", None),
-            event(3, 100_100, EventKind::Announced("+odown".to_owned()), "s:1", Some("a:1")),
-            event(4, 100_200, EventKind::Lost(Fault::Silent), "elsewhere:1", None),
+        let failover = told(&[
+            event(0, EventKind::Lost(Fault::Silent), "a:1", ""),
+            event(100_000, EventKind::Lost(Fault::Refused), "a:1", ""),
+            event(100_100, EventKind::Announced("+odown".to_owned()), "s:1", "a:1"),
+            event(100_200, EventKind::Lost(Fault::Silent), "elsewhere:1", ""),
+            event(100_500, EventKind::Promoted, "b:1", "a:1"),
+            event(101_000, EventKind::Follows, "c:1", "b:1"),
+            event(200_000, EventKind::Back, "a:1", ""),
         ]);
-        failovers.take(&event(5, 100_500, EventKind::Promoted, "b:1", Some("a:1")), &past);
-        failovers.take(&event(6, 101_000, EventKind::Follows, "c:1", Some("b:1")), &past);
-        failovers.take(&event(7, 200_000, EventKind::Back, "a:1", None), &past);
-        let failover = failovers.iter().next().unwrap();
-        assert_eq!(failover.summary, "b:1 took over 0.5 s after a:1 stopped answering (connection refused)");
+        assert_eq!(failover.summary(), "b:1 took over 0.5 s after a:1 stopped answering (connection refused)");
         let events: Vec<_> = failover.events.iter().map(|event| (event.at.0, event.is_milestone())).collect();
         assert_eq!(events, [(100_000, true), (100_100, true), (100_500, true), (101_000, false)]);
     }
@@ -195,17 +177,17 @@ mod tests {
 
     #[test]
     fn the_summary_and_the_sentences_agree_on_their_times_in_any_order_of_notice() {
-        let lost = |at| event(0, at, EventKind::Lost(Fault::Refused), "a:1", None);
-        let promoted = |at| event(0, at, EventKind::Promoted, "b:1", Some("a:1"));
-        let failed = |at| event(0, at, EventKind::Failed, "c:1", Some("a:1"));
-        let follows = |at| event(0, at, EventKind::Follows, "d:1", Some("b:1"));
-        let demoted = |at| event(0, at, EventKind::Demoted, "a:1", Some("b:1"));
+        let lost = |at| event(at, EventKind::Lost(Fault::Refused), "a:1", "");
+        let promoted = |at| event(at, EventKind::Promoted, "b:1", "a:1");
+        let failed = |at| event(at, EventKind::Failed, "c:1", "a:1");
+        let follows = |at| event(at, EventKind::Follows, "d:1", "b:1");
+        let demoted = |at| event(at, EventKind::Demoted, "a:1", "b:1");
         let text = |events: &[Event]| {
             let failover = told(events);
-            format!("{}. {}", failover.summary, failover.sentences(&crate::Topology::default()).join(" "))
+            format!("{}. {}", failover.summary(), failover.sentences(&crate::Topology::default()).join(" "))
         };
         // The old primary had an earlier outage, and the others are asked only after the promotion.
-        let back = event(0, 1000, EventKind::Back, "a:1", None);
+        let back = event(1000, EventKind::Back, "a:1", "");
         assert_eq!(
             text(&[lost(0), back, lost(9000), promoted(9270), failed(9500), demoted(9700), follows(9900)]),
             "b:1 took over 0.2 s after a:1 stopped answering (connection refused). a:1 refused connections. Meanwhile, one \

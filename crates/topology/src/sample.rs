@@ -1,8 +1,10 @@
-//! Builds the replies and nodes for this crate's tests.
+//! Builds the replies, nodes and events for this crate's tests.
 
 use quorate_resp::Reply;
+use quorate_stdx::UnixMs;
 
-use crate::{Address, Facts, Node, Question, State, Topology};
+use crate::events::draft;
+use crate::{Address, Event, EventKind, Facts, Node, Question, State, Tone, Topology};
 
 pub(crate) fn at(text: &str) -> Address {
     Address::parse(text).expect("a test names a valid address")
@@ -24,4 +26,10 @@ pub(crate) fn node<const N: usize>(address: &str, answers: [(Question, Reply); N
 
 pub(crate) fn topology(nodes: impl IntoIterator<Item = Node>) -> Topology {
     Topology { nodes: nodes.into_iter().map(|node| (node.address.clone(), node)).collect(), ..Topology::default() }
+}
+
+/// `other` is empty if the event concerns no other node.
+pub(crate) fn event(millis: i64, kind: EventKind, node: &str, other: &str) -> Event {
+    let others = Vec::from_iter(Address::parse(other));
+    Event { at: UnixMs(millis), others, ..draft(&at(node), kind, Tone::Plain, "a text for people, which may change") }
 }

@@ -46,7 +46,7 @@ fn event(event: &Event, story: Option<u64>) -> Value {
             Tone::Warning => "warning",
             Tone::Bad => "bad",
         },
-        "node": event.node.as_ref().map(Address::to_string),
+        "node": event.node.to_string(),
         "others": event.others.iter().map(Address::to_string).collect::<Vec<_>>(),
         "text": event.text,
     })
@@ -78,13 +78,13 @@ fn failover(failover: &Failover, topology: &Topology) -> Value {
         "at": failover.at.0,
         "from": failover.from.to_string(),
         "to": failover.to.to_string(),
-        "summary": failover.summary,
+        "summary": failover.summary(),
         "sentences": failover.sentences(topology),
         "steps": failover.events.iter().map(|event| json!({
             "at": event.at.0,
             "kind": kind(&event.kind),
             "milestone": event.is_milestone(),
-            "node": event.node.as_ref().map(Address::to_string),
+            "node": event.node.to_string(),
             "text": event.text,
         })).collect::<Vec<_>>(),
     })

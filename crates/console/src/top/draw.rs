@@ -264,8 +264,7 @@ fn node_row<'a>(topology: &Topology, address: &Address, depth: usize, columns: &
 
 /// The text of an event, behind the address of its node.
 fn told(event: &Event) -> String {
-    let node = event.node.as_ref().map(|node| format!("{node} ")).unwrap_or_default();
-    plain(&format!("{node}{}", event.text))
+    plain(&format!("{} {}", event.node, event.text))
 }
 
 fn event_line(event: &Event) -> Line<'static> {
@@ -319,14 +318,14 @@ fn node_lines(scene: &Scene<'_>, address: &Address, events: &[&Event]) -> Vec<Li
     if let Some(facts) = &node.facts {
         said_lines(topology, address, facts, &mut lines);
     }
-    let own = events.iter().filter(|event| event.node.as_ref() == Some(address) || event.others.contains(address));
+    let own = events.iter().filter(|event| event.node == *address || event.others.contains(address));
     lines.extend([Line::default(), Line::from("Events").bold()]);
     lines.extend(own.take(100).map(|event| event_line(event)));
     lines
 }
 
 fn said_lines(topology: &Topology, address: &Address, facts: &Facts, lines: &mut Vec<Line<'static>>) {
-    let load = &facts.load;
+    let (load, work) = (&facts.load, &facts.totals.work);
     lines.extend(facts.complaints.iter().map(|text| fact("problem", text).fg(Color::Yellow)));
     lines.push(fact("program", format!("{} {}, up for {}", json::make(facts.make), facts.version, span(facts.uptime))));
     match &facts.role {
@@ -355,7 +354,7 @@ fn said_lines(topology: &Topology, address: &Address, facts: &Facts, lines: &mut
             fact("rates", rates),
             fact("clients", format!("{}, {waiting} of them blocked", thousands(load.clients))),
             fact("keys", format!("{}, {} evicted", thousands(load.keys), thousands(load.evicted))),
-            fact("lookups", format!("{} hits, {} misses", thousands(load.hits), thousands(load.misses))),
+            fact("lookups", format!("{} hits, {} misses", thousands(work.hits), thousands(work.misses))),
             fact("offset", thousands(facts.offset)),
         ]);
     }
@@ -381,7 +380,7 @@ fn said_lines(topology: &Topology, address: &Address, facts: &Facts, lines: &mut
 }
 
 fn failover_lines(scene: &Scene<'_>, failover: &Failover) -> Vec<Line<'static>> {
-    let mut lines = vec![Line::from(plain(&failover.summary)).bold(), Line::default()];
+    let mut lines = vec![Line::from(plain(&failover.summary())).bold(), Line::default()];
     let sentences = failover.sentences(scene.explorer.topology());
     lines.extend(sentences.iter().map(|sentence| Line::from(plain(sentence))).chain([Line::default()]));
     for event in &failover.events {
