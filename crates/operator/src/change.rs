@@ -1,6 +1,7 @@
 //! `create`, `add-node`, `del-node`, `reshard`, `rebalance`, `forget` and `failover`. Each makes a plan from the state of the
 //! cluster, shows it, and carries it out if the operator confirms. So the same command continues an interrupted change.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -53,12 +54,7 @@ fn describe_as(cluster: &ClusterView, step: &Move, is_atomic: bool) -> String {
     format!("Moving {} slots from {} to {} {how}", step.slots.len(), cluster.label(step.from), cluster.label(step.to))
 }
 
-/// The output of `--json`. Scripts read it, so its keys and their order must stay.
-#[derive(Serialize)]
-struct MoveList {
-    moves: Vec<ListedMove>,
-}
-
+/// An entry of `moves` in the output of `--json`. Scripts read it, so its keys and their order must stay.
 #[derive(Serialize)]
 struct ListedMove {
     from: String,
@@ -79,7 +75,8 @@ fn show(cluster: &ClusterView, moves: &[Move], options: &Options) -> Result<()> 
             ranges: crate::report::ranges(&step.slots),
             atomic: moving::is_atomic(cluster, step),
         };
-        println!("{}", serde_json::to_string(&MoveList { moves: moves.iter().map(listed).collect() })?);
+        let output = BTreeMap::from([("moves", Vec::from_iter(moves.iter().map(listed)))]);
+        println!("{}", serde_json::to_string(&output)?);
         return Ok(());
     }
     if moves.is_empty() {
@@ -323,20 +320,13 @@ pub(crate) fn add(
 ///
 /// # Errors
 /// It is the only node with slots, or a node refuses.
-pub(crate) fn remove(
-    entry: SocketAddr,
-    name: &str,
-    rebalance: bool,
-    credentials: &Credentials,
-    options: &Options,
-) -> Result<()> {
-    let mut cluster = ClusterView::settled(entry, credentials)?;
+pub(crate) fn remove(mut cluster: ClusterView, name: &str, rebalance: bool, options: &Options) -> Result<()> {
     if let Some(id) = cluster.named_unreachable(name).filter(|_| cluster.named(name).is_err()) {
         return remove_dead(&mut cluster, id, options);
     }
     let id = cluster.named(name)?;
     let member = cluster.member(id).context("it was just named")?;
-    println!(">>> Removing node {id} from cluster {entry}");
+    println!(">>> Removing node {id} from cluster {}", cluster.entry);
     if !member.reported.slots.is_empty() {
         if !rebalance {
             bail!("node {} still has slots; move them first, or leave out --no-rebalance", member.address);
@@ -428,7 +418,7 @@ fn await_known_as_replica(cluster: &mut ClusterView, id: NodeId) -> Result<()> {
         |line: &str| line.starts_with(&id) && line.split(' ').nth(2).is_some_and(|flags| flags.contains("master"));
     let is_behind =
         |member: &mut Member| member.node.say("CLUSTER NODES").is_ok_and(|nodes| nodes.lines().any(is_outdated));
-    let all_know = || Ok(!cluster.members.iter_mut().filter(|member| member.is_primary()).any(is_behind));
+    let all_know = || Ok(!cluster.primaries_mut().any(is_behind));
     await_within(GOSSIP_WAIT, "the primaries to know the replica", all_know).map(drop)
 }
 

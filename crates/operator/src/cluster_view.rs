@@ -38,6 +38,8 @@ pub(crate) struct Member {
 }
 
 pub(crate) struct ClusterView {
+    /// The node that has named the others.
+    pub(crate) entry: SocketAddr,
     /// The nodes that we reach, by address.
     pub(crate) members: Vec<Member>,
     /// Nodes that others know and we can't reach: name, address and reason.
@@ -106,7 +108,7 @@ impl ClusterView {
     pub(crate) fn read(entry: SocketAddr, credentials: &Credentials) -> Result<ClusterView> {
         let (first, lines) = Member::connect(entry, credentials)?;
         let mut cluster =
-            ClusterView { members: vec![first], unreachable: Vec::new(), credentials: credentials.clone() };
+            ClusterView { entry, members: vec![first], unreachable: Vec::new(), credentials: credentials.clone() };
         let others: Vec<SavedNode> = lines.into_iter().filter(|line| !line.flags.any(NodeFlags::MYSELF)).collect();
         for group in others.chunks(AT_ONCE) {
             let reached: Vec<_> = thread::scope(|scope| {
@@ -167,6 +169,10 @@ impl ClusterView {
 
     pub(crate) fn primaries(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| member.is_primary())
+    }
+
+    pub(crate) fn primaries_mut(&mut self) -> impl Iterator<Item = &mut Member> {
+        self.members.iter_mut().filter(|member| member.is_primary())
     }
 
     /// The primary that claims a slot.

@@ -17,6 +17,8 @@ const COUNT: usize = 100;
 /// The variable that may hold the password for the source, which keeps it out of process lists. REDISCLI_AUTH is for the cluster: the
 /// source must not see it, and refuses it if it has no password.
 const SOURCE_PASSWORD: &str = "QUORATE_FROM_AUTH";
+const NEEDS_CERTIFICATES: &str =
+    "can't move keys over TLS; give the source tls-cluster yes and certificates, or use --copy";
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct ImportOptions {
@@ -76,8 +78,7 @@ pub(crate) fn run(cluster: &mut ClusterView, how: &ImportOptions, options: &Opti
 
 /// Checks that each primary has a database with this number, before any key moves.
 fn check_database(cluster: &mut ClusterView, db: u32) -> Result<()> {
-    for id in cluster.primaries().map(|member| member.id()).collect::<Vec<_>>() {
-        let primary = cluster.node(id)?;
+    for primary in cluster.primaries_mut() {
         if primary.node.in_database(db, |_| Ok(())).is_err() {
             bail!(
                 "it has keys outside of database 0, and {} lacks database {db}; start all nodes with cluster-databases {}, or \
@@ -99,6 +100,7 @@ fn import_database(
     mut count: impl FnMut(usize),
 ) -> Result<()> {
     let (from, mut cursor) = (source.address, "0".to_owned());
+    let options = Vec::from_iter(how.copy.then_some("COPY").into_iter().chain(how.replace.then_some("REPLACE")));
     loop {
         let reply = source.call(&["SCAN", &cursor, "COUNT", &COUNT.to_string()])?;
         let Reply::Array(parts) = reply else { bail!("{from} sends an invalid reply to SCAN") };
@@ -106,12 +108,15 @@ fn import_database(
         let found: Vec<Vec<u8>> = found.iter().map(|key| key.bytes().to_vec()).collect();
         for (target, keys) in by_target(cluster, found)? {
             // MIGRATE has TLS only if the source has certificates. But only MIGRATE moves a key without losing a write to it.
-            match cluster.credentials.tls.is_some() {
-                true if how.copy => copy(source, cluster, (target, db), &keys, how)?,
-                true => send(source, (target, db), &keys, how, &cluster.credentials).context(
-                    "can't move keys over TLS; give the source tls-cluster yes and certificates, or use --copy",
-                )?,
-                false => send(source, (target, db), &keys, how, &cluster.credentials)?,
+            let has_tls = cluster.credentials.tls.is_some();
+            if has_tls && how.copy {
+                let target = cluster.primaries_mut().find(|it| it.address == target).context("a primary has left")?;
+                copy(source, &mut target.node, db, &keys, how)?;
+            } else {
+                // If a key has expired since SCAN, MIGRATE ignores it.
+                let sent =
+                    source.call(&migrate_words(target, db, &options, &cluster.credentials, keys.iter().cloned()));
+                sent.map_err(|error| if has_tls { error.context(NEEDS_CERTIFICATES) } else { error })?;
             }
             count(keys.len());
         }
@@ -139,13 +144,7 @@ fn by_target(cluster: &mut ClusterView, keys: Vec<Vec<u8>>) -> Result<BTreeMap<S
 }
 
 /// Copies keys through this process, with DUMP and RESTORE.
-fn copy(
-    source: &mut Node,
-    cluster: &mut ClusterView,
-    (to, db): (SocketAddr, u32),
-    keys: &[Vec<u8>],
-    how: &ImportOptions,
-) -> Result<()> {
+fn copy(source: &mut Node, target: &mut Node, db: u32, keys: &[Vec<u8>], how: &ImportOptions) -> Result<()> {
     let reads = keys.iter().flat_map(|key| [&b"DUMP"[..], b"PTTL"].map(|name| vec![name.to_vec(), key.clone()]));
     let (replies, mut restores) = (source.call_all(&Vec::from_iter(reads))?, Vec::new());
     ensure_no_error(source.address, &replies)?;
@@ -156,25 +155,9 @@ fn copy(
             restores.push(Vec::from_iter(words.into_iter().chain(how.replace.then(|| b"REPLACE".to_vec()))));
         }
     }
-    let target = cluster.members.iter_mut().find(|member| member.address == to).context("a primary has left")?;
-    target.node.in_database(db, |node| ensure_no_error(to, &node.call_all(&restores)?))
+    target.in_database(db, |node| ensure_no_error(node.address, &node.call_all(&restores)?))
 }
 
 fn ensure_no_error(node: SocketAddr, replies: &[Reply]) -> Result<()> {
     replies.iter().find_map(Reply::error).map_or(Ok(()), |error| bail!("{node} answers: {error}"))
-}
-
-fn send(
-    source: &mut Node,
-    (to, db): (SocketAddr, u32),
-    keys: &[Vec<u8>],
-    how: &ImportOptions,
-    credentials: &Credentials,
-) -> Result<()> {
-    let mut options = Vec::new();
-    options.extend(how.copy.then_some("COPY"));
-    options.extend(how.replace.then_some("REPLACE"));
-    let words = migrate_words(to, db, &options, credentials, keys.iter().cloned());
-    // If a key has expired since SCAN, MIGRATE ignores it.
-    source.call(&words).map(drop)
 }

@@ -40,7 +40,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Parser, Subcommand};
 
 pub use crate::node::Credentials;
-pub use crate::resharder::{PlannedMove, Resharder};
+pub use crate::resharder::PlannedMove;
 pub use crate::terminal::ProgressBar;
 
 use crate::cluster_view::ClusterView;
@@ -337,7 +337,7 @@ fn perform(command: Command, credentials: &Credentials, options: &Options) -> Re
             change::add(address(&new)?, address(&node)?, replica_of, !no_rebalance, &login(&node), options)?;
         }
         Command::DelNode { node, leaving, no_rebalance } => {
-            change::remove(address(&node)?, &leaving, !no_rebalance, &login(&node), options)?;
+            change::remove(read(&node)?, &leaving, !no_rebalance, options)?;
         }
         Command::Balance { node, limits } => balance::run(address(&node)?, &limits, &login(&node), options)?,
         Command::Leave { node, how } => balance::leave(address(&node)?, &how, &login(&node), options)?,

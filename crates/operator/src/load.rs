@@ -1,13 +1,11 @@
 //! The weights of slots: their keys, or their processor time or traffic during a measurement.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use quorate_client::Reply;
-use quorate_cluster::NodeId;
 
-use crate::cluster_view::ClusterView;
+use crate::cluster_view::{ClusterView, Member};
 use crate::node::Node;
 use crate::plan::{Move, Share};
 use crate::terminal::ProgressBar;
@@ -48,36 +46,27 @@ impl By {
     }
 }
 
-/// The weights of the slots of all primaries. `measure` is the length of a measurement, if one is needed.
+/// The weights of the slots of all primaries, by anything but their number. `measure` is the length of a measurement, if one is needed.
 ///
 /// # Errors
 /// A node doesn't report them, or there were no requests during the measurement.
 pub(crate) fn weigh(cluster: &mut ClusterView, by: By, measure: Duration) -> Result<Weights> {
-    let primaries: Vec<NodeId> = cluster.primaries().map(|member| member.id()).collect();
-    let mut weights = Weights::new();
-    match by {
-        By::Slots => {}
-        By::Keys => {
-            for id in primaries {
-                weights.extend(keys(cluster, id)?);
-            }
+    let mut read = || -> Result<Weights> {
+        let mut all = Weights::new();
+        for primary in cluster.primaries_mut() {
+            all.extend(if by == By::Keys { keys(primary)? } else { costs(&mut primary.node, by)? });
         }
-        By::Load | By::Traffic => {
-            let read = |cluster: &mut ClusterView| -> Result<Weights> {
-                let mut all = Weights::new();
-                for id in &primaries {
-                    all.extend(costs(&mut cluster.node(*id)?.node, by)?);
-                }
-                Ok(all)
-            };
-            let before = read(cluster)?;
-            wait(by, measure);
-            let grown = |(slot, cost): (u16, f64)| (slot, (cost - before.get(&slot).unwrap_or(&0.0)).max(0.0));
-            weights = read(cluster)?.into_iter().map(grown).collect();
-            if weights.values().all(|weight| *weight == 0.0) {
-                bail!("no slot had any load in {} s; measure under load, or for longer (--measure)", measure.as_secs());
-            }
-        }
+        Ok(all)
+    };
+    let before = read()?;
+    if by == By::Keys {
+        return Ok(before);
+    }
+    wait(by, measure);
+    let grown = |(slot, cost): (u16, f64)| (slot, (cost - before.get(&slot).unwrap_or(&0.0)).max(0.0));
+    let weights: Weights = read()?.into_iter().map(grown).collect();
+    if weights.values().all(|weight| *weight == 0.0) {
+        bail!("no slot had any load in {} s; measure under load, or for longer (--measure)", measure.as_secs());
     }
     Ok(weights)
 }
@@ -107,20 +96,19 @@ fn wait(by: By, time: Duration) {
 }
 
 /// The number of keys in each slot of a node.
-fn keys(cluster: &mut ClusterView, id: NodeId) -> Result<Weights> {
-    let member = cluster.node(id)?;
+fn keys(member: &mut Member) -> Result<Weights> {
     let slots: Vec<u16> = member.reported.slots.iter().collect();
     let counts = member.node.count_in_slots(&slots)?;
     Ok(slots.into_iter().zip(counts).map(|(slot, count)| (slot, count as f64)).collect())
 }
 
 /// The cost of each slot since the node began to count.
-fn costs(node: &mut Node, by: By) -> Result<BTreeMap<u16, f64>> {
+fn costs(node: &mut Node, by: By) -> Result<Weights> {
     let stats = node.call(&["CLUSTER", "SLOT-STATS", "SLOTSRANGE", "0", "16383"]).with_context(|| {
         format!("{} does not report the load of each slot; use --by keys or --by slots instead", node.address)
     })?;
     let Reply::Array(rows) = stats else { bail!("{} does not list its slots", node.address) };
-    let mut costs = BTreeMap::new();
+    let mut costs = Weights::new();
     for row in &rows {
         let [Reply::Int(slot), counts] = row.items() else { bail!("{} does not list its slots", node.address) };
         let mut cost = 0.0;

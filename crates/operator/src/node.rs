@@ -142,6 +142,7 @@ impl Node {
     pub(crate) fn count_keys(&mut self) -> Result<u64> {
         Ok(self.info("INFO keyspace")?.keys())
     }
+
     /// The databases that have keys. A cluster node of Valkey 9 may have several.
     pub(crate) fn databases(&mut self) -> Result<Vec<u32>> {
         Ok(self.info("INFO keyspace")?.numbered("db").map(|(number, _)| number).collect())
@@ -201,11 +202,8 @@ impl Node {
 /// A reply as text.
 pub(crate) fn text(reply: &Reply) -> String {
     match reply {
-        Reply::Simple(text) | Reply::Bulk(text) | Reply::Error(text) | Reply::Verbatim(_, text) => {
-            String::from_utf8_lossy(text).into_owned()
-        }
-        Reply::Int(number) => number.to_string(),
-        Reply::Null => String::new(),
+        Reply::Simple(_) | Reply::Bulk(_) | Reply::Verbatim(..) | Reply::Int(_) | Reply::Null => reply.text(),
+        Reply::Error(text) => String::from_utf8_lossy(text).into_owned(),
         Reply::Array(items) => items.iter().map(text).collect::<Vec<_>>().join("\n"),
         other => format!("{other:?}"),
     }

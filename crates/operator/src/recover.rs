@@ -19,7 +19,7 @@ use crate::Options;
 use crate::change::{forget, promote};
 use crate::cluster_view::{ClusterView, Member};
 use crate::node::{self, Credentials};
-use crate::repair::{self, Repair};
+use crate::repair;
 use crate::report::ranges;
 use crate::terminal::await_that;
 
@@ -281,8 +281,7 @@ fn replace(cluster: &mut ClusterView, inventory: &Inventory, has_majority: bool)
     }
     // A primary that may not lead doesn't count its keys.
     durable::force(cluster)?;
-    for (owner, slots) in repair::adoptions(cluster)? {
-        let repair = Repair::Adopt(slots, owner);
+    for repair in repair::adoptions(cluster)? {
         println!(">>> {repair}");
         repair::perform(cluster, &repair)?;
     }

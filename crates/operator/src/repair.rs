@@ -40,9 +40,7 @@ pub(crate) fn plan(cluster: &mut ClusterView) -> Result<Vec<Repair>> {
     for (slot, open) in cluster.open_slots() {
         repairs.push(for_open(cluster, slot, &open)?);
     }
-    for (owner, slots) in adoptions(cluster)? {
-        repairs.push(Repair::Adopt(slots, owner));
-    }
+    repairs.extend(adoptions(cluster)?);
     Ok(repairs)
 }
 
@@ -76,11 +74,11 @@ fn count(cluster: &mut ClusterView, id: NodeId, slot: u16) -> Result<i64> {
 ///
 /// # Errors
 /// A node is gone, or a replica has the keys of such slots.
-pub(crate) fn adoptions(cluster: &mut ClusterView) -> Result<BTreeMap<NodeId, Slots>> {
+pub(crate) fn adoptions(cluster: &mut ClusterView) -> Result<Vec<Repair>> {
     let uncovered = cluster.uncovered();
     let mut adoptions: BTreeMap<NodeId, Slots> = BTreeMap::new();
     if uncovered.is_empty() {
-        return Ok(adoptions);
+        return Ok(Vec::new());
     }
     let heir = |lost: &NodeId| cluster.replicas(*lost).next().map(|replica| (*lost, replica.address));
     if let Some((lost, replica)) = cluster.lost().keys().find_map(heir) {
@@ -114,7 +112,7 @@ pub(crate) fn adoptions(cluster: &mut ClusterView) -> Result<BTreeMap<NodeId, Sl
         *sizes.entry(owner).or_default() += 1;
         adoptions.entry(owner).or_insert_with(Slots::none).insert(slot);
     }
-    Ok(adoptions)
+    Ok(adoptions.into_iter().map(|(owner, slots)| Repair::Adopt(slots, owner)).collect())
 }
 
 /// Carries out a repair.

@@ -6,10 +6,8 @@ use serde::Serialize;
 
 use crate::cluster_view::{ClusterView, Member};
 
-/// A problem of the cluster, as a text for people.
-pub(crate) type Problem = String;
-
-pub(crate) fn problems(cluster: &ClusterView) -> Vec<Problem> {
+/// The problems of the cluster, as texts for people.
+pub(crate) fn problems(cluster: &ClusterView) -> Vec<String> {
     let mut problems = Vec::new();
     if !cluster.agrees() {
         problems.push("Nodes don't agree about configuration!".to_owned());
@@ -34,8 +32,7 @@ pub(crate) fn problems(cluster: &ClusterView) -> Vec<Problem> {
 
 /// Slots as redis-cli shows them.
 pub(crate) fn ranges(slots: &Slots) -> String {
-    let show = |(first, last): (u16, u16)| if first == last { first.to_string() } else { format!("{first}-{last}") };
-    slots.ranges().into_iter().map(show).collect::<Vec<_>>().join(",")
+    slots.to_words(",")
 }
 
 /// `check`: prints the nodes and their problems. True if there are none.
@@ -45,7 +42,8 @@ pub(crate) fn ranges(slots: &Slots) -> String {
 pub(crate) fn check(cluster: &mut ClusterView, json: bool) -> Result<bool> {
     let problems = problems(cluster);
     if json {
-        println!("{}", serde_json::to_string(&Report::of(cluster, &problems)?)?);
+        let nodes = cluster.members.iter_mut().map(NodeReport::of).collect::<Result<_>>()?;
+        println!("{}", serde_json::to_string(&Report { nodes, problems: &problems })?);
         return Ok(problems.is_empty());
     }
     summary(cluster)?;
@@ -113,7 +111,7 @@ pub(crate) fn summary(cluster: &mut ClusterView) -> Result<()> {
 #[derive(Serialize)]
 struct Report<'p> {
     nodes: Vec<NodeReport>,
-    problems: &'p [Problem],
+    problems: &'p [String],
 }
 
 #[derive(Serialize)]
@@ -130,13 +128,6 @@ struct NodeReport {
     epoch: u64,
     /// Whether it supports atomic slot migration.
     atomic: bool,
-}
-
-impl<'p> Report<'p> {
-    fn of(cluster: &mut ClusterView, problems: &'p [Problem]) -> Result<Report<'p>> {
-        let nodes = cluster.members.iter_mut().map(NodeReport::of).collect::<Result<_>>()?;
-        Ok(Report { nodes, problems })
-    }
 }
 
 impl NodeReport {

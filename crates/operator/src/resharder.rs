@@ -1,4 +1,4 @@
-//! Moves slots for programs that have their own display and confirmation.
+//! Moves slots for programs that have their own display and confirmation. Each function blocks until the nodes have answered.
 
 use std::net::SocketAddr;
 
@@ -10,11 +10,6 @@ use crate::node::Credentials;
 use crate::plan::{self, Move};
 use crate::{moving, whole};
 
-/// A cluster to work on. Its methods block until the nodes have answered.
-pub struct Resharder {
-    cluster: ClusterView,
-}
-
 /// Slots that go from one node to another.
 #[derive(Debug, Clone)]
 pub struct PlannedMove {
@@ -23,43 +18,38 @@ pub struct PlannedMove {
     /// The number of slots.
     pub slots: usize,
     step: Move,
+    /// A node of the cluster.
+    entry: SocketAddr,
 }
 
-impl Resharder {
-    /// Connects to a cluster through any of its nodes.
+impl PlannedMove {
+    /// Plans moves that give every primary its share, including those without slots. `entry` is any node of the cluster.
     ///
     /// # Errors
-    /// The node doesn't answer, or isn't part of a cluster.
-    pub fn connect(entry: SocketAddr, credentials: &Credentials) -> Result<Resharder> {
-        Ok(Resharder { cluster: ClusterView::settled(entry, credentials)? })
-    }
-
-    /// Plans moves that give every primary its share, including those without slots.
-    ///
-    /// # Errors
-    /// The cluster has problems that must be fixed first.
-    pub fn plan_rebalance(&self) -> Result<Vec<PlannedMove>> {
-        whole(&self.cluster)?;
-        Ok(self.describe(plan::rebalance(&shares(&self.cluster, &[], true)?, 0.0)))
+    /// The node doesn't answer, or the cluster has problems that must be fixed first.
+    pub fn rebalance(entry: SocketAddr, credentials: &Credentials) -> Result<Vec<PlannedMove>> {
+        let cluster = ClusterView::settled(entry, credentials)?;
+        whole(&cluster)?;
+        let moves = plan::rebalance(&shares(&cluster, &[], true)?, 0.0);
+        Ok(moves.into_iter().map(|step| PlannedMove::of(&cluster, step)).collect())
     }
 
     /// Plans moves that take all slots from a node.
     ///
     /// # Errors
-    /// The node isn't in the cluster, or no other node can take its slots.
-    pub fn plan_drain(&self, from: SocketAddr) -> Result<Vec<PlannedMove>> {
-        let member = self.cluster.members.iter().find(|member| member.address == from);
+    /// The node doesn't answer or isn't in a cluster, or no other node can take its slots.
+    pub fn drain(from: SocketAddr, credentials: &Credentials) -> Result<Vec<PlannedMove>> {
+        let cluster = ClusterView::settled(from, credentials)?;
+        let member = cluster.members.iter().find(|member| member.address == from);
         let member = member.with_context(|| format!("{from} is no node of the cluster"))?;
-        let Some(moves) = drain(&self.cluster, member)? else {
+        let Some(moves) = drain(&cluster, member)? else {
             bail!("{from} is the only node with slots; give slots to another primary first");
         };
-        Ok(self.describe(moves))
+        Ok(moves.into_iter().map(|step| PlannedMove::of(&cluster, step)).collect())
     }
 
-    fn describe(&self, moves: Vec<Move>) -> Vec<PlannedMove> {
-        let described =
-            |step: Move| PlannedMove { text: describe(&self.cluster, &step), slots: step.slots.len(), step };
-        moves.into_iter().map(described).collect()
+    fn of(cluster: &ClusterView, step: Move) -> PlannedMove {
+        PlannedMove { text: describe(cluster, &step), slots: step.slots.len(), step, entry: cluster.entry }
     }
 
     /// Moves slots. `on_progress` gets the number of slots done and a note, which may be empty.
@@ -67,11 +57,12 @@ impl Resharder {
     /// # Errors
     /// The slots have moved since they were planned, or a node refuses or is gone. Slots moved by then stay moved; a new plan covers
     /// the rest.
-    pub fn carry_out(&mut self, planned: &PlannedMove, on_progress: &mut dyn FnMut(usize, &str)) -> Result<()> {
-        let source = self.cluster.node(planned.step.from)?;
-        if !planned.step.slots.iter().all(|slot| source.reported.slots.has(slot)) {
+    pub fn carry_out(&self, credentials: &Credentials, on_progress: &mut dyn FnMut(usize, &str)) -> Result<()> {
+        let mut cluster = ClusterView::settled(self.entry, credentials)?;
+        let source = cluster.node(self.step.from)?;
+        if !self.step.slots.are_in(&source.reported.slots) {
             bail!("{} no longer owns all of these slots; make a new plan", source.address);
         }
-        moving::run(&mut self.cluster, &planned.step, on_progress).map(drop)
+        moving::run(&mut cluster, &self.step, on_progress).map(drop)
     }
 }

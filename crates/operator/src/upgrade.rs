@@ -90,19 +90,16 @@ fn replace(cluster: &mut ClusterView, id: NodeId, how: &UpgradeOptions, options:
 
 /// Replicas first, then the primaries in their order. A primary without slots restarts without a failover.
 fn plan(cluster: &mut ClusterView, how: &UpgradeOptions) -> Result<Vec<Step>> {
-    let mut wanted = Vec::new();
+    let mut done = Vec::new();
     for member in &mut cluster.members {
-        let is_done = match &how.to {
-            Some(version) => is_version(&mut member.node, version)?,
-            None => false,
-        };
-        if !is_done {
-            wanted.push(member.id());
+        if let Some(version) = &how.to
+            && is_version(&mut member.node, version)?
+        {
+            done.push(member.id());
         }
     }
-    let members: Vec<&Member> = wanted.iter().filter_map(|id| cluster.member(*id)).collect();
-    let (leading, following): (Vec<&Member>, Vec<&Member>) =
-        members.into_iter().partition(|member| member.is_primary());
+    let wanted = cluster.members.iter().filter(|member| !done.contains(&member.id()));
+    let (leading, following): (Vec<&Member>, Vec<&Member>) = wanted.partition(|member| member.is_primary());
     let mut steps: Vec<Step> = following.into_iter().map(|member| Step::Restart(member.id())).collect();
     for member in leading {
         let has_slots = !member.reported.slots.is_empty();
@@ -118,11 +115,9 @@ fn plan(cluster: &mut ClusterView, how: &UpgradeOptions) -> Result<Vec<Step>> {
 }
 
 fn describe(cluster: &ClusterView, step: Step) -> String {
-    let (Step::Restart(id) | Step::Replace(id)) = step;
-    let name = cluster.label(id);
     match step {
-        Step::Restart(_) => format!("{name} restarts"),
-        Step::Replace(_) => format!("{name} hands over to a replica, and restarts"),
+        Step::Restart(id) => format!("{} restarts", cluster.label(id)),
+        Step::Replace(id) => format!("{} hands over to a replica, and restarts", cluster.label(id)),
     }
 }
 
@@ -165,12 +160,9 @@ fn restart(cluster: &mut ClusterView, id: NodeId, how: &UpgradeOptions) -> Resul
     }
     let deadline = Instant::now() + Duration::from_secs(how.patience);
     let mut shown = "";
-    loop {
+    let restarted = loop {
         let why = match back(address, &before, &cluster.credentials) {
-            Ok(node) => {
-                cluster.node(id)?.node = node;
-                break;
-            }
+            Ok(node) => break node,
             Err(why) => why,
         };
         if Instant::now() > deadline {
@@ -181,8 +173,9 @@ fn restart(cluster: &mut ClusterView, id: NodeId, how: &UpgradeOptions) -> Resul
             shown = why;
         }
         sleep(RESTART_POLL);
-    }
+    };
     let node = &mut cluster.node(id)?.node;
+    *node = restarted;
     if let Some(version) = &how.to
         && !is_version(node, version)?
     {

@@ -83,7 +83,7 @@ impl Plan {
         for step in &mut self.steps {
             if let Some(Effect { change: Change::Joined { id }, .. }) = &mut step.effect {
                 id.clone_from(&own.id);
-                step.command.words.extend(own.bus.map(|port| port.to_string()));
+                step.words.extend(own.bus.map(|port| port.to_string()));
             }
         }
         Ok(())
@@ -125,7 +125,7 @@ mod tests {
         }
         let mut plan = joining();
         plan.admit(vec![bulk(CLUSTER), bulk(ALONE), bulk("")]).unwrap();
-        assert_eq!(plan.steps[0].command.words, ["CLUSTER", "MEET", "10.0.0.8", "7", "17"]);
+        assert_eq!(plan.steps[0].words, ["CLUSTER", "MEET", "10.0.0.8", "7", "17"]);
         let effect = plan.steps[0].effect.as_ref().unwrap();
         assert_eq!(effect.change, Change::Joined { id: "id".to_owned() });
     }

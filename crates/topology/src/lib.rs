@@ -51,7 +51,7 @@ pub use health::{Health, HealthVerdict, Problem};
 pub use info::{Info, part};
 pub use journal::{Journal, JournalKind, ReadOnly};
 pub use node::{Fault, Node, State, Topology};
-pub use plan::{Action, Command, Plan, PlanStep, SlotMoves};
+pub use plan::{Action, Plan, PlanStep, SlotMoves};
 pub use question::{Channels, Question};
 pub use refusal::Refusal;
 pub use sentinel::{Watched, WatchedPeer};

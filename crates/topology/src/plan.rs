@@ -40,16 +40,6 @@ const STEERINGS: [(&str, &str); 6] = [
     ("allow replicas", "Allow moves of replicas"),
 ];
 
-/// A command of a plan. An error reply stops the plan.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Command {
-    /// The node that gets the command.
-    pub at: Address,
-    pub words: Vec<String>,
-    /// An error that contains this text is ignored, because it means that there is nothing left to do.
-    pub unless: Option<&'static str>,
-}
-
 /// Slots that must move before the first step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SlotMoves {
@@ -65,17 +55,22 @@ pub enum SlotMoves {
     },
 }
 
+/// A command of a plan. An error reply stops the plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlanStep {
     /// A description for people.
     pub text: String,
-    pub command: Command,
+    /// The node that gets the command.
+    pub at: Address,
+    pub words: Vec<String>,
+    /// An error that contains this text is ignored, because it means that there is nothing left to do.
+    pub unless: Option<&'static str>,
     /// The change that the step must cause before the next one. None if the answer to the command is enough.
     pub effect: Option<Effect>,
 }
 
 /// A plan. See the top of this file.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Plan {
     /// The purpose of the plan.
     pub title: String,
@@ -95,13 +90,13 @@ pub struct Plan {
 impl PlanStep {
     pub(crate) fn of(text: String, at: &Address, words: &[&str], effect: Option<Effect>) -> PlanStep {
         let words = words.iter().copied().map(str::to_owned).collect();
-        PlanStep { text, command: Command { at: at.clone(), words, unless: None }, effect }
+        PlanStep { text, at: at.clone(), words, unless: None, effect }
     }
 }
 
 impl Plan {
     pub(crate) fn of(title: String, steps: Vec<PlanStep>, warnings: Vec<String>) -> Plan {
-        Plan { title, slot_moves: None, steps, warnings, newcomer: None, hands_over: None }
+        Plan { title, steps, warnings, ..Plan::default() }
     }
 }
 
@@ -236,7 +231,7 @@ impl Topology {
                 let mut step =
                     PlanStep::of(format!("{address} forgets {removed}"), address, &["CLUSTER", "FORGET", &id], None);
                 // Some servers pass CLUSTER FORGET on, so this node may have forgotten it already.
-                step.command.unless = Some("Unknown node");
+                step.unless = Some("Unknown node");
                 steps.push(step);
             }
         }
@@ -340,8 +335,8 @@ mod tests {
     fn who_is_added_is_met_by_its_number() {
         let topology = cluster(&["0-16383"]);
         let plan = topology.plan(&Action::Add(at("10.0.0.8:7"))).unwrap();
-        let words = ["CLUSTER", "MEET", "10.0.0.8", "7"].map(str::to_owned).to_vec();
-        assert_eq!(plan.steps[0].command, Command { at: at("10.0.0.0:7"), words, unless: None });
+        assert_eq!(plan.steps[0].words, ["CLUSTER", "MEET", "10.0.0.8", "7"]);
+        assert_eq!((&plan.steps[0].at, plan.steps[0].unless), (&at("10.0.0.0:7"), None));
         assert_eq!(plan.newcomer, Some(at("10.0.0.8:7")));
         assert!(topology.plan(&Action::Add(at("name:7"))).is_err());
         assert!(topology.plan(&Action::Add(at("10.0.0.0:7"))).is_err());

@@ -1,14 +1,16 @@
 //! Plans that were shown, and jobs that carry them out. A job stops at the first step that fails. `quorate-operator` plans and
 //! moves slots, on a thread of its own, because it blocks until the nodes answer.
 
+use std::cell::RefCell;
 use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::rc::Rc;
 use std::time::Duration;
 
-use quorate_operator::{Credentials, PlannedMove, Resharder};
-use quorate_topology::{Address, Command, Effect, Fault, NEWCOMER, Plan, PlanStep, Question, SlotMoves, Topology};
+use anyhow::{Context as _, Result, anyhow, bail};
+use quorate_operator::{Credentials, PlannedMove};
+use quorate_topology::{Address, Effect, Fault, NEWCOMER, Plan, PlanStep, Question, SlotMoves, Topology};
 use serde_json::{Value, json};
-use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
-use tokio::sync::oneshot;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::board::{Request, RequestKind};
@@ -24,6 +26,8 @@ const JOBS: usize = 8;
 const RETRY_PERIOD: Duration = Duration::from_secs(15);
 /// The delay between two attempts, and between two looks at an effect.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The shortest limit for an answer during a job. A failover that waits for its replica takes longer than other commands.
+const STEP_TIMEOUT: Duration = Duration::from_secs(15);
 /// The maximum time for a handover.
 const HANDOVER_LIMIT: Duration = Duration::from_secs(30);
 /// How long to wait until all nodes see the effect of a step.
@@ -32,33 +36,22 @@ const EFFECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// A plan with the slots that move.
 #[derive(Debug, Clone)]
 struct CompletePlan {
-    title: String,
-    steps: Vec<Step>,
-    warnings: Vec<String>,
+    /// It is random, so that a page can't confirm a plan of an earlier dashboard.
+    number: u64,
+    /// These come before the steps of `plan`.
+    moves: Vec<PlannedMove>,
+    plan: Plan,
 }
 
-#[derive(Debug, Clone)]
-enum Step {
-    /// Move slots in the cluster of this node.
-    Slots(SocketAddr, PlannedMove),
-    Command(PlanStep),
-    /// Replace this primary by a handover, in place of the step's command.
-    Handover(Address, PlanStep),
-}
-
-impl Step {
-    fn text(&self) -> &str {
-        match self {
-            Step::Slots(_, step) => &step.text,
-            Step::Command(step) | Step::Handover(_, step) => &step.text,
-        }
+impl CompletePlan {
+    fn texts(&self) -> Vec<&String> {
+        self.moves.iter().map(|step| &step.text).chain(self.plan.steps.iter().map(|step| &step.text)).collect()
     }
 }
 
 /// A plan that is carried out, and its progress.
 struct Job {
-    number: u64,
-    plan: CompletePlan,
+    complete: CompletePlan,
     /// The number of steps that are done.
     done: usize,
     /// The progress of the current step: parts done, and all parts.
@@ -68,123 +61,75 @@ struct Job {
     outcome: Option<Result<(), String>>,
 }
 
-type Answer = oneshot::Sender<Result<Value, String>>;
+/// The jobs, oldest first. Only the last one can be running. Each change wakes the loop of the dashboard.
+#[derive(Clone, Default)]
+struct JobList(watch::Sender<Vec<Job>>);
 
-/// A message from a task that makes or carries out a plan.
-enum Update {
-    Planned { plan: Result<CompletePlan, String>, answer: Answer },
-    Progress { job: u64, done: usize, part: (usize, usize), note: String },
-    Ended { job: u64, outcome: Result<(), String> },
+impl JobList {
+    fn change_running(&self, change: impl FnOnce(&mut Job)) {
+        self.0.send_modify(|jobs| change(jobs.last_mut().expect("a job is listed before it runs")));
+    }
+
+    fn report(&self, part: (usize, usize), note: &str) {
+        self.change_running(|job| (job.part, job.note) = (part, note.to_owned()));
+    }
+
+    fn finish_step(&self) {
+        self.change_running(|job| (job.done, job.part, job.note) = (job.done + 1, (0, 0), String::new()));
+    }
 }
 
 pub(super) struct Jobs {
     connect_options: ConnectOptions,
-    /// The time limit for the answers of a node that is to join.
-    timeout: Duration,
-    /// The plans that wait for a confirmation, oldest first. Their numbers are random, so that a page can't confirm a plan of an
-    /// earlier dashboard.
-    plans: Vec<(u64, CompletePlan)>,
-    jobs: Vec<Job>,
-    updates: UnboundedReceiver<Update>,
-    sender: UnboundedSender<Update>,
+    /// The plans that wait for a confirmation, oldest first.
+    plans: Rc<RefCell<Vec<CompletePlan>>>,
+    list: JobList,
+    changes: watch::Receiver<Vec<Job>>,
     has_news: bool,
 }
 
 impl Jobs {
     pub(super) fn new(connect_options: ConnectOptions) -> Jobs {
-        let (sender, updates) = mpsc::unbounded_channel();
-        let timeout = connect_options.limit;
-        // A failover that waits for its replica takes longer than other commands.
-        let limit = timeout.max(Duration::from_secs(15));
-        let connect_options = ConnectOptions { limit, ..connect_options };
-        Jobs { connect_options, timeout, plans: Vec::new(), jobs: Vec::new(), updates, sender, has_news: false }
+        let list = JobList::default();
+        Jobs { connect_options, plans: Rc::default(), changes: list.0.subscribe(), list, has_news: false }
     }
 
-    /// Makes a plan, or starts to carry one out.
-    pub(super) fn on_request(&mut self, request: Request, topology: &Topology) {
-        let answer = match request.kind {
-            RequestKind::Plan(action) => match topology.plan(&action) {
-                Ok(plan) => return self.complete(plan, request.answer),
-                Err(why) => Err(why),
-            },
-            RequestKind::Perform(number) => self.start(number),
-        };
-        // The client may have gone.
-        let _ = request.answer.send(answer);
-    }
-
-    /// Asks the node that joins whether it can, and the others which slots would move. Completes the plan with the answers.
-    fn complete(&self, plan: Plan, answer: Answer) {
-        let (connect_options, sender) = (self.connect_options.clone(), self.sender.clone());
-        let short_timeout = ConnectOptions { limit: self.timeout, ..connect_options.clone() };
-        tokio::task::spawn_local(async move {
-            let plan = match admit(plan, &short_timeout).await {
-                Ok(plan) => blocking(move || add_slot_moves(plan, &connect_options)).await,
-                Err(why) => Err(why),
-            };
-            // The receiver lives as long as the program.
-            let _ = sender.send(Update::Planned { plan, answer });
-        });
-    }
-
-    /// Stores a plan until it is confirmed, and returns it for the page.
-    fn store(&mut self, plan: CompletePlan) -> Value {
-        let number = u64::from(rand::random::<u32>());
-        let shown = json!({
-            "plan": number,
-            "title": plan.title,
-            "steps": plan.steps.iter().map(Step::text).collect::<Vec<_>>(),
-            "warnings": plan.warnings,
-        });
-        self.plans.push((number, plan));
-        if self.plans.len() > PLANS {
-            self.plans.remove(0);
+    /// Makes a plan, or starts to carry one out. The client may be gone when its answer is ready.
+    pub(super) fn on_request(&mut self, Request { kind, answer }: Request, topology: &Topology) {
+        match kind {
+            RequestKind::Plan(action) => {
+                let plan = topology.plan(&action).map_err(anyhow::Error::msg);
+                let (connect_options, plans) = (self.connect_options.clone(), Rc::clone(&self.plans));
+                let completed = async move { complete(plan?, &connect_options).await.map(|plan| store(&plans, plan)) };
+                tokio::task::spawn_local(async { answer.send(completed.await.map_err(|error| format!("{error:#}"))) });
+            }
+            RequestKind::Perform(number) => _ = answer.send(self.start(number)),
         }
-        shown
     }
 
     /// Starts to carry out a plan, which is possible only once. While another one is carried out, the plan stays.
     fn start(&mut self, number: u64) -> Result<Value, String> {
-        let index = self.plans.iter().position(|(stored, _)| *stored == number);
+        let index = self.plans.borrow().iter().position(|plan| plan.number == number);
         let index = index.ok_or("this plan is no longer available; make a new one")?;
-        if self.jobs.iter().any(|job| job.outcome.is_none()) {
+        if self.changes.borrow().iter().any(|job| job.outcome.is_none()) {
             return Err("another action is running; confirm again when it has ended".to_owned());
         }
-        let (_, plan) = self.plans.remove(index);
-        let performing = perform(number, plan.steps.clone(), self.connect_options.clone(), self.sender.clone());
-        tokio::task::spawn_local(performing);
-        self.jobs.push(Job { number, plan, done: 0, part: (0, 0), note: String::new(), outcome: None });
-        if self.jobs.len() > JOBS {
-            self.jobs.remove(0);
-        }
+        let complete = self.plans.borrow_mut().remove(index);
+        let job = Job { complete: complete.clone(), done: 0, part: (0, 0), note: String::new(), outcome: None };
+        self.list.0.send_modify(|jobs| push_within(JOBS, jobs, job));
+        let (list, mut connect_options) = (self.list.clone(), self.connect_options.clone());
+        connect_options.limit = connect_options.limit.max(STEP_TIMEOUT);
+        tokio::task::spawn_local(async move {
+            let outcome = perform(complete, &connect_options, &list).await.map_err(|error| format!("{error:#}"));
+            list.change_running(|job| job.outcome = Some(outcome));
+        });
         self.has_news = true;
         Ok(json!({ "job": number }))
     }
 
-    /// Waits for an update of a job or a plan. Cancel-safe.
+    /// Waits for a change of a job. Cancel-safe.
     pub(super) async fn progress(&mut self) {
-        let Some(update) = self.updates.recv().await else { return };
-        self.has_news = true;
-        match update {
-            Update::Planned { plan, answer } => {
-                // The client may have gone.
-                let _ = answer.send(plan.map(|plan| self.store(plan)));
-            }
-            Update::Progress { job, done, part, note } => {
-                if let Some(job) = self.job(job) {
-                    (job.done, job.part, job.note) = (done, part, note);
-                }
-            }
-            Update::Ended { job, outcome } => {
-                if let Some(job) = self.job(job) {
-                    job.outcome = Some(outcome);
-                }
-            }
-        }
-    }
-
-    fn job(&mut self, number: u64) -> Option<&mut Job> {
-        self.jobs.iter_mut().find(|job| job.number == number)
+        self.has_news |= self.changes.changed().await.is_ok();
     }
 
     pub(super) fn has_news(&self) -> bool {
@@ -195,9 +140,9 @@ impl Jobs {
         self.has_news = false;
         let job = |job: &Job| {
             json!({
-                "job": job.number,
-                "title": job.plan.title,
-                "steps": job.plan.steps.iter().map(Step::text).collect::<Vec<_>>(),
+                "job": job.complete.number,
+                "title": job.complete.plan.title,
+                "steps": job.complete.texts(),
                 "done": job.done,
                 "part": [job.part.0, job.part.1],
                 "note": job.note,
@@ -209,129 +154,101 @@ impl Jobs {
                 "error": job.outcome.as_ref().and_then(|outcome| outcome.as_ref().err()),
             })
         };
-        self.jobs.iter().map(job).collect()
+        self.changes.borrow_and_update().iter().map(job).collect()
     }
 }
 
-/// Runs blocking work on a thread of its own.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, String> + Send + 'static) -> Result<T, String> {
-    tokio::task::spawn_blocking(work).await.unwrap_or_else(|_| Err("internal error; see the dashboard log".to_owned()))
+/// Stores a plan until it is confirmed, and returns it for the page.
+fn store(plans: &RefCell<Vec<CompletePlan>>, complete: CompletePlan) -> Value {
+    let Plan { title, warnings, .. } = &complete.plan;
+    let shown = json!({ "plan": complete.number, "title": title, "steps": complete.texts(), "warnings": warnings });
+    push_within(PLANS, &mut plans.borrow_mut(), complete);
+    shown
 }
 
-/// Asks the node that joins the cluster, if the plan has one.
-async fn admit(mut plan: Plan, connect_options: &ConnectOptions) -> Result<Plan, String> {
-    let Some(newcomer) = plan.newcomer.clone() else { return Ok(plan) };
-    let asked = async {
-        let mut connection = NodeConnection::connect(&newcomer, connect_options).await?;
-        connection.ask(&NEWCOMER.iter().map(Question::words).collect::<Vec<_>>()).await
-    };
-    let answers = asked.await.map_err(|fault| format!("{newcomer} can't join, because it does not answer: {fault}"))?;
-    plan.admit(answers).map_err(|why| format!("{newcomer} can't join: {why}"))?;
-    Ok(plan)
-}
-
-/// Completes a plan with the slots that move.
-fn add_slot_moves(plan: Plan, connect_options: &ConnectOptions) -> Result<CompletePlan, String> {
-    let Plan { title, slot_moves, steps, warnings, hands_over, newcomer: _ } = plan;
-    let mut plan = CompletePlan { title, steps: Vec::new(), warnings };
-    if let Some(slot_moves) = slot_moves {
-        let (SlotMoves::Rebalance { via: entry } | SlotMoves::Drain { from: entry }) = &slot_moves;
-        let entry = resolve(entry)?;
-        let resharder = connect(entry, connect_options)?;
-        let moves = match slot_moves {
-            SlotMoves::Rebalance { .. } => resharder.plan_rebalance(),
-            SlotMoves::Drain { .. } => resharder.plan_drain(entry),
-        };
-        let moves = moves.map_err(|error| format!("{error:#}"))?;
-        plan.steps.extend(moves.into_iter().map(|step| Step::Slots(entry, step)));
+/// Adds an item, and drops the oldest one if there are more than `most`.
+fn push_within<T>(most: usize, items: &mut Vec<T>, item: T) {
+    items.push(item);
+    if items.len() > most {
+        items.remove(0);
     }
-    plan.steps.extend(steps.into_iter().map(|step| match &hands_over {
-        Some(primary) => Step::Handover(primary.clone(), step),
-        None => Step::Command(step),
-    }));
-    Ok(plan)
 }
 
-fn resolve(address: &Address) -> Result<SocketAddr, String> {
-    let mut found =
-        (address.host.as_str(), address.port).to_socket_addrs().map_err(|error| format!("{address}: {error}"))?;
-    found.next().ok_or_else(|| format!("{address}: the host name has no IP address"))
-}
-
-fn connect(entry: SocketAddr, connect_options: &ConnectOptions) -> Result<Resharder, String> {
+/// Runs blocking work of `quorate-operator` on a thread of its own.
+async fn blocking<T: Send + 'static>(
+    connect_options: &ConnectOptions,
+    work: impl FnOnce(&Credentials) -> Result<T> + Send + 'static,
+) -> Result<T> {
     let ConnectOptions { user, passwords, tls, .. } = connect_options.clone();
     let credentials = Credentials { user, password: passwords.into_iter().next(), tls };
-    Resharder::connect(entry, &credentials).map_err(|error| format!("{error:#}"))
+    tokio::task::spawn_blocking(move || work(&credentials))
+        .await
+        .ok()
+        .context("internal error; see the dashboard log")?
 }
 
-async fn perform(job: u64, steps: Vec<Step>, connect_options: ConnectOptions, sender: UnboundedSender<Update>) {
-    let mut outcome = Ok(());
-    for (done, step) in steps.into_iter().enumerate() {
-        let report = {
-            let sender = sender.clone();
-            move |part, note: &str| {
-                // The receiver lives as long as the program.
-                let _ = sender.send(Update::Progress { job, done, part, note: note.to_owned() });
-            }
-        };
-        report((0, 0), "");
-        let performed = match step {
-            Step::Command(step) => match (send(&step.command, &connect_options).await, &step.effect) {
-                (Ok(()), Some(effect)) => await_effect(effect, &connect_options, report).await,
-                (sent, _) => sent,
-            },
-            Step::Handover(primary, step) => {
-                let tell = |line: &str| report((0, 0), line);
-                let replaced =
-                    handover::replace(&primary, &connect_options, HANDOVER_LIMIT, &tell, std::future::pending());
-                match (replaced.await, &step.effect) {
-                    (Ok(()), Some(effect)) => await_effect(effect, &connect_options, report).await,
-                    (replaced, _) => replaced.map_err(|error| format!("{error:#}")),
-                }
-            }
-            Step::Slots(entry, step) => {
-                let connect_options = connect_options.clone();
-                blocking(move || {
-                    let mut resharder = connect(entry, &connect_options)?;
-                    let mut on_progress = |part, note: &str| report((part, step.slots), note);
-                    resharder.carry_out(&step, &mut on_progress).map_err(|error| format!("{error:#}"))
-                })
-                .await
-            }
-        };
-        if performed.is_err() {
-            outcome = performed;
-            break;
-        }
-        let _ = sender.send(Update::Progress { job, done: done + 1, part: (0, 0), note: String::new() });
+/// Asks the node that joins whether it can, and the others which slots would move. Completes the plan with the answers.
+async fn complete(mut plan: Plan, connect_options: &ConnectOptions) -> Result<CompletePlan> {
+    if let Some(newcomer) = plan.newcomer.clone() {
+        let silent = |fault| anyhow!("{newcomer} can't join, because it does not answer: {fault}");
+        let mut connection = NodeConnection::connect(&newcomer, connect_options).await.map_err(silent)?;
+        let answers = connection.ask(&NEWCOMER.each_ref().map(Question::words)).await.map_err(silent)?;
+        plan.admit(answers).map_err(|why| anyhow!("{newcomer} can't join: {why}"))?;
     }
-    let _ = sender.send(Update::Ended { job, outcome });
+    let slot_moves = plan.slot_moves.clone();
+    let moves = blocking(connect_options, move |credentials| match slot_moves {
+        None => Ok(Vec::new()),
+        Some(SlotMoves::Rebalance { via }) => PlannedMove::rebalance(resolve(&via)?, credentials),
+        Some(SlotMoves::Drain { from }) => PlannedMove::drain(resolve(&from)?, credentials),
+    });
+    Ok(CompletePlan { number: rand::random::<u32>().into(), moves: moves.await?, plan })
+}
+
+fn resolve(address: &Address) -> Result<SocketAddr> {
+    let mut found = (address.host.as_str(), address.port).to_socket_addrs().with_context(|| address.clone())?;
+    found.next().with_context(|| format!("{address}: the host name has no IP address"))
+}
+
+async fn perform(complete: CompletePlan, connect_options: &ConnectOptions, list: &JobList) -> Result<()> {
+    for step in complete.moves {
+        let (shared, slots) = (list.clone(), step.slots);
+        let mut on_progress = move |done, note: &str| shared.report((done, slots), note);
+        blocking(connect_options, move |credentials| step.carry_out(credentials, &mut on_progress)).await?;
+        list.finish_step();
+    }
+    for step in &complete.plan.steps {
+        if let Some(primary) = &complete.plan.hands_over {
+            let tell = |line: &str| list.report((0, 0), line);
+            handover::replace(primary, connect_options, HANDOVER_LIMIT, &tell, std::future::pending()).await?;
+        } else {
+            send(step, connect_options).await?;
+        }
+        if let Some(effect) = &step.effect {
+            await_effect(effect, connect_options, list).await?;
+        }
+        list.finish_step();
+    }
+    Ok(())
 }
 
 /// Sends a command to its node. After a temporary error it tries again: for example, a node that has just joined reports CLUSTERDOWN
 /// at first.
-async fn send(command: &Command, connect_options: &ConnectOptions) -> Result<(), String> {
-    let Command { at, words, unless } = command;
-    let failed = |fault: Fault| format!("{at}: {fault}");
+async fn send(step: &PlanStep, connect_options: &ConnectOptions) -> Result<()> {
+    let PlanStep { at, words, unless, .. } = step;
+    let failed = |fault: Fault| anyhow!("{at}: {fault}");
     let mut connection = NodeConnection::connect(at, connect_options).await.map_err(failed)?;
     let deadline = Instant::now() + RETRY_PERIOD;
     loop {
         match connection.call(words).await.map_err(failed)?.error() {
             Some(said) if will_pass(&said) && Instant::now() < deadline => sleep(RETRY_PAUSE).await,
-            Some(said) if !unless.is_some_and(|unless| said.contains(unless)) => {
-                return Err(format!("{at} answers: {said}"));
-            }
+            Some(said) if !unless.is_some_and(|unless| said.contains(unless)) => bail!("{at} answers: {said}"),
             _ => return Ok(()),
         }
     }
 }
 
 /// Waits until all nodes see the effect of a step, and reports how many do.
-async fn await_effect(
-    effect: &Effect,
-    connect_options: &ConnectOptions,
-    report: impl Fn((usize, usize), &str),
-) -> Result<(), String> {
+async fn await_effect(effect: &Effect, connect_options: &ConnectOptions, list: &JobList) -> Result<()> {
     let deadline = Instant::now() + EFFECT_TIMEOUT;
     let mut unaware = effect.seen_by.clone();
     loop {
@@ -347,10 +264,10 @@ async fn await_effect(
         }
         let Some(last) = last else { return Ok(()) };
         if Instant::now() >= deadline {
-            return Err(format!("the command was accepted, but not all nodes saw its effect within 60 s. {last}"));
+            bail!("the command was accepted, but not all nodes saw its effect within 60 s. {last}");
         }
         let all = effect.seen_by.len();
-        report((all - unaware.len(), all), "waiting until all nodes see it");
+        list.report((all - unaware.len(), all), "waiting until all nodes see it");
         sleep(RETRY_PAUSE).await;
     }
 }
@@ -369,16 +286,16 @@ mod tests {
     }
 
     /// Stores a plan without steps, and returns its number.
-    fn store(jobs: &mut Jobs) -> u64 {
-        let plan = CompletePlan { title: "Do nothing".to_owned(), steps: Vec::new(), warnings: Vec::new() };
-        jobs.store(plan)["plan"].as_u64().unwrap()
+    fn store(jobs: &Jobs) -> u64 {
+        let plan = CompletePlan { number: rand::random(), moves: Vec::new(), plan: Plan::default() };
+        super::store(&jobs.plans, plan)["plan"].as_u64().unwrap()
     }
 
     #[test]
     fn the_oldest_plans_are_dropped_first() {
-        let mut jobs = jobs();
-        let numbers: Vec<u64> = (0..3 * PLANS).map(|_| store(&mut jobs)).collect();
-        let left: Vec<u64> = jobs.plans.iter().map(|(number, _)| *number).collect();
+        let jobs = jobs();
+        let numbers: Vec<u64> = (0..3 * PLANS).map(|_| store(&jobs)).collect();
+        let left: Vec<u64> = jobs.plans.borrow().iter().map(|plan| plan.number).collect();
         assert_eq!(left, &numbers[2 * PLANS..]);
     }
 
@@ -388,10 +305,10 @@ mod tests {
         let local = tokio::task::LocalSet::new();
         runtime.block_on(local.run_until(async {
             let mut jobs = jobs();
-            let (one, other) = (store(&mut jobs), store(&mut jobs));
+            let (one, other) = (store(&jobs), store(&jobs));
             assert!(jobs.start(one).is_ok());
             assert!(jobs.start(other).unwrap_err().contains("another action is running"));
-            while jobs.jobs[0].outcome.is_none() {
+            while jobs.changes.borrow()[0].outcome.is_none() {
                 jobs.progress().await;
             }
             assert!(jobs.start(other).is_ok());
