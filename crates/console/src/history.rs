@@ -34,9 +34,7 @@ impl History {
             };
             let samples = self.nodes.entry(node.address.clone()).or_default();
             // A node that was found later has empty samples for the time before.
-            while samples.len() + 1 < self.times.len() {
-                samples.push_back(Sample::default());
-            }
+            samples.resize(self.times.len() - 1, Sample::default());
             samples.push_back(sample);
         }
         if self.times.len() > SAMPLES {

@@ -50,9 +50,11 @@ impl Watch {
         Watch { explorer, connect_options, start, nodes: BTreeMap::new(), sender, inputs, seeds, roster: None }
     }
 
-    /// Like [`Watch::new`], and takes the names of the nodes from the list of a local deployment, which may change.
-    pub(crate) fn following(seeds: &[Address], roster: Option<Roster>, connect_options: ConnectOptions) -> Watch {
-        let mut watch = Watch::new(seeds, Roster::log_in(roster.as_ref(), connect_options));
+    /// Like [`Watch::new`], and takes the password and the names of the nodes from the list of a local deployment, which may change.
+    pub(crate) fn following(seeds: &[Address], roster: Option<Roster>, mut connect_options: ConnectOptions) -> Watch {
+        // Slots move with the first password only.
+        connect_options.passwords.splice(..0, roster.as_ref().and_then(|roster| roster.password.clone()));
+        let mut watch = Watch::new(seeds, connect_options);
         watch.roster = roster.map(|roster| (roster, Instant::now()));
         watch.read_roster();
         watch

@@ -1,10 +1,10 @@
 //! Passes the published state to HTTP requests, and their requests for actions to the loop.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Ref, RefCell};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use quorate_topology::{Action, Address};
+use quorate_topology::Action;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -32,48 +32,45 @@ pub(super) enum RequestKind {
     Perform(u64),
 }
 
+/// All that the board remembers between two publications.
+#[derive(Default)]
+pub(super) struct Records {
+    pub(super) history: History,
+    pub(super) figures: Figures,
+    colours: Colours,
+    directory: Rc<Directory>,
+    /// The number of samples so far.
+    samples: u64,
+}
+
 pub(super) struct Board {
     state: watch::Sender<Bytes>,
-    history: RefCell<History>,
-    figures: RefCell<Figures>,
-    colours: RefCell<Colours>,
-    directory: RefCell<Rc<Directory>>,
-    /// The number of samples so far.
-    samples: Cell<u64>,
+    records: RefCell<Records>,
     requests: mpsc::Sender<Request>,
 }
 
 impl Board {
     pub(super) fn new() -> (Rc<Board>, mpsc::Receiver<Request>) {
         let (requests, received) = mpsc::channel(REQUESTS);
-        let board = Board {
-            state: watch::Sender::new(Bytes::new()),
-            history: RefCell::default(),
-            figures: RefCell::default(),
-            colours: RefCell::default(),
-            directory: RefCell::default(),
-            samples: Cell::new(0),
-            requests,
-        };
-        (Rc::new(board), received)
+        (Rc::new(Board { state: watch::Sender::default(), records: RefCell::default(), requests }), received)
     }
 
     /// Publishes the state to all readers. `is_sample` is true once a second, and adds the figures to the history.
     pub(super) fn publish(&self, watch: &Watch, jobs: &mut Jobs, may_act: bool, is_sample: bool) {
         let (topology, now) = (watch.explorer().topology(), watch.now().unix);
+        let Records { history, figures, colours, directory, samples } = &mut *self.records.borrow_mut();
         if is_sample {
-            self.history.borrow_mut().add(now, topology);
-            self.figures.borrow_mut().add(now, topology);
-            self.samples.set(self.samples.get() + 1);
+            history.add(now, topology);
+            figures.add(now, topology);
+            *samples += 1;
         }
         let groups = topology.groups();
-        *self.directory.borrow_mut() = Rc::new(Directory::of(topology, &groups));
-        let mut colours = self.colours.borrow_mut();
+        *directory = Rc::new(Directory::of(topology, &groups));
         colours.update(&groups);
         let mut state = state(watch.explorer(), now, jobs.json(), may_act, watch.seeds());
         state["colours"] = colours.json();
         // A slow page gets only the latest state. With a counter it still notices that it has missed a sample; a flag could get lost.
-        state["samples"] = json!(self.samples.get());
+        state["samples"] = json!(samples);
         self.state.send_replace(Bytes::from(state.to_string()));
     }
 
@@ -81,18 +78,13 @@ impl Board {
         self.state.subscribe()
     }
 
-    pub(super) fn history(&self) -> Value {
-        self.history.borrow().json()
-    }
-
-    /// The figures of one node, or of all together. None if the range is unknown.
-    pub(super) fn figures(&self, range: &str, node: Option<&Address>) -> Option<Value> {
-        self.figures.borrow().json(range, node)
+    pub(super) fn records(&self) -> Ref<'_, Records> {
+        self.records.borrow()
     }
 
     /// The nodes that answer at present.
     pub(super) fn directory(&self) -> Rc<Directory> {
-        Rc::clone(&self.directory.borrow())
+        Rc::clone(&self.records().directory)
     }
 
     pub(super) async fn request(&self, kind: RequestKind) -> Result<Value, String> {

@@ -67,7 +67,7 @@ impl Series {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Range {
     /// The number of the open sample: the Unix time of its beginning, divided by the time of a sample. 0 before the first one.
     open: i64,
@@ -76,19 +76,12 @@ struct Range {
     all: VecDeque<Sample>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Figures {
     /// The last totals of each node.
     totals: BTreeMap<Address, Totals>,
     /// As in [`RANGES`].
     ranges: [Range; RANGES.len()],
-}
-
-impl Default for Figures {
-    fn default() -> Figures {
-        let range = |_| Range { open: 0, nodes: BTreeMap::new(), all: VecDeque::new() };
-        Figures { totals: BTreeMap::new(), ranges: RANGES.map(range) }
-    }
 }
 
 impl Figures {

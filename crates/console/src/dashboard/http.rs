@@ -82,12 +82,12 @@ async fn answer(request: Request<Incoming>, parts: &Service) -> Response<Body> {
 async fn get(path: &str, subject: &str, query: &Value, parts: &Service) -> Response<Body> {
     let Service { board, inspector, .. } = parts;
     match subject {
-        "state" => json_response(Ok(board.follow().borrow().clone())),
-        "history" => json_response(Ok(Bytes::from(board.history().to_string()))),
+        "state" => response(StatusCode::OK, "application/json", board.follow().borrow().clone()),
+        "history" => value_response(Ok(board.records().history.json())),
         "stream" => stream(board),
         "figures" => {
             let node = query["node"].as_str().and_then(Address::parse);
-            let figures = board.figures(query["range"].as_str().unwrap_or("5m"), node.as_ref());
+            let figures = board.records().figures.json(query["range"].as_str().unwrap_or("5m"), node.as_ref());
             value_response(figures.ok_or_else(|| "unknown range; choose 5m, 1h, 6h, 24h or 7d".to_owned()))
         }
         subject if OPEN.contains(&subject) => {
@@ -179,12 +179,8 @@ async fn next_event(mut states: Receiver<Bytes>) -> Option<(Bytes, Receiver<Byte
 }
 
 fn value_response(done: Result<Value, String>) -> Response<Body> {
-    json_response(done.map(|value| Bytes::from(value.to_string())))
-}
-
-fn json_response(done: Result<Bytes, String>) -> Response<Body> {
     match done {
-        Ok(text) => response(StatusCode::OK, "application/json", text),
+        Ok(value) => response(StatusCode::OK, "application/json", value.to_string()),
         Err(error) => response(StatusCode::CONFLICT, "application/json", json!({ "error": error }).to_string()),
     }
 }

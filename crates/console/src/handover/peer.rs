@@ -23,16 +23,19 @@ pub(super) struct Peer<'a> {
 }
 
 /// The reason why a request has failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{peer} {cause}")]
 pub(super) struct Failure {
     peer: String,
     pub(super) cause: Cause,
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum Cause {
     /// The text of an error reply.
+    #[error("answers: {0}")]
     Said(String),
+    #[error("does not answer: {0}")]
     Fault(Fault),
 }
 
@@ -58,17 +61,6 @@ impl Failure {
         matches!(self.cause, Cause::Fault(Fault::Closed | Fault::Silent | Fault::Other(_)))
     }
 }
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.cause {
-            Cause::Said(said) => write!(f, "{} answers: {said}", self.peer),
-            Cause::Fault(fault) => write!(f, "{} does not answer: {fault}", self.peer),
-        }
-    }
-}
-
-impl std::error::Error for Failure {}
 
 impl<'a> Peer<'a> {
     pub(super) fn at(address: Address, logins: &'a [ConnectOptions]) -> Peer<'a> {

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 use quorate_stdx::file;
 
-/// The readers of a file.
+/// The readers of a file, as its mode.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Access {
-    Owner,
-    All,
+    Owner = 0o600,
+    All = 0o644,
 }
 
 /// It is removed when it is dropped before [`NewFolder::finish`].
@@ -58,11 +58,7 @@ impl Drop for NewFolder {
 }
 
 fn write_new(path: &Path, text: &str, access: Access) -> std::io::Result<()> {
-    let mode = match access {
-        Access::Owner => 0o600,
-        Access::All => 0o644,
-    };
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(access as u32).open(path)?;
     // Half a file would pass for a whole one.
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).inspect_err(|_| _ = fs::remove_file(path))
 }

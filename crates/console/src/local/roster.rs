@@ -10,7 +10,6 @@ use super::FOLDER;
 use super::deployment::here;
 use super::folder::Folder;
 use crate::WrongArguments;
-use crate::options::ConnectOptions;
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct RosterFolder {
@@ -26,7 +25,7 @@ pub(crate) struct Roster {
     /// Whether the user gave no address, so that the list also says which nodes to ask.
     pub(crate) has_seeds: bool,
     /// The password of the servers. It is for no address that the user gave, which may be another deployment's.
-    password: Option<String>,
+    pub(crate) password: Option<String>,
 }
 
 impl RosterFolder {
@@ -53,13 +52,6 @@ impl RosterFolder {
 }
 
 impl Roster {
-    /// Adds the password of the local deployment to those that the user gave.
-    pub(crate) fn log_in(roster: Option<&Roster>, mut options: ConnectOptions) -> ConnectOptions {
-        // Slots move with the first password only.
-        options.passwords.splice(..0, roster.and_then(|roster| roster.password.clone()));
-        options
-    }
-
     /// The present nodes. None if the folder is gone.
     pub(crate) fn read(&self) -> Option<BTreeMap<Address, String>> {
         Folder::open(&self.path).ok().as_ref().map(names)

@@ -90,23 +90,11 @@ impl Family<'_> {
 
 /// Writes labels without the brackets.
 fn written(labels: &[(&str, &str)]) -> String {
-    let mut text = String::new();
-    for (index, (name, value)) in labels.iter().enumerate() {
-        text.push_str(if index == 0 { "" } else { "," });
-        // Writing to a string can't fail.
-        let _ = write!(text, "{name}=\"");
-        for c in value.chars() {
-            match c {
-                '\\' => text.push_str("\\\\"),
-                '"' => text.push_str("\\\""),
-                '\n' => text.push_str("\\n"),
-                c if c.is_control() => text.push('\u{fffd}'),
-                c => text.push(c),
-            }
-        }
-        text.push('"');
-    }
-    text
+    let label = |(name, value): &(&str, &str)| {
+        let escaped = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+        format!("{name}=\"{}\"", escaped.replace(char::is_control, "\u{fffd}"))
+    };
+    Vec::from_iter(labels.iter().map(label)).join(",")
 }
 
 #[cfg(test)]

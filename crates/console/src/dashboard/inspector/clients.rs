@@ -32,24 +32,21 @@ pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Resul
         ));
     }
     let text = inspector.observe(&address).await?.ask(&[b"CLIENT", b"LIST"]).await?.text();
-    let mut clients: Vec<(u64, Value)> = text.lines().map(client).collect();
+    let mut clients: Vec<Value> = text.lines().map(client).collect();
     let count = clients.len();
-    clients.sort_by_key(|(memory, _)| Reverse(*memory));
+    clients.sort_by_key(|client| Reverse(client["memory"].as_u64()));
     clients.truncate(SHOWN);
-    let clients: Vec<Value> = clients.into_iter().map(|(_, client)| client).collect();
     Ok(json!({ "clients": clients, "count": count }))
 }
 
-/// Reads a line such as `id=3 addr=127.0.0.1:5000 name= age=7 idle=0 flags=N db=0 ... tot-mem=20512 cmd=get user=default`. Returns the
-/// memory and the client.
-fn client(line: &str) -> (u64, Value) {
+/// Reads a line such as `id=3 addr=127.0.0.1:5000 name= age=7 idle=0 flags=N db=0 ... tot-mem=20512 cmd=get user=default`.
+fn client(line: &str) -> Value {
     let fields: BTreeMap<&str, &str> = line.split(' ').filter_map(|field| field.split_once('=')).collect();
     let text = |name: &str| escape(fields.get(name).unwrap_or(&"").as_bytes());
     let number = |name: &str| fields.get(name).and_then(|digits| digits.parse::<u64>().ok()).unwrap_or(0);
     let flags = fields.get("flags").unwrap_or(&"");
     let activity = ACTIVITIES.iter().find(|(flag, _)| flags.contains(*flag)).map_or("", |(_, word)| *word);
-    let memory = number("tot-mem");
-    let client = json!({
+    json!({
         "id": number("id"),
         "address": text("addr"),
         "name": text("name"),
@@ -59,9 +56,8 @@ fn client(line: &str) -> (u64, Value) {
         "db": number("db"),
         "command": text("cmd").replace('|', " "),
         "activity": activity,
-        "memory": memory,
-    });
-    (memory, client)
+        "memory": number("tot-mem"),
+    })
 }
 
 #[cfg(test)]
@@ -72,12 +68,10 @@ mod tests {
     fn a_line_becomes_a_client() {
         let line =
             "id=3 addr=h:5000 fd=8 name=web age=7 idle=2 flags=b db=1 tot-mem=20512 cmd=client|list user=default";
-        let (memory, client) = client(line);
-        assert_eq!(
-            (memory, &client["activity"], &client["command"]),
-            (20_512, &json!("blocked"), &json!("client list"))
-        );
+        let client = client(line);
+        assert_eq!(client["memory"], 20_512);
+        assert_eq!([&client["activity"], &client["command"]], ["blocked", "client list"]);
         assert_eq!((&client["name"], &client["db"], &client["idle"]), (&json!("web"), &json!(1), &json!(2)));
-        assert_eq!(super::client("nonsense").1["address"], "");
+        assert_eq!(super::client("nonsense")["address"], "");
     }
 }

@@ -93,13 +93,13 @@ async fn held(node: &mut Session, keys: &[Vec<u8>], is_trusted: bool, servers: u
     let details = node.ask_all(requests).await?;
     let held = locks.into_iter().zip(details.as_chunks::<2>().0).map(|(((key, ttl), token), [fence, waiting])| {
         json!({
-                        "name": is_trusted.then(|| escape(key)),
-                        "holder": escape(&token[..DIGITS]),
-                        "ttl": ttl,
-                        "fence": Some(escape(fence.bytes())).filter(|fence| !fence.is_empty()),
-                        "waiting": waiting.integer().unwrap_or(0),
-                        "server": node.address.to_string(),
-                        "servers": servers,
+            "name": is_trusted.then(|| escape(key)),
+            "holder": escape(&token[..DIGITS]),
+            "ttl": ttl,
+            "fence": Some(escape(fence.bytes())).filter(|fence| !fence.is_empty()),
+            "waiting": waiting.integer().unwrap_or(0),
+            "server": node.address.to_string(),
+            "servers": servers,
         })
     });
     Ok(held.collect())

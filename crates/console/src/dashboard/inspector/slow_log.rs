@@ -21,22 +21,21 @@ pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Resul
     for (address, log) in &logs {
         commands.extend(log.items().iter().filter_map(|one| entry(address, one, inquiry.is_trusted)));
     }
-    commands.sort_by_key(|(at, _)| std::cmp::Reverse(*at));
+    commands.sort_by_key(|command| std::cmp::Reverse(command["at"].as_i64()));
     commands.truncate(COMMANDS);
-    let commands: Vec<Value> = commands.into_iter().map(|(_, command)| command).collect();
     Ok(json!({ "commands": commands, "problems": problems }))
 }
 
 /// Reads an entry: number, Unix time in seconds, duration in µs, words, and since Redis 4 the address and the name of the client.
 /// None for a request of an observer, such as this dashboard.
-fn entry(address: &Address, entry: &Reply, is_trusted: bool) -> Option<(i64, Value)> {
+fn entry(address: &Address, entry: &Reply, is_trusted: bool) -> Option<Value> {
     let [number, at, duration, command, client @ ..] = entry.items() else { return None };
     let (number, at) = (number.integer()?, at.integer()?);
     let text = |index: usize| client.get(index).map(|reply| escape(reply.bytes())).unwrap_or_default();
     if text(1) == crate::OBSERVER {
         return None;
     }
-    let command = json!({
+    Some(json!({
         "node": address.to_string(),
         "number": number,
         "at": at.saturating_mul(1000),
@@ -44,8 +43,7 @@ fn entry(address: &Address, entry: &Reply, is_trusted: bool) -> Option<(i64, Val
         "command": shown(command.items(), is_trusted),
         "client": text(0),
         "name": text(1),
-    });
-    Some((at, command))
+    }))
 }
 
 /// The command as text. Its arguments are keys and values, which only a trusted client may see.
@@ -80,12 +78,10 @@ mod tests {
         let told =
             Reply::Array(vec![Reply::Int(7), Reply::Int(1_700_000_000), Reply::Int(12_000), command, bulk("h:9")]);
         let address = Address::parse("h:1").unwrap();
-        let (at, open) = entry(&address, &told, true).unwrap();
-        assert_eq!(
-            (at, &open["command"], &open["client"]),
-            (1_700_000_000, &json!("SET user:1 secret"), &json!("h:9"))
-        );
-        let (_, closed) = entry(&address, &told, false).unwrap();
+        let open = entry(&address, &told, true).unwrap();
+        assert_eq!(open["at"], 1_700_000_000_000_i64);
+        assert_eq!([&open["command"], &open["client"]], ["SET user:1 secret", "h:9"]);
+        let closed = entry(&address, &told, false).unwrap();
         assert_eq!(closed["command"], "SET (2 arguments)");
         assert!(!closed.to_string().contains("user:1"), "{closed}");
         assert!(entry(&address, &Reply::Array(vec![Reply::Int(7)]), true).is_none());
