@@ -93,7 +93,7 @@ pub struct Run {
     pub counts: [usize; 3],
     pub audits: transfer::Audits,
     /// A line for each fault.
-    faults: Vec<String>,
+    pub faults: Vec<String>,
     pub report: Report,
     /// The anomalies that the crate `adya` finds.
     pub second_opinion: Vec<String>,

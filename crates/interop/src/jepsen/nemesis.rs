@@ -134,14 +134,16 @@ impl Nemesis<'_> {
         Ok(what)
     }
 
-    /// Moves the slot of each hash tag to a random primary. All nodes but its owner refuse the order.
+    /// Moves the slot of each hash tag to another primary. Only its owner accepts the order, and not with itself as the target.
     fn migrate(&mut self) -> String {
         let (deployment, primaries, mut moves) = (&*self.deployment, self.deployment.primaries(), 0);
         for slot in (0..3).map(|key| slot(name_of(key).as_bytes())) {
-            let target = primaries.get(self.rng.below(3) as usize);
-            let id = target.and_then(|host| deployment.say(*host, "CLUSTER MYID").ok()).unwrap_or_default();
-            let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {id}");
-            moves += usize::from(primaries.iter().any(|host| deployment.say(*host, &order).is_ok()));
+            let moves_to = |target: &usize| {
+                let id = deployment.say(*target, "CLUSTER MYID").unwrap_or_default();
+                let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {id}");
+                primaries.iter().any(|host| deployment.say(*host, &order).is_ok())
+            };
+            moves += usize::from(primaries.iter().cycle().skip(self.rng.below(3) as usize).take(2).any(moves_to));
         }
         format!("migration of {moves} slots")
     }

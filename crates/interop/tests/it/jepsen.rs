@@ -42,6 +42,7 @@ fn transfers_over_shards_stay_strictly_serializable_and_those_without_watch_are_
     let line = "--topology cluster --seconds 3 --faults migration --plain";
     let Some(run) = play(line, &[], 1) else { return };
     assert!(run.is_good() && run.audits.transfers.iter().all(|count| *count > 0), "{run}");
+    assert!(!run.faults[0].contains("migration of 0 slots"), "{:?}", run.faults);
 
     let planted = play(line, &["--plant", "no-watch"], 2).unwrap();
     assert!(!planted.report.is_clean() && planted.audits.wrong > 0, "{planted}");
