@@ -198,18 +198,3 @@ fn requests_cost_about_the_same_when_a_list_has_ten_times_its_size() {
     }
     assert!(meter.findings.is_empty(), "{:#?}", meter.findings);
 }
-
-#[test]
-fn a_queue_is_served_in_order_also_if_some_clients_wait_in_several_slots() {
-    let server = Server::start(&[]);
-    let mut waiting = Vec::new();
-    for keys in ["jobs other", "jobs", "third jobs", "jobs", "jobs other"] {
-        waiting.push(server.begin(&format!("BLPOP {keys} 0")));
-        server.await_info("blocked_clients", &waiting.len().to_string());
-    }
-    server.ask("RPUSH jobs 0 1 2 3; RPUSH jobs 4 5");
-    for (number, client) in waiting.iter_mut().enumerate() {
-        assert_eq!(client.hear(), format!("[jobs {number}]"));
-    }
-    assert_eq!(server.ask("LLEN jobs"), "1");
-}

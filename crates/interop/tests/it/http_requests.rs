@@ -1,7 +1,9 @@
 //! Tests HTTP requests to a Redis port. Web pages can make browsers send them, with commands in the body.
 
 use quorate_client::Reply;
-use quorate_interop::{Make, Server, Talk, await_that};
+use quorate_interop::{Make, Server, Talk};
+
+use crate::scripts::{ENDLESS, await_busy, begin_script};
 
 fn answer_until_closed(server: &Server, text: &str) -> String {
     let mut wire = server.wire();
@@ -47,11 +49,9 @@ fn an_http_request_can_bring_no_password() {
 #[test]
 fn an_http_request_is_turned_away_while_a_script_is_busy() {
     let server = Server::start(&["--busy-reply-threshold", "50", "--network-threads", "1"]);
-    let mut busy = server.connect();
-    busy.push(&["EVAL", "while true do end", "0"]);
-    busy.flush().unwrap();
-    let mut other = server.connect();
-    await_that("the script is busy", || other.ask("PING").starts_with("BUSY"));
+    let (mut busy, mut other) = (server.connect(), server.connect());
+    begin_script(&mut busy, ENDLESS, &[]);
+    await_busy(&mut other);
     assert_eq!(answer_until_closed(&server, "POST / HTTP/1.1\r\n\r\nSCRIPT KILL\r\n"), "");
     other.converse(&[("PING", "BUSY *"), ("SCRIPT KILL", "OK")]);
     assert!(matches!(busy.receive().unwrap(), Reply::Error(_)));

@@ -5,6 +5,7 @@
 
 mod acl;
 mod applications;
+mod blocking;
 mod byte_streams;
 mod cluster;
 mod cluster_balance;
@@ -42,9 +43,11 @@ mod differential;
 mod disks;
 mod durability;
 mod durable;
+mod eviction;
 mod expiry;
 mod files;
 mod foreign_history;
+mod formats;
 mod full_cache;
 mod growth;
 mod handover;
@@ -95,6 +98,8 @@ mod refusals;
 mod released;
 mod renamed_commands;
 mod replication;
+mod script_engine;
+mod scripts;
 mod sentinel;
 mod sentinel_busy_primary;
 mod sentinel_connections;

@@ -1,6 +1,9 @@
 //! Tests the memory that data take, and that it comes back.
 
-use quorate_interop::{Server, Talk, await_that};
+use std::time::{Duration, Instant};
+
+use quorate_client::Client;
+use quorate_interop::{Make, Server, Talk, Traffic, await_that, field};
 
 fn start() -> Server {
     Server::start(&["--network-threads", "1"])
@@ -28,6 +31,59 @@ fn keys_keep_their_budget_and_defragmentation_returns_the_memory_of_their_tables
     server.order(order);
     await_that("their pages are free", || server.figure("allocator_active") < active + (4 << 20));
     assert_eq!(server.ask("DBSIZE"), (KEYS / 100).to_string());
+}
+
+#[test]
+fn what_deletions_have_left_sparse_becomes_dense_and_stays_the_same() {
+    let lines = "enable-debug-command yes\nactive-defrag-ignore-bytes 1mb\nactive-defrag-cycle-max 1";
+    let server = Server::configured(Make::Ours, lines);
+    let mut client = server.connect();
+    client.order("DEBUG POPULATE 100000 key 200");
+    let script = "for i = 1, 5000 do redis.call('RPUSH', 'list', i); redis.call('ZADD', 'zset', i, i) end \
+                  for i = 0, 99999 do if i % 4 > 0 then redis.call('DEL', 'key:' .. i) end end";
+    client.ask_words(&["EVAL", script, "0"]);
+    let waste = || server.info("allocator_frag_ratio").parse::<f64>().unwrap() - 1.0;
+    let (sparse, digest, active) = (waste(), client.must("DEBUG DIGEST"), client.figure("allocator_active"));
+    assert!(sparse > 0.5, "{sparse}");
+    let write = |_, traffic: &Traffic| {
+        let mut writer = server.connect();
+        for round in (0_u64..).take_while(|_| traffic.goes_on()) {
+            writer.order(&format!("SET busy:{} {round}", round % 50));
+            assert_eq!(writer.ask(&format!("GETDEL busy:{}", round % 50)), round.to_string());
+        }
+    };
+    Traffic::during(1, write, |_| {
+        // Defragmentation is stopped in the middle of a pass, and then started with a larger share of a processor. It
+        // must continue at once. Only after a complete pass may it pause for 20 seconds, because the remaining waste
+        // then counts as immovable.
+        let deadline = Instant::now() + Duration::from_secs(15);
+        for (word, runs) in [("yes", "1"), ("no", "0")] {
+            client.order(&format!("CONFIG SET activedefrag {word}"));
+            server.await_info("active_defrag_running", runs);
+        }
+        client.order("CONFIG SET active-defrag-cycle-max 99 active-defrag-cycle-min 90 activedefrag yes");
+        let is_done = |client: &mut Client| {
+            client.figure("active_defrag_hits") >= 25_000 && client.figure("active_defrag_running") == 0
+        };
+        while !is_done(&mut client) && Instant::now() < deadline {
+            let now = client.figure("allocator_active");
+            assert!(now < active + active / 8, "moving {active} bytes of data takes {now} bytes");
+        }
+    });
+    let (hits, dense) = (client.figure("active_defrag_hits"), waste());
+    assert!(hits >= 25_000 && dense < sparse / 2.0, "{hits} moved: {sparse}, then {dense}");
+    assert_eq!(client.must("DEBUG DIGEST"), digest);
+}
+
+#[test]
+fn the_allocators_figures_show_a_write_at_once() {
+    let server = Server::start(&[]);
+    let mut client = server.connect();
+    for round in 0..5 {
+        client.send(&format!("INFO memory; SETRANGE key:{round} 1000000 x; INFO memory"));
+        let [before, _, after] = [(); 3].map(|()| field(&client.hear(), "allocator_allocated").parse::<u64>().ok());
+        assert!(after.unwrap() > before.unwrap() + 500_000, "{before:?}, then {after:?}");
+    }
 }
 
 #[test]

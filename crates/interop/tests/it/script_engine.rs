@@ -1,119 +1,50 @@
 //! Runs the same scripts on a real Redis and on the engine, and compares their replies. The engine's host passes
 //! commands on to the same Redis.
 //!
-//! The scripts are in `tests/scripts`. Each runs for a RESP2 caller and for a RESP3 caller, and both replies must have
-//! the same bytes. `differential/known.rs` lists the intended differences with their reasons.
+//! The scripts are in `script_engine/`. Each runs for a RESP2 caller and for a RESP3 caller, and both replies must have
+//! the same bytes. `known.rs` there lists the intended differences with their reasons.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-#[path = "differential/known.rs"]
 mod known;
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
-
-use quorate_resp::{Protocol, encode_request, parse_reply};
+use quorate_client::Client;
+use quorate_interop::{Make, Server, Talk};
+use quorate_resp::Protocol;
 use quorate_scripting::{Call, Engine, Host, LogLevel, Options, Replicate, Stop};
 
 const FILES: &[(&str, &str)] = &[
-    ("replies", include_str!("scripts/replies.txt")),
-    ("redis", include_str!("scripts/redis.txt")),
-    ("language", include_str!("scripts/language.txt")),
-    ("cjson", include_str!("scripts/cjson.txt")),
-    ("cmsgpack", include_str!("scripts/cmsgpack.txt")),
-    ("struct", include_str!("scripts/struct.txt")),
-    ("bit", include_str!("scripts/bit.txt")),
+    ("replies", include_str!("script_engine/replies.txt")),
+    ("redis", include_str!("script_engine/redis.txt")),
+    ("language", include_str!("script_engine/language.txt")),
+    ("cjson", include_str!("script_engine/cjson.txt")),
+    ("cmsgpack", include_str!("script_engine/cmsgpack.txt")),
+    ("struct", include_str!("script_engine/struct.txt")),
+    ("bit", include_str!("script_engine/bit.txt")),
 ];
 
 const HEX: &str =
     r#"local function hex(s) return (s:gsub(".", function(c) return string.format("%02x",c:byte()) end)) end"#;
 
+const PREPARE: &str = "FLUSHALL; SET x abc";
 const KEYS: &[&[u8]] = &[b"key1", b"key2"];
 const ARGV: &[&[u8]] = &[b"arg1", b"5"];
 
-/// A running Redis, which ends when this value is dropped.
-struct Server {
-    child: Child,
-    port: u16,
+/// Sends a command and returns the bytes of its reply.
+fn run(client: &mut Client, argv: &[&[u8]]) -> Vec<u8> {
+    client.push(argv);
+    client.flush().unwrap();
+    client.receive_with_bytes().unwrap().1.to_vec()
 }
 
-impl Server {
-    /// Starts Redis; `None` if it is not installed.
-    fn start() -> Option<Server> {
-        let port = quorate_stdx::free_port();
-        let mut child = Command::new("redis-server")
-            .args(["--port", &port.to_string(), "--save", "", "--enable-debug-command", "yes", "--dir"])
-            .arg(std::env::temp_dir())
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()
-            .ok()?;
-        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let ready = lines.any(|line| line.is_ok_and(|line| line.contains("Ready to accept connections")));
-        let server = Server { child, port };
-        assert!(ready, "redis-server ended before it was ready");
-        Some(server)
-    }
-
-    fn connect(&self) -> Connection {
-        let stream = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-        stream.set_nodelay(true).unwrap();
-        Connection { stream, buffer: Vec::new() }
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
-    }
-}
-
-struct Connection {
-    stream: TcpStream,
-    buffer: Vec<u8>,
-}
-
-impl Connection {
-    /// Sends a command and returns the bytes of its reply.
-    fn run(&mut self, argv: &[&[u8]]) -> Vec<u8> {
-        let mut request = Vec::new();
-        encode_request(&mut request, argv);
-        self.stream.write_all(&request).unwrap();
-        loop {
-            if let Some((_, length)) = parse_reply(&self.buffer).expect("Redis answers with replies") {
-                return self.buffer.drain(..length).collect();
-            }
-            let mut chunk = [0; 65536];
-            let read = self.stream.read(&mut chunk).expect("Redis answers in time");
-            assert!(read > 0, "Redis has closed the connection after {:?}", String::from_utf8_lossy(&request));
-            self.buffer.extend_from_slice(&chunk[..read]);
-        }
-    }
-
-    fn speak(&mut self, protocol: Protocol) {
-        let version: &[u8] = if protocol == Protocol::Resp3 { b"3" } else { b"2" };
-        self.run(&[b"HELLO", version]);
-    }
-
-    fn prepare(&mut self) {
-        self.run(&[b"FLUSHALL"]);
-        self.run(&[b"SET", b"x", b"abc"]);
-    }
+fn speak(client: &mut Client, protocol: Protocol) {
+    client.must(if protocol == Protocol::Resp3 { "HELLO 3" } else { "HELLO 2" });
 }
 
 /// Passes the commands of a script on to Redis, and gives errors the wording for scripts.
-struct Passing {
-    connection: Connection,
-}
+struct Passing(Client);
 
 impl Host for Passing {
     fn call(&mut self, argv: &[&[u8]], reply: &mut Vec<u8>) {
-        let answer = self.connection.run(argv);
+        let answer = run(&mut self.0, argv);
         if answer.starts_with(b"-ERR unknown command") {
             reply.extend_from_slice(b"-ERR Unknown Redis command called from script\r\n");
         } else if answer.starts_with(b"-ERR wrong number of arguments") {
@@ -124,7 +55,7 @@ impl Host for Passing {
     }
 
     fn set_protocol(&mut self, protocol: Protocol) {
-        self.connection.speak(protocol);
+        speak(&mut self.0, protocol);
     }
 
     fn log(&mut self, _: LogLevel, _: &[u8]) {}
@@ -132,7 +63,7 @@ impl Host for Passing {
     fn set_replication(&mut self, _: Replicate) {}
 
     fn may_run(&mut self, argv: &[&[u8]]) -> Option<bool> {
-        let info = self.connection.run(&[b"COMMAND", b"INFO", argv[0]]);
+        let info = run(&mut self.0, &[b"COMMAND", b"INFO", argv[0]]);
         (!info.starts_with(b"*1\r\n*-1") && !info.starts_with(b"*1\r\n$-1")).then_some(true)
     }
 
@@ -146,8 +77,7 @@ fn engine() -> Engine {
 }
 
 fn on_engine(engine: &mut Engine, host: &mut Passing, source: &str, protocol: Protocol) -> Vec<u8> {
-    host.connection.speak(Protocol::Resp2);
-    host.connection.run(&[b"SELECT", b"0"]);
+    host.0.ask("HELLO 2; SELECT 0");
     let mut out = Vec::new();
     match engine.load(source.as_bytes()) {
         Ok(id) => {
@@ -159,8 +89,8 @@ fn on_engine(engine: &mut Engine, host: &mut Passing, source: &str, protocol: Pr
     out
 }
 
-fn on_redis(connection: &mut Connection, source: &str) -> Vec<u8> {
-    connection.run(&[b"EVAL", source.as_bytes(), b"2", KEYS[0], KEYS[1], ARGV[0], ARGV[1]])
+fn on_redis(client: &mut Client, source: &str) -> Vec<u8> {
+    run(client, &[b"EVAL", source.as_bytes(), b"2", KEYS[0], KEYS[1], ARGV[0], ARGV[1]])
 }
 
 /// A reply as one line of text, without the script's name.
@@ -176,12 +106,10 @@ fn shown(reply: &[u8], source: &str) -> String {
 
 #[test]
 fn scripts_answer_as_they_do_on_redis() {
-    let Some(server) = Server::start() else {
-        return quorate_stdx::skip_without("redis-server");
-    };
+    let Some(server) = Server::of(Make::Redis, &["--enable-debug-command", "yes"]) else { return };
     let mut redis = server.connect();
-    redis.run(&[b"DEBUG", b"SET-DISABLE-DENY-SCRIPTS", b"1"]);
-    let mut host = Passing { connection: server.connect() };
+    redis.order("DEBUG SET-DISABLE-DENY-SCRIPTS 1");
+    let mut host = Passing(server.connect());
     let mut engine = engine();
     let mut differences = Vec::new();
     let mut unused: Vec<&str> = known::DIFFERENCES.iter().map(|(script, _)| *script).collect();
@@ -190,10 +118,10 @@ fn scripts_answer_as_they_do_on_redis() {
         for (file, text) in FILES {
             for line in text.lines().filter(|line| !line.starts_with('#')) {
                 let source = line.replace("\\N", "\n").replace("$HEX", HEX);
-                redis.speak(protocol);
-                redis.prepare();
+                speak(&mut redis, protocol);
+                redis.order(PREPARE);
                 let theirs = shown(&on_redis(&mut redis, &source), &source);
-                redis.prepare();
+                redis.order(PREPARE);
                 let ours = shown(&on_engine(&mut engine, &mut host, &source, protocol), &source);
                 compared += 1;
                 if ours == theirs {
@@ -215,9 +143,7 @@ fn scripts_answer_as_they_do_on_redis() {
 
 #[test]
 fn the_globals_are_those_of_redis() {
-    let Some(server) = Server::start() else {
-        return quorate_stdx::skip_without("redis-server");
-    };
+    let Some(server) = Server::of(Make::Redis, &["--enable-debug-command", "yes"]) else { return };
     let walk = r#"
         local names = {}
         for name, value in pairs(_G) do
@@ -233,7 +159,7 @@ fn the_globals_are_those_of_redis() {
     "#;
     let text = |reply: &[u8]| String::from_utf8_lossy(reply).lines().skip(1).map(str::to_owned).collect::<Vec<_>>();
     let theirs = text(&on_redis(&mut server.connect(), walk));
-    let mut host = Passing { connection: server.connect() };
+    let mut host = Passing(server.connect());
     let ours = text(&on_engine(&mut engine(), &mut host, walk, Protocol::Resp2));
     let only = |left: &[String], right: &[String]| -> Vec<String> {
         left.iter().filter(|name| !right.contains(name)).cloned().collect()

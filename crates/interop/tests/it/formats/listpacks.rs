@@ -1,21 +1,22 @@
 //! Compares our listpacks with those of a live Redis: the same changes must give the same bytes.
 
+use quorate_client::{Client, Reply};
+use quorate_interop::{Make, Server, Talk};
 use quorate_stdx::Rng;
 use quorate_values::Listpack;
 
-use crate::server::{Server, installed};
+use super::must;
 
 /// A server that keeps large hashes in listpacks, and dumps them uncompressed.
 fn oracle() -> Option<Server> {
-    installed()?;
-    let mut server = Server::start();
-    server.run("CONFIG SET rdbcompression no hash-max-listpack-entries 100000 hash-max-listpack-value 1000000");
+    let server = Server::of(Make::Redis, &[])?;
+    server.order("CONFIG SET rdbcompression no hash-max-listpack-entries 100000 hash-max-listpack-value 1000000");
     Some(server)
 }
 
 /// The listpack in a DUMP payload. `prefix` is the part before it: the type byte, and for a list two more numbers.
-fn dumped(oracle: &mut Server, key: &str, prefix: &[u8]) -> Vec<u8> {
-    let payload = oracle.bytes(&format!("DUMP {key}"));
+fn dumped(client: &mut Client, key: &str, prefix: &[u8]) -> Vec<u8> {
+    let Reply::Bulk(payload) = client.reply_to(&["DUMP", key]) else { panic!("{key} is missing") };
     let body = payload[..payload.len() - 10].strip_prefix(prefix).expect("the expected encoding");
     let skip = match body[0] >> 6 {
         0 => 1,
@@ -44,7 +45,8 @@ fn element(rng: &mut Rng, longest: u64) -> Vec<u8> {
 
 #[test]
 fn a_hash_changed_in_the_same_way_has_the_same_bytes() {
-    let Some(mut oracle) = oracle() else { return };
+    let Some(redis) = oracle() else { return };
+    let client = &mut redis.connect();
     for seed in 0..30 {
         let mut rng = Rng::new(seed);
         let mut ours = Listpack::new();
@@ -54,20 +56,20 @@ fn a_hash_changed_in_the_same_way_has_the_same_bytes() {
             let field = &fields[rng.below(20) as usize];
             let found = ours.find(ours.first(), field, 2);
             if rng.below(4) == 0 {
-                oracle.call(&[b"HDEL", key.as_bytes(), field]);
+                must(client, &[b"HDEL", key.as_bytes(), field]);
                 if let Some(pos) = found {
                     ours.delete_from(pos, 2);
                 }
             } else {
                 let value = element(&mut rng, 12);
-                oracle.call(&[b"HSET", key.as_bytes(), field, &value]);
+                must(client, &[b"HSET", key.as_bytes(), field, &value]);
                 match found.map(|pos| ours.next(pos).expect("each field has a value")) {
                     Some(pos) => ours.replace(pos, &value),
                     None => _ = ours.insert_all_before(ours.end(), [field.into(), (&value).into()]),
                 }
             }
         }
-        let theirs = dumped(&mut oracle, &key, &[16]);
+        let theirs = dumped(client, &key, &[16]);
         assert!(ours.as_bytes() == theirs, "seed {seed}: ours {:?}", ours);
         assert_eq!(Listpack::from_bytes(theirs), Ok(ours));
     }
@@ -75,7 +77,8 @@ fn a_hash_changed_in_the_same_way_has_the_same_bytes() {
 
 #[test]
 fn a_list_changed_in_the_same_way_has_the_same_bytes() {
-    let Some(mut oracle) = oracle() else { return };
+    let Some(redis) = oracle() else { return };
+    let client = &mut redis.connect();
     for seed in 0..30 {
         let mut rng = Rng::new(seed);
         let mut ours = Listpack::new();
@@ -87,31 +90,31 @@ fn a_list_changed_in_the_same_way_has_the_same_bytes() {
             let index = if count == 0 { 0 } else { rng.below(2 * count) as i64 - count as i64 };
             match rng.below(8) {
                 0 => {
-                    oracle.call(&[b"RPOP", key]);
+                    must(client, &[b"RPOP", key]);
                     ours.delete_range(-1, 1);
                 }
                 1 if count > 0 => {
-                    oracle.call(&[b"LSET", key, index.to_string().as_bytes(), &text]);
+                    must(client, &[b"LSET", key, index.to_string().as_bytes(), &text]);
                     ours.replace(ours.at(index).expect("in range"), &text);
                 }
                 2 if count > 0 => {
                     let pivot = ours.get(index).expect("in range").to_vec();
-                    oracle.call(&[b"LINSERT", key, b"AFTER", &pivot, &text]);
+                    must(client, &[b"LINSERT", key, b"AFTER", &pivot, &text]);
                     let first = ours.find(ours.first(), &pivot, 1).expect("it is there");
                     ours.insert_before(ours.next(first).unwrap_or(ours.end()), &text);
                 }
                 3 => {
-                    oracle.call(&[b"LPUSH", key, &text]);
+                    must(client, &[b"LPUSH", key, &text]);
                     ours.push_front(&text);
                 }
                 _ => {
-                    oracle.call(&[b"RPUSH", key, &text]);
+                    must(client, &[b"RPUSH", key, &text]);
                     ours.push_back(&text);
                 }
             }
         }
         // The payload has one node, which is a listpack.
-        let theirs = dumped(&mut oracle, std::str::from_utf8(key).expect("ASCII"), &[18, 1, 2]);
+        let theirs = dumped(client, std::str::from_utf8(key).expect("ASCII"), &[18, 1, 2]);
         assert!(ours.as_bytes() == theirs, "seed {seed}: ours {ours:?}");
     }
 }

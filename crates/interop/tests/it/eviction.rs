@@ -1,42 +1,35 @@
 //! Eviction by `maxmemory` while other threads react to it.
 
 use quorate_client::Client;
+use quorate_interop::{Make, Server, Talk};
 
-use crate::server::{Server, info, receive, run, send};
+use crate::scripts::begin_script;
 
 #[test]
 fn news_of_evicted_keys_is_no_reason_to_evict_more() {
     const KEYS: u64 = 300;
+    const LINES: &str =
+        "network-threads 2\nnotify-keyspace-events KEA\nmaxmemory-policy allkeys-lru\nmaxmemory-eviction-tenacity 100";
     let mut counts = Vec::new();
     // Within milliseconds, evictions are reported to the thread that watches the limit and to the threads of clients.
     for _ in 0..10 {
-        let server = Server::start(&[
-            "--network-threads",
-            "2",
-            "--notify-keyspace-events",
-            "KEA",
-            "--maxmemory-policy",
-            "allkeys-lru",
-            "--maxmemory-eviction-tenacity",
-            "100",
-        ]);
+        let server = Server::configured(Make::Ours, LINES);
         let mut client = server.connect();
         let mut readers: Vec<Client> = (0..10).map(|_| server.connect()).collect();
         for reader in &mut readers {
-            run(reader, &["HELLO", "3"]);
-            run(reader, &["CLIENT", "TRACKING", "ON"]);
+            reader.ask("HELLO 3; CLIENT TRACKING ON");
         }
         for number in 0..KEYS {
             let key = format!("{number:01000}");
-            run(&mut client, &["SET", &key, "x"]);
-            readers.iter_mut().for_each(|reader| assert_eq!(run(reader, &["GET", &key]), "x"));
+            client.ask_words(&["SET", &key, "x"]);
+            readers.iter_mut().for_each(|reader| assert_eq!(reader.ask_words(&["GET", &key]), "x"));
         }
         // The first INFO requests themselves need memory. A key with all its data takes more than 1 KB.
-        let used = (0..5).map(|_| info::<u64>(&mut client, "used_memory")).max().expect("five answers");
+        let used = (0..5).map(|_| client.figure("used_memory")).max().expect("five answers");
         let limit = used - 40_000;
-        run(&mut client, &["CONFIG", "SET", "maxmemory", &limit.to_string()]);
+        client.order(&format!("CONFIG SET maxmemory {limit}"));
         // Each command checks the limit first.
-        counts.push((0..10).map(|_| info::<u64>(&mut client, "evicted_keys")).max().expect("ten answers"));
+        counts.push((0..10).map(|_| client.figure("evicted_keys")).max().expect("ten answers"));
     }
     counts.sort_unstable();
     // About 45 evictions free enough memory. A single sample of the allocator may be wrong by the size of 50 keys. If the
@@ -55,18 +48,17 @@ fn start_with_one_thread() -> Server {
 /// hide the excess for a moment.
 fn late_news(server: &Server, rounds: usize, mut grow: impl FnMut(&str)) -> usize {
     let (mut holder, mut other) = (server.connect(), server.connect());
-    run(&mut holder, &["HELLO", "3"]);
-    run(&mut holder, &["CLIENT", "TRACKING", "ON"]);
+    holder.ask("HELLO 3; CLIENT TRACKING ON");
     let late = (0..rounds).filter(|round| {
-        run(&mut other, &["CONFIG", "SET", "maxmemory", "0"]);
-        run(&mut holder, &["SETEX", "copied", "10000", "x"]);
-        assert_eq!(run(&mut holder, &["GET", "copied"]), "x");
-        let limit = info::<u64>(&mut other, "used_memory") + 100_000;
-        run(&mut other, &["CONFIG", "SET", "maxmemory", &limit.to_string()]);
+        other.ask("CONFIG SET maxmemory 0");
+        holder.ask("SETEX copied 10000 x");
+        assert_eq!(holder.ask("GET copied"), "x");
+        let limit = other.figure("used_memory") + 100_000;
+        other.order(&format!("CONFIG SET maxmemory {limit}"));
         let key = format!("large{round}");
         grow(&key);
         // If this runs before the string exists, it fails, and there is no invalidation yet. It creates no copy.
-        let first = run(&mut holder, &["RENAME", &key, &key]);
+        let first = holder.ask_words(&["RENAME", &key, &key]);
         holder.receive().expect("the reply or the news");
         first == "OK"
     });
@@ -78,7 +70,7 @@ fn late_news(server: &Server, rounds: usize, mut grow: impl FnMut(&str)) -> usiz
 fn who_holds_a_copy_of_an_evicted_key_hears_so_before_the_next_reply() {
     let server = start_with_one_thread();
     let mut other = server.connect();
-    let late = late_news(&server, 1000, |key| assert_eq!(run(&mut other, &["SETBIT", key, "1600000", "0"]), "0"));
+    let late = late_news(&server, 1000, |key| assert_eq!(other.ask_words(&["SETBIT", key, "1600000", "0"]), "0"));
     assert_eq!(late, 0);
 }
 
@@ -94,7 +86,7 @@ fn who_holds_a_copy_of_a_key_evicted_meanwhile_hears_so_before_the_next_reply() 
         // While the first script runs, the other requests arrive, and they are read together.
         let scripts = [SPINS, &format!("redis.call('SETBIT', KEYS[1], 1600000, 0) {SPINS}")];
         for (other, script) in others.iter_mut().zip(scripts) {
-            send(other, &["EVAL", script, "1", key]);
+            begin_script(other, script, &[key]);
         }
     });
     assert_eq!(late, 0);
@@ -107,23 +99,18 @@ fn a_pipeline_evicts_the_keys_that_expire_first_and_fails_when_none_is_left() {
     let server = Server::start(&["--network-threads", "1", "--maxmemory-policy", "volatile-ttl"]);
     let (mut client, value) = (server.connect(), "x".repeat(500));
     let fill = format!("for i = 1, {KEYS} do redis.call('SETEX', 'old:' .. i, 10000 + i, ARGV[1]) end");
-    run(&mut client, &["EVAL", &fill, "0", &value]);
-    let used: u64 = info(&mut client, "used_memory");
-    run(&mut client, &["CONFIG", "SET", "maxmemory", &used.to_string()]);
+    client.ask_words(&["EVAL", &fill, "0", &value]);
+    let used = client.figure("used_memory");
+    client.order(&format!("CONFIG SET maxmemory {used}"));
     let mut add = |numbers: std::ops::Range<usize>| {
-        let mut last = String::new();
-        for numbers in Vec::from_iter(numbers).chunks(50) {
-            numbers.iter().for_each(|number| client.push(&["SET", &format!("new:{number}"), &value]));
-            client.flush().expect("the server reads");
-            numbers.iter().for_each(|_| last = receive(&mut client));
-        }
-        last
+        let requests = Vec::from_iter(numbers.map(|number| format!("SET new:{number} {value}")));
+        let replies = Vec::from_iter(requests.chunks(50).map(|requests| client.ask(&requests.join("; "))));
+        replies.join("; ").rsplit("; ").next().unwrap().to_owned()
     };
     assert_eq!(add(0..KEYS / 4), "OK");
     let count = "local n = 0 for i = ARGV[1], ARGV[2] do n = n + redis.call('EXISTS', 'old:' .. i) end return n";
     let [early, late] = [1, KEYS / 2 + 1].map(|first| {
-        let left =
-            run(&mut server.connect(), &["EVAL", count, "0", &first.to_string(), &(first + KEYS / 2 - 1).to_string()]);
+        let left = server.ask_words(&["EVAL", count, "0", &first.to_string(), &(first + KEYS / 2 - 1).to_string()]);
         KEYS / 2 - left.parse::<usize>().expect("a number")
     });
     // A random choice would take as many of each half.

@@ -1,16 +1,25 @@
 //! Exchanges files and payloads with a live Redis. Its DEBUG DIGEST shows whether both sides hold the same data.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
 mod dataset;
 mod listpacks;
-mod server;
 
+use std::process::Command;
+
+use quorate_client::{Client, Reply};
 use quorate_formats::dump;
 use quorate_formats::rdb::{Item, Preamble, ReadOptions, Reader, Sanitize, WriteOptions, Writer};
-use quorate_resp::Reply;
+use quorate_interop::{Make, Ran, Server, Talk, items, shown};
 use quorate_stdx::UnixMs;
-use server::{Server, check_rdb, installed};
+
+const DEBUG: &[&str] = &["--enable-debug-command", "yes"];
+
+/// Like [`Talk::must`], for words with any bytes.
+#[track_caller]
+fn must(client: &mut Client, words: &[&[u8]]) -> Reply {
+    let reply = client.call(words).unwrap();
+    assert!(!matches!(reply, Reply::Error(_)), "{}: {}", words[0].escape_ascii(), shown(&reply));
+    reply
+}
 
 /// Reads a file and writes its whole content to another.
 fn rewritten(rdb: &[u8], options: WriteOptions) -> Vec<u8> {
@@ -44,37 +53,38 @@ fn rewritten(rdb: &[u8], options: WriteOptions) -> Vec<u8> {
 
 #[test]
 fn a_file_that_is_read_and_written_again_holds_the_same_for_redis() {
-    let Some(()) = installed() else { return };
-    let mut original = Server::start();
-    dataset::fill(&mut original);
-    let (file, digest) = (original.save(), original.bytes("DEBUG DIGEST"));
+    let Some(original) = Server::of(Make::Redis, DEBUG) else { return };
+    dataset::fill(&mut original.connect());
+    original.order("SAVE");
+    let file = original.directory().join("dump.rdb");
+    let (theirs, digest) = (std::fs::read(&file).unwrap(), original.connect().must("DEBUG DIGEST"));
     for compress in [true, false] {
-        let ours = rewritten(&file, WriteOptions { compress, ..WriteOptions::default() });
-        check_rdb(&ours).unwrap();
-        let mut loaded = Server::load(&ours);
-        assert_eq!(loaded.bytes("DEBUG DIGEST"), digest, "compress: {compress}");
-        assert!(matches!(loaded.run("FUNCTION LIST"), Reply::Array(libraries) if libraries.len() == 1));
+        std::fs::write(&file, rewritten(&theirs, WriteOptions { compress, ..WriteOptions::default() })).unwrap();
+        Ran::of(Command::new("redis-check-rdb").arg(&file)).require(0, "RDB looks OK!");
+        let loaded = Server::loading(Make::Redis, DEBUG, &file).unwrap();
+        assert_eq!(loaded.connect().must("DEBUG DIGEST"), digest, "compress: {compress}");
+        assert_eq!(items(&loaded.connect().must("FUNCTION LIST")).len(), 1);
     }
 }
 
 #[test]
 fn payloads_go_both_ways() {
-    let Some(()) = installed() else { return };
-    let mut server = Server::start();
-    dataset::fill(&mut server);
-    let Reply::Array(keys) = server.run("KEYS *") else { panic!("KEYS answers with an array") };
+    let Some(redis) = Server::of(Make::Redis, DEBUG) else { return };
+    let client = &mut redis.connect();
+    dataset::fill(client);
+    let Reply::Array(keys) = client.must("KEYS *") else { panic!("KEYS answers with an array") };
     assert!(keys.len() > 20);
     for key in keys {
         let Reply::Bulk(key) = key else { panic!("a key is a string") };
         // A payload does not include the expiry, but a digest does.
-        server.ask(&[b"PERSIST", &key]);
+        must(client, &[b"PERSIST", &key]);
         let name = String::from_utf8_lossy(&key).into_owned();
-        let Reply::Bulk(theirs) = server.ask(&[b"DUMP", &key]) else { panic!("{name} can't be dumped") };
+        let Reply::Bulk(theirs) = must(client, &[b"DUMP", &key]) else { panic!("{name} can't be dumped") };
         let value = dump::decode(&theirs, &ReadOptions::default()).unwrap_or_else(|error| panic!("{name}: {error}"));
         let mut ours = Vec::new();
         dump::encode(&mut ours, value.as_ref(), &WriteOptions::default());
-        assert_eq!(server.ask(&[b"RESTORE", b"copy", b"0", &ours, b"REPLACE"]), Reply::Simple("OK".into()), "{name}");
-        let digests = [&key[..], b"copy"].map(|key| server.ask(&[b"DEBUG", b"DIGEST-VALUE", key]));
+        assert_eq!(must(client, &[b"RESTORE", b"copy", b"0", &ours, b"REPLACE"]), Reply::Simple("OK".into()), "{name}");
+        let digests = [&key[..], b"copy"].map(|key| must(client, &[b"DEBUG", b"DIGEST-VALUE", key]));
         assert_eq!(digests[0], digests[1], "{name}");
     }
 }
