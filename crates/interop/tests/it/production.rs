@@ -6,50 +6,43 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
-use quorate_interop::idle::cpu;
-use quorate_interop::{Process, Ran, Server, await_that, binary, is_measurement, is_redis_installed};
+use quorate_interop::{Process, Ran, Server, await_data, await_that, binary, is_redis_installed};
 
 struct Shop {
     place: tempfile::TempDir,
     /// The first three numbers of the hosts' addresses. No other test has them.
     network: String,
     servers: BTreeMap<u8, Process>,
-    password: String,
 }
 
 impl Shop {
     fn new(test: u8) -> Shop {
         let network = format!("127.{}.{}", 200 + test, 1 + std::process::id() % 250);
-        Shop { place: tempfile::tempdir().unwrap(), network, servers: BTreeMap::new(), password: String::new() }
+        Shop { place: tempfile::tempdir().unwrap(), network, servers: BTreeMap::new() }
     }
 
     fn path(&self, name: &str) -> PathBuf {
         self.place.path().join(name.replace('#', &self.network))
     }
 
+    /// Empty before `quorate init`.
+    fn password(&self) -> String {
+        std::fs::read_to_string(self.path("shop/password")).unwrap_or_default().trim().to_owned()
+    }
+
     /// `#` stands for the network.
     fn run(&self, program: impl AsRef<Path>, line: &str) -> Ran {
         let mut command = Command::new(program.as_ref());
         command.args(line.replace('#', &self.network).split(' ')).current_dir(self.place.path());
-        Ran::of(command.env("REDISCLI_AUTH", &self.password).env_remove("QUORATE_AUTH"))
+        Ran::of(command.env("REDISCLI_AUTH", self.password()).env_remove("QUORATE_AUTH"))
     }
 
     #[track_caller]
-    fn init(&mut self, line: &str) -> String {
+    fn init(&self, line: &str) -> String {
         let init = self.run(binary(), &format!("init shop {line}"));
         init.require(0, "");
-        self.password = std::fs::read_to_string(self.path("shop/password")).unwrap().trim().to_owned();
         init.said()
-    }
-
-    /// Returns the password from before.
-    #[track_caller]
-    fn change_password(&mut self, options: &str) -> String {
-        self.run(binary(), &format!("password shop{options}")).must();
-        let new = std::fs::read_to_string(self.path("shop/password")).unwrap().trim().to_owned();
-        std::mem::replace(&mut self.password, new)
     }
 
     /// Moves a host's folder to another place, and starts its server.
@@ -105,19 +98,8 @@ fn three_hosts(test: u8) -> Shop {
 
 #[test]
 fn an_idle_node_takes_less_than_a_hundredth_of_a_core() {
-    const TIME: Duration = Duration::from_secs(20);
-    if !is_measurement() {
-        return;
-    }
     let shop = three_hosts(4);
-    let used = || Vec::from_iter(shop.servers.values().map(|server| cpu(server.id())));
-    std::thread::park_timeout(TIME / 2);
-    let before = used();
-    std::thread::park_timeout(TIME);
-    let percent = |(now, then): (Duration, Duration)| 100.0 * (now - then).div_duration_f64(TIME);
-    let shares = Vec::from_iter(used().into_iter().zip(before).map(percent));
-    println!("the nodes with a profile: {shares:.2?} % of a core");
-    assert!(shares.iter().all(|share| *share < 1.0));
+    crate::idle::require_idle(&Vec::from_iter(shop.servers.values().map(|server| server.id())), 1.0);
 }
 
 #[test]
@@ -128,10 +110,11 @@ fn three_hosts_survive_a_new_password_the_loss_of_each_and_a_power_failure_that_
     let mut shop = three_hosts(0);
     assert_eq!(shop.ask(2, 6379, "-n 15 set hello world"), "OK");
     shop.kill(3);
-    let old = shop.change_password("");
-    shop.change_password("");
+    let old = shop.password();
+    shop.run(binary(), "password shop").must();
+    shop.run(binary(), "password shop").must();
     assert_eq!([shop.ask(1, 6379, "ping"), shop.ask(2, 6379, &format!("auth {old}"))], ["PONG", "OK"]);
-    shop.change_password(" --end-old");
+    shop.run(binary(), "password shop --end-old").must();
     shop.start(3);
     shop.await_health("3 nodes");
     assert!((1..=3).all(|host| shop.ask(host, 6379, &format!("auth {old}")).starts_with("WRONGPASS")));
@@ -158,17 +141,12 @@ fn three_hosts_survive_a_new_password_the_loss_of_each_and_a_power_failure_that_
     assert_eq!([shop.ask(1, 6379, "exists key1 key2 key3"), shop.ask(2, 6379, "-n 15 get hello")], ["3", "world"]);
 }
 
-#[test]
-fn a_backup_can_be_restored_over_tls() {
-    if !is_redis_installed() {
-        return;
-    }
-    let shop = three_hosts(3);
+fn restore_a_backup(shop: &Shop) {
     assert_eq!([shop.ask(1, 6379, "set kept 1"), shop.ask(1, 6379, "-n 15 set expiring 2 ex 1000")], ["OK", "OK"]);
     let cluster = |verb: &str, rest: &str| {
         shop.run(binary(), &format!("cluster {verb} --tls --cacert shop/ca.crt #.1:6380 {rest}"))
     };
-    await_that("the backup has both keys", || {
+    await_data("the backup has both keys", || {
         (1..=3).all(|host| shop.ask(host, 6380, "info keyspace").contains("db15"))
     });
     cluster("backup", "backup").must();
@@ -186,11 +164,12 @@ fn a_backup_can_be_restored_over_tls() {
 }
 
 #[test]
-fn further_hosts_become_a_shard_and_certificates_are_renewed_in_place() {
+fn a_backup_is_restored_further_hosts_become_a_shard_and_certificates_are_renewed_in_place() {
     if !is_redis_installed() {
         return;
     }
     let mut shop = three_hosts(1);
+    restore_a_backup(&shop);
     assert_eq!(shop.ask(1, 6379, "mset a 1 b 2 c 3"), "OK");
     shop.init("--add #.4 #.5 #.6");
     (4..=6).for_each(|host| shop.start(host));
@@ -210,7 +189,7 @@ fn further_hosts_become_a_shard_and_certificates_are_renewed_in_place() {
 
 #[test]
 fn init_keeps_secrets_private_overwrites_nothing_and_leaves_nothing_after_a_failure() {
-    let mut shop = Shop::new(2);
+    let shop = Shop::new(2);
     shop.init("--hosts db1 db2 db3");
     for name in ["password", "ca.key", "init.json", "db1/quorate.conf", "db2/node.key"] {
         assert_eq!(shop.path("shop").join(name).metadata().unwrap().permissions().mode() & 0o077, 0, "{name}");
