@@ -39,6 +39,7 @@ pub mod kubernetes;
 pub mod libraries;
 pub mod local;
 mod measurement;
+pub mod metrics;
 mod nodes;
 pub mod peers;
 pub mod pseudo_terminal;

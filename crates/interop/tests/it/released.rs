@@ -25,8 +25,9 @@ use std::os::unix::process::CommandExt as _;
 
 use quorate_interop::cluster::addresses;
 use quorate_interop::dashboard::{Dashboard, TOKEN, count_up};
-use quorate_interop::deployment::NAME;
-use quorate_interop::{Make, Ran, Server, Talk, await_that, fields, free_port, http, items, quorate, shown, tool};
+use quorate_interop::{
+    Make, Ran, Server, Talk, await_that, fields, free_port, http, items, metrics, quorate, shown, tool,
+};
 use serde_json::Value;
 
 const DIRECTIVES: &str = include_str!("released/directives.txt");
@@ -38,7 +39,7 @@ const NODE: &str = "cluster-enabled yes\nappendonly yes\navailability-zone here\
 type Shown = HashMap<&'static str, HashSet<String>>;
 
 /// Checks a line such as `primary,replica db0`: whether all these places show the name.
-fn is_shown(line: &str, shown: &Shown) -> bool {
+pub(crate) fn is_shown(line: &str, shown: &Shown) -> bool {
     let (places, name) = line.split_once(' ').unwrap();
     places.split(',').all(|place| shown[place].contains(name))
 }
@@ -85,10 +86,6 @@ fn commands(server: &Server) -> HashSet<String> {
     texts("COMMAND LIST").into_iter().chain(of_debug).collect()
 }
 
-fn get(port: u16, path: &str) -> String {
-    http::get(port, path).unwrap_or_default().1
-}
-
 /// The names at the beginning of the lines of INFO or of metrics.
 fn names(text: &str) -> HashSet<String> {
     let lines = text.lines().filter(|line| !line.starts_with('#'));
@@ -100,10 +97,6 @@ fn is_served(port: u16, route: &str) -> bool {
     let own = "Host: localhost\nOrigin: http://localhost\nContent-Type: application/json";
     let answer = http::send(port, route, &format!("{own}\nAuthorization: Bearer {TOKEN}"), "").unwrap();
     !matches!(answer.status().as_u16(), 404 | 405)
-}
-
-fn parse(json: &str) -> Value {
-    serde_json::from_str(json).unwrap_or_default()
 }
 
 /// The path of each key, for example `.nodes.load.ops`. Lists add nothing to it.
@@ -121,36 +114,27 @@ fn keys(value: &Value) -> HashSet<String> {
     }
 }
 
-struct Deployment {
-    primary: Server,
+pub(crate) struct Deployment {
+    pub(crate) primary: Server,
     replica: Server,
     node: Server,
-    sentinel: Server,
-    /// The ports of their metrics, in this order.
-    metrics: [u16; 4],
+    pub(crate) sentinel: Server,
 }
 
 impl Deployment {
-    fn start() -> Deployment {
-        let metrics = [0; 4].map(|_| free_port());
-        let server = |index: usize, lines: &str| {
-            let process = Server::configured(Make::Ours, &format!("metrics-port {}\n{lines}", metrics[index]));
-            // INFO and the metrics count errors only after the first one.
-            process.ask("CONFIG SET released 1");
-            process
-        };
-        let primary = server(0, "enable-debug-command local");
-        primary.ask("SET key value");
-        let replica = server(1, &format!("replicaof 127.0.0.1 {}", primary.port()));
-        let node = server(2, &format!("cluster-port {}\n{NODE}", free_port()));
-        let watch = format!("metrics-port {}\nsentinel monitor {NAME} 127.0.0.1 {} 1", metrics[3], primary.port());
-        let sentinel = Server::sentinel(Make::Ours, &watch);
+    pub(crate) fn start() -> Deployment {
+        let primary = metrics::server("enable-debug-command local");
+        primary.order("SET key value");
+        let replica = metrics::server(&primary.replicaof());
         replica.await_link();
-        Deployment { primary, replica, node, sentinel, metrics }
+        let node = metrics::server(&format!("cluster-port {}\n{NODE}", free_port()));
+        // INFO and the metrics count errors only after the first one.
+        [&primary, &replica, &node].iter().for_each(|server| drop(server.ask("CONFIG SET released 1")));
+        Deployment { sentinel: metrics::sentinel(&primary, 2, ""), primary, replica, node }
     }
 
-    fn places(&self) -> [(&'static str, &Server); 4] {
-        let Deployment { primary, replica, node, sentinel, .. } = self;
+    pub(crate) fn places(&self) -> [(&'static str, &Server); 4] {
+        let Deployment { primary, replica, node, sentinel } = self;
         [("primary", primary), ("replica", replica), ("node", node), ("sentinel", sentinel)]
     }
 
@@ -168,14 +152,14 @@ impl Deployment {
         places.map(|(place, process)| (place, names(&process.ask("INFO everything")))).collect()
     }
 
-    fn json(&self, dashboard: u16) -> Shown {
+    fn json(&self, dashboard: &Dashboard) -> Shown {
         let nodes = addresses(self.places().map(|(_, process)| process)).join(" ");
-        let log = self.node.log().lines().map(parse).collect();
+        let log = self.node.log().lines().flat_map(str::parse).collect();
         HashMap::from([
             ("status", keys(&tool(&format!("status --json --timeout 8000 {nodes}")).json())),
             ("check", keys(&tool(&format!("cluster check --json {}", self.node.address())).json())),
-            ("dashboard", keys(&parse(&get(dashboard, "/api/state")))),
-            ("history", keys(&parse(&get(dashboard, "/api/history")))),
+            ("dashboard", keys(&dashboard.json("/api/state").unwrap())),
+            ("history", keys(&dashboard.json("/api/history").unwrap())),
             ("log", keys(&Value::Array(log))),
         ])
     }
@@ -220,16 +204,14 @@ fn every_released_name_still_works() {
     let mut all = Deployment::start();
     let watcher = Dashboard::watch(&all.places().map(|(_, process)| process.address()), &["--actions"]);
     await_that("the dashboard reaches all nodes", || watcher.state().is_some_and(|state| count_up(&state) == 4));
-    let dashboard = watcher.port();
-    let endpoints = all.places().into_iter().zip(all.metrics);
-    let metrics: Shown = endpoints.map(|((place, _), port)| (place, names(&get(port, "/metrics")))).collect();
-    let (json, info) = (all.json(dashboard), all.info());
+    let metrics = Shown::from(all.places().map(|(place, process)| (place, names(&process.metrics()))));
+    let (json, info) = (all.json(&watcher), all.info());
     let commands = commands(&all.primary);
     let runs = |line: &str| line.split_once(' ').is_some_and(|(name, words)| run(name, words).is_ok());
     let is_known = |line: &str| !all.sentinel.ask_words(&Vec::from_iter(line.split(' '))).starts_with("ERR unknown");
     let answers = |line: &str| {
         let (place, route) = line.split_once(' ').unwrap();
-        is_served(if place == "metrics" { all.metrics[0] } else { dashboard }, route)
+        is_served(if place == "metrics" { all.primary.metrics_port() } else { watcher.port() }, route)
     };
     let lost = [
         missing_flags(),

@@ -3,17 +3,16 @@
 use quorate_interop::browser::Browser;
 use quorate_interop::dashboard::Dashboard;
 use quorate_interop::local::Local;
-use quorate_interop::{Ran, Server, Talk, alerts, connect, free_port, http, peers, tool};
+use quorate_interop::{Ran, Talk, alerts, connect, metrics, peers, tool};
 
 #[test]
 fn each_view_shows_the_age_and_its_reason_as_text() {
     const REASON: &str = "<b>the bucket</b> says \"no\", twice";
-    let port = free_port();
-    let server = Server::start(&["--metrics-port", &port.to_string()]);
+    let server = metrics::server("");
     assert_eq!(server.ask("JOURNAL REGISTER s3://shop backup 0; JOURNAL REGISTER link-1 link 1"), "0; 0");
     server.call(&["JOURNAL", "REPORT", "s3://shop", "1000000", REASON]);
     server.call(&["JOURNAL", "REPORT", "link-1", "31000", "\x1b[2J can't copy: the key private is too large"]);
-    let page = http::get(port, "/metrics").unwrap().1;
+    let page = server.metrics();
     assert!(page.contains(&format!("problem={REASON:?}}} 1")) && !page.contains("private"), "{page}");
     assert!(page.contains("quorate_backup_age_seconds{name=\"s3://shop\"} 10"), "{page}");
     if peers::has_program("promtool") {

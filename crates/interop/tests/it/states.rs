@@ -1,23 +1,19 @@
 //! Puts deployments into states that operators meet. In each of them, `quorate status`, the dashboard, the probe `/ready` and the
 //! alerts must agree.
 
-use std::ops::Deref;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate_client::Reply;
 use quorate_interop::cluster::addresses;
 use quorate_interop::dashboard::Dashboard;
-use quorate_interop::deployment::NAME;
-use quorate_interop::{
-    Make, Ran, Server, TIMEOUT, Talk, alerts, await_data, await_that, free_port, http, peers, quorate,
-};
+use quorate_interop::deployment::{Deployment, NAME};
+use quorate_interop::harness::runs::in_parallel;
+use quorate_interop::metrics::{self, server};
+use quorate_interop::{Ran, Server, TIMEOUT, Talk, alerts, await_data, free_port, http, peers, quorate};
 
 /// A state, and what everything must say about it.
 struct State {
     name: &'static str,
-    make: fn() -> Vec<Node>,
+    make: fn() -> Vec<Server>,
     /// The verdict of `quorate status` and of the dashboard.
     verdict: &'static str,
     /// The status of `/ready` for each node; 0 for no answer.
@@ -28,7 +24,7 @@ struct State {
 
 const fn state(
     name: &'static str,
-    make: fn() -> Vec<Node>,
+    make: fn() -> Vec<Server>,
     verdict: &'static str,
     ready: &'static [u16],
     alerts: &'static [&'static str],
@@ -85,7 +81,7 @@ static STATES: [State; 27] = [
     state("a shard without a replica", || cluster(1), "degraded", &[200], &["RedisNoReplica"]),
     state(
         "slots without an owner",
-        uncovered,
+        || after(cluster(1), "CLUSTER DELSLOTS 7"),
         "down",
         &[503],
         &["RedisTakesNoWrites", "RedisNoReplica", "RedisClusterDown"],
@@ -113,51 +109,35 @@ const PASSWORD: &str = "secret";
 /// Number of states to try at the same time. Most of the time they wait.
 const AT_ONCE: usize = 3;
 
-/// A process with the port of its metrics.
-struct Node {
-    process: Server,
-    metrics: u16,
-}
-
-impl Deref for Node {
-    type Target = Server;
-
-    fn deref(&self) -> &Server {
-        &self.process
-    }
-}
-
-fn server(lines: &str) -> Node {
-    let metrics = free_port();
-    let lines = format!("metrics-port {metrics}\nenable-debug-command yes\n{lines}");
-    Node { process: Server::configured(Make::Ours, &lines), metrics }
-}
-
-fn pair(of_primary: &str, of_replica: &str) -> Vec<Node> {
+fn pair(of_primary: &str, of_replica: &str) -> Vec<Server> {
     let primary = server(of_primary);
     let replica = server(&format!("{}\n{of_replica}", primary.replicaof()));
     replica.await_info("master_link_status", "up");
     vec![primary, replica]
 }
 
-fn killed(mut nodes: Vec<Node>, gone: &[usize]) -> Vec<Node> {
-    gone.iter().for_each(|index| nodes[*index].process.kill());
+fn killed(mut nodes: Vec<Server>, gone: &[usize]) -> Vec<Server> {
+    gone.iter().for_each(|index| nodes[*index].kill());
     nodes
 }
 
-fn stopped(nodes: Vec<Node>, hanging: &[usize]) -> Vec<Node> {
+fn stopped(nodes: Vec<Server>, hanging: &[usize]) -> Vec<Server> {
     hanging.iter().for_each(|index| nodes[*index].signal("-STOP"));
     nodes
 }
 
-fn locked() -> Vec<Node> {
-    let server = server("");
-    server.order(&format!("CONFIG SET requirepass {PASSWORD}"));
-    vec![server]
+/// Sends requests to the first node.
+fn after(nodes: Vec<Server>, requests: &str) -> Vec<Server> {
+    nodes[0].order(requests);
+    nodes
+}
+
+fn locked() -> Vec<Server> {
+    after(vec![server("")], &format!("CONFIG SET requirepass {PASSWORD}"))
 }
 
 /// Both sides drop each other's packets, and notice it after 3 s.
-fn cut_off() -> Vec<Node> {
+fn cut_off() -> Vec<Server> {
     const QUICK: &str = "repl-timeout 3\nrepl-ping-replica-period 1";
     let nodes = pair(QUICK, &format!("{QUICK}\nbind-source-addr 127.0.1.9\nreplica-announce-ip 127.0.0.1"));
     nodes[0].order("DEBUG DROP-FROM 127.0.1.9");
@@ -165,13 +145,13 @@ fn cut_off() -> Vec<Node> {
     nodes
 }
 
-fn refused() -> Vec<Node> {
+fn refused() -> Vec<Server> {
     let primary = server("");
     let replica = server(&format!("{}\nmasteruser nobody\nmasterauth wrong", primary.replicaof()));
     vec![primary, replica]
 }
 
-fn copying() -> Vec<Node> {
+fn copying() -> Vec<Server> {
     // Microseconds for each key.
     let primary = server("rdb-key-save-delay 100000000");
     primary.order("SET key value");
@@ -183,31 +163,29 @@ fn copying() -> Vec<Node> {
 }
 
 /// The primary returns without its dataset. The replica keeps its own, and refuses to follow.
-fn emptied() -> Vec<Node> {
+fn emptied() -> Vec<Server> {
     let mut nodes = pair("", "");
     nodes[0].order("SET key value");
-    await_data("the replica has the key", || nodes[1].call(&["EXISTS", "key"]) == Some(Reply::Int(1)));
-    nodes[0].process.restart();
+    await_data("the replica has the key", || nodes[1].ask("EXISTS key") == "1");
+    nodes[0].restart();
     nodes[1].await_log("Full resync refused");
     nodes
 }
 
-fn loading() -> Vec<Node> {
+fn loading() -> Vec<Server> {
     let mut server = server("key-load-delay 100000000");
     server.order("SET key value; SAVE");
-    server.process.spawn();
+    server.spawn();
     server.await_info("loading", "1");
     vec![server]
 }
 
-fn paused(mode: &str) -> Vec<Node> {
-    let nodes = pair("", "");
-    nodes[0].order(&format!("CLIENT PAUSE 1000000 {mode}"));
-    nodes
+fn paused(mode: &str) -> Vec<Server> {
+    after(pair("", ""), &format!("CLIENT PAUSE 1000000 {mode}"))
 }
 
 /// No file can replace a folder, so each snapshot fails, as on a full disk.
-fn full_disk(stops_writes: &str) -> Vec<Node> {
+fn full_disk(stops_writes: &str) -> Vec<Server> {
     let server = server(&format!("dbfilename taken.rdb\nstop-writes-on-bgsave-error {stops_writes}"));
     std::fs::create_dir(server.file().with_file_name("taken.rdb")).unwrap();
     assert!(server.call(&["CONFIG", "SET", "save", "3600 1"]).is_some());
@@ -216,21 +194,18 @@ fn full_disk(stops_writes: &str) -> Vec<Node> {
     vec![server]
 }
 
-fn durable() -> Vec<Node> {
+fn durable() -> Vec<Server> {
     let nodes = pair("sync-replication yes", "sync-replication yes");
     nodes[0].await_info("sync_repl_members", "2");
     // Only this reply shows that the shard has been founded.
-    nodes[0].order("SET key value");
-    nodes
+    after(nodes, "SET key value")
 }
 
-fn forced() -> Vec<Node> {
-    let server = server("sync-replication yes");
-    server.order("SYNCSET FORCE");
-    vec![server]
+fn forced() -> Vec<Server> {
+    after(vec![server("sync-replication yes")], "SYNCSET FORCE")
 }
 
-fn full_memory() -> Vec<Node> {
+fn full_memory() -> Vec<Server> {
     let server = server("");
     server.order("DEBUG POPULATE 50000 key 1000");
     let used: u64 = server.figure("used_memory");
@@ -239,7 +214,7 @@ fn full_memory() -> Vec<Node> {
 }
 
 /// A shard with this number of nodes.
-fn cluster(count: usize) -> Vec<Node> {
+fn cluster(count: usize) -> Vec<Server> {
     let node = |_| server(&format!("cluster-enabled yes\ncluster-port {}\ncluster-announce-ip 127.0.0.1", free_port()));
     let nodes = Vec::from_iter((0..count).map(node));
     nodes[0].order("CLUSTER ADDSLOTSRANGE 0 16383");
@@ -250,75 +225,55 @@ fn cluster(count: usize) -> Vec<Node> {
     nodes
 }
 
-fn uncovered() -> Vec<Node> {
-    let nodes = cluster(1);
-    nodes[0].order("CLUSTER DELSLOTS 7");
-    nodes
+/// Adds Sentinels to a primary and its replicas, and waits until all know each other.
+fn with_sentinels(servers: Vec<Server>, count: usize) -> Vec<Server> {
+    let start = |number: usize| {
+        // Without an ID, it would abstain from votes at first.
+        let id = usize::from(servers[0].port()) * 10 + number;
+        let lines = format!("sentinel myid {id:040x}\nsentinel down-after-milliseconds {NAME} 3000");
+        metrics::sentinel(&servers[0], count / 2 + 1, &lines)
+    };
+    let all = Deployment { sentinels: (0..count).map(start).collect(), servers };
+    all.await_discovery();
+    all.servers.into_iter().chain(all.sentinels).collect()
 }
 
-fn sentinel(primary: &Node, number: usize, quorum: usize) -> Node {
-    let (metrics, port) = (free_port(), primary.port());
-    // Without an ID, it would abstain from votes at first.
-    let lines = format!(
-        "metrics-port {metrics}\nsentinel myid {:040x}\nsentinel monitor {NAME} 127.0.0.1 {port} {quorum}\n\
-         sentinel down-after-milliseconds {NAME} 3000",
-        usize::from(port) * 10 + number
-    );
-    Node { process: Server::sentinel(Make::Ours, &lines), metrics }
-}
-
-/// A primary, a replica and three Sentinels that know each other.
-fn watched() -> Vec<Node> {
-    let mut nodes = pair("", "");
-    for number in 0..3 {
-        let sentinel = sentinel(&nodes[0], number, 2);
-        nodes.push(sentinel);
-    }
-    for sentinel in &nodes[2..] {
-        await_that("the Sentinels know each other and the replica", || {
-            let count = |field| sentinel.field(field).and_then(|value| value.parse::<usize>().ok());
-            (count("num-other-sentinels"), count("num-slaves")) == (Some(2), Some(1))
-        });
-    }
+fn watched() -> Vec<Server> {
+    let nodes = with_sentinels(pair("", ""), 3);
     nodes[0].await_info("tenure_monitors", "3");
     nodes
 }
 
-fn alone() -> Vec<Node> {
-    let server = server("");
-    let sentinel = sentinel(&server, 0, 1);
-    vec![server, sentinel]
+fn alone() -> Vec<Server> {
+    with_sentinels(vec![server("")], 1)
 }
 
 /// The status and the body of an answer, unless it takes more than a second.
-fn get(port: u16, path: &str) -> Option<(u16, String)> {
-    http::get_within(Duration::from_secs(1), port, path)
+fn get(node: &Server, path: &str) -> Option<(u16, String)> {
+    http::get_within(Duration::from_secs(1), node.metrics_port(), path)
 }
 
-fn status(nodes: &[Node]) -> String {
-    let addresses = addresses(nodes.iter().map(Node::deref));
-    let status = Ran::of(quorate("status --json").args(addresses).env("QUORATE_AUTH", PASSWORD));
+fn status(nodes: &[Server]) -> String {
+    let status = Ran::of(quorate("status --json").args(addresses(nodes)).env("QUORATE_AUTH", PASSWORD));
     let verdict = status.json()["verdict"].as_str().unwrap().to_owned();
     assert_eq!(["healthy", "degraded", "down", "unreachable"][status.code.unwrap() as usize], verdict, "{status}");
     verdict
 }
 
 /// Checks the alerts on the present metrics of all nodes.
-fn check_alerts(state: &State, nodes: &[Node]) -> Result<(), String> {
-    let page = |node: &Node| get(node.metrics, "/metrics").filter(|(status, _)| *status == 200).map(|(_, page)| page);
-    let scrapes: Vec<_> = nodes.iter().map(|node| (format!("127.0.0.1:{}", node.metrics), page(node))).collect();
+fn check_alerts(state: &State, nodes: &[Server]) -> Result<(), String> {
+    let page = |node: &Server| get(node, "/metrics").filter(|(status, _)| *status == 200).map(|(_, page)| page);
+    let scrapes: Vec<_> = nodes.iter().map(|node| (node.address().to_string(), page(node))).collect();
     alerts::check(&scrapes, state.alerts, state.verdict == "down")
 }
 
 /// Waits until everything says what the table expects. Returns a line if it doesn't.
 fn disagreement(state: &State) -> Option<String> {
     let nodes = (state.make)();
-    let dashboard =
-        Dashboard::watch_with(&Vec::from_iter(nodes.iter().map(|node| node.address())), &[], Some(PASSWORD));
+    let dashboard = Dashboard::watch_with(&Vec::from_iter(nodes.iter().map(Server::address)), &[], Some(PASSWORD));
     let deadline = Instant::now() + 2 * TIMEOUT;
     loop {
-        let ready: Vec<u16> =
-            nodes.iter().map(|node| get(node.metrics, "/ready").map_or(0, |(status, _)| status)).collect();
+        let ready: Vec<u16> = nodes.iter().map(|node| get(node, "/ready").map_or(0, |(status, _)| status)).collect();
         let shown = dashboard.state().unwrap_or_default()["verdict"].as_str().unwrap_or_default().to_owned();
         let is_late = Instant::now() > deadline;
         let rest_agrees = (&ready[..], shown.as_str()) == (state.ready, state.verdict);
@@ -346,17 +301,6 @@ fn status_dashboard_probes_and_alerts_agree_in_each_state() {
         assert_eq!(is_healthy, state.alerts.is_empty(), "{}: an alert fires unless all is well", state.name);
         assert!(!is_healthy || state.ready.iter().all(|status| *status == 200), "{}", state.name);
     }
-    let (next, found) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
-    std::thread::scope(|scope| {
-        for _ in 0..AT_ONCE {
-            scope.spawn(|| {
-                while let Some(state) = STATES.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let disagreement = disagreement(state);
-                    found.lock().unwrap().extend(disagreement);
-                }
-            });
-        }
-    });
-    let found = found.into_inner().unwrap();
+    let found = Vec::from_iter(in_parallel(AT_ONCE, STATES.iter().collect(), disagreement).into_iter().flatten());
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
