@@ -1,6 +1,7 @@
 """Runs `helm template`, whose path and arguments are given, and checks the manifests against Kubernetes' schemas. Prints them as a
 JSON array. Secrets have readable texts there, as in `stringData`."""
 import base64
+import functools
 import json
 import subprocess
 import sys
@@ -10,6 +11,9 @@ import yaml
 
 # The oldest and the newest version for which the chart is made.
 VERSIONS = ["1.27", "1.37"]
+
+# It would parse all definitions again for each manifest.
+kubernetes_validate.utils.schema_contents = functools.cache(kubernetes_validate.utils.schema_contents)
 
 rendered = subprocess.run(sys.argv[1:], capture_output=True, text=True)
 if rendered.returncode != 0:

@@ -15,16 +15,15 @@ mod locks;
 mod redis_rs;
 
 use std::io::Write as _;
-use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
+use std::net::{Shutdown, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
-use std::thread::JoinHandle;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use quorate_interop::local::Local;
 use quorate_interop::peers::{BackgroundWriter, node, python};
-use quorate_interop::{Talk, await_that, connect, items, localhost, shown, try_ask};
+use quorate_interop::{Talk, Traffic, await_that, connect, fake, items, localhost, shown, try_ask};
 use redis::{ConnectionLike, RedisResult};
 
 const PAGE: &str = include_str!("../../../../docs/applications.md");
@@ -63,51 +62,44 @@ fn note(log: &Path, line: &str) {
     file.write_all(format!("{line}\n").as_bytes()).unwrap();
 }
 
-/// The clients of all libraries, at work.
-struct Clients {
-    scripts: Vec<BackgroundWriter>,
-    rust: Option<JoinHandle<()>>,
-    stop: Arc<AtomicBool>,
-    logs: Vec<PathBuf>,
+/// Runs `faults` while the clients of all libraries work. Each must do some steps before and afterwards.
+fn outlast(local: &Local, strategy: &str, ports: &[u16], faults: impl FnOnce(&Logs)) {
+    let (inside, log) = (&local.place().join("inside"), &local.place().join("rust.log"));
+    let (mut running, mut logs) = (Vec::new(), Logs(vec![log.clone()]));
+    for (index, (module, headings)) in scripts(strategy).into_iter().enumerate() {
+        let program =
+            if module == "redis" { python(module, "applications.py") } else { node(module, "applications.js") };
+        let Some(mut program) = program else { continue };
+        let log = local.place().join(format!("{}.log", module.replace('/', "-")));
+        program.env("CODE", headings.iter().map(|heading| code(heading)).collect::<String>()).env("ONCE", once());
+        program.env("STRATEGY", strategy).env("COUNTER", format!("{TAG}:{index}"));
+        program.env("INSIDE", inside).env("LOG", &log);
+        let script = BackgroundWriter::start(program, ports.iter().copied());
+        assert!(script.writes(), "{module}: {:?}", script.outcome());
+        running.push(script);
+        logs.0.push(log);
+    }
+    let in_rust = |_, traffic: &Traffic| RustClient { log, inside, traffic }.run(strategy, ports);
+    Traffic::during(1, in_rust, |_| {
+        logs.await_progress();
+        faults(&logs);
+        logs.await_progress();
+    });
+    running.into_iter().for_each(BackgroundWriter::end);
 }
 
-impl Clients {
-    /// Returns when each client has done some steps.
-    fn start(local: &Local, strategy: &'static str, ports: &[u16]) -> Clients {
-        let (inside, log) = (local.place().join("inside"), local.place().join("rust.log"));
-        let mut clients = Clients { scripts: Vec::new(), rust: None, stop: Arc::default(), logs: vec![log.clone()] };
-        for (index, (module, headings)) in scripts(strategy).into_iter().enumerate() {
-            let program =
-                if module == "redis" { python(module, "applications.py") } else { node(module, "applications.js") };
-            let Some(mut program) = program else { continue };
-            let log = local.place().join(format!("{}.log", module.replace('/', "-")));
-            program.env("CODE", headings.iter().map(|heading| code(heading)).collect::<String>()).env("ONCE", once());
-            program
-                .env("STRATEGY", strategy)
-                .env("COUNTER", format!("{TAG}:{index}"))
-                .env("INSIDE", &inside)
-                .env("LOG", &log);
-            let script = BackgroundWriter::start(program, ports.iter().copied());
-            assert!(script.writes(), "{module}: {:?}", script.outcome());
-            clients.scripts.push(script);
-            clients.logs.push(log);
-        }
-        let client = RustClient { log, inside, stop: Arc::clone(&clients.stop) };
-        let ports = ports.to_vec();
-        clients.rust = Some(std::thread::spawn(move || client.run(strategy, &ports)));
-        clients.await_progress();
-        clients
-    }
+/// The log of each client.
+struct Logs(Vec<PathBuf>);
 
-    /// For each client, the number of lines of its log with this word. Fails at once if a client has given up.
+impl Logs {
+    /// For each client, the number of lines of its log with this word. Fails at once if a script has given up.
     fn count(&self, word: &str) -> Vec<usize> {
-        assert!(!self.rust.as_ref().is_some_and(JoinHandle::is_finished), "the client in Rust has given up");
         let count = |path: &PathBuf| {
             let log = std::fs::read_to_string(path).unwrap_or_default();
             assert!(!log.contains("FATAL"), "{}:\n{}", path.display(), log.replace("done\n", ""));
             log.lines().filter(|line| line.contains(word)).count()
         };
-        self.logs.iter().map(count).collect()
+        self.0.iter().map(count).collect()
     }
 
     fn await_progress(&self) {
@@ -115,31 +107,24 @@ impl Clients {
         let have_gone_on = || self.count("done").iter().zip(&before).all(|(now, before)| *now >= before + 3);
         await_that("each client has done three more steps", have_gone_on);
     }
-
-    fn end(mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-        self.rust.take().unwrap().join().unwrap();
-        std::mem::take(&mut self.scripts).into_iter().for_each(BackgroundWriter::end);
-    }
 }
 
-impl Drop for Clients {
+impl Drop for Logs {
     fn drop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-        for path in self.logs.iter().filter(|_| std::thread::panicking()) {
+        for path in self.0.iter().filter(|_| std::thread::panicking()) {
             let log = std::fs::read_to_string(path).unwrap_or_default();
             eprintln!("{} ends with {:#?}", path.display(), log.lines().rev().take(5).collect::<Vec<_>>());
         }
     }
 }
 
-struct RustClient {
-    log: PathBuf,
-    inside: PathBuf,
-    stop: Arc<AtomicBool>,
+struct RustClient<'t> {
+    log: &'t Path,
+    inside: &'t Path,
+    traffic: &'t Traffic,
 }
 
-impl RustClient {
+impl RustClient<'_> {
     fn run(&self, strategy: &str, ports: &[u16]) {
         let urls: Vec<String> = ports.iter().map(|port| format!("redis://127.0.0.1:{port}")).collect();
         let urls: Vec<&str> = urls.iter().map(String::as_str).collect();
@@ -152,9 +137,9 @@ impl RustClient {
     }
 
     fn repeat(&self, mut step: impl FnMut(u64)) {
-        for number in (1..20_000).take_while(|_| !self.stop.load(Ordering::Relaxed)) {
+        for number in (1..20_000).take_while(|_| self.traffic.goes_on()) {
             step(number);
-            note(&self.log, "done");
+            note(self.log, "done");
             std::thread::park_timeout(BETWEEN_STEPS);
         }
     }
@@ -164,7 +149,7 @@ impl RustClient {
         self.repeat(|number| {
             let request = |connection: &mut C| {
                 let count = redis_rs::count(connection, once(), &format!("{TAG}:rust"), &number.to_string());
-                count.inspect_err(|error| note(&self.log, error.code().unwrap_or(error.category())))
+                count.inspect_err(|error| note(self.log, error.code().unwrap_or(error.category())))
             };
             assert_eq!(redis_rs::retry(&mut kept, &connect, request).unwrap(), number);
         });
@@ -176,9 +161,9 @@ impl RustClient {
         let mut last = None;
         self.repeat(|_| {
             let work = async |token| {
-                std::fs::create_dir(&self.inside).expect("another client holds the lock");
+                std::fs::create_dir(self.inside).expect("another client holds the lock");
                 assert!(std::mem::replace(&mut last, token) < token, "the fencing token has not grown");
-                std::fs::remove_dir(&self.inside).unwrap();
+                std::fs::remove_dir(self.inside).unwrap();
             };
             runtime.block_on(locks::locked(&redlock, "shared", work)).unwrap();
         });
@@ -187,11 +172,10 @@ impl RustClient {
 
 /// Starts a proxy that leads each new connection to the port in `target`. Returns its own port.
 fn proxy(target: Arc<AtomicU16>) -> u16 {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let port = listener.local_addr().unwrap().port();
+    let (listener, address) = fake::listen();
     std::thread::spawn(move || {
         for client in listener.incoming().flatten() {
-            let Ok(server) = TcpStream::connect((Ipv4Addr::LOCALHOST, target.load(Ordering::Relaxed))) else {
+            let Ok(server) = TcpStream::connect(localhost(target.load(Ordering::Relaxed))) else {
                 continue;
             };
             for (mut from, mut to) in [(client.try_clone().unwrap(), server.try_clone().unwrap()), (server, client)] {
@@ -203,7 +187,7 @@ fn proxy(target: Arc<AtomicU16>) -> u16 {
             }
         }
     });
-    port
+    address.port()
 }
 
 fn figure(port: u16, name: &str) -> Option<u64> {
@@ -219,54 +203,47 @@ fn behind_one_address_the_code_outlasts_refusals_and_a_promotion() {
     let local = Local::up("replication --durable");
     let (primary, replicas) = (local.ports.base, [local.ports.base + 1, local.ports.base + 2]);
     let target = Arc::new(AtomicU16::new(primary));
-    let clients = Clients::start(&local, "primary", &[proxy(Arc::clone(&target))]);
+    outlast(&local, "primary", &[proxy(Arc::clone(&target))], |logs| {
+        // Writes that are under way end with UNCOMMITTED, and later ones with NOREPLICAS.
+        replicas.iter().for_each(|port| chaos(&local, "pause", *port));
+        await_that("each client is refused", || !logs.count("NOREPLICAS").contains(&0));
+        replicas.iter().for_each(|port| chaos(&local, "heal", *port));
+        logs.await_progress();
+        await_that("both replicas are members", || figure(primary, "sync_repl_members") == Some(3));
 
-    // Writes that are under way end with UNCOMMITTED, and later ones with NOREPLICAS.
-    replicas.iter().for_each(|port| chaos(&local, "pause", *port));
-    await_that("each client is refused", || !clients.count("NOREPLICAS").contains(&0));
-    replicas.iter().for_each(|port| chaos(&local, "heal", *port));
-    clients.await_progress();
-    await_that("both replicas are members", || figure(primary, "sync_repl_members") == Some(3));
-
-    chaos(&local, "kill", primary);
-    let best = replicas.into_iter().max_by_key(|port| figure(*port, "slave_repl_offset")).unwrap();
-    connect(best).order("REPLICAOF NO ONE");
-    target.store(best, Ordering::Relaxed);
-    clients.await_progress();
-    clients.end();
+        chaos(&local, "kill", primary);
+        let best = replicas.into_iter().max_by_key(|port| figure(*port, "slave_repl_offset")).unwrap();
+        connect(best).order("REPLICAOF NO ONE");
+        target.store(best, Ordering::Relaxed);
+    });
 }
 
 #[test]
 fn under_sentinels_the_code_outlasts_a_failover() {
     let local = Local::up("sentinel --durable");
-    let clients = Clients::start(&local, "sentinels", &[1000, 1001, 1002].map(|offset| local.ports.base + offset));
-    let primary =
-        items(&connect(local.ports.base + 1000).reply("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"))[1].clone();
-    chaos(&local, "kill", shown(&primary).parse().unwrap());
-    clients.await_progress();
-    clients.end();
+    outlast(&local, "sentinels", &[1000, 1001, 1002].map(|offset| local.ports.base + offset), |_| {
+        let primary =
+            items(&connect(local.ports.base + 1000).reply("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"))[1].clone();
+        chaos(&local, "kill", shown(&primary).parse().unwrap());
+    });
 }
 
 #[test]
 fn in_a_cluster_the_code_outlasts_a_failover() {
     let local = Local::up("cluster --durable");
     let ports: Vec<u16> = (local.ports.base..).take(6).collect();
-    let clients = Clients::start(&local, "cluster", &ports);
-    let serves = |port: &&u16| try_ask(localhost(**port), &format!("GET {TAG}:rust")).parse::<u64>().is_ok();
-    await_that("a node serves the counters", || ports.iter().any(|port| serves(&port)));
-    chaos(&local, "kill", *ports.iter().find(serves).unwrap());
-    clients.await_progress();
-    clients.end();
+    outlast(&local, "cluster", &ports, |_| {
+        let serves = |port: &&u16| try_ask(localhost(**port), &format!("GET {TAG}:rust")).parse::<u64>().is_ok();
+        await_that("a node serves the counters", || ports.iter().any(|port| serves(&port)));
+        chaos(&local, "kill", *ports.iter().find(serves).unwrap());
+    });
 }
 
 #[test]
 fn the_locks_of_all_libraries_exclude_each_other_and_outlast_a_server() {
     let local = Local::up("redlock");
     let ports: Vec<u16> = (local.ports.base..).take(5).collect();
-    let clients = Clients::start(&local, "locks", &ports);
-    chaos(&local, "kill", ports[0]);
-    clients.await_progress();
-    clients.end();
+    outlast(&local, "locks", &ports, |_| chaos(&local, "kill", ports[0]));
 }
 
 #[test]

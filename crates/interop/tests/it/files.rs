@@ -1,6 +1,5 @@
 //! Tests the files that servers and Sentinels rewrite, and the files that a killed process leaves behind.
 
-use std::ffi::OsString;
 use std::fs;
 use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
@@ -9,27 +8,20 @@ use std::process::{Command, Stdio};
 
 use quorate_interop::Make::Ours;
 use quorate_interop::deployment::NAME;
-use quorate_interop::{Process, Server, Talk, await_that, binary, free_port, quorate};
+use quorate_interop::{Process, Server, Talk, await_that, free_port, quorate};
 
-/// Mounts each file before `--` on itself, as containers do. It can then be written but not replaced.
-const MOUNT: &str = "while [ \"$1\" != -- ]; do mount --bind \"$1\" \"$1\" || exit 9; shift; done; shift; exec \"$@\"";
+/// Mounts each text file on itself, as containers do. It can then be written but not replaced.
+const MOUNT: &str = "for file in *conf; do mount --bind $file $file; done";
 
-/// Starts `quorate` with these words, which make it listen at `port`.
-fn start(port: u16, mounted: &[PathBuf], words: &str) -> Server {
-    let mut argv: Vec<OsString> = Vec::new();
-    if !mounted.is_empty() {
-        argv.extend(["unshare", "-rm", "sh", "-c", MOUNT, "sh"].map(OsString::from));
-        argv.extend(mounted.iter().map(OsString::from).chain(["--".into()]));
-    }
-    argv.extend([binary()].into_iter().chain(words.split(' ').map(OsString::from)));
-    Server::launch(port, &argv)
+/// Restarts a process in a mount namespace of its own, after `script` has run in its directory.
+fn behind(script: &str, process: Server) -> Server {
+    let script = format!("cd {}; {script}; exec \"$@\"", process.directory().display());
+    process.under(["unshare", "-rm", "sh", "-ec", &script, "sh"].map(Into::into).into())
 }
 
 fn can_mount() -> bool {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("a");
-    fs::write(&file, "").unwrap();
-    let tried = Command::new("unshare").args(["-rm", "sh", "-c", MOUNT, "sh"]).arg(file).args(["--", "true"]).status();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let tried = Command::new("unshare").args(["-rm", "mount", "--bind"]).args([file.path(); 2]).status();
     let can = tried.is_ok_and(|status| status.success());
     if !can {
         println!("SKIPPED mount: this system does not allow a test to mount a file");
@@ -48,57 +40,51 @@ fn temporary(folder: &Path) -> Vec<String> {
     names(folder).into_iter().filter(|name| name.starts_with("temp-")).collect()
 }
 
-fn watched(folder: &Path) -> ([Server; 2], u16, PathBuf) {
-    let [primary, replica] = Server::pair(Ours, &[]).unwrap();
-    let (port, file) = (free_port(), folder.join("sentinel.conf"));
-    let id = "ab".repeat(20);
+/// A Sentinel must store its vote and fail over, although `script` and `hinder` have changed its directory.
+fn fail_over(script: &str, hinder: impl FnOnce(&Path)) -> Server {
+    let [mut primary, replica] = Server::pair(Ours, &[]).unwrap();
+    let mut sentinel = Server::sentinel(Ours, "");
+    // The file is as an operator writes it, so it has to grow.
     let text = format!(
-        "port {port}\nbind 127.0.0.1\nsentinel myid {id}\nsentinel monitor {NAME} 127.0.0.1 {} 1\n\
+        "port {}\nbind 127.0.0.1\nsentinel myid {}\nsentinel monitor {NAME} 127.0.0.1 {} 1\n\
          sentinel down-after-milliseconds {NAME} 1000\n",
+        sentinel.port(),
+        "ab".repeat(20),
         primary.port()
     );
-    fs::write(&file, text).unwrap();
-    ([primary, replica], port, file)
-}
-
-fn fail_over(sentinel: &Server, [primary, replica]: &mut [Server; 2], file: &Path) {
+    sentinel.kill();
+    sentinel.edit(|_| text);
+    let sentinel = behind(script, sentinel);
+    // Only the Sentinel sees the mounts.
+    let directory = PathBuf::from(format!("/proc/{}/root{}", sentinel.pid(), sentinel.directory().display()));
+    hinder(&directory);
     await_that("the Sentinel knows the replica", || sentinel.field("num-slaves").as_deref() == Some("1"));
     primary.kill();
     replica.await_info("role", "master");
-    let text = fs::read_to_string(file).unwrap();
+    let text = fs::read_to_string(directory.join("conf")).unwrap();
     assert!(text.contains(&format!("sentinel leader-epoch {NAME} 1\n")), "the vote is not on disk:\n{text}");
+    sentinel
 }
 
 #[test]
-fn a_sentinel_whose_file_is_mounted_fails_over() {
+fn a_sentinel_fails_over_with_a_mounted_file_and_on_a_full_disk() {
     if !can_mount() {
         return;
     }
-    let folder = tempfile::tempdir().unwrap();
-    let (mut servers, port, file) = watched(folder.path());
-    let mut sentinel = start(port, std::slice::from_ref(&file), &format!("sentinel {}", file.display()));
-    fail_over(&sentinel, &mut servers, &file);
-    sentinel.restart();
+    fail_over(MOUNT, |_| ()).restart();
+    // The shell stays in the directory that the new disk hides.
+    fail_over("mount -t tmpfs -o size=256k none $PWD; cp conf $PWD", |disk| {
+        let mut fill = fs::File::create(disk.join("fill")).unwrap();
+        while fill.write_all(&[0; 512]).is_ok() {}
+    });
 }
 
-#[test]
-fn a_sentinel_on_a_full_disk_fails_over() {
-    if !can_mount() {
-        return;
-    }
-    let folder = tempfile::tempdir().unwrap();
-    let (mut servers, port, file) = watched(folder.path());
-    let disk = folder.path().join("disk");
-    fs::create_dir(&disk).unwrap();
-    let script =
-        "mount -t tmpfs -o size=256k none \"$1\" && cp \"$2\" \"$1\" && exec \"$3\" sentinel \"$1/sentinel.conf\"";
-    let shell = ["unshare", "-rm", "sh", "-c", script, "sh"].map(OsString::from);
-    let sentinel = Server::launch(port, &[&shell[..], &[(&disk).into(), file.into(), binary()]].concat());
-    // Only the Sentinel sees this disk, in its own mount namespace.
-    let disk = PathBuf::from(format!("/proc/{}/root{}", sentinel.pid(), disk.display()));
-    let mut fill = fs::File::create(disk.join("fill")).unwrap();
-    while fill.write_all(&[0; 512]).is_ok() {}
-    fail_over(&sentinel, &mut servers, &disk.join("sentinel.conf"));
+/// A server that becomes a node of a cluster at its next start. Its files for users and nodes are empty.
+fn new_node(lines: &str) -> Server {
+    let server = Server::configured(Ours, "");
+    ["users.conf", "nodes.conf"].iter().for_each(|name| fs::write(server.directory().join(name), "").unwrap());
+    server.configure(&format!("aclfile users.conf\ncluster-enabled yes\ncluster-port {}\n{lines}", free_port()));
+    server
 }
 
 #[test]
@@ -106,25 +92,13 @@ fn mounted_files_of_a_server_hold_what_was_saved() {
     if !can_mount() {
         return;
     }
-    let folder = tempfile::tempdir().unwrap();
-    let port = free_port();
-    let path = |name: &str| folder.path().join(name);
-    let files = ["redis.conf", "users.acl", "nodes.conf"].map(path);
-    let text = format!(
-        "port {port}\nbind 127.0.0.1\nsave \"\"\ndir {}\naclfile users.acl\ncluster-enabled yes\ncluster-port {}\n",
-        folder.path().display(),
-        free_port()
-    );
-    fs::write(&files[0], text).unwrap();
-    fs::write(&files[1], "").unwrap();
-    fs::write(&files[2], "").unwrap();
-    let mut server = start(port, &files, &format!("server {}", files[0].display()));
+    let mut server = behind(MOUNT, new_node(""));
     server.order("CONFIG SET maxmemory 123mb; CONFIG REWRITE; ACL SETUSER alice on nopass +get; ACL SAVE");
     server.order("CLUSTER SET-CONFIG-EPOCH 7; CLUSTER ADDSLOTS 1 2 3");
     let before = server.ask("CLUSTER MYID; ACL LIST");
-    await_that("the slots are on disk", || fs::read_to_string(&files[2]).unwrap().contains(" 1-3"));
+    await_that("the slots are on disk", || server.read("nodes.conf").contains(" 1-3"));
     server.kill();
-    assert_eq!(names(folder.path()), ["nodes.conf", "redis.conf", "users.acl"]);
+    assert_eq!(names(server.directory()), ["conf", "log", "nodes.conf", "users.conf"]);
 
     server.restart();
     assert_eq!(server.ask("CLUSTER MYID; ACL LIST"), before);
@@ -160,8 +134,7 @@ fn a_promoted_server_with_included_files_starts_again_as_it_was() {
 #[test]
 fn a_sentinel_with_included_files_starts_again_as_it_was() {
     let server = Server::configured(Ours, "");
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("common.conf");
+    let path = server.directory().join("common.conf");
     let text = format!(
         "sentinel monitor {NAME} 127.0.0.1 {} 1\nsentinel down-after-milliseconds {NAME} 7000\nuser alice on >s +@all\n",
         server.port()
@@ -235,24 +208,15 @@ fn the_only_copy_of_data_is_left_until_there_is_another() {
 
 #[test]
 fn a_start_removes_what_is_left_of_text_files_and_of_the_append_only_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let place = folder.path();
-    let port = free_port();
-    let conf = place.join("conf");
-    let text = format!(
-        "port {port}\nbind 127.0.0.1\ndir {}\nappendonly yes\ncluster-enabled yes\ncluster-port {}\naclfile users\n",
-        place.display(),
-        free_port()
-    );
-    fs::write(&conf, text).unwrap();
-    fs::write(place.join("users"), "").unwrap();
-    let mut server = start(port, &[], &format!("server {}", conf.display()));
+    let mut server = new_node("appendonly yes");
+    let place = server.directory().to_owned();
+    server.restart();
     server.kill();
     let kept = ["conf.tmp", "conf.tmp-x", "nodes.conf.old", "appendonlydir/temp-1-x.rdb"];
     let left = [
         "conf.1.tmp",
         "conf.tmp-12",
-        "users.tmp-3",
+        "users.conf.tmp-3",
         "nodes.conf.tmp-1",
         "appendonlydir/temp-77.0.rdb",
         "appendonlydir/temp-appendonly.aof.manifest",

@@ -3,12 +3,11 @@
 //! The server runs under callgrind, which counts the instructions of its network thread. So the load of the machine has no
 //! influence. Each LOLWUT makes callgrind write the count since the last one into a file.
 
-use std::ffi::OsString;
 use std::ops::Range;
 
-use quorate_client::{Client, Reply};
+use quorate_client::Client;
 use quorate_interop::peers::has_program;
-use quorate_interop::{Server, Talk, await_that, binary};
+use quorate_interop::{Server, Talk, await_that, field};
 
 /// The most that ten times the size may multiply the cost of a request by. A tree grows by a few levels.
 const GROWTH_MAX: f64 = 1.85;
@@ -22,24 +21,11 @@ struct Meter {
     counts: usize,
     /// The lists whose cost grows too fast.
     findings: Vec<String>,
-    folder: tempfile::TempDir,
 }
 
 /// Sends requests in one pipeline. `;` separates them.
-fn send(client: &mut Client, requests: &str) -> usize {
-    let words = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
-    let requests: Vec<Vec<String>> = requests.split(';').map(words).filter(|words| !words.is_empty()).collect();
-    requests.iter().for_each(|words| client.push(words));
-    client.flush().unwrap();
-    requests.len()
-}
-
 fn run(client: &mut Client, requests: &str) {
-    for _ in 0..send(client, requests) {
-        if let Reply::Error(error) = client.receive().unwrap() {
-            panic!("{}", String::from_utf8_lossy(&error));
-        }
-    }
+    client.fill(usize::MAX, requests.split(';').map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned));
 }
 
 /// The text once for each number, which replaces `%`.
@@ -52,20 +38,11 @@ impl Meter {
         if !has_program("valgrind") {
             return None;
         }
-        let folder = tempfile::tempdir().unwrap();
-        let file = format!("--callgrind-out-file={}/count", folder.path().display());
-        let words = [
-            "valgrind",
-            "--quiet",
-            "--tool=callgrind",
-            "--separate-threads=yes",
-            "--dump-before=*lolwut::lolwut*",
-            &file,
-        ];
-        let program: Vec<OsString> = words.iter().map(OsString::from).chain([binary(), "server".into()]).collect();
-        let mut server = Server::start(&[]);
-        server.kill_and_start(&program, &["--network-threads", "1", "--io-uring", "no", "--hz", "1"]);
-        Some(Meter { client: server.connect(), server, counts: 0, findings: Vec::new(), folder })
+        let server = Server::start(&["--network-threads", "1", "--io-uring", "no", "--hz", "1"]);
+        let file = format!("--callgrind-out-file={}/count", server.directory().display());
+        let words = "valgrind --quiet --tool=callgrind --separate-threads=yes --dump-before=*lolwut::lolwut*";
+        let server = server.under(words.split(' ').chain([&*file]).map(Into::into).collect());
+        Some(Meter { client: server.connect(), server, counts: 0, findings: Vec::new() })
     }
 
     /// The instructions that the requests take. All come in one pipeline, so the thread doesn't idle between them.
@@ -73,7 +50,7 @@ impl Meter {
         run(&mut self.client, &format!("LOLWUT; {requests}; LOLWUT"));
         self.counts += 2;
         let start = format!("count.{}-", self.counts);
-        let files = std::fs::read_dir(self.folder.path()).unwrap().map(|file| file.unwrap());
+        let files = std::fs::read_dir(self.server.directory()).unwrap().map(|file| file.unwrap());
         let texts = files.filter(|file| file.file_name().to_string_lossy().starts_with(&start));
         let total =
             |text: &str| text.lines().find_map(|line| line.strip_prefix("totals: ")?.trim().parse::<f64>().ok());
@@ -114,11 +91,7 @@ impl Meter {
     fn compare_clients(&mut self, list: &str, entry: &str, probe: &str) {
         let mut others = Vec::new();
         let grow = |meter: &mut Meter, numbers: Range<usize>| {
-            for number in numbers {
-                let mut other = meter.server.connect();
-                send(&mut other, &each(number..number + 1, entry));
-                others.push(other);
-            }
+            others.extend(numbers.map(|number| meter.server.begin(each(number..number + 1, entry).trim_end())));
             meter.await_blocked(others.len());
         };
         self.compare(list, 30, grow, probe);
@@ -128,7 +101,7 @@ impl Meter {
 
     fn await_blocked(&mut self, count: usize) {
         await_that("the clients are blocked", || {
-            quorate_interop::field(&self.client.ask("INFO clients"), "blocked_clients") == count.to_string()
+            field(&self.client.ask("INFO clients"), "blocked_clients") == count.to_string()
         });
     }
 }
@@ -143,12 +116,8 @@ fn users(meter: &mut Meter) {
 
 fn keys(meter: &mut Meter) {
     let mut other = meter.server.connect();
-    meter.compare(
-        "watched keys of a slot",
-        100,
-        |_, numbers| run(&mut other, &format!("WATCH {}", each(numbers, "{w}%"))),
-        "SET {w}% 1;",
-    );
+    let watch = |_: &mut Meter, numbers| run(&mut other, &format!("WATCH {}", each(numbers, "{w}%")));
+    meter.compare("watched keys of a slot", 100, watch, "SET {w}% 1;");
     meter.compare_arguments("keys of a WATCH", "WATCH …; UNWATCH", "{v}%");
     let add =
         |_: &mut Meter, numbers| run(&mut other, &format!("CLIENT TRACKING ON BCAST {}", each(numbers, "PREFIX p%")));
@@ -185,8 +154,8 @@ fn streams(meter: &mut Meter) {
 
 fn clients(meter: &mut Meter) {
     // A client that is served waits again, because its requests are in a pipeline.
-    let again = |request: &str| format!("{request};").repeat(2 * ROUNDS);
-    meter.compare_clients("clients that wait for two queues", &again("BLPOP one other 0"), "LPUSH one job;");
+    let again = ["BLPOP one other 0"; 2 * ROUNDS].join("; ");
+    meter.compare_clients("clients that wait for two queues", &again, "LPUSH one job;");
     meter.compare_clients("clients that CLIENT UNBLOCK searches", "BLPOP {b}% 0", "CLIENT UNBLOCK 99999;");
 }
 

@@ -15,6 +15,14 @@ fn manifests(release: &str, options: &[&str]) -> Option<Vec<Value>> {
     Some(render(release, options)?.unwrap_or_else(|why| panic!("{release} {options:?}: {why}")))
 }
 
+fn of_kind<'d>(documents: &'d [Value], kind: &str) -> Vec<&'d Value> {
+    documents.iter().filter(|document| document["kind"] == kind).collect()
+}
+
+fn named<'d>(documents: &'d [Value], kind: &str, name: &str) -> Option<&'d Value> {
+    of_kind(documents, kind).into_iter().find(|document| document["metadata"]["name"] == name)
+}
+
 /// The templates of all pods.
 fn pods(documents: &[Value]) -> impl Iterator<Item = &Value> {
     documents.iter().map(|document| &document["spec"]["template"]).filter(|template| template.is_object())
@@ -64,13 +72,10 @@ fn all_examples_fit_kubernetes_and_restrict_their_pods() {
 #[test]
 fn the_mode_store_is_one_shard_with_the_profile_behind_the_plain_port() {
     let Some(documents) = manifests("quorate", &["--set", "mode=store,replicas=3"]) else { return };
-    let named = |kind: &str, name: &str| {
-        documents.iter().find(|it| it["kind"] == kind && it["metadata"]["name"] == name).unwrap()
-    };
+    let named = |kind, name| named(&documents, kind, name).unwrap();
     assert_eq!(named("Service", "quorate")["spec"]["ports"][0]["targetPort"], "plain");
-    assert!(
-        named("ConfigMap", "quorate-settings")["data"]["server.conf"].as_str().unwrap().contains("\nprofile store")
-    );
+    let settings = &named("ConfigMap", "quorate-settings")["data"]["server.conf"];
+    assert!(settings.as_str().unwrap().contains("\nprofile store"));
     let command = named("StatefulSet", "quorate")["spec"]["template"]["spec"]["containers"][0]["command"].to_string();
     assert!(
         command.contains(r#""--mode","cluster""#) && command.contains(r#""--shards","1","--replicas","2""#),
@@ -82,15 +87,15 @@ fn the_mode_store_is_one_shard_with_the_profile_behind_the_plain_port() {
 fn services_and_policies_also_apply_to_a_second_zone() {
     let Some(mut documents) = manifests("quorate", &["--set", "serviceMonitor.enabled=true"]) else { return };
     documents.extend(manifests("quorate-b", &["--set", "joins=quorate,zone=b"]).unwrap());
-    let of_kind = |kind: &'static str| documents.iter().filter(move |document| document["kind"] == kind);
-    let servers: Vec<&Value> = of_kind("StatefulSet").map(|set| &set["spec"]["template"]).collect();
+    let of_kind = |kind| of_kind(&documents, kind);
+    let servers: Vec<&Value> = of_kind("StatefulSet").iter().map(|set| &set["spec"]["template"]).collect();
     assert_eq!(servers.len(), 2);
     assert_eq!(servers[1]["spec"]["nodeSelector"]["topology.kubernetes.io/zone"], "b");
     // Kubernetes evicts no pod that two budgets choose.
-    let [budget] = of_kind("PodDisruptionBudget").collect::<Vec<_>>()[..] else { panic!("{documents:?}") };
-    let [policy] = of_kind("NetworkPolicy").collect::<Vec<_>>()[..] else { panic!("{documents:?}") };
-    let services: Vec<&Value> = of_kind("Service").collect();
-    for (set, pod) in of_kind("StatefulSet").zip(&servers) {
+    let [budget] = of_kind("PodDisruptionBudget")[..] else { panic!("{documents:?}") };
+    let [policy] = of_kind("NetworkPolicy")[..] else { panic!("{documents:?}") };
+    let services = of_kind("Service");
+    for (set, pod) in of_kind("StatefulSet").iter().zip(&servers) {
         assert!(chooses(&budget["spec"]["selector"]["matchLabels"], pod));
         assert!(chooses(&set["spec"]["selector"]["matchLabels"], pod));
         for name in [&json!("quorate"), &set["spec"]["serviceName"]] {
@@ -98,13 +103,13 @@ fn services_and_policies_also_apply_to_a_second_zone() {
             assert!(chooses(&service["spec"]["selector"], pod), "{service}");
         }
         let account = &pod["spec"]["serviceAccountName"];
-        assert!(of_kind("ServiceAccount").any(|other| other["metadata"]["name"] == *account), "{account}");
+        assert!(of_kind("ServiceAccount").iter().any(|other| other["metadata"]["name"] == *account), "{account}");
     }
     for pod in pods(&documents) {
         assert!(chooses(&policy["spec"]["podSelector"]["matchLabels"], pod), "{pod}");
         assert!(services.iter().any(|service| chooses(&service["spec"]["selector"], pod)), "{pod}");
     }
-    let monitor = &of_kind("ServiceMonitor").next().unwrap()["spec"];
+    let monitor = &of_kind("ServiceMonitor")[0]["spec"];
     let is_scraped = |service: &&&Value| {
         let mut ports = service["spec"]["ports"].as_array().unwrap().iter();
         let has_port = ports.any(|port| port["name"] == monitor["endpoints"][0]["port"]);
@@ -122,9 +127,7 @@ fn clients_of_sentinels_reach_the_plain_port_unless_the_values_ask_for_haproxy()
         (",routerImage=own:1,router=plain", false),
     ] {
         let Some(documents) = manifests("db", &["--set", &format!("mode=sentinel{options}")]) else { return };
-        let find = |kind: &str, name: &str| {
-            documents.iter().find(|document| document["kind"] == kind && document["metadata"]["name"] == name)
-        };
+        let find = |kind, name| named(&documents, kind, name);
         let (service, router) = (&find("Service", "db").unwrap()["spec"], find("Deployment", "db-router"));
         assert_eq!(router.is_some(), has_router, "{options}");
         let pod = &router.or(find("StatefulSet", "db")).unwrap()["spec"]["template"];
@@ -160,7 +163,7 @@ fn texts_that_look_like_other_values_stay_texts_and_the_volume_grows_with_the_me
     let values = "zone=1,resources.limits.memory=5.5Gi,image=registry:5000/quorate";
     let texts = "joins=no,auth.secret=123,tls.secret=1e3,persistence.storageClass=true,imagePullSecrets={7}";
     let Some(documents) = manifests("on", &["--set", values, "--set-string", texts]) else { return };
-    let set = &documents.iter().find(|document| document["kind"] == "StatefulSet").unwrap()["spec"];
+    let set = &of_kind(&documents, "StatefulSet")[0]["spec"];
     assert_eq!(set["template"]["spec"]["nodeSelector"]["topology.kubernetes.io/zone"], "1");
     assert_eq!(set["template"]["spec"]["containers"][0]["imagePullPolicy"], "Always", "the image has no tag");
     assert_eq!(set["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"], "22Gi");
@@ -205,7 +208,7 @@ fn the_pods_of_a_backup_and_of_links_work_with_the_password_tls_and_secrets_of_t
         else {
             return;
         };
-        let policy = documents.iter().find(|it| it["kind"] == "NetworkPolicy").unwrap();
+        let policy = of_kind(&documents, "NetworkPolicy")[0];
         assert_eq!(policy["spec"]["ingress"][2]["ports"], json!([{ "port": 7400 }]));
         let port = free_port();
         let server = Server::start(&Vec::from_iter(authority.options("tls", Some(port)).iter().map(String::as_str)));
@@ -237,13 +240,10 @@ fn the_pods_of_a_backup_and_of_links_work_with_the_password_tls_and_secrets_of_t
 
 /// The labels that the Prometheus Operator gives the target of a pod behind this Service.
 fn target_labels(documents: &[Value], service: &str, namespace: &str, instance: u32) -> String {
-    let find = |kind: &'static str| documents.iter().filter(move |document| document["kind"] == kind);
-    let found = find("Service").find(|other| other["metadata"]["name"] == service).unwrap();
-    let copied =
-        find("ServiceMonitor").next().unwrap()["spec"]["targetLabels"].as_array().unwrap().iter().map(|name| {
-            let name = name.as_str().unwrap();
-            format!(",{}={}", name.replace(['.', '/'], "_"), found["metadata"]["labels"][name])
-        });
+    let labels = &named(documents, "Service", service).unwrap()["metadata"]["labels"];
+    let names = of_kind(documents, "ServiceMonitor")[0]["spec"]["targetLabels"].as_array().unwrap();
+    let copy = |name: &str| format!(",{}={}", name.replace(['.', '/'], "_"), labels[name]);
+    let copied = names.iter().map(|name| copy(name.as_str().unwrap()));
     format!("job={service:?},namespace={namespace:?},instance=\"{instance}\"{}", copied.collect::<String>())
 }
 

@@ -50,16 +50,6 @@ fn the_readme_s_one_command_leads_to_a_dashboard_and_an_address_that_outlives_th
 }
 
 #[test]
-fn each_server_gets_the_directives_also_after_a_restart() {
-    let local = Local::up("sentinel -- --maxmemory 64mb");
-    local.must("chaos kill server-3");
-    local.must("chaos heal server-3");
-    for port in (local.ports.base..).take(3) {
-        assert_eq!(connect(port).ask("CONFIG GET maxmemory"), "[maxmemory 67108864]");
-    }
-}
-
-#[test]
 fn servers_and_sentinels_serve_the_dashboard_of_what_they_belong_to() {
     let port = free_port();
     let line = format!("server --port {} --dashboard {port} --requirepass secret --save", free_port());
@@ -111,6 +101,7 @@ fn a_node_that_is_cut_off_hears_nothing_and_catches_up_when_it_is_joined() {
     assert_eq!(get(cut), "nil");
     // A node that restarts meanwhile must be cut off from this one too.
     local.must("chaos kill server-3");
+    TcpListener::bind(("127.0.0.1", other)).expect("the node has ended when the command returns");
     local.must("chaos heal server-3");
     assert_eq!(get(cut), "nil");
     local.must("chaos heal server-2");
@@ -152,20 +143,8 @@ fn what_is_no_node_or_none_of_ours_is_not_cut_off() {
 }
 
 #[test]
-fn a_killed_node_has_ended_when_the_command_returns() {
-    let local = Local::up("replication --nodes 2");
-    local.must("chaos kill server-2");
-    TcpListener::bind(("127.0.0.1", local.ports.base + 1)).unwrap();
-}
-
-#[test]
 fn durable_writes_need_a_replica_for_each_primary() {
     Local::empty().run("up cluster --nodes 3 --durable").require_refusal("raise --nodes to 6");
-}
-
-#[test]
-fn a_cluster_without_replicas_starts_as_requested() {
-    Local::empty().try_up("cluster --nodes 3").require(0, "has no replica that could take over");
 }
 
 #[test]

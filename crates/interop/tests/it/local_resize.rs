@@ -49,7 +49,8 @@ fn a_self_forming_cluster_grows_by_a_shard_and_lets_a_primary_go() {
 
 #[test]
 fn a_primary_of_a_cluster_is_replaced_by_the_replica_that_was_added() {
-    let local = Local::up("cluster --nodes 3");
+    let local = Local::empty();
+    local.try_up("cluster --nodes 3").require(0, "has no replica that could take over");
     let base = local.ports.base;
     fill(base);
     local.must("up add");
@@ -120,11 +121,14 @@ fn a_password_among_the_directives_works_with_replicas_sentinels_and_all_tools()
         let local = Local::empty();
         let mut up = quorate(&format!("up {strategy} --nodes {nodes} --port {} -- --requirepass", local.ports.base));
         Ran::of(up.arg("p \"w\u{fc}").current_dir(local.place())).must();
-        assert!(call(local.ports.base, "DBSIZE").starts_with("NOAUTH"));
         local.must("up add");
         local.must("chaos heal server-2");
         let state = status(&local);
         assert!(state["nodes"].as_array().unwrap().iter().all(|node| node["state"] == "up"), "{state}");
+        // Each server gets the directives, also after a restart.
+        local.must("chaos kill server-3");
+        local.must("chaos heal server-3");
+        assert!((local.ports.base..).take(3).all(|port| call(port, "DBSIZE").starts_with("NOAUTH")), "{strategy}");
     }
     Local::empty().run("up cluster -- --dir data").require_refusal("can't share --dir");
 }

@@ -3,36 +3,18 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::process::CommandExt as _;
-use std::process::{ChildStdout, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use quorate_interop::certificates::Authority;
+use quorate_interop::harness::runs::in_parallel;
 use quorate_interop::{Make, Process, Ran, Server, await_that, quorate, tool};
 
-/// `quorate lock`, and the output of its command.
-struct Holder {
-    wrapper: Process,
-    output: BufReader<ChildStdout>,
-}
-
-impl Holder {
-    /// Runs a script under the lock, and returns its first line too.
-    fn start(server: &Server, options: &str, script: &str) -> (Holder, String) {
-        let mut command = lock(server, options);
-        let mut wrapper = Process::start(command.args(["sh", "-c", script]).process_group(0).stdout(Stdio::piped()));
-        let mut holder = Holder { output: BufReader::new(wrapper.stdout.take().unwrap()), wrapper };
-        let line = holder.line();
-        (holder, line)
-    }
-
-    fn line(&mut self) -> String {
-        let mut line = String::new();
-        self.output.read_line(&mut line).unwrap();
-        line.trim().to_owned()
-    }
-
-    fn signal(&self, name: &str) {
-        assert!(Command::new("kill").args(["-s", name, &self.wrapper.id().to_string()]).status().unwrap().success());
-    }
+/// Runs a script under the lock. Returns `quorate lock`, and a function that reads the script's next line.
+fn hold(server: &Server, options: &str, script: &str) -> (Process, impl FnMut() -> String + use<>) {
+    let mut command = lock(server, options);
+    let mut holder = Process::start(command.args(["sh", "-c", script]).process_group(0).stdout(Stdio::piped()));
+    let mut lines = BufReader::new(holder.stdout.take().unwrap()).lines();
+    (holder, move || lines.next().expect("the script runs").unwrap())
 }
 
 fn lock(server: &Server, options: &str) -> Command {
@@ -51,19 +33,18 @@ fn the_command_has_ended_when_the_next_holder_begins() {
     // The process that counts is a child of the command, and only KILL ends it.
     let stubborn = "trap '' TERM TSTP; sleep 100 & echo $!; wait";
     let play = |signal: &str| {
-        let (mut holder, pid) = Holder::start(&server, &format!("{signal} --ttl 3s"), stubborn);
-        holder.signal(signal);
+        let (mut holder, mut next_line) = hold(&server, &format!("{signal} --ttl 3s"), stubborn);
+        let pid = next_line();
+        holder.signal(&format!("-{signal}"));
         let look = format!("cat /proc/{pid}/status 2>/dev/null; true");
         let seen = Ran::of(lock(&server, &format!("{signal} --wait 60s")).args(["sh", "-c", &look])).must();
         assert!(!seen.contains("(sleeping)") && !seen.contains("(stopped)"), "after {signal}: {seen}");
         if matches!(signal, "STOP" | "TSTP") {
-            holder.signal("CONT");
-            assert_eq!(holder.wrapper.wait().unwrap().code(), Some(121), "{signal}");
+            holder.signal("-CONT");
+            assert_eq!(holder.await_end(), Some(121), "{signal}");
         }
     };
-    std::thread::scope(|scope| {
-        ["KILL", "STOP", "TSTP", "VTALRM"].map(|signal| scope.spawn(move || play(signal))).map(drop)
-    });
+    in_parallel(4, vec!["KILL", "STOP", "TSTP", "VTALRM"], play);
 }
 
 #[test]
@@ -72,19 +53,20 @@ fn signals_reach_the_command_and_leave_it_the_lock() {
     // The shell counts by itself. The signals go to its whole group, and would end `seq`.
     let script = "for s in USR1 USR2 ALRM; do trap \"echo $s\" $s; done; i=0; echo $$; \
                   while [ $((i += 1)) -le 600 ]; do sleep .1; done 2>&-";
-    let (mut holder, pid) = Holder::start(&server, "r --ttl 10m", script);
-    holder.signal("TSTP");
-    let wrapper = holder.wrapper.id().to_string();
+    let (mut holder, mut next_line) = hold(&server, "r --ttl 10m", script);
+    let pid = next_line();
+    holder.signal("-TSTP");
+    let wrapper = holder.id().to_string();
     // A shell stays in the state D if its child was stopped before the exec.
     await_that("both are stopped", || state(&wrapper) == Some('T') && matches!(state(&pid), Some('T' | 'D')));
-    holder.signal("CONT");
+    holder.signal("-CONT");
     for signal in ["USR1", "USR2", "ALRM"] {
-        holder.signal(signal);
-        assert_eq!(holder.line(), signal);
+        holder.signal(&format!("-{signal}"));
+        assert_eq!(next_line(), signal);
     }
     assert_eq!(lock(&server, "r --wait 0").arg("true").output().unwrap().status.code(), Some(120));
-    holder.signal("TERM");
-    assert_eq!(holder.wrapper.wait().unwrap().code(), Some(128 + 15));
+    holder.signal("-TERM");
+    assert_eq!(holder.await_end(), Some(128 + 15));
 }
 
 #[test]

@@ -9,25 +9,19 @@ fn eval(client: &mut Client, script: &str, rest: &[&str]) -> Reply {
     client.call(&[&["EVAL", script], rest].concat()).unwrap()
 }
 
-/// The next cursor, and the elements of a page.
-fn page(client: &mut Client, request: &str) -> (String, Vec<String>) {
-    let reply = client.reply(request);
-    let [next, found] = items(&reply) else { panic!("{reply:?}") };
-    (shown(next), items(found).iter().map(shown).collect())
-}
-
-/// Scans as a client that keeps the cursor in a double, and prints it as Lua does: with 14 digits.
-fn scan(client: &mut Client, command: &str, step: usize) -> BTreeSet<String> {
+/// Follows the cursors of a scan to its end, and returns every `step`th element. `page` gets each cursor.
+pub(crate) fn scan(step: usize, mut page: impl FnMut(&str) -> Reply) -> BTreeSet<String> {
     let (mut cursor, mut seen) = ("0".to_owned(), BTreeSet::new());
-    loop {
-        let (next, found) = page(client, &format!("{command} {cursor} COUNT 50"));
-        seen.extend(found.into_iter().step_by(step));
-        cursor = next;
-        assert!(cursor.len() <= 14, "{command} returns the cursor {cursor}");
+    for _ in 0..100_000 {
+        let reply = page(&cursor);
+        let [next, found] = items(&reply) else { panic!("{reply:?}") };
+        seen.extend(items(found).iter().step_by(step).map(shown));
+        cursor = shown(next);
         if cursor == "0" {
             return seen;
         }
     }
+    panic!("the scan has no end");
 }
 
 #[test]
@@ -40,7 +34,12 @@ fn every_cursor_fits_a_double() {
     for (command, step, count) in
         [("SCAN", 1, 10_003), ("SSCAN s", 1, 5000), ("HSCAN h", 2, 5000), ("ZSCAN z", 2, 5000)]
     {
-        assert_eq!(scan(&mut client, command, step).len(), count, "{command}");
+        let seen = scan(step, |cursor| {
+            // Lua prints a double with 14 digits.
+            assert!(cursor.len() <= 14, "{command} returns the cursor {cursor}");
+            client.reply(&format!("{command} {cursor} COUNT 50"))
+        });
+        assert_eq!(seen.len(), count, "{command}");
     }
     let count = "local at, count = 0, 0 repeat local page = redis.call('SCAN', at, 'COUNT', 100) \
                  at, count = tonumber(page[1]), count + #page[2] until at == 0 or count > 20000 return count";
@@ -128,13 +127,15 @@ fn a_snapshot_can_be_cancelled() {
 }
 
 #[test]
-fn a_cluster_takes_the_orders_of_valkey_and_counts_transactions() {
+fn a_cluster_counts_transactions_lets_a_replica_publish_and_takes_the_orders_of_valkey() {
     let cluster = Nodes::form(1, 1, &["--cluster-slot-stats-enabled", "yes"]);
     let (mut primary, mut replica) = (cluster.node(0).connect(), cluster.node(1).connect());
     primary.ask("MULTI; SET {b}1 value; EXEC");
     let stats = primary.ask("CLUSTER SLOT-STATS SLOTSRANGE 3300 3300");
     // The bytes of the three requests, as Valkey counts them.
     assert!(stats.contains(" network-bytes-in 63 "), "{stats}");
+    assert_eq!(replica.ask("MULTI; SPUBLISH channel 1; EXEC"), "OK; QUEUED; [0]");
+    assert_eq!(eval(&mut replica, "return redis.call('SPUBLISH', 'channel', 1)", &["0"]), Reply::Int(0));
     primary.order("CLUSTER SETSLOT 3300 STABLE TIMEOUT 1000");
     assert!(primary.ask("SHUTDOWN NOSAVE SAFE").starts_with("ERR Errors trying to SHUTDOWN"));
     await_data("the replica has the key", || replica.ask("DBSIZE") == "1");
@@ -180,16 +181,7 @@ fn a_scan_that_goes_on_in_another_process_misses_nothing() {
         let servers = [(); 2].map(|()| Server::start(&[]));
         let mut clients = servers.each_ref().map(Server::connect);
         clients.iter_mut().for_each(|client| drop(eval(client, fill, &["1", "set"])));
-        let (mut cursor, mut seen) = ("0".to_owned(), BTreeSet::new());
-        for number in 0..100 {
-            let (next, members) = page(&mut clients[number.min(1)], &format!("SSCAN set {cursor} COUNT 500"));
-            seen.extend(members);
-            cursor = next;
-            if cursor == "0" {
-                break;
-            }
-        }
-        seen.len()
+        scan(1, |cursor| clients[usize::from(cursor != "0")].reply(&format!("SSCAN set {cursor} COUNT 500"))).len()
     });
     assert!(seen.contains(&1000), "{seen:?}");
 }
@@ -201,12 +193,4 @@ fn touch_counts_as_an_access_under_no_touch() {
     let mut client = server.connect();
     client.order("SET key value; CLIENT NO-TOUCH ON");
     assert_eq!(client.ask("GET key; OBJECT FREQ key; TOUCH key; OBJECT FREQ key"), "value; 5; 1; 6");
-}
-
-#[test]
-fn a_replica_publishes_to_its_shard_in_a_transaction_and_in_a_script() {
-    let cluster = Nodes::form(1, 1, &[]);
-    let mut client = cluster.node(1).connect();
-    assert_eq!(client.ask("MULTI; SPUBLISH channel 1; EXEC"), "OK; QUEUED; [0]");
-    assert_eq!(eval(&mut client, "return redis.call('SPUBLISH', 'channel', 1)", &["0"]), Reply::Int(0));
 }

@@ -53,12 +53,10 @@ fn check(all: &[BTreeSet<String>]) {
 }
 
 fn names(make: Make) -> Option<BTreeSet<String>> {
-    let primary = Server::of(make, &["--appendonly", "yes", "--repl-diskless-sync-delay", "0"])?;
-    let replica = Server::of(make, &["--replicaof", &format!("127.0.0.1 {}", primary.port())])?;
+    let [primary, replica] = Server::pair(make, &["--appendonly", "yes"])?;
     let (node, _) = cluster::start(make, &[])?;
     let mut client = primary.connect();
     client.reply("SET a 1 EX 1000");
-    replica.await_link();
     await_data("the replica has the key", || replica.ask("DBSIZE") == "1");
     let mut names = names_in_info("primary", &mut client);
     names.extend(names_in_info("replica", &mut replica.connect()));

@@ -3,8 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_client::Reply;
-use quorate_interop::{Make, Nodes, Server, Talk, await_that, shown};
+use quorate_interop::{Make, Nodes, Server, Talk, await_that};
 
 const ALL: [Make; 3] = [Make::Ours, Make::Valkey, Make::Redis86];
 const LIKE_VALKEY: [Make; 2] = [Make::Ours, Make::Valkey];
@@ -230,29 +229,20 @@ fn a_server_has_no_modules() {
     server.connect().converse(&[("MODULE LIST", "[]"), ("MODULE LOAD x", "ERR MODULE command not allowed.*")]);
 }
 
-/// Follows the cursors of CLUSTERSCAN from node to node. Returns all keys.
-fn scan(cluster: &Nodes, options: &[&str]) -> BTreeSet<String> {
-    let mut router = cluster.router(0);
-    let (mut cursor, mut keys) = ("0".to_owned(), BTreeSet::new());
-    loop {
-        let words: Vec<&[u8]> = ["CLUSTERSCAN", &cursor].iter().chain(options).map(|word| word.as_bytes()).collect();
-        let Reply::Array(parts) = router.call(cursor.as_bytes(), &words) else { panic!("the scan is refused") };
-        let [next, Reply::Array(found)] = &parts[..] else { panic!("{parts:?}") };
-        keys.extend(found.iter().map(shown));
-        cursor = shown(next);
-        if cursor == "0" {
-            return keys;
-        }
-    }
-}
-
 #[test]
 fn a_scan_of_a_cluster_finds_the_keys_of_all_nodes() {
     let cluster = Nodes::form(2, 0, &[]);
     cluster.node(0).write_keys(100);
     let keys: BTreeSet<String> = (0..100).map(|number| format!("key:{number}")).collect();
-    assert_eq!(scan(&cluster, &[]), keys);
-    assert_eq!(scan(&cluster, &["COUNT", "1000", "MATCH", "key:1*"]).len(), 11);
-    assert_eq!(scan(&cluster, &["MATCH", "key:7"]), BTreeSet::from(["key:7".to_owned()]));
-    assert!(scan(&cluster, &["TYPE", "list"]).is_empty());
+    let mut router = cluster.router(0);
+    let mut scan = |options: &[&str]| {
+        crate::newer_clients::scan(1, |cursor| {
+            let words = [&["CLUSTERSCAN", cursor], options].concat();
+            router.call(cursor.as_bytes(), &Vec::from_iter(words.into_iter().map(str::as_bytes)))
+        })
+    };
+    assert_eq!(scan(&[]), keys);
+    assert_eq!(scan(&["COUNT", "1000", "MATCH", "key:1*"]).len(), 11);
+    assert_eq!(scan(&["MATCH", "key:7"]), BTreeSet::from(["key:7".to_owned()]));
+    assert!(scan(&["TYPE", "list"]).is_empty());
 }

@@ -137,14 +137,9 @@ fn verify_units(root: &Path) {
     }
     // The package lacks this file, because operators have to write it.
     std::fs::write(root.join("etc/quorate/dashboard.env"), "WATCH=127.0.0.1:6379\n").unwrap();
-    for unit in [
-        "quorate@main.service",
-        "quorate-sentinel@main.service",
-        "quorate-backup@main.service",
-        "quorate-link@main.service",
-        "quorate-dashboard.service",
-    ] {
-        let template = unit.replace("main", "");
+    for name in ["quorate@", "quorate-sentinel@", "quorate-backup@", "quorate-link@", "quorate-dashboard"] {
+        let template = format!("{name}.service");
+        let unit = &template.replace('@', "@main");
         let mut verify = Command::new("systemd-analyze");
         verify.args(["verify", "--man=no", "--recursive-errors=no"]);
         let file = root.join("lib/systemd/system").join(&template);
@@ -159,24 +154,12 @@ fn verify_units(root: &Path) {
     }
 }
 
-fn pages(folder: &Path, below: &str, found: &mut Vec<String>) {
-    for entry in std::fs::read_dir(folder).unwrap() {
-        let (path, name) = entry.map(|entry| (entry.path(), entry.file_name().into_string().unwrap())).unwrap();
-        if path.is_dir() {
-            pages(&path, &format!("{below}{name}/"), found);
-        } else if name.ends_with(".md") {
-            found.push(format!("{below}{name}"));
-        }
-    }
-}
-
 #[test]
 fn every_page_of_docs_is_in_the_book() {
     let docs = repository("docs");
     let summary = std::fs::read_to_string(docs.join("SUMMARY.md")).unwrap();
-    let mut found = Vec::new();
-    pages(&docs, "", &mut found);
-    found.retain(|page| page != "SUMMARY.md");
+    let found = must(Command::new("find").arg(docs).args(["-name", "*.md", "-printf", "%P\\n"]));
+    let found = Vec::from_iter(found.lines().filter(|page| *page != "SUMMARY.md"));
     assert!(found.len() > 15, "{found:?}");
     for page in found {
         assert!(summary.contains(&format!("({page})")), "docs/SUMMARY.md leaves {page} out");

@@ -19,7 +19,8 @@ fn connect(server: &Server) -> Wire {
 
 /// A text in which a missing or repeated part would show.
 fn text(seed: usize, len: usize) -> Vec<u8> {
-    (0..len).map(|at| b'a' + ((seed + at + at / 251) % 26) as u8).collect()
+    let period = Vec::from_iter((0..26 * 251).map(|at| b'a' + ((seed + at + at / 251) % 26) as u8));
+    period.repeat(len.div_ceil(period.len()))[..len].to_vec()
 }
 
 fn bulk(text: &[u8]) -> Vec<u8> {

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 
-use quorate_client::Reply;
 use quorate_interop::deployment::{Deployment, NAME};
 use quorate_interop::{Make, Ran, Server, await_that, cluster, fake, free_port, localhost, quorate, tool};
 use serde_json::Value;
@@ -19,6 +18,15 @@ fn facts(address: SocketAddr) -> (i32, Value) {
     (code, serde_json::from_str(&text).unwrap())
 }
 
+/// Waits until the exit status and the JSON for this node's deployment fit.
+#[track_caller]
+fn await_facts(node: &Server, what: &str, fits: impl Fn(i32, &Value) -> bool) {
+    await_that(what, || {
+        let (code, seen) = facts(node.address());
+        fits(code, &seen)
+    });
+}
+
 fn count(facts: &Value, state: &str) -> usize {
     facts["nodes"].as_array().unwrap().iter().filter(|node| node["state"] == state).count()
 }
@@ -31,18 +39,15 @@ fn has_problem(facts: &Value, node: &str, text: &str) -> bool {
 fn tell_the_truth_about_sentinels(make: Make) {
     let options = format!("sentinel down-after-milliseconds {NAME} 5000");
     let Some(mut all) = Deployment::start(&[make; 3], &[make; 3], &options) else { return };
-    let everybody: Vec<&Server> = all.servers.iter().chain(&all.sentinels).collect();
-    for process in &everybody {
-        await_that("every node reports a healthy deployment", || {
-            let (code, facts) = facts(process.address());
-            (code, count(&facts, "up")) == (0, 6) && facts["groups"][0]["name"] == NAME
+    for process in all.servers.iter().chain(&all.sentinels) {
+        await_facts(process, "every node reports a healthy deployment", |code, facts| {
+            (code, count(facts, "up")) == (0, 6) && facts["groups"][0]["name"] == NAME
         });
     }
     let replica = all.servers[2].address().to_string();
     all.servers[2].kill();
-    await_that("the status names the dead replica", || {
-        let (code, seen) = facts(all.servers[0].address());
-        code == 1 && has_problem(&seen, &replica, "does not answer: connection refused")
+    await_facts(&all.servers[0], "the status names the dead replica", |code, seen| {
+        code == 1 && has_problem(seen, &replica, "does not answer: connection refused")
     });
     // The exit status is 2 without a primary, and 1 after the failover, which may already be over.
     let primary = all.servers[0].address().to_string();
@@ -51,9 +56,8 @@ fn tell_the_truth_about_sentinels(make: Make) {
     let is_failed_over = seen["groups"][0]["branches"][0]["address"] == all.servers[1].address().to_string();
     assert!(code == 2 || code == 1 && is_failed_over, "{code} {seen:#}");
     all.await_successor(all.servers[0].port());
-    await_that("the status counts two dead nodes", || {
-        let (code, seen) = facts(all.sentinels[1].address());
-        code == 1 && count(&seen, "down") == 2 && has_problem(&seen, &primary, "does not answer: connection refused")
+    await_facts(&all.sentinels[1], "the status counts two dead nodes", |code, seen| {
+        code == 1 && count(seen, "down") == 2 && has_problem(seen, &primary, "does not answer: connection refused")
     });
     all.servers[0].restart();
     all.servers[2].restart();
@@ -72,12 +76,10 @@ fn our_sentinels_and_servers_are_told_as_they_are() {
 
 #[test]
 fn the_remedy_for_sentinels_that_disagree_in_one_epoch_works() {
-    let Some(all) = Deployment::start(&[Make::Ours; 2], &[Make::Redis], "") else { return };
+    let Some(servers) = Make::Redis.program().and_then(|_| Server::pair(Make::Ours, &[])) else { return };
     let watching = |server: &Server| {
         format!("sentinel monitor {NAME} 127.0.0.1 {} 2\nsentinel config-epoch {NAME} 4", server.port())
     };
-    let Deployment { servers, sentinels } = all;
-    drop(sentinels);
     let [right, mut wrong] = [0, 1].map(|server| Server::sentinel(Make::Redis, &watching(&servers[server])));
     let (_, report) = status(&[right.address(), wrong.address()], &[]);
     assert!(report.contains("They have the same epoch") && report.contains("`sentinel config-epoch`"), "{report}");
@@ -91,21 +93,18 @@ fn the_remedy_for_sentinels_that_disagree_in_one_epoch_works() {
 fn tell_the_truth_about_a_cluster(make: Make) {
     let Some(mut nodes) = cluster::form(make, cluster::EVEN) else { return };
     for node in &nodes {
-        await_that("every node reports a healthy deployment", || {
-            let (code, facts) = facts(node.address());
-            (code, count(&facts, "up")) == (0, 6) && facts["groups"][0]["shards"].as_array().unwrap().len() == 3
+        await_facts(node, "every node reports a healthy deployment", |code, facts| {
+            (code, count(facts, "up")) == (0, 6) && facts["groups"][0]["shards"].as_array().unwrap().len() == 3
         });
     }
     let dead = nodes.remove(1);
     let (address, id) = (dead.address().to_string(), dead.id());
     drop(dead);
-    await_that("the status names the dead primary", || {
-        let (code, seen) = facts(nodes[0].address());
-        (code == 2 || code == 1) && has_problem(&seen, &address, "does not answer: connection refused")
+    await_facts(&nodes[0], "the status names the dead primary", |code, seen| {
+        (code == 2 || code == 1) && has_problem(seen, &address, "does not answer: connection refused")
     });
-    await_that("its replica has taken over", || {
-        let (code, seen) = facts(nodes[4].address());
-        code == 1 && has_problem(&seen, &address, "has failed according to the cluster")
+    await_facts(&nodes[4], "its replica has taken over", |code, seen| {
+        code == 1 && has_problem(seen, &address, "has failed according to the cluster")
     });
     for node in &nodes {
         // Our nodes pass a FORGET on, so this one may know no such node any more.
@@ -113,16 +112,14 @@ fn tell_the_truth_about_a_cluster(make: Make) {
         assert!(said == "OK" || said.starts_with("ERR Unknown node"), "{said}");
     }
     // The new primary has no replica now, and that is the only problem.
-    await_that("no node misses the dead one any more", || {
-        let (code, seen) = facts(nodes[2].address());
+    await_facts(&nodes[2], "no node misses the dead one any more", |code, seen| {
         let successor = nodes[3].address().to_string();
         let problems = seen["problems"].as_array().unwrap().len();
-        (code, problems) == (1, 1) && has_problem(&seen, &successor, "has no replica that could take over")
+        (code, problems) == (1, 1) && has_problem(seen, &successor, "has no replica that could take over")
     });
     // A slot without an owner is worse than a missing node.
     nodes[0].order("CLUSTER DELSLOTS 7");
-    await_that("the status reports a slot without an owner", || {
-        let (code, seen) = facts(nodes[0].address());
+    await_facts(&nodes[0], "the status reports a slot without an owner", |code, seen| {
         code == 2 && seen["verdict"] == "down"
     });
 }
@@ -201,11 +198,16 @@ fn hand_over(address: SocketAddr) -> Ran {
 fn a_server_hands_its_place_over_before_it_is_stopped() {
     let primary = Server::configured(Make::Ours, "");
     hand_over(primary.address()).require(1, "has no replica that could take its place");
-    let replica = primary.replica("");
-    replica.await_link();
-    hand_over(replica.address()).require(0, "has nothing to hand over: it can be stopped");
+    let mut replicas = [(); 2].map(|()| primary.replica(""));
+    replicas.iter().for_each(Server::await_link);
+    hand_over(replicas[0].address()).require(0, "has nothing to hand over: it can be stopped");
     hand_over(primary.address()).require(0, "is no longer a primary: it can be stopped");
-    assert!(replica.is_primary());
+    drop(primary);
+    replicas.sort_by_key(Server::is_primary);
+    let [other, new] = replicas;
+    assert!(new.is_primary() && other.is_linked(), "the other replica must follow at once");
+    assert_eq!(other.info("master_port"), new.port().to_string());
+
     let all = Deployment::start(&[Make::Ours; 2], &[Make::Ours; 3], "").unwrap();
     hand_over(all.servers[0].address()).require(0, "SENTINEL FAILOVER mymaster");
     assert_eq!(all.await_successor(all.servers[0].port()), 1);
@@ -216,35 +218,18 @@ fn a_server_hands_its_place_over_before_it_is_stopped() {
 }
 
 #[test]
-fn after_a_handover_the_other_replicas_follow_the_new_primary() {
-    let primary = Server::configured(Make::Ours, "");
-    let replicas = [(); 2].map(|()| primary.replica(""));
-    replicas.iter().for_each(Server::await_link);
-    let said = hand_over(primary.address());
-    said.require(0, "it can be stopped");
-    drop(primary);
-    let is_new = |server: &&Server| server.is_primary();
-    let new = replicas.iter().find(is_new).unwrap();
-    let other = replicas.iter().find(|server| !is_new(server)).unwrap();
-    assert_eq!(other.info("master_port"), new.port().to_string(), "{said}");
-    assert_eq!(other.info("master_link_status"), "up", "{said}");
-}
-
-#[test]
 fn a_server_that_can_t_save_and_refuses_writes_is_down() {
-    let server = Server::start(&["--dbfilename", "taken.rdb"]);
-    let mut client = server.connect();
-    assert_eq!(client.call(&["CONFIG", "SET", "save", "3600 1"]).unwrap(), Reply::Simple(b"OK".to_vec()));
+    let server = Server::start(&["--dbfilename", "taken.rdb", "--save", "3600 1"]);
     // No file can replace a folder, so the snapshot fails, as on a full disk.
     let folder = server.directory().join("taken.rdb");
     std::fs::create_dir(&folder).unwrap();
-    client.call(&["BGSAVE"]).unwrap();
+    server.ask("BGSAVE");
     await_that("the status reports that the server takes no writes", || {
         let (code, text) = status(&[server.address()], &[]);
         code == 2 && text.contains("takes no writes: its primary can't save them to its disk")
     });
     std::fs::remove_dir(&folder).unwrap();
-    client.call(&["BGSAVE"]).unwrap();
+    server.ask("BGSAVE");
     await_that("the server takes writes again", || status(&[server.address()], &[]).0 == 0);
 }
 

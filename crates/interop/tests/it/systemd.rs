@@ -3,7 +3,9 @@
 use std::path::Path;
 
 use quorate_interop::systemd::Container;
-use quorate_interop::{Talk as _, await_data, await_that, build_package, connect, http, localhost, peers, try_ask};
+use quorate_interop::{
+    Server, Talk as _, await_data, await_that, build_package, connect, http, localhost, peers, try_ask,
+};
 
 const UNITS: &str = "quorate@main quorate@second quorate-sentinel@watch quorate@left quorate@right quorate-dashboard";
 
@@ -139,22 +141,18 @@ fn the_units_of_a_backup_and_of_links_resume_after_a_kill_and_stop_without_loss(
 
 #[test]
 fn a_last_save_and_a_load_ask_systemd_for_more_time() {
-    let mut server = quorate_interop::Server::start(&[]);
+    let server = Server::start(&["--supervised", "systemd"]);
     let path = server.directory().join("notify");
     let systemd = std::os::unix::net::UnixDatagram::bind(&path).unwrap();
     systemd.set_nonblocking(true).unwrap();
     let hears = |text: &str| {
         let mut message = [0; 256];
-        quorate_interop::await_that(text, || {
-            systemd.recv(&mut message).is_ok_and(|len| message[..len].starts_with(text.as_bytes()))
-        });
+        await_that(text, || systemd.recv(&mut message).is_ok_and(|len| message[..len].starts_with(text.as_bytes())));
     };
-    let variable = format!("NOTIFY_SOCKET={}", path.display());
-    let program = ["env".into(), variable.into(), quorate_interop::binary(), "server".into()];
-    server.kill_and_start(&program, &["--supervised", "systemd"]);
-    server.connect().call(&["SET", "k", "v"]).unwrap();
-    assert!(server.connect().call(&["SHUTDOWN", "SAVE"]).is_err());
+    let mut server = server.under(vec!["env".into(), format!("NOTIFY_SOCKET={}", path.display()).into()]);
+    server.order("SET k v");
+    assert_eq!(server.ask("SHUTDOWN SAVE"), "closed");
     ["STATUS=Saving the final", "EXTEND_TIMEOUT_USEC="].into_iter().for_each(hears);
-    server.kill_and_start(&program, &["--supervised", "systemd"]);
+    server.restart();
     ["STATUS=Redis is loading", "EXTEND_TIMEOUT_USEC="].into_iter().for_each(hears);
 }

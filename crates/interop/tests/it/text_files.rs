@@ -29,16 +29,15 @@ fn the_configuration_the_users_the_nodes_and_the_manifest_are_read_in_every_form
         await_that("the id is on disk", || server.read("nodes.conf").contains(&id));
         let library = "#!lua name=kept\nredis.register_function('f', function() return 1 end)";
         server.connect().call(&["FUNCTION", "LOAD", library]).unwrap();
+        server.kill();
         let save = |file: &str, text: &str| fs::write(folder.join(file), form(text)).unwrap();
         for file in ["nodes.conf", "appendonlydir/appendonly.aof.manifest"] {
-            save(&format!("{file}.edited"), &fs::read_to_string(folder.join(file)).unwrap());
+            save(file, &server.read(file));
         }
         save("main.conf", &format!("# don't edit\ninclude {0}/part.conf\naclfile {0}/users.acl\n", folder.display()));
         save("part.conf", "# the limit\nmaxmemory 64mb\n");
         save("users.acl", "# ours\nuser alice on >secret ~* +@all\nUSER\tbob  on nopass\n");
-        // The files are put in place when the old process has ended.
-        let script = "cd \"$1\"; shift; for f in *.edited */*.edited; do mv $f ${f%.edited}; done; exec \"$0\" server main.conf \"$@\"";
-        server.kill_and_start(&["sh".into(), "-c".into(), script.into(), binary(), folder.clone().into()], &options);
+        server.kill_and_start(&[binary(), "server".into(), folder.join("main.conf").into()], &options);
         let mut client = server.connect();
         assert_eq!(client.ask("CLUSTER MYID"), id, "{name}");
         let memory = client.ask("INFO memory");

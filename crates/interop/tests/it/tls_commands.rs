@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::process::Stdio;
 
 use quorate_interop::certificates::Authority;
-use quorate_interop::{Make, Process, Ran, TIMEOUT, await_that, quorate};
+use quorate_interop::{Make, Process, Ran, Wire, await_that, quorate};
 
 /// The exit status of `quorate status` if no node answered.
 const UNKNOWN: i32 = 3;
@@ -42,9 +42,7 @@ fn a_cluster_is_asked_under_the_name_on_the_command_line() {
         accepted = listener.accept().ok();
         accepted.is_some()
     });
-    let (mut socket, _) = accepted.unwrap();
-    socket.set_nonblocking(false).unwrap();
-    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let Wire(mut socket) = Wire::over(accepted.unwrap().0);
     let mut header = [0; 5];
     socket.read_exact(&mut header).unwrap();
     let mut hello = vec![0; usize::from(u16::from_be_bytes([header[3], header[4]]))];

@@ -3,66 +3,43 @@
 
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::certificates::Authority;
-use quorate_interop::deployment::NAME;
-use quorate_interop::{Make, Server, Talk, await_that, free_port, is_redis_installed, shown, tool};
-
-struct Encrypted(Server, u16);
-
-fn server(authority: &Authority, make: Make, lines: &str) -> Encrypted {
-    let port = free_port();
-    let tls = authority.lines("server", Some(port));
-    let lines = format!("repl-diskless-sync-delay 0\ntls-replication yes\n{tls}{lines}");
-    Encrypted(Server::configured(make, &lines), port)
-}
+use quorate_interop::deployment::{Deployment, NAME};
+use quorate_interop::{Make, Server, Talk, await_data, await_that, free_port, is_redis_installed, shown, tool};
 
 fn fail_over(last: Make) {
     if last == Redis && !is_redis_installed() {
         return;
     }
-    let authority = Authority::with_both();
-    let mut servers = vec![server(&authority, Ours, "")];
-    let leader = servers[0].1;
-    for make in [Ours, last] {
-        servers.push(server(&authority, make, &format!("replicaof 127.0.0.1 {leader}")));
-    }
-    let ports: Vec<u16> = (0..3).map(|_| free_port()).collect();
-    let sentinels: Vec<Server> = [Ours, Ours, last]
-        .into_iter()
-        .zip(&ports)
-        .enumerate()
-        .map(|(number, (make, port))| {
-            let tls = authority.lines("server", Some(*port));
-            let id = format!("{:040x}", u128::from(*port) << 8 | number as u128);
-            let lines = format!(
-                "tls-replication yes\n{tls}sentinel myid {id}\nsentinel monitor {NAME} 127.0.0.1 {leader} 2\n\
-                 sentinel down-after-milliseconds {NAME} 2000\nsentinel failover-timeout {NAME} 10000"
-            );
-            Server::sentinel(make, &lines)
-        })
-        .collect();
-    await_that("the Sentinels know each other and the replicas", || {
-        sentinels.iter().all(|sentinel| {
-            sentinel.field("num-other-sentinels").as_deref() == Some("2")
-                && sentinel.field("num-slaves").as_deref() == Some("2")
-                && sentinel.field("flags").as_deref() == Some("master")
-        })
-    });
+    let (authority, makes) = (Authority::with_both(), [Ours, Ours, last]);
+    let (leader, ports) = (free_port(), makes.map(|_| free_port()));
+    let tls = |port: u16| format!("tls-replication yes\n{}", authority.lines("server", Some(port)));
+    let server =
+        |make, port, line: &str| Server::configured(make, &format!("repl-diskless-sync-delay 0\n{}{line}", tls(port)));
+    let mut servers = vec![server(Ours, leader, "")];
+    servers.extend([Ours, last].map(|make| server(make, free_port(), &format!("replicaof 127.0.0.1 {leader}"))));
+    // A Sentinel finds a later replica only after 10 s.
+    servers[1..].iter().for_each(Server::await_link);
+    let watch = format!(
+        "sentinel monitor {NAME} 127.0.0.1 {leader} 2\n\
+         sentinel down-after-milliseconds {NAME} 2000\nsentinel failover-timeout {NAME} 10000"
+    );
+    let sentinel = |(make, port)| Server::sentinel(make, &format!("{}sentinel myid {port:040x}\n{watch}", tls(port)));
+    let mut all = Deployment { servers, sentinels: makes.into_iter().zip(ports).map(sentinel).collect() };
+    all.await_discovery();
     // With `tls-replication`, Sentinels connect over TLS, so they must announce their TLS ports.
-    let others = sentinels[0].ask(&format!("SENTINEL SENTINELS {NAME}"));
+    let others = all.sentinels[0].ask(&format!("SENTINEL SENTINELS {NAME}"));
     assert!(ports[1..].iter().all(|port| others.contains(&format!(" port {port} "))), "{ports:?}: {others}");
-    servers[0].0.kill();
+    all.servers[0].kill();
     let mut next = 0;
     await_that("all Sentinels name the same new primary", || {
-        let named: Vec<Option<u16>> = sentinels.iter().map(Server::named_primary).collect();
+        let named: Vec<Option<u16>> = all.sentinels.iter().map(Server::named_primary).collect();
         next = named[0].unwrap_or(leader);
         next != leader && named.iter().all(|port| *port == Some(next))
     });
-    servers[0].0.restart();
+    all.servers[0].restart();
     await_that("the others follow the new primary over TLS", || {
-        let told = authority.connect(next).and_then(|mut it| it.call(&["INFO", "replication"]));
-        told.as_ref()
-            .map(shown)
-            .is_ok_and(|text| text.contains("role:master") && text.matches("state=online").count() == 2)
+        let told = authority.connect(next).and_then(|mut it| it.call(&["INFO", "replication"])).map(|it| shown(&it));
+        told.is_ok_and(|text| text.contains("role:master") && text.matches("state=online").count() == 2)
     });
     let named = authority.connect(ports[0]).unwrap().ask(&format!("SENTINEL GET-MASTER-ADDR-BY-NAME {NAME}"));
     assert_eq!(named, format!("[127.0.0.1 {next}]"), "clients must be able to use TLS, too");
@@ -126,7 +103,7 @@ fn a_cluster_whose_bus_is_encrypted_works_and_tells_each_client_the_ports_of_its
     [&format!("127.0.0.1:{tls}"), "degraded: 4 nodes"].iter().for_each(|text| status.require(1, text));
     second.connect().fill(100, (0..500).map(|number| format!("SET {{a}}{number} {number}")));
     second.migrate_slots(15495, 15495, first);
-    await_that("the slot has moved", || first.ask("CLUSTER COUNTKEYSINSLOT 15495") == "500");
+    await_data("the slot has moved", || first.ask("CLUSTER COUNTKEYSINSLOT 15495") == "500");
     await_that("the old owner knows the new one", || second.ask("GET {a}7").starts_with("MOVED"));
     assert_eq!(first.ask("GET {a}7"), "7");
 }
