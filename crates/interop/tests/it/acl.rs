@@ -362,8 +362,7 @@ fn sentinels_of_either_make_talk_to_each_other_as_a_user() {
     );
     let Some(mut deployment) = Deployment::start(&[Ours; 2], &[Ours, Redis, Ours], &lines) else { return };
     for sentinel in &deployment.sentinels {
-        let list = sentinel.ask("CLIENT LIST");
-        assert_eq!(list.matches("user=peer").count(), 2, "{list}");
+        await_that("both others have logged in", || sentinel.ask("CLIENT LIST").matches("user=peer").count() == 2);
     }
     deployment.kill_primary();
 }

@@ -13,14 +13,13 @@ fn refuses_locks(server: &Server) -> bool {
 fn after_a_start_without_proof_locks_are_refused_until_the_longest_is_over() {
     let started = Instant::now();
     let server = Server::start(&["--lock-quarantine", "1500"]);
-    assert!(refuses_locks(&server));
-    // Some libraries take the lock in a script.
-    assert!(server.ask("EVAL return(redis.call('set',KEYS[1],'token','PX',100)) 1 r").contains("QUARANTINE"));
-    server.order("SET other value");
     await_that("the quarantine ends", || server.ask("SET r token NX PX 60000") == "OK");
     assert!(started.elapsed() >= Duration::from_millis(1500));
     let server = Server::start(&["--lock-quarantine", "600000"]);
     assert!(refuses_locks(&server));
+    // Some libraries take the lock in a script.
+    assert!(server.ask("EVAL return(redis.call('set',KEYS[1],'token','PX',100)) 1 r").contains("QUARANTINE"));
+    server.order("SET other value");
     server.order("CONFIG SET lock-quarantine 0");
     await_that("CONFIG SET ends the quarantine", || server.ask("SET r token NX PX 60000") == "OK");
 }
@@ -48,8 +47,8 @@ fn a_jump_of_the_wall_clock_frees_no_lock_with_the_steady_clock() {
         assert_eq!([client.ask("EXISTS r"), client.ask("DEL r")], [exists; 2], "{clock}");
         // A jump back must not keep a lock for longer either.
         client.order(&format!("CONFIG SET wall-clock-offset -{hour}"));
-        client.order("SET r token NX PX 300");
         let begun = Instant::now();
+        client.order("SET r token NX PX 300");
         await_that("the lock expires", || client.ask("EXISTS r") == "0");
         assert!(begun.elapsed() >= Duration::from_millis(290), "{clock}: {:?}", begun.elapsed());
     }

@@ -118,17 +118,11 @@ fn values_are_accepted_shown_and_refused_as_by_both_newer_servers() {
 }
 
 #[test]
-fn a_limit_below_the_memory_in_use_gives_a_warning() {
-    let server = Server::start(&[]);
-    server.order("CONFIG SET maxmemory 1");
-    let log = server.log();
-    assert!(log.contains("WARNING: the new maxmemory value set via CONFIG SET (1) is smaller than"), "{log}");
-}
-
-#[test]
-fn a_limit_without_a_unit_gives_a_warning_at_the_start() {
+fn a_limit_without_a_unit_and_one_below_the_memory_in_use_give_warnings() {
     let server = Server::start(&["--maxmemory", "100"]);
     server.await_log("WARNING: You specified a maxmemory value that is less than 1MB (current value is 100 bytes)");
+    server.order("CONFIG SET maxmemory 0; CONFIG SET maxmemory 1");
+    server.await_log("WARNING: the new maxmemory value set via CONFIG SET (1) is smaller than");
 }
 
 #[test]

@@ -191,7 +191,8 @@ fn a_reply_beyond_the_output_limit_closes_its_client() {
 fn so_does_one_beyond_the_memory_of_all_clients() {
     let server = Server::start(&["--maxmemory-clients", "20mb"]);
     holds_the_limits(server.address(), &[&server], REPEATING);
-    assert!(server.log().contains("Evicting client") && !server.log().contains("output buffer limits"));
+    server.await_log("Evicting client");
+    assert!(!server.log().contains("output buffer limits"));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tests that a text which a client or a file has stored can neither control a terminal nor add a line.
 
 use quorate_interop::cluster::lone;
-use quorate_interop::{Server, Talk, tool};
+use quorate_interop::{Server, Talk, await_that, tool};
 
 /// Clears the screen in two ways, and begins a line.
 const HOSTILE: &str = "a\u{1b}[2J\u{9b}2J\r\nforged:1";
@@ -23,6 +23,7 @@ fn info_the_list_of_clients_and_the_log_escape_it() {
         client.call(&["CONFIG", "SET", "log-format", format]).unwrap();
         let before = server.log().len();
         client.call(&["EVAL", "redis.log(redis.LOG_WARNING, ARGV[1])", "0", HOSTILE]).unwrap();
+        await_that("the log has the text", || server.log()[before..].contains("forged"));
         require_harmless(format, &server.log()[before..]);
     }
     client.ask("ACL SETUSER \u{1b}[2J on nopass +@all");
