@@ -18,7 +18,7 @@ kubernetes_validate.utils.schema_contents = functools.cache(kubernetes_validate.
 rendered = subprocess.run(sys.argv[1:], capture_output=True, text=True)
 if rendered.returncode != 0:
     sys.exit(rendered.stderr)
-documents = [document for document in yaml.safe_load_all(rendered.stdout) if document]
+documents = [document for document in yaml.load_all(rendered.stdout, yaml.CSafeLoader) if document]
 for document in documents:
     # The Prometheus Operator defines this kind.
     for version in VERSIONS if document["kind"] != "ServiceMonitor" else []:

@@ -323,9 +323,10 @@ fn rebalance_servers(make: Make, how: &str) -> Option<Vec<Server>> {
 }
 
 #[test]
-fn slots_move_as_a_whole_where_both_nodes_can_do_that() {
+fn slots_move_as_a_whole_between_our_nodes_and_another_node_joins() {
     let Some(nodes) = rebalance_servers(Make::Ours, "as a whole") else { return };
     assert_eq!(nodes[1].migrations().len(), 1);
+    crate::dashboard_status::add_a_node(&nodes);
 }
 
 #[test]

@@ -14,9 +14,8 @@ pub(crate) fn await_nodes(dashboard: &Dashboard, count: usize) {
     });
 }
 
-#[test]
-fn a_node_that_can_t_join_is_refused_and_one_that_joins_is_known_to_all() {
-    let Some(nodes) = cluster::form(Make::Ours, cluster::EVEN) else { return };
+/// A node that can't join is refused, and one that joins is known to all.
+pub(crate) fn add_a_node(nodes: &[Server]) {
     let dashboard = Dashboard::watch(&[nodes[0].address()], &["--actions"]);
     await_nodes(&dashboard, nodes.len());
     let add = |node: String| json!({ "action": "add", "node": node });
@@ -30,7 +29,7 @@ fn a_node_that_can_t_join_is_refused_and_one_that_joins_is_known_to_all() {
     }
     let (new, _) = cluster::node(Make::Ours).unwrap();
     dashboard.carry_out(&add(new.address().to_string()));
-    for node in &nodes {
+    for node in nodes {
         let view = node.ask("CLUSTER NODES");
         assert!(view.lines().count() == nodes.len() + 1 && !view.contains("handshake"), "{view}");
     }

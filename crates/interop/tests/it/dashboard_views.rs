@@ -63,13 +63,10 @@ fn nodes_tell_keys_only_to_clients_with_the_token() {
     await_that("no server reports the lock any more", || locks().is_empty());
 }
 
-#[test]
-fn the_slow_log_finds_hot_keys_for_a_user_with_the_token() {
-    let Some(browser) = Browser::start(1280, 900) else { return };
-    let server = Server::start(&[]);
-    let dashboard = Dashboard::watch(&[server.address()], &["--actions"]);
+/// The slow log finds hot keys for a user with the token.
+fn find_hot_keys(browser: &Browser, dashboard: &Dashboard, server: &Server) {
     assert_eq!(dashboard.get("/api/hotkeys", "localhost").0, 404);
-    open_view(&browser, &dashboard, "slowlog");
+    open_view(browser, dashboard, "slowlog");
     browser.click("#hotkeys-measure");
     browser.submit("#token", TOKEN);
     let mut client = server.connect();
@@ -134,22 +131,19 @@ fn click_until(browser: &Browser, button: &str, holds: &str) {
     ));
 }
 
-#[test]
-fn keys_are_browsed_in_pages_and_values_in_pieces() {
-    let Some(browser) = Browser::start(1280, 900) else { return };
-    let server = Server::start(&[]);
+/// Keys are browsed in pages and values in pieces.
+fn browse_keys(browser: &Browser, dashboard: &Dashboard, server: &Server) {
     let mut client = server.connect();
     client
         .fill(100, (0..300).flat_map(|number| [format!("SET filler:{number} x"), format!("RPUSH queue job-{number}")]));
     client.order(&format!("SET long {}", "é".repeat(10_000)));
     assert_eq!(client.ask_words(&["HSET", EVIL, EVIL, EVIL]), "1");
-    let dashboard = Dashboard::watch(&[server.address()], &["--actions"]);
-    open_view(&browser, &dashboard, "keys");
+    open_view(browser, dashboard, "keys");
     browser.submit("#token", TOKEN);
     browser.await_that("return document.querySelectorAll('#key-list li').length >= 50");
     // More keys follow.
     browser.await_that("return !document.querySelector('#keys-more').hidden");
-    click_until(&browser, "#keys-more", "document.querySelectorAll('#key-list li').length === 303");
+    click_until(browser, "#keys-more", "document.querySelectorAll('#key-list li').length === 303");
 
     let choose = |pattern: &str| {
         browser.submit("#keys-pattern", pattern);
@@ -160,10 +154,10 @@ fn keys_are_browsed_in_pages_and_values_in_pieces() {
     browser.await_count("#value tbody tr", 100);
     browser.save_picture("keys.png");
     browser.require_no_barriers();
-    click_until(&browser, "#value > button", "document.querySelectorAll('#value tbody tr').length === 300");
+    click_until(browser, "#value > button", "document.querySelectorAll('#value tbody tr').length === 300");
     choose("long");
     browser.await_that("return document.querySelector('#value pre')?.textContent.length === 2048");
-    click_until(&browser, "#value > button", "document.querySelector('#value pre').textContent === 'é'.repeat(10000)");
+    click_until(browser, "#value > button", "document.querySelector('#value pre').textContent === 'é'.repeat(10000)");
     // Names and values of users stay text.
     choose("*onerror*");
     browser.await_that("return document.querySelector('#value td')?.textContent.startsWith('<img')");
@@ -171,13 +165,10 @@ fn keys_are_browsed_in_pages_and_values_in_pieces() {
     assert_eq!(browser.console_errors(), Vec::<String>::new());
 }
 
-#[test]
-fn the_command_line_refuses_commands_that_wait_and_asks_before_dangerous_ones() {
-    let Some(browser) = Browser::start(1280, 900) else { return };
-    let server = Server::start(&[]);
+/// The command line refuses commands that wait and asks before dangerous ones.
+fn use_the_command_line(browser: &Browser, dashboard: &Dashboard, server: &Server) {
     server.order("SET user:17 Ada");
-    let dashboard = Dashboard::watch(&[server.address()], &["--actions"]);
-    open_view(&browser, &dashboard, "command");
+    open_view(browser, dashboard, "command");
     let run = |line: &str| {
         browser.await_that("return !document.querySelector('#command-form button').disabled");
         browser.submit("#command-text", line);
@@ -226,10 +217,7 @@ const BUSY_HOUR: &str = "
     };
     document.querySelector('#ranges [value=\"6h\"]').click();";
 
-#[test]
-fn an_hour_of_latency_is_drawn() {
-    let server = Server::start(&[]);
-    let dashboard = Dashboard::watch(&[server.address()], &[]);
+fn draw_an_hour_of_latency(browser: &Browser, dashboard: &Dashboard, server: &Server) {
     let mut client = server.connect();
     let figures = || dashboard.json("/api/figures?range=1h").unwrap();
     await_that("the figures include the latency of these commands", || {
@@ -239,8 +227,7 @@ fn an_hour_of_latency_is_drawn() {
     assert_eq!((&figures()["period"], &figures()["samples"]), (&json!(10_000), &json!(360)));
     assert_eq!(dashboard.get("/api/figures?range=1y", "localhost").0, 409);
 
-    let Some(browser) = Browser::start(1440, 900) else { return };
-    open_view(&browser, &dashboard, "metrics");
+    open_view(browser, dashboard, "metrics");
     browser.await_text("#note-latency", "p99");
     // A dashboard that has just begun opens its shortest range.
     assert_eq!(browser.run("return document.querySelector('#ranges :checked').value"), "5m");
@@ -254,6 +241,21 @@ fn an_hour_of_latency_is_drawn() {
     browser.save_picture("hour-of-latency.png");
     browser.require_no_barriers();
     assert_eq!(browser.console_errors(), Vec::<String>::new());
+}
+
+#[test]
+fn the_views_of_one_server_show_its_latency_its_keys_and_the_replies_to_commands() {
+    let Some(browser) = Browser::start(1280, 900) else { return };
+    let server = Server::start(&[]);
+    let dashboard = Dashboard::watch(&[server.address()], &["--actions"]);
+    let read_only = Dashboard::watch(&[server.address()], &[]);
+    draw_an_hour_of_latency(&browser, &read_only, &server);
+    for visit in [use_the_command_line, browse_keys, find_hot_keys] {
+        visit(&browser, &dashboard, &server);
+        // The next view must ask for the token again. Refused commands leave errors on the console.
+        browser.open("about:blank");
+        browser.console_errors();
+    }
 }
 
 /// Reads and writes keys of a primary.

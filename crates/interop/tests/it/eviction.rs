@@ -1,7 +1,7 @@
 //! Eviction by `maxmemory` while other threads react to it.
 
 use quorate_client::Client;
-use quorate_interop::{Make, Server, Talk};
+use quorate_interop::{Make, Server, Talk, size};
 
 use crate::scripts::begin_script;
 
@@ -22,7 +22,8 @@ fn news_of_evicted_keys_is_no_reason_to_evict_more() {
         for number in 0..KEYS {
             let key = format!("{number:01000}");
             client.ask_words(&["SET", &key, "x"]);
-            readers.iter_mut().for_each(|reader| assert_eq!(reader.ask_words(&["GET", &key]), "x"));
+            readers.iter_mut().for_each(|reader| reader.send(&format!("GET {key}")));
+            readers.iter_mut().for_each(|reader| assert_eq!(reader.hear(), "x"));
         }
         // The first INFO requests themselves need memory. A key with all its data takes more than 1 KB.
         let used = (0..5).map(|_| client.figure("used_memory")).max().expect("five answers");
@@ -70,7 +71,8 @@ fn late_news(server: &Server, rounds: usize, mut grow: impl FnMut(&str)) -> usiz
 fn who_holds_a_copy_of_an_evicted_key_hears_so_before_the_next_reply() {
     let server = start_with_one_thread();
     let mut other = server.connect();
-    let late = late_news(&server, 1000, |key| assert_eq!(other.ask_words(&["SETBIT", key, "1600000", "0"]), "0"));
+    let late =
+        late_news(&server, size(300, 1000), |key| assert_eq!(other.ask_words(&["SETBIT", key, "1600000", "0"]), "0"));
     assert_eq!(late, 0);
 }
 

@@ -107,11 +107,11 @@ fn a_node_that_is_cut_off_hears_nothing_and_catches_up_when_it_is_joined() {
     local.must("chaos heal server-2");
     await_data("the replica has caught up", || get(cut) == "1");
     assert!(!local.must("chaos list").contains("is cut off"));
+    cut_around_a_paused_node(&local);
 }
 
-#[test]
-fn a_paused_node_learns_of_partitions_when_it_is_healed() {
-    let local = Local::up("replication --nodes 3");
+/// A paused node learns of partitions when it is healed.
+fn cut_around_a_paused_node(local: &Local) {
     let [primary, paused] = [0, 2].map(|n| local.ports.base + n);
     let pause = || {
         local.must("chaos pause server-3");
@@ -126,8 +126,8 @@ fn a_paused_node_learns_of_partitions_when_it_is_healed() {
     pause();
     local.must("chaos heal server-1");
     local.must("chaos heal server-3");
-    connect(primary).order("SET a 1");
-    await_data("the replica has caught up", || connect(paused).ask("GET a") == "1");
+    connect(primary).order("SET c 1");
+    await_data("the replica has caught up", || connect(paused).ask("GET c") == "1");
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn what_is_no_node_or_none_of_ours_is_not_cut_off() {
     if !is_redis_installed() {
         return;
     }
-    let local = Local::up("replication --nodes 2 --binary redis-server");
+    let local = Local::up("replication --nodes 2 --binary redis-server -- --repl-diskless-sync-delay 0");
     local.run("chaos partition server-7").require_refusal("there is no server-7, only server-1, server-2");
     local.run("chaos partition server-1").require_refusal("only nodes of Quorate can");
     assert!(!local.must("chaos list").contains("is cut off"));

@@ -1,7 +1,7 @@
 //! Tests `quorate up add` and `remove`, the self-forming cluster of `quorate up`, and the views without an address.
 
 use quorate_interop::local::Local;
-use quorate_interop::{Ran, await_data, await_that, free_port, http, localhost, quorate, try_ask};
+use quorate_interop::{Ran, Talk, await_data, await_that, connect, free_port, http, localhost, quorate, try_ask};
 use serde_json::Value;
 
 /// The names of all nodes that `quorate status` finds without an address.
@@ -117,10 +117,11 @@ fn without_an_address_and_a_deployment_the_views_say_what_to_give() {
 
 #[test]
 fn a_password_among_the_directives_works_with_replicas_sentinels_and_all_tools() {
+    const PASSWORD: &str = "p \"w\u{fc}";
     for (strategy, nodes) in [("sentinel", "2"), ("cluster", "3")] {
         let local = Local::empty();
-        let mut up = quorate(&format!("up {strategy} --nodes {nodes} --port {} -- --requirepass", local.ports.base));
-        Ran::of(up.arg("p \"w\u{fc}").current_dir(local.place())).must();
+        let mut up = quorate(&format!("up {strategy} --nodes {nodes} --port {} --", local.ports.base));
+        Ran::of(up.args(["--maxmemory", "64mb", "--requirepass", PASSWORD]).current_dir(local.place())).must();
         local.must("up add");
         local.must("chaos heal server-2");
         let state = status(&local);
@@ -128,7 +129,11 @@ fn a_password_among_the_directives_works_with_replicas_sentinels_and_all_tools()
         // Each server gets the directives, also after a restart.
         local.must("chaos kill server-3");
         local.must("chaos heal server-3");
-        assert!((local.ports.base..).take(3).all(|port| call(port, "DBSIZE").starts_with("NOAUTH")), "{strategy}");
+        for mut client in (local.ports.base..).take(3).map(connect) {
+            assert!(client.ask("DBSIZE").starts_with("NOAUTH"));
+            client.ask_words(&["AUTH", PASSWORD]);
+            assert_eq!(client.ask("CONFIG GET maxmemory"), "[maxmemory 67108864]");
+        }
     }
     Local::empty().run("up cluster -- --dir data").require_refusal("can't share --dir");
 }

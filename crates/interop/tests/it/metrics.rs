@@ -48,7 +48,8 @@ fn a_server_tells_its_figures_in_both_formats() {
 
 #[test]
 fn a_sentinel_tells_what_it_watches() {
-    let Deployment { primary, sentinel, .. } = &Deployment::start();
+    let [primary, _replica] = Server::pair(Make::Ours, &[]).unwrap();
+    let sentinel = metrics::sentinel(&primary, 2, "");
     let labels = format!("{{master_name={NAME:?},master_address=\"{}\"}}", primary.address());
     await_that("the metrics have the primary and its replica", || {
         let text = sentinel.metrics();

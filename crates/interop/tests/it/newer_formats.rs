@@ -18,19 +18,20 @@ fn names_of_hashes() -> impl Iterator<Item = String> {
 
 /// Adds fields to the hashes. Some of them expire many years from now.
 fn fill_hashes(client: &mut Client, seed: u64) {
-    let mut rng = Rng::new(seed);
+    let (mut rng, mut requests) = (Rng::new(seed), Vec::new());
     for key in names_of_hashes() {
         for _ in 0..=rng.below(200) {
             let (field, value) = (format!("field-{}", rng.below(1000)), rng.below(1000));
-            client.must(&format!("HSET {key} {field} {value}"));
+            requests.push(format!("HSET {key} {field} {value}"));
             if rng.below(2) == 0 {
                 let at = 4_000_000_000_000 + rng.below(1_000_000_000);
-                client.must(&format!("HPEXPIREAT {key} {at} FIELDS 1 {field}"));
+                requests.push(format!("HPEXPIREAT {key} {at} FIELDS 1 {field}"));
             }
         }
-        client.must(&format!("HSET {key} last 0"));
-        client.must(&format!("HPEXPIREAT {key} 4000000000000 FIELDS 1 last"));
+        requests.push(format!("HSET {key} last 0"));
+        requests.push(format!("HPEXPIREAT {key} 4000000000000 FIELDS 1 last"));
     }
+    client.fill(500, requests);
 }
 
 fn fill(server: &Server, seed: u64) {

@@ -84,7 +84,7 @@ fn try_samples(program: &Path, examples: &Path, place: &Path) {
 }
 
 /// The package is installed in an overlay over the root of this machine, so the machine itself does not change. The
-/// overlay ends with the process.
+/// overlay ends with the process. The trigger of man-db would index all manual pages of this machine.
 const INSTALL: &str = r#"
 set -e
 mount -t tmpfs none "$2"
@@ -94,11 +94,11 @@ echo layered
 cd "$2/root"
 mount --bind /dev dev
 cp "$1" quorate.deb
-chroot . dpkg --install /quorate.deb
+chroot . dpkg --no-triggers --install /quorate.deb
 echo installed
 chroot . setpriv --reuid quorate --regid quorate --clear-groups \
     quorate server /etc/quorate/main.conf --dir /var/lib/quorate --port "$3" --metrics-port "$4"
-chroot . dpkg --purge quorate
+chroot . dpkg --no-triggers --purge quorate
 [ ! -e usr/bin/quorate ] && [ ! -e etc/quorate ] && [ -s var/lib/quorate/dump.rdb ]
 echo purged
 "#;

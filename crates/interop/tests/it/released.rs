@@ -118,7 +118,7 @@ pub(crate) struct Deployment {
     pub(crate) primary: Server,
     replica: Server,
     node: Server,
-    pub(crate) sentinel: Server,
+    sentinel: Server,
 }
 
 impl Deployment {
@@ -130,7 +130,7 @@ impl Deployment {
         let node = metrics::server(&format!("cluster-port {}\n{NODE}", free_port()));
         // INFO and the metrics count errors only after the first one.
         [&primary, &replica, &node].iter().for_each(|server| drop(server.ask("CONFIG SET released 1")));
-        Deployment { sentinel: metrics::sentinel(&primary, 2, ""), primary, replica, node }
+        Deployment { sentinel: metrics::sentinel(&primary, 1, ""), primary, replica, node }
     }
 
     pub(crate) fn places(&self) -> [(&'static str, &Server); 4] {

@@ -107,7 +107,7 @@ static STATES: [State; 27] = [
 /// The password of the servers that have one. The other servers ignore it.
 const PASSWORD: &str = "secret";
 /// Number of states to try at the same time. Most of the time they wait.
-const AT_ONCE: usize = 3;
+const AT_ONCE: usize = 4;
 
 fn pair(of_primary: &str, of_replica: &str) -> Vec<Server> {
     let primary = server(of_primary);

@@ -3,6 +3,7 @@
 
 use std::process::Command;
 
+use quorate_interop::harness::runs::in_parallel;
 use quorate_interop::local::Local;
 use quorate_interop::{Ran, binary, is_redis_installed, localhost, repository, try_ask};
 
@@ -11,10 +12,7 @@ const FIRST: u16 = 7000;
 
 /// The text of a page, unless the tests can't follow it here.
 fn read(page: &str) -> Option<String> {
-    if !is_redis_installed() {
-        return None;
-    }
-    Some(std::fs::read_to_string(repository("docs").join(page)).unwrap())
+    is_redis_installed().then(|| std::fs::read_to_string(repository("docs").join(page)).unwrap())
 }
 
 /// The commands of a page. Lines that begin with `>` continue a command.
@@ -59,13 +57,12 @@ fn follow(text: &str, check: &str) -> (Local, Ran) {
     (local, ran)
 }
 
-/// The tutorials run one after the other. Otherwise one could take a port that another has just found free.
+/// They mostly wait, and each has its own ports.
 #[test]
 fn the_tutorials_work_as_they_are_written() {
-    for page in ["replication.md", "sentinel.md", "cluster.md", "redlock.md", "durable.md", "plain.md"] {
-        let Some(text) = read(&format!("tutorials/{page}")) else { return };
-        follow(&text, ":").1.must();
-    }
+    let pages = ["cluster", "plain", "sentinel", "redlock", "durable", "replication"];
+    let texts = pages.iter().map_while(|page| read(&format!("tutorials/{page}.md")));
+    in_parallel(3, texts.collect(), |text| follow(&text, ":").1.must());
 }
 
 #[test]
