@@ -202,6 +202,14 @@ pub enum Blocked {
     OnLink,
 }
 
+impl Blocked {
+    /// Whether INFO counts the client as blocked. A front doesn't count, because its guest does. Nor does a client
+    /// whose command has ended, and whose replies are held.
+    pub fn is_counted(&self) -> bool {
+        !matches!(self, Blocked::OnDisk | Blocked::OnLink)
+    }
+}
+
 /// Bytes read from a client and written to it since it connected.
 #[derive(Default)]
 pub struct Traffic {
@@ -449,9 +457,8 @@ impl Session {
         self.front().filter(|front| front.is_blocked() || self.spanning.is_some()).map_or(&[], |front| &front.blocking)
     }
 
-    /// Whether INFO counts it as blocked. A front doesn't count, because its guest does.
     pub fn counts_as_blocked(&self) -> bool {
-        self.blocked.as_ref().is_some_and(|blocked| !matches!(blocked, Blocked::OnLink))
+        self.blocked.as_ref().is_some_and(Blocked::is_counted)
     }
 
     /// Writes a reply behind the pending output.
@@ -616,6 +623,15 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_client_whose_replies_are_held_does_not_count_as_blocked() {
+        let mut session = Session::new(Socket::absent().unwrap(), Peer::Unix(String::new()), Mono(0));
+        for (blocked, counts) in [(Blocked::OnPause, true), (Blocked::OnDisk, false)] {
+            session.blocked = Some(blocked);
+            assert_eq!(session.counts_as_blocked(), counts);
+        }
+    }
 
     #[test]
     fn buffers_take_what_the_allocator_gives() {

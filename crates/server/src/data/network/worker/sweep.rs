@@ -138,7 +138,7 @@ impl Worker {
     /// Ends the wait of a client that is being closed.
     fn unblock(&mut self, client: &Client, blocked: Blocked) {
         let data = &self.thread.data;
-        if !matches!(blocked, Blocked::OnDisk | Blocked::OnLink) {
+        if blocked.is_counted() {
             self.thread.local.stats.gauges.blocked.add(-1);
         }
         match blocked {
