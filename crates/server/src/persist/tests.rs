@@ -337,12 +337,13 @@ fn a_background_save_becomes_the_file_and_is_loaded_again() {
 fn a_save_that_fails_is_reported_and_leaves_the_last_file() {
     let mut running = Running::with_keys(100);
     fs::write(&running.file, "the last one").unwrap();
-    let missing = running.folder.path().join("missing/dump.rdb");
-    running.configure(|config| config.snapshots.file_name = missing.to_str().unwrap().into());
+    // The file gets the longest path that the system allows. Then its temporary file can't be created, not even by root.
+    let longest = format!("{:/>1$}", running.file.display(), libc::PATH_MAX as usize - 1);
+    running.configure(|config| config.snapshots.file_name = longest.as_str().into());
     assert!(running.begin());
     assert!(running.finished().runs.last_failed);
     until("writes are held up", || running.server.published().save_failed);
-    assert_eq!(fs::read(&running.file).unwrap(), b"the last one");
+    assert_eq!(fs::read(&longest).unwrap(), b"the last one");
 
     running.configure(|config| config.snapshots.file_name = running.file.to_str().unwrap().into());
     assert!(running.begin());

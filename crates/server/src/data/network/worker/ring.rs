@@ -118,8 +118,13 @@ mod tests {
 
     use super::*;
 
+    /// Asks the kernel itself, so that a fault in `Ring::open` is no reason to skip a test.
     fn ring() -> Option<Ring> {
-        Ring::open().inspect_err(|error| println!("SKIPPED io_uring: {error}")).ok()
+        if !IoUring::new(1).is_ok_and(|ring| ring.params().is_feature_fast_poll() && ring.submit().is_ok()) {
+            println!("SKIPPED io_uring: the kernel forbids it, or is too old");
+            return None;
+        }
+        Some(Ring::open().unwrap())
     }
 
     fn pairs<const N: usize>() -> [(UnixStream, UnixStream); N] {
