@@ -81,15 +81,13 @@ pub fn perform(server: &Arc<Server>, node: &Node, everyone: &mut Everyone<'_, '_
 
 fn perform_tasks(server: &Arc<Server>, node: &Node, everyone: &mut Everyone<'_, '_>, persisted: u64) {
     loop {
-        let mut inner = node.inner.lock();
-        let Some(task) = inner.part.next_task(persisted) else {
-            drop(inner);
+        let task = node.inner.lock().part.next_task(persisted);
+        let Some(task) = task else {
             if !find_occupied(server, node) {
                 return;
             }
             continue;
         };
-        drop(inner);
         let is_turn = is_turn(&task);
         perform_task(server, node, everyone, task);
         if is_turn {

@@ -15,9 +15,10 @@ use mio::{Events, Interest, Poll, Token, Waker};
 use quorate_cluster::packet::{self, Packet};
 use quorate_cluster::{CloseReason, ExportNews, Input, Level, LinkId, NodeId, NodesConf, Output, TransferId};
 use quorate_replication::primary;
-use quorate_stdx::Machine as _;
+use quorate_stdx::{Machine as _, Offset};
 
 use super::clock::ClockExchange;
+use super::export::Go;
 use super::state::{Node, Waiting};
 use super::{export, import, load, seeds, settings, status};
 use crate::control::replication;
@@ -51,14 +52,11 @@ pub struct Bus {
     /// Writes nodes.conf. Each content has the number of its `Persist`.
     file: Writer<(u64, Box<NodesConf>)>,
     /// Slots that are being sent to other nodes.
-    exports: BTreeMap<TransferId, export::Export>,
+    exports: BTreeMap<TransferId, Sender<Go>>,
     rates: load::Rates,
 }
 
-struct Resolved {
-    link: LinkId,
-    address: io::Result<SocketAddr>,
-}
+type Resolved = (LinkId, io::Result<SocketAddr>);
 
 struct Peer {
     id: LinkId,
@@ -98,9 +96,8 @@ impl Bus {
         for (listener, token) in listeners.iter_mut().zip(FIRST_LISTENER..) {
             poll.registry().register(listener, Token(token), Interest::READABLE)?;
         }
-        let node = server.node().expect("the node is made before its bus");
         let waker = Waker::new(poll.registry(), WAKE)?;
-        assert!(node.waker.set(waker).is_ok(), "a node has one bus");
+        assert!(Bus::node(server).waker.set(waker).is_ok(), "a node has one bus");
         let writing = Arc::clone(server);
         Ok(Bus {
             file: Writer::start("nodes-conf", move |(number, conf): (u64, Box<_>)| persist(&writing, number, &conf))?,
@@ -139,8 +136,8 @@ impl Bus {
                     token => self.serve(token),
                 }
             }
-            while let Ok(resolved) = self.resolved.1.try_recv() {
-                self.connect(resolved.link, resolved.address);
+            while let Ok((link, address)) = self.resolved.1.try_recv() {
+                self.connect(link, address);
             }
             self.tick();
             import::acknowledge(&server, Bus::node(&server), server.mono());
@@ -211,12 +208,7 @@ impl Bus {
             Output::Disconnect { link } => self.forget(link),
             Output::Send { link, packet } => self.send(link, &packet),
             Output::Deliver(published) => {
-                let pubsub = &self.server.pubsub;
-                if published.sharded {
-                    pubsub.publish_to_shard(&self.server, &published.channel, &published.message);
-                } else {
-                    pubsub.publish(&self.server, &published.channel, &published.message);
-                }
+                self.server.pubsub.publish_as(&self.server, published.sharded, &published.channel, &published.message);
             }
             Output::StartExport { id, slots, ip, port } => {
                 self.start_export(export::Job { id, me: self.me(), slots, ip, port })
@@ -224,8 +216,8 @@ impl Bus {
             Output::AskVerdict { id, slots, ip, port } => {
                 export::ask_verdict(&self.server, export::Job { id, me: self.me(), slots, ip, port });
             }
-            Output::Drain { id, upto } => self.with_export(id, |export| export.drain(upto)),
-            Output::Grant { id, epoch } => self.with_export(id, |export| export.grant(epoch)),
+            Output::Drain { id, upto } => self.tell_export(id, Go::Drain(Offset(upto))),
+            Output::Grant { id, epoch } => self.tell_export(id, Go::Grant(epoch)),
             Output::FindSeeds => seeds::find(&self.server),
             Output::AskReplicas => {
                 replication::submit(&self.server, quorate_replication::Input::Primary(primary::Input::AcksWanted))
@@ -256,9 +248,10 @@ impl Bus {
         }
     }
 
-    fn with_export(&self, id: TransferId, order: impl FnOnce(&export::Export)) {
+    fn tell_export(&self, id: TransferId, go: Go) {
         if let Some(export) = self.exports.get(&id) {
-            order(export);
+            // If the thread has ended, the machine knows.
+            let _ = export.send(go);
         }
     }
 
@@ -271,7 +264,7 @@ impl Bus {
         let server = Arc::clone(&self.server);
         let done = move |address| {
             // The bus may have ended meanwhile.
-            let _ = answers.send(Resolved { link, address });
+            let _ = answers.send((link, address));
             Bus::node(&server).wake();
         };
         if let Err(error) = dial::resolve_in_background(host, port, done) {
@@ -293,10 +286,8 @@ impl Bus {
         let token = Token(self.next_token);
         self.next_token += 1;
         let link = Link::new(socket, is_open, self.poll.registry(), token)?;
-        self.links.insert(
-            token,
-            Peer { id, link, since: Instant::now(), input: Vec::new(), clocks: ClockExchange::default() },
-        );
+        let peer = Peer { id, link, since: Instant::now(), input: Vec::new(), clocks: ClockExchange::default() };
+        self.links.insert(token, peer);
         self.tokens.insert(id, token);
         Ok(())
     }

@@ -33,7 +33,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender, TryRecvError, unbounded};
 use quorate_cluster::{Epoch, ExportNews, Input, NodeId, Slots, TransferId, is_temporary_refusal};
 use quorate_formats::rdb::{Version, WriteOptions};
-use quorate_keyspace::{Db, Expiry, Member, Slot, SlotSet};
+use quorate_keyspace::{Db, Expiry, KeyView, Member, Scope, Slot, SlotSet};
 use quorate_resp::{Reply, ReplyReader, encode_request};
 use quorate_stdx::{Offset, Rng};
 use quorate_tls::Connection;
@@ -70,27 +70,9 @@ const TARGET_TIMEOUT: Duration = Duration::from_secs(10);
 const TIDY_UP: Duration = Duration::from_secs(30);
 
 /// An order of the machine.
-enum Go {
+pub(super) enum Go {
     Drain(Offset),
     Grant(Epoch),
-}
-
-/// An export that is under way. Dropping it ends the thread.
-pub(super) struct Export(Sender<Go>);
-
-impl Export {
-    pub(super) fn drain(&self, upto: u64) {
-        self.tell(Go::Drain(Offset(upto)));
-    }
-
-    pub(super) fn grant(&self, epoch: Epoch) {
-        self.tell(Go::Grant(epoch));
-    }
-
-    fn tell(&self, go: Go) {
-        // If the thread has ended, the machine knows.
-        let _ = self.0.send(go);
-    }
 }
 
 /// The slots to move, and the target's address.
@@ -102,11 +84,11 @@ pub(super) struct Job {
     pub(super) port: u16,
 }
 
-/// Begins an export.
+/// Begins an export, and returns the way for its orders. Dropping that ends the thread.
 ///
 /// # Errors
 /// The operating system has no thread left.
-pub(super) fn start(server: &Arc<Server>, job: Job) -> io::Result<Export> {
+pub(super) fn start(server: &Arc<Server>, job: Job) -> io::Result<Sender<Go>> {
     let (orders, received) = unbounded();
     let server = Arc::clone(server);
     std::thread::Builder::new().name("export".to_owned()).spawn(move || {
@@ -124,7 +106,7 @@ pub(super) fn start(server: &Arc<Server>, job: Job) -> io::Result<Export> {
             }
         }
     })?;
-    Ok(Export(orders))
+    Ok(orders)
 }
 
 /// Asks the target once whether it has taken the slots. Without an answer the machine gets no news.
@@ -132,9 +114,7 @@ pub(super) fn ask_verdict(server: &Arc<Server>, job: Job) {
     let server = Arc::clone(server);
     let ask = move || {
         let Ok(mut pipe) = Pipe::open(&server, &job) else { return };
-        let mut words = vec![b"CLUSTER".to_vec(), b"SYNCSLOTS".to_vec(), b"VERDICT".to_vec()];
-        words.extend(job.words());
-        match pipe.call(&words) {
+        match pipe.call(&job.request(&[b"VERDICT", &job.id.digits(), &job.me.digits()])) {
             Ok(word) if word == "TAKEN" => tell(&server, job.id, ExportNews::Verdict(true)),
             Ok(word) if word == "NEVER" => tell(&server, job.id, ExportNews::Verdict(false)),
             Err(error) if valkey::is_unknown_syntax(&error) => {
@@ -181,16 +161,10 @@ impl From<Unmovable> for End {
 }
 
 impl Job {
-    /// The migration's ID, our node ID and the slots, as CLUSTER SYNCSLOTS takes them.
-    fn words(&self) -> Vec<Vec<u8>> {
-        let mut words = vec![self.id.digits().to_vec(), self.me.digits().to_vec()];
-        words.extend(self.ranges());
-        words
-    }
-
-    /// SLOTSRANGE and the slots.
-    fn ranges(&self) -> Vec<Vec<u8>> {
-        let mut words = vec![b"SLOTSRANGE".to_vec()];
+    /// CLUSTER SYNCSLOTS with these arguments, followed by SLOTSRANGE and the slots.
+    fn request(&self, arguments: &[&[u8]]) -> Vec<Vec<u8>> {
+        let head = [&[b"CLUSTER".as_slice(), b"SYNCSLOTS"], arguments, &[b"SLOTSRANGE"]].concat();
+        let mut words = Vec::from_iter(head.into_iter().map(<[u8]>::to_vec));
         for (first, last) in self.slots.ranges() {
             words.push(first.to_string().into_bytes());
             words.push(last.to_string().into_bytes());
@@ -243,13 +217,13 @@ impl Pipe {
             marked: now,
         };
         if let Some(credentials) = Credentials::of(&config) {
-            pipe.call(&Vec::from_iter(credentials.request().into_iter().map(<[u8]>::to_vec)))?;
+            pipe.call(&credentials.request())?;
         }
         Ok(pipe)
     }
 
     /// Sends a request and waits for its reply, a single line.
-    fn call(&mut self, words: &[Vec<u8>]) -> io::Result<String> {
+    fn call(&mut self, words: &[impl AsRef<[u8]>]) -> io::Result<String> {
         line_of(self.ask(words)?).map_err(|error| io::Error::other(error.trim_start_matches("ERR ")))
     }
 
@@ -271,12 +245,11 @@ impl Pipe {
 
     /// Asks the target to confirm everything sent so far, which covers the log up to `offset`.
     fn mark(&mut self, offset: Offset) {
-        encode_request(&mut self.out, &[b"CLUSTER".as_slice(), b"SYNCSLOTS", b"MARK"]);
+        self.say("MARK");
         self.marks.push_back((self.sent + self.out.len() as u64, offset));
-        self.marked = Instant::now();
     }
 
-    /// Adds a request of Valkey's protocol.
+    /// Adds a CLUSTER SYNCSLOTS without further arguments.
     fn say(&mut self, subcommand: &str) {
         encode_request(&mut self.out, &[b"CLUSTER".as_slice(), b"SYNCSLOTS", subcommand.as_bytes()]);
         self.marked = Instant::now();
@@ -422,8 +395,7 @@ fn run(server: &Arc<Server>, job: Job, orders: &Receiver<Go>) -> Result<(), End>
 
 /// Asks the target to take the slots. Retries for up to `TIDY_UP` while the refusal is temporary.
 fn establish(pipe: &mut Pipe, job: &Job, orders: &Receiver<Go>) -> Result<(), End> {
-    let mut words = vec![b"CLUSTER".to_vec(), b"SYNCSLOTS".to_vec(), b"ESTABLISH".to_vec()];
-    words.extend(job.words());
+    let mut words = job.request(&[b"ESTABLISH", &job.id.digits(), &job.me.digits()]);
     let begun = Instant::now();
     loop {
         match pipe.call(&words) {
@@ -652,39 +624,28 @@ impl Work<'_> {
         let (db, key) = self.progress.behind.first().expect("the caller has looked").clone();
         let to_valkey = self.pipe.valkey.is_some();
         let mut bytes = Vec::new();
-        let (partial, end) = self.look(db, &key, |entry, options, payload| {
-            match entry {
-                Some(entry) if !copy::is_in_pieces(entry.value(), to_valkey) => {
-                    copy::whole(&mut bytes, entry, options, payload)
-                }
-                // The key is gone, or its large value follows in pieces. Either way the target must not keep an old
-                // value.
-                _ => encode_request(&mut bytes, &[b"DEL".as_slice(), &key]),
+        let scope = scope(self.server);
+        self.member.enter();
+        let view = committed(&mut self.member, Slot::of(&key), &scope);
+        let partial = match view.peek_raw(db, &key) {
+            Some(entry) if !copy::is_in_pieces(entry.value(), to_valkey) => {
+                copy::whole(&mut bytes, entry, &self.options, &mut self.payload);
+                None
             }
-            entry.filter(|entry| copy::is_in_pieces(entry.value(), to_valkey)).map(|entry| Partial::begin(db, entry))
-        });
+            // The key is gone, or its large value follows in pieces. Either way the target must not keep an old value.
+            entry => {
+                encode_request(&mut bytes, &[b"DEL".as_slice(), &key]);
+                entry.map(|entry| Partial::begin(db, entry))
+            }
+        };
+        let end = self.server.replog.end();
+        drop(view);
+        self.member.leave();
         self.follow_log(end)?;
         self.progress.selection.write(db, &bytes, &mut self.pipe.out)?;
         self.progress.behind.remove(&(db, key));
         self.progress.partial = partial;
         Ok(())
-    }
-
-    /// Calls `look` with a key under its slot's lock. Also returns the log's end at that moment.
-    fn look<R>(
-        &mut self,
-        db: Db,
-        key: &[u8],
-        look: impl FnOnce(Option<&quorate_keyspace::Record>, &WriteOptions, &mut Vec<u8>) -> R,
-    ) -> (R, Offset) {
-        let scope = scope(self.server);
-        self.member.enter();
-        let view = committed(&mut self.member, Slot::of(key), &scope);
-        let result = look(view.peek_raw(db, key), &self.options, &mut self.payload);
-        let end = self.server.replog.end();
-        drop(view);
-        self.member.leave();
-        (result, end)
     }
 
     /// Forwards the requests in the log that concern our slots, up to `end`.
@@ -694,18 +655,14 @@ impl Work<'_> {
 }
 
 /// A view of a slot without the changes of an open transaction. These reach the target through the log, if they are committed.
-fn committed<'v>(
-    member: &'v mut Member,
-    slot: Slot,
-    scope: &'v quorate_keyspace::Scope,
-) -> quorate_keyspace::KeyView<'v> {
+fn committed<'v>(member: &'v mut Member, slot: Slot, scope: &'v Scope) -> KeyView<'v> {
     let mut view = member.view(SlotSet::One(slot), scope);
     view.drop_draft(slot);
     view
 }
 
 /// Expired entries are copied too: when they are removed, the log says so.
-fn scope(server: &Server) -> quorate_keyspace::Scope {
+fn scope(server: &Server) -> Scope {
     let scope = server.published().scope(server.now().unix, Rng::new(0));
-    quorate_keyspace::Scope { expiry: Expiry::Ignore, ..scope }
+    Scope { expiry: Expiry::Ignore, ..scope }
 }

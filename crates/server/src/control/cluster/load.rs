@@ -49,21 +49,24 @@ impl Rates {
 
 /// Reports the load to the machine, with the sizes of the slots in `grouped`. This may take a moment, and must not delay the bus.
 pub(super) fn report(server: &Arc<Server>, rates: &mut Rates, measure: Measure, grouped: Vec<u16>) {
-    let load = match (measure, &server.published().slot_load) {
+    let mut rates_of = |loads: &SlotLoad, total: fn(Load) -> u64| {
+        rates.measure(server.mono(), Slot::all().map(|slot| total(loads.of(slot))).collect())
+    };
+    let weights = match (measure, &server.published().slot_load) {
         // Without `cluster-slot-stats-enabled`, all slots weigh the same.
-        (Measure::Slots | Measure::Keys, _) | (Measure::Load | Measure::Traffic, None) => NodeLoad::default(),
-        (Measure::Load, Some(loads)) => of_slots(server, rates, loads, |load| load.nanos / 1000),
-        (Measure::Traffic, Some(loads)) => of_slots(server, rates, loads, |load| load.bytes_in + load.bytes_out),
+        (Measure::Slots | Measure::Keys, _) | (Measure::Load | Measure::Traffic, None) => Vec::new(),
+        (Measure::Load, Some(loads)) => rates_of(loads, |load| load.nanos / 1000),
+        (Measure::Traffic, Some(loads)) => rates_of(loads, |load| load.bytes_in + load.bytes_out),
     };
     if measure != Measure::Keys && grouped.is_empty() {
-        return tell(server, load);
+        return tell(server, NodeLoad { weights, ..NodeLoad::default() });
     }
     // The rest takes the locks of slots, so it gets a thread of its own.
     let server = Arc::clone(server);
     let weigh = move || {
         process::step_back();
         let mut member = server.space.join();
-        let weights = if measure == Measure::Keys { count_keys(&server, &mut member) } else { load.weights };
+        let weights = if measure == Measure::Keys { count_keys(&server, &mut member) } else { weights };
         let sizes = grouped.into_iter().map(|slot| (slot, size_of(&server, &mut member, slot))).collect();
         tell(&server, NodeLoad { weights, sizes, ..NodeLoad::default() });
     };
@@ -84,11 +87,6 @@ fn tell(server: &Server, load: NodeLoad) {
     let is_empty = server.space.is_empty();
     let pairs = server.txn.pairs.lock().take_hot();
     node.submit(server, Input::Load(NodeLoad { pairs, is_empty, strain, is_syncing, link_error, ..load }));
-}
-
-fn of_slots(server: &Server, rates: &mut Rates, loads: &SlotLoad, total: impl Fn(Load) -> u64) -> NodeLoad {
-    let totals = (0..usize::from(SLOTS)).filter_map(Slot::new).map(|slot| total(loads.of(slot))).collect();
-    NodeLoad { weights: rates.measure(server.mono(), totals), ..NodeLoad::default() }
 }
 
 fn count_keys(server: &Server, member: &mut Member) -> Vec<u64> {

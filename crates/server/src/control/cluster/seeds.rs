@@ -77,13 +77,9 @@ mod tests {
     fn a_seed_without_ports_has_those_of_this_node() {
         let text = "port 7000\ncluster-port 7001\ncluster-join 10.0.0.1 [::1]:8000 10.0.0.3:9000@9001\n";
         let config = load(Mode::Server, &[Source::Text(text.into())]).unwrap().config;
-        let seeds = resolve(&config);
-        let shown: Vec<String> = seeds
-            .iter()
-            .map(|Seed { word, address }| {
-                format!("{word} {} {} {}", address.ip.as_deref().unwrap(), address.port, address.bus_port)
-            })
-            .collect();
+        let shown = Vec::from_iter(resolve(&config).into_iter().map(|Seed { word, address }| {
+            format!("{word} {} {} {}", address.ip.as_deref().unwrap(), address.port, address.bus_port)
+        }));
         assert_eq!(shown, ["0 10.0.0.1 7000 7001", "1 ::1 8000 18000", "2 10.0.0.3 9000 9001"]);
     }
 }

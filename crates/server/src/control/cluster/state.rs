@@ -116,9 +116,7 @@ impl Node {
     }
 
     pub fn submit(&self, data: &Data, input: Input) {
-        let mut inner = self.inner.lock();
-        inner.handle(data.now(), input);
-        drop(inner);
+        self.inner.lock().handle(data.now(), input);
         self.wake();
     }
 

@@ -54,11 +54,8 @@ impl Awaits {
         self.serial += 1;
         let (id, databases) = (wait.waiter, node.store.data.space.databases());
         let place = self.end(node, id, false).unwrap_or(self.serial);
-        if !wait
-            .keys
-            .iter()
-            .all(|(key, _)| usize::from(key.db) < databases && node.store.owns(key.slot().index() as u16))
-        {
+        let is_here = |key: &Key| usize::from(key.db) < databases && node.store.owns(key.slot().index() as u16);
+        if !wait.keys.iter().all(|(key, _)| is_here(key)) {
             return node.reply(origin, false.encode());
         }
         for (key, version) in &wait.keys {

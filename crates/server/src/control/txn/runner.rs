@@ -21,7 +21,7 @@ use self::exchange::{Exchange, Over};
 use super::Done;
 use super::query::borrowed;
 use super::sequence;
-use super::work::{Product, Work, source_of};
+use super::work::{Product, Work};
 use crate::data::clients::client::{Peer, Session, Socket};
 use crate::data::clients::sessions::Private;
 use crate::data::published::{Published, Role};
@@ -127,14 +127,14 @@ impl Runner {
     }
 
     /// Runs an attempt to its end. `None` if the coordinator has given it up.
-    fn run(&mut self, Task { request, job, may_batch, map, answers }: Task) -> Option<Done> {
+    fn run(&mut self, task: Task) -> Option<Done> {
         let Runner { data, results, client, local, generation } = self;
         let published = data.generation.load(Ordering::Acquire);
         if std::mem::replace(generation, published) != published {
             local.adopt(Arc::new(without_gates(&data.published())));
         }
-        let exchange = Exchange::new(request, map, source_of(&job), may_batch, (results.clone(), answers));
-        let exchange = Arc::new(Mutex::new(exchange));
+        let (request, job) = (task.request, Arc::clone(&task.job));
+        let exchange = Arc::new(Mutex::new(Exchange::new(task, results.clone())));
         let (client, mut session) = client.split();
         session.trust();
         (session.db, session.protocol, session.peer) = (job.db, job.protocol, job.asker.peer());
@@ -173,7 +173,7 @@ fn run_calls(cx: &mut Cx<'_, '_>, job: &Job, exchange: &Mutex<Exchange>) {
     while !exchange.lock().is_over() && (!rest.is_empty() || watched.is_some()) {
         let mut guard = exchange.lock();
         let is_taken = |call: &&crate::data::txn::Call| {
-            call.refusal.is_some() || sequence::takes(&guard.map, call.command, Args::new(&borrowed(&call.words)))
+            call.refusal.is_some() || sequence::takes(&guard.task.map, call.command, Args::new(&borrowed(&call.words)))
         };
         let (calls, others) = rest.split_at(rest.iter().take_while(is_taken).count());
         guard.run_sequence(cx, watched.take(), calls);

@@ -141,7 +141,10 @@ impl Partial {
         };
         self.backlog = self.backlog.saturating_sub((out.len() - start) as u64);
         if pace == Pace::Done {
-            expire(out, &self.key, entry.expiry());
+            match entry.expiry() {
+                Some(at) => encode_request(out, &[b"PEXPIREAT", entry.key(), at.0.to_string().as_bytes()]),
+                None => encode_request(out, &[b"PERSIST", entry.key()]),
+            }
         }
         pace
     }
@@ -210,17 +213,6 @@ fn piece_of_scan(key: &[u8], value: ValueRef<'_>, mut at: u64, out: &mut Vec<u8>
         encode_request(out, &[b"HPEXPIREAT", key, at.0.to_string().as_bytes(), b"FIELDS", b"1", &field]);
     }
     at
-}
-
-fn expire(out: &mut Vec<u8>, key: &[u8], expiry: Option<UnixMs>) {
-    match expiry {
-        Some(at) => {
-            let mut digits = itoa::Buffer::new();
-            let words: [&[u8]; 3] = [b"PEXPIREAT", key, digits.format(at.0).as_bytes()];
-            encode_request(out, &words);
-        }
-        None => encode_request(out, &[b"PERSIST", key]),
-    }
 }
 
 /// Requests that add elements to a value. Each has about the size of a piece, or one larger element.

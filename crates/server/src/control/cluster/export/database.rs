@@ -22,7 +22,7 @@ impl Selection {
 
     /// Asks the target for the last of our `databases`, while it still replies to each request.
     pub(super) fn of(pipe: &mut Pipe, databases: usize) -> io::Result<Selection> {
-        let mut select = |number: usize| match pipe.call(&[b"SELECT".to_vec(), number.to_string().into_bytes()]) {
+        let mut select = |number: usize| match pipe.call(&["SELECT", &number.to_string()]) {
             Err(error) if error.kind() == ErrorKind::Other => Ok(false),
             outcome => outcome.map(|_| true),
         };

@@ -4,7 +4,6 @@
 //! to the prefix are sent at once.
 
 use quorate_commands::Args;
-use quorate_resp::encode_request;
 use quorate_values::List;
 use quorate_values::list::End;
 
@@ -91,15 +90,11 @@ impl ListCopy {
         if std::mem::replace(&mut self.copied, left) == left {
             return Forward::No;
         }
-        let mut request = Vec::new();
-        match left {
-            0 => encode_request(&mut request, &[b"UNLINK", key]),
-            _ => {
-                let [first, last] = [first, first + left - 1].map(|index| index.to_string());
-                encode_request(&mut request, &[b"LTRIM", key, first.as_bytes(), last.as_bytes()]);
-            }
+        if left == 0 {
+            return Forward::request(&[b"UNLINK", key]);
         }
-        Forward::Instead(request)
+        let [first, last] = [first, first + left - 1].map(|index| index.to_string());
+        Forward::request(&[b"LTRIM", key, first.as_bytes(), last.as_bytes()])
     }
 }
 

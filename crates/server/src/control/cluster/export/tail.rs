@@ -100,9 +100,9 @@ pub(super) struct Unmovable(pub(super) String);
 
 impl Progress {
     pub(super) fn new(slots: Slots, selection: Selection) -> Progress {
-        let mut progress = Progress {
+        Progress {
+            slot: first_from(&slots, 0),
             slots,
-            slot: 0,
             db: Db(0),
             cursor: 0,
             log_db: Db(0),
@@ -112,9 +112,7 @@ impl Progress {
             spoiled: None,
             group: None,
             grouped: 0,
-        };
-        progress.seek(0);
-        progress
+        }
     }
 
     /// The next slot and database to copy, and the cursor there; None if all slots are copied.
@@ -128,13 +126,8 @@ impl Progress {
         self.cursor = cursor;
         if cursor == 0 {
             self.db = next_db.unwrap_or(Db(0));
-            self.seek(self.slot + u32::from(next_db.is_none()));
+            self.slot = first_from(&self.slots, self.slot + u32::from(next_db.is_none()));
         }
-    }
-
-    fn seek(&mut self, from: u32) {
-        let end = u32::from(quorate_cluster::SLOTS);
-        self.slot = (from..end).find(|slot| self.slots.has(*slot as u16)).unwrap_or(end);
     }
 
     /// Whether every key is in step.
@@ -247,6 +240,12 @@ impl Progress {
             None => (has_source && !has_destination).then(pop),
         }
     }
+}
+
+/// The first of `slots` from this one on; beyond the last slot if there is none.
+fn first_from(slots: &Slots, from: u32) -> u32 {
+    let end = u32::from(quorate_cluster::SLOTS);
+    (from..end).find(|slot| slots.has(*slot as u16)).unwrap_or(end)
 }
 
 fn database(text: &[u8]) -> Option<Db> {

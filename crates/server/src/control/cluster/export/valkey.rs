@@ -62,9 +62,7 @@ pub(super) fn is_unknown_syntax(error: &std::io::Error) -> bool {
 
 /// The request that offers the slots.
 pub(super) fn offer(job: &Job) -> Vec<Vec<u8>> {
-    let words: [&[u8]; 7] =
-        [b"CLUSTER", b"SYNCSLOTS", b"ESTABLISH", b"SOURCE", &job.me.digits(), b"NAME", &job.id.digits()];
-    words.into_iter().map(<[u8]>::to_vec).chain(job.ranges()).collect()
+    job.request(&[b"ESTABLISH", b"SOURCE", &job.me.digits(), b"NAME", &job.id.digits()])
 }
 
 /// Whether a Valkey node will never take the slots: the migration has ended there, and the node owns none of them. Its

@@ -43,7 +43,7 @@ impl Exchange {
     /// Runs the batch alone, unless the attempt is over.
     pub(super) fn send_batch(&mut self) {
         let Some(Batch { db, limit, .. }) = self.batch.as_ref().filter(|_| self.over.is_none()) else { return };
-        let map = std::sync::Arc::clone(&self.map);
+        let map = std::sync::Arc::clone(&self.task.map);
         let setting = self.setting(&map, (*db, Protocol::Resp2), *limit);
         self.over = self.run_behind_batch(&mut Vec::new(), &setting, None).err();
     }

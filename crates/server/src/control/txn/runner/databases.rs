@@ -68,10 +68,8 @@ impl Exchange {
             }
             Shards::Names => {
                 let lists = self.at_each_shard(setting, words, true)?.into_iter();
-                write_names(
-                    cx,
-                    &Vec::from_iter(lists.flat_map(|list| if let Reply::Array(names) = list { names } else { vec![] })),
-                );
+                let names = lists.flat_map(|list| if let Reply::Array(names) = list { names } else { vec![] });
+                write_names(cx, &Vec::from_iter(names));
             }
             Shards::Random => {
                 let counts = self.at_each_shard(setting, vec![b"DBSIZE".to_vec()], false)?;

@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use crossbeam_channel::Receiver;
 use parking_lot::Mutex;
 use quorate_cluster::Map;
 use quorate_commands::{Args, Flags, Origin, Special, Split};
 use quorate_keyspace::{Db, Slot};
 use quorate_resp::Protocol;
-use quorate_txn::{Query, Ran, RequestId};
+use quorate_txn::{Query, Ran};
 use rand::seq::IteratorRandom;
 
-use super::Results;
 use super::batch::Batch;
+use super::{Results, Task};
 use crate::control::txn::query::{Action, Answer, Gate, REPLY_TOO_LONG, SaveStep, Step, borrowed, error_reply};
 use crate::control::txn::sequence::{self, Notes, Sequence, Setting, Source};
+use crate::control::txn::work::source_of;
 use crate::data::forward::placement::saves_all;
 use crate::data::request::call::{After, Cx, Remote, write_error};
 use crate::data::request::route::named_destination;
@@ -22,7 +22,7 @@ use crate::data::request::slow;
 use crate::data::scripts::script_flags::flags_of;
 use crate::data::stats::Verdict;
 use crate::data::table::{Command, Runner};
-use crate::data::txn::{Call, Watched};
+use crate::data::txn::{Call, JobKind, Watched};
 
 /// The reason why an attempt runs no further command.
 pub(super) enum Over {
@@ -41,16 +41,13 @@ impl From<Vec<u8>> for Over {
 }
 
 pub(in crate::control::txn) struct Exchange {
-    request: RequestId,
-    pub(super) map: Arc<Map>,
+    pub(super) task: Task,
+    results: Results,
     source: Source,
-    is_transaction: bool,
-    driver: (Results, Receiver<Vec<Vec<u8>>>),
     pub(super) notes: Notes,
     /// Their keys can't be used any more, because the swap happens at the commit.
     pub(super) swapped: Vec<Db>,
     pub(super) over: Option<Over>,
-    may_batch: bool,
     pub(super) batch: Option<Batch>,
     /// The error with which an owner has refused a step of the present command.
     refusal: Option<Vec<u8>>,
@@ -59,29 +56,9 @@ pub(in crate::control::txn) struct Exchange {
 }
 
 impl Exchange {
-    pub(super) fn new(
-        request: RequestId,
-        map: Arc<Map>,
-        source: Source,
-        may_batch: bool,
-        driver: (Results, Receiver<Vec<Vec<u8>>>),
-    ) -> Exchange {
+    pub(super) fn new(task: Task, results: Results) -> Exchange {
         let (notes, swapped, over, batch, refusal, has_changed) = Default::default();
-        let is_transaction = source == Source::Transaction;
-        Exchange {
-            request,
-            map,
-            source,
-            is_transaction,
-            driver,
-            notes,
-            swapped,
-            over,
-            may_batch,
-            batch,
-            refusal,
-            has_changed,
-        }
+        Exchange { source: source_of(&task.job), task, results, notes, swapped, over, batch, refusal, has_changed }
     }
 
     pub(super) fn is_over(&self) -> bool {
@@ -98,13 +75,14 @@ impl Exchange {
     }
 
     pub(super) fn setting<'m>(&self, map: &'m Map, (db, protocol): (Db, Protocol), limit: usize) -> Setting<'m> {
-        Setting { map, db, protocol, limit, source: self.source, is_transaction: self.is_transaction }
+        let is_transaction = self.task.job.kind == JobKind::Transaction;
+        Setting { map, db, protocol, limit, source: self.source, is_transaction }
     }
 
     /// Takes one round. There is at least one query.
     pub(super) fn ask(&mut self, queries: Vec<Query>) -> Result<Vec<Answer>, Over> {
-        self.driver.0.send((self.request, Ran::Needs(queries), None));
-        let answers = Answer::decode_all(self.driver.1.recv().map_err(|_| Over::Abandoned)?)?;
+        self.results.send((self.task.request, Ran::Needs(queries), None));
+        let answers = Answer::decode_all(self.task.answers.recv().map_err(|_| Over::Abandoned)?)?;
         for answer in &answers {
             match answer {
                 Answer::Refused { error } => _ = self.refusal.get_or_insert_with(|| error.clone()),
@@ -130,7 +108,7 @@ impl Exchange {
         cx: &mut Cx<'_, '_>,
         work: impl FnOnce(&mut Self, &mut Cx<'_, '_>, &Setting<'_>) -> Result<(), Over>,
     ) {
-        let (map, start) = (Arc::clone(&self.map), cx.out.len());
+        let (map, start) = (Arc::clone(&self.task.map), cx.out.len());
         let setting = self.setting(&map, (cx.session.db, cx.session.protocol), cx.limit);
         if self.over.is_none() {
             (self.refusal, self.has_changed) = (None, false);
@@ -178,21 +156,19 @@ impl Exchange {
     fn check_swapped(&self, db: Db, command: &Command, args: Args<'_>) -> Result<(), Over> {
         let may_use =
             self.swapped.contains(&db) || (!self.swapped.is_empty() && named_destination(command.spec, args).is_some());
-        match may_use && matches!(command.runner, Runner::Data(_)) {
-            true => Err(error_reply(
-                "ERR A request on several shards can't use a database after its SWAPDB. Nothing was done",
-            )
-            .into()),
-            false => Ok(()),
+        if may_use && matches!(command.runner, Runner::Data(_)) {
+            let error = "ERR A request on several shards can't use a database after its SWAPDB. Nothing was done";
+            return Err(error_reply(error).into());
         }
+        Ok(())
     }
 
     /// Runs a command that needs the owners. Returns false, with nothing done, for any other one.
     fn run_at_owners(&mut self, cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>) -> bool {
-        let is_taken = sequence::takes(&self.map, command, args);
+        let is_taken = sequence::takes(&self.task.map, command, args);
         // The answer to a script's first write decides about the gates of all later ones.
         let has_written = matches!(self.source, Source::Script { has_written: true, .. });
-        if is_taken && cx.local.is_unread && self.may_batch && has_written && self.swapped.is_empty() {
+        if is_taken && cx.local.is_unread && self.task.may_batch && has_written && self.swapped.is_empty() {
             self.add_to_batch(Call::new(command, args), cx.session.db, cx.limit);
             cx.reply().null();
             return true;

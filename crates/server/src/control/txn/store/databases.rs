@@ -69,23 +69,20 @@ impl Store {
                 {
                     let (client, mut session) = self.client.get_or_insert_with(|| private_client(&self.data)).split();
                     (session.db, session.protocol) = (order.db, order.protocol);
-                    let (data, local, access, mut reply) =
-                        (&self.data, &mut self.local, Access::Active(&mut self.member), Vec::new());
-                    let (scope, out, limit, now, command) =
-                        (&scopes.step, &mut reply, order.limit, self.now, order.command);
+                    let mut reply = Vec::new();
                     let mut cx = Cx {
-                        data,
+                        data: &self.data,
                         client,
                         session,
-                        access,
-                        scope,
-                        local,
+                        access: Access::Active(&mut self.member),
+                        scope: &scopes.step,
+                        local: &mut self.local,
                         net: None,
-                        out,
-                        limit,
-                        now,
+                        out: &mut reply,
+                        limit: order.limit,
+                        now: self.now,
                         origin: Origin::Transaction,
-                        command,
+                        command: order.command,
                     };
                     cx.run_function(order.args).unwrap_or_else(|error| write_error(cx.out, 0, &error, &cx.local.stats));
                     reply
@@ -192,9 +189,7 @@ fn walk(
             };
             reply = (0..TRIES).map(|_| run(order.args)).find(is_ours).unwrap_or_else(|| b"$-1\r\n".to_vec());
         }
-        _ => {
-            push_int(&mut reply, slots.iter().map(|slot| view.count_in(order.db, slot) as i64).sum());
-        }
+        _ => push_int(&mut reply, slots.iter().map(|slot| view.count_in(order.db, slot) as i64).sum()),
     }
     reply
 }

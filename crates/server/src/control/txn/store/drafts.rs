@@ -66,6 +66,9 @@ pub(super) struct Scopes {
     pub(super) replay: Scope,
 }
 
+/// The result of a step. An error is the text of the reply that ends the request.
+type Stepped = Result<Answer, &'static str>;
+
 /// A command in a step.
 pub(super) struct Order<'o> {
     pub(super) command: &'static Command,
@@ -195,22 +198,14 @@ impl Store {
     }
 
     /// `sent` is the length of the round's earlier answers.
-    fn step(
-        &mut self,
-        draft: &mut Draft,
-        scopes: &Scopes,
-        step: Step,
-        (slots, sent): (&SlotSet, u64),
-    ) -> Result<Answer, &'static str> {
+    fn step(&mut self, draft: &mut Draft, scopes: &Scopes, step: Step, (slots, sent): (&SlotSet, u64)) -> Stepped {
         if let Some(error) = self.refusal(draft, step.gate) {
             self.local.stats.error(&error);
             return Ok(Answer::Refused { error });
         }
         let is_here = |key: &Key| slots.contains(key.slot()) && usize::from(key.db) < self.data.space.databases();
-        let (started, mut counted) = (
-            self.local.ticker.now(),
-            Some(&step.counts_as).filter(|name| !name.is_empty()).and_then(|name| table().find(name)),
-        );
+        let started = self.local.ticker.now();
+        let mut counted = if step.counts_as.is_empty() { None } else { table().find(&step.counts_as) };
         let answer = match step.action {
             Action::Lock {} => Answer::reply(Vec::new(), false),
             Action::Command { db, words, is_resp3, is_of_script, room } => {
@@ -261,21 +256,14 @@ impl Store {
             pubsub::publish_events(&self.data, &mut self.local.events);
             room == Room::None
         });
-        match gate == Gate::Memory && is_full {
-            true => Some(gates::OUT_OF_MEMORY.wire().to_vec()),
-            false => {
-                gates::refuse_write(&self.data, &self.local.published, exec(), true).map(|error| error.wire().to_vec())
-            }
-        }
+        let error = match gate == Gate::Memory && is_full {
+            true => gates::OUT_OF_MEMORY,
+            false => gates::refuse_write(&self.data, &self.local.published, exec(), true)?,
+        };
+        Some(error.wire().into_owned())
     }
 
-    fn run(
-        &mut self,
-        draft: &mut Draft,
-        scopes: &Scopes,
-        order: &Order<'_>,
-        slots: &SlotSet,
-    ) -> Result<Answer, &'static str> {
+    fn run(&mut self, draft: &mut Draft, scopes: &Scopes, order: &Order<'_>, slots: &SlotSet) -> Stepped {
         let Order { command, args, db, origin, .. } = *order;
         let (spec, started, mut bytes) = (command.spec, self.local.ticker.now(), Vec::new());
         let (mut version, mut is_untracked, mut has_changed) = (None, false, false);
@@ -343,7 +331,7 @@ impl Store {
         key: &Key,
         (is_whole, gate): (bool, Gate),
         sent: u64,
-    ) -> Result<Answer, &'static str> {
+    ) -> Stepped {
         let (db, slots) = (Db(key.db), SlotSet::One(key.slot()));
         self.remove_expired(draft, db, &slots, [&*key.name].into_iter());
         let mut view = self.member.view(slots.clone(), &scopes.step);
@@ -359,21 +347,13 @@ impl Store {
         gather_notices(&mut view, &mut self.local);
         view.add_to_drafts();
         draft.add(take_writes(&mut self.local).ok_or(MALFORMED)?);
-        match sent as usize + payload.len() > BYTES_MAX {
-            true => Err(TOO_LARGE),
-            false => {
-                Ok(Answer::Copy { value: value.map(|expiry| (payload, expiry)), now: scopes.step.now.0, is_untracked })
-            }
+        if sent as usize + payload.len() > BYTES_MAX {
+            return Err(TOO_LARGE);
         }
+        Ok(Answer::Copy { value: value.map(|expiry| (payload, expiry)), now: scopes.step.now.0, is_untracked })
     }
 
-    fn write(
-        &mut self,
-        draft: &mut Draft,
-        scopes: &Scopes,
-        write: Write,
-        slots: &SlotSet,
-    ) -> Result<Answer, &'static str> {
+    fn write(&mut self, draft: &mut Draft, scopes: &Scopes, write: Write, slots: &SlotSet) -> Stepped {
         let (slot, mut reply) = (slots.iter().next().ok_or(MALFORMED)?, Vec::new());
         match &write {
             Write::Effect { db, request } => {
@@ -406,10 +386,8 @@ impl Store {
     }
 
     pub(in crate::control::txn) fn is_unchanged(&self, id: TxnId) -> bool {
-        self.drafts
-            .get(&id)
-            .and_then(|draft| draft.watch.as_ref())
-            .is_some_and(|(flag, _)| !flag.load(Ordering::Acquire))
+        let watch = self.drafts.get(&id).and_then(|draft| draft.watch.as_ref());
+        watch.is_some_and(|(flag, _)| !flag.load(Ordering::Acquire))
     }
 
     /// See [`quorate_txn::Host::seal`].
