@@ -62,7 +62,7 @@ impl<'a> Args<'a> {
 
     /// The argument at `index` as a count; `None` if it is missing, negative or no integer.
     #[inline]
-    pub(crate) fn count(self, index: usize) -> Option<usize> {
+    pub fn count(self, index: usize) -> Option<usize> {
         usize::try_from(self.int(index).ok()?).ok()
     }
 
@@ -72,7 +72,7 @@ impl<'a> Args<'a> {
     }
 
     /// The meaning of the argument at `index`, if it is one of `words`.
-    pub(crate) fn choice<T: Copy>(self, index: usize, words: &[(&str, T)]) -> Option<T> {
+    pub fn choice<T: Copy>(self, index: usize, words: &[(&str, T)]) -> Option<T> {
         words.iter().find(|(word, _)| self.is(index, word)).map(|(_, meaning)| *meaning)
     }
 

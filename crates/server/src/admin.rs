@@ -39,36 +39,36 @@ use crate::data::request::call::functions::Entry;
 
 /// All commands that need the server.
 pub fn table() -> Vec<Entry> {
-    let entries = |commands: &'static [Declaration]| commands.iter().map(Declaration::entry);
-    let mut table: Vec<Entry> = Vec::new();
-    table.extend(entries(acl::COMMANDS));
-    table.extend(entries(connection::COMMANDS));
-    table.extend(entries(client::COMMANDS));
-    table.extend(cluster::RUNS);
-    table.extend(entries(command::COMMANDS));
-    table.extend(entries(command::modules::COMMANDS));
-    table.extend(entries(config::COMMANDS));
-    table.extend(entries(debug::COMMANDS));
-    table.extend(entries(persistence::COMMANDS));
-    table.extend(entries(flush::COMMANDS));
-    table.extend(function::RUNS);
-    table.extend(entries(gateway::COMMANDS));
-    table.extend(entries(hot_keys::COMMANDS));
-    table.extend(entries(info::COMMANDS));
-    table.extend(entries(journal::COMMANDS));
-    table.extend(entries(process::COMMANDS));
-    table.extend(entries(latency::COMMANDS));
-    table.extend(entries(lolwut::COMMANDS));
-    table.extend(entries(memory::COMMANDS));
-    table.extend(entries(migrate::COMMANDS));
-    table.extend(entries(monitor::COMMANDS));
-    table.extend(entries(pubsub::COMMANDS));
-    table.extend(script::RUNS);
-    table.extend(entries(slowlog::COMMANDS));
-    table.extend(entries(transactions::COMMANDS));
-    table.extend(entries(txn::COMMANDS));
-    table.extend(entries(replication::COMMANDS));
-    table.extend(entries(lease::COMMANDS));
-    table.extend(entries(sync_set::COMMANDS));
-    table
+    let modules = [
+        acl::COMMANDS,
+        connection::COMMANDS,
+        client::COMMANDS,
+        cluster::COMMANDS,
+        command::COMMANDS,
+        command::modules::COMMANDS,
+        config::COMMANDS,
+        debug::COMMANDS,
+        persistence::COMMANDS,
+        flush::COMMANDS,
+        function::COMMANDS,
+        gateway::COMMANDS,
+        hot_keys::COMMANDS,
+        info::COMMANDS,
+        journal::COMMANDS,
+        process::COMMANDS,
+        latency::COMMANDS,
+        lolwut::COMMANDS,
+        memory::COMMANDS,
+        migrate::COMMANDS,
+        monitor::COMMANDS,
+        pubsub::COMMANDS,
+        script::COMMANDS,
+        slowlog::COMMANDS,
+        transactions::COMMANDS,
+        txn::COMMANDS,
+        replication::COMMANDS,
+        lease::COMMANDS,
+        sync_set::COMMANDS,
+    ];
+    modules.into_iter().flatten().map(Declaration::entry).collect()
 }

@@ -9,7 +9,7 @@
 //! | `programs.txt` | `server/src/program/command_line.rs` |
 //! | `directives.txt` | the names and aliases in the tables of `config/src/directives/` |
 //! | `server.conf`, `sentinel.conf` | other directives, with harmless values: `config/src/parse.rs`, `sentinel/src/saved.rs` |
-//! | `commands.txt` | `commands/src/table.rs`, `RUNS` in `server/src/admin/`, and the help of DEBUG |
+//! | `commands.txt` | `commands/src/table.rs`, `COMMANDS` in `server/src/admin/`, and the help of DEBUG |
 //! | `sentinel.txt` | `server/src/sentinel/commands.rs` and the files below it, as harmless requests |
 //! | `info.txt` | `server/src/admin/info/` and `server/src/sentinel/commands/info.rs` |
 //! | `metrics.txt` | `console/src/metrics.rs` and `console/src/metrics/table.rs` |

@@ -8,7 +8,7 @@ use quorate_commands::Arity::{AtLeast, Exactly};
 use quorate_commands::Group::Server;
 use quorate_commands::{Args, CommandError, Flags, Outcome};
 
-use crate::admin::declaration::{ANY_STATE, Declaration, TO_ALL_NODES, command, container};
+use crate::admin::declaration::{ANY_STATE, Declaration, TO_ALL_NODES, command, container, help};
 use crate::admin::reply::error;
 use crate::data::request::call::Cx;
 use crate::data::request::dispatch::bad_subcommand;
@@ -31,7 +31,7 @@ static SUBCOMMANDS: &[Declaration] = &[
         .about("7.0.0", "Checks whether a user may run a command."),
     command(Server, "genpass", AtLeast(2), TELLS, genpass).about("6.0.0", "Generates a password."),
     command(Server, "getuser", Exactly(3), RULES, show::getuser).about("6.0.0", "Returns the rules of a user."),
-    command(Server, "help", Exactly(2), ANY_STATE, help).about("6.0.0", "Explains the subcommands."),
+    help(Server, "6.0.0", |cx, _| cx.help(HELP)),
     command(Server, "list", Exactly(2), RULES, show::list).about("6.0.0", "Lists all users with their rules."),
     command(Server, "load", Exactly(2), CHANGES, change::load).about("6.0.0", "Reloads the users from the ACL file."),
     command(Server, "log", AtLeast(2), RULES, show::log).about("6.0.0", "Lists denied commands and logins."),
@@ -83,12 +83,8 @@ pub(crate) fn password(args: Args<'_>) -> Result<String, CommandError> {
     Ok((0..(bits as usize).div_ceil(4)).map(|_| format!("{:x}", rand::random::<u8>() % 16)).collect())
 }
 
-fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.help(&HELP_LINES)
-}
-
 /// The subcommands, for HELP.
-pub(crate) static HELP_LINES: [&str; 24] = [
+pub(crate) static HELP: &[&str] = &[
     "CAT [<category>]",
     "    List the command categories, or the commands in one.",
     "DELUSER <username> [<username> ...]",

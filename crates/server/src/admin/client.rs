@@ -10,8 +10,8 @@ use quorate_commands::Arity::{AtLeast, Exactly};
 use quorate_commands::Group::Connection;
 use quorate_commands::{Args, CommandError, Flags, Outcome};
 
-use crate::admin::declaration::{ANY_STATE, Declaration, TO_ALL_NODES, command, container};
-use crate::admin::reply::error;
+use crate::admin::declaration::{ANY_STATE, Declaration, TO_ALL_NODES, command, container, help};
+use crate::admin::reply::{Compound, error};
 use crate::control::observers;
 use crate::data::clients::client::{ReplyMode, Session};
 use crate::data::clients::client_list::{describe, is_printable};
@@ -31,7 +31,7 @@ static SUBCOMMANDS: &[Declaration] = &[
     command(Connection, "getname", Exactly(2), OWN, getname).about("2.6.9", "Returns the connection's name."),
     command(Connection, "getredir", Exactly(2), OWN, tracking::getredir)
         .about("6.0.0", "Returns the ID of the client that gets invalidation messages."),
-    command(Connection, "help", Exactly(2), ANY_STATE, help).about("5.0.0", "Explains the subcommands."),
+    help(Connection, "5.0.0", |cx, _| cx.help(HELP)),
     command(Connection, "id", Exactly(2), OWN, id).about("5.0.0", "Returns the connection's ID."),
     command(Connection, "import-source", Exactly(3), OWN, import_source)
         .about("8.1.0", "Lets the connection use expired keys during an import."),
@@ -75,12 +75,7 @@ fn id(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 
 fn getname(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let name = cx.session.name.clone();
-    let mut reply = cx.reply();
-    if name.is_empty() {
-        reply.null()
-    } else {
-        reply.bulk(&name)
-    }
+    cx.reply().bulk_or_null((!name.is_empty()).then_some(&name));
     Ok(())
 }
 
@@ -122,11 +117,7 @@ fn info(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// Parses ON or OFF at `index`.
 fn on_or_off(args: Args<'_>, index: usize) -> Result<bool, CommandError> {
-    match (args.is(index, "ON"), args.is(index, "OFF")) {
-        (true, _) => Ok(true),
-        (_, true) => Ok(false),
-        _ => Err(CommandError::Syntax),
-    }
+    args.choice(index, &[("ON", true), ("OFF", false)]).ok_or(CommandError::Syntax)
 }
 
 fn no_evict(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -179,65 +170,63 @@ fn capa(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     cx.ok()
 }
 
-fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.help(&[
-        "CACHING (YES|NO)",
-        "    Track the keys of the next command (YES, with OPTIN), or ignore them (NO, with OPTOUT).",
-        "CAPA <option> [options...]",
-        "    Declare the capabilities of the client. The only known option is redirect.",
-        "GETNAME",
-        "    Return the connection's name.",
-        "GETREDIR",
-        "    Return the ID of the client that gets invalidation messages: 0 is this one, -1 means no tracking.",
-        "ID",
-        "    Return the connection's ID.",
-        "IMPORT-SOURCE (ON|OFF)",
-        "    With import-mode, let this connection read and change keys whose time has passed.",
-        "INFO",
-        "    Describe the connection in the format of LIST.",
-        "KILL <ip:port>",
-        "    Close the connection from this address.",
-        "KILL <filter> <value> [<filter> <value> ...]",
-        "    Close the connections that match all filters:",
-        "    * ADDR (<ip:port>|<unixsocket>:0), LADDR (<ip:port>|<unixsocket>:0), IP <ip>",
-        "    * ID <client-id> [<client-id> ...], NAME <name>, USER <username>, DB <number>",
-        "    * TYPE (NORMAL|PRIMARY|REPLICA|PUBSUB), FLAGS <letters>, CAPA <letters>: as LIST shows them",
-        "    * LIB-NAME <name>, LIB-VER <version>",
-        "    * MAXAGE <seconds>, IDLE <seconds>: connected, or without a request, for at least this time",
-        "    * NOT-<filter> <value>: the opposite of any filter except MAXAGE and IDLE",
-        "    * SKIPME (YES|NO): keep this connection open (default: YES).",
-        "LIST [<filter> <value> ...]",
-        "    List all connections, or those that match all filters. They are those of KILL (SKIPME default: NO).",
-        "MAINT_NOTIFICATIONS (ON|OFF) [MOVING-ENDPOINT-TYPE <type>]",
-        "    Announce planned operations with push messages, which need RESP3. The type of address in MOVING is",
-        "    internal-ip (default), external-ip, internal-fqdn, external-fqdn or none.",
-        "NO-EVICT (ON|OFF)",
-        "    Exempt the connection from client eviction (maxmemory-clients).",
-        "NO-TOUCH (ON|OFF)",
-        "    Keep this connection's reads from updating the access times of keys.",
-        "PAUSE <timeout> [WRITE|ALL]",
-        "    Delay all commands (default), or only writes, for <timeout> milliseconds.",
-        "REPLY (ON|OFF|SKIP)",
-        "    Turn replies on or off, or skip the reply to the next command.",
-        "SETINFO (LIB-NAME|LIB-VER) <value>",
-        "    Set the name or version of the client library.",
-        "SETNAME <name>",
-        "    Set the connection's name.",
-        "SYNC-REPLICATION (ON|OFF)",
-        "    Let this connection's replies wait until a replica has everything that they show, or send them at once.",
-        "    The default is the directive sync-replication, with which ON waits for all members of the sync set.",
-        "TRACKING (ON|OFF) [options ...]",
-        "    Send invalidation messages for keys that this connection has read. Options are:",
-        "    * REDIRECT <client-id>: send the messages to another connection.",
-        "    * BCAST: report all changed keys, or those with a prefix, even if they were not read.",
-        "    * PREFIX <prefix>: prefix of keys for BCAST. The option can be repeated.",
-        "    * OPTIN, OPTOUT: track only, or ignore, the keys of a command that follows CLIENT CACHING.",
-        "    * NOLOOP: ignore changes by this connection.",
-        "TRACKINGINFO",
-        "    Describe the connection's tracking.",
-        "UNBLOCK <client-id> [TIMEOUT|ERROR]",
-        "    Unblock a client, as after a timeout (default) or with an error.",
-        "UNPAUSE",
-        "    End CLIENT PAUSE.",
-    ])
-}
+static HELP: &[&str] = &[
+    "CACHING (YES|NO)",
+    "    Track the keys of the next command (YES, with OPTIN), or ignore them (NO, with OPTOUT).",
+    "CAPA <option> [options...]",
+    "    Declare the capabilities of the client. The only known option is redirect.",
+    "GETNAME",
+    "    Return the connection's name.",
+    "GETREDIR",
+    "    Return the ID of the client that gets invalidation messages: 0 is this one, -1 means no tracking.",
+    "ID",
+    "    Return the connection's ID.",
+    "IMPORT-SOURCE (ON|OFF)",
+    "    With import-mode, let this connection read and change keys whose time has passed.",
+    "INFO",
+    "    Describe the connection in the format of LIST.",
+    "KILL <ip:port>",
+    "    Close the connection from this address.",
+    "KILL <filter> <value> [<filter> <value> ...]",
+    "    Close the connections that match all filters:",
+    "    * ADDR (<ip:port>|<unixsocket>:0), LADDR (<ip:port>|<unixsocket>:0), IP <ip>",
+    "    * ID <client-id> [<client-id> ...], NAME <name>, USER <username>, DB <number>",
+    "    * TYPE (NORMAL|PRIMARY|REPLICA|PUBSUB), FLAGS <letters>, CAPA <letters>: as LIST shows them",
+    "    * LIB-NAME <name>, LIB-VER <version>",
+    "    * MAXAGE <seconds>, IDLE <seconds>: connected, or without a request, for at least this time",
+    "    * NOT-<filter> <value>: the opposite of any filter except MAXAGE and IDLE",
+    "    * SKIPME (YES|NO): keep this connection open (default: YES).",
+    "LIST [<filter> <value> ...]",
+    "    List all connections, or those that match all filters. They are those of KILL (SKIPME default: NO).",
+    "MAINT_NOTIFICATIONS (ON|OFF) [MOVING-ENDPOINT-TYPE <type>]",
+    "    Announce planned operations with push messages, which need RESP3. The type of address in MOVING is",
+    "    internal-ip (default), external-ip, internal-fqdn, external-fqdn or none.",
+    "NO-EVICT (ON|OFF)",
+    "    Exempt the connection from client eviction (maxmemory-clients).",
+    "NO-TOUCH (ON|OFF)",
+    "    Keep this connection's reads from updating the access times of keys.",
+    "PAUSE <timeout> [WRITE|ALL]",
+    "    Delay all commands (default), or only writes, for <timeout> milliseconds.",
+    "REPLY (ON|OFF|SKIP)",
+    "    Turn replies on or off, or skip the reply to the next command.",
+    "SETINFO (LIB-NAME|LIB-VER) <value>",
+    "    Set the name or version of the client library.",
+    "SETNAME <name>",
+    "    Set the connection's name.",
+    "SYNC-REPLICATION (ON|OFF)",
+    "    Let this connection's replies wait until a replica has everything that they show, or send them at once.",
+    "    The default is the directive sync-replication, with which ON waits for all members of the sync set.",
+    "TRACKING (ON|OFF) [options ...]",
+    "    Send invalidation messages for keys that this connection has read. Options are:",
+    "    * REDIRECT <client-id>: send the messages to another connection.",
+    "    * BCAST: report all changed keys, or those with a prefix, even if they were not read.",
+    "    * PREFIX <prefix>: prefix of keys for BCAST. The option can be repeated.",
+    "    * OPTIN, OPTOUT: track only, or ignore, the keys of a command that follows CLIENT CACHING.",
+    "    * NOLOOP: ignore changes by this connection.",
+    "TRACKINGINFO",
+    "    Describe the connection's tracking.",
+    "UNBLOCK <client-id> [TIMEOUT|ERROR]",
+    "    Unblock a client, as after a timeout (default) or with an error.",
+    "UNPAUSE",
+    "    End CLIENT PAUSE.",
+];

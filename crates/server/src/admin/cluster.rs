@@ -13,159 +13,137 @@ mod scan;
 mod stats;
 mod valkey;
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec, Special};
+use quorate_cluster::Order;
+use quorate_commands::Arity::{AtLeast, Exactly};
+use quorate_commands::Group::Cluster;
+use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Special};
 
 pub(super) use self::flush::remove_keys;
 pub(super) use self::order::rejoin;
+use crate::admin::declaration::{Declaration, command, container};
 use crate::admin::reply::error;
 use crate::control::cluster::state::Node;
 use crate::control::server::Server;
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions::Entry;
+use crate::data::request::call::functions::ServerRun;
 
 const LOOK: Flags = Flags::LOADING.and(Flags::STALE);
 const ORDER: Flags = Flags::ADMIN.and(Flags::STALE).and(Flags::NO_ASYNC_LOADING).and(Flags::EXCLUSIVE);
 const STEER: Flags = LOOK.and(Flags::ADMIN).and(Flags::NO_SCRIPT);
 const FLUSH: Flags = Flags::WRITE.and(Flags::ADMIN).and(Flags::NO_ASYNC_LOADING).and(Flags::EXCLUSIVE);
+const TRIM: Flags = Flags::WRITE.and(Flags::DANGEROUS).and(Flags::EXCLUSIVE);
 const SYNC: Flags =
     Flags::ADMIN.and(Flags::STALE).and(Flags::NO_ASYNC_LOADING).and(Flags::NO_SCRIPT).and(Flags::NO_MULTI);
 const CLIENTS: Flags = Flags::FAST.and(Flags::LOADING).and(Flags::STALE);
 
-const fn of(name: &'static str, arity: Arity, flags: Flags, since: &'static str, summary: &'static str) -> Spec {
-    Spec { name, group: Group::Cluster, arity, flags, since, summary, run: Run::Server, ..Spec::BLANK }
+const fn sub(name: &'static str, arity: Arity, flags: Flags, run: ServerRun) -> Declaration {
+    command(Cluster, name, arity, flags, run)
 }
 
-use Arity::{AtLeast, Exactly};
+/// A subcommand that shows the state of the cluster to any client.
+const fn showing(name: &'static str, arity: Arity, run: ServerRun) -> Declaration {
+    sub(name, arity, LOOK, run).tips(VARIES)
+}
+
+/// A command that prepares a connection.
+const fn preparing(name: &'static str, flags: Flags, run: ServerRun) -> Declaration {
+    command(Cluster, name, Exactly(1), flags, run).categories(&["connection"])
+}
+
+pub(super) static COMMANDS: &[Declaration] = &[
+    container(Cluster, "cluster", SUBCOMMANDS).about("3.0.0", "A container for cluster commands.").complexity("O(1)"),
+    // CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]
+    command(Cluster, "clusterscan", AtLeast(2), Flags::READONLY, scan::cluster_scan)
+        .about("9.1.0", "Iterates over the keys of the cluster.")
+        .complexity("O(N) where N is the number of keys to look at")
+        .categories(&["keyspace"])
+        .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"]),
+    // TRIMSLOTS RANGES count first last [first last ...]
+    command(Group::Server, "trimslots", AtLeast(5), TRIM, flush::trim_slots)
+        .about("8.4.0", "Removes the keys of slots that this node does not serve.")
+        .complexity("O(N) where N is the number of keys in the slots")
+        .categories(&["keyspace"]),
+    preparing("asking", Flags::FAST, asking).about("3.0.0", "Allows the next request after an ASK redirection."),
+    preparing("readonly", CLIENTS, |cx, _| set_readonly(cx, true))
+        .about("3.0.0", "Lets this connection read from a replica.")
+        .special(Special::ReadMode),
+    preparing("readwrite", CLIENTS, |cx, _| set_readonly(cx, false))
+        .about("3.0.0", "Ends READONLY for this connection.")
+        .special(Special::ReadMode),
+];
 
 /// The tips of subcommands that show the state of the cluster.
 const VARIES: &[&str] = &["nondeterministic_output"];
 
-static SUBCOMMANDS: &[&Spec] = &[
-    &of("addslots", AtLeast(3), ORDER, "3.0.0", "Assigns slots to this node."),
-    &of("addslotsrange", AtLeast(4), ORDER, "7.0.0", "Assigns ranges of slots to this node."),
-    &of("balance", Exactly(2), LOOK, "7.2.0", "Returns the state and the plan of the automatic balance.")
-        .with_tips(VARIES),
-    &of("bumpepoch", Exactly(2), ORDER, "3.0.0", "Gives this node the greatest configuration epoch.").with_tips(VARIES),
-    &of("cancelslotmigrations", Exactly(2), ORDER, "9.0.0", "Cancels all slot migrations from this node."),
-    &of("count-failure-reports", Exactly(3), LOOK, "3.0.0", "Counts the nodes that report a node as failing.")
-        .with_tips(VARIES),
-    &of("countkeysinslot", Exactly(3), Flags::STALE, "3.0.0", "Counts the keys of a slot."),
-    &of("delslots", AtLeast(3), ORDER, "3.0.0", "Removes the owners of slots in this node's view."),
-    &of("delslotsrange", AtLeast(4), ORDER, "7.0.0", "Removes the owners of slot ranges in this node's view."),
-    &of("failover", AtLeast(2), ORDER, "3.0.0", "Promotes this replica in place of its primary."),
-    &Spec {
-        categories: &["keyspace"],
-        complexity: "O(N) where N is the number of keys in the slot",
-        ..of("flushslot", AtLeast(3), FLUSH, "9.0.0", "Removes all keys of a slot.")
-    },
-    &of("flushslots", Exactly(2), ORDER, "3.0.0", "Removes all slots from this node."),
-    &of("forget", Exactly(3), ORDER, "3.0.0", "Removes a node from the cluster."),
-    &of("getkeysinslot", Exactly(4), Flags::STALE, "3.0.0", "Returns keys of a slot.").with_tips(VARIES),
-    &of("getslotmigrations", Exactly(2), LOOK.and(Flags::ADMIN), "9.0.0", "Lists slot migrations."),
-    &of("help", Exactly(2), LOOK, "5.0.0", "Describes the subcommands."),
-    &of("info", Exactly(2), LOOK, "3.0.0", "Returns the state of the cluster.").with_tips(VARIES),
-    &of("keyslot", Exactly(3), LOOK, "3.0.0", "Returns the slot of a key."),
-    &of("leave", AtLeast(2), STEER, "7.2.0", "Announces that this node will leave the cluster."),
-    &of("links", Exactly(2), LOOK, "7.0.0", "Lists the links to and from other nodes.").with_tips(VARIES),
-    &of("meet", AtLeast(4), ORDER, "3.0.0", "Joins another node's cluster."),
-    &of("migrateslots", AtLeast(5), ORDER, "9.0.0", "Moves slots and their keys to other nodes."),
-    &of("myid", Exactly(2), LOOK, "3.0.0", "Returns the ID of this node."),
-    &of("myshardid", Exactly(2), LOOK, "7.2.0", "Returns the ID of this node's shard.").with_tips(VARIES),
-    &of("nodes", Exactly(2), LOOK, "3.0.0", "Lists all nodes in the format of nodes.conf.").with_tips(VARIES),
-    &of("replicas", Exactly(3), LOOK.and(Flags::ADMIN), "5.0.0", "Lists the replicas of a primary.").with_tips(VARIES),
-    &of("replicate", AtLeast(3), ORDER, "3.0.0", "Makes this node a replica of a primary, or an empty primary."),
-    &of("reset", AtLeast(2), ORDER.and(Flags::NO_SCRIPT), "3.0.0", "Resets this node: forgets all other nodes."),
-    &of("saveconfig", Exactly(2), ORDER, "3.0.0", "Writes nodes.conf."),
-    &of("set-config-epoch", Exactly(3), ORDER, "3.0.0", "Sets the configuration epoch of a new node."),
-    &of("setbalance", AtLeast(3), STEER, "7.2.0", "Pauses, resumes or limits the automatic balance."),
-    &of("setslot", AtLeast(4), ORDER, "3.0.0", "Sets the owner or the migration state of a slot.")
-        .with_special(Special::SetSlot),
-    &of("shards", Exactly(2), LOOK, "7.0.0", "Lists the shards with their slots and nodes.").with_tips(VARIES),
-    &of("slaves", Exactly(3), LOOK.and(Flags::ADMIN), "3.0.0", "Lists the replicas of a primary.")
-        .with_tips(VARIES)
+static SUBCOMMANDS: &[Declaration] = &[
+    sub("addslots", AtLeast(3), ORDER, order::add_slots).about("3.0.0", "Assigns slots to this node."),
+    sub("addslotsrange", AtLeast(4), ORDER, order::add_slots).about("7.0.0", "Assigns ranges of slots to this node."),
+    showing("balance", Exactly(2), balance::show)
+        .about("7.2.0", "Returns the state and the plan of the automatic balance."),
+    sub("bumpepoch", Exactly(2), ORDER, |cx, _| order::give(cx, Order::BumpEpoch))
+        .about("3.0.0", "Gives this node the greatest configuration epoch.")
+        .tips(VARIES),
+    sub("cancelslotmigrations", Exactly(2), ORDER, |cx, _| order::give(cx, Order::CancelExports))
+        .about("9.0.0", "Cancels all slot migrations from this node."),
+    showing("count-failure-reports", Exactly(3), read::count_failure_reports)
+        .about("3.0.0", "Counts the nodes that report a node as failing."),
+    sub("countkeysinslot", Exactly(3), Flags::STALE, read::count_keys).about("3.0.0", "Counts the keys of a slot."),
+    sub("delslots", AtLeast(3), ORDER, order::add_slots)
+        .about("3.0.0", "Removes the owners of slots in this node's view."),
+    sub("delslotsrange", AtLeast(4), ORDER, order::add_slots)
+        .about("7.0.0", "Removes the owners of slot ranges in this node's view."),
+    sub("failover", AtLeast(2), ORDER, order::failover)
+        .about("3.0.0", "Promotes this replica in place of its primary."),
+    sub("flushslot", AtLeast(3), FLUSH, flush::flush_slot)
+        .about("9.0.0", "Removes all keys of a slot.")
+        .complexity("O(N) where N is the number of keys in the slot")
+        .categories(&["keyspace"]),
+    sub("flushslots", Exactly(2), ORDER, order::flush_slots).about("3.0.0", "Removes all slots from this node."),
+    sub("forget", Exactly(3), ORDER, order::forget).about("3.0.0", "Removes a node from the cluster."),
+    sub("getkeysinslot", Exactly(4), Flags::STALE, read::get_keys)
+        .about("3.0.0", "Returns keys of a slot.")
+        .tips(VARIES),
+    sub("getslotmigrations", Exactly(2), LOOK.and(Flags::ADMIN), migrate::list)
+        .about("9.0.0", "Lists slot migrations."),
+    sub("help", Exactly(2), LOOK, help).about("5.0.0", "Describes the subcommands."),
+    showing("info", Exactly(2), read::info).about("3.0.0", "Returns the state of the cluster."),
+    sub("keyslot", Exactly(3), LOOK, read::key_slot).about("3.0.0", "Returns the slot of a key."),
+    sub("leave", AtLeast(2), STEER, balance::leave).about("7.2.0", "Announces that this node will leave the cluster."),
+    showing("links", Exactly(2), read::links).about("7.0.0", "Lists the links to and from other nodes."),
+    sub("meet", AtLeast(4), ORDER, order::meet).about("3.0.0", "Joins another node's cluster."),
+    sub("migrateslots", AtLeast(5), ORDER, migrate::begin).about("9.0.0", "Moves slots and their keys to other nodes."),
+    sub("myid", Exactly(2), LOOK, read::my_id).about("3.0.0", "Returns the ID of this node."),
+    showing("myshardid", Exactly(2), read::my_shard_id).about("7.2.0", "Returns the ID of this node's shard."),
+    showing("nodes", Exactly(2), read::nodes).about("3.0.0", "Lists all nodes in the format of nodes.conf."),
+    sub("replicas", Exactly(3), LOOK.and(Flags::ADMIN), read::replicas)
+        .about("5.0.0", "Lists the replicas of a primary.")
+        .tips(VARIES),
+    sub("replicate", AtLeast(3), ORDER, order::replicate)
+        .about("3.0.0", "Makes this node a replica of a primary, or an empty primary."),
+    sub("reset", AtLeast(2), ORDER.and(Flags::NO_SCRIPT), order::reset)
+        .about("3.0.0", "Resets this node: forgets all other nodes."),
+    sub("saveconfig", Exactly(2), ORDER, |cx, _| order::give(cx, Order::SaveConfig))
+        .about("3.0.0", "Writes nodes.conf."),
+    sub("set-config-epoch", Exactly(3), ORDER, order::set_config_epoch)
+        .about("3.0.0", "Sets the configuration epoch of a new node."),
+    sub("setbalance", AtLeast(3), STEER, balance::set)
+        .about("7.2.0", "Pauses, resumes or limits the automatic balance."),
+    sub("setslot", AtLeast(4), ORDER, order::set_slot)
+        .about("3.0.0", "Sets the owner or the migration state of a slot.")
+        .special(Special::SetSlot),
+    showing("shards", Exactly(2), read::shards).about("7.0.0", "Lists the shards with their slots and nodes."),
+    sub("slaves", Exactly(3), LOOK.and(Flags::ADMIN), read::replicas)
+        .about("3.0.0", "Lists the replicas of a primary.")
+        .tips(VARIES)
         .replaced_by("5.0.0", "CLUSTER REPLICAS"),
-    &of(
-        "slot-stats",
-        AtLeast(4),
-        Flags::STALE.and(Flags::LOADING),
-        "8.0.0",
-        "Returns statistics of the slots that this node serves.",
-    )
-    .with_tips(&["nondeterministic_output", "request_policy:all_shards"]),
-    &of("slots", Exactly(2), LOOK, "3.0.0", "Lists slot ranges with their nodes.").with_tips(VARIES),
-    &Spec {
-        reaches: Some(migrate::needs_exclusive),
-        special: Special::SyncSlots,
-        ..of("syncslots", AtLeast(3), SYNC, "9.0.0", "Coordinates the two nodes of a slot migration.")
-    },
-];
-
-/// The specification of a command that prepares a connection.
-const fn talk(name: &'static str, flags: Flags, summary: &'static str) -> Spec {
-    Spec { categories: &["connection"], ..of(name, Exactly(1), flags, "3.0.0", summary) }
-}
-
-static CLUSTER: Spec = Spec {
-    subcommands: SUBCOMMANDS,
-    summary: "A container for cluster commands.",
-    run: Run::Container,
-    ..of("cluster", AtLeast(2), Flags::NONE, "3.0.0", "")
-};
-
-static ASKING: Spec = talk("asking", Flags::FAST, "Allows the next request after an ASK redirection.");
-static READONLY: Spec =
-    talk("readonly", CLIENTS, "Lets this connection read from a replica.").with_special(Special::ReadMode);
-static READWRITE: Spec =
-    talk("readwrite", CLIENTS, "Ends READONLY for this connection.").with_special(Special::ReadMode);
-
-pub(super) static RUNS: [Entry; 6] = [
-    (
-        &CLUSTER,
-        &[
-            ("addslots", order::add_slots),
-            ("addslotsrange", order::add_slots),
-            ("balance", balance::show),
-            ("bumpepoch", order::bump_epoch),
-            ("cancelslotmigrations", migrate::cancel),
-            ("count-failure-reports", read::count_failure_reports),
-            ("countkeysinslot", read::count_keys),
-            ("delslots", order::add_slots),
-            ("delslotsrange", order::add_slots),
-            ("failover", order::failover),
-            ("flushslot", flush::flush_slot),
-            ("flushslots", order::flush_slots),
-            ("forget", order::forget),
-            ("getkeysinslot", read::get_keys),
-            ("getslotmigrations", migrate::list),
-            ("help", help),
-            ("info", read::info),
-            ("keyslot", read::key_slot),
-            ("leave", balance::leave),
-            ("links", read::links),
-            ("meet", order::meet),
-            ("migrateslots", migrate::begin),
-            ("myid", read::my_id),
-            ("myshardid", read::my_shard_id),
-            ("nodes", read::nodes),
-            ("replicas", read::replicas),
-            ("replicate", order::replicate),
-            ("reset", order::reset),
-            ("saveconfig", order::save_config),
-            ("set-config-epoch", order::set_config_epoch),
-            ("setbalance", balance::set),
-            ("setslot", order::set_slot),
-            ("shards", read::shards),
-            ("slaves", read::replicas),
-            ("slot-stats", stats::slot_stats),
-            ("slots", read::slots),
-            ("syncslots", migrate::sync),
-        ],
-    ),
-    (&scan::CLUSTERSCAN, &[("", scan::cluster_scan)]),
-    (&flush::TRIMSLOTS, &[("", flush::trim_slots)]),
-    (&ASKING, &[("", asking)]),
-    (&READONLY, &[("", |cx, _| set_readonly(cx, true))]),
-    (&READWRITE, &[("", |cx, _| set_readonly(cx, false))]),
+    sub("slot-stats", AtLeast(4), LOOK, stats::slot_stats)
+        .about("8.0.0", "Returns statistics of the slots that this node serves.")
+        .tips(&["nondeterministic_output", "request_policy:all_shards"]),
+    showing("slots", Exactly(2), read::slots).about("3.0.0", "Lists slot ranges with their nodes."),
+    sub("syncslots", AtLeast(3), SYNC, migrate::sync)
+        .about("9.0.0", "Coordinates the two nodes of a slot migration.")
+        .reaches(migrate::needs_exclusive)
+        .special(Special::SyncSlots),
 ];
 
 const DISABLED: CommandError = CommandError::text("ERR This instance has cluster support disabled");
@@ -211,7 +189,7 @@ pub(super) fn debug_link(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(CommandError::Syntax);
     }
     let node = order::named(args, 4, "Unknown node")?;
-    order::give_later(cx, quorate_cluster::Order::KillLinks { node, to: to || all, from: from || all })?;
+    order::give_later(cx, Order::KillLinks { node, to: to || all, from: from || all })?;
     cx.ok()
 }
 
@@ -227,7 +205,7 @@ pub(super) fn debug_drop(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     node(cx.server())?;
     let mut lines = Vec::new();
-    for spec in SUBCOMMANDS.iter().filter(|spec| spec.name != "help") {
+    for spec in SUBCOMMANDS.iter().map(|sub| &sub.spec).filter(|spec| spec.name != "help") {
         lines.push(spec.name.to_uppercase());
         lines.push(format!("    {}", spec.summary));
     }

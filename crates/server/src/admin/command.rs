@@ -36,7 +36,7 @@ static SUBCOMMANDS: &[Declaration] = &[
     describing("getkeysandflags", AtLeast(3), getkeysandflags)
         .about("7.0.0", "Returns the keys among a command's arguments, with access flags.")
         .complexity("O(N) where N is the number of arguments to the command"),
-    describing("help", Exactly(2), help).about("5.0.0", "Describes the subcommands."),
+    describing("help", Exactly(2), |cx, _| cx.help(HELP)).about("5.0.0", "Describes the subcommands."),
     describing("info", AtLeast(2), info)
         .about("2.8.13", "Describes the given commands, or all.")
         .complexity("O(N) where N is the number of commands to look up")
@@ -128,14 +128,8 @@ fn list(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 /// its access.
 fn keys_of(args: Args<'_>) -> Result<Vec<(usize, &'static [&'static str])>, CommandError> {
     let words = Args::new(args.from(2));
-    let Some(mut command) = table().find(words.at(0)) else {
-        return Err(CommandError::text("ERR Invalid command specified"));
-    };
-    if let Some(name) = words.get(1)
-        && let Some(subcommand) = command.subcommand(name)
-    {
-        command = subcommand;
-    }
+    let top = table().find(words.at(0)).ok_or(CommandError::text("ERR Invalid command specified"))?;
+    let command = words.get(1).and_then(|name| top.subcommand(name)).unwrap_or(top);
     if command.spec.keys.is_empty() {
         return Err(CommandError::text("ERR The command has no key arguments"));
     }
@@ -180,21 +174,19 @@ fn getkeysandflags(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.help(&[
-        "(no subcommand)",
-        "    Describe all commands.",
-        "COUNT",
-        "    Return the number of commands.",
-        "LIST",
-        "    List the names of all commands.",
-        "INFO [<command-name> ...]",
-        "    Describe these commands (default: all).",
-        "DOCS [<command-name> ...]",
-        "    Return the documentation of these commands (default: all).",
-        "GETKEYS <full-command>",
-        "    Return the keys among the arguments of a command.",
-        "GETKEYSANDFLAGS <full-command>",
-        "    Return the keys among the arguments of a command, with their access flags.",
-    ])
-}
+static HELP: &[&str] = &[
+    "(no subcommand)",
+    "    Describe all commands.",
+    "COUNT",
+    "    Return the number of commands.",
+    "LIST",
+    "    List the names of all commands.",
+    "INFO [<command-name> ...]",
+    "    Describe these commands (default: all).",
+    "DOCS [<command-name> ...]",
+    "    Return the documentation of these commands (default: all).",
+    "GETKEYS <full-command>",
+    "    Return the keys among the arguments of a command.",
+    "GETKEYSANDFLAGS <full-command>",
+    "    Return the keys among the arguments of a command, with their access flags.",
+];

@@ -20,7 +20,7 @@ static SUBCOMMANDS: &[Declaration] = &[
     command(Server, "get", AtLeast(3), OPERATOR, get)
         .about("2.0.0", "Returns the values of directives.")
         .complexity("O(N) where N is the number of directives times that of patterns"),
-    command(Server, "help", Exactly(2), ANY_STATE, help).about("5.0.0", "Describes the subcommands."),
+    command(Server, "help", Exactly(2), ANY_STATE, |cx, _| cx.help(HELP)).about("5.0.0", "Describes the subcommands."),
     command(Server, "resetstat", Exactly(2), OPERATOR.and(Flags::EXCLUSIVE), resetstat)
         .about("2.0.0", "Sets the statistics of INFO to zero.")
         .tips(TO_ALL_NODES),
@@ -80,15 +80,13 @@ fn resetstat(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     cx.ok()
 }
 
-fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.help(&[
-        "GET <pattern>",
-        "    Return the directives that match a glob pattern, with their values.",
-        "SET <directive> <value>",
-        "    Change a directive while the server runs.",
-        "RESETSTAT",
-        "    Reset the statistics of INFO to zero.",
-        "REWRITE",
-        "    Save the current configuration to the configuration file.",
-    ])
-}
+static HELP: &[&str] = &[
+    "GET <pattern>",
+    "    Return the directives that match a glob pattern, with their values.",
+    "SET <directive> <value>",
+    "    Change a directive while the server runs.",
+    "RESETSTAT",
+    "    Reset the statistics of INFO to zero.",
+    "REWRITE",
+    "    Save the current configuration to the configuration file.",
+];

@@ -60,16 +60,15 @@ fn ping(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if args.len() > 2 {
         return Err(CommandError::Arity("ping".to_owned()));
     }
-    if cx.origin == Origin::Replication
-        && let (Some(node), Some(states)) = (cx.server().node(), args.get(1).and_then(SlotStates::parse))
-    {
-        node.submit(cx.data, quorate_cluster::Input::SlotStates(states));
-    }
-    if let Some(record) = args.get(1).filter(|_| cx.origin == Origin::Replication).and_then(quorate_txn::Record::parse)
-    {
-        cx.data.txn.follow(cx.data, record);
-    }
     if let Some(text) = args.get(1) {
+        if cx.origin == Origin::Replication {
+            if let (Some(node), Some(states)) = (cx.server().node(), SlotStates::parse(text)) {
+                node.submit(cx.data, quorate_cluster::Input::SlotStates(states));
+            }
+            if let Some(record) = quorate_txn::Record::parse(text) {
+                cx.data.txn.follow(cx.data, record);
+            }
+        }
         super::journal::on_ping(cx, text);
     }
     // A Sentinel's first PING arrives before its connection is set aside. A PONG would end the failover.
@@ -114,9 +113,8 @@ fn select(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn quit(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.reply().ok();
     cx.session.closing = Some(Closing::AfterReplies);
-    Ok(())
+    cx.ok()
 }
 
 /// Authenticates the client if name and password are right. `word` is the name of its command, for the ACL log.
@@ -171,16 +169,18 @@ impl<'a> Greeting<'a> {
     }
 }
 
+/// The protocol that HELLO asks for. `version` is `None` if the argument is no integer.
+pub(crate) fn protocol_of(version: Option<i64>) -> Result<Protocol, CommandError> {
+    match version {
+        Some(2) => Ok(Protocol::Resp2),
+        Some(3) => Ok(Protocol::Resp3),
+        Some(_) => Err(CommandError::text("NOPROTO unsupported protocol version")),
+        None => Err(CommandError::text("ERR Protocol version is not an integer or out of range")),
+    }
+}
+
 fn hello(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let protocol = match args.get(1) {
-        None => cx.session.protocol,
-        Some(_) => match args.int(1) {
-            Ok(2) => Protocol::Resp2,
-            Ok(3) => Protocol::Resp3,
-            Ok(_) => return Err(CommandError::text("NOPROTO unsupported protocol version")),
-            Err(_) => return Err(CommandError::text("ERR Protocol version is not an integer or out of range")),
-        },
-    };
+    let protocol = args.get(1).map_or(Ok(cx.session.protocol), |_| protocol_of(args.int(1).ok()))?;
     let Greeting { credentials, name } = Greeting::parse(args)?;
     if let Some((user, password)) = credentials {
         let_in(cx, args.at(0), user, password)?;

@@ -14,6 +14,7 @@ use std::time::Duration;
 use quorate_commands::Arity::{AtLeast, Exactly};
 use quorate_commands::Group::Server;
 use quorate_commands::{Args, Arity, CommandError, Flags, Outcome, Special};
+use quorate_config::parse_memory;
 use quorate_replication::Order;
 use quorate_values::{Case, glob_matches, parse_double, parse_i64};
 
@@ -49,7 +50,7 @@ static SUBCOMMANDS: &[Sub] = &[
     ("drop-cluster-packet-filter", Exactly(3), super::cluster::debug_drop),
     ("drop-from", AtLeast(2), drop_from),
     ("error", Exactly(3), error),
-    ("help", Exactly(2), help),
+    ("help", Exactly(2), |cx, _| cx.help(HELP)),
     ("htstats", AtLeast(3), values::table_of_database),
     ("htstats-key", AtLeast(3), values::table_of_key),
     ("listpack", Exactly(3), values::listpack),
@@ -124,9 +125,7 @@ fn debug(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if let Some(error) = gates::refuse_protected(cx.server(), &cx.local.published, &cx.session, cx.command) {
         return Err(error);
     }
-    let name = args.at(1);
-    let found = SUBCOMMANDS.iter().find(|(own, ..)| own.as_bytes().eq_ignore_ascii_case(name));
-    match found {
+    match SUBCOMMANDS.iter().find(|(name, ..)| args.is(1, name)) {
         Some((_, arity, run)) if arity.accepts(args.len()) => run(cx, args),
         _ => Err(bad_subcommand(args)),
     }
@@ -213,10 +212,6 @@ pub(crate) static HELP: &[&str] = &[
 #[cfg(test)]
 pub(crate) fn subcommands() -> impl Iterator<Item = &'static str> {
     SUBCOMMANDS.iter().map(|(name, ..)| *name)
-}
-
-fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.help(HELP)
 }
 
 /// Replies OK. Settings of Redis that have no counterpart here do nothing else.
@@ -314,26 +309,13 @@ fn string_match(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// Sets the size in bytes above which an element of a list gets its own node.
 fn packed_threshold(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let text = std::str::from_utf8(args.at(2)).map(str::to_lowercase).unwrap_or_default();
-    let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
-    let factor = match &text[digits.len()..] {
-        "" | "b" => Some(1),
-        "k" => Some(1_000),
-        "kb" => Some(1 << 10),
-        "m" => Some(1_000_000),
-        "mb" => Some(1 << 20),
-        "g" => Some(1_000_000_000),
-        "gb" => Some(1u64 << 30),
-        _ => None,
-    };
-    let size = digits.parse::<u64>().ok().zip(factor).and_then(|(number, factor)| number.checked_mul(factor));
-    match size.filter(|size| *size <= 4 << 30) {
-        None => Err(CommandError::text("ERR argument must be a memory value bigger than 1 and smaller than 4gb")),
-        Some(size) => {
-            cx.data.publish(|next| next.settings.limits.list_packed_threshold = size as usize);
-            cx.ok()
-        }
-    }
+    let text = args.at(2).strip_prefix(b"+").unwrap_or(args.at(2));
+    // In a directive, a unit without digits means 0.
+    let size = parse_memory(text).filter(|size| text.first().is_some_and(u8::is_ascii_digit) && *size <= 4 << 30);
+    let size =
+        size.ok_or(CommandError::text("ERR argument must be a memory value bigger than 1 and smaller than 4gb"))?;
+    cx.data.publish(|next| next.settings.limits.list_packed_threshold = size as usize);
+    cx.ok()
 }
 
 /// Creates strings quickly. They are not added to the log, so replicas don't get them.
@@ -341,12 +323,9 @@ fn populate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if args.len() > 5 {
         return Err(bad_subcommand(args));
     }
-    let positive = |index| args.int_within(index, 0, i64::MAX, CommandError::NotPositive);
-    let not_positive = |_| CommandError::NotPositive;
-    let count = positive(2).map_err(not_positive)?;
-    let size = if args.len() == 5 { Some(positive(4).map_err(not_positive)?) } else { None };
-    let size = size.map(|size| usize::try_from(size).unwrap_or(usize::MAX));
-    if size.is_some_and(|size| size > cx.local.published.settings.max_string) {
+    let count = args.count(2).ok_or(CommandError::NotPositive)? as i64;
+    let size = if args.len() == 5 { args.count(4).ok_or(CommandError::NotPositive)? } else { 0 };
+    if size > cx.local.published.settings.max_string {
         return Err(CommandError::TooLong);
     }
     let prefix = args.get(3).unwrap_or(b"key");
@@ -364,7 +343,7 @@ fn populate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         value.clear();
         value.extend_from_slice(b"value:");
         quorate_values::write_i64(&mut value, number);
-        if let Some(size) = size.filter(|size| *size > 0) {
+        if size > 0 {
             value.resize(size, 0);
         }
         view.set_str(db, &key, &value, None);

@@ -17,7 +17,7 @@ pub(super) const TO_ALL_SHARDS: &[&str] = &["request_policy:all_shards", "respon
 
 pub(super) struct Declaration {
     /// It lacks the subcommands.
-    spec: Spec,
+    pub(super) spec: Spec,
     /// `None` for a container.
     run: Option<ServerRun>,
     subcommands: &'static [Declaration],
@@ -39,6 +39,11 @@ pub(super) const fn command(
 pub(super) const fn container(group: Group, name: &'static str, subcommands: &'static [Declaration]) -> Declaration {
     let spec = Spec { name, group, arity: Arity::AtLeast(2), complexity: "Depends on subcommand.", ..Spec::BLANK };
     Declaration { spec, run: None, subcommands }
+}
+
+/// The usual subcommand HELP.
+pub(super) const fn help(group: Group, since: &'static str, run: ServerRun) -> Declaration {
+    command(group, "help", Arity::Exactly(2), ANY_STATE, run).about(since, "Explains the subcommands.")
 }
 
 impl Declaration {
@@ -85,9 +90,7 @@ impl Declaration {
     /// The form for the command table. It is never freed, as the table lives as long as the process.
     pub(super) fn entry(&'static self) -> Entry {
         let subcommands = Vec::from_iter(self.subcommands.iter().map(|sub| &sub.spec)).leak();
-        let spec =
-            if subcommands.is_empty() { &self.spec } else { Box::leak(Box::new(Spec { subcommands, ..self.spec })) };
-        let runs = self.subcommands.iter().filter_map(|sub| Some((sub.spec.name, sub.run?)));
-        (spec, Vec::from_iter(runs.chain(self.run.map(|run| ("", run)))).leak())
+        let runs = std::iter::once(self).chain(self.subcommands).map(|command| command.run).collect();
+        (Box::leak(Box::new(Spec { subcommands, ..self.spec })), runs)
     }
 }

@@ -40,12 +40,12 @@ pub(super) static COMMANDS: &[Declaration] = &[
         .categories(&["keyspace"]),
 ];
 
-/// Whether the freeing thread frees the removed data.
-fn lazily(cx: &Cx<'_, '_>, args: Args<'_>) -> Result<bool, CommandError> {
-    match args.len() {
-        1 => Ok(cx.local.published.lazy_user_flush),
-        2 if args.is(1, "SYNC") => Ok(false),
-        2 if args.is(1, "ASYNC") => Ok(true),
+/// Whether the freeing thread frees the removed data. SYNC or ASYNC may be the last argument, at the index `at`.
+pub(super) fn lazily(cx: &Cx<'_, '_>, args: Args<'_>, at: usize) -> Result<bool, CommandError> {
+    match args.from(at) {
+        [] => Ok(cx.local.published.lazy_user_flush),
+        [_] if args.is(at, "SYNC") => Ok(false),
+        [_] if args.is(at, "ASYNC") => Ok(true),
         _ => Err(CommandError::Syntax),
     }
 }
@@ -75,7 +75,7 @@ fn flush(cx: &mut Cx<'_, '_>, db: Db, lazily: bool) {
 }
 
 fn flushdb(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let lazily = lazily(cx, args)?;
+    let lazily = lazily(cx, args, 1)?;
     flush(cx, cx.session.db, lazily);
     // The command is propagated even if nothing was removed, because replicas may hold keys.
     cx.local.effects.force();
@@ -83,7 +83,7 @@ fn flushdb(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn flushall(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let lazily = lazily(cx, args)?;
+    let lazily = lazily(cx, args, 1)?;
     for number in 0..cx.data.space.databases() {
         flush(cx, Db(number as u16), lazily);
     }

@@ -2,83 +2,55 @@
 
 use std::sync::Arc;
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec, Special};
+use quorate_commands::Arity::{AtLeast, Exactly};
+use quorate_commands::Group::Scripting;
+use quorate_commands::{Args, CommandError, Flags, Outcome, Special};
 use quorate_formats::dump;
 use quorate_formats::rdb::{ReadOptions, WriteOptions};
 use quorate_resp::ReplyWriter;
 use quorate_scripting::Library;
 use quorate_values::{Case, glob_matches};
 
+use crate::admin::command::describe::words;
+use crate::admin::declaration::{Declaration, TO_ALL_SHARDS, command, container, help};
 use crate::admin::reply::{Compound, error};
 use crate::admin::script::{self, Program};
 use crate::data::request::call::Cx;
-use crate::data::request::call::functions::{Entry, ServerRun};
 use crate::data::request::dispatch::bad_subcommand;
 use crate::data::scripts::Kind;
 use crate::data::scripts::functions::{LibrarySet, Reader, Taken, options};
 
-const fn calling(name: &'static str, reads_only: bool, summary: &'static str) -> Spec {
-    Spec { name, since: "7.0.0", summary, ..script::running(reads_only) }
-}
-
-/// FCALL function numkeys [key ...] [arg ...]
-pub static FCALL: Spec = calling("fcall", false, "Calls a function.").with_special(Special::Fcall);
-/// FCALL_RO function numkeys [key ...] [arg ...]
-pub static FCALL_RO: Spec = calling("fcall_ro", true, "Calls a read-only function.").with_special(Special::Fcall);
-
-const fn sub(name: &'static str, arity: Arity, flags: Flags, summary: &'static str) -> Spec {
-    Spec { name, group: Group::Scripting, arity, flags, since: "7.0.0", summary, run: Run::Server, ..Spec::BLANK }
-}
-
 const CHANGE: Flags = Flags::NO_SCRIPT.and(Flags::WRITE).and(Flags::EXCLUSIVE);
 
-static DELETE: Spec = sub("delete", Arity::Exactly(3), CHANGE, "Removes a library.")
-    .with_tips(&["request_policy:all_shards", "response_policy:all_succeeded"]);
-static DUMP: Spec = sub("dump", Arity::Exactly(2), Flags::NO_SCRIPT, "Returns all libraries as a payload for RESTORE.");
-static FLUSH: Spec = sub("flush", Arity::AtLeast(2), CHANGE, "Removes all libraries.")
-    .with_tips(&["request_policy:all_shards", "response_policy:all_succeeded"]);
-static HELP: Spec = sub("help", Arity::Exactly(2), Flags::LOADING.and(Flags::STALE), "Explains the subcommands.");
-static KILL: Spec = sub(
-    "kill",
-    Arity::Exactly(2),
-    Flags::NO_SCRIPT.and(Flags::ALLOW_BUSY),
-    "Kills running functions that have not written data.",
-)
-.with_tips(&["request_policy:all_shards", "response_policy:one_succeeded"]);
-static LIST: Spec = sub("list", Arity::AtLeast(2), Flags::NO_SCRIPT, "Lists the libraries.")
-    .with_tips(&["nondeterministic_output_order"]);
-static LOAD: Spec = sub("load", Arity::AtLeast(3), CHANGE.and(Flags::DENY_OOM), "Adds a library.")
-    .with_tips(&["request_policy:all_shards", "response_policy:all_succeeded"]);
-static RESTORE: Spec =
-    sub("restore", Arity::AtLeast(3), CHANGE.and(Flags::DENY_OOM), "Adds the libraries in a payload of DUMP.")
-        .with_tips(&["request_policy:all_shards", "response_policy:all_succeeded"]);
-static STATS: Spec =
-    sub("stats", Arity::Exactly(2), Flags::NO_SCRIPT.and(Flags::ALLOW_BUSY), "Returns the busy function, if any.")
-        .with_tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]);
+pub(super) static COMMANDS: &[Declaration] = &[
+    // FCALL function numkeys [key ...] [arg ...]
+    script::running("fcall", false, Special::Fcall, fcall).about("7.0.0", "Calls a function."),
+    // FCALL_RO function numkeys [key ...] [arg ...]
+    script::running("fcall_ro", true, Special::Fcall, fcall).about("7.0.0", "Calls a read-only function."),
+    container(Scripting, "function", SUBCOMMANDS).about("7.0.0", "A container for commands on functions."),
+];
 
-pub static FUNCTION: Spec = Spec {
-    name: "function",
-    group: Group::Scripting,
-    arity: Arity::AtLeast(2),
-    subcommands: &[&DELETE, &DUMP, &FLUSH, &HELP, &KILL, &LIST, &LOAD, &RESTORE, &STATS],
-    since: "7.0.0",
-    complexity: "Depends on subcommand.",
-    summary: "A container for commands on functions.",
-    ..Spec::BLANK
-};
-
-pub(super) static RUNS: [Entry; 3] = [(&FCALL, &[("", fcall)]), (&FCALL_RO, &[("", fcall)]), (&FUNCTION, &SUBCOMMANDS)];
-
-static SUBCOMMANDS: [(&str, ServerRun); 9] = [
-    ("delete", delete),
-    ("dump", dump_all),
-    ("flush", flush),
-    ("help", help),
-    ("kill", kill),
-    ("list", list),
-    ("load", load),
-    ("restore", restore),
-    ("stats", stats),
+static SUBCOMMANDS: &[Declaration] = &[
+    command(Scripting, "delete", Exactly(3), CHANGE, delete).about("7.0.0", "Removes a library.").tips(TO_ALL_SHARDS),
+    command(Scripting, "dump", Exactly(2), Flags::NO_SCRIPT, dump_all)
+        .about("7.0.0", "Returns all libraries as a payload for RESTORE."),
+    command(Scripting, "flush", AtLeast(2), CHANGE, flush).about("7.0.0", "Removes all libraries.").tips(TO_ALL_SHARDS),
+    help(Scripting, "7.0.0", |cx, _| cx.help(HELP)),
+    command(Scripting, "kill", Exactly(2), Flags::NO_SCRIPT.and(Flags::ALLOW_BUSY), kill)
+        .about("7.0.0", "Kills running functions that have not written data.")
+        .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
+    command(Scripting, "list", AtLeast(2), Flags::NO_SCRIPT, list)
+        .about("7.0.0", "Lists the libraries.")
+        .tips(&["nondeterministic_output_order"]),
+    command(Scripting, "load", AtLeast(3), CHANGE.and(Flags::DENY_OOM), load)
+        .about("7.0.0", "Adds a library.")
+        .tips(TO_ALL_SHARDS),
+    command(Scripting, "restore", AtLeast(3), CHANGE.and(Flags::DENY_OOM), restore)
+        .about("7.0.0", "Adds the libraries in a payload of DUMP.")
+        .tips(TO_ALL_SHARDS),
+    command(Scripting, "stats", Exactly(2), Flags::NO_SCRIPT.and(Flags::ALLOW_BUSY), stats)
+        .about("7.0.0", "Returns the busy function, if any.")
+        .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
 ];
 
 fn fcall(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -109,8 +81,7 @@ fn load(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut library_set = LibrarySet::clone(&cx.data.libraries.library_set());
     library_set.add(library, replaces).map_err(error)?;
     change(cx, library_set);
-    cx.reply().bulk(&name);
-    Ok(())
+    cx.bulk(&name)
 }
 
 fn delete(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -138,8 +109,7 @@ fn dump_all(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let mut payload = Vec::new();
     let codes = library_set.libraries().map(|library| &*library.source);
     dump::encode_functions(&mut payload, codes, &WriteOptions::default());
-    cx.reply().bulk(&payload);
-    Ok(())
+    cx.bulk(&payload)
 }
 
 /// The type byte of a function library in a payload.
@@ -215,15 +185,8 @@ fn describe(reply: &mut ReplyWriter<'_>, library: &Library, with_code: bool) {
     for function in &library.functions {
         reply.map(3);
         reply.field("name").bulk(&function.name);
-        reply.bulk(b"description");
-        match &function.description {
-            Some(text) => reply.bulk(text),
-            None => reply.null(),
-        }
-        reply.field("flags").set(function.flags.names().count());
-        for name in function.flags.names() {
-            reply.simple(name);
-        }
+        reply.field("description").bulk_or_null(function.description.as_deref());
+        words(reply.field("flags"), &Vec::from_iter(function.flags.names()));
     }
     if with_code {
         reply.field("library_code").bulk(&library.source);
@@ -253,27 +216,26 @@ fn stats(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 }
 
 fn kill(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    script::end_those(cx, Kind::Function)
+    script::end(cx.data, Kind::Function)?;
+    cx.ok()
 }
 
-fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.help(&[
-        "DELETE <library>",
-        "    Remove a library.",
-        "DUMP",
-        "    Return all libraries as a payload for RESTORE.",
-        "FLUSH [ASYNC|SYNC]",
-        "    Remove all libraries.",
-        "KILL",
-        "    Kill running functions that have not written data.",
-        "LIST [LIBRARYNAME <pattern>] [WITHCODE]",
-        "    List the libraries with their functions. WITHCODE adds the source code.",
-        "LOAD [REPLACE] <source>",
-        "    Add a library. With REPLACE, it replaces one of the same name.",
-        "RESTORE <payload> [FLUSH|APPEND|REPLACE]",
-        "    Add the libraries in a payload of DUMP. FLUSH removes all existing libraries first. REPLACE replaces",
-        "    those of the same name. APPEND (default) fails if a library exists.",
-        "STATS",
-        "    Return the busy function, if any, and the numbers of libraries and functions.",
-    ])
-}
+static HELP: &[&str] = &[
+    "DELETE <library>",
+    "    Remove a library.",
+    "DUMP",
+    "    Return all libraries as a payload for RESTORE.",
+    "FLUSH [ASYNC|SYNC]",
+    "    Remove all libraries.",
+    "KILL",
+    "    Kill running functions that have not written data.",
+    "LIST [LIBRARYNAME <pattern>] [WITHCODE]",
+    "    List the libraries with their functions. WITHCODE adds the source code.",
+    "LOAD [REPLACE] <source>",
+    "    Add a library. With REPLACE, it replaces one of the same name.",
+    "RESTORE <payload> [FLUSH|APPEND|REPLACE]",
+    "    Add the libraries in a payload of DUMP. FLUSH removes all existing libraries first. REPLACE replaces",
+    "    those of the same name. APPEND (default) fails if a library exists.",
+    "STATS",
+    "    Return the busy function, if any, and the numbers of libraries and functions.",
+];

@@ -25,7 +25,7 @@ static SUBCOMMANDS: &[Declaration] = &[
         .special(Special::GatewayAdopt),
     command(Server, "hello", Exactly(3), LOGIN, hello)
         .about("7.2.0", "Returns a challenge for the login of another node."),
-    command(Server, "help", Exactly(2), ANYTIME, help).about("7.2.0", "Explains the subcommands."),
+    command(Server, "help", Exactly(2), ANYTIME, |cx, _| cx.help(HELP)).about("7.2.0", "Explains the subcommands."),
     command(Server, "open", Exactly(5), LOGIN, open)
         .about("7.2.0", "Logs another node in, which then acts for any user."),
     command(Server, "settings", Exactly(3), OF_NODES, settings)
@@ -81,16 +81,14 @@ fn open(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.help(&[
-        "HELLO <version>",
-        "    Return a challenge for OPEN.",
-        "OPEN (LINK|COMMANDS) <challenge> <proof>",
-        "    Log a node in. <proof> shows that it knows cluster-secret; without a secret, it must have sent AUTH.",
-        "    After LINK, the connection carries the requests of that node's plain port.",
-        "SETTINGS <digest>",
-        "    Return the directives and users that were changed on the plain port, unless they have this digest.",
-        "ADOPT <setting> [<setting> ...]",
-        "    Apply those of another node's settings that are newer than ours.",
-    ])
-}
+static HELP: &[&str] = &[
+    "HELLO <version>",
+    "    Return a challenge for OPEN.",
+    "OPEN (LINK|COMMANDS) <challenge> <proof>",
+    "    Log a node in. <proof> shows that it knows cluster-secret; without a secret, it must have sent AUTH.",
+    "    After LINK, the connection carries the requests of that node's plain port.",
+    "SETTINGS <digest>",
+    "    Return the directives and users that were changed on the plain port, unless they have this digest.",
+    "ADOPT <setting> [<setting> ...]",
+    "    Apply those of another node's settings that are newer than ours.",
+];

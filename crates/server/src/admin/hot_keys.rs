@@ -11,7 +11,7 @@ use quorate_commands::Group::Server;
 use quorate_commands::{Args, CommandError, Flags, Outcome};
 use quorate_resp::ReplyWriter;
 
-use crate::admin::declaration::{ANY_STATE, Declaration, command, container};
+use crate::admin::declaration::{Declaration, command, container, help};
 use crate::admin::reply::{Compound, error};
 use crate::data::request::call::Cx;
 use crate::data::stats::hot_keys::{HotKeys, Plan, Ranking, Total};
@@ -27,7 +27,7 @@ static SUBCOMMANDS: &[Declaration] = &[
     command(Server, "get", Exactly(2), READING, get)
         .about("8.6.0", "Returns the keys with the most load.")
         .tips(&["nondeterministic_output"]),
-    command(Server, "help", Exactly(2), ANY_STATE, help).about("8.6.0", "Explains the subcommands."),
+    help(Server, "8.6.0", |cx, _| cx.help(HELP)),
     command(Server, "reset", Exactly(2), CHANGING, reset).about("8.6.0", "Forgets the result of the last measurement."),
     command(Server, "start", AtLeast(2), CHANGING, start).about("8.6.0", "Starts to measure the load of keys."),
     command(Server, "stop", Exactly(2), CHANGING, stop).about("8.6.0", "Ends the measurement, and keeps its result."),
@@ -160,12 +160,11 @@ fn get(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     reply.map(3 + figures.len() + usize::from(plan.by_cpu) + usize::from(plan.by_net));
     reply.field("tracking-active").int(session.is_active().into());
     reply.field("sample-ratio").int(plan.ratio as i64);
-    reply.bulk(b"selected-slots");
     let is_served = |slot: &u16| published.cluster.as_ref().is_none_or(|routing| routing.map.is_held_here(*slot));
     let is_selected =
         |slot: &u16| if plan.slots.is_empty() { is_served(slot) } else { plan.slots.binary_search(slot).is_ok() };
     let selected: quorate_cluster::Slots = (0..quorate_cluster::SLOTS).filter(is_selected).collect();
-    reply.array(selected.ranges().len());
+    reply.field("selected-slots").array(selected.ranges().len());
     for (first, last) in selected.ranges() {
         let ends = &[first, last][..1 + usize::from(first != last)];
         reply.array(ends.len());
@@ -193,16 +192,14 @@ fn ranking(reply: &mut ReplyWriter<'_>, name: &str, ranking: &Ranking, count: us
     }
 }
 
-fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.help(&[
-            "START METRICS <count> [CPU] [NET] [COUNT <keys>] [DURATION <seconds>] [SAMPLE <ratio>] [SLOTS <count> <slot> ...]",
-            "    Measure the CPU time or the traffic of each key. GET reports the <keys> heaviest ones (default: 10).",
-            "    With SAMPLE, one in <ratio> commands counts. SLOTS selects slots of this cluster node.",
-            "STOP",
-            "    End the measurement, and keep its result.",
-            "GET",
-            "    Return the result of the current or the last measurement.",
-            "RESET",
-            "    Forget the result.",
-])
-}
+static HELP: &[&str] = &[
+    "START METRICS <count> [CPU] [NET] [COUNT <keys>] [DURATION <seconds>] [SAMPLE <ratio>] [SLOTS <count> <slot> ...]",
+    "    Measure the CPU time or the traffic of each key. GET reports the <keys> heaviest ones (default: 10).",
+    "    With SAMPLE, one in <ratio> commands counts. SLOTS selects slots of this cluster node.",
+    "STOP",
+    "    End the measurement, and keep its result.",
+    "GET",
+    "    Return the result of the current or the last measurement.",
+    "RESET",
+    "    Forget the result.",
+];

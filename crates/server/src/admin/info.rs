@@ -134,7 +134,7 @@ fn write(lines: &mut Lines, subject: &Subject<'_>, asked: &[&[u8]]) {
     }
 }
 
-fn is_asked_for(name: &str, by_default: bool, asked: &[&[u8]]) -> bool {
+pub(crate) fn is_asked_for(name: &str, by_default: bool, asked: &[&[u8]]) -> bool {
     if asked.is_empty() {
         return by_default;
     }

@@ -10,7 +10,7 @@ use quorate_commands::{Args, Arity, CommandError, Flags, Origin, Outcome};
 use quorate_journal::{Record, Registration};
 use quorate_stdx::codec::Wire as _;
 
-use crate::admin::declaration::{ANY_STATE, Declaration, command, container};
+use crate::admin::declaration::{ANY_STATE, Declaration, command, container, help};
 use crate::data::clients::client::Kind;
 use crate::data::journal::Report;
 use crate::data::request::call::Cx;
@@ -38,7 +38,7 @@ static SUBCOMMANDS: &[Declaration] = &[
     writing("fence", Exactly(4), apply::fence).about("7.2.0", "Stops the writes of a site whose standby was promoted."),
     command(Server, "forget", Exactly(3), LOGS, register).about("7.2.0", "Makes this shard forget a backup or a link."),
     writing("functions", Exactly(3), apply::functions).about("7.2.0", "Replaces the function libraries of a standby."),
-    command(Server, "help", Exactly(2), ANY_STATE, help).about("7.2.0", "Explains the subcommands."),
+    help(Server, "7.2.0", |cx, _| cx.help(HELP)),
     command(Server, "poll", Exactly(2), LOOKS, poll)
         .about("7.2.0", "Returns the offset and the slots of this primary."),
     command(Server, "positions", Exactly(2), LOOKS, positions)
@@ -134,13 +134,11 @@ fn report(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     cx.ok()
 }
 
-fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.help(&[
-        "RELEASE",
-        "    Let clients write to this primary of a standby or of an unfinished restore, with the data that it has.",
-        "FORGET <name>",
-        "    Stop expecting the backup or link that INFO REPLICATION shows under this name.",
-        "APPLY, FENCE, FUNCTIONS, POLL, POSITIONS, REGISTER, REPORT",
-        "    Used by quorate backup and quorate link.",
-    ])
-}
+static HELP: &[&str] = &[
+    "RELEASE",
+    "    Let clients write to this primary of a standby or of an unfinished restore, with the data that it has.",
+    "FORGET <name>",
+    "    Stop expecting the backup or link that INFO REPLICATION shows under this name.",
+    "APPLY, FENCE, FUNCTIONS, POLL, POSITIONS, REGISTER, REPORT",
+    "    Used by quorate backup and quorate link.",
+];

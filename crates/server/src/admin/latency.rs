@@ -9,7 +9,7 @@ use quorate_commands::Group::Server;
 use quorate_commands::{Args, Flags, Outcome};
 
 use crate::admin::command::{every, family, find};
-use crate::admin::declaration::{ANY_STATE, Declaration, OPERATOR, command, container};
+use crate::admin::declaration::{Declaration, OPERATOR, command, container, help};
 use crate::admin::reply::{Compound, error};
 use crate::data::request::call::Cx;
 use crate::data::stats::histogram::Sum;
@@ -26,7 +26,7 @@ pub(super) static COMMANDS: &[Declaration] =
 static SUBCOMMANDS: &[Declaration] = &[
     command(Server, "doctor", Exactly(2), OPERATOR, doctor).about("2.8.13", "Reports latency problems.").tips(REPORTS),
     command(Server, "graph", Exactly(3), OPERATOR, graph).about("2.8.13", "Draws an event's samples.").tips(REPORTS),
-    command(Server, "help", Exactly(2), ANY_STATE, help).about("2.8.13", "Explains the subcommands."),
+    help(Server, "2.8.13", |cx, _| cx.help(HELP)),
     command(Server, "histogram", AtLeast(2), OPERATOR, histogram)
         .about("7.0.0", "Returns the durations of commands.")
         .tips(REPORTS),
@@ -177,12 +177,10 @@ fn histogram(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut reply = cx.reply();
     reply.map(found.len());
     for (command, sum) in found {
-        reply.bulk(command.full_name.as_bytes());
-        reply.map(2);
+        reply.field(&command.full_name).map(2);
         reply.field("calls").int(sum.total() as i64);
-        reply.bulk(b"histogram_usec");
         let steps = sum.cumulative();
-        reply.map(steps.len());
+        reply.field("histogram_usec").map(steps.len());
         for (micros, count) in steps {
             reply.int(micros as i64);
             reply.int(count as i64);
@@ -191,22 +189,20 @@ fn histogram(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.help(&[
-        "DOCTOR",
-        "    Report latency problems, and suggest remedies.",
-        "GRAPH <event>",
-        "    Draw the samples of an event.",
-        "HISTORY <event>",
-        "    List the samples of an event: Unix time in seconds, and duration in milliseconds.",
-        "LATEST",
-        "    List the latest and the longest duration of each event.",
-        "RESET [<event> ...]",
-        "    Remove the samples of these events (default: all).",
-        "HISTOGRAM [<command> ...]",
-        "    Count the calls of each command that took at most 1, 2, 4 ... microseconds.",
-    ])
-}
+static HELP: &[&str] = &[
+    "DOCTOR",
+    "    Report latency problems, and suggest remedies.",
+    "GRAPH <event>",
+    "    Draw the samples of an event.",
+    "HISTORY <event>",
+    "    List the samples of an event: Unix time in seconds, and duration in milliseconds.",
+    "LATEST",
+    "    List the latest and the longest duration of each event.",
+    "RESET [<event> ...]",
+    "    Remove the samples of these events (default: all).",
+    "HISTOGRAM [<command> ...]",
+    "    Count the calls of each command that took at most 1, 2, 4 ... microseconds.",
+];
 
 #[cfg(test)]
 mod tests {

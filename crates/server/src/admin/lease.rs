@@ -28,7 +28,8 @@ pub(super) static COMMANDS: &[Declaration] = &[
 static SUBCOMMANDS: &[Declaration] = &[
     command(Group::Server, "confirm", Exactly(7), ANYTIME, confirm)
         .about("7.2.0", "Confirms this server as primary for a short time."),
-    command(Group::Server, "help", Exactly(2), ANYTIME, help).about("7.2.0", "Explains the subcommands."),
+    command(Group::Server, "help", Exactly(2), ANYTIME, |cx, _| cx.help(HELP))
+        .about("7.2.0", "Explains the subcommands."),
 ];
 
 /// Processes LEASE CONFIRM. Returns the ID of the sender, and the stamp that it must send the next time.
@@ -54,11 +55,9 @@ fn confirm(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     cx.int(stamp.0 as i64)
 }
 
-fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.help(&[
-        "CONFIRM <monitor-id> <monitors> <term-ms> <timeout-ms> <stamp>",
-        "    Confirm this server as primary until <term-ms> after <stamp>.",
-        "    <stamp> is the reply to the sender's last CONFIRM, or 0. <monitors> is the number of Sentinels.",
-        "    The sender closes a silent connection only after <timeout-ms>.",
-    ])
-}
+static HELP: &[&str] = &[
+    "CONFIRM <monitor-id> <monitors> <term-ms> <timeout-ms> <stamp>",
+    "    Confirm this server as primary until <term-ms> after <stamp>.",
+    "    <stamp> is the reply to the sender's last CONFIRM, or 0. <monitors> is the number of Sentinels.",
+    "    The sender closes a silent connection only after <timeout-ms>.",
+];

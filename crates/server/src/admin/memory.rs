@@ -7,7 +7,7 @@ use quorate_commands::Group::Server;
 use quorate_commands::{Access, Args, CommandError, Flags, Keys, Origin, Outcome};
 use quorate_keyspace::{Slot, SlotSet};
 
-use crate::admin::declaration::{ANY_STATE, Declaration, TO_ALL_SHARDS, command, container};
+use crate::admin::declaration::{Declaration, TO_ALL_SHARDS, command, container, help};
 use crate::data::memory::Survey;
 use crate::data::request::call::{After, Cx};
 use crate::data::txn::intents;
@@ -23,7 +23,7 @@ static SUBCOMMANDS: &[Declaration] = &[
     command(Server, "doctor", Exactly(2), Flags::NONE, doctor)
         .about("4.0.0", "Reports problems with memory usage.")
         .tips(REPORTS),
-    command(Server, "help", Exactly(2), ANY_STATE, help).about("4.0.0", "Explains the subcommands."),
+    help(Server, "4.0.0", |cx, _| cx.help(HELP)),
     command(Server, "malloc-stats", Exactly(2), Flags::NONE, malloc_stats)
         .about("4.0.0", "Returns the statistics of the memory allocator.")
         .tips(REPORTS),
@@ -44,8 +44,8 @@ const SAMPLES: usize = 64;
 
 fn usage(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.at(2);
-    let (mut at, mut samples) = (3, SAMPLES);
-    while at < args.len() {
+    let mut samples = SAMPLES;
+    for at in (3..args.len()).step_by(2) {
         if !args.is(at, "SAMPLES") || at + 1 == args.len() {
             return Err(CommandError::Syntax);
         }
@@ -53,7 +53,6 @@ fn usage(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             0 => usize::MAX,
             asked => SAMPLES.max(asked as usize),
         };
-        at += 2;
     }
     let db = cx.session.db;
     let view = cx.access.view(SlotSet::One(Slot::of(key)), cx.scope);
@@ -117,14 +116,10 @@ fn report(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let scripts = data.scripts.cache.bytes() + data.scripts.vm_bytes();
     let functions = data.libraries.library_set().bytes() + data.scripts.function_vm_bytes();
     let backlog = data.replog.heap_bytes() as u64;
-    let databases: Vec<(usize, u64, u64)> = data
-        .space
-        .databases_in_use(false)
-        .map(|db| (db.index(), data.space.len(db) as u64, data.space.volatile(db) as u64))
-        .filter(|(_, keys, _)| *keys > 0)
-        .collect();
-    let keys: u64 = databases.iter().map(|(_, keys, _)| keys).sum();
-    let tables: u64 = databases.iter().map(|(_, keys, _)| keys * 12).sum();
+    let in_use = data.space.databases_in_use(false).map(|db| (db.index(), data.space.len(db) as u64));
+    let databases = Vec::from_iter(in_use.filter(|(_, keys)| *keys > 0));
+    let keys: u64 = databases.iter().map(|(_, keys)| keys).sum();
+    let tables = keys * 12;
     let startup = data.memory.at_start.load(Ordering::Relaxed);
     let overhead = startup + backlog + clients + scripts + functions + tables;
     let dataset = memory.allocated.saturating_sub(overhead);
@@ -165,7 +160,7 @@ fn report(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     for (name, figure) in &figures {
         figure.write(&mut reply, name);
     }
-    for (number, keys, _) in &databases {
+    for (number, keys) in &databases {
         reply.bulk(format!("db.{number}").as_bytes());
         reply.map(3);
         // An expiry is stored in its entry, and each slot is its own table.
@@ -182,45 +177,34 @@ fn report(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 fn doctor(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let memory = Allocator::sample();
     let peak = cx.data.memory.peak();
-    let mut text = String::new();
     if memory.allocated < 5 << 20 {
-        text.push_str("The server uses less than 5 MiB, which is too little for a diagnosis.\n");
-    } else {
-        if ratio(peak, memory.allocated) > 1.5 {
-            text.push_str(
-                "- The peak was more than 1.5 times the current usage: the process may still hold freed memory.\n",
-            );
-        }
-        if ratio(memory.active, memory.allocated) > 1.4 && memory.active - memory.allocated > 10 << 20 {
-            text.push_str("- Memory is fragmented: run CONFIG SET activedefrag yes, or restart the server.\n");
-        }
-        if ratio(memory.resident, memory.active) > 1.1 && memory.resident - memory.active > 10 << 20 {
-            text.push_str("- The allocator holds many unused pages: run MEMORY PURGE to return them.\n");
-        }
-        let scripts = cx.data.scripts.cache.count();
-        if scripts > 1000 {
-            text.push_str(
-                "- More than 1,000 scripts are cached: pass variable values as arguments, not in the script.\n",
-            );
-        }
-        if text.is_empty() {
-            text.push_str("No memory problems found.\n");
-        }
+        return cx.text("The server uses less than 5 MiB, which is too little for a diagnosis.\n");
     }
-    cx.text(text)
+    let mut text = String::new();
+    if ratio(peak, memory.allocated) > 1.5 {
+        text += "- The peak was more than 1.5 times the current usage: the process may still hold freed memory.\n";
+    }
+    if ratio(memory.active, memory.allocated) > 1.4 && memory.active - memory.allocated > 10 << 20 {
+        text += "- Memory is fragmented: run CONFIG SET activedefrag yes, or restart the server.\n";
+    }
+    if ratio(memory.resident, memory.active) > 1.1 && memory.resident - memory.active > 10 << 20 {
+        text += "- The allocator holds many unused pages: run MEMORY PURGE to return them.\n";
+    }
+    if cx.data.scripts.cache.count() > 1000 {
+        text += "- More than 1,000 scripts are cached: pass variable values as arguments, not in the script.\n";
+    }
+    cx.text(if text.is_empty() { "No memory problems found.\n" } else { &text })
 }
 
-fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.help(&[
-        "DOCTOR",
-        "    Report memory problems, and suggest remedies.",
-        "MALLOC-STATS",
-        "    Return the allocator's statistics.",
-        "PURGE",
-        "    Return unused memory to the operating system.",
-        "STATS",
-        "    Return the memory usage by purpose, in bytes.",
-        "USAGE <key> [SAMPLES <count>]",
-        "    Return the memory usage of a key and its value, in bytes.",
-    ])
-}
+static HELP: &[&str] = &[
+    "DOCTOR",
+    "    Report memory problems, and suggest remedies.",
+    "MALLOC-STATS",
+    "    Return the allocator's statistics.",
+    "PURGE",
+    "    Return unused memory to the operating system.",
+    "STATS",
+    "    Return the memory usage by purpose, in bytes.",
+    "USAGE <key> [SAMPLES <count>]",
+    "    Return the memory usage of a key and its value, in bytes.",
+];

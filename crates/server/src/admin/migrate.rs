@@ -76,7 +76,7 @@ struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    fn parse(args: Args<'a>) -> Result<Request<'a>, CommandError> {
+    fn parse(args: Args<'a>, is_clustered: bool) -> Result<Request<'a>, CommandError> {
         const NOT_EMPTY: CommandError =
             CommandError::text("ERR When using MIGRATE KEYS option, the key argument must be set to the empty string");
         let (mut keeps, mut replaces) = (false, false);
@@ -105,25 +105,14 @@ impl<'a> Request<'a> {
         let timeout = args.int(5)?;
         let timeout = u64::try_from(timeout).ok().filter(|millis| *millis > 0).unwrap_or(1000);
         let timeout = Duration::from_millis(timeout);
-        Ok(Request {
-            host: args.at(1),
-            port: args.at(2),
-            db: args.int(4)?,
-            timeout,
-            keeps,
-            replaces,
-            restore: b"RESTORE",
-            credentials,
-            keys,
-        })
+        let restore: &[u8] = if is_clustered { b"RESTORE-ASKING" } else { b"RESTORE" };
+        let (host, port, db) = (args.at(1), args.at(2), args.int(4)?);
+        Ok(Request { host, port, db, timeout, keeps, replaces, restore, credentials, keys })
     }
 }
 
 fn migrate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let mut request = Request::parse(args)?;
-    if cx.data.is_clustered {
-        request.restore = b"RESTORE-ASKING";
-    }
+    let request = Request::parse(args, cx.data.is_clustered)?;
     let (db, deadline) = (cx.session.db, cx.session.durability.export_deadline.take());
     let (data, local) = (cx.data, &mut *cx.local);
     let slots = || SlotSet::of_keys(request.keys.iter().copied());
@@ -168,11 +157,10 @@ fn migrate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         call::gather_notices(&mut view, local);
     }
     drop(view);
-    let was_refused = delivery.refusal.is_some();
     if let Some(broken) = delivery.broken {
         return Err(broken.into_error());
     }
-    link.give_back(&data.migrations, was_refused);
+    link.give_back(&data.migrations, delivery.refusal.is_some());
     match delivery.refusal {
         Some(text) => {
             Err(CommandError::Bytes([b"ERR Target instance replied with error: ".as_slice(), &text].concat()))
@@ -228,11 +216,8 @@ fn pack<'a>(view: &mut KeyView<'_>, now: UnixMs, db: Db, keys: &[&'a [u8]], vers
     let mut parcels = Vec::with_capacity(keys.len());
     for &key in keys {
         let Some(entry) = view.read(db, key) else { continue };
-        let ttl = match entry.expiry() {
-            None => 0,
-            // The key may have expired while this command waited. It is then sent with the shortest time to live.
-            Some(at) => (at.0 - now.0).max(1),
-        };
+        // The key may have expired while this command waited. It is then sent with the shortest time to live.
+        let ttl = entry.expiry().map_or(0, |at| (at.0 - now.0).max(1));
         let mut payload = Vec::new();
         dump::encode(&mut payload, entry.value(), &options);
         parcels.push(Parcel { key, ttl, payload });
@@ -265,13 +250,13 @@ mod tests {
     }
 
     fn refusal(line: &str) -> String {
-        Request::parse(Args::new(&words(line))).err().map(|error| error.to_string()).unwrap_or_default()
+        Request::parse(Args::new(&words(line)), false).err().map(|error| error.to_string()).unwrap_or_default()
     }
 
     #[test]
     fn a_request_is_understood_or_refused() {
         let line = words("MIGRATE host 6379 '' 2 0 copy REPLACE AUTH2 KEYS secret keys a b");
-        let request = Request::parse(Args::new(&line)).unwrap();
+        let request = Request::parse(Args::new(&line), false).unwrap();
         assert_eq!((request.db, request.timeout), (2, Duration::from_secs(1)));
         assert!(request.keeps && request.replaces);
         assert_eq!(request.credentials, [b"KEYS".as_slice(), b"secret"]);

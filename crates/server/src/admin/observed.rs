@@ -11,10 +11,10 @@ use quorate_sentinel::hello::{self, CHANNEL};
 use crate::admin::{connection, info, lease, replication, script};
 use crate::control::observers::{Asked, refuse};
 use crate::control::server::Server;
-use crate::data::published::{Loading, Role};
+use crate::data::published::Loading;
 use crate::data::replication::disk_watch::DiskState;
 use crate::data::request::dispatch::resolve;
-use crate::data::request::gates::refuse_write;
+use crate::data::request::gates::{PRIMARY_DOWN, refuse_write};
 use crate::data::request::guard;
 use crate::data::scripts::Kind;
 use crate::data::stats::Verdict;
@@ -48,7 +48,11 @@ fn run(asked: &Asked<'_>, command: &Command, args: Args<'_>, out: &mut Vec<u8>) 
     let server = asked.server;
     let mut reply = ReplyWriter::new(out, asked.protocol);
     match command.full_name.as_str() {
-        "ping" => return ping(asked, args, &mut reply),
+        // PING asks whether this server is healthy.
+        "ping" if args.len() == 1 => match ailment(server, command) {
+            Some(error) => return Some(Err(error)),
+            None => connection::pong(&mut reply, asked.is_subscriber && asked.protocol == Protocol::Resp2, None),
+        },
         "info" => reply.verbatim(b"txt", info::text(server, args.from(1)).as_bytes()),
         "role" => replication::write_role(&mut reply, &server.control.view(server)),
         "publish" if args.at(1) == CHANNEL.as_bytes() => {
@@ -81,36 +85,19 @@ pub fn hear(server: &Server, text: &[u8]) {
     }
 }
 
-/// Answers PING, which asks whether this server is healthy.
-fn ping(asked: &Asked<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Option<Result<(), CommandError>> {
-    if args.len() > 1 {
-        return None;
-    }
-    if let Some(error) = ailment(asked.server, args) {
-        return Some(Err(error));
-    }
-    connection::pong(reply, asked.is_subscriber && asked.protocol == Protocol::Resp2, None);
-    Some(Ok(()))
-}
-
 /// The error that PING returns; None if this server is healthy.
-fn ailment(server: &Server, args: Args<'_>) -> Option<CommandError> {
+fn ailment(server: &Server, ping: &Command) -> Option<CommandError> {
     let published = server.published();
     if published.loading == Loading::Blocking {
         return Some(CommandError::text("LOADING Redis is loading the dataset in memory"));
     }
-    if let Role::Replica(replica) = &published.role
-        && !replica.link_up
-        && !replica.serves_stale
-    {
-        return Some(CommandError::text(
-            "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.",
-        ));
+    if published.refuses_stale() {
+        return Some(PRIMARY_DOWN);
     }
     if let Some(error) = server.commit_point.complaint(server) {
         return Some(error);
     }
-    if let Some(error) = resolve(args).ok().and_then(|command| refuse_write(server, &published, command, false)) {
+    if let Some(error) = refuse_write(server, &published, ping, false) {
         return Some(error);
     }
     let now = server.mono();

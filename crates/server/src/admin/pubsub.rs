@@ -2,42 +2,40 @@
 
 use quorate_commands::Arity::{AtLeast, Exactly};
 use quorate_commands::Group::PubSub;
-use quorate_commands::{Args, CommandError, Flags, Origin, Outcome, Split};
+use quorate_commands::{Args, Arity, CommandError, Flags, Origin, Outcome, Split};
 use quorate_resp::ReplyWriter;
 use quorate_sentinel::hello::CHANNEL;
 use quorate_values::{Case, glob_matches};
 
 use crate::admin::declaration::{ANY_STATE, Declaration, command, container};
 use crate::admin::observed;
-use crate::data::clients::client::Session;
+use crate::admin::reply::Compound;
 use crate::data::clients::subscriptions::Kind;
 use crate::data::push::pubsub::{Listener, leave};
 use crate::data::request::call::Cx;
+use crate::data::request::call::functions::ServerRun;
 use crate::data::request::dispatch::bad_subcommand;
 
-const SUBSCRIBING: Flags = Flags::PUBSUB.and(Flags::NO_SCRIPT).and(ANY_STATE);
 const PUBLISHING: Flags = ASKING.and(Flags::FAST).and(Flags::MAY_REPLICATE);
 const ASKING: Flags = Flags::PUBSUB.and(ANY_STATE);
 
+const fn subscribing(name: &'static str, arity: Arity, run: ServerRun) -> Declaration {
+    command(PubSub, name, arity, ASKING.and(Flags::NO_SCRIPT), run).complexity("O(N) in the number of names.")
+}
+
 pub(super) static COMMANDS: &[Declaration] = &[
-    command(PubSub, "subscribe", AtLeast(2), SUBSCRIBING, |cx, args| subscribe(cx, args, Kind::Channel))
-        .about("2.0.0", "Subscribes to channels.")
-        .complexity("O(N) in the number of names."),
-    command(PubSub, "psubscribe", AtLeast(2), SUBSCRIBING, |cx, args| subscribe(cx, args, Kind::Pattern))
-        .about("2.0.0", "Subscribes to patterns of channels.")
-        .complexity("O(N) in the number of names."),
-    command(PubSub, "ssubscribe", AtLeast(2), SUBSCRIBING, |cx, args| subscribe(cx, args, Kind::Shard))
-        .about("7.0.0", "Subscribes to shard channels.")
-        .complexity("O(N) in the number of names."),
-    command(PubSub, "unsubscribe", AtLeast(1), SUBSCRIBING, |cx, args| unsubscribe(cx, args, Kind::Channel))
-        .about("2.0.0", "Unsubscribes from channels.")
-        .complexity("O(N) in the number of names."),
-    command(PubSub, "punsubscribe", AtLeast(1), SUBSCRIBING, |cx, args| unsubscribe(cx, args, Kind::Pattern))
-        .about("2.0.0", "Unsubscribes from patterns of channels.")
-        .complexity("O(N) in the number of names."),
-    command(PubSub, "sunsubscribe", AtLeast(1), SUBSCRIBING, |cx, args| unsubscribe(cx, args, Kind::Shard))
-        .about("7.0.0", "Unsubscribes from shard channels.")
-        .complexity("O(N) in the number of names."),
+    subscribing("subscribe", AtLeast(2), |cx, args| subscribe(cx, args, Kind::Channel))
+        .about("2.0.0", "Subscribes to channels."),
+    subscribing("psubscribe", AtLeast(2), |cx, args| subscribe(cx, args, Kind::Pattern))
+        .about("2.0.0", "Subscribes to patterns of channels."),
+    subscribing("ssubscribe", AtLeast(2), |cx, args| subscribe(cx, args, Kind::Shard))
+        .about("7.0.0", "Subscribes to shard channels."),
+    subscribing("unsubscribe", AtLeast(1), |cx, args| unsubscribe(cx, args, Kind::Channel))
+        .about("2.0.0", "Unsubscribes from channels."),
+    subscribing("punsubscribe", AtLeast(1), |cx, args| unsubscribe(cx, args, Kind::Pattern))
+        .about("2.0.0", "Unsubscribes from patterns of channels."),
+    subscribing("sunsubscribe", AtLeast(1), |cx, args| unsubscribe(cx, args, Kind::Shard))
+        .about("7.0.0", "Unsubscribes from shard channels."),
     command(PubSub, "publish", Exactly(3), PUBLISHING, publish)
         .about("2.0.0", "Sends a message to a channel.")
         .complexity("O(N+M) for N subscribers of the channel and M patterns of all clients.")
@@ -52,7 +50,7 @@ pub(super) static COMMANDS: &[Declaration] = &[
 static SUBCOMMANDS: &[Declaration] = &[
     command(PubSub, "channels", AtLeast(2), ASKING, |cx, args| channels(cx, args, Kind::Channel))
         .about("2.8.0", "Lists the channels that have subscribers."),
-    command(PubSub, "help", Exactly(2), ASKING, help).about("6.2.0", "Explains the subcommands."),
+    command(PubSub, "help", Exactly(2), ASKING, |cx, _| cx.help(HELP)).about("6.2.0", "Explains the subcommands."),
     command(PubSub, "numpat", Exactly(2), ASKING, numpat).about("2.8.0", "Counts the patterns that have subscribers."),
     command(PubSub, "numsub", AtLeast(2), ASKING, |cx, args| numsub(cx, args, Kind::Channel))
         .about("2.8.0", "Counts the subscribers of channels."),
@@ -62,28 +60,18 @@ static SUBCOMMANDS: &[Declaration] = &[
         .about("7.0.0", "Counts the subscribers of shard channels."),
 ];
 
-fn words(kind: Kind) -> (&'static [u8], &'static [u8]) {
-    match kind {
-        Kind::Channel => (b"subscribe", b"unsubscribe"),
-        Kind::Pattern => (b"psubscribe", b"punsubscribe"),
-        Kind::Shard => (b"ssubscribe", b"sunsubscribe"),
-    }
-}
-
-/// The count in replies: channels and patterns together, or only sharded channels.
-fn count(session: &Session, kind: Kind) -> usize {
-    let sharded = session.subscriptions.of(Kind::Shard).len();
-    if kind == Kind::Shard { sharded } else { session.subscriptions.len() - sharded }
+/// Confirms a change to the client. The count is of channels and patterns together, or only of sharded channels.
+fn confirm_change(cx: &mut Cx<'_, '_>, kind: Kind, name: Option<&[u8]>) {
+    let (command, sharded) = (cx.command.spec.name, cx.session.subscriptions.of(Kind::Shard).len());
+    let count = if kind == Kind::Shard { sharded } else { cx.session.subscriptions.len() - sharded };
+    confirm(&mut cx.reply(), command.as_bytes(), name, count);
 }
 
 /// Confirms that a subscription has begun or ended. The client now has `count` of them.
 pub(crate) fn confirm(reply: &mut ReplyWriter<'_>, command: &[u8], name: Option<&[u8]>, count: usize) {
     reply.push(3);
     reply.bulk(command);
-    match name {
-        Some(name) => reply.bulk(name),
-        None => reply.null(),
-    }
+    reply.bulk_or_null(name);
     reply.count(count);
 }
 
@@ -94,8 +82,7 @@ fn subscribe(cx: &mut Cx<'_, '_>, args: Args<'_>, kind: Kind) -> Outcome {
     let listener = Listener { client: cx.client.id, worker: cx.client.worker };
     for name in args.from(1) {
         cx.data.pubsub.subscribe(&mut cx.session, kind, name, listener);
-        let count = count(&cx.session, kind);
-        confirm(&mut cx.reply(), words(kind).0, Some(name), count);
+        confirm_change(cx, kind, Some(name));
     }
     Ok(())
 }
@@ -105,14 +92,12 @@ fn unsubscribe(cx: &mut Cx<'_, '_>, args: Args<'_>, kind: Kind) -> Outcome {
     if leaving.is_empty() {
         leaving = cx.session.subscriptions.of(kind).iter().cloned().collect();
         if leaving.is_empty() {
-            let count = count(&cx.session, kind);
-            confirm(&mut cx.reply(), words(kind).1, None, count);
+            confirm_change(cx, kind, None);
         }
     }
     for name in leaving {
         leave(cx.data, cx.client.id, &mut cx.session, kind, &name);
-        let count = count(&cx.session, kind);
-        confirm(&mut cx.reply(), words(kind).1, Some(&name), count);
+        confirm_change(cx, kind, Some(&name));
     }
     Ok(())
 }
@@ -170,17 +155,15 @@ fn numpat(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     cx.count(cx.data.pubsub.len(Kind::Pattern))
 }
 
-fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.help(&[
-        "CHANNELS [<pattern>]",
-        "    List the channels that have subscribers.",
-        "NUMPAT",
-        "    Count the patterns that have subscribers.",
-        "NUMSUB [<channel> ...]",
-        "    Count the subscribers of each channel, without those of patterns.",
-        "SHARDCHANNELS [<pattern>]",
-        "    List the shard channels that have subscribers.",
-        "SHARDNUMSUB [<shardchannel> ...]",
-        "    Count the subscribers of each shard channel.",
-    ])
-}
+static HELP: &[&str] = &[
+    "CHANNELS [<pattern>]",
+    "    List the channels that have subscribers.",
+    "NUMPAT",
+    "    Count the patterns that have subscribers.",
+    "NUMSUB [<channel> ...]",
+    "    Count the subscribers of each channel, without those of patterns.",
+    "SHARDCHANNELS [<pattern>]",
+    "    List the shard channels that have subscribers.",
+    "SHARDNUMSUB [<shardchannel> ...]",
+    "    Count the subscribers of each shard channel.",
+];

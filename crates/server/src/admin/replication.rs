@@ -17,7 +17,7 @@ use quorate_resp::ReplyWriter;
 use quorate_stdx::Offset;
 
 use crate::admin::declaration::{ANY_STATE, Declaration, OPERATOR, command};
-use crate::admin::reply::Compound;
+use crate::admin::reply::{Compound, timeout_millis};
 use crate::control::replication::{self, clock};
 use crate::control::server::Server;
 use crate::data::clients::client::{Blocked, Kind};
@@ -89,7 +89,7 @@ fn rejoin(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let changes_shard = args.get(3).is_some();
     if changes_shard && (!args.is(3, "newshard") || args.get(4).is_some()) {
-        return Err(CommandError::text("ERR syntax error"));
+        return Err(CommandError::Syntax);
     }
     follow(cx, args, Authority::Automatic)?;
     if let Some(set) =
@@ -157,7 +157,7 @@ fn failover(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             force = true;
             at += 1;
         } else {
-            return Err(CommandError::text("ERR syntax error"));
+            return Err(CommandError::Syntax);
         }
     }
     match timeout {
@@ -208,7 +208,7 @@ fn psync(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let Some(psync) = Psync::parse(words[1], words[2], &words[3..]) else {
         let addr = cx.session.peer.remote();
         crate::os::log::warning(&format!("Replica {addr} asks for synchronization but with a wrong offset"));
-        return Err(CommandError::text("ERR value is not an integer or out of range"));
+        return Err(CommandError::NotInteger);
     };
     synchronise(cx, Asks::Psync(psync))
 }
@@ -341,8 +341,7 @@ fn wait(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if have >= replicas || cx.origin != Origin::Client {
         return cx.int(have as i64);
     }
-    block(cx, Goal { offset, replicas, durable: false, local: false }, timeout);
-    Ok(())
+    block(cx, Goal { offset, replicas, durable: false, local: false }, timeout)
 }
 
 fn waitaof(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -350,7 +349,7 @@ fn waitaof(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if !(0..=1).contains(&local) {
         return Err(CommandError::text("ERR value is out of range, value must between 0 and 1"));
     }
-    let replicas = args.int(2).ok().and_then(|count| usize::try_from(count).ok()).ok_or(CommandError::NotPositive)?;
+    let replicas = args.count(2).ok_or(CommandError::NotPositive)?;
     let timeout = timeout(cx, args, 3)?;
     if cx.data.published().role != Role::Primary {
         return Err(CommandError::text(
@@ -371,23 +370,19 @@ fn waitaof(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         reply.int(have as i64);
         return Ok(());
     }
-    block(cx, Goal { offset, replicas, durable: true, local: local == 1 }, timeout);
-    Ok(())
+    block(cx, Goal { offset, replicas, durable: true, local: local == 1 }, timeout)
 }
 
 /// Parses a timeout in milliseconds; `None` (0) waits forever. Its end must be a valid Unix time.
 fn timeout(cx: &Cx<'_, '_>, args: Args<'_>, index: usize) -> Result<Option<Duration>, CommandError> {
-    let millis = args.int(index).map_err(|_| CommandError::text("ERR timeout is not an integer or out of range"))?;
-    match u64::try_from(millis) {
-        Err(_) => Err(CommandError::TimeoutNegative),
-        Ok(0) => Ok(None),
-        Ok(_) if cx.now.unix.0.checked_add(millis).is_none() => Err(CommandError::TimeoutOutOfRange),
-        Ok(wait) => Ok(Some(Duration::from_millis(wait))),
-    }
+    let millis = timeout_millis(args, index)?;
+    cx.now.unix.0.checked_add(millis).ok_or(CommandError::TimeoutOutOfRange)?;
+    Ok((millis > 0).then(|| Duration::from_millis(millis as u64)))
 }
 
-fn block(cx: &mut Cx<'_, '_>, goal: Goal, timeout: Option<Duration>) {
+fn block(cx: &mut Cx<'_, '_>, goal: Goal, timeout: Option<Duration>) -> Outcome {
     cx.session.blocked = Some(Blocked::OnAnswer);
     let deadline = timeout.map(|timeout| cx.data.mono() + timeout);
     replication::wait(cx.server(), cx.client.id, goal, deadline);
+    Ok(())
 }

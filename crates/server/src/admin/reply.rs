@@ -1,6 +1,6 @@
 //! The forms of replies and errors that many commands share.
 
-use quorate_commands::{CommandError, Outcome};
+use quorate_commands::{Args, CommandError, Outcome};
 use quorate_resp::ReplyWriter;
 
 use crate::data::request::call::Cx;
@@ -10,6 +10,12 @@ pub(super) fn error(text: impl std::fmt::Display) -> CommandError {
     CommandError::Bytes(format!("ERR {text}").into_bytes())
 }
 
+/// Parses a timeout in milliseconds, which can't be negative.
+pub(super) fn timeout_millis(args: Args<'_>, index: usize) -> Result<i64, CommandError> {
+    let millis = args.int(index).map_err(|_| error("timeout is not an integer or out of range"))?;
+    if millis < 0 { Err(CommandError::TimeoutNegative) } else { Ok(millis) }
+}
+
 /// Writes replies that have several parts.
 pub(crate) trait Compound {
     /// Writes the name of an entry in a map. Its value must follow.
@@ -17,6 +23,11 @@ pub(crate) trait Compound {
 
     /// Writes an array of strings.
     fn strings(&mut self, items: &[impl AsRef<[u8]>]);
+
+    /// Writes a map of strings.
+    fn pairs(&mut self, pairs: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]);
+
+    fn bulk_or_null(&mut self, bytes: Option<&[u8]>);
 }
 
 impl Compound for ReplyWriter<'_> {
@@ -28,6 +39,21 @@ impl Compound for ReplyWriter<'_> {
     fn strings(&mut self, items: &[impl AsRef<[u8]>]) {
         self.array(items.len());
         items.iter().for_each(|item| self.bulk(item.as_ref()));
+    }
+
+    fn pairs(&mut self, pairs: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]) {
+        self.map(pairs.len());
+        for (name, value) in pairs {
+            self.bulk(name.as_ref());
+            self.bulk(value.as_ref());
+        }
+    }
+
+    fn bulk_or_null(&mut self, bytes: Option<&[u8]>) {
+        match bytes {
+            Some(bytes) => self.bulk(bytes),
+            None => self.null(),
+        }
     }
 }
 

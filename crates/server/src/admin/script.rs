@@ -2,18 +2,19 @@
 
 use std::sync::Arc;
 
-use quorate_commands::{
-    Access as KeyAccess, Args, Arity, CommandError, Flags, Group, Keys as KeySpec, Origin, Outcome, Run, Spec, Special,
-};
+use quorate_commands::Arity::{AtLeast, Exactly};
+use quorate_commands::Group::Scripting;
+use quorate_commands::{Access as KeyAccess, Args, CommandError, Flags, Keys as KeySpec, Origin, Outcome, Special};
 use quorate_keyspace::SlotSet;
 use quorate_scripting::{Call, Flags as Declared, Outcome as End, ScriptId};
 
+use crate::admin::declaration::{Declaration, TO_ALL_NODES, command, container, help};
 use crate::admin::reply::error;
-use crate::data::published::Role;
 use crate::data::request::blocked;
-use crate::data::request::call::functions::{Entry, ServerRun};
+use crate::data::request::call::functions::ServerRun;
 use crate::data::request::call::{Access, After, Cx, log_total};
-use crate::data::request::script_host::{Keys, Own, Rules, ScriptHost};
+use crate::data::request::gates::PRIMARY_DOWN;
+use crate::data::request::script_host::{Keys, Rules, ScriptHost};
 use crate::data::request::trial;
 pub(super) use crate::data::scripts::Program;
 use crate::data::scripts::cache::Retention;
@@ -26,100 +27,50 @@ use crate::data::waiters;
 const RUNNING: Flags =
     Flags::SCRIPT.and(Flags::NO_SCRIPT).and(Flags::STALE).and(Flags::SKIP_MONITOR).and(Flags::MOVABLE_KEYS);
 
-/// The common part of the specifications of commands that run scripts and functions.
-pub(super) const fn running(reads_only: bool) -> Spec {
-    Spec {
-        group: Group::Scripting,
-        arity: Arity::AtLeast(3),
-        flags: RUNNING.and(if reads_only { Flags::READONLY } else { Flags::MAY_REPLICATE }),
-        keys: if reads_only {
-            &[(KeySpec::Counted { count_at: 2 }, KeyAccess::READ)]
-        } else {
-            &[(KeySpec::Counted { count_at: 2 }, KeyAccess::READ_UPDATE)]
-        },
-        complexity: "Depends on the script.",
-        run: Run::Server,
-        ..Spec::BLANK
-    }
+/// A command that runs a script or a function.
+pub(super) const fn running(name: &'static str, reads_only: bool, special: Special, run: ServerRun) -> Declaration {
+    const KEYS: KeySpec = KeySpec::Counted { count_at: 2 };
+    let flags = RUNNING.and(if reads_only { Flags::READONLY } else { Flags::MAY_REPLICATE });
+    command(Scripting, name, AtLeast(3), flags, run)
+        .complexity("Depends on the script.")
+        .keys(if reads_only { &[(KEYS, KeyAccess::READ)] } else { &[(KEYS, KeyAccess::READ_UPDATE)] })
+        .special(special)
 }
 
-const fn eval_spec(name: &'static str, reads_only: bool, since: &'static str, summary: &'static str) -> Spec {
-    Spec { name, since, summary, ..running(reads_only) }
-}
-
-pub static EVAL: Spec = eval_spec("eval", false, "2.6.0", "Runs a script.").with_special(Special::Eval);
-pub static EVALSHA: Spec =
-    eval_spec("evalsha", false, "2.6.0", "Runs a loaded script by its SHA-1 digest.").with_special(Special::EvalSha);
-pub static EVAL_RO: Spec = eval_spec("eval_ro", true, "7.0.0", "Runs a read-only script.").with_special(Special::Eval);
-pub static EVALSHA_RO: Spec =
-    eval_spec("evalsha_ro", true, "7.0.0", "Runs a loaded read-only script by its SHA-1 digest.")
-        .with_special(Special::EvalSha);
-
-const fn sub(name: &'static str, arity: Arity, flags: Flags, since: &'static str, summary: &'static str) -> Spec {
-    Spec { name, group: Group::Scripting, arity, flags, since, summary, run: Run::Server, ..Spec::BLANK }
-}
-
-static LOAD: Spec =
-    sub("load", Arity::Exactly(3), Flags::NO_SCRIPT.and(Flags::STALE), "2.6.0", "Loads a script without running it.")
-        .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .with_special(Special::ScriptLoad);
-static EXISTS: Spec = sub("exists", Arity::AtLeast(3), Flags::NO_SCRIPT, "2.6.0", "Checks which scripts are loaded.")
-    .with_tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
-    .with_special(Special::ScriptExists);
-static FLUSH: Spec = sub("flush", Arity::AtLeast(2), Flags::NO_SCRIPT, "2.6.0", "Removes all scripts.")
-    .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]);
-static KILL: Spec = sub(
-    "kill",
-    Arity::Exactly(2),
-    Flags::NO_SCRIPT.and(Flags::ALLOW_BUSY),
-    "2.6.0",
-    "Kills running scripts that have not written data.",
-)
-.with_tips(&["request_policy:all_shards", "response_policy:one_succeeded"]);
-static SHOW: Spec =
-    sub("show", Arity::Exactly(3), Flags::NO_SCRIPT.and(Flags::STALE), "8.0.0", "Returns the source of a script.");
-static DEBUG: Spec =
-    sub("debug", Arity::Exactly(3), Flags::NO_SCRIPT, "3.2.0", "Does nothing, because there is no debugger.");
-static HELP: Spec =
-    sub("help", Arity::Exactly(2), Flags::LOADING.and(Flags::STALE), "5.0.0", "Explains the subcommands.");
-
-pub static SCRIPT: Spec = Spec {
-    name: "script",
-    group: Group::Scripting,
-    arity: Arity::AtLeast(2),
-    subcommands: &[&DEBUG, &EXISTS, &FLUSH, &HELP, &KILL, &LOAD, &SHOW],
-    since: "2.6.0",
-    complexity: "Depends on subcommand.",
-    summary: "A container for commands on scripts.",
-    ..Spec::BLANK
-};
-
-pub(super) static RUNS: [Entry; 5] = [
-    (&EVAL, &[("", eval)]),
-    (&EVAL_RO, &[("", eval)]),
-    (&EVALSHA, &[("", evalsha)]),
-    (&EVALSHA_RO, &[("", evalsha)]),
-    (&SCRIPT, &SUBCOMMANDS),
+pub(super) static COMMANDS: &[Declaration] = &[
+    running("eval", false, Special::Eval, eval).about("2.6.0", "Runs a script."),
+    running("eval_ro", true, Special::Eval, eval).about("7.0.0", "Runs a read-only script."),
+    running("evalsha", false, Special::EvalSha, evalsha).about("2.6.0", "Runs a loaded script by its SHA-1 digest."),
+    running("evalsha_ro", true, Special::EvalSha, evalsha)
+        .about("7.0.0", "Runs a loaded read-only script by its SHA-1 digest."),
+    container(Scripting, "script", SUBCOMMANDS).about("2.6.0", "A container for commands on scripts."),
 ];
 
-static SUBCOMMANDS: [(&str, ServerRun); 7] = [
-    ("load", load),
-    ("exists", exists),
-    ("flush", flush),
-    ("kill", kill),
-    ("show", show),
-    ("debug", debug),
-    ("help", help),
+static SUBCOMMANDS: &[Declaration] = &[
+    command(Scripting, "debug", Exactly(3), Flags::NO_SCRIPT, debug)
+        .about("3.2.0", "Does nothing, because there is no debugger."),
+    command(Scripting, "exists", AtLeast(3), Flags::NO_SCRIPT, exists)
+        .about("2.6.0", "Checks which scripts are loaded.")
+        .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
+        .special(Special::ScriptExists),
+    command(Scripting, "flush", AtLeast(2), Flags::NO_SCRIPT, flush)
+        .about("2.6.0", "Removes all scripts.")
+        .tips(TO_ALL_NODES),
+    help(Scripting, "5.0.0", |cx, _| cx.help(HELP)),
+    command(Scripting, "kill", Exactly(2), Flags::NO_SCRIPT.and(Flags::ALLOW_BUSY), kill)
+        .about("2.6.0", "Kills running scripts that have not written data.")
+        .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
+    command(Scripting, "load", Exactly(3), Flags::NO_SCRIPT.and(Flags::STALE), load)
+        .about("2.6.0", "Loads a script without running it.")
+        .tips(TO_ALL_NODES)
+        .special(Special::ScriptLoad),
+    command(Scripting, "show", Exactly(3), Flags::NO_SCRIPT.and(Flags::STALE), show)
+        .about("8.0.0", "Returns the source of a script."),
 ];
 
 const NO_SCRIPT: CommandError = CommandError::text("NOSCRIPT No matching script. Please use EVAL.");
 
-/// Parses the number of keys among the arguments.
-fn key_count(args: Args<'_>) -> Result<usize, CommandError> {
-    check_key_count(args.int(2)?, args)
-}
-
-/// Checks a number of keys that was parsed already.
+/// Checks the number of keys among the arguments.
 pub(super) fn check_key_count(count: i64, args: Args<'_>) -> Result<usize, CommandError> {
     let count = usize::try_from(count).map_err(|_| CommandError::text("ERR Number of keys can't be negative"))?;
     if count > args.len() - 3 {
@@ -129,7 +80,7 @@ pub(super) fn check_key_count(count: i64, args: Args<'_>) -> Result<usize, Comma
 }
 
 fn eval(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let keys = key_count(args)?;
+    let keys = check_key_count(args.int(2)?, args)?;
     // Primaries before Redis 7 may go on with EVALSHA, and never learn that we have evicted a script.
     let retention = if cx.origin == Origin::Replication { Retention::Pinned } else { Retention::Evictable };
     with_interpreter(cx, |cx, interpreter| {
@@ -141,7 +92,7 @@ fn eval(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 fn evalsha(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     // Text that can't be a script's ID needs no further checks.
     let id = ScriptId::parse(args.at(1)).ok_or(NO_SCRIPT)?;
-    let keys = key_count(args)?;
+    let keys = check_key_count(args.int(2)?, args)?;
     with_interpreter(cx, |cx, interpreter| {
         if !interpreter.find(&cx.data.scripts, &id) {
             return Err(NO_SCRIPT);
@@ -172,14 +123,8 @@ fn refused_by(cx: &Cx<'_, '_>, reads_only: bool, flags: Option<Declared>) -> Opt
     if flags.is_some_and(|flags| flags.no_cluster) && cx.data.is_clustered && !cx.local.by_slot {
         return Some(CommandError::text("ERR Can not run script on cluster, 'no-cluster' flag is set."));
     }
-    if let Role::Replica(replica) = &cx.local.published.role
-        && !replica.link_up
-        && !replica.serves_stale
-        && !flags.is_some_and(|flags| flags.allow_stale)
-    {
-        return Some(CommandError::text(
-            "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.",
-        ));
+    if cx.local.published.refuses_stale() && !flags.is_some_and(|flags| flags.allow_stale) {
+        return Some(PRIMARY_DOWN);
     }
     None
 }
@@ -222,8 +167,9 @@ pub(super) fn run(
     let (keys, argv) = args.from(3).split_at(keys);
     let declared = SlotSet::of_keys(keys.iter().copied());
     let rules = rules_of(flags, reads_only);
-    let own = Own::of(&cx.session);
-    let call = Call { keys, argv, protocol: own.protocol(), reply_limit: cx.limit.saturating_sub(cx.out.len()) };
+    // A script may change these for itself.
+    let (db, protocol) = (cx.session.db, cx.session.protocol);
+    let call = Call { keys, argv, protocol, reply_limit: cx.limit.saturating_sub(cx.out.len()) };
     if cx.origin == Origin::Client {
         cx.local.total.clear();
     }
@@ -236,7 +182,7 @@ pub(super) fn run(
         return Err(cx.data.scripts.busy_error());
     };
     if host.meets_intent() {
-        own.restore(&mut host.session);
+        host.session.protocol = protocol;
         drop(host);
         interpreter.end(&cx.data.memory, &mut cx.local.meter, &cx.data.trackers);
         (cx.local.script_reply, cx.local.after) = (reply, After::Again);
@@ -248,7 +194,8 @@ pub(super) fn run(
     }
     let end = interpreter.execute(program, &call, &mut host, &mut reply);
     host.local.unmute();
-    let outcome = finish(host, own, is_loner.then_some(&id), interpreter);
+    (host.session.db, host.session.protocol) = (db, protocol);
+    let outcome = finish(host, is_loner.then_some(&id), interpreter);
     interpreter.end(&cx.data.memory, &mut cx.local.meter, &cx.data.trackers);
     conclude(cx, interpreter, id, outcome, (end, &reply));
     reply.clear();
@@ -293,18 +240,17 @@ enum Finished {
 }
 
 /// Ends a script while its slots are still locked. Its effects are logged as one transaction, or undone.
-fn finish(mut host: ScriptHost<'_, '_>, own: Own, loner: Option<&ScriptId>, interpreter: &mut Interpreter) -> Finished {
-    own.restore(&mut host.session);
-    if host.wants_again() {
+fn finish(mut host: ScriptHost<'_, '_>, loner: Option<&ScriptId>, interpreter: &mut Interpreter) -> Finished {
+    if host.state.again {
         host.take_back();
-        return Finished::Again { spans: host.spans() };
+        return Finished::Again { spans: host.state.spans };
     }
-    if host.is_aborted() {
+    if host.state.is_aborted {
         host.take_back();
         return Finished::Done { later: Vec::new() };
     }
     if let Some(id) = loner
-        && host.was_harmless()
+        && host.state.harmless
     {
         interpreter.note_harmless(id);
     }
@@ -341,8 +287,7 @@ fn answer(cx: &mut Cx<'_, '_>, end: End, reply: &[u8]) {
 fn load(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     with_interpreter(cx, |cx, interpreter| {
         let id = interpreter.load(&cx.data.scripts, args.at(2), Retention::Pinned).map_err(error)?;
-        cx.reply().bulk(&id.hex());
-        Ok(())
+        cx.bulk(&id.hex())
     })
 }
 
@@ -360,8 +305,7 @@ fn exists(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 fn show(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let source = ScriptId::parse(args.at(2)).and_then(|id| cx.data.scripts.source(&id));
     let source = source.ok_or(CommandError::text("NOSCRIPT No matching script."))?;
-    cx.reply().bulk(&source);
-    Ok(())
+    cx.bulk(&source)
 }
 
 fn flush(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -373,12 +317,7 @@ fn flush(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn kill(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    end_those(cx, Kind::Script)
-}
-
-/// Answers SCRIPT KILL and FUNCTION KILL.
-pub(super) fn end_those(cx: &mut Cx<'_, '_>, kind: Kind) -> Outcome {
-    end(cx.data, kind)?;
+    end(cx.data, Kind::Script)?;
     cx.ok()
 }
 
@@ -404,19 +343,17 @@ fn debug(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     cx.ok()
 }
 
-fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.help(&[
-        "DEBUG (YES|SYNC|NO)",
-        "    Do nothing, because there is no debugger.",
-        "EXISTS <sha1> [<sha1> ...]",
-        "    Check which of these scripts are loaded.",
-        "FLUSH [ASYNC|SYNC]",
-        "    Remove all scripts.",
-        "KILL",
-        "    Kill running scripts that have not written data.",
-        "LOAD <script>",
-        "    Load a script without running it.",
-        "SHOW <sha1>",
-        "    Return the source of a script.",
-    ])
-}
+static HELP: &[&str] = &[
+    "DEBUG (YES|SYNC|NO)",
+    "    Do nothing, because there is no debugger.",
+    "EXISTS <sha1> [<sha1> ...]",
+    "    Check which of these scripts are loaded.",
+    "FLUSH [ASYNC|SYNC]",
+    "    Remove all scripts.",
+    "KILL",
+    "    Kill running scripts that have not written data.",
+    "LOAD <script>",
+    "    Load a script without running it.",
+    "SHOW <sha1>",
+    "    Return the source of a script.",
+];

@@ -4,7 +4,7 @@ use quorate_commands::Arity::{AtLeast, Exactly};
 use quorate_commands::Group::Server;
 use quorate_commands::{Args, CommandError, Flags, Outcome};
 
-use crate::admin::declaration::{ANY_STATE, Declaration, TO_ALL_NODES, command, container};
+use crate::admin::declaration::{ANY_STATE, Declaration, TO_ALL_NODES, command, container, help};
 use crate::admin::reply::Compound;
 use crate::data::request::call::Cx;
 use crate::data::request::dispatch::bad_subcommand;
@@ -23,7 +23,7 @@ static SUBCOMMANDS: &[Declaration] = &[
     command(Server, "get", AtLeast(2), ASKING, get)
         .about("2.2.12", "Lists slow commands, the latest first.")
         .tips(&["request_policy:all_nodes", "nondeterministic_output"]),
-    command(Server, "help", Exactly(2), ANY_STATE, help).about("6.2.0", "Explains the subcommands."),
+    help(Server, "6.2.0", |cx, _| cx.help(HELP)),
     command(Server, "len", Exactly(2), ASKING, len)
         .about("2.2.12", "Returns the number of entries in the slow log.")
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"]),
@@ -36,7 +36,7 @@ static COMMANDLOG_SUBCOMMANDS: &[Declaration] = &[
     command(Server, "get", Exactly(4), ASKING, get_of_kind)
         .about("8.1.0", "Lists slow commands, the latest first.")
         .tips(&["request_policy:all_nodes", "nondeterministic_output"]),
-    command(Server, "help", Exactly(2), ANY_STATE, help_of_kinds).about("8.1.0", "Explains the subcommands."),
+    help(Server, "8.1.0", |cx, _| cx.help(HELP_OF_KINDS)),
     command(Server, "len", Exactly(3), ASKING, len_of_kind)
         .about("8.1.0", "Returns the number of entries in the slow log.")
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"]),
@@ -108,25 +108,21 @@ fn reset_of_kind(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if is_slow(args.at(2))? { reset(cx, args) } else { cx.ok() }
 }
 
-fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.help(&[
-        "GET [<count>]",
-        "    Return the latest slow commands (default: 10, all: -1). An entry has an ID, the Unix time in seconds,",
-        "    the duration in microseconds, the arguments, and the client's address and name.",
-        "LEN",
-        "    Return the number of entries.",
-        "RESET",
-        "    Remove all entries.",
-    ])
-}
+static HELP: &[&str] = &[
+    "GET [<count>]",
+    "    Return the latest slow commands (default: 10, all: -1). An entry has an ID, the Unix time in seconds,",
+    "    the duration in microseconds, the arguments, and the client's address and name.",
+    "LEN",
+    "    Return the number of entries.",
+    "RESET",
+    "    Remove all entries.",
+];
 
-fn help_of_kinds(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.help(&[
-        "GET <count> (SLOW|LARGE-REQUEST|LARGE-REPLY)",
-        "    Return the latest entries of a log (all: -1), in the format of SLOWLOG GET.",
-        "LEN (SLOW|LARGE-REQUEST|LARGE-REPLY)",
-        "    Return the number of entries in a log.",
-        "RESET (SLOW|LARGE-REQUEST|LARGE-REPLY)",
-        "    Remove all entries of a log.",
-    ])
-}
+static HELP_OF_KINDS: &[&str] = &[
+    "GET <count> (SLOW|LARGE-REQUEST|LARGE-REPLY)",
+    "    Return the latest entries of a log (all: -1), in the format of SLOWLOG GET.",
+    "LEN (SLOW|LARGE-REQUEST|LARGE-REPLY)",
+    "    Return the number of entries in a log.",
+    "RESET (SLOW|LARGE-REQUEST|LARGE-REPLY)",
+    "    Remove all entries of a log.",
+];

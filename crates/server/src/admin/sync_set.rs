@@ -31,7 +31,8 @@ pub(super) static COMMANDS: &[Declaration] = &[container(Group::Server, "syncset
 static SUBCOMMANDS: &[Declaration] = &[
     command(Group::Server, "force", Exactly(2), ANYTIME, force)
         .about("7.2.0", "Makes this primary lead with the data that it has."),
-    command(Group::Server, "help", Exactly(2), ANYTIME, help).about("7.2.0", "Explains the subcommands."),
+    command(Group::Server, "help", Exactly(2), ANYTIME, |cx, _| cx.help(HELP))
+        .about("7.2.0", "Explains the subcommands."),
     command(Group::Server, "info", Exactly(2), ANYTIME, info)
         .about("7.2.0", "Returns the members of the sync set and of the voters."),
     command(Group::Server, "leave", Exactly(2), ANYTIME.and(Flags::EXCLUSIVE), leave)
@@ -169,17 +170,15 @@ fn info(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     Ok(())
 }
 
-fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.help(&[
-        "FORCE",
-        "    Make this primary lead with the data that it has. Acknowledged writes that it lacks are lost.",
-        "INFO",
-        "    Return the members of the sync set, those that lag, the voters, and why writes wait.",
-        "LEAVE",
-        "    Make this replica give up its shard, so that any primary may replace its data.",
-        "RETIRE <host:port>",
-        "    Remove a server or a witness from the voters of this primary's shard.",
-        "VOTE <request>",
-        "    Ask this server for its vote. Members use it among themselves.",
-    ])
-}
+static HELP: &[&str] = &[
+    "FORCE",
+    "    Make this primary lead with the data that it has. Acknowledged writes that it lacks are lost.",
+    "INFO",
+    "    Return the members of the sync set, those that lag, the voters, and why writes wait.",
+    "LEAVE",
+    "    Make this replica give up its shard, so that any primary may replace its data.",
+    "RETIRE <host:port>",
+    "    Remove a server or a witness from the voters of this primary's shard.",
+    "VOTE <request>",
+    "    Ask this server for its vote. Members use it among themselves.",
+];

@@ -296,11 +296,8 @@ fn exec_exclusively(cx: &mut Cx<'_, '_>, queue: &[Queued]) {
             None => run_nested(cx, queued.command, args, origin, quorate_commands::Readers::All),
         }
         if cx.local.published.measures_load {
-            cx.local.published.note_load(
-                spec,
-                args,
-                load.next(spec, args, cx.local.ticker.since(started), cx.out.len()),
-            );
+            let elapsed = cx.local.ticker.since(started);
+            cx.local.published.note_load(spec, args, load.next(spec, args, elapsed, cx.out.len()));
         }
     }
     cx.session.watch = watch;

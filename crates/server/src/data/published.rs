@@ -315,6 +315,12 @@ impl Published {
             || self.pause.is_some_and(|pause| (pause.all || writes) && unix_now() < pause.until)
     }
 
+    /// Whether this is a replica that has lost its primary, and must not serve its data meanwhile.
+    #[inline]
+    pub fn refuses_stale(&self) -> bool {
+        matches!(&self.role, Role::Replica(replica) if !replica.link_up && !replica.serves_stale)
+    }
+
     /// Whether this primary lets commands on keys wait until other servers have confirmed its clock.
     pub fn awaits_clock(&self) -> bool {
         self.clock == Trust::Waiting && self.role == Role::Primary

@@ -423,7 +423,7 @@ impl Interpreter {
             Functions::new(Options { seed: rand::random(), ..self.options.clone() })
         });
         if !functions.has(&found.library.name) {
-            functions.load(&found.library.source, &mut LoadDeadline::new())?;
+            functions.load(&found.library.source, &mut LoadDeadline::start())?;
         }
         Ok(())
     }

@@ -139,7 +139,8 @@ impl Table {
         let (catalog, originals) = (catalog(&commands), commands.clone());
         for command in &mut commands {
             if let Some((_, name)) = renames.iter().find(|(old, _)| *old == command.spec.name) {
-                *command = renamed(command, name);
+                // It is never freed, as the table lives as long as the process.
+                *command = Box::leak(Box::new(Command { name: name.clone(), ..Command::clone(command) }));
             }
         }
         commands.retain(|command| !command.name.is_empty());
@@ -253,27 +254,20 @@ fn join(spec: &'static Spec, parent: Option<&'static Spec>, count: &mut usize) -
         Runner::Data(run) if is_plain => Some(run),
         _ => None,
     };
-    let name = spec.name.to_owned();
-    let (shows_data, changes_session) = (exemptions::shows_data(&full_name), exemptions::changes_session(&full_name));
     let command = Command {
         spec,
-        full_name,
-        name,
+        name: spec.name.to_owned(),
         runner,
         index,
         descriptions: Default::default(),
         subcommands,
         has_one_key_first,
         plain,
-        shows_data,
-        changes_session,
+        shows_data: exemptions::shows_data(&full_name),
+        changes_session: exemptions::changes_session(&full_name),
+        full_name,
     };
     Box::leak(Box::new(command))
-}
-
-/// The same command under another name. It is never freed, as the table lives as long as the process.
-fn renamed(command: &Command, name: &str) -> &'static Command {
-    Box::leak(Box::new(Command { name: name.to_owned(), ..command.clone() }))
 }
 
 /// The first eight and the last eight bytes of a name, and its length. Up to 16 bytes, that is the whole name.

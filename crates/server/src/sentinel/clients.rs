@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use mio::{Interest, Registry};
 use quorate_acl::User;
-use quorate_resp::{Limits, Parsed, Protocol, ReplyWriter, RequestParser};
+use quorate_resp::{Limits, Parsed, Protocol, ProtocolError, ReplyWriter, RequestParser};
 use quorate_stdx::Mono;
 use quorate_values::{Case, glob_matches};
 
@@ -59,13 +59,6 @@ pub(super) struct Client {
     pub(super) has_hung_up: bool,
 }
 
-/// The result of a search for the next request.
-pub(super) enum Found {
-    Request(Vec<Vec<u8>>),
-    Nothing,
-    Refused(String),
-}
-
 impl Client {
     pub(super) fn reply(&mut self) -> ReplyWriter<'_> {
         ReplyWriter::new(&mut self.out, self.protocol)
@@ -82,9 +75,9 @@ impl Client {
     }
 
     /// Returns the next request that has arrived completely.
-    pub(super) fn next_request(&mut self) -> Found {
+    pub(super) fn next_request(&mut self) -> Result<Option<Vec<Vec<u8>>>, ProtocolError> {
         if self.is_closing || self.awaits_answer {
-            return Found::Nothing;
+            return Ok(None);
         }
         let limits = if self.is_authenticated { Limits::authenticated(INPUT_MAX) } else { Limits::unauthenticated() };
         match self.parser.parse(&self.input, &limits) {
@@ -92,10 +85,10 @@ impl Client {
                 let words = self.parser.arguments(&self.input).map(<[u8]>::to_vec).collect();
                 self.parser.clear();
                 self.input.drain(..length);
-                Found::Request(words)
+                Ok(Some(words))
             }
-            Parsed::Incomplete(_) => Found::Nothing,
-            Parsed::Error(error) => Found::Refused(format!("ERR {error}")),
+            Parsed::Incomplete(_) => Ok(None),
+            Parsed::Error(error) => Err(error),
         }
     }
 
@@ -208,16 +201,15 @@ impl Clients {
         self.open.values_mut()
     }
 
-    /// Reads a client's input. Returns true if the connection must be closed once this input is answered.
-    pub(super) fn read(&mut self, id: u64) -> bool {
-        let Some(client) = self.open.get_mut(&id) else { return false };
+    /// Reads a client's input. After an error, the connection is closed once this input is answered.
+    pub(super) fn read(&mut self, id: u64) {
+        let Some(client) = self.open.get_mut(&id) else { return };
         let before = client.bytes_in;
-        let is_over = client.read().is_err();
+        client.has_hung_up |= client.read().is_err();
         let count = (client.bytes_in - before) as i64;
         self.counts.bytes_in += count;
         self.counts.reads += i64::from(count > 0);
         self.counts.input_overflows += i64::from(client.input.len() > INPUT_MAX);
-        is_over
     }
 
     pub(super) fn close(&mut self, id: u64) {
@@ -265,30 +257,19 @@ impl Clients {
         (longest(|client| client.input.len()), longest(|client| client.out.len()))
     }
 
-    /// Sends a message to all subscribers. Returns the number of deliveries.
-    pub(super) fn publish(&mut self, channel: &[u8], text: &[u8]) -> usize {
-        let mut count = 0;
+    /// Sends a message to all subscribers.
+    pub(super) fn publish(&mut self, channel: &[u8], text: &[u8]) {
         for client in self.open.values_mut() {
-            let patterns: Vec<Vec<u8>> = client
-                .patterns
-                .iter()
-                .filter(|pattern| glob_matches(pattern, channel, Case::Sensitive))
-                .cloned()
-                .collect();
+            let mut reply = ReplyWriter::new(&mut client.out, client.protocol);
             if client.channels.contains(channel) {
-                let mut reply = client.reply();
                 reply.push(3);
                 [b"message".as_slice(), channel, text].iter().for_each(|part| reply.bulk(part));
-                count += 1;
             }
-            for pattern in patterns {
-                let mut reply = client.reply();
+            for pattern in client.patterns.iter().filter(|pattern| glob_matches(pattern, channel, Case::Sensitive)) {
                 reply.push(4);
-                [b"pmessage".as_slice(), &pattern, channel, text].iter().for_each(|part| reply.bulk(part));
-                count += 1;
+                [b"pmessage".as_slice(), pattern, channel, text].iter().for_each(|part| reply.bulk(part));
             }
         }
-        count
     }
 }
 

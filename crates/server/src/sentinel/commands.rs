@@ -68,6 +68,11 @@ impl<'a> Cx<'a> {
         Ok(())
     }
 
+    fn count(&mut self, count: usize) -> Outcome {
+        self.reply().count(count);
+        Ok(())
+    }
+
     fn ok(&mut self) -> Outcome {
         self.reply().ok();
         Ok(())
@@ -141,9 +146,7 @@ fn answer(cx: &mut Cx<'_>) -> Outcome {
     if needs_auth && !client.is_authenticated && !command.is_first {
         return Err("NOAUTH Authentication required.".to_owned());
     }
-    if let Some(error) = acl::denied(cx, command) {
-        return Err(error);
-    }
+    acl::permit(cx, command)?;
     let client = cx.client();
     let listens = client.subscriptions() > 0 && client.protocol == quorate_resp::Protocol::Resp2;
     if listens && !OF_SUBSCRIBERS.contains(&command.name) {

@@ -25,15 +25,15 @@ pub(super) fn token_of_client(id: u64) -> Token {
     Token(id as usize * KINDS + CLIENT)
 }
 
-/// Sends inputs from other threads to the loop.
+/// Sends inputs or votes from other threads to the loop.
 #[derive(Clone)]
-pub(super) struct Mail {
-    pub(super) sender: Sender<Input>,
+pub(super) struct Mail<T = Input> {
+    pub(super) sender: Sender<T>,
     pub(super) waker: Arc<Waker>,
 }
 
-impl Mail {
-    pub(super) fn send(&self, input: Input) {
+impl<T> Mail<T> {
+    pub(super) fn send(&self, input: T) {
         // Sending fails only after the end of the loop, when no input matters any more.
         if self.sender.send(input).is_ok() {
             let _ = self.waker.wake();

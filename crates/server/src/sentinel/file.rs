@@ -32,9 +32,8 @@ pub(super) struct Content {
 pub(super) fn start(path: PathBuf, mail: Mail) -> io::Result<Writer<Content>> {
     Writer::start("sentinel-conf", move |content: Content| {
         let error = write(&path, &content).err().map(|error| plain(&error));
-        let failure = error.clone();
-        mail.send(Input::Persisted { number: content.number, error });
-        match failure {
+        mail.send(Input::Persisted { number: content.number, error: error.clone() });
+        match error {
             None => log::notice("Sentinel new configuration saved on disk"),
             Some(error) => {
                 log::warning(&format!(

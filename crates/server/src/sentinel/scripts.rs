@@ -27,13 +27,10 @@ impl Scripts {
         self.0.insert(job, child.id());
         let own = mail.clone();
         let waiter = std::thread::Builder::new().name("script".to_owned()).spawn(move || {
-            let end = match child.wait() {
-                Ok(status) => match (status.code(), status.signal()) {
-                    (Some(code), _) => ScriptEnd::Code(code),
-                    (None, signal) => ScriptEnd::Signal(signal.unwrap_or(0)),
-                },
-                Err(_) => ScriptEnd::NotStarted,
-            };
+            let end = child.wait().map_or(ScriptEnd::NotStarted, |status| match status.code() {
+                Some(code) => ScriptEnd::Code(code),
+                None => ScriptEnd::Signal(status.signal().unwrap_or(0)),
+            });
             own.send(Input::ScriptEnded { job, end });
         });
         if waiter.is_err() {

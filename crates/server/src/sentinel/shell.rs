@@ -15,7 +15,7 @@ use quorate_stdx::{Machine as _, Now};
 use quorate_tls::Contexts;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-use super::clients::{Clients, Found};
+use super::clients::Clients;
 use super::commands;
 use super::events::{CLIENT, INT, KINDS, LINK, LISTENER, Mail, TERM, WAKE};
 use super::file::{self, Content};
@@ -189,10 +189,9 @@ impl Shell {
     fn timeout(&self) -> Option<Duration> {
         let now = self.now().mono;
         let by_machine = self.machine.poll_timeout().map(|(at, _)| at.since(now));
-        let by_listeners = self.accept_at.map(|at| at.saturating_duration_since(Instant::now()));
         let by_clients = self.clients.first_deadline(self.context.config.tls.handshake_timeout);
-        let by_clients = by_clients.map(|at| at.saturating_duration_since(Instant::now()));
-        by_machine.into_iter().chain(by_listeners).chain(by_clients).min()
+        let others = self.accept_at.into_iter().chain(by_clients);
+        others.map(|at| at.saturating_duration_since(Instant::now())).chain(by_machine).min()
     }
 
     fn on_event(&mut self, token: Token) {
@@ -200,7 +199,10 @@ impl Shell {
         match token.0 % KINDS {
             LISTENER => self.accept(number),
             LINK => self.links.on_ready(ConnId(number as u64), &mut self.inputs),
-            CLIENT => self.on_client(number as u64),
+            CLIENT => {
+                self.clients.read(number as u64);
+                self.serve(number as u64);
+            }
             _ if token == TERM || token == INT => {
                 let signal = &mut self.signals[usize::from(token == INT)];
                 // It only matters that the signal came, not how often.
@@ -241,14 +243,6 @@ impl Shell {
         }
     }
 
-    fn on_client(&mut self, id: u64) {
-        let is_over = self.clients.read(id);
-        if let Some(client) = self.clients.get_mut(id) {
-            client.has_hung_up |= is_over;
-        }
-        self.serve(id);
-    }
-
     fn on_voted(&mut self, id: u64, answer: Answer) {
         self.clients.counts.error_replies += i64::from(answer.is_err());
         let Some(client) = self.clients.get_mut(id) else { return };
@@ -265,16 +259,16 @@ impl Shell {
         loop {
             let Some(client) = self.clients.get_mut(id) else { return };
             match client.next_request() {
-                Found::Request(words) if words.is_empty() => {}
-                Found::Request(words) => {
+                Ok(Some(words)) if words.is_empty() => {}
+                Ok(Some(words)) => {
                     client.last = Instant::now();
                     commands::run(self, id, &words);
                     // The machine answers orders before the next request is handled.
                     self.settle_machine();
                 }
-                Found::Nothing => break,
-                Found::Refused(error) => {
-                    client.reply().error(error.as_bytes());
+                Ok(None) => break,
+                Err(error) => {
+                    client.reply().error(format!("ERR {error}").as_bytes());
                     client.is_closing = true;
                     self.clients.counts.error_replies += 1;
                     break;
@@ -290,14 +284,6 @@ impl Shell {
     /// Queues an input for the machine.
     pub(super) fn tell(&mut self, input: Input) {
         self.inputs.push_back(input);
-    }
-
-    /// Queues an input that the machine answers to the client `by`.
-    pub(super) fn ask(&mut self, by: u64, input: Input) {
-        if let Some(client) = self.clients.get_mut(by) {
-            client.awaits_answer = true;
-        }
-        self.tell(input);
     }
 
     fn settle(&mut self) {

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use quorate_config::{Kept, Loaded, Mode, ParseError};
+use quorate_config::{Config, Kept, Loaded, Mode, ParseError};
 use quorate_sentinel::saved::{self, Saved};
 use quorate_sentinel::settings::{Periods, Secret};
 use quorate_sentinel::{RunId, Sentinel, Setup};
@@ -81,12 +81,7 @@ fn serve(options: &Options, loaded: Loaded, saved: Saved) -> anyhow::Result<()> 
     ended
 }
 
-fn serve_in_place(
-    options: &Options,
-    config: quorate_config::Config,
-    lines: &[Kept],
-    saved: Saved,
-) -> anyhow::Result<()> {
+fn serve_in_place(options: &Options, config: Config, lines: &[Kept], saved: Saved) -> anyhow::Result<()> {
     let users = crate::data::users::configured(&config, lines, users::terms(&config)).map_err(anyhow::Error::msg)?;
     let file = options.file.clone().context("a Sentinel needs a configuration file")?;
     let tls = crate::program::start::contexts(&config)?;

@@ -83,9 +83,7 @@ pub(super) fn put_in_force(doors: &mut Doors, clients: &mut Clients, users: User
     let is_fixed = |user: &Arc<User>| [&doors.own, &doors.server].iter().any(|fixed| Arc::ptr_eq(user, fixed));
     for client in clients.iter_mut().filter(|client| !is_fixed(&client.user)) {
         match users.get(client.user.name()) {
-            Some(user) if !listens_to_more(client, user) => {
-                client.user = Arc::clone(user);
-            }
+            Some(user) if !listens_to_more(client, user) => client.user = Arc::clone(user),
             _ => client.is_closing = true,
         }
     }

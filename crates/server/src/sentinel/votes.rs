@@ -10,23 +10,22 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crossbeam_channel::{Receiver, Sender};
+use crossbeam_channel::Receiver;
 use mio::Waker;
 use quorate_syncset::Request;
 
+use super::events::Mail;
 use crate::control::sync_set::witness::{Answer, Witness};
 
 /// What follows the name of the configuration file.
 const ENDING: &str = ".votes";
 
-/// A channel for answers, each with the id of the client that waits for it.
-type Answers = (Sender<(u64, Answer)>, Receiver<(u64, Answer)>);
-
 /// See the module's text.
 pub(super) struct Votes {
     witness: Witness,
-    answers: Answers,
-    waker: Arc<Waker>,
+    mail: Mail<(u64, Answer)>,
+    /// Each answer has the id of the client that waits for it.
+    answers: Receiver<(u64, Answer)>,
 }
 
 impl Votes {
@@ -34,7 +33,8 @@ impl Votes {
     pub(super) fn new(file: &Path, waker: Arc<Waker>) -> Votes {
         let mut own = file.as_os_str().to_owned();
         own.push(ENDING);
-        Votes { witness: Witness::new(own.into()), answers: crossbeam_channel::unbounded(), waker }
+        let (sender, answers) = crossbeam_channel::unbounded();
+        Votes { witness: Witness::new(own.into()), mail: Mail { sender, waker }, answers }
     }
 
     /// Asks for a vote on behalf of a client.
@@ -42,17 +42,12 @@ impl Votes {
     /// # Errors
     /// The error for the client. Then there is no answer.
     pub(super) fn ask(&self, client: u64, request: Request) -> Result<(), String> {
-        let (answers, waker) = (self.answers.0.clone(), Arc::clone(&self.waker));
-        self.witness.ask(request, move |answer| {
-            // Sending fails only after the end of the loop.
-            if answers.send((client, answer)).is_ok() {
-                let _ = waker.wake();
-            }
-        })
+        let mail = self.mail.clone();
+        self.witness.ask(request, move |answer| mail.send((client, answer)))
     }
 
     /// Takes the next answer.
     pub(super) fn take(&self) -> Option<(u64, Answer)> {
-        self.answers.1.try_recv().ok()
+        self.answers.try_recv().ok()
     }
 }

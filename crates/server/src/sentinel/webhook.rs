@@ -80,15 +80,13 @@ fn start(tls: Tls) -> io::Result<Sender<Post>> {
 }
 
 fn deliver(post: &Post, tls: &Tls) -> anyhow::Result<()> {
-    let mut tries = 1;
-    loop {
-        match send(&post.url, &post.body, tls) {
-            Ok(()) => return Ok(()),
-            Err(error) if tries == TRIES => return Err(error),
-            Err(_) => std::thread::sleep(POST_RETRY * tries),
+    for tries in 1..TRIES {
+        if send(&post.url, &post.body, tls).is_ok() {
+            return Ok(());
         }
-        tries += 1;
+        std::thread::sleep(POST_RETRY * tries);
     }
+    send(&post.url, &post.body, tls)
 }
 
 /// Posts one body, and returns an error unless the status is 2xx.

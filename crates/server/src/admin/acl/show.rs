@@ -16,11 +16,7 @@ const ENTRIES: usize = 10;
 
 pub(super) fn whoami(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let name = cx.session.user.as_ref().map(|user| user.name().to_vec());
-    let mut reply = cx.reply();
-    match name {
-        Some(name) => reply.bulk(&name),
-        None => reply.null(),
-    }
+    cx.reply().bulk_or_null(name.as_deref());
     Ok(())
 }
 

@@ -79,15 +79,10 @@ impl<'a> Filter<'a> {
         Filter { conditions: vec![condition], ..Filter::default() }
     }
 
-    /// Parses the arguments from `from` on. `not_a_number` is the error for an ID that is no integer.
-    pub(super) fn parse(
-        data: &Data,
-        args: Args<'a>,
-        from: usize,
-        not_a_number: &CommandError,
-    ) -> Result<Filter<'a>, CommandError> {
+    /// Parses the arguments behind the subcommand. `not_a_number` is the error for an ID that is no integer.
+    pub(super) fn parse(data: &Data, args: Args<'a>, not_a_number: &CommandError) -> Result<Filter<'a>, CommandError> {
         let mut filter = Filter::default();
-        let mut at = from;
+        let mut at = 2;
         while at < args.len() {
             let value = args.get(at + 1).ok_or(CommandError::Syntax)?;
             let word = args.at(at).to_ascii_uppercase();
@@ -95,23 +90,20 @@ impl<'a> Filter<'a> {
                 Some(name) => (name, true),
                 None => (&*word, false),
             };
-            at += match name {
+            match name {
                 b"ID" => {
                     let given = ids(args, at + 1, not_a_number)?;
-                    let count = given.len();
+                    at += given.len() - 1;
                     let all = if is_negated { &mut filter.excluded_ids } else { &mut filter.ids };
                     all.extend(given);
-                    1 + count
                 }
                 b"SKIPME" if !is_negated => {
-                    filter.skips_me = Some(yes_or_no(value)?);
-                    2
+                    let skips = args.choice(at + 1, &[("YES", true), ("NO", false)]);
+                    filter.skips_me = Some(skips.ok_or(CommandError::Syntax)?);
                 }
-                _ => {
-                    filter.add(Condition { property: Property::parse(data, name, value, is_negated)?, is_negated });
-                    2
-                }
-            };
+                _ => filter.add(Condition { property: Property::parse(data, name, value, is_negated)?, is_negated }),
+            }
+            at += 2;
         }
         Ok(filter)
     }
@@ -125,12 +117,10 @@ impl<'a> Filter<'a> {
 
     /// Whether it selects this connection. SKIPME is left to the caller.
     pub(super) fn applies(&self, client: &Client, session: &Session, now: Now) -> bool {
+        let is_met = |condition: &Condition<'_>| condition.property.holds(client, session, now) != condition.is_negated;
         (self.ids.is_empty() || self.ids.contains(&client.id.0))
             && !self.excluded_ids.contains(&client.id.0)
-            && self
-                .conditions
-                .iter()
-                .all(|condition| condition.property.holds(client, session, now) != condition.is_negated)
+            && self.conditions.iter().all(is_met)
     }
 }
 
@@ -214,14 +204,6 @@ fn ids(args: Args<'_>, from: usize, not_a_number: &CommandError) -> Result<Vec<u
         ids.push(u64::try_from(id).ok().filter(|id| *id > 0).ok_or(INVALID_ID)?);
     }
     if ids.is_empty() { Err(not_a_number.clone()) } else { Ok(ids) }
-}
-
-fn yes_or_no(value: &[u8]) -> Result<bool, CommandError> {
-    match value.to_ascii_lowercase().as_slice() {
-        b"yes" => Ok(true),
-        b"no" => Ok(false),
-        _ => Err(CommandError::Syntax),
-    }
 }
 
 fn seconds(value: &[u8], name: &str) -> Result<u64, CommandError> {

@@ -29,7 +29,7 @@ fn each(cx: &mut Cx<'_, '_>, filter: &Filter<'_>, mut work: impl FnMut(&Arc<Clie
 }
 
 pub(super) fn list(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let filter = Filter::parse(cx.data, args, 2, &CommandError::text("ERR Invalid client ID"))?;
+    let filter = Filter::parse(cx.data, args, &CommandError::text("ERR Invalid client ID"))?;
     let (now, own) = (cx.now, cx.client.id);
     let mut text = String::new();
     let mut describe = |client: &Arc<Client>, session: &mut Session| {
@@ -48,7 +48,7 @@ pub(super) fn kill(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let old_form = args.len() == 3;
     let filter = match old_form {
         true => Filter::of_address(args.at(2)),
-        false => Filter::parse(cx.data, args, 2, &INVALID_ID)?,
+        false => Filter::parse(cx.data, args, &INVALID_ID)?,
     };
     let killed = end(cx, &filter, filter.skips_me.unwrap_or(!old_form));
     if old_form {

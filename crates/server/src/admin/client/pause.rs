@@ -3,6 +3,7 @@
 use quorate_commands::{Args, CommandError, Outcome};
 use quorate_stdx::UnixMs;
 
+use crate::admin::reply::timeout_millis;
 use crate::control::replication;
 use crate::data::clients::client::{ClientId, Session};
 use crate::data::mail::Mail;
@@ -20,11 +21,7 @@ pub(super) fn pause(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         Some(_) if args.is(3, "WRITE") => false,
         Some(_) => return Err(CommandError::text("ERR CLIENT PAUSE mode must be WRITE or ALL")),
     };
-    let millis = args.int(2).map_err(|_| CommandError::text("ERR timeout is not an integer or out of range"))?;
-    if millis < 0 {
-        return Err(CommandError::text("ERR timeout is negative"));
-    }
-    let until = unix_now().0.checked_add(millis).ok_or(CommandError::text("ERR timeout is out of range"))?;
+    let until = unix_now().0.checked_add(timeout_millis(args, 2)?).ok_or(CommandError::TimeoutOutOfRange)?;
     cx.data.publish(|published| published.pause = Some(Pause { until: UnixMs(until), all }));
     cx.ok()
 }

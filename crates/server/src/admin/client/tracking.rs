@@ -25,31 +25,28 @@ impl Options {
         let mut options = Options::default();
         let mut at = 3;
         while at < args.len() {
-            let has_more = at + 1 < args.len();
-            if args.is(at, "REDIRECT") && has_more {
-                at += 1;
-                if options.redirect.is_some() {
-                    return Err(CommandError::text("ERR A client can only redirect to a single other client"));
+            match args.at(at).to_ascii_uppercase().as_slice() {
+                b"BCAST" => options.broadcast = true,
+                b"OPTIN" => options.opt_in = true,
+                b"OPTOUT" => options.opt_out = true,
+                b"NOLOOP" => options.noloop = true,
+                b"REDIRECT" if at + 1 < args.len() => {
+                    at += 1;
+                    if options.redirect.is_some() {
+                        return Err(CommandError::text("ERR A client can only redirect to a single other client"));
+                    }
+                    let id = ClientId(args.int(at)? as u64);
+                    // The client must exist now. It may still disconnect later.
+                    if cx.data.clients.get(id).is_none() {
+                        return Err(CommandError::text("ERR The client ID you want redirect to does not exist"));
+                    }
+                    options.redirect = Some(id);
                 }
-                let id = ClientId(args.int(at)? as u64);
-                // The client must exist now. It may still disconnect later.
-                if cx.data.clients.get(id).is_none() {
-                    return Err(CommandError::text("ERR The client ID you want redirect to does not exist"));
+                b"PREFIX" if at + 1 < args.len() => {
+                    at += 1;
+                    options.prefixes.push(args.at(at).into());
                 }
-                options.redirect = Some(id);
-            } else if args.is(at, "BCAST") {
-                options.broadcast = true;
-            } else if args.is(at, "OPTIN") {
-                options.opt_in = true;
-            } else if args.is(at, "OPTOUT") {
-                options.opt_out = true;
-            } else if args.is(at, "NOLOOP") {
-                options.noloop = true;
-            } else if args.is(at, "PREFIX") && has_more {
-                at += 1;
-                options.prefixes.push(args.at(at).into());
-            } else {
-                return Err(CommandError::Syntax);
+                _ => return Err(CommandError::Syntax),
             }
             at += 1;
         }
@@ -148,20 +145,12 @@ pub(super) fn caching(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
         ));
     };
-    match (args.is(2, "YES"), args.is(2, "NO"), tracking.mode) {
-        (true, _, Mode::OptIn) | (_, true, Mode::OptOut) => tracking.caching = true,
-        (true, ..) => {
-            return Err(CommandError::text(
-                "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.",
-            ));
-        }
-        (_, true, _) => {
-            return Err(CommandError::text(
-                "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.",
-            ));
-        }
-        _ => return Err(CommandError::Syntax),
+    let choices = [("YES", ("YES", "OPTIN", Mode::OptIn)), ("NO", ("NO", "OPTOUT", Mode::OptOut))];
+    let (word, option, mode) = args.choice(2, &choices).ok_or(CommandError::Syntax)?;
+    if tracking.mode != mode {
+        return Err(error(format!("CLIENT CACHING {word} is only valid when tracking is enabled in {option} mode.")));
     }
+    tracking.caching = true;
     cx.ok()
 }
 
@@ -206,9 +195,7 @@ mod tests {
         let text = |known: &[&str], new: &[&str]| {
             let mut prefixes = Prefixes::default();
             known.iter().for_each(|prefix| prefixes.insert(prefix.as_bytes()));
-            additions(Some(&prefixes), &boxed(new))
-                .err()
-                .map(|error| String::from_utf8(error.wire().into_owned()).unwrap())
+            additions(Some(&prefixes), &boxed(new)).err().map(|error| error.to_string())
         };
         assert_eq!(text(&["a", "b"], &["c", "d"]), None);
         let same = "Prefixes for a single client must not overlap.";

@@ -2,29 +2,16 @@
 //! replicas when they give up slots. Our replicas get DEL instead, because older ones know neither command.
 
 use quorate_cluster::Slots;
-use quorate_commands::{Args, Arity, Class, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
+use quorate_commands::{Args, Class, Origin, Outcome};
 use quorate_keyspace::{Db, Slot};
 
 use super::{error, node, range, slot};
+use crate::admin::flush::lazily;
 use crate::data::request::call::Cx;
 use crate::data::request::dispatch::bad_subcommand;
 
 /// Most keys in one DEL of the replication log.
 const BITE: usize = 1024;
-
-/// TRIMSLOTS RANGES count first last [first last ...]
-pub(super) static TRIMSLOTS: Spec = Spec {
-    name: "trimslots",
-    group: Group::Server,
-    arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.and(Flags::DANGEROUS).and(Flags::EXCLUSIVE),
-    categories: &["keyspace"],
-    since: "8.4.0",
-    complexity: "O(N) where N is the number of keys in the slots",
-    summary: "Removes the keys of slots that this node does not serve.",
-    run: Run::Server,
-    ..Spec::BLANK
-};
 
 pub(super) fn trim_slots(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if cx.origin != Origin::Replication {
@@ -61,13 +48,7 @@ pub(super) fn flush_slot(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(bad_subcommand(args));
     }
     let slot = Slot::new(usize::from(slot(args, 2)?)).ok_or_else(|| error("Invalid or out of range slot"))?;
-    let lazily = match args.len() {
-        3 => cx.local.published.lazy_user_flush,
-        _ if args.is(3, "ASYNC") => true,
-        _ if args.is(3, "SYNC") => false,
-        _ => return Err(CommandError::Syntax),
-    };
-    remove_keys(cx, slot, databases(cx), lazily);
+    remove_keys(cx, slot, databases(cx), lazily(cx, args, 3)?);
     cx.ok()
 }
 

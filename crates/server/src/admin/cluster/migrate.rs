@@ -5,7 +5,8 @@ use quorate_cluster::{Answer, Epoch, NodeId, Order, Slots, TransferId};
 use quorate_commands::{Args, CommandError, Outcome};
 use quorate_keyspace::Slot;
 
-use super::{error, node, order::give, slot};
+use super::order::{give, named};
+use super::{error, node, slot};
 use crate::admin::reply::Compound;
 use crate::data::clients::client::{Kind, ReplyMode};
 use crate::data::request::call::Cx;
@@ -23,8 +24,7 @@ pub(super) fn begin(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         if !args.is(next, "node") || next + 1 >= args.len() {
             return Err(CommandError::Syntax);
         }
-        let shown = String::from_utf8_lossy(args.at(next + 1)).into_owned();
-        let to = NodeId::parse(args.at(next + 1)).ok_or_else(|| error(format!("Invalid node name: {shown}")))?;
+        let to = named(args, next + 1, "Invalid node name:")?;
         if offers.iter().any(|(known, _)| slots.iter().any(|slot| known.has(slot))) {
             return Err(error("Slot ranges in migrations overlap"));
         }
@@ -58,11 +58,6 @@ fn ranges(args: Args<'_>, mut at: usize) -> Result<(Slots, usize), CommandError>
         true => Err(error("No slot ranges specified")),
         false => Ok((slots, at)),
     }
-}
-
-pub(super) fn cancel(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    node(cx.server())?;
-    give(cx, Order::CancelExports)
 }
 
 pub(super) fn list(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
@@ -105,10 +100,7 @@ pub(super) fn sync(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return cx.ok();
     }
     if args.is(2, "mark") && args.len() == 3 {
-        if cx.session.routing.import.is_none() {
-            return Err(error("There is no such migration"));
-        }
-        return cx.ok();
+        return if cx.session.routing.import.is_some() { cx.ok() } else { Err(error("There is no such migration")) };
     }
     let id = || args.get(3).and_then(TransferId::parse).ok_or(CommandError::Syntax);
     if args.is(2, "take") && args.len() == 5 {

@@ -5,6 +5,7 @@ use quorate_commands::{Args, CommandError, Outcome};
 use quorate_keyspace::Slot;
 
 use super::{error, node, range, slot};
+use crate::admin::reply::timeout_millis;
 use crate::control::cluster;
 use crate::data::request::call::Cx;
 
@@ -13,12 +14,11 @@ pub(super) fn give(cx: &mut Cx<'_, '_>, order: Order) -> Outcome {
     // Later commands of this turn must see the change.
     cx.local.published = cx.data.published();
     match answer {
-        Answer::Ok => cx.reply().ok(),
-        Answer::Word(word) => cx.reply().simple(&word),
-        Answer::Outdated(epoch) => return Err(error(format!("Epoch {epoch} is as great"))),
-        Answer::Refused(why) => return Err(error(why)),
+        Answer::Ok => cx.ok(),
+        Answer::Word(word) => cx.simple(&word),
+        Answer::Outdated(epoch) => Err(error(format!("Epoch {epoch} is as great"))),
+        Answer::Refused(why) => Err(error(why)),
     }
-    Ok(())
 }
 
 /// Gives an order whose effect on clients may come later, and writes no reply.
@@ -66,14 +66,6 @@ pub(super) fn add_slots(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         }
     }
     give(cx, if name.starts_with("add") { Order::AddSlots(slots) } else { Order::DelSlots(slots) })
-}
-
-pub(super) fn bump_epoch(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    give(cx, Order::BumpEpoch)
-}
-
-pub(super) fn save_config(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    give(cx, Order::SaveConfig)
 }
 
 pub(super) fn flush_slots(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
@@ -148,24 +140,19 @@ pub(super) fn set_slot(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let number = slot(args, 2)?;
     // Valkey waits this long for its replicas before it changes the slot. Ours learn the change from the stream.
     let args = match args.len() - 2 {
-        at @ 4.. if args.is(at, "timeout") => match args.int(at + 1) {
-            Ok(0..) => Args::new(&args.words()[..at]),
-            Ok(_) => return Err(CommandError::TimeoutNegative),
-            Err(_) => return Err(error("timeout is not an integer or out of range")),
-        },
+        at @ 4.. if args.is(at, "timeout") => {
+            timeout_millis(args, at + 1)?;
+            Args::new(&args.words()[..at])
+        }
         _ => args,
     };
     let unknown = "I don't know about node";
-    let order = if args.is(3, "stable") && args.len() == 4 {
-        SlotOrder::Stable
-    } else if args.is(3, "migrating") && args.len() == 5 {
-        SlotOrder::Migrating(named(args, 4, unknown)?)
-    } else if args.is(3, "importing") && args.len() == 5 {
-        SlotOrder::Importing(named(args, 4, unknown)?)
-    } else if args.is(3, "node") && args.len() == 5 {
-        SlotOrder::Node(named(args, 4, "Unknown node")?)
-    } else {
-        return Err(error("Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP"));
+    let order = match args.len() {
+        4 if args.is(3, "stable") => SlotOrder::Stable,
+        5 if args.is(3, "migrating") => SlotOrder::Migrating(named(args, 4, unknown)?),
+        5 if args.is(3, "importing") => SlotOrder::Importing(named(args, 4, unknown)?),
+        5 if args.is(3, "node") => SlotOrder::Node(named(args, 4, "Unknown node")?),
+        _ => return Err(error("Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP")),
     };
     let of = Slot::new(usize::from(number)).expect("it was checked");
     let is_empty = cx.view(std::iter::empty()).count_in_all(of) == 0;

@@ -19,20 +19,17 @@ use crate::data::routing::Routing;
 
 pub(super) fn my_id(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let id = node(cx.server())?.look(|machine| machine.id());
-    cx.reply().bulk(&id.digits());
-    Ok(())
+    cx.bulk(&id.digits())
 }
 
 pub(super) fn my_shard_id(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let id = node(cx.server())?.look(|machine| machine.shard_id());
-    cx.reply().bulk(&id.digits());
-    Ok(())
+    cx.bulk(&id.digits())
 }
 
 pub(super) fn key_slot(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     node(cx.server())?;
-    cx.reply().count(Slot::of(args.at(2)).index());
-    Ok(())
+    cx.count(Slot::of(args.at(2)).index())
 }
 
 /// Lets the reply wait for replicas. A primary that has never had a replica has accepted no write, and tools must be able to
@@ -48,8 +45,7 @@ pub(super) fn count_keys(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     note_keys_shown(cx);
     let db = cx.session.db;
     let count = cx.view(std::iter::empty()).count_in(db, slot);
-    cx.reply().count(count);
-    Ok(())
+    cx.count(count)
 }
 
 pub(super) fn get_keys(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -70,8 +66,7 @@ pub(super) fn count_failure_reports(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outc
     let count = node(cx.server())?.look(|machine| named.and_then(|named| machine.failure_reports(named)));
     let unknown = || error(format!("Unknown node {}", String::from_utf8_lossy(args.at(2))));
     let count = count.ok_or_else(unknown)?;
-    cx.reply().count(count);
-    Ok(())
+    cx.count(count)
 }
 
 pub(super) fn nodes(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
@@ -181,6 +176,16 @@ fn ip_for(view: &View, reach: Reach) -> Cow<'_, str> {
     }
 }
 
+/// The name under which clients reach a node; `None` if they must use that of their present connection.
+fn endpoint<'v>(routing: &Routing, view: &'v View, ip: &'v str) -> Option<&'v str> {
+    match routing.endpoint_kind() {
+        EndpointKind::Ip => Some(ip),
+        EndpointKind::Hostname if view.hostname.is_empty() => Some("?"),
+        EndpointKind::Hostname => Some(&view.hostname),
+        EndpointKind::Unknown => None,
+    }
+}
+
 /// CLUSTER SLOTS: ranges of slots, each with its primary and its working replicas.
 pub(super) fn slots(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let views = node(cx.server())?.look(|machine| machine.views());
@@ -211,15 +216,9 @@ pub(super) fn slots(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 
 fn write_place(reply: &mut ReplyWriter<'_>, routing: &Routing, view: &View, reach: Reach) {
     let kind = routing.endpoint_kind();
-    let found = ip_for(view, reach);
-    let ip: &str = &found;
+    let ip: &str = &ip_for(view, reach);
     reply.array(4);
-    match kind {
-        EndpointKind::Ip => reply.bulk(ip.as_bytes()),
-        EndpointKind::Hostname if view.hostname.is_empty() => reply.bulk(b"?"),
-        EndpointKind::Hostname => reply.bulk(view.hostname.as_bytes()),
-        EndpointKind::Unknown => reply.null(),
-    }
+    reply.bulk_or_null(endpoint(routing, view, ip).map(str::as_bytes));
     let port = view.client.port_or(view.address.port_for(reach.otherwise), reach.uses_tls);
     reply.count(usize::from(port));
     reply.bulk(&view.id.digits());
@@ -230,10 +229,7 @@ fn write_place(reply: &mut ReplyWriter<'_>, routing: &Routing, view: &View, reac
     if kind != EndpointKind::Hostname && !view.hostname.is_empty() {
         more.push(("hostname", &view.hostname));
     }
-    reply.map(more.len());
-    for (name, value) in more {
-        reply.field(name).bulk(value.as_bytes());
-    }
+    reply.pairs(&more);
 }
 
 pub(super) fn shards(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
@@ -244,9 +240,8 @@ pub(super) fn shards(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     reply.array(shards.len());
     for ShardView { slots, nodes } in shards {
         reply.map(2);
-        reply.bulk(b"slots");
         let ranges = slots.ranges();
-        reply.array(ranges.len() * 2);
+        reply.field("slots").array(ranges.len() * 2);
         for (first, last) in ranges {
             reply.count(usize::from(first));
             reply.count(usize::from(last));
@@ -260,14 +255,8 @@ pub(super) fn shards(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 }
 
 fn write_member(reply: &mut ReplyWriter<'_>, routing: &Routing, view: &View, reach: Reach) {
-    let found = ip_for(view, reach);
-    let ip: &str = &found;
-    let endpoint = match routing.endpoint_kind() {
-        EndpointKind::Ip => ip,
-        EndpointKind::Hostname if view.hostname.is_empty() => "?",
-        EndpointKind::Hostname => &view.hostname,
-        EndpointKind::Unknown => "",
-    };
+    let ip: &str = &ip_for(view, reach);
+    let endpoint = endpoint(routing, view, ip).unwrap_or_default();
     let health = match view.health {
         Health::Failed { .. } => "fail",
         _ if view.is_loading() => "loading",

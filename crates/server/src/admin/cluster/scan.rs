@@ -6,28 +6,13 @@
 
 use std::sync::OnceLock;
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec, slot_of_pattern};
+use quorate_commands::{Args, CommandError, Outcome, slot_of_pattern};
 use quorate_keyspace::{Expiry, SLOTS, Slot, SlotSet, place_in_walk};
 use quorate_values::{Case, glob_matches, parse_u64};
 
 use super::{error, node, slot};
 use crate::admin::reply::Compound;
 use crate::data::request::call::Cx;
-
-/// CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]
-pub(super) static CLUSTERSCAN: Spec = Spec {
-    name: "clusterscan",
-    group: Group::Cluster,
-    arity: Arity::AtLeast(2),
-    flags: Flags::READONLY,
-    categories: &["keyspace"],
-    tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
-    since: "9.1.0",
-    complexity: "O(N) where N is the number of keys to look at",
-    summary: "Iterates over the keys of the cluster.",
-    run: Run::Server,
-    ..Spec::BLANK
-};
 
 const TYPES: [&str; 6] = ["string", "list", "set", "zset", "hash", "stream"];
 

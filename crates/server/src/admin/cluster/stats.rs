@@ -65,9 +65,7 @@ fn ordered(cx: &mut Cx<'_, '_>, args: Args<'_>, kept: usize) -> Result<Vec<Row>,
     let mut at = 4;
     while at < args.len() {
         if args.is(at, "limit") && at + 1 < args.len() {
-            let given = args.int(at + 1).ok().and_then(|given| usize::try_from(given).ok());
-            let most = usize::from(quorate_cluster::SLOTS);
-            let given = given.filter(|given| (1..=most).contains(given));
+            let given = args.count(at + 1).filter(|given| (1..=quorate_keyspace::SLOTS).contains(given));
             limit = given.ok_or_else(|| error("Limit has to lie in between 1 and 16384 (maximum number of slots)."))?;
             at += 2;
         } else if args.is(at, "asc") || args.is(at, "desc") {

@@ -177,7 +177,8 @@ impl Argument {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::table::{Command, table};
+    use crate::admin::command::every;
+    use crate::data::table::Command;
     use quorate_commands::{Arity, Run};
 
     #[test]
@@ -200,19 +201,12 @@ mod tests {
 
     #[test]
     fn every_command_that_needs_arguments_has_them_documented() {
-        let mut missing = Vec::new();
-        let mut look = |command: &Command, own: u16| {
-            let (Arity::Exactly(count) | Arity::AtLeast(count)) = command.spec.arity;
+        for Command { spec, full_name, .. } in every() {
+            let (Arity::Exactly(count) | Arity::AtLeast(count)) = spec.arity;
+            let needs_arguments =
+                usize::from(count) > full_name.split('|').count() && !matches!(spec.run, Run::Container);
             // Redis doesn't document DEBUG either.
-            let is_documented = command.full_name == "debug" || are_known(&command.full_name);
-            if count > own && !matches!(command.spec.run, Run::Container) && !is_documented {
-                missing.push(command.full_name.clone());
-            }
-        };
-        for command in table().commands() {
-            look(command, 1);
-            command.subcommands.iter().for_each(|subcommand| look(subcommand, 2));
+            assert!(!needs_arguments || full_name == "debug" || are_known(full_name), "{full_name}");
         }
-        assert!(missing.is_empty(), "{missing:?}");
     }
 }

@@ -65,7 +65,7 @@ pub(super) fn may_lack_keys(spec: &Spec) -> bool {
 }
 
 /// Writes a set of simple strings.
-pub(super) fn words<S: AsRef<str>>(reply: &mut ReplyWriter<'_>, words: &[S]) {
+pub(crate) fn words<S: AsRef<str>>(reply: &mut ReplyWriter<'_>, words: &[S]) {
     reply.set(words.len());
     for word in words {
         reply.simple(word.as_ref());
@@ -202,30 +202,23 @@ fn search(reply: &mut ReplyWriter<'_>, kind: &str, numbers: &[(&str, i64)]) {
 
 /// Writes the entry in COMMAND DOCS of a command with this full name and these subcommands.
 pub(crate) fn documentation(reply: &mut ReplyWriter<'_>, name: &str, spec: &Spec, subcommands: &[&Spec]) {
-    let fields = [
-        ("summary", spec.summary),
-        ("since", spec.since),
-        ("group", spec.group.name()),
-        ("complexity", spec.complexity),
-    ];
     let has_arguments = arguments::are_known(name);
     let is_system = spec.flags.has(Flags::SYSTEM);
     let more = [is_system || spec.deprecated.is_some(), has_arguments, !subcommands.is_empty()];
     let of_deprecated = if spec.deprecated.is_some() { 2 } else { 0 };
-    reply.map(fields.len() + of_deprecated + more.into_iter().filter(|more| *more).count());
-    for (name, value) in fields {
-        reply.field(name).bulk(value.as_bytes());
-    }
+    reply.map(4 + of_deprecated + more.into_iter().filter(|more| *more).count());
+    reply.field("summary").bulk(spec.summary.as_bytes());
+    reply.field("since").bulk(spec.since.as_bytes());
+    reply.field("group").bulk(spec.group.name().as_bytes());
+    reply.field("complexity").bulk(spec.complexity.as_bytes());
     if more[0] {
-        reply.bulk(b"doc_flags");
         let flags = [("syscmd", is_system), ("deprecated", spec.deprecated.is_some())];
         let flags: Vec<&str> = flags.into_iter().filter(|(_, holds)| *holds).map(|(flag, _)| flag).collect();
-        words(reply, &flags);
+        words(reply.field("doc_flags"), &flags);
     }
     if let Some((since, other)) = spec.deprecated {
-        for (name, value) in [("deprecated_since", since), ("replaced_by", other)] {
-            reply.field(name).bulk(value.as_bytes());
-        }
+        reply.field("deprecated_since").bulk(since.as_bytes());
+        reply.field("replaced_by").bulk(other.as_bytes());
     }
     if has_arguments {
         arguments::write(reply.field("arguments"), name);
@@ -234,8 +227,7 @@ pub(crate) fn documentation(reply: &mut ReplyWriter<'_>, name: &str, spec: &Spec
         reply.field("subcommands").map(subcommands.len());
         for subcommand in subcommands {
             let name = full_name(spec, subcommand);
-            reply.bulk(name.as_bytes());
-            documentation(reply, &name, subcommand, &[]);
+            documentation(reply.field(&name), &name, subcommand, &[]);
         }
     }
 }

@@ -4,7 +4,7 @@ use quorate_commands::Arity::{AtLeast, Exactly};
 use quorate_commands::Group::Server;
 use quorate_commands::{Args, CommandError, Flags, Outcome};
 
-use crate::admin::declaration::{ANY_STATE, Declaration, command, container};
+use crate::admin::declaration::{Declaration, command, container, help};
 use crate::data::request::call::Cx;
 
 const LISTING: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT);
@@ -14,7 +14,7 @@ pub(in crate::admin) static COMMANDS: &[Declaration] =
     &[container(Server, "module", SUBCOMMANDS).about("4.0.0", "A container for module commands.")];
 
 static SUBCOMMANDS: &[Declaration] = &[
-    command(Server, "help", Exactly(2), ANY_STATE, help).about("5.0.0", "Explains the subcommands."),
+    help(Server, "5.0.0", |cx, _| cx.help(HELP)),
     command(Server, "list", Exactly(2), LISTING, list)
         .about("4.0.0", "Lists the loaded modules: always none.")
         .tips(&["nondeterministic_output_order"]),
@@ -38,11 +38,9 @@ fn unload(_: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     Err(CommandError::text("ERR Error unloading module: no such module with that name"))
 }
 
-fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.help(&[
-        "LIST",
-        "    List the loaded modules. Modules are not supported, so there are none.",
-        "LOAD <path> [<arg> ...], LOADEX <path> [options ...], UNLOAD <name>",
-        "    Fail.",
-    ])
-}
+static HELP: &[&str] = &[
+    "LIST",
+    "    List the loaded modules. Modules are not supported, so there are none.",
+    "LOAD <path> [<arg> ...], LOADEX <path> [options ...], UNLOAD <name>",
+    "    Fail.",
+];

@@ -6,6 +6,7 @@ use quorate_commands::{Args, CommandError, Outcome};
 use quorate_keyspace::{Db, Record, idle_seconds};
 use quorate_values::{HashView, Listpack, NodeRef, SetView, ValueRef, ZSetView, size_class};
 
+use crate::admin::reply::error;
 use crate::data::request::call::Cx;
 use crate::data::request::dispatch::bad_subcommand;
 use crate::os::log;
@@ -153,11 +154,7 @@ pub(super) fn table_of_key(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             ValueRef::Set(set) if matches!(set.view(), SetView::Table(_)) => {}
             ValueRef::Hash(hash) if matches!(hash.view(), HashView::Table(_)) => {}
             ValueRef::ZSet(zset) if zset.encoding() == "skiplist" => {}
-            _ => {
-                return Err(CommandError::text(
-                    "ERR The value stored at the specified key is not represented using an hash table",
-                ));
-            }
+            _ => return Err(error("The value stored at the specified key is not represented using an hash table")),
         }
         Ok(table_text(value.elements(), Some(value.heap_bytes())))
     })?;
@@ -166,15 +163,10 @@ pub(super) fn table_of_key(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// Describes a hash table. Tables here grow piece by piece, so there is never a second table, and they have no chains.
 fn table_text(elements: usize, bytes: Option<usize>) -> String {
-    let mut text = "Hash table 0 stats (main hash table):\n".to_owned();
-    if elements == 0 {
-        text.push_str("No stats available for empty dictionaries\n");
-        return text;
-    }
-    // Writing to a string can't fail.
-    let _ = writeln!(text, " number of elements: {elements}");
-    if let Some(bytes) = bytes {
-        let _ = writeln!(text, " bytes: {bytes}");
-    }
-    text
+    let figures = match (elements, bytes) {
+        (0, _) => "No stats available for empty dictionaries".to_owned(),
+        (_, None) => format!(" number of elements: {elements}"),
+        (_, Some(bytes)) => format!(" number of elements: {elements}\n bytes: {bytes}"),
+    };
+    format!("Hash table 0 stats (main hash table):\n{figures}\n")
 }

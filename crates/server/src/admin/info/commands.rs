@@ -54,12 +54,8 @@ pub(super) fn latencystats(lines: &mut Lines, subject: &Subject<'_>) {
         if durations.total() == 0 {
             continue;
         }
-        let shown = config
-            .latency
-            .percentiles
-            .iter()
-            .map(|&percent| format!("p{percent}={:.3}", durations.percentile(percent) as f64 / 1000.0));
-        let shown: Vec<String> = shown.collect();
+        let show = |percent: &f64| format!("p{percent}={:.3}", durations.percentile(*percent) as f64 / 1000.0);
+        let shown = Vec::from_iter(config.latency.percentiles.iter().map(show));
         lines.named(format_args!("latency_percentiles_usec_{}", command.full_name), shown.join(","));
     }
 }

@@ -3,7 +3,7 @@
 use quorate_config::Config;
 use quorate_journal::Registration;
 use quorate_replication::lease::Standing;
-use quorate_replication::{LinkView, PeerState, PrimaryView, RoleView, View};
+use quorate_replication::{LinkView, PeerState, PeerView, PrimaryView, RoleView, View};
 use quorate_stdx::{Mono, Offset, ReplId};
 use quorate_syncset::View as SyncSetView;
 
@@ -115,17 +115,10 @@ fn replication(lines: &mut Lines, view: &View, config: &Config) {
         lines.field("min_slaves_good_slaves", view.good_replicas);
     }
     for (index, replica) in view.replicas.iter().enumerate() {
-        lines.named(
-            format_args!("slave{index}"),
-            format_args!(
-                "ip={},port={},state={},offset={},lag={}",
-                replica.addr.host,
-                replica.addr.port,
-                replica.state.word(),
-                replica.offset.0,
-                replica.lag.as_secs()
-            ),
-        );
+        let PeerView { addr, state, offset: Offset(offset), lag, .. } = replica;
+        let (host, port, state, lag) = (&addr.host, addr.port, state.word(), lag.as_secs());
+        let value = format_args!("ip={host},port={port},state={state},offset={offset},lag={lag}");
+        lines.named(format_args!("slave{index}"), value);
     }
     // In Valkey, only replicas with a second connection for the snapshot count.
     let states = view.replicas.iter().map(|replica| replica.state);
@@ -178,8 +171,22 @@ fn replica(lines: &mut Lines, primary: &PrimaryView, read_only: bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_replication::{Addr, BacklogView, History, PeerId, PeerView};
+    use quorate_replication::{Addr, BacklogView, History, PeerId};
     use std::time::Duration;
+
+    fn alone(role: RoleView, offset: Offset) -> View {
+        View {
+            role,
+            replicas: vec![],
+            good_replicas: 0,
+            failover: "no-failover",
+            former_primary: None,
+            history: History::new(ReplId::NONE),
+            offset,
+            backlog: None,
+            backlog_size: 0,
+        }
+    }
 
     fn shown(view: &View) -> String {
         let mut lines = Lines::default();
@@ -190,31 +197,15 @@ mod tests {
     #[test]
     fn a_primary_shows_its_replicas_and_its_backlog() {
         let id = ReplId::parse(&[b'a'; 40]).unwrap();
+        let peer = |id, state, offset, lag| {
+            let addr = Addr::new(format!("10.0.0.{}", id + 1), 6380);
+            PeerView { id: PeerId(id), addr, state, offset: Offset(offset), lag: Duration::from_millis(lag) }
+        };
         let text = shown(&View {
-            role: RoleView::Primary,
-            replicas: vec![
-                PeerView {
-                    id: PeerId(1),
-                    addr: Addr::new("10.0.0.2", 6380),
-                    state: PeerState::Online,
-                    offset: Offset(14),
-                    lag: Duration::from_millis(1900),
-                },
-                PeerView {
-                    id: PeerId(2),
-                    addr: Addr::new("10.0.0.3", 6380),
-                    state: PeerState::SendBulk,
-                    offset: Offset(0),
-                    lag: Duration::ZERO,
-                },
-            ],
-            good_replicas: 1,
-            failover: "no-failover",
-            former_primary: None,
+            replicas: vec![peer(1, PeerState::Online, 14, 1900), peer(2, PeerState::SendBulk, 0, 0)],
             history: History::continuing(id, ReplId::NONE, Offset(9)),
-            offset: Offset(14),
             backlog: Some(BacklogView { first_byte: 1, length: 14 }),
-            backlog_size: 1 << 20,
+            ..alone(RoleView::Primary, Offset(14))
         });
         for line in [
             "role:master",
@@ -247,17 +238,7 @@ mod tests {
             priority: 100,
             announced: true,
         };
-        let view = |primary: &PrimaryView| View {
-            role: RoleView::Replica(primary.clone()),
-            replicas: vec![],
-            good_replicas: 0,
-            failover: "no-failover",
-            former_primary: None,
-            history: History::new(ReplId::NONE),
-            offset: Offset(7),
-            backlog: None,
-            backlog_size: 0,
-        };
+        let view = |primary: &PrimaryView| alone(RoleView::Replica(primary.clone()), Offset(7));
         let text = shown(&view(&primary));
         assert!(text.contains("master_link_status:down\r\nmaster_last_io_seconds_ago:-1\r\n"), "{text}");
         assert!(text.contains("master_link_down_since_seconds:3\r\n") && !text.contains("master_link_error"), "{text}");

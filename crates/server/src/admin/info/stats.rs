@@ -14,11 +14,9 @@ pub(super) fn stats(lines: &mut Lines, subject: &Subject<'_>) {
     lines.section("Stats");
     network(lines, subject);
     let counts = &server.control.counts;
-    for (name, count) in
-        [("sync_full", &counts.full), ("sync_partial_ok", &counts.partial), ("sync_partial_err", &counts.refused)]
-    {
-        lines.field(name, count.load(Ordering::Relaxed));
-    }
+    lines.field("sync_full", counts.full.load(Ordering::Relaxed));
+    lines.field("sync_partial_ok", counts.partial.load(Ordering::Relaxed));
+    lines.field("sync_partial_err", counts.refused.load(Ordering::Relaxed));
     keys(lines, server);
     lines.field("pubsub_channels", server.pubsub.len(Kind::Channel));
     lines.field("pubsub_patterns", server.pubsub.len(Kind::Pattern));
@@ -47,16 +45,11 @@ pub(super) fn stats(lines: &mut Lines, subject: &Subject<'_>) {
 
 /// Writes the counts of planned operations and of the clients that have noticed them.
 fn planned(lines: &mut Lines, server: &Server) {
-    let (maintenance, relay) = (&server.maintenance, &server.relay);
-    for (name, count) in [
-        ("planned_operations", &maintenance.operations),
-        ("planned_moved_clients", &maintenance.moved),
-        ("planned_waiting_requests", &maintenance.waited),
-        ("planned_relayed_clients", &relay.total),
-        ("planned_refused_clients", &relay.refused),
-    ] {
-        lines.field(name, count.load(Ordering::Relaxed));
-    }
+    lines.field("planned_operations", server.maintenance.operations.load(Ordering::Relaxed));
+    lines.field("planned_moved_clients", server.maintenance.moved.load(Ordering::Relaxed));
+    lines.field("planned_waiting_requests", server.maintenance.waited.load(Ordering::Relaxed));
+    lines.field("planned_relayed_clients", server.relay.total.load(Ordering::Relaxed));
+    lines.field("planned_refused_clients", server.relay.refused.load(Ordering::Relaxed));
 }
 
 /// Writes the counts of connections, and of commands and bytes that went through them.

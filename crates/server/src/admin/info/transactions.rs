@@ -10,19 +10,15 @@ const SHOWN: usize = 10;
 
 pub(super) fn fields(lines: &mut Lines, data: &Data) {
     let counters = &data.txn.counters;
-    for (name, counter) in [
-        ("txn_committed", &counters.committed),
-        ("txn_refused", &counters.refused),
-        ("txn_timed_out", &counters.timed_out),
-        ("txn_unknown", &counters.unknown),
-        ("txn_retries", &counters.retries),
-        ("txn_conflicts", &counters.conflicts),
-        ("txn_copied_bytes", &counters.copied_bytes),
-        ("txn_tried_commands", &counters.tried_commands),
-        ("txn_waiting_requests", &counters.waiting),
-    ] {
-        lines.field(name, counter.load(Ordering::Relaxed));
-    }
+    lines.field("txn_committed", counters.committed.load(Ordering::Relaxed));
+    lines.field("txn_refused", counters.refused.load(Ordering::Relaxed));
+    lines.field("txn_timed_out", counters.timed_out.load(Ordering::Relaxed));
+    lines.field("txn_unknown", counters.unknown.load(Ordering::Relaxed));
+    lines.field("txn_retries", counters.retries.load(Ordering::Relaxed));
+    lines.field("txn_conflicts", counters.conflicts.load(Ordering::Relaxed));
+    lines.field("txn_copied_bytes", counters.copied_bytes.load(Ordering::Relaxed));
+    lines.field("txn_tried_commands", counters.tried_commands.load(Ordering::Relaxed));
+    lines.field("txn_waiting_requests", counters.waiting.load(Ordering::Relaxed));
     lines.field("txn_locked_slots", data.space.intents().slots());
     lines.field("txn_open_records", data.txn.with_ledger(|ledger| ledger.records().len()));
 }

@@ -89,9 +89,7 @@ impl Link {
 
     fn send(&mut self, request: &Request<'_>, parcels: &[Parcel<'_>]) -> io::Result<()> {
         if !request.credentials.is_empty() {
-            let mut words: Vec<&[u8]> = vec![b"AUTH"];
-            words.extend(request.credentials);
-            self.to.client.push(&words);
+            self.to.client.push(&[&[b"AUTH".as_slice()], request.credentials].concat());
         }
         if self.to.db != Some(request.db) {
             self.to.client.push(&[b"SELECT".as_slice(), request.db.to_string().as_bytes()]);

@@ -30,7 +30,7 @@ const STRANGERS_TOTAL: u64 = 4 << 20;
 const HTTP_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 pub const OUT_OF_MEMORY: CommandError = CommandError::text("OOM command not allowed when used memory > 'maxmemory'.");
-const PRIMARY_DOWN: CommandError =
+pub const PRIMARY_DOWN: CommandError =
     CommandError::text("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.");
 
 pub const STANDBY: CommandError = CommandError::text(

@@ -8,15 +8,14 @@ use std::time::{Duration, Instant};
 
 use quorate_acl::Context;
 use quorate_commands::{Args, CommandError, Flags, Origin, Readers, Split, add_inverses};
-use quorate_keyspace::{Db, Exclusive, KeyView, Scope, Slot, SlotSet};
+use quorate_keyspace::{Exclusive, KeyView, Scope, Slot, SlotSet};
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_scripting::{Host, LogLevel, Replicate, Stop};
 use quorate_stdx::{Mono, Now};
 
-use crate::data::clients::client::{Client, Session};
+use crate::data::clients::client::Client;
 use crate::data::clients::sessions::SessionMut;
 use crate::data::network::net::Net;
-use crate::data::published::Role;
 use crate::data::push::monitors;
 use crate::data::push::tracking;
 use crate::data::request::call::{Access, Cx, End, Job, Local, gather, gather_effects, run_data, write_error};
@@ -33,7 +32,7 @@ use crate::data::scripts::{Busy, BusyScript, Kind, MOST_UNDO, Run};
 use crate::data::state::Data;
 use crate::data::stats::Verdict;
 use crate::data::stats::progress;
-use crate::data::table::{Command, Runner};
+use crate::data::table::{Command, DataRun, Runner};
 use crate::data::txn::intents;
 
 /// A script may read more than its client may get: more by all memory in use, and by this many bytes. A buffer that
@@ -86,11 +85,11 @@ pub struct ScriptHost<'h, 'b> {
     net: Option<&'h mut Net>,
     /// Most bytes in the reply to one of the script's commands.
     limit: usize,
-    state: State,
+    pub state: State,
 }
 
 /// The part of the host that changes while the script runs.
-struct State {
+pub struct State {
     started: Instant,
     began: Mono,
     /// The value of `busy-reply-threshold`.
@@ -106,13 +105,13 @@ struct State {
     /// The slot of the script's keys, in a cluster.
     slot: Option<Slot>,
     /// The script has to run again, with exclusive access.
-    again: bool,
+    pub again: bool,
     /// It has to run again on several shards.
-    spans: bool,
+    pub spans: bool,
     /// A shutdown has stopped the script, and its changes can be taken back.
-    is_aborted: bool,
+    pub is_aborted: bool,
     /// The script has done nothing so far that needs exclusive access.
-    harmless: bool,
+    pub harmless: bool,
     held_back: HeldBack,
 }
 
@@ -181,21 +180,6 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             })
     }
 
-    /// Whether to take everything back and run the script again with exclusive access.
-    pub fn wants_again(&self) -> bool {
-        self.state.again
-    }
-
-    /// Whether exclusive access would not be enough, because it needs other shards.
-    pub fn spans(&self) -> bool {
-        self.state.spans
-    }
-
-    /// Whether to take everything back, because the server shuts down.
-    pub fn is_aborted(&self) -> bool {
-        self.state.is_aborted
-    }
-
     /// Stops the script for a shutdown, so that no file, replica or client gets a part of its writes.
     #[cold]
     fn abort(&mut self) -> Stop {
@@ -205,11 +189,6 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             Keys::Exclusive(_) | Keys::Remote => {}
         }
         Stop::Shutdown
-    }
-
-    /// Whether the script did nothing that needs exclusive access.
-    pub fn was_harmless(&self) -> bool {
-        self.state.harmless
     }
 
     /// Takes back all changes of a script that has to run again, or is aborted.
@@ -317,8 +296,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         if self.state.short_of_memory && !self.rules.allow_oom && !self.state.wrote && flags.has(Flags::DENY_OOM) {
             return Some(gates::OUT_OF_MEMORY);
         }
-        let stale = matches!(&published.role, Role::Replica(replica) if !replica.link_up && !replica.serves_stale);
-        (stale && !flags.has(Flags::STALE))
+        (published.refuses_stale() && !flags.has(Flags::STALE))
             .then(|| CommandError::text("ERR Can not execute the command on a stale replica"))
     }
 
@@ -374,10 +352,9 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
     }
 
     /// Runs a data command on the slots that the script holds.
-    fn run_held(&mut self, command: &'static Command, args: Args<'_>, reply: &mut Vec<u8>) -> Verdict {
+    fn run_held(&mut self, command: &'static Command, run: DataRun, args: Args<'_>, reply: &mut Vec<u8>) -> Verdict {
         let db = self.session.db;
         let Keys::Held(view) = &mut self.keys else { unreachable!("the caller has checked") };
-        let Runner::Data(run) = command.runner else { unreachable!("the caller has checked") };
         let (protocol, limit) = (self.session.protocol, self.limit);
         let job = Job { spec: command.spec, run, args, db, protocol, origin: Origin::Script, limit };
         let end = run_data(view, self.local, &job, reply);
@@ -461,7 +438,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         }
         let started = self.local.ticker.now();
         let verdict = match command.runner {
-            Runner::Data(_) => self.run_held(command, args, reply),
+            Runner::Data(run) => self.run_held(command, run, args, reply),
             Runner::Server | Runner::Container => self.run_without_data(command, args, reply),
         };
         let elapsed = self.local.ticker.since(started);
@@ -567,27 +544,5 @@ impl Host for ScriptHost<'_, '_> {
         // A shutdown waits for a script that is likely to end by itself.
         let is_overdue = self.state.busy.is_some() || elapsed >= SHUTDOWN_WAITS;
         (is_overdue && (self.run.is_ended() || self.data.stopping.load(Ordering::Relaxed))).then(|| self.abort())
-    }
-}
-
-/// The database and protocol of a session, which a script may change for itself.
-pub struct Own {
-    db: Db,
-    protocol: Protocol,
-}
-
-impl Own {
-    /// Saves those of `session`.
-    pub fn of(session: &Session) -> Own {
-        Own { db: session.db, protocol: session.protocol }
-    }
-
-    pub fn protocol(&self) -> Protocol {
-        self.protocol
-    }
-
-    pub fn restore(self, session: &mut Session) {
-        session.db = self.db;
-        session.protocol = self.protocol;
     }
 }

@@ -160,7 +160,7 @@ impl Reader {
 
     pub fn read(&mut self, source: &[u8]) -> Result<Library, LibraryError> {
         let functions = self.functions.get_or_insert_with(|| Functions::on_trial(self.options.clone()));
-        functions.load(source, &mut LoadDeadline::new())
+        functions.load(source, &mut LoadDeadline::start())
     }
 }
 
@@ -176,14 +176,8 @@ pub struct LoadDeadline {
 
 impl LoadDeadline {
     /// Starts the time that a library gets (`LOADING_TIME`).
-    pub fn new() -> LoadDeadline {
+    pub fn start() -> LoadDeadline {
         LoadDeadline { until: Instant::now() + LOADING_TIME }
-    }
-}
-
-impl Default for LoadDeadline {
-    fn default() -> LoadDeadline {
-        LoadDeadline::new()
     }
 }
 

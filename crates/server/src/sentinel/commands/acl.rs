@@ -5,7 +5,7 @@ use quorate_commands::{Args, CommandError};
 use quorate_resp::ReplyWriter;
 
 use super::{Command, Cx, Outcome, client, unknown_subcommand, wrong_number};
-use crate::admin::acl::{HELP_LINES, change, names, password, show};
+use crate::admin::acl::{HELP, change, names, password, show};
 use crate::admin::reply::Compound;
 use crate::data::request::guard;
 use crate::data::table::table;
@@ -26,23 +26,20 @@ fn run(cx: &mut Cx<'_>, name: &str, args: Args<'_>) -> Result<(), CommandError> 
     let client = cx.shell.clients.get_mut(cx.id).expect("a client that asks is there");
     let doors = &mut cx.shell.context.doors;
     let mut reply = ReplyWriter::new(&mut client.out, client.protocol);
-    let changed = match name {
-        "setuser" => Some(change::with_user(&doors.users, args, terms)?),
-        "load" => Some(change::read_file(&cx.shell.context.config, terms)?),
+    match name {
+        "setuser" | "load" => {
+            let users = match name {
+                "setuser" => change::with_user(&doors.users, args, terms)?,
+                _ => change::read_file(&cx.shell.context.config, terms)?,
+            };
+            reply.ok();
+            users::put_in_force(doors, &mut cx.shell.clients, users);
+        }
         "deluser" => {
             let (users, count) = change::without_users(&doors.users, args)?;
             reply.count(count);
             users::put_in_force(doors, &mut cx.shell.clients, users);
-            return Ok(());
         }
-        _ => None,
-    };
-    if let Some(users) = changed {
-        reply.ok();
-        users::put_in_force(doors, &mut cx.shell.clients, users);
-        return Ok(());
-    }
-    match name {
         "whoami" => reply.bulk(client.user.name()),
         "users" => reply.strings(&Vec::from_iter(doors.users.iter().map(|user| user.name()))),
         "list" => reply.strings(&Vec::from_iter(doors.users.lines())),
@@ -56,8 +53,8 @@ fn run(cx: &mut Cx<'_>, name: &str, args: Args<'_>) -> Result<(), CommandError> 
         "cat" => reply.strings(&names(catalog(), args)?),
         "dryrun" => return dryrun(cx, args),
         _ => {
-            reply.array(HELP_LINES.len());
-            HELP_LINES.iter().for_each(|line| reply.simple(line));
+            reply.array(HELP.len());
+            HELP.iter().for_each(|line| reply.simple(line));
         }
     }
     Ok(())
@@ -99,14 +96,13 @@ fn check(user: &quorate_acl::User, command: &Command, words: &[&[u8]]) -> (&'sta
     (catalog().name(id), user.check(&request))
 }
 
-/// The error if the client's user may not send this request. It is also recorded in ACL LOG.
-pub(super) fn denied(cx: &mut Cx<'_>, command: &Command) -> Option<String> {
+/// Fails if the client's user may not send this request. That is also recorded in ACL LOG.
+pub(super) fn permit(cx: &mut Cx<'_>, command: &Command) -> Outcome {
     let user = std::sync::Arc::clone(&cx.client().user);
     if user.is_unrestricted() {
-        return None;
+        return Ok(());
     }
-    let (name, checked) = check(&user, command, cx.words);
-    let denied = checked.err()?;
+    let (name, Err(denied)) = check(&user, command, cx.words) else { return Ok(()) };
     let (reason, object) = match denied {
         Denied::Command => (Reason::Command, name.as_bytes()),
         Denied::Key(index) => (Reason::Key, cx.words[index]),
@@ -114,7 +110,7 @@ pub(super) fn denied(cx: &mut Cx<'_>, command: &Command) -> Option<String> {
     };
     note(cx, reason, object, user.name());
     let sentence = guard::sentence(denied, user.name(), name, None);
-    Some(format!("NOPERM {}", String::from_utf8_lossy(&sentence)))
+    Err(format!("NOPERM {}", String::from_utf8_lossy(&sentence)))
 }
 
 /// Adds an entry to ACL LOG.

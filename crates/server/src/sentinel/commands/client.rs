@@ -2,6 +2,7 @@
 
 use super::{Cx, Outcome, unknown_subcommand, wrong_number};
 use crate::admin::client::INVALID_NAME;
+use crate::admin::reply::Compound;
 use crate::data::clients::client_list::is_printable;
 use crate::sentinel::clients::Client;
 
@@ -26,23 +27,14 @@ const HELP: [&str; 15] = [
 pub(super) fn client(cx: &mut Cx<'_>) -> Outcome {
     let count = cx.words.len();
     match (cx.text(1).to_lowercase().as_str(), count) {
-        ("id", 2) => {
-            let id = cx.id as i64;
-            cx.reply().int(id);
-            Ok(())
-        }
+        ("id", 2) => cx.count(cx.id as usize),
         ("getname", 2) => {
             let name = cx.client().name.clone();
-            match name.is_empty() {
-                true => cx.reply().null(),
-                false => cx.reply().bulk(&name),
-            }
+            cx.reply().bulk_or_null((!name.is_empty()).then_some(&name));
             Ok(())
         }
+        ("setname", 3) if !is_printable(cx.word(2)) => Err(INVALID_NAME.to_string()),
         ("setname", 3) => {
-            if !is_printable(cx.word(2)) {
-                return Err(INVALID_NAME.to_string());
-            }
             cx.client().name = cx.word(2).to_vec();
             cx.ok()
         }
@@ -119,22 +111,16 @@ fn kill(cx: &mut Cx<'_>) -> Outcome {
         let value = cx.words.get(at + 1).map(|value| String::from_utf8_lossy(value).to_lowercase());
         match (cx.text(at).to_lowercase().as_str(), value.as_deref()) {
             ("id", Some(value)) => {
-                id = Some(value.parse::<u64>().map_err(|_| "ERR client-id should be greater than 0".to_owned())?);
+                id = Some(value.parse::<u64>().map_err(|_| "ERR client-id should be greater than 0")?)
             }
             ("addr", Some(value)) => addr = Some(value.to_owned()),
-            ("user", Some(_)) => {
-                let name = cx.word(at + 1).to_vec();
-                if cx.shell.context.doors.users.get(&name).is_none() {
-                    return Err(format!("ERR No such user '{}'", cx.text(at + 1)));
-                }
-                user = Some(name);
+            ("user", Some(_)) if cx.shell.context.doors.users.get(cx.word(at + 1)).is_none() => {
+                return Err(format!("ERR No such user '{}'", cx.text(at + 1)));
             }
+            ("user", Some(_)) => user = Some(cx.word(at + 1)),
             ("type", Some("normal")) => listens = Some(false),
             ("type", Some("pubsub")) => listens = Some(true),
-            ("type", Some("master" | "primary" | "slave" | "replica")) => {
-                cx.reply().int(0);
-                return Ok(());
-            }
+            ("type", Some("master" | "primary" | "slave" | "replica")) => return cx.count(0),
             ("type", Some(value)) => return Err(format!("ERR Unknown client type '{value}'")),
             ("skipme", Some("yes")) => skip_me = true,
             ("skipme", Some("no")) => skip_me = false,
@@ -145,13 +131,12 @@ fn kill(cx: &mut Cx<'_>) -> Outcome {
     for client in cx.shell.clients.iter_mut() {
         let matches = id.is_none_or(|id| client.id == id)
             && addr.as_ref().is_none_or(|addr| client.remote.to_string() == *addr)
-            && user.as_ref().is_none_or(|user| client.user.name() == &**user)
+            && user.is_none_or(|user| client.user.name() == user)
             && listens.is_none_or(|listens| (client.subscriptions() > 0) == listens);
         if matches && !(skip_me && client.id == own) {
             client.is_closing = true;
             count += 1;
         }
     }
-    cx.reply().int(count);
-    Ok(())
+    cx.count(count)
 }

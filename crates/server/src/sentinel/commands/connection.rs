@@ -5,7 +5,7 @@ use quorate_commands::Args;
 use quorate_resp::Protocol;
 
 use super::{Cx, Outcome, acl, unknown_subcommand, wrong_number};
-use crate::admin::connection::{Greeting, HELLO_BEFORE_LOGIN, NO_PASSWORD, WRONG_LOGIN, introduce, pong};
+use crate::admin::connection::{Greeting, HELLO_BEFORE_LOGIN, NO_PASSWORD, WRONG_LOGIN, introduce, pong, protocol_of};
 use crate::admin::reply::Compound;
 use crate::os::log;
 use crate::os::partition::{self, Peer};
@@ -61,12 +61,7 @@ pub(super) fn auth(cx: &mut Cx<'_>) -> Outcome {
 pub(super) fn hello(cx: &mut Cx<'_>) -> Outcome {
     let protocol = match cx.words.get(1) {
         None => cx.client().protocol,
-        Some(_) => match cx.int::<i64>(1) {
-            Ok(2) => Protocol::Resp2,
-            Ok(3) => Protocol::Resp3,
-            Ok(_) => return Err("NOPROTO unsupported protocol version".to_owned()),
-            Err(_) => return Err("ERR Protocol version is not an integer or out of range".to_owned()),
-        },
+        Some(_) => protocol_of(cx.int(1).ok()).map_err(|error| error.to_string())?,
     };
     let Greeting { credentials, name } = Greeting::parse(Args::new(cx.words)).map_err(|error| error.to_string())?;
     if let Some((user, password)) = credentials {
@@ -94,25 +89,20 @@ pub(super) fn quit(cx: &mut Cx<'_>) -> Outcome {
 }
 
 pub(super) fn reset(cx: &mut Cx<'_>) -> Outcome {
-    let (needs_auth, user) = {
-        let doors = &cx.shell.context.doors;
-        (doors.need_auth(), std::sync::Arc::clone(doors.users.default_user()))
-    };
+    let user = std::sync::Arc::clone(cx.shell.context.doors.users.default_user());
     let client = cx.client();
     client.channels.clear();
     client.patterns.clear();
     client.name.clear();
     client.protocol = Protocol::Resp2;
-    (client.is_authenticated, client.user) = (!needs_auth, user);
+    (client.is_authenticated, client.user) = (user.needs_no_login(), user);
     client.reply().simple("RESET");
     Ok(())
 }
 
 pub(super) fn shutdown(cx: &mut Cx<'_>) -> Outcome {
-    let is_known = |word: &&[u8]| {
-        ["nosave", "save", "now", "force"].iter().any(|known| word.eq_ignore_ascii_case(known.as_bytes()))
-    };
-    if !cx.words[1..].iter().all(is_known) {
+    let is_known = |index| ["nosave", "save", "now", "force"].iter().any(|known| cx.is(index, known));
+    if !(1..cx.words.len()).all(is_known) {
         return Err("ERR syntax error".to_owned());
     }
     log::warning("User requested shutdown...");

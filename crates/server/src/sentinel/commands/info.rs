@@ -1,10 +1,9 @@
 //! INFO and ROLE of a Sentinel. INFO has the sections and fields of Redis' Sentinel, in its order.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use super::{Cx, Outcome};
-use crate::admin::info::{Identity, Lines, cpu, denials, identity, kilobytes, listeners};
+use crate::admin::info::{Identity, Lines, cpu, denials, identity, is_asked_for, kilobytes, listeners};
 use crate::admin::reply::Compound;
 
 type Section = (&'static str, fn(&mut Lines, &Cx<'_>));
@@ -27,13 +26,9 @@ pub(super) fn role(cx: &mut Cx<'_>) -> Outcome {
 }
 
 pub(super) fn info(cx: &mut Cx<'_>) -> Outcome {
-    let wanted: Vec<String> = (1..cx.words.len()).map(|index| cx.text(index).to_lowercase()).collect();
-    let all = ["all", "default", "everything"];
-    let is_wanted =
-        |name: &str| wanted.is_empty() || wanted.iter().any(|word| word == name || all.contains(&word.as_str()));
     let mut lines = Lines::default();
     for (name, write) in &SECTIONS {
-        if is_wanted(name) {
+        if is_asked_for(name, true, &cx.words[1..]) {
             write(&mut lines, cx);
         }
     }
@@ -43,10 +38,9 @@ pub(super) fn info(cx: &mut Cx<'_>) -> Outcome {
 
 fn server(lines: &mut Lines, cx: &Cx<'_>) {
     let context = &cx.shell.context;
-    let file: &Path = &context.file;
     lines.section("Server");
-    let process =
-        Identity { mode: "sentinel", run_id: &context.run_id, uptime: context.started.now(), config_file: file };
+    let (uptime, config_file) = (context.started.now(), &context.file);
+    let process = Identity { mode: "sentinel", run_id: &context.run_id, uptime, config_file };
     identity(lines, &context.config, &process);
     lines.flag("io_threads_active", false);
     listeners(lines, &context.config);

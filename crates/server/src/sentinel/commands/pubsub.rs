@@ -51,10 +51,7 @@ pub(super) fn publish(cx: &mut Cx<'_>) -> Outcome {
     if cx.word(1) != hello::CHANNEL.as_bytes() {
         return Err("ERR Only HELLO messages are accepted by Sentinel instances.".to_owned());
     }
-    match hello::parse(cx.word(2)) {
-        Ok(hello) => cx.shell.tell(Input::Heard { conn: None, hello }),
-        Err(error) => return Err(format!("ERR Invalid hello: {error}")),
-    }
-    cx.reply().int(1);
-    Ok(())
+    let hello = hello::parse(cx.word(2)).map_err(|error| format!("ERR Invalid hello: {error}"))?;
+    cx.shell.tell(Input::Heard { conn: None, hello });
+    cx.count(1)
 }

@@ -1,5 +1,7 @@
 //! SENTINEL: the choice of the subcommand, and the subcommands that change something.
 
+use quorate_commands::Arity::{AtLeast, Exactly};
+use quorate_commands::{Arity, Flags, Group, Run, Spec};
 use quorate_sentinel::hello::{parse_epoch, parse_name};
 use quorate_sentinel::{Addr, Failpoints, Input, Order, RunId, is_host, period};
 use quorate_values::{Case, glob_matches};
@@ -7,63 +9,98 @@ use quorate_values::{Case, glob_matches};
 use super::{Cx, Outcome, sentinel_set as set, sentinel_show as show, unknown_subcommand, wrong_number};
 use crate::os::log;
 
-type Subcommand = (&'static str, usize, Option<usize>, fn(&mut Cx<'_>) -> Outcome);
+type Handler = fn(&mut Cx<'_>) -> Outcome;
 
-/// The subcommands, each with its minimum and maximum number of words; `None` for no maximum.
-static SUBCOMMANDS: [Subcommand; 28] = [
-    ("ckquorum", 3, Some(3), show::ckquorum),
-    ("config", 3, None, set::config),
-    ("debug", 2, None, debug),
-    ("explain", 3, Some(3), show::explain),
-    ("failover", 3, Some(6), failover),
-    ("flushconfig", 2, Some(2), flushconfig),
-    ("forget", 5, Some(6), forget),
-    ("get-master-addr-by-name", 3, Some(3), show::address),
-    ("get-primary-addr-by-name", 3, Some(3), show::address),
-    ("help", 2, Some(2), show::help),
-    ("info-cache", 3, None, show::info_cache),
-    ("is-master-down-by-addr", 6, Some(6), is_down),
-    ("is-primary-down-by-addr", 6, Some(6), is_down),
-    ("master", 3, Some(3), show::primary),
-    ("masters", 2, Some(2), show::primaries),
-    ("monitor", 6, Some(6), monitor),
-    ("myid", 2, Some(2), show::myid),
-    ("pending-scripts", 2, Some(2), show::pending_scripts),
-    ("primaries", 2, Some(2), show::primaries),
-    ("primary", 3, Some(3), show::primary),
-    ("remove", 3, Some(3), remove),
-    ("replicas", 3, Some(3), show::replicas),
-    ("reset", 3, Some(3), reset),
-    ("sentinels", 3, Some(3), show::sentinels),
-    ("set", 5, None, set::set),
-    ("simulate-failure", 2, None, simulate_failure),
-    ("slaves", 3, Some(3), show::replicas),
-    ("tilt", 2, Some(2), show::tilt),
+pub(super) struct Subcommand {
+    pub(super) spec: Spec,
+    /// The minimum and the maximum number of words, if they differ from the arity that COMMAND reports.
+    words: Option<(usize, usize)>,
+    run: Handler,
+}
+
+pub(super) static SENTINEL: Spec = Spec {
+    run: Run::Container,
+    complexity: "Depends on subcommand.",
+    ..sub("sentinel", AtLeast(2), sentinel, "2.8.4", "A container for Sentinel commands.").spec
+};
+
+const fn sub(name: &'static str, arity: Arity, run: Handler, since: &'static str, summary: &'static str) -> Subcommand {
+    let (group, flags) = (Group::Sentinel, Flags::ADMIN);
+    let spec = Spec { name, group, arity, flags, since, summary, run: Run::Server, ..Spec::BLANK };
+    Subcommand { spec, words: None, run }
+}
+
+impl Subcommand {
+    const fn taking(self, least: usize, most: usize) -> Subcommand {
+        Subcommand { words: Some((least, most)), ..self }
+    }
+
+    const fn flags(self, flags: Flags) -> Subcommand {
+        Subcommand { spec: Spec { flags, ..self.spec }, ..self }
+    }
+}
+
+pub(super) static SUBCOMMANDS: &[Subcommand] = &[
+    sub("ckquorum", Exactly(3), show::ckquorum, "2.8.4", "Checks whether a failover could be authorized."),
+    sub("config", AtLeast(4), set::config, "6.2.0", "Shows or changes settings that apply to all primaries.")
+        .taking(3, usize::MAX),
+    sub("debug", AtLeast(2), debug, "7.0.0", "Shows or changes the time settings of the protocol."),
+    sub("explain", Exactly(3), show::explain, "7.2.0", "Explains the last failover."),
+    sub("failover", AtLeast(3), failover, "2.8.4", "Fails over without asking other Sentinels.").taking(3, 6),
+    sub("flushconfig", Exactly(2), flushconfig, "2.8.4", "Writes the configuration and the state to disk."),
+    sub("forget", AtLeast(5), forget, "7.2.0", "Forgets a replica or a Sentinel.").taking(5, 6),
+    sub("get-master-addr-by-name", Exactly(3), show::address, "2.8.4", "Returns the address of a primary."),
+    sub("get-primary-addr-by-name", Exactly(3), show::address, "8.0.0", "Returns the address of a primary."),
+    sub("help", Exactly(2), show::help, "6.2.0", "Describes the subcommands.").flags(Flags::LOADING.and(Flags::STALE)),
+    sub("info-cache", AtLeast(3), show::info_cache, "3.2.0", "Returns the last INFO of primaries and their replicas."),
+    sub("is-master-down-by-addr", Exactly(6), is_down, "2.8.4", "Tells whether a primary seems down, and votes."),
+    sub("is-primary-down-by-addr", Exactly(6), is_down, "8.0.0", "Tells whether a primary seems down, and votes."),
+    sub("master", Exactly(3), show::primary, "2.8.4", "Shows the state of a primary."),
+    sub("masters", Exactly(2), show::primaries, "2.8.4", "Shows the state of all primaries."),
+    sub("monitor", Exactly(6), monitor, "2.8.4", "Starts to monitor a primary."),
+    sub("myid", Exactly(2), show::myid, "6.2.0", "Returns the ID of this Sentinel."),
+    sub("pending-scripts", Exactly(2), show::pending_scripts, "2.8.4", "Shows running and waiting scripts."),
+    sub("primaries", Exactly(2), show::primaries, "8.0.0", "Shows the state of all primaries."),
+    sub("primary", Exactly(3), show::primary, "8.0.0", "Shows the state of a primary."),
+    sub("remove", Exactly(3), remove, "2.8.4", "Stops monitoring a primary."),
+    sub("replicas", Exactly(3), show::replicas, "5.0.0", "Shows the state of the replicas of a primary."),
+    sub("reset", Exactly(3), reset, "2.8.4", "Forgets what is known about some primaries."),
+    sub("sentinels", Exactly(3), show::sentinels, "2.8.4", "Shows the state of the other Sentinels of a primary."),
+    sub("set", AtLeast(5), set::set, "2.8.4", "Changes the settings of a primary."),
+    sub("simulate-failure", AtLeast(3), simulate_failure, "3.2.0", "Makes this Sentinel crash after a given step.")
+        .taking(2, usize::MAX),
+    sub("slaves", Exactly(3), show::replicas, "2.8.0", "Shows the state of the replicas of a primary."),
+    sub("tilt", Exactly(2), show::tilt, "7.2.0", "Returns the time in TILT mode."),
 ];
 
 /// The names of all subcommands.
 pub(crate) fn all_subcommands() -> impl Iterator<Item = &'static str> {
-    SUBCOMMANDS.iter().map(|(name, ..)| *name)
+    SUBCOMMANDS.iter().map(|sub| sub.spec.name)
 }
 
 pub(super) const NO_SUCH: &str = "ERR No such master with that name";
 
 pub(super) fn sentinel(cx: &mut Cx<'_>) -> Outcome {
     let name = cx.text(1).to_lowercase();
-    let found = SUBCOMMANDS.iter().find(|(known, ..)| *known == name);
-    let Some((name, least, most, run)) = found else { return Err(unknown_subcommand(cx)) };
+    let found = SUBCOMMANDS.iter().find(|sub| sub.spec.name == name);
+    let Some(Subcommand { spec, words, run }) = found else { return Err(unknown_subcommand(cx)) };
     let count = cx.words.len();
-    if count < *least || most.is_some_and(|most| count > most) {
+    if !words.map_or(spec.arity.accepts(count), |(least, most)| (least..=most).contains(&count)) {
         return Err(wrong_number(&format!("sentinel|{name}")));
     }
     run(cx)
 }
 
+/// Queues an input that the machine answers to the client.
+fn ask(cx: &mut Cx<'_>, input: Input) -> Outcome {
+    cx.client().awaits_answer = true;
+    cx.shell.tell(input);
+    Ok(())
+}
+
 /// Passes an order to the machine, which answers it.
 pub(super) fn order(cx: &mut Cx<'_>, order: Order) -> Outcome {
-    let by = cx.id;
-    cx.shell.ask(by, Input::Ordered { by, order });
-    Ok(())
+    ask(cx, Input::Ordered { by: cx.id, order })
 }
 
 /// The name of the primary in this word. Returns an error if the Sentinel doesn't monitor it.
@@ -80,14 +117,12 @@ fn is_down(cx: &mut Cx<'_>) -> Outcome {
         b"*" => None,
         id => Some(RunId::parse(id).ok_or("ERR Invalid run ID: expected 40 hexadecimal digits")?),
     };
-    let by = cx.id;
-    cx.shell.ask(by, Input::Asked { by, primary, epoch, candidate });
-    Ok(())
+    ask(cx, Input::Asked { by: cx.id, primary, epoch, candidate })
 }
 
 fn monitor(cx: &mut Cx<'_>) -> Outcome {
-    let quorum: i64 = cx.int(5).map_err(|_| "ERR Invalid quorum".to_owned())?;
-    let port: i64 = cx.int(4).map_err(|_| "ERR Invalid port number".to_owned())?;
+    let quorum: i64 = cx.int(5).map_err(|_| "ERR Invalid quorum")?;
+    let port: i64 = cx.int(4).map_err(|_| "ERR Invalid port number")?;
     let quorum = u32::try_from(quorum).ok().filter(|&quorum| quorum > 0);
     let quorum = quorum.ok_or("ERR Quorum must be 1 or greater.")?;
     let host = cx.text(3);
@@ -96,8 +131,8 @@ fn monitor(cx: &mut Cx<'_>) -> Outcome {
         return Err("ERR Invalid IP address or hostname specified".to_owned());
     }
     let port = u16::try_from(port).ok().filter(|&port| port > 0).ok_or("ERR Invalid port number")?;
-    let name = parse_name(cx.word(2))
-        .ok_or("ERR Invalid master name: use only letters, digits and the characters .-_".to_owned())?;
+    let name =
+        parse_name(cx.word(2)).ok_or("ERR Invalid master name: use only letters, digits and the characters .-_")?;
     if cx.shell.machine.names().any(|known| known == name) {
         return Err("ERR Duplicate master name.".to_owned());
     }

@@ -100,15 +100,8 @@ fn get(cx: &mut Cx<'_>) -> Outcome {
     let patterns = &cx.words[3..];
     let is_asked =
         |name: &str| patterns.iter().any(|pattern| glob_matches(pattern, name.as_bytes(), Case::Insensitive));
-    let found: Vec<(&str, Vec<u8>)> = parameters(cx.shell.machine.globals(), &cx.shell.context.config)
-        .into_iter()
-        .filter(|(name, _)| is_asked(name))
-        .collect();
-    let mut reply = cx.reply();
-    reply.map(found.len());
-    for (name, value) in &found {
-        reply.field(name).bulk(value);
-    }
+    let all = parameters(cx.shell.machine.globals(), &cx.shell.context.config);
+    cx.reply().pairs(&Vec::from_iter(all.into_iter().filter(|(name, _)| is_asked(name))));
     Ok(())
 }
 

@@ -78,17 +78,9 @@ pub(super) fn help(cx: &mut Cx<'_>) -> Outcome {
     Ok(())
 }
 
-fn fields(cx: &mut Cx<'_>, fields: &Fields) {
-    let mut reply = cx.reply();
-    reply.map(fields.len());
-    for (name, value) in fields {
-        reply.field(name).bulk(value.as_bytes());
-    }
-}
-
 fn all(cx: &mut Cx<'_>, list: &[Fields]) -> Outcome {
     cx.reply().array(list.len());
-    list.iter().for_each(|one| fields(cx, one));
+    list.iter().for_each(|one| cx.reply().pairs(one));
     Ok(())
 }
 
@@ -100,7 +92,7 @@ pub(super) fn primaries(cx: &mut Cx<'_>) -> Outcome {
 
 pub(super) fn primary(cx: &mut Cx<'_>) -> Outcome {
     let shown = cx.shell.machine.primary(&cx.text(2)).ok_or(NO_SUCH)?;
-    fields(cx, &shown);
+    cx.reply().pairs(&shown);
     Ok(())
 }
 
@@ -130,8 +122,7 @@ pub(super) fn myid(cx: &mut Cx<'_>) -> Outcome {
 
 pub(super) fn tilt(cx: &mut Cx<'_>) -> Outcome {
     let time = cx.shell.machine.tilt().map_or(0, |since| since.as_millis().max(1));
-    cx.reply().int(time as i64);
-    Ok(())
+    cx.count(time as usize)
 }
 
 pub(super) fn explain(cx: &mut Cx<'_>) -> Outcome {
@@ -140,8 +131,7 @@ pub(super) fn explain(cx: &mut Cx<'_>) -> Outcome {
 }
 
 pub(super) fn ckquorum(cx: &mut Cx<'_>) -> Outcome {
-    let name = known(cx, 2)?;
-    let Some(quorum) = cx.shell.machine.quorum(&name) else { return Err(NO_SUCH.to_owned()) };
+    let quorum = cx.shell.machine.quorum(&known(cx, 2)?).ok_or(NO_SUCH)?;
     let usable = quorum.usable;
     if quorum.is_quorum && quorum.is_majority {
         let text = format!("OK {usable} usable Sentinels. Quorum and failover authorization can be reached");
@@ -157,12 +147,8 @@ pub(super) fn ckquorum(cx: &mut Cx<'_>) -> Outcome {
 }
 
 pub(super) fn periods(cx: &mut Cx<'_>) -> Outcome {
-    let values = cx.shell.machine.periods().all();
-    let mut reply = cx.reply();
-    reply.map(values.len());
-    for (name, value) in PERIOD_NAMES.iter().zip(values) {
-        reply.field(name).bulk(value.as_millis().to_string().as_bytes());
-    }
+    let millis = cx.shell.machine.periods().all().into_iter().map(|period| period.as_millis().to_string());
+    cx.reply().pairs(&Vec::from_iter(PERIOD_NAMES.iter().zip(millis)));
     Ok(())
 }
 
@@ -196,16 +182,9 @@ pub(super) fn info_cache(cx: &mut Cx<'_>) -> Outcome {
         reply.field(&name).array(cached.len());
         for info in cached {
             reply.array(2);
-            match info {
-                Some((age, text)) => {
-                    reply.int(age.as_millis() as i64);
-                    reply.bulk(&text);
-                }
-                None => {
-                    reply.int(0);
-                    reply.null();
-                }
-            }
+            let (age, text) = info.unzip();
+            reply.int(age.unwrap_or_default().as_millis() as i64);
+            reply.bulk_or_null(text.as_deref());
         }
     }
     Ok(())

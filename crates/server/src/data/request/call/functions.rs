@@ -5,12 +5,12 @@ use std::sync::{LazyLock, OnceLock};
 use quorate_commands::{Args, Outcome, Spec};
 
 use super::Cx;
-use crate::data::table::{self, Runner, table};
+use crate::data::table::{self, table};
 
 pub type ServerRun = fn(&mut Cx<'_, '_>, Args<'_>) -> Outcome;
 
-/// A command that needs the server, and the functions of it and its subcommands, by name ("" is the command itself).
-pub type Entry = (&'static Spec, &'static [(&'static str, ServerRun)]);
+/// A command that needs the server, with its own function and then those of its subcommands. A container has none.
+pub type Entry = (&'static Spec, Vec<Option<ServerRun>>);
 
 static ENTRIES: OnceLock<Vec<Entry>> = OnceLock::new();
 
@@ -19,11 +19,8 @@ static FUNCTIONS: LazyLock<Box<[ServerRun]>> = LazyLock::new(|| {
     let none: ServerRun = |cx, _| unreachable!("{} is no command of the server", cx.command.full_name);
     let mut functions = vec![none; table().count()];
     for (spec, runs) in entries() {
-        let top = table().by_own_name(spec.name);
-        let named = top.subcommands.iter().map(|command| (command.spec.name, *command)).chain([("", top)]);
-        for (name, command) in named.filter(|(_, command)| matches!(command.runner, Runner::Server)) {
-            let run = runs.iter().find(|(of, _)| *of == name);
-            functions[command.index] = run.unwrap_or_else(|| panic!("{} has no function", command.full_name)).1;
+        for (index, run) in (table().by_own_name(spec.name).index..).zip(runs) {
+            functions[index] = run.unwrap_or(none);
         }
     }
     functions.into()
@@ -47,19 +44,9 @@ fn entries() -> &'static [Entry] {
 }
 
 impl Cx<'_, '_> {
-    /// Runs the function of [`Cx::command`], which is a [`Runner::Server`], and nothing else.
+    /// Runs the function of [`Cx::command`], which is a [`table::Runner::Server`], and nothing else.
     #[inline]
     pub fn run_function(&mut self, args: Args<'_>) -> Outcome {
         FUNCTIONS[self.command.index](self, args)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_command_of_the_server_has_a_function() {
-        assert_eq!(FUNCTIONS.len(), table().count());
     }
 }
