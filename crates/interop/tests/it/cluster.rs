@@ -12,6 +12,8 @@ use quorate_interop::{Make, Nodes, Ran, Server, TIMEOUT, Talk, assert_in_time, a
 
 const MIXED: [Make; 6] = [Ours, Redis, Ours, Redis, Ours, Redis];
 const KEYS: usize = 300;
+/// Nodes of Redis tell much of their news only with a heartbeat, which is due after half of the node timeout.
+pub(crate) const QUICK_GOSSIP: [&str; 2] = ["--cluster-node-timeout", "5000"];
 
 /// Runs `redis-cli --cluster`, and answers its question with yes.
 pub(crate) fn redis_cli(line: &str) -> Ran {
@@ -35,8 +37,8 @@ pub(crate) fn form(makes: &[Make], options: &[&str]) -> Option<Nodes> {
 }
 
 /// The same, with keys that all replicas have.
-fn filled(makes: &[Make]) -> Option<Nodes> {
-    let nodes = form(makes, &[])?;
+fn filled(makes: &[Make], options: &[&str]) -> Option<Nodes> {
+    let nodes = form(makes, options)?;
     // A Redis node gives a replica no vote before it knows that it is one.
     await_agreement(&nodes);
     nodes.node(0).write_keys(KEYS);
@@ -75,7 +77,7 @@ fn has_all_keys(nodes: &Nodes) -> bool {
 
 #[test]
 fn our_nodes_and_real_ones_are_one_cluster_and_replace_each_other() {
-    let Some(mut nodes) = filled(&MIXED) else { return };
+    let Some(mut nodes) = filled(&MIXED, &[]) else { return };
     // Our replica must take over long before the node timeout of 15 s.
     nodes.kill(1);
     let killed = Instant::now();
@@ -92,7 +94,7 @@ fn our_nodes_and_real_ones_are_one_cluster_and_replace_each_other() {
 /// However short its link was, the replica has every acknowledged write.
 #[test]
 fn a_replica_whose_primary_dies_as_soon_as_it_has_its_data_takes_over() {
-    let Some(mut nodes) = filled(&[Ours; 3]) else { return };
+    let Some(mut nodes) = filled(&[Ours; 3], &[]) else { return };
     nodes.nodes.push(Some(lone(&[])));
     nodes.node(3).meet(nodes.node(0));
     nodes.await_all("all know each other", |node| node.cluster_info("cluster_known_nodes") == "4");
@@ -109,7 +111,7 @@ fn a_replica_whose_primary_dies_as_soon_as_it_has_its_data_takes_over() {
 /// The empty primary is back before a node has missed it. A full sync would then empty its replica.
 #[test]
 fn a_primary_that_is_back_at_once_with_nothing_yields_to_a_replica_that_has_everything() {
-    let Some(mut nodes) = filled(&[Ours; 6]) else { return };
+    let Some(mut nodes) = filled(&[Ours; 6], &[]) else { return };
     nodes.restart(0);
     assert!(matches!(nodes.node(0).call(&["SET", "key:0", "2"]), Some(Reply::Error(_))), "the node must refuse writes");
     await_data("the cluster has all keys", || has_all_keys(&nodes));
@@ -118,26 +120,20 @@ fn a_primary_that_is_back_at_once_with_nothing_yields_to_a_replica_that_has_ever
 }
 
 #[test]
-fn a_manual_failover_swaps_our_node_and_a_real_one_and_loses_nothing() {
-    let Some(nodes) = filled(&MIXED) else { return };
+fn our_nodes_and_real_ones_exchange_slots_and_roles_and_lose_nothing() {
+    let Some(nodes) = filled(&MIXED, &QUICK_GOSSIP) else { return };
+    for (from, to) in [(0, 1), (1, 2), (2, 0)] {
+        await_clean_check(nodes.node(from));
+        let text = redis_cli(&reshard(nodes.node(from), nodes.node(to), 160)).must();
+        assert!(!text.contains("ERR"), "{text}");
+        await_agreement(&nodes);
+        assert!(has_all_keys(&nodes), "after {from} to {to}");
+    }
     for replica in [3, 4] {
         nodes.node(replica).order("CLUSTER FAILOVER");
         nodes.node(replica).await_info("role", "master");
         await_agreement(&nodes);
-        assert!(has_all_keys(&nodes));
-    }
-    await_clean_check(nodes.node(0));
-}
-
-#[test]
-fn redis_cli_moves_slots_between_our_node_and_a_real_one_both_ways() {
-    let Some(nodes) = filled(&MIXED) else { return };
-    for (from, to) in [(0, 1), (1, 2), (2, 0)] {
-        await_clean_check(nodes.node(from));
-        let text = redis_cli(&reshard(nodes.node(from), nodes.node(to), 300)).must();
-        assert!(!text.contains("ERR"), "{text}");
-        await_agreement(&nodes);
-        assert!(has_all_keys(&nodes), "after {from} to {to}");
+        assert!(has_all_keys(&nodes), "after the failover to {replica}");
     }
     await_clean_check(nodes.node(0));
 }

@@ -4,15 +4,11 @@ use std::time::{Duration, Instant};
 
 use quorate_interop::cluster::lone;
 use quorate_interop::steady::{Plan, Steady};
-use quorate_interop::{Make, Nodes, Server, TIMEOUT, await_that, cluster, is_measurement, tool};
+use quorate_interop::{Make, Nodes, Server, TIMEOUT, await_that, cluster, is_measurement, size, tool};
 
 const OPTIONS: [&str; 6] = ["--cluster-balance", "yes", "--cluster-node-timeout", "3000", "--network-threads", "1"];
 /// The new nodes must have work after this time.
 const LIMIT: Duration = Duration::from_secs(10);
-
-fn has_state(cluster: &Nodes, state: &str) -> bool {
-    cluster.running().any(|node| node.cluster_info("cluster_balance_state") == state)
-}
 
 /// Whether the node has slots, or a primary.
 fn has_work(node: &Server) -> bool {
@@ -40,8 +36,9 @@ fn new_nodes_get_work_and_one_that_leaves_loses_it_without_an_error_at_a_client(
     // A Redis node must not notice the balance, which leaves it alone.
     let redis = cluster::start(Make::Redis, &[]).map(|(node, _)| node);
     redis.iter().for_each(|redis| redis.meet(cluster.node(0)));
-    await_that("the balance has a coordinator", || has_state(&cluster, "balanced"));
-    let rate = if is_measurement() { 20_000 } else { 2000 };
+    let is_balanced = |node: &Server| node.cluster_info("cluster_balance_state") == "balanced";
+    await_that("the balance has a coordinator", || cluster.running().any(is_balanced));
+    let rate = size(2000, 20_000);
     let client = Steady::start(Plan { seeds: vec![cluster.node(0).address()], rate, timeout: TIMEOUT, password: None });
     let took = grow_and_shrink(&mut cluster);
     cluster.nodes[3] = None;
@@ -56,16 +53,4 @@ fn new_nodes_get_work_and_one_that_leaves_loses_it_without_an_error_at_a_client(
     if let Some(redis) = redis {
         assert!(!has_work(&redis) && !redis.log().contains("eceived unknown"), "{}", redis.log());
     }
-}
-
-#[test]
-fn an_operator_can_pause_the_balance_at_any_node() {
-    let cluster = Nodes::form(1, 1, &OPTIONS);
-    await_that("the balance has a coordinator", || has_state(&cluster, "balanced"));
-    let say = |line: &str| cluster.node(1).ask(line);
-    assert_eq!(say("CLUSTER SETBALANCE PAUSE"), "OK");
-    await_that("the coordinator pauses", || has_state(&cluster, "paused"));
-    assert_eq!(say("CLUSTER SETBALANCE RESUME"), "OK");
-    await_that("the coordinator goes on", || has_state(&cluster, "balanced"));
-    assert!(say("CLUSTER SETBALANCE FORBID everything").starts_with("ERR Unknown kind"));
 }

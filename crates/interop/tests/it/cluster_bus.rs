@@ -7,17 +7,14 @@ use std::time::Instant;
 
 use quorate_cluster::packet::{self, Body, Header, Heartbeat, Packet};
 use quorate_cluster::{Epoch, NodeFlags, NodeId, Slots};
-use quorate_interop::{Make, Server, TIMEOUT, Talk, assert_in_time, await_that, cluster, fake, localhost};
+use quorate_interop::{
+    Make, Server, TIMEOUT, Talk, Wire, assert_in_time, await_that, cluster, fake, free_port, localhost,
+};
 use quorate_stdx::Rng;
 
 struct Link(TcpStream);
 
 impl Link {
-    fn new(stream: TcpStream) -> Link {
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        Link(stream)
-    }
-
     fn send(&mut self, header: &Header, body: Body) {
         let mut bytes = Vec::new();
         Packet { header: Some(Box::new(header.clone())), body }.encode(&mut bytes);
@@ -71,7 +68,7 @@ fn introduction(bus_port: u16, primary: Option<NodeId>) -> Header {
         slots: Slots::none(),
         primary,
         ip: Some("127.0.0.1".into()),
-        port: 1,
+        port: free_port(),
         second_port: 0,
         bus_port,
         flags: NodeFlags::MYSELF.and(role),
@@ -94,17 +91,17 @@ fn a_real_node_takes_us_for_one_and_all_that_it_sends_is_encoded_alike() {
 
     // After a MEET, the node opens a link of its own. It knows us when we have answered there.
     let mut us = introduction(address.port(), Some(real_id));
-    let mut to_it = Link::new(TcpStream::connect(localhost(bus)).unwrap());
+    let mut to_it = Link(Wire::to(localhost(bus)).0);
     to_it.send(&us, heartbeat(Heartbeat::Meet));
     let answer = to_it.receive();
     assert!(matches!(answer.body, Body::Heartbeat { kind: Heartbeat::Pong, .. }));
     assert_eq!(answer.header.as_ref().unwrap().sender, real_id);
-    let mut from_it = Link::new(listener.accept().unwrap().0);
+    let mut from_it = Link(Wire::over(listener.accept().unwrap().0).0);
     from_it.await_packet(&us, is_ping);
     from_it.send(&us, heartbeat(Heartbeat::Pong));
     from_it.await_packet(&us, is_ping);
     from_it.send(&us, heartbeat(Heartbeat::Pong));
-    let line = format!("{} 127.0.0.1:1@{} slave {real_id}", us.sender, us.bus_port);
+    let line = format!("{} 127.0.0.1:{}@{} slave {real_id}", us.sender, us.port, us.bus_port);
     let nodes = client.ask("CLUSTER NODES");
     assert!(nodes.contains(&line), "{nodes}\nlacks {line}");
 

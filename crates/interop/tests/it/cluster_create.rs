@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_interop::cluster::{addresses, lone, node, start_all};
-use quorate_interop::{Make, Server, Talk, assert_in_time, await_that, cluster, tool};
+use quorate_interop::{Make, Server, Talk, assert_in_time, await_that, cluster, side_by_side, tool};
 
 /// The config epochs of all nodes, as this node sees them.
 fn epochs(node: &Server) -> Vec<String> {
@@ -13,13 +13,14 @@ fn epochs(node: &Server) -> Vec<String> {
 
 #[test]
 fn a_node_of_either_make_that_was_removed_from_a_cluster_can_join_a_new_one() {
-    for nodes in [Make::Ours, Make::Redis].into_iter().filter_map(|make| start_all(&[make; 3], &[])) {
+    side_by_side([Make::Ours, Make::Redis], |make| {
+        let Some(nodes) = start_all(&[make; 3], &[]) else { return };
         // del-node sends CLUSTER RESET SOFT, which keeps the epoch. The first new node must not get the same one.
         nodes[1].order("CLUSTER SET-CONFIG-EPOCH 1");
         cluster::create(&nodes, 0);
         await_that("all nodes have different epochs", || BTreeSet::from_iter(epochs(&nodes[0])).len() == 3);
         assert!(epochs(&nodes[1]).contains(&"1".to_owned()));
-    }
+    });
 }
 
 #[test]

@@ -107,15 +107,6 @@ fn a_slot_moves_from_valkey_with_all_databases() {
 }
 
 #[test]
-fn a_slot_stays_if_the_target_lacks_its_databases() {
-    let nodes = join(["4", "1"].map(|databases| start(Make::Ours, databases).unwrap()).into(), &shares(2));
-    assert_eq!(connect(&nodes[0], 1).ask("SET {b}key one"), "OK");
-    nodes[0].migrate_slots(SLOT, SLOT, &nodes[1]);
-    nodes[0].await_log("same cluster-databases");
-    assert_eq!(connect(&nodes[0], 1).ask("GET {b}key"), "one");
-}
-
-#[test]
 fn no_request_uses_two_databases_while_its_slot_moves_key_by_key() {
     let nodes = join([(); 2].map(|()| start(Make::Ours, "2").unwrap()).into(), &shares(2));
     let mut client = nodes[0].connect();
@@ -141,7 +132,7 @@ fn a_replica_of_redis_is_refused_because_it_would_mix_the_databases() {
 }
 
 #[test]
-fn an_import_keeps_the_databases_or_changes_nothing() {
+fn an_import_or_a_migration_keeps_the_databases_or_changes_nothing() {
     let source = Server::start(&[]);
     let keys = || [0, 2].into_iter().flat_map(|db| ["a", "b"].map(|key| (db, key)));
     keys().for_each(|(db, key)| assert_eq!(connect(&source, db).ask(&format!("SET {key} {db}")), "OK"));
@@ -153,6 +144,10 @@ fn an_import_keeps_the_databases_or_changes_nothing() {
     let (nodes, said) = import(["3", "2"]);
     assert!(said.contains("start all nodes with cluster-databases 3"), "{said}");
     assert!(nodes.iter().all(|node| node.ask("DBSIZE") == "0"));
+    connect(&nodes[0], 2).order("SET {b}key two");
+    nodes[0].migrate_slots(SLOT, SLOT, &nodes[1]);
+    nodes[0].await_log("same cluster-databases");
+    assert_eq!(connect(&nodes[0], 2).ask("GET {b}key"), "two");
 
     let (nodes, said) = import(["3", "3"]);
     assert!(said.contains("[OK] 4 keys moved"), "{said}");

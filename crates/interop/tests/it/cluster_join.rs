@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use quorate_interop::cluster::{ask_owner, form, node, slot};
 use quorate_interop::steady::{Plan, Steady};
 use quorate_interop::{
-    Make, Nodes, Server, assert_in_time, await_data, await_that, free_port, is_measurement, memory_of, tool,
+    Make, Nodes, Server, assert_in_time, await_data, await_that, free_port, is_measurement, memory_of, side_by_side,
+    size, tool,
 };
 use quorate_stdx::Rng;
-use rustix::process::{Pid, Signal, kill_process};
 
 const KEYS: usize = 50;
 
@@ -54,7 +54,7 @@ fn await_cluster(nodes: &[Server]) -> String {
 
 #[test]
 fn six_nodes_form_one_cluster_whatever_the_order_of_their_starts() {
-    for seed in 0..if is_measurement() { 20 } else { 2 } {
+    for seed in 0..size(2, 20) {
         let mut rng = Rng::new(seed);
         let seeds = free_ports(6);
         let mut left = seeds.clone();
@@ -66,7 +66,7 @@ fn six_nodes_form_one_cluster_whatever_the_order_of_their_starts() {
         await_cluster(&nodes);
         nodes[0].write_keys(KEYS);
         println!("order {seed}: all slots accept writes after {:.1?}", begun.elapsed());
-        let limit = Duration::from_secs(if is_measurement() { 5 } else { 10 });
+        let limit = Duration::from_secs(size(10, 5));
         assert_in_time!(begun.elapsed() < limit, "the cluster has formed after {:?}", begun.elapsed());
         let count_replicas = || nodes[0].ask("CLUSTER NODES").lines().filter(|line| line.contains("slave")).count();
         await_that("each primary has a replica", || count_replicas() == 3);
@@ -96,14 +96,9 @@ fn nodes_find_each_other_again_when_all_have_new_addresses() {
 
 #[test]
 fn two_clusters_stay_apart_whoever_meets_whom() {
-    let nodes = [0; 2].map(|_| node(Make::Ours).unwrap());
-    for (node, _) in &nodes {
-        node.order("CLUSTER ADDSLOTSRANGE 0 16383");
-    }
-    let [(one, _), (other, _)] = &nodes;
-    await_that("both clusters have an ID", || {
-        [one, other].iter().all(|node| !node.cluster_info("cluster_id").is_empty())
-    });
+    let [one, other] = &[0; 2].map(|_| node(Make::Ours).unwrap().0);
+    [one, other].iter().for_each(|node| node.order("CLUSTER ADDSLOTSRANGE 0 16383"));
+    await_that("both have an ID", || [one, other].iter().all(|node| !node.cluster_info("cluster_id").is_empty()));
     let ids = [one, other].map(|node| node.cluster_info("cluster_id"));
     assert_ne!(ids[0], ids[1]);
 
@@ -216,15 +211,15 @@ fn shard_with_witness() -> Vec<Server> {
 #[test]
 fn two_nodes_and_a_witness_survive_the_loss_of_any_one() {
     // A stopped process is as silent as a dead machine.
-    for (signal, limit) in [(Signal::KILL, 500), (Signal::STOP, 1500)] {
-        for (victim, name) in ["witness", "primary", "replica"].into_iter().enumerate() {
-            let nodes = shard_with_witness();
+    for (signal, limit) in [("-KILL", 500), ("-STOP", 1500)] {
+        let shards = side_by_side(["witness", "primary", "replica"], |name| (name, shard_with_witness()));
+        for (victim, (name, nodes)) in shards.into_iter().enumerate() {
             let seeds = nodes.iter().map(Server::address).collect();
             let client = Steady::start(Plan { seeds, rate: 4000, timeout: Duration::from_millis(50), password: None });
-            kill_process(Pid::from_raw(nodes[victim].pid().try_into().unwrap()).unwrap(), signal).unwrap();
+            nodes[victim].signal(signal);
             await_that("the others agree", || nodes[(victim + 1) % 3].ask("CLUSTER NODES").contains(",fail "));
             let report = client.finish();
-            println!("{signal:?} to the {name}: {report}");
+            println!("kill {signal} of the {name}: {report}");
             assert_eq!(report.lost, 0);
             assert!(!is_measurement() || report.latency(1.0) <= Duration::from_millis(limit));
         }

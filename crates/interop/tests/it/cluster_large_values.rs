@@ -3,34 +3,35 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use quorate_interop::cluster::{node, slot};
+use quorate_interop::cluster::slot;
 use quorate_interop::joined::Joined;
-use quorate_interop::{Make, Server, Talk, Traffic, await_that, is_measurement, tool};
+use quorate_interop::{Server, Talk, Traffic, await_that, is_measurement, size, tool};
 use quorate_stdx::Rng;
 
-const TWO: &str = "--cluster-shards 2 --cluster-replicas 0 --proto-max-bulk-len 1mb";
-
-/// The hosts of the node that has the keys `{t}...`, and of the other one.
-fn source_and_target(cluster: &Joined) -> (usize, usize) {
-    if cluster.ask(0, "EXISTS {t}") == "0" { (0, 1) } else { (1, 0) }
+/// The node that has the keys `{t}...`, and the other one.
+fn source_and_target(options: &str) -> [Server; 2] {
+    let cluster =
+        Joined::form(2, &format!("--cluster-shards 2 --cluster-replicas 0 --proto-max-bulk-len 1mb {options}"));
+    let mut nodes = Vec::from_iter(cluster.running.into_values());
+    nodes.sort_by_key(|node| node.ask("EXISTS {t}") != "0");
+    nodes.try_into().unwrap()
 }
 
-/// Moves the slot of `{t}`, and returns the list of migrations after the end.
-fn migrate(cluster: &Joined, source: usize, target: usize) -> String {
-    cluster.running[&source].migrate_slots(slot(b"t"), slot(b"t"), &cluster.running[&target]);
-    let ended = || cluster.running[&source].log().lines().find(|line| line.contains("has ended")).map(str::to_owned);
-    await_that("the migration ends", || ended().is_some());
-    ended().unwrap()
+/// Moves the slot of `{t}`. The migration must end in this state.
+fn migrate(source: &Server, target: &Server, state: &str) {
+    source.migrate_slots(slot(b"t"), slot(b"t"), target);
+    source.await_log("has ended");
+    assert!(source.log().lines().find(|line| line.contains("has ended")).unwrap().contains(state), "not {state}");
 }
 
 /// Moves the slot while a client sends drawn requests. A single server gets the same requests, and must give the same replies, also
 /// to `reads` in the end. Returns the longest wait for a reply.
 fn move_under_load(fill: &[String], draw: impl Fn(&mut Rng, u64) -> String + Sync, reads: &[&str]) -> Duration {
-    let (cluster, model) = (Joined::form(2, TWO), Server::start(&[]));
-    let ((source, target), mut model) = (source_and_target(&cluster), model.connect());
-    cluster.running[&source].connect().fill(500, fill.iter().cloned());
+    let ([source, target], model) = (source_and_target(""), Server::start(&[]));
+    let mut model = model.connect();
+    source.connect().fill(500, fill.iter().cloned());
     model.fill(500, fill.iter().cloned());
-    let clients = Mutex::new((cluster.running[&source].router(), model));
+    let clients = Mutex::new((source.router(), model));
     let compare = |line: &str| {
         let (router, model) = &mut *clients.lock().unwrap();
         let (words, begun) = (line.split(' ').map(str::as_bytes).collect::<Vec<_>>(), Instant::now());
@@ -45,12 +46,9 @@ fn move_under_load(fill: &[String], draw: impl Fn(&mut Rng, u64) -> String + Syn
         println!("{:.0} requests a second during the move", waits.len() as f64 / begun.elapsed().as_secs_f64());
         waits.into_iter().max().unwrap_or_default()
     };
-    let longest = Traffic::during(1, client, |_| {
-        let end = migrate(&cluster, source, target);
-        assert!(end.contains("success"), "{end}");
-    });
+    let longest = Traffic::during(1, client, |_| migrate(&source, &target, "success"));
     reads.iter().for_each(|line| _ = compare(line));
-    let deletions = cluster.running[&target].info("cmdstat_del");
+    let deletions = target.info("cmdstat_del");
     let calls = deletions.split(['=', ',']).nth(1).map_or(0, |calls| calls.parse().unwrap());
     // Each copy in pieces begins with a DEL.
     assert!(calls <= 3, "copies have begun again: {deletions}");
@@ -59,7 +57,7 @@ fn move_under_load(fill: &[String], draw: impl Fn(&mut Rng, u64) -> String + Syn
 
 #[test]
 fn a_large_queue_is_copied_once_while_clients_use_both_of_its_ends() {
-    let (count, text) = (if is_measurement() { 300_000 } else { 8000 }, "x".repeat(1000));
+    let (count, text) = (size(8000, 300_000), "x".repeat(1000));
     let fill: Vec<String> = (0..count).map(|number| format!("RPUSH {{t}}queue {number}{text}")).collect();
     let draw = |rng: &mut Rng, number: u64| match rng.below(10) {
         0..3 => format!("RPUSH {{t}}queue {number}"),
@@ -108,71 +106,49 @@ fn values_above_the_limit_of_an_argument_move_while_clients_change_them() {
 }
 
 #[test]
-fn a_script_loses_no_write_to_a_key_that_it_does_not_declare() {
-    let cluster = Joined::form(2, TWO);
-    let (source, target) = source_and_target(&cluster);
-    let mut client = cluster.running[&source].connect();
+fn functions_move_with_a_slot_and_a_script_loses_no_write_to_a_key_that_it_does_not_declare() {
+    let [source, target] = source_and_target("");
+    for (node, name, result) in [(&source, "a", 1), (&source, "b", 2), (&target, "b", 3)] {
+        let library = format!("#!lua name={name}\nredis.register_function('{name}', function() return {result} end)");
+        node.connect().call(&["FUNCTION", "LOAD", &library]).unwrap();
+    }
+    let mut client = source.connect();
     let mut count = move || client.ask("EVAL return(redis.call('INCR','{t}count')) 0").parse::<u64>().ok();
     let first = count().unwrap();
     let acknowledged = std::thread::scope(|scope| {
         let load = scope.spawn(|| (0..1_000_000).map_while(|_| count()).last());
-        migrate(&cluster, source, target);
+        migrate(&source, &target, "success");
         load.join().unwrap().unwrap_or(first)
     });
-    await_that("the target serves the slot", || cluster.ask(target, "EXISTS {t}") == "0");
-    assert_eq!(cluster.ask(target, "GET {t}count"), acknowledged.to_string());
-}
-
-#[test]
-fn functions_move_with_the_slots_and_replace_none_of_the_target() {
-    let cluster = Joined::form(2, TWO);
-    let (source, target) = source_and_target(&cluster);
-    for (host, name, result) in [(source, "a", 1), (source, "b", 2), (target, "b", 3)] {
-        let library = format!("#!lua name={name}\nredis.register_function('{name}', function() return {result} end)");
-        cluster.running[&host].connect().call(&["FUNCTION", "LOAD", &library]).unwrap();
-    }
-    migrate(&cluster, source, target);
-    await_that("the target serves the slot", || cluster.ask(target, "EXISTS {t}") == "0");
-    assert_eq!(["a", "b"].map(|name| cluster.ask(target, &format!("FCALL {name} 1 {{t}}"))), ["1", "3"]);
-}
-
-#[test]
-fn functions_also_reach_a_redis_node_that_gets_slots_key_by_key() {
-    let (Some(ours), Some(redis)) = (node(Make::Ours), node(Make::Redis)) else { return };
-    let nodes = quorate_interop::cluster::join(vec![ours, redis], &["0 8191", "8192 16383"]);
-    let library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
-    nodes[0].connect().call(&["FUNCTION", "LOAD", library]).unwrap();
-    tool(&format!("cluster reshard {} --to {} --slots 1 --yes", nodes[0].address(), nodes[1].address())).must();
-    assert_eq!(nodes[1].ask("FCALL one 0"), "1");
+    await_that("the target serves the slot", || target.ask("EXISTS {t}") == "0");
+    assert_eq!(target.ask("GET {t}count"), acknowledged.to_string());
+    assert_eq!(target.ask("FCALL a 1 {t}; FCALL b 1 {t}"), "1; 3", "the target keeps its own library");
 }
 
 #[test]
 fn a_node_that_takes_part_in_the_balance_evicts_no_keys_for_an_import() {
-    let cluster = Joined::form(2, &format!("{TWO} --cluster-balance yes --maxmemory-policy allkeys-lru"));
-    let (source, target) = source_and_target(&cluster);
+    let [source, target] = source_and_target("--cluster-balance yes --maxmemory-policy allkeys-lru");
     let text = "x".repeat(10_000);
-    cluster.running[&source].connect().fill(500, (0..4000).map(|number| format!("SET {{t}}{number} {text}")));
-    assert_eq!(cluster.ask(target, "CONFIG SET maxmemory 32mb"), "OK");
-    let end = migrate(&cluster, source, target);
-    assert!(end.contains("failed"), "{end}");
-    assert!(cluster.ask(target, "INFO stats").contains("evicted_keys:0\r"));
+    source.connect().fill(500, (0..4000).map(|number| format!("SET {{t}}{number} {text}")));
+    assert_eq!(target.ask("CONFIG SET maxmemory 32mb"), "OK");
+    migrate(&source, &target, "failed");
+    assert!(target.ask("INFO stats").contains("evicted_keys:0\r"));
 }
 
 #[test]
 fn a_full_cache_can_shrink_if_it_may_evict_for_slots() {
     let cache = "--cluster-balance yes --maxmemory 48mb --maxmemory-policy allkeys-lru --cluster-balance-evicts yes";
-    let cluster = Joined::form(2, &format!("{TWO} {cache}"));
-    let (source, target) = source_and_target(&cluster);
+    let [source, target] = source_and_target(cache);
     let text = "x".repeat(10_000);
-    for node in [source, target] {
+    for node in [&source, &target] {
         // Keys of the other node are refused.
-        let mut client = cluster.running[&node].connect();
+        let mut client = node.connect();
         (0..11_000).for_each(|number| drop(client.call(&["SET", &number.to_string(), &text]).unwrap()));
-        assert!(cluster.running[&node].figure("evicted_keys") > 0);
+        assert!(node.figure("evicted_keys") > 0);
     }
     // The keys of one node don't fit into the other at once.
-    assert_eq!(cluster.ask(target, "CONFIG SET maxmemory 16mb"), "OK");
-    cluster.run(source, "cluster --yes leave @ --timeout 60").must();
-    assert!(!cluster.running[&source].log().contains("OOM"));
-    assert!(cluster.ask(target, "DBSIZE").parse::<u32>().unwrap() > 500);
+    assert_eq!(target.ask("CONFIG SET maxmemory 16mb"), "OK");
+    tool(&format!("cluster --yes leave {} --timeout 60", source.address())).must();
+    assert!(!source.log().contains("OOM"));
+    assert!(target.ask("DBSIZE").parse::<u32>().unwrap() > 500);
 }

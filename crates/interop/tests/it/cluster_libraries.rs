@@ -1,51 +1,44 @@
 //! Tests redis-py and ioredis in cluster mode: they go on writing while slots move to another node and back, and after
 //! a primary is killed. `cluster_clients` tests redis-rs.
 //!
-//! If a library is not installed, its test is skipped with a message. `cargo xtask peers` installs them.
-
-use std::process::Command;
+//! If a library is not installed, it is left out with a message. `cargo xtask peers` installs them.
 
 use quorate_interop::peers::{self, BackgroundWriter};
 use quorate_interop::{Nodes, Server, await_that};
 
-fn migrate(cluster: &Nodes, from: usize, to: usize) {
-    cluster.node(from).migrate_slots(1000, 3000, cluster.node(to));
-    await_that("the slots have moved", || !cluster.node(from).own_slots().contains(&1000));
-    let all = || cluster.running().map(writes).sum::<u64>();
-    let before = all();
-    await_that("the client continues to write", || all() > before + 200);
+/// Waits until these nodes have got `more` calls of each command.
+fn await_calls(nodes: &[&Server], commands: &[&str], more: u64) {
+    for command in commands {
+        let calls = || nodes.iter().map(|node| calls(node, command)).sum::<u64>();
+        let before = calls();
+        await_that(&format!("the client goes on with {command}"), || calls() > before + more);
+    }
 }
 
-fn writes(node: &Server) -> u64 {
-    let stats = node.ask("INFO commandstats");
-    // A library sends either INCR or INCRBY.
-    let calls = stats.split("cmdstat_incr").nth(1).and_then(|rest| rest.split(['=', ',']).nth(1));
-    calls.map_or(0, |calls| calls.parse().unwrap())
+/// How often a server has run a command.
+fn calls(server: &Server, command: &str) -> u64 {
+    server.info(&format!("cmdstat_{command}")).split(['=', ',']).nth(1).map_or(0, |calls| calls.parse().unwrap())
 }
 
-fn ride_through(program: Command) {
+#[test]
+fn redis_py_and_ioredis_ride_through_slots_that_move_and_a_failover() {
     let mut cluster = Nodes::form(3, 1, &["--network-threads", "1"]);
-    let writer = BackgroundWriter::start(program, cluster.running().map(Server::port));
-    if writer.writes() {
+    let python = peers::python("redis", "cluster_redis_py.py").zip(Some("incrby"));
+    let node = peers::node("ioredis", "cluster_ioredis.js").zip(Some("incr"));
+    let start = |(program, command)| (BackgroundWriter::start(program, cluster.running().map(Server::port)), command);
+    let (writers, commands): (Vec<_>, Vec<_>) = python.into_iter().chain(node).map(start).unzip();
+    let migrate = |cluster: &Nodes, from: usize, to: usize| {
+        cluster.node(from).migrate_slots(1000, 3000, cluster.node(to));
+        await_that("the slots have moved", || !cluster.node(from).own_slots().contains(&1000));
+        await_calls(&Vec::from_iter(cluster.running()), &commands, 200);
+    };
+    if writers.iter().all(BackgroundWriter::writes) {
         migrate(&cluster, 0, 1);
         migrate(&cluster, 1, 0);
-        cluster.nodes[2] = None;
-        await_that("its replica leads", || cluster.node(5).is_primary());
-        let before = writes(cluster.node(5));
-        await_that("the client writes to it", || writes(cluster.node(5)) > before + 10);
+        cluster.kill(2);
+        cluster.node(5).await_info("role", "master");
+        await_calls(&[cluster.node(5)], &commands, 10);
         migrate(&cluster, 0, 1);
     }
-    writer.end();
-}
-
-#[test]
-fn redis_py_rides_through_slots_that_move_and_a_failover() {
-    let Some(program) = peers::python("redis", "cluster_redis_py.py") else { return };
-    ride_through(program);
-}
-
-#[test]
-fn ioredis_rides_through_slots_that_move_and_a_failover() {
-    let Some(program) = peers::node("ioredis", "cluster_ioredis.js") else { return };
-    ride_through(program);
+    writers.into_iter().for_each(BackgroundWriter::end);
 }

@@ -1,53 +1,23 @@
 //! Tests CLUSTER MIGRATESLOTS: slots move with all their keys while clients go on.
 
-use quorate_interop::cluster::{Router, ask_owner};
-use quorate_interop::{Nodes, Server, Talk, Traffic, await_data, await_that, fields, items};
+use quorate_interop::cluster::{Router, ask_owner, keys_in};
+use quorate_interop::specimens::Specimens;
+use quorate_interop::{Make, Nodes, Server, Talk, Traffic, await_data, await_that, fields, items};
 
 /// The states of its migrations, the newest first.
 fn states(node: &Server) -> Vec<String> {
     node.migrations().into_iter().map(|fields| fields["state"].clone()).collect()
 }
 
-/// Large values are sent in pieces, so each kind has a small and a large key.
-fn fill(router: &mut Router, tags: u32) -> Vec<String> {
-    let mut keys = Vec::new();
-    for tag in 0..tags {
-        let mut add = |kind: &str, name: &str, rest: &str| {
-            let key = format!("{{{tag}}}{kind}");
-            let reply = ask_owner(router, &format!("{name} {key} {rest}"));
-            assert!(reply == "OK" || reply.parse::<u32>().is_ok(), "{key}: {reply}");
-            keys.push(key);
-        };
-        add("string", "SET", &tag.to_string());
-        add("volatile", "SET", "soon EX 10000");
-        add("long-string", "SET", &"x".repeat(600_000));
-        for count in [5, 3000] {
-            let each = |form: &str| Vec::from_iter((0..count).map(|n| form.replace('#', &n.to_string()))).join(" ");
-            add(&format!("list{count}"), "RPUSH", &each("#"));
-            add(&format!("ints{count}"), "SADD", &each("#"));
-            add(&format!("set{count}"), "SADD", &each("member-#"));
-            add(&format!("hash{count}"), "HSET", &each("# value-#"));
-            add(&format!("zset{count}"), "ZADD", &each("# value-#"));
-        }
-    }
-    keys
+/// Eight tags whose slots move, and one of each shard that stays.
+fn tags() -> Vec<String> {
+    let staying = [5001..5461, 5461..10922, 10922..16384].into_iter().filter_map(|slots| keys_in(slots).next());
+    keys_in(0..5001).take(8).chain(staying).map(|tag| format!("{{{tag}}}")).collect()
 }
 
-/// The type and the whole value of each key.
-fn values(router: &mut Router, keys: &[String]) -> Vec<String> {
-    let value = |key: &String| {
-        let kind = ask_owner(router, &format!("TYPE {key}"));
-        let value = match &*kind {
-            "string" => ask_owner(router, &format!("GET {key}")),
-            "list" => ask_owner(router, &format!("LRANGE {key} 0 -1")),
-            "set" => ask_owner(router, &format!("SORT {key} ALPHA")),
-            "hash" => format!("{:?}", fields(&router.call(key.as_bytes(), &[b"HGETALL", key.as_bytes()]))),
-            "zset" => ask_owner(router, &format!("ZRANGE {key} 0 -1 WITHSCORES")),
-            other => panic!("{key} is a {other}"),
-        };
-        format!("{key} {kind} {value}")
-    };
-    keys.iter().map(value).collect()
+/// Values of this size are sent in pieces.
+fn fill(cluster: &Nodes) -> Specimens {
+    Specimens::write(&[cluster.node(0).address()], Make::Ours, &tags(), 3000)
 }
 
 fn migrate(cluster: &Nodes, from: usize, to: usize) {
@@ -66,15 +36,11 @@ fn await_state(cluster: &Nodes, index: usize, state: &str) {
 #[test]
 fn what_slots_hold_goes_with_them_and_nothing_stays() {
     let cluster = Nodes::form(3, 1, &[]);
-    let mut router = cluster.router(0);
-    let keys = fill(&mut router, 40);
-    let before = values(&mut router, &keys);
+    let before = fill(&cluster);
     migrate(&cluster, 0, 1);
     await_state(&cluster, 0, "success");
     await_state(&cluster, 1, "success");
-    assert_eq!(values(&mut router, &keys), before);
-    let ttl: i64 = ask_owner(&mut router, "TTL {0}volatile").parse().unwrap();
-    assert!((9000..=10000).contains(&ttl), "{ttl}");
+    before.require_at(&[cluster.node(0).address()]);
     let counts = Vec::from_iter((0..=5000).map(|slot| format!("CLUSTER COUNTKEYSINSLOT {slot}"))).join("; ");
     for index in [0, 3] {
         await_data("the source has deleted the keys", || {
@@ -83,25 +49,27 @@ fn what_slots_hold_goes_with_them_and_nothing_stays() {
     }
     let size = |index: usize| cluster.node(index).ask("DBSIZE");
     await_data("the replica has the keys", || size(1) == size(4) && size(1) != "0");
-    let (to, order) = (cluster.id(0), "CLUSTER MIGRATESLOTS SLOTSRANGE 0 100 200 2000 NODE");
-    let order = format!("{order} {to} SLOTSRANGE 101 199 2001 5000 NODE {to}");
+    let (to, order) = (cluster.id(0), "CLUSTER MIGRATESLOTS SLOTSRANGE 0 100 200 200 NODE");
+    let order = format!("{order} {to} SLOTSRANGE 101 199 201 5000 NODE {to}");
     cluster.node(1).order(&order);
     await_that("both migrations succeed", || states(cluster.node(1))[..2] == ["success"; 2]);
-    assert_eq!(values(&mut router, &keys), before);
+    // valkey-cli finds its migration by the text of the ranges.
+    assert!(cluster.node(1).migrations().iter().any(|fields| fields["slot_ranges"] == "0-100 200-200"));
+    before.require_at(&[cluster.node(0).address()]);
 }
 
 /// Changes the keys with this tag, and returns the number of its rounds.
-fn write(mut router: Router, tag: usize, traffic: &Traffic) -> u32 {
+fn write(mut router: Router, tag: &str, traffic: &Traffic) -> u32 {
     let writes = [
         "INCR @counter",
         "RPUSH @queue #",
         "HINCRBY @hash3000 total 1",
         "ZINCRBY @zset3000 1 total",
-        "HSET @hash3000 # #",
+        "HSET @hash3000 field:# #",
     ];
     let mut round = 0;
     while traffic.goes_on() {
-        for request in writes.map(|write| write.replace('@', &format!("{{{tag}}}")).replace('#', &round.to_string())) {
+        for request in writes.map(|write| write.replace('@', tag).replace('#', &round.to_string())) {
             let reply = ask_owner(&mut router, &request);
             assert!(reply.parse::<u32>().is_ok(), "{request}: {reply}");
         }
@@ -113,18 +81,19 @@ fn write(mut router: Router, tag: usize, traffic: &Traffic) -> u32 {
 #[test]
 fn writers_go_on_while_slots_move_and_lose_nothing() {
     let cluster = Nodes::form(3, 1, &[]);
-    fill(&mut cluster.router(0), 20);
-    let writer = |tag, traffic: &Traffic| write(cluster.router(0), tag, traffic);
-    let rounds = Traffic::during(20, writer, |_| {
+    fill(&cluster);
+    let tags = tags();
+    let writer = |number: usize, traffic: &Traffic| write(cluster.router(0), &tags[number], traffic);
+    let rounds = Traffic::during(tags.len(), writer, |_| {
         for (from, to) in [(0, 1), (1, 2), (2, 0)] {
             migrate(&cluster, from, to);
             await_state(&cluster, from, "success");
         }
     });
     let mut router = cluster.router(0);
-    for (tag, rounds) in rounds.into_iter().enumerate() {
+    for (tag, rounds) in tags.iter().zip(rounds) {
         let reads = ["GET @counter", "LLEN @queue", "HGET @hash3000 total", "ZSCORE @zset3000 total", "HLEN @hash3000"];
-        let found = reads.map(|read| ask_owner(&mut router, &read.replace('@', &format!("{{{tag}}}"))));
+        let found = reads.map(|read| ask_owner(&mut router, &read.replace('@', tag)));
         assert_eq!(found, [rounds, rounds, rounds, rounds, rounds.max(3000) + 1].map(|it| it.to_string()), "tag {tag}");
         assert!(rounds > 0);
     }
@@ -133,38 +102,31 @@ fn writers_go_on_while_slots_move_and_lose_nothing() {
 #[test]
 fn what_operators_must_not_ask_for_is_refused_in_valkeys_words() {
     let cluster = Nodes::form(3, 1, &[]);
-    let (zero, one, two) = (cluster.id(0), cluster.id(1), cluster.id(2));
-    let nobody = "a".repeat(40);
-    let cases: Vec<(usize, String, &str)> = vec![
-        (0, "MIGRATESLOTS INVALID 0 1 2".into(), "syntax error"),
-        (0, "MIGRATESLOTS SLOTSRANGE 0 NODE x".into(), "No end slot for final slot range"),
-        (0, format!("MIGRATESLOTS SLOTSRANGE 16385 16388 NODE {one}"), "Invalid or out of range slot"),
-        (0, format!("MIGRATESLOTS SLOTSRANGE 1 0 NODE {one}"), "Start slot number 1 is greater than end slot number 0"),
-        (0, format!("MIGRATESLOTS SLOTSRANGE a 0 NODE {one}"), "No slot ranges specified"),
-        (0, format!("MIGRATESLOTS SLOTSRANGE 0 16383 NODE {one}"), "Requested slots span multiple shards"),
-        (0, format!("MIGRATESLOTS SLOTSRANGE 0 5 3 6 NODE {one}"), "Slot range 3-6 overlaps with previous range 0-5"),
-        (0, "MIGRATESLOTS SLOTSRANGE 0 0 NODE blah".into(), "Invalid node name"),
-        (0, format!("MIGRATESLOTS SLOTSRANGE 0 0 NODE {nobody}"), "Unknown node name"),
-        (
-            0,
-            format!("MIGRATESLOTS SLOTSRANGE 1 1 NODE {one} SLOTSRANGE 0 2 NODE {two}"),
-            "Slot ranges in migrations overlap",
-        ),
-        (3, format!("MIGRATESLOTS SLOTSRANGE 0 0 NODE {one}"), "Slot migration can only be used on primary nodes"),
-        (2, format!("MIGRATESLOTS SLOTSRANGE 0 0 NODE {zero}"), "Slots are not served by this node"),
-        (0, format!("MIGRATESLOTS SLOTSRANGE 0 0 NODE {zero}"), "Target node can not be this node"),
-        (0, "CANCELSLOTMIGRATIONS".into(), "No migrations ongoing"),
-    ];
-    for (node, order, error) in cases {
-        let answer = cluster.node(node).ask(&format!("CLUSTER {order}"));
-        assert!(answer.contains(error), "{order}: {answer}");
+    let (zero, one, two, nobody) = (cluster.id(0), cluster.id(1), cluster.id(2), "a".repeat(40));
+    for (node, ranges, target, error) in [
+        (0, "0", "x", "No end slot for final slot range"),
+        (0, "16385 16388", &one, "Invalid or out of range slot"),
+        (0, "1 0", &one, "Start slot number 1 is greater than end slot number 0"),
+        (0, "a 0", &one, "No slot ranges specified"),
+        (0, "0 16383", &one, "Requested slots span multiple shards"),
+        (0, "0 5 3 6", &one, "Slot range 3-6 overlaps with previous range 0-5"),
+        (0, "0 0", "blah", "Invalid node name"),
+        (0, "0 0", &nobody, "Unknown node name"),
+        (0, &format!("1 1 NODE {one} SLOTSRANGE 0 2"), &two, "Slot ranges in migrations overlap"),
+        (3, "0 0", &one, "Slot migration can only be used on primary nodes"),
+        (2, "0 0", &zero, "Slots are not served by this node"),
+        (0, "0 0", &zero, "Target node can not be this node"),
+    ] {
+        let answer = cluster.node(node).ask(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {ranges} NODE {target}"));
+        assert!(answer.contains(error), "{ranges}: {answer}");
     }
+    assert_eq!(cluster.node(0).ask("CLUSTER MIGRATESLOTS INVALID 0 1 2"), "ERR syntax error");
+    assert_eq!(cluster.node(0).ask("CLUSTER CANCELSLOTMIGRATIONS"), "ERR No migrations ongoing");
 }
 
 fn dies(victim: usize, at: &str) {
     let mut cluster = Nodes::form(3, 1, &[]);
-    let keys = fill(&mut cluster.router(0), 30);
-    let before = values(&mut cluster.router(0), &keys);
+    let before = fill(&cluster);
     let size = |index: usize| cluster.node(index).key_count();
     await_data("the replicas have the keys", || (0..3).all(|index| size(index) == size(index + 3)));
     migrate(&cluster, 0, 1);
@@ -177,9 +139,9 @@ fn dies(victim: usize, at: &str) {
         let leading = nodes.lines().filter(|line| line.contains("master") && !line.contains("fail")).count();
         leading == 3 && node.is_cluster_ok()
     });
-    assert_eq!(values(&mut cluster.router(2), &keys), before, "{victim} died when {at}");
+    before.require_at(&[cluster.node(2).address()]);
     await_data("each key exists once", || {
-        cluster.running().filter(|node| node.is_primary()).map(Server::key_count).sum::<usize>() == keys.len()
+        cluster.running().filter(|node| node.is_primary()).map(Server::key_count).sum::<usize>() == before.keys.len()
     });
 }
 
@@ -201,9 +163,7 @@ fn the_target_may_die_when_it_may_take_over_and_its_replica_has_everything() {
 #[test]
 fn what_is_called_off_leaves_nothing_behind() {
     let cluster = Nodes::form(3, 0, &[]);
-    let mut router = cluster.router(0);
-    let keys = fill(&mut router, 30);
-    let before = values(&mut router, &keys);
+    let before = fill(&cluster);
     let own = cluster.node(1).key_count();
     migrate(&cluster, 0, 1);
     let answer = cluster.node(0).ask("CLUSTER CANCELSLOTMIGRATIONS");
@@ -215,7 +175,7 @@ fn what_is_called_off_leaves_nothing_behind() {
     } else {
         assert_eq!(answer, "ERR No migrations ongoing");
     }
-    assert_eq!(values(&mut router, &keys), before);
+    before.require_at(&[cluster.node(0).address()]);
 }
 
 #[test]

@@ -11,14 +11,17 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::{keys_in, shares, slot};
-use quorate_interop::{Make, Nodes, Server, TIMEOUT, Talk, Traffic, assert_in_time, await_data, await_that, cluster};
+use quorate_interop::{
+    Make, Nodes, Server, TIMEOUT, Talk, Traffic, assert_in_time, await_data, await_that, cluster, setting, shown,
+};
 
 const SLOTS: u16 = 1000;
 const WRITERS: usize = 4;
 const BATCH: usize = 16;
 
-fn number(name: &str) -> Option<usize> {
-    std::env::var(name).ok().map(|value| value.parse().unwrap())
+/// The number of keys of a run for figures.
+fn figures() -> Option<usize> {
+    std::env::var("MIGRATION_KEYS").ok().map(|value| value.parse().unwrap())
 }
 
 fn keys(count: usize) -> Vec<String> {
@@ -41,6 +44,7 @@ struct Seen {
     counts: Vec<u32>,
     /// Each from when a batch was due until all of it was acknowledged.
     waits: Vec<Duration>,
+    /// All slots move at once, so each redirection leads to the other node.
     redirected: usize,
 }
 
@@ -48,7 +52,6 @@ struct Seen {
 /// of those after it.
 fn write(places: [SocketAddr; 2], keys: &[String], seed: u64, rate: usize, traffic: &Traffic) -> Seen {
     let mut clients = places.map(|place| Client::connect(place, TIMEOUT).unwrap());
-    let mut owner = vec![0_usize; keys.len()];
     let mut seen = Seen { counts: vec![0; keys.len()], ..Seen::default() };
     let mut rng = quorate_stdx::Rng::new(seed);
     let pause = Duration::from_secs_f64(BATCH as f64 / rate as f64);
@@ -58,34 +61,31 @@ fn write(places: [SocketAddr; 2], keys: &[String], seed: u64, rate: usize, traff
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
         let mut batch: Vec<usize> = (0..BATCH).map(|_| rng.below(keys.len() as u64) as usize).collect();
         while !batch.is_empty() {
-            for &key in &batch {
-                clients[owner[key]].push(&["INCR", keys[key].as_str()]);
-            }
-            clients.iter_mut().for_each(|client| client.flush().unwrap());
-            let mut again = Vec::new();
-            for &key in &batch {
-                match clients[owner[key]].receive().unwrap() {
+            let (client, other) = (&mut clients[seen.redirected % 2], places[1 - seen.redirected % 2]);
+            batch.iter().for_each(|&key| client.push(&["INCR", &keys[key]]));
+            client.flush().unwrap();
+            for key in std::mem::take(&mut batch) {
+                match client.receive().unwrap() {
                     Reply::Int(_) => seen.counts[key] += 1,
-                    Reply::Error(text) if text.starts_with(b"MOVED") => {
-                        seen.redirected += 1;
-                        let told = String::from_utf8(text).unwrap();
-                        let at = places.iter().position(|place| told.ends_with(&place.to_string()));
-                        again.push((key, at.unwrap()));
+                    reply if shown(&reply) == format!("MOVED {} {other}", slot(keys[key].as_bytes())) => {
+                        batch.push(key)
                     }
-                    other => panic!("{}: {other:?}", keys[key]),
+                    reply => panic!("{}: {}", keys[key], shown(&reply)),
                 }
             }
-            again.iter().for_each(|&(key, at)| owner[key] = at);
-            batch = again.into_iter().map(|(key, _)| key).collect();
+            seen.redirected += usize::from(!batch.is_empty());
         }
+        traffic.step();
         seen.waits.push(due.elapsed());
         due += pause;
     }
     seen
 }
 
-fn percentile(waits: &[Duration], part: f64) -> Duration {
-    waits.get((waits.len().saturating_sub(1) as f64 * part) as usize).copied().unwrap_or_default()
+fn percentiles(mut waits: Vec<Duration>) -> String {
+    waits.sort_unstable();
+    let at = |percent: usize| waits.get(waits.len().saturating_sub(1) * percent / 100).copied().unwrap_or_default();
+    format!("p50 {:?}, p99 {:?}, longest {:?}", at(50), at(99), at(100))
 }
 
 fn has_succeeded(source: &Server) -> bool {
@@ -96,8 +96,8 @@ fn has_succeeded(source: &Server) -> bool {
 
 #[test]
 fn slots_move_under_load_and_no_write_is_lost() {
-    let figures = number("MIGRATION_KEYS");
-    let rate = number("MIGRATION_RATE").unwrap_or(if figures.is_some() { 30_000 } else { 2000 });
+    let figures = figures();
+    let rate = setting("MIGRATION_RATE", if figures.is_some() { 30_000 } else { 2000 }) as usize;
     let keys = keys(figures.unwrap_or(5000));
     let cluster = Nodes::form(2, 0, &["--network-threads", "1"]);
     fill(cluster.node(0), &keys);
@@ -106,34 +106,25 @@ fn slots_move_under_load_and_no_write_is_lost() {
     let writer = |seed, traffic: &Traffic| write(places, &keys, seed as u64, rate / WRITERS, traffic);
     let before = Traffic::during(WRITERS, writer, |_| std::thread::park_timeout(calm));
     let mut took = Duration::ZERO;
-    let seen = Traffic::during(WRITERS, writer, |_| {
+    let seen = Traffic::during(WRITERS, writer, |traffic| {
         let begun = Instant::now();
         cluster.node(0).migrate_slots(0, SLOTS - 1, cluster.node(1));
         await_that("the migration succeeds", || has_succeeded(cluster.node(0)));
         took = begun.elapsed();
+        // A writer must begin a batch after the move.
+        traffic.await_steps(WRITERS as u64 + 1);
     });
     assert!(seen.iter().any(|seen| seen.redirected > 0));
-    let mut counts = vec![0; keys.len()];
-    for writer in seen.iter().chain(&before) {
-        counts.iter_mut().zip(&writer.counts).for_each(|(sum, count)| *sum += count);
-    }
     let mut client = cluster.node(1).connect();
-    for (key, count) in keys.iter().zip(counts) {
+    for (index, key) in keys.iter().enumerate() {
+        let count: u32 = seen.iter().chain(&before).map(|seen| seen.counts[index]).sum();
         assert_eq!(client.ask(&format!("GET {key}")), count.to_string(), "{key}");
     }
     await_data("the source has deleted the keys", || cluster.node(0).ask("DBSIZE") == "0");
-    let sorted = |seen: &[Seen]| {
-        let mut waits: Vec<Duration> = seen.iter().flat_map(|seen| seen.waits.iter().copied()).collect();
-        waits.sort_unstable();
-        waits
-    };
-    let (before, during) = (sorted(&before), sorted(&seen));
+    let [before, during] = [before, seen].map(|all| Vec::from_iter(all.into_iter().flat_map(|seen| seen.waits)));
     let done = (during.len() * BATCH) as f64 / took.as_secs_f64();
     println!("{} keys in {SLOTS} slots, {rate} writes/s wanted, {done:.0} done\nmoved in {took:?}", keys.len());
-    for (name, waits) in [("before", before), ("meanwhile", during)] {
-        let [half, most, worst] = [0.5, 0.99, 1.0].map(|part| percentile(&waits, part));
-        println!("a batch of {BATCH} writes {name}: p50 {half:?}, p99 {most:?}, longest {worst:?}");
-    }
+    println!("a batch of {BATCH} writes before: {}\nmeanwhile: {}", percentiles(before), percentiles(during));
     if figures.is_some() {
         by_redis_cli(&keys, took);
     }
@@ -163,7 +154,7 @@ fn go_first() {
 
 #[test]
 fn a_huge_value_moves_and_nobody_waits_for_it() {
-    let figures = number("MIGRATION_KEYS");
+    let figures = figures();
     let fields = if figures.is_some() { 3_000_000 } else { 20_000 };
     let cluster = Nodes::form(2, 0, &["--network-threads", "1"]);
     let keys = keys(1000);
@@ -192,11 +183,7 @@ fn a_huge_value_moves_and_nobody_waits_for_it() {
     }
     let took = begun.elapsed();
     assert_eq!(cluster.node(1).ask(&format!("HLEN {huge}")), fields.to_string());
-    waits.sort_unstable();
-    let [half, most, worst] = [0.5, 0.99, 1.0].map(|part| percentile(&waits, part));
-    println!(
-        "a hash of {fields} fields moved in {took:?}; another key's INCR: p50 {half:?}, p99 {most:?}, longest {worst:?}"
-    );
+    println!("a hash of {fields} fields moved in {took:?}; another key's INCR: {}", percentiles(waits));
 }
 
 /// A source that took a refusal behind its grant for a failure would accept writes again, although the target owns the slots.

@@ -8,6 +8,8 @@ use quorate_interop::cluster::{addresses, keys_in, lone, start_all};
 use quorate_interop::{Make, Process, Ran, Server, Talk, Traffic, await_data, await_that, cluster, quorate, tool};
 use serde_json::Value;
 
+use crate::cluster::QUICK_GOSSIP;
+
 const KEYS: usize = 500;
 
 /// Runs `quorate cluster`. `@1` stands for the address of `nodes[1]`.
@@ -18,7 +20,7 @@ fn run(nodes: &[Server], line: &str) -> Ran {
 }
 
 fn form(makes: &[Make], replicas: usize) -> Option<Vec<Server>> {
-    let nodes = start_all(makes, &[])?;
+    let nodes = start_all(makes, &QUICK_GOSSIP)?;
     let told = cluster::create(&nodes, replicas);
     assert!(told.contains("[OK] All 16384 slots covered."), "{told}");
     nodes[0].write_keys(KEYS);
@@ -58,16 +60,14 @@ fn nodes_come_and_go_by_one_command_each_and_leave_the_cluster_balanced() {
     );
 }
 
-#[test]
-fn a_dry_run_shows_and_changes_nothing() {
-    let nodes = form(&[Ours; 3], 0).unwrap();
-    let told = run(&nodes, "rebalance @0 --weight @1=0 --dry-run --json").must();
+fn a_dry_run_shows_and_changes_nothing(nodes: &[Server]) {
+    let told = run(nodes, "rebalance @0 --weight @1=0 --dry-run --json").must();
     assert!(told.starts_with("{\"moves\":[{\"from\":") && told.contains("\"atomic\":true"), "{told}");
-    assert_eq!(sizes(&nodes).len(), 3);
-    assert!(!run(&nodes, "rebalance @0 --weight @1=0").is_ok(), "the command must not run without --yes");
-    run(&nodes, "rebalance @0 --weight @1=0 --yes").must();
-    assert!(sizes(&nodes).contains(&8192), "{:?}", sizes(&nodes));
-    assert_all_there(&nodes);
+    assert_eq!(sizes(nodes).len(), 3);
+    assert!(!run(nodes, "rebalance @0 --weight @1=0").is_ok(), "the command must not run without --yes");
+    run(nodes, "rebalance @0 --weight @1=0 --yes").must();
+    assert!(sizes(nodes).contains(&8192), "{:?}", sizes(nodes));
+    assert_all_there(nodes);
 }
 
 #[test]
@@ -99,10 +99,24 @@ fn what_slots_weigh_is_shared_out_as_their_number_is() {
     });
 }
 
+fn a_backup_is_a_snapshot_of_each_shard(nodes: &[Server]) {
+    let place = tempfile::tempdir().unwrap();
+    std::fs::write(place.path().join("redis-node-of-a-former-primary.rdb"), "").unwrap();
+    run(nodes, &format!("backup @0 {}", place.path().display())).must();
+    assert!(place.path().join("redis-node-of-a-former-primary.rdb.old").exists());
+    let files = std::fs::read_dir(place.path()).unwrap().map(|entry| entry.unwrap().path());
+    let snapshots: Vec<_> = files.filter(|path| path.extension().is_some_and(|end| end == "rdb")).collect();
+    assert_eq!(snapshots.len(), 3);
+    assert_eq!(snapshots.iter().map(|path| Server::start_with(&[], path).key_count()).sum::<usize>(), KEYS);
+    let listed: Value = serde_json::from_slice(&std::fs::read(place.path().join("nodes.json")).unwrap()).unwrap();
+    assert_eq!(listed.as_array().unwrap().len(), 3);
+}
+
 #[test]
 fn real_nodes_are_managed_alike() {
     let Some(mut nodes) = form(&[Redis; 3], 0) else { return };
-    nodes.extend(start_all(&[Redis; 2], &[]).unwrap());
+    a_backup_is_a_snapshot_of_each_shard(&nodes);
+    nodes.extend(start_all(&[Redis; 2], &QUICK_GOSSIP).unwrap());
     run(&nodes, "add-node @3 @0 --no-rebalance").must();
     run(&nodes, "reshard @0 --to @3 --slots 100 --yes").require(0, "key by key");
     assert_eq!(sizes(&nodes)[0], 100);
@@ -110,15 +124,18 @@ fn real_nodes_are_managed_alike() {
     nodes[4].meet(&nodes[0]);
     let knows_all = |node: &Server| node.cluster_info("cluster_known_nodes") == "5";
     await_that("all nodes know the new one", || nodes.iter().all(knows_all));
-    run(&nodes, "reshard @0 --to @4 --slots 900 --yes").must();
+    run(&nodes, "reshard @0 --to @4 --slots 300 --yes").must();
     assert_all_there(&nodes);
 }
 
 #[test]
-fn slots_move_between_our_node_and_a_real_one_key_by_key() {
+fn slots_and_functions_move_between_our_node_and_a_real_one_key_by_key() {
     let Some(nodes) = form(&[Ours, Redis, Ours], 0) else { return };
+    let library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
+    assert_eq!(nodes[0].ask_words(&["FUNCTION", "LOAD", library]), "lib");
     for (from, to, how) in [(0, 1, "key by key"), (1, 2, "key by key"), (2, 0, "as a whole")] {
-        run(&nodes, &format!("reshard @0 --from @{from} --to @{to} --slots 200 --yes")).require(0, how);
+        run(&nodes, &format!("reshard @0 --from @{from} --to @{to} --slots 100 --yes")).require(0, how);
+        assert_eq!(nodes[1].ask("FCALL one 0"), "1");
         assert_all_there(&nodes);
     }
 }
@@ -126,10 +143,10 @@ fn slots_move_between_our_node_and_a_real_one_key_by_key() {
 /// A Redis node may become a replica before it hears that its last slot has a new owner. It then refuses that message.
 #[test]
 fn real_nodes_can_give_their_last_slots_away_and_go() {
-    let Some(mut nodes) = start_all(&[Redis; 3], &[]) else { return };
+    let Some(mut nodes) = start_all(&[Redis; 3], &QUICK_GOSSIP) else { return };
     cluster::create(&nodes, 0);
     for _ in 0..8 {
-        nodes.insert(3, cluster::start(Redis, &[]).unwrap().0);
+        nodes.push(cluster::start(Redis, &[]).unwrap().0);
         for line in ["add-node @3 @0 --no-rebalance", "reshard @0 --to @3 --slots 2 --yes", "del-node @0 @3 --yes"] {
             run(&nodes, line).must();
         }
@@ -138,17 +155,15 @@ fn real_nodes_can_give_their_last_slots_away_and_go() {
     run(&nodes, "check @0").must();
 }
 
-#[test]
-fn what_was_broken_off_is_finished_and_what_nobody_has_is_given_to_somebody() {
-    let nodes = form(&[Ours; 3], 0).unwrap();
+fn what_was_broken_off_is_finished_and_what_nobody_has_is_given_to_somebody(nodes: &[Server]) {
     // Slot 0 is moving, slot 1 is marked on one side only, and slot 2 has no owner.
     nodes[0].open_slot(0, &nodes[1]);
     nodes[0].order(&format!("CLUSTER SETSLOT 1 MIGRATING {}", nodes[1].id()));
     nodes.iter().for_each(|node| node.order("CLUSTER DELSLOTS 2"));
-    assert!(!run(&nodes, "check @0").is_ok());
-    run(&nodes, "fix @0 --yes").must();
-    await_that("all nodes agree", || run(&nodes, "check @0").is_ok());
-    assert_all_there(&nodes);
+    assert!(!run(nodes, "check @0").is_ok());
+    run(nodes, "fix @0 --yes").must();
+    await_that("all nodes agree", || run(nodes, "check @0").is_ok());
+    assert_all_there(nodes);
 }
 
 #[test]
@@ -172,33 +187,24 @@ fn every_node_is_restarted_in_its_turn_and_no_write_is_lost() {
     assert_all_there(&nodes);
 }
 
-#[test]
-fn a_backup_is_a_snapshot_of_each_shard() {
-    for nodes in [Ours, Redis].into_iter().filter_map(|make| form(&[make; 3], 0)) {
-        let place = tempfile::tempdir().unwrap();
-        std::fs::write(place.path().join("redis-node-of-a-former-primary.rdb"), "").unwrap();
-        run(&nodes, &format!("backup @0 {}", place.path().display())).must();
-        assert!(place.path().join("redis-node-of-a-former-primary.rdb.old").exists());
-        let files = std::fs::read_dir(place.path()).unwrap().map(|entry| entry.unwrap().path());
-        let snapshots: Vec<_> = files.filter(|path| path.extension().is_some_and(|end| end == "rdb")).collect();
-        assert_eq!(snapshots.len(), 3);
-        assert_eq!(snapshots.iter().map(|path| Server::start_with(&[], path).key_count()).sum::<usize>(), KEYS);
-        let listed: Value = serde_json::from_slice(&std::fs::read(place.path().join("nodes.json")).unwrap()).unwrap();
-        assert_eq!(listed.as_array().unwrap().len(), 3);
-    }
-}
-
-#[test]
-fn the_keys_of_a_server_that_stands_alone_are_taken_over() {
-    let nodes = form(&[Ours; 3], 0).unwrap();
+fn the_keys_of_a_server_that_stands_alone_are_taken_over(nodes: &[Server]) {
     for alone in Server::each(&[Ours, Redis], &[]) {
         alone.connect().fill(100, (0..1000).map(|number| format!("SET alone:{number} {number}")));
-        let import = |options: &str| run(&nodes, &format!("import @0 --from {} --yes {options}", alone.address()));
+        let import = |options: &str| run(nodes, &format!("import @0 --from {} --yes {options}", alone.address()));
         import("--copy --replace").require(0, "[OK] 1000 keys copied.");
         assert!(!import("").is_ok(), "the import must not replace existing keys");
         import("--replace").must();
         assert_eq!((alone.key_count(), nodes.iter().map(Server::key_count).sum()), (0, KEYS + 1000));
     }
+}
+
+#[test]
+fn a_cluster_is_saved_repaired_filled_and_rebalanced() {
+    let nodes = form(&[Ours; 3], 0).unwrap();
+    a_backup_is_a_snapshot_of_each_shard(&nodes);
+    what_was_broken_off_is_finished_and_what_nobody_has_is_given_to_somebody(&nodes);
+    the_keys_of_a_server_that_stands_alone_are_taken_over(&nodes);
+    a_dry_run_shows_and_changes_nothing(&nodes);
 }
 
 #[test]

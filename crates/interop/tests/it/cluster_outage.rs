@@ -4,123 +4,45 @@
 //! A normal run kills once. For figures:
 //! `OUTAGE_RUNS=20 cargo test -p quorate-interop --test it cluster_outage:: -- --nocapture`
 
-use std::collections::BTreeSet;
-use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use quorate_client::{Client, Reply};
-use quorate_interop::cluster::ask_any;
-use quorate_interop::{Nodes, Server, Traffic, await_data, await_that, setting};
+use quorate_client::Reply;
+use quorate_interop::numbers::Numbers;
+use quorate_interop::router::Discovery;
+use quorate_interop::{Nodes, Server, Traffic, await_data, await_that, median, setting};
 
-/// The clients write for this time before the kill, and after the failover.
-const AROUND: Duration = Duration::from_secs(2);
 /// A key of each of the three primaries.
 const KEYS: [&str; 3] = ["b", "c", "a"];
 
-struct Seen {
-    times: Vec<Instant>,
-    acknowledged: BTreeSet<u64>,
-}
-
-fn write(key: &str, addresses: &[SocketAddr], traffic: &Traffic) -> Seen {
-    let mut seen = Seen { times: Vec::new(), acknowledged: BTreeSet::new() };
-    let (mut at, mut client, mut number) = (0, None::<Client>, 0u64);
-    while traffic.goes_on() {
-        let connect = || Client::connect(addresses[at], Duration::from_millis(500)).ok();
-        let Some(mut connected) = client.take().or_else(connect) else {
-            at = (at + 1) % addresses.len();
-            continue;
-        };
-        match connected.call(&["RPUSH", key, &number.to_string()]) {
-            Ok(Reply::Int(_)) => {
-                seen.times.push(Instant::now());
-                seen.acknowledged.insert(number);
-                number += 1;
-                client = Some(connected);
-            }
-            Ok(Reply::Error(text)) if text.starts_with(b"MOVED ") => {
-                let told = addresses.iter().position(|address| text.ends_with(address.to_string().as_bytes())).unwrap();
-                // The redirection may be out of date, so the client never asks the same node twice in a row.
-                at = if told == at { (at + 1) % addresses.len() } else { told };
-            }
-            Ok(Reply::Error(_)) => client = Some(connected),
-            Ok(other) => panic!("{other:?}"),
-            Err(_) => at = (at + 1) % addresses.len(),
-        }
-    }
-    seen
-}
-
-fn longest_gap(seen: &Seen, from: Instant) -> Duration {
-    let times: Vec<Instant> = seen.times.iter().copied().filter(|time| *time >= from).collect();
-    let gaps = times.windows(2).map(|pair| pair[1] - pair[0]);
-    gaps.chain(times.first().map(|first| *first - from)).max().unwrap_or(Duration::MAX)
-}
-
-const SLOW: Duration = Duration::from_millis(500);
-
-fn print_decisions(node: &Server) {
-    let is_decision =
-        |line: &&str| ["failing", "FAIL", "lection", "gone", "auth"].iter().any(|word| line.contains(word));
-    for line in node.log().lines().filter(is_decision) {
-        println!("{}: {line}", node.port());
-    }
-}
-
-struct Outcome {
-    outage: Duration,
-    others: Duration,
-    lost: usize,
-}
-
-fn let_clients_write() {
-    let began = Instant::now();
-    await_that("the clients have had their time", || began.elapsed() >= AROUND);
-}
-
-fn kill_once() -> Outcome {
+/// Returns the time without a write to the slots of the killed primary, in seconds.
+fn kill_once() -> f64 {
     let mut nodes = Nodes::form(3, 1, &["--network-threads", "1"]);
-    let (addresses, mut killed) = (Vec::from_iter(nodes.running().map(Server::address)), Instant::now());
-    let writer = |number: usize, traffic: &Traffic| write(KEYS[number], &addresses, traffic);
-    let seen = Traffic::during(KEYS.len(), writer, |_| {
-        let_clients_write();
-        killed = Instant::now();
+    nodes.await_all("all know the replicas", |node| node.ask("CLUSTER NODES").matches("slave").count() == 3);
+    let seeds = Vec::from_iter(nodes.running().map(Server::address));
+    let writer = |number: usize, traffic: &Traffic| Numbers::write(Discovery::Nodes, &seeds, KEYS[number], traffic);
+    let written = Traffic::during(KEYS.len(), writer, |traffic| {
+        traffic.await_steps(3000);
         nodes.kill(1);
+        nodes.node(4).await_info("role", "master");
         nodes.await_all("all slots are served", |node| node.cluster_info("cluster_slots_ok") == "16384");
-        let_clients_write();
+        let count = || nodes.node(4).ask("SCARD c").parse().unwrap_or(0_u64);
+        let before = count();
+        await_that("the successor takes writes", || count() > before + 1000);
     });
-    let mut lost = 0;
-    for (key, seen) in KEYS.iter().zip(&seen) {
-        let list = ask_any(nodes.running(), &format!("LRANGE {key} 0 -1"));
-        let held = BTreeSet::from_iter(list.split(['[', ' ', ']']).filter_map(|number| number.parse().ok()));
-        lost += seen.acknowledged.difference(&held).count();
+    written.iter().zip([0, 4, 2]).for_each(|(numbers, owner)| numbers.require_at(nodes.node(owner)));
+    println!("outage {:?}, elsewhere {:?}", written[1].stall, written[0].stall.max(written[2].stall));
+    if written[1].stall > Duration::from_millis(500) {
+        nodes.running().for_each(|node| println!("{}", node.log()));
     }
-    let outage = longest_gap(&seen[1], killed);
-    if outage > SLOW {
-        nodes.running().for_each(print_decisions);
-    }
-    let others = longest_gap(&seen[0], killed).max(longest_gap(&seen[2], killed));
-    Outcome { outage, others, lost }
+    written[1].stall.as_secs_f64()
 }
 
 #[test]
 fn a_killed_primary_is_replaced_within_moments_and_nothing_acknowledged_is_lost() {
-    let runs = setting("OUTAGE_RUNS", 1);
-    let mut outages = Vec::new();
-    let (mut worst_other, mut lost) = (Duration::ZERO, 0);
-    for run in 0..runs {
-        let outcome = kill_once();
-        println!("run {run}: outage {:?}, others {:?}, lost {}", outcome.outage, outcome.others, outcome.lost);
-        outages.push(outcome.outage);
-        worst_other = worst_other.max(outcome.others);
-        lost += outcome.lost;
-    }
-    outages.sort();
-    println!("outage: median {:?}, worst {:?}", outages[outages.len() / 2], outages[outages.len() - 1]);
-    println!("longest time without a write elsewhere: {worst_other:?}; acknowledged writes lost: {lost}");
-    assert_eq!(lost, 0);
+    let outage = median((0..setting("OUTAGE_RUNS", 1)).map(|_| kill_once()).collect());
+    println!("median outage: {outage:.3} s");
     // The limit is a tenth of the node timeout of 15 s. A failover by timeout takes far longer, and this one far less.
-    assert!(outages[outages.len() / 2] < Duration::from_millis(1500));
+    assert!(outage < 1.5);
 }
 
 /// The first load may end with an error, and would then remove the keys of the second one.

@@ -53,13 +53,19 @@ fn a_password_without_a_secret_gets_a_warning() {
 }
 
 #[test]
-fn each_node_shows_a_pause_of_the_balance_as_soon_as_it_is_ordered() {
-    let cluster = Joined::form(3, "--cluster-shards 3 --cluster-replicas 0 --cluster-balance yes");
-    for host in 0..3 {
+fn an_operator_can_pause_the_balance_at_any_node_which_shows_it_at_once() {
+    let cluster = Joined::form(4, "--cluster-shards 2 --cluster-replicas 1 --cluster-balance yes");
+    for host in 0..4 {
         await_text(&cluster, host, "cluster balance @", "coordinates the balance");
         cluster.run(host, "cluster balance @ --pause").require(0, "It is paused");
         assert!(!cluster.run(host, "cluster balance @ --resume").must().contains("It is paused"));
     }
+    let replica = &cluster.running[&cluster.roles().1[0]];
+    for (order, state) in [("PAUSE", "paused"), ("RESUME", "balanced")] {
+        replica.order(&format!("CLUSTER SETBALANCE {order}"));
+        await_that(state, || (0..4).any(|host| cluster.field(host, "cluster_balance_state") == state));
+    }
+    assert!(replica.ask("CLUSTER SETBALANCE FORBID everything").starts_with("ERR Unknown kind"));
 }
 
 #[test]

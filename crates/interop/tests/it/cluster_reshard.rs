@@ -2,25 +2,16 @@
 //! another one just before its primary fails. No key may be lost, and every slot must be served.
 
 use quorate_interop::cluster::{form, keys_in};
-use quorate_interop::{Make, Nodes, Server, Talk, await_data, await_that};
+use quorate_interop::{Make, Nodes, Server, Talk, await_data, await_that, shown, side_by_side};
 
 /// The slot of `{b}`, which the first of three primaries owns.
 const SLOT: u16 = 3300;
 const KEYS: [&str; 4] = ["{b}1", "{b}2", "{b}3", "{b}4"];
 
-fn get(nodes: &[&Server], key: &str) -> String {
-    let (mut to, mut asks) = (nodes[0], false);
-    for _ in 0..10 {
-        let mut client = to.connect();
-        if asks {
-            client.order("ASKING");
-        }
-        let reply = client.ask(&format!("GET {key}"));
-        let port = reply.rsplit(':').next().and_then(|port| port.parse().ok());
-        let Some(next) = nodes.iter().find(|node| Some(node.port()) == port) else { return reply };
-        (to, asks) = (*next, reply.starts_with("ASK "));
-    }
-    "redirected forever".to_owned()
+/// Reads a key as a client that asks this node first.
+fn get(node: &Server, key: &str) -> String {
+    let replies = node.router().follow(key.as_bytes(), &[vec!["GET".to_owned(), key.to_owned()]]);
+    replies.map_or_else(|why| format!("{why:?}"), |replies| shown(&replies[0]))
 }
 
 fn migrate(source: &Server, key: &str, target: &Server) {
@@ -36,12 +27,9 @@ fn begin_to_move(cluster: &Nodes) {
 }
 
 fn find_all(cluster: &Nodes) {
-    let nodes: Vec<&Server> = cluster.running().collect();
-    for start in 0..nodes.len() {
-        let mut way = nodes.clone();
-        way.swap(0, start);
+    for (start, node) in cluster.running().enumerate() {
         for key in KEYS {
-            await_data(&format!("{key} is found by way of node {start}"), || get(&way, key) == key);
+            await_data(&format!("{key} is found by way of node {start}"), || get(node, key) == key);
         }
     }
 }
@@ -59,31 +47,21 @@ fn await_failover(cluster: &Nodes, replica: usize) {
 }
 
 #[test]
-fn keys_that_have_moved_survive_a_failover_of_their_new_primary() {
-    for dies in [false, true] {
-        let mut cluster = Nodes::form(3, 1, &["--cluster-node-timeout", "2000"]);
+fn clients_find_keys_that_have_moved_after_a_failover_of_their_old_or_their_new_primary() {
+    side_by_side([(0, true), (1, true), (1, false)], |(primary, dies)| {
+        let (mut cluster, replica) = (Nodes::form(3, 1, &["--cluster-node-timeout", "2000"]), primary + 3);
         begin_to_move(&cluster);
-        await_data("the replica has the keys", || cluster.node(4).ask("DBSIZE") == "2");
+        await_data("the replica has half of the keys", || cluster.node(replica).key_count() == 2);
         match dies {
-            true => cluster.kill(1),
-            false => cluster.node(4).order("CLUSTER FAILOVER"),
+            true => cluster.kill(primary),
+            false => cluster.node(replica).order("CLUSTER FAILOVER"),
         }
-        await_failover(&cluster, 4);
+        await_failover(&cluster, replica);
         find_all(&cluster);
-        assert_eq!(cluster.node(4).ask("DBSIZE"), "2");
-    }
-}
-
-#[test]
-fn clients_find_keys_that_have_moved_after_a_failover_of_their_old_primary() {
-    let mut cluster = Nodes::form(3, 1, &["--cluster-node-timeout", "2000"]);
-    begin_to_move(&cluster);
-    await_data("the replica has deleted the same keys", || cluster.node(3).ask("DBSIZE") == "2");
-    cluster.kill(0);
-    await_failover(&cluster, 3);
-    find_all(&cluster);
-    // A primary that imports one slot must still serve the others.
-    assert!(cluster.node(1).is_cluster_ok());
+        assert_eq!(cluster.node(replica).key_count(), 2, "node {replica}");
+        // A primary that imports one slot must still serve the others.
+        assert!(primary == 1 || cluster.node(1).is_cluster_ok());
+    });
 }
 
 #[test]
@@ -148,7 +126,7 @@ fn merge_and_fail(fail: impl Fn(&mut Server)) {
     await_that("a replica leads the first shard", || known.iter().filter(|node| node.is_primary()).count() == 3);
     assert!(nodes[4].is_primary(), "a replica without the shard's data took over");
     await_that("the cluster works", || known.iter().all(|node| node.is_cluster_ok()));
-    assert_eq!((get(&known, few), get(&known, &many)), ("1".to_owned(), "1999".to_owned()));
+    assert_eq!((get(&nodes[1], few), get(&nodes[1], &many)), ("1".to_owned(), "1999".to_owned()));
     for node in [3, 7] {
         let log = nodes[node].log();
         let elections: Vec<&str> = log.lines().filter(|line| line.contains("Start of election")).collect();

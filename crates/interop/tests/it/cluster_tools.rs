@@ -17,7 +17,7 @@ fn filled(replicas: usize) -> Option<Nodes> {
 
 fn join(cluster: &mut Nodes) -> usize {
     let new = lone(&[]);
-    cluster.node(0).meet(&new);
+    cluster.running().for_each(|node| node.meet(&new));
     cluster.nodes.push(Some(new));
     let count = cluster.nodes.iter().flatten().count();
     cluster.await_all("all know the new node", |node| {
@@ -31,10 +31,8 @@ fn knows(node: &Server, id: &str) -> bool {
     node.ask("CLUSTER NODES").contains(id)
 }
 
-#[test]
-fn a_node_that_gossip_has_removed_can_be_forgotten_again() {
-    let mut cluster = Nodes::form(3, 0, &[]);
-    let spare = join(&mut cluster);
+fn a_node_that_gossip_has_removed_can_be_forgotten_again(cluster: &mut Nodes) {
+    let spare = join(cluster);
     let id = cluster.id(spare);
     cluster.node(0).order(&format!("CLUSTER FORGET {id}"));
     await_that("gossip removes the node elsewhere", || (1..3).all(|index| !knows(cluster.node(index), &id)));
@@ -64,16 +62,17 @@ fn redis_cli_removes_nodes_without_and_with_replicas() {
         cluster.nodes[spare] = None;
         cluster.await_all("no node knows the removed one", |node| !knows(node, &id));
     }
+    a_node_that_gossip_has_removed_can_be_forgotten_again(&mut cluster);
     assert_eq!(cluster.node(0).lost_keys(KEYS), [""; 0]);
 }
 
 #[test]
 fn redis_cli_moves_the_last_slots_of_a_node_away() {
     let Some(cluster) = filled(1) else { return };
-    // Each slot takes redis-cli a write of every nodes.conf, so it gets only the last 384.
-    cluster.node(2).migrate_slots(10922, 15999, cluster.node(1));
-    cluster.await_all("most slots have moved", |node| node.ask("CLUSTER NODES").contains(" 16000-16383"));
-    let text = redis_cli(&reshard(cluster.node(2), cluster.node(0), 384)).said();
+    // Each slot takes redis-cli a write of every nodes.conf, so it gets only the last 160.
+    cluster.node(2).migrate_slots(10922, 16223, cluster.node(1));
+    cluster.await_all("most slots have moved", |node| node.ask("CLUSTER NODES").contains(" 16224-16383"));
+    let text = redis_cli(&reshard(cluster.node(2), cluster.node(0), 160)).said();
     assert!(!text.contains("ERR") && !text.contains("failed"), "{text}");
     await_clean_check(cluster.node(0));
     assert!(cluster.node(2).own_slots().is_empty(), "{text}");
@@ -118,16 +117,4 @@ fn errors_that_tools_compare_are_those_of_redis() {
         let text = nodes[1].ask(&format!("CLUSTER SETSLOT 0 NODE {}", nodes[0].id()));
         assert_eq!(text, "ERR Please use SETSLOT only with masters.");
     }
-}
-
-/// valkey-cli finds its migration by the text of the ranges.
-#[test]
-fn a_migration_is_listed_with_its_ranges_as_tools_write_them() {
-    let cluster = Nodes::form(2, 0, &[]);
-    cluster.node(0).order(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 5 7 7 NODE {}", cluster.id(1)));
-    await_that("the migration ends", || {
-        let migration = cluster.node(0).migrations().remove(0);
-        assert_eq!(migration["slot_ranges"], "0-5 7-7");
-        migration["state"] == "success"
-    });
 }

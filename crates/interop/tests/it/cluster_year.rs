@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_client::{Client, Reply};
 use quorate_interop::joined::Joined;
-use quorate_interop::{Traffic, await_that, pause, setting};
+use quorate_interop::router::{Directory, Discovery, Limits, Router};
+use quorate_interop::{Traffic, await_that, pause, setting, shown};
 use quorate_stdx::Rng;
 
 /// The hosts that `cluster-join` names. They keep their addresses.
@@ -95,36 +95,20 @@ fn await_rest(cluster: &Joined) {
     cluster.await_all_voting();
 }
 
-/// The numbers of slots of the primaries, as a seed sees them.
+/// The numbers of slots of the primaries.
 fn shares(cluster: &Joined) -> Vec<usize> {
-    let count = |range: &str| {
-        let (first, last) = range.split_once('-').unwrap_or((range, range));
-        last.parse::<usize>().unwrap() - first.parse::<usize>().unwrap() + 1
-    };
-    let slots = |line: &str| line.split(' ').skip(8).map(count).sum::<usize>();
-    cluster.ask(0, "CLUSTER NODES").lines().map(slots).filter(|slots| *slots > 0).collect()
+    cluster.running.values().map(|node| node.own_slots().len()).filter(|slots| *slots > 0).collect()
 }
 
 /// Returns the numbers of the keys that were acknowledged.
 fn load(seed: SocketAddr, traffic: &Traffic) -> Vec<usize> {
-    let mut clients = BTreeMap::new();
-    let mut write = |to: SocketAddr, key: &str| {
-        let mut client = clients.remove(&to).or_else(|| Client::connect(to, Duration::from_secs(5)).ok())?;
-        let reply = client.call(&["SET", key, "v"]).ok()?;
-        clients.insert(to, client);
-        Some(reply)
-    };
+    let limits = Limits { connect: Duration::from_secs(5), reply: Duration::from_secs(5) };
+    let mut router = Router::with(Directory::new(Discovery::Nodes, vec![seed]).into(), limits);
     let is_acknowledged = |number: &usize| {
         (0..5).for_each(|_| pause());
         let key = format!("key:{number}");
-        let reply = match write(seed, &key) {
-            Some(Reply::Error(text)) if text.starts_with(b"MOVED") => {
-                let owner = String::from_utf8_lossy(&text).rsplit(' ').next().and_then(|owner| owner.parse().ok());
-                owner.and_then(|owner| write(owner, &key))
-            }
-            reply => reply,
-        };
-        reply == Some(Reply::Simple(b"OK".to_vec()))
+        let replies = router.follow(key.as_bytes(), &[["SET", &key, "v"].map(str::to_owned).into()]);
+        replies.is_ok_and(|replies| shown(&replies[0]) == "OK")
     };
     (1_000_000..3_000_000).take_while(|_| traffic.goes_on()).filter(is_acknowledged).collect()
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Nodes, Server, Talk, Traffic, await_that, cluster};
+use quorate_interop::{Make, Nodes, Server, Talk, Traffic, await_that, cluster, side_by_side};
 
 fn takes_writes(server: &Server) -> bool {
     let client = Client::connect(server.address(), Duration::from_millis(200));
@@ -12,12 +12,13 @@ fn takes_writes(server: &Server) -> bool {
 }
 
 #[test]
-fn the_stream_stands_still_while_writes_are_held() {
+fn the_stream_stands_still_and_nothing_is_evicted_while_writes_are_held() {
     let cluster = Nodes::form(1, 1, &["--repl-ping-replica-period", "1"]);
     let (primary, replica) = (cluster.node(0), cluster.node(1));
+    let (mut writer, value) = (primary.connect(), "x".repeat(10_000));
+    writer.fill(100, (0..100).map(|key| format!("SET key:{key} {value}")));
     // A paused replica reads the stream but applies nothing, so it can't catch up.
     replica.order("CLIENT PAUSE 60000 WRITE");
-    let mut writer = primary.connect();
     let expiring = "SET short 1 PX 2500; HSET hash field 1; HPEXPIRE hash 2000 FIELDS 1 field";
     assert_eq!(writer.ask(expiring), "OK; 1; [1]");
     replica.order("CLUSTER FAILOVER");
@@ -25,6 +26,9 @@ fn the_stream_stands_still_while_writes_are_held() {
 
     let offset = primary.info("master_repl_offset");
     assert_eq!(writer.ask("WAIT 1 100"), "0");
+    writer.order("CONFIG SET maxmemory-policy allkeys-lru maxmemory 1");
+    writer.fill(1, (0..100).map(|key| format!("EXISTS key:{key}")));
+    writer.order("CONFIG SET maxmemory 0");
     for request in
         ["PUBLISH channel text", "SPUBLISH channel text", "SCRIPT LOAD return(1)", "EVAL return(1) 0", "DEL short"]
     {
@@ -41,28 +45,7 @@ fn the_stream_stands_still_while_writes_are_held() {
     replica.order("CLIENT UNPAUSE");
     await_that("the replica leads", || replica.is_primary());
     await_that("the old primary follows", || primary.is_linked());
-}
-
-#[test]
-fn nothing_is_evicted_while_writes_are_held() {
-    let cluster = Nodes::form(1, 1, &[]);
-    let (primary, replica) = (cluster.node(0), cluster.node(1));
-    let (mut writer, value) = (primary.connect(), "x".repeat(10_000));
-    writer.fill(100, (0..100).map(|key| format!("SET key:{key} {value}")));
-    replica.order("CLIENT PAUSE 60000 WRITE");
-    writer.order("SET last 1");
-    replica.order("CLUSTER FAILOVER");
-    await_that("writes are held", || !takes_writes(primary));
-
-    let offset = primary.info("master_repl_offset");
-    writer.order("CONFIG SET maxmemory-policy allkeys-lru maxmemory 1");
-    writer.fill(1, (0..100).map(|key| format!("EXISTS key:{key}")));
-    writer.order("CONFIG SET maxmemory 0");
-    assert_eq!(primary.info("master_repl_offset"), offset);
-    assert!(!takes_writes(primary), "the primary holds no writes, so this test shows nothing");
-    replica.order("CLIENT UNPAUSE");
-    await_that("the replica leads", || replica.is_primary());
-    assert_eq!(replica.ask("EXISTS key:0"), "1");
+    assert_eq!(replica.ask("EXISTS key:0"), "1", "a key was evicted");
 }
 
 /// Our primary with all slots, and a real replica; `None` if Redis is not installed.
@@ -85,8 +68,7 @@ fn wait_on_and_on(node: &Server, key: usize, traffic: &Traffic) {
 #[test]
 fn a_real_replica_takes_over_while_clients_wait_for_it() {
     // A Redis node that takes over twice within seconds counts the first votes again, so each round has its own pair.
-    for round in 0..4 {
-        let Some([ours, real]) = pair() else { return };
+    for (round, [ours, real]) in side_by_side(0..4, |_| pair()).into_iter().flatten().enumerate() {
         let client = |key, traffic: &Traffic| wait_on_and_on(&ours, key, traffic);
         Traffic::during(8, client, |_| {
             await_that("clients wait", || ours.ask("DBSIZE") == "8");
