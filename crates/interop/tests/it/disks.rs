@@ -57,10 +57,13 @@ fn sentinels_replace_a_primary_whose_disk_hangs(make: Make, lines: &str) {
     assert_eq!(deployment.await_successor(old.port()), 2);
 
     disks[1].delay(Duration::ZERO);
-    await_that("the successor takes writes", || successor.ask("SET after 1") == "OK");
+    await_that("the successor takes writes", || successor.try_ask("SET after 1") == "OK");
+    if make == Redis {
+        crate::sentinel::hurry(&deployment.sentinels);
+    }
     disks[0].delay(Duration::ZERO);
     assert_eq!(deployment.await_stable_roles(), 2);
-    await_data("the old primary has all keys", || old.ask("EXISTS kept after") == "2");
+    await_data("the old primary has all keys", || old.try_ask("EXISTS kept after") == "2");
 }
 
 #[test]

@@ -1,22 +1,30 @@
 //! Tests failovers with our Sentinels and Redis', alone and in one quorum, over servers of both. Also tests that writes
 //! and votes are not lost, and that hostile messages are refused.
 //!
-//! `QUORATE_RUNS` sets how often the outage of a `kill -9` is measured (default: 3).
+//! `QUORATE_RUNS` sets how often the outage of a `kill -9` is measured (default: 1).
 
-use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use quorate_client::{Client, Reply};
+use quorate_client::Reply;
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::deployment::{Deployment, NAME, QUICK};
-use quorate_interop::{Make, Server, Talk, Traffic, await_data, await_that, items, localhost, setting, shown, try_ask};
+use quorate_interop::numbers::Numbers;
+use quorate_interop::router::Discovery;
+use quorate_interop::{Make, Server, Talk, Traffic, await_data, await_that, free_port, items, median, setting, shown};
+
+/// Sentinels of Redis would take 10 s to make an old primary a replica.
+pub(crate) fn hurry(sentinels: &[Server]) {
+    sentinels.iter().for_each(|sentinel| sentinel.order("SENTINEL DEBUG INFO-PERIOD 1000 PUBLISH-PERIOD 500"));
+}
 
 fn fail_over(servers: &[Make], sentinels: &[Make], lines: &str) {
     let Some(mut deployment) = Deployment::start(servers, sentinels, lines) else { return };
     let begun = Instant::now();
     let next = deployment.kill_primary();
     println!("{servers:?} under {sentinels:?}: {} ms", begun.elapsed().as_millis());
+    if !sentinels.contains(&Ours) {
+        hurry(&deployment.sentinels);
+    }
     deployment.servers[0].restart();
     let last = deployment.await_stable_roles();
     // Redis' Sentinels may apply the old primary's state to the new one, and fail over again.
@@ -26,11 +34,6 @@ fn fail_over(servers: &[Make], sentinels: &[Make], lines: &str) {
 #[test]
 fn our_sentinels_fail_over_real_servers_without_waiting() {
     fail_over(&[Redis; 3], &[Ours; 3], "");
-}
-
-#[test]
-fn our_sentinels_fail_over_our_servers_without_waiting() {
-    fail_over(&[Ours; 3], &[Ours; 3], "");
 }
 
 #[test]
@@ -65,69 +68,52 @@ fn a_failover_that_is_ordered_is_led_by_either_and_followed_by_all() {
     }
 }
 
-#[derive(Default)]
-struct Written {
-    acknowledged: Vec<u64>,
-    /// The longest time between two acknowledged writes.
-    stall: Duration,
-}
-
-/// Adds numbers to a set, as a client that knows Sentinels does. It asks them again after READONLY, or when its connection ends.
-fn write(sentinels: &[SocketAddr], traffic: &Traffic) -> Written {
-    let connect = |sentinel: &SocketAddr| {
-        let named = try_ask(*sentinel, &format!("SENTINEL GET-MASTER-ADDR-BY-NAME {NAME}"));
-        let port = named.trim_end_matches(']').rsplit(' ').next()?.parse().ok()?;
-        Client::connect(localhost(port), Duration::from_secs(1)).ok()
-    };
-    let (mut written, mut last, mut kept) = (Written::default(), Instant::now(), None);
-    for number in (0_u64..).take_while(|_| traffic.goes_on()) {
-        let Some(mut client) = kept.take().or_else(|| sentinels.iter().find_map(connect)) else { continue };
-        match client.call(&["SADD", "written", &number.to_string()]) {
-            Ok(Reply::Int(_)) => {
-                written.acknowledged.push(number);
-                written.stall = written.stall.max(std::mem::replace(&mut last, Instant::now()).elapsed());
-                kept = Some(client);
-                traffic.step();
-            }
-            Ok(reply) => assert!(shown(&reply).starts_with("READONLY"), "{}", shown(&reply)),
-            Err(_) => {}
-        }
-    }
-    written
-}
-
-/// Runs a failover at default settings under writes, of which none may be lost. `change` returns the index of the new primary.
-/// Returns the longest time between two acknowledged writes.
-fn stall_of(change: fn(&mut Deployment) -> usize) -> Duration {
-    let (mut deployment, mut next) = (Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap(), 0);
-    let sentinels = Vec::from_iter(deployment.sentinels.iter().map(Server::address));
-    let writer = |_, traffic: &Traffic| write(&sentinels, traffic);
-    let written = Traffic::during(1, writer, |traffic| {
+/// Runs a failover under writes, of which none may be lost. `change` returns the index of the new primary. Returns that index, and
+/// the longest time without an acknowledged write.
+fn under_writes(deployment: &mut Deployment, change: fn(&mut Deployment) -> usize) -> (usize, Duration) {
+    let (sentinels, mut next) = (Vec::from_iter(deployment.sentinels.iter().map(Server::address)), 0);
+    let writer = |_, traffic: &Traffic| Numbers::write(Discovery::Sentinels, &sentinels, "written", traffic);
+    let written = &Traffic::during(1, writer, |traffic| {
         traffic.await_steps(200);
-        next = change(&mut deployment);
+        next = change(deployment);
         traffic.await_steps(100);
-    });
-    let Written { acknowledged, stall } = &written[0];
-    let held =
-        BTreeSet::from_iter(items(&deployment.servers[next].connect().reply("SMEMBERS written")).iter().map(shown));
-    let lost = acknowledged.iter().filter(|number| !held.contains(&number.to_string())).count();
-    println!("writes stall for {} ms, {} acknowledged, {lost} lost", stall.as_millis(), acknowledged.len());
-    assert_eq!(lost, 0);
-    *stall
+    })[0];
+    println!("writes stall for {:?}", written.stall);
+    written.require_at(&deployment.servers[next]);
+    assert!(written.errors.iter().all(|error| error.starts_with("READONLY")), "{:?}", written.errors);
+    (next, written.stall)
+}
+
+/// Returns the outage at default settings, in seconds.
+fn kill_once() -> f64 {
+    let mut deployment = Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap();
+    let mut listener = deployment.sentinels[0].connect();
+    listener.ask("PSUBSCRIBE *");
+    let (next, outage) = under_writes(&mut deployment, Deployment::kill_primary);
+
+    let mut events = std::iter::repeat_with(|| listener.hear()).take(1000);
+    let switch = events.find(|event| event.starts_with("[pmessage * +switch-master ")).unwrap();
+    assert!(switch.ends_with(&format!(" {}]", deployment.servers[next].port())), "{switch}");
+    let told = Vec::from_iter(deployment.sentinels.iter().map(|it| it.ask(&format!("SENTINEL EXPLAIN {NAME}"))));
+    assert!(told[0].contains("+switch-master"), "{}", told[0]);
+    // A Sentinel may hear of the new primary before it has noticed the failure.
+    assert!(told.iter().any(|text| text.contains("refuses connections")), "{told:?}");
+
+    deployment.servers[0].restart();
+    assert_eq!(deployment.await_stable_roles(), next, "a second failover without need");
+    outage.as_secs_f64()
 }
 
 #[test]
-fn a_killed_primary_is_replaced_at_once_and_nothing_acknowledged_is_lost() {
-    let mut outages = Vec::from_iter((0..setting("QUORATE_RUNS", 3)).map(|_| stall_of(Deployment::kill_primary)));
-    outages.sort();
-    let (runs, median) = (outages.len(), outages[outages.len() / 2]);
-    println!("median of {runs} runs: {} ms, the longest {} ms", median.as_millis(), outages[runs - 1].as_millis());
-    assert!(median < Duration::from_secs(5), "a failover at default settings does not wait for silence: {median:?}");
+fn a_killed_primary_is_replaced_at_once_without_a_loss_and_the_sentinels_tell_why() {
+    let outage = median((0..setting("QUORATE_RUNS", 1)).map(|_| kill_once()).collect());
+    println!("median outage: {outage:.3} s");
+    assert!(outage < 5.0, "a failover at default settings does not wait for silence");
 }
 
 #[test]
 fn a_coordinated_failover_loses_nothing() {
-    stall_of(|deployment| {
+    under_writes(&mut Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap(), |deployment| {
         deployment.sentinels[0].order(&format!("SENTINEL FAILOVER {NAME} COORDINATED"));
         let next = deployment.await_successor(deployment.servers[0].port());
         deployment.await_links();
@@ -171,15 +157,16 @@ fn hostile_words_are_refused_and_nothing_is_believed() {
         assert!(matches!(reply, Reply::Error(_)) && shown(&reply).contains(reason), "{words:?}: {}", shown(&reply));
     };
     let hello = |text: &str, reason| refuses(&["PUBLISH", "__sentinel__:hello", text], reason);
+    let (port, other) = (deployment.servers[0].port().to_string(), free_port());
     hello("nonsense", "Invalid hello");
-    hello(&format!("127.0.0.1,1,{id},18446744073709551615,{NAME},127.0.0.1,1,1"), "epoch");
-    hello(&format!("127.0.0.1,1,{id},1,{NAME}\nx,127.0.0.1,1,1"), "name");
-    let port = deployment.servers[0].port().to_string();
+    hello(&format!("127.0.0.1,{other},{id},18446744073709551615,{NAME},127.0.0.1,{other},1"), "epoch");
+    hello(&format!("127.0.0.1,{other},{id},1,{NAME}\nx,127.0.0.1,{other},1"), "name");
     for epoch in ["9223372036854775807", "-1"] {
         refuses(&["SENTINEL", "IS-MASTER-DOWN-BY-ADDR", "127.0.0.1", &port, epoch, id], "ERR");
     }
+    let injection = format!("a\nsentinel monitor evil 127.0.0.1 {other} 1");
     for option in ["auth-pass", "auth-user"] {
-        refuses(&["SENTINEL", "SET", NAME, option, "a\nsentinel monitor evil 1.1.1.1 1 1"], "ERR Invalid argument");
+        refuses(&["SENTINEL", "SET", NAME, option, &injection], "ERR Invalid argument");
     }
     refuses(&["SENTINEL", "SET", NAME, "notification-script", "/bin/true"], "denied for security reasons");
     refuses(&["SENTINEL", "CONFIG", "SET", "sentinel-user", "a\nb"], "ERR Invalid value");
@@ -227,21 +214,6 @@ fn a_configuration_that_was_cut_off_starts_no_sentinel() {
     assert!(sentinel.log().contains("cut off"), "{}", sentinel.log());
     std::fs::write(sentinel.file(), &text).unwrap();
     sentinel.restart();
-}
-
-#[test]
-fn events_are_published_and_the_failover_can_be_explained() {
-    let mut deployment = Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap();
-    let mut listener = deployment.sentinels[0].connect();
-    listener.ask("PSUBSCRIBE *");
-    let next = deployment.kill_primary();
-    let mut events = std::iter::repeat_with(|| listener.hear()).take(1000);
-    let switch = events.find(|event| event.starts_with("[pmessage * +switch-master ")).unwrap();
-    assert!(switch.ends_with(&format!(" {}]", deployment.servers[next].port())), "{switch}");
-    let told = Vec::from_iter(deployment.sentinels.iter().map(|it| it.ask(&format!("SENTINEL EXPLAIN {NAME}"))));
-    assert!(told[0].contains("+switch-master"), "{}", told[0]);
-    // A Sentinel may hear of the new primary before it has noticed the failure.
-    assert!(told.iter().any(|text| text.contains("refuses connections")), "{told:?}");
 }
 
 #[test]

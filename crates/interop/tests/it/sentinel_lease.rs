@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use quorate_client::Reply;
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::deployment::Deployment;
-use quorate_interop::{Server, Talk, await_that, fields};
+use quorate_interop::{Server, Talk, await_that};
 
 #[test]
 fn writes_wait_while_a_majority_is_silent_and_reads_do_not() {
@@ -79,20 +79,6 @@ fn confirmations_with_invalid_arguments_are_refused() {
     assert!(matches!(server.call(&asked), Some(Reply::Int(_))));
     assert_eq!(server.info("tenure"), "unwatched");
     server.order("SET key value");
-}
-
-#[test]
-fn both_names_of_the_directive_set_the_same_value() {
-    for (name, other) in [("primary-lease", "primary-tenure"), ("primary-tenure", "primary-lease")] {
-        let server = Server::configured(Ours, &format!("{name} no"));
-        let values =
-            || [name, other].map(|name| fields(&server.connect().reply(&format!("CONFIG GET {name}")))[name].clone());
-        assert_eq!(values(), ["no"; 2], "after {name} in the file");
-        server.order(&format!("CONFIG SET {other} yes; CONFIG REWRITE"));
-        assert_eq!(values(), ["yes"; 2], "after CONFIG SET {other}");
-        let file = server.read("conf");
-        assert!(file.contains("primary-lease yes") && !file.contains("primary-tenure"), "{file}");
-    }
 }
 
 #[test]

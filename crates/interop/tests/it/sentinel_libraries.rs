@@ -1,78 +1,56 @@
 //! Tests client libraries in Sentinel mode: redis-py, ioredis and redis-rs go on writing after the primary is killed.
 //!
-//! If a library is not installed, its test is skipped with a message. `cargo xtask peers` installs them.
-
-use std::process::Command;
-use std::time::{Duration, Instant};
+//! If a library is not installed, it is left out with a message. `cargo xtask peers` installs them.
 
 use quorate_interop::Make::Ours;
 use quorate_interop::deployment::{Deployment, NAME};
 use quorate_interop::peers::{self, BackgroundWriter};
-use quorate_interop::{Server, TIMEOUT, assert_in_time, await_data, await_that};
+use quorate_interop::{Server, TIMEOUT, Traffic, await_that, pause};
 use redis::Commands as _;
-use redis::sentinel::{Sentinel, SentinelNodeConnectionInfo};
+use redis::sentinel::Sentinel;
 
-fn ride_through(program: Command, key: &str) {
-    let mut deployment = Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap();
-    let writer = BackgroundWriter::start(program, deployment.sentinels.iter().map(Server::port));
-    if writer.writes() {
-        let next = deployment.kill_primary();
-        let count = || deployment.servers[next].try_ask(&format!("GET {key}")).parse().unwrap_or(0_u64);
-        let before = count();
-        await_that("the client writes to the new primary", || count() > before + 10);
-        deployment.servers[0].restart();
-        deployment.await_links();
-    }
-    writer.end();
-}
-
-#[test]
-fn redis_py_rides_through_a_failover() {
-    let Some(program) = peers::python("redis", "sentinel_redis_py.py") else { return };
-    ride_through(program, "redis-py");
-}
-
-#[test]
-fn ioredis_rides_through_a_failover() {
-    let Some(program) = peers::node("ioredis", "sentinel_ioredis.js") else { return };
-    ride_through(program, "ioredis");
-}
-
-#[test]
-fn redis_rs_rides_through_a_failover() {
-    let mut deployment = Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap();
-    let urls: Vec<String> =
-        deployment.sentinels.iter().map(Server::address).map(|address| format!("redis://{address}/")).collect();
-    let mut sentinel = Sentinel::build(urls).unwrap();
-    let deadline = Instant::now() + 2 * TIMEOUT;
-    let old = deployment.servers[0].port();
-    let (mut last, mut killed_at, mut errors, mut failed) = (0_u64, None, 0, 0);
-    while killed_at.is_none_or(|killed| last < killed + 50) {
-        assert_in_time!(Instant::now() < deadline, "{last} writes, {errors} errors");
-        let found = sentinel.master_for(NAME, None::<&SentinelNodeConnectionInfo>);
-        let Some(mut connection) = found.ok().and_then(|client| client.get_connection_with_timeout(TIMEOUT).ok())
-        else {
-            errors += 1;
-            continue;
-        };
-        connection.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
-        while let Ok(count) = connection.incr::<_, _, u64>("redis-rs", 1) {
+/// Counts with redis-rs. Returns the last number that it has seen.
+fn count(urls: Vec<String>, traffic: &Traffic) -> u64 {
+    let (mut sentinel, mut last, mut failed) = (Sentinel::build(urls).unwrap(), 0, 0);
+    while traffic.goes_on() {
+        pause();
+        let found = sentinel.master_for(NAME, None).and_then(|client| client.get_connection_with_timeout(TIMEOUT));
+        let Ok(mut connection) = found else { continue };
+        connection.set_read_timeout(Some(TIMEOUT)).unwrap();
+        while traffic.goes_on()
+            && let Ok(count) = connection.incr::<_, _, u64>("redis-rs", 1)
+        {
             // An INCR that has failed may have run all the same.
             assert!((last + 1..=last + 1 + failed).contains(&count), "{count} follows {last}");
             (last, failed) = (count, 0);
-            if last == 100 && killed_at.is_none() {
-                await_data("the replicas have all writes", || {
-                    deployment.servers[1..].iter().all(|replica| replica.ask("GET redis-rs") == "100")
-                });
-                deployment.servers[0].kill();
-                killed_at = Some(last);
-            }
-            if killed_at.is_some_and(|killed| last >= killed + 50) {
-                break;
-            }
+            traffic.step();
         }
         failed += 1;
     }
-    let next = deployment.await_successor(old);
-    assert_eq!(deployment.servers[next].ask("GET redis-rs"), last.to_string());
+    last
+}
+
+#[test]
+fn three_libraries_ride_through_a_failover() {
+    let (mut deployment, mut next) = (Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap(), 0);
+    let python = peers::python("redis", "sentinel_redis_py.py").zip(Some("redis-py"));
+    let node = peers::node("ioredis", "sentinel_ioredis.js").zip(Some("ioredis"));
+    let start = |(program, key)| (BackgroundWriter::start(program, deployment.sentinels.iter().map(Server::port)), key);
+    let writers = Vec::from_iter(python.into_iter().chain(node).map(start));
+    let urls = Vec::from_iter(deployment.sentinels.iter().map(|sentinel| format!("redis://{}/", sentinel.address())));
+    let counter = |_, traffic: &Traffic| count(urls.clone(), traffic);
+    let last = Traffic::during(1, counter, |traffic| {
+        traffic.await_steps(100);
+        next = deployment.kill_primary();
+        traffic.await_steps(50);
+    });
+    let value = |key: &str| deployment.servers[next].try_ask(&format!("GET {key}")).parse().unwrap_or(0_u64);
+    assert_eq!(value("redis-rs"), last[0]);
+    for (writer, key) in &writers {
+        let before = value(key);
+        await_that("the client writes to the new primary", || !writer.writes() || value(key) > before + 10);
+    }
+    deployment.servers[0].restart();
+    deployment.await_links();
+    writers.into_iter().for_each(|(writer, _)| writer.end());
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use quorate_interop::delay::distant_server;
-use quorate_interop::{Make, Server, Talk, await_that, is_measurement, pause};
+use quorate_interop::{Make, Server, Talk, await_that, is_measurement, pause, side_by_side, size};
 
 use super::SERVER;
 
@@ -26,7 +26,7 @@ fn play(millis: u64) {
     let (primary, port) = distant_server(round_trip / 2, SERVER);
     let (replica, _) = distant_server(round_trip / 2, &format!("{SERVER}\n{}", primary.replicaof()));
     replica.await_link();
-    let time = Duration::from_secs(if is_measurement() { 5 } else { 1 });
+    let time = Duration::from_secs(size(1, 5));
     let unwatched = is_measurement().then(|| writes(&primary, time));
     let start = |number: u64| {
         let lines =
@@ -65,5 +65,5 @@ fn distant_sentinels_neither_stop_writes_nor_miss_a_failure() {
     if is_measurement() {
         return distances.into_iter().for_each(play);
     }
-    std::thread::scope(|scope| distances.into_iter().for_each(|millis| drop(scope.spawn(move || play(millis)))));
+    side_by_side(distances, play);
 }

@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 
 use quorate_client::Client;
 use quorate_interop::certificates::Authority;
-use quorate_interop::{Make, Ran, Server, TIMEOUT, Traffic, await_that, free_port, is_redis_installed, pause, shown};
+use quorate_interop::{
+    Make, Ran, Server, TIMEOUT, Traffic, await_that, free_port, is_redis_installed, pause, shown, side_by_side,
+};
 
 use super::{SERVER, tool};
 
@@ -262,7 +264,7 @@ fn play(cell: Cell) {
     let acknowledged = || written.iter().flat_map(|(members, _)| members);
     let lost = acknowledged().filter(|member| !kept.contains(member.as_str())).count();
     let errors: BTreeSet<&str> = written.iter().flat_map(|(_, errors)| errors).map(String::as_str).collect();
-    println!("    {} acknowledged, {lost} lost, errors {errors:?}", acknowledged().count());
+    println!("{cell}: {} acknowledged, {lost} lost, errors {errors:?}", acknowledged().count());
     assert_eq!(lost, 0, "{cell}");
     // The relay has only the rights of replication. Clients of a server that has stopped try the other replica, too.
     let must_leave = cell.way != Way::Tool || (cell.has(RIGHTS) && cell.coordinator != Coordinator::Cluster);
@@ -278,7 +280,9 @@ fn play_all(coordinator: Coordinator) {
         None => cell.settings == COVERING[cell.way as usize][coordinator as usize],
         Some(text) => text == "all" || format!("{cell}.").contains(text),
     };
-    all.filter(is_wanted).for_each(play);
+    for cells in Vec::from_iter(all.filter(is_wanted)).chunks(ways.len()) {
+        side_by_side(cells.iter().copied(), play);
+    }
 }
 
 #[test]
