@@ -3,9 +3,12 @@
 use std::io::Read as _;
 use std::process::{Command, Stdio};
 
-use quorate_interop::{Make, Process, Server, Wire, await_that, fake, free_port, quorate, tool};
+use quorate_interop::{Make, Process, Server, Wire, await_that, fake, free_port, quorate, side_by_side, tool};
 
 use super::*;
+
+/// Without it, a primary goes on without a replica that a busy machine delays.
+const KEEPS_REPLICA: &str = "min-sync-replicas 1";
 
 /// Waits until a primary names this remedy. It must answer no read meanwhile.
 fn await_refusal(primary: &Server, remedy: &str) {
@@ -64,8 +67,8 @@ const ENDINGS: [Ending; 10] = [
 
 #[test]
 fn only_a_record_of_the_last_process_shows_that_the_files_have_all_acknowledged_writes() {
-    let check = |number: usize, (lines, end, is_intact): &Ending| {
-        let mut primary = durable("");
+    side_by_side(ENDINGS.iter().enumerate(), |(number, (lines, end, is_intact))| {
+        let mut primary = durable(KEEPS_REPLICA);
         let mut replica = durable(&format!("{lines}\n{}", primary.replicaof()));
         set(&primary, "order", "paid");
         await_that("the replica is complete", || is_complete(&replica));
@@ -82,9 +85,6 @@ fn only_a_record_of_the_last_process_shows_that_the_files_have_all_acknowledged_
         });
         assert_eq!(answer.contains(" complete "), *is_intact, "ending {number}: {answer}");
         assert!(!is_intact || keys(&replica) == 1, "ending {number}");
-    };
-    std::thread::scope(|scope| {
-        ENDINGS.iter().enumerate().for_each(|(number, ending)| _ = scope.spawn(move || check(number, ending)));
     });
 }
 
@@ -180,8 +180,10 @@ fn a_server_with_a_copied_folder_neither_follows_nor_leads() {
 
 #[test]
 fn a_restarted_member_shows_sentinels_its_offset_although_no_primary_confirms_it() {
-    let [mut primary, mut replica] = shard(ALWAYS);
+    let [mut primary, mut replica] = shard(&format!("{ALWAYS}\n{KEEPS_REPLICA}"));
     set(&primary, "order", "paid");
+    replica.await_info("sync_repl_complete", "1");
+    replica.await_info("aof_rewrite_in_progress", "0");
     primary.kill();
     replica.shut_down();
     replica.spawn();
