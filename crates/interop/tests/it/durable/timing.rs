@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use quorate_interop::delay::distant_server;
-use quorate_interop::{Server, Talk, await_that, is_measurement, size};
+use quorate_interop::{Server, Talk, await_that, is_measurement, side_by_side, size};
 
 use super::*;
 
@@ -45,11 +45,7 @@ fn check_distance(round_trip: Duration) {
 
 #[test]
 fn the_lease_follows_the_round_trip_and_a_failure_is_still_handled() {
-    std::thread::scope(|scope| {
-        for ms in [30, 150, 300] {
-            scope.spawn(move || check_distance(Duration::from_millis(ms)));
-        }
-    });
+    side_by_side([30, 150, 300].map(Duration::from_millis), check_distance);
 }
 
 /// The two servers never run at the same time, so each renewal takes longer than the shortest lease.
@@ -92,29 +88,31 @@ fn the_time_in_which_the_machine_is_suspended_counts() {
     assert!(uptime >= 3600, "{uptime} s");
 }
 
+/// Waits until a replica is seldom asked to renew the lease.
+fn await_idleness(replica: &Server) {
+    let votes = || replica.info("cmdstat_syncset|vote").split(['=', ',']).nth(1).unwrap().parse::<u32>().unwrap();
+    let mut last = (Instant::now(), votes());
+    await_that("a renewal comes after a long pause", || {
+        let seen = (Instant::now(), votes());
+        let is_seldom = seen.0 - last.0 > Duration::from_millis(120) && seen.1 == last.1;
+        last = if seen.1 == last.1 { last } else { (Instant::now(), seen.1) };
+        is_seldom
+    });
+}
+
 #[test]
 fn an_idle_shard_renews_its_lease_seldom_and_answers_its_next_client_at_once() {
     let [primary, replica, _other] = shard("");
     set(&primary, "order", "open");
-    let votes = || replica.info("cmdstat_syncset|vote").split(['=', ',']).nth(1).unwrap().parse::<u32>().unwrap();
-    let await_idleness = || {
-        let mut last = (Instant::now(), votes());
-        await_that("a renewal comes after a long pause", || {
-            let seen = (Instant::now(), votes());
-            let is_seldom = seen.0 - last.0 > Duration::from_millis(120) && seen.1 == last.1;
-            last = if seen.1 == last.1 { last } else { (Instant::now(), seen.1) };
-            is_seldom
-        });
-    };
     let (term, mut client) = (sync_set(&primary, "term"), primary.connect());
     // The lease has lapsed, and the next regular renewal is up to 280 ms away.
     await_that("a read is answered sooner", || {
-        await_idleness();
+        await_idleness(&replica);
         let began = Instant::now();
         assert_eq!(client.ask("GET order"), "open");
         began.elapsed() < Duration::from_millis(5)
     });
-    await_idleness();
+    await_idleness(&replica);
     primary.order("SET order paid");
     await_value(&replica, "order", "paid");
     assert_eq!((sync_set(&primary, "term"), primary.info("sync_repl_members")), (term, "3".to_owned()));
@@ -123,22 +121,23 @@ fn an_idle_shard_renews_its_lease_seldom_and_answers_its_next_client_at_once() {
 #[test]
 fn the_first_request_after_idleness_takes_at_most_one_more_round_trip() {
     const ROUND_TRIP: Duration = Duration::from_millis(20);
-    if !is_measurement() {
-        return;
-    }
-    let [primary, _first, _second] = distant_shard(ROUND_TRIP);
+    let [primary, replica, _other] = distant_shard(ROUND_TRIP);
     await_members(&primary, 3);
     let mut client = primary.connect();
     for (request, usual) in [("SET order OK", 1.0), ("GET order", 0.0)] {
-        // The pauses end at different times between two renewals of the lease.
-        let trips = (0..7).map(|step| {
-            std::thread::park_timeout(Duration::from_millis(3000 + 60 * step));
+        let trips = (0..size(1, 7)).map(|step| {
+            await_idleness(&replica);
+            if is_measurement() {
+                // The pauses end at different times between two renewals of the lease.
+                std::thread::park_timeout(Duration::from_millis(3000 + 60 * step));
+            }
             let began = Instant::now();
             client.order(request);
             began.elapsed().div_duration_f64(ROUND_TRIP)
         });
         let most = trips.fold(0.0, f64::max);
         println!("{request} after idleness: at most {most:.2} round trips, {usual} otherwise");
-        assert!(most.round() <= usual + 1.0);
+        assert!(most >= usual, "the write has not waited for a replica");
+        assert!(!is_measurement() || most.round() <= usual + 1.0);
     }
 }

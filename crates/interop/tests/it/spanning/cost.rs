@@ -1,10 +1,11 @@
-//! Measures the time of requests on several shards, against one Redis in the same run. It runs only with `QUORATE_MEASURE`.
+//! Measures the time of requests on several shards, against one Redis in the same run.
+//! Without `QUORATE_MEASURE`, it uses a light load, and checks only the replies.
 
 use std::process::Command;
 use std::time::Instant;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Nodes, Server, Talk, await_that, is_measurement, median};
+use quorate_interop::{Make, Nodes, Ran, Server, Talk, await_that, is_measurement, median, side_by_side, size};
 
 type Requests = Vec<Vec<String>>;
 
@@ -16,37 +17,39 @@ fn lines(text: &str) -> Requests {
 }
 
 fn script(keys: usize) -> Requests {
-    vec![["EVAL", READ_ALL, "0", &keys.to_string()].map(str::to_owned).into()]
+    vec![["EVAL", READ_ALL, "0", &size(keys / 100, keys).to_string()].map(str::to_owned).into()]
 }
 
 fn each(count: usize, form: &str) -> String {
     (1..=count).map(|n| form.replace('#', &n.to_string())).collect()
 }
 
-/// The median time of requests that are sent together, in milliseconds.
-fn time(client: &mut Client, requests: &Requests, runs: usize) -> f64 {
+/// The median time of requests that are sent together, in milliseconds, and their last replies.
+fn time(client: &mut Client, requests: &Requests, runs: usize) -> (f64, Vec<Reply>) {
+    let mut replies = Vec::new();
     let run = |_| {
         requests.iter().for_each(|request| client.push(request));
         let began = Instant::now();
         client.flush().unwrap();
-        requests.iter().for_each(|_| assert!(!matches!(client.receive().unwrap(), Reply::Error(_))));
+        replies = requests.iter().map(|_| client.receive().unwrap()).collect();
+        assert!(!replies.iter().any(|reply| matches!(reply, Reply::Error(_))));
         began.elapsed().as_secs_f64() * 1000.0
     };
-    median((0..runs).map(run).collect())
+    (median((0..size(1, runs)).map(run).collect()), replies)
 }
 
 fn filled(mut client: Client) -> Client {
     await_that("the shards take writes", || client.ask("MSET k{a} 0 k{b} 0 k{c} 0") == "OK");
-    time(&mut client, &lines(&format!("{}PING", each(100_000, "SET key:# 1; "))), 1);
+    time(&mut client, &lines(&format!("{}PING", each(size(1000, 100_000), "SET key:# 1; "))), 1);
     client
 }
 
 #[test]
 fn requests_on_three_shards_keep_their_times() {
-    let Some(redis) = is_measurement().then(|| Server::of(Make::Redis88, &[])).flatten() else { return };
-    let (one, three) = (Nodes::cluster(1, 2, &DURABLE), Nodes::cluster(3, 1, &DURABLE));
-    let mut clients = [redis.connect(), one.connect(1), three.connect(0)].map(filled);
-    let get = time(&mut clients[0], &lines("GET key:1"), 5000);
+    let Some(redis) = Server::of(Make::Redis88, &[]) else { return };
+    let clusters = side_by_side([(1, 2), (3, 1)], |(shards, replicas)| Nodes::cluster(shards, replicas, &DURABLE));
+    let mut clients = [redis.connect(), clusters[0].connect(1), clusters[1].connect(0)].map(filled);
+    let (get, _) = time(&mut clients[0], &lines("GET key:1"), 5000);
     println!("A GET takes {get:.3} ms on Redis.\nrequest: Redis, one shard at a replica, three shards");
     let mut missed = Vec::new();
     // The last number is the most that three shards may take, in GETs of Redis.
@@ -59,28 +62,25 @@ fn requests_on_three_shards_keep_their_times() {
         ("script that reads 10,000 keys", script(10_000), 5, 52_000.0),
         ("script that reads 100,000 keys", script(100_000), 1, 550_000.0),
     ] {
-        let [redis, one, three] = clients.each_mut().map(|client| time(client, &requests, runs));
+        let timed = clients.each_mut().map(|client| time(client, &requests, runs));
+        assert!(timed.iter().all(|(_, replies)| *replies == timed[0].1), "{name}: Redis has other replies");
+        let [redis, one, three] = timed.map(|(time, _)| time);
         println!("{name}: {redis:.2}, {one:.2}, {three:.2} ms");
         missed.extend((three > most * get).then_some(name));
     }
-    assert_eq!(missed, [""; 0]);
+    let share = share_with_a_common_key(clusters[1].plain_ports[0]);
+    println!("With a shared key, 50 clients reach {:.0} % of their rate", share * 100.0);
+    assert!(!is_measurement() || (missed.is_empty() && share >= 0.8), "{missed:?}");
 }
 
-#[test]
-fn reads_that_share_a_key_do_not_take_turns() {
-    if !is_measurement() {
-        return;
-    }
-    let nodes = Nodes::cluster(3, 1, &DURABLE);
-    drop(filled(nodes.connect(0)));
-    let rate = |first: &str| {
-        let options =
-            format!("-p {} -c 50 -n 20000 -r 100000 MGET {first} a:__rand_int__ b:__rand_int__", nodes.plain_ports[0]);
+/// The rate of reads that share a key, as a part of the rate of other reads. They must not take turns.
+fn share_with_a_common_key(port: u16) -> f64 {
+    let time = |first: &str| {
+        let line =
+            format!("-p {port} -c 50 -n {} -r 100000 MGET {first} a:__rand_int__ b:__rand_int__", size(200, 20_000));
         let began = Instant::now();
-        assert!(Command::new("redis-benchmark").args(options.split(' ')).output().unwrap().status.success());
-        20_000.0 / began.elapsed().as_secs_f64()
+        Ran::of(Command::new("redis-benchmark").args(line.split(' '))).must();
+        began.elapsed()
     };
-    let share = median((0..5).map(|_| rate("key:1") / rate("c:__rand_int__")).collect());
-    println!("With a shared key, 50 clients reach {:.0} % of their rate", share * 100.0);
-    assert!(share >= 0.8);
+    median((0..size(1, 5)).map(|_| time("c:__rand_int__").div_duration_f64(time("key:1"))).collect())
 }
