@@ -176,9 +176,7 @@ fn a_signal_to_stop_lets_a_script_finish() {
                   while os.clock() - start < 1 do end; redis.call('SET', KEYS[2], 1)";
     for lines in ["appendonly yes\nsave \"\"", "appendonly yes\nsave 3600 1"] {
         let mut server = Server::configured(Make::Ours, lines);
-        let mut client = server.connect();
-        client.push(&["EVAL", script, "2", "first", "second"]);
-        client.flush().unwrap();
+        let _client = server.saying(&format!("EVAL \"{script}\" 2 first second"));
         server.await_log("halfway");
         server.shut_down();
         server.restart();

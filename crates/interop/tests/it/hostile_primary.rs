@@ -4,7 +4,7 @@
 use std::sync::mpsc::channel;
 
 use quorate_interop::fake::EMPTY_SNAPSHOT;
-use quorate_interop::{Server, TIMEOUT, Talk, await_that, fake};
+use quorate_interop::{Server, TIMEOUT, Talk, await_that, fake, side_by_side};
 
 const MARK: &str = "0123456789abcdef0123456789abcdef01234567";
 
@@ -16,11 +16,7 @@ fn sized(snapshot: &[u8], stream: &[u8]) -> Vec<u8> {
     full(&[format!("${}\r\n", snapshot.len()).as_bytes(), snapshot, stream].concat())
 }
 
-fn suffer(name: &str, answer: Vec<u8>, close: bool, keys_left: i64) {
-    suffer_with(&[], name, answer, close, keys_left);
-}
-
-fn suffer_with(options: &[&str], name: &str, answer: Vec<u8>, close: bool, keys_left: i64) {
+fn suffer(options: &[&str], name: &str, answer: Vec<u8>, close: bool, keys_left: i64) {
     let server = Server::start(&[&["--repl-timeout", "3"], options].concat());
     let mut client = server.connect();
     client.fill(10, (0..10).map(|number| format!("SET key{number} value")));
@@ -54,7 +50,7 @@ fn suffer_with(options: &[&str], name: &str, answer: Vec<u8>, close: bool, keys_
 
 #[test]
 fn a_handshake_of_nonsense_costs_nothing() {
-    let cases: &[(&str, Vec<u8>)] = &[
+    let cases = [
         ("no such line", b"!what\r\n+hello\r\n".to_vec()),
         ("a line without an end", vec![b'+'; 200 << 10]),
         ("an id that is none", b"+FULLRESYNC xyz 1\r\n".to_vec()),
@@ -65,31 +61,28 @@ fn a_handshake_of_nonsense_costs_nothing() {
         ("a mark that is too short", full(b"$EOF:short\r\n")),
         ("an error in the place of a snapshot", full(b"-ERR no snapshot\r\n")),
     ];
-    for (name, answer) in cases {
-        suffer(name, answer.clone(), false, 10);
-    }
+    side_by_side(cases, |(name, answer)| suffer(&[], name, answer, false, 10));
 }
 
 #[test]
 fn a_snapshot_that_breaks_off_or_is_damaged_replaces_nothing() {
-    let flipped = |at: usize| {
-        let mut bytes = EMPTY_SNAPSHOT.to_vec();
-        bytes[at] ^= 0x55;
-        bytes
-    };
-    let promised = full(b"$1000000000000\r\nREDIS0009\xfe\x00");
-    suffer("a length that never comes", promised, true, 10);
-    suffer("a mark that never comes", full(format!("$EOF:{MARK}\r\nREDIS0009").as_bytes()), true, 10);
-    suffer("no snapshot at all", sized(b"hello, this is not a snapshot", b""), false, 10);
-    suffer("another version", sized(&flipped(6), b""), false, 10);
-    suffer("an opcode that is none", sized(b"REDIS0009\xfe\x00\xc9\xc9\xc9\xc9", b""), false, 10);
-    suffer("a string of absurd length", sized(b"REDIS0009\x00\x81\xff\xff\xff\xff\xff\xff\xff\xff", b""), false, 10);
+    let mut other_version = EMPTY_SNAPSHOT.to_vec();
+    other_version[6] ^= 0x55;
+    let cases = [
+        ("a length that never comes", full(b"$1000000000000\r\nREDIS0009\xfe\x00"), true),
+        ("a mark that never comes", full(format!("$EOF:{MARK}\r\nREDIS0009").as_bytes()), true),
+        ("no snapshot at all", sized(b"hello, this is not a snapshot", b""), false),
+        ("another version", sized(&other_version, b""), false),
+        ("an opcode that is none", sized(b"REDIS0009\xfe\x00\xc9\xc9\xc9\xc9", b""), false),
+        ("a string of absurd length", sized(b"REDIS0009\x00\x81\xff\xff\xff\xff\xff\xff\xff\xff", b""), false),
+    ];
+    side_by_side(cases, |(name, answer, close)| suffer(&[], name, answer, close, 10));
 }
 
 #[test]
 fn a_replica_that_flushes_before_it_loads_waits_for_the_first_key() {
     let beginning = full(format!("$EOF:{MARK}\r\nREDIS0009").as_bytes());
-    suffer_with(&["--repl-diskless-load", "flushdb"], "a snapshot without its rest", beginning, true, 10);
+    suffer(&["--repl-diskless-load", "flushdb"], "a snapshot without its rest", beginning, true, 10);
 }
 
 #[test]
@@ -102,8 +95,6 @@ fn a_stream_of_nonsense_ends_the_link() {
         ("too many words", b"*2147483647\r\n$1\r\na\r\n"),
         ("a word of absurd length", b"*1\r\n$99999999999\r\n"),
     ];
-    for (name, stream) in absurd {
-        // A client has chosen this primary, so its empty dataset is accepted. The stream after it is not.
-        suffer(name, sized(EMPTY_SNAPSHOT, stream), false, 0);
-    }
+    // A client has chosen this primary, so its empty dataset is accepted. The stream after it is not.
+    side_by_side(absurd, |(name, stream)| suffer(&[], name, sized(EMPTY_SNAPSHOT, stream), false, 0));
 }

@@ -27,7 +27,7 @@ use quorate_interop::cluster::keys_in;
 use quorate_interop::deployment::{Deployment, NAME};
 use quorate_interop::peers::{self, BackgroundWriter};
 use quorate_interop::steady::{Plan, Steady};
-use quorate_interop::{Make, Ran, Server, TIMEOUT, Wire, await_that, cluster, free_port, is_measurement};
+use quorate_interop::{Make, Ran, Server, TIMEOUT, Wire, await_that, cluster, free_port, is_measurement, size};
 use tempfile::NamedTempFile;
 
 const SERVER: &str = "repl-diskless-sync-delay 0\nenable-debug-command yes";
@@ -72,7 +72,7 @@ impl Clients {
             of_node("ioredis", "ioredis"),
             of_node("node-redis", "@redis/client"),
         ];
-        let connections = if is_measurement() { [6, 22, 22] } else { [3; 3] };
+        let connections = size([3; 3], [6, 22, 22]);
         let operations = NamedTempFile::new().unwrap();
         let start = |(program, connections): (Option<Command>, usize)| {
             let mut program = program.filter(|_| kind != Kind::Bare)?;
@@ -91,7 +91,7 @@ impl Clients {
 
     /// Lets the clients work until the next operation: for 3 s in a measurement, as an operator would.
     fn rest(&self) {
-        let end = Instant::now() + Duration::from_millis(if is_measurement() { 3000 } else { 300 });
+        let end = Instant::now() + Duration::from_millis(size(300, 3000));
         await_that("the next operation is due", || Instant::now() >= end);
         writeln!(self.operations.as_file(), "{}", UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
     }

@@ -1,42 +1,26 @@
 //! Tests the plain port while primaries change, hang and die, and while slots move.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_client::Client;
-use quorate_interop::{Nodes, Talk, await_that};
+use quorate_interop::{Nodes, Talk, Traffic, await_that};
 
 /// A reply that was wrongly sent comes within this time.
 const A_MOMENT: Duration = Duration::from_millis(150);
 
 /// Increments `keys` through a gateway while `work` runs. No request may fail, be lost or run twice.
-fn count_during(mut talk: Client, keys: &[&str], work: impl FnOnce(&dyn Fn())) {
-    struct Stop<'a>(&'a AtomicBool);
-    impl Drop for Stop<'_> {
-        fn drop(&mut self) {
-            self.0.store(true, Ordering::Relaxed);
-        }
-    }
-    let (stops, rounds) = (AtomicBool::new(false), AtomicU64::new(0));
+fn count_during(nodes: &Nodes, gateway: usize, keys: &[&str], work: impl FnOnce(&Traffic)) {
     let requests = keys.iter().map(|key| format!("INCR {key}")).collect::<Vec<_>>().join("; ");
-    std::thread::scope(|scope| {
-        let _stop = Stop(&stops);
-        let counter = scope.spawn(|| {
-            while !stops.load(Ordering::Relaxed) {
-                let expected = vec![(rounds.load(Ordering::Relaxed) + 1).to_string(); keys.len()].join("; ");
-                assert_eq!(talk.ask(&requests), expected);
-                rounds.fetch_add(1, Ordering::Relaxed);
-            }
-        });
-        let go_on = || {
-            let before = rounds.load(Ordering::Relaxed);
-            await_that("requests are answered", || {
-                rounds.load(Ordering::Relaxed) > before + 10 || counter.is_finished()
-            });
-        };
-        go_on();
-        work(&go_on);
-        go_on();
+    let counter = |_, traffic: &Traffic| {
+        let mut talk = nodes.connect(gateway);
+        while traffic.goes_on() {
+            assert_eq!(talk.ask(&requests), vec![(traffic.steps() + 1).to_string(); keys.len()].join("; "));
+            traffic.step();
+        }
+    };
+    Traffic::during(1, counter, |traffic| {
+        traffic.await_steps(10);
+        work(traffic);
+        traffic.await_steps(10);
     });
 }
 
@@ -46,13 +30,13 @@ fn requests_follow_a_handover_and_blocked_clients_stay_blocked() {
     let [mut near, mut far, mut watcher] = [0, 2, 2].map(|node| nodes.connect(node));
     near.send("BLPOP near 0");
     far.send("XREAD BLOCK 0 STREAMS far $");
-    assert_eq!(watcher.ask("WATCH w"), "OK");
+    watcher.order("WATCH w");
     await_that("both are blocked", || nodes.figure(0, "blocked_clients") == 2);
     let mut sentinel = nodes.node(2).connect();
     assert!(sentinel.ask("CLIENT SETNAME sentinel-01234567-cmd; CLIENT KILL TYPE normal").starts_with("OK; "));
-    count_during(nodes.connect(0), &["x"], |_| {
-        count_during(nodes.connect(2), &["y", "z"], |_| {
-            assert_eq!(nodes.node(0).ask(&format!("FAILOVER TO 127.0.0.1 {}", nodes.node(1).port())), "OK");
+    count_during(&nodes, 0, &["x"], |_| {
+        count_during(&nodes, 2, &["y", "z"], |_| {
+            nodes.node(0).order(&format!("FAILOVER TO 127.0.0.1 {}", nodes.node(1).port()));
             await_that("the replica leads", || nodes.node(1).ask("INFO replication").contains("role:master"));
         });
     });
@@ -66,7 +50,7 @@ fn a_silent_primary_gives_loading_only_to_requests_that_were_not_done() {
     let [mut writer, mut reader, mut late] = [(); 3].map(|()| nodes.connect(1));
     assert_eq!(writer.ask("SET k 1; WAIT 1 0"), "OK; 1");
     // Both requests are at the primary when it dies.
-    assert_eq!(nodes.node(0).ask("CLIENT PAUSE 60000"), "OK");
+    nodes.node(0).order("CLIENT PAUSE 60000");
     let read = nodes.figure(1, "plain_delayed_requests");
     writer.send("INCR k");
     reader.send("GET k");
@@ -75,14 +59,14 @@ fn a_silent_primary_gives_loading_only_to_requests_that_were_not_done() {
     assert_eq!(writer.hear(), "closed");
     await_that("the read waits", || nodes.figure(1, "plain_delayed_requests") > read);
     assert_eq!(reader.hear_within(A_MOMENT), None);
-    assert_eq!(nodes.node(1).ask("CONFIG SET plain-wait-limit 100"), "OK");
+    nodes.node(1).order("CONFIG SET plain-wait-limit 100");
     assert!(reader.hear().starts_with("LOADING The request was not done"));
     let replies = late.ask("INCR k; MULTI; INCR k; EXEC; PING");
     assert!(replies.matches("LOADING").count() == 2 && replies.ends_with("PONG"), "{replies}");
     assert!(late.ask("INFO").contains("role:master"));
-    assert_eq!(nodes.node(1).ask("CONFIG SET plain-wait-limit 50000"), "OK");
+    nodes.node(1).order("CONFIG SET plain-wait-limit 50000");
     late.send("INCR k");
-    assert_eq!(nodes.node(1).ask("REPLICAOF NO ONE"), "OK");
+    nodes.node(1).order("REPLICAOF NO ONE");
     assert_eq!((late.hear(), nodes.figure(1, "plain_unknown_outcomes")), ("2".into(), 1));
 }
 
@@ -92,10 +76,10 @@ fn forwarded_replies_and_events_wait_for_the_sync_set() {
     let nodes = Nodes::replicated(2, &options);
     let [mut writer, mut reader, mut listener, mut hasty] = [(); 4].map(|()| nodes.connect(1));
     await_that("all are in the sync set", || nodes.figure(0, "sync_repl_members") == 3);
-    assert_eq!(writer.ask("SET k 0"), "OK");
+    writer.order("SET k 0");
     assert_eq!(listener.ask("SUBSCRIBE __keyspace@0__:k"), "[subscribe __keyspace@0__:k 1]");
     await_that("the primary knows the subscriber", || writer.ask("PUBSUB NUMSUB __keyspace@0__:k").ends_with(" 1]"));
-    assert_eq!(hasty.ask("CLIENT SYNC-REPLICATION OFF"), "OK");
+    hasty.order("CLIENT SYNC-REPLICATION OFF");
     nodes.signal(2, "STOP");
     writer.send("SET k 1");
     // The replies that wait don't stall the link.
@@ -113,8 +97,8 @@ fn slots_move_under_requests_and_a_dead_shard_delays_only_its_own() {
     let id = |node| nodes.node(node).ask("CLUSTER MYID");
     blocked.send("BLPOP {b}list 0");
     await_that("it is blocked", || nodes.figure(0, "blocked_clients") == 1);
-    count_during(nodes.connect(0), &["c", "{b}1", "{b}2", "a"], |go_on| {
-        assert_eq!(nodes.node(0).ask(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", id(1))), "OK");
+    count_during(&nodes, 0, &["c", "{b}1", "{b}2", "a"], |traffic| {
+        nodes.node(0).order(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", id(1)));
         await_that("the slot has moved", || {
             assert_eq!(other.ask("DBSIZE"), "4");
             nodes.node(0).ask("GET {b}1").starts_with("MOVED")
@@ -125,12 +109,12 @@ fn slots_move_under_requests_and_a_dead_shard_delays_only_its_own() {
             assert!(reply == "OK" || reply.contains("still being deleted"), "{reply}");
             reply == "OK"
         });
-        assert_eq!(nodes.node(1).ask(&format!("CLUSTER SETSLOT 3300 MIGRATING {}", id(0))), "OK");
+        nodes.node(1).order(&format!("CLUSTER SETSLOT 3300 MIGRATING {}", id(0)));
         for key in ["{b}1", "{b}2"] {
-            assert_eq!(nodes.node(1).ask(&format!("MIGRATE 127.0.0.1 {} {key} 0 50000", nodes.node(0).port())), "OK");
-            go_on();
+            nodes.node(1).order(&format!("MIGRATE 127.0.0.1 {} {key} 0 50000", nodes.node(0).port()));
+            traffic.await_steps(10);
         }
-        (0..3).for_each(|node| assert_eq!(nodes.node(node).ask(&format!("CLUSTER SETSLOT 3300 NODE {}", id(0))), "OK"));
+        (0..3).for_each(|node| nodes.node(node).order(&format!("CLUSTER SETSLOT 3300 NODE {}", id(0))));
     });
     assert_eq!((other.ask("RPUSH {b}list 1"), blocked.hear()), ("1".into(), "[{b}list 1]".into()));
 
@@ -140,7 +124,7 @@ fn slots_move_under_requests_and_a_dead_shard_delays_only_its_own() {
     await_that("the cluster is down", || nodes.node(0).connect().ask("GET b").starts_with("CLUSTERDOWN"));
     blocked.send("GET c");
     assert_eq!(other.ask("SET b 1; SET a 2; EVAL return(redis.call('get',KEYS[1])) 1 b"), "OK; OK; 1");
-    assert_eq!(nodes.node(0).ask("CONFIG SET plain-wait-limit 100"), "OK");
+    nodes.node(0).order("CONFIG SET plain-wait-limit 100");
     assert!(blocked.hear().starts_with("LOADING"));
     assert_eq!(other.ask("CONFIG SET maxmemory-samples 7"), "OK", "the dead node gets it when it returns");
     assert!(other.ask("CONFIG RESETSTAT").starts_with("ERR The command succeeded on 2 of 3 nodes"));
@@ -152,8 +136,8 @@ fn the_link_to_a_silent_primary_opens_again_when_that_answers() {
     let nodes =
         Nodes::cluster(3, 0, &["--cluster-secret", "the-secret-of-this-cluster", "--busy-reply-threshold", "1"]);
     let mut talk = nodes.connect(0);
-    assert_eq!(talk.ask("SET c 1"), "OK");
-    assert_eq!(nodes.node(0).ask("CONFIG SET plain-wait-limit 100"), "OK");
+    talk.order("SET c 1");
+    nodes.node(0).order("CONFIG SET plain-wait-limit 100");
     let broken = nodes.figure(0, "plain_broken_links");
     nodes.signal(1, "STOP");
     await_that("the link is closed", || {
@@ -181,7 +165,7 @@ fn a_busy_script_of_the_primary_is_killed_through_a_replica() {
     await_that("the script is busy", || nodes.node(0).log().contains("Slow script detected"));
     await_that("its node says so", || nodes.node(0).ask("PING").starts_with("BUSY"));
     assert!(other.ask("GET a").starts_with("BUSY"));
-    assert_eq!(other.ask("SCRIPT KILL"), "OK");
+    other.order("SCRIPT KILL");
     assert!(runner.hear().contains("killed"));
 }
 
@@ -219,7 +203,7 @@ fn an_idle_gateway_follows_changes_further_up_its_chain() {
     let nodes = Nodes::replicated(2, &["--network-threads", "1"]);
     let mut listener = nodes.connect(2);
     assert_eq!(listener.ask("SSUBSCRIBE b"), "[ssubscribe b 1]");
-    assert_eq!(nodes.node(0).ask(&format!("FAILOVER TO 127.0.0.1 {}", nodes.node(1).port())), "OK");
+    nodes.node(0).order(&format!("FAILOVER TO 127.0.0.1 {}", nodes.node(1).port()));
     await_that("the failover has ended", || {
         let info = nodes.node(0).ask("INFO replication");
         info.contains("master_link_status:up") && info.contains("no-failover")
@@ -231,10 +215,10 @@ fn an_idle_gateway_follows_changes_further_up_its_chain() {
 #[test]
 fn a_gateway_leaves_a_primary_from_which_its_chain_was_cut() {
     let nodes = Nodes::replicated(2, &["--network-threads", "1"]);
-    assert_eq!(nodes.node(2).ask(&format!("REPLICAOF 127.0.0.1 {}", nodes.node(1).port())), "OK");
+    nodes.node(2).order(&format!("REPLICAOF 127.0.0.1 {}", nodes.node(1).port()));
     await_that("the gateway has links to both", || nodes.figure(2, "plain_links") >= 2);
     let mut talk = nodes.connect(2);
-    assert_eq!(talk.ask("SET k old"), "OK");
+    talk.order("SET k old");
     assert_eq!(nodes.node(1).connect().ask("REPLICAOF NO ONE; SET k new"), "OK; OK");
     await_that("the gateway asks the new primary", || talk.ask("GET k") == "new");
 }

@@ -2,62 +2,41 @@
 //! Links break, replicas form a chain, and primaries change. At each stop, DEBUG DIGEST must be the same on all
 //! servers.
 //!
-//! `QUORATE_KEYS` sets the number of keys (default: 20000). `QUORATE_SECONDS` sets how long each round of writes lasts
-//! (default: 2).
+//! `QUORATE_KEYS` sets the number of keys (default: 20000). `QUORATE_WRITES` sets the writes of each round (default: 4000).
 
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Ran, Server, TIMEOUT, Talk, Traffic, dataset, pause, setting, shown};
+use quorate_interop::numbers::Numbers;
+use quorate_interop::router::Discovery;
+use quorate_interop::{Make, Ran, Server, Talk, Traffic, await_data, dataset, pause, setting, shown};
 use quorate_stdx::Rng;
 
 fn keys() -> u64 {
     setting("QUORATE_KEYS", 20_000)
 }
 
-/// DEBUG DIGEST reads every byte of the dataset, so the limit grows with the number of keys.
-fn timeout() -> Duration {
-    TIMEOUT + Duration::from_millis(keys() / 5)
-}
-
 fn digest(server: &Server) -> String {
-    let mut client = Client::connect(server.address(), timeout()).expect("the server accepts connections");
-    shown(&client.must("DEBUG DIGEST"))
-}
-
-/// Like `await_data`, with the limit that grows.
-#[track_caller]
-fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + timeout();
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        pause();
-    }
-}
-
-fn follow(replica: &Server, primary: &Server) {
-    replica.connect().must(&primary.replicaof());
-    wait_until("the link is up", || replica.is_linked());
+    shown(&server.connect().must("DEBUG DIGEST"))
 }
 
 fn await_stream(replica: &Server, primary: &Server, key: &str) {
     let offset = |server: &Server| server.figure("master_repl_offset");
-    wait_until("the stream flows", || {
+    await_data("the stream flows", || {
         primary.order(&format!("SET {key} 1"));
         offset(replica) > 0
     });
-    wait_until("the replica has caught up", || offset(replica) == offset(primary));
+    await_data("the replica has caught up", || offset(replica) == offset(primary));
 }
 
 fn assert_same(primary: &Server, replicas: &[&Server]) {
     let offset = |server: &Server| server.info("master_repl_offset");
-    wait_until("the links are up", || replicas.iter().all(|replica| replica.is_linked()));
+    await_data("the links are up", || replicas.iter().all(|replica| replica.is_linked()));
     for replica in replicas {
         // The primary may still remove expired keys, so the offsets are read until they are equal.
-        wait_until("the replica has caught up", || offset(primary) == offset(replica));
+        await_data("the replica has caught up", || offset(primary) == offset(replica));
         let what = format!("the data of {} agree with those of {}", replica.port(), primary.port());
-        wait_until(&what, || digest(primary) == digest(replica));
+        await_data(&what, || digest(primary) == digest(replica));
     }
 }
 
@@ -129,14 +108,7 @@ fn under_writes(server: &Server, seed: u64, test: impl FnOnce(&Traffic)) {
 }
 
 fn write_for_a_while(server: &Server, seed: u64) {
-    // The time only determines how much is written. The test does not measure speed.
-    let until = Instant::now() + Duration::from_secs(setting("QUORATE_SECONDS", 2));
-    under_writes(server, seed, |traffic| {
-        wait_until("the clients have written", || traffic.steps() > 100);
-        while Instant::now() < until {
-            pause();
-        }
-    });
+    under_writes(server, seed, |traffic| traffic.await_steps(setting("QUORATE_WRITES", 4000)));
 }
 
 /// Cuts the links of a primary's replicas three times under writes. They must need no full sync.
@@ -144,16 +116,17 @@ fn cut_links(primary: &Server, replicas: u64, seed: u64) {
     for cut in 0..3 {
         let (partial, full) = (primary.figure("sync_partial_ok"), primary.figure("sync_full"));
         under_writes(primary, seed + cut, |traffic| {
-            wait_until("the clients write", || traffic.steps() > 0);
+            await_data("the clients write", || traffic.steps() > 0);
             primary.ask("CLIENT KILL TYPE replica");
-            wait_until("the links are taken up again", || primary.figure("sync_partial_ok") >= partial + replicas);
+            await_data("the links are taken up again", || primary.figure("sync_partial_ok") >= partial + replicas);
         });
         assert!(replicas > 1 || primary.figure("sync_partial_ok") == partial + 1, "the link has broken again");
         assert_eq!(primary.figure("sync_full"), full, "an unnecessary full sync");
     }
 }
 
-const OPTIONS: &[&str] = &["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"];
+/// An idle Redis notices the timeout of a blocking write only at its next tick.
+const OPTIONS: &[&str] = &["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0", "--hz", "100"];
 
 #[test]
 fn a_dataset_of_a_real_redis_goes_through_ours_and_back() {
@@ -190,7 +163,7 @@ fn a_dataset_of_a_real_redis_goes_through_ours_and_back() {
 fn fields_of_hashes_go_everywhere_when_the_primary_says_so_and_are_hidden_before() {
     let primary = Server::start(&[OPTIONS, &["--appendonly", "yes"]].concat());
     let replica = Server::start(OPTIONS);
-    follow(&replica, &primary);
+    replica.follow(&primary);
     let hash = |number: usize| {
         [
             format!("HSET hash:{number} stays 1 goes 2"),
@@ -198,17 +171,17 @@ fn fields_of_hashes_go_everywhere_when_the_primary_says_so_and_are_hidden_before
         ]
     };
     primary.connect().fill(1000, (0..500).flat_map(hash));
-    wait_until("all fields are gone", || primary.figure("expired_subkeys") == 500);
+    await_data("all fields are gone", || primary.figure("expired_subkeys") == 500);
     assert_same(&primary, &[&replica]);
     assert_eq!(replica.ask("HGETALL hash:7"), "[stays 1]");
     assert_eq!(replica.info("expired_subkeys"), "0");
 
     // This stops the primary from looking for expired fields. The replica must not remove them itself.
     primary.ask("DEBUG SET-ACTIVE-EXPIRE 0; HPEXPIRE hash:7 1 FIELDS 1 stays");
-    wait_until("the replica hides the field", || replica.ask("HGET hash:7 stays") == "nil");
+    await_data("the replica hides the field", || replica.ask("HGET hash:7 stays") == "nil");
     assert_eq!(replica.ask("HLEN hash:7; DBSIZE"), "0; 500");
     assert_eq!(primary.ask("HGET hash:7 stays"), "nil");
-    wait_until("the hash is gone", || replica.key_count() == 499);
+    await_data("the hash is gone", || replica.key_count() == 499);
 
     primary.ask("HEXPIRE hash:8 1000 FIELDS 1 stays");
     assert_same(&primary, &[&replica]);
@@ -226,8 +199,8 @@ fn ours_follows_a_real_primary_and_takes_its_place() {
     dataset::fill(&mut redis.connect(), keys(), 2).expect("Redis accepts the dataset");
     let ours = Server::start(OPTIONS);
     let Some(chained) = Server::of(Make::Redis, OPTIONS) else { return };
-    follow(&ours, &redis);
-    follow(&chained, &ours);
+    ours.follow(&redis);
+    chained.follow(&ours);
     assert_same(&redis, &[&ours, &chained]);
 
     cut_links(&redis, 1, 10);
@@ -235,7 +208,7 @@ fn ours_follows_a_real_primary_and_takes_its_place() {
     assert_same(&redis, &[&ours, &chained]);
 
     redis.order(&format!("FAILOVER TO 127.0.0.1 {}", ours.port()));
-    wait_until("our server leads", || ours.is_primary() && redis.is_linked());
+    await_data("our server leads", || ours.is_primary() && redis.is_linked());
     write_for_a_while(&ours, 30);
     assert_same(&ours, &[&redis, &chained]);
     assert_eq!(ours.figure("sync_full"), 1, "only the chained replica may need a full sync");
@@ -248,9 +221,9 @@ fn real_replicas_follow_ours_and_one_takes_its_place() {
     let (Some(first), second) = (Server::of(Make::Redis, OPTIONS), Server::start(OPTIONS)) else { return };
     // They ask at the same time.
     first.order(&ours.replicaof());
-    follow(&second, &ours);
+    second.follow(&ours);
     let Some(chained) = Server::of(Make::Redis, OPTIONS) else { return };
-    follow(&chained, &second);
+    chained.follow(&second);
     assert_same(&ours, &[&first, &second, &chained]);
 
     cut_links(&ours, 2, 40);
@@ -258,58 +231,56 @@ fn real_replicas_follow_ours_and_one_takes_its_place() {
     assert_same(&ours, &[&first, &second, &chained]);
 
     ours.order(&format!("FAILOVER TO 127.0.0.1 {}", first.port()));
-    wait_until("the real server leads", || first.is_primary());
-    follow(&second, &first);
+    await_data("the real server leads", || first.is_primary());
+    second.follow(&first);
     write_for_a_while(&first, 60);
     assert_same(&first, &[&ours, &second, &chained]);
     assert_eq!(first.figure("sync_full"), 0, "no replica may need a full sync");
 }
 
+/// A primary with these options, and a replica that has copied its keys.
+fn filled_pair(options: &[&str]) -> [Server; 2] {
+    let (primary, replica) = (Server::start(options), Server::start(OPTIONS));
+    dataset::fill(&mut primary.connect(), 1000, 4).unwrap();
+    replica.follow(&primary);
+    assert_same(&primary, &[&replica]);
+    [primary, replica]
+}
+
 #[test]
 fn an_empty_primary_that_restarted_wipes_nobody_unless_an_operator_says_so() {
-    let primary = Server::start(OPTIONS);
-    let replica = Server::start(OPTIONS);
-    dataset::fill(&mut primary.connect(), 1000, 4).unwrap();
-    follow(&replica, &primary);
-    assert_same(&primary, &[&replica]);
+    let [primary, replica] = filled_pair(OPTIONS);
     let held = digest(&replica);
 
     let primary = primary.replace(OPTIONS);
-    wait_until("the replica refuses the full sync", || replica.log().contains("Full resync refused"));
+    await_data("the replica refuses the full sync", || replica.log().contains("Full resync refused"));
     assert_eq!(digest(&replica), held, "the replica must keep its data");
     assert_eq!(replica.info("master_link_status"), "down");
 
-    follow(&replica, &primary);
+    replica.follow(&primary);
     assert_same(&primary, &[&replica]);
 }
 
 #[test]
 fn a_primary_that_lost_its_folder_and_took_writes_wipes_no_replica_that_starts_later() {
     let options = [OPTIONS, &["--appendonly", "yes"]].concat();
-    let (primary, mut replica) = (Server::start(&options), Server::start(OPTIONS));
-    dataset::fill(&mut primary.connect(), 1000, 4).unwrap();
-    follow(&replica, &primary);
-    assert_same(&primary, &[&replica]);
+    let [primary, mut replica] = filled_pair(&options);
     replica.order("SAVE");
     let (held, primary) = (digest(&replica), primary.replace(&options));
     primary.order("SET new 1");
 
     replica.restart_as(Make::Ours, &[OPTIONS, &["--replicaof", "127.0.0.1", &primary.port().to_string()]].concat());
-    wait_until("the replica refuses the full sync", || replica.log().contains("has another dataset"));
+    await_data("the replica refuses the full sync", || replica.log().contains("has another dataset"));
     // The primary outgrows the replica before the next attempt.
     dataset::fill(&mut primary.connect(), 2000, 5).unwrap();
     let has_decided = || replica.log().matches("Full resync refused").count() > 1 || replica.is_linked();
-    wait_until("the replica has decided again", has_decided);
+    await_data("the replica has decided again", has_decided);
     assert_eq!(digest(&replica), held);
 }
 
 #[test]
 fn a_replica_that_is_restarted_goes_on_from_its_snapshot() {
-    let primary = Server::start(OPTIONS);
-    let replica = Server::start(OPTIONS);
-    dataset::fill(&mut primary.connect(), 1000, 5).unwrap();
-    follow(&replica, &primary);
-    assert_same(&primary, &[&replica]);
+    let [primary, replica] = filled_pair(OPTIONS);
     replica.order("SAVE");
     let port = primary.port().to_string();
     let again = [OPTIONS, &["--replicaof", "127.0.0.1", &port]].concat();
@@ -324,24 +295,14 @@ fn a_replica_that_is_restarted_goes_on_from_its_snapshot() {
 #[test]
 fn a_killed_primary_has_passed_on_all_that_it_acknowledged() {
     let [primary, replica] = Server::pair(Make::Ours, &[]).unwrap();
-    let writer = |thread: usize, traffic: &Traffic| {
-        let mut client = primary.connect();
-        let write =
-            |number: &u64| matches!(client.call(&["SET", &format!("{thread}:{number}"), "v"]), Ok(Reply::Simple(_)));
-        (0..).take_while(|_| traffic.goes_on()).take_while(write).inspect(|_| traffic.step()).count()
-    };
-    let acknowledged = Traffic::during(4, writer, |traffic| {
+    let seeds = [primary.address()];
+    let writer = |key: usize, traffic: &Traffic| Numbers::write(Discovery::Pinned, &seeds, &key.to_string(), traffic);
+    let written = Traffic::during(4, writer, |traffic| {
         traffic.await_steps(5000);
-        primary.signal("-KILL");
+        drop(primary);
     });
-    drop(primary);
-    let mut client = replica.connect();
-    client.order("REPLICAOF NO ONE");
-    for (thread, acknowledged) in acknowledged.into_iter().enumerate() {
-        for number in 0..acknowledged {
-            assert_eq!(client.ask(&format!("EXISTS {thread}:{number}")), "1", "write {number} of client {thread}");
-        }
-    }
+    replica.order("REPLICAOF NO ONE");
+    written.iter().for_each(|numbers| numbers.require_at(&replica));
 }
 
 /// The primary had also acknowledged the writes that still wait in the replica's socket.
@@ -385,7 +346,7 @@ fn what_a_busy_script_holds_up_outlives_the_primary() {
     let number = |field| primary.figure(field) as i64;
     let sent = || number("total_net_repl_output_bytes") - number("master_repl_offset");
     let mut sent_before = sent();
-    wait_until("the primary sends nothing", || {
+    await_data("the primary sends nothing", || {
         pause();
         std::mem::replace(&mut sent_before, sent()) == sent_before
     });
@@ -393,7 +354,7 @@ fn what_a_busy_script_holds_up_outlives_the_primary() {
     // This is far more than the buffers of a connection hold.
     let value = "v".repeat(100_000);
     primary.connect().fill(1, (0..COUNT).map(|number| format!("SET late:{number} {value}")));
-    wait_until("the primary has sent all writes", || sent() == sent_before);
+    await_data("the primary has sent all writes", || sent() == sent_before);
     drop(primary);
     end_script(&replica, script);
     replica.order("REPLICAOF NO ONE");
@@ -403,16 +364,16 @@ fn what_a_busy_script_holds_up_outlives_the_primary() {
 /// A replica, and the client whose endless script reads `key` there.
 fn busy_replica(primary: &Server, command: &str, key: &str) -> (Server, Client) {
     let replica = Server::start(&[OPTIONS, &["--busy-reply-threshold", "20"]].concat());
-    follow(&replica, primary);
+    replica.follow(primary);
     await_stream(&replica, primary, key);
     let mut script = replica.connect();
     script.push(&[command, "while true do redis.call('GET', KEYS[1]) end", "1", key]);
     script.flush().unwrap();
-    wait_until("the script is busy", || replica.ask(&format!("GET {key}")).starts_with("BUSY"));
+    await_data("the script is busy", || replica.ask(&format!("GET {key}")).starts_with("BUSY"));
     (replica, script)
 }
 
 fn end_script(server: &Server, mut script: Client) {
-    wait_until("the script is killed", || server.ask("SCRIPT KILL").starts_with("NOTBUSY"));
+    await_data("the script is killed", || server.ask("SCRIPT KILL").starts_with("NOTBUSY"));
     assert!(matches!(script.receive().unwrap(), Reply::Error(_)));
 }

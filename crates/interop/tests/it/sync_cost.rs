@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::delay::{distant, distant_server};
-use quorate_interop::{Make, Ran, Server, TIMEOUT, Talk, await_that, is_measurement, is_redis_installed};
+use quorate_interop::{Make, Ran, Server, TIMEOUT, Talk, await_that, is_measurement, is_redis_installed, size};
 
 /// A primary and its replicas. The durable one never goes on without them.
 fn shard(is_durable: bool, delay: Duration) -> [Server; 3] {
@@ -48,7 +48,7 @@ fn a_durable_write_takes_one_round_trip_more() {
             (plain[0].address(), SET),
             (durable[0].address(), SET),
         ];
-        let [[trip, _], plain, durable] = latencies(requests, if is_measurement() { 2000 } else { 50 });
+        let [[trip, _], plain, durable] = latencies(requests, size(50, 2000));
         println!(
             "delay {delay:?}: round trip {trip:.2} ms; p50 and p99: asynchronous {plain:.2?}, durable {durable:.2?}"
         );
@@ -72,7 +72,7 @@ fn pipelines_hide_most_of_the_wait() {
     if !is_redis_installed() {
         return;
     }
-    let (rounds, requests, least) = if is_measurement() { (9, 500_000, 0.8) } else { (3, 20_000, 0.2) };
+    let (rounds, requests, least) = size((3, 20_000, 0.2), (9, 500_000, 0.8));
     let shards = [false, true].map(|is_durable| shard(is_durable, Duration::ZERO));
     let mut rates: Vec<[f64; 2]> =
         (0..rounds).map(|_| shards.each_ref().map(|shard| throughput(&shard[0], requests))).collect();

@@ -110,38 +110,15 @@ fn check_expiry(primary: &Server, replica: &Server) {
     talk.expect("$-1\r\n");
 }
 
-/// `reader` has the write, but its clients don't learn of it before `replica` has it, too.
-fn check_replica(primary: &Server, reader: &Server, replica: &Server, key: &str) {
-    let (mut writer, mut talk) = (primary.wire(), reader.wire());
+/// `reader` gets a write in `await_write`, but its clients don't learn of it before `replica` has it, too.
+fn check_reader([primary, reader, replica]: [&Server; 3], key: &str, await_write: impl FnOnce(&Server)) {
     replica.signal("-STOP");
-    writer.say(&format!("SET {key} 1"));
+    let mut writer = primary.saying(&format!("SET {key} 1"));
     primary.await_turns();
-    let end = primary.info("master_repl_offset");
-    await_data("the other replica has the write", || reader.info("slave_repl_offset") == end);
-    talk.say(&format!("GET {key}"));
+    await_write(reader);
+    let mut talk = reader.saying(&format!("GET {key}"));
     reader.await_turns();
     assert!(writer.is_silent() && talk.is_silent(), "{key}: a client learns of a write that can be lost");
-    replica.signal("-CONT");
-    writer.expect("+OK\r\n");
-    talk.expect("$1\r\n1\r\n");
-}
-
-/// A snapshot contains a write that is not settled.
-fn check_full_sync(primary: &Server, replica: &Server) {
-    let newcomer = Server::configured(Make::Ours, DURABLE);
-    let mut writer = primary.wire();
-    replica.signal("-STOP");
-    writer.say("SET full 1");
-    primary.await_turns();
-    newcomer.order(&primary.replicaof());
-    await_that("the newcomer has the snapshot, and knows which writes are settled", || {
-        let settled = newcomer.info("sync_repl_committed_offset").parse::<u64>();
-        newcomer.is_linked() && settled.is_ok_and(|settled| settled > 0)
-    });
-    let mut talk = newcomer.wire();
-    talk.say("GET full");
-    newcomer.await_turns();
-    assert!(writer.is_silent() && talk.is_silent(), "a client learns of a write that can be lost");
     replica.signal("-CONT");
     writer.expect("+OK\r\n");
     talk.expect("$1\r\n1\r\n");
@@ -195,11 +172,19 @@ fn no_client_learns_of_a_write_before_all_replicas_have_it() {
 
     CASES.iter().for_each(|case| check(case, &primary, &replica));
     check_expiry(&primary, &replica);
-    check_replica(&primary, &replica, &chained, "replica");
-    check_replica(&primary, &chained, &replica, "chained");
+    let by_stream = |reader: &Server| {
+        let end = primary.info("master_repl_offset");
+        await_data("the other replica has the write", || reader.info("slave_repl_offset") == end);
+    };
+    check_reader([&primary, &replica, &chained], "replica", by_stream);
+    check_reader([&primary, &chained, &replica], "chained", by_stream);
     check_long_string(&primary, &replica, primary.wire());
     check_choice(&primary, &replica);
-    check_full_sync(&primary, &replica);
+    // A snapshot contains a write that is not settled.
+    check_reader([&primary, &Server::configured(Make::Ours, DURABLE), &replica], "full", |newcomer| {
+        newcomer.follow(&primary);
+        await_that("it knows which writes are settled", || newcomer.figure("sync_repl_committed_offset") > 0);
+    });
 }
 
 #[test]

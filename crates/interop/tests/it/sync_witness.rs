@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use quorate_client::Reply;
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::deployment::{Deployment, QUICK};
-use quorate_interop::{Nodes, Server, Talk, Traffic, await_data, await_that, connect, fake, tool};
+use quorate_interop::{Nodes, Server, Talk, Traffic, await_data, await_that, connect, fake, free_port, tool};
 
 use crate::durable::{is_complete, members, voters};
 
@@ -87,10 +87,16 @@ fn a_sentinel_replaces_a_dead_primary_and_no_acknowledged_write_is_lost() {
 }
 
 #[test]
-fn a_server_without_sync_replication_votes_if_it_is_named() {
+fn a_server_without_sync_replication_votes_if_it_is_named_and_is_reported_while_it_is_dead() {
     let mut witness = Server::configured(Ours, "");
     let [mut primary, replica] = pair(witness.port());
     await_witness(&primary, &replica);
+    let (obstacle, name) = (|| primary.info("sync_repl_obstacle"), witness.address().to_string());
+    witness.kill();
+    await_that("the primary names it", || obstacle().contains(&name));
+    witness.restart();
+    await_that("all is well", || obstacle().is_empty());
+
     // It still knows the membership after a restart.
     witness.restart();
     let acknowledged = kill_while_counting(&mut primary);
@@ -101,7 +107,7 @@ fn a_server_without_sync_replication_votes_if_it_is_named() {
 
 #[test]
 fn a_restarted_sentinel_remembers_its_vote() {
-    let mut sentinel = Server::sentinel(Ours, "sentinel monitor mymaster 127.0.0.1 1 1");
+    let mut sentinel = Server::sentinel(Ours, &format!("sentinel monitor mymaster 127.0.0.1 {} 1", free_port()));
     let [shard, first, second] = ["a", "b", "c"].map(|digit| digit.repeat(40));
     // The reply begins with the id of the voter, its term, and the verdict.
     let elect = |sentinel: &Server, candidate: &str| {
@@ -118,7 +124,7 @@ fn a_restarted_sentinel_remembers_its_vote() {
 
 #[test]
 fn votes_keep_their_place_among_other_replies() {
-    let sentinel = Server::sentinel(Ours, "sentinel monitor mymaster 127.0.0.1 1 1");
+    let sentinel = Server::sentinel(Ours, &format!("sentinel monitor mymaster 127.0.0.1 {} 1", free_port()));
     let mut client = sentinel.connect();
     let elect = format!("elect {0} 1 {0} 0 0", "a".repeat(40));
     client.push(&["SYNCSET", "VOTE", &elect]);
@@ -162,18 +168,6 @@ fn a_sentinel_with_the_only_password_is_named_until_the_servers_have_it() {
     primary.order("CONFIG SET sentinel-login-user voter sentinel-login-pass secret");
     await_witness(&primary, &replica);
     assert_eq!(obstacle(), "");
-}
-
-#[test]
-fn a_dead_witness_is_reported_until_it_returns() {
-    let mut witness = Server::configured(Ours, "");
-    let [primary, replica] = pair(witness.port());
-    await_witness(&primary, &replica);
-    let (obstacle, name) = (|| primary.info("sync_repl_obstacle"), witness.address().to_string());
-    witness.kill();
-    await_that("the primary names it", || obstacle().contains(&name));
-    witness.restart();
-    await_that("all is well", || obstacle().is_empty());
 }
 
 #[test]
@@ -293,9 +287,7 @@ fn take_over_without_all_writes(prepare: fn(&Server)) {
     let cluster = Nodes::form(3, 1, &["--sync-replication", "yes", "--cluster-node-timeout", "2000"]);
     let (primary, replica) = (cluster.node(0), cluster.node(3));
     await_that("the shard accepts writes", || primary.ask("SET b old") == "OK");
-    await_that("the replica has noted its sync", || {
-        !std::fs::read_to_string(replica.directory().join("nodes.conf")).unwrap().contains("other-shard")
-    });
+    await_that("the replica has noted its sync", || !replica.read("nodes.conf").contains("other-shard"));
     primary.order("ACL SETUSER default -psync -sync");
     assert_eq!(primary.ask("CLIENT KILL TYPE replica"), "1");
     await_that("the primary goes on alone", || primary.ask("SET b new") == "OK");

@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, channel};
 
 use quorate_client::Client;
 use quorate_interop::fake::EMPTY_SNAPSHOT;
-use quorate_interop::{Make, Server, TIMEOUT, Talk, await_data, await_that, fake};
+use quorate_interop::{Make, Server, TIMEOUT, Talk, await_data, await_that, fake, side_by_side};
 
 const START: usize = 100;
 
@@ -87,11 +87,13 @@ fn await_error(client: &mut Client, part: &str) {
     await_that(&format!("INFO mentions {part}"), || client.info("master_link_error").contains(part));
 }
 
-fn stops_behind(options: &[&str], good: &[&str], bad: &[&str], part: &str) -> (Server, Client) {
+/// `part` is a part of the error with which the replica stops.
+fn stops_before(bad: &[&str], part: &str) {
+    let good: &[&str] = &["SELECT 0", "SET a 1"];
     let whole = stream(&[good, bad].concat());
     let mut primary = Primary::play(vec![(EMPTY_SNAPSHOT, whole)]);
     // The second attempt offers the same empty snapshot, which lacks the good requests.
-    let (server, mut client) = follow(&[options, &["--replica-refuse-empty-primary", "no"]].concat(), &primary);
+    let (server, mut client) = follow(&["--databases", "2", "--replica-refuse-empty-primary", "no"], &primary);
     assert_eq!(primary.await_question(), "?");
     await_error(&mut client, part);
     assert_eq!(client.info("master_link_status"), "down");
@@ -100,37 +102,22 @@ fn stops_behind(options: &[&str], good: &[&str], bad: &[&str], part: &str) -> (S
     assert!(primary.acked <= START + stream(good).len(), "{part}: {} is acknowledged", primary.acked);
     await_that("the second attempt has failed, too", || server.log().matches("can't apply").count() >= 2);
     await_error(&mut client, part);
-    (server, client)
+    assert_eq!(client.ask("MGET a b"), "[1 nil]", "{bad:?}");
+    assert_eq!(client.figure("master_repl_offset") as usize, START + stream(good).len(), "{bad:?}");
 }
 
 #[test]
-fn a_command_that_is_unknown_is_not_acknowledged_and_nothing_behind_it_is_applied() {
-    let (_server, mut client) =
-        stops_behind(&[], &["SELECT 0", "SET a 1"], &["HNEW h f 1", "SET a 2", "SET b 1"], "'hnew' fails");
-    assert_eq!(client.ask("MGET a b"), "[1 nil]");
-    let end = START + stream(&["SELECT 0", "SET a 1"]).len();
-    assert_eq!(client.info("master_repl_offset"), end.to_string());
-}
-
-#[test]
-fn a_database_that_is_not_there_overwrites_no_other() {
-    let (_server, mut client) =
-        stops_behind(&["--databases", "2"], &["SELECT 0", "SET a 1"], &["SELECT 5", "SET a 2"], "see 'databases'");
-    assert_eq!(client.ask("GET a"), "1");
-}
-
-#[test]
-fn a_payload_that_is_refused_and_data_that_differ_end_the_link() {
-    stops_behind(&[], &["SELECT 0", "SET a 1"], &["RESTORE k 0 nonsense", "SET a 2"], "'restore' fails");
-    stops_behind(&[], &["SELECT 0", "SET a 1"], &["LPUSH a x", "SET a 2"], "'lpush' fails with 'WRONGTYPE");
-    stops_behind(&[], &["SELECT 0", "SET a 1"], &["EVALSHA 0123456789012345678901234567890123456789 0"], "NOSCRIPT");
-}
-
-#[test]
-fn a_transaction_is_applied_as_a_whole_or_not_at_all() {
-    let bad = ["MULTI", "SET a 2", "HNEW h f 1", "SET b 1", "EXEC"];
-    let (_server, mut client) = stops_behind(&[], &["SELECT 0", "SET a 1"], &bad, "'hnew' fails");
-    assert_eq!(client.ask("MGET a b"), "[1 nil]");
+fn a_command_that_fails_is_not_acknowledged_and_nothing_behind_it_is_applied() {
+    let cases: [(&[&str], &str); 6] = [
+        (&["HNEW h f 1", "SET a 2", "SET b 1"], "'hnew' fails"),
+        (&["SELECT 5", "SET a 2"], "see 'databases'"),
+        (&["RESTORE k 0 nonsense", "SET a 2"], "'restore' fails"),
+        (&["LPUSH a x", "SET a 2"], "'lpush' fails with 'WRONGTYPE"),
+        (&["EVALSHA 0123456789012345678901234567890123456789 0"], "NOSCRIPT"),
+        // A transaction is applied as a whole, or not at all.
+        (&["MULTI", "SET a 2", "HNEW h f 1", "SET b 1", "EXEC"], "'hnew' fails"),
+    ];
+    side_by_side(cases, |(bad, part)| stops_before(bad, part));
 }
 
 /// A command that fails only when it runs leaves half of its transaction applied. No offset describes that dataset.

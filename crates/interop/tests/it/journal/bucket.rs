@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use quorate_archive::Archive;
 use quorate_interop::s3::{ACCESS_KEY, S3};
-use quorate_interop::{await_that, setting};
+use quorate_interop::{await_that, setting, side_by_side};
 
 pub(super) fn check_operations_and_refusals(s3: &S3) {
     let (archive, large) = (s3.archive("a b+ü/shop"), vec![7; (setting("S3_MIB", 9) as usize) << 20]);
@@ -17,7 +17,7 @@ pub(super) fn check_operations_and_refusals(s3: &S3) {
     }
     // A page has 1,000 names.
     let names: Vec<String> = (0..1001).map(|index| format!("10/{index:04}")).collect();
-    names.iter().for_each(|name| archive.put(name, b"").unwrap());
+    side_by_side(names.chunks(251), |names| names.iter().for_each(|name| archive.put(name, b"").unwrap()));
     (0..2).for_each(|_| archive.delete("1/a").unwrap());
     assert_eq!(archive.list("1").unwrap(), []);
     assert_eq!(Vec::from_iter(archive.list("").unwrap().into_iter().map(|object| object.name)), names);

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use quorate_interop::delay::Network;
-use quorate_interop::{Talk as _, await_data, await_that, free_port, is_measurement, pause};
+use quorate_interop::{Talk as _, await_data, await_that, free_port, is_measurement, pause, side_by_side};
 use serde_json::Value;
 
 use super::bank::Layout::Spread;
@@ -18,14 +18,14 @@ const ONE_WAY: Duration = Duration::from_millis(50);
 /// Site 0 begins as the source.
 struct Pair {
     links: [Service; 2],
-    sites: [Site; 2],
+    sites: Vec<Site>,
     addresses: [SocketAddr; 2],
     network: Network,
     tools: Tools,
 }
 
 impl Pair {
-    fn start(sites: [Site; 2], delay: Duration) -> Pair {
+    fn start(sites: Vec<Site>, delay: Duration) -> Pair {
         let (tools, network) = (Tools::new(), Network::with_delay(delay));
         let addresses = [(); 2].map(|()| SocketAddr::from(([127, 0, 0, 1], free_port())));
         let links = [(0, ""), (1, " --standby")].map(|(at, role)| {
@@ -35,6 +35,11 @@ impl Pair {
         let pair = Pair { links, sites, addresses, network, tools };
         assert_eq!(pair.await_source(), 0);
         pair
+    }
+
+    /// Two empty sites without replicas, with these numbers of shards.
+    fn of(shards: [usize; 2], delay: Duration) -> Pair {
+        Pair::start(side_by_side(shards, |shards| Site::start(shards, 0)), delay)
     }
 
     fn line(&self, order: &str, at: usize) -> String {
@@ -71,7 +76,7 @@ impl Pair {
 
 fn follow_through_faults(shards: usize) {
     let (mut rng, mut pair) =
-        (drawn(), Pair::start([Site::start(3, 1).filled(), Site::start(shards, 1)], Duration::ZERO));
+        (drawn(), Pair::start(vec![Site::start(3, 1).filled(), Site::start(shards, 1)], Duration::ZERO));
     let bank = Bank::open(&pair.sites[0].directory(), Spread);
     let mut faults = Vec::from_iter((0..size(6, 36)).map(|fault| (rng.next_u64(), fault % 2, fault % 3)));
     faults.sort_unstable();
@@ -103,7 +108,7 @@ fn a_standby_of_any_shape_gets_each_write_once_through_faults_on_both_sides() {
 
 #[test]
 fn a_promotion_leaves_no_half_transfer_and_the_old_site_sets_the_rest_aside() {
-    let (mut rng, mut pair) = (drawn(), Pair::start([Site::start(3, 0), Site::start(2, 0)], ONE_WAY / 10));
+    let (mut rng, mut pair) = (drawn(), Pair::of([3, 2], ONE_WAY / 10));
     let (rounds, mut set_aside) = (size(2, 50), 0);
     for round in 0..rounds {
         let (old, new) = (round % 2, 1 - round % 2);
@@ -168,7 +173,7 @@ fn switch(pair: &mut Pair, old: usize, disturb: impl FnOnce(&mut Pair)) -> [Vec<
 
 #[test]
 fn a_switch_loses_nothing_and_never_opens_both_sites_whichever_link_dies_at_whichever_step() {
-    let (mut rng, mut pair) = (drawn(), Pair::start([Site::start(3, 0), Site::start(1, 0)], ONE_WAY));
+    let (mut rng, mut pair) = (drawn(), Pair::of([3, 1], ONE_WAY));
     let steps = [(0, "closing"), (0, "closed"), (1, "opening"), (1, "source"), (0, "standby")];
     let (rounds, first) = (size(2, 20), rng.below(20) as usize);
     for round in 0..rounds {
@@ -187,7 +192,7 @@ fn a_switch_loses_nothing_and_never_opens_both_sites_whichever_link_dies_at_whic
 
 #[test]
 fn a_distant_standby_is_close_behind_and_takes_over_quickly() {
-    let mut pair = Pair::start([Site::start(3, 0), Site::start(2, 0)], ONE_WAY);
+    let mut pair = Pair::of([3, 2], ONE_WAY);
     let (bank, [mut writer, mut reader]) =
         (Bank::open(&pair.sites[0].directory(), Spread), [0, 1].map(|at| pair.sites[at].connect(0)));
     let mut lags = Vec::from_iter((0..size(10, 500)).map(|number| {
@@ -211,7 +216,7 @@ fn a_distant_standby_is_close_behind_and_takes_over_quickly() {
 
 #[test]
 fn a_partition_shows_as_lag_and_needs_no_new_copy() {
-    let pair = Pair::start([Site::start(3, 0), Site::start(2, 0)], Duration::ZERO);
+    let pair = Pair::of([3, 2], Duration::ZERO);
     let (bank, length) = (Bank::open(&pair.sites[0].directory(), Spread), Duration::from_secs(size(0, 600)));
     bank.go_on(20);
     pair.network.set_cut(true);
@@ -242,7 +247,7 @@ fn a_partition_shows_as_lag_and_needs_no_new_copy() {
 
 #[test]
 fn a_fenced_site_counts_as_down_and_loses_its_late_users_when_it_rejoins() {
-    let mut pair = Pair::start([Site::start(1, 0), Site::start(1, 0)], Duration::ZERO);
+    let mut pair = Pair::of([1, 1], Duration::ZERO);
     pair.links[0].kill();
     pair.sites[0].connect(0).order("ACL SETUSER late on");
     pair.tools.must(&format!("{} --yes", pair.line("promote", 1)));
@@ -260,7 +265,7 @@ fn a_fenced_site_counts_as_down_and_loses_its_late_users_when_it_rejoins() {
 
 #[test]
 fn a_link_without_its_folder_replaces_only_keys_of_its_own_source() {
-    let mut pair = Pair::start([Site::start(1, 0), Site::start(1, 0)], Duration::ZERO);
+    let mut pair = Pair::of([1, 1], Duration::ZERO);
     let lose_folder = |pair: &mut Pair, at: usize| {
         pair.links[at].kill();
         std::fs::remove_dir_all(pair.tools.path(&format!("site-{at}"))).unwrap();
@@ -281,7 +286,7 @@ fn a_link_without_its_folder_replaces_only_keys_of_its_own_source() {
 
 #[test]
 fn a_standby_goes_on_when_it_has_got_the_databases_that_it_lacked() {
-    let mut pair = Pair::start([Site::start(1, 0), Site::start(1, 0)], Duration::ZERO);
+    let mut pair = Pair::of([1, 1], Duration::ZERO);
     pair.sites[1].restart_with_databases(4);
     assert_eq!(pair.sites[0].connect(0).ask("SELECT 9; SET key 1"), "OK; OK");
     await_that("the link says so", || pair.status(1)["problem"].to_string().contains("too few databases"));
@@ -291,7 +296,7 @@ fn a_standby_goes_on_when_it_has_got_the_databases_that_it_lacked() {
 
 #[test]
 fn a_switch_reverses_the_direction_also_for_commands_on_several_slots() {
-    let pair = Pair::start([Site::start(3, 0), Site::start(1, 0)], Duration::ZERO);
+    let pair = Pair::of([3, 1], Duration::ZERO);
     let [mut east, mut west] = [0, 1].map(|at| pair.sites[at].connect(0));
     east.order("MSET a 1 b 2 c 3");
     assert!(west.ask("SET a 0").starts_with("READONLY"));
