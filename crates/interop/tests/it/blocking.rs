@@ -1,7 +1,7 @@
 //! Clients that wait for keys, on a server with several network threads.
 
 use quorate_client::Client;
-use quorate_interop::{Server, Talk, Traffic, await_data, await_that, size};
+use quorate_interop::{Server, Talk, Traffic, await_data, await_that};
 
 fn start() -> Server {
     Server::start(&["--network-threads", "4"])
@@ -135,7 +135,7 @@ fn who_is_served_hears_what_that_has_made_stale_behind_the_reply() {
         }
     };
     Traffic::during(4, ping, |_| {
-        for round in 0..size(1000, 3000) {
+        for round in 0..3000 {
             client.ask("LRANGE to 0 -1");
             block(&mut client, "BLMOVE from to LEFT LEFT 0", &mut watcher);
             watcher.ask("RPUSH from x");

@@ -1,7 +1,7 @@
 //! Eviction by `maxmemory` while other threads react to it.
 
 use quorate_client::Client;
-use quorate_interop::{Make, Server, Talk, size};
+use quorate_interop::{Make, Server, Talk};
 
 use crate::scripts::begin_script;
 
@@ -71,8 +71,7 @@ fn late_news(server: &Server, rounds: usize, mut grow: impl FnMut(&str)) -> usiz
 fn who_holds_a_copy_of_an_evicted_key_hears_so_before_the_next_reply() {
     let server = start_with_one_thread();
     let mut other = server.connect();
-    let late =
-        late_news(&server, size(300, 1000), |key| assert_eq!(other.ask_words(&["SETBIT", key, "1600000", "0"]), "0"));
+    let late = late_news(&server, 1000, |key| assert_eq!(other.ask_words(&["SETBIT", key, "1600000", "0"]), "0"));
     assert_eq!(late, 0);
 }
 

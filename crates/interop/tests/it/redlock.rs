@@ -18,7 +18,7 @@ const CONTENDERS: u64 = 4;
 
 /// `QUORATE_SECTIONS` sets the number of critical sections. `cargo xtask long` raises it.
 fn sections() -> u64 {
-    setting("QUORATE_SECTIONS", 300)
+    setting("QUORATE_SECTIONS", 1000)
 }
 
 fn others() -> Vec<(&'static str, Command)> {

@@ -1,7 +1,7 @@
 //! Tests failovers with our Sentinels and Redis', alone and in one quorum, over servers of both. Also tests that writes
 //! and votes are not lost, and that hostile messages are refused.
 //!
-//! `QUORATE_RUNS` sets how often the outage of a `kill -9` is measured (default: 1).
+//! `QUORATE_RUNS` sets how often the outage of a `kill -9` is measured (default: 3).
 
 use std::time::{Duration, Instant};
 
@@ -106,7 +106,7 @@ fn kill_once() -> f64 {
 
 #[test]
 fn a_killed_primary_is_replaced_at_once_without_a_loss_and_the_sentinels_tell_why() {
-    let outage = median((0..setting("QUORATE_RUNS", 1)).map(|_| kill_once()).collect());
+    let outage = median((0..setting("QUORATE_RUNS", 3)).map(|_| kill_once()).collect());
     println!("median outage: {outage:.3} s");
     assert!(outage < 5.0, "a failover at default settings does not wait for silence");
 }

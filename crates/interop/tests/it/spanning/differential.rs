@@ -162,7 +162,7 @@ fn behaves_like_redis(primaries: usize) -> Option<Nodes> {
         }
     };
     Traffic::during(1, digester, |_| {
-        for seed in (setting("QUORATE_SEED", 0)..).take(setting("QUORATE_REQUESTS", 2000).div_ceil(SESSION) as usize) {
+        for seed in (setting("QUORATE_SEED", 0)..).take(setting("QUORATE_REQUESTS", 4000).div_ceil(SESSION) as usize) {
             count += play(seed, &mut gateways, &mut others);
         }
     });
