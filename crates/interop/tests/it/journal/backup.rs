@@ -37,7 +37,7 @@ fn start(tools: &Tools, source: &Site, location: &str, options: &str) -> Service
 }
 
 /// Restores drawn instants of a bank, into each of these numbers of shards. `disturb` runs between the source's faults.
-fn restore_instants(tools: &Tools, location: &str, shapes: &[usize], mut disturb: impl FnMut()) {
+fn restore_instants(tools: &Tools, location: &str, mut disturb: impl FnMut()) {
     let (mut rng, mut source) = (drawn(), Site::start(3, 1).filled());
     let mut backup = start(tools, &source, location, " --upload-every 500ms");
     let (bank, first, phase) = (Bank::open(&source.directory(), Spread), now(), size(40, 400));
@@ -55,7 +55,7 @@ fn restore_instants(tools: &Tools, location: &str, shapes: &[usize], mut disturb
     assert!(!backup.log().contains(SECRET_KEY));
 
     let instants = Vec::from_iter((0..size(3, 50)).map(|_| first + rng.below((last - first) as u64) as i64));
-    for target in side_by_side(shapes, |shards| Site::start(*shards, 0)) {
+    for target in side_by_side([5, 2, 1], |shards| Site::start(shards, 0)) {
         let restore = format!("backup restore {location} {}", target.address());
         for at in &instants {
             let said = tools.must(&format!("{restore} --at {at}"));
@@ -70,12 +70,12 @@ fn restore_instants(tools: &Tools, location: &str, shapes: &[usize], mut disturb
         await_equal(|| source.contents(), &target);
         assert_eq!(target.connect(0).ask("AUTH app password; GET app:1"), "OK; nil");
     }
-    println!("{} instants of {} transfers are restored into {shapes:?} shards", instants.len(), transfers.len());
+    println!("{} instants of {} transfers are restored into 5, 2 and 1 shards", instants.len(), transfers.len());
 }
 
 #[test]
 fn any_instant_through_a_failover_and_a_slot_migration_is_restored_into_any_shape() {
-    restore_instants(&Tools::new(), "archive", &[5, 2, 1], || {});
+    restore_instants(&Tools::new(), "archive", || {});
 }
 
 /// The restore is killed when the target has some keys.
@@ -138,7 +138,7 @@ fn a_bucket_does_all_that_while_its_server_is_killed() {
     };
     super::bucket::check_operations_and_refusals(&s3);
     super::bucket::kill_during_uploads(&mut s3);
-    restore_instants(&tools(&s3), &s3.location("bank"), size(&[2], &[5, 2, 1]), || s3.restart());
+    restore_instants(&tools(&s3), &s3.location("bank"), || s3.restart());
     if quorate_interop::is_measurement() {
         resume_restore(&tools(&s3), &s3.location("resumed"));
         keep_recent(&tools(&s3), &s3.location("kept"));
