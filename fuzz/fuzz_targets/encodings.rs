@@ -26,6 +26,6 @@ fuzz_target!(|input: (bool, u16, &[u8])| {
     list.push_front(&bytes[..bytes.len().min(usize::from(at))]);
     list.push_back(i64::from(at));
     assert_eq!(list.len(), items.len() + 2);
-    list.delete_range(i64::from(at) % 3, 1);
+    list.delete(list.at(i64::from(at) % 3).unwrap_or(list.end()));
     Listpack::from_bytes(list.as_bytes().to_vec()).expect("a changed listpack is valid");
 });

@@ -46,7 +46,7 @@ fuzz_target!(|input: (u8, [u8; 16], Option<Vec<i64>>, &[u8])| {
         left -= 1;
     }
     assert_eq!(stream.len(), left);
-    if let Some(id) = stream.next_id(0) {
+    if let Some(id) = stream.last_id.next() {
         stream.append(id, &[b"field", b"value"], &Limits::default()).expect("a small entry is accepted");
         left += 1;
     }

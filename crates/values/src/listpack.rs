@@ -454,12 +454,6 @@ impl Listpack {
         deleted
     }
 
-    /// Removes up to `count` elements from `index` on, and returns how many it removed. See [`Listpack::at`] for
-    /// `index`.
-    pub fn delete_range(&mut self, index: i64, count: usize) -> usize {
-        self.at(index).map_or(0, |pos| self.delete_from(pos, count))
-    }
-
     /// Splits off the elements from `pos` on, and returns them. `pos` may be the end.
     pub fn split_off(&mut self, pos: Pos) -> Listpack {
         let at = pos.0 as usize;
@@ -655,7 +649,7 @@ mod tests {
         assert_eq!(empty.as_bytes(), [7, 0, 0, 0, 0, 0, 0xff]);
         assert_eq!((empty.first(), empty.last(), empty.get(0), empty.get(-1)), (None, None, None, None));
         assert_eq!(empty.find(empty.first(), b"x", 1), None);
-        assert_eq!(empty.delete_range(0, 5), 0);
+        assert_eq!(empty.delete_from(empty.end(), 5), 0);
         assert_eq!(empty.heap_bytes(), 8);
     }
 
@@ -787,7 +781,7 @@ mod tests {
             Change::Delete(at, count) => {
                 let at = index(at) as usize;
                 let expected = count.min(model.len() - at);
-                assert_eq!(listpack.delete_range(at as i64, count), expected);
+                assert_eq!(listpack.delete_from(pos(listpack, at as i64), count), expected);
                 model.drain(at..at + expected);
             }
             Change::DeleteFromEnd(at, count) => {
@@ -795,7 +789,7 @@ mod tests {
                 let at = model.len() - from_end;
                 let expected = if from_end == 0 { 0 } else { count.min(from_end) };
                 if from_end > 0 {
-                    assert_eq!(listpack.delete_range(-(from_end as i64), count), expected);
+                    assert_eq!(listpack.delete_from(pos(listpack, -(from_end as i64)), count), expected);
                 }
                 model.drain(at..at + expected);
             }
@@ -843,7 +837,7 @@ mod tests {
             if let Ok(mut listpack) = Listpack::from_bytes(bytes) {
                 check(&listpack);
                 listpack.find(listpack.first(), b"17", 2);
-                listpack.delete_range(0, 1);
+                listpack.delete(listpack.at(0).unwrap_or(listpack.end()));
                 listpack.push_front(b"front");
                 listpack.push_back(b"back");
                 check(&listpack);

@@ -143,11 +143,6 @@ impl Stream {
 
     // ---- Adding and removing ------------------------------------------------------------------------
 
-    /// The id of an entry that is added at `now_ms`; `None` if no id is left.
-    pub fn next_id(&self, now_ms: u64) -> Option<StreamId> {
-        if now_ms > self.last_id.ms { Some(StreamId { ms: now_ms, seq: 0 }) } else { self.last_id.next() }
-    }
-
     /// Adds an entry. Its id must be greater than the last one, and `pairs` are fields and values, alternating.
     ///
     /// # Errors

@@ -91,7 +91,7 @@ fn a_list_changed_in_the_same_way_has_the_same_bytes() {
             match rng.below(8) {
                 0 => {
                     must(client, &[b"RPOP", key]);
-                    ours.delete_range(-1, 1);
+                    ours.delete(ours.at(-1).unwrap_or(ours.end()));
                 }
                 1 if count > 0 => {
                     must(client, &[b"LSET", key, index.to_string().as_bytes(), &text]);
