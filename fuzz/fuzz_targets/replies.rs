@@ -6,14 +6,14 @@ use libfuzzer_sys::fuzz_target;
 use quorate_resp::{Framer, parse_reply};
 
 fuzz_target!(|input: &[u8]| {
-    for framer in [Framer::of_requests, Framer::of_replies] {
-        let count = |size: usize| {
-            let (mut framer, mut frames) = (framer(), 0);
-            input.chunks(size).for_each(|piece| framer.feed(piece, |_| frames += 1));
-            (frames, framer.is_between())
-        };
-        assert_eq!(count(1), count(usize::MAX), "the ends of frames don't depend on the pieces");
-    }
+    let ends = |size: usize| {
+        let (mut framer, mut ends) = (Framer::of_replies(), Vec::new());
+        for (index, piece) in input.chunks(size).enumerate() {
+            framer.feed(piece, |frame| ends.push(index * size + frame.end));
+        }
+        ends
+    };
+    assert_eq!(ends(1), ends(usize::MAX), "the ends of frames don't depend on the pieces");
     let Ok(Some((reply, length))) = parse_reply(input) else { return };
     assert!((1..=input.len()).contains(&length));
     let (again, same) = parse_reply(&input[..length]).expect("the reply is valid").expect("the reply is complete");

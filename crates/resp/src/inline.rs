@@ -80,21 +80,23 @@ fn hex_value(digit: u8) -> u8 {
 /// The word in double quotes, even if it does not need them.
 pub fn always_quoted(word: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(word.len() + 2);
+    push_quoted(&mut out, word);
+    out
+}
+
+/// Appends `word` in quotes, with everything escaped that is not printable ASCII.
+pub fn push_quoted(out: &mut Vec<u8>, word: &[u8]) {
     out.push(b'"');
     for &byte in word {
         match byte {
             b'\\' | b'"' => out.extend([b'\\', byte]),
-            b'\n' => out.extend(b"\\n"),
-            b'\r' => out.extend(b"\\r"),
-            b'\t' => out.extend(b"\\t"),
             0x07 => out.extend(b"\\a"),
             0x08 => out.extend(b"\\b"),
             b' '..=b'~' => out.push(byte),
-            _ => out.extend(format!("\\x{byte:02x}").into_bytes()),
+            _ => out.extend(byte.escape_ascii()),
         }
     }
     out.push(b'"');
-    out
 }
 
 #[cfg(test)]
@@ -115,6 +117,11 @@ mod tests {
         );
         assert_eq!(words(r#""""#), Some(vec![String::new()]));
         assert_eq!(words(""), Some(vec![]));
+    }
+
+    #[test]
+    fn what_can_not_be_printed_is_escaped() {
+        assert_eq!(always_quoted(b"a\x00\n\r\t\x07\x08'\"\\\x7f\xe4~"), br#""a\x00\n\r\t\a\b'\"\\\x7f\xe4~""#);
     }
 
     #[test]

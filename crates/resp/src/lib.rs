@@ -13,7 +13,7 @@ mod requests;
 mod writer;
 
 pub use framing::{Frame, Framer};
-pub use inline::{always_quoted, split_words, take_quoted};
+pub use inline::{always_quoted, push_quoted, split_words, take_quoted};
 pub use lent::Lent;
 pub use reader::ReplyReader;
 pub use reply::{Reply, ReplyError, parse_reply};

@@ -106,10 +106,11 @@ pub struct RequestParser {
     bulk: Option<usize>,
 }
 
-enum Step<T> {
-    Done(T),
-    More(usize),
-    Fail(ProtocolError),
+/// A part of a request, or the reason why the parser stops before its end.
+type Step<T> = Result<T, Parsed>;
+
+fn fail<T>(error: ProtocolError) -> Step<T> {
+    Err(Parsed::Error(error))
 }
 
 impl RequestParser {
@@ -126,9 +127,8 @@ impl RequestParser {
             }
         }
         match self.parse_multibulk(input, limits) {
-            Step::Done(()) => Parsed::Request(self.at),
-            Step::More(bytes) => Parsed::Incomplete(bytes),
-            Step::Fail(error) => Parsed::Error(error),
+            Ok(()) => Parsed::Request(self.at),
+            Err(stop) => stop,
         }
     }
 
@@ -181,16 +181,11 @@ impl RequestParser {
     }
 
     fn parse_inline(&mut self, input: &[u8]) -> Parsed {
-        let Some(end) = memchr(b'\n', input) else {
-            return if input.len() > MAX_LINE {
-                Parsed::Error(ProtocolError::TooBigInline)
-            } else {
-                Parsed::Incomplete(0)
-            };
-        };
-        if end > MAX_LINE {
+        let end = memchr(b'\n', input);
+        if end.unwrap_or(input.len()) > MAX_LINE {
             return Parsed::Error(ProtocolError::TooBigInline);
         }
+        let Some(end) = end else { return Parsed::Incomplete(0) };
         let line = input[..end].strip_suffix(b"\r").unwrap_or(&input[..end]);
         let Some(words) = split_words(line) else { return Parsed::Error(ProtocolError::UnbalancedQuotes) };
         self.is_inline = true;
@@ -205,29 +200,24 @@ impl RequestParser {
     fn parse_multibulk(&mut self, input: &[u8], limits: &Limits) -> Step<()> {
         let mut missing = match self.missing {
             Some(missing) => missing,
-            None => match self.parse_count(input, limits) {
-                Step::Done(count) => count,
-                Step::More(bytes) => return Step::More(bytes),
-                Step::Fail(error) => return Step::Fail(error),
-            },
+            None => self.parse_count(input, limits)?,
         };
         while missing > 0 {
             let len = match self.bulk {
                 Some(len) => len,
                 None => match self.parse_length(input, limits) {
-                    Step::Done(len) => len,
-                    Step::More(bytes) => {
+                    Err(more @ Parsed::Incomplete(_)) => {
                         self.missing = Some(missing);
-                        return Step::More(bytes);
+                        return Err(more);
                     }
-                    Step::Fail(error) => return Step::Fail(error),
+                    len => len?,
                 },
             };
             let end = self.at + len + 2;
             if input.len() < end {
                 self.missing = Some(missing);
                 self.bulk = Some(len);
-                return Step::More(end - input.len());
+                return Err(Parsed::Incomplete(end - input.len()));
             }
             self.spans.push((self.at, len));
             self.at = end;
@@ -235,51 +225,51 @@ impl RequestParser {
             missing -= 1;
         }
         self.missing = Some(0);
-        Step::Done(())
+        Ok(())
     }
 
     #[inline]
     fn parse_count(&mut self, input: &[u8], limits: &Limits) -> Step<usize> {
         let (value, next) = match read_line_number(input, 1) {
             Line::Number(value, next) => (value, next),
-            Line::Incomplete if input.len() > MAX_LINE => return Step::Fail(ProtocolError::TooBigMultibulkCount),
-            Line::Incomplete => return Step::More(0),
-            Line::NoNumber => return Step::Fail(ProtocolError::InvalidMultibulk),
+            Line::Incomplete if input.len() > MAX_LINE => return fail(ProtocolError::TooBigMultibulkCount),
+            Line::Incomplete => return Err(Parsed::Incomplete(0)),
+            Line::NoNumber => return fail(ProtocolError::InvalidMultibulk),
         };
         if value > i64::from(i32::MAX) {
-            return Step::Fail(ProtocolError::InvalidMultibulk);
+            return fail(ProtocolError::InvalidMultibulk);
         }
         let count = usize::try_from(value).unwrap_or(0);
         if count > limits.arguments {
-            return Step::Fail(if limits.authenticated {
+            return fail(if limits.authenticated {
                 ProtocolError::InvalidMultibulk
             } else {
                 ProtocolError::UnauthenticatedMultibulk
             });
         }
         self.at = next;
-        Step::Done(count)
+        Ok(count)
     }
 
     #[inline]
     fn parse_length(&mut self, input: &[u8], limits: &Limits) -> Step<usize> {
-        let Some(&first) = input.get(self.at) else { return Step::More(0) };
+        let Some(&first) = input.get(self.at) else { return Err(Parsed::Incomplete(0)) };
         if first != b'$' {
-            return Step::Fail(ProtocolError::ExpectedBulk(first));
+            return fail(ProtocolError::ExpectedBulk(first));
         }
         let (value, next) = match read_line_number(input, self.at + 1) {
             Line::Number(value, next) => (value, next),
-            Line::Incomplete if input.len() - self.at > MAX_LINE => return Step::Fail(ProtocolError::TooBigBulkCount),
-            Line::Incomplete => return Step::More(0),
-            Line::NoNumber => return Step::Fail(ProtocolError::InvalidBulk),
+            Line::Incomplete if input.len() - self.at > MAX_LINE => return fail(ProtocolError::TooBigBulkCount),
+            Line::Incomplete => return Err(Parsed::Incomplete(0)),
+            Line::NoNumber => return fail(ProtocolError::InvalidBulk),
         };
         match usize::try_from(value) {
             Ok(len) if len <= limits.argument_bytes => {
                 self.at = next;
-                Step::Done(len)
+                Ok(len)
             }
-            Ok(_) if !limits.authenticated => Step::Fail(ProtocolError::UnauthenticatedBulk),
-            _ => Step::Fail(ProtocolError::InvalidBulk),
+            Ok(_) if !limits.authenticated => fail(ProtocolError::UnauthenticatedBulk),
+            _ => fail(ProtocolError::InvalidBulk),
         }
     }
 }
@@ -516,10 +506,8 @@ mod tests {
             }
             let mut spans = Vec::new();
             if let Some(len) = find_whole(&wire, &mut spans) {
-                let words: Vec<_> = spans.iter().map(|&(at, len)| &wire[at as usize..][..len as usize]).collect();
-                let mut parser = RequestParser::default();
-                prop_assert_eq!(parser.parse(&wire, &LIMITS), Parsed::Request(len));
-                prop_assert_eq!(parser.arguments(&wire).collect::<Vec<_>>(), words);
+                let words = spans.iter().map(|&(at, len)| wire[at as usize..][..len as usize].to_vec()).collect();
+                prop_assert_eq!(one(&wire), (Parsed::Request(len), words));
             } else {
                 prop_assert!(spoil.is_some(), "an ordinary request is found");
             }

@@ -179,6 +179,16 @@ impl<'a> ReplyWriter<'a> {
         self.bulk(buffer.format(value).as_bytes());
     }
 
+    #[inline]
+    pub fn bulk_or_null(&mut self, bytes: Option<&[u8]>) {
+        if let Some(bytes) = bytes { self.bulk(bytes) } else { self.null() }
+    }
+
+    #[inline]
+    pub fn int_or_null(&mut self, value: Option<i64>) {
+        if let Some(value) = value { self.int(value) } else { self.null() }
+    }
+
     /// The null reply.
     #[inline]
     pub fn null(&mut self) {

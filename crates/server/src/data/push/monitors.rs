@@ -1,6 +1,5 @@
 //! The clients that use MONITOR, and the lines that they get.
 
-use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -8,6 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use parking_lot::Mutex;
 use quorate_commands::{Args, Flags, Origin};
 use quorate_keyspace::Db;
+use quorate_resp::push_quoted;
 
 use crate::data::clients::client::{ClientId, Peer, Session};
 use crate::data::mail::Mail;
@@ -79,46 +79,11 @@ pub fn line(session: &Session, command: &Command, args: Args<'_>, origin: Origin
 /// The same for a client that has no session here.
 pub fn line_from(source: &str, Db(db): Db, command: &Command, args: Args<'_>) -> Vec<u8> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let mut line = format!("+{}.{:06} [{db} {source}]", now.as_secs(), now.subsec_micros());
+    let mut line = format!("+{}.{:06} [{db} {source}]", now.as_secs(), now.subsec_micros()).into_bytes();
     for (index, word) in args.words().iter().enumerate() {
-        line.push(' ');
-        quote(&mut line, if is_secret(&command.full_name, args, index) { b"(redacted)" } else { word });
+        line.push(b' ');
+        push_quoted(&mut line, if is_secret(&command.full_name, args, index) { b"(redacted)" } else { word });
     }
-    line.push_str("\r\n");
-    line.into_bytes()
-}
-
-/// Appends `word` in quotes, with everything escaped that is not printable ASCII.
-fn quote(line: &mut String, word: &[u8]) {
-    line.push('"');
-    for &byte in word {
-        match byte {
-            b'"' | b'\\' => {
-                line.push('\\');
-                line.push(char::from(byte));
-            }
-            b'\n' => line.push_str("\\n"),
-            b'\r' => line.push_str("\\r"),
-            b'\t' => line.push_str("\\t"),
-            0x07 => line.push_str("\\a"),
-            0x08 => line.push_str("\\b"),
-            b' '..=b'~' => line.push(char::from(byte)),
-            _ => {
-                let _ = write!(line, "\\x{byte:02x}");
-            }
-        }
-    }
-    line.push('"');
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_can_not_be_printed_is_escaped() {
-        let mut line = String::new();
-        quote(&mut line, b"a\x00\n\"\\\x7f\xe4~");
-        assert_eq!(line, r#""a\x00\n\"\\\x7f\xe4~""#);
-    }
+    line.extend_from_slice(b"\r\n");
+    line
 }
