@@ -3,7 +3,7 @@
 use quorate_stdx::UnixMs;
 use quorate_values::{LongDouble, parse_double, parse_double_bound, parse_i64};
 
-use crate::CommandError;
+use crate::{CommandError, Outcome};
 
 pub(crate) const NO_KEYS: CommandError = CommandError::text("ERR numkeys should be greater than 0");
 
@@ -56,7 +56,7 @@ impl<'a> Args<'a> {
     }
 
     /// Parses the argument at `index` as a 64-bit integer. A missing argument is an error too.
-    pub fn int(self, index: usize) -> Result<i64, CommandError> {
+    pub fn int(self, index: usize) -> Outcome<i64> {
         self.get(index).and_then(parse_i64).ok_or(CommandError::NotInteger)
     }
 
@@ -77,20 +77,20 @@ impl<'a> Args<'a> {
     }
 
     /// As [`Args::int`], but returns `error` for a value outside of `low` to `high`, both included.
-    pub fn int_within(self, index: usize, low: i64, high: i64, error: CommandError) -> Result<i64, CommandError> {
+    pub fn int_within(self, index: usize, low: i64, high: i64, error: CommandError) -> Outcome<i64> {
         let value = self.int(index)?;
         if (low..=high).contains(&value) { Ok(value) } else { Err(error) }
     }
 
     /// As [`Args::int`], but refuses the lowest integer, which has no opposite.
-    pub fn negatable(self, index: usize) -> Result<i64, CommandError> {
+    pub fn negatable(self, index: usize) -> Outcome<i64> {
         const RANGE: CommandError = CommandError::text(
             "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807",
         );
         self.int_within(index, -i64::MAX, i64::MAX, RANGE)
     }
 
-    pub fn int32(self, index: usize) -> Result<i32, CommandError> {
+    pub fn int32(self, index: usize) -> Outcome<i32> {
         const BOUNDS: CommandError =
             CommandError::text("ERR value is out of range, value must between -2147483648 and 2147483647");
         i32::try_from(self.int(index)?).map_err(|_| BOUNDS)
@@ -98,7 +98,7 @@ impl<'a> Args<'a> {
 
     /// Parses the argument at `index` as a timeout in seconds, and returns when it ends. `None` (0 seconds) is no
     /// timeout.
-    pub fn deadline(self, index: usize, now: UnixMs) -> Result<Option<UnixMs>, CommandError> {
+    pub fn deadline(self, index: usize, now: UnixMs) -> Outcome<Option<UnixMs>> {
         let text = self.get(index).ok_or(CommandError::TimeoutNotFloat)?;
         // Redis reads a `long double`, which can be larger than any double.
         let beyond = || LongDouble::parse(text).and(parse_double_bound(text)).filter(|seconds| seconds.is_infinite());
@@ -116,31 +116,8 @@ impl<'a> Args<'a> {
     }
 }
 
-/// The keys of LMPOP or ZMPOP, the end to take from, and the number of elements.
-type Pop<'a, End> = (&'a [&'a [u8]], End, usize);
-
-/// Parses `numkeys key [key ...] end [COUNT count]` from the argument at `at` on. `ends` has the words for `end`.
-pub(crate) fn parse_pop<'a, End: Copy>(
-    args: Args<'a>,
-    at: usize,
-    ends: &[(&str, End)],
-) -> Result<Pop<'a, End>, CommandError> {
-    const COUNT: CommandError = CommandError::text("ERR count should be greater than 0");
-    let keys = args.from(at + 1).get(..args.positive(at).ok_or(NO_KEYS)?).ok_or(CommandError::Syntax)?;
-    let end_at = at + 1 + keys.len();
-    let end = args.choice(end_at, ends).ok_or(CommandError::Syntax)?;
-    let count = match args.len() - end_at - 1 {
-        0 => 1,
-        2 if args.is(end_at + 1, "COUNT") => args.positive(end_at + 2).ok_or(COUNT)?,
-        // An error in the count is reported before an error in the rest.
-        3.. if args.is(end_at + 1, "COUNT") && args.positive(end_at + 2).is_none() => return Err(COUNT),
-        _ => return Err(CommandError::Syntax),
-    };
-    Ok((keys, end, count))
-}
-
 /// Parses the `[LIMIT limit]` of SINTERCARD and ZINTERCARD from the argument at `from` on. 0 is no limit.
-pub(crate) fn parse_limit(args: Args<'_>, from: usize) -> Result<usize, CommandError> {
+pub(crate) fn parse_limit(args: Args<'_>, from: usize) -> Outcome<usize> {
     let mut limit = 0;
     for at in (from..args.len()).step_by(2) {
         if !args.is(at, "LIMIT") || at + 1 == args.len() {

@@ -5,7 +5,7 @@ pub(crate) mod field;
 pub(crate) mod operate;
 pub(crate) mod search;
 
-use crate::{Args, CommandError, Spec};
+use crate::{Args, CommandError, Outcome, Spec};
 
 const BITMAP: Spec = Spec { group: crate::Group::Bitmap, ..Spec::BLANK };
 
@@ -21,7 +21,7 @@ struct Range {
 impl Range {
     /// Parses `[start [end [BYTE | BIT]]]` from the argument at `at` on. A missing bound is the start or end of the
     /// string.
-    fn parse(args: Args<'_>, at: usize) -> Result<Range, CommandError> {
+    fn parse(args: Args<'_>, at: usize) -> Outcome<Range> {
         let mut range = Range { start: 0, end: -1, of_bits: false };
         if args.len() > at + 3 {
             return Err(CommandError::Syntax);
@@ -30,10 +30,7 @@ impl Range {
             range.start = args.int(at)?;
         }
         if args.len() > at + 2 {
-            range.of_bits = args.is(at + 2, "BIT");
-            if !range.of_bits && !args.is(at + 2, "BYTE") {
-                return Err(CommandError::Syntax);
-            }
+            range.of_bits = args.choice(at + 2, &[("BIT", true), ("BYTE", false)]).ok_or(CommandError::Syntax)?;
         }
         if args.len() > at + 1 {
             range.end = args.int(at + 1)?;

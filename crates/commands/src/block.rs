@@ -2,7 +2,7 @@
 
 use quorate_stdx::UnixMs;
 
-use crate::{Args, CommandError};
+use crate::{Args, CommandError, Outcome};
 
 /// The timeout of a blocking command, with the argument that gives it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,12 +15,12 @@ pub struct Timeout {
 
 impl Timeout {
     /// Parses the argument at `index` as seconds. 0 is no timeout.
-    pub(crate) fn seconds(args: Args<'_>, index: usize, now: UnixMs) -> Result<Timeout, CommandError> {
+    pub(crate) fn seconds(args: Args<'_>, index: usize, now: UnixMs) -> Outcome<Timeout> {
         Ok(Timeout { until: args.deadline(index, now)?, index, is_in_seconds: true })
     }
 
     /// The same for milliseconds.
-    pub(crate) fn millis(args: Args<'_>, index: usize, now: UnixMs) -> Result<Timeout, CommandError> {
+    pub(crate) fn millis(args: Args<'_>, index: usize, now: UnixMs) -> Outcome<Timeout> {
         const NO_INTEGER: CommandError = CommandError::text("ERR timeout is not an integer or out of range");
         let until = match args.int(index).map_err(|_| NO_INTEGER)? {
             ..0 => return Err(CommandError::TimeoutNegative),
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn a_request_goes_on_with_the_time_that_is_left() {
-        type Parse = fn(Args<'_>, usize, UnixMs) -> Result<Timeout, CommandError>;
+        type Parse = fn(Args<'_>, usize, UnixMs) -> Outcome<Timeout>;
         let table: [(Parse, &str, i64, &str); 4] = [
             (Timeout::seconds, "10", 7950, "2.050"),
             (Timeout::millis, "10000", 7950, "2050"),

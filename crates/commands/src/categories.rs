@@ -59,20 +59,10 @@ pub fn categories(spec: &Spec) -> Vec<&'static str> {
 fn of_group(group: Group) -> Option<&'static str> {
     match group {
         Group::Generic => Some("keyspace"),
-        Group::String => Some("string"),
-        Group::List => Some("list"),
-        Group::Set => Some("set"),
         Group::SortedSet => Some("sortedset"),
-        Group::Hash => Some("hash"),
-        Group::PubSub => Some("pubsub"),
         Group::Transactions => Some("transaction"),
-        Group::Connection => Some("connection"),
-        Group::Scripting => Some("scripting"),
-        Group::HyperLogLog => Some("hyperloglog"),
-        Group::Geo => Some("geo"),
-        Group::Stream => Some("stream"),
-        Group::Bitmap => Some("bitmap"),
         Group::Server | Group::Cluster | Group::Sentinel => None,
+        other => Some(other.name()),
     }
 }
 

@@ -3,6 +3,9 @@
 use std::borrow::Cow;
 use std::fmt;
 
+/// The result of a command, or of a part of it. An error becomes the reply.
+pub type Outcome<T = ()> = Result<T, CommandError>;
+
 /// The reason why a command failed. `Display` writes the error reply without the leading `-`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CommandError {
@@ -19,8 +22,6 @@ pub enum CommandError {
     OutOfRange,
     /// The command needs the key, but the key doesn't exist.
     NoSuchKey,
-    /// A list has no element at the index.
-    IndexOutOfRange,
     /// An increment would exceed the range of 64-bit integers.
     Overflow,
     /// A bound of a range of scores is not a number.
@@ -31,15 +32,11 @@ pub enum CommandError {
     InvalidExpire(&'static str),
     /// A string would become longer than `proto-max-bulk-len`.
     TooLong,
-    /// An offset is negative or too large.
-    OffsetOutOfRange,
     TimeoutNotFloat,
     TimeoutNegative,
     TimeoutOutOfRange,
     /// A count is negative or not an integer. The text says "positive", but 0 is allowed.
     NotPositive,
-    /// The key already exists (RESTORE without REPLACE).
-    BusyKey,
     /// The payload of a RESTORE is malformed. Carries the reason for the server's log; the client doesn't get it.
     BadPayload(String),
     /// Any other text, which begins with the error code.
@@ -83,18 +80,15 @@ impl fmt::Display for CommandError {
             CommandError::NotFloat => "ERR value is not a valid float",
             CommandError::OutOfRange => "ERR value is out of range",
             CommandError::NoSuchKey => "ERR no such key",
-            CommandError::IndexOutOfRange => "ERR index out of range",
             CommandError::Overflow => "ERR increment or decrement would overflow",
             CommandError::MinMaxNotFloat => "ERR min or max is not a float",
             CommandError::MinMaxNotString => "ERR min or max not valid string range item",
             CommandError::InvalidExpire(name) => return write!(f, "ERR invalid expire time in '{name}' command"),
             CommandError::TooLong => "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
-            CommandError::OffsetOutOfRange => "ERR offset is out of range",
             CommandError::TimeoutNotFloat => "ERR timeout is not a float or out of range",
             CommandError::TimeoutNegative => "ERR timeout is negative",
             CommandError::TimeoutOutOfRange => "ERR timeout is out of range",
             CommandError::NotPositive => "ERR value is out of range, must be positive",
-            CommandError::BusyKey => "BUSYKEY Target key name already exists.",
             CommandError::BadPayload(_) => "ERR Bad data format",
             CommandError::Text(text) => text,
             CommandError::Bytes(bytes) => return f.write_str(&String::from_utf8_lossy(bytes)),

@@ -1,13 +1,14 @@
 //! The context of a command: its keys, its reply, its effects and the time.
 
-use quorate_keyspace::{Db, Entry, EntryMut, KeyView, Record, ValueMut};
+use quorate_keyspace::{Db, Entry, KeyView, Record, ValueMut};
 use quorate_resp::{Lent, ReplyWriter};
 use quorate_stdx::UnixMs;
+use quorate_values::listpack::Item;
 use quorate_values::{Hash, Limits, List, Set, StrRef, Stream, Value, ValueRef, ZSet};
 
 use crate::block::{Block, Timeout};
 use crate::effects::Effects;
-use crate::error::CommandError;
+use crate::error::{CommandError, Outcome};
 use crate::events::{Class, Events};
 
 /// The settings of data commands, a part of the published configuration.
@@ -74,9 +75,6 @@ pub struct Exec<'a, 'v> {
     pub block: Option<Block>,
 }
 
-/// The result of a command; an error becomes the reply.
-pub type Outcome = Result<(), CommandError>;
-
 impl<'a, 'v> Exec<'a, 'v> {
     /// Replies to a HELP subcommand.
     pub fn help(&mut self, lines: &[&str]) -> Outcome {
@@ -120,6 +118,13 @@ impl<'a, 'v> Exec<'a, 'v> {
         self.effects.changed(by);
     }
 
+    /// As [`Exec::modified`], and adds a keyspace notification.
+    #[inline(always)]
+    pub(crate) fn announce(&mut self, key: &[u8], by: usize, class: Class, event: &'static str) {
+        self.modified(key, by);
+        self.notify(class, event, key);
+    }
+
     /// Counts `by` changes. Use it after operations that report them to clients themselves (insert, remove, set).
     #[inline]
     pub fn changed(&mut self, by: usize) {
@@ -142,42 +147,27 @@ impl<'a, 'v> Exec<'a, 'v> {
     #[inline]
     pub(crate) fn shrunk(&mut self, key: &[u8], count: usize, class: Class, event: &'static str) {
         if count > 0 {
-            self.modified(key, count);
-            self.notify(class, event, key);
+            self.announce(key, count, class, event);
             self.drop_if_empty(key);
         }
     }
 
-    /// The value at `key`. The read counts as a hit or a miss.
-    #[inline]
-    pub fn read(&mut self, key: &[u8]) -> Option<ValueRef<'_>> {
-        self.keys.read(self.db, key).map(|entry| entry.value())
-    }
-
     /// The string at `key`; `None` if there is no such key. The methods for other types do the same.
     #[inline]
-    pub fn string(&mut self, key: &[u8]) -> Result<Option<StrRef<'_>>, CommandError> {
+    pub fn string(&mut self, key: &[u8]) -> Outcome<Option<StrRef<'_>>> {
         as_str(self.keys.read(self.db, key))
     }
 
-    pub fn list(&mut self, key: &[u8]) -> Result<Option<&List>, CommandError> {
-        as_list(self.keys.read(self.db, key))
-    }
-
-    pub fn set(&mut self, key: &[u8]) -> Result<Option<&Set>, CommandError> {
+    pub fn set(&mut self, key: &[u8]) -> Outcome<Option<&Set>> {
         as_set(self.keys.read(self.db, key))
     }
 
-    pub fn zset(&mut self, key: &[u8]) -> Result<Option<&ZSet>, CommandError> {
+    pub fn zset(&mut self, key: &[u8]) -> Outcome<Option<&ZSet>> {
         as_zset(self.keys.read(self.db, key))
     }
 
-    pub fn hash(&mut self, key: &[u8]) -> Result<Option<&Hash>, CommandError> {
+    pub fn hash(&mut self, key: &[u8]) -> Outcome<Option<&Hash>> {
         as_hash(self.keys.read(self.db, key))
-    }
-
-    pub fn stream(&mut self, key: &[u8]) -> Result<Option<&Stream>, CommandError> {
-        as_stream(self.keys.read(self.db, key))
     }
 
     /// Runs `change` on the hash at `key`. A missing hash is created, unless `change` leaves it empty. `fields` are those that
@@ -187,7 +177,7 @@ impl<'a, 'v> Exec<'a, 'v> {
         key: &[u8],
         fields: impl IntoIterator<Item = &'f &'f [u8]>,
         change: impl FnOnce(&mut Hash, &Limits) -> R,
-    ) -> Result<R, CommandError> {
+    ) -> Outcome<R> {
         let change = match self.change_hash(key, fields, change)? {
             Ok(result) => return Ok(result),
             Err(change) => change,
@@ -202,17 +192,11 @@ impl<'a, 'v> Exec<'a, 'v> {
     }
 
     /// Runs `change` on the list at `key`. A missing list is created, unless `change` leaves it empty.
-    pub fn with_list_or_new<R>(
-        &mut self,
-        key: &[u8],
-        change: impl FnOnce(&mut List, &Limits) -> R,
-    ) -> Result<R, CommandError> {
+    pub fn with_list_or_new<R>(&mut self, key: &[u8], change: impl FnOnce(&mut List, &Limits) -> R) -> Outcome<R> {
         let limits = &self.settings.limits;
         if let Some(mut entry) = self.keys.modify(self.db, key) {
-            return match entry.value_mut() {
-                ValueMut::List(list) => Ok(change(list, limits)),
-                _ => Err(CommandError::WrongType),
-            };
+            let ValueMut::List(list) = entry.value_mut() else { return Err(CommandError::WrongType) };
+            return Ok(change(list, limits));
         }
         let mut list = List::new();
         let result = change(&mut list, limits);
@@ -229,13 +213,11 @@ impl<'a, 'v> Exec<'a, 'v> {
         key: &[u8],
         first: &[u8],
         change: impl FnOnce(&mut Set, &Limits) -> R,
-    ) -> Result<R, CommandError> {
+    ) -> Outcome<R> {
         let limits = &self.settings.limits;
         if let Some(mut entry) = self.keys.modify(self.db, key) {
-            return match entry.value_mut() {
-                ValueMut::Set(set) => Ok(change(set, limits)),
-                _ => Err(CommandError::WrongType),
-            };
+            let ValueMut::Set(set) = entry.value_mut() else { return Err(CommandError::WrongType) };
+            return Ok(change(set, limits));
         }
         let mut set = Set::for_member(first, limits);
         let result = change(&mut set, limits);
@@ -254,23 +236,12 @@ impl<'a, 'v> Exec<'a, 'v> {
         self.keys.insert(db, entry);
     }
 
-    /// Removes `key`, and returns whether it existed. With `lazily`, a large value is freed on another thread.
-    pub fn remove(&mut self, key: &[u8], lazily: bool) -> bool {
-        self.keys.delete(self.db, key, lazily)
-    }
-
     /// Runs `change` on the sorted set at `key`. A missing sorted set is created, unless `change` leaves it empty.
-    pub fn with_zset_or_new<R>(
-        &mut self,
-        key: &[u8],
-        change: impl FnOnce(&mut ZSet, &Limits) -> R,
-    ) -> Result<R, CommandError> {
+    pub fn with_zset_or_new<R>(&mut self, key: &[u8], change: impl FnOnce(&mut ZSet, &Limits) -> R) -> Outcome<R> {
         let limits = &self.settings.limits;
         if let Some(mut entry) = self.keys.modify(self.db, key) {
-            return match entry.value_mut() {
-                ValueMut::ZSet(zset) => Ok(change(zset, limits)),
-                _ => Err(CommandError::WrongType),
-            };
+            let ValueMut::ZSet(zset) = entry.value_mut() else { return Err(CommandError::WrongType) };
+            return Ok(change(zset, limits));
         }
         let mut zset = ZSet::new();
         let result = change(&mut zset, limits);
@@ -280,9 +251,10 @@ impl<'a, 'v> Exec<'a, 'v> {
         Ok(result)
     }
 
-    /// As [`Exec::remove`], and counts and notifies the removal.
+    /// Removes `key`, counts and notifies that, and returns whether it existed. With `lazily`, a large value is freed
+    /// on another thread.
     pub(crate) fn delete(&mut self, key: &[u8], lazily: bool) -> bool {
-        let removed = self.remove(key, lazily);
+        let removed = self.keys.delete(self.db, key, lazily);
         if removed {
             self.changed(1);
             self.notify(Class::GENERIC, "del", key);
@@ -306,43 +278,39 @@ impl<'a, 'v> Exec<'a, 'v> {
         self.notify(class, event, key);
     }
 
+    /// Runs `change` on the string at `key`, which zeros first extend to `len` bytes. With `is_new`, it begins empty.
+    pub(crate) fn with_bytes(&mut self, key: &[u8], is_new: bool, len: usize, change: impl FnOnce(&mut Vec<u8>)) {
+        if is_new {
+            self.keys.set_str(self.db, key, b"", None);
+        }
+        let Some(mut entry) = self.keys.modify(self.db, key) else { return };
+        entry.bytes_mut(|bytes| {
+            if bytes.len() < len {
+                bytes.resize(len, 0);
+            }
+            change(bytes);
+        });
+    }
+
     /// Runs `change` on the list at `key`; `None` if there is no such key.
-    pub fn with_list<R>(
-        &mut self,
-        key: &[u8],
-        change: impl FnOnce(&mut List, &Limits) -> R,
-    ) -> Result<Option<R>, CommandError> {
-        let limits = &self.settings.limits;
-        with(self.keys.modify(self.db, key), |value| match value {
-            ValueMut::List(list) => Some(change(list, limits)),
-            _ => None,
-        })
+    pub fn with_list<R>(&mut self, key: &[u8], change: impl FnOnce(&mut List, &Limits) -> R) -> Outcome<Option<R>> {
+        let Some(mut entry) = self.keys.modify(self.db, key) else { return Ok(None) };
+        let ValueMut::List(list) = entry.value_mut() else { return Err(CommandError::WrongType) };
+        Ok(Some(change(list, &self.settings.limits)))
     }
 
     /// Runs `change` on the set at `key`; `None` if there is no such key.
-    pub fn with_set<R>(
-        &mut self,
-        key: &[u8],
-        change: impl FnOnce(&mut Set, &Limits) -> R,
-    ) -> Result<Option<R>, CommandError> {
-        let limits = &self.settings.limits;
-        with(self.keys.modify(self.db, key), |value| match value {
-            ValueMut::Set(set) => Some(change(set, limits)),
-            _ => None,
-        })
+    pub fn with_set<R>(&mut self, key: &[u8], change: impl FnOnce(&mut Set, &Limits) -> R) -> Outcome<Option<R>> {
+        let Some(mut entry) = self.keys.modify(self.db, key) else { return Ok(None) };
+        let ValueMut::Set(set) = entry.value_mut() else { return Err(CommandError::WrongType) };
+        Ok(Some(change(set, &self.settings.limits)))
     }
 
     /// Runs `change` on the sorted set at `key`; `None` if there is no such key.
-    pub fn with_zset<R>(
-        &mut self,
-        key: &[u8],
-        change: impl FnOnce(&mut ZSet, &Limits) -> R,
-    ) -> Result<Option<R>, CommandError> {
-        let limits = &self.settings.limits;
-        with(self.keys.modify(self.db, key), |value| match value {
-            ValueMut::ZSet(zset) => Some(change(zset, limits)),
-            _ => None,
-        })
+    pub fn with_zset<R>(&mut self, key: &[u8], change: impl FnOnce(&mut ZSet, &Limits) -> R) -> Outcome<Option<R>> {
+        let Some(mut entry) = self.keys.modify(self.db, key) else { return Ok(None) };
+        let ValueMut::ZSet(zset) = entry.value_mut() else { return Err(CommandError::WrongType) };
+        Ok(Some(change(zset, &self.settings.limits)))
     }
 
     /// As [`Exec::with_hash_or_new`]; `None` if there is no such key.
@@ -351,7 +319,7 @@ impl<'a, 'v> Exec<'a, 'v> {
         key: &[u8],
         fields: impl IntoIterator<Item = &'f &'f [u8]>,
         change: impl FnOnce(&mut Hash, &Limits) -> R,
-    ) -> Result<Option<R>, CommandError> {
+    ) -> Outcome<Option<R>> {
         Ok(self.change_hash(key, fields, change)?.ok())
     }
 
@@ -362,7 +330,7 @@ impl<'a, 'v> Exec<'a, 'v> {
         key: &[u8],
         fields: impl IntoIterator<Item = &'f &'f [u8]>,
         change: F,
-    ) -> Result<Result<R, F>, CommandError> {
+    ) -> Outcome<Result<R, F>> {
         let mut unsettled = Some(fields);
         loop {
             let Some(mut entry) = self.keys.modify(self.db, key) else { return Ok(Err(change)) };
@@ -376,13 +344,11 @@ impl<'a, 'v> Exec<'a, 'v> {
     }
 }
 
-fn with<R>(
-    entry: Option<EntryMut<'_>>,
-    change: impl FnOnce(ValueMut<'_>) -> Option<R>,
-) -> Result<Option<R>, CommandError> {
-    match entry {
-        None => Ok(None),
-        Some(mut entry) => change(entry.value_mut()).map(Some).ok_or(CommandError::WrongType),
+/// Replies with the text of an element, or with null.
+pub(crate) fn answer_item(reply: &mut ReplyWriter<'_>, item: Option<Item<'_>>) {
+    match item {
+        Some(item) => reply.bulk(item.text(&mut itoa::Buffer::new())),
+        None => reply.null(),
     }
 }
 
@@ -390,7 +356,7 @@ fn with<R>(
 // value.
 
 #[inline]
-pub(crate) fn as_str(entry: Option<&Record>) -> Result<Option<StrRef<'_>>, CommandError> {
+pub(crate) fn as_str(entry: Option<&Record>) -> Outcome<Option<StrRef<'_>>> {
     match entry.map(|entry| entry.value()) {
         None => Ok(None),
         Some(ValueRef::Str(text)) => Ok(Some(text)),
@@ -398,7 +364,7 @@ pub(crate) fn as_str(entry: Option<&Record>) -> Result<Option<StrRef<'_>>, Comma
     }
 }
 
-pub(crate) fn as_list(entry: Option<&Record>) -> Result<Option<&List>, CommandError> {
+pub(crate) fn as_list(entry: Option<&Record>) -> Outcome<Option<&List>> {
     match entry.map(|entry| entry.value()) {
         None => Ok(None),
         Some(ValueRef::List(list)) => Ok(Some(list)),
@@ -406,7 +372,7 @@ pub(crate) fn as_list(entry: Option<&Record>) -> Result<Option<&List>, CommandEr
     }
 }
 
-pub(crate) fn as_set(entry: Option<&Record>) -> Result<Option<&Set>, CommandError> {
+pub(crate) fn as_set(entry: Option<&Record>) -> Outcome<Option<&Set>> {
     match entry.map(|entry| entry.value()) {
         None => Ok(None),
         Some(ValueRef::Set(set)) => Ok(Some(set)),
@@ -414,7 +380,7 @@ pub(crate) fn as_set(entry: Option<&Record>) -> Result<Option<&Set>, CommandErro
     }
 }
 
-pub(crate) fn as_zset(entry: Option<&Record>) -> Result<Option<&ZSet>, CommandError> {
+pub(crate) fn as_zset(entry: Option<&Record>) -> Outcome<Option<&ZSet>> {
     match entry.map(|entry| entry.value()) {
         None => Ok(None),
         Some(ValueRef::ZSet(zset)) => Ok(Some(zset)),
@@ -422,7 +388,7 @@ pub(crate) fn as_zset(entry: Option<&Record>) -> Result<Option<&ZSet>, CommandEr
     }
 }
 
-pub(crate) fn as_stream(entry: Option<&Record>) -> Result<Option<&Stream>, CommandError> {
+pub(crate) fn as_stream(entry: Option<&Record>) -> Outcome<Option<&Stream>> {
     match entry.map(|entry| entry.value()) {
         None => Ok(None),
         Some(ValueRef::Stream(stream)) => Ok(Some(stream)),
@@ -430,7 +396,7 @@ pub(crate) fn as_stream(entry: Option<&Record>) -> Result<Option<&Stream>, Comma
     }
 }
 
-pub(crate) fn as_hash(entry: Option<&Record>) -> Result<Option<&Hash>, CommandError> {
+pub(crate) fn as_hash(entry: Option<&Record>) -> Outcome<Option<&Hash>> {
     match entry.map(|entry| entry.value()) {
         None => Ok(None),
         Some(ValueRef::Hash(hash)) => Ok(Some(hash)),

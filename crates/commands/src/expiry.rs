@@ -3,7 +3,7 @@
 use quorate_stdx::UnixMs;
 use quorate_values::parse_i64;
 
-use crate::{Args, CommandError};
+use crate::{Args, CommandError, Outcome};
 
 /// The unit of an expiry, and the time from which it counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl Unit {
 }
 
 /// Parses an expiry, which must be positive and in range. Errors name `command`.
-pub(crate) fn parse(text: &[u8], unit: Unit, now: UnixMs, command: &'static str) -> Result<UnixMs, CommandError> {
+pub(crate) fn parse(text: &[u8], unit: Unit, now: UnixMs, command: &'static str) -> Outcome<UnixMs> {
     let value = parse_i64(text).ok_or(CommandError::NotInteger)?;
     if value <= 0 {
         return Err(CommandError::InvalidExpire(command));

@@ -49,7 +49,7 @@ impl From<Corrupt> for CommandError {
 }
 
 /// Runs `look` on the HyperLogLog at `key`; `None` if there is no such key.
-fn look<R>(cx: &Exec<'_, '_>, key: &[u8], look: impl FnOnce(&[u8]) -> R) -> Result<Option<R>, CommandError> {
+fn look<R>(cx: &Exec<'_, '_>, key: &[u8], look: impl FnOnce(&[u8]) -> R) -> Outcome<Option<R>> {
     let Some(text) = as_str(cx.keys.peek(cx.db, key))? else { return Ok(None) };
     let mut buffer = itoa::Buffer::new();
     let bytes = text.text(&mut buffer);
@@ -60,7 +60,7 @@ fn look<R>(cx: &Exec<'_, '_>, key: &[u8], look: impl FnOnce(&[u8]) -> R) -> Resu
 }
 
 /// Creates an empty HyperLogLog if `key` doesn't exist. Returns true if it was created.
-fn make(cx: &mut Exec<'_, '_>, key: &[u8]) -> Result<bool, CommandError> {
+fn make(cx: &mut Exec<'_, '_>, key: &[u8]) -> Outcome<bool> {
     cx.keys.find(cx.db, key);
     let is_new = look(cx, key, |_| ())?.is_none();
     if is_new {
@@ -89,15 +89,14 @@ fn pfadd(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         changes
     });
     if added > 0 {
-        cx.modified(key, added);
-        cx.notify(Class::STRING, "pfadd", key);
+        cx.announce(key, added, Class::STRING, "pfadd");
     }
     outcome?;
     cx.reply.int(i64::from(added > 0));
     Ok(())
 }
 
-fn union_of(cx: &Exec<'_, '_>, keys: &[&[u8]]) -> Result<Union, CommandError> {
+fn union_of(cx: &Exec<'_, '_>, keys: &[&[u8]]) -> Outcome<Union> {
     let mut union = Union::default();
     for key in keys {
         look(cx, key, |bytes| union.add(bytes))?.transpose()?;
@@ -109,29 +108,24 @@ fn pfcount(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     for key in args.from(1) {
         cx.keys.read(cx.db, key);
     }
-    if args.len() > 2 {
-        let count = union_of(cx, args.from(1))?.count();
-        cx.reply.int(count as i64);
-        return Ok(());
-    }
-    let key = args.at(1);
-    let cached = look(cx, key, |bytes| {
-        hll::cached_count(bytes).map_or_else(|| hll::count(bytes).map(Err), |count| Ok(Ok(count)))
-    })?;
-    let count = match cached.transpose()? {
-        None => 0,
-        Some(Ok(count)) => count,
-        Some(Err(count)) => {
-            change(cx, key, |bytes| hll::cache_count(bytes, count));
-            // A replica caches the count only for itself. Only a primary propagates it.
-            if cx.keys.scope().expiry != Expiry::Hide {
-                cx.modified(key, 1);
-            }
-            count
-        }
-    };
+    let count = if args.len() > 2 { union_of(cx, args.from(1))?.count() } else { count_one(cx, args.at(1))? };
     cx.reply.int(count as i64);
     Ok(())
+}
+
+/// The estimate of the HyperLogLog at `key`, which then has it in its cache.
+fn count_one(cx: &mut Exec<'_, '_>, key: &[u8]) -> Outcome<u64> {
+    let count = match look(cx, key, |bytes| hll::cached_count(bytes).ok_or_else(|| hll::count(bytes)))? {
+        None => return Ok(0),
+        Some(Ok(cached)) => return Ok(cached),
+        Some(Err(counted)) => counted?,
+    };
+    change(cx, key, |bytes| hll::cache_count(bytes, count));
+    // A replica caches the count only for itself. Only a primary propagates it.
+    if cx.keys.scope().expiry != Expiry::Hide {
+        cx.modified(key, 1);
+    }
+    Ok(count)
 }
 
 fn pfmerge(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
@@ -144,8 +138,7 @@ fn pfmerge(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let sparse_max = cx.settings.limits.hll_sparse_max_bytes;
     make(cx, key)?;
     change(cx, key, |bytes| union.store(bytes, sparse_max))?;
-    cx.modified(key, 1);
-    cx.notify(Class::STRING, "pfadd", key);
+    cx.announce(key, 1, Class::STRING, "pfadd");
     cx.reply.ok();
     Ok(())
 }

@@ -8,12 +8,12 @@ pub(crate) mod transfer;
 
 use quorate_values::list::End;
 
-use crate::{Args, CommandError, Group, Spec};
+use crate::{Args, CommandError, Group, Outcome, Spec};
 
 const LIST: Spec = Spec { group: Group::List, ..Spec::BLANK };
 const ENDS: [(&str, End); 2] = [("LEFT", End::Front), ("RIGHT", End::Back)];
 
 /// Parses LEFT or RIGHT at `index`.
-pub(crate) fn end(args: Args<'_>, index: usize) -> Result<End, CommandError> {
+pub(crate) fn end(args: Args<'_>, index: usize) -> Outcome<End> {
     args.choice(index, &ENDS).ok_or(CommandError::Syntax)
 }

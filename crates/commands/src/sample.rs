@@ -18,14 +18,22 @@ pub(crate) enum Count {
 
 impl Count {
     /// Parses the count at `index`. A negative one allows repetitions.
-    pub(crate) fn parse(args: Args<'_>, index: usize) -> Result<Count, CommandError> {
+    pub(crate) fn parse(args: Args<'_>, index: usize) -> Outcome<Count> {
         let count = args.negatable(index)?;
         let amount = count.unsigned_abs() as usize;
         Ok(if count < 0 { Count::Repeating(amount) } else { Count::Distinct(amount) })
     }
 
+    /// The number of elements to choose from a collection of `len`.
+    pub(crate) fn among(self, len: usize) -> usize {
+        match self {
+            Count::Distinct(amount) => amount.min(len),
+            Count::Repeating(amount) => amount,
+        }
+    }
+
     /// Parses `[count [word]]` after the key. Returns the count, and whether `word` asks for values or scores too.
-    pub(crate) fn parse_with(args: Args<'_>, word: &str) -> Result<Option<(Count, bool)>, CommandError> {
+    pub(crate) fn parse_with(args: Args<'_>, word: &str) -> Outcome<Option<(Count, bool)>> {
         if args.len() == 2 {
             return Ok(None);
         }

@@ -6,7 +6,8 @@
 use smallvec::SmallVec;
 
 use crate::args::Args;
-use crate::exec::{Exec, Outcome};
+use crate::error::Outcome;
+use crate::exec::Exec;
 use crate::special::Special;
 use crate::split::Split;
 

@@ -7,7 +7,7 @@ use quorate_stdx::UnixMs;
 use quorate_values::list::End;
 
 use crate::stream::read::Request as StreamRead;
-use crate::{Args, Block, CommandError, Flags, Keys, Spec, Timeout};
+use crate::{Args, Block, CommandError, Flags, Keys, Outcome, Spec, Timeout};
 
 /// How a command runs if its keys are on several shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -181,7 +181,7 @@ fn pop_first(spec: &Spec, args: Args<'_>, rounds: &[Vec<Vec<u8>>]) -> Progress {
     }
 }
 
-fn move_element(spec: &Spec, args: Args<'_>, rounds: &[Vec<Vec<u8>>]) -> Result<Progress, CommandError> {
+fn move_element(spec: &Spec, args: Args<'_>, rounds: &[Vec<Vec<u8>>]) -> Outcome<Progress> {
     let has_timeout = spec.flags.has(Flags::BLOCKING);
     let (from, to) = match args.len() - usize::from(has_timeout) {
         3 => (End::Back, End::Front),
@@ -214,12 +214,7 @@ fn move_member(args: Args<'_>, rounds: &[Vec<Vec<u8>>]) -> Progress {
     }
 }
 
-fn read_streams(
-    spec: &Spec,
-    args: Args<'_>,
-    protocol: Protocol,
-    rounds: &[Vec<Vec<u8>>],
-) -> Result<Progress, CommandError> {
+fn read_streams(spec: &Spec, args: Args<'_>, protocol: Protocol, rounds: &[Vec<Vec<u8>>]) -> Outcome<Progress> {
     let request = StreamRead::parse(args, spec.flags.has(Flags::WRITE), UnixMs(0))?;
     let head = &args.words()[..args.len() - 2 * request.keys.len()];
     let on_key = |at: usize| step(head.len() + at, &[head, &[request.keys[at], request.ids[at]]].concat());

@@ -22,7 +22,7 @@ use quorate_keyspace::ValueMut;
 use quorate_values::Limits;
 use quorate_values::stream::{ConsumerNumber, Group, Pending, Stream, StreamId};
 
-use crate::{Class, CommandError, Exec, Spec};
+use crate::{Class, CommandError, Exec, Outcome, Spec};
 
 const STREAM: Spec = Spec { group: crate::Group::Stream, since: "5.0.0", ..Spec::BLANK };
 
@@ -31,13 +31,20 @@ fn with_stream<R>(
     cx: &mut Exec<'_, '_>,
     key: &[u8],
     change: impl FnOnce(&mut Stream, &Limits) -> R,
-) -> Result<Option<R>, CommandError> {
-    let limits = &cx.settings.limits;
+) -> Outcome<Option<R>> {
     let Some(mut entry) = cx.keys.modify(cx.db, key) else { return Ok(None) };
-    match entry.value_mut() {
-        ValueMut::Stream(stream) => Ok(Some(change(stream, limits))),
-        _ => Err(CommandError::WrongType),
-    }
+    let ValueMut::Stream(stream) = entry.value_mut() else { return Err(CommandError::WrongType) };
+    Ok(Some(change(stream, &cx.settings.limits)))
+}
+
+/// Runs `change` on a group of the stream at `key`; `None` if there is no such key or group.
+fn with_group<R>(
+    cx: &mut Exec<'_, '_>,
+    key: &[u8],
+    name: &[u8],
+    change: impl FnOnce(&mut Group) -> R,
+) -> Outcome<Option<R>> {
+    Ok(with_stream(cx, key, |stream, _| stream.group_mut(name).map(change))?.flatten())
 }
 
 /// The number of deliveries after one more. XNACK with FATAL sets the greatest number, which then stays.

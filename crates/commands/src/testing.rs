@@ -15,7 +15,7 @@ use crate::{Args, Block, Class, Effects, Events, Exec, Origin, Run, Settings, Sp
 pub(crate) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
 pub(crate) struct Bench {
-    member: Member,
+    member: RefCell<Member>,
     /// In milliseconds since 1970.
     pub(crate) now: i64,
     pub(crate) db: Db,
@@ -24,14 +24,13 @@ pub(crate) struct Bench {
     pub(crate) origin: Origin,
     pub(crate) lazy: Lazy,
     seed: u64,
-    propagated: String,
-    events: String,
+    last: Done,
 }
 
 impl Bench {
     pub(crate) fn new() -> Bench {
         Bench {
-            member: Arc::new(Keyspace::new(16)).join(),
+            member: RefCell::new(Arc::new(Keyspace::new(16)).join()),
             now: 1_000_000,
             db: Db(0),
             protocol: Protocol::Resp2,
@@ -39,8 +38,7 @@ impl Bench {
             origin: Origin::Client,
             lazy: Lazy::default(),
             seed: 1,
-            propagated: String::new(),
-            events: String::new(),
+            last: Done::default(),
         }
     }
 
@@ -79,17 +77,16 @@ impl Bench {
         work: impl FnOnce(&mut KeyView<'_>, &dyn Fn(&mut KeyView<'_>, &str) -> usize) -> R,
     ) -> R {
         let scope = self.scope();
-        let (db, protocol, settings, origin) = (self.db, self.protocol, &self.settings, self.origin);
         let run = |view: &mut KeyView<'_>, line: &str| {
             let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
             let args = Args::new(&words);
             let spec = lookup(args);
-            crate::add_inverses(view, db, spec, args, &settings.limits);
-            let done = Job { spec, args, db, protocol, settings, origin }.run(view);
+            crate::add_inverses(view, self.db, spec, args, &self.settings.limits);
+            let done = self.execute(spec, args, view);
             view.end_inverses();
             done.propagated.len()
         };
-        self.member.exclusively(|exclusive| work(&mut exclusive.view(&scope), &run))
+        self.member.borrow_mut().exclusively(|exclusive| work(&mut exclusive.view(&scope), &run))
     }
 
     /// Runs a request and returns its reply.
@@ -106,20 +103,17 @@ impl Bench {
         let spec = lookup(args);
         assert!(spec.arity.accepts(args.len()), "wrong number of arguments for {}", spec.name);
         let scope = self.scope();
-        let job =
-            Job { spec, args, db: self.db, protocol: self.protocol, settings: &self.settings, origin: self.origin };
-        let done = if spec.needs_exclusive(args) {
-            self.member.exclusively(|exclusive| job.run(&mut exclusive.view(&scope)))
+        let mut member = self.member.borrow_mut();
+        self.last = if spec.needs_exclusive(args) {
+            member.exclusively(|exclusive| self.execute(spec, args, &mut exclusive.view(&scope)))
         } else {
             let slots = SlotSet::of_keys(spec.keys_of(args));
-            self.member.enter();
-            let done = job.run(&mut self.member.view(slots, &scope));
-            self.member.leave();
+            member.enter();
+            let done = self.execute(spec, args, &mut member.view(slots, &scope));
+            member.leave();
             done
         };
-        self.propagated = done.propagated;
-        self.events = done.events;
-        done.out
+        self.last.out.clone()
     }
 
     /// Runs a line and compares its reply with `expected`. With `~` in front, the order doesn't matter.
@@ -144,14 +138,14 @@ impl Bench {
     /// Compares the requests that the last line propagates with `expected`, which separates them by `; `.
     #[track_caller]
     pub(crate) fn propagates(&mut self, expected: &str) -> &mut Bench {
-        assert_eq!(self.propagated, expected);
+        assert_eq!(self.last.propagated, expected);
         self
     }
 
     /// Compares the events of the last line with `expected`, which has `name key`, separated by `; `.
     #[track_caller]
     pub(crate) fn notifies(&mut self, expected: &str) -> &mut Bench {
-        assert_eq!(self.events, expected);
+        assert_eq!(self.last.events, expected);
         self
     }
 
@@ -187,23 +181,16 @@ pub(crate) fn lookup(args: Args<'_>) -> &'static Spec {
     }
 }
 
-struct Job<'a> {
-    spec: &'a Spec,
-    args: Args<'a>,
-    db: Db,
-    protocol: Protocol,
-    settings: &'a Settings,
-    origin: Origin,
-}
-
+/// The reply, the propagated requests and the events of a command.
+#[derive(Default)]
 struct Done {
     out: Vec<u8>,
     propagated: String,
     events: String,
 }
 
-impl Job<'_> {
-    fn run(&self, view: &mut KeyView<'_>) -> Done {
+impl Bench {
+    fn execute(&self, spec: &Spec, args: Args<'_>, view: &mut KeyView<'_>) -> Done {
         let mut out = Vec::new();
         let mut effects = Effects::default();
         let mut events = Events::default();
@@ -217,12 +204,12 @@ impl Job<'_> {
             reply: ReplyWriter::new(&mut out, self.protocol),
             effects: &mut effects,
             events: &mut events,
-            settings: self.settings,
+            settings: &self.settings,
             origin: self.origin,
             block: None,
         };
-        let Run::Data(run) = self.spec.run else { panic!("{} is no data command", self.spec.name) };
-        if let Err(error) = run(&mut exec, self.args) {
+        let Run::Data(run) = spec.run else { panic!("{} is no data command", spec.name) };
+        if let Err(error) = run(&mut exec, args) {
             out.clear();
             ReplyWriter::new(&mut out, self.protocol).error(&error.wire());
         } else if let Some(block) = exec.block.take() {
@@ -230,7 +217,7 @@ impl Job<'_> {
             ReplyWriter::new(&mut out, self.protocol).simple(&describe(&block));
         }
         let propagated = if effects.is_verbatim() {
-            join(self.args.words().iter().copied())
+            join(args.words().iter().copied())
         } else {
             let requests = effects.recorded().map(|(_, wire)| match parse_reply(wire) {
                 Ok(Some((Reply::Array(words), _))) => render_all(&words),

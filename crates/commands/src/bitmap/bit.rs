@@ -20,7 +20,7 @@ pub(crate) static SETBIT: Spec = Spec::of(BITMAP, "setbit", Exactly(4), setbit)
     .summary("Sets or clears the bit at an offset in a string, and returns its old value.");
 
 /// Parses the bit offset at index 2. Returns the index of its byte, and the mask of the bit in that byte.
-fn place(cx: &Exec<'_, '_>, args: Args<'_>) -> Result<(usize, u8), CommandError> {
+fn place(cx: &Exec<'_, '_>, args: Args<'_>) -> Outcome<(usize, u8)> {
     let offset = parse_i64(args.at(2)).and_then(|offset| u64::try_from(offset).ok());
     let offset = offset.filter(|offset| offset >> 3 < cx.settings.max_string as u64);
     let offset = offset.ok_or(CommandError::text("ERR bit offset is not an integer or out of range"))?;
@@ -52,20 +52,11 @@ fn setbit(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     };
     let text = as_str(cx.keys.find(cx.db, key))?;
     let (was, len) = (bit(text, byte, mask), text.map(StrRef::text_len));
-    if len.is_none() {
-        cx.keys.set_str(cx.db, key, b"", None);
-    }
     if was != on || len.is_none_or(|len| len <= byte) {
-        if let Some(mut entry) = cx.keys.modify(cx.db, key) {
-            entry.bytes_mut(|bytes| {
-                if bytes.len() <= byte {
-                    bytes.resize(byte + 1, 0);
-                }
-                bytes[byte] = if on { bytes[byte] | mask } else { bytes[byte] & !mask };
-            });
-        }
-        cx.modified(key, 1);
-        cx.notify(Class::STRING, "setbit", key);
+        cx.with_bytes(key, len.is_none(), byte + 1, |bytes| {
+            bytes[byte] = if on { bytes[byte] | mask } else { bytes[byte] & !mask };
+        });
+        cx.announce(key, 1, Class::STRING, "setbit");
     }
     cx.reply.int(i64::from(was));
     Ok(())

@@ -54,7 +54,7 @@ enum Action {
 }
 
 impl Field {
-    fn parse(cx: &Exec<'_, '_>, kind: &[u8], offset: &[u8]) -> Result<Field, CommandError> {
+    fn parse(cx: &Exec<'_, '_>, kind: &[u8], offset: &[u8]) -> Outcome<Field> {
         const TYPE: CommandError = CommandError::text(
             "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
         );
@@ -118,7 +118,7 @@ impl Field {
     }
 }
 
-fn parse(cx: &Exec<'_, '_>, args: Args<'_>) -> Result<Vec<(Field, Action)>, CommandError> {
+fn parse(cx: &Exec<'_, '_>, args: Args<'_>) -> Outcome<Vec<(Field, Action)>> {
     let mut actions = Vec::new();
     let mut overflow = Overflow::Wrap;
     let mut at = 2;
@@ -168,51 +168,37 @@ fn read(cx: &mut Exec<'_, '_>, key: &[u8], actions: &[(Field, Action)]) -> Outco
 
 fn write(cx: &mut Exec<'_, '_>, key: &[u8], actions: &[(Field, Action)], end: usize) -> Outcome {
     let len = as_str(cx.keys.find(cx.db, key))?.map(StrRef::text_len);
-    if len.is_none() {
-        cx.keys.set_str(cx.db, key, b"", None);
-    }
     // A string that has grown counts as changed, even if it got only zeros.
     let grown = len.is_none_or(|len| len < end);
     let (mut answers, mut changes) = (Vec::with_capacity(actions.len()), 0);
-    if let Some(mut entry) = cx.keys.modify(cx.db, key) {
-        entry.bytes_mut(|bytes| {
-            if bytes.len() < end {
-                bytes.resize(end, 0);
-            }
-            for (field, action) in actions {
-                let old = field.get(bytes);
-                let (new, answer) = match *action {
-                    Action::Get => (None, Some(old)),
-                    // For an unsigned field, a negative value stands for the unsigned number with the same bits.
-                    Action::Set(value, overflow) => {
-                        let value = if field.signed { i128::from(value) } else { i128::from(value as u64) };
-                        let new = field.fit(value, overflow);
-                        (new, new.map(|_| old))
-                    }
-                    Action::Increment(by, overflow) => {
-                        let new = field.fit(i128::from(old) + i128::from(by), overflow);
-                        (new, new)
-                    }
-                };
-                if let Some(new) = new {
-                    field.set(bytes, new);
-                    changes += usize::from(grown || new != old);
+    cx.with_bytes(key, len.is_none(), end, |bytes| {
+        for (field, action) in actions {
+            let old = field.get(bytes);
+            let (new, answer) = match *action {
+                Action::Get => (None, Some(old)),
+                // For an unsigned field, a negative value stands for the unsigned number with the same bits.
+                Action::Set(value, overflow) => {
+                    let value = if field.signed { i128::from(value) } else { i128::from(value as u64) };
+                    let new = field.fit(value, overflow);
+                    (new, new.map(|_| old))
                 }
-                answers.push(answer);
+                Action::Increment(by, overflow) => {
+                    let new = field.fit(i128::from(old) + i128::from(by), overflow);
+                    (new, new)
+                }
+            };
+            if let Some(new) = new {
+                field.set(bytes, new);
+                changes += usize::from(grown || new != old);
             }
-        });
-    }
+            answers.push(answer);
+        }
+    });
     if changes > 0 || grown {
-        cx.modified(key, changes.max(1));
-        cx.notify(Class::STRING, "setbit", key);
+        cx.announce(key, changes.max(1), Class::STRING, "setbit");
     }
     cx.reply.array(answers.len());
-    for answer in answers {
-        match answer {
-            Some(value) => cx.reply.int(value),
-            None => cx.reply.null(),
-        }
-    }
+    answers.into_iter().for_each(|answer| cx.reply.int_or_null(answer));
     Ok(())
 }
 

@@ -35,7 +35,7 @@ enum Operation {
 }
 
 impl Operation {
-    fn of(args: Args<'_>) -> Result<Operation, CommandError> {
+    fn of(args: Args<'_>) -> Outcome<Operation> {
         const ALL: [(&str, Operation); 8] = [
             ("AND", Operation::And),
             ("OR", Operation::Or),
@@ -134,10 +134,7 @@ fn bitop(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         if matches!(operation, Operation::Diff | Operation::Diff1 | Operation::AndOr | Operation::One) {
             cx.propagate(&[b"SET", key, &result]);
         }
-        cx.keys.set_str(cx.db, key, b"", None);
-        if let Some(mut entry) = cx.keys.modify(cx.db, key) {
-            entry.bytes_mut(|bytes| *bytes = result);
-        }
+        cx.with_bytes(key, true, 0, |bytes| *bytes = result);
         cx.changed(1);
         cx.notify(Class::STRING, "set", key);
     } else {

@@ -1,14 +1,15 @@
-//! The cursor of HSCAN, SSCAN and ZSCAN.
+//! The cursor and the pages of HSCAN, SSCAN and ZSCAN.
 //!
 //! A position means something only in the hash order of one process, but clients carry their cursor to another one after
 //! MOVED or a failover. So the cursor names its process, and the scan begins again in any other. That repeats elements,
 //! which scans may do, and misses none.
 
-use quorate_resp::ReplyWriter;
+use quorate_resp::{ReplyWriter, push_bulk};
 use quorate_values::dict::{hash_bytes, position_of_cursor, short_cursor};
+use quorate_values::listpack::Item;
 
-use super::scan::parse_cursor;
-use crate::{CommandError, Outcome};
+use super::scan::{Options, parse_cursor};
+use crate::Outcome;
 
 const PROCESS_BITS: u32 = 12;
 const RESTART_BITS: u32 = 2;
@@ -22,22 +23,41 @@ pub(crate) struct Cursor {
     restarts: u64,
 }
 
+/// The words that one call has found, in wire form.
+#[derive(Default)]
+pub(crate) struct Page {
+    wire: Vec<u8>,
+    count: usize,
+}
+
+impl Page {
+    /// Adds an element with its value or score, as far as the options ask for them.
+    pub(crate) fn add(&mut self, options: &Options<'_>, name: Item<'_>, value: Option<Item<'_>>) {
+        let mut buffer = itoa::Buffer::new();
+        let name = name.text(&mut buffer);
+        if options.accepts(name) {
+            push_bulk(&mut self.wire, name);
+            self.count += 1;
+            if let Some(value) = value.filter(|_| !options.names_only) {
+                push_bulk(&mut self.wire, value.text(&mut buffer));
+                self.count += 1;
+            }
+        }
+    }
+}
+
 impl Cursor {
-    pub(crate) fn parse(text: &[u8]) -> Result<Cursor, CommandError> {
+    pub(crate) fn parse(text: &[u8]) -> Outcome<Cursor> {
         parse_cursor(text).map(|number| Cursor::of(number, this_process()))
     }
 
-    /// Begins the reply with the cursor for the position `next`. The array of elements must follow.
-    pub(crate) fn begin_page(self, reply: &mut ReplyWriter<'_>, next: u64) {
+    /// Replies with the cursor for the position `next`, and with the page.
+    pub(crate) fn answer(self, reply: &mut ReplyWriter<'_>, next: u64, page: &Page) -> Outcome {
         let number = Cursor { position: next, ..self }.number(this_process());
         reply.array(2);
         reply.bulk(itoa::Buffer::new().format(number).as_bytes());
-    }
-
-    /// Replies for a key that doesn't exist.
-    pub(crate) fn empty_page(self, reply: &mut ReplyWriter<'_>) -> Outcome {
-        self.begin_page(reply, 0);
-        reply.array(0);
+        reply.array(page.count);
+        reply.raw(&page.wire);
         Ok(())
     }
 

@@ -67,7 +67,7 @@ struct Options {
 }
 
 impl Options {
-    fn parse(args: Args<'_>, from: usize) -> Result<Options, CommandError> {
+    fn parse(args: Args<'_>, from: usize) -> Outcome<Options> {
         const IDLE: CommandError = CommandError::text("ERR Invalid IDLETIME value, must be >= 0");
         const FREQUENCY: CommandError = CommandError::text("ERR Invalid FREQ value, must be >= 0 and <= 255");
         let mut options = Options::default();
@@ -105,7 +105,7 @@ impl Options {
 
 /// Parses the TTL. `None` (0) is no expiry. The sum of the time and a very long TTL has no number. Redis and Valkey
 /// then take the value for expired, and lose it; here it gets the latest expiry there is.
-fn expiry(cx: &Exec<'_, '_>, text: &[u8], is_absolute: bool) -> Result<Option<UnixMs>, CommandError> {
+fn expiry(cx: &Exec<'_, '_>, text: &[u8], is_absolute: bool) -> Outcome<Option<UnixMs>> {
     const TTL: CommandError = CommandError::text("ERR Invalid TTL value, must be >= 0");
     let ttl = quorate_values::parse_i64(text).ok_or(CommandError::NotInteger)?;
     match ttl {
@@ -164,7 +164,7 @@ fn restore(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.at(1);
     let options = Options::parse(args, 4)?;
     if !options.replace && cx.keys.find(cx.db, key).is_some() {
-        return Err(CommandError::BusyKey);
+        return Err(CommandError::text("BUSYKEY Target key name already exists."));
     }
     let expiry = expiry(cx, args.at(2), options.is_absolute)?;
     // In its atomic slot migration, Redis sends zeros instead of a checksum.

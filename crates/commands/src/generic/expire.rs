@@ -40,8 +40,8 @@ pub(crate) static PEXPIREAT: Spec =
         .summary("Sets the expiration time of a key, as Unix time in milliseconds.");
 
 /// Conditions for replacing an expiry. All that are set must hold.
-#[derive(Debug, Clone, Copy, Default)]
-struct Conditions {
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Conditions {
     if_none: bool,
     if_any: bool,
     if_later: bool,
@@ -49,16 +49,23 @@ struct Conditions {
 }
 
 impl Conditions {
-    fn parse(args: Args<'_>) -> Result<Conditions, CommandError> {
+    /// The condition that the argument at `at` names.
+    #[inline]
+    pub(crate) fn named(&mut self, args: Args<'_>, at: usize) -> Option<&mut bool> {
+        match () {
+            () if args.is(at, "NX") => Some(&mut self.if_none),
+            () if args.is(at, "XX") => Some(&mut self.if_any),
+            () if args.is(at, "GT") => Some(&mut self.if_later),
+            () if args.is(at, "LT") => Some(&mut self.if_sooner),
+            () => None,
+        }
+    }
+
+    fn parse(args: Args<'_>) -> Outcome<Conditions> {
         let mut conditions = Conditions::default();
         for at in 3..args.len() {
-            match () {
-                () if args.is(at, "NX") => conditions.if_none = true,
-                () if args.is(at, "XX") => conditions.if_any = true,
-                () if args.is(at, "GT") => conditions.if_later = true,
-                () if args.is(at, "LT") => conditions.if_sooner = true,
-                () => return Err(CommandError::Bytes([b"ERR Unsupported option ", args.at(at)].concat())),
-            }
+            let unknown = || CommandError::Bytes([b"ERR Unsupported option ", args.at(at)].concat());
+            *conditions.named(args, at).ok_or_else(unknown)? = true;
         }
         if conditions.if_none && (conditions.if_any || conditions.if_later || conditions.if_sooner) {
             return Err(CommandError::text("ERR NX and XX, GT or LT options at the same time are not compatible"));
@@ -70,7 +77,7 @@ impl Conditions {
     }
 
     /// Whether `at` may replace `current`. No expiry counts as later than any other.
-    fn allow(self, current: Option<UnixMs>, at: UnixMs) -> bool {
+    pub(crate) fn allow(self, current: Option<UnixMs>, at: UnixMs) -> bool {
         !(self.if_none && current.is_some()
             || self.if_any && current.is_none()
             || self.if_later && current.is_none_or(|current| at <= current)
@@ -106,8 +113,7 @@ pub(crate) fn set_expiry(cx: &mut Exec<'_, '_>, key: &[u8], expiry: Option<UnixM
     if let Some(mut entry) = cx.keys.modify(cx.db, key) {
         entry.set_expiry(expiry);
     }
-    cx.modified(key, 1);
-    cx.notify(Class::GENERIC, if expiry.is_some() { "expire" } else { "persist" }, key);
+    cx.announce(key, 1, Class::GENERIC, if expiry.is_some() { "expire" } else { "persist" });
 }
 
 fn persist(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {

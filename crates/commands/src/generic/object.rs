@@ -32,18 +32,12 @@ static REFCOUNT: Spec = Spec::of(ASKING, "refcount", Exactly(3), refcount)
 static HELP: Spec = Spec::help(GENERIC, help).since("6.2.0");
 
 fn encoding(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    match cx.keys.inspect(cx.db, args.at(2)) {
-        Some(entry) => cx.reply.bulk(entry.encoding().as_bytes()),
-        None => cx.reply.null(),
-    }
+    cx.reply.bulk_or_null(cx.keys.inspect(cx.db, args.at(2)).map(|entry| entry.encoding().as_bytes()));
     Ok(())
 }
 
 fn refcount(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    match cx.keys.inspect(cx.db, args.at(2)) {
-        Some(_) => cx.reply.int(1),
-        None => cx.reply.null(),
-    }
+    cx.reply.int_or_null(cx.keys.inspect(cx.db, args.at(2)).map(|_| 1));
     Ok(())
 }
 

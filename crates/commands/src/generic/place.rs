@@ -74,7 +74,7 @@ fn rename_entry(cx: &mut Exec<'_, '_>, from: &[u8], to: &[u8]) -> Outcome {
 }
 
 /// Parses the number of a database.
-fn database(cx: &Exec<'_, '_>, args: Args<'_>, index: usize) -> Result<Db, CommandError> {
+fn database(cx: &Exec<'_, '_>, args: Args<'_>, index: usize) -> Outcome<Db> {
     let number = args.int32(index)?;
     let number = u16::try_from(number).ok().filter(|&number| usize::from(number) < cx.keys.space().databases());
     number.map(Db).ok_or(CommandError::text("ERR DB index is out of range"))

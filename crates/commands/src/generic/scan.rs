@@ -59,7 +59,7 @@ pub(crate) struct Options<'a> {
 
 impl<'a> Options<'a> {
     /// Parses the options from the argument at `from` on.
-    pub(crate) fn parse(args: Args<'a>, from: usize, scanned: Scanned) -> Result<Options<'a>, CommandError> {
+    pub(crate) fn parse(args: Args<'a>, from: usize, scanned: Scanned) -> Outcome<Options<'a>> {
         let mut options = Options { count: 10, names_only: false, pattern: None, kind: None };
         let mut at = from;
         while at < args.len() {
@@ -91,7 +91,7 @@ impl<'a> Options<'a> {
 }
 
 /// Whether the argument at `at` leaves out values or scores. Fails if the command has none.
-fn is_names_only(args: Args<'_>, at: usize, scanned: Scanned) -> Result<bool, CommandError> {
+fn is_names_only(args: Args<'_>, at: usize, scanned: Scanned) -> Outcome<bool> {
     match scanned {
         Scanned::Hash if args.is(at, "NOVALUES") => Ok(true),
         Scanned::SortedSet if args.is(at, "NOSCORES") => Ok(true),
@@ -102,13 +102,13 @@ fn is_names_only(args: Args<'_>, at: usize, scanned: Scanned) -> Result<bool, Co
 }
 
 /// The type of this name, ignoring case.
-fn type_name(name: &[u8]) -> Result<&'static str, CommandError> {
+fn type_name(name: &[u8]) -> Outcome<&'static str> {
     let all = ["string", "list", "set", "zset", "hash", "stream"];
     let named = all.into_iter().find(|known| name.eq_ignore_ascii_case(known.as_bytes()));
     named.ok_or_else(|| CommandError::Bytes([b"ERR unknown type name '", name, b"'"].concat()))
 }
 
-pub(super) fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
+pub(super) fn parse_cursor(text: &[u8]) -> Outcome<u64> {
     parse_u64_leniently(text).ok_or(CommandError::text("ERR invalid cursor"))
 }
 
@@ -161,10 +161,7 @@ fn keys(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn randomkey(cx: &mut Exec<'_, '_>, _args: Args<'_>) -> Outcome {
-    match cx.keys.random_key(cx.db) {
-        Some(key) => cx.reply.bulk(&key),
-        None => cx.reply.null(),
-    }
+    cx.reply.bulk_or_null(cx.keys.random_key(cx.db).as_deref());
     Ok(())
 }
 

@@ -60,9 +60,10 @@ pub fn slot_of_pattern(pattern: &[u8]) -> Option<Slot> {
 }
 
 /// The pattern of BY or GET.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 enum Pattern<'a> {
     /// `#`: the element itself.
+    #[default]
     Element,
     /// The string at a key, or the value of a hash field there. The key is `before`, the element and `behind`.
     Key { before: &'a [u8], behind: &'a [u8], field: Option<&'a [u8]> },
@@ -100,42 +101,26 @@ impl<'a> Pattern<'a> {
             key.extend_from_slice(part);
         }
         let mut text = itoa::Buffer::new();
-        match (cx.read(key), field) {
-            (Some(ValueRef::Str(value)), None) => {
-                out.extend_from_slice(value.text(&mut text));
-                true
-            }
-            (Some(ValueRef::Hash(hash)), Some(field)) => match hash.get(field) {
-                Some(value) => {
-                    out.extend_from_slice(value.text(&mut text));
-                    true
-                }
-                None => {
+        match (cx.keys.read(cx.db, key).map(|entry| entry.value()), field) {
+            (Some(ValueRef::Str(value)), None) => out.extend_from_slice(value.text(&mut text)),
+            (Some(ValueRef::Hash(hash)), Some(field)) => {
+                let Some(value) = hash.get(field) else {
                     cx.keys.settle_fields(cx.db, key, std::iter::once(field));
-                    false
-                }
-            },
-            _ => false,
+                    return false;
+                };
+                out.extend_from_slice(value.text(&mut text));
+            }
+            _ => return false,
         }
+        true
     }
-}
-
-/// The weight by which elements are sorted.
-#[derive(Clone, Copy, Default)]
-enum By<'a> {
-    /// The element itself.
-    #[default]
-    Element,
-    /// The value that the pattern leads to.
-    Pattern(Pattern<'a>),
-    /// None: the elements stay in the order of the collection.
-    Nothing,
 }
 
 /// The options of SORT.
 #[derive(Default)]
 struct Query<'a> {
-    by: By<'a>,
+    /// Leads to the weights. With [`Pattern::Nothing`], the elements stay in the order of the collection.
+    by: Pattern<'a>,
     alpha: bool,
     descending: bool,
     offset: i64,
@@ -146,7 +131,7 @@ struct Query<'a> {
 }
 
 impl<'a> Query<'a> {
-    fn parse(args: Args<'a>, may_store: bool) -> Result<Query<'a>, CommandError> {
+    fn parse(args: Args<'a>, may_store: bool) -> Outcome<Query<'a>> {
         let mut query = Query { count: -1, ..Query::default() };
         let mut at = 2;
         while at < args.len() {
@@ -165,8 +150,8 @@ impl<'a> Query<'a> {
                 at += 1;
             } else if args.is(at, "BY") && left >= 1 {
                 query.by = match Pattern::parse(args.at(at + 1)) {
-                    Pattern::Element | Pattern::Nothing => By::Nothing,
-                    pattern @ Pattern::Key { .. } => By::Pattern(pattern),
+                    Pattern::Element => Pattern::Nothing,
+                    pattern => pattern,
                 };
                 at += 1;
             } else if args.is(at, "GET") && left >= 1 {
@@ -181,13 +166,13 @@ impl<'a> Query<'a> {
     }
 
     /// Refuses patterns that may lead out of `slot`. Keys of other cluster nodes would silently count as missing.
-    fn check_slots(&self, slot: Slot) -> Result<(), CommandError> {
+    fn check_slots(&self, slot: Slot) -> Outcome {
         let leaves = |pattern: &Pattern<'_>| match pattern {
             Pattern::Key { before, .. } => slot_of_pattern(&[before, &b"*"[..]].concat()) != Some(slot),
             Pattern::Element | Pattern::Nothing => false,
         };
         let option = match &self.by {
-            By::Pattern(pattern) if leaves(pattern) => "BY",
+            by if leaves(by) => "BY",
             _ if self.gets.iter().any(leaves) => "GET",
             _ => return Ok(()),
         };
@@ -211,21 +196,18 @@ fn destination(args: Args<'_>, indices: &mut Indices) {
 /// Whether the request reads keys that it can't declare.
 fn reaches(args: Args<'_>) -> bool {
     let is_key = |pattern: &Pattern<'_>| matches!(pattern, Pattern::Key { .. });
-    Query::parse(args, true)
-        .is_ok_and(|query| matches!(&query.by, By::Pattern(by) if is_key(by)) || query.gets.iter().any(is_key))
+    Query::parse(args, true).is_ok_and(|query| is_key(&query.by) || query.gets.iter().any(is_key))
 }
 
 /// The keys to which the patterns of a SORT lead for these elements.
 pub fn keys_of_patterns<'e>(args: Args<'_>, elements: impl Iterator<Item = &'e [u8]>) -> Vec<Vec<u8>> {
     let Ok(query) = Query::parse(args, true) else { return Vec::new() };
-    let by = if let By::Pattern(pattern) = query.by { Some(pattern) } else { None };
+    let patterns = || std::iter::once(&query.by).chain(&query.gets);
     let key_of = |element: &[u8], pattern: &Pattern<'_>| match *pattern {
         Pattern::Key { before, behind, .. } => Some([before, element, behind].concat()),
         Pattern::Element | Pattern::Nothing => None,
     };
-    elements
-        .flat_map(|element| by.iter().chain(&query.gets).filter_map(move |pattern| key_of(element, pattern)))
-        .collect()
+    elements.flat_map(|element| patterns().filter_map(move |pattern| key_of(element, pattern))).collect()
 }
 
 /// The elements. `texts` holds the texts of elements and weights, one after the other.
@@ -261,9 +243,9 @@ impl Rows {
         for index in 0..self.rows.len() {
             let text = self.rows[index].text.clone();
             let weight = match query.by {
-                By::Nothing | By::Element if query.alpha => continue,
-                By::Nothing | By::Element => &self.texts[text],
-                By::Pattern(pattern) => {
+                Pattern::Nothing | Pattern::Element if query.alpha => continue,
+                Pattern::Nothing | Pattern::Element => &self.texts[text],
+                pattern @ Pattern::Key { .. } => {
                     found.clear();
                     if !pattern.look_up(cx, &self.texts[text], &mut key, &mut found) {
                         continue;
@@ -292,7 +274,7 @@ impl Rows {
             (false, _) => keep_first(rows, first, query, |left, right| {
                 if left.score == right.score { by_text(left, right) } else { left.score.total_cmp(&right.score) }
             }),
-            (true, By::Pattern(_)) => keep_first(rows, first, query, |left, right| {
+            (true, Pattern::Key { .. }) => keep_first(rows, first, query, |left, right| {
                 weight(left).cmp(&weight(right)).then_with(|| by_text(left, right))
             }),
             (true, _) => keep_first(rows, first, query, by_text),
@@ -336,9 +318,9 @@ fn sort(cx: &mut Exec<'_, '_>, args: Args<'_>, may_store: bool) -> Outcome {
 }
 
 /// The sorted elements, and the range of them that LIMIT selects.
-fn gather(cx: &mut Exec<'_, '_>, key: &[u8], query: &mut Query<'_>) -> Result<(Rows, Range<usize>), CommandError> {
+fn gather(cx: &mut Exec<'_, '_>, key: &[u8], query: &mut Query<'_>) -> Outcome<(Rows, Range<usize>)> {
     let mut rows = Rows::default();
-    let stays = matches!(query.by, By::Nothing);
+    let stays = matches!(query.by, Pattern::Nothing);
     match cx.keys.read(cx.db, key).map(|entry| entry.value()) {
         None => {}
         Some(ValueRef::List(list)) if stays => {
@@ -368,13 +350,13 @@ fn gather(cx: &mut Exec<'_, '_>, key: &[u8], query: &mut Query<'_>) -> Result<(R
             set.iter().for_each(|item| rows.add(item));
             if stays && (query.store_at.is_some() || cx.origin == Origin::Script) {
                 // The order of a set differs between servers. The result of STORE or of a script must not.
-                (query.by, query.alpha) = (By::Element, true);
+                (query.by, query.alpha) = (Pattern::Element, true);
             }
         }
         Some(_) => return Err(CommandError::WrongType),
     }
     let window = query.window(rows.rows.len());
-    if !matches!(query.by, By::Nothing) {
+    if !matches!(query.by, Pattern::Nothing) {
         rows.weigh(cx, query)?;
         rows.order(query, &window);
     }
@@ -391,11 +373,8 @@ fn answer(cx: &mut Exec<'_, '_>, rows: &Rows, picked: &[Row], gets: &[Pattern<'_
         }
         for get in gets {
             found.clear();
-            if get.look_up(cx, text, &mut key, &mut found) {
-                cx.reply.bulk(&found);
-            } else {
-                cx.reply.null();
-            }
+            let is_found = get.look_up(cx, text, &mut key, &mut found);
+            cx.reply.bulk_or_null(is_found.then_some(&found));
         }
     }
 }

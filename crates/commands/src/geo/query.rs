@@ -6,7 +6,7 @@ use quorate_values::{ZSet, parse_double, write_double_fixed};
 use super::earth::{Point, Shape};
 use super::read::position;
 use super::{meters, place};
-use crate::{Args, CommandError};
+use crate::{Args, CommandError, Outcome};
 
 /// The search commands, as far as their arguments differ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,11 +47,11 @@ pub(super) struct Query {
 }
 
 /// Parses a length. Errors call it `word`.
-fn length(text: &[u8], word: &str) -> Result<f64, CommandError> {
+fn length(text: &[u8], word: &str) -> Outcome<f64> {
     parse_double(text).ok_or_else(|| CommandError::Text(format!("ERR need numeric {word}").into()))
 }
 
-fn circle(radius: &[u8], unit: &[u8]) -> Result<(Shape, f64), CommandError> {
+fn circle(radius: &[u8], unit: &[u8]) -> Outcome<(Shape, f64)> {
     let radius = length(radius, "radius")?;
     if radius < 0.0 {
         return Err(CommandError::text("ERR radius cannot be negative"));
@@ -60,7 +60,7 @@ fn circle(radius: &[u8], unit: &[u8]) -> Result<(Shape, f64), CommandError> {
     Ok((Shape::Circle { radius: radius * unit }, unit))
 }
 
-fn rectangle(width: &[u8], height: &[u8], unit: &[u8]) -> Result<(Shape, f64), CommandError> {
+fn rectangle(width: &[u8], height: &[u8], unit: &[u8]) -> Outcome<(Shape, f64)> {
     let (width, height) = (length(width, "width")?, length(height, "height")?);
     if width < 0.0 || height < 0.0 {
         return Err(CommandError::text("ERR height or width cannot be negative"));
@@ -70,7 +70,7 @@ fn rectangle(width: &[u8], height: &[u8], unit: &[u8]) -> Result<(Shape, f64), C
 }
 
 /// Parses the number of vertices at `at`, and the vertices after it.
-fn vertices(args: Args<'_>, at: usize) -> Result<Vec<Point>, CommandError> {
+fn vertices(args: Args<'_>, at: usize) -> Outcome<Vec<Point>> {
     const COUNT: CommandError = CommandError::text("ERR invalid number of vertices");
     const FEW: CommandError = CommandError::text("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices");
     let count = args.int(at).ok().and_then(|count| i32::try_from(count).ok()).ok_or(COUNT)?;
@@ -79,22 +79,23 @@ fn vertices(args: Args<'_>, at: usize) -> Result<Vec<Point>, CommandError> {
 }
 
 /// The position of a member. Without a key nothing can be found, so the position doesn't matter.
-fn member(zset: Option<&ZSet>, name: &[u8]) -> Result<Point, CommandError> {
+fn member(zset: Option<&ZSet>, name: &[u8]) -> Outcome<Point> {
     const MISSING: CommandError = CommandError::text("ERR could not decode requested zset member");
     zset.map_or(Ok(Point::default()), |zset| position(zset, name).ok_or(MISSING))
 }
 
-/// The required parts of a search, while its arguments are parsed.
-#[derive(Default)]
-struct Draft {
+/// A search while its arguments are parsed: its command, its sorted set, and the required parts so far.
+struct Draft<'z> {
+    kind: Kind,
+    zset: Option<&'z ZSet>,
     middle: Option<Point>,
     shape: Option<(Shape, f64)>,
 }
 
 impl Query {
     /// Parses the arguments of a search in `zset`, which is `None` if the key doesn't exist.
-    pub(super) fn parse(args: Args<'_>, kind: Kind, zset: Option<&ZSet>) -> Result<Query, CommandError> {
-        let mut draft = Draft::default();
+    pub(super) fn parse(args: Args<'_>, kind: Kind, zset: Option<&ZSet>) -> Outcome<Query> {
+        let mut draft = Draft { kind, zset, middle: None, shape: None };
         let mut at = match kind {
             Kind::Radius { .. } => {
                 draft.middle = Some(place(args.at(2), args.at(3))?);
@@ -115,9 +116,9 @@ impl Query {
         };
         let mut query = Query { store_at: (kind == Kind::SearchStore).then_some(1), ..Query::default() };
         while at < args.len() {
-            at += query.option(args, at, kind, zset, &mut draft)?;
+            at += query.option(args, at, &mut draft)?;
         }
-        query.check(args, kind, draft)?;
+        query.check(args, draft)?;
         if query.count > 0 && query.order == Order::None && !query.any {
             query.order = Order::Ascending;
         }
@@ -125,14 +126,8 @@ impl Query {
     }
 
     /// Reads the option at `at`, and returns its number of arguments.
-    fn option(
-        &mut self,
-        args: Args<'_>,
-        at: usize,
-        kind: Kind,
-        zset: Option<&ZSet>,
-        draft: &mut Draft,
-    ) -> Result<usize, CommandError> {
+    fn option(&mut self, args: Args<'_>, at: usize, draft: &mut Draft<'_>) -> Outcome<usize> {
+        let Draft { kind, zset, .. } = *draft;
         let left = args.len() - at - 1;
         let searches = matches!(kind, Kind::Search | Kind::SearchStore);
         let may_store = matches!(kind, Kind::Radius { may_store: true } | Kind::ByMember { may_store: true });
@@ -184,10 +179,10 @@ impl Query {
     }
 
     /// Checks that nothing is missing, and that the options are compatible.
-    fn check(&mut self, args: Args<'_>, kind: Kind, draft: Draft) -> Result<(), CommandError> {
+    fn check(&mut self, args: Args<'_>, draft: Draft<'_>) -> Outcome {
         let name = String::from_utf8_lossy(args.at(0));
         if self.store_at.is_some() && (self.with_distance || self.with_hash || self.with_place) {
-            let name = if kind == Kind::SearchStore { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
+            let name = if draft.kind == Kind::SearchStore { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
             let text = format!("ERR {name} is not compatible with WITHDIST, WITHHASH and WITHCOORD options");
             return Err(CommandError::Text(text.into()));
         }

@@ -32,19 +32,11 @@ pub(crate) static GEOPOS: Spec = Spec::of(GEO, "geopos", AtLeast(2), geopos)
     .summary("Returns the longitude and latitude of members.");
 
 fn geoadd(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (mut nx, mut xx) = (false, false);
-    let mut first = 2;
-    while first < args.len() {
-        match args.at(first) {
-            word if word.eq_ignore_ascii_case(b"NX") => nx = true,
-            word if word.eq_ignore_ascii_case(b"XX") => xx = true,
-            word if word.eq_ignore_ascii_case(b"CH") => {}
-            _ => break,
-        }
-        first += 1;
-    }
+    let is_option = |at: &usize| ["NX", "XX", "CH"].iter().any(|option| args.is(*at, option));
+    let first = 2 + (2..args.len()).take_while(is_option).count();
+    let has = |option| (2..first).any(|at| args.is(at, option));
     let places = args.from(first);
-    if !places.len().is_multiple_of(3) || nx && xx {
+    if !places.len().is_multiple_of(3) || has("NX") && has("XX") {
         return Err(CommandError::Syntax);
     }
     // From here on the command is a ZADD, and replicas get it as such.

@@ -3,10 +3,12 @@
 //! As with keys, replicas get the expiry as a point in time. If a field is removed at once, they get the removal.
 
 use quorate_stdx::UnixMs;
+use quorate_values::Hash;
 
 use super::{HASH, fields};
 use crate::Arity::AtLeast;
 use crate::expiry::Unit;
+use crate::generic::expire::Conditions;
 use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Origin, Outcome, Spec};
 
 /// The latest expiry of a field. Redis has 46 bits for it.
@@ -68,7 +70,7 @@ pub(crate) static HPTTL: Spec =
 
 /// The point in time at which fields expire. A later one than [`LATEST`] is an error. But Valkey has later ones, which
 /// become this one in its replicas.
-pub(super) fn point(cx: &Exec<'_, '_>, unit: Unit, value: i64, name: &'static str) -> Result<UnixMs, CommandError> {
+pub(super) fn point(cx: &Exec<'_, '_>, unit: Unit, value: i64, name: &'static str) -> Outcome<UnixMs> {
     let at = unit.at(value, cx.now).filter(|at| *at <= LATEST || cx.origin == Origin::Replication);
     at.map(|at| at.min(LATEST)).ok_or(CommandError::InvalidExpire(name))
 }
@@ -78,37 +80,27 @@ fn in_seconds(milliseconds: i64) -> i64 {
     milliseconds.saturating_add(999) / 1000
 }
 
-/// Condition for replacing an expiry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Condition {
-    Always,
-    IfNone,
-    IfAny,
-    IfLater,
-    IfSooner,
-}
-
-impl Condition {
-    const WORDS: [(&str, Condition); 4] =
-        [("NX", Condition::IfNone), ("XX", Condition::IfAny), ("GT", Condition::IfLater), ("LT", Condition::IfSooner)];
-
-    /// Whether `at` may replace `current`. No expiry counts as later than any other.
-    fn allows(self, current: Option<UnixMs>, at: UnixMs) -> bool {
-        match self {
-            Condition::Always => true,
-            Condition::IfNone => current.is_none(),
-            Condition::IfAny => current.is_some(),
-            Condition::IfLater => current.is_some_and(|current| at > current),
-            Condition::IfSooner => current.is_none_or(|current| at < current),
-        }
-    }
-}
-
 /// HEXPIRE replies with one of these four numbers for each field.
 const ABSENT: i64 = -2;
 const REFUSED: i64 = 0;
 const SET: i64 = 1;
 const REMOVED: i64 = 2;
+
+/// Runs `change` on each field that exists. Replies with a number for each field, and returns these.
+fn change_each(
+    cx: &mut Exec<'_, '_>,
+    key: &[u8],
+    fields: &[&[u8]],
+    change: impl Fn(&mut Hash, &[u8]) -> i64,
+) -> Outcome<Vec<i64>> {
+    let outcomes = cx.with_hash(key, fields, |hash, _| {
+        fields.iter().map(|field| if hash.contains(field) { change(hash, field) } else { ABSENT }).collect()
+    })?;
+    let outcomes = outcomes.unwrap_or_else(|| vec![ABSENT; fields.len()]);
+    cx.reply.array(outcomes.len());
+    outcomes.iter().for_each(|outcome| cx.reply.int(*outcome));
+    Ok(outcomes)
+}
 
 fn hexpire(cx: &mut Exec<'_, '_>, args: Args<'_>, unit: Unit, name: &'static str) -> Outcome {
     let key = args.at(1);
@@ -118,44 +110,36 @@ fn hexpire(cx: &mut Exec<'_, '_>, args: Args<'_>, unit: Unit, name: &'static str
         return Err(CommandError::text("ERR invalid expire time, must be >= 0"));
     }
     let at = point(cx, unit, value, name)?;
-    let mut condition = Condition::Always;
+    let mut conditions = Conditions::default();
     let fields = fields::parse_among(args, 3, (1, WORDING), fields::MISSING, |at| {
-        condition = args.choice(at, &Condition::WORDS).filter(|_| condition == Condition::Always)?;
-        Some(1)
+        // Unlike a key, fields take only one condition.
+        let is_first = conditions == Conditions::default();
+        *conditions.named(args, at)? = true;
+        is_first.then_some(1)
     })?;
     let goes_at_once = cx.expires_at_once(at);
-    let outcomes = cx.with_hash(key, fields, |hash, _| {
-        let outcomes = fields.iter().map(|field| {
-            if !hash.contains(field) {
-                return ABSENT;
-            }
-            if !condition.allows(hash.expiry(field), at) {
-                return REFUSED;
-            }
-            if goes_at_once {
-                hash.remove(field);
-                return REMOVED;
-            }
-            hash.set_expiry(field, Some(at));
-            SET
-        });
-        outcomes.collect::<Vec<i64>>()
+    let outcomes = change_each(cx, key, fields, |hash, field| {
+        if !conditions.allow(hash.expiry(field), at) {
+            return REFUSED;
+        }
+        if goes_at_once {
+            hash.remove(field);
+            return REMOVED;
+        }
+        hash.set_expiry(field, Some(at));
+        SET
     })?;
-    let outcomes = outcomes.unwrap_or_else(|| vec![ABSENT; fields.len()]);
     let those = |outcome| -> Vec<&[u8]> {
         fields.iter().zip(&outcomes).filter(|(_, other)| **other == outcome).map(|(field, _)| *field).collect()
     };
     pass_on(cx, key, at, &those(SET), &those(REMOVED));
-    cx.reply.array(outcomes.len());
-    outcomes.iter().for_each(|outcome| cx.reply.int(*outcome));
     Ok(())
 }
 
 /// Propagates and notifies that the fields `set` expire at `at`, and that the fields `removed` are gone.
 pub(super) fn pass_on(cx: &mut Exec<'_, '_>, key: &[u8], at: UnixMs, set: &[&[u8]], removed: &[&[u8]]) {
     if !set.is_empty() {
-        cx.modified(key, set.len());
-        cx.notify(Class::HASH, "hexpire", key);
+        cx.announce(key, set.len(), Class::HASH, "hexpire");
         let (mut at_text, count) = (itoa::Buffer::new(), set.len().to_string());
         let at = at_text.format(at.0).as_bytes();
         cx.propagate(&fields::request(&[b"HPEXPIREAT", key, at], &count, set));
@@ -170,27 +154,17 @@ fn hpersist(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.at(1);
     cx.hash(key)?;
     let fields = fields::parse(args, 2, 1, WORDING)?;
-    let outcomes = cx.with_hash(key, fields, |hash, _| {
-        let outcomes = fields.iter().map(|field| {
-            if !hash.contains(field) {
-                return ABSENT;
-            }
-            if hash.expiry(field).is_none() {
-                return -1;
-            }
-            hash.set_expiry(field, None);
-            SET
-        });
-        outcomes.collect::<Vec<i64>>()
+    let outcomes = change_each(cx, key, fields, |hash, field| {
+        if hash.expiry(field).is_none() {
+            return -1;
+        }
+        hash.set_expiry(field, None);
+        SET
     })?;
-    let outcomes = outcomes.unwrap_or_else(|| vec![ABSENT; fields.len()]);
     let changed = outcomes.iter().filter(|outcome| **outcome == SET).count();
     if changed > 0 {
-        cx.modified(key, changed);
-        cx.notify(Class::HASH, "hpersist", key);
+        cx.announce(key, changed, Class::HASH, "hpersist");
     }
-    cx.reply.array(outcomes.len());
-    outcomes.iter().for_each(|outcome| cx.reply.int(*outcome));
     Ok(())
 }
 

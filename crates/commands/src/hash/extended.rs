@@ -5,7 +5,7 @@ use quorate_stdx::UnixMs;
 use super::expire::{self, pass_on};
 use super::{HASH, fields};
 use crate::Arity::AtLeast;
-use crate::exec::as_hash;
+use crate::exec::{answer_item, as_hash};
 use crate::expiry::Wish;
 use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
@@ -30,24 +30,22 @@ pub(crate) static HSETEX: Spec = Spec::of(EXTENDED, "hsetex", AtLeast(6), hsetex
     .summary("Sets fields of a hash and their expiration time.");
 
 /// Replies with the values of `fields`, and returns the fields that exist.
-fn answer<'a>(cx: &mut Exec<'_, '_>, key: &[u8], fields: &[&'a [u8]]) -> Result<Vec<&'a [u8]>, CommandError> {
+fn answer<'a>(cx: &mut Exec<'_, '_>, key: &[u8], fields: &[&'a [u8]]) -> Outcome<Vec<&'a [u8]>> {
     let hash = as_hash(cx.keys.find(cx.db, key))?;
     let mut present = Vec::new();
     cx.reply.array(fields.len());
     for field in fields {
-        match hash.and_then(|hash| hash.get(field)) {
-            Some(value) => {
-                present.push(*field);
-                cx.reply.bulk(value.text(&mut itoa::Buffer::new()));
-            }
-            None => cx.reply.null(),
+        let value = hash.and_then(|hash| hash.get(field));
+        if value.is_some() {
+            present.push(*field);
         }
+        answer_item(&mut cx.reply, value);
     }
     Ok(present)
 }
 
 /// Parses the expiry; `None` if the options set none.
-fn point(cx: &Exec<'_, '_>, wish: Wish<'_>, name: &'static str) -> Result<Option<UnixMs>, CommandError> {
+fn point(cx: &Exec<'_, '_>, wish: Wish<'_>, name: &'static str) -> Outcome<Option<UnixMs>> {
     let Wish::At(unit, text) = wish else { return Ok(None) };
     match quorate_values::parse_i64(text).ok_or(CommandError::NotInteger)? {
         ..0 => Err(CommandError::InvalidExpire(name)),
@@ -75,13 +73,10 @@ fn take(cx: &mut Exec<'_, '_>, key: &[u8], fields: &[&[u8]]) -> Outcome {
     cx.reply.array(values.len());
     let mut removed = Vec::new();
     for (field, value) in fields.iter().zip(&values) {
-        match value {
-            Some(value) => {
-                removed.push(*field);
-                cx.reply.bulk(value);
-            }
-            None => cx.reply.null(),
+        if value.is_some() {
+            removed.push(*field);
         }
+        cx.reply.bulk_or_null(value.as_deref());
     }
     pass_on(cx, key, UnixMs(0), &[], &removed);
     Ok(())
@@ -109,8 +104,7 @@ fn hgetex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
             })?;
             let changed = changed.unwrap_or_default();
             if !changed.is_empty() {
-                cx.modified(key, changed.len());
-                cx.notify(Class::HASH, "hpersist", key);
+                cx.announce(key, changed.len(), Class::HASH, "hpersist");
                 let count = changed.len().to_string();
                 cx.propagate(&fields::request(&[b"HPERSIST", key], &count, &changed));
             }
@@ -172,8 +166,7 @@ fn hsetex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
             }
         }
     })?;
-    cx.modified(key, names.len());
-    cx.notify(Class::HASH, "hset", key);
+    cx.announce(key, names.len(), Class::HASH, "hset");
     if keeps {
         // The conditions are decided, and Redis 8 doesn't know all of them.
         cx.propagate(&fields::request(&[b"HSETEX", key, b"KEEPTTL"], &names.len().to_string(), pairs));

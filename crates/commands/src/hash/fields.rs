@@ -1,6 +1,6 @@
 //! The arguments `FIELDS numfields field [field ...]`, which commands since Redis 7.4 use.
 
-use crate::{Args, CommandError};
+use crate::{Args, CommandError, Outcome};
 
 /// The error for a `numfields` that is not a positive number. Its text depends on the command.
 pub(super) type Wording = &'static str;
@@ -11,12 +11,7 @@ const MISMATCH: CommandError = CommandError::text("ERR The `numfields` parameter
 
 /// The arguments after `FIELDS numfields`, which stands at `at`. There must be exactly `numfields` groups of `each`
 /// arguments.
-pub(super) fn parse<'a>(
-    args: Args<'a>,
-    at: usize,
-    each: usize,
-    wording: Wording,
-) -> Result<&'a [&'a [u8]], CommandError> {
+pub(super) fn parse<'a>(args: Args<'a>, at: usize, each: usize, wording: Wording) -> Outcome<&'a [&'a [u8]]> {
     if !args.is(at, "FIELDS") {
         return Err(MISSING);
     }
@@ -34,7 +29,7 @@ pub(super) fn parse_among<'a>(
     (each, wording): (usize, Wording),
     unknown: CommandError,
     mut option: impl FnMut(usize) -> Option<usize>,
-) -> Result<&'a [&'a [u8]], CommandError> {
+) -> Outcome<&'a [&'a [u8]]> {
     while at < args.len() && !args.is(at, "FIELDS") {
         at += option(at).ok_or_else(|| unknown.clone())?;
     }

@@ -29,8 +29,7 @@ fn hincrby(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         hash.set_value(field, itoa::Buffer::new().format(sum).as_bytes(), limits);
         Ok::<i64, CommandError>(sum)
     })??;
-    cx.modified(key, 1);
-    cx.notify(Class::HASH, "hincrby", key);
+    cx.announce(key, 1, Class::HASH, "hincrby");
     cx.reply.int(sum);
     Ok(())
 }
@@ -53,8 +52,7 @@ fn hincrbyfloat(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         hash.set_value(field, &text, limits);
         Ok::<_, CommandError>((text, hash.expiry(field)))
     })??;
-    cx.modified(key, 1);
-    cx.notify(Class::HASH, "hincrbyfloat", key);
+    cx.announce(key, 1, Class::HASH, "hincrbyfloat");
     // Floating-point sums may differ between machines, so replicas get the result.
     cx.propagate(&[b"HSET", key, field, &text]);
     if let Some(at) = expiry {

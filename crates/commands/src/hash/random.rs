@@ -5,7 +5,7 @@ use quorate_values::listpack::Item;
 
 use super::HASH;
 use crate::Arity::AtLeast;
-use crate::exec::as_hash;
+use crate::exec::{answer_item, as_hash};
 use crate::sample::{Count, distinct, draw_distinct, pick, repeat};
 use crate::{Access, Args, Exec, Flags, Keys, Outcome, Spec};
 
@@ -23,20 +23,14 @@ fn hrandfield(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let hash = as_hash(cx.keys.read(cx.db, args.at(1)))?;
     let mut rng = rng.borrow_mut();
     let Some((count, values)) = request else {
-        match hash.and_then(|hash| hash.random(&mut rng)) {
-            Some((field, _)) => cx.reply.bulk(field.text(&mut itoa::Buffer::new())),
-            None => cx.reply.null(),
-        }
+        answer_item(&mut cx.reply, hash.and_then(|hash| hash.random(&mut rng)).map(|(field, _)| field));
         return Ok(());
     };
     let Some(hash) = hash else {
         cx.reply.array(0);
         return Ok(());
     };
-    let amount = match count {
-        Count::Distinct(amount) => amount.min(hash.len()),
-        Count::Repeating(amount) => amount,
-    };
+    let amount = count.among(hash.len());
     let nested = values && cx.reply.protocol() == Protocol::Resp3;
     cx.reply.array(if values && !nested { amount * 2 } else { amount });
     let answer = |reply: &mut ReplyWriter<'_>, (field, value): (Item<'_>, Item<'_>)| {

@@ -1,13 +1,11 @@
 //! HGET, HGETALL, HSCAN and related commands: read a hash.
 
-use quorate_resp::ReplyWriter;
 use quorate_values::Hash;
-use quorate_values::listpack::Item;
 
 use super::HASH;
 use crate::Arity::{AtLeast, Exactly};
-use crate::exec::as_hash;
-use crate::generic::cursor::Cursor;
+use crate::exec::{answer_item, as_hash};
+use crate::generic::cursor::{Cursor, Page};
 use crate::generic::scan::{Options, Scanned};
 use crate::{Access, Args, Exec, Flags, Keys, Outcome, Spec};
 
@@ -60,17 +58,9 @@ pub(crate) static HSTRLEN: Spec = Spec::of(HASH, "hstrlen", Exactly(3), hstrlen)
 /// HVALS key
 pub(crate) static HVALS: Spec = Spec::of(WHOLE, "hvals", Exactly(2), hvals).summary("Returns all values of a hash.");
 
-/// Replies with the text, or with null.
-fn answer(reply: &mut ReplyWriter<'_>, item: Option<Item<'_>>) {
-    match item {
-        Some(item) => reply.bulk(item.text(&mut itoa::Buffer::new())),
-        None => reply.null(),
-    }
-}
-
 fn hget(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let hash = as_hash(cx.keys.read(cx.db, args.at(1)))?;
-    answer(&mut cx.reply, hash.and_then(|hash| hash.get(args.at(2))));
+    answer_item(&mut cx.reply, hash.and_then(|hash| hash.get(args.at(2))));
     Ok(())
 }
 
@@ -78,7 +68,7 @@ fn hmget(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let hash = as_hash(cx.keys.read(cx.db, args.at(1)))?;
     cx.reply.array(args.len() - 2);
     for field in args.from(2) {
-        answer(&mut cx.reply, hash.and_then(|hash| hash.get(field)));
+        answer_item(&mut cx.reply, hash.and_then(|hash| hash.get(field)));
     }
     Ok(())
 }
@@ -106,7 +96,7 @@ fn hkeys(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let hash = as_hash(cx.keys.read(cx.db, args.at(1)))?;
     cx.reply.array(hash.map_or(0, Hash::len));
     for (field, _) in hash.iter().flat_map(|hash| hash.iter()) {
-        answer(&mut cx.reply, Some(field));
+        answer_item(&mut cx.reply, Some(field));
     }
     Ok(())
 }
@@ -115,7 +105,7 @@ fn hvals(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let hash = as_hash(cx.keys.read(cx.db, args.at(1)))?;
     cx.reply.array(hash.map_or(0, Hash::len));
     for (_, value) in hash.iter().flat_map(|hash| hash.iter()) {
-        answer(&mut cx.reply, Some(value));
+        answer_item(&mut cx.reply, Some(value));
     }
     Ok(())
 }
@@ -124,8 +114,8 @@ fn hgetall(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let hash = as_hash(cx.keys.read(cx.db, args.at(1)))?;
     cx.reply.map(hash.map_or(0, Hash::len));
     for (field, value) in hash.iter().flat_map(|hash| hash.iter()) {
-        answer(&mut cx.reply, Some(field));
-        answer(&mut cx.reply, Some(value));
+        answer_item(&mut cx.reply, Some(field));
+        answer_item(&mut cx.reply, Some(value));
     }
     Ok(())
 }
@@ -133,22 +123,12 @@ fn hgetall(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 fn hscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let cursor = Cursor::parse(args.at(2))?;
     let Some(hash) = as_hash(cx.keys.read(cx.db, args.at(1)))? else {
-        return cursor.empty_page(&mut cx.reply);
+        return cursor.answer(&mut cx.reply, 0, &Page::default());
     };
     let options = Options::parse(args, 3, Scanned::Hash)?;
-    let mut found = Vec::new();
-    let next = hash.scan(cursor.position, options.count, |field, value| {
-        if options.accepts(field.text(&mut itoa::Buffer::new())) {
-            found.push(field.to_vec());
-            if !options.names_only {
-                found.push(value.to_vec());
-            }
-        }
-    });
-    cursor.begin_page(&mut cx.reply, next);
-    cx.reply.array(found.len());
-    found.iter().for_each(|text| cx.reply.bulk(text));
-    Ok(())
+    let mut page = Page::default();
+    let next = hash.scan(cursor.position, options.count, |field, value| page.add(&options, field, Some(value)));
+    cursor.answer(&mut cx.reply, next, &page)
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ fn hmset(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 /// Sets the fields, and returns the number of new ones.
-fn set_fields(cx: &mut Exec<'_, '_>, args: Args<'_>, name: &str) -> Result<usize, CommandError> {
+fn set_fields(cx: &mut Exec<'_, '_>, args: Args<'_>, name: &str) -> Outcome<usize> {
     if args.len() % 2 == 1 {
         return Err(CommandError::Arity(name.to_owned()));
     }
@@ -54,8 +54,7 @@ fn set_fields(cx: &mut Exec<'_, '_>, args: Args<'_>, name: &str) -> Result<usize
         }
         pairs.filter(|pair| hash.insert(pair[0], pair[1], limits)).count()
     })?;
-    cx.modified(key, count);
-    cx.notify(Class::HASH, "hset", key);
+    cx.announce(key, count, Class::HASH, "hset");
     Ok(added)
 }
 
@@ -64,8 +63,7 @@ fn hsetnx(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let present = cx.hash(key)?.is_some_and(|hash| hash.contains(field));
     if !present {
         cx.with_hash_or_new(key, [&field], |hash, limits| hash.insert(field, args.at(3), limits))?;
-        cx.modified(key, 1);
-        cx.notify(Class::HASH, "hset", key);
+        cx.announce(key, 1, Class::HASH, "hset");
     }
     cx.reply.int(i64::from(!present));
     Ok(())

@@ -40,13 +40,12 @@ fn lset(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         let low = i64::from(index as i32);
         let place = |index: i64| from_front(index, list.len()).filter(|&index| index < list.len());
         let exact = place(index);
-        let index = exact.or_else(|| place(low)).ok_or(CommandError::IndexOutOfRange)?;
+        let index = exact.or_else(|| place(low)).ok_or(CommandError::text("ERR index out of range"))?;
         list.set(index, element, limits);
-        Ok::<_, CommandError>((index, exact.is_some()))
+        Outcome::Ok((index, exact.is_some()))
     })?;
     let (index, is_exact) = changed.ok_or(CommandError::NoSuchKey)??;
-    cx.modified(key, 1);
-    cx.notify(Class::LIST, "lset", key);
+    cx.announce(key, 1, Class::LIST, "lset");
     if !is_exact {
         // Older servers refuse the index of the request.
         cx.propagate(&[b"LSET", key, itoa::Buffer::new().format(index).as_bytes(), element]);
@@ -70,8 +69,7 @@ fn linsert(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         list.insert(index + behind, element, limits);
         list.len()
     })?;
-    cx.modified(key, 1);
-    cx.notify(Class::LIST, "linsert", key);
+    cx.announce(key, 1, Class::LIST, "linsert");
     cx.reply.count(len.unwrap_or(0));
     Ok(())
 }
@@ -101,8 +99,7 @@ fn ltrim(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     if let Some(gone) = gone {
         // As in Redis, a trim that removed nothing still counts for watching clients and subscribers. Replicas don't
         // get it.
-        cx.modified(key, gone);
-        cx.notify(Class::LIST, "ltrim", key);
+        cx.announce(key, gone, Class::LIST, "ltrim");
         cx.drop_if_empty(key);
     }
     cx.reply.ok();

@@ -7,8 +7,8 @@ use quorate_values::list::End;
 
 use super::{ENDS, LIST};
 use crate::Arity::AtLeast;
-use crate::args::parse_pop;
 use crate::exec::as_list;
+use crate::pop::from_first;
 use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec, Split, Timeout};
 
 const POP: Spec =
@@ -21,12 +21,13 @@ const BPOP: Spec = LIST
     .complexity("O(N) for N keys");
 
 /// BLMPOP timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]
-pub(crate) static BLMPOP: Spec = Spec::of(LIST, "blmpop", AtLeast(5), blmpop)
-    .on_keys(Flags::WRITE.and(Flags::BLOCKING), &[(Keys::Counted { count_at: 2 }, Access::READ_DELETE)])
-    .with_split(Split::FirstFound)
-    .since("7.0.0")
-    .complexity("O(N+M) for N keys and M elements")
-    .summary("Removes and returns elements from one end of the first non-empty list. Waits if all are empty.");
+pub(crate) static BLMPOP: Spec =
+    Spec::of(LIST, "blmpop", AtLeast(5), |cx, args| from_first(cx, args, true, &ENDS, mpop))
+        .on_keys(Flags::WRITE.and(Flags::BLOCKING), &[(Keys::Counted { count_at: 2 }, Access::READ_DELETE)])
+        .with_split(Split::FirstFound)
+        .since("7.0.0")
+        .complexity("O(N+M) for N keys and M elements")
+        .summary("Removes and returns elements from one end of the first non-empty list. Waits if all are empty.");
 
 /// BLPOP key [key ...] timeout
 pub(crate) static BLPOP: Spec = Spec::of(BPOP, "blpop", AtLeast(3), |cx, args| bpop(cx, args, End::Front))
@@ -37,12 +38,13 @@ pub(crate) static BRPOP: Spec = Spec::of(BPOP, "brpop", AtLeast(3), |cx, args| b
     .summary("Removes and returns the last element of the first non-empty list. Waits if all are empty.");
 
 /// LMPOP numkeys key [key ...] LEFT|RIGHT [COUNT count]
-pub(crate) static LMPOP: Spec = Spec::of(LIST, "lmpop", AtLeast(4), lmpop)
-    .on_keys(Flags::WRITE, &[(Keys::Counted { count_at: 1 }, Access::READ_DELETE)])
-    .with_split(Split::FirstFound)
-    .since("7.0.0")
-    .complexity("O(N+M) for N keys and M elements")
-    .summary("Removes and returns elements from one end of the first non-empty list.");
+pub(crate) static LMPOP: Spec =
+    Spec::of(LIST, "lmpop", AtLeast(4), |cx, args| from_first(cx, args, false, &ENDS, mpop))
+        .on_keys(Flags::WRITE, &[(Keys::Counted { count_at: 1 }, Access::READ_DELETE)])
+        .with_split(Split::FirstFound)
+        .since("7.0.0")
+        .complexity("O(N+M) for N keys and M elements")
+        .summary("Removes and returns elements from one end of the first non-empty list.");
 
 /// LPOP key [count]
 pub(crate) static LPOP: Spec = Spec::of(POP, "lpop", AtLeast(2), |cx, args| pop(cx, args, End::Front))
@@ -89,14 +91,10 @@ fn pop(cx: &mut Exec<'_, '_>, args: Args<'_>, end: End) -> Outcome {
 }
 
 /// Takes one element and replies with it, after `name` if that is given. Returns false if there is no list.
-fn take_one(cx: &mut Exec<'_, '_>, key: &[u8], end: End, name: Option<&[u8]>) -> Result<bool, CommandError> {
+fn take_one(cx: &mut Exec<'_, '_>, key: &[u8], end: End, name: Option<&[u8]>) -> Outcome<bool> {
     let reply = &mut cx.reply;
-    let mut entry = cx.keys.modify(cx.db, key);
-    let list = match entry.as_mut().map(|entry| entry.value_mut()) {
-        None => return Ok(false),
-        Some(quorate_keyspace::ValueMut::List(list)) => list,
-        Some(_) => return Err(CommandError::WrongType),
-    };
+    let Some(mut entry) = cx.keys.modify(cx.db, key) else { return Ok(false) };
+    let quorate_keyspace::ValueMut::List(list) = entry.value_mut() else { return Err(CommandError::WrongType) };
     let Some(element) = list.peek(end) else { return Ok(false) };
     if let Some(name) = name {
         reply.array(2);
@@ -111,7 +109,7 @@ fn take_one(cx: &mut Exec<'_, '_>, key: &[u8], end: End, name: Option<&[u8]>) ->
 }
 
 /// Takes up to `count` elements of an existing list, replies with them, and returns their number.
-fn take(cx: &mut Exec<'_, '_>, key: &[u8], end: End, count: usize) -> Result<usize, CommandError> {
+fn take(cx: &mut Exec<'_, '_>, key: &[u8], end: End, count: usize) -> Outcome<usize> {
     let Some(list) = as_list(cx.keys.find(cx.db, key))? else { return Ok(0) };
     let (len, amount) = (list.len(), count.min(list.len()));
     cx.reply.array(amount);
@@ -129,8 +127,7 @@ fn take(cx: &mut Exec<'_, '_>, key: &[u8], end: End, count: usize) -> Result<usi
 
 /// Counts and notifies that `amount` elements were taken. Removes the key if it is `empty`.
 pub(super) fn taken(cx: &mut Exec<'_, '_>, key: &[u8], end: End, amount: usize, empty: bool) {
-    cx.modified(key, amount);
-    cx.notify(Class::LIST, event(end), key);
+    cx.announce(key, amount, Class::LIST, event(end));
     if empty {
         cx.drop_if_empty(key);
     }
@@ -150,36 +147,16 @@ fn bpop(cx: &mut Exec<'_, '_>, args: Args<'_>, end: End) -> Outcome {
     Ok(())
 }
 
-fn lmpop(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (keys, end, count) = parse_pop(args, 1, &ENDS)?;
-    if !take_from_first(cx, keys, end, count)? {
-        cx.reply.null_array();
+/// Serves LMPOP from the list at `key`, and returns whether there is one.
+fn mpop(cx: &mut Exec<'_, '_>, key: &[u8], end: End, count: usize) -> Outcome<bool> {
+    if as_list(cx.keys.find(cx.db, key))?.is_none() {
+        return Ok(false);
     }
-    Ok(())
-}
-
-fn blmpop(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (keys, end, count) = parse_pop(args, 2, &ENDS)?;
-    let timeout = Timeout::seconds(args, 1, cx.now)?;
-    if !take_from_first(cx, keys, end, count)? {
-        cx.wait(keys, timeout, ReplyWriter::null_array);
-    }
-    Ok(())
-}
-
-/// Takes elements from the first list that exists, and returns whether there is one.
-fn take_from_first(cx: &mut Exec<'_, '_>, keys: &[&[u8]], end: End, count: usize) -> Result<bool, CommandError> {
-    for &key in keys {
-        if as_list(cx.keys.find(cx.db, key))?.is_none() {
-            continue;
-        }
-        cx.reply.array(2);
-        cx.reply.bulk(key);
-        let amount = take(cx, key, end, count)?;
-        cx.propagate(&[request(end), key, itoa::Buffer::new().format(amount).as_bytes()]);
-        return Ok(true);
-    }
-    Ok(false)
+    cx.reply.array(2);
+    cx.reply.bulk(key);
+    let amount = take(cx, key, end, count)?;
+    cx.propagate(&[request(end), key, itoa::Buffer::new().format(amount).as_bytes()]);
+    Ok(true)
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ fn push(cx: &mut Exec<'_, '_>, args: Args<'_>, end: End) -> Outcome {
         elements.iter().for_each(|element| list.push(end, element, limits));
         list.len()
     })?;
-    pushed(cx, key, end, elements.len());
+    cx.announce(key, elements.len(), Class::LIST, event(end));
     cx.reply.count(len);
     Ok(())
 }
@@ -53,15 +53,10 @@ fn push_if_there(cx: &mut Exec<'_, '_>, args: Args<'_>, end: End) -> Outcome {
         list.len()
     })?;
     if len.is_some() {
-        pushed(cx, key, end, elements.len());
+        cx.announce(key, elements.len(), Class::LIST, event(end));
     }
     cx.reply.count(len.unwrap_or(0));
     Ok(())
-}
-
-fn pushed(cx: &mut Exec<'_, '_>, key: &[u8], end: End, amount: usize) {
-    cx.modified(key, amount);
-    cx.notify(Class::LIST, event(end), key);
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use quorate_values::list::Needle;
 
 use super::LIST;
 use crate::Arity::{AtLeast, Exactly};
-use crate::exec::as_list;
+use crate::exec::{answer_item, as_list};
 use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 const READ: Spec = LIST.on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)]);
@@ -31,7 +31,7 @@ pub(crate) static LRANGE: Spec = Spec::of(READ, "lrange", Exactly(4), lrange)
     .summary("Returns the elements between two indices.");
 
 fn llen(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let len = cx.list(args.at(1))?.map_or(0, |list| list.len());
+    let len = as_list(cx.keys.read(cx.db, args.at(1)))?.map_or(0, |list| list.len());
     cx.reply.count(len);
     Ok(())
 }
@@ -39,11 +39,7 @@ fn llen(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 /// Converts an index that may count from the end. The result may lie after the last element; `None` is before the first
 /// one.
 pub(super) fn from_front(index: i64, len: usize) -> Option<usize> {
-    if index >= 0 {
-        usize::try_from(index).ok()
-    } else {
-        usize::try_from(index.unsigned_abs()).ok().and_then(|back| len.checked_sub(back))
-    }
+    usize::try_from(if index < 0 { index + len as i64 } else { index }).ok()
 }
 
 fn lindex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
@@ -51,10 +47,7 @@ fn lindex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         None => None,
         Some(list) => from_front(args.int(2)?, list.len()).and_then(|index| list.get(index)),
     };
-    match element {
-        None => cx.reply.null(),
-        Some(element) => cx.reply.bulk(element.text(&mut itoa::Buffer::new())),
-    }
+    answer_item(&mut cx.reply, element);
     Ok(())
 }
 
@@ -84,7 +77,7 @@ struct Wanted {
 }
 
 impl Wanted {
-    fn parse(args: Args<'_>) -> Result<Wanted, CommandError> {
+    fn parse(args: Args<'_>) -> Outcome<Wanted> {
         const RANK: CommandError = CommandError::text(
             "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... \
              or use negative to start from the end of the list",

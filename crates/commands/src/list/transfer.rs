@@ -7,7 +7,7 @@ use super::pop::taken;
 use super::{LIST, push};
 use crate::Arity::Exactly;
 use crate::exec::as_list;
-use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec, Split, Timeout};
+use crate::{Access, Args, Class, Exec, Flags, Keys, Outcome, Spec, Split, Timeout};
 
 const MOVE: Spec = LIST
     .on_keys(Flags::GROWING, &[(Keys::At(1), Access::READ_DELETE), (Keys::At(2), Access::INSERT)])
@@ -73,13 +73,7 @@ fn brpoplpush(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 /// Moves an element and replies with it. Returns false if there is no source.
-fn transfer(
-    cx: &mut Exec<'_, '_>,
-    source: &[u8],
-    from: End,
-    destination: &[u8],
-    to: End,
-) -> Result<bool, CommandError> {
+fn transfer(cx: &mut Exec<'_, '_>, source: &[u8], from: End, destination: &[u8], to: End) -> Outcome<bool> {
     let Some(list) = as_list(cx.keys.find(cx.db, source))? else { return Ok(false) };
     let element = list.peek(from).map(|element| element.to_vec());
     let Some(element) = element else { return Ok(false) };

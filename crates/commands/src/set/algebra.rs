@@ -70,7 +70,7 @@ pub(crate) enum Flow {
 }
 
 /// The sets at `keys`. Fails if any of the keys has another type.
-fn sources<'s>(cx: &'s mut Exec<'_, '_>, keys: &[&[u8]]) -> Result<Sources<'s>, CommandError> {
+fn sources<'s>(cx: &'s mut Exec<'_, '_>, keys: &[&[u8]]) -> Outcome<Sources<'s>> {
     for key in keys {
         cx.keys.read(cx.db, key);
     }

@@ -9,7 +9,7 @@ use quorate_values::listpack::Item;
 
 use super::SET;
 use crate::Arity::AtLeast;
-use crate::exec::as_set;
+use crate::exec::{answer_item, as_set};
 use crate::sample::{Count, distinct, draw_distinct, pick, repeat};
 use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
@@ -49,12 +49,8 @@ fn srandmember(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let set = as_set(cx.keys.read(cx.db, args.at(1)))?;
     let mut rng = rng.borrow_mut();
     match (count, set) {
-        (None, None) => cx.reply.null(),
+        (None, _) => answer_item(&mut cx.reply, set.and_then(|set| set.random(&mut rng))),
         (Some(_), None) => cx.reply.array(0),
-        (None, Some(set)) => {
-            let member = set.random(&mut rng).expect("a set has at least one member");
-            cx.reply.bulk(member.text(&mut itoa::Buffer::new()));
-        }
         (Some(Count::Repeating(amount)), Some(set)) => {
             cx.reply.array(amount);
             repeat(&mut cx.reply, cx.settings.max_string, amount, |reply| {
@@ -84,15 +80,11 @@ fn spop(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 fn spop_one(cx: &mut Exec<'_, '_>, key: &[u8]) -> Outcome {
     let rng = &cx.keys.scope().rng;
     let (reply, effects, db) = (&mut cx.reply, &mut cx.effects, cx.db);
-    let mut entry = cx.keys.modify(db, key);
-    let set = match entry.as_mut().map(|entry| entry.value_mut()) {
-        None => {
-            reply.null();
-            return Ok(());
-        }
-        Some(ValueMut::Set(set)) => set,
-        Some(_) => return Err(CommandError::WrongType),
+    let Some(mut entry) = cx.keys.modify(db, key) else {
+        reply.null();
+        return Ok(());
     };
+    let ValueMut::Set(set) = entry.value_mut() else { return Err(CommandError::WrongType) };
     set.take_random(&mut rng.borrow_mut(), |member| {
         let mut buffer = itoa::Buffer::new();
         let member = member.text(&mut buffer);
@@ -101,8 +93,7 @@ fn spop_one(cx: &mut Exec<'_, '_>, key: &[u8]) -> Outcome {
     });
     let empty = set.is_empty();
     drop(entry);
-    cx.modified(key, 1);
-    cx.notify(Class::SET, "spop", key);
+    cx.announce(key, 1, Class::SET, "spop");
     if empty {
         cx.drop_if_empty(key);
     }
@@ -123,8 +114,7 @@ fn spop_many(cx: &mut Exec<'_, '_>, key: &[u8], count: usize) -> Outcome {
     let members: Vec<Vec<u8>> =
         choose(set, count, &mut rng.borrow_mut()).iter().map(|member| member.to_vec()).collect();
     cx.with_set(key, |set, _| members.iter().for_each(|member| assert!(set.remove(member), "chosen from the set")))?;
-    cx.modified(key, count);
-    cx.notify(Class::SET, "spop", key);
+    cx.announce(key, count, Class::SET, "spop");
     for batch in members.chunks(BATCH) {
         let mut words: Vec<&[u8]> = vec![b"SREM", key];
         words.extend(batch.iter().map(|member| &member[..]));

@@ -5,7 +5,7 @@ use quorate_values::Set;
 use super::SET;
 use crate::Arity::{AtLeast, Exactly};
 use crate::exec::as_set;
-use crate::generic::cursor::Cursor;
+use crate::generic::cursor::{Cursor, Page};
 use crate::generic::scan::{Options, Scanned};
 use crate::{Access, Args, Exec, Flags, Keys, Outcome, Spec};
 
@@ -74,19 +74,12 @@ fn smembers(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 fn sscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let cursor = Cursor::parse(args.at(2))?;
     let Some(set) = as_set(cx.keys.read(cx.db, args.at(1)))? else {
-        return cursor.empty_page(&mut cx.reply);
+        return cursor.answer(&mut cx.reply, 0, &Page::default());
     };
     let options = Options::parse(args, 3, Scanned::Set)?;
-    let mut found = Vec::new();
-    let next = set.scan(cursor.position, options.count, |member| {
-        if options.accepts(member.text(&mut itoa::Buffer::new())) {
-            found.push(member.to_vec());
-        }
-    });
-    cursor.begin_page(&mut cx.reply, next);
-    cx.reply.array(found.len());
-    found.iter().for_each(|member| cx.reply.bulk(member));
-    Ok(())
+    let mut page = Page::default();
+    let next = set.scan(cursor.position, options.count, |member| page.add(&options, member, None));
+    cursor.answer(&mut cx.reply, next, &page)
 }
 
 #[cfg(test)]

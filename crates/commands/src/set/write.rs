@@ -29,8 +29,7 @@ fn sadd(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let added =
         cx.with_set_or_new(key, args.at(2), |set, limits| members.filter(|member| set.insert(member, limits)).count())?;
     if added > 0 {
-        cx.modified(key, added);
-        cx.notify(Class::SET, "sadd", key);
+        cx.announce(key, added, Class::SET, "sadd");
     }
     cx.reply.count(added);
     Ok(())
@@ -60,8 +59,7 @@ fn smove(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     cx.with_set(from, |set, _| set.remove(member))?;
     cx.shrunk(from, 1, Class::SET, "srem");
     if cx.with_set_or_new(to, member, |set, limits| set.insert(member, limits))? {
-        cx.modified(to, 1);
-        cx.notify(Class::SET, "sadd", to);
+        cx.announce(to, 1, Class::SET, "sadd");
     }
     Ok(())
 }

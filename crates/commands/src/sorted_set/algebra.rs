@@ -158,7 +158,7 @@ impl Source<'_> {
 }
 
 /// The keys of a request, whose number stands at `at`. Also returns the index of the argument after them.
-fn keys<'a>(args: Args<'a>, at: usize, name: &str) -> Result<(&'a [&'a [u8]], usize), CommandError> {
+fn keys<'a>(args: Args<'a>, at: usize, name: &str) -> Outcome<(&'a [&'a [u8]], usize)> {
     let number = args.int(at)?;
     if number < 1 {
         let text = format!("ERR at least 1 input key is needed for '{name}' command");
@@ -170,7 +170,7 @@ fn keys<'a>(args: Args<'a>, at: usize, name: &str) -> Result<(&'a [&'a [u8]], us
 }
 
 /// The sets and sorted sets at `keys`, each with the weight 1. Fails if any of the keys has another type.
-fn sources<'s>(cx: &'s mut Exec<'_, '_>, keys: &[&[u8]]) -> Result<Vec<Source<'s>>, CommandError> {
+fn sources<'s>(cx: &'s mut Exec<'_, '_>, keys: &[&[u8]]) -> Outcome<Vec<Source<'s>>> {
     for key in keys {
         cx.keys.read(cx.db, key);
     }
@@ -194,13 +194,7 @@ struct Options {
 impl Options {
     /// Parses the options from the argument at `at` on. A difference takes neither WEIGHTS nor AGGREGATE. A command
     /// that stores its result takes no WITHSCORES.
-    fn parse(
-        args: Args<'_>,
-        mut at: usize,
-        keys: usize,
-        operation: Operation,
-        stores: bool,
-    ) -> Result<Options, CommandError> {
+    fn parse(args: Args<'_>, mut at: usize, keys: usize, operation: Operation, stores: bool) -> Outcome<Options> {
         let mut options = Options { weights: Vec::new(), aggregate: Aggregate::Sum, with_scores: false };
         let is_weighted = operation != Operation::Difference;
         while at < args.len() {

@@ -2,10 +2,10 @@
 
 use quorate_values::{LexBound, LexRange, ScoreBound, ScoreRange, parse_double_bound};
 
-use crate::CommandError;
+use crate::{CommandError, Outcome};
 
 /// Parses a range of scores: `(1` excludes the score 1, `1` includes it.
-pub(super) fn score_range(min: &[u8], max: &[u8]) -> Result<ScoreRange, CommandError> {
+pub(super) fn score_range(min: &[u8], max: &[u8]) -> Outcome<ScoreRange> {
     let bound = |text: &[u8]| match text {
         [b'(', rest @ ..] => parse_double_bound(rest).map(ScoreBound::Excluded),
         _ => parse_double_bound(text).map(ScoreBound::Included),
@@ -15,7 +15,7 @@ pub(super) fn score_range(min: &[u8], max: &[u8]) -> Result<ScoreRange, CommandE
 }
 
 /// Parses a range of members: `[a` includes the member, `(a` excludes it, `-` and `+` set no bound.
-pub(super) fn lex_range<'a>(min: &'a [u8], max: &'a [u8]) -> Result<LexRange<'a>, CommandError> {
+pub(super) fn lex_range<'a>(min: &'a [u8], max: &'a [u8]) -> Outcome<LexRange<'a>> {
     fn bound(text: &[u8]) -> Option<LexBound<'_>> {
         match text {
             b"-" => Some(LexBound::First),

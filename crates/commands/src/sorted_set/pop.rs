@@ -3,13 +3,12 @@
 //! ZMPOP and the blocking forms are propagated as the ZPOPMIN or ZPOPMAX that they performed.
 
 use quorate_resp::ReplyWriter;
-use quorate_values::listpack::Item;
 
 use super::SORTED_SET;
 use super::reply::Scores;
 use crate::Arity::AtLeast;
-use crate::args::parse_pop;
 use crate::exec::as_zset;
+use crate::pop::from_first;
 use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec, Split, Timeout};
 
 const POPPING: Spec = SORTED_SET
@@ -27,12 +26,13 @@ const BLOCKING: Spec = SORTED_SET
     .complexity("O(log(N)) for N members");
 
 /// BZMPOP timeout numkeys key [key ...] MIN|MAX [COUNT count]
-pub(crate) static BZMPOP: Spec = Spec::of(SORTED_SET, "bzmpop", AtLeast(5), bzmpop)
-    .on_keys(Flags::WRITE.and(Flags::BLOCKING), &[(Keys::Counted { count_at: 2 }, Access::READ_DELETE)])
-    .with_split(Split::FirstFound)
-    .since("7.0.0")
-    .complexity("O(K)+O(M*log(N)) for K keys and M members taken of N")
-    .summary("Removes and returns members from the first non-empty sorted set. Waits if all are empty.");
+pub(crate) static BZMPOP: Spec =
+    Spec::of(SORTED_SET, "bzmpop", AtLeast(5), |cx, args| from_first(cx, args, true, &ENDS, mpop))
+        .on_keys(Flags::WRITE.and(Flags::BLOCKING), &[(Keys::Counted { count_at: 2 }, Access::READ_DELETE)])
+        .with_split(Split::FirstFound)
+        .since("7.0.0")
+        .complexity("O(K)+O(M*log(N)) for K keys and M members taken of N")
+        .summary("Removes and returns members from the first non-empty sorted set. Waits if all are empty.");
 
 /// BZPOPMAX key [key ...] timeout
 pub(crate) static BZPOPMAX: Spec = Spec::of(BLOCKING, "bzpopmax", AtLeast(3), |cx, args| bzpop(cx, args, End::Max))
@@ -45,12 +45,13 @@ pub(crate) static BZPOPMIN: Spec = Spec::of(BLOCKING, "bzpopmin", AtLeast(3), |c
     .summary("Removes and returns the lowest-scored member of the first non-empty sorted set. Waits if all are empty.");
 
 /// ZMPOP numkeys key [key ...] MIN|MAX [COUNT count]
-pub(crate) static ZMPOP: Spec = Spec::of(SORTED_SET, "zmpop", AtLeast(4), zmpop)
-    .on_keys(Flags::WRITE, &[(Keys::Counted { count_at: 1 }, Access::READ_DELETE)])
-    .with_split(Split::FirstFound)
-    .since("7.0.0")
-    .complexity("O(K)+O(M*log(N)) for K keys and M members taken of N")
-    .summary("Removes and returns members from the first non-empty sorted set.");
+pub(crate) static ZMPOP: Spec =
+    Spec::of(SORTED_SET, "zmpop", AtLeast(4), |cx, args| from_first(cx, args, false, &ENDS, mpop))
+        .on_keys(Flags::WRITE, &[(Keys::Counted { count_at: 1 }, Access::READ_DELETE)])
+        .with_split(Split::FirstFound)
+        .since("7.0.0")
+        .complexity("O(K)+O(M*log(N)) for K keys and M members taken of N")
+        .summary("Removes and returns members from the first non-empty sorted set.");
 
 /// ZPOPMAX key [count]
 pub(crate) static ZPOPMAX: Spec = Spec::of(POPPING, "zpopmax", AtLeast(2), |cx, args| zpop(cx, args, End::Max))
@@ -86,23 +87,15 @@ impl End {
     }
 }
 
-/// Takes up to `count` members, writes them to the reply, and returns their number. The caller writes the array's head.
-fn take(cx: &mut Exec<'_, '_>, key: &[u8], end: End, count: usize, scores: Scores) -> Result<usize, CommandError> {
-    let Some(zset) = as_zset(cx.keys.find(cx.db, key))? else { return Ok(0) };
+/// Takes `count` members, which must be [`available`], and replies with them. The caller writes the array's head.
+fn take(cx: &mut Exec<'_, '_>, key: &[u8], end: End, count: usize, scores: Scores) -> Outcome {
+    let Some(zset) = as_zset(cx.keys.find(cx.db, key))? else { return Ok(()) };
     let len = zset.len();
-    let count = count.min(len);
-    if count == 0 {
-        return Ok(0);
-    }
-    let ranks = match end {
-        End::Min => 0..count,
-        End::Max => len - count..len,
+    let (ranks, members) = match end {
+        End::Min => (0..count, zset.range(0..count)),
+        End::Max => (len - count..len, zset.range_rev(len - count..len)),
     };
-    let mut answer = |(member, score): (Item<'_>, f64)| scores.member(&mut cx.reply, member, score);
-    match end {
-        End::Min => zset.range(ranks.clone()).for_each(&mut answer),
-        End::Max => zset.range_rev(ranks.clone()).for_each(&mut answer),
-    }
+    members.for_each(|(member, score)| scores.member(&mut cx.reply, member, score));
     if count == len {
         cx.keys.remove(cx.db, key);
         cx.changed(count);
@@ -110,14 +103,13 @@ fn take(cx: &mut Exec<'_, '_>, key: &[u8], end: End, count: usize, scores: Score
         cx.notify(Class::GENERIC, "del", key);
     } else {
         cx.with_zset(key, |zset, _| zset.remove_range(ranks))?;
-        cx.modified(key, count);
-        cx.notify(Class::ZSET, end.event(), key);
+        cx.announce(key, count, Class::ZSET, end.event());
     }
-    Ok(count)
+    Ok(())
 }
 
 /// The number of members at `key`; 0 if there is no such key.
-fn available(cx: &mut Exec<'_, '_>, key: &[u8]) -> Result<usize, CommandError> {
+fn available(cx: &mut Exec<'_, '_>, key: &[u8]) -> Outcome<usize> {
     Ok(as_zset(cx.keys.find(cx.db, key))?.map_or(0, |zset| zset.len()))
 }
 
@@ -139,42 +131,21 @@ fn zpop(cx: &mut Exec<'_, '_>, args: Args<'_>, end: End) -> Outcome {
         None => Scores::Flat,
     };
     scores.head(&mut cx.reply, taken);
-    take(cx, key, end, taken, scores)?;
-    Ok(())
+    take(cx, key, end, taken, scores)
 }
 
-/// Takes members from the first sorted set that has any, and returns whether there is one.
-fn take_from_first(cx: &mut Exec<'_, '_>, keys: &[&[u8]], end: End, count: usize) -> Result<bool, CommandError> {
-    for key in keys {
-        let taken = available(cx, key)?.min(count);
-        if taken == 0 {
-            continue;
-        }
-        cx.reply.array(2);
-        cx.reply.bulk(key);
-        cx.reply.array(taken);
-        take(cx, key, end, taken, Scores::Nested)?;
-        cx.propagate(&[end.command(), key, itoa::Buffer::new().format(taken).as_bytes()]);
-        return Ok(true);
+/// Serves ZMPOP from the sorted set at `key`, and returns whether there is one.
+fn mpop(cx: &mut Exec<'_, '_>, key: &[u8], end: End, count: usize) -> Outcome<bool> {
+    let taken = available(cx, key)?.min(count);
+    if taken == 0 {
+        return Ok(false);
     }
-    Ok(false)
-}
-
-fn zmpop(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (keys, end, count) = parse_pop(args, 1, &ENDS)?;
-    if !take_from_first(cx, keys, end, count)? {
-        cx.reply.null_array();
-    }
-    Ok(())
-}
-
-fn bzmpop(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (keys, end, count) = parse_pop(args, 2, &ENDS)?;
-    let timeout = Timeout::seconds(args, 1, cx.now)?;
-    if !take_from_first(cx, keys, end, count)? {
-        cx.wait(keys, timeout, ReplyWriter::null_array);
-    }
-    Ok(())
+    cx.reply.array(2);
+    cx.reply.bulk(key);
+    cx.reply.array(taken);
+    take(cx, key, end, taken, Scores::Nested)?;
+    cx.propagate(&[end.command(), key, itoa::Buffer::new().format(taken).as_bytes()]);
+    Ok(true)
 }
 
 fn bzpop(cx: &mut Exec<'_, '_>, args: Args<'_>, end: End) -> Outcome {

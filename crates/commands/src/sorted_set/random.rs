@@ -6,7 +6,7 @@ use quorate_values::listpack::Item;
 use super::SORTED_SET;
 use super::reply::Scores;
 use crate::Arity::AtLeast;
-use crate::exec::as_zset;
+use crate::exec::{answer_item, as_zset};
 use crate::sample::{Count, distinct, pick, repeat};
 use crate::{Access, Args, Exec, Flags, Keys, Outcome, Spec};
 
@@ -24,10 +24,7 @@ fn zrandmember(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let zset = as_zset(cx.keys.read(cx.db, args.at(1)))?;
     let mut rng = rng.borrow_mut();
     let Some((count, with_scores)) = request else {
-        match zset.and_then(|zset| zset.random(&mut rng)) {
-            Some((member, _)) => cx.reply.bulk(member.text(&mut itoa::Buffer::new())),
-            None => cx.reply.null(),
-        }
+        answer_item(&mut cx.reply, zset.and_then(|zset| zset.random(&mut rng)).map(|(member, _)| member));
         return Ok(());
     };
     let Some(zset) = zset else {
@@ -35,10 +32,10 @@ fn zrandmember(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         return Ok(());
     };
     let scores = Scores::wanted(with_scores, cx.reply.protocol());
+    let amount = count.among(zset.len());
+    scores.head(&mut cx.reply, amount);
     match count {
-        Count::Distinct(amount) => {
-            let amount = amount.min(zset.len());
-            scores.head(&mut cx.reply, amount);
+        Count::Distinct(_) => {
             let answer = |(member, score): (Item<'_>, f64)| scores.member(&mut cx.reply, member, score);
             let ranks = distinct(zset.len(), amount, &mut rng);
             match zset.view() {
@@ -46,13 +43,10 @@ fn zrandmember(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
                 ZSetView::Table(_) => ranks.iter().flat_map(|&rank| zset.range(rank..rank + 1)).for_each(answer),
             }
         }
-        Count::Repeating(amount) => {
-            scores.head(&mut cx.reply, amount);
-            repeat(&mut cx.reply, cx.settings.max_string, amount, |reply| {
-                let (member, score) = zset.random(&mut rng).expect("a sorted set has at least one member");
-                scores.member(reply, member, score);
-            })?;
-        }
+        Count::Repeating(_) => repeat(&mut cx.reply, cx.settings.max_string, amount, |reply| {
+            let (member, score) = zset.random(&mut rng).expect("a sorted set has at least one member");
+            scores.member(reply, member, score);
+        })?,
     }
     Ok(())
 }

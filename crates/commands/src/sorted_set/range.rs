@@ -85,17 +85,14 @@ pub(crate) enum Bounds<'a> {
 
 impl<'a> Bounds<'a> {
     /// Parses the bounds at `from` and after it.
-    pub(crate) fn parse(by: By, args: Args<'a>, from: usize) -> Result<Bounds<'a>, CommandError> {
+    pub(crate) fn parse(by: By, args: Args<'a>, from: usize) -> Outcome<Bounds<'a>> {
         Bounds::of(by, args.at(from), args.at(from + 1))
     }
 
-    fn of(by: By, min: &'a [u8], max: &'a [u8]) -> Result<Bounds<'a>, CommandError> {
+    fn of(by: By, min: &'a [u8], max: &'a [u8]) -> Outcome<Bounds<'a>> {
+        let rank = |text| quorate_values::parse_i64(text).ok_or(CommandError::NotInteger);
         Ok(match by {
-            By::Rank => {
-                let words = [min, max];
-                let words = Args::new(&words);
-                Bounds::Rank(words.int(0)?, words.int(1)?)
-            }
+            By::Rank => Bounds::Rank(rank(min)?, rank(max)?),
             By::Score => Bounds::Score(score_range(min, max)?),
             By::Lex => Bounds::Lex(lex_range(min, max)?),
         })
@@ -124,13 +121,7 @@ struct Request<'a> {
 impl<'a> Request<'a> {
     /// Parses bounds and options from the argument at `from` on. Options can't change `by` or `order` if the command
     /// sets them.
-    fn parse(
-        args: Args<'a>,
-        from: usize,
-        by: Option<By>,
-        order: Option<Order>,
-        stores: bool,
-    ) -> Result<Request<'a>, CommandError> {
+    fn parse(args: Args<'a>, from: usize, by: Option<By>, order: Option<Order>, stores: bool) -> Outcome<Request<'a>> {
         let (mut offset, mut limit) = (0, -1);
         let mut with_scores = false;
         let (mut chosen_by, mut chosen_order) = (by, order);

@@ -8,7 +8,7 @@ use super::bounds::{lex_range, score_range};
 use super::reply::push_score;
 use crate::Arity::{AtLeast, Exactly};
 use crate::exec::as_zset;
-use crate::generic::cursor::Cursor;
+use crate::generic::cursor::{Cursor, Page};
 use crate::generic::scan::{Options, Scanned};
 use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
@@ -124,27 +124,15 @@ fn zlexcount(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 fn zscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let cursor = Cursor::parse(args.at(2))?;
     let Some(zset) = as_zset(cx.keys.read(cx.db, args.at(1)))? else {
-        return cursor.empty_page(&mut cx.reply);
+        return cursor.answer(&mut cx.reply, 0, &Page::default());
     };
     let options = Options::parse(args, 3, Scanned::SortedSet)?;
-    let (mut found, mut count) = (Vec::new(), 0);
-    let mut add = |member: Item<'_>, score: Item<'_>| {
-        let mut buffer = itoa::Buffer::new();
-        let member = member.text(&mut buffer);
-        if options.accepts(member) {
-            quorate_resp::push_bulk(&mut found, member);
-            count += 1;
-            if !options.names_only {
-                quorate_resp::push_bulk(&mut found, score.text(&mut buffer));
-                count += 1;
-            }
-        }
-    };
+    let mut page = Page::default();
     let next = if let ZSetView::Listpack(pack) = zset.view() {
         // Its scores are text already.
         let mut items = pack.iter();
         while let (Some(member), Some(score)) = (items.next(), items.next()) {
-            add(member, score);
+            page.add(&options, member, Some(score));
         }
         0
     } else {
@@ -152,13 +140,10 @@ fn zscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         zset.scan(cursor.position, options.count, |member, score| {
             text.clear();
             write_double(&mut text, score);
-            add(member, Item::Bytes(&text));
+            page.add(&options, member, Some(Item::Bytes(&text)));
         })
     };
-    cursor.begin_page(&mut cx.reply, next);
-    cx.reply.array(count);
-    cx.reply.raw(&found);
-    Ok(())
+    cursor.answer(&mut cx.reply, next, &page)
 }
 
 #[cfg(test)]

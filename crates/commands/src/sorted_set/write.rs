@@ -82,7 +82,7 @@ impl Options {
     }
 
     /// Checks that the options are compatible with each other and with this number of members.
-    fn check(self, members: usize) -> Result<(), CommandError> {
+    fn check(self, members: usize) -> Outcome {
         if self.nx && self.xx {
             return Err(CommandError::text("ERR XX and NX options at the same time are not compatible"));
         }
@@ -157,8 +157,7 @@ pub(crate) fn zadd(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         (added, moved)
     })?;
     if added + moved > 0 {
-        cx.modified(key, added + moved);
-        cx.notify(Class::ZSET, "zadd", key);
+        cx.announce(key, added + moved, Class::ZSET, "zadd");
     }
     cx.reply.count(if options.ch { added + moved } else { added });
     Ok(())
@@ -173,7 +172,7 @@ fn zincrby(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     increment(cx, args.at(1), options, score(args.at(2))?, args.at(3))
 }
 
-fn score(text: &[u8]) -> Result<f64, CommandError> {
+fn score(text: &[u8]) -> Outcome<f64> {
     parse_double(text).ok_or(CommandError::NotFloat)
 }
 
@@ -181,8 +180,7 @@ fn increment(cx: &mut Exec<'_, '_>, key: &[u8], options: Options, by: f64, membe
     let fate = cx.with_zset_or_new(key, |zset, limits| options.apply(zset, limits, member, by))?;
     match fate {
         Fate::Added(score) | Fate::Moved(score) => {
-            cx.modified(key, 1);
-            cx.notify(Class::ZSET, "zincr", key);
+            cx.announce(key, 1, Class::ZSET, "zincr");
             push_score(&mut cx.reply, score);
         }
         Fate::Kept(score) => push_score(&mut cx.reply, score),

@@ -48,7 +48,7 @@ struct Options {
 }
 
 impl Options {
-    fn parse(args: Args<'_>, adds: bool) -> Result<Options, CommandError> {
+    fn parse(args: Args<'_>, adds: bool) -> Outcome<Options> {
         let mut options = Options::default();
         let mut at = 2;
         while at < args.len() {
@@ -83,7 +83,7 @@ impl Options {
     }
 
     /// Parses MAXLEN or MINID at `at`, and returns the index after the threshold.
-    fn threshold(&mut self, args: Args<'_>, at: usize) -> Result<usize, CommandError> {
+    fn threshold(&mut self, args: Args<'_>, at: usize) -> Outcome<usize> {
         if self.keep.is_some() {
             return Err(CommandError::text(
                 "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
@@ -105,7 +105,7 @@ impl Options {
     }
 
     /// Checks that the options are compatible.
-    fn check(&self, origin: Origin) -> Result<(), CommandError> {
+    fn check(&self, origin: Origin) -> Outcome {
         // A request from the replication stream or the append-only file was checked before.
         if origin == Origin::Replication || self.limit.is_none() {
             return Ok(());
@@ -135,7 +135,7 @@ impl Options {
         };
         if self.references == References::Keep {
             let count = stream.trim(keep, trim);
-            return Trimmed { count, left: self.by_nodes.then(|| Left::of(stream)), removal: None };
+            return Trimmed { count, left: self.by_nodes.then(|| exactly(keep, stream)), removal: None };
         }
         // A node with a single entry that must stay could never go, so these are trimmed one by one.
         let most = match trim {
@@ -172,9 +172,9 @@ impl Options {
             return removal.propagate(cx, args.at(1));
         }
         if let Some(left) = trimmed.left {
-            threshold = match self.keep {
-                Some(Keep::From(_)) => left.first_id.to_string(),
-                _ => left.len.to_string(),
+            threshold = match left {
+                Keep::From(id) => id.to_string(),
+                Keep::Newest(len) => len.to_string(),
             };
             words[self.threshold_at - 1] = b"=";
             words[self.threshold_at] = threshold.as_bytes();
@@ -196,29 +196,22 @@ pub(crate) fn plain_trimming(args: Args<'_>, adds: bool) -> Option<Option<Keep>>
 #[derive(Debug, Default)]
 struct Trimmed {
     count: u64,
-    /// The state after trimming by whole nodes.
-    left: Option<Left>,
+    /// The entries that trimming by whole nodes has kept.
+    left: Option<Keep>,
     /// The entries that were trimmed depending on the groups.
     removal: Option<Removal>,
 }
 
-/// The state of a stream after trimming.
-#[derive(Debug, Clone, Copy)]
-struct Left {
-    len: u64,
-    /// The id of the first entry, or the greatest id if there is none.
-    first_id: StreamId,
-}
-
-impl Left {
-    fn of(stream: &Stream) -> Left {
-        let first_id = if stream.is_empty() { StreamId::MAX } else { stream.first_id() };
-        Left { len: stream.len(), first_id }
+/// The threshold of the same kind as `keep` that keeps exactly the entries of `stream`.
+fn exactly(keep: Keep, stream: &Stream) -> Keep {
+    match keep {
+        Keep::Newest(_) => Keep::Newest(stream.len()),
+        Keep::From(_) => Keep::From(if stream.is_empty() { StreamId::MAX } else { stream.first_id() }),
     }
 }
 
 /// Chooses the id of a new entry, in a stream with the last id `last`.
-fn choose(wanted: Wanted, last: StreamId, now: i64) -> Result<StreamId, CommandError> {
+fn choose(wanted: Wanted, last: StreamId, now: i64) -> Outcome<StreamId> {
     const EXHAUSTED: CommandError =
         CommandError::text("ERR The stream has exhausted the last possible ID, unable to add more items");
     const SMALL: CommandError =
@@ -265,7 +258,7 @@ fn xadd(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         cx.reply.bulk(&first.text());
         return Ok(());
     }
-    let change = |stream: &mut Stream, limits: &Limits| -> Result<(StreamId, Trimmed), CommandError> {
+    let change = |stream: &mut Stream, limits: &Limits| -> Outcome<(StreamId, Trimmed)> {
         const LARGE: CommandError = CommandError::text("ERR Elements are too large to be stored");
         let id = choose(wanted, stream.last_id, now)?;
         stream.append(id, pairs, limits).map_err(|_| LARGE)?;
@@ -288,8 +281,7 @@ fn xadd(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         }
     };
     cx.keys.signal(cx.db, key);
-    cx.modified(key, 1);
-    cx.notify(Class::STREAM, "xadd", key);
+    cx.announce(key, 1, Class::STREAM, "xadd");
     if trimmed.count > 0 {
         cx.notify(Class::STREAM, "xtrim", key);
     }
@@ -312,8 +304,7 @@ fn xtrim(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let origin = cx.origin;
     let trimmed = with_stream(cx, key, |stream, limits| options.trim(stream, limits, origin))?.unwrap_or_default();
     if trimmed.count > 0 {
-        cx.modified(key, trimmed.count as usize);
-        cx.notify(Class::STREAM, "xtrim", key);
+        cx.announce(key, trimmed.count as usize, Class::STREAM, "xtrim");
         if options.needs_rewriting() {
             options.propagate(cx, args, None, &trimmed);
         }

@@ -5,7 +5,7 @@
 
 use quorate_values::stream::{Group, Owner, Pending, Stream, StreamId};
 
-use super::{Reader, STREAM, delivered_again, ids, no_group, reply, with_stream};
+use super::{Reader, STREAM, delivered_again, ids, no_group, reply, with_group};
 use crate::Arity::AtLeast;
 use crate::exec::as_stream;
 use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
@@ -27,6 +27,7 @@ pub(crate) static XCLAIM: Spec = Spec::of(STREAM, "xclaim", AtLeast(6), xclaim)
     .summary("Transfers the given pending entries to a consumer.");
 
 /// The arguments of XCLAIM.
+#[derive(Default)]
 struct Claim {
     min_idle: i64,
     ids: Vec<StreamId>,
@@ -41,27 +42,17 @@ struct Claim {
 }
 
 /// Parses the integer at `at`. Errors call it `what`.
-fn number(args: Args<'_>, at: usize, what: &str) -> Result<i64, CommandError> {
+fn number(args: Args<'_>, at: usize, what: &str) -> Outcome<i64> {
     let name = || String::from_utf8_lossy(args.at(0)).to_uppercase();
     args.int(at).map_err(|_| CommandError::Text(format!("ERR Invalid {what} for {}", name()).into()))
 }
 
 impl Claim {
-    fn parse(args: Args<'_>, now: i64) -> Result<Claim, CommandError> {
-        let mut claim = Claim {
-            min_idle: number(args, 4, "min-idle-time argument")?.max(0),
-            ids: Vec::new(),
-            delivered: now,
-            deliveries: None,
-            force: false,
-            just_id: false,
-            last_id: StreamId::MIN,
-        };
-        let mut at = 5;
-        while let Some(id) = args.get(at).and_then(|text| ids::strict(text).ok()) {
-            claim.ids.push(id);
-            at += 1;
-        }
+    fn parse(args: Args<'_>, now: i64) -> Outcome<Claim> {
+        let min_idle = number(args, 4, "min-idle-time argument")?.max(0);
+        let ids = args.from(5).iter().map_while(|text| ids::strict(text).ok()).collect();
+        let mut claim = Claim { min_idle, ids, delivered: now, last_id: StreamId::MIN, ..Claim::default() };
+        let mut at = 5 + claim.ids.len();
         while at < args.len() {
             let has_value = at + 1 < args.len();
             if args.is(at, "FORCE") {
@@ -125,7 +116,7 @@ fn judge(stream: &Stream, waiting: Option<Pending>, id: StreamId, min_idle: i64,
     }
 }
 
-fn group_of<'s>(cx: &'s Exec<'_, '_>, reader: Reader<'_>) -> Result<(&'s Stream, &'s Group), CommandError> {
+fn group_of<'s>(cx: &'s Exec<'_, '_>, reader: Reader<'_>) -> Outcome<(&'s Stream, &'s Group)> {
     let stream = as_stream(cx.keys.peek(cx.db, reader.key))?;
     let found = stream.and_then(|stream| Some((stream, stream.group(reader.group)?)));
     found.ok_or_else(|| no_group(reader.key, reader.group, b""))
@@ -182,10 +173,9 @@ fn apply(
     plan: &[(StreamId, Step)],
     last_id: StreamId,
     renew: impl Fn(Pending, Owner) -> Pending,
-) -> Result<Outcomes, CommandError> {
+) -> Outcome<Outcomes> {
     let now = cx.now.0;
-    let done = with_stream(cx, reader.key, |stream, _| {
-        let group = stream.group_mut(reader.group)?;
+    let done = with_group(cx, reader.key, reader.group, |group| {
         let mut outcomes = Outcomes { moved: last_id > group.last_id, ..Outcomes::default() };
         group.last_id = group.last_id.max(last_id);
         (outcomes.last_id, outcomes.entries_read) = (group.last_id, group.entries_read);
@@ -208,9 +198,9 @@ fn apply(
         if !outcomes.claimed.is_empty() {
             group.consumer_mut(consumer).active = Some(now);
         }
-        Some(outcomes)
+        outcomes
     })?;
-    let outcomes = done.flatten().ok_or_else(|| no_group(reader.key, reader.group, b""))?;
+    let outcomes = done.ok_or_else(|| no_group(reader.key, reader.group, b""))?;
     outcomes.propagate(cx, reader);
     Ok(outcomes)
 }
@@ -223,10 +213,9 @@ fn deliveries(pending: Pending, just_id: bool) -> u64 {
 fn xclaim(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let reader = Reader { key: args.at(1), group: args.at(2), consumer: args.at(3) };
     as_stream(cx.keys.find(cx.db, reader.key))?;
-    group_of(cx, reader)?;
+    let (stream, group) = group_of(cx, reader)?;
     let now = cx.now.0;
     let claim = Claim::parse(args, now)?;
-    let (stream, group) = group_of(cx, reader)?;
     let mut plan: Vec<(StreamId, Step)> = Vec::with_capacity(claim.ids.len());
     for id in &claim.ids {
         let step = match group.pending(*id) {
@@ -255,7 +244,7 @@ struct Search {
 }
 
 impl Search {
-    fn parse(args: Args<'_>) -> Result<Search, CommandError> {
+    fn parse(args: Args<'_>) -> Outcome<Search> {
         const COUNT: CommandError = CommandError::text("ERR COUNT must be > 0");
         const COUNT_MAX: usize = i64::MAX as usize / 16;
         let min_idle = number(args, 4, "min-idle-time argument")?.max(0);

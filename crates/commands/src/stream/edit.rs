@@ -23,7 +23,7 @@ pub(crate) static XSETID: Spec = Spec::of(STREAM, "xsetid", AtLeast(3), xsetid)
     .summary("Sets the last ID of a stream. Replication and AOF rewrites use it.");
 
 fn xlen(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let len = cx.stream(args.at(1))?.map_or(0, |stream| stream.len());
+    let len = as_stream(cx.keys.read(cx.db, args.at(1)))?.map_or(0, |stream| stream.len());
     cx.reply.int(len as i64);
     Ok(())
 }
@@ -52,8 +52,7 @@ fn xdel(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let deleted = with_stream(cx, key, |stream, _| ids.into_iter().filter(|id| delete(stream, *id)).count())?;
     let deleted = deleted.unwrap_or(0);
     if deleted > 0 {
-        cx.modified(key, deleted);
-        cx.notify(Class::STREAM, "xdel", key);
+        cx.announce(key, deleted, Class::STREAM, "xdel");
     }
     cx.reply.count(deleted);
     Ok(())

@@ -3,7 +3,7 @@
 use quorate_values::Value;
 use quorate_values::stream::{Group, Stream, StreamId};
 
-use super::{Reader, STREAM, ids, no_such_group, with_stream};
+use super::{Reader, STREAM, ids, no_such_group, with_group, with_stream};
 use crate::Arity::{AtLeast, Exactly};
 use crate::exec::as_stream;
 use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
@@ -45,7 +45,7 @@ struct Options {
 }
 
 impl Options {
-    fn parse(args: Args<'_>, creates: bool) -> Result<Options, CommandError> {
+    fn parse(args: Args<'_>, creates: bool) -> Outcome<Options> {
         let mut options = Options::default();
         let mut at = 5;
         while at < args.len() {
@@ -74,19 +74,13 @@ pub(super) fn wrong_arguments(container: &str, args: Args<'_>) -> CommandError {
 }
 
 /// The error for a missing stream.
-fn key_required() -> CommandError {
-    CommandError::text(
-        "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM \
-         option to create an empty stream automatically.",
-    )
-}
+const KEY_REQUIRED: CommandError = CommandError::text(
+    "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM \
+     option to create an empty stream automatically.",
+);
 
 /// Parses the last id that a group has read. `$` is the last id of the stream; `parse` reads any other text.
-fn position(
-    text: &[u8],
-    stream: Option<&Stream>,
-    parse: impl FnOnce(&[u8]) -> Result<StreamId, CommandError>,
-) -> Result<StreamId, CommandError> {
+fn position(text: &[u8], stream: Option<&Stream>, parse: impl FnOnce(&[u8]) -> Outcome<StreamId>) -> Outcome<StreamId> {
     match text {
         b"$" => Ok(stream.map_or(StreamId::MIN, |stream| stream.last_id)),
         text => parse(text),
@@ -98,7 +92,7 @@ fn create(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let options = Options::parse(args, true)?;
     let stream = as_stream(cx.keys.find(cx.db, key))?;
     if stream.is_none() && !options.makes_stream {
-        return Err(key_required());
+        return Err(KEY_REQUIRED);
     }
     let is_there = stream.is_some();
     let group = Group::new(position(args.at(4), stream, ids::strict)?, options.entries_read);
@@ -117,7 +111,7 @@ fn create(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// Fails if the stream or the group doesn't exist.
 fn check(cx: &mut Exec<'_, '_>, key: &[u8], group: &[u8]) -> Outcome {
-    let stream = as_stream(cx.keys.find(cx.db, key))?.ok_or_else(key_required)?;
+    let stream = as_stream(cx.keys.find(cx.db, key))?.ok_or(KEY_REQUIRED)?;
     stream.group(group).map(drop).ok_or_else(|| no_such_group(key, group))
 }
 
@@ -128,11 +122,7 @@ fn set_id(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let stream = as_stream(cx.keys.peek(cx.db, key))?;
     // Unlike CREATE, SETID accepts - and + as ids.
     let last_id = position(args.at(4), stream, |text| ids::bound(text, 0))?;
-    with_stream(cx, key, |stream, _| {
-        if let Some(group) = stream.group_mut(name) {
-            (group.last_id, group.entries_read) = (last_id, options.entries_read);
-        }
-    })?;
+    with_group(cx, key, name, |group| (group.last_id, group.entries_read) = (last_id, options.entries_read))?;
     cx.changed(1);
     cx.notify(Class::STREAM, "xgroup-setid", key);
     cx.reply.ok();
@@ -141,7 +131,7 @@ fn set_id(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn destroy(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let (key, name) = (args.at(2), args.at(3));
-    as_stream(cx.keys.find(cx.db, key))?.ok_or_else(key_required)?;
+    as_stream(cx.keys.find(cx.db, key))?.ok_or(KEY_REQUIRED)?;
     let removed = with_stream(cx, key, |stream, _| stream.remove_group(name))?.flatten().is_some();
     if removed {
         // Wakes the clients that are blocked on the group, which then get an error.
@@ -157,15 +147,14 @@ fn create_consumer(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let reader = Reader { key: args.at(2), group: args.at(3), consumer: args.at(4) };
     check(cx, reader.key, reader.group)?;
     let now = cx.now.0;
-    let made = with_stream(cx, reader.key, |stream, _| {
-        let group = stream.group_mut(reader.group)?;
+    let made = with_group(cx, reader.key, reader.group, |group| {
         let is_new = group.find_consumer(reader.consumer).is_none();
         if is_new {
             group.add_consumer(reader.consumer, now);
         }
-        Some(is_new)
+        is_new
     })?;
-    let made = made.flatten() == Some(true);
+    let made = made == Some(true);
     if made {
         reader.tell_made(cx);
     }
@@ -176,7 +165,7 @@ fn create_consumer(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 fn delete_consumer(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let (key, name) = (args.at(2), args.at(3));
     check(cx, key, name)?;
-    let removed = with_stream(cx, key, |stream, _| stream.group_mut(name)?.remove_consumer(args.at(4)))?.flatten();
+    let removed = with_group(cx, key, name, |group| group.remove_consumer(args.at(4)))?.flatten();
     if removed.is_some() {
         cx.changed(1);
         cx.notify(Class::STREAM, "xgroup-delconsumer", key);

@@ -54,14 +54,10 @@ fn groups(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 /// Writes three pairs: the last id that a group has read, the number of entries it has read, and its lag.
 fn progress(reply: &mut ReplyWriter<'_>, stream: &Stream, group: &Group) {
     text(reply, "last-delivered-id", &group.last_id.text());
-    let numbers = [(&b"entries-read"[..], group.entries_read.map(|read| read as i64)), (b"lag", stream.lag(group))];
-    for (name, number) in numbers {
-        reply.bulk(name);
-        match number {
-            Some(number) => reply.int(number),
-            None => reply.null(),
-        }
-    }
+    reply.bulk(b"entries-read");
+    reply.int_or_null(group.entries_read.map(|read| read as i64));
+    reply.bulk(b"lag");
+    reply.int_or_null(stream.lag(group));
 }
 
 fn consumers(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {

@@ -2,7 +2,7 @@
 
 use quorate_values::stream::{Group, StreamId};
 
-use super::{STREAM, ids, no_group, reply, with_stream};
+use super::{STREAM, ids, no_group, reply, with_group};
 use crate::Arity::AtLeast;
 use crate::exec::as_stream;
 use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
@@ -27,11 +27,8 @@ fn xack(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         return Ok(());
     }
     let ids = args.from(3).iter().map(|text| ids::strict(text)).collect::<Result<Vec<StreamId>, _>>()?;
-    let acknowledged = with_stream(cx, key, |stream, _| {
-        let group = stream.group_mut(name)?;
-        Some(ids.into_iter().filter(|id| group.acknowledge(*id)).count())
-    })?;
-    let acknowledged = acknowledged.flatten().unwrap_or(0);
+    let acknowledged = with_group(cx, key, name, |group| ids.into_iter().filter(|id| group.acknowledge(*id)).count())?;
+    let acknowledged = acknowledged.unwrap_or(0);
     cx.changed(acknowledged);
     cx.reply.count(acknowledged);
     Ok(())
@@ -47,7 +44,7 @@ struct Part<'a> {
 }
 
 impl<'a> Part<'a> {
-    fn parse(args: Args<'a>) -> Result<Option<Part<'a>>, CommandError> {
+    fn parse(args: Args<'a>) -> Outcome<Option<Part<'a>>> {
         if args.len() == 3 {
             return Ok(None);
         }

@@ -10,7 +10,7 @@ use quorate_stdx::UnixMs;
 use quorate_values::Stream;
 use quorate_values::stream::{ConsumerNumber, Owner, Pending, StreamId};
 
-use super::{Reader, STREAM, delivered_again, ids, no_group, reply};
+use super::{Reader, STREAM, delivered_again, ids, no_group, reply, with_group};
 use crate::Arity::AtLeast;
 use crate::block::{Block, Timeout};
 use crate::exec::as_stream;
@@ -59,7 +59,7 @@ enum From {
 }
 
 impl<'a> Request<'a> {
-    pub(crate) fn parse(args: Args<'a>, by_group: bool, now: UnixMs) -> Result<Request<'a>, CommandError> {
+    pub(crate) fn parse(args: Args<'a>, by_group: bool, now: UnixMs) -> Outcome<Request<'a>> {
         const UNBALANCED: &str = "ERR Unbalanced 'xread' list of streams: for each stream key an ID, '+', or '$' must \
             be specified.";
         const UNBALANCED_GROUP: &str = "ERR Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' \
@@ -123,7 +123,7 @@ impl<'a> Request<'a> {
     }
 
     /// Parses `text` as the position in the stream at `key`. Fails if the request's group doesn't exist there.
-    fn from(&self, cx: &mut Exec<'_, '_>, key: &[u8], text: &[u8]) -> Result<From, CommandError> {
+    fn from(&self, cx: &mut Exec<'_, '_>, key: &[u8], text: &[u8]) -> Outcome<From> {
         const ONLY_GROUP: &str = "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> \
             <consumer> option.";
         let stream = as_stream(cx.keys.read(cx.db, key))?;
@@ -154,7 +154,7 @@ impl<'a> Request<'a> {
     }
 }
 
-fn min_idle(args: Args<'_>, at: usize) -> Result<i64, CommandError> {
+fn min_idle(args: Args<'_>, at: usize) -> Outcome<i64> {
     match args.int(at) {
         Ok(idle @ 0..) => Ok(idle),
         Ok(_) => Err(CommandError::text("ERR min-idle-time must be a positive integer")),
@@ -178,10 +178,7 @@ fn read(cx: &mut Exec<'_, '_>, args: Args<'_>, by_group: bool) -> Outcome {
     for (key, from) in request.keys.iter().zip(&from) {
         served += usize::from(match request.group {
             None => read_stream(cx, key, *from, request.count)?,
-            Some((group, consumer)) => {
-                let reader = Reader { key, group, consumer };
-                read_group(cx, reader, *from, &request)?
-            }
+            Some((group, consumer)) => read_group(cx, Reader { key, group, consumer }, *from, &request)?,
         });
     }
     if served > 0 {
@@ -224,7 +221,7 @@ fn close(reply: &mut ReplyWriter<'_>, at: Deferred, streams: usize) {
 }
 
 /// Replies with the entries after an id, and returns whether there are any.
-fn read_stream(cx: &mut Exec<'_, '_>, key: &[u8], from: From, count: usize) -> Result<bool, CommandError> {
+fn read_stream(cx: &mut Exec<'_, '_>, key: &[u8], from: From, count: usize) -> Outcome<bool> {
     let From::Behind(id) = from else { return Ok(false) };
     let Some(start) = id.next() else { return Ok(false) };
     let Some(stream) = as_stream(cx.keys.peek(cx.db, key))? else { return Ok(false) };
@@ -238,17 +235,10 @@ fn read_stream(cx: &mut Exec<'_, '_>, key: &[u8], from: From, count: usize) -> R
 }
 
 /// Replies to a consumer of a group, and returns whether the reply has this stream.
-fn read_group(
-    cx: &mut Exec<'_, '_>,
-    reader: Reader<'_>,
-    from: From,
-    request: &Request<'_>,
-) -> Result<bool, CommandError> {
+fn read_group(cx: &mut Exec<'_, '_>, reader: Reader<'_>, from: From, request: &Request<'_>) -> Outcome<bool> {
     let now = cx.now.0;
-    let appeared = super::with_stream(cx, reader.key, |stream, _| {
-        stream.group_mut(reader.group).map(|group| reader.appear(group, now))
-    })?;
-    let Some((consumer, is_new)) = appeared.flatten() else { return Ok(false) };
+    let appeared = with_group(cx, reader.key, reader.group, |group| reader.appear(group, now))?;
+    let Some((consumer, is_new)) = appeared else { return Ok(false) };
     if is_new {
         reader.tell_made(cx);
     }
@@ -294,8 +284,7 @@ fn read_history(cx: &mut Exec<'_, '_>, reader: Reader<'_>, consumer: u32, id: St
         cx.reply.array(0);
     }
     let mut repeated = Vec::new();
-    super::with_stream(cx, reader.key, |stream, _| {
-        let Some(group) = stream.group_mut(reader.group) else { return };
+    with_group(cx, reader.key, reader.group, |group| {
         for id in found {
             if let Some(pending) = group.pending(id) {
                 let pending = Pending { delivered: now, deliveries: delivered_again(pending.deliveries), ..pending };
@@ -314,7 +303,7 @@ fn deliver(
     reader: Reader<'_>,
     consumer: ConsumerNumber,
     request: &Request<'_>,
-) -> Result<usize, CommandError> {
+) -> Outcome<usize> {
     let start = cx.reply.len();
     head(&mut cx.reply, reader.key);
     let at = cx.reply.deferred();
@@ -335,7 +324,7 @@ fn claim_idle(
     consumer: ConsumerNumber,
     min_idle: i64,
     count: usize,
-) -> Result<usize, CommandError> {
+) -> Outcome<usize> {
     let now = cx.now.0;
     let Some(mut entry) = cx.keys.modify(cx.db, reader.key) else { return Ok(0) };
     let ValueMut::Stream(stream) = entry.value_mut() else { return Err(CommandError::WrongType) };
@@ -358,34 +347,6 @@ fn claim_idle(
     Ok(claimed.len())
 }
 
-/// The ids of the delivered entries, and the number of all entries that the group has read after them.
-struct Delivery {
-    ids: Vec<StreamId>,
-    entries_read: Option<u64>,
-}
-
-/// Writes the entries that the group has not read, up to the request's count; `None` if there can be none.
-fn answer_new(
-    cx: &mut Exec<'_, '_>,
-    reader: Reader<'_>,
-    request: &Request<'_>,
-) -> Result<Option<Delivery>, CommandError> {
-    let Some(stream) = as_stream(cx.keys.peek(cx.db, reader.key))? else { return Ok(None) };
-    let Some(group) = stream.group(reader.group) else { return Ok(None) };
-    let Some(start) = group.last_id.next() else { return Ok(None) };
-    let mut delivery = Delivery { ids: Vec::new(), entries_read: group.entries_read };
-    for entry in stream.range(start, StreamId::MAX).take(request.count) {
-        match request.min_idle {
-            Some(_) => reply::claimed_entry(&mut cx.reply, &entry, 0, 0),
-            None => reply::entry(&mut cx.reply, &entry),
-        }
-        let previous = delivery.ids.last().copied().unwrap_or(group.last_id);
-        delivery.entries_read = count_on(stream, delivery.entries_read, previous, entry.id);
-        delivery.ids.push(entry.id);
-    }
-    Ok(Some(delivery))
-}
-
 /// The number of entries that a group has read once it has read `id`. `read` is the number up to the `previous` entry;
 /// `None` is unknown.
 fn count_on(stream: &Stream, read: Option<u64>, previous: StreamId, id: StreamId) -> Option<u64> {
@@ -399,34 +360,33 @@ fn count_on(stream: &Stream, read: Option<u64>, previous: StreamId, id: StreamId
 }
 
 /// Delivers new entries to the consumer, and returns their number. They are pending afterwards, except with NOACK.
-fn read_new(
-    cx: &mut Exec<'_, '_>,
-    reader: Reader<'_>,
-    consumer: u32,
-    request: &Request<'_>,
-) -> Result<usize, CommandError> {
+fn read_new(cx: &mut Exec<'_, '_>, reader: Reader<'_>, consumer: u32, request: &Request<'_>) -> Outcome<usize> {
     let now = cx.now.0;
-    let Some(delivery) = answer_new(cx, reader, request)? else { return Ok(0) };
-    let Some(last_id) = delivery.ids.last().copied() else { return Ok(0) };
+    let Some(stream) = as_stream(cx.keys.peek(cx.db, reader.key))? else { return Ok(0) };
+    let Some(group) = stream.group(reader.group) else { return Ok(0) };
+    let Some(start) = group.last_id.next() else { return Ok(0) };
+    let (mut ids, mut entries_read) = (Vec::new(), group.entries_read);
+    for entry in stream.range(start, StreamId::MAX).take(request.count) {
+        match request.min_idle {
+            Some(_) => reply::claimed_entry(&mut cx.reply, &entry, 0, 0),
+            None => reply::entry(&mut cx.reply, &entry),
+        }
+        let previous = ids.last().copied().unwrap_or(group.last_id);
+        entries_read = count_on(stream, entries_read, previous, entry.id);
+        ids.push(entry.id);
+    }
+    let Some(last_id) = ids.last().copied() else { return Ok(0) };
     let pending = Pending { delivered: now, deliveries: 1, owner: Owner::Consumer(consumer) };
-    if let Some(mut entry) = cx.keys.modify(cx.db, reader.key)
-        && let ValueMut::Stream(stream) = entry.value_mut()
-        && let Some(group) = stream.group_mut(reader.group)
-    {
+    let pending_ids = if request.no_ack { &[] } else { &ids[..] };
+    with_group(cx, reader.key, reader.group, |group| {
         group.last_id = last_id;
-        group.entries_read = delivery.entries_read;
+        group.entries_read = entries_read;
         group.consumer_mut(consumer).active = Some(now);
-        if !request.no_ack {
-            delivery.ids.iter().for_each(|id| group.set_pending(*id, pending));
-        }
-    }
-    if !request.no_ack {
-        for id in &delivery.ids {
-            reader.propagate_claim(cx, *id, pending, last_id);
-        }
-    }
-    reader.propagate_position(cx, last_id, delivery.entries_read);
-    Ok(delivery.ids.len())
+        pending_ids.iter().for_each(|id| group.set_pending(*id, pending));
+    })?;
+    pending_ids.iter().for_each(|id| reader.propagate_claim(cx, *id, pending, last_id));
+    reader.propagate_position(cx, last_id, entries_read);
+    Ok(ids.len())
 }
 
 #[cfg(test)]

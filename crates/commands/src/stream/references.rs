@@ -141,7 +141,7 @@ fn is_referenced(stream: &Stream, id: StreamId) -> bool {
 }
 
 /// Parses the option and the block of ids from `at` on. They may come in any order.
-fn options<'a>(args: Args<'a>, mut at: usize) -> Result<(References, &'a [&'a [u8]]), CommandError> {
+fn options<'a>(args: Args<'a>, mut at: usize) -> Outcome<(References, &'a [&'a [u8]])> {
     const POSITIVE: CommandError = CommandError::text("ERR Number of IDs must be a positive integer");
     const COUNT: CommandError = CommandError::text("ERR The `numids` parameter must match the number of arguments");
     let (mut references, mut ids) = (None, None);
@@ -183,8 +183,7 @@ fn run(cx: &mut Exec<'_, '_>, args: Args<'_>, group: Option<&[u8]>) -> Outcome {
         each.collect::<Vec<i64>>()
     })?;
     if removal.len() > 0 {
-        cx.modified(key, removal.len());
-        cx.notify(Class::STREAM, "xdel", key);
+        cx.announce(key, removal.len(), Class::STREAM, "xdel");
     }
     cx.changed(removal.acknowledged.values().map(Vec::len).sum());
     removal.propagate(cx, key);

@@ -26,7 +26,7 @@ struct Request {
 }
 
 impl Request {
-    fn parse(args: Args<'_>) -> Result<Request, CommandError> {
+    fn parse(args: Args<'_>) -> Outcome<Request> {
         const POSITIVE: CommandError = CommandError::text("ERR numids must be a positive integer");
         const MISMATCH: CommandError = CommandError::text("ERR number of IDs doesn't match numids");
         const RETRIES: CommandError = CommandError::text("ERR Invalid RETRYCOUNT value, must be >= 0");

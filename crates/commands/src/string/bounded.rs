@@ -104,13 +104,13 @@ struct Options<'a> {
     saturates: bool,
     persists: bool,
     /// An error in the time comes after those in the numbers, as in Redis.
-    until: Option<Result<UnixMs, CommandError>>,
+    until: Option<Outcome<UnixMs>>,
     /// Whether an existing expiry stays (ENX).
     keeps_expiry: bool,
 }
 
 impl<'a> Options<'a> {
-    fn parse(args: Args<'a>, now: UnixMs) -> Result<Options<'a>, CommandError> {
+    fn parse(args: Args<'a>, now: UnixMs) -> Outcome<Options<'a>> {
         let (mut options, mut wish, mut at) = (Options::default(), Wish::None, 2);
         while at < args.len() {
             let has_increment = options.by_int.or(options.by_float).is_some();
@@ -153,7 +153,7 @@ impl<'a> Options<'a> {
 }
 
 /// Parses a number. Errors call it `name`.
-fn number<N: Number>(text: &[u8], name: &str) -> Result<N, CommandError> {
+fn number<N: Number>(text: &[u8], name: &str) -> Outcome<N> {
     N::parse(text).ok_or_else(|| CommandError::Text(format!("ERR {name} {}", N::INVALID).into()))
 }
 

@@ -54,7 +54,7 @@ impl<'a> Comparison<'a> {
         (self.wants_equal, self.by_digest) == (other.wants_equal, other.by_digest)
     }
 
-    pub(super) fn holds(self, text: Option<StrRef<'_>>) -> Result<bool, CommandError> {
+    pub(super) fn holds(self, text: Option<StrRef<'_>>) -> Outcome<bool> {
         let Some(text) = text else { return Ok(!self.wants_equal) };
         let is_equal = match self.by_digest {
             true if self.operand.len() != DIGITS => {
@@ -72,10 +72,8 @@ fn digest_of(text: StrRef<'_>) -> String {
 }
 
 fn digest(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    match cx.string(args.at(1))?.map(digest_of) {
-        Some(digest) => cx.reply.bulk(digest.as_bytes()),
-        None => cx.reply.null(),
-    }
+    let digest = cx.string(args.at(1))?.map(digest_of);
+    cx.reply.bulk_or_null(digest.as_deref().map(str::as_bytes));
     Ok(())
 }
 

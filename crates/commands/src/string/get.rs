@@ -35,17 +35,13 @@ pub(crate) static GETSET: Spec = Spec::of(STRING, "getset", Exactly(3), getset)
 
 /// Replies with the string at `key` or null, and returns whether there is one.
 #[inline]
-fn answer(cx: &mut Exec<'_, '_>, key: &[u8]) -> Result<bool, CommandError> {
-    match as_str(cx.keys.read(cx.db, key))? {
-        Some(text) => {
-            cx.reply.bulk(text.text(&mut itoa::Buffer::new()));
-            Ok(true)
-        }
-        None => {
-            cx.reply.null();
-            Ok(false)
-        }
+pub(super) fn answer(cx: &mut Exec<'_, '_>, key: &[u8]) -> Outcome<bool> {
+    let text = as_str(cx.keys.read(cx.db, key))?;
+    match text {
+        Some(text) => cx.reply.bulk(text.text(&mut itoa::Buffer::new())),
+        None => cx.reply.null(),
     }
+    Ok(text.is_some())
 }
 
 fn get(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {

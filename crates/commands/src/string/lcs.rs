@@ -20,7 +20,7 @@ struct Options {
     with_match_len: bool,
 }
 
-fn options(args: Args<'_>) -> Result<Options, CommandError> {
+fn options(args: Args<'_>) -> Outcome<Options> {
     let mut options = Options::default();
     let mut at = 3;
     while at < args.len() {

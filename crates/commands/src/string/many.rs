@@ -63,7 +63,7 @@ fn mset(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 /// The arguments of MSETEX that are keys and values.
-fn counted(args: Args<'_>) -> Result<Range<usize>, CommandError> {
+fn counted(args: Args<'_>) -> Outcome<Range<usize>> {
     const RANGE: CommandError = CommandError::text("ERR invalid numkeys value or out of range");
     let count = args.int(1).ok().and_then(|count| i32::try_from(count).ok()).filter(|count| *count > 0);
     let end = 2 + 2 * count.ok_or(RANGE)? as usize;
@@ -109,18 +109,15 @@ fn msetex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn msetnx(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     pairs(args, "msetnx")?;
-    for pair in args.from(1).chunks_exact(2) {
-        if cx.keys.find(cx.db, pair[0]).is_some() {
-            cx.reply.int(0);
-            return Ok(());
-        }
+    let are_free = args.from(1).chunks_exact(2).all(|pair| cx.keys.find(cx.db, pair[0]).is_none());
+    if are_free {
+        store(cx, args);
     }
-    store(cx, args);
-    cx.reply.int(1);
+    cx.reply.int(i64::from(are_free));
     Ok(())
 }
 
-fn pairs(args: Args<'_>, name: &str) -> Result<(), CommandError> {
+fn pairs(args: Args<'_>, name: &str) -> Outcome {
     if args.len() % 2 == 1 { Ok(()) } else { Err(CommandError::Arity(name.to_owned())) }
 }
 

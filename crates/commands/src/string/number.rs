@@ -48,8 +48,7 @@ fn count(cx: &mut Exec<'_, '_>, key: &[u8], by: i64) -> Outcome {
         cx.keys.set_str(cx.db, key, itoa::Buffer::new().format(by).as_bytes(), None);
         by
     };
-    cx.modified(key, 1);
-    cx.notify(Class::STRING, "incrby", key);
+    cx.announce(key, 1, Class::STRING, "incrby");
     cx.reply.int(sum);
     Ok(())
 }

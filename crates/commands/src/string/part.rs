@@ -52,8 +52,7 @@ fn append(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         cx.keys.set_str(cx.db, key, more, None);
         more.len()
     };
-    cx.modified(key, 1);
-    cx.notify(Class::STRING, "append", key);
+    cx.announce(key, 1, Class::STRING, "append");
     cx.reply.count(len);
     Ok(())
 }
@@ -68,11 +67,7 @@ fn getrange(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let (start, end) = (args.int(2)?, args.int(3)?);
     match as_str(cx.keys.read(cx.db, args.at(1)))? {
         None => cx.reply.bulk(b""),
-        Some(text) => {
-            let mut buffer = itoa::Buffer::new();
-            let text = text.text(&mut buffer);
-            cx.reply.bulk(part(text, start, end));
-        }
+        Some(text) => cx.reply.bulk(part(text.text(&mut itoa::Buffer::new()), start, end)),
     }
     Ok(())
 }
@@ -84,7 +79,7 @@ fn part(text: &[u8], start: i64, end: i64) -> &[u8] {
 
 fn setrange(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let (key, value) = (args.at(1), args.at(3));
-    let offset = usize::try_from(args.int(2)?).map_err(|_| CommandError::OffsetOutOfRange)?;
+    let offset = usize::try_from(args.int(2)?).map_err(|_| CommandError::text("ERR offset is out of range"))?;
     let old = as_str(cx.keys.find(cx.db, key))?.map(|text| text.text_len());
     if value.is_empty() {
         cx.reply.count(old.unwrap_or(0));
@@ -92,19 +87,8 @@ fn setrange(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let end = offset.checked_add(value.len()).filter(|&end| end <= cx.settings.max_string);
     let end = end.ok_or(CommandError::TooLong)?;
-    if old.is_none() {
-        cx.keys.set_str(cx.db, key, b"", None);
-    }
-    if let Some(mut entry) = cx.keys.modify(cx.db, key) {
-        entry.bytes_mut(|bytes| {
-            if bytes.len() < end {
-                bytes.resize(end, 0);
-            }
-            bytes[offset..end].copy_from_slice(value);
-        });
-    }
-    cx.modified(key, 1);
-    cx.notify(Class::STRING, "setrange", key);
+    cx.with_bytes(key, old.is_none(), end, |bytes| bytes[offset..end].copy_from_slice(value));
+    cx.announce(key, 1, Class::STRING, "setrange");
     cx.reply.count(end.max(old.unwrap_or(0)));
     Ok(())
 }

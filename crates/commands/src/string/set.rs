@@ -94,7 +94,7 @@ pub(super) fn options<'a>(
     args: Args<'a>,
     mut at: usize,
     command: &'static str,
-) -> Result<Options<'a>, CommandError> {
+) -> Outcome<Options<'a>> {
     let (mut condition, mut get, mut wish) = (Condition::Always, false, Wish::None);
     while at < args.len() {
         let may_be = |other: Condition<'_>| condition == Condition::Always || condition == other;
@@ -135,12 +135,8 @@ fn set(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let options = options(cx, args, 3, "set")?;
     options.grant(cx)?;
-    let mark = cx.reply.len();
     if options.get {
-        match cx.string(key)?.map(|text| text.to_vec()) {
-            Some(text) => cx.reply.bulk(&text),
-            None => cx.reply.null(),
-        }
+        super::get::answer(cx, key)?;
     }
     let found = cx.keys.find(cx.db, key);
     let refused = match options.condition {
@@ -171,7 +167,7 @@ fn set(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
             Lifetime::Until(_) => {}
         }
     }
-    if cx.reply.len() == mark {
+    if !options.get {
         cx.reply.ok();
     }
     Ok(())
