@@ -84,7 +84,6 @@ pub struct Log {
 
 impl Log {
     /// Adds a denial at `now`, in milliseconds since 1970. Keeps the latest `most` entries.
-    #[allow(clippy::too_many_arguments, reason = "they are the entry's fields")]
     pub fn note(
         &mut self,
         (reason, context): (Reason, Context),

@@ -35,32 +35,18 @@ pub enum RuleError {
 /// # Errors
 /// The index of the word that begins a selector without an end.
 pub fn merge<W: AsRef<[u8]>>(words: &[W]) -> Result<Vec<Vec<u8>>, usize> {
-    let mut rules: Vec<Vec<u8>> = Vec::new();
-    let mut open: Option<(usize, Vec<u8>)> = None;
-    for (index, word) in words.iter().enumerate() {
-        let word = word.as_ref();
-        let (begun, mut rule) = match open.take() {
-            Some((begun, mut rule)) => {
-                rule.push(b' ');
-                rule.extend_from_slice(word);
-                (begun, rule)
-            }
-            None if word.starts_with(b"(") => (index, word.to_vec()),
-            None => {
-                rules.push(word.to_vec());
-                continue;
-            }
-        };
-        if word.ends_with(b")") {
-            rules.push(std::mem::take(&mut rule));
-        } else {
-            open = Some((begun, rule));
+    let mut rules = Vec::new();
+    let mut words = words.iter().map(AsRef::as_ref).enumerate();
+    while let Some((begun, word)) = words.next() {
+        let mut rule = word.to_vec();
+        while rule.starts_with(b"(") && !rule.ends_with(b")") {
+            let (_, word) = words.next().ok_or(begun)?;
+            rule.push(b' ');
+            rule.extend_from_slice(word);
         }
+        rules.push(rule);
     }
-    match open {
-        Some((begun, _)) => Err(begun),
-        None => Ok(rules),
-    }
+    Ok(rules)
 }
 
 /// A rule as an error names it. Of a password or its digest, only the sign is shown.

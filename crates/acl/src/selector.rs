@@ -6,7 +6,7 @@ use quorate_values::{Case, glob_matches};
 
 use crate::absent::is_absent;
 use crate::rule::{RuleError, is_torn};
-use crate::{Channel, CommandId, Denied, Key, Need, Request, Terms};
+use crate::{Catalog, Channel, CommandId, Denied, Key, Need, Request, Terms};
 
 /// Commands, keys and channels that are allowed together. The text of the crate explains the bits and the rules.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,13 +43,6 @@ struct Said {
 struct KeyPattern {
     pattern: Box<[u8]>,
     allows: Need,
-}
-
-/// The subject of a rule about commands.
-enum About {
-    Command(CommandId),
-    /// A command with this first argument, in lower case.
-    FirstArgument(CommandId, Box<[u8]>),
 }
 
 impl Selector {
@@ -169,29 +162,21 @@ impl Selector {
     /// Applies a rule about a command or a category.
     fn say(&mut self, allows: bool, about: &[u8], terms: Terms<'_>) -> Result<(), RuleError> {
         if is_absent(about) {
-            self.note(allows, about.to_ascii_lowercase().into());
-            return Ok(());
-        }
-        if let Some(category) = about.strip_prefix(b"@") {
+            // The rule is only kept.
+        } else if let Some(category) = about.strip_prefix(b"@") {
             let bit = terms.catalog.category(category).ok_or(RuleError::Unknown)?;
             for id in terms.catalog.of_category(bit) {
                 self.set_command(id, allows, terms);
             }
-            self.note(allows, about.to_ascii_lowercase().into());
-            return Ok(());
-        }
-        match find(about, allows, terms)? {
-            About::Command(id) => {
-                self.set_command(id, allows, terms);
-                self.note(allows, terms.catalog.name(id).as_bytes().into());
-            }
-            About::FirstArgument(id, word) => {
-                self.note(true, [terms.catalog.name(id).as_bytes(), b"|", &word].concat().into());
-                if !self.has_bit(id) {
-                    self.first_arguments.entry(id).or_default().insert(word);
-                }
+        } else if let Some(id) = terms.catalog.find(about) {
+            self.set_command(id, allows, terms);
+        } else {
+            let (id, word) = split_first_argument(about, allows, terms.catalog)?;
+            if !self.has_bit(id) {
+                self.first_arguments.entry(id).or_default().insert(word);
             }
         }
+        self.note(allows, about.to_ascii_lowercase().into());
         Ok(())
     }
 
@@ -328,12 +313,8 @@ impl Selector {
     }
 }
 
-/// Finds the subject of a rule: a command, a subcommand, or a command with a first argument.
-fn find(about: &[u8], allows: bool, terms: Terms<'_>) -> Result<About, RuleError> {
-    let catalog = terms.catalog;
-    if let Some(id) = catalog.find(about) {
-        return Ok(About::Command(id));
-    }
+/// Splits the subject `command|word` into the command and its first argument, in lower case.
+fn split_first_argument(about: &[u8], allows: bool, catalog: &Catalog) -> Result<(CommandId, Box<[u8]>), RuleError> {
     let Some(bar) = about.iter().rposition(|&byte| byte == b'|') else { return Err(RuleError::Unknown) };
     let (name, word) = (&about[..bar], &about[bar + 1..]);
     let id = catalog.find(name).filter(|_| allows).ok_or(RuleError::Unknown)?;
@@ -346,7 +327,7 @@ fn find(about: &[u8], allows: bool, terms: Terms<'_>) -> Result<About, RuleError
     if word.is_empty() || is_torn(word) {
         return Err(RuleError::Syntax);
     }
-    Ok(About::FirstArgument(id, word.to_ascii_lowercase().into()))
+    Ok((id, word.to_ascii_lowercase().into()))
 }
 
 /// Splits a rule such as `%R~pattern`, given without the `%`, into its pattern and the access. As in Redis, the `~` and
