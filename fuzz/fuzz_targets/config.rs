@@ -15,14 +15,10 @@ fuzz_target!(|text: &[u8]| {
     if text.to_ascii_lowercase().windows(7).any(|word| word == b"include") {
         return;
     }
-    for mode in [Mode::Server, Mode::Sentinel] {
-        let Ok(loaded) = load(mode, &[Source::Text(text.to_vec())]) else { continue };
-        if mode == Mode::Sentinel {
-            continue;
-        }
-        let once = rewritten(text, &loaded.config, Scope::Changed, UserLines::default());
-        let again = load(mode, &[Source::Text(once.clone())]).expect("a rewritten configuration is accepted");
-        let twice = rewritten(&once, &again.config, Scope::Changed, UserLines::default());
-        assert_eq!(String::from_utf8_lossy(&once), String::from_utf8_lossy(&twice));
-    }
+    let _ = load(Mode::Sentinel, &[Source::Text(text.to_vec())]);
+    let Ok(loaded) = load(Mode::Server, &[Source::Text(text.to_vec())]) else { return };
+    let once = rewritten(text, &loaded.config, Scope::Changed, UserLines::default());
+    let again = load(Mode::Server, &[Source::Text(once.clone())]).expect("a rewritten configuration is accepted");
+    let twice = rewritten(&once, &again.config, Scope::Changed, UserLines::default());
+    assert_eq!(String::from_utf8_lossy(&once), String::from_utf8_lossy(&twice));
 });

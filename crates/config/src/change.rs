@@ -123,11 +123,7 @@ impl Change {
     }
 
     fn set(&mut self, spec: &'static Spec, value: &[u8], current: &Config) -> Result<(), Refusal> {
-        let arguments: Vec<&[u8]> = match spec.flags.has(Flags::MANY) {
-            true => value.split(|&byte| byte == b' ').collect(),
-            false => vec![value],
-        };
-        spec.set(Arc::make_mut(&mut self.config), &arguments, How::Replace)?;
+        spec.set(Arc::make_mut(&mut self.config), &spec.arguments_of(value), How::Replace)?;
         if spec.get(&self.config) == spec.get(current) && !spec.flags.has(Flags::ALWAYS_APPLIED) {
             return Ok(());
         }

@@ -27,10 +27,7 @@ pub(crate) trait Choice: Copy + PartialEq + 'static {
 /// Finds the word that equals `argument`, ignoring case.
 pub(crate) fn find(words: &[&'static str], argument: &[u8]) -> Result<&'static str, Refusal> {
     let is_meant = |word: &&&'static str| word.as_bytes().eq_ignore_ascii_case(argument);
-    match words.iter().find(is_meant) {
-        Some(word) => Ok(word),
-        None => Err(none_of(words)),
-    }
+    words.iter().find(is_meant).copied().ok_or_else(|| none_of(words))
 }
 
 /// The error for a value that is not in the list.
@@ -41,28 +38,18 @@ pub(crate) fn none_of(words: &[&'static str]) -> Refusal {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[derive(Clone, Copy, PartialEq, Debug)]
-    enum Colour {
-        Red,
-        Blue,
-    }
-
-    impl Choice for Colour {
-        const WORDS: &'static [(&'static str, Colour)] =
-            &[("red", Colour::Red), ("crimson", Colour::Red), ("blue", Colour::Blue)];
-    }
+    use crate::OomScore;
 
     #[test]
     fn a_word_is_found_in_any_case_and_the_first_word_is_shown() {
-        assert_eq!(Colour::named(find(&Colour::words(), b"CRIMSON").unwrap()), Colour::Red);
-        assert_eq!(Colour::Red.as_word(), "red");
-        assert_eq!(Colour::Blue.as_word(), "blue");
+        assert_eq!(OomScore::named(find(&OomScore::words(), b"RELATIVE").unwrap()), OomScore::Relative);
+        assert_eq!(OomScore::Relative.as_word(), "yes");
+        assert_eq!(OomScore::Absolute.as_word(), "absolute");
     }
 
     #[test]
     fn a_refusal_lists_the_words() {
-        let refusal = find(&Colour::words(), b"green").unwrap_err();
-        assert_eq!(refusal.to_string(), "argument(s) must be one of the following: red, crimson, blue");
+        let refusal = find(&OomScore::words(), b"green").unwrap_err();
+        assert_eq!(refusal.to_string(), "argument(s) must be one of the following: no, yes, relative, absolute");
     }
 }

@@ -28,11 +28,7 @@ pub fn as_text(arguments: &[Vec<u8>]) -> Vec<u8> {
                 }
             }
             _ => {
-                if index == 0 {
-                    text.push(b'\n');
-                } else {
-                    text.push(b' ');
-                }
+                text.push(if index == 0 { b'\n' } else { b' ' });
                 text.extend(quorate_resp::always_quoted(argument));
                 waiting = false;
             }

@@ -17,28 +17,19 @@ pub fn page() -> String {
         &mut page,
         "Accepted without effect",
         "The server checks and keeps the values of these directives, but they change nothing.",
-        |spec| match spec.meaning {
-            Meaning::Accepted(why) if spec.origin == Origin::Redis => Some(why),
-            _ => None,
-        },
+        |spec| matches!(spec.meaning, Meaning::Accepted(_)) && spec.origin == Origin::Redis,
     );
     section(
         &mut page,
         "Not yet in effect",
         "The server checks and keeps the values. They will take effect in a later version of Quorate.",
-        |spec| match spec.meaning {
-            Meaning::ToCome(why) => Some(why),
-            _ => None,
-        },
+        |spec| matches!(spec.meaning, Meaning::ToCome(_)),
     );
     section(
         &mut page,
         "From later versions of Redis, or from Valkey, without effect",
         "The server accepts these directives, so that it can load the configuration files of such servers.",
-        |spec| match spec.meaning {
-            Meaning::Accepted(why) if spec.origin == Origin::Later => Some(why),
-            _ => None,
-        },
+        |spec| matches!(spec.meaning, Meaning::Accepted(_)) && spec.origin == Origin::Later,
     );
     page.push_str("\n## Other defaults\n\n| directive | Redis | Quorate | why |\n| --- | --- | --- | --- |\n");
     let defaults = Config::default();
@@ -156,10 +147,10 @@ fn meaning(spec: &Spec) -> String {
     }
 }
 
-fn section(page: &mut String, title: &str, text: &str, why: impl Fn(&Spec) -> Option<&'static str>) {
+fn section(page: &mut String, title: &str, text: &str, is_listed: fn(&Spec) -> bool) {
     let _ = write!(page, "\n## {title}\n\n{text}\n\n| directive | why |\n| --- | --- |\n");
-    for spec in directives::all() {
-        if let Some(why) = why(spec) {
+    for spec in directives::all().filter(|spec| is_listed(spec)) {
+        if let Meaning::Accepted(why) | Meaning::ToCome(why) = spec.meaning {
             let _ = writeln!(page, "| `{}` | {why} |", spec.name);
         }
     }

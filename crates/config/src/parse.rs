@@ -248,7 +248,7 @@ impl Reader {
             };
             let arguments: Vec<&[u8]> = words.as_deref().unwrap_or(arguments).iter().map(Vec::as_slice).collect();
             let set = spec.set(&mut self.loaded.config, &arguments, how);
-            return set.map_err(|refusal| ParseError::at(place(), refusal.to_string()));
+            return set.map_err(|refusal| ParseError::at(place(), refusal));
         }
         let kept = || Kept { place: place(), arguments: arguments.to_vec() };
         match (name.to_ascii_lowercase().as_slice(), arguments) {
@@ -260,13 +260,8 @@ impl Reader {
                 let before = self.users.insert(user.clone(), self.source);
                 if before == Some(self.source) {
                     let user = String::from_utf8_lossy(user);
-                    return Err(ParseError::at(
-                        place(),
-                        format!(
-                            "Error in user declaration '{user}': Duplicate user found. A user can only be defined once in \
-                             config files"
-                        ),
-                    ));
+                    let reason = "Duplicate user found. A user can only be defined once in config files";
+                    return Err(ParseError::at(place(), format!("Error in user declaration '{user}': {reason}")));
                 }
                 if before.is_some() {
                     self.loaded.users.retain(|earlier| earlier.arguments.first() != Some(user));

@@ -100,22 +100,18 @@ fn updated_once(old: &[u8], config: &Config, scope: Scope, users: UserLines<'_>)
         return text_of(&lines, &[], &[]);
     }
     let user_lines = included::lines_to_write(old, Mode::Server, users);
-    let mentions: Vec<Mention> = old_lines.iter().map(|text| mention(text, user_lines.is_some())).collect();
+    let rewrites_users = user_lines.is_some();
     let mut queues: BTreeMap<&'static str, VecDeque<Vec<u8>>> = BTreeMap::new();
-    for mention in &mentions {
-        if let Mention::Directive(name) = mention {
-            let spec = directives::find(name.as_bytes());
-            queues.entry(name).or_insert_with(|| spec.map(|spec| spec.lines(config)).unwrap_or_default().into());
-        }
-    }
     let mut new_users: VecDeque<Vec<u8>> = user_lines.unwrap_or_default().into();
     let mut out: Vec<Vec<u8>> = Vec::new();
-    for (text, mention) in old_lines.iter().zip(&mentions) {
-        match mention {
+    for text in old_lines {
+        match mention(text, rewrites_users) {
             Mention::None => out.push(text.to_vec()),
             Mention::Refused => out.push([REFUSED, text].concat()),
             Mention::User => out.extend(new_users.pop_front()),
-            Mention::Directive(name) => out.extend(queues.get_mut(name).and_then(VecDeque::pop_front)),
+            Mention::Directive(spec) => {
+                out.extend(queues.entry(spec.name).or_insert_with(|| spec.lines(config).into()).pop_front());
+            }
         }
     }
     // First the lines that did not fit in the old places, then directives that the text does not set yet.
@@ -190,8 +186,8 @@ enum Mention {
     /// Disables it, because it would make the next start fail.
     Refused,
     User,
-    /// Updates it. The text is the directive's current name.
-    Directive(&'static str),
+    /// Updates it.
+    Directive(&'static Spec),
 }
 
 fn mention(text: &[u8], rewrites_users: bool) -> Mention {
@@ -204,7 +200,7 @@ fn mention(text: &[u8], rewrites_users: bool) -> Mention {
         return if rewrites_users { Mention::User } else { Mention::None };
     }
     if let Some(spec) = directives::find(&name) {
-        return Mention::Directive(spec.name);
+        return Mention::Directive(spec);
     }
     // A missing included file makes the start fail, too, but the file may come back.
     let is_fine = name.eq_ignore_ascii_case(b"include") || load(Mode::Server, &[Source::Text(text.to_vec())]).is_ok();

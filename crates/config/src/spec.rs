@@ -10,7 +10,6 @@
 //! obeyed.
 
 use std::borrow::Cow;
-use std::fmt;
 
 use crate::choice;
 use crate::config::Config;
@@ -108,26 +107,7 @@ pub enum Apply {
 }
 
 /// The reason why a value is refused, in Redis' words and without the text around it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal(Cow<'static, str>);
-
-impl From<&'static str> for Refusal {
-    fn from(reason: &'static str) -> Refusal {
-        Refusal(Cow::Borrowed(reason))
-    }
-}
-
-impl From<String> for Refusal {
-    fn from(reason: String) -> Refusal {
-        Refusal(Cow::Owned(reason))
-    }
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
+pub type Refusal = Cow<'static, str>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Flags(u16);
@@ -262,9 +242,12 @@ impl Spec {
     /// The value is invalid.
     pub fn try_value(&self, value: &[u8]) -> Result<Config, Refusal> {
         let mut config = Config::default();
-        let has_words = self.flags.has(Flags::MANY);
-        let arguments: Vec<&[u8]> = value.split(|&byte| has_words && byte == b' ').collect();
-        self.set(&mut config, &arguments, How::Replace).map(|()| config)
+        self.set(&mut config, &self.arguments_of(value), How::Replace).map(|()| config)
+    }
+
+    /// The arguments in a value of CONFIG GET or SET.
+    pub(crate) fn arguments_of<'v>(&self, value: &'v [u8]) -> Vec<&'v [u8]> {
+        value.split(|&byte| byte == b' ' && self.flags.has(Flags::MANY)).collect()
     }
 
     /// Reads `arguments` as the value. After an error, discard `config`: it may have changed in part.
@@ -414,9 +397,7 @@ pub(crate) const fn special(name: &'static str, get: fn(&Config) -> Vec<u8>, set
 
 /// A directive that is accepted without effect, for the reason `why`.
 pub(crate) const fn kept(name: &'static str, form: Form, default: &'static str, why: &'static str) -> Spec {
-    let mut spec = spec(name, Kind::Kept { form, default });
-    spec.meaning = Meaning::Accepted(why);
-    spec
+    Spec { meaning: Meaning::Accepted(why), ..spec(name, Kind::Kept { form, default }) }
 }
 
 /// As [`kept`], for a directive that a later version will obey.
@@ -425,49 +406,40 @@ pub(crate) const fn to_come(name: &'static str, form: Form, default: &'static st
 }
 
 impl Spec {
-    pub(crate) const fn also(mut self, aliases: &'static [&'static str]) -> Spec {
-        self.aliases = aliases;
-        self
+    pub(crate) const fn also(self, aliases: &'static [&'static str]) -> Spec {
+        Spec { aliases, ..self }
     }
 
-    pub(crate) const fn means(mut self, description: &'static str) -> Spec {
-        self.description = description;
-        self
+    pub(crate) const fn means(self, description: &'static str) -> Spec {
+        Spec { description, ..self }
     }
 
-    pub(crate) const fn takes(mut self, unit_or_form: &'static str) -> Spec {
-        self.takes = Some(unit_or_form);
-        self
+    pub(crate) const fn takes(self, unit_or_form: &'static str) -> Spec {
+        Spec { takes: Some(unit_or_form), ..self }
     }
 
-    pub(crate) const fn reads(mut self, synonyms: &'static [(&'static str, &'static str)]) -> Spec {
-        self.synonyms = synonyms;
-        self
+    pub(crate) const fn reads(self, synonyms: &'static [(&'static str, &'static str)]) -> Spec {
+        Spec { synonyms, ..self }
     }
 
-    pub(crate) const fn applies(mut self, apply: Apply) -> Spec {
-        self.apply = apply;
-        self
+    pub(crate) const fn applies(self, apply: Apply) -> Spec {
+        Spec { apply, ..self }
     }
 
-    pub(crate) const fn is(mut self, flags: Flags) -> Spec {
-        self.flags = self.flags.and(flags);
-        self
+    pub(crate) const fn is(self, flags: Flags) -> Spec {
+        Spec { flags: self.flags.and(flags), ..self }
     }
 
-    pub(crate) const fn later(mut self) -> Spec {
-        self.origin = Origin::Later;
-        self
+    pub(crate) const fn later(self) -> Spec {
+        Spec { origin: Origin::Later, ..self }
     }
 
     /// Marks a directive that the server does not obey yet.
-    pub(crate) const fn not_yet(mut self, why: &'static str) -> Spec {
-        self.meaning = Meaning::ToCome(why);
-        self
+    pub(crate) const fn not_yet(self, why: &'static str) -> Spec {
+        Spec { meaning: Meaning::ToCome(why), ..self }
     }
 
-    pub(crate) const fn ours(mut self) -> Spec {
-        self.origin = Origin::Quorate;
-        self
+    pub(crate) const fn ours(self) -> Spec {
+        Spec { origin: Origin::Quorate, ..self }
     }
 }

@@ -82,10 +82,7 @@ fn event_lines(config: &Config) -> Vec<Vec<Vec<u8>>> {
 
 fn set_events(config: &mut Config, arguments: &[&[u8]], _: How) -> Result<(), Refusal> {
     let &[text] = arguments else { return Err("wrong number of arguments".into()) };
-    match EventClasses::parse(text) {
-        Some(classes) => config.events = classes,
-        None => return Err("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".into()),
-    }
+    config.events = EventClasses::parse(text).ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")?;
     Ok(())
 }
 

@@ -43,20 +43,16 @@ fn get_percentiles(config: &Config) -> Vec<u8> {
 }
 
 fn set_percentiles(config: &mut Config, arguments: &[&[u8]], _: How) -> Result<(), Refusal> {
+    config.latency.percentiles.clear();
     if arguments == [b""] {
-        config.latency.percentiles.clear();
         return Ok(());
     }
-    let mut percentiles = Vec::new();
     for argument in arguments {
-        let Some(percentile) = parse_double(argument) else {
-            return Err("Invalid latency-tracking-info-percentiles parameters".into());
-        };
+        let percentile = parse_double(argument).ok_or("Invalid latency-tracking-info-percentiles parameters")?;
         if !(0.0..=100.0).contains(&percentile) {
             return Err("latency-tracking-info-percentiles parameters should sit between [0.0,100.0]".into());
         }
-        percentiles.push(percentile);
+        config.latency.percentiles.push(percentile);
     }
-    config.latency.percentiles = percentiles;
     Ok(())
 }

@@ -99,22 +99,14 @@ fn set_save(config: &mut Config, arguments: &[&[u8]], how: How) -> Result<(), Re
         config.snapshots.save.clear();
         return Ok(());
     }
-    let (pairs, rest) = arguments.as_chunks::<2>();
-    if !rest.is_empty() {
-        return Err("Invalid save parameters".into());
-    }
-    let mut rules = Vec::new();
-    for [seconds, changes] in pairs {
-        let seconds = parse_u64(seconds).filter(|&seconds| 0 < seconds && seconds <= i64::MAX as u64);
-        let (Some(seconds), Some(changes)) = (seconds, parse_u64(changes)) else {
-            return Err("Invalid save parameters".into());
-        };
-        rules.push(SaveRule { within: Duration::from_secs(seconds), changes });
-    }
+    const INVALID: &str = "Invalid save parameters";
+    let (pairs, []) = arguments.as_chunks::<2>() else { return Err(INVALID.into()) };
     if how == How::Replace {
         config.snapshots.save.clear();
     }
-    for rule in rules {
+    for [seconds, changes] in pairs {
+        let seconds = parse_u64(seconds).filter(|&seconds| 0 < seconds && seconds <= i64::MAX as u64);
+        let rule = rule(seconds.ok_or(INVALID)?, parse_u64(changes).ok_or(INVALID)?);
         // CONFIG REWRITE may have written a rule of the command line to the file, so the rule comes twice.
         if !config.snapshots.save.contains(&rule) {
             config.snapshots.save.push(rule);
