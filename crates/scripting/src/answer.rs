@@ -7,23 +7,15 @@
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_values::DoubleText;
 
+use crate::engine::Outcome;
 use crate::lua::{Frame, Kind};
 
 /// Maximum nesting of tables in a reply. Redis' limit is the size of its Lua stack, about 8000.
 const MAX_DEPTH: usize = 1000;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Answer {
-    Value,
-    /// `counted` says whether the statistics already contain the error.
-    Error {
-        counted: bool,
-    },
-}
-
 /// Pops the top value and writes it as a reply. `script` is the protocol version that the script had selected at its
 /// end.
-pub(crate) fn write(frame: &mut Frame<'_>, writer: &mut ReplyWriter<'_>, script: Protocol) -> Answer {
+pub(crate) fn write(frame: &mut Frame<'_>, writer: &mut ReplyWriter<'_>, script: Protocol) -> Outcome {
     let answer = Writer { frame, writer, script }.write(0);
     frame.pop(1);
     answer
@@ -37,10 +29,10 @@ struct Writer<'w, 'f, 'o> {
 
 impl Writer<'_, '_, '_> {
     /// Writes the top value without popping it.
-    fn write(&mut self, depth: usize) -> Answer {
+    fn write(&mut self, depth: usize) -> Outcome {
         if self.writer.is_cut() {
             // Tables that share their elements can stand for more values than any loop could visit.
-            return Answer::Value;
+            return Outcome::Value;
         }
         let value = self.frame.top();
         match self.frame.kind(value) {
@@ -61,55 +53,48 @@ impl Writer<'_, '_, '_> {
             }
             _ => self.writer.null(),
         }
-        Answer::Value
+        Outcome::Value
     }
 
-    fn write_table(&mut self, table: i32, depth: usize) -> Answer {
+    fn write_table(&mut self, table: i32, depth: usize) -> Outcome {
         if depth >= MAX_DEPTH {
             self.writer.error(b"ERR reached lua stack limit");
-            return Answer::Value;
+            return Outcome::Value;
         }
-        if self.frame.raw_get_field(table, c"err") == Kind::String {
+        if self.push_field(table, c"err", Kind::String) {
             self.writer.error(self.frame.bytes(self.frame.top()).unwrap_or_default());
             self.frame.raw_get_field(table, c"ignore_error_stats_update");
-            return Answer::Error { counted: self.frame.truthy(self.frame.top()) };
+            return Outcome::Error { counted: self.frame.truthy(self.frame.top()) };
         }
-        self.frame.pop(1);
-        if self.frame.raw_get_field(table, c"ok") == Kind::String {
+        if self.push_field(table, c"ok", Kind::String) {
             let text = one_line(self.frame.bytes(self.frame.top()).unwrap_or_default());
             self.writer.raw(b"+");
             self.writer.raw(&text);
             self.writer.raw(b"\r\n");
-            return Answer::Value;
-        }
-        self.frame.pop(1);
-        if self.frame.raw_get_field(table, c"double") == Kind::Number {
+        } else if self.push_field(table, c"double", Kind::Number) {
             let number = self.frame.number(self.frame.top()).unwrap_or_default();
             self.writer.double_text(DoubleText::shortest(number).as_bytes());
-            return Answer::Value;
-        }
-        self.frame.pop(1);
-        if self.frame.raw_get_field(table, c"map") == Kind::Table {
+        } else if self.push_field(table, c"map", Kind::Table) {
             self.write_entries(Entries::Pairs, depth);
-            return Answer::Value;
-        }
-        self.frame.pop(1);
-        if self.frame.raw_get_field(table, c"set") == Kind::Table {
+        } else if self.push_field(table, c"set", Kind::Table) {
             self.write_entries(Entries::Keys, depth);
-            return Answer::Value;
-        }
-        self.frame.pop(1);
-        if self.frame.raw_get_field(table, c"big_number") == Kind::String {
+        } else if self.push_field(table, c"big_number", Kind::String) {
             let digits = one_line(self.frame.bytes(self.frame.top()).unwrap_or_default());
             self.writer.big_number(&digits);
-            return Answer::Value;
+        } else if !self.write_verbatim(table) {
+            self.write_array(table, depth);
         }
-        self.frame.pop(1);
-        if self.write_verbatim(table) {
-            return Answer::Value;
+        Outcome::Value
+    }
+
+    /// Pushes a field of the table if it is of this kind, and returns whether it is.
+    #[inline(always)]
+    fn push_field(&mut self, table: i32, name: &std::ffi::CStr, kind: Kind) -> bool {
+        let is_wanted = self.frame.raw_get_field(table, name) == kind;
+        if !is_wanted {
+            self.frame.pop(1);
         }
-        self.write_array(table, depth);
-        Answer::Value
+        is_wanted
     }
 
     /// Writes the keys of the top table, or its keys and values.
@@ -117,17 +102,16 @@ impl Writer<'_, '_, '_> {
         let table = self.frame.top();
         let mut count = 0;
         let mut cursor = 0;
-        while let Some(next) = self.frame.step(table, cursor) {
+        while self.frame.step(table, &mut cursor) {
             self.frame.pop(2);
             count += 1;
-            cursor = next;
         }
         match entries {
             Entries::Pairs => self.writer.map(count),
             Entries::Keys => self.writer.set(count),
         }
         let mut cursor = 0;
-        while let Some(next) = self.frame.step(table, cursor) {
+        while self.frame.step(table, &mut cursor) {
             self.frame.push_copy(table + 1);
             self.write(depth + 1);
             self.frame.pop(1);
@@ -135,7 +119,6 @@ impl Writer<'_, '_, '_> {
                 self.write(depth + 1);
             }
             self.frame.pop(2);
-            cursor = next;
         }
     }
 

@@ -8,14 +8,14 @@ use crate::host::{Host, LogLevel, Replicate};
 use crate::library;
 use crate::lua::{Frame, Kind, Raised, Results};
 use crate::reply::{self, Pushed, push_error};
-use crate::sandbox::{Whose, World, raise_nonexistent};
+use crate::sandbox::{Whose, raise_nonexistent};
 use crate::session::Session;
 use crate::sha::ScriptId;
 
 /// Largest reply buffer in bytes that is kept for the next command.
 const KEPT_REPLY: usize = 1 << 20;
 
-pub(crate) fn push(frame: &mut Frame<'_>, world: World) {
+pub(crate) fn push(frame: &mut Frame<'_>, version: [u8; 3], whose: Whose) {
     frame.push_table(0, 32);
     let table = frame.top();
     frame.set_function(table, c"call", |frame| command(frame, OnError::Raise));
@@ -27,7 +27,7 @@ pub(crate) fn push(frame: &mut Frame<'_>, world: World) {
     frame.set_function(table, c"error_reply", error_reply);
     frame.set_function(table, c"status_reply", status_reply);
     frame.set_function(table, c"sha1hex", sha1hex);
-    match world.whose {
+    match whose {
         Whose::Scripts => {
             frame.set_function(table, c"replicate_commands", replicate_commands);
             frame.set_function(table, c"breakpoint", nothing);
@@ -37,7 +37,7 @@ pub(crate) fn push(frame: &mut Frame<'_>, world: World) {
             frame.set_function(table, c"register_function", library::register_function);
         }
     }
-    let [major, minor, patch] = world.version;
+    let [major, minor, patch] = version;
     // Libraries compare these numbers before they use newer commands. Valkey's first version was 7.2 too.
     let version = u32::from(major) << 16 | u32::from(minor) << 8 | u32::from(patch);
     let numbers = [
@@ -150,18 +150,12 @@ fn arguments<'f: 'n, 'n>(frame: &mut Frame<'f>, numbers: &'n mut SmallVec<[u8; 6
 /// `redis.acl_check_cmd(word, ...)`
 fn acl_check_cmd(frame: &mut Frame<'_>) -> Results {
     let mut numbers = SmallVec::new();
-    let argv = match arguments(frame, &mut numbers) {
-        Ok(argv) => argv,
-        Err(complaint) => return Err(refuse(frame, complaint)),
-    };
+    let argv = arguments(frame, &mut numbers).map_err(|complaint| refuse(frame, complaint))?;
     let Some(host) = host(frame.session()) else { return Err(raise_nonexistent(frame, b"acl_check_cmd")) };
-    match host.may_run(&argv) {
-        Some(allowed) => {
-            frame.push_boolean(allowed);
-            Ok(1)
-        }
-        None => Err(refuse(frame, "ERR Invalid command passed to redis.acl_check_cmd()")),
-    }
+    let allowed = host.may_run(&argv);
+    let allowed = allowed.ok_or_else(|| refuse(frame, "ERR Invalid command passed to redis.acl_check_cmd()"))?;
+    frame.push_boolean(allowed);
+    Ok(1)
 }
 
 /// Pushes the error table for a wrong call of this library.
@@ -231,18 +225,14 @@ fn set_repl(frame: &mut Frame<'_>) -> Results {
 
 /// `redis.error_reply(text)`: adds the code ERR to a text without blanks, which has no code.
 fn error_reply(frame: &mut Frame<'_>) -> Results {
-    let text = match (frame.arguments(), frame.kind(1)) {
-        (1, Kind::String) => frame.arg_bytes(1).unwrap_or_default(),
-        _ => {
-            push_error(frame, WRONG_ARGUMENTS, false);
-            return Ok(1);
+    match (frame.arguments(), frame.kind(1)) {
+        (1, Kind::String) => {
+            let text = frame.arg_bytes(1).unwrap_or_default();
+            let text = text.strip_prefix(b"-").unwrap_or(text);
+            let code: &[u8] = if text.contains(&b' ') { b"" } else { b"ERR " };
+            push_error(frame, &[code, text].concat(), false);
         }
-    };
-    let text = text.strip_prefix(b"-").unwrap_or(text);
-    if text.contains(&b' ') {
-        push_error(frame, text, false);
-    } else {
-        push_error(frame, &[b"ERR ", text].concat(), false);
+        _ => push_error(frame, WRONG_ARGUMENTS, false),
     }
     Ok(1)
 }
@@ -299,8 +289,7 @@ mod tests {
             for _ in call, '8', 'x' do break end
             return {call('9')}";
         let mut trial = crate::trial::Trial::default();
-        let mut engine = crate::Engine::new(crate::Options::default());
-        crate::trial::run_under(&mut engine, &mut trial, script, Protocol::Resp2);
+        trial.run(script, Protocol::Resp2);
         assert_eq!((trial.commands.len(), trial.unread), (10, vec![0, 2, 5]));
     }
 }

@@ -62,30 +62,25 @@ fn write(frame: &mut Frame<'_>, bytes: &mut Vec<u8>, depth: usize) {
 
 fn write_table(frame: &mut Frame<'_>, bytes: &mut Vec<u8>, table: i32, depth: usize) {
     let (entries, is_array) = survey(frame, table);
+    let [short, medium, long] = if is_array { [0x90, 0xdc, 0xdd] } else { [0x80, 0xde, 0xdf] };
+    match entries {
+        0..16 => bytes.push(short | entries as u8),
+        16..0x1_0000 => push_sized(bytes, medium, &(entries as u16).to_be_bytes()),
+        _ => push_sized(bytes, long, &entries.to_be_bytes()),
+    }
     if is_array {
-        match entries {
-            0..16 => bytes.push(0x90 | entries as u8),
-            16..0x1_0000 => push_sized(bytes, 0xdc, &(entries as u16).to_be_bytes()),
-            _ => push_sized(bytes, 0xdd, &entries.to_be_bytes()),
-        }
         for position in 1..=entries {
             frame.raw_get_index(table, position as i32);
             write(frame, bytes, depth + 1);
         }
         return;
     }
-    match entries {
-        0..16 => bytes.push(0x80 | entries as u8),
-        16..0x1_0000 => push_sized(bytes, 0xde, &(entries as u16).to_be_bytes()),
-        _ => push_sized(bytes, 0xdf, &entries.to_be_bytes()),
-    }
     let mut cursor = 0;
-    while let Some(next) = frame.step(table, cursor) {
+    while frame.step(table, &mut cursor) {
         frame.push_copy(table + 1);
         write(frame, bytes, depth + 1);
         write(frame, bytes, depth + 1);
         frame.pop(1);
-        cursor = next;
     }
 }
 
@@ -93,7 +88,7 @@ fn write_table(frame: &mut Frame<'_>, bytes: &mut Vec<u8>, table: i32, depth: us
 fn survey(frame: &mut Frame<'_>, table: i32) -> (u32, bool) {
     let (mut entries, mut highest, mut positions) = (0u32, 0.0f64, true);
     let mut cursor = 0;
-    while let Some(next) = frame.step(table, cursor) {
+    while frame.step(table, &mut cursor) {
         let key = frame.top() - 1;
         match (frame.kind(key), frame.number(key)) {
             (Kind::Number, Some(number)) if number >= 1.0 && number.fract() == 0.0 => highest = highest.max(number),
@@ -101,7 +96,6 @@ fn survey(frame: &mut Frame<'_>, table: i32) -> (u32, bool) {
         }
         frame.pop(2);
         entries += 1;
-        cursor = next;
     }
     (entries, positions && highest == f64::from(entries))
 }
@@ -200,9 +194,7 @@ fn read_values(frame: &mut Frame<'_>, limit: i64, offset: i64) -> Results {
             let complaint = b"too many return values at once; use unpack_one or unpack_limit instead.";
             return Err(frame.raise_here(complaint));
         }
-        if let Err(flaw) = reader.push(frame, 0) {
-            return Err(frame.raise_here(flaw.text().as_bytes()));
-        }
+        reader.push(frame, 0).map_err(|flaw| frame.raise_here(flaw.as_bytes()))?;
         count += 1;
     }
     if everything {
@@ -215,22 +207,9 @@ fn read_values(frame: &mut Frame<'_>, limit: i64, offset: i64) -> Results {
 }
 
 /// The reason why packed bytes can't be read.
-#[derive(Debug, Clone, Copy)]
-enum Flaw {
-    Missing,
-    Unknown,
-    TooDeep,
-}
+type Flaw = &'static str;
 
-impl Flaw {
-    fn text(self) -> &'static str {
-        match self {
-            Flaw::Missing => "Missing bytes in input.",
-            Flaw::Unknown => "Bad data format in input.",
-            Flaw::TooDeep => "stack overflow (the data is nested too deeply)",
-        }
-    }
-}
+const MISSING: Flaw = "Missing bytes in input.";
 
 struct Reader<'b> {
     rest: &'b [u8],
@@ -238,20 +217,32 @@ struct Reader<'b> {
 
 impl<'b> Reader<'b> {
     fn take(&mut self, count: usize) -> Result<&'b [u8], Flaw> {
-        let (taken, rest) = self.rest.split_at_checked(count).ok_or(Flaw::Missing)?;
+        let (taken, rest) = self.rest.split_at_checked(count).ok_or(MISSING)?;
         self.rest = rest;
         Ok(taken)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], Flaw> {
-        let (&taken, rest) = self.rest.split_first_chunk::<N>().ok_or(Flaw::Missing)?;
+        let (&taken, rest) = self.rest.split_first_chunk::<N>().ok_or(MISSING)?;
         self.rest = rest;
         Ok(taken)
     }
 
+    /// The length of the string, array or map that begins with `mark`. A short one is a part of the mark.
+    #[inline]
+    fn length(&mut self, mark: u8) -> Result<u32, Flaw> {
+        Ok(match mark {
+            0x80..=0x9f => u32::from(mark & 15),
+            0xa0..=0xbf => u32::from(mark & 31),
+            0xd9 => u8::from_be_bytes(self.array()?).into(),
+            0xda | 0xdc | 0xde => u16::from_be_bytes(self.array()?).into(),
+            _ => u32::from_be_bytes(self.array()?),
+        })
+    }
+
     fn push(&mut self, frame: &mut Frame<'_>, depth: usize) -> Result<(), Flaw> {
         if depth > UNPACK_DEPTH {
-            return Err(Flaw::TooDeep);
+            return Err("stack overflow (the data is nested too deeply)");
         }
         let [mark] = self.array()?;
         match mark {
@@ -269,43 +260,19 @@ impl<'b> Reader<'b> {
             0xd2 => frame.push_number(f64::from(i32::from_be_bytes(self.array()?))),
             // Unsigned integers of 2^63 and more become negative, as in Redis.
             0xcf | 0xd3 => frame.push_number(i64::from_be_bytes(self.array()?) as f64),
-            0xa0..=0xbf => frame.push_bytes(self.take(usize::from(mark & 31))?),
-            0xd9 => {
-                let length = u8::from_be_bytes(self.array()?);
-                frame.push_bytes(self.take(usize::from(length))?);
-            }
-            0xda => {
-                let length = u16::from_be_bytes(self.array()?);
-                frame.push_bytes(self.take(usize::from(length))?);
-            }
-            0xdb => {
-                let length = u32::from_be_bytes(self.array()?);
+            0xa0..=0xbf | 0xd9..=0xdb => {
+                let length = self.length(mark)?;
                 frame.push_bytes(self.take(length as usize)?);
             }
-            0x90..=0x9f => self.push_array(frame, u32::from(mark & 15), depth)?,
-            0xdc => {
-                let count = u16::from_be_bytes(self.array()?);
-                self.push_array(frame, u32::from(count), depth)?;
-            }
-            0xdd => {
-                let count = u32::from_be_bytes(self.array()?);
-                self.push_array(frame, count, depth)?;
-            }
-            0x80..=0x8f => self.push_map(frame, u32::from(mark & 15), depth)?,
-            0xde => {
-                let count = u16::from_be_bytes(self.array()?);
-                self.push_map(frame, u32::from(count), depth)?;
-            }
-            0xdf => {
-                let count = u32::from_be_bytes(self.array()?);
-                self.push_map(frame, count, depth)?;
-            }
-            _ => return Err(Flaw::Unknown),
+            0x90..=0x9f | 0xdc | 0xdd => self.push_array(frame, mark, depth)?,
+            0x80..=0x8f | 0xde | 0xdf => self.push_map(frame, mark, depth)?,
+            _ => return Err("Bad data format in input."),
         }
         Ok(())
     }
 
-    fn push_array(&mut self, frame: &mut Frame<'_>, count: u32, depth: usize) -> Result<(), Flaw> {
+    fn push_array(&mut self, frame: &mut Frame<'_>, mark: u8, depth: usize) -> Result<(), Flaw> {
+        let count = self.length(mark)?;
         // Allocate no more elements than the remaining bytes can hold, even if `count` is larger.
         frame.push_table((count as usize).min(self.rest.len()), 0);
         let table = frame.top();
@@ -316,7 +283,8 @@ impl<'b> Reader<'b> {
         Ok(())
     }
 
-    fn push_map(&mut self, frame: &mut Frame<'_>, count: u32, depth: usize) -> Result<(), Flaw> {
+    fn push_map(&mut self, frame: &mut Frame<'_>, mark: u8, depth: usize) -> Result<(), Flaw> {
+        let count = self.length(mark)?;
         frame.push_table(0, (count as usize).min(self.rest.len() / 2));
         let table = frame.top();
         for _ in 0..count {

@@ -1,16 +1,14 @@
 //! Compiles scripts once, and runs them by name.
 
-use std::fmt;
-
 use foldhash::fast::RandomState;
 use hashbrown::HashMap;
 use quorate_resp::{Protocol, ReplyWriter};
+use thiserror::Error;
 
-use crate::answer::{self, Answer};
-use crate::dialect::compile_error;
+use crate::answer;
 use crate::host::Host;
-use crate::lua::{self, Failure, Frame, Held, Kept, Lines, Vm};
-use crate::sandbox::{self, Whose, World};
+use crate::lua::{Failure, Frame, Held, Kept, Vm};
+use crate::sandbox::{self, Whose};
 use crate::session::Session;
 use crate::sha::ScriptId;
 use crate::shebang::{self, Flags, ShebangError};
@@ -81,30 +79,19 @@ pub enum Outcome {
     },
 }
 
-/// The reason why a script can't be loaded. [`fmt::Display`] gives the text for the client, without the code ERR.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The reason why a script can't be loaded. `Display` gives the text for the client, without the code ERR.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum LoadError {
     /// The shebang line is invalid.
+    #[error("{0}")]
     Shebang(ShebangError),
     /// The compiler's error message.
+    #[error("Error compiling script (new function): {}", String::from_utf8_lossy(.0))]
     Compile(Vec<u8>),
     /// The source exceeds [`Options::source_limit`].
+    #[error("Error compiling script (new function): the script is too large")]
     TooLarge,
 }
-
-impl fmt::Display for LoadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            LoadError::Shebang(error) => error.fmt(f),
-            LoadError::Compile(complaint) => {
-                write!(f, "Error compiling script (new function): {}", String::from_utf8_lossy(complaint))
-            }
-            LoadError::TooLarge => f.write_str("Error compiling script (new function): the script is too large"),
-        }
-    }
-}
-
-impl std::error::Error for LoadError {}
 
 impl Engine {
     pub fn new(options: Options) -> Engine {
@@ -121,20 +108,13 @@ impl Engine {
             return Err(LoadError::TooLarge);
         }
         let (flags, body) = shebang::split(source).map_err(LoadError::Shebang)?;
-        let mut made: Option<Result<Kept, Vec<u8>>> = None;
+        let mut made = None;
         let run = self.vm.protect(&mut |frame| {
-            made = Some(if lua::load(frame, c"@user_script", body, Lines::Kept) {
-                Ok(frame.keep())
-            } else {
-                Err(compile_error(frame.bytes(frame.top()).unwrap_or_default()).into_owned())
-            });
+            made = Some(sandbox::compile(frame, c"@user_script", body).map(|()| frame.keep()));
             Ok(())
         });
-        let function = match (run, made) {
-            (Ok(()), Some(made)) => made.map_err(LoadError::Compile)?,
-            (Err(failure), _) => return Err(LoadError::Compile(failure.text)),
-            (Ok(()), None) => unreachable!("the task sets its result before it ends"),
-        };
+        run.map_err(|failure| LoadError::Compile(failure.text))?;
+        let function = made.expect("the task sets its result before it ends").map_err(LoadError::Compile)?;
         self.scripts.insert(id, Script { function, flags, hex: id.hex() });
         Ok(id)
     }
@@ -204,7 +184,7 @@ pub(crate) fn run(
     out: &mut Vec<u8>,
 ) -> Outcome {
     let start = out.len();
-    let mut answer = Answer::Value;
+    let mut outcome = Outcome::Value;
     let run = vm.serve(host, &mut |frame| {
         let arguments = push(frame);
         frame.call(arguments, 1);
@@ -214,25 +194,20 @@ pub(crate) fn run(
         }
         let script_protocol = session.protocol;
         let mut writer = ReplyWriter::within(out, call.protocol, call.reply_limit);
-        answer = answer::write(frame, &mut writer, script_protocol);
+        outcome = answer::write(frame, &mut writer, script_protocol);
         Ok(())
     });
-    match (run, answer) {
-        (Ok(()), Answer::Value) => Outcome::Value,
-        (Ok(()), Answer::Error { counted }) => Outcome::Error { counted },
-        (Err(failure), _) => {
-            out.truncate(start);
-            report(&failure, name, out);
-            Outcome::Error { counted: failure.counted }
-        }
-    }
+    let Err(failure) = run else { return outcome };
+    out.truncate(start);
+    report(&failure, name, out);
+    Outcome::Error { counted: failure.counted }
 }
 
 /// A new Lua state with its sandbox.
 pub(crate) fn fresh_vm(options: &Options, whose: Whose) -> Vm {
     let mut vm = Vm::new(Session::new(options.seed, options.source_limit), options.held.clone());
-    let world = World { version: options.version, deprecated_api: options.deprecated_api, whose };
-    vm.protect(&mut |frame| sandbox::build(frame, world)).expect("the sandbox is built from sources of our own");
+    vm.protect(&mut |frame| sandbox::build(frame, options, whose))
+        .expect("the sandbox is built from sources of our own");
     vm.collect();
     vm.set_memory_limit(options.memory_limit);
     vm

@@ -8,17 +8,16 @@
 //! library live as long as this state. So a host with several states has several copies of them.
 
 use std::collections::{HashMap, HashSet};
-use std::fmt;
 use std::sync::Arc;
 
 use quorate_resp::split_words;
+use thiserror::Error;
 
 use crate::api::refuse;
-use crate::dialect::compile_error;
 use crate::engine::{self, Call, Options, Outcome};
 use crate::host::Host;
-use crate::lua::{self, Frame, Kept, Kind, Lines, Results, Vm};
-use crate::sandbox::Whose;
+use crate::lua::{Frame, Kept, Kind, Results, Vm};
+use crate::sandbox::{self, Whose};
 use crate::shebang::Flags;
 
 /// A library with the functions that it has registered.
@@ -53,33 +52,22 @@ pub(crate) struct Registry {
     names: HashSet<Vec<u8>>,
 }
 
-/// The reason why a library can't be loaded. [`fmt::Display`] gives the text for the client, without the code ERR.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The reason why a library can't be loaded. `Display` gives the text for the client, without the code ERR.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum LibraryError {
     /// The first line is invalid, for this reason.
+    #[error("{0}")]
     Metadata(String),
     /// The compiler's error message.
+    #[error("Error compiling function: {}", String::from_utf8_lossy(.0))]
     Compile(Vec<u8>),
     /// The library failed while it ran. The text is the error with its code.
+    #[error("Error registering functions: {}", String::from_utf8_lossy(.0))]
     Run(Vec<u8>),
     /// The library registered no function.
+    #[error("No functions registered")]
     NoFunctions,
 }
-
-impl fmt::Display for LibraryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            LibraryError::Metadata(why) => f.write_str(why),
-            LibraryError::Compile(complaint) => {
-                write!(f, "Error compiling function: {}", String::from_utf8_lossy(complaint))
-            }
-            LibraryError::Run(text) => write!(f, "Error registering functions: {}", String::from_utf8_lossy(text)),
-            LibraryError::NoFunctions => f.write_str("No functions registered"),
-        }
-    }
-}
-
-impl std::error::Error for LibraryError {}
 
 /// A Lua state with the libraries that have run in it.
 pub struct Functions {
@@ -108,15 +96,11 @@ impl Functions {
         let mut refused = None;
         self.vm.session().registering = Some(Registry::default());
         let run = self.vm.serve(host, &mut |frame| {
-            if lua::load(frame, c"@user_function", body, Lines::Kept) {
-                frame.call(0, 0);
-            } else {
-                refused = Some(compile_error(frame.bytes(frame.top()).unwrap_or_default()).into_owned());
+            match sandbox::compile(frame, c"@user_function", body) {
+                Ok(()) => frame.call(0, 0),
+                Err(complaint) => refused = Some(complaint),
             }
-            match frame.session().stopped {
-                Some(stop) => Err(frame.raise(stop.text())),
-                None => Ok(()),
-            }
+            sandbox::proceed(frame).map(drop)
         });
         let registered = self.vm.session().registering.take().unwrap_or_default().in_order;
         if let Some(complaint) = refused {
@@ -260,7 +244,7 @@ fn from_table(frame: &mut Frame<'_>) -> Result<Registered, &'static str> {
     }
     let (mut name, mut description, mut flags, mut callback) = (None, None, Flags::default(), None);
     let mut cursor = 0;
-    while let Some(next) = frame.step(1, cursor) {
+    while frame.step(1, &mut cursor) {
         let value = frame.top();
         let text = frame.bytes(value).map(<[u8]>::to_vec);
         match frame.bytes(value - 1).unwrap_or_default() {
@@ -283,7 +267,6 @@ fn from_table(frame: &mut Frame<'_>) -> Result<Registered, &'static str> {
             _ => return Err("ERR unknown argument given to redis.register_function"),
         }
         frame.pop(2);
-        cursor = next;
     }
     let name = name.ok_or("ERR redis.register_function must get a function name argument")?;
     let callback = callback.ok_or("ERR redis.register_function must get a callback argument")?;
@@ -314,13 +297,8 @@ mod tests {
     use crate::host::Stop;
     use crate::trial::Trial;
 
-    fn load(source: &str) -> Result<Library, String> {
-        let mut functions = Functions::new(Options::default());
-        functions.load(source.as_bytes(), &mut Trial::default()).map_err(|error| error.to_string())
-    }
-
     fn refusal(source: &str) -> String {
-        load(source).unwrap_err()
+        Functions::new(Options::default()).load(source.as_bytes(), &mut Trial::default()).unwrap_err().to_string()
     }
 
     #[test]

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use mlua::ffi;
 
-pub(crate) use frame::{Frame, Kept, Kind, Library, Raised, Results};
+pub(crate) use frame::{Frame, Kept, Kind, Raised, Results};
 pub(crate) use mlua::ffi::{LUA_GCCOLLECT, LUA_GCCOUNT, LUA_GCCOUNTB, LUA_GCSTEP};
 
 use crate::host::Host;
@@ -185,13 +185,8 @@ impl Failure {
 
     /// The failure that the error value at index 1 describes. Calls no function that could raise another error.
     fn of_value(frame: &mut Frame<'_>) -> Failure {
-        let mut level = 1;
-        let mut location = frame.location(level);
-        while location.is_none() && frame.has_level(level) {
-            level += 1;
-            location = frame.location(level);
-        }
-        let at = location.map(|at| (at.source, at.line));
+        let levels = (1..).take_while(|level| frame.has_level(*level));
+        let at = levels.filter_map(|level| frame.location(level)).map(|at| (at.source, at.line)).next();
         if let Some(stop) = frame.session().stopped {
             return Failure { text: stop.text().to_vec(), at, counted: false };
         }

@@ -98,8 +98,10 @@ impl<'f> Format<'f> {
             b's' => Item::Terminated,
             b'c' => Item::Bytes(self.number(1)?),
             b' ' => Item::Control,
-            b'>' => self.set_order(true),
-            b'<' => self.set_order(false),
+            b'>' | b'<' => {
+                self.big_endian = letter == b'>';
+                Item::Control
+            }
             b'!' => {
                 let alignment = self.number(MAX_ALIGNMENT)?;
                 if !alignment.is_power_of_two() {
@@ -110,11 +112,6 @@ impl<'f> Format<'f> {
             }
             other => Item::Unknown(other),
         })
-    }
-
-    fn set_order(&mut self, big_endian: bool) -> Item {
-        self.big_endian = big_endian;
-        Item::Control
     }
 
     fn integer_size(&mut self) -> Result<usize, String> {
@@ -168,12 +165,9 @@ fn pack(frame: &mut Frame<'_>) -> Results {
             }
             Item::Float => {
                 let float = number(frame, argument)? as f32;
-                bytes.extend_from_slice(&ordered(float.to_le_bytes(), format.big_endian));
+                put_integer(&mut bytes, float.to_bits().into(), 4, format.big_endian);
             }
-            Item::Double => {
-                let double = number(frame, argument)?;
-                bytes.extend_from_slice(&ordered(double.to_le_bytes(), format.big_endian));
-            }
+            Item::Double => put_integer(&mut bytes, number(frame, argument)?.to_bits(), 8, format.big_endian),
             Item::Terminated => {
                 bytes.extend_from_slice(string(frame, argument)?);
                 bytes.push(0);
@@ -181,10 +175,8 @@ fn pack(frame: &mut Frame<'_>) -> Results {
             Item::Bytes(size) => {
                 let string = string(frame, argument)?;
                 let size = if size == 0 { string.len() } else { size };
-                match string.get(..size) {
-                    Some(taken) => bytes.extend_from_slice(taken),
-                    None => return Err(frame.argument_error(argument + 1, "string too short")),
-                }
+                let taken = string.get(..size).ok_or_else(|| frame.argument_error(argument + 1, "string too short"))?;
+                bytes.extend_from_slice(taken);
             }
         }
         argument += 1;
@@ -193,27 +185,22 @@ fn pack(frame: &mut Frame<'_>) -> Results {
     Ok(1)
 }
 
-/// The number argument at `index`. The error for a missing argument calls it nil.
+/// The number argument at `index`.
 fn number(frame: &mut Frame<'_>, index: i32) -> Result<f64, Raised> {
-    match frame.number(index) {
-        Some(number) => Ok(number),
-        None => Err(frame.argument_error(index, &format!("number expected, got {}", given(frame, index)))),
-    }
+    frame.number(index).ok_or_else(|| type_error(frame, index, "number"))
 }
 
 fn string<'f>(frame: &mut Frame<'f>, index: i32) -> Result<&'f [u8], Raised> {
     if matches!(frame.kind(index), Kind::String | Kind::Number) {
         return frame.check_bytes(index);
     }
-    let complaint = format!("string expected, got {}", given(frame, index));
-    Err(frame.argument_error(index, &complaint))
+    Err(type_error(frame, index, "string"))
 }
 
-fn given(frame: &Frame<'_>, index: i32) -> &'static str {
-    match frame.kind(index) {
-        Kind::None => "nil",
-        _ => frame.kind_name(index),
-    }
+/// As [`Frame::type_error`], but calls a missing argument nil.
+fn type_error(frame: &mut Frame<'_>, index: i32, wanted: &str) -> Raised {
+    let given = if frame.kind(index) == Kind::None { "nil" } else { frame.kind_name(index) };
+    frame.argument_error(index, &format!("{wanted} expected, got {given}"))
 }
 
 fn unknown(frame: &mut Frame<'_>, letter: u8) -> Raised {
@@ -241,13 +228,6 @@ fn put_integer(bytes: &mut Vec<u8>, bits: u64, size: usize, big_endian: bool) {
     if big_endian {
         bytes[start..].reverse();
     }
-}
-
-fn ordered<const N: usize>(mut little_endian: [u8; N], big_endian: bool) -> [u8; N] {
-    if big_endian {
-        little_endian.reverse();
-    }
-    little_endian
 }
 
 /// `struct.unpack(format, bytes [, position])`: returns the values, and the position after them.
@@ -280,14 +260,8 @@ fn unpack(frame: &mut Frame<'_>) -> Results {
             Item::Unknown(letter) => return Err(unknown(frame, letter)),
             Item::Signed(_) => frame.push_number(signed(taken, format.big_endian) as f64),
             Item::Unsigned(_) => frame.push_number(unsigned(taken, format.big_endian) as f64),
-            Item::Float => {
-                let bytes = ordered(*taken.first_chunk().expect("a float was taken"), format.big_endian);
-                frame.push_number(f64::from(f32::from_le_bytes(bytes)));
-            }
-            Item::Double => {
-                let bytes = ordered(*taken.first_chunk().expect("a double was taken"), format.big_endian);
-                frame.push_number(f64::from_le_bytes(bytes));
-            }
+            Item::Float => frame.push_number(f32::from_bits(unsigned(taken, format.big_endian) as u32).into()),
+            Item::Double => frame.push_number(f64::from_bits(unsigned(taken, format.big_endian))),
             Item::Bytes(0) => {
                 let size = match frame.number(frame.top()) {
                     Some(size) if results > 0 => size,
@@ -295,10 +269,8 @@ fn unpack(frame: &mut Frame<'_>) -> Results {
                 };
                 frame.pop(1);
                 results -= 1;
-                match usize::try_from(size as i64).ok().and_then(|size| data[at..].get(..size)) {
-                    Some(bytes) => taken = bytes,
-                    None => return Err(frame.argument_error(2, TOO_SHORT)),
-                }
+                let bytes = usize::try_from(size as i64).ok().and_then(|size| data[at..].get(..size));
+                taken = bytes.ok_or_else(|| frame.argument_error(2, TOO_SHORT))?;
                 frame.push_bytes(taken);
             }
             Item::Bytes(_) => frame.push_bytes(taken),

@@ -30,17 +30,11 @@ pub(crate) fn random(frame: &mut Frame<'_>) -> Results {
     let fraction = f64::from(frame.session().random.next() % MOST) / f64::from(MOST);
     let number = match frame.arguments() {
         0 => fraction,
-        1 => {
-            let upper = integer(frame, 1)?;
-            if upper < 1 {
-                return Err(frame.argument_error(1, "interval is empty"));
-            }
-            (fraction * upper as f64).floor() + 1.0
-        }
-        2 => {
-            let (lower, upper) = (integer(frame, 1)?, integer(frame, 2)?);
+        last @ (1 | 2) => {
+            let lower = if last == 1 { 1 } else { integer(frame, 1)? };
+            let upper = integer(frame, last)?;
             if lower > upper {
-                return Err(frame.argument_error(2, "interval is empty"));
+                return Err(frame.argument_error(last, "interval is empty"));
             }
             let span = i64::from(upper) - i64::from(lower) + 1;
             (fraction * span as f64).floor() + f64::from(lower)

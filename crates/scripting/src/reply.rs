@@ -113,8 +113,7 @@ impl<'w> Reader<'w> {
                 b"f" => frame.push_boolean(false),
                 _ => return Err(Unreadable),
             },
-            b'%' => self.push_map(frame, depth)?,
-            b'~' => self.push_set(frame, depth)?,
+            b'%' | b'~' => self.push_entries(frame, mark == b'%', depth)?,
             b',' => {
                 let text = std::str::from_utf8(self.line()?).map_err(|_| Unreadable)?;
                 frame.push_table(0, 1);
@@ -150,31 +149,22 @@ impl<'w> Reader<'w> {
         Ok(())
     }
 
-    fn push_map(&mut self, frame: &mut Frame<'_>, depth: usize) -> Result<(), Unreadable> {
-        let pairs = self.count()?.ok_or(Unreadable)?;
-        frame.push_table(0, 1);
-        frame.push_table(0, pairs);
-        let table = frame.top();
-        for _ in 0..pairs {
-            self.push(frame, depth + 1)?;
-            self.push(frame, depth + 1)?;
-            set_or_drop(frame, table);
-        }
-        name_it(frame, c"map");
-        Ok(())
-    }
-
-    fn push_set(&mut self, frame: &mut Frame<'_>, depth: usize) -> Result<(), Unreadable> {
+    /// Pushes a map, or a set as a map whose values are true.
+    fn push_entries(&mut self, frame: &mut Frame<'_>, is_map: bool, depth: usize) -> Result<(), Unreadable> {
         let count = self.count()?.ok_or(Unreadable)?;
         frame.push_table(0, 1);
         frame.push_table(0, count);
         let table = frame.top();
         for _ in 0..count {
             self.push(frame, depth + 1)?;
-            frame.push_boolean(true);
+            if is_map {
+                self.push(frame, depth + 1)?;
+            } else {
+                frame.push_boolean(true);
+            }
             set_or_drop(frame, table);
         }
-        name_it(frame, c"set");
+        name_it(frame, if is_map { c"map" } else { c"set" });
         Ok(())
     }
 
@@ -219,21 +209,5 @@ fn set_or_drop(frame: &mut Frame<'_>, table: i32) {
 }
 
 fn integer(line: &[u8]) -> Result<i64, Unreadable> {
-    let (negative, digits) = match line {
-        [b'-', digits @ ..] => (true, digits),
-        digits => (false, digits),
-    };
-    if digits.is_empty() {
-        return Err(Unreadable);
-    }
-    let mut number = 0i64;
-    for &digit in digits {
-        let digit = i64::from(digit.wrapping_sub(b'0'));
-        if digit > 9 {
-            return Err(Unreadable);
-        }
-        // Count downwards, because the smallest integer has no positive counterpart.
-        number = number.checked_mul(10).and_then(|number| number.checked_sub(digit)).ok_or(Unreadable)?;
-    }
-    if negative { Ok(number) } else { number.checked_neg().ok_or(Unreadable) }
+    quorate_values::parse_i64(line).ok_or(Unreadable)
 }

@@ -8,9 +8,8 @@
 use std::ffi::{CStr, CString};
 
 use crate::dialect::{compile_error, to_lua51};
-use crate::lua::{
-    Frame, Kind, LUA_GCCOLLECT, LUA_GCCOUNT, LUA_GCCOUNTB, LUA_GCSTEP, Library, Lines, Raised, Results, load,
-};
+use crate::engine::Options;
+use crate::lua::{Frame, Kind, LUA_GCCOLLECT, LUA_GCCOUNT, LUA_GCCOUNTB, LUA_GCSTEP, Lines, Raised, Results, load};
 use crate::{api, bit, cjson, cmsgpack, packing, random};
 
 /// Functions of Luau's base library that always remain.
@@ -52,16 +51,6 @@ const MATH: &[&CStr] = &[
     c"tan", c"tanh",
 ];
 
-/// Selects the contents of the sandbox.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct World {
-    /// The value of `redis.REDIS_VERSION`.
-    pub(crate) version: [u8; 3],
-    /// Whether `getfenv`, `setfenv` and `newproxy` exist.
-    pub(crate) deprecated_api: bool,
-    pub(crate) whose: Whose,
-}
-
 /// The purpose of a sandbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Whose {
@@ -90,10 +79,8 @@ const FOR_NEWCOMERS: &[&CStr] = &[
 ];
 
 /// Builds the sandbox in an empty Lua state.
-pub(crate) fn build(frame: &mut Frame<'_>, world: World) -> Result<(), Raised> {
-    for library in [Library::Base, Library::Coroutine, Library::Table, Library::String, Library::Math] {
-        frame.open(library);
-    }
+pub(crate) fn build(frame: &mut Frame<'_>, options: &Options, whose: Whose) -> Result<(), Raised> {
+    frame.open_libraries();
     frame.push_globals();
     let globals = frame.top();
     prune(frame, globals, c"coroutine", COROUTINE);
@@ -106,18 +93,18 @@ pub(crate) fn build(frame: &mut Frame<'_>, world: World) -> Result<(), Raised> {
     let mut keep: Vec<&CStr> = BASE.to_vec();
     keep.extend([c"pcall", c"xpcall", c"load", c"loadstring", c"collectgarbage", c"_VERSION"]);
     keep.extend([c"coroutine", c"table", c"string", c"math"]);
-    if world.deprecated_api {
+    if options.deprecated_api {
         keep.extend(DEPRECATED);
     }
     cut_down(frame, globals, &keep);
-    add_libraries(frame, globals, world);
-    if world.whose == Whose::Scripts {
+    add_libraries(frame, globals, options, whose);
+    if whose == Whose::Scripts {
         for name in [c"KEYS", c"ARGV"] {
             frame.push_table(0, 0);
             frame.raw_set_field(globals, name);
         }
     }
-    if world.whose == Whose::Newcomers {
+    if whose == Whose::Newcomers {
         // `_G` stays, because it reveals nothing more. Luau reads the arguments of a call before the function. Without
         // `_G`, the error for `getmetatable(_G)` would name `_G` and not the missing function.
         cut_down(frame, globals, &[c"redis", c"server", c"_G"]);
@@ -130,7 +117,7 @@ pub(crate) fn build(frame: &mut Frame<'_>, world: World) -> Result<(), Raised> {
     }
     lock(frame, globals);
     // With a safe environment, Luau would call its built-in functions even if their globals are removed.
-    if world.whose != Whose::Newcomers {
+    if whose != Whose::Newcomers {
         frame.set_safe_env(globals);
     }
     frame.pop(1);
@@ -149,14 +136,13 @@ fn prune(frame: &mut Frame<'_>, globals: i32, name: &CStr, keep: &[&CStr]) {
 fn cut_down(frame: &mut Frame<'_>, table: i32, keep: &[&CStr]) {
     let mut gone = Vec::new();
     let mut cursor = 0;
-    while let Some(next) = frame.step(table, cursor) {
+    while frame.step(table, &mut cursor) {
         let key = frame.top() - 1;
         let kept = frame.bytes(key).is_some_and(|name| keep.iter().any(|keep| keep.to_bytes() == name));
         if !kept && let Some(name) = frame.bytes(key).and_then(|name| CString::new(name).ok()) {
             gone.push(name);
         }
         frame.pop(2);
-        cursor = next;
     }
     for name in gone {
         frame.push_nil();
@@ -225,8 +211,8 @@ fn add_functions(frame: &mut Frame<'_>, globals: i32) {
     frame.pop(1);
 }
 
-fn add_libraries(frame: &mut Frame<'_>, globals: i32, world: World) {
-    api::push(frame, world);
+fn add_libraries(frame: &mut Frame<'_>, globals: i32, options: &Options, whose: Whose) {
+    api::push(frame, options.version, whose);
     frame.push_copy(frame.top());
     frame.raw_set_field(globals, c"server");
     frame.raw_set_field(globals, c"redis");
@@ -247,14 +233,13 @@ fn add_libraries(frame: &mut Frame<'_>, globals: i32, world: World) {
 /// Makes all tables readonly that can be reached from the globals.
 fn lock(frame: &mut Frame<'_>, globals: i32) {
     let mut cursor = 0;
-    while let Some(next) = frame.step(globals, cursor) {
+    while frame.step(globals, &mut cursor) {
         let value = frame.top();
         // The globals contain themselves. They must become readonly last.
         if frame.kind(value) == Kind::Table && !frame.same(value, globals) {
             frame.set_readonly(value, true);
         }
         frame.pop(2);
-        cursor = next;
     }
     frame.push_bytes(b"");
     if frame.push_metatable(frame.top()) {
@@ -288,6 +273,14 @@ pub(crate) fn raise_nonexistent(frame: &mut Frame<'_>, name: &[u8]) -> Raised {
     frame.raise_here(&text)
 }
 
+/// Compiles a client's source, and pushes its function. The error is in the words of Lua 5.1.
+pub(crate) fn compile(frame: &mut Frame<'_>, name: &CStr, source: &[u8]) -> Result<(), Vec<u8>> {
+    if load(frame, name, source, Lines::Kept) {
+        return Ok(());
+    }
+    Err(compile_error(frame.bytes(frame.top()).unwrap_or_default()).into_owned())
+}
+
 /// `loadstring(text [, name])`. The compiler refuses bytecode, because it is not valid source text.
 fn loadstring(frame: &mut Frame<'_>) -> Results {
     let source = frame.check_bytes(1)?;
@@ -296,15 +289,9 @@ fn loadstring(frame: &mut Frame<'_>) -> Results {
         _ => frame.check_bytes(2)?,
     };
     let name = CString::new(name.split(|&byte| byte == 0).next().unwrap_or_default()).unwrap_or_default();
-    if source.len() > frame.session().source_limit {
-        frame.push_nil();
-        frame.push_bytes(b"chunk is too large");
-        return Ok(2);
-    }
-    if load(frame, &name, source, Lines::Kept) {
-        return Ok(1);
-    }
-    let complaint = compile_error(frame.bytes(frame.top()).unwrap_or_default()).into_owned();
+    let fits = source.len() <= frame.session().source_limit;
+    let compiled = if fits { compile(frame, &name, source) } else { Err(b"chunk is too large".to_vec()) };
+    let Err(complaint) = compiled else { return Ok(1) };
     frame.push_nil();
     frame.push_bytes(&complaint);
     Ok(2)
@@ -314,32 +301,27 @@ fn loadstring(frame: &mut Frame<'_>) -> Results {
 /// other value unchanged. The error that ends a script is raised again.
 fn caught(frame: &mut Frame<'_>) -> Results {
     proceed(frame)?;
-    frame.set_top(1.max(frame.top()));
-    match frame.kind(1) {
-        Kind::Table => {
-            if frame.raw_get_field(1, c"err") != Kind::String {
-                frame.push_copy(1);
-            }
-            Ok(1)
-        }
-        _ => heard(frame),
+    if frame.kind(1) == Kind::Table && frame.raw_get_field(1, c"err") == Kind::String {
+        return Ok(1);
     }
+    heard(frame)
 }
 
 /// The error value that a handler gets: Lua's own errors in the words of Lua 5.1, any other value unchanged.
 fn heard(frame: &mut Frame<'_>) -> Results {
-    frame.set_top(1.max(frame.top()));
-    if frame.kind(1) == Kind::String {
-        let text = to_lua51(frame.bytes(1).unwrap_or_default()).into_owned();
-        frame.push_bytes(&text);
-    } else {
-        frame.push_copy(1);
+    match frame.kind(1) {
+        Kind::None => frame.push_nil(),
+        Kind::String => {
+            let text = to_lua51(frame.bytes(1).unwrap_or_default()).into_owned();
+            frame.push_bytes(&text);
+        }
+        _ => frame.push_copy(1),
     }
     Ok(1)
 }
 
 /// Raises the error again if the script must end.
-fn proceed(frame: &mut Frame<'_>) -> Results {
+pub(crate) fn proceed(frame: &mut Frame<'_>) -> Results {
     match frame.session().stopped {
         Some(stop) => Err(frame.raise(stop.text())),
         None => Ok(0),

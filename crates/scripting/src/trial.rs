@@ -2,7 +2,7 @@
 
 use quorate_resp::Protocol;
 
-use crate::{Call, Engine, Host, LogLevel, Options, Outcome, Replicate, Stop};
+use crate::{Call, Engine, Host, LogLevel, Options, Replicate, Stop};
 
 /// A host with prepared answers.
 #[derive(Default)]
@@ -14,8 +14,6 @@ pub(crate) struct Trial {
     /// The indices of those whose replies the script doesn't read.
     pub(crate) unread: Vec<usize>,
     pub(crate) logged: Vec<(LogLevel, Vec<u8>)>,
-    pub(crate) replication: Vec<Replicate>,
-    pub(crate) protocol: Protocol,
     /// The number of [`Host::should_stop`] calls after which the script must end, and the reason.
     pub(crate) stop: Option<(u32, Stop)>,
     pub(crate) asked: u32,
@@ -36,24 +34,16 @@ impl Host for Trial {
         self.call(argv, reply);
     }
 
-    fn set_protocol(&mut self, protocol: Protocol) {
-        self.protocol = protocol;
-    }
+    fn set_protocol(&mut self, _: Protocol) {}
 
     fn log(&mut self, level: LogLevel, message: &[u8]) {
         self.logged.push((level, message.to_vec()));
     }
 
-    fn set_replication(&mut self, replicate: Replicate) {
-        self.replication.push(replicate);
-    }
+    fn set_replication(&mut self, _: Replicate) {}
 
-    fn may_run(&mut self, argv: &[&[u8]]) -> Option<bool> {
-        match argv {
-            [b"unknown", ..] => None,
-            [command, ..] => Some(*command != b"forbidden"),
-            [] => None,
-        }
+    fn may_run(&mut self, _: &[&[u8]]) -> Option<bool> {
+        Some(true)
     }
 
     fn should_stop(&mut self) -> Option<Stop> {
@@ -62,37 +52,20 @@ impl Host for Trial {
     }
 }
 
-/// Runs `script` in a new engine and returns its reply as text.
-pub(crate) fn run(script: &str) -> String {
-    run_under(&mut Engine::new(Options::default()), &mut Trial::default(), script, Protocol::Resp2).0
-}
-
-/// Like [`run`], for a caller that uses RESP3.
-pub(crate) fn run_resp3(script: &str) -> String {
-    run_under(&mut Engine::new(Options::default()), &mut Trial::default(), script, Protocol::Resp3).0
-}
-
-/// Runs `script` with a host that always answers `reply`.
-pub(crate) fn run_with_reply(reply: &str, script: &str) -> String {
-    let mut host = Trial { reply: Some(reply.as_bytes().to_vec()), ..Trial::default() };
-    run_under(&mut Engine::new(Options::default()), &mut host, script, Protocol::Resp3).0
-}
-
-/// Runs `script` in `engine` with `host`. Returns the reply and the outcome.
-pub(crate) fn run_under(engine: &mut Engine, host: &mut Trial, script: &str, protocol: Protocol) -> (String, Outcome) {
-    let mut out = Vec::new();
-    let call = Call { keys: &[b"key1", b"key2"], argv: &[b"arg1", b"5"], protocol, reply_limit: usize::MAX };
-    let id = match engine.load(script.as_bytes()) {
-        Ok(id) => id,
-        Err(error) => return (format!("-ERR {error}\r\n"), Outcome::Error { counted: false }),
-    };
-    let outcome = engine.eval(&id, &call, host, &mut out).expect("the script was loaded");
-    (String::from_utf8_lossy(&out).into_owned(), outcome)
+impl Trial {
+    /// Runs `script` in a new engine, for a caller with this protocol. Returns its reply as text.
+    pub(crate) fn run(&mut self, script: &str, protocol: Protocol) -> String {
+        let (mut engine, mut out) = (Engine::new(Options::default()), Vec::new());
+        let call = Call { keys: &[b"key1", b"key2"], argv: &[b"arg1", b"5"], protocol, reply_limit: usize::MAX };
+        let id = engine.load(script.as_bytes()).expect("the script compiles");
+        engine.eval(&id, &call, self, &mut out).expect("the script was loaded");
+        String::from_utf8_lossy(&out).into_owned()
+    }
 }
 
 /// The error of `script`, without the script's name.
 pub(crate) fn error_of(script: &str) -> String {
-    let reply = run(script);
+    let reply = Trial::default().run(script, Protocol::Resp2);
     let error = reply.strip_prefix('-').unwrap_or_else(|| panic!("{script} answers {reply:?}"));
     error.split(" script: ").next().unwrap_or_default().trim_end().to_owned()
 }
@@ -102,19 +75,19 @@ mod tests {
 
     #[test]
     fn a_script_reaches_its_host_and_gets_its_reply() {
-        let (mut engine, mut host) = (Engine::new(Options::default()), Trial::default());
+        let mut host = Trial::default();
         let script = "redis.log(redis.LOG_WARNING, 'look') return redis.call('echo', KEYS[2])";
-        let (reply, _) = run_under(&mut engine, &mut host, script, Protocol::Resp2);
-        assert_eq!(reply, "$4\r\nkey2\r\n");
+        assert_eq!(host.run(script, Protocol::Resp2), "$4\r\nkey2\r\n");
         assert_eq!(host.commands, [vec![b"echo".to_vec(), b"key2".to_vec()]]);
         assert_eq!(host.logged.len(), 1);
     }
 
     #[test]
     fn the_callers_protocol_decides_how_a_map_is_written() {
-        assert_eq!(run("return {ok = 'fine'}"), "+fine\r\n");
-        assert_eq!(run_resp3("return {map = {a = 1}}"), "%1\r\n$1\r\na\r\n:1\r\n");
-        assert_eq!(run_with_reply("-BAD luck\r\n", "return redis.pcall('x').err"), "$8\r\nBAD luck\r\n");
+        let mut host = Trial { reply: Some(b"-BAD luck\r\n".to_vec()), ..Trial::default() };
+        assert_eq!(host.run("return {ok = 'fine'}", Protocol::Resp2), "+fine\r\n");
+        assert_eq!(host.run("return {map = {a = 1}}", Protocol::Resp3), "%1\r\n$1\r\na\r\n:1\r\n");
+        assert_eq!(host.run("return redis.pcall('x').err", Protocol::Resp3), "$8\r\nBAD luck\r\n");
     }
 
     #[test]

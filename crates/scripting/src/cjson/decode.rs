@@ -85,55 +85,44 @@ impl Decoder<'_, '_> {
     fn run(&mut self) -> Result<(), Complaint> {
         let mut token = self.token();
         loop {
-            let complete = match token.0 {
-                Token::ObjectBegin => self.begin_object(token.1)?,
-                Token::ArrayBegin => match self.begin_array(token.1)? {
-                    (Token::ArrayEnd, _) => true,
-                    first => {
-                        self.open.push(Container::Array(0));
-                        token = first;
+            match token.0 {
+                Token::ObjectBegin => {
+                    let first = self.begin(token.1)?;
+                    if first.0 != Token::ObjectEnd {
+                        self.open.push(Container::Object);
+                        self.key(first)?;
+                        token = self.token();
                         continue;
                     }
-                },
-                _ => {
-                    self.scalar(token)?;
-                    true
                 }
-            };
-            if complete && self.close_containers()? {
+                Token::ArrayBegin => {
+                    token = self.begin(token.1)?;
+                    if token.0 != Token::ArrayEnd {
+                        self.open.push(Container::Array(0));
+                        continue;
+                    }
+                }
+                Token::String => self.frame.push_bytes(&self.string),
+                Token::Number(number) => self.frame.push_number(number),
+                Token::Boolean(truth) => self.frame.push_boolean(truth),
+                Token::Null => self.frame.push_null(),
+                _ => return Err(expected("value", token)),
+            }
+            if self.close_containers()? {
                 return Ok(());
             }
             token = self.token();
         }
     }
 
-    /// Pushes an object's table and first key. Returns whether the object is already complete, which means empty.
-    fn begin_object(&mut self, at: usize) -> Result<bool, Complaint> {
-        self.check_depth(at)?;
-        self.frame.push_table(0, 0);
-        match self.token() {
-            (Token::ObjectEnd, _) => Ok(true),
-            key => {
-                self.open.push(Container::Object);
-                self.key(key)?;
-                Ok(false)
-            }
-        }
-    }
-
-    /// Pushes an array's table and returns the next token.
-    fn begin_array(&mut self, at: usize) -> Result<Placed, Complaint> {
-        self.check_depth(at)?;
-        self.frame.push_table(0, 0);
-        Ok(self.token())
-    }
-
-    fn check_depth(&self, at: usize) -> Result<(), Complaint> {
+    /// Pushes the table of the container that begins at `at`, and returns the next token.
+    fn begin(&mut self, at: usize) -> Result<Placed, Complaint> {
         let depth = self.open.len() + 1;
         if depth > self.settings.decode_max_depth as usize {
             return Err(format!("Found too many nested data structures ({depth}) at character {}", at + 1));
         }
-        Ok(())
+        self.frame.push_table(0, 0);
+        Ok(self.token())
     }
 
     /// Stores the complete value on top of the stack, and closes all containers that end after it. Returns true at the
@@ -185,17 +174,6 @@ impl Decoder<'_, '_> {
             (Token::Colon, _) => Ok(()),
             other => Err(expected("colon", other)),
         }
-    }
-
-    fn scalar(&mut self, token: Placed) -> Result<(), Complaint> {
-        match token.0 {
-            Token::String => self.frame.push_bytes(&self.string),
-            Token::Number(number) => self.frame.push_number(number),
-            Token::Boolean(truth) => self.frame.push_boolean(truth),
-            Token::Null => self.frame.push_null(),
-            _ => return Err(expected("value", token)),
-        }
-        Ok(())
     }
 
     /// The next token. As in C, the text ends at a zero byte.
@@ -340,26 +318,22 @@ fn nan_payload(text: &[u8]) -> usize {
     if inside.get(length) == Some(&b')') { length + 2 } else { 0 }
 }
 
+/// The sign and the digits of an exponent that begins `text` with `letter`, in any case.
+fn exponent(text: &[u8], letter: u8) -> Option<&str> {
+    let (_, rest) = text.split_first().filter(|(first, _)| first.eq_ignore_ascii_case(&letter))?;
+    let sign = usize::from(matches!(rest, [b'+' | b'-', ..]));
+    let digits = rest[sign..].iter().take_while(|byte| byte.is_ascii_digit()).count();
+    std::str::from_utf8(&rest[..sign + digits]).ok().filter(|_| digits > 0)
+}
+
 fn decimal(text: &[u8]) -> Option<(f64, usize)> {
     let digits = |from: usize| text[from..].iter().take_while(|byte| byte.is_ascii_digit()).count();
-    let whole = digits(0);
-    let mut end = whole;
+    let mut end = digits(0);
     if text.get(end) == Some(&b'.') {
-        let fraction = digits(end + 1);
-        if whole + fraction == 0 {
-            return None;
-        }
-        end += 1 + fraction;
-    } else if whole == 0 {
-        return None;
+        end += 1 + digits(end + 1);
     }
-    if matches!(text.get(end), Some(b'e' | b'E')) {
-        let sign = usize::from(matches!(text.get(end + 1), Some(b'+' | b'-')));
-        let exponent = if end + 1 + sign <= text.len() { digits(end + 1 + sign) } else { 0 };
-        if exponent > 0 {
-            end += 1 + sign + exponent;
-        }
-    }
+    end += exponent(&text[end..], b'e').map_or(0, |exponent| 1 + exponent.len());
+    // This also refuses a mantissa without digits.
     let number = std::str::from_utf8(&text[..end]).ok()?.parse().ok()?;
     Some((number, end))
 }
@@ -391,15 +365,9 @@ fn hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
     if !seen {
         return None;
     }
-    if matches!(text.get(end), Some(b'p' | b'P')) {
-        let sign = usize::from(matches!(text.get(end + 1), Some(b'+' | b'-')));
-        let digits = text[(end + 1 + sign).min(text.len())..].iter().take_while(|byte| byte.is_ascii_digit()).count();
-        if digits > 0 {
-            let exponent = std::str::from_utf8(&text[end + 1..end + 1 + sign + digits]).ok()?;
-            power =
-                power.saturating_add(exponent.parse().unwrap_or(if exponent.starts_with('-') { -9999 } else { 9999 }));
-            end += 1 + sign + digits;
-        }
+    if let Some(exponent) = exponent(&text[end..], b'p') {
+        power = power.saturating_add(exponent.parse().unwrap_or(if exponent.starts_with('-') { -9999 } else { 9999 }));
+        end += 1 + exponent.len();
     }
     // Multiply in two steps, because the whole power may exceed the range of a double.
     let half = power.clamp(-4000, 4000) / 2;

@@ -49,9 +49,7 @@ impl Encoder<'_, '_> {
     fn value(&mut self) -> Result<(), Raised> {
         let top = self.frame.top();
         match self.frame.kind(top) {
-            Kind::String => {
-                write_string(&mut self.text, self.frame.bytes(top).unwrap_or_default());
-            }
+            Kind::String => write_string(&mut self.text, self.frame.bytes(top).unwrap_or_default()),
             Kind::Number => self.number(top)?,
             Kind::Boolean => self.text.extend_from_slice(if self.frame.truthy(top) { b"true" } else { b"false" }),
             Kind::Nil => self.text.extend_from_slice(b"null"),
@@ -106,7 +104,7 @@ impl Encoder<'_, '_> {
     fn array_length(&mut self, table: i32) -> Result<Option<i32>, Raised> {
         let (mut most, mut elements) = (0.0f64, 0.0f64);
         let mut cursor = 0;
-        while let Some(next) = self.frame.step(table, cursor) {
+        while self.frame.step(table, &mut cursor) {
             let key = self.frame.top() - 1;
             let position = match self.frame.kind(key) {
                 Kind::Number => self.frame.number(key).unwrap_or_default(),
@@ -118,7 +116,6 @@ impl Encoder<'_, '_> {
             }
             most = most.max(position);
             elements += 1.0;
-            cursor = next;
         }
         let ratio = f64::from(self.settings.sparse_ratio);
         if ratio > 0.0 && most > elements * ratio && most > f64::from(self.settings.sparse_safe) {
@@ -142,9 +139,9 @@ impl Encoder<'_, '_> {
                 return self.value();
             }
             Container::Array { .. } => self.text.push(b']'),
-            Container::Object { table, cursor, written } => {
-                if let Some(next) = self.frame.step(table, cursor) {
-                    self.note(Container::Object { table, cursor: next, written: true });
+            Container::Object { table, mut cursor, written } => {
+                if self.frame.step(table, &mut cursor) {
+                    self.note(Container::Object { table, cursor, written: true });
                     if written {
                         self.text.push(b',');
                     }

@@ -7,7 +7,7 @@
 //! be built with `panic = "abort"`.
 //!
 //! **Indices** count from 1, the bottom of the frame. A read beyond the top returns "none". The arguments of a function
-//! stay in place until it returns, because [`Frame::pop`] and [`Frame::set_top`] can't remove them. So
+//! stay in place until it returns, because [`Frame::pop`] can't remove them. So
 //! [`Frame::arg_bytes`] can lend an argument's bytes for the lifetime of the frame.
 
 use std::ffi::{CStr, c_char, c_int};
@@ -79,12 +79,8 @@ where
     const { assert!(size_of::<F>() == 0, "a native function captures nothing") };
     // SAFETY: `F` has no bytes to read, and `push_function` got a value of this type.
     let function: F = unsafe { std::ptr::NonNull::<F>::dangling().read() };
-    // SAFETY: Luau calls with a valid state.
-    let floor = unsafe { ffi::lua_gettop(state) };
-    let outcome = {
-        let mut frame = Frame { state, floor, lives: PhantomData };
-        function(&mut frame)
-    };
+    // SAFETY: Luau calls with a valid state, and the frame ends with this statement.
+    let outcome = function(&mut unsafe { Frame::of(state) });
     match outcome {
         Ok(results) => results,
         // SAFETY: `Raised` guarantees an error value on top, and no Rust value is alive here.
@@ -93,7 +89,7 @@ where
 }
 
 impl<'f> Frame<'f> {
-    /// The frame of the native function that runs on `state`, for callbacks that [`enter`] does not call.
+    /// The frame of the native function that runs on `state`.
     ///
     /// # Safety
     /// `state` is valid, and the frame is not used once the callback has returned.
@@ -330,16 +326,6 @@ impl<'f> Frame<'f> {
         unsafe { ffi::lua_settop(self.state, top - count) };
     }
 
-    /// Sets the number of values in the frame. New positions contain nil.
-    pub(crate) fn set_top(&mut self, top: c_int) {
-        assert!(top >= self.floor, "arguments stay in place");
-        while self.top() < top {
-            self.push_nil();
-        }
-        // SAFETY: the new top lies within the frame.
-        unsafe { ffi::lua_settop(self.state, top) };
-    }
-
     /// Pops the top value and stores it at `index`, which must be above the arguments.
     pub(crate) fn replace(&mut self, index: c_int) {
         assert!(index > self.floor && index <= self.top(), "arguments stay in place");
@@ -427,15 +413,16 @@ impl<'f> Frame<'f> {
         unsafe { ffi::lua_setsafeenv(self.state, index, 1) };
     }
 
-    /// Pushes the key and the value after `cursor`, and returns the next cursor. Start with 0. At the end of the table,
-    /// returns `None` and pushes nothing.
+    /// Pushes the key and the value after `cursor`, and advances the cursor. Start with 0. At the end of the table,
+    /// returns false and pushes nothing.
     #[inline]
-    pub(crate) fn step(&mut self, table: c_int, cursor: c_int) -> Option<c_int> {
+    pub(crate) fn step(&mut self, table: c_int, cursor: &mut c_int) -> bool {
         self.expect_table(table);
         self.room();
         // SAFETY: there is a table, and a cursor beyond its size ends the iteration.
-        let next = unsafe { ffi::lua_rawiter(self.state, table, cursor) };
-        (next >= 0).then_some(next)
+        let next = unsafe { ffi::lua_rawiter(self.state, table, *cursor) };
+        *cursor = next.max(0);
+        next >= 0
     }
 
     /// Calls the function below the top `arguments` values, and replaces all of them by `results` values.
@@ -447,20 +434,17 @@ impl<'f> Frame<'f> {
         unsafe { ffi::lua_call(self.state, arguments, results) };
     }
 
-    /// Adds one of Luau's libraries to the globals.
-    pub(crate) fn open(&mut self, library: Library) {
+    /// Adds those of Luau's libraries to the globals that the sandbox uses.
+    pub(crate) fn open_libraries(&mut self) {
         self.room();
-        let function = match library {
-            Library::Base => ffi::luaopen_base,
-            Library::Coroutine => ffi::luaopen_coroutine,
-            Library::Table => ffi::luaopen_table,
-            Library::String => ffi::luaopen_string,
-            Library::Math => ffi::luaopen_math,
-        };
-        // SAFETY: there is room. These functions are meant to be called like this, and take no argument.
-        unsafe {
-            ffi::lua_pushcclosurek(self.state, function, std::ptr::null(), 0, None);
-            ffi::lua_call(self.state, 0, 0);
+        for open in
+            [ffi::luaopen_base, ffi::luaopen_coroutine, ffi::luaopen_table, ffi::luaopen_string, ffi::luaopen_math]
+        {
+            // SAFETY: there is room. These functions are meant to be called like this, and take no argument.
+            unsafe {
+                ffi::lua_pushcclosurek(self.state, open, std::ptr::null(), 0, None);
+                ffi::lua_call(self.state, 0, 0);
+            }
         }
     }
 
@@ -535,9 +519,8 @@ impl<'f> Frame<'f> {
 
     /// Pushes `text` as the error value, with the position of the calling script line in front.
     pub(crate) fn raise_here(&mut self, text: &[u8]) -> Raised {
-        let mut message = self.position(1);
-        message.extend_from_slice(text);
-        self.raise(&message)
+        let Some(at) = self.location(1) else { return self.raise(text) };
+        self.raise(&[&at.short_source, format!(":{}: ", at.line).as_bytes(), text].concat())
     }
 
     /// The error for an invalid argument, in the words of Lua 5.1.
@@ -565,22 +548,11 @@ impl<'f> Frame<'f> {
 
     /// The argument at `index` as a number. A string must spell a number.
     pub(crate) fn check_number(&mut self, index: c_int) -> Result<f64, Raised> {
-        match self.number(index) {
-            Some(number) => Ok(number),
-            None => Err(self.type_error(index, "number")),
-        }
-    }
-
-    /// The prefix `source:line: ` for the function at `level` (0 is the running one). Empty for native code.
-    fn position(&mut self, level: c_int) -> Vec<u8> {
-        match self.location(level) {
-            Some(at) => [&at.short_source[..], format!(":{}: ", at.line).as_bytes()].concat(),
-            None => Vec::new(),
-        }
+        self.number(index).ok_or_else(|| self.type_error(index, "number"))
     }
 
     /// The current line of the function at `level`; `None` for native code and beyond the last level.
-    pub(crate) fn location(&mut self, level: c_int) -> Option<Location> {
+    pub(crate) fn location(&self, level: c_int) -> Option<Location> {
         let mut record = std::mem::MaybeUninit::<ffi::lua_Debug>::zeroed();
         // SAFETY: the record is large enough and the options are valid. On success, Luau has set the fields that "sl"
         // requests. Their strings end in a zero byte. `short_src` may point into the record, so that must not move.
@@ -597,7 +569,7 @@ impl<'f> Frame<'f> {
         }
     }
 
-    pub(crate) fn has_level(&mut self, level: c_int) -> bool {
+    pub(crate) fn has_level(&self, level: c_int) -> bool {
         // SAFETY: the state is valid.
         level < unsafe { ffi::lua_stackdepth(self.state) }
     }
@@ -613,16 +585,6 @@ impl<'f> Frame<'f> {
             (!name.is_null()).then(|| CStr::from_ptr(name).to_string_lossy().into_owned())
         }
     }
-}
-
-/// The parts of Luau's standard library that the sandbox uses.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Library {
-    Base,
-    Coroutine,
-    Table,
-    String,
-    Math,
 }
 
 /// A line in a chunk.
