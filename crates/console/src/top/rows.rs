@@ -79,7 +79,7 @@ fn key(topology: &Topology, node: &Node, sort: Sort) -> (Reverse<u64>, Address) 
 
 /// The title of each group, and its nodes with their depths.
 fn groups(topology: &Topology) -> Vec<(String, Vec<(Address, usize)>)> {
-    let (mut groups, mut placed) = (Vec::new(), BTreeSet::new());
+    let mut groups: Vec<(String, Vec<_>)> = Vec::new();
     for group in topology.groups() {
         match group {
             Group::Tree { name, branches, sentinels } => {
@@ -88,7 +88,6 @@ fn groups(topology: &Topology) -> Vec<(String, Vec<(Address, usize)>)> {
                 groups.push((name.unwrap_or_else(|| "replication".to_owned()), nodes.chain(watchers).collect()));
             }
             Group::Independent { nodes } => {
-                placed.extend(nodes.iter().cloned());
                 let title = format!("independent, {} grant a lock", nodes.len() / 2 + 1);
                 groups.push((title, nodes.into_iter().map(|address| (address, 0)).collect()));
             }
@@ -101,10 +100,37 @@ fn groups(topology: &Topology) -> Vec<(String, Vec<(Address, usize)>)> {
             }
         }
     }
+    let placed = BTreeSet::from_iter(groups.iter().flat_map(|(_, nodes)| nodes).map(|(address, _)| address));
     let unknown = topology.nodes.values().filter(|node| node.facts.is_none() && !placed.contains(&node.address));
     let unknown: Vec<(Address, usize)> = unknown.map(|node| (node.address.clone(), 0)).collect();
     if !unknown.is_empty() {
         groups.push(("unknown".to_owned(), unknown));
     }
     groups
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_resp::Reply;
+    use quorate_topology::{Facts, Question, State};
+
+    use super::*;
+
+    #[test]
+    fn a_node_that_has_never_answered_is_listed_once() {
+        let members = "a a:1@2 myself,master - 0 0 1 connected 0-16383\nb b:1@2 slave a 0 0 1 disconnected\n";
+        let reply = |question: &Question| match question {
+            Question::ClusterNodes => Reply::Bulk(members.into()),
+            _ => Reply::Bulk("redis_mode:cluster\r\nrole:master\r\n".into()),
+        };
+        let (_, facts) = Facts::ask(|questions| Some(questions.iter().map(reply).collect())).unwrap();
+        let mut topology = Topology::default();
+        for (address, facts) in [("a:1", Some(facts)), ("b:1", None), ("stranger:1", None)] {
+            let address = Address::parse(address).unwrap();
+            let state = if facts.is_some() { State::Up } else { State::Unknown };
+            topology.nodes.insert(address.clone(), Node { address, state, facts, is_seed: false });
+        }
+        let rows = rows(&topology, Sort::Topology, false, "");
+        assert_eq!(Vec::from_iter(rows.iter().filter_map(Row::address)), Vec::from_iter(topology.nodes.keys()));
+    }
 }
