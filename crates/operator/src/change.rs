@@ -240,7 +240,7 @@ fn introduce(new: &mut Member, to: &mut Member) -> Result<()> {
         format!("CLUSTER MEET {} {} {}", other.address.ip(), other.address.port(), other.reported.bus_port)
     };
     new.node.say(&meet(to))?;
-    if !new.node.say("INFO server")?.contains("quorate_version:") {
+    if new.node.info("INFO server")?.get("quorate_version").is_none() {
         // With a cluster-secret, our nodes accept a node of Redis or Valkey only if they are told to meet it.
         to.node.say(&meet(new))?;
     }
@@ -273,7 +273,7 @@ pub(crate) fn add(
     let id = joining.id();
     let is_known = cluster.member(id).is_some();
     let node = &mut joining.node;
-    if !is_known && (!node.say("CLUSTER INFO")?.contains("cluster_known_nodes:1\r") || node.count_keys()? > 0) {
+    if !is_known && (!node.info("CLUSTER INFO")?.says("cluster_known_nodes", "1") || node.count_keys()? > 0) {
         bail!("node {new} is not empty: it knows other nodes or has keys; choose an empty node");
     }
     let primary = match &follows {

@@ -78,7 +78,7 @@ impl Member {
         let unlinked = lines.iter().filter(|line| !line.is_linked).map(|line| line.id).collect();
         let is_atomic = node.say("CLUSTER GETSLOTMIGRATIONS").is_ok();
         let is_witness =
-            reported.slots.is_empty() && node.say("CLUSTER INFO").is_ok_and(|info| info.contains("cluster_witness:1"));
+            reported.slots.is_empty() && node.info("CLUSTER INFO").is_ok_and(|info| info.flag("cluster_witness"));
         Ok((Member { reported, address, node, view, known, suspected, unlinked, is_atomic, is_witness }, lines))
     }
 

@@ -49,7 +49,7 @@ pub(crate) fn run(cluster: &mut ClusterView, how: &ImportOptions, options: &Opti
     let password = how.from_pass.clone().or_else(|| std::env::var(SOURCE_PASSWORD).ok());
     let theirs = Credentials { password, user: how.from_user.clone(), tls: None };
     let mut source = Node::connect(from, &theirs)?;
-    if source.say("INFO cluster")?.contains("cluster_enabled:1") {
+    if source.info("INFO cluster")?.flag("cluster_enabled") {
         bail!("can't import from {from}: it is a cluster node");
     }
     let (databases, keys) = (source.databases()?, source.count_keys()? as usize);

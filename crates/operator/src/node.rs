@@ -224,26 +224,31 @@ pub(crate) fn address(named: &str) -> Result<SocketAddr> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::io::{Read as _, Write as _};
     use std::net::TcpListener;
 
     use super::*;
 
-    #[test]
-    fn a_node_that_loads_its_data_is_asked_again() {
+    /// Starts a server that gives these answers to its first client, one for each request.
+    pub(crate) fn answering(answers: Vec<String>) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("its address");
-        let server = thread::spawn(move || {
+        thread::spawn(move || {
             let (mut socket, _) = listener.accept().expect("a client");
-            for answer in ["-LOADING Redis is loading the dataset in memory\r\n", "+OK\r\n"] {
-                let read = socket.read(&mut [0; 512]).expect("a request");
-                assert!(read > 0, "the client has gone");
-                socket.write_all(answer.as_bytes()).expect("a client that listens");
+            for answer in answers {
+                if socket.read(&mut [0; 512]).expect("a request") > 0 {
+                    socket.write_all(answer.as_bytes()).expect("a client that listens");
+                }
             }
         });
+        address
+    }
+
+    #[test]
+    fn a_node_that_loads_its_data_is_asked_again() {
+        let address = answering(vec!["-LOADING Redis is loading the dataset in memory\r\n".into(), "+OK\r\n".into()]);
         let mut node = Node::connect(address, &Credentials::default()).expect("it listens");
         assert_eq!(node.say("CLUSTER FORGET x").expect("it has loaded"), "OK");
-        server.join().expect("two requests");
     }
 }

@@ -197,7 +197,7 @@ fn back(address: std::net::SocketAddr, before: &str, credentials: &Credentials) 
     if run_id(&mut node).map_err(silent)? == before {
         return Err("it has not restarted yet");
     }
-    if !node.say("INFO persistence").map_err(silent)?.contains("loading:0") {
+    if !node.info("INFO persistence").map_err(silent)?.says("loading", "0") {
         return Err("it is loading its dataset");
     }
     let info = node.info("INFO replication").map_err(silent)?;
@@ -208,4 +208,19 @@ fn back(address: std::net::SocketAddr, before: &str, credentials: &Credentials) 
         return Err("it does not see a working cluster");
     }
     Ok(node)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::tests::answering;
+
+    #[test]
+    fn a_node_is_back_only_when_it_has_loaded_its_data() {
+        for (loading, expected) in [(1, Some("it is loading its dataset")), (0, None)] {
+            let info = format!("run_id:new\nloading:{loading}\nasync_loading:0\nrole:master\ncluster_state:ok\n");
+            let address = answering(vec![format!("${}\r\n{info}\r\n", info.len()); 4]);
+            assert_eq!(back(address, "old", &Credentials::default()).err(), expected);
+        }
+    }
 }
