@@ -20,7 +20,7 @@ const OLDER: [(CipherSuite, &str); 6] = [
 ];
 
 /// The groups that contain all of our suites.
-const EVERY: [&str; 8] = ["ALL", "DEFAULT", "HIGH", "COMPLEMENTOFDEFAULT", "ECDHE", "EECDH", "AEAD", "TLSv1.2"];
+const EVERY: [&str; 7] = ["ALL", "DEFAULT", "HIGH", "ECDHE", "EECDH", "AEAD", "TLSv1.2"];
 
 /// The suites of `provider` that the two directives select, in the order of the directives.
 pub(crate) fn chosen(
@@ -144,6 +144,7 @@ mod tests {
         let tls13 = names(None, None).unwrap().iter().filter(|name| name.starts_with("TLS13")).count();
         let older = |list: &str| names(None, Some(list)).map(|names| names[tls13..].to_vec());
         assert_eq!(older("HIGH:!aNULL:!MD5").unwrap().len(), 6);
+        assert_eq!(older("ALL:!COMPLEMENTOFDEFAULT").unwrap().len(), 6);
         assert_eq!(older("ECDHE+AESGCM:!ECDSA").unwrap().len(), 2);
         assert_eq!(older("!CHACHA20:ALL").unwrap().len(), 4);
         assert_eq!(
@@ -157,5 +158,6 @@ mod tests {
         assert!(names(Some("TLS_AES_128_CCM_SHA256"), None).unwrap_err().contains("tls-ciphersuites"));
         assert!(names(None, Some("AES256-SHA:RC4")).unwrap_err().contains("tls-ciphers"));
         assert!(names(None, Some("ALL:!ALL")).is_err());
+        assert!(names(None, Some("COMPLEMENTOFDEFAULT")).is_err());
     }
 }
