@@ -129,9 +129,8 @@ impl Leadership {
         if is_foreign(self.shard) {
             self.refused_at = Some(now);
             self.explain(&format!(
-                "Replica {}:{} belongs to another shard, and may have acknowledged writes. quorate status names the \
-                 next steps",
-                addr.host, addr.port
+                "Replica {addr} belongs to another shard, and may have acknowledged writes. quorate status names the \
+                 next steps"
             ));
             return Err(KEEP_YOUR_DATA);
         }

@@ -298,8 +298,7 @@ impl SyncSetPart {
         self.perform_all(host);
         self.collect_saved(host);
         // Like REPLICAOF, this has to wait until the dataset is loaded.
-        if let Some(at) = self.leader.take_if(|_| !host.state().is_loading) {
-            let to = replication::Addr::new(at.host, at.port);
+        if let Some(to) = self.leader.take_if(|_| !host.state().is_loading) {
             host.perform(Action::Follow(replication::Order::Follow { to, by: replication::Authority::Standing }));
         }
     }

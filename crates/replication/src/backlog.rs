@@ -19,32 +19,18 @@ use std::time::Duration;
 
 use quorate_stdx::{Mono, Offset};
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Backlog {
-    feed: Feed,
+    /// `None` while the backlog is closed. Writes are not counted then, so `end` doesn't change.
+    start: Option<Offset>,
+    end: Offset,
     /// Start of the time without replicas, from which `repl-backlog-ttl` counts.
     alone_since: Option<Mono>,
 }
 
-#[derive(Debug)]
-enum Feed {
-    /// Writes are not counted, so the offset doesn't change.
-    Closed {
-        at: Offset,
-    },
-    Open {
-        start: Offset,
-        end: Offset,
-    },
-}
-
 impl Backlog {
-    pub(crate) fn closed(at: Offset) -> Backlog {
-        Backlog { feed: Feed::Closed { at }, alone_since: None }
-    }
-
     pub(crate) fn is_open(&self) -> bool {
-        matches!(self.feed, Feed::Open { .. })
+        self.start.is_some()
     }
 
     /// Opens an empty backlog at `at`.
@@ -54,36 +40,30 @@ impl Backlog {
 
     /// Opens the backlog at the end of `held`. The log already has the bytes of this range.
     pub(crate) fn open_from(&mut self, held: Range<Offset>) {
-        self.feed = Feed::Open { start: held.start, end: held.end };
+        (self.start, self.end) = (Some(held.start), held.end);
     }
 
     pub(crate) fn close(&mut self) {
-        self.feed = Feed::Closed { at: self.end() };
+        self.start = None;
         self.alone_since = None;
     }
 
     /// Takes over the range that the driver reports. Reports may arrive late, so neither end moves back.
     pub(crate) fn fed(&mut self, held: Range<Offset>) {
         assert!(held.start <= held.end, "the log reported a range whose start is behind its end");
-        if let Feed::Open { start, end } = &mut self.feed {
-            *end = held.end.max(*end);
-            *start = held.start.max(*start).min(*end);
+        if let Some(start) = &mut self.start {
+            self.end = held.end.max(self.end);
+            *start = held.start.max(*start).min(self.end);
         }
     }
 
     /// Our offset, `master_repl_offset`.
     pub(crate) fn end(&self) -> Offset {
-        match self.feed {
-            Feed::Closed { at } => at,
-            Feed::Open { end, .. } => end,
-        }
+        self.end
     }
 
     pub(crate) fn held(&self) -> Option<Range<Offset>> {
-        match self.feed {
-            Feed::Closed { .. } => None,
-            Feed::Open { start, end } => Some(start..end),
-        }
+        Some(self.start?..self.end)
     }
 
     pub(crate) fn left_alone(&mut self, now: Mono) {
@@ -109,7 +89,7 @@ mod tests {
 
     #[test]
     fn late_news_move_neither_end_back() {
-        let mut backlog = Backlog::closed(Offset(0));
+        let mut backlog = Backlog::default();
         backlog.open(Offset(10));
         backlog.fed(Offset(10)..Offset(50));
         backlog.fed(Offset(20)..Offset(60));
@@ -119,7 +99,7 @@ mod tests {
 
     #[test]
     fn what_a_file_brings_along_is_held_from_the_start() {
-        let mut backlog = Backlog::closed(Offset(0));
+        let mut backlog = Backlog::default();
         backlog.open_from(Offset(30)..Offset(50));
         backlog.fed(Offset(30)..Offset(60));
         assert_eq!(backlog.held(), Some(Offset(30)..Offset(60)));
@@ -127,7 +107,7 @@ mod tests {
 
     #[test]
     fn a_closed_backlog_keeps_its_offset_and_counts_nothing() {
-        let mut backlog = Backlog::closed(Offset(0));
+        let mut backlog = Backlog::default();
         backlog.open(Offset(10));
         backlog.fed(Offset(10)..Offset(50));
         backlog.close();
@@ -137,7 +117,7 @@ mod tests {
 
     #[test]
     fn the_time_to_live_runs_from_the_first_moment_alone_and_zero_means_never() {
-        let mut backlog = Backlog::closed(Offset(0));
+        let mut backlog = Backlog::default();
         let ttl = Duration::from_secs(5);
         backlog.left_alone(Mono(1));
         assert_eq!(backlog.release_at(ttl), None, "there is nothing to release");

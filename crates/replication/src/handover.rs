@@ -26,8 +26,8 @@ use std::time::Duration;
 
 use quorate_stdx::{Mono, Offset, ReplId};
 
+use crate::Addr;
 use crate::wire::PsyncReply;
-use crate::{Addr, OrderRefusal};
 
 /// The state of a FAILOVER.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,33 +80,34 @@ pub(crate) fn may_hand_over(
     target: Option<&Addr>,
     force: bool,
     timeout: Option<Duration>,
-) -> Result<(), OrderRefusal> {
+) -> Result<(), &'static str> {
     if timeout.is_some_and(|timeout| timeout.is_zero()) {
-        return Err(OrderRefusal::ZeroTimeout);
+        return Err("-ERR FAILOVER timeout must be greater than 0");
     }
     if situation.failing_over {
-        return Err(OrderRefusal::FailoverInProgress);
+        return Err("-ERR FAILOVER already in progress.");
     }
     if !situation.primary {
-        return Err(OrderRefusal::NotAPrimary);
+        return Err("-ERR FAILOVER is not valid when server is a replica.");
     }
     if situation.alone {
-        return Err(OrderRefusal::NoReplicas);
+        return Err("-ERR FAILOVER requires connected replicas.");
     }
     if force && (timeout.is_none() || target.is_none()) {
-        return Err(OrderRefusal::ForceNeedsTargetAndTimeout);
+        return Err("-ERR FAILOVER with force option requires both a timeout and target HOST and IP.");
     }
     match (target, situation.target_online) {
-        (Some(_), None) => Err(OrderRefusal::UnknownTarget),
-        (Some(_), Some(false)) => Err(OrderRefusal::TargetNotOnline),
+        (Some(_), None) => Err("-ERR FAILOVER target HOST and PORT is not a replica."),
+        (Some(_), Some(false)) => Err("-ERR FAILOVER target replica is not online."),
         _ => Ok(()),
     }
 }
 
 /// The state of our request to take over, for the server that we follow.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Takeover {
     /// There is none, because this server already is a primary.
+    #[default]
     No,
     /// The next PSYNC asks the server to take over.
     Ask,
@@ -205,25 +206,25 @@ mod tests {
 
     #[test]
     fn a_failover_begins_only_where_it_can_succeed() {
-        use OrderRefusal::*;
         let ready = Situation { failing_over: false, primary: true, alone: false, target_online: Some(true) };
         let target = Addr::new("h", 1);
         let (some, second) = (Some(&target), Some(Duration::from_secs(1)));
         let table = [
-            (ready, None, false, None, Ok(())),
-            (ready, some, false, None, Ok(())),
-            (ready, some, true, second, Ok(())),
-            (ready, None, false, Some(Duration::ZERO), Err(ZeroTimeout)),
-            (ready, None, true, second, Err(ForceNeedsTargetAndTimeout)),
-            (ready, some, true, None, Err(ForceNeedsTargetAndTimeout)),
-            (Situation { failing_over: true, primary: false, ..ready }, None, false, None, Err(FailoverInProgress)),
-            (Situation { primary: false, alone: true, ..ready }, None, false, None, Err(NotAPrimary)),
-            (Situation { alone: true, ..ready }, None, true, None, Err(NoReplicas)),
-            (Situation { target_online: None, ..ready }, some, false, None, Err(UnknownTarget)),
-            (Situation { target_online: Some(false), ..ready }, some, false, None, Err(TargetNotOnline)),
+            (ready, None, false, None, "+OK"),
+            (ready, some, false, None, "+OK"),
+            (ready, some, true, second, "+OK"),
+            (ready, None, false, Some(Duration::ZERO), "greater than 0"),
+            (ready, None, true, second, "requires both"),
+            (ready, some, true, None, "requires both"),
+            (Situation { failing_over: true, primary: false, ..ready }, None, false, None, "in progress"),
+            (Situation { primary: false, alone: true, ..ready }, None, false, None, "is a replica"),
+            (Situation { alone: true, ..ready }, None, true, None, "connected replicas"),
+            (Situation { target_online: None, ..ready }, some, false, None, "is not a replica"),
+            (Situation { target_online: Some(false), ..ready }, some, false, None, "not online"),
         ];
         for (situation, target, force, timeout, expected) in table {
-            assert_eq!(may_hand_over(&situation, target, force, timeout), expected, "{situation:?} {target:?}");
+            let line = may_hand_over(&situation, target, force, timeout).err().unwrap_or("+OK");
+            assert!(line.contains(expected), "{situation:?} {target:?}: {line}");
         }
     }
 }

@@ -124,10 +124,10 @@ impl History {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn id(digit: u8) -> ReplId {
+    pub(crate) fn id(digit: u8) -> ReplId {
         ReplId::parse(&[digit; 40]).unwrap()
     }
 

@@ -106,51 +106,22 @@ pub enum Replconf {
     AckWanted,
 }
 
-/// The reason why a REPLCONF is refused. The text is the error line without the leading `-`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ReplconfError {
-    /// An option has no value.
-    Syntax,
-    NotANumber,
-    /// `rdb-only` is neither 0 nor 1.
-    NotABit,
-    /// The length of the address in bytes.
-    AddressTooLong(usize),
-    /// `rdb-filter-only` contains quotes, which are not supported.
-    BadFilter,
-    /// `rdb-filter-only` names an unknown part of the dataset.
-    UnknownFilter(String),
-    UnknownOption(String),
-}
-
-impl std::fmt::Display for ReplconfError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            ReplconfError::Syntax => f.write_str("ERR syntax error"),
-            ReplconfError::NotANumber => f.write_str("ERR value is not an integer or out of range"),
-            ReplconfError::NotABit => f.write_str("ERR value is out of range, value must between 0 and 1"),
-            ReplconfError::AddressTooLong(bytes) => {
-                write!(f, "ERR REPLCONF ip-address provided by replica instance is too long: {bytes} bytes")
-            }
-            ReplconfError::BadFilter => f.write_str("ERR Missing rdb-filter-only values"),
-            ReplconfError::UnknownFilter(name) => write!(f, "ERR Unsupported rdb-filter-only option: {name}"),
-            ReplconfError::UnknownOption(name) => write!(f, "ERR Unrecognized REPLCONF option: {name}"),
-        }
-    }
-}
-
-impl std::error::Error for ReplconfError {}
-
 impl Introduction {
     /// Takes the arguments after the word REPLCONF. Options before an invalid one take effect.
-    pub fn replconf(&mut self, args: &[&[u8]]) -> Result<Replconf, ReplconfError> {
-        let (pairs, []) = args.as_chunks::<2>() else { return Err(ReplconfError::Syntax) };
+    ///
+    /// # Errors
+    /// The error line without the leading `-`.
+    pub fn replconf(&mut self, args: &[&[u8]]) -> Result<Replconf, String> {
+        let (pairs, []) = args.as_chunks::<2>() else { return Err("ERR syntax error".into()) };
         let mut acked = None;
         for [option, value] in pairs {
             match option.to_ascii_lowercase().as_slice() {
                 b"listening-port" => self.port = u16::try_from(number(value)?).unwrap_or(0),
                 b"ip-address" if value.len() > ADDRESS_MAX => {
-                    return Err(ReplconfError::AddressTooLong(value.len()));
+                    let bytes = value.len();
+                    return Err(format!(
+                        "ERR REPLCONF ip-address provided by replica instance is too long: {bytes} bytes"
+                    ));
                 }
                 b"ip-address" => self.ip = Some(text(value)).filter(|ip| !ip.is_empty()),
                 b"capa" if value.eq_ignore_ascii_case(b"eof") => self.eof = true,
@@ -162,26 +133,20 @@ impl Introduction {
                 b"version" => self.version = Some(text(value)),
                 b"sync-member" => self.member = ReplId::parse(value),
                 b"sync-shard" => self.shard = ReplId::parse(value),
-                b"rdb-only" => {
-                    self.rdb_only = match number(value)? {
-                        0 => false,
-                        1 => true,
-                        _ => return Err(ReplconfError::NotABit),
-                    }
-                }
+                b"rdb-only" => match number(value)? {
+                    bit @ (0 | 1) => self.rdb_only = bit == 1,
+                    _ => return Err("ERR value is out of range, value must between 0 and 1".into()),
+                },
                 b"rdb-filter-only" => self.filter = filter(value)?,
                 b"rdb-channel" | b"set-rdb-client-id" | b"set-cluster-node-id" => {}
                 b"getack" => return Ok(Replconf::AckWanted),
                 // An invalid offset counts as 0, because the replica reads no reply to an acknowledgement.
                 b"ack" => acked = Some((offset(value).unwrap_or_default(), None)),
                 b"fack" => acked = acked.map(|(applied, _)| (applied, offset(value))),
-                _ => return Err(ReplconfError::UnknownOption(text(option))),
+                _ => return Err(format!("ERR Unrecognized REPLCONF option: {}", text(option))),
             }
         }
-        Ok(match acked {
-            Some((applied, fsynced)) => Replconf::Acked { applied, fsynced },
-            None => Replconf::Introduced,
-        })
+        Ok(acked.map_or(Replconf::Introduced, |(applied, fsynced)| Replconf::Acked { applied, fsynced }))
     }
 
     /// The snapshot that the replica needs if it can't continue.
@@ -214,23 +179,24 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn number(bytes: &[u8]) -> Result<i64, ReplconfError> {
-    std::str::from_utf8(bytes).ok().and_then(|text| text.parse().ok()).ok_or(ReplconfError::NotANumber)
+fn number(bytes: &[u8]) -> Result<i64, &'static str> {
+    let number = std::str::from_utf8(bytes).ok().and_then(|text| text.parse().ok());
+    number.ok_or("ERR value is not an integer or out of range")
 }
 
 fn offset(bytes: &[u8]) -> Option<Offset> {
     number(bytes).ok().and_then(|n| u64::try_from(n).ok()).map(Offset)
 }
 
-/// Parses the value of `rdb-filter-only`: the names of the parts to include, separated by spaces.
-fn filter(value: &[u8]) -> Result<Filter, ReplconfError> {
+/// Parses the value of `rdb-filter-only`: the names of the parts to include, separated by spaces. Quotes are not supported.
+fn filter(value: &[u8]) -> Result<Filter, String> {
     if value.contains(&b'"') || value.contains(&b'\'') {
-        return Err(ReplconfError::BadFilter);
+        return Err("ERR Missing rdb-filter-only values".into());
     }
     let mut filter = Filter { keys: false, functions: false };
     for name in value.split(u8::is_ascii_whitespace).filter(|name| !name.is_empty()) {
         if !name.eq_ignore_ascii_case(b"functions") {
-            return Err(ReplconfError::UnknownFilter(text(name)));
+            return Err(format!("ERR Unsupported rdb-filter-only option: {}", text(name)));
         }
         filter.functions = true;
     }
@@ -241,7 +207,7 @@ fn filter(value: &[u8]) -> Result<Filter, ReplconfError> {
 mod tests {
     use super::*;
 
-    fn replconf(line: &str) -> (Introduction, Result<Replconf, ReplconfError>) {
+    fn replconf(line: &str) -> (Introduction, Result<Replconf, String>) {
         let mut introduction = Introduction::default();
         let args: Vec<&[u8]> = line.split(' ').filter(|word| !word.is_empty()).map(str::as_bytes).collect();
         let got = introduction.replconf(&args);
@@ -307,8 +273,8 @@ mod tests {
             |value: &str| introduction.replconf(&[b"rdb-filter-only", value.as_bytes()]).map(|_| introduction.filter);
         assert_eq!(filter(""), Ok(Filter { keys: false, functions: false }));
         assert_eq!(filter(" functions functions"), Ok(Filter { keys: false, functions: true }));
-        assert_eq!(filter("keys").unwrap_err(), ReplconfError::UnknownFilter("keys".into()));
-        assert_eq!(filter("\"").unwrap_err(), ReplconfError::BadFilter);
+        assert_eq!(filter("keys").unwrap_err(), "ERR Unsupported rdb-filter-only option: keys");
+        assert_eq!(filter("\"").unwrap_err(), "ERR Missing rdb-filter-only values");
     }
 
     #[test]
@@ -322,7 +288,7 @@ mod tests {
             (&long, "ERR REPLCONF ip-address provided by replica instance is too long: 300 bytes"),
         ];
         for (line, expected) in table {
-            assert_eq!(replconf(line).1.unwrap_err().to_string(), expected, "REPLCONF {line}");
+            assert_eq!(replconf(line).1.unwrap_err(), expected, "REPLCONF {line}");
         }
     }
 }

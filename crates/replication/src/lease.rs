@@ -204,26 +204,16 @@ impl Lease {
     /// Whether the silent Sentinels at that time could elect another primary. If the other Sentinels agree that they are
     /// a majority themselves, they have forgotten the silent ones (SENTINEL RESET), and these elect no primary.
     fn is_lapsed(&self, at: Mono) -> bool {
-        let majority = |sentinels: u32| sentinels as usize / 2 + 1;
-        let (mut all, mut heard, mut silent) = (0, 0, 0);
-        let mut heard_of = 0;
-        for sentinel in self.sentinels.values() {
-            all = all.max(sentinel.sentinels);
-            if sentinel.until > at {
-                heard += 1;
-                heard_of = heard_of.max(sentinel.sentinels);
-            } else {
-                silent += 1;
-            }
-        }
-        silent > 0 && silent >= majority(all) && (heard == 0 || heard < majority(heard_of))
+        let all = self.sentinels.values().map(|sentinel| sentinel.sentinels).max().unwrap_or(0);
+        let silent = self.sentinels.values().filter(|sentinel| sentinel.until <= at).count();
+        silent > all as usize / 2 && !self.is_confirmed(at)
     }
 
-    /// Whether a majority of the Sentinels confirms this primary now.
-    fn is_confirmed(&self) -> bool {
-        let heard = self.sentinels.values().filter(|sentinel| sentinel.until > self.now);
+    /// Whether a majority of the Sentinels confirms this primary at that time.
+    fn is_confirmed(&self, at: Mono) -> bool {
+        let heard = self.sentinels.values().filter(|sentinel| sentinel.until > at);
         let (count, of) = heard.fold((0, 0), |(count, of), sentinel| (count + 1, sentinel.sentinels.max(of)));
-        count > 0 && count > of / 2
+        count > of / 2
     }
 
     /// The time at which too many Sentinels will be silent if none of them reports; in the past if they already are.
@@ -274,7 +264,7 @@ impl Lease {
         if let Some(until) = until {
             self.sentinels.insert(by, Sentinel { until, term, sentinels, timeout });
         }
-        if self.is_confirmed() {
+        if self.is_confirmed(self.now) {
             self.woken = None;
             self.remember(true);
         } else if let Some((_, end)) = &mut self.woken {
@@ -284,8 +274,7 @@ impl Lease {
     }
 
     fn on_closed(&mut self, by: ReplId) {
-        let now = self.now;
-        let is_gone = |sentinel: &Sentinel| now < sentinel.until + sentinel.timeout;
+        let is_gone = |sentinel: &Sentinel| self.now < sentinel.until + sentinel.timeout;
         if self.sentinels.get(&by).is_some_and(is_gone) {
             self.sentinels.remove(&by);
         }

@@ -53,11 +53,12 @@ pub mod wire;
 pub use config::{Config, Planted, Secret};
 pub use event::{Event, FailoverEvent, Level, LinkEvent, PeerEvent};
 pub use history::{History, Writes};
-pub use introduction::{Filter, Format, Introduction, Replconf, ReplconfError, Wanted};
-pub use order::{Answer, Authority, Order, OrderId, OrderRefusal, OrderedBy};
+pub use introduction::{Filter, Format, Introduction, Replconf, Wanted};
+pub use order::{Answer, Authority, Order, OrderId, OrderedBy};
+pub use quorate_stdx::Addr;
 pub use replication::{Input, Output, Replication, Role, Start};
 pub use resync::{AskedId, FullReason, Psync, Resync, resync};
-pub use view::{BacklogView, LinkView, PeerState, PeerView, PrimaryView, RoleView, SyncView, View};
+pub use view::{LinkView, PeerState, PeerView, PrimaryView, RoleView, SyncView, View};
 pub use wakes::Timer;
 
 /// A replica's connection to this server. The server assigns the numbers and never reuses one.
@@ -76,28 +77,3 @@ pub struct SnapshotId(pub u64);
 /// A client that waits for acknowledgements. The server assigns the numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WaitId(pub u64);
-
-/// The address of a server.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Addr {
-    /// A host name or an IP address, as configured or announced. It is not resolved.
-    pub host: String,
-    pub port: u16,
-}
-
-impl Addr {
-    pub fn new(host: impl Into<String>, port: u16) -> Addr {
-        Addr { host: host.into(), port }
-    }
-
-    /// Whether both have the same port and the same host text, ignoring case.
-    pub fn same_place(&self, other: &Addr) -> bool {
-        self.port == other.port && self.host.eq_ignore_ascii_case(&other.host)
-    }
-}
-
-impl std::fmt::Display for Addr {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}:{}", self.host, self.port)
-    }
-}

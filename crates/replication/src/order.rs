@@ -60,8 +60,9 @@ pub enum Authority {
 }
 
 /// The one who has chosen our primary with its present dataset. See [`judge`](crate::replica::judge).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum OrderedBy {
+    #[default]
     Nobody,
     Automation,
     Operator,
@@ -74,31 +75,8 @@ pub enum Answer {
     Ok,
     /// This server already follows that primary.
     AlreadyFollowing,
-    Refused(OrderRefusal),
-}
-
-/// The reason why an order is refused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OrderRefusal {
-    /// FAILOVER during another FAILOVER.
-    FailoverInProgress,
-    /// REPLICAOF during a FAILOVER.
-    FailingOver,
-    /// FAILOVER ABORT without a FAILOVER.
-    NoFailover,
-    /// FAILOVER CANCEL after the target was asked to take over.
-    TargetAsked,
-    /// Only a primary can hand over.
-    NotAPrimary,
-    /// No replica is connected.
-    NoReplicas,
-    /// FORCE needs a target and a timeout.
-    ForceNeedsTargetAndTimeout,
-    ZeroTimeout,
-    /// No replica announced this address.
-    UnknownTarget,
-    /// The target doesn't receive the stream yet.
-    TargetNotOnline,
+    /// With the error line.
+    Refused(&'static str),
 }
 
 impl Answer {
@@ -107,26 +85,7 @@ impl Answer {
         match self {
             Answer::Ok => "+OK",
             Answer::AlreadyFollowing => "+OK Already connected to specified master",
-            Answer::Refused(refusal) => refusal.line(),
-        }
-    }
-}
-
-impl OrderRefusal {
-    fn line(self) -> &'static str {
-        match self {
-            OrderRefusal::FailoverInProgress => "-ERR FAILOVER already in progress.",
-            OrderRefusal::FailingOver => "-ERR REPLICAOF not allowed while failing over.",
-            OrderRefusal::NoFailover => "-ERR No failover in progress.",
-            OrderRefusal::TargetAsked => "-ERR FAILOVER can't be cancelled, because the target may have taken over.",
-            OrderRefusal::NotAPrimary => "-ERR FAILOVER is not valid when server is a replica.",
-            OrderRefusal::NoReplicas => "-ERR FAILOVER requires connected replicas.",
-            OrderRefusal::ForceNeedsTargetAndTimeout => {
-                "-ERR FAILOVER with force option requires both a timeout and target HOST and IP."
-            }
-            OrderRefusal::ZeroTimeout => "-ERR FAILOVER timeout must be greater than 0",
-            OrderRefusal::UnknownTarget => "-ERR FAILOVER target HOST and PORT is not a replica.",
-            OrderRefusal::TargetNotOnline => "-ERR FAILOVER target replica is not online.",
+            Answer::Refused(line) => line,
         }
     }
 }

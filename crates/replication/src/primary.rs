@@ -45,8 +45,8 @@ use crate::wire::Framing;
 use crate::{Addr, Filter, Introduction, PeerId, PeerView, SnapshotId, Timer, WaitId, Wanted};
 
 use peer::{Peer, Stage};
+use waits::Waits;
 pub use waits::{Goal, WaitEnd};
-use waits::{Wait, Waits};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
@@ -264,8 +264,8 @@ pub(crate) struct Primary {
     pinged: Mono,
     /// Time of the next line feed to the waiting replicas.
     keep_alive_due: Option<Mono>,
-    /// The last reported number of good replicas.
-    good: usize,
+    /// The last reported number of replicas that were heard within `min-replicas-max-lag`; 0 if they aren't counted.
+    pub(crate) good: usize,
 }
 
 impl Primary {
@@ -339,8 +339,7 @@ impl Primary {
             && peer.introduction.wanted() == snapshot.wanted
         {
             peer.stage = Stage::Preparing { at };
-            let line = !peer.legacy;
-            cx.push(Output::FullResync { replica, id: cx.history.id(), at, line });
+            cx.push(Output::FullResync { replica, id: cx.history.id(), at, line: !peer.legacy });
         }
     }
 
@@ -386,14 +385,12 @@ impl Primary {
             if !wanted || (marked && !peer.introduction.eof) {
                 continue;
             }
-            let line = !peer.legacy;
-            cx.push(Output::FullResync { replica, id: cx.history.id(), at, line });
-            peer.stage = match marked {
-                true => Stage::Sending { at, marked, moved: cx.now, acked: false },
-                false => Stage::Preparing { at },
-            };
+            cx.push(Output::FullResync { replica, id: cx.history.id(), at, line: !peer.legacy });
             if marked {
+                peer.stage = Stage::Sending { at, marked, moved: cx.now, acked: false };
                 cx.push(Output::SendSnapshot { id, replica, framing: Framing::Mark(snapshot.mark) });
+            } else {
+                peer.stage = Stage::Preparing { at };
             }
         }
         self.end_unneeded_snapshot(cx);
@@ -456,9 +453,8 @@ impl Primary {
 
     /// Ends the snapshot if no replica needs it any more, and starts the next one if it is due.
     fn end_unneeded_snapshot(&mut self, cx: &mut Cx<'_>) {
-        let begun = self.snapshot.as_ref().is_some_and(|snapshot| snapshot.at.is_some());
-        if begun && !self.peers.values().any(Peer::in_snapshot) {
-            let snapshot = self.snapshot.take().expect("it has begun, hence it is there");
+        let is_unneeded = !self.peers.values().any(Peer::in_snapshot);
+        if let Some(snapshot) = self.snapshot.take_if(|snapshot| snapshot.at.is_some() && is_unneeded) {
             cx.push(Output::EndSnapshot { id: snapshot.id });
         }
         self.start_snapshot(cx);
@@ -516,8 +512,7 @@ impl Primary {
     }
 
     fn on_wait(&mut self, cx: &mut Cx<'_>, id: WaitId, goal: Goal, deadline: Option<Mono>) {
-        let wait = Wait { goal, deadline };
-        let (local, replicas) = self.have(&wait.goal, cx.fsynced);
+        let (local, replicas) = self.have(&goal, cx.fsynced);
         if goal.met(local, replicas) {
             return cx.push(Output::WaitOver { id, local, replicas, why: WaitEnd::Met });
         }
@@ -525,11 +520,11 @@ impl Primary {
             return cx.push(Output::WaitOver { id, local, replicas, why: WaitEnd::RoleChanged });
         }
         // The reply to an earlier request also answers this one, if that request comes after the goal in the stream.
-        if !cx.quiet && !self.peers.is_empty() && self.waits.must_ask(goal.offset) {
-            self.waits.asked(goal.offset.max(cx.backlog.end()));
+        if !cx.quiet && !self.peers.is_empty() && goal.offset > self.waits.asked {
+            self.waits.asked = goal.offset.max(cx.backlog.end());
             cx.push(Output::AskAcks);
         }
-        self.waits.add(id, wait);
+        self.waits.add(id, goal, deadline);
     }
 
     /// Requests the acknowledgements that clients wait for. This was impossible while our offset had to stand still.
@@ -542,7 +537,7 @@ impl Primary {
     /// Requests acknowledgements of the whole log.
     fn ask(&mut self, cx: &mut Cx<'_>) {
         if !self.peers.is_empty() {
-            self.waits.asked(cx.backlog.end());
+            self.waits.asked = cx.backlog.end();
             cx.push(Output::AskAcks);
         }
     }
@@ -561,9 +556,9 @@ impl Primary {
             return;
         }
         let reported = self.peers.values().filter_map(|peer| peer.applied.max(peer.fsynced)).max().unwrap_or_default();
-        for (id, wait) in self.waits.within(reported.max(cx.fsynced)) {
-            let (local, replicas) = self.have(&wait.goal, cx.fsynced);
-            if wait.goal.met(local, replicas) {
+        for (id, goal) in self.waits.within(reported.max(cx.fsynced)) {
+            let (local, replicas) = self.have(&goal, cx.fsynced);
+            if goal.met(local, replicas) {
                 self.waits.abandon(id);
                 cx.push(Output::WaitOver { id, local, replicas, why: WaitEnd::Met });
             }
@@ -572,17 +567,17 @@ impl Primary {
 
     /// Ends the waits for our append-only file, because it was switched off.
     pub(crate) fn end_local_waits(&mut self, cx: &mut Cx<'_>) {
-        for (id, wait) in self.waits.within(Offset(u64::MAX)).into_iter().filter(|(_, wait)| wait.goal.local) {
+        for (id, goal) in self.waits.within(Offset(u64::MAX)).into_iter().filter(|(_, goal)| goal.local) {
             self.waits.abandon(id);
-            let (local, replicas) = self.have(&wait.goal, cx.fsynced);
+            let (local, replicas) = self.have(&goal, cx.fsynced);
             cx.push(Output::WaitOver { id, local, replicas, why: WaitEnd::NoFile });
         }
     }
 
     /// Ends all waits, because this server becomes a replica.
     pub(crate) fn end_waits(&mut self, cx: &mut Cx<'_>) {
-        for (id, wait) in self.waits.take() {
-            let (local, replicas) = self.have(&wait.goal, cx.fsynced);
+        for (id, (goal, _)) in self.waits.take() {
+            let (local, replicas) = self.have(&goal, cx.fsynced);
             cx.push(Output::WaitOver { id, local, replicas, why: WaitEnd::RoleChanged });
         }
     }
@@ -599,8 +594,8 @@ impl Primary {
             self.pinged = cx.now;
             cx.push(Output::PingReplicas);
         }
-        for (id, wait) in self.waits.overdue(cx.now) {
-            let (local, replicas) = self.have(&wait.goal, cx.fsynced);
+        for (id, goal) in self.waits.overdue(cx.now) {
+            let (local, replicas) = self.have(&goal, cx.fsynced);
             cx.push(Output::WaitOver { id, local, replicas, why: WaitEnd::TimedOut });
         }
         self.tell_good_replicas(cx);
@@ -610,9 +605,7 @@ impl Primary {
         let overdue = |peer: &Peer| peer.drop_at(cx.config.timeout).filter(|(at, _)| *at <= cx.now).map(|(_, why)| why);
         let lost: Vec<_> = self.peers.iter().filter_map(|(id, peer)| Some((*id, overdue(peer)?))).collect();
         for (replica, why) in lost {
-            if let Some(peer) = self.peers.get(&replica) {
-                cx.announce(PeerEvent::Dropped { addr: peer.addr(), why });
-            }
+            cx.announce(PeerEvent::Dropped { addr: self.peers[&replica].addr(), why });
             self.drop_peer(cx, replica, why);
         }
     }
@@ -630,16 +623,11 @@ impl Primary {
         for peer in self.peers.values_mut() {
             peer.good = counts && peer.is_good(cx.now, cx.config.max_lag);
         }
-        let good = self.good_replicas();
+        let good = self.peers.values().filter(|peer| peer.good).count();
         if good != self.good {
             self.good = good;
             cx.push(Output::GoodReplicas(good));
         }
-    }
-
-    /// Number of replicas that were heard within `min-replicas-max-lag`; 0 if they aren't counted.
-    pub(crate) fn good_replicas(&self) -> usize {
-        self.peers.values().filter(|peer| peer.good).count()
     }
 
     pub(crate) fn wakes(&self, earliest: &mut Earliest, config: &crate::Config, standing: Standing, quiet: bool) {

@@ -219,9 +219,10 @@ pub(crate) enum Turn {
     Declined,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 enum PrimaryLink {
     /// We follow no primary.
+    #[default]
     Idle,
     /// Waiting for the next attempt.
     Waiting {
@@ -261,7 +262,7 @@ enum Stage {
 }
 
 /// The part that follows a primary.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Replica {
     upstream: Option<Upstream>,
     link: PrimaryLink,
@@ -278,11 +279,6 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    pub(crate) fn new(resumable: bool) -> Replica {
-        let link = PrimaryLink::Idle;
-        Replica { upstream: None, link, links: 0, stream: None, resumable, is_stuck: false, has_plain_primary: false }
-    }
-
     pub(crate) fn handle(&mut self, cx: &mut Cx<'_>, input: Input) -> Turn {
         match input {
             Input::LinkUp { link } => self.on_link_up(cx, link),
@@ -375,22 +371,20 @@ impl Replica {
 
     /// Like `close_link`, if there is no load to abort.
     fn hang_up(&mut self, cx: &mut Cx<'_>) {
-        if let PrimaryLink::Active { id, heard, stage } = &self.link {
-            let link = *id;
-            if !matches!(stage, Stage::Loading { broken: true, .. }) {
-                cx.push(Output::Disconnect { link });
-            }
-            let (streaming, heard) = (matches!(stage, Stage::Streaming { .. }), *heard);
-            self.note_departure(cx.now, streaming, heard);
+        if let PrimaryLink::Active { id, stage, .. } = &self.link
+            && !matches!(stage, Stage::Loading { broken: true, .. })
+        {
+            cx.push(Output::Disconnect { link: *id });
         }
-        self.link = PrimaryLink::Waiting { until: cx.now };
+        self.note_departure(cx.now);
     }
 
-    /// Records the effects of a closed link on the state of our primary.
-    fn note_departure(&mut self, now: Mono, streaming: bool, heard: Mono) {
-        let asked = self.phase() == Some(Phase::Handshake) && self.has_asked();
+    /// Forgets a closed link, and records its effects on the state of our primary.
+    fn note_departure(&mut self, now: Mono) {
+        let asked = self.has_asked();
+        let closed = std::mem::replace(&mut self.link, PrimaryLink::Waiting { until: now });
         let Some(upstream) = &mut self.upstream else { return };
-        if streaming {
+        if let PrimaryLink::Active { heard, stage: Stage::Streaming { .. }, .. } = closed {
             upstream.heard = Some(heard);
             upstream.down_since = Some(now);
         }
@@ -405,7 +399,7 @@ impl Replica {
 
     /// Closes the link and tries again: at once if it was streaming, otherwise with growing delays.
     fn give_up(&mut self, cx: &mut Cx<'_>) {
-        let streamed = self.phase() == Some(Phase::Streaming);
+        let streamed = self.is_streaming();
         self.close_link(cx);
         self.retry(cx, streamed);
     }
@@ -442,7 +436,7 @@ impl Replica {
     }
 
     fn on_link_down(&mut self, cx: &mut Cx<'_>, link: LinkId, why: String) {
-        let PrimaryLink::Active { id, heard, stage } = &mut self.link else { return };
+        let PrimaryLink::Active { id, stage, .. } = &mut self.link else { return };
         if *id != link {
             return;
         }
@@ -451,15 +445,13 @@ impl Replica {
             *broken = true;
             return;
         }
-        let (received, heard) = (matches!(stage, Stage::Receiving { .. }), *heard);
         let Some(phase) = self.phase() else { return };
         cx.announce(LinkEvent::Lost { phase, why });
-        if received {
+        if phase == Phase::Receiving {
             cx.push(Output::AbortLoad { link });
         }
         let streamed = phase == Phase::Streaming;
-        self.note_departure(cx.now, streamed, heard);
-        self.link = PrimaryLink::Waiting { until: cx.now };
+        self.note_departure(cx.now);
         let upstream = self.upstream.as_mut();
         let at_once = streamed && upstream.is_some_and(|upstream| upstream.was_fruitful(cx.backlog.end()));
         self.retry(cx, at_once);
@@ -468,21 +460,18 @@ impl Replica {
     fn on_replied(&mut self, cx: &mut Cx<'_>, link: LinkId, reply: Reply) -> Turn {
         match self.stage(cx.now, link) {
             Some(Stage::Handshaking(shake)) => match shake.advance(cx, link, reply) {
-                Advance::Stay => Turn::Stay,
+                Advance::Stay => {}
                 Advance::Ask => self.ask(cx, link),
-                Advance::Answered(reply) => self.on_psync_answered(cx, link, reply),
-                Advance::Fail => {
-                    self.give_up(cx);
-                    Turn::Stay
-                }
+                Advance::Answered(reply) => return self.on_psync_answered(cx, link, reply),
+                Advance::Fail => self.give_up(cx),
             },
             Some(Stage::Awaiting(offer)) => {
                 let offer = offer.clone();
                 self.on_snapshot_announced(cx, link, offer, reply);
-                Turn::Stay
             }
-            _ => Turn::Stay,
+            _ => {}
         }
+        Turn::Stay
     }
 
     /// The history and the offset from which PSYNC can ask to continue.
@@ -490,9 +479,9 @@ impl Replica {
         (self.resumable && cx.backlog.is_open()).then(|| (cx.history.id(), cx.backlog.end()))
     }
 
-    fn ask(&mut self, cx: &mut Cx<'_>, link: LinkId) -> Turn {
+    fn ask(&mut self, cx: &mut Cx<'_>, link: LinkId) {
         if self.awaits_sentinels(cx, link) {
-            return Turn::Stay;
+            return;
         }
         let from = self.held(cx);
         let failover = self.upstream.as_ref().is_some_and(|upstream| upstream.takeover == Takeover::Ask);
@@ -504,12 +493,11 @@ impl Replica {
             None => cx.announce(LinkEvent::AskingForAll),
         }
         cx.push(Output::Send { link, request: Request::Psync { from, failover } });
-        Turn::Stay
     }
 
     fn on_psync_answered(&mut self, cx: &mut Cx<'_>, link: LinkId, reply: Reply) -> Turn {
         let Some(Stage::Handshaking(shake)) = self.stage(cx.now, link) else { return Turn::Stay };
-        let (asked_from, origin) = (shake.asked_from(), shake.origin().clone());
+        let (asked_from, origin) = (shake.from, shake.origin.clone());
         let answer = PsyncReply::parse(&reply);
         if let Some(upstream) = &mut self.upstream
             && let Some(outcome) = upstream.takeover.judge(cx.history.id(), &answer)
@@ -622,7 +610,7 @@ impl Replica {
         let broken = matches!(stage, Stage::Loading { broken: true, .. });
         let acks = self.resumable;
         let origin = match stage {
-            Stage::Handshaking(shake) => shake.origin().clone(),
+            Stage::Handshaking(shake) => shake.origin.clone(),
             Stage::Loading { offer, .. } => offer.origin.clone(),
             _ => Origin::default(),
         };
@@ -638,12 +626,12 @@ impl Replica {
         }
         if broken {
             cx.announce(LinkEvent::Lost { phase: Phase::Loading, why: "closed by the master".into() });
-            self.note_departure(cx.now, true, cx.now);
+            self.note_departure(cx.now);
             return self.retry(cx, true);
         }
         cx.push(Output::Stream { link, from: cx.backlog.end() });
         if acks {
-            self.send_ack(cx, link);
+            cx.push(Output::Send { link, request: Replica::ack(cx) });
         }
     }
 
@@ -660,12 +648,8 @@ impl Replica {
     fn on_ack_wanted(&mut self, cx: &mut Cx<'_>, link: LinkId) {
         if let Some(Stage::Streaming { ack_due: Some(due), unsure }) = self.stage(cx.now, link) {
             (*due, *unsure) = (cx.now + KEEP_ALIVE_PERIOD, 0);
-            self.send_ack(cx, link);
+            cx.push(Output::Send { link, request: Replica::ack(cx) });
         }
-    }
-
-    fn send_ack(&self, cx: &mut Cx<'_>, link: LinkId) {
-        cx.push(Output::Send { link, request: Replica::ack(cx) });
     }
 
     fn ack(cx: &Cx<'_>) -> Request {
@@ -681,23 +665,19 @@ impl Replica {
         }
         match &mut self.link {
             PrimaryLink::Waiting { until } if *until <= cx.now => self.connect(cx),
-            &mut PrimaryLink::Active {
-                id: link,
-                stage: Stage::Loading { broken: false, ref mut note_due, .. },
-                ..
-            } if *note_due <= cx.now => {
-                *note_due = cx.now + KEEP_ALIVE_PERIOD;
-                cx.push(Output::Send { link, request: Request::KeepAlive });
+            PrimaryLink::Active { id, stage: Stage::Loading { broken: false, note_due: due, .. }, .. }
+                if *due <= cx.now =>
+            {
+                *due = cx.now + KEEP_ALIVE_PERIOD;
+                cx.push(Output::Send { link: *id, request: Request::KeepAlive });
             }
-            &mut PrimaryLink::Active {
-                id: link,
-                stage: Stage::Streaming { ack_due: Some(ref mut due), ref mut unsure },
-                ..
-            } if *due <= cx.now => {
+            PrimaryLink::Active { id, stage: Stage::Streaming { ack_due: Some(due), unsure }, .. }
+                if *due <= cx.now =>
+            {
                 *due = cx.now + KEEP_ALIVE_PERIOD;
                 *unsure = (*unsure + 1) % SURE_ACK;
                 let sure = *unsure == 0;
-                cx.push(Output::Acknowledge { link, request: Replica::ack(cx), sure });
+                cx.push(Output::Acknowledge { link: *id, request: Replica::ack(cx), sure });
             }
             _ => {}
         }

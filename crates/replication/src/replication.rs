@@ -32,8 +32,8 @@ use crate::replica::{self, Replica, Turn};
 use crate::timers::HANDOVER_HANDSHAKE;
 use crate::wakes::Earliest;
 use crate::{
-    Addr, Answer, AskedId, Authority, BacklogView, Config, Event, History, Order, OrderId, OrderRefusal, OrderedBy,
-    PeerId, Psync, RoleView, Timer, View, Writes,
+    Addr, Answer, AskedId, Authority, Config, Event, History, Order, OrderId, OrderedBy, PeerId, Planted, Psync,
+    RoleView, Timer, View, Writes,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -226,7 +226,7 @@ impl Replication {
             // shares the saved part.
             (Some((id, at)), None) => History::continuing(fresh, id, at),
         };
-        let mut backlog = Backlog::closed(Offset(0));
+        let mut backlog = Backlog::default();
         if let Some((_, at)) = start.saved {
             backlog.open_from(Offset(at.0.saturating_sub(start.held))..at);
             backlog.left_alone(now.mono);
@@ -245,7 +245,7 @@ impl Replication {
             former_primary: None,
             fsynced: Offset(0),
             primary: Primary::default(),
-            replica: Replica::new(start.saved.is_some()),
+            replica: Replica::default(),
             handover: Handover::None,
             held: false,
             out: VecDeque::new(),
@@ -281,20 +281,14 @@ impl Replication {
     pub fn view(&self, now: Now) -> View {
         let offset = self.backlog.end();
         View {
-            role: match self.replica.view(now.mono, offset, &self.config) {
-                Some(primary) => RoleView::Replica(primary),
-                None => RoleView::Primary,
-            },
+            role: self.replica.view(now.mono, offset, &self.config).map_or(RoleView::Primary, RoleView::Replica),
             replicas: self.primary.views(now.mono),
-            good_replicas: self.primary.good_replicas(),
+            good_replicas: self.primary.good,
             failover: self.handover.word(),
             history: self.history.clone(),
             former_primary: self.former_primary.clone(),
             offset,
-            backlog: self
-                .backlog
-                .held()
-                .map(|held| BacklogView { first_byte: held.start.0 + 1, length: held.end.0 - held.start.0 }),
+            backlog: self.backlog.held(),
             backlog_size: self.config.backlog_size,
         }
     }
@@ -335,7 +329,7 @@ impl Replication {
 
     /// Whether our offset must not change.
     fn is_quiet(&self) -> bool {
-        self.handover.is_under_way() || (self.held && !self.config.has(crate::config::Planted::IgnoresHold))
+        self.handover.is_under_way() || (self.held && !self.config.has(Planted::IgnoresHold))
     }
 
     /// The parts of the machine, and the context in which they decide.
@@ -371,7 +365,7 @@ impl Replication {
                 answer
             }
             Order::Follow { .. } | Order::Lead if self.handover.is_under_way() => {
-                Answer::Refused(OrderRefusal::FailingOver)
+                Answer::Refused("-ERR REPLICAOF not allowed while failing over.")
             }
             Order::Follow { to, by } => self.on_follow(now, to, by),
             Order::Lead => {
@@ -393,9 +387,11 @@ impl Replication {
                 Answer::Ok
             }
             Order::AbortFailover | Order::CancelFailover if !self.handover.is_under_way() => {
-                Answer::Refused(OrderRefusal::NoFailover)
+                Answer::Refused("-ERR No failover in progress.")
             }
-            Order::CancelFailover if self.replica.has_asked_takeover() => Answer::Refused(OrderRefusal::TargetAsked),
+            Order::CancelFailover if self.replica.has_asked_takeover() => {
+                Answer::Refused("-ERR FAILOVER can't be cancelled, because the target may have taken over.")
+            }
             Order::AbortFailover | Order::CancelFailover => {
                 self.abort_handover(now, "Failover manually aborted");
                 Answer::Ok
@@ -451,9 +447,9 @@ impl Replication {
         cx.standing = Standing::Primary;
         let (previous, limit) = (cx.history.id(), cx.backlog.end());
         let id = ReplId::random(cx.rng);
-        let id = if cx.config.has(crate::config::Planted::KeepsIdOnPromotion) { previous } else { id };
+        let id = if cx.config.has(Planted::KeepsIdOnPromotion) { previous } else { id };
         cx.history.shift(id, limit);
-        let forgets = cx.config.has(crate::config::Planted::ForgetsWrites);
+        let forgets = cx.config.has(Planted::ForgetsWrites);
         cx.history.begin_branch(cx.backlog, if forgets { Writes::default() } else { cx.writes });
         cx.history.name_dataset();
         cx.announce(PeerEvent::Leading { id, previous, limit });
@@ -474,17 +470,13 @@ impl Replication {
             alone: !self.primary.has_replicas(),
             target_online: target.as_ref().and_then(|target| self.primary.is_online(target)),
         };
-        let answer = match may_hand_over(&situation, target.as_ref(), force, timeout) {
-            Ok(()) => Answer::Ok,
-            Err(refusal) => Answer::Refused(refusal),
-        };
-        let begins = answer == Answer::Ok;
-        self.out.push_back(Output::Answer { by, answer });
-        if begins {
-            self.announce(if plan.only_holds { FailoverEvent::Held } else { FailoverEvent::Requested { target } });
-            self.handover = Handover::Pausing(Plan { deadline: timeout.map(|timeout| now + timeout), ..plan });
-            self.out.push_back(Output::PauseWrites);
+        if let Err(line) = may_hand_over(&situation, target.as_ref(), force, timeout) {
+            return self.out.push_back(Output::Answer { by, answer: Answer::Refused(line) });
         }
+        self.out.push_back(Output::Answer { by, answer: Answer::Ok });
+        self.announce(if plan.only_holds { FailoverEvent::Held } else { FailoverEvent::Requested { target } });
+        self.handover = Handover::Pausing(Plan { deadline: timeout.map(|timeout| now + timeout), ..plan });
+        self.out.push_back(Output::PauseWrites);
     }
 
     fn on_writes_paused(&mut self, now: Mono) {
@@ -570,7 +562,7 @@ impl Replication {
             AskedId::Id(id) if id == self.history.id() => None,
             AskedId::Id(_) | AskedId::Unknown | AskedId::Strange => Some(Refusal::FailoverForeign),
         };
-        let refusal = refusal.filter(|_| !self.config.has(crate::config::Planted::TakesOverForAnybody));
+        let refusal = refusal.filter(|_| !self.config.has(Planted::TakesOverForAnybody));
         if let Some(why) = refusal {
             self.out.push_back(primary::Output::Refuse { replica, why }.into());
             return false;
@@ -680,11 +672,8 @@ impl Replication {
     /// The time at which the backlog is released. A replica keeps its backlog: after a promotion, other replicas will
     /// ask it to continue.
     fn backlog_release_at(&self) -> Option<Mono> {
-        match self.standing() {
-            Standing::Primary if self.config.append_only => None,
-            Standing::Primary => self.backlog.release_at(self.config.backlog_ttl),
-            Standing::Linked | Standing::Unlinked => None,
-        }
+        let is_kept = self.standing() != Standing::Primary || self.config.append_only;
+        if is_kept { None } else { self.backlog.release_at(self.config.backlog_ttl) }
     }
 
     fn on_configured(&mut self, now: Mono, config: Config) {

@@ -77,13 +77,11 @@ pub fn resync(history: &History, held: Option<Range<Offset>>, psync: &Psync) -> 
     };
     let from = psync.next.checked_sub(1).and_then(|from| u64::try_from(from).ok()).map(Offset);
     if id != history.id() {
-        match history.previous() {
-            Some((previous, limit)) if previous == id => {
-                if from.is_some_and(|from| from > limit) {
-                    return Resync::Full(FullReason::Diverged { limit });
-                }
-            }
-            _ => return Resync::Full(FullReason::ForeignHistory),
+        let Some((_, limit)) = history.previous().filter(|(previous, _)| *previous == id) else {
+            return Resync::Full(FullReason::ForeignHistory);
+        };
+        if from.is_some_and(|from| from > limit) {
+            return Resync::Full(FullReason::Diverged { limit });
         }
     }
     let Some(held) = held else { return Resync::Full(FullReason::NoBacklog) };
@@ -97,18 +95,7 @@ pub fn resync(history: &History, held: Option<Range<Offset>>, psync: &Psync) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn id(digit: u8) -> ReplId {
-        ReplId::parse(&[digit; 40]).unwrap()
-    }
-
-    /// Our history `b` shares 60 bytes with `a`. The log holds bytes 41 to 100.
-    fn check(asked: AskedId, next: i64, expected: Resync) {
-        let history = History::continuing(id(b'b'), id(b'a'), Offset(60));
-        let psync = Psync { id: asked, next, failover: false };
-        let got = resync(&history, Some(Offset(40)..Offset(100)), &psync);
-        assert_eq!(got, expected, "PSYNC {asked:?} {next}");
-    }
+    use crate::history::tests::id;
 
     #[test]
     fn a_replica_continues_exactly_where_it_holds_a_prefix_and_the_rest_is_held() {
@@ -137,8 +124,11 @@ mod tests {
             (old, 101, Resync::Full(Diverged { limit: Offset(60) })),
             (old, 40, Resync::Full(Trimmed)),
         ];
-        for (asked, next, expected) in table {
-            check(asked, next, expected);
+        // Our history `b` shares 60 bytes with `a`. The log holds bytes 41 to 100.
+        let history = History::continuing(id(b'b'), id(b'a'), Offset(60));
+        for (id, next, expected) in table {
+            let psync = Psync { id, next, failover: false };
+            assert_eq!(resync(&history, Some(Offset(40)..Offset(100)), &psync), expected, "{psync:?}");
         }
     }
 

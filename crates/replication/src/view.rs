@@ -2,6 +2,7 @@
 //!
 //! The server formats it. Durations are ages at the time of the request; Redis shows them in whole seconds.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use quorate_stdx::Offset;
@@ -24,8 +25,8 @@ pub struct View {
     pub former_primary: Option<Addr>,
     /// `master_repl_offset`.
     pub offset: Offset,
-    /// `repl_backlog_*`; `None` without a backlog.
-    pub backlog: Option<BacklogView>,
+    /// `repl_backlog_*`: the range of our history that the log holds; `None` without a backlog.
+    pub backlog: Option<Range<Offset>>,
     /// `repl_backlog_size` in bytes.
     pub backlog_size: u64,
 }
@@ -142,13 +143,4 @@ impl PeerState {
             PeerState::RdbTransmitted => "rdb_transmitted",
         }
     }
-}
-
-/// The content of the backlog.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BacklogView {
-    /// `repl_backlog_first_byte_offset`, which counts from 1.
-    pub first_byte: u64,
-    /// `repl_backlog_histlen` in bytes.
-    pub length: u64,
 }

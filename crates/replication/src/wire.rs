@@ -57,43 +57,40 @@ pub enum Request {
 impl Request {
     /// Appends the encoded request to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        let words = |out: &mut Vec<u8>, words: &[&str]| {
+        let mut words = |words: &[&str]| {
             out.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
             for word in words {
                 out.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
             }
         };
         match self {
-            Request::Ping => words(out, &["PING"]),
-            Request::Auth { user: Some(user), password } => words(out, &["AUTH", user, &password.0]),
-            Request::Auth { user: None, password } => words(out, &["AUTH", &password.0]),
-            Request::ListeningPort(port) => words(out, &["REPLCONF", "listening-port", &port.to_string()]),
-            Request::IpAddress(ip) => words(out, &["REPLCONF", "ip-address", ip]),
-            Request::Capabilities => words(out, &["REPLCONF", "capa", "eof", "capa", "psync2", "capa", "clock"]),
-            Request::Version(version) => words(out, &["REPLCONF", "version", version]),
-            Request::Member(id, None) => words(out, &["REPLCONF", "sync-member", id.as_str(), "capa", "sync-disk"]),
+            Request::Ping => words(&["PING"]),
+            Request::Auth { user: Some(user), password } => words(&["AUTH", user, &password.0]),
+            Request::Auth { user: None, password } => words(&["AUTH", &password.0]),
+            Request::ListeningPort(port) => words(&["REPLCONF", "listening-port", &port.to_string()]),
+            Request::IpAddress(ip) => words(&["REPLCONF", "ip-address", ip]),
+            Request::Capabilities => words(&["REPLCONF", "capa", "eof", "capa", "psync2", "capa", "clock"]),
+            Request::Version(version) => words(&["REPLCONF", "version", version]),
+            Request::Member(id, None) => words(&["REPLCONF", "sync-member", id.as_str(), "capa", "sync-disk"]),
             Request::Member(id, Some(shard)) => {
-                words(
-                    out,
-                    &["REPLCONF", "sync-member", id.as_str(), "sync-shard", shard.as_str(), "capa", "sync-disk"],
-                );
+                words(&["REPLCONF", "sync-member", id.as_str(), "sync-shard", shard.as_str(), "capa", "sync-disk"]);
             }
-            Request::ClusterPrimary(id) => words(out, &["REPLCONF", "cluster-primary", id.as_str()]),
-            Request::Info => words(out, &["INFO"]),
+            Request::ClusterPrimary(id) => words(&["REPLCONF", "cluster-primary", id.as_str()]),
+            Request::Info => words(&["INFO"]),
             Request::Psync { from, failover } => {
                 let (id, next) = match from {
                     Some((id, held)) => (id.to_string(), held.advance(1).to_string()),
                     None => ("?".into(), "-1".into()),
                 };
                 match failover {
-                    true => words(out, &["PSYNC", &id, &next, "FAILOVER"]),
-                    false => words(out, &["PSYNC", &id, &next]),
+                    true => words(&["PSYNC", &id, &next, "FAILOVER"]),
+                    false => words(&["PSYNC", &id, &next]),
                 }
             }
             Request::Sync => out.extend_from_slice(b"SYNC\r\n"),
-            Request::Ack { applied, fsynced: None } => words(out, &["REPLCONF", "ACK", &applied.to_string()]),
+            Request::Ack { applied, fsynced: None } => words(&["REPLCONF", "ACK", &applied.to_string()]),
             Request::Ack { applied, fsynced: Some(fsynced) } => {
-                words(out, &["REPLCONF", "ACK", &applied.to_string(), "FACK", &fsynced.to_string()]);
+                words(&["REPLCONF", "ACK", &applied.to_string(), "FACK", &fsynced.to_string()]);
             }
             Request::KeepAlive => out.push(b'\n'),
         }
@@ -235,8 +232,7 @@ impl PsyncReply {
                         Some(at) => PsyncReply::FullResync { id, at: Offset(at) },
                         None => PsyncReply::Malformed,
                     },
-                    ("FULLRESYNC", _) => PsyncReply::Malformed,
-                    ("CONTINUE", Some(None)) => PsyncReply::Malformed,
+                    ("FULLRESYNC", _) | ("CONTINUE", Some(None)) => PsyncReply::Malformed,
                     ("CONTINUE", id) => PsyncReply::Continue { id: id.flatten() },
                     _ => PsyncReply::Unsupported,
                 }
@@ -297,10 +293,7 @@ impl Origin {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn id(digit: u8) -> ReplId {
-        ReplId::parse(&[digit; 40]).unwrap()
-    }
+    use crate::history::tests::id;
 
     #[test]
     fn requests_are_written_as_a_real_replica_writes_them() {

@@ -1,10 +1,11 @@
 //! Basic types that std lacks and all crates of Quorate share: instants that are passed in, a seeded generator,
-//! replication ids, lineages, sets of slots, a binary codec, the trait of a state machine, and a persistent map. Also the one way in
+//! addresses, ids, lineages, sets of slots, a binary codec, the trait of a state machine, and a persistent map. Also the one way in
 //! which text files are read, and in which foreign text is printed. Tests take their seeds and ports from here.
 //!
 //! This crate imports no other crate of Quorate. It reads no clock and no source of randomness: time and seeds are
 //! arguments. So everything that is built on it can be replayed.
 
+mod addr;
 pub mod codec;
 pub mod copy;
 pub mod file;
@@ -20,6 +21,7 @@ mod skip;
 mod slots;
 mod time;
 
+pub use addr::Addr;
 pub use id::ReplId;
 pub use lineage::{Lineage, Relation};
 pub use machine::Machine;

@@ -45,9 +45,7 @@ impl Answers {
         self.by.insert(by, Answer { from: from.clone(), term, stored, data });
         let Some(membership) = membership else { return false };
         let is_new = !self.memberships.contains_key(&stored);
-        if is_new {
-            self.memberships.insert(stored, membership.clone());
-        }
+        self.memberships.entry(stored).or_insert_with(|| membership.clone());
         is_new
     }
 
@@ -186,19 +184,19 @@ impl Answers {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::{Position, Provenance};
 
-    fn id(name: char) -> ReplId {
+    pub(crate) fn id(name: char) -> ReplId {
         ReplId::parse(name.to_string().repeat(40).as_bytes()).unwrap()
     }
 
-    fn addr(name: char) -> Addr {
+    pub(crate) fn addr(name: char) -> Addr {
         Addr { host: name.to_string(), port: 1 }
     }
 
-    fn membership(number: (u64, u64), leader: char, sync: &str, voters: &str) -> Membership {
+    pub(crate) fn membership(number: (u64, u64), leader: char, sync: &str, voters: &str) -> Membership {
         Membership {
             shard: ReplId::NONE,
             term: number.0,

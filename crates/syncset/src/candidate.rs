@@ -25,7 +25,6 @@ use quorate_stdx::{Mono, ReplId};
 use crate::answers::Answers;
 use crate::core::Core;
 use crate::leader::Leader;
-use crate::machine::Role;
 use crate::planted::Planted;
 use crate::timers::{CANDIDATE_ROUND, DEPOSED_REST, ELECTION_TIMEOUT, FORCED_WAIT, HOPELESS_AFTER, OUTVOTED_REST};
 use crate::{Addr, BEAT, Closed, Event, Membership, Reply, Request, Timer, Verdict};
@@ -92,17 +91,14 @@ impl Candidate {
     }
 
     pub(crate) fn forced(core: &mut Core, now: Mono) -> Candidate {
-        let mut candidate = Candidate::new(core, now, true);
-        candidate.forced = Some(now + FORCED_WAIT);
-        candidate
+        Candidate { forced: Some(now + FORCED_WAIT), ..Candidate::new(core, now, true) }
     }
 
     /// The leader of the term `led` has met the higher one `heard`. Voters that know that one follow only a leader with an even
     /// higher one.
     pub(crate) fn outvoted(core: &mut Core, now: Mono, led: u64, heard: u64) -> Candidate {
         let mut candidate = Candidate { led, heard, ..Candidate::idle(now) };
-        let time = OUTVOTED_REST + core.jitter(CANDIDATE_ROUND);
-        candidate.rest(now, time);
+        candidate.rest(now, OUTVOTED_REST + core.jitter(CANDIDATE_ROUND));
         candidate
     }
 
@@ -178,7 +174,7 @@ impl Candidate {
         }
     }
 
-    pub(crate) fn on_replied(&mut self, core: &mut Core, now: Mono, from: &Addr, reply: &Reply) -> Option<Role> {
+    pub(crate) fn on_replied(&mut self, core: &mut Core, now: Mono, from: &Addr, reply: &Reply) -> Option<Box<Leader>> {
         self.heard = self.heard.max(reply.term);
         if self.is_resting {
             return None;
@@ -242,9 +238,9 @@ impl Candidate {
         }
     }
 
-    pub(crate) fn on_timeout(&mut self, core: &mut Core, now: Mono) -> Option<Role> {
+    pub(crate) fn on_timeout(&mut self, core: &mut Core, now: Mono) -> Option<Box<Leader>> {
         if self.forced.is_some_and(|at| at <= now) {
-            return Some(Role::Leader(Leader::founded(core, now, None)));
+            return Some(Leader::founded(core, now, None));
         }
         if self.until <= now {
             if !self.is_resting {
@@ -272,12 +268,11 @@ impl Candidate {
         if self.beat < round { (self.beat, Timer::Beat) } else { (round, Timer::Round) }
     }
 
-    fn decide(&mut self, core: &mut Core, now: Mono) -> Option<Role> {
+    fn decide(&mut self, core: &mut Core, now: Mono) -> Option<Box<Leader>> {
         self.compare(core, now);
         // Our own voter has voted for another candidate. Both would disturb each other without this pause.
         if self.election.as_ref().is_some_and(|election| election.term < core.term()) {
-            let time = core.jitter(CANDIDATE_ROUND);
-            self.rest(now, time);
+            self.rest(now, core.jitter(CANDIDATE_ROUND));
             return None;
         }
         if self.election.is_none() {
@@ -347,7 +342,7 @@ impl Candidate {
     }
 
     /// Leads if a majority has voted for us, and if the previous leader can't answer any more (rule 6).
-    fn count(&mut self, core: &mut Core, now: Mono) -> Option<Role> {
+    fn count(&mut self, core: &mut Core, now: Mono) -> Option<Box<Leader>> {
         let election = self.election.as_ref()?;
         let (term, base) = (election.term, &election.base);
         let mut ends: Vec<Mono> = base.voters.keys().filter_map(|id| election.votes.get(id).copied()).collect();
@@ -363,11 +358,10 @@ impl Candidate {
         let is_forced = self.forced.is_some();
         let has_won = election.is_second && self.wins_comparison(core, now, base, term);
         if fitness::is_complete_member(core, base) || is_forced || has_won {
-            return Some(Role::Leader(Leader::elected(core, now, term, base, is_forced)));
+            return Some(Leader::elected(core, now, term, base, is_forced));
         }
         if !election.is_second {
-            let base = base.clone();
-            self.stand(core, now, base, true);
+            self.stand(core, now, base.clone(), true);
         }
         None
     }

@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use quorate_stdx::{Mono, Offset, ReplId};
 
+use crate::membership::is_valid;
 use crate::{
     Addr, Data, MEMBERS_MAX, Membership, PROMISE, PROMISE_MAX, Position, Provenance, Reply, Request, SHARDS_MAX, Saved,
     Source, Verdict, Vote,
@@ -153,11 +154,8 @@ impl Reply {
 impl Saved {
     pub fn to_text(&self) -> String {
         let has_promise = self.votes.values().any(|vote| vote.promise.is_some());
-        let version = if has_promise || self.shard.is_some() || self.source.is_some() || self.left.is_some() {
-            VERSION
-        } else {
-            1
-        };
+        let needs_later = has_promise || self.shard.is_some() || self.source.is_some() || self.left.is_some();
+        let version = if needs_later { VERSION } else { 1 };
         let mut text = format!("{TITLE} {version}\n");
         let mut push = |line: &mut Line| writeln!(text, "{}", line.0).expect("a string takes everything");
         push(Line::default().word("data").maybe_id(self.shard).word(completeness(self.is_complete)));
@@ -406,7 +404,7 @@ impl<'a> Words<'a> {
         let host = self.next("host")?.to_owned();
         let port = self.next("port")?.parse().map_err(|_| Unreadable::Wrong("port"))?;
         let addr = Addr { host, port };
-        if addr.is_valid() { Ok(addr) } else { Err(Unreadable::Wrong("host")) }
+        if is_valid(&addr) { Ok(addr) } else { Err(Unreadable::Wrong("host")) }
     }
 }
 

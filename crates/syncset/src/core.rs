@@ -48,7 +48,7 @@ pub(crate) enum Basis {
 
 impl Core {
     pub(crate) fn new(config: Config, saved: Saved, seed: u64, now: Mono) -> Core {
-        let bugs = Bugs::of(&config);
+        let bugs = Bugs(config.planted);
         let mut voter = Voter::new(config.id, saved, now);
         voter.plant(bugs);
         Core {
@@ -81,6 +81,11 @@ impl Core {
         self.voter.membership(self.shard()?)
     }
 
+    /// Whether this server is the last leader that it knows.
+    pub(crate) fn has_led(&self) -> bool {
+        self.membership().is_some_and(|membership| membership.leader == self.id())
+    }
+
     /// The highest term that our voter has voted in or heard of.
     pub(crate) fn term(&self) -> u64 {
         self.shard().map_or(0, |shard| self.voter.term(shard))
@@ -105,6 +110,11 @@ impl Core {
 
     pub(crate) fn replica(&self, id: ReplId) -> Option<&Replica> {
         self.report.replicas.iter().find(|replica| replica.id == id)
+    }
+
+    /// Whether this replica receives our stream.
+    pub(crate) fn is_online(&self, id: ReplId) -> bool {
+        self.replica(id).is_some_and(|replica| replica.is_online)
     }
 
     /// Gives the voters that ask to follow us their present addresses. After all have moved, a candidate has no other way to
@@ -142,8 +152,7 @@ impl Core {
     /// that may have been replaced, says nothing.
     pub(crate) fn data(&self, leads: bool) -> Option<Data> {
         self.report.at?;
-        let is_named = self.membership().is_some_and(|membership| membership.leader == self.id());
-        (leads || !is_named || !self.is_complete()).then(|| self.own_data())
+        (leads || !self.has_led() || !self.is_complete()).then(|| self.own_data())
     }
 
     pub(crate) fn own_data(&self) -> Data {
@@ -217,8 +226,7 @@ impl Core {
 
     pub(crate) fn store(&mut self) {
         self.saving = None;
-        let saved = self.voter.saved().clone();
-        self.push(Output::Store(saved));
+        self.push(Output::Store(self.voter.saved().clone()));
     }
 
     /// Asks our own voter. Its state is durable before any later output is performed.
@@ -305,10 +313,7 @@ impl Core {
 
     /// Names the reason of a closed rule in the log file, once.
     pub(crate) fn announce_wait(&mut self) {
-        let reason = self.closed();
-        if let Some(reason) = reason
-            && self.waits != Some(reason)
-        {
+        if let Some(reason) = self.closed().filter(|reason| self.waits != Some(*reason)) {
             self.waits = Some(reason);
             self.announce(Event::Waits(reason));
         }

@@ -6,7 +6,6 @@ use quorate_stdx::{Mono, Offset, ReplId};
 
 use crate::core::Core;
 use crate::leader::Leader;
-use crate::machine::Role;
 use crate::planted::Planted;
 use crate::survey::Survey;
 use crate::timers::{LONGEST_CIRCLE, LONGEST_DETOUR};
@@ -56,7 +55,7 @@ pub(crate) struct Follower {
     goal: Option<Position>,
     /// Since when this server, the last leader, has followed its own replica.
     circles_since: Option<Mono>,
-    survey: Survey,
+    pub(crate) survey: Survey,
     /// It gets the leader's data, but perhaps through another replica.
     may_be_chained: bool,
     /// Since when it has heard this leader and term, while it follows another voter.
@@ -101,10 +100,6 @@ impl Follower {
         self.detour.take_if(|_| now.since(since) >= LONGEST_DETOUR).is_some()
     }
 
-    pub(crate) fn has_more_than_primary(&self, core: &Core) -> bool {
-        self.survey.has_more_than_primary(core)
-    }
-
     /// Sentinels may promote a replica that lacks writes. That one returns to its leader, while they tell the leader to
     /// follow it. Then no server leads, and Redis' Sentinels find none that they would promote. The same happens if all
     /// servers restart with the roles that they had before a handover.
@@ -115,7 +110,7 @@ impl Follower {
         let is_blind = core.bugs.has(Planted::MissesCircles);
         let applicants = report.applicants.iter().filter(|_| !report.is_linked && !is_blind).map(|(id, _)| *id);
         let primary = self.survey.primary(core);
-        let circles = replicas.chain(applicants).any(|id| Some(id) == primary) && has_led(core);
+        let circles = replicas.chain(applicants).any(|id| Some(id) == primary) && core.has_led();
         self.circles_since = circles.then(|| self.circles_since.unwrap_or(now));
         if self.circles_since.take_if(|since| now.since(*since) >= LONGEST_CIRCLE).is_some() {
             core.push(Output::Resume);
@@ -129,7 +124,7 @@ impl Follower {
         if is_empty && self.survey.is_abandoned(core) && !core.bugs.has(Planted::GuardsNothing) {
             return core.leave();
         }
-        self.survey.go_on(core, now, has_led(core) || !core.report.is_linked || self.may_be_chained);
+        self.survey.go_on(core, now, core.has_led() || !core.report.is_linked || self.may_be_chained);
         if core.is_complete() {
             return;
         }
@@ -137,21 +132,14 @@ impl Follower {
             Some(goal) if at.end >= goal.end => core.set_complete(true),
             Some(_) => {}
             None => {
-                let leader = core.membership().and_then(|membership| {
-                    let addr = membership.voters.get(&membership.leader)?;
-                    (membership.leader != core.id()).then(|| (addr.clone(), membership.shard))
-                });
-                if let Some((to, shard)) = leader {
-                    core.send(to, Request::Ask { shard });
+                if let Some(membership) = core.membership().filter(|_| !core.has_led())
+                    && let Some(to) = membership.voters.get(&membership.leader)
+                {
+                    core.send(to.clone(), Request::Ask { shard: membership.shard });
                 }
             }
         }
     }
-}
-
-/// Whether this server is the last leader that it knows.
-fn has_led(core: &Core) -> bool {
-    core.membership().is_some_and(|membership| membership.leader == core.id())
 }
 
 /// A primary that belongs to no shard. It waits for a replica that has all its data and can vote.
@@ -170,16 +158,16 @@ impl Founder {
         Founder::default()
     }
 
-    pub(crate) fn on_replied(&mut self, core: &mut Core, now: Mono, reply: &Reply) -> Option<Role> {
+    pub(crate) fn on_replied(&mut self, core: &mut Core, now: Mono, reply: &Reply) -> Option<Box<Leader>> {
         let Verdict::Known { data: Some(data), .. } = &reply.verdict else { return None };
         core.replica(reply.by)?;
         self.replicas.insert(reply.by, data.at);
         self.found(core, now)
     }
 
-    pub(crate) fn on_report(&mut self, core: &mut Core, now: Mono) -> Option<Role> {
+    pub(crate) fn on_report(&mut self, core: &mut Core, now: Mono) -> Option<Box<Leader>> {
         if core.bugs.has(Planted::FoundsAlone) {
-            return Some(Role::Leader(Leader::founded(core, now, None)));
+            return Some(Leader::founded(core, now, None));
         }
         self.replicas.retain(|id, _| core.replica(*id).is_some());
         let next = self.found(core, now);
@@ -191,12 +179,12 @@ impl Founder {
         next
     }
 
-    fn found(&self, core: &mut Core, now: Mono) -> Option<Role> {
+    fn found(&self, core: &mut Core, now: Mono) -> Option<Box<Leader>> {
         let ours = core.report.at?;
         let has_all = |at: &Position| at.history == ours.history && at.end >= ours.end;
         let mut online = core.report.replicas.iter().filter(|replica| replica.is_online);
         let first = online.find(|replica| self.replicas.get(&replica.id).is_some_and(has_all))?;
         let first = (first.id, first.addr.clone());
-        Some(Role::Leader(Leader::founded(core, now, Some(first))))
+        Some(Leader::founded(core, now, Some(first)))
     }
 }

@@ -196,14 +196,6 @@ pub enum Rule {
     Closed(Closed),
 }
 
-impl Rule {
-    /// Whether a snapshot of our data may replace those of a replica that belongs to our shard (rule 8). The lease must
-    /// be valid, too.
-    pub fn may_replace(&self, replica: ReplId) -> bool {
-        matches!(self, Rule::Open { replicas, .. } if !replicas.contains(&replica))
-    }
-}
-
 /// The reason why a server doesn't lead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Closed {
@@ -307,14 +299,6 @@ pub struct VoterView {
     pub addr: Addr,
     /// The time since its last answer; only the leader knows it.
     pub silent_for: Option<Duration>,
-}
-
-impl View {
-    /// Whether a replica that belongs to `shard` may follow this server. Otherwise two servers that have lost their
-    /// data could found another shard.
-    pub fn accepts(&self, shard: Option<ReplId>) -> bool {
-        shard.is_none() || shard == self.shard
-    }
 }
 
 impl Closed {

@@ -22,9 +22,8 @@ use round_trip::RoundTrip;
 
 #[derive(Debug)]
 pub(crate) struct Leader {
-    pub(crate) term: u64,
     /// The newest membership of this term.
-    membership: Membership,
+    pub(crate) membership: Membership,
     /// The one before, which also counts until `membership` holds.
     previous: Option<Membership>,
     /// Whether a majority of the voters has stored `membership`.
@@ -121,7 +120,6 @@ impl Leader {
     fn new(core: &mut Core, now: Mono, membership: Membership, is_founder: bool) -> Box<Leader> {
         core.takes_lead(membership.shard);
         let mut leader = Box::new(Leader {
-            term: membership.term,
             membership,
             previous: None,
             holds: false,
@@ -171,11 +169,6 @@ impl Leader {
     /// Whether this server may answer (rule 6).
     pub(crate) fn answers(&self, now: Mono) -> bool {
         self.is_open && now < self.lease
-    }
-
-    /// The newest membership of this term.
-    pub(crate) fn membership(&self) -> &Membership {
-        &self.membership
     }
 
     /// Whether the term of this server's replies counts.
@@ -228,7 +221,7 @@ impl Leader {
         if !self.is_open {
             return;
         }
-        let request = Request::Resign { shard: self.membership.shard, term: self.term };
+        let request = Request::Resign { shard: self.membership.shard, term: self.membership.term };
         core.vote(now, &request);
         for to in self.recipients(core).into_values() {
             core.send(to, request.clone());
@@ -241,7 +234,7 @@ impl Leader {
         self.excuse_idle_voters(now);
         let committed = core.committed();
         (self.beat, self.renewed) = (now + if self.is_idle { IDLE_BEAT } else { BEAT }, (now, committed.end));
-        core.note_source(self.term, committed);
+        core.note_source(self.membership.term, committed);
         let request = |membership: &Membership, promise| Request::Propose {
             membership: membership.clone(),
             stamp: now,
@@ -276,7 +269,7 @@ impl Leader {
         let Some(voter) = self.voters.get_mut(&reply.by) else { return };
         voter.heard = now;
         match &reply.verdict {
-            Verdict::Accepted { stamp, stored, promise } if reply.term == self.term => {
+            Verdict::Accepted { stamp, stored, promise } if reply.term == self.membership.term => {
                 let stamp = if core.bugs.has(Planted::CountsFromArrival) { now } else { *stamp };
                 voter.stamp = voter.stamp.max(Some(stamp));
                 voter.until = voter.until.max(Some((stamp + promise.mul_f64(1.0 - DRIFT), *promise)));
@@ -336,7 +329,7 @@ impl Leader {
         if self.answers(now) {
             // A thread that was delayed for a moment renews the lease soon. Until then, replies wait in any case.
             self.expiry = Some(self.lease + if self.is_idle { IDLE_BEAT + PROMISE } else { PROMISE });
-            core.open(Rule::Open { term: self.term, replicas: self.replicas(core) });
+            core.open(Rule::Open { term: self.membership.term, replicas: self.replicas(core) });
             core.extend(self.lease);
         }
     }
@@ -370,7 +363,7 @@ impl Leader {
         self.holds = true;
         if !self.is_open {
             self.is_open = true;
-            let (shard, term) = (self.membership.shard, self.term);
+            let Membership { shard, term, .. } = self.membership;
             core.announce(if self.is_founder { Event::Founded { shard } } else { Event::Elected { term } });
         }
         let Some(previous) = self.previous.take() else { return };
@@ -388,10 +381,8 @@ impl Leader {
                 core.announce(Event::Removed { replica, silent_for });
             }
         }
-        for id in self.membership.sync.difference(&previous.sync) {
-            if let Some(replica) = self.membership.voters.get(id).cloned() {
-                core.announce(Event::Joined { replica });
-            }
+        for replica in self.membership.sync.difference(&previous.sync).filter_map(|id| self.membership.voters.get(id)) {
+            core.announce(Event::Joined { replica: replica.clone() });
         }
     }
 
@@ -402,9 +393,7 @@ impl Leader {
         let counts_old = !core.bugs.has(Planted::RemovesEarly);
         let counts_new = !core.bugs.has(Planted::JoinsUncounted);
         let mut all = BTreeSet::new();
-        if let Some(previous) = &self.previous
-            && counts_old
-        {
+        if counts_old && let Some(previous) = &self.previous {
             all.extend(&previous.sync);
         }
         if counts_new || self.previous.is_none() {
@@ -483,11 +472,7 @@ impl Leader {
             }
         }
         let is_silent = |id: &ReplId| self.members.get(id).is_some_and(Progress::is_silent);
-        self.joining.retain(|id| {
-            core.replica(*id).is_some_and(|replica| replica.is_online)
-                && !is_silent(id)
-                && !self.retired.contains_key(id)
-        });
+        self.joining.retain(|id| core.is_online(*id) && !is_silent(id) && !self.retired.contains_key(id));
     }
 
     /// Whether a replica must wait before it joins again. Writes have waited for it repeatedly, and should not do so all

@@ -56,9 +56,10 @@
 //!
 //! # The duties of the driver
 //!
-//! - A replica names its shard ([`View::shard`]) when it connects. The primary refuses it if it doesn't
-//!   [accept](View::accepts) this shard. It sends no snapshot to a replica with a shard before its lease is valid and
-//!   its rule [allows it](Rule::may_replace). A replica without a shard can get one at any time.
+//! - A replica names its shard ([`View::shard`]) when it connects. The primary refuses it if that is
+//!   another shard than its own. It sends no snapshot to a replica with a shard before its lease is valid and
+//!   its open [`Rule`] lacks this replica. A replica without a shard can get one at any time.
+//!   Without the refusal, two servers that have lost their data could found another shard.
 //! - A replica with a shard loads no snapshot of a primary without a sync set.
 //! - The record that the files are intact is written when that becomes true, and removed before it ends.
 //! - A history names one sequence of writes. So a server takes a new replication id when it becomes a primary, and when
@@ -102,8 +103,9 @@ pub use interface::{
     Closed, Config, Event, Input, Output, Replica, Report, RequestId, Rule, Saved, Source, Timer, View, Vote, VoterView,
 };
 pub use machine::SyncSet;
-pub use membership::{Addr, MEMBERS_MAX, Membership};
+pub use membership::{MEMBERS_MAX, Membership};
 pub use message::{Data, Position, Provenance, Reply, Request, Verdict};
 pub use planted::Planted;
+pub use quorate_stdx::Addr;
 pub use timers::{ABSENCE, BEAT, DRIFT, IDLE_BEAT, PROMISE, PROMISE_MAX, SILENCE};
 pub use voter::{SHARDS_MAX, Voter};

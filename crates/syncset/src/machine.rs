@@ -6,6 +6,7 @@ use crate::candidate::Candidate;
 use crate::core::{Basis, Core};
 use crate::follower::{Follower, Founder, Part};
 use crate::leader::Leader;
+use crate::membership::is_valid;
 use crate::planted::Planted;
 use crate::{
     Addr, Closed, Config, Data, Input, Output, Position, Reply, Report, Request, RequestId, Saved, Timer, Verdict,
@@ -30,7 +31,7 @@ pub struct SyncSet {
 }
 
 #[derive(Debug)]
-pub(crate) enum Role {
+enum Role {
     Follower(Follower),
     Founder(Founder),
     Candidate(Box<Candidate>),
@@ -49,7 +50,7 @@ impl SyncSet {
             Role::Leader(leader) => Some(leader),
             _ => None,
         };
-        let membership = leader.map(|leader| leader.membership()).or(self.core.membership());
+        let membership = leader.map(|leader| &leader.membership).or(self.core.membership());
         let addr = |id: &ReplId| Some((*id, membership?.voters.get(id)?.clone()));
         let silence = |id: ReplId| leader.and_then(|leader| leader.silence(id, self.now));
         let voters = membership.into_iter().flat_map(|membership| &membership.voters);
@@ -66,7 +67,7 @@ impl SyncSet {
             lease: leader.map(|leader| leader.lease_term()),
             closed: self.core.closed(),
             is_complete: self.core.is_complete(),
-            has_more_than_primary: matches!(&self.role, Role::Follower(follower) if follower.has_more_than_primary(&self.core)),
+            has_more_than_primary: matches!(&self.role, Role::Follower(follower) if follower.survey.has_more_than_primary(&self.core)),
         }
     }
 
@@ -149,7 +150,7 @@ impl SyncSet {
         self.core.close(now, Closed::NoMajority);
         let Role::Leader(leader) = &self.role else { return };
         leader.resign(&mut self.core, now);
-        self.role = Role::Candidate(Box::new(Candidate::outvoted(&mut self.core, now, leader.term, term)));
+        self.role = Role::Candidate(Box::new(Candidate::outvoted(&mut self.core, now, leader.membership.term, term)));
     }
 
     // ---- messages ---------------------------------------------------------------------------------------
@@ -213,51 +214,39 @@ impl SyncSet {
 
     /// A leader that meets a higher term can't renew its promises any more.
     fn check_term(&mut self, now: Mono) {
-        if matches!(&self.role, Role::Leader(leader) if leader.term < self.core.term()) {
+        if matches!(&self.role, Role::Leader(leader) if leader.membership.term < self.core.term()) {
             self.step_down(now, self.core.term());
         }
     }
 
     fn on_replied(&mut self, now: Mono, from: &Addr, reply: &Reply) {
-        if matches!(&self.role, Role::Leader(leader) if leader.term < reply.term && leader.has_voter(reply.by)) {
-            return self.step_down(now, reply.term);
-        }
-        let next = match &mut self.role {
+        let elected = match &mut self.role {
             Role::Candidate(candidate) => candidate.on_replied(&mut self.core, now, from, reply),
-            Role::Follower(follower) => {
-                follower.on_replied(&self.core, from, reply);
-                None
-            }
+            Role::Follower(follower) => return follower.on_replied(&self.core, from, reply),
             Role::Founder(founder) => founder.on_replied(&mut self.core, now, reply),
-            Role::Leader(leader) => {
-                leader.on_replied(&mut self.core, now, from, reply);
-                None
+            Role::Leader(leader) if leader.membership.term < reply.term && leader.has_voter(reply.by) => {
+                return self.step_down(now, reply.term);
             }
+            Role::Leader(leader) => return leader.on_replied(&mut self.core, now, from, reply),
         };
-        self.turn(next);
+        self.lead_as(elected);
     }
 
     // ---- reports and timers -----------------------------------------------------------------------------
 
     fn on_report(&mut self, now: Mono, mut report: Report) {
-        report.replicas.retain(|replica| replica.addr.is_valid());
-        report.witnesses.retain(Addr::is_valid);
-        report.applicants.retain(|(_, addr)| addr.is_valid());
+        report.replicas.retain(|replica| is_valid(&replica.addr));
+        report.witnesses.retain(is_valid);
+        report.applicants.retain(|(_, addr)| is_valid(addr));
         self.core.report = report;
         self.answer_questions(now);
-        let next = match &mut self.role {
+        let elected = match &mut self.role {
             Role::Founder(founder) => founder.on_report(&mut self.core, now),
-            Role::Follower(follower) => {
-                follower.on_report(&mut self.core, now);
-                None
-            }
-            Role::Leader(leader) => {
-                leader.on_report(&mut self.core, now);
-                None
-            }
+            Role::Follower(follower) => return follower.on_report(&mut self.core, now),
+            Role::Leader(leader) => return leader.on_report(&mut self.core, now),
             Role::Candidate(_) => None,
         };
-        self.turn(next);
+        self.lead_as(elected);
     }
 
     fn on_saved(&mut self, now: Mono, number: u64) {
@@ -286,20 +275,18 @@ impl SyncSet {
     }
 
     fn on_timeout(&mut self, now: Mono) {
-        let next = match &mut self.role {
+        let elected = match &mut self.role {
             Role::Follower(_) | Role::Founder(_) => None,
             Role::Candidate(candidate) => candidate.on_timeout(&mut self.core, now),
-            Role::Leader(leader) => {
-                leader.on_timeout(&mut self.core, now);
-                None
-            }
+            Role::Leader(leader) => return leader.on_timeout(&mut self.core, now),
         };
-        self.turn(next);
+        self.lead_as(elected);
     }
 
-    fn turn(&mut self, next: Option<Role>) {
-        if let Some(next) = next {
-            self.role = next;
+    /// A candidate or a founder returns the leader that it has become.
+    fn lead_as(&mut self, elected: Option<Box<Leader>>) {
+        if let Some(leader) = elected {
+            self.role = Role::Leader(leader);
         }
     }
 }

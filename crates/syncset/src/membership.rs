@@ -2,27 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_stdx::ReplId;
+use quorate_stdx::{Addr, ReplId};
 
 /// The most voters of a shard, and the most members of its sync set.
 pub const MEMBERS_MAX: usize = 64;
 /// In bytes.
 const HOST_MAX: usize = 255;
 
-/// The address of a member.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Addr {
-    /// A host name or an IP address, as configured or announced. It is not resolved.
-    pub host: String,
-    pub port: u16,
-}
-
-impl Addr {
-    /// Whether the host can be a word of a message. Servers with other addresses can't be members.
-    pub fn is_valid(&self) -> bool {
-        let is_word = !self.host.contains(|c: char| c.is_whitespace() || c.is_control());
-        (1..=HOST_MAX).contains(&self.host.len()) && is_word
-    }
+/// Whether the host can be a word of a message. Servers with other addresses can't be members.
+pub(crate) fn is_valid(addr: &Addr) -> bool {
+    let is_word = !addr.host.contains(|c: char| c.is_whitespace() || c.is_control());
+    (1..=HOST_MAX).contains(&addr.host.len()) && is_word
 }
 
 /// The members of a shard. Later ones replace earlier ones; see the crate's text.

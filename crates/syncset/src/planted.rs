@@ -1,8 +1,6 @@
 //! Deliberate bugs, with which the simulated world tests its checks. Each one breaks a rule of the protocol, and its
 //! text has a schedule that shows it. A release build contains none.
 
-use crate::Config;
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Planted {
     /// Rule 1: replies don't wait for one of the members. Its link fails, a client gets a reply, and the leader dies.
@@ -62,16 +60,10 @@ pub enum Planted {
 
 /// The planted bug of this run, if there is one.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Bugs {
-    planted: Option<Planted>,
-}
+pub(crate) struct Bugs(pub(crate) Option<Planted>);
 
 impl Bugs {
-    pub(crate) fn of(config: &Config) -> Bugs {
-        Bugs { planted: config.planted }
-    }
-
     pub(crate) fn has(self, bug: Planted) -> bool {
-        cfg!(any(test, debug_assertions)) && self.planted == Some(bug)
+        cfg!(any(test, debug_assertions)) && self.0 == Some(bug)
     }
 }

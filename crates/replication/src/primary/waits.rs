@@ -38,19 +38,14 @@ pub enum WaitEnd {
     NoFile,
 }
 
-#[derive(Debug, Clone)]
-pub(super) struct Wait {
-    pub(super) goal: Goal,
-    pub(super) deadline: Option<Mono>,
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Waits {
-    by_id: BTreeMap<WaitId, Wait>,
+    /// The goal and the deadline of each wait.
+    by_id: BTreeMap<WaitId, (Goal, Option<Mono>)>,
     by_goal: BTreeSet<(Offset, WaitId)>,
     by_deadline: BTreeSet<(Mono, WaitId)>,
     /// Acknowledgements up to this offset have already been requested.
-    asked: Offset,
+    pub(super) asked: Offset,
 }
 
 impl Waits {
@@ -58,35 +53,26 @@ impl Waits {
         self.by_id.is_empty()
     }
 
-    pub(super) fn must_ask(&self, goal: Offset) -> bool {
-        goal > self.asked
-    }
-
-    pub(super) fn asked(&mut self, upto: Offset) {
-        self.asked = upto;
-    }
-
     /// Adds a client, and replaces its earlier wait.
-    pub(super) fn add(&mut self, id: WaitId, wait: Wait) {
+    pub(super) fn add(&mut self, id: WaitId, goal: Goal, deadline: Option<Mono>) {
         self.abandon(id);
-        self.by_goal.insert((wait.goal.offset, id));
-        self.by_deadline.extend(wait.deadline.map(|deadline| (deadline, id)));
-        self.by_id.insert(id, wait);
+        self.by_goal.insert((goal.offset, id));
+        self.by_deadline.extend(deadline.map(|deadline| (deadline, id)));
+        self.by_id.insert(id, (goal, deadline));
     }
 
     pub(super) fn abandon(&mut self, id: WaitId) {
-        if let Some(wait) = self.by_id.remove(&id) {
-            self.by_goal.remove(&(wait.goal.offset, id));
-            if let Some(deadline) = wait.deadline {
+        if let Some((goal, deadline)) = self.by_id.remove(&id) {
+            self.by_goal.remove(&(goal.offset, id));
+            if let Some(deadline) = deadline {
                 self.by_deadline.remove(&(deadline, id));
             }
         }
     }
 
     /// The waits whose goal is at most `upto`.
-    pub(super) fn within(&self, upto: Offset) -> Vec<(WaitId, Wait)> {
-        let ids = self.by_goal.range(..=(upto, WaitId(u64::MAX))).map(|(_, id)| *id);
-        ids.filter_map(|id| Some((id, self.by_id.get(&id)?.clone()))).collect()
+    pub(super) fn within(&self, upto: Offset) -> Vec<(WaitId, Goal)> {
+        self.by_goal.range(..=(upto, WaitId(u64::MAX))).map(|(_, id)| (*id, self.by_id[id].0)).collect()
     }
 
     pub(super) fn first_deadline(&self) -> Option<Mono> {
@@ -94,14 +80,14 @@ impl Waits {
     }
 
     /// Removes and returns the waits whose deadline has passed.
-    pub(super) fn overdue(&mut self, now: Mono) -> Vec<(WaitId, Wait)> {
-        let ids: Vec<WaitId> = self.by_deadline.range(..=(now, WaitId(u64::MAX))).map(|(_, id)| *id).collect();
-        let overdue: Vec<_> = ids.into_iter().filter_map(|id| Some((id, self.by_id.get(&id)?.clone()))).collect();
+    pub(super) fn overdue(&mut self, now: Mono) -> Vec<(WaitId, Goal)> {
+        let due = self.by_deadline.range(..=(now, WaitId(u64::MAX)));
+        let overdue: Vec<_> = due.map(|(_, id)| (*id, self.by_id[id].0)).collect();
         overdue.iter().for_each(|(id, _)| self.abandon(*id));
         overdue
     }
 
-    pub(super) fn take(&mut self) -> BTreeMap<WaitId, Wait> {
+    pub(super) fn take(&mut self) -> BTreeMap<WaitId, (Goal, Option<Mono>)> {
         std::mem::take(self).by_id
     }
 }
@@ -110,20 +96,19 @@ impl Waits {
 mod tests {
     use super::*;
 
-    fn wait(offset: u64, deadline: Option<u64>) -> Wait {
-        let goal = Goal { offset: Offset(offset), replicas: 1, durable: false, local: false };
-        Wait { goal, deadline: deadline.map(Mono) }
+    fn goal(offset: u64) -> Goal {
+        Goal { offset: Offset(offset), replicas: 1, durable: false, local: false }
     }
 
-    fn ids(waits: Vec<(WaitId, Wait)>) -> Vec<u64> {
+    fn ids(waits: Vec<(WaitId, Goal)>) -> Vec<u64> {
         waits.into_iter().map(|(id, _)| id.0).collect()
     }
 
     #[test]
     fn an_acknowledgement_looks_only_at_goals_that_it_reaches() {
         let mut waits = Waits::default();
-        for (id, goal) in [(1, 30), (2, 10), (3, 20), (4, 31)] {
-            waits.add(WaitId(id), wait(goal, None));
+        for (id, offset) in [(1, 30), (2, 10), (3, 20), (4, 31)] {
+            waits.add(WaitId(id), goal(offset), None);
         }
         assert_eq!(ids(waits.within(Offset(30))), [2, 3, 1]);
         waits.abandon(WaitId(3));
@@ -133,8 +118,8 @@ mod tests {
     #[test]
     fn a_deadline_ends_a_wait_once() {
         let mut waits = Waits::default();
-        waits.add(WaitId(1), wait(10, Some(5)));
-        waits.add(WaitId(2), wait(10, Some(6)));
+        waits.add(WaitId(1), goal(10), Some(Mono(5)));
+        waits.add(WaitId(2), goal(10), Some(Mono(6)));
         assert_eq!(waits.first_deadline(), Some(Mono(5)));
         assert_eq!(ids(waits.overdue(Mono(5))), [1]);
         assert_eq!(ids(waits.overdue(Mono(5))), [0; 0]);
@@ -144,8 +129,8 @@ mod tests {
     #[test]
     fn a_client_that_waits_again_waits_for_the_new_goal_only() {
         let mut waits = Waits::default();
-        waits.add(WaitId(1), wait(10, Some(5)));
-        waits.add(WaitId(1), wait(20, None));
+        waits.add(WaitId(1), goal(10), Some(Mono(5)));
+        waits.add(WaitId(1), goal(20), None);
         assert_eq!(ids(waits.within(Offset(19))), [0; 0]);
         assert_eq!(waits.first_deadline(), None);
     }

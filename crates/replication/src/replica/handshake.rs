@@ -54,23 +54,15 @@ pub(super) struct Handshake {
     awaited: VecDeque<Step>,
     /// The ID that the primary must have in the cluster; `None` for any server.
     node: Option<ReplId>,
-    origin: Origin,
+    pub(super) origin: Origin,
     /// The position from which PSYNC asked to continue.
-    from: Option<(ReplId, Offset)>,
+    pub(super) from: Option<(ReplId, Offset)>,
 }
 
 impl Handshake {
     /// The caller has already sent PING.
     pub(super) fn new(node: Option<ReplId>) -> Handshake {
         Handshake { awaited: [Step::Ping].into(), node, origin: Origin::default(), from: None }
-    }
-
-    pub(super) fn origin(&self) -> &Origin {
-        &self.origin
-    }
-
-    pub(super) fn asked_from(&self) -> Option<(ReplId, Offset)> {
-        self.from
     }
 
     /// Whether PSYNC was sent and not answered yet.
@@ -123,25 +115,25 @@ impl Handshake {
     }
 
     fn introduce(&mut self, cx: &mut Cx<'_>, link: LinkId) {
-        let mut put = |cx: &mut Cx<'_>, step, request| {
+        let config = cx.config;
+        let mut put = |step, request| {
             self.awaited.push_back(step);
             cx.push(Output::Send { link, request });
         };
-        let config = cx.config;
         if let Some(password) = config.password.clone() {
-            put(cx, Step::Auth, Request::Auth { user: config.user.clone(), password });
+            put(Step::Auth, Request::Auth { user: config.user.clone(), password });
         }
-        put(cx, Step::Replconf("listening-port"), Request::ListeningPort(config.port));
+        put(Step::Replconf("listening-port"), Request::ListeningPort(config.port));
         if let Some(ip) = config.announce_ip.clone() {
-            put(cx, Step::Replconf("ip-address"), Request::IpAddress(ip));
+            put(Step::Replconf("ip-address"), Request::IpAddress(ip));
         }
-        put(cx, Step::Replconf("capa"), Request::Capabilities);
-        put(cx, Step::Replconf("version"), Request::Version(config.version.clone()));
+        put(Step::Replconf("capa"), Request::Capabilities);
+        put(Step::Replconf("version"), Request::Version(config.version.clone()));
         if let Some((id, shard)) = config.member {
-            put(cx, Step::Replconf("sync-member"), Request::Member(id, shard));
+            put(Step::Replconf("sync-member"), Request::Member(id, shard));
         }
         if let Some(node) = self.node {
-            put(cx, Step::Replconf("cluster-primary"), Request::ClusterPrimary(node));
+            put(Step::Replconf("cluster-primary"), Request::ClusterPrimary(node));
         }
     }
 

@@ -2,7 +2,6 @@
 
 use quorate_stdx::{Lineage, Offset, Relation};
 
-use super::upstream::Offer;
 use super::{Output, PrimaryLink, Replacement, Replica, Stage, Turn, Verdict, judge};
 use crate::event::LinkEvent;
 use crate::replication::Cx;
@@ -16,7 +15,7 @@ impl Replica {
     /// Ends the attempt before PSYNC if the Sentinels may still prefer our data to those of the primary.
     pub(super) fn awaits_sentinels(&mut self, cx: &mut Cx<'_>, link: LinkId) -> bool {
         let Some(Stage::Handshaking(shake)) = self.stage(cx.now, link) else { return false };
-        let theirs = shake.origin().lineage.as_ref().filter(|_| shake.origin().awaits_sentinels);
+        let theirs = shake.origin.lineage.as_ref().filter(|_| shake.origin.awaits_sentinels);
         let has_more = |theirs| matches!(cx.lineage().compare(theirs), Relation::Ahead | Relation::Diverged);
         let has_more = theirs.is_some_and(has_more);
         let Some(upstream) = self.upstream.as_mut().filter(|it| has_more && !it.is_ordered(cx.now)) else {
@@ -41,7 +40,21 @@ impl Replica {
         let offer = offer.clone();
         let (own, offered) = (cx.lineage().holding(ours > 0), offer.lineage(stored, theirs != Some(0)));
         let relation = own.compare(&offered);
-        match judge(&self.replacement(cx, &offer, relation, theirs, ours)) {
+        let upstream = self.upstream.as_ref();
+        let replacement = Replacement {
+            config: cx.config,
+            relation,
+            ordered_by: offer.ordered_by,
+            is_clustered: upstream.is_some_and(|upstream| upstream.node.is_some()),
+            ours,
+            theirs,
+            behind: offer.history.map_or(Offset(0), |(_, at)| at) < cx.backlog.end(),
+            origin: &offer.origin,
+            unheard: upstream.and_then(|upstream| upstream.heard).map(|heard| cx.now.since(heard)),
+            followed: upstream.and_then(|upstream| upstream.run),
+            refused: upstream.and_then(|upstream| upstream.refusal_of(&offer)),
+        };
+        match judge(&replacement) {
             Verdict::Keep(refused) if !cx.config.has(Planted::LoadsEmptiness) => {
                 cx.announce(LinkEvent::OfferRefused { refused, ours });
                 self.close_link(cx);
@@ -56,31 +69,6 @@ impl Replica {
                 Turn::Stay
             }
             _ => Turn::Replace { is_covered: relation == Relation::Covered },
-        }
-    }
-
-    fn replacement<'a>(
-        &self,
-        cx: &Cx<'a>,
-        offer: &'a Offer,
-        relation: Relation,
-        theirs: Option<u64>,
-        ours: u64,
-    ) -> Replacement<'a> {
-        let upstream = self.upstream.as_ref();
-        let at = offer.history.map_or(Offset(0), |(_, at)| at);
-        Replacement {
-            config: cx.config,
-            relation,
-            ordered_by: offer.ordered_by,
-            is_clustered: upstream.is_some_and(|upstream| upstream.node.is_some()),
-            ours,
-            theirs,
-            behind: at < cx.backlog.end(),
-            origin: &offer.origin,
-            unheard: upstream.and_then(|upstream| upstream.heard).map(|heard| cx.now.since(heard)),
-            followed: upstream.and_then(|upstream| upstream.run),
-            refused: upstream.and_then(|upstream| upstream.refusal_of(offer)),
         }
     }
 

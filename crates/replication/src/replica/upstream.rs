@@ -13,9 +13,10 @@ use super::RefusedOffer;
 
 /// The histories that an order to follow accepts. It means the current data of the primary, not the data
 /// of another process that may use the same address later.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Consent {
     /// None. There was no such order, or the accepted history is loaded.
+    #[default]
     None,
     /// The first history that is offered, if it is offered before `until`.
     First { until: Mono },
@@ -26,7 +27,7 @@ pub(super) enum Consent {
 }
 
 /// The primary that we follow.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Upstream {
     pub(super) addr: Addr,
     /// The ID that it must have as a node of the cluster; `None` for any server.
@@ -129,23 +130,7 @@ impl Offer {
 
 impl Upstream {
     pub(super) fn new(addr: Addr, takeover: Takeover) -> Upstream {
-        Upstream {
-            addr,
-            node: None,
-            consent: Consent::None,
-            ordered_by: OrderedBy::Nobody,
-            takeover,
-            failures: 0,
-            heard: None,
-            run: None,
-            down_since: None,
-            refused: false,
-            refusal: None,
-            has_history: false,
-            trouble: Trouble::default(),
-            streams_from: Offset(0),
-            barren: 0,
-        }
+        Upstream { addr, takeover, ..Upstream::default() }
     }
 
     /// Whether to reconnect at once after a stream that ended at `end`. False from the second consecutive stream on
@@ -228,10 +213,7 @@ impl Upstream {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn id(digit: u8) -> ReplId {
-        ReplId::parse(&[digit; 40]).unwrap()
-    }
+    use crate::history::tests::id;
 
     #[test]
     fn troubles_in_a_row_cost_the_primary_ever_fewer_snapshots() {

@@ -304,7 +304,7 @@ fn replconf(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         }
         // Only our primary may ask for this, and its stream is not run here.
         Ok(Replconf::AckWanted) => {}
-        Err(error) => return Err(CommandError::Bytes(error.to_string().into_bytes())),
+        Err(error) => return Err(CommandError::Bytes(error.into_bytes())),
     }
     Ok(())
 }

@@ -68,8 +68,7 @@ impl Leader {
         next.voters.remove(newcomer);
         next.sync.remove(newcomer);
         // A replica that has just loaded our data refuses until its next report. The old voters may have no majority without it.
-        let accepts_soon =
-            core.replica(*newcomer).is_some_and(|new| new.is_online) && !self.retired.contains_key(newcomer);
+        let accepts_soon = core.is_online(*newcomer) && !self.retired.contains_key(newcomer);
         (self.has_departed(newcomer) && !accepts_soon).then_some(next)
     }
 
@@ -86,8 +85,7 @@ impl Leader {
     /// With another first replica, if the founder's first choice has gone before it accepted. Every majority of both
     /// memberships includes the founder, and nothing is committed yet. So it doesn't matter if the first one holds.
     pub(super) fn with_other_partner(&self, core: &Core) -> Option<Membership> {
-        let is_connected = |id: &ReplId| core.replica(*id).is_some_and(|replica| replica.is_online);
-        if self.membership.sync.iter().any(|id| *id != core.id() && is_connected(id)) {
+        if self.membership.sync.iter().any(|id| *id != core.id() && core.is_online(*id)) {
             return None;
         }
         let partner = core.report.replicas.iter().find(|replica| replica.is_online && self.is_reached(replica))?;
@@ -242,27 +240,12 @@ mod tests {
     use quorate_stdx::Offset;
 
     use super::*;
+    use crate::answers::tests::{addr, id, membership};
     use crate::{Config, PROMISE, Position, Reply, Saved, Verdict};
-
-    fn id(name: char) -> ReplId {
-        ReplId::parse(name.to_string().repeat(40).as_bytes()).unwrap()
-    }
-
-    fn addr(name: char) -> Addr {
-        Addr { host: name.to_string(), port: 1 }
-    }
 
     /// `a` is elected with 100 bytes. Its member `b` is away, so nothing counts as committed. `c` has acknowledged `acked` bytes.
     fn joins(acked: u64, planted: Option<Planted>) -> bool {
-        let (now, voters) = (Mono(1), "abc".chars().map(|name| (id(name), addr(name))).collect());
-        let base = Membership {
-            shard: id('f'),
-            term: 1,
-            version: 1,
-            leader: id('a'),
-            sync: [id('a'), id('b')].into(),
-            voters,
-        };
+        let (now, base) = (Mono(1), Membership { shard: id('f'), ..membership((1, 1), 'a', "ab", "abc") });
         let core =
             &mut Core::new(Config { id: id('a'), addr: addr('a'), min_replicas: 0, planted }, Saved::default(), 0, now);
         core.report.at = Some(Position { history: id('1'), end: Offset(100) });
@@ -275,7 +258,7 @@ mod tests {
         let verdict = Verdict::Accepted { stamp: now, stored: (2, 2), promise: PROMISE };
         leader.on_replied(core, now, &addr('c'), &Reply { by: id('c'), term: 2, verdict });
         (0..2).for_each(|_| leader.on_report(core, now));
-        leader.membership().sync.contains(&id('c'))
+        leader.membership.sync.contains(&id('c'))
     }
 
     #[test]

@@ -132,8 +132,8 @@ fn replication(lines: &mut Lines, view: &View, config: &Config) {
     lines.field("second_repl_offset", previous.map_or(-1, |(_, Offset(limit))| limit as i64 + 1));
     lines.flag("repl_backlog_active", view.backlog.is_some());
     lines.field("repl_backlog_size", view.backlog_size);
-    lines.field("repl_backlog_first_byte_offset", view.backlog.map_or(0, |backlog| backlog.first_byte));
-    lines.field("repl_backlog_histlen", view.backlog.map_or(0, |backlog| backlog.length));
+    lines.field("repl_backlog_first_byte_offset", view.backlog.as_ref().map_or(0, |held| held.start.0 + 1));
+    lines.field("repl_backlog_histlen", view.backlog.as_ref().map_or(0, |held| held.end.0 - held.start.0));
 }
 
 /// Writes a replica's fields about its primary.
@@ -171,7 +171,7 @@ fn replica(lines: &mut Lines, primary: &PrimaryView, read_only: bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_replication::{Addr, BacklogView, History, PeerId};
+    use quorate_replication::{Addr, History, PeerId};
     use std::time::Duration;
 
     fn alone(role: RoleView, offset: Offset) -> View {
@@ -204,7 +204,7 @@ mod tests {
         let text = shown(&View {
             replicas: vec![peer(1, PeerState::Online, 14, 1900), peer(2, PeerState::SendBulk, 0, 0)],
             history: History::continuing(id, ReplId::NONE, Offset(9)),
-            backlog: Some(BacklogView { first_byte: 1, length: 14 }),
+            backlog: Some(Offset(0)..Offset(14)),
             ..alone(RoleView::Primary, Offset(14))
         });
         for line in [

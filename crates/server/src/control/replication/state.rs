@@ -10,7 +10,7 @@ use quorate_keyspace::Db;
 use quorate_node::LinkState;
 use quorate_node::replication::{ReplicationPart, Successor};
 use quorate_replication::primary::{self, Goal};
-use quorate_replication::{BacklogView, Config, History, Replication, RoleView, SnapshotId, Start, View, WaitId};
+use quorate_replication::{Config, History, Replication, RoleView, SnapshotId, Start, View, WaitId};
 use quorate_stdx::{Lineage, Mono, Offset};
 
 use super::drain::Drain;
@@ -145,7 +145,7 @@ impl Control {
         let mut view = self.inner.lock().part.machine.view(storage.now());
         if let Some(held) = storage.replog.backlog() {
             view.offset = held.end;
-            view.backlog = Some(BacklogView { first_byte: held.start.0 + 1, length: held.end.0 - held.start.0 });
+            view.backlog = Some(held.clone());
             view.backlog_size = storage.replog.backlog_size();
             if let RoleView::Replica(primary) = &mut view.role
                 && primary.has_history

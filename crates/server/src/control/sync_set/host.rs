@@ -70,7 +70,7 @@ impl Host for ServerHost<'_> {
             let peer = view.replicas.iter().find(|peer| peer.id.0 == link.client.0)?;
             Some(Replica {
                 id: link.member?,
-                addr: Addr { host: peer.addr.host.clone(), port: peer.addr.port },
+                addr: peer.addr.clone(),
                 is_online: link.is_online() && !link.is_broken(),
                 acked: link.confirmed(server.disk.holds()),
                 is_heard: has_moved(link.worker),
