@@ -164,12 +164,8 @@ impl Account {
         let endpoint = self.setting("AWS_EC2_METADATA_SERVICE_ENDPOINT", "ec2_metadata_service_endpoint");
         let endpoint = endpoint.unwrap_or("http://169.254.169.254").trim_end_matches('/');
         let fetch = |request, path: &str| {
-            self.fetch(
-                request,
-                &format!("{endpoint}/latest/{path}"),
-                METADATA_TIMEOUT,
-                "the instance metadata endpoint",
-            )
+            let url = format!("{endpoint}/latest/{path}");
+            self.fetch(request, &url, METADATA_TIMEOUT, "the instance metadata endpoint")
         };
         let request = Request::builder().method("PUT").header("x-aws-ec2-metadata-token-ttl-seconds", "60");
         let token = fetch(request.header("content-length", "0"), "api/token")?;

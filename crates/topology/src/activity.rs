@@ -92,11 +92,7 @@ impl Durations {
         if self.total() < earlier.total() {
             return *self;
         }
-        let mut grown = *self;
-        for (count, before) in grown.0.iter_mut().zip(&earlier.0) {
-            *count = count.saturating_sub(*before);
-        }
-        grown
+        Durations(std::array::from_fn(|bucket| self.0[bucket].saturating_sub(earlier.0[bucket])))
     }
 }
 
@@ -183,16 +179,12 @@ impl Work {
     pub fn add(&mut self, other: &Work) {
         self.period = self.period.saturating_add(other.period);
         self.durations.add(&other.durations);
-        for (sum, count) in [
-            (&mut self.commands, other.commands),
-            (&mut self.hits, other.hits),
-            (&mut self.misses, other.misses),
-            (&mut self.cpu, other.cpu),
-            (&mut self.waits, other.waits),
-            (&mut self.waited, other.waited),
-        ] {
-            *sum = sum.saturating_add(count);
-        }
+        self.commands = self.commands.saturating_add(other.commands);
+        self.hits = self.hits.saturating_add(other.hits);
+        self.misses = self.misses.saturating_add(other.misses);
+        self.cpu = self.cpu.saturating_add(other.cpu);
+        self.waits = self.waits.saturating_add(other.waits);
+        self.waited = self.waited.saturating_add(other.waited);
     }
 
     /// Commands per second. None without a period.
@@ -241,18 +233,7 @@ impl Meter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sample::bulk;
-
-    /// A reply to LATENCY HISTOGRAM, in RESP2.
-    fn histogram(commands: &[(&str, &[(i64, i64)])]) -> Reply {
-        let command = |(name, steps): &(&str, &[(i64, i64)])| {
-            let calls = steps.last().map_or(0, |step| step.1);
-            let steps = steps.iter().flat_map(|(limit, count)| [Reply::Int(*limit), Reply::Int(*count)]).collect();
-            let fields = vec![bulk("calls"), Reply::Int(calls), bulk("histogram_usec"), Reply::Array(steps)];
-            [bulk(name), Reply::Array(fields)]
-        };
-        Reply::Array(commands.iter().flat_map(command).collect())
-    }
+    use crate::sample::histogram;
 
     fn totals(seconds: u64, hits: u64, histogram: &Reply) -> Totals {
         let info = Info::of(&format!("keyspace_hits:{hits}\r\nused_cpu_sys:{seconds}.25\r\nused_cpu_user:0.5\r\n"));

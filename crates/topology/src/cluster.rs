@@ -216,11 +216,8 @@ fn range(word: &str) -> Option<SlotRange> {
 
 /// `slot->-id` or `slot-<-id`
 fn open_slot(word: &str) -> Option<OpenSlot> {
-    let (slot, other, leaves) = match (word.split_once("->-"), word.split_once("-<-")) {
-        (Some((slot, other)), _) => (slot, other, true),
-        (None, Some((slot, other))) => (slot, other, false),
-        (None, None) => return None,
-    };
+    let leaves = word.contains("->-");
+    let (slot, other) = word.split_once(if leaves { "->-" } else { "-<-" })?;
     let slot: u16 = slot.parse().ok().filter(|slot| u32::from(*slot) < SLOTS)?;
     Some(OpenSlot { slot, other: other.to_owned(), leaves })
 }

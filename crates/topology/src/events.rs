@@ -245,9 +245,9 @@ pub(crate) fn announced(sentinel: &Address, channel: &str, payload: &str) -> Opt
         _ if !channel.starts_with(['+', '-']) => return None,
         _ => Tone::Plain,
     };
-    let mut others = Vec::new();
     let words: Vec<&str> = payload.split(' ').collect();
-    others.extend(words.windows(2).filter_map(|pair| Address::of(pair[0], pair[1]).filter(|_| is_host(pair[0]))));
+    let pairs = words.windows(2).filter(|pair| is_host(pair[0]));
+    let mut others = Vec::from_iter(pairs.filter_map(|pair| Address::of(pair[0], pair[1])));
     others.dedup();
     let text = format!("{channel} {payload}");
     Some(Event { others, ..draft(sentinel, EventKind::Announced(channel.to_owned()), tone, text) })

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 
 use quorate_stdx::UnixMs;
 
-use crate::address::Address;
 use crate::events::{Event, EventKind};
 use crate::facts::Part;
 use crate::failover::Failover;
@@ -86,9 +85,8 @@ impl Failover {
     fn agreement_of_cluster(&self, topology: &Topology) -> Option<Stage> {
         let is_it = |event: &Event| event.kind == EventKind::Failed && event.others.contains(&self.from);
         let (count, at) = self.nodes(is_it)?;
-        let is_other =
-            |(address, node): &(&Address, &Node)| **address != self.from && node.part() == Some(Part::ClusterNode);
-        let all = topology.nodes.iter().filter(is_other).count();
+        let is_other = |node: &&Node| node.address != self.from && node.part() == Some(Part::ClusterNode);
+        let all = topology.nodes.values().filter(is_other).count();
         Some((at, format!("{} saw it as failed", some_of(count, all, "other node"))))
     }
 

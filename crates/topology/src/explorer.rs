@@ -271,30 +271,26 @@ impl Explorer {
 
     /// Another address at which the same process answers.
     fn same_process(&self, address: &Address, facts: &Facts) -> Option<Address> {
-        let is_same = |node: &&Node| {
-            node.address != *address
-                && !facts.run_id.is_empty()
-                && node.live().is_some_and(|other| other.run_id == facts.run_id)
-        };
-        self.topology.nodes.values().find(is_same).map(|node| node.address.clone())
+        let mut same =
+            self.topology.live().filter(|(_, other)| !facts.run_id.is_empty() && other.run_id == facts.run_id);
+        same.find(|(node, _)| node.address != *address).map(|(node, _)| node.address.clone())
     }
 
     /// Merges two addresses of the same process. If possible, it drops the one that only the user has named.
     fn merge(&mut self, one: &Address, other: &Address) {
         let is_seed = |address: &Address| self.topology.nodes.get(address).is_some_and(|node| node.is_seed);
         let (gone, kept) = if is_seed(other) && !is_seed(one) { (other, one) } else { (one, other) };
-        let (gone, kept) = (gone.clone(), kept.clone());
-        let was_seed = is_seed(&gone);
-        self.tracks.remove(&gone);
-        self.topology.nodes.remove(&gone);
-        self.topology.aliases.retain(|_, to| *to != gone);
+        let was_seed = is_seed(gone);
+        self.tracks.remove(gone);
+        self.topology.nodes.remove(gone);
+        self.topology.aliases.retain(|_, to| to != gone);
         self.outputs.push_back(Output::Leave(gone.clone()));
-        self.topology.aliases.insert(gone, kept.clone());
-        if let Some(node) = self.topology.nodes.get_mut(&kept) {
+        self.topology.aliases.insert(gone.clone(), kept.clone());
+        if let Some(node) = self.topology.nodes.get_mut(kept) {
             node.is_seed |= was_seed;
         }
         // If the kept address has just answered, its round ends here, and the next one follows at once.
-        if let Some(track) = self.tracks.get_mut(&kept)
+        if let Some(track) = self.tracks.get_mut(kept)
             && matches!(&track.turn, Turn::Asked(questions) if questions.is_empty())
         {
             track.turn = Turn::Due(Mono::default());
@@ -365,21 +361,15 @@ impl Explorer {
 
     /// Forgets nodes that don't answer and that no other node reports.
     fn forget(&mut self, now: Now) {
-        let named: BTreeSet<Address> = self
-            .topology
-            .live()
-            .flat_map(|(_, facts)| facts.named())
-            .map(|address| self.topology.known_as(address).clone())
-            .collect();
+        let named = self.topology.live().flat_map(|(_, facts)| facts.named());
+        let named: BTreeSet<&Address> = named.map(|address| self.topology.known_as(address)).collect();
         let mut gone = Vec::new();
         for (address, track) in &mut self.tracks {
             let Some(node) = self.topology.nodes.get(address) else { continue };
             let stays = node.is_seed || node.fault().is_none() || named.contains(address);
-            match (stays, track.unnamed) {
-                (true, _) => track.unnamed = None,
-                (false, None) => track.unnamed = Some(now.unix),
-                (false, Some(since)) if now.unix - since > FORGET_AFTER_MS => gone.push(address.clone()),
-                (false, Some(_)) => {}
+            track.unnamed = (!stays).then(|| track.unnamed.unwrap_or(now.unix));
+            if track.unnamed.is_some_and(|since| now.unix - since > FORGET_AFTER_MS) {
+                gone.push(address.clone());
             }
         }
         // If no node answers, there are no reports at all, so nothing can be concluded.
@@ -449,7 +439,7 @@ mod tests {
     use super::*;
     use crate::groups::Group;
     use crate::health::{HealthVerdict, NO_REPLICA};
-    use crate::sample::{at, bulk, list};
+    use crate::sample::{at, bulk, histogram, list};
 
     /// Nodes that answer from a table. All other addresses refuse connections.
     #[derive(Default)]
@@ -457,6 +447,11 @@ mod tests {
         answers: BTreeMap<String, BTreeMap<&'static str, Reply>>,
         listened: Vec<(String, Channels)>,
         now: Now,
+    }
+
+    fn reply(table: &BTreeMap<&str, Reply>, question: &Question) -> Reply {
+        let found = question.words().into_iter().take(2).find_map(|word| table.get(word).cloned());
+        found.unwrap_or(Reply::Error(b"ERR unknown command".to_vec()))
     }
 
     impl World {
@@ -473,16 +468,10 @@ mod tests {
             while let Some(output) = explorer.poll_output() {
                 match output {
                     Output::Ask(address, questions) => {
-                        let replies = self.answers.get(&address.to_string()).map(|table| {
-                            let reply = |question: &Question| {
-                                let words = question.words();
-                                let found = table.get(words[0]).or_else(|| table.get(words.get(1)?));
-                                found.cloned().unwrap_or(Reply::Error(b"ERR unknown command".to_vec()))
-                            };
-                            questions.iter().map(reply).collect()
-                        });
-                        let input = match replies {
-                            Some(replies) => Input::Answered(address, replies),
+                        let input = match self.answers.get(&address.to_string()) {
+                            Some(table) => {
+                                Input::Answered(address, questions.iter().map(|it| reply(table, it)).collect())
+                            }
                             None => Input::Failed(address, Fault::Refused),
                         };
                         explorer.handle(self.now, input);
@@ -684,13 +673,7 @@ mod tests {
     fn commands_that_move_keys_are_no_load() {
         let mut world = World::default();
         world.info("p.x:1", "redis_mode:standalone role:master instantaneous_ops_per_sec:5000");
-        let histogram = |gets: i64, restores: i64| {
-            let command = |name: &str, calls| {
-                let steps = Reply::Array(vec![Reply::Int(1), Reply::Int(calls)]);
-                [Reply::Bulk(name.into()), Reply::Array(vec![bulk("histogram_usec"), steps])]
-            };
-            Reply::Array([command("get", gets), command("restore", restores)].concat())
-        };
+        let histogram = |gets, restores| histogram(&[("get", &[(1, gets)]), ("restore", &[(1, restores)])]);
         world.says("p.x:1", "LATENCY", histogram(7, 7));
         let mut explorer = world.explore(&["p.x:1"]);
         world.says("p.x:1", "LATENCY", histogram(27, 5007));

@@ -238,8 +238,7 @@ impl Facts {
                 wanted.push(Question::SentinelMasters);
                 let masters = answers.get(&Question::SentinelMasters).map(Watched::list).unwrap_or_default();
                 let is_ours = make(&info) == Make::Quorate;
-                for watched in masters.into_iter().take(LONGEST_LIST) {
-                    let name = watched.name;
+                for Watched { name, .. } in masters.into_iter().take(LONGEST_LIST) {
                     wanted.extend([
                         Question::SentinelReplicas(name.clone()),
                         Question::SentinelSentinels(name.clone()),
@@ -438,9 +437,7 @@ fn complaints(info: &Info) -> Vec<String> {
     }
     complaints.extend(info.get("sync_repl_obstacle").map(str::to_owned));
     complaints.extend(info.numbered("cluster_problem").take(MOST_TEXTS).map(|(_, text)| text.to_owned()));
-    if let Some(error) = info.get("master_link_error") {
-        complaints.push(format!("it can't follow its primary: {error}"));
-    }
+    complaints.extend(info.get("master_link_error").map(|error| format!("it can't follow its primary: {error}")));
     complaints
 }
 

@@ -71,11 +71,9 @@ impl Failovers {
             self.0.push_back(failover);
             return;
         }
-        for failover in self.0.iter_mut().rev() {
-            if event.at - failover.at <= AFTER && failover.concerns(event) && failover.events.len() < EVENTS {
-                failover.events.push(event.clone());
-                return;
-            }
+        let is_open = |failover: &Failover| event.at - failover.at <= AFTER && failover.events.len() < EVENTS;
+        if let Some(failover) = self.0.iter_mut().rfind(|failover| is_open(failover) && failover.concerns(event)) {
+            failover.events.push(event.clone());
         }
     }
 }

@@ -6,6 +6,7 @@ use crate::address::Address;
 use crate::cluster::{Cluster, SlotRange};
 use crate::facts::{Facts, Part};
 use crate::node::{Node, Topology};
+use crate::sentinel::WatchedPeer;
 
 /// A node in a replication tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,7 +66,7 @@ impl Topology {
         let follows = self.followers();
         let mut placed = BTreeSet::new();
         for ((name, primary), sentinels) in sentinels_of {
-            let branches = self.branches(&primary, &follows, &mut placed);
+            let branches = branches(&primary, &follows, &mut placed);
             groups.push(Group::Tree { name: Some(name), branches, sentinels });
         }
         let is_server = |node: &&Node| node.part() == Some(Part::Server);
@@ -74,7 +75,7 @@ impl Topology {
         // The servers that are left follow each other in a circle.
         for node in tops.into_iter().chain(self.nodes.values().filter(is_server)) {
             if !placed.contains(&node.address) {
-                let branches = self.branches(&node.address, &follows, &mut placed);
+                let branches = branches(&node.address, &follows, &mut placed);
                 groups.push(Group::Tree { name: None, branches, sentinels: Vec::new() });
             }
         }
@@ -112,11 +113,8 @@ impl Topology {
     fn follows<'a>(&'a self, node: &'a Node) -> Option<&'a Address> {
         let facts = node.facts.as_ref()?;
         if node.live().is_none() {
-            let watched = self.live().flat_map(|(_, facts)| &facts.watched);
-            let mut lists = watched.filter(|watched| {
-                watched.replicas.iter().any(|replica| *self.known_as(&replica.address) == node.address)
-            });
-            if let Some(watched) = lists.next() {
+            let is_it = |replica: &WatchedPeer| *self.known_as(&replica.address) == node.address;
+            if let Some((_, watched)) = self.watches().find(|(_, watched)| watched.replicas.iter().any(is_it)) {
                 return Some(self.known_as(&watched.primary));
             }
             let continues = |other: &Facts| other.is_primary() && other.continues == facts.history;
@@ -135,25 +133,6 @@ impl Topology {
             }
         }
         follows
-    }
-
-    fn branches(
-        &self,
-        top: &Address,
-        follows: &BTreeMap<&Address, Vec<&Address>>,
-        placed: &mut BTreeSet<Address>,
-    ) -> Vec<Branch> {
-        let mut branches = Vec::new();
-        let mut open = vec![(top, 0)];
-        while let Some((address, depth)) = open.pop() {
-            if !placed.insert(address.clone()) {
-                continue;
-            }
-            branches.push(Branch { address: address.clone(), depth });
-            let below = follows.get(address).into_iter().flatten().rev();
-            open.extend(below.map(|address| (*address, depth + 1)));
-        }
-        branches
     }
 
     /// The shards in the best view. Views of live nodes come first, then those with a working cluster, then those with the highest
@@ -185,4 +164,18 @@ impl Topology {
         shards.sort_by_key(place);
         shards
     }
+}
+
+fn branches(top: &Address, follows: &BTreeMap<&Address, Vec<&Address>>, placed: &mut BTreeSet<Address>) -> Vec<Branch> {
+    let mut branches = Vec::new();
+    let mut open = vec![(top, 0)];
+    while let Some((address, depth)) = open.pop() {
+        if !placed.insert(address.clone()) {
+            continue;
+        }
+        branches.push(Branch { address: address.clone(), depth });
+        let below = follows.get(address).into_iter().flatten().rev();
+        open.extend(below.map(|address| (*address, depth + 1)));
+    }
+    branches
 }

@@ -13,7 +13,6 @@ use crate::journal::{Journal, ReadOnly};
 use crate::node::{Fault, Node, State, Topology};
 use crate::recovery;
 use crate::sentinel::Watched;
-use crate::survival::Danger;
 
 /// The problem of a cluster's primary without a replica. A cluster with too few nodes for replicas always has it.
 pub(crate) const NO_REPLICA: &str = "has no replica that could take over";
@@ -79,13 +78,6 @@ impl Findings {
         let verdict = problems.first().map_or(Healthy, |worst| worst.verdict);
         Health { verdict, problems, warnings }
     }
-
-    fn add_danger(&mut self, Danger { text, is_of_placement, breaks_promise }: Danger) {
-        let verdict = if is_of_placement || breaks_promise { Degraded } else { Healthy };
-        let remedy =
-            if is_of_placement { "Spread the nodes over more hosts or zones" } else { "Add a node that votes" };
-        self.add(verdict, None, format!("{text}. {remedy}"));
-    }
 }
 
 impl Topology {
@@ -124,7 +116,7 @@ impl Topology {
         }
         // Another problem explains more, and a node that is away would count as a copy.
         if found.0.iter().all(|problem| problem.verdict == Healthy) {
-            groups.iter().filter_map(|group| self.danger(group)).for_each(|danger| found.add_danger(danger));
+            found.0.extend(groups.iter().filter_map(|group| self.danger(group)));
         }
         if self.live().next().is_none() {
             let text = if self.nodes.is_empty() { "there is no node to ask" } else { "no node answered" };
@@ -136,17 +128,14 @@ impl Topology {
     fn judge_node(&self, node: &Node, found: &mut Findings) {
         let address = Some(&node.address);
         match &node.state {
-            State::Unknown => {}
+            State::Unknown | State::Up => {}
             State::Down { fault: Fault::Denied(said), .. } => {
                 let is_login = said.starts_with("NOAUTH") || said.starts_with("WRONGPASS");
                 let remedy = if is_login { " Set the password in QUORATE_AUTH or REDISCLI_AUTH" } else { "" };
                 found.add(Degraded, address, format!("access denied: {said}{remedy}"));
             }
-            State::Down { fault: fault @ Fault::Foreign(_), .. } => {
-                found.add(Degraded, address, fault.to_string());
-            }
+            State::Down { fault: fault @ Fault::Foreign(_), .. } => found.add(Degraded, address, fault.to_string()),
             State::Down { fault, .. } => found.add(Degraded, address, format!("does not answer: {fault}")),
-            State::Up => {}
         }
         let Some(facts) = node.live() else { return };
         for complaint in &facts.complaints {
@@ -229,8 +218,7 @@ impl Topology {
         let Some((top, node)) = top.and_then(|top| Some((top, self.nodes.get(top)?))) else { return };
         let what = name.unwrap_or("this replication group");
         match node.live() {
-            None if node.state == State::Unknown => {}
-            None if node.denies_access() => {}
+            None if node.state == State::Unknown || node.denies_access() => {}
             None => found.add(Down, Some(top), format!("{what} takes no writes: its primary does not answer")),
             // A replica outside of a cluster may follow one of its nodes, which is judged there.
             Some(facts) if facts.primary().and_then(|of| self.node(of)?.part()) == Some(Part::ClusterNode) => {}
@@ -242,12 +230,10 @@ impl Topology {
                 };
                 found.add(Down, Some(top), text);
             }
-            Some(facts) => {
-                if let Some(refusal) = facts.refusal {
-                    let text = format!("{what} takes no writes: its primary {refusal}");
-                    found.add(Down, Some(top), text);
-                }
+            Some(Facts { refusal: Some(refusal), .. }) => {
+                found.add(Down, Some(top), format!("{what} takes no writes: its primary {refusal}"));
             }
+            Some(_) => {}
         }
         if let Some(name) = name {
             self.judge_agreement(name, found);
@@ -278,19 +264,18 @@ impl Topology {
 
     /// The newest view of a Sentinel that monitors this server.
     fn watch_of(&self, server: &Address) -> Option<recovery::Watch> {
-        let views =
-            self.live().flat_map(|(node, facts)| facts.watched.iter().map(move |watched| (node, facts, watched)));
+        let is_ours = |node: &Node| node.live().is_some_and(|facts| facts.make == Make::Quorate);
         let lists = |watched: &Watched| {
             let replicas = watched.replicas.iter().map(|replica| &replica.address);
             replicas.chain([&watched.primary]).any(|address| self.known_as(address) == server)
         };
-        let rank = |(_, facts, watched): &(&Node, &Facts, &Watched)| (watched.epoch, facts.make == Make::Quorate);
-        let (node, facts, watched) = views.filter(|(.., watched)| lists(watched)).max_by_key(rank)?;
+        let views = self.watches().filter(|(_, watched)| lists(watched));
+        let (node, watched) = views.max_by_key(|(node, watched)| (watched.epoch, is_ours(node)))?;
         Some(recovery::Watch {
             name: watched.name.clone(),
             sentinel: node.address.clone(),
             primary: self.known_as(&watched.primary).clone(),
-            takes_target: facts.make == Make::Quorate,
+            takes_target: is_ours(node),
         })
     }
 
@@ -327,8 +312,7 @@ impl Topology {
 
     fn judge_cluster(&self, shards: &[Shard], found: &mut Findings) {
         // The views differ in age, so a moving slot may have no owner in some of them.
-        let views: Vec<(&Node, &Cluster)> =
-            self.live().filter_map(|(node, facts)| Some((node, facts.cluster.as_ref()?))).collect();
+        let views = Vec::from_iter(self.views());
         let mut is_owned = vec![false; SLOTS as usize];
         for range in views.iter().flat_map(|(_, view)| &view.members).flat_map(|member| &member.slots) {
             is_owned[usize::from(range.first)..=usize::from(range.last)].fill(true);
@@ -346,8 +330,7 @@ impl Topology {
                 found.add(Down, primary, format!("{slots} slots take no writes: their owner does not answer"));
             }
             if let Some(refusal) = node.and_then(|node| node.live()?.refusal) {
-                let text = format!("{slots} slots take no writes: their owner {refusal}");
-                found.add(Down, primary, text);
+                found.add(Down, primary, format!("{slots} slots take no writes: their owner {refusal}"));
             }
             let live = |address: &&Address| self.nodes.get(*address).is_some_and(|node| node.live().is_some());
             if shard.replicas.is_empty() {

@@ -7,7 +7,9 @@ use quorate_resp::Reply;
 use quorate_stdx::UnixMs;
 
 use crate::address::Address;
+use crate::cluster::Cluster;
 use crate::facts::{Attached, Facts, Part};
+use crate::sentinel::Watched;
 
 /// The reason why a node didn't answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -146,6 +148,16 @@ impl Topology {
         let is_it = |attached: &&Attached| *self.known_as(&attached.address) == replica.address;
         let attached = primary.replicas.iter().find(is_it)?;
         Some((primary.offset.saturating_sub(attached.offset), attached.lag))
+    }
+
+    /// The primaries that the live Sentinels watch, each with its Sentinel.
+    pub(crate) fn watches(&self) -> impl Iterator<Item = (&Node, &Watched)> {
+        self.live().flat_map(|(node, facts)| facts.watched.iter().map(move |watched| (node, watched)))
+    }
+
+    /// The live cluster nodes, each with its view of the cluster.
+    pub(crate) fn views(&self) -> impl Iterator<Item = (&Node, &Cluster)> {
+        self.live().filter_map(|(node, facts)| Some((node, facts.cluster.as_ref()?)))
     }
 
     /// The nodes that are up, with their last answers.

@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 
 use crate::address::Address;
-use crate::cluster::{Cluster, Member, SLOTS};
+use crate::cluster::{Member, SLOTS};
 use crate::effect::{Change, Effect};
 use crate::facts::{Facts, Part};
 use crate::node::{Node, Topology};
@@ -115,10 +115,8 @@ impl Topology {
     }
 
     fn plan_failover(&self, name: &str) -> Result<Plan, String> {
-        let mut watching =
-            self.live().flat_map(|(node, facts)| facts.watched.iter().map(move |watched| (node, watched)));
-        let (sentinel, watched) =
-            watching.find(|(_, watched)| watched.name == name).ok_or("no reachable Sentinel watches this primary")?;
+        let watching = || self.watches().filter(|(_, watched)| watched.name == name);
+        let (sentinel, watched) = watching().next().ok_or("no reachable Sentinel watches this primary")?;
         let mut warnings = Vec::from_iter(watched.refusal.clone());
         let best = watched.replicas.iter().filter(|replica| !replica.is_down());
         let candidates: Vec<String> = best.map(|replica| replica.address.to_string()).collect();
@@ -131,10 +129,9 @@ impl Topology {
             watched.primary,
             candidates.join(", ")
         );
-        let watches = |facts: &Facts| facts.watched.iter().any(|watched| watched.name == name);
         let effect = Effect {
             change: Change::Replaced { name: name.to_owned(), old: watched.primary.clone() },
-            seen_by: self.live().filter(|(_, facts)| watches(facts)).map(|(node, _)| node.address.clone()).collect(),
+            seen_by: watching().map(|(node, _)| node.address.clone()).collect(),
         };
         let step = PlanStep::of(text, &sentinel.address, &["SENTINEL", "FAILOVER", name], Some(effect));
         let leads = |node: &&Node| node.live().is_some_and(Facts::is_primary);
@@ -149,8 +146,7 @@ impl Topology {
     fn plan_replacement(&self, primary: &Address) -> Result<Plan, String> {
         let node = self.node(primary).ok_or("this node is unknown")?;
         let is_it = |address: &Address| *self.known_as(address) == node.address;
-        let mut watched = self.live().flat_map(|(_, facts)| &facts.watched);
-        if let Some(watched) = watched.find(|watched| is_it(&watched.primary)) {
+        if let Some((_, watched)) = self.watches().find(|(_, watched)| is_it(&watched.primary)) {
             return self.plan_failover(&watched.name);
         }
         let replicas = self.live().filter(|(_, facts)| facts.primary().is_some_and(is_it));
@@ -187,21 +183,16 @@ impl Topology {
         Ok(Plan::of(format!("Promote {replica}"), vec![step], warnings))
     }
 
-    fn cluster_nodes(&self) -> impl Iterator<Item = (&Address, &Facts)> {
-        let nodes = self.live().filter(|(_, facts)| facts.part == Part::ClusterNode);
-        nodes.map(|(node, facts)| (&node.address, facts))
-    }
-
     fn seen_by_cluster(&self, change: Change) -> Effect {
-        Effect { change, seen_by: self.cluster_nodes().map(|(address, _)| address.clone()).collect() }
+        Effect { change, seen_by: self.views().map(|(node, _)| node.address.clone()).collect() }
     }
 
     fn plan_addition(&self, added: &Address) -> Result<Plan, String> {
         let ip: IpAddr = added.host.parse().map_err(|_| "CLUSTER MEET needs an IP address, not a host name")?;
-        if self.cluster_nodes().any(|(address, _)| address == added) {
+        if self.views().any(|(node, _)| node.address == *added) {
             return Err("this node is already in the cluster".to_owned());
         }
-        let (via, _) = self.cluster_nodes().next().ok_or("there is no cluster, or none of its nodes answers")?;
+        let via = &self.views().next().ok_or("there is no cluster, or none of its nodes answers")?.0.address;
         let words = ["CLUSTER", "MEET", &ip.to_string(), &added.port.to_string()];
         // The node tells its ID later.
         let effect = self.seen_by_cluster(Change::Joined { id: String::new() });
@@ -212,28 +203,23 @@ impl Topology {
     }
 
     fn plan_removal(&self, removed: &Address) -> Result<Plan, String> {
-        let mut members =
-            self.cluster_nodes().filter_map(|(_, facts)| facts.cluster.as_ref()).flat_map(|view| &view.members);
+        let mut members = self.views().flat_map(|(_, view)| &view.members);
         let is_it = |member: &&Member| member.address.as_ref().map(|address| self.known_as(address)) == Some(removed);
         let id = members.find(is_it).ok_or("no cluster node has this address")?.id.clone();
         let mut steps = Vec::new();
         let mut warnings = Vec::new();
         let lives = self.facts_of(removed).is_some();
-        let owned = self.owned(&id);
-        let slot_moves = match (owned, lives) {
+        let slot_moves = match (self.owned(&id), lives) {
             (0, _) => None,
             (_, false) => return Err("its slots would have no owner: promote a replica first".to_owned()),
-            (owned, true) if owned == SLOTS => return Err("no other primary could take its slots".to_owned()),
+            (SLOTS, true) => return Err("no other primary could take its slots".to_owned()),
             (_, true) => Some(SlotMoves::Drain { from: removed.clone() }),
         };
-        for (address, facts) in self.cluster_nodes().filter(|(address, _)| *address != removed) {
-            if facts.cluster.as_ref().is_some_and(|view| view.member(&id).is_some()) {
-                let mut step =
-                    PlanStep::of(format!("{address} forgets {removed}"), address, &["CLUSTER", "FORGET", &id], None);
-                // Some servers pass CLUSTER FORGET on, so this node may have forgotten it already.
-                step.unless = Some("Unknown node");
-                steps.push(step);
-            }
+        for (node, _) in self.views().filter(|(node, view)| node.address != *removed && view.member(&id).is_some()) {
+            let text = format!("{} forgets {removed}", node.address);
+            let step = PlanStep::of(text, &node.address, &["CLUSTER", "FORGET", &id], None);
+            // Some servers pass CLUSTER FORGET on, so this node may have forgotten it already.
+            steps.push(PlanStep { unless: Some("Unknown node"), ..step });
         }
         if lives {
             warnings.push(format!("{removed} still knows the cluster. Stop it, or send it CLUSTER RESET."));
@@ -243,31 +229,26 @@ impl Topology {
 
     /// The number of slots of a node, from its own report if it answers, otherwise from the other nodes.
     fn owned(&self, id: &str) -> u32 {
-        let views = || self.cluster_nodes().filter_map(|(_, facts)| facts.cluster.as_ref());
-        let own = views().filter_map(Cluster::myself).find(|own| own.id == id);
-        let told = views().filter_map(|view| view.member(id)).map(|member| member.slot_count()).max();
-        own.map(|own| own.slot_count()).or(told).unwrap_or(0)
+        let own = self.views().filter_map(|(_, view)| view.myself()).find(|own| own.id == id);
+        let told = self.views().filter_map(|(_, view)| view.member(id)).map(Member::slot_count).max();
+        own.map(Member::slot_count).or(told).unwrap_or(0)
     }
 
     fn plan_steering(&self, order: &str) -> Result<Plan, String> {
         let (_, title) = STEERINGS.iter().find(|(known, _)| *known == order).ok_or("the balance has no such order")?;
-        let takes_part = |facts: &Facts| facts.cluster.as_ref().is_some_and(|view| view.balance.is_some());
-        let (via, _) =
-            self.cluster_nodes().find(|(_, facts)| takes_part(facts)).ok_or("no node has cluster-balance yes")?;
+        let (node, _) =
+            self.views().find(|(_, view)| view.balance.is_some()).ok_or("no node has cluster-balance yes")?;
+        let via = &node.address;
         let words = Vec::from_iter(["CLUSTER", "SETBALANCE"].into_iter().chain(order.split(' ')));
         let step = PlanStep::of(format!("{via} passes the order on to all nodes"), via, &words, None);
         Ok(Plan::of((*title).to_owned(), vec![step], Vec::new()))
     }
 
     fn plan_rebalance(&self) -> Result<Plan, String> {
-        let primaries: Vec<(&Address, &Cluster)> = self
-            .cluster_nodes()
-            .filter(|(_, facts)| facts.is_primary())
-            .filter_map(|(address, facts)| Some((address, facts.cluster.as_ref().filter(|view| !view.is_witness)?)))
-            .collect();
+        let leads = |node: &Node| node.live().is_some_and(Facts::is_primary);
+        let primaries = Vec::from_iter(self.views().filter(|(node, view)| leads(node) && !view.is_witness));
         let (via, _) = primaries.first().ok_or("there is no cluster, or none of its primaries answers")?;
-        let owned =
-            primaries.iter().filter_map(|(_, view)| view.myself()).map(|own| own.slot_count()).collect::<Vec<_>>();
+        let owned = Vec::from_iter(primaries.iter().filter_map(|(_, view)| view.myself()).map(Member::slot_count));
         let all: u32 = owned.iter().sum();
         if all < SLOTS {
             return Err(format!("{} slots have no owner that answers", SLOTS - all));
@@ -278,7 +259,7 @@ impl Topology {
         if owned.iter().min().zip(owned.iter().max()).is_some_and(|(least, most)| most - least <= 1) {
             return Err("every primary has its share already".to_owned());
         }
-        let slot_moves = Some(SlotMoves::Rebalance { via: (*via).clone() });
+        let slot_moves = Some(SlotMoves::Rebalance { via: via.address.clone() });
         Ok(Plan { slot_moves, ..Plan::of("Rebalance the cluster".to_owned(), Vec::new(), Vec::new()) })
     }
 }

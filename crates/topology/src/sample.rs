@@ -19,6 +19,17 @@ pub(crate) fn list(lines: &[&str]) -> Reply {
     Reply::Array(lines.iter().map(|line| Reply::Array(line.split(' ').map(bulk).collect())).collect())
 }
 
+/// A reply to LATENCY HISTOGRAM, in RESP2.
+pub(crate) fn histogram(commands: &[(&str, &[(i64, i64)])]) -> Reply {
+    let command = |(name, steps): &(&str, &[(i64, i64)])| {
+        let calls = steps.last().map_or(0, |step| step.1);
+        let steps = steps.iter().flat_map(|(limit, count)| [Reply::Int(*limit), Reply::Int(*count)]).collect();
+        let fields = vec![bulk("calls"), Reply::Int(calls), bulk("histogram_usec"), Reply::Array(steps)];
+        [bulk(name), Reply::Array(fields)]
+    };
+    Reply::Array(commands.iter().flat_map(command).collect())
+}
+
 /// A node that is up, and has given these answers.
 pub(crate) fn node<const N: usize>(address: &str, answers: [(Question, Reply); N]) -> Node {
     Node { address: at(address), state: State::Up, facts: Facts::read(&answers.into()), is_seed: false }

@@ -4,20 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::address::Address;
 use crate::groups::{Branch, Group, Shard};
+use crate::health::HealthVerdict::{Degraded, Healthy};
+use crate::health::Problem;
 use crate::node::Topology;
 
 type Nodes<'t> = BTreeSet<&'t Address>;
-
-/// The result of a loss that a deployment doesn't survive.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Danger {
-    /// Names the loss and its result.
-    pub(crate) text: String,
-    /// The same nodes would survive if each had a host of its own. Otherwise there are too few of them.
-    pub(crate) is_of_placement: bool,
-    /// A node has a profile.
-    pub(crate) breaks_promise: bool,
-}
 
 impl Topology {
     /// Whether there are several nodes, and all are on one host. Each process then counts as a host.
@@ -26,17 +17,20 @@ impl Topology {
     }
 
     /// The first danger of a group, all of whose nodes answer.
-    pub(crate) fn danger(&self, group: &Group) -> Option<Danger> {
+    pub(crate) fn danger(&self, group: &Group) -> Option<Problem> {
         let zone = |address: &Address| Some(format!("zone {}", self.facts_of(address)?.zone.as_ref()?));
         let hosts = self.by_place(|address| Some(format!("host {}", address.host)));
         // No deployment survives the loss of its only zone or host.
         let shared = [hosts, self.by_place(zone)].into_iter().filter(|places| places.len() > 1).flatten();
         let single = self.by_place(|address| Some(address.to_string())).into_iter().map(|place| (place, false));
         single.chain(shared.map(|place| (place, true))).find_map(|((place, lost), is_of_placement)| {
-            let text = format!("the loss of {place} would {}", self.result_of(group, &lost)?);
-            let breaks_promise =
-                self.live().any(|(_, facts)| facts.cluster.as_ref().is_some_and(|view| view.has_profile));
-            Some(Danger { text, is_of_placement, breaks_promise })
+            let result = self.result_of(group, &lost)?;
+            // If the nodes would not even survive with a host for each, there are too few of them.
+            let remedy =
+                if is_of_placement { "Spread the nodes over more hosts or zones" } else { "Add a node that votes" };
+            let breaks_promise = self.views().any(|(_, view)| view.has_profile);
+            let verdict = if is_of_placement || breaks_promise { Degraded } else { Healthy };
+            Some(Problem { verdict, node: None, text: format!("the loss of {place} would {result}. {remedy}") })
         })
     }
 
@@ -96,9 +90,8 @@ impl Topology {
         let mut voters = BTreeSet::from_iter(serving().filter_map(|shard| shard.primary.clone()));
         // A new node votes only once it has work.
         let has_work = |address: &Address| serving().any(|shard| shard.replicas.contains(address));
-        let always = self.live().filter(|(node, facts)| {
-            facts.cluster.as_ref().is_some_and(|view| view.always_votes && (view.is_witness || has_work(&node.address)))
-        });
+        let always =
+            self.views().filter(|(node, view)| view.always_votes && (view.is_witness || has_work(&node.address)));
         voters.extend(always.map(|(node, _)| node.address.clone()));
         let voters = Vec::from_iter(voters);
         (!voters.is_empty() && !keeps(&voters, lost, voters.len() / 2 + 1))
@@ -159,8 +152,7 @@ mod tests {
 
     #[test]
     fn a_cluster_is_healthy_if_it_survives_each_host_and_each_zone() {
-        let (fine, bad) =
-            ((HealthVerdict::Healthy, String::new()), |text: &str| (HealthVerdict::Degraded, text.to_owned()));
+        let (fine, bad) = ((Healthy, String::new()), |text: &str| (Degraded, text.to_owned()));
         assert_eq!(judged(&["a:1 b:2", "b:1 c:2", "c:1 a:2"], ""), fine);
         assert_eq!(judged(&["a:1 a:2", "a:3 a:4", "a:5 a:6"], ""), fine);
         assert_eq!(judged(&["a:1/x b:1/y c:1/z"], "cluster_vote:always"), fine);
@@ -178,11 +170,8 @@ mod tests {
 
     #[test]
     fn too_few_voters_are_a_warning_unless_there_is_a_profile() {
-        assert_eq!(judged(&["a:1 b:1"], "cluster_vote:always\r\ncluster_profile:1").0, HealthVerdict::Degraded);
+        assert_eq!(judged(&["a:1 b:1"], "cluster_vote:always\r\ncluster_profile:1").0, Degraded);
         let (verdict, text) = judged(&["a:1 b:1"], "cluster_vote:always");
-        assert!(
-            verdict == HealthVerdict::Healthy && text.starts_with("the loss of a:1 would leave no majority"),
-            "{text}"
-        );
+        assert!(verdict == Healthy && text.starts_with("the loss of a:1 would leave no majority"), "{text}");
     }
 }
