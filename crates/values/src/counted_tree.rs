@@ -186,17 +186,13 @@ struct Edited<T: Weighed, R> {
 }
 
 impl<T: Weighed> Default for CountedTree<T> {
+    /// An empty tree; allocates nothing.
     fn default() -> CountedTree<T> {
-        CountedTree::new()
+        CountedTree { root: Body::Leaf(Vec::new()), weight: 0 }
     }
 }
 
 impl<T: Weighed> CountedTree<T> {
-    /// An empty tree; allocates nothing.
-    pub(crate) const fn new() -> CountedTree<T> {
-        CountedTree { root: Body::Leaf(Vec::new()), weight: 0 }
-    }
-
     /// A tree of items that are in order already. Its nodes have [`COMFORTABLE`] entries.
     pub(crate) fn from_ordered(items: impl IntoIterator<Item = T>) -> CountedTree<T> {
         let mut items = items.into_iter();
@@ -215,7 +211,7 @@ impl<T: Weighed> CountedTree<T> {
                 level.push(Child::of(Body::Branch(exact(below.by_ref().take(COMFORTABLE)))));
             }
         }
-        level.pop().map_or_else(CountedTree::new, |root| CountedTree { root: root.body, weight: root.weight })
+        level.pop().map_or_else(CountedTree::default, |root| CountedTree { root: root.body, weight: root.weight })
     }
 
     /// The sum of all weights.
@@ -319,13 +315,9 @@ impl<T: Weighed> CountedTree<T> {
     /// Passes the item that contains the weight `at` to `change`, with the offset of `at` in the item. An item that
     /// weighs 0 afterwards is removed.
     pub(crate) fn update<R>(&mut self, at: usize, change: impl FnOnce(&mut T, usize) -> R) -> Option<R> {
-        if at >= self.weight {
-            return None;
-        }
-        let mut seek = Inside { left: at };
         // `edit` computes the offset too late for `change`, so search for it first.
-        let offset = self.place(at).map_or(0, |place| place.offset);
-        Some(self.edit(&mut seek, |items, slot| {
+        let offset = self.place(at)?.offset;
+        Some(self.edit(&mut Inside { left: at }, |items, slot| {
             let item = &mut items[slot];
             let before = item.weight();
             let result = change(item, offset);
@@ -449,10 +441,7 @@ impl<T: Weighed> Body<T> {
     fn remove_range(&mut self, range: std::ops::Range<usize>, taken: &mut impl FnMut(T)) {
         match self {
             Body::Leaf(items) => {
-                let slot = |weight| {
-                    let mut seek = Between { left: weight };
-                    Seek::<T>::slot(&mut seek, items)
-                };
+                let slot = |left| Seek::<T>::slot(&mut Between { left }, items);
                 let slots = slot(range.start)..slot(range.end);
                 items.drain(slots).for_each(taken);
                 shrink(items);
@@ -531,11 +520,10 @@ fn mend<T: Weighed, R>(children: &mut Vec<Child<T>>, index: usize, edited: &Edit
 /// Joins the child at `index` with a neighbour that has room, if the child exists and is less than half full.
 fn join_if_small<T: Weighed>(children: &mut Vec<Child<T>>, index: usize) {
     let Some(len) = children.get(index).map(|child| child.body.len()).filter(|&len| len < FULL / 2) else { return };
-    let fits =
-        |left: usize, right: &[Child<T>]| right.first().is_some_and(|right| left + right.body.len() <= COMFORTABLE);
-    if fits(len, &children[index + 1..]) {
+    let has_room = |neighbour: &Child<T>| len + neighbour.body.len() <= COMFORTABLE;
+    if children.get(index + 1).is_some_and(has_room) {
         join(children, index);
-    } else if index > 0 && fits(children[index - 1].body.len(), &children[index..]) {
+    } else if children[..index].last().is_some_and(has_room) {
         join(children, index - 1);
     }
 }
@@ -667,28 +655,22 @@ mod tests {
 
     use super::*;
 
-    /// An item with its weight.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    struct Load(usize);
-
-    impl Weighed for Load {
+    /// An item that is its own weight.
+    impl Weighed for usize {
         type Key = ();
         const UNIT: bool = false;
         fn key(&self) {}
         fn weight(&self) -> usize {
-            self.0
+            *self
         }
     }
 
     /// An item that is sorted by its number.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-    struct Number(u32);
-
-    impl Weighed for Number {
+    impl Weighed for u32 {
         type Key = u32;
         const UNIT: bool = true;
         fn key(&self) -> u32 {
-            self.0
+            *self
         }
         fn weight(&self) -> usize {
             1
@@ -725,7 +707,7 @@ mod tests {
         fn ranges_are_removed_as_from_a_vector(
             len in 0usize..12_000, cuts in prop::collection::vec((any::<usize>(), 0usize..5000), 0..12), adds in 0u32..3,
         ) {
-            let mut model: Vec<Number> = (0..len as u32).map(|number| Number(number * 2)).collect();
+            let mut model: Vec<u32> = (0..len as u32).map(|number| number * 2).collect();
             let mut tree = CountedTree::from_ordered(model.iter().copied());
             for (start, count) in cuts {
                 let start = start % (model.len() + 1);
@@ -735,10 +717,10 @@ mod tests {
                 prop_assert_eq!(taken, model.drain(start..end).collect::<Vec<_>>());
                 check(&tree);
                 for add in 0..adds {
-                    let number = Number(start as u32 * 2 + add * 700 + 1);
+                    let number = start as u32 * 2 + add * 700 + 1;
                     if let Err(at) = model.binary_search(&number) {
                         model.insert(at, number);
-                        tree.insert_where(|key| key < number.0, number);
+                        tree.insert_where(|key| key < number, number);
                     }
                 }
                 check(&tree);
@@ -747,10 +729,10 @@ mod tests {
         }
 
         #[test]
-        fn weights_say_where_an_item_is(loads in prop::collection::vec(1usize..9, 1..3000), at in any::<usize>()) {
-            let mut tree = CountedTree::new();
+        fn weights_say_where_an_item_is(mut loads in prop::collection::vec(1usize..9, 1..3000), at in any::<usize>()) {
+            let mut tree = CountedTree::default();
             for load in &loads {
-                tree.insert_at(tree.weight(), Load(*load));
+                tree.insert_at(tree.weight(), *load);
             }
             check(&tree);
             let at = at % tree.weight();
@@ -760,15 +742,13 @@ mod tests {
                 index += 1;
             }
             let place = tree.place(at).unwrap();
-            prop_assert_eq!((place.items[place.slot], place.offset), (Load(loads[index]), at - before));
+            prop_assert_eq!((place.items[place.slot], place.offset), (loads[index], at - before));
             let end: usize = loads[..=index].iter().sum();
             tree.remove_range(before..end, |_| {});
             check(&tree);
-            let expected: Vec<Load> =
-                loads.iter().enumerate().filter(|(other, _)| *other != index).map(|(_, load)| Load(*load)).collect();
-            prop_assert_eq!(tree.iter_from(0).copied().collect::<Vec<_>>(), expected.clone());
-            let backwards: Vec<Load> = tree.iter_rev_from(tree.weight()).copied().collect();
-            prop_assert_eq!(backwards, expected.into_iter().rev().collect::<Vec<_>>());
+            loads.remove(index);
+            prop_assert!(tree.iter_from(0).eq(&loads));
+            prop_assert!(tree.iter_rev_from(tree.weight()).eq(loads.iter().rev()));
         }
     }
 }

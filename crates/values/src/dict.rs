@@ -264,11 +264,7 @@ impl<T: Item> Dict<T> {
 
     #[inline]
     fn segment(&self, hash: u64) -> Option<Segment> {
-        match self.root() {
-            Root::Empty => None,
-            Root::Single(segment) => Some(segment),
-            Root::Many(directory) => Some(directory.segments[directory.index(hash)]),
-        }
+        self.spot(hash).map(|spot| spot.segment)
     }
 
     /// Prefetches the memory that a search for `hash` reads first.
@@ -662,10 +658,6 @@ impl<T: Item> Dict<T> {
         }
     }
 
-    pub fn clear(&mut self) {
-        self.clear_in_pieces(|| {});
-    }
-
     /// Removes all items, and calls `pause` after each segment, because it takes long to free millions of items.
     pub fn clear_in_pieces(&mut self, mut pause: impl FnMut()) {
         for segment in self.segments().collect::<Vec<_>>() {
@@ -695,7 +687,7 @@ impl<T: Item> Dict<T> {
 
 impl<T: Item> Drop for Dict<T> {
     fn drop(&mut self) {
-        self.clear();
+        self.clear_in_pieces(|| {});
     }
 }
 
@@ -765,6 +757,12 @@ mod tests {
         dict.insert_new(hash_bytes(key), ThinBytes::new(key));
     }
 
+    fn filled(items: u32) -> Dict<ThinBytes> {
+        let mut dict = Dict::new();
+        (0..items).for_each(|number| insert(&mut dict, &key(number)));
+        dict
+    }
+
     /// Checks that tags never fall. No gap may lie between an item and its home, and the counts must be right.
     fn check(dict: &Dict<ThinBytes>) {
         let mut total = 0;
@@ -798,10 +796,7 @@ mod tests {
 
     #[test]
     fn it_grows_by_splitting_and_finds_everything() {
-        let mut dict = Dict::new();
-        for number in 0..20_000 {
-            insert(&mut dict, &key(number));
-        }
+        let mut dict = filled(20_000);
         check(&dict);
         let (mut cursor, mut steps) = (0, 0);
         while steps == 0 || cursor != 0 {
@@ -819,7 +814,7 @@ mod tests {
             assert!(dict.remove(hash_bytes(&key(number)), &key(number)).is_some());
         }
         check(&dict);
-        dict.clear();
+        dict.clear_in_pieces(|| {});
         assert_eq!((dict.len(), dict.heap_bytes()), (0, 0));
     }
 
@@ -832,10 +827,9 @@ mod tests {
             (0..items as u32).for_each(|number| insert(&mut dict, &key(number)));
             check(&dict);
             assert_eq!(dict.heap_bytes(), bytes, "{items}");
-            let before = dict.heap_bytes();
             assert_eq!(dict.renew(0, items, |item| Some(ThinBytes::new(item))), 0);
             check(&dict);
-            assert!(dict.len() == items && dict.heap_bytes() == before);
+            assert!(dict.len() == items && dict.heap_bytes() == bytes);
         }
         let mut large = Dict::<ThinBytes>::new();
         large.reserve_for(1_000_000);
@@ -844,8 +838,7 @@ mod tests {
 
     #[test]
     fn a_leaked_handle_leaves_no_pointer_to_its_item() {
-        let mut dict = Dict::new();
-        (0..100).for_each(|number| insert(&mut dict, &key(number)));
+        let mut dict = filled(100);
         let mut handle = dict.find_mut(hash_bytes(&key(7)), &key(7)).unwrap();
         *handle = ThinBytes::new(&key(7));
         std::mem::forget(handle);
@@ -855,20 +848,14 @@ mod tests {
 
     #[test]
     fn memory_per_item_is_near_the_load() {
-        let mut bytes = 0.0;
-        for items in 16..200u32 {
-            let mut dict = Dict::new();
-            (0..items).for_each(|number| insert(&mut dict, &key(number)));
-            bytes += dict.heap_bytes() as f64 / f64::from(items);
-        }
+        let bytes: f64 = (16..200).map(|items| filled(items).heap_bytes() as f64 / f64::from(items)).sum();
         let average = bytes / f64::from(200 - 16);
         assert!(average < 9.5, "{average}");
     }
 
     #[test]
     fn random_items_are_drawn_evenly() {
-        let mut dict = Dict::new();
-        (0..700).for_each(|number| insert(&mut dict, &key(number)));
+        let dict = filled(700);
         let mut rng = Rng::new(7);
         let mut drawn: HashMap<Vec<u8>, f64> = HashMap::new();
         let draws = 70_000.0;
@@ -901,23 +888,16 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
         #[test]
         fn a_scan_shows_what_stays_exactly_once_whatever_happens_meanwhile(preset in 0u32..3000, steps in steps()) {
-            let mut dict = Dict::new();
-            let mut model = BTreeSet::new();
-            for number in 0..preset {
-                insert(&mut dict, &key(number));
-                model.insert(number);
-            }
-            let stays_from_the_start = model.clone();
-            let mut removed = BTreeSet::new();
+            let mut dict = filled(preset);
+            let mut model = BTreeSet::from_iter(0..preset);
+            let mut stays = model.clone();
             let mut shown: BTreeMap<Vec<u8>, u32> = BTreeMap::new();
-            let mut cursor = 0;
-            let mut finished = false;
-            let mut scan = |dict: &Dict<ThinBytes>, budget, finished: &mut bool| {
-                if !*finished {
-                    let from = cursor;
-                    cursor = dict.scan(cursor, budget, |item| *shown.entry(item.to_vec()).or_default() += 1);
-                    *finished = cursor == 0;
-                    assert!(*finished || cursor > from);
+            let mut cursor = Some(0);
+            let mut scan = |dict: &Dict<ThinBytes>, budget| {
+                if let Some(from) = cursor {
+                    let next = dict.scan(from, budget, |item| *shown.entry(item.to_vec()).or_default() += 1);
+                    assert!(next == 0 || next > from);
+                    cursor = (next != 0).then_some(next);
                 }
             };
             for step in steps {
@@ -929,19 +909,19 @@ mod tests {
                     }
                     Step::Remove(number) => {
                         prop_assert_eq!(dict.remove(hash_bytes(&key(number)), &key(number)).is_some(), model.remove(&number));
-                        removed.insert(number);
+                        stays.remove(&number);
                     }
-                    Step::Scan(budget) => scan(&dict, budget, &mut finished),
+                    Step::Scan(budget) => scan(&dict, budget),
                 }
             }
             check(&dict);
             prop_assert_eq!(dict.len(), model.len());
             for _ in 0..10_000 {
-                scan(&dict, 10, &mut finished);
+                scan(&dict, 10);
             }
-            prop_assert!(finished);
-            for number in stays_from_the_start.difference(&removed) {
-                prop_assert_eq!(shown.get(&key(*number)), Some(&1));
+            prop_assert_eq!(cursor, None);
+            for number in stays {
+                prop_assert_eq!(shown.get(&key(number)), Some(&1));
             }
         }
     }

@@ -30,17 +30,12 @@ struct Expiring {
     expiries: Expiries,
 }
 
-enum Form {
-    Packed(Listpack),
-    Table(Dict<FieldValue>),
-}
-
-/// The form of a hash in memory, for code that serialises it.
-pub enum HashView<'a> {
+/// The form of a hash in memory. Code that serialises the hash reads it.
+pub enum Form {
     /// Fields and values, alternating.
-    Listpack(&'a Listpack),
+    Listpack(Listpack),
     /// Iterate over the hash to read it.
-    Table(&'a Dict<FieldValue>),
+    Table(Dict<FieldValue>),
 }
 
 impl Default for Hash {
@@ -52,7 +47,7 @@ impl Default for Hash {
 impl Clone for Form {
     fn clone(&self) -> Form {
         match self {
-            Form::Packed(pack) => Form::Packed(pack.clone()),
+            Form::Listpack(pack) => Form::Listpack(pack.clone()),
             Form::Table(table) => {
                 let mut copy = Dict::with_capacity(table.len());
                 for pair in table.iter() {
@@ -72,7 +67,7 @@ impl Form {
 
     /// Sets the value of `field`, and returns whether the field is new.
     fn set(&mut self, field: &[u8], value: &[u8], limits: &Limits) -> bool {
-        if let Form::Packed(pack) = self {
+        if let Form::Listpack(pack) = self {
             let fits = field.len() <= limits.hash_max_listpack_value
                 && value.len() <= limits.hash_max_listpack_value
                 && pack.has_room_for(field.len() + value.len() + 24);
@@ -101,20 +96,16 @@ impl Form {
     /// Removes `field`, and returns whether it was there.
     fn remove(&mut self, field: &[u8]) -> bool {
         match self {
-            Form::Packed(pack) => match Form::packed_value(pack, field) {
-                Some((at, _)) => pack.delete_from(at, 2) == 2,
-                None => false,
-            },
+            Form::Listpack(pack) => Form::packed_value(pack, field).is_some_and(|(at, _)| pack.delete_from(at, 2) == 2),
             Form::Table(table) => table.remove(hash_bytes(field), field).is_some(),
         }
     }
 
     #[cold]
     fn convert(&mut self) {
-        let Form::Packed(pack) = self else { return };
+        let Form::Listpack(pack) = self else { return };
         let mut table = Dict::with_capacity(pack.len() / 2);
-        let mut items = pack.iter();
-        while let (Some(field), Some(value)) = (items.next(), items.next()) {
+        for (field, value) in pack.pairs() {
             let (mut field_text, mut value_text) = (itoa::Buffer::new(), itoa::Buffer::new());
             let field = field.text(&mut field_text);
             table.insert_new(hash_bytes(field), FieldValue::new(field, value.text(&mut value_text)));
@@ -128,7 +119,7 @@ impl Hash {
     /// from, 0 at the end.
     pub fn relocate(&mut self, cursor: u64, budget: usize) -> u64 {
         match self.form_mut() {
-            Form::Packed(_) => 0,
+            Form::Listpack(_) => 0,
             Form::Table(table) => table.renew(cursor, budget, |pair| Some(FieldValue::new(pair.field(), pair.value()))),
         }
     }
@@ -137,14 +128,14 @@ impl Hash {
     #[inline]
     pub fn prefetch(&self) {
         match &self.0 {
-            State::Lasting(Form::Packed(pack)) => pack.prefetch(),
+            State::Lasting(Form::Listpack(pack)) => pack.prefetch(),
             State::Lasting(Form::Table(_)) => {}
             State::Expiring(both) => prefetch(&raw const **both),
         }
     }
 
     #[inline]
-    fn form(&self) -> &Form {
+    pub fn view(&self) -> &Form {
         match &self.0 {
             State::Lasting(form) => form,
             State::Expiring(both) => &both.form,
@@ -169,7 +160,7 @@ impl Hash {
     }
 
     pub fn new() -> Hash {
-        Hash(State::Lasting(Form::Packed(Listpack::new())))
+        Hash(State::Lasting(Form::Listpack(Listpack::new())))
     }
 
     /// An empty hash in the form of a table, with room for `fields` fields.
@@ -182,14 +173,13 @@ impl Hash {
         if !pack.len().is_multiple_of(2) {
             return Err(Corrupt { at: pack.as_bytes().len() });
         }
-        let (mut items, mut fits) = (pack.iter(), pack.len() / 2 <= limits.hash_max_listpack_entries);
-        let fields = std::iter::from_fn(|| {
-            let (field, value) = (items.next()?, items.next()?);
+        let mut fits = pack.len() / 2 <= limits.hash_max_listpack_entries;
+        let fields = pack.pairs().map(|(field, value)| {
             fits &= field.is_within(limits.hash_max_listpack_value) && value.is_within(limits.hash_max_listpack_value);
-            Some(field)
+            field
         });
         distinct::check(fields, pack.len() / 2)?;
-        let mut form = Form::Packed(pack);
+        let mut form = Form::Listpack(pack);
         if !fits {
             form.convert();
         }
@@ -214,8 +204,8 @@ impl Hash {
 
     /// The number of fields, including hidden ones.
     pub fn len_of_all(&self) -> usize {
-        match self.form() {
-            Form::Packed(pack) => pack.len() / 2,
+        match self.view() {
+            Form::Listpack(pack) => pack.len() / 2,
             Form::Table(table) => table.len(),
         }
     }
@@ -230,16 +220,9 @@ impl Hash {
 
     /// The name in the reply of OBJECT ENCODING.
     pub fn encoding(&self) -> &'static str {
-        match self.form() {
-            Form::Packed(_) => "listpack",
+        match self.view() {
+            Form::Listpack(_) => "listpack",
             Form::Table(_) => "hashtable",
-        }
-    }
-
-    pub fn view(&self) -> HashView<'_> {
-        match self.form() {
-            Form::Packed(pack) => HashView::Listpack(pack),
-            Form::Table(table) => HashView::Table(table),
         }
     }
 
@@ -248,8 +231,8 @@ impl Hash {
         if self.hides(field) {
             return None;
         }
-        match self.form() {
-            Form::Packed(pack) => Form::packed_value(pack, field).map(|(_, value)| pack.item(value)),
+        match self.view() {
+            Form::Listpack(pack) => Form::packed_value(pack, field).map(|(_, value)| pack.item(value)),
             Form::Table(table) => table.find(hash_bytes(field), field).map(|pair| Item::Bytes(pair.value())),
         }
     }
@@ -261,7 +244,7 @@ impl Hash {
     /// Makes room for these fields and values, alternating, if the hash is empty. The caller must add them next. A hash
     /// that is filled without this moves several times, and ends with room to spare.
     pub fn reserve_for(&mut self, pairs: &[&[u8]], limits: &Limits) {
-        let Form::Packed(pack) = self.form_mut() else { return };
+        let Form::Listpack(pack) = self.form_mut() else { return };
         let stays_packed = || {
             pairs.len() / 2 <= limits.hash_max_listpack_entries
                 && pairs.iter().all(|text| text.len() <= limits.hash_max_listpack_value)
@@ -380,14 +363,11 @@ impl Hash {
 
     /// All fields with their values, hidden ones included.
     pub fn iter_all(&self) -> impl Iterator<Item = (Item<'_>, Item<'_>)> {
-        let (pack, table) = match self.form() {
-            Form::Packed(pack) => (Some(pack), None),
+        let (pack, table) = match self.view() {
+            Form::Listpack(pack) => (Some(pack), None),
             Form::Table(table) => (None, Some(table)),
         };
-        let packed = pack.into_iter().flat_map(|pack| {
-            let mut items = pack.iter();
-            std::iter::from_fn(move || Some((items.next()?, items.next()?)))
-        });
+        let packed = pack.into_iter().flat_map(Listpack::pairs);
         let pair = |pair| (Item::Bytes(Pair::field(pair)), Item::Bytes(Pair::value(pair)));
         packed.chain(table.into_iter().flat_map(move |table| table.iter().map(pair)))
     }
@@ -398,21 +378,21 @@ impl Hash {
             let len = self.len();
             return if len == 0 { None } else { self.iter().nth(rng.below(len as u64) as usize) };
         }
-        match self.form() {
-            Form::Packed(_) => self.iter().nth(rng.below(self.len() as u64) as usize),
+        match self.view() {
+            Form::Listpack(_) => self.iter().nth(rng.below(self.len() as u64) as usize),
             Form::Table(table) => table.random(rng).map(|pair| (Item::Bytes(pair.field()), Item::Bytes(pair.value()))),
         }
     }
 
     /// See [`Dict::is_cheap_to_draw`].
     pub fn is_cheap_to_draw(&self, amount: usize) -> bool {
-        matches!(self.form(), Form::Table(table) if table.is_cheap_to_draw(amount)) && !self.hides_any()
+        matches!(self.view(), Form::Table(table) if table.is_cheap_to_draw(amount)) && !self.hides_any()
     }
 
     /// Passes some of the fields to `each`; see [`Dict::scan`]. A small hash is passed whole.
     pub fn scan(&self, cursor: u64, budget: usize, mut each: impl FnMut(Item<'_>, Item<'_>)) -> u64 {
-        match self.form() {
-            Form::Packed(_) => {
+        match self.view() {
+            Form::Listpack(_) => {
                 self.iter().for_each(|(field, value)| each(field, value));
                 0
             }
@@ -435,8 +415,8 @@ impl Hash {
     }
 
     fn bytes_of_fields(&self, samples: usize) -> usize {
-        match self.form() {
-            Form::Packed(pack) => pack.heap_bytes(),
+        match self.view() {
+            Form::Listpack(pack) => pack.heap_bytes(),
             Form::Table(table) => {
                 table.sampled_bytes(samples, |pair| FieldValue::heap_bytes(pair.field().len(), pair.value().len()))
             }
@@ -449,6 +429,7 @@ mod tests {
     use super::*;
     use crate::size_class;
     use proptest::prelude::*;
+    use quorate_stdx::Rng;
     use std::collections::BTreeMap;
 
     fn contents(hash: &Hash) -> BTreeMap<Vec<u8>, Vec<u8>> {
@@ -456,53 +437,37 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(512))]
         #[test]
-        fn it_behaves_like_a_map_in_both_forms(
+        fn it_behaves_like_a_map_in_both_forms_with_and_without_expiry_times(
             most in 0usize..20,
-            steps in prop::collection::vec((any::<bool>(), 0u8..40, prop::collection::vec(any::<u8>(), 0..80)), 0..300),
-        ) {
-            let limits = Limits { hash_max_listpack_entries: most, ..Limits::default() };
-            let (mut hash, mut model) = (Hash::new(), BTreeMap::new());
-            for (insert, field, value) in steps {
-                let field = format!("{field}").into_bytes();
-                if insert {
-                    prop_assert_eq!(hash.insert(&field, &value, &limits), model.insert(field.clone(), value).is_none());
-                } else {
-                    prop_assert_eq!(hash.remove(&field), model.remove(&field).is_some());
-                }
-                prop_assert_eq!(hash.get(&field).map(|value| value.to_vec()), model.get(&field).cloned());
-                prop_assert_eq!(hash.len(), model.len());
-            }
-            prop_assert_eq!(contents(&hash), model);
-            prop_assert_eq!(contents(&hash.clone()), contents(&hash));
-        }
-
-        #[test]
-        fn fields_stay_while_their_expiry_times_come_and_go(
-            most in 0usize..20,
-            steps in prop::collection::vec((0u8..5, 0u8..30, any::<u8>()), 0..300),
+            // Either only insertions and removals, with values beyond the limit, or all kinds of steps.
+            (kinds, longest) in prop_oneof![Just((2u8, 80usize)), Just((5, 3))],
+            steps in prop::collection::vec((0u8..10, 0u8..40, any::<u8>(), prop::collection::vec(any::<u8>(), 0..80)), 0..300),
         ) {
             let limits = Limits { hash_max_listpack_entries: most, ..Limits::default() };
             let mut hash = Hash::new();
             let mut model: BTreeMap<Vec<u8>, (Vec<u8>, Option<UnixMs>)> = BTreeMap::new();
-            for (step, field, number) in steps {
-                let (field, value, at) = (vec![b'f', field], vec![number; 3], UnixMs(number.into()));
-                match step {
+            for (step, field, number, mut value) in steps {
+                let field = if field % 2 == 0 { field.to_string().into_bytes() } else { vec![b'f', field] };
+                let at = UnixMs(number.into());
+                value.truncate(longest);
+                match step % kinds {
                     0 => {
                         let is_new = model.insert(field.clone(), (value.clone(), None)).is_none();
                         prop_assert_eq!(hash.insert(&field, &value, &limits), is_new);
                     }
-                    1 => {
+                    1 => prop_assert_eq!(hash.remove(&field), model.remove(&field).is_some()),
+                    2 => {
                         hash.set_value(&field, &value, &limits);
                         model.entry(field.clone()).or_default().0 = value;
                     }
-                    2 => {
+                    3 => {
                         if let Some((_, expiry)) = model.get_mut(&field) {
                             hash.set_expiry(&field, Some(at));
                             *expiry = Some(at);
                         }
                     }
-                    3 => prop_assert_eq!(hash.remove(&field), model.remove(&field).is_some()),
                     _ => {
                         let before = model.len();
                         model.retain(|_, (_, expiry)| expiry.is_none_or(|expiry| expiry > at));
@@ -512,9 +477,11 @@ mod tests {
                 let expiring = model.values().filter(|(_, expiry)| expiry.is_some()).count();
                 prop_assert_eq!((hash.len(), hash.expiring()), (model.len(), expiring));
                 prop_assert_eq!(hash.expiry(&field), model.get(&field).and_then(|(_, expiry)| *expiry));
+                prop_assert_eq!(hash.get(&field).map(|value| value.to_vec()), model.get(&field).map(|(value, _)| value.clone()));
             }
             let values = model.into_iter().map(|(field, (value, _))| (field, value));
-            prop_assert_eq!(contents(&hash.clone()), values.collect::<BTreeMap<_, _>>());
+            prop_assert_eq!(contents(&hash), values.collect::<BTreeMap<_, _>>());
+            prop_assert_eq!(contents(&hash.clone()), contents(&hash));
         }
     }
 
@@ -534,8 +501,8 @@ mod tests {
             assert_eq!(hash.scan(0, 100, |_, _| scanned += 1), 0);
             assert_eq!((hash.len(), scanned, seen(&hash), hash.contains(b"a")), (2, 2, "bd".to_owned(), false));
             assert_eq!(hash.iter_all().count(), 4);
-            for _ in 0..20 {
-                let (field, _) = hash.random(&mut quorate_stdx::Rng::new(7)).unwrap();
+            for seed in 0..20 {
+                let (field, _) = hash.random(&mut Rng::new(seed)).unwrap();
                 assert!(matches!(&*field.to_vec(), b"b" | b"d"));
             }
             // A hidden field counts as new when it is set, and as missing when it is removed.
@@ -562,7 +529,7 @@ mod tests {
             hash.reserve_for(&texts, &limits);
             let reserved = hash.heap_bytes();
             texts.chunks_exact(2).for_each(|pair| assert!(hash.insert(pair[0], pair[1], &limits)));
-            let HashView::Listpack(pack) = hash.view() else { panic!("it is small") };
+            let Form::Listpack(pack) = hash.view() else { panic!("it is small") };
             assert_eq!([reserved, hash.heap_bytes()], [size_class(pack.byte_len()); 2]);
             // A hash that has fields already grows as usual.
             hash.reserve_for(&texts, &limits);

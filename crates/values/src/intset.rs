@@ -13,18 +13,6 @@ pub struct Intset {
     bytes: Buffer,
 }
 
-impl std::fmt::Debug for Intset {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_set().entries(self.iter()).finish()
-    }
-}
-
-impl Default for Intset {
-    fn default() -> Intset {
-        Intset::new()
-    }
-}
-
 /// Bytes that a number needs: 2, 4 or 8.
 fn width_of(value: i64) -> usize {
     if i16::try_from(value).is_ok() {
@@ -43,7 +31,7 @@ impl Intset {
         prefetch(self.bytes.as_ptr());
     }
 
-    pub fn new() -> Intset {
+    pub(crate) fn new() -> Intset {
         Intset { bytes: vec![2, 0, 0, 0, 0, 0, 0, 0].into() }
     }
 
@@ -230,7 +218,7 @@ mod tests {
                 prop_assert_eq!(set.contains(value), model.contains(&value));
             }
             prop_assert!(set.iter().eq(model.iter().copied()));
-            prop_assert_eq!(Intset::from_bytes(set.as_bytes().to_vec()), Ok(set));
+            prop_assert!(Intset::from_bytes(set.as_bytes().to_vec()) == Ok(set));
         }
 
         #[test]

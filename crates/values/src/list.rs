@@ -102,11 +102,8 @@ impl List {
         }
         chunks.retain(|chunk| !chunk.is_empty());
         let Some(tail) = chunks.pop() else { return List::new() };
-        if chunks.is_empty() {
-            return List { form: Form::One(tail) };
-        }
         let mut chunks = chunks.into_iter();
-        let head = chunks.next().expect("there is one in front of the last");
+        let Some(head) = chunks.next() else { return List { form: Form::One(tail) } };
         let middle = CountedTree::from_ordered(chunks);
         List { form: Form::Many(Box::new(Chain { head, middle, tail })) }
     }
@@ -349,21 +346,15 @@ impl List {
             Form::One(chunk) => return change(chunk, index),
             Form::Many(chain) => chain,
         };
-        let (result, gap) = match index.checked_sub(chain.head.count()) {
-            None => {
-                let result = change(&mut chain.head, index);
-                (result, chain.head.is_empty())
-            }
+        let (end, offset) = match index.checked_sub(chain.head.count()) {
+            None => (&mut chain.head, index),
             Some(index) if index < chain.middle.weight() => {
-                let result = chain.middle.update(index, change).expect("the index is in the tree");
-                (result, false)
+                return chain.middle.update(index, change).expect("the index is in the tree");
             }
-            Some(index) => {
-                let result = change(&mut chain.tail, index - chain.middle.weight());
-                (result, chain.tail.is_empty())
-            }
+            Some(index) => (&mut chain.tail, index - chain.middle.weight()),
         };
-        if gap {
+        let result = change(end, offset);
+        if end.is_empty() {
             self.close_gap();
         }
         result
@@ -374,24 +365,12 @@ impl List {
     fn close_gap(&mut self) {
         let Form::Many(chain) = &mut self.form else { return };
         let Chain { head, middle, tail } = &mut **chain;
-        let left = if head.is_empty() {
-            match middle.remove_at(0) {
-                Some(next) => {
-                    *head = next;
-                    return;
-                }
-                None => tail,
-            }
-        } else {
-            match middle.weight().checked_sub(1).and_then(|last| middle.remove_at(last)) {
-                Some(next) => {
-                    *tail = next;
-                    return;
-                }
-                None => head,
-            }
-        };
-        self.form = Form::One(std::mem::take(left));
+        let last = middle.weight().saturating_sub(1);
+        let (empty, neighbour, other_end) = if head.is_empty() { (head, 0, tail) } else { (tail, last, head) };
+        match middle.remove_at(neighbour) {
+            Some(next) => *empty = next,
+            None => self.form = Form::One(std::mem::take(other_end)),
+        }
     }
 
     /// Inserts a node behind the first `at` elements. This place must be between two nodes or at an end.
@@ -401,7 +380,7 @@ impl List {
             Form::One(only) => {
                 let only = std::mem::take(only);
                 let (head, tail) = if at == 0 { (chunk, only) } else { (only, chunk) };
-                self.form = Form::Many(Box::new(Chain { head, middle: CountedTree::new(), tail }));
+                self.form = Form::Many(Box::new(Chain { head, middle: CountedTree::default(), tail }));
                 return;
             }
             Form::Many(chain) => chain,
@@ -428,13 +407,12 @@ impl List {
         let behind = start + chunk.count();
         let next = place.items.get(place.slot + 1).filter(|next| chunk.can_absorb(next, caps));
         let previous = place.slot.checked_sub(1).map(|slot| &place.items[slot]);
-        let second = match (next, previous.filter(|previous| previous.can_absorb(chunk, caps))) {
+        let at = match (next, previous.filter(|previous| previous.can_absorb(chunk, caps))) {
             (Some(_), _) => behind,
             (None, Some(_)) => start,
             (None, None) => return,
         };
-        let second = middle.remove_at(second).map(|chunk| (second, chunk));
-        if let Some((at, second)) = second {
+        if let Some(second) = middle.remove_at(at) {
             middle.update(at - 1, |first, _| first.absorb(&second));
         }
     }

@@ -213,20 +213,12 @@ impl Listpack {
 
     /// The position of the element at `index`. Negative indexes count from the end, where -1 is the last element.
     pub fn at(&self, index: i64) -> Option<Pos> {
-        let count = self.stated();
-        let from_end = if index < 0 {
-            index.unsigned_abs()
-        } else if count == UNCOUNTED {
-            u64::MAX
-        } else {
-            u64::from(count).checked_sub(index as u64).filter(|&from_end| from_end > 0)?
-        };
-        let from_start = if index >= 0 {
-            index as u64
-        } else if count == UNCOUNTED {
-            u64::MAX
-        } else {
-            u64::from(count).checked_sub(from_end)?
+        let steps = index.unsigned_abs();
+        let (from_start, from_end) = match (self.stated(), index) {
+            (UNCOUNTED, 0..) => (steps, u64::MAX),
+            (UNCOUNTED, _) => (u64::MAX, steps),
+            (count, 0..) => (steps, u64::from(count).checked_sub(steps).filter(|&from_end| from_end > 0)?),
+            (count, _) => (u64::from(count).checked_sub(steps)?, steps),
         };
         if from_start < from_end {
             (0..from_start).try_fold(self.first()?, |pos, _| self.next(pos))
@@ -321,7 +313,20 @@ impl Listpack {
 
     #[inline]
     pub fn iter_rev(&self) -> IterRev<'_> {
-        IterRev { listpack: self, at: self.end() }
+        self.iter_before(self.end())
+    }
+
+    /// The elements before `pos`, backwards.
+    #[inline]
+    pub(crate) fn iter_before(&self, pos: Pos) -> IterRev<'_> {
+        IterRev { listpack: self, at: pos }
+    }
+
+    /// The elements two by two: fields with their values, or members with their scores.
+    #[inline]
+    pub(crate) fn pairs(&self) -> impl Iterator<Item = (Item<'_>, Item<'_>)> {
+        let mut items = self.iter();
+        std::iter::from_fn(move || Some((items.next()?, items.next()?)))
     }
 
     // ---- Changes ------------------------------------------------------------------------------------
@@ -464,10 +469,7 @@ impl Listpack {
         // Write both counts anew. The header may have lost count before the split, but a part may be short enough to be
         // counted.
         let moved = tail.iter().count();
-        let kept = match self.stated() {
-            UNCOUNTED => self.iter().count() - moved,
-            count => usize::from(count) - moved,
-        };
+        let kept = self.len() - moved;
         self.resize_gap(at, end - at, 0);
         tail.set_stated(moved);
         self.set_stated(kept);
@@ -475,10 +477,8 @@ impl Listpack {
     }
 
     pub fn append(&mut self, other: &Listpack) {
-        let count = match (self.stated(), other.stated()) {
-            (UNCOUNTED, _) | (_, UNCOUNTED) => usize::from(UNCOUNTED),
-            (ours, theirs) => usize::from(ours) + usize::from(theirs),
-        };
+        // If either has lost count, the sum is too large for the header as well.
+        let count = usize::from(self.stated()) + usize::from(other.stated());
         let body = &other.bytes[HEADER..other.bytes.len() - 1];
         let at = self.bytes.len() - 1;
         self.resize_gap(at, 0, body.len());

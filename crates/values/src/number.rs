@@ -280,30 +280,11 @@ mod tests {
         for text in integers {
             assert_eq!(parse_i64(text.as_bytes()), text.parse().ok(), "{text}");
         }
-        let others = [
-            "",
-            "-",
-            "+1",
-            "-0",
-            "00",
-            "01",
-            "-01",
-            " 1",
-            "1 ",
-            "1\0",
-            "1.0",
-            "1e3",
-            "0x1",
-            "--1",
-            "/",
-            ":",
-            "1:",
-            "9223372036854775808",
-            "-9223372036854775809",
-            "18446744073709551616",
-            "99999999999999999999999",
-        ];
-        for text in others {
+        let not_canonical = ["+1", "-0", "00", "01", "-01", " 1", "1 ", "1\0"];
+        let not_integers = ["", "-", "1.0", "1e3", "0x1", "--1", "/", ":", "1:"];
+        let out_of_range =
+            ["9223372036854775808", "-9223372036854775809", "18446744073709551616", "99999999999999999999999"];
+        for text in [&not_canonical[..], &not_integers, &out_of_range].concat() {
             assert_eq!(parse_i64(text.as_bytes()), None, "{text}");
         }
         assert_eq!(parse_u64(b"18446744073709551615"), Some(u64::MAX));
@@ -355,42 +336,12 @@ mod tests {
         }
         let minus_zero = parse_double(b"-0").unwrap();
         assert!(minus_zero == 0.0 && minus_zero.is_sign_negative());
-        let others = [
-            "",
-            " ",
-            " 1",
-            "\t1",
-            "1 ",
-            ".",
-            "e5",
-            "0x",
-            "0x.p1",
-            "1e",
-            "1e+",
-            "0x1p",
-            "0x1p+",
-            "infinit",
-            "nan",
-            "-NaN",
-            "nan(1)",
-            "+-1",
-            "1d5",
-            "1e400",
-            "-1e99999999999",
-            "1e-400",
-            "2e-324",
-            "0x1p1024",
-            "0x1p-1076",
-            "1.5\0",
-            "1_0",
-            "1..2",
-            "1.2.3",
-            "0x1.8.1",
-            "0b1",
-            "(1",
-            "\u{ff11}",
-        ];
-        for text in others {
+        let padded = [" ", " 1", "\t1", "1 ", "1.5\0"];
+        let incomplete = ["", ".", "e5", "0x", "0x.p1", "1e", "1e+", "0x1p", "0x1p+", "infinit"];
+        let not_a_number = ["nan", "-NaN", "nan(1)"];
+        let out_of_range = ["1e400", "-1e99999999999", "1e-400", "2e-324", "0x1p1024", "0x1p-1076"];
+        let malformed = ["+-1", "1d5", "1_0", "1..2", "1.2.3", "0x1.8.1", "0b1", "(1", "\u{ff11}"];
+        for text in [&padded[..], &incomplete, &not_a_number, &out_of_range, &malformed].concat() {
             assert_eq!(parse_double(text.as_bytes()), None, "{text}");
         }
         assert_eq!(parse_double(b"\xff"), None);
@@ -417,11 +368,12 @@ mod tests {
 
     #[test]
     fn a_double_is_answered_as_integer_or_shortest_text() {
-        let texts: [(f64, &str); 28] = [
+        let texts: [(f64, &str); 31] = [
             (0.0, "0"),
             (-0.0, "-0"),
             (3.0, "3"),
             (3.1, "3.1"),
+            (3.5, "3.5"),
             (-0.1, "-0.1"),
             (0.1 + 0.2, "0.30000000000000004"),
             (1e15, "1000000000000000"),
@@ -437,9 +389,11 @@ mod tests {
             (0.0001, "0.0001"),
             (0.000001, "0.000001"),
             (0.0000001, "1e-7"),
+            (1.5e-7, "1.5e-7"),
             (0.00012, "0.00012"),
             (0.00012345678, "1.2345678e-4"),
             (12345.678901, "12345.678901"),
+            (123456.789, "123456.789"),
             (12345.6789012, "1.23456789012e+4"),
             (1234.56789012, "1234.56789012"),
             (1.23456789e-5, "1.23456789e-5"),
@@ -449,6 +403,7 @@ mod tests {
         ];
         for (value, text) in texts {
             assert_eq!(written(write_double, value), text);
+            assert_eq!(DoubleText::shortest(value).as_bytes(), text.as_bytes());
         }
         assert_eq!(written(write_double, f64::NAN), "nan");
         assert_eq!(written(write_double, -f64::NAN), "nan");

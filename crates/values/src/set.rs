@@ -12,18 +12,12 @@ use crate::{Limits, distinct};
 
 pub struct Set(Form);
 
-enum Form {
-    Ints(Intset),
-    Packed(Listpack),
-    Table(Dict<ThinBytes>),
-}
-
-/// The form of a set in memory, for code that serialises it.
-pub enum SetView<'a> {
-    Intset(&'a Intset),
-    Listpack(&'a Listpack),
+/// The form of a set in memory. Code that serialises the set reads it.
+pub enum Form {
+    Intset(Intset),
+    Listpack(Listpack),
     /// Iterate over the set to read it.
-    Table(&'a Dict<ThinBytes>),
+    Table(Dict<ThinBytes>),
 }
 
 /// A table of `len` different members.
@@ -40,8 +34,8 @@ fn table_of<'a>(members: impl Iterator<Item = Item<'a>>, len: usize) -> Form {
 impl Clone for Set {
     fn clone(&self) -> Set {
         Set(match &self.0 {
-            Form::Ints(ints) => Form::Ints(ints.clone()),
-            Form::Packed(pack) => Form::Packed(pack.clone()),
+            Form::Intset(ints) => Form::Intset(ints.clone()),
+            Form::Listpack(pack) => Form::Listpack(pack.clone()),
             Form::Table(table) => table_of(table.iter().map(Item::Bytes), table.len()),
         })
     }
@@ -52,7 +46,7 @@ impl Set {
     /// from, 0 at the end.
     pub fn relocate(&mut self, cursor: u64, budget: usize) -> u64 {
         match &mut self.0 {
-            Form::Ints(_) | Form::Packed(_) => 0,
+            Form::Intset(_) | Form::Listpack(_) => 0,
             Form::Table(table) => table.renew(cursor, budget, |member| Some(ThinBytes::new(member))),
         }
     }
@@ -68,8 +62,8 @@ impl Set {
     #[inline]
     pub fn prefetch(&self) {
         match &self.0 {
-            Form::Ints(ints) => ints.prefetch(),
-            Form::Packed(pack) => pack.prefetch(),
+            Form::Intset(ints) => ints.prefetch(),
+            Form::Listpack(pack) => pack.prefetch(),
             Form::Table(_) => {}
         }
     }
@@ -77,9 +71,9 @@ impl Set {
     /// An empty set in the form that suits its first member.
     pub fn for_member(member: &[u8], limits: &Limits) -> Set {
         if parse_i64(member).is_some() && limits.set_max_intset_entries > 0 {
-            Set(Form::Ints(Intset::new()))
+            Set(Form::Intset(Intset::new()))
         } else if limits.set_max_listpack_entries > 0 && member.len() <= limits.set_max_listpack_value {
-            Set(Form::Packed(Listpack::new()))
+            Set(Form::Listpack(Listpack::new()))
         } else {
             Set(Form::Table(Dict::new()))
         }
@@ -87,7 +81,7 @@ impl Set {
 
     /// Takes over an intset. It becomes a table if it has too many members.
     pub fn from_intset(ints: Intset, limits: &Limits) -> Set {
-        let mut set = Set(Form::Ints(ints));
+        let mut set = Set(Form::Intset(ints));
         if set.len() > limits.set_max_intset_entries {
             set.become_table();
         }
@@ -99,7 +93,7 @@ impl Set {
         distinct::check(pack.iter(), pack.len())?;
         let fits = pack.len() <= limits.set_max_listpack_entries
             && pack.iter().all(|member| member.is_within(limits.set_max_listpack_value));
-        let mut set = Set(Form::Packed(pack));
+        let mut set = Set(Form::Listpack(pack));
         if !fits {
             set.become_table();
         }
@@ -118,15 +112,14 @@ impl Set {
     pub fn from_distinct(members: &[Item<'_>], limits: &Limits) -> Set {
         let are_ints = limits.set_max_intset_entries > 0 && members.iter().all(|member| member.as_int().is_some());
         if are_ints && members.len() <= limits.set_max_intset_entries {
-            return Set(Form::Ints(Intset::from_distinct(
-                members.iter().filter_map(|member| member.as_int()).collect(),
-            )));
+            let numbers = members.iter().filter_map(|member| member.as_int());
+            return Set(Form::Intset(Intset::from_distinct(numbers.collect())));
         }
         let is_short = |member: &Item<'_>| member.is_within(limits.set_max_listpack_value);
         if !are_ints && members.len() <= limits.set_max_listpack_entries && members.iter().all(is_short) {
             let bytes = members.iter().map(|member| member.len_max()).sum();
             if Listpack::new().has_room_for(bytes) {
-                return Set(Form::Packed(Listpack::of(members)));
+                return Set(Form::Listpack(Listpack::of(members)));
             }
         }
         Set(table_of(members.iter().copied(), members.len()))
@@ -139,8 +132,8 @@ impl Set {
 
     pub fn len(&self) -> usize {
         match &self.0 {
-            Form::Ints(ints) => ints.len(),
-            Form::Packed(pack) => pack.len(),
+            Form::Intset(ints) => ints.len(),
+            Form::Listpack(pack) => pack.len(),
             Form::Table(table) => table.len(),
         }
     }
@@ -152,24 +145,20 @@ impl Set {
     /// The name in the reply of OBJECT ENCODING.
     pub fn encoding(&self) -> &'static str {
         match &self.0 {
-            Form::Ints(_) => "intset",
-            Form::Packed(_) => "listpack",
+            Form::Intset(_) => "intset",
+            Form::Listpack(_) => "listpack",
             Form::Table(_) => "hashtable",
         }
     }
 
-    pub fn view(&self) -> SetView<'_> {
-        match &self.0 {
-            Form::Ints(ints) => SetView::Intset(ints),
-            Form::Packed(pack) => SetView::Listpack(pack),
-            Form::Table(table) => SetView::Table(table),
-        }
+    pub fn view(&self) -> &Form {
+        &self.0
     }
 
     pub fn contains(&self, member: &[u8]) -> bool {
         match &self.0 {
-            Form::Ints(ints) => parse_i64(member).is_some_and(|value| ints.contains(value)),
-            Form::Packed(pack) => pack.find(pack.first(), member, 1).is_some(),
+            Form::Intset(ints) => parse_i64(member).is_some_and(|value| ints.contains(value)),
+            Form::Listpack(pack) => pack.find(pack.first(), member, 1).is_some(),
             Form::Table(table) => table.contains(hash_bytes(member), member),
         }
     }
@@ -178,7 +167,7 @@ impl Set {
     #[inline]
     pub fn has(&self, member: Item<'_>) -> bool {
         match (&self.0, member) {
-            (Form::Ints(ints), Item::Int(value)) => ints.contains(value),
+            (Form::Intset(ints), Item::Int(value)) => ints.contains(value),
             _ => self.contains(member.text(&mut itoa::Buffer::new())),
         }
     }
@@ -187,13 +176,12 @@ impl Set {
     pub fn insert(&mut self, member: &[u8], limits: &Limits) -> bool {
         loop {
             match &mut self.0 {
-                Form::Ints(ints) => match parse_i64(member) {
+                Form::Intset(ints) => match parse_i64(member) {
                     Some(value) if ints.contains(value) => return false,
                     Some(value) if ints.len() < limits.set_max_intset_entries => return ints.insert(value),
-                    Some(_) => self.leave_intset(member, limits, false),
-                    None => self.leave_intset(member, limits, true),
+                    number => self.leave_intset(member, limits, number.is_none()),
                 },
-                Form::Packed(pack) => {
+                Form::Listpack(pack) => {
                     if pack.find(pack.first(), member, 1).is_some() {
                         return false;
                     }
@@ -221,14 +209,8 @@ impl Set {
     /// Removes `member`, and returns whether it was there.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         match &mut self.0 {
-            Form::Ints(ints) => parse_i64(member).is_some_and(|value| ints.remove(value)),
-            Form::Packed(pack) => match pack.find(pack.first(), member, 1) {
-                Some(at) => {
-                    pack.delete(at);
-                    true
-                }
-                None => false,
-            },
+            Form::Intset(ints) => parse_i64(member).is_some_and(|value| ints.remove(value)),
+            Form::Listpack(pack) => pack.find(pack.first(), member, 1).is_some_and(|at| pack.delete_from(at, 1) == 1),
             Form::Table(table) => table.remove(hash_bytes(member), member).is_some(),
         }
     }
@@ -236,9 +218,9 @@ impl Set {
     /// Converts an intset that can't take `member`: to a listpack if that can take it, otherwise to a table.
     #[cold]
     fn leave_intset(&mut self, member: &[u8], limits: &Limits, may_pack: bool) {
-        let Form::Ints(ints) = &self.0 else { return };
+        let Form::Intset(ints) = &self.0 else { return };
         let longest = ints.get(0).into_iter().chain(ints.len().checked_sub(1).and_then(|last| ints.get(last)));
-        let longest = longest.map(|value| itoa::Buffer::new().format(value).len()).max().unwrap_or(0);
+        let longest = longest.map(|value| Item::Int(value).text_len()).max().unwrap_or(0);
         let fits = may_pack
             && ints.len() < limits.set_max_listpack_entries
             && member.len().max(longest) <= limits.set_max_listpack_value;
@@ -247,7 +229,7 @@ impl Set {
             for value in ints.iter() {
                 pack.push_back(Item::Int(value));
             }
-            self.0 = Form::Packed(pack);
+            self.0 = Form::Listpack(pack);
         } else {
             self.become_table();
         }
@@ -260,8 +242,8 @@ impl Set {
 
     pub fn iter(&self) -> impl Iterator<Item = Item<'_>> {
         let (ints, pack, table) = match &self.0 {
-            Form::Ints(ints) => (Some(ints), None, None),
-            Form::Packed(pack) => (None, Some(pack), None),
+            Form::Intset(ints) => (Some(ints), None, None),
+            Form::Listpack(pack) => (None, Some(pack), None),
             Form::Table(table) => (None, None, Some(table)),
         };
         let ints = ints.into_iter().flat_map(|ints| ints.iter().map(Item::Int));
@@ -273,8 +255,8 @@ impl Set {
     pub fn random(&self, rng: &mut Rng) -> Option<Item<'_>> {
         let index = |rng: &mut Rng| rng.below(self.len() as u64) as usize;
         match &self.0 {
-            Form::Ints(ints) => ints.get(index(rng)).map(Item::Int),
-            Form::Packed(pack) => pack.get(index(rng) as i64),
+            Form::Intset(ints) => ints.get(index(rng)).map(Item::Int),
+            Form::Listpack(pack) => pack.get(index(rng) as i64),
             Form::Table(table) => table.random(rng).map(Item::Bytes),
         }
     }
@@ -286,7 +268,7 @@ impl Set {
 
     /// Removes a random member after `look` has seen it, and returns the result of `look`. `None` if the set is empty.
     pub fn take_random<R>(&mut self, rng: &mut Rng, look: impl FnOnce(Item<'_>) -> R) -> Option<R> {
-        if let Form::Packed(pack) = &mut self.0 {
+        if let Form::Listpack(pack) = &mut self.0 {
             let at = pack.at(rng.below(pack.len() as u64) as i64)?;
             let seen = look(pack.item(at));
             pack.delete(at);
@@ -302,7 +284,7 @@ impl Set {
     /// Passes some of the members to `each`; see [`Dict::scan`]. A small set is passed whole.
     pub fn scan(&self, cursor: u64, budget: usize, mut each: impl FnMut(Item<'_>)) -> u64 {
         match &self.0 {
-            Form::Ints(_) | Form::Packed(_) => {
+            Form::Intset(_) | Form::Listpack(_) => {
                 self.iter().for_each(each);
                 0
             }
@@ -317,8 +299,8 @@ impl Set {
     /// See [`crate::ValueRef::sampled_bytes`].
     pub(crate) fn sampled_bytes(&self, samples: usize) -> usize {
         match &self.0 {
-            Form::Ints(ints) => ints.heap_bytes(),
-            Form::Packed(pack) => pack.heap_bytes(),
+            Form::Intset(ints) => ints.heap_bytes(),
+            Form::Listpack(pack) => pack.heap_bytes(),
             Form::Table(table) => table.sampled_bytes(samples, |member| ThinBytes::heap_bytes(member.len())),
         }
     }
@@ -362,14 +344,12 @@ mod tests {
     fn forms_change_as_in_redis_7_2() {
         let limits = Limits { set_max_intset_entries: 3, set_max_listpack_entries: 4, ..Limits::default() };
         let mut set = Set::for_member(b"1", &limits);
-        for member in [&b"1"[..], b"2", b"3"] {
-            set.insert(member, &limits);
+        for (member, encoding) in
+            [("1", "intset"), ("2", "intset"), ("3", "intset"), ("x", "listpack"), ("y", "hashtable")]
+        {
+            set.insert(member.as_bytes(), &limits);
+            assert_eq!(set.encoding(), encoding);
         }
-        assert_eq!(set.encoding(), "intset");
-        set.insert(b"x", &limits);
-        assert_eq!(set.encoding(), "listpack");
-        set.insert(b"y", &limits);
-        assert_eq!(set.encoding(), "hashtable");
     }
 
     #[test]
@@ -383,9 +363,8 @@ mod tests {
                 for mut set in [Set::from_members(&members, &limits).unwrap(), grown.clone()] {
                     assert_eq!((set.encoding(), set.iter().count()), (grown.encoding(), members.len()));
                     assert!(set.heap_bytes() <= grown.heap_bytes() * 9 / 8, "{prefix} {len}");
-                    assert!(
-                        grown.iter().all(|member| set.has(member) && set.remove(&member.to_vec())) && set.is_empty()
-                    );
+                    assert!(grown.iter().all(|member| set.has(member) && set.remove(&member.to_vec())));
+                    assert!(set.is_empty());
                 }
             }
         }

@@ -206,11 +206,10 @@ impl Stream {
                 continue;
             }
             if trim == Trim::Exactly {
-                let most = match keep {
-                    Keep::Newest(len) => self.len - len,
-                    Keep::From(_) => live,
+                let (most, from) = match keep {
+                    Keep::Newest(len) => (self.len - len, StreamId::MAX),
+                    Keep::From(id) => (live, id),
                 };
-                let from = if let Keep::From(id) = keep { id } else { StreamId::MAX };
                 let doomed = node::entries(first, base).take_while(|entry| entry.id < from);
                 let doomed: Vec<_> =
                     doomed.filter(|entry| !entry.is_deleted).take(most as usize).map(|entry| entry.at).collect();

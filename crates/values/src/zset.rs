@@ -14,7 +14,7 @@ use quorate_stdx::Rng;
 
 use crate::counted_tree::{Backward, Forward};
 use crate::dict::{are_equal, prefetch};
-use crate::listpack::{Corrupt, Item, Listpack, Pos};
+use crate::listpack::{Corrupt, Item, Iter, IterRev, Listpack, Pos};
 use crate::number::{double_as_integer, parse_double, write_double};
 use crate::{Limits, distinct, parse_i64};
 
@@ -25,17 +25,12 @@ pub use ranking::Ranking;
 #[derive(Clone)]
 pub struct ZSet(Form);
 
+/// The form of a sorted set in memory. Code that serialises the set reads it.
 #[derive(Clone)]
-enum Form {
-    Packed(Listpack),
-    Ranking(Box<Ranking>),
-}
-
-/// The form of a sorted set in memory, for code that serialises it.
-pub enum ZSetView<'a> {
+pub enum Form {
     /// Members and scores, alternating, in order.
-    Listpack(&'a Listpack),
-    Table(&'a Ranking),
+    Listpack(Listpack),
+    Table(Box<Ranking>),
 }
 
 impl Default for ZSet {
@@ -45,25 +40,13 @@ impl Default for ZSet {
 }
 
 /// A score as a listpack stores it: as an integer if it is one, otherwise as its shortest text. `-0` loses its sign, as
-/// in Redis.
-struct PackedScore {
-    text: Vec<u8>,
-    integer: Option<i64>,
-}
-
-impl PackedScore {
-    fn new(score: f64) -> PackedScore {
-        let integer = double_as_integer(score);
-        let mut text = Vec::new();
-        if integer.is_none() {
-            write_double(&mut text, score);
-        }
-        PackedScore { text, integer }
+/// in Redis. The empty `buffer` takes the text.
+fn packed_score(score: f64, buffer: &mut Vec<u8>) -> Item<'_> {
+    if let Some(integer) = double_as_integer(score) {
+        return Item::Int(integer);
     }
-
-    fn item(&self) -> Item<'_> {
-        self.integer.map_or(Item::Bytes(&self.text), Item::Int)
-    }
+    write_double(buffer, score);
+    Item::Bytes(buffer)
 }
 
 /// The score in an element of a listpack; `None` if it is not a number.
@@ -124,14 +107,14 @@ impl ZSet {
     /// continue from, 0 at the end.
     pub fn relocate(&mut self, cursor: u64, budget: usize) -> u64 {
         match &mut self.0 {
-            Form::Packed(_) => 0,
-            Form::Ranking(ranking) => ranking.relocate(cursor, budget),
+            Form::Listpack(_) => 0,
+            Form::Table(ranking) => ranking.relocate(cursor, budget),
         }
     }
 
     /// Frees the sorted set, and calls `pause` after every few hundred members.
     pub fn free_in_pieces(self, pause: impl FnMut()) {
-        if let Form::Ranking(ranking) = self.0 {
+        if let Form::Table(ranking) = self.0 {
             ranking.free_in_pieces(pause);
         }
     }
@@ -140,18 +123,18 @@ impl ZSet {
     #[inline]
     pub fn prefetch(&self) {
         match &self.0 {
-            Form::Packed(pack) => pack.prefetch(),
-            Form::Ranking(ranking) => prefetch(&raw const **ranking),
+            Form::Listpack(pack) => pack.prefetch(),
+            Form::Table(ranking) => prefetch(&raw const **ranking),
         }
     }
 
     pub fn new() -> ZSet {
-        ZSet(Form::Packed(Listpack::new()))
+        ZSet(Form::Listpack(Listpack::new()))
     }
 
     /// An empty sorted set in the form of a ranking, with room for `members` members.
     pub fn large(members: usize) -> ZSet {
-        ZSet(Form::Ranking(Box::new(Ranking::with_capacity(members))))
+        ZSet(Form::Table(Box::new(Ranking::with_capacity(members))))
     }
 
     /// Takes over a listpack of members and scores, alternating. Members that are out of order are sorted.
@@ -171,7 +154,7 @@ impl ZSet {
         }
         distinct::check(members.iter().map(|(member, _)| *member), members.len())?;
         if may_stay {
-            return Ok(ZSet(Form::Packed(pack)));
+            return Ok(ZSet(Form::Listpack(pack)));
         }
         let members = members.into_iter().map(|(member, score)| (member.to_vec(), score));
         ZSet::from_members(members.collect(), limits).ok_or(corrupt(0))
@@ -193,76 +176,71 @@ impl ZSet {
             && longest <= limits.zset_max_listpack_value
             && Listpack::new().has_room_for(len * (longest + 48));
         if !fits {
-            return Some(ZSet(Form::Ranking(Box::new(Ranking::from_ordered(members, len)?))));
+            return Some(ZSet(Form::Table(Box::new(Ranking::from_ordered(members, len)?))));
         }
         distinct::check(members.iter().map(|(member, _)| member.into()), len).ok()?;
         let mut pack = Listpack::new();
         for (member, score) in &members {
-            pack.insert_all_before(pack.end(), [member.into(), PackedScore::new(*score).item()]);
+            pack.insert_all_before(pack.end(), [member.into(), packed_score(*score, &mut Vec::new())]);
         }
-        Some(ZSet(Form::Packed(pack)))
+        Some(ZSet(Form::Listpack(pack)))
     }
 
     pub fn len(&self) -> usize {
         match &self.0 {
-            Form::Packed(pack) => pack.len() / 2,
-            Form::Ranking(ranking) => ranking.len(),
+            Form::Listpack(pack) => pack.len() / 2,
+            Form::Table(ranking) => ranking.len(),
         }
     }
 
     pub fn is_empty(&self) -> bool {
         match &self.0 {
-            Form::Packed(pack) => pack.is_empty(),
-            Form::Ranking(ranking) => ranking.is_empty(),
+            Form::Listpack(pack) => pack.is_empty(),
+            Form::Table(ranking) => ranking.is_empty(),
         }
     }
 
     /// The name in the reply of OBJECT ENCODING.
     pub fn encoding(&self) -> &'static str {
         match &self.0 {
-            Form::Packed(_) => "listpack",
-            Form::Ranking(_) => "skiplist",
+            Form::Listpack(_) => "listpack",
+            Form::Table(_) => "skiplist",
         }
     }
 
-    pub fn view(&self) -> ZSetView<'_> {
-        match &self.0 {
-            Form::Packed(pack) => ZSetView::Listpack(pack),
-            Form::Ranking(ranking) => ZSetView::Table(ranking),
-        }
+    pub fn view(&self) -> &Form {
+        &self.0
     }
 
     pub fn score(&self, member: &[u8]) -> Option<f64> {
         match &self.0 {
-            Form::Packed(pack) => {
+            Form::Listpack(pack) => {
                 let at = pack.find(pack.first(), member, 2)?;
                 pairs(pack, Some(at)).next().map(|(_, _, score)| score)
             }
-            Form::Ranking(ranking) => ranking.score(member),
+            Form::Table(ranking) => ranking.score(member),
         }
     }
 
     /// The rank of `member`, counted from 0, and its score.
     pub fn rank(&self, member: &[u8]) -> Option<(usize, f64)> {
         match &self.0 {
-            Form::Packed(pack) => {
+            Form::Listpack(pack) => {
                 let number = parse_i64(member);
-                let mut items = pack.iter();
-                let mut members = std::iter::from_fn(|| Some((items.next()?, items.next()?))).enumerate();
-                let (rank, (_, score)) = members.find(|(_, (other, _))| match *other {
+                let (rank, (_, score)) = pack.pairs().enumerate().find(|(_, (other, _))| match *other {
                     Item::Int(other) => Some(other) == number,
                     Item::Bytes(other) => are_equal(other, member),
                 })?;
                 Some((rank, score_of(score)?))
             }
-            Form::Ranking(ranking) => ranking.rank(member),
+            Form::Table(ranking) => ranking.rank(member),
         }
     }
 
     /// Makes room for members if the set is empty. The caller must add them next. `pairs` has the text of each score
     /// with the member, and `scores` has the same scores as numbers. See also [`crate::Hash::reserve_for`].
     pub fn reserve_for(&mut self, pairs: &[[&[u8]; 2]], scores: &[f64], limits: &Limits) {
-        let Form::Packed(pack) = &mut self.0 else { return };
+        let Form::Listpack(pack) = &mut self.0 else { return };
         let stays_packed = || {
             pairs.len() <= limits.zset_max_listpack_entries
                 && pairs.iter().all(|[_, member]| member.len() <= limits.zset_max_listpack_value)
@@ -298,14 +276,14 @@ impl ZSet {
             new
         };
         let pack = match &mut self.0 {
-            Form::Ranking(ranking) => return ranking.update(member, decide),
-            Form::Packed(pack) => pack,
+            Form::Table(ranking) => return ranking.update(member, decide),
+            Form::Listpack(pack) => pack,
         };
         if let Some(at) = pack.find(pack.first(), member, 2) {
             let score_at = pack.next(at).expect("a score stands behind each member");
             let old = score_of(pack.item(score_at)).expect("scores were looked at when they came in");
             if let Some(score) = decide(Some(old)).filter(|&score| score != old) {
-                pack.replace(score_at, PackedScore::new(score).item());
+                pack.replace(score_at, packed_score(score, &mut Vec::new()));
                 let behind = pack.next(score_at);
                 let from = if score > old { behind } else { pack.first() };
                 let to = place(pack, from, member, score);
@@ -318,10 +296,8 @@ impl ZSet {
             && member.len() <= limits.zset_max_listpack_value
             && pack.has_room_for(member.len() + 48);
         if fits {
-            pack.insert_all_before(
-                place(pack, pack.first(), member, score),
-                [member.into(), PackedScore::new(score).item()],
-            );
+            let at = place(pack, pack.first(), member, score);
+            pack.insert_all_before(at, [member.into(), packed_score(score, &mut Vec::new())]);
             return true;
         }
         self.convert().update(member, |_| Some(score))
@@ -330,13 +306,13 @@ impl ZSet {
     /// Removes `member`, and returns its score.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         match &mut self.0 {
-            Form::Packed(pack) => {
+            Form::Listpack(pack) => {
                 let at = pack.find(pack.first(), member, 2)?;
                 let score = pairs(pack, Some(at)).next().map(|(_, _, score)| score);
                 pack.delete_from(at, 2);
                 score
             }
-            Form::Ranking(ranking) => ranking.remove(member),
+            Form::Table(ranking) => ranking.remove(member),
         }
     }
 
@@ -344,36 +320,34 @@ impl ZSet {
     pub fn remove_range(&mut self, ranks: Range<usize>) {
         assert!(ranks.end <= self.len(), "ranks are those of members");
         match &mut self.0 {
-            Form::Packed(pack) => {
+            Form::Listpack(pack) => {
                 let Some(at) = pack.at(ranks.start as i64 * 2).filter(|_| !ranks.is_empty()) else { return };
                 pack.delete_from(at, ranks.len() * 2);
             }
-            Form::Ranking(ranking) => ranking.remove_range(ranks),
+            Form::Table(ranking) => ranking.remove_range(ranks),
         }
     }
 
     #[cold]
     fn convert(&mut self) -> &mut Ranking {
-        if let Form::Packed(pack) = &self.0 {
+        if let Form::Listpack(pack) = &self.0 {
             let members = pairs(pack, pack.first()).map(|(_, member, score)| (member.to_vec(), score));
             let ranking = Ranking::from_ordered(members, pack.len() / 2).expect("no member is there twice");
-            self.0 = Form::Ranking(Box::new(ranking));
+            self.0 = Form::Table(Box::new(ranking));
         }
-        match &mut self.0 {
-            Form::Ranking(ranking) => ranking,
-            Form::Packed(_) => unreachable!("converted above"),
-        }
+        let Form::Table(ranking) = &mut self.0 else { unreachable!("converted above") };
+        ranking
     }
 
     /// The ranks of the members whose scores are in a range.
     pub fn ranks_by_score(&self, range: &ScoreRange) -> Range<usize> {
         match &self.0 {
-            Form::Packed(pack) => {
+            Form::Listpack(pack) => {
                 let (start, at) = count_while(pack, pack.first(), |_, score| range.is_below(score));
                 let from = Some(at).filter(|&at| at != pack.end());
                 start..start + count_while(pack, from, |_, score| !range.is_above(score)).0
             }
-            Form::Ranking(ranking) => {
+            Form::Table(ranking) => {
                 let start = ranking.count_while(|ranked| range.is_below(ranked.score()));
                 start..ranking.count_while(|ranked| !range.is_above(ranked.score())).max(start)
             }
@@ -383,14 +357,14 @@ impl ZSet {
     /// The ranks of the members that are in a range, if all scores are equal. Otherwise the ranks are arbitrary.
     pub fn ranks_by_lex(&self, range: &LexRange<'_>) -> Range<usize> {
         match &self.0 {
-            Form::Packed(pack) => {
+            Form::Listpack(pack) => {
                 let members = || pairs(pack, pack.first()).map(|(_, member, _)| member);
                 let is_below = |member: &Item<'_>| range.is_below(member.text(&mut itoa::Buffer::new()));
                 let is_above = |member: &Item<'_>| range.is_above(member.text(&mut itoa::Buffer::new()));
                 let start = members().take_while(is_below).count();
                 start..start + members().skip(start).take_while(|member| !is_above(member)).count()
             }
-            Form::Ranking(ranking) => {
+            Form::Table(ranking) => {
                 let start = ranking.count_while(|ranked| range.is_below(ranked.member()));
                 start..ranking.count_while(|ranked| !range.is_above(ranked.member())).max(start)
             }
@@ -404,29 +378,24 @@ impl ZSet {
 
     /// The members of these ranks, in order. Ranks without a member are ignored.
     pub fn range(&self, ranks: Range<usize>) -> Members<'_> {
-        let left = ranks.end.min(self.len()).saturating_sub(ranks.start);
-        Members { left, walk: self.walk(ranks.start) }
-    }
-
-    fn walk(&self, from: usize) -> Walk<'_> {
-        match &self.0 {
-            Form::Packed(pack) => {
-                let at = i64::try_from(from).ok().and_then(|from| pack.at(from.checked_mul(2)?));
-                Walk::PackedForward { pack, at: at.unwrap_or(pack.end()) }
+        let walk = match &self.0 {
+            Form::Listpack(pack) => {
+                let at = i64::try_from(ranks.start).ok().and_then(|from| pack.at(from.checked_mul(2)?));
+                Walk::PackedForward(pack.iter_from(at.unwrap_or(pack.end())))
             }
-            Form::Ranking(ranking) => Walk::Forward(ranking.forward(from)),
-        }
+            Form::Table(ranking) => Walk::Forward(ranking.forward(ranks.start)),
+        };
+        Members { left: ranks.end.min(self.len()).saturating_sub(ranks.start), walk }
     }
 
     /// The members of these ranks, the last one first. Ranks without a member are ignored.
     pub fn range_rev(&self, ranks: Range<usize>) -> Members<'_> {
         let end = ranks.end.min(self.len());
         let walk = match &self.0 {
-            Form::Packed(pack) => {
-                let at = pack.at(end as i64 * 2).unwrap_or(pack.end());
-                Walk::PackedBackward { pack, at }
+            Form::Listpack(pack) => {
+                Walk::PackedBackward(pack.iter_before(pack.at(end as i64 * 2).unwrap_or(pack.end())))
             }
-            Form::Ranking(ranking) => Walk::Backward(ranking.backward(end)),
+            Form::Table(ranking) => Walk::Backward(ranking.backward(end)),
         };
         Members { left: end.saturating_sub(ranks.start), walk }
     }
@@ -438,19 +407,19 @@ impl ZSet {
         }
         let rank = rng.below(self.len() as u64) as usize;
         match &self.0 {
-            Form::Packed(_) => self.range(rank..rank + 1).next(),
-            Form::Ranking(ranking) => ranking.at(rank).map(|ranked| (Item::Bytes(ranked.member()), ranked.score())),
+            Form::Listpack(_) => self.range(rank..rank + 1).next(),
+            Form::Table(ranking) => ranking.at(rank).map(|ranked| (Item::Bytes(ranked.member()), ranked.score())),
         }
     }
 
     /// Passes some of the members to `each`; see [`crate::dict::Dict::scan`]. A small sorted set is passed whole.
     pub fn scan(&self, cursor: u64, budget: usize, mut each: impl FnMut(Item<'_>, f64)) -> u64 {
         match &self.0 {
-            Form::Packed(_) => {
+            Form::Listpack(_) => {
                 self.iter().for_each(|(member, score)| each(member, score));
                 0
             }
-            Form::Ranking(ranking) => ranking.scan(cursor, budget, |member, score| each(Item::Bytes(member), score)),
+            Form::Table(ranking) => ranking.scan(cursor, budget, |member, score| each(Item::Bytes(member), score)),
         }
     }
 
@@ -461,8 +430,8 @@ impl ZSet {
     /// See [`crate::ValueRef::sampled_bytes`].
     pub(crate) fn sampled_bytes(&self, samples: usize) -> usize {
         match &self.0 {
-            Form::Packed(pack) => pack.heap_bytes(),
-            Form::Ranking(ranking) => size_of::<Ranking>() + ranking.sampled_bytes(samples),
+            Form::Listpack(pack) => pack.heap_bytes(),
+            Form::Table(ranking) => size_of::<Ranking>() + ranking.sampled_bytes(samples),
         }
     }
 }
@@ -476,16 +445,8 @@ pub struct Members<'a> {
 
 #[derive(Clone)]
 enum Walk<'a> {
-    /// The next member is at this position.
-    PackedForward {
-        pack: &'a Listpack,
-        at: Pos,
-    },
-    /// The next member is before this position.
-    PackedBackward {
-        pack: &'a Listpack,
-        at: Pos,
-    },
+    PackedForward(Iter<'a>),
+    PackedBackward(IterRev<'a>),
     Forward(Forward<'a, Ranked>),
     Backward(Backward<'a, Ranked>),
 }
@@ -502,16 +463,10 @@ impl<'a> Members<'a> {
         let ranked = match &mut self.walk {
             Walk::Forward(walk) => walk.next()?,
             Walk::Backward(walk) => walk.next()?,
-            Walk::PackedForward { pack, at } => {
-                let mut items = pack.iter_from(*at);
-                let (member, score) = (items.next()?, items.next()?);
-                *at = items.pos();
+            Walk::PackedForward(items) => return Some((items.next()?, score_of(items.next()?)?)),
+            Walk::PackedBackward(items) => {
+                let (score, member) = (items.next()?, items.next()?);
                 return Some((member, score_of(score)?));
-            }
-            Walk::PackedBackward { pack, at } => {
-                let score = pack.prev(*at)?;
-                *at = pack.prev(score)?;
-                return Some((pack.item(*at), score_of(pack.item(score))?));
             }
         };
         Some((Item::Bytes(ranked.member()), ranked.score()))
@@ -545,7 +500,6 @@ mod tests {
     use std::collections::{BTreeMap, HashSet};
 
     use proptest::prelude::*;
-
     use quorate_stdx::Rng;
 
     use super::*;
@@ -614,85 +568,79 @@ mod tests {
 
     fn check_ranges(zset: &ZSet, model: &Model, min: f64, max: f64) {
         let expected = ordered(model);
-        for (min, max) in [
-            (ScoreBound::Included(min), ScoreBound::Included(max)),
-            (ScoreBound::Excluded(min), ScoreBound::Excluded(max)),
-        ] {
-            let range = ScoreRange { min, max };
+        for bound in [ScoreBound::Included, ScoreBound::Excluded] {
+            let range = ScoreRange { min: bound(min), max: bound(max) };
             let ranks = zset.ranks_by_score(&range);
-            let inside: Vec<_> = expected
-                .iter()
-                .filter(|(_, score)| !range.is_below(*score) && !range.is_above(*score))
-                .cloned()
-                .collect();
+            let mut inside = expected.clone();
+            inside.retain(|(_, score)| !range.is_below(*score) && !range.is_above(*score));
             assert_eq!(owned(zset.range(ranks.clone())), inside);
             assert_eq!(owned(zset.range_rev(ranks)), inside.into_iter().rev().collect::<Vec<_>>());
         }
     }
 
     proptest! {
-            #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
-            #[test]
-            fn it_behaves_like_an_ordered_map_in_both_forms(
-                most in prop::sample::select(vec![0usize, 8, 5000]),
-                steps in prop::collection::vec(step(), 0..2500),
-                min in score(), max in score(),
-            ) {
-                let limits = Limits { zset_max_listpack_entries: most, ..Limits::default() };
-                let (mut zset, mut model) = (ZSet::new(), Model::new());
-                // Larger listpacks would only make the test slow.
-                let steps = &steps[..if most == 5000 { steps.len().min(250) } else { steps.len() }];
-                for step in steps {
-                    match *step {
-                        Step::Insert(member, score) => {
-                            let member = name(member);
-                            prop_assert_eq!(zset.insert(&member, score, &limits), model.insert(member, score).is_none());
-                        }
-                        Step::Remove(member) => prop_assert_eq!(zset.remove(&name(member)), model.remove(&name(member))),
-                        Step::RemoveRange(start, len) => {
-                            let start = usize::from(start) % (model.len() + 1);
-                            let end = (start + usize::from(len) % 64).min(model.len());
-                            let expected = ordered(&model)[start..end].to_vec();
-    zset.remove_range(start..end);
-                            expected.iter().for_each(|(member, _)| assert!(model.remove(member).is_some()));
-                            prop_assert!(zset.len() == model.len() && expected.iter().all(|(member, _)| zset.score(member).is_none()));
-                        }
+        #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
+        #[test]
+        fn it_behaves_like_an_ordered_map_in_both_forms(
+            most in prop::sample::select(vec![0usize, 8, 5000]),
+            steps in prop::collection::vec(step(), 0..2500),
+            min in score(), max in score(),
+        ) {
+            let limits = Limits { zset_max_listpack_entries: most, ..Limits::default() };
+            let (mut zset, mut model) = (ZSet::new(), Model::new());
+            // Larger listpacks would only make the test slow.
+            let steps = &steps[..if most == 5000 { steps.len().min(250) } else { steps.len() }];
+            for step in steps {
+                match *step {
+                    Step::Insert(member, score) => {
+                        let member = name(member);
+                        prop_assert_eq!(zset.insert(&member, score, &limits), model.insert(member, score).is_none());
+                    }
+                    Step::Remove(member) => prop_assert_eq!(zset.remove(&name(member)), model.remove(&name(member))),
+                    Step::RemoveRange(start, len) => {
+                        let start = usize::from(start) % (model.len() + 1);
+                        let end = (start + usize::from(len) % 64).min(model.len());
+                        let expected = ordered(&model)[start..end].to_vec();
+                        zset.remove_range(start..end);
+                        expected.iter().for_each(|(member, _)| assert!(model.remove(member).is_some()));
+                        prop_assert!(zset.len() == model.len() && expected.iter().all(|(member, _)| zset.score(member).is_none()));
                     }
                 }
-                check(&zset, &model);
-                check_ranges(&zset, &model, min, max);
-                check(&zset.clone(), &model);
-                check(&ZSet::from_members(model.clone().into_iter().collect(), &limits).unwrap(), &model);
-                zset.remove_range(0..model.len());
-                check(&zset, &Model::new());
             }
+            check(&zset, &model);
+            check_ranges(&zset, &model, min, max);
+            check(&zset.clone(), &model);
+            check(&ZSet::from_members(model.clone().into_iter().collect(), &limits).unwrap(), &model);
+            zset.remove_range(0..model.len());
+            check(&zset, &Model::new());
+        }
 
-            #[test]
-            fn ranges_of_members_are_those_of_the_model(
-                most in prop::sample::select(vec![0usize, 5000]),
-                members in prop::collection::btree_set(0u16..300, 0..200), min in 0u16..300, max in 0u16..300,
-            ) {
-                let limits = Limits { zset_max_listpack_entries: most, ..Limits::default() };
-                let mut zset = ZSet::new();
-                members.iter().for_each(|member| assert!(zset.insert(&name(*member), 0.0, &limits)));
-                let (min, max) = (name(min), name(max));
-                let bounds = [
-                    (LexBound::First, LexBound::Last),
-                    (LexBound::Last, LexBound::First),
-                    (LexBound::Included(&min[..]), LexBound::Included(&max[..])),
-                    (LexBound::Excluded(&min[..]), LexBound::Excluded(&max[..])),
-                    (LexBound::First, LexBound::Excluded(&max[..])),
-                ];
-                for (min, max) in bounds {
-                    let range = LexRange { min, max };
-                    let mut expected: Vec<_> = members.iter().map(|member| name(*member)).collect();
-                    expected.retain(|member| !range.is_below(member) && !range.is_above(member));
-                    expected.sort();
-                    let found: Vec<_> = zset.range(zset.ranks_by_lex(&range)).map(|(member, _)| member.to_vec()).collect();
-                    prop_assert_eq!(found, expected);
-                }
+        #[test]
+        fn ranges_of_members_are_those_of_the_model(
+            most in prop::sample::select(vec![0usize, 5000]),
+            members in prop::collection::btree_set(0u16..300, 0..200), min in 0u16..300, max in 0u16..300,
+        ) {
+            let limits = Limits { zset_max_listpack_entries: most, ..Limits::default() };
+            let mut zset = ZSet::new();
+            members.iter().for_each(|member| assert!(zset.insert(&name(*member), 0.0, &limits)));
+            let (min, max) = (name(min), name(max));
+            let bounds = [
+                (LexBound::First, LexBound::Last),
+                (LexBound::Last, LexBound::First),
+                (LexBound::Included(&min[..]), LexBound::Included(&max[..])),
+                (LexBound::Excluded(&min[..]), LexBound::Excluded(&max[..])),
+                (LexBound::First, LexBound::Excluded(&max[..])),
+            ];
+            for (min, max) in bounds {
+                let range = LexRange { min, max };
+                let mut expected: Vec<_> = members.iter().map(|member| name(*member)).collect();
+                expected.retain(|member| !range.is_below(member) && !range.is_above(member));
+                expected.sort();
+                let found: Vec<_> = zset.range(zset.ranks_by_lex(&range)).map(|(member, _)| member.to_vec()).collect();
+                prop_assert_eq!(found, expected);
             }
         }
+    }
 
     #[test]
     fn it_leaves_the_listpack_at_its_limits() {
@@ -718,7 +666,7 @@ mod tests {
             zset.insert(member.as_bytes(), score, &limits);
         }
         let expected = packed(&[("low", "-inf"), ("zero", "0"), ("a", "1"), ("17", "2.5"), ("e", "1e+300")]);
-        let ZSetView::Listpack(pack) = zset.view() else { panic!("it is small") };
+        let Form::Listpack(pack) = zset.view() else { panic!("it is small") };
         assert_eq!(pack, &expected);
         // A table keeps the sign of a zero, as in Redis.
         let limits = Limits { zset_max_listpack_entries: 0, ..Limits::default() };
@@ -767,7 +715,7 @@ mod tests {
             for ([_, member], score) in pairs.iter().zip(&scores) {
                 assert!(zset.insert(member, *score, &limits));
             }
-            let ZSetView::Listpack(pack) = zset.view() else { panic!("it is small") };
+            let Form::Listpack(pack) = zset.view() else { panic!("it is small") };
             assert_eq!([reserved, zset.heap_bytes()], [crate::size_class(pack.byte_len()); 2]);
         }
     }
@@ -800,11 +748,8 @@ mod tests {
         let mut zset = ZSet::new();
         for number in 0..20_000u32 {
             // Random scores leave nodes that are not full.
-            zset.insert(
-                format!("member:{number:06}").as_bytes(),
-                f64::from(number.wrapping_mul(2_654_435_761)),
-                &limits,
-            );
+            let score = f64::from(number.wrapping_mul(2_654_435_761));
+            zset.insert(format!("member:{number:06}").as_bytes(), score, &limits);
         }
         let each = zset.heap_bytes() as f64 / 20_000.0;
         // Redis 7.0 takes about 104 bytes for each of these members.

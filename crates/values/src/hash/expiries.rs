@@ -13,7 +13,7 @@ use quorate_stdx::UnixMs;
 /// name.
 const FIELD_BYTES: usize = 96;
 
-#[derive(Default)]
+#[derive(Default, Clone)]
 pub(super) struct Expiries {
     by_field: HashMap<Arc<[u8]>, UnixMs>,
     in_order: BTreeSet<(UnixMs, Arc<[u8]>)>,
@@ -30,14 +30,10 @@ impl Default for HiddenUntil {
     }
 }
 
-impl Clone for Expiries {
-    fn clone(&self) -> Expiries {
-        Expiries {
-            by_field: self.by_field.clone(),
-            in_order: self.in_order.clone(),
-            name_bytes: self.name_bytes,
-            hidden_until: HiddenUntil::default(),
-        }
+/// A copy hides no field.
+impl Clone for HiddenUntil {
+    fn clone(&self) -> HiddenUntil {
+        HiddenUntil::default()
     }
 }
 
@@ -70,11 +66,10 @@ impl Expiries {
         self.in_order.insert((at, name));
     }
 
-    pub(super) fn remove(&mut self, field: &[u8]) -> bool {
-        let Some((name, at)) = self.by_field.remove_entry(field) else { return false };
+    pub(super) fn remove(&mut self, field: &[u8]) {
+        let Some((name, at)) = self.by_field.remove_entry(field) else { return };
         self.name_bytes -= name.len();
         self.in_order.remove(&(at, name));
-        true
     }
 
     /// Removes up to `most` expired fields from the table, the soonest first, and returns their names.

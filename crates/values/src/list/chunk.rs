@@ -166,43 +166,29 @@ impl Chunk {
         }
     }
 
-    /// Whether the node can take another element of `bytes` bytes.
+    /// Lets `put` add one element of `bytes` bytes; false if there is no room.
     #[inline]
-    fn fits(&self, bytes: usize, caps: &Caps) -> bool {
-        match self {
-            Chunk::Packed { count, pack } => {
-                bytes < caps.plain && pack.byte_len() + bytes + OVERHEAD <= caps.bytes && (*count as usize) < caps.count
-            }
-            Chunk::Plain(_) => false,
+    fn add(&mut self, bytes: usize, caps: &Caps, put: impl FnOnce(&mut Listpack)) -> bool {
+        let Chunk::Packed { count, pack } = self else { return false };
+        let fits =
+            bytes < caps.plain && pack.byte_len() + bytes + OVERHEAD <= caps.bytes && (*count as usize) < caps.count;
+        if fits {
+            put(pack);
+            *count += 1;
         }
+        fits
     }
 
     /// Adds an element at the end; false if there is no room.
     #[inline]
     pub(super) fn push_back(&mut self, element: &[u8], caps: &Caps) -> bool {
-        let fits = self.fits(element.len(), caps);
-        match self {
-            Chunk::Packed { count, pack } if fits => {
-                pack.push_back(element);
-                *count += 1;
-                true
-            }
-            _ => self.begin(element, caps),
-        }
+        self.add(element.len(), caps, |pack| pack.push_back(element)) || self.begin(element, caps)
     }
 
     /// Adds an element at the front; false if there is no room.
     #[inline]
     pub(super) fn push_front(&mut self, element: &[u8], caps: &Caps) -> bool {
-        let fits = self.fits(element.len(), caps);
-        match self {
-            Chunk::Packed { count, pack } if fits => {
-                pack.push_front(element);
-                *count += 1;
-                true
-            }
-            _ => self.begin(element, caps),
-        }
+        self.add(element.len(), caps, |pack| pack.push_front(element)) || self.begin(element, caps)
     }
 
     /// Makes an empty node the node of its first element, whatever the element's size; false if the node is not empty.
@@ -217,15 +203,7 @@ impl Chunk {
 
     /// Inserts an element before the one at `index`; false if there is no room.
     pub(super) fn insert(&mut self, index: usize, element: &[u8], caps: &Caps) -> bool {
-        let fits = self.fits(element.len(), caps);
-        match self {
-            Chunk::Packed { count, pack } if fits => {
-                pack.insert_before(position(pack, index), element);
-                *count += 1;
-                true
-            }
-            _ => false,
-        }
+        self.add(element.len(), caps, |pack| _ = pack.insert_before(position(pack, index), element))
     }
 
     /// Replaces the element at `index`; false if there is no room.
@@ -261,11 +239,9 @@ impl Chunk {
     /// Removes up to `most` elements that equal `needle`, counted from `end`, and returns how many it removed.
     pub(super) fn remove_matching(&mut self, needle: &Needle<'_>, most: usize, end: End) -> usize {
         let Chunk::Packed { count, pack } = self else {
-            let hit = most > 0 && needle.is(self.get(0));
-            if hit {
-                *self = Chunk::default();
-            }
-            return usize::from(hit);
+            let gone = usize::from(most > 0 && self.has(needle));
+            self.remove(0, gone);
+            return gone;
         };
         let gone = match end {
             End::Front => remove_forward(pack, needle, most),
@@ -311,12 +287,8 @@ impl Chunk {
 
     /// Whether the node is so small that it should be joined with a neighbour.
     pub(super) fn is_sparse(&self, caps: &Caps) -> bool {
-        match self {
-            Chunk::Packed { count, pack } => {
-                pack.byte_len() < caps.bytes / 4 && (*count as usize) < caps.count.div_ceil(4)
-            }
-            Chunk::Plain(_) => false,
-        }
+        let Chunk::Packed { count, pack } = self else { return false };
+        pack.byte_len() < caps.bytes / 4 && (*count as usize) < caps.count.div_ceil(4)
     }
 
     /// Whether the node can take the elements of `next`, and stays clearly below the limits.

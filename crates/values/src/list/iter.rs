@@ -22,8 +22,8 @@ impl List {
         let (mut chunks, offset) = self.chunks_from(index);
         let part = match chunks.next() {
             Some(Chunk::Packed { pack, .. }) => Part::Packed(pack.iter_from(position(pack, offset))),
-            Some(Chunk::Plain(element)) if offset == 0 => Part::Plain(element),
-            _ => Part::None,
+            Some(Chunk::Plain(element)) if offset == 0 => Part::Plain(Some(element)),
+            _ => Part::Plain(None),
         };
         part.followed_by(chunks, Listpack::iter)
     }
@@ -36,7 +36,7 @@ impl List {
                 chunks(Some(tail), Some(middle.iter_rev_from(middle.weight())), Some(head))
             }
         };
-        Part::None.followed_by(chunks, Listpack::iter_rev)
+        Part::Plain(None).followed_by(chunks, Listpack::iter_rev)
     }
 
     /// The nodes from the one with the element at `index` to the last, and the index within the first of them.
@@ -67,8 +67,7 @@ fn chunks<'a>(
 /// The remaining elements of one node.
 enum Part<'a, P> {
     Packed(P),
-    Plain(&'a [u8]),
-    None,
+    Plain(Option<&'a [u8]>),
 }
 
 impl<'a, P: Iterator<Item = Item<'a>>> Part<'a, P> {
@@ -76,12 +75,7 @@ impl<'a, P: Iterator<Item = Item<'a>>> Part<'a, P> {
     fn next(&mut self) -> Option<Item<'a>> {
         match self {
             Part::Packed(items) => items.next(),
-            Part::Plain(element) => {
-                let element = Item::Bytes(element);
-                *self = Part::None;
-                Some(element)
-            }
-            Part::None => None,
+            Part::Plain(element) => element.take().map(Item::Bytes),
         }
     }
 
@@ -98,7 +92,7 @@ impl<'a, P: Iterator<Item = Item<'a>>> Part<'a, P> {
                 }
                 self = match chunks.next()? {
                     Chunk::Packed { pack, .. } => Part::Packed(open(pack)),
-                    Chunk::Plain(element) => Part::Plain(element),
+                    Chunk::Plain(element) => Part::Plain(Some(element)),
                 };
             }
         })

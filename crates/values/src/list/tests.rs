@@ -36,11 +36,11 @@ fn check(list: &List) {
 
 #[derive(Debug, Clone)]
 enum Change {
-    Push(bool, Vec<u8>),
+    Push(End, Vec<u8>),
     Insert(prop::sample::Index, Vec<u8>),
     Set(prop::sample::Index, Vec<u8>),
-    Remove(bool, usize),
-    RemoveMatching(Vec<u8>, usize, bool),
+    Remove(End, usize),
+    RemoveMatching(Vec<u8>, usize, End),
     Reload,
 }
 
@@ -56,26 +56,23 @@ fn element() -> impl Strategy<Value = Vec<u8>> {
 
 fn change() -> impl Strategy<Value = Change> {
     let index = any::<prop::sample::Index>;
+    let end = || prop_oneof![Just(End::Front), Just(End::Back)];
     prop_oneof![
-        6 => (any::<bool>(), element()).prop_map(|(front, element)| Change::Push(front, element)),
+        6 => (end(), element()).prop_map(|(end, element)| Change::Push(end, element)),
         5 => (index(), element()).prop_map(|(index, element)| Change::Insert(index, element)),
         3 => (index(), element()).prop_map(|(index, element)| Change::Set(index, element)),
-        3 => (any::<bool>(), 0usize..4).prop_map(|(front, count)| Change::Remove(front, count)),
-        1 => (any::<bool>(), 0usize..40).prop_map(|(front, count)| Change::Remove(front, count)),
-        2 => (element(), 1usize..5, any::<bool>()).prop_map(|(e, most, front)| Change::RemoveMatching(e, most, front)),
+        3 => (end(), 0usize..4).prop_map(|(end, count)| Change::Remove(end, count)),
+        1 => (end(), 0usize..40).prop_map(|(end, count)| Change::Remove(end, count)),
+        2 => (element(), 1usize..5, end()).prop_map(|(e, most, end)| Change::RemoveMatching(e, most, end)),
         1 => Just(Change::Reload),
     ]
 }
 
-fn end(front: bool) -> End {
-    if front { End::Front } else { End::Back }
-}
-
 fn apply(list: &mut List, model: &mut VecDeque<Vec<u8>>, change: Change, limits: &Limits) {
     match change {
-        Change::Push(front, element) => {
-            list.push(end(front), &element, limits);
-            if front { model.push_front(element) } else { model.push_back(element) }
+        Change::Push(end, element) => {
+            list.push(end, &element, limits);
+            if end == End::Front { model.push_front(element) } else { model.push_back(element) }
         }
         Change::Insert(index, element) => {
             let index = index.index(model.len() + 1);
@@ -89,18 +86,18 @@ fn apply(list: &mut List, model: &mut VecDeque<Vec<u8>>, change: Change, limits:
                 *place = element;
             }
         }
-        Change::Remove(front, count) => {
-            list.remove(end(front), count);
+        Change::Remove(end, count) => {
+            list.remove(end, count);
             let count = count.min(model.len());
-            model.drain(if front { 0..count } else { model.len() - count..model.len() });
+            model.drain(if end == End::Front { 0..count } else { model.len() - count..model.len() });
         }
-        Change::RemoveMatching(element, most, front) => {
+        Change::RemoveMatching(element, most, end) => {
             let mut matches: Vec<usize> = (0..model.len()).filter(|&index| model[index] == element).collect();
-            if !front {
+            if end == End::Back {
                 matches.reverse();
             }
             matches.truncate(most);
-            assert_eq!(list.remove_matching(&Needle::new(&element), most, end(front), limits), matches.len());
+            assert_eq!(list.remove_matching(&Needle::new(&element), most, end, limits), matches.len());
             matches.sort_unstable();
             for index in matches.into_iter().rev() {
                 model.remove(index);
@@ -148,13 +145,8 @@ proptest! {
 
 #[test]
 fn nodes_are_cut_where_the_limits_say() {
-    let sizes = |list: &List| -> Vec<usize> {
-        let sizes = list.nodes().map(|node| match node {
-            NodeRef::Packed(pack) => pack.len(),
-            NodeRef::Plain(_) => 0,
-        });
-        sizes.collect()
-    };
+    let size = |node: NodeRef<'_>| if let NodeRef::Packed(pack) = node { pack.len() } else { 0 };
+    let sizes = |list: &List| Vec::from_iter(list.nodes().map(size));
     assert_eq!(sizes(&list(&["a"; 7], &limits(3, 0))), [3, 3, 1]);
     assert_eq!(sizes(&list(&["a"; 3], &limits(0, 0))), [1, 1, 1]);
     let (large, larger) = ("x".repeat(4000), "x".repeat(9000));

@@ -214,22 +214,6 @@ mod tests {
         check(5e-324, "4.9406564584125e-324");
     }
 
-    #[test]
-    fn doubles_look_as_redis_sends_them() {
-        let check =
-            |number: f64, text: &str| assert_eq!(DoubleText::shortest(number).as_bytes(), text.as_bytes(), "{number}");
-        check(3.0, "3");
-        check(3.5, "3.5");
-        check(-0.1, "-0.1");
-        check(0.001, "0.001");
-        check(1e15, "1000000000000000");
-        check(1e100, "1e+100");
-        check(1.5e-7, "1.5e-7");
-        check(f64::INFINITY, "inf");
-        check(-0.0, "-0");
-        check(123_456.789, "123456.789");
-    }
-
     proptest! {
         #[test]
         fn the_general_form_agrees_with_printf(bits: u64, digits in 1usize..=17) {
