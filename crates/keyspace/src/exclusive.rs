@@ -125,21 +125,14 @@ impl Participant {
     /// Runs `work` while every other participant is quiet. The caller must be quiet itself (not between `enter` and
     /// `leave`), and is quiet afterwards.
     pub fn exclusively<R>(&mut self, work: impl FnOnce() -> R) -> R {
-        self.exclusively_unless(|| false, work).expect("the wait has no time limit")
-    }
-
-    /// As [`Participant::exclusively`], but calls `gives_up` regularly while it waits. Returns `None` if that returned
-    /// true.
-    pub fn exclusively_unless<R>(&mut self, gives_up: impl Fn() -> bool, work: impl FnOnce() -> R) -> Option<R> {
-        let result = self.exclusively_and_stay_unless(gives_up, work);
-        if result.is_some() {
-            self.leave();
-        }
+        let result = self.exclusively_and_stay_unless(|| false, work).expect("the wait has no time limit");
+        self.leave();
         result
     }
 
-    /// As [`Participant::exclusively_unless`], but the participant is active afterwards, and no other thread has had
-    /// exclusive access in between. If it gave up, it is still quiet.
+    /// As [`Participant::exclusively`], but the participant is active afterwards, and no other thread has had
+    /// exclusive access in between. It calls `gives_up` regularly while it waits. If that returns true, the result is
+    /// `None` and the participant is still quiet.
     pub fn exclusively_and_stay_unless<R>(
         &mut self,
         gives_up: impl Fn() -> bool,
@@ -328,7 +321,7 @@ mod tests {
         let is_late = || std::time::Instant::now() > deadline;
         busy.enter();
         std::thread::scope(|threads| {
-            let asker = threads.spawn(|| asking.exclusively_unless(is_late, || ()));
+            let asker = threads.spawn(|| asking.exclusively_and_stay_unless(is_late, || ()));
             for flag in [true, false] {
                 while busy.is_in_the_way() != flag && !is_late() {
                     std::thread::yield_now();
@@ -365,36 +358,29 @@ mod tests {
     #[test]
     fn nobody_is_active_while_one_is_alone() {
         let quiet = Arc::new(Exclusion::default());
-        let shared = Arc::new(Shared(UnsafeCell::new(0)));
-        let inside = Arc::new(AtomicBool::new(false));
-        let threads: Vec<_> = (0..4)
-            .map(|n| {
-                let (quiet, shared, inside) = (Arc::clone(&quiet), Arc::clone(&shared), Arc::clone(&inside));
-                std::thread::spawn(move || {
-                    let mut me = quiet.join();
-                    for round in 0..2000 {
-                        if round % 5 == n {
-                            me.exclusively(|| {
-                                assert!(!inside.swap(true, Ordering::SeqCst));
-                                // SAFETY: this thread has exclusive access.
-                                unsafe { *shared.0.get() += 1 };
-                                inside.store(false, Ordering::SeqCst);
-                            });
-                        } else {
-                            me.enter();
-                            for _ in 0..3 {
-                                assert!(!inside.load(Ordering::SeqCst));
-                                me.pause();
-                            }
-                            me.leave();
-                        }
+        let shared = &Shared(UnsafeCell::new(0));
+        let inside = AtomicBool::new(false);
+        let work = |n: u32, shared: &Shared| {
+            let mut me = quiet.join();
+            for round in 0..2000 {
+                if round % 5 == n {
+                    me.exclusively(|| {
+                        assert!(!inside.swap(true, Ordering::SeqCst));
+                        // SAFETY: this thread has exclusive access.
+                        unsafe { *shared.0.get() += 1 };
+                        inside.store(false, Ordering::SeqCst);
+                    });
+                } else {
+                    me.enter();
+                    for _ in 0..3 {
+                        assert!(!inside.load(Ordering::SeqCst));
+                        me.pause();
                     }
-                })
-            })
-            .collect();
-        for thread in threads {
-            thread.join().unwrap();
-        }
+                    me.leave();
+                }
+            }
+        };
+        std::thread::scope(|threads| (0..4).for_each(|n| _ = threads.spawn(move || work(n, shared))));
         // SAFETY: all threads have ended.
         assert_eq!(unsafe { *shared.0.get() }, 4 * 400);
     }
@@ -403,65 +389,61 @@ mod tests {
 #[cfg(all(test, loom))]
 mod model {
     use super::*;
-    use loom::cell::UnsafeCell;
+    use loom::cell::Cell;
     use loom::thread;
+    use std::rc::Rc;
 
-    fn check(model: impl Fn() + Sync + Send + 'static) {
+    /// loom's cell reports any access that is not ordered against another.
+    #[derive(Clone, Default)]
+    struct Data(Rc<Cell<u32>>);
+
+    impl Data {
+        fn get(&self) -> u32 {
+            self.0.get()
+        }
+
+        /// Returns the new value.
+        fn increment(&self) -> u32 {
+            self.0.set(self.get() + 1);
+            self.get()
+        }
+    }
+
+    /// Runs `model` with two participants of one exclusion.
+    fn check(model: impl Fn([Participant; 2]) + Sync + Send + 'static) {
         let mut builder = loom::model::Builder::new();
         builder.preemption_bound = Some(3);
-        builder.check(model);
+        builder.check(move || {
+            let exclusion = Arc::new(Exclusion::default());
+            model([exclusion.join(), exclusion.join()]);
+        });
     }
 
     #[test]
     fn an_exclusive_owner_and_an_active_participant_never_overlap() {
-        check(|| {
-            let quiet = Arc::new(Exclusion::default());
-            // loom's cell reports any access that is not ordered against another.
-            let data = Arc::new(UnsafeCell::new(0u32));
-            let mut worker = quiet.join();
-            let mut boss = quiet.join();
-            let other = {
-                let data = Arc::clone(&data);
-                thread::spawn(move || {
-                    worker.enter();
-                    // SAFETY: the model checks that no exclusive owner writes meanwhile.
-                    data.with(|value| unsafe { *value });
-                    worker.pause();
-                    // SAFETY: as above.
-                    data.with(|value| unsafe { *value });
-                    worker.leave();
-                })
-            };
-            // SAFETY: the model checks that no thread reads meanwhile.
-            boss.exclusively(|| data.with_mut(|value| unsafe { *value += 1 }));
+        check(|[mut worker, mut boss]| {
+            let data = Data::default();
+            let shared = data.clone();
+            let other = thread::spawn(move || {
+                worker.enter();
+                shared.get();
+                worker.pause();
+                shared.get();
+                worker.leave();
+            });
+            boss.exclusively(|| data.increment());
             other.join().unwrap();
         });
     }
 
     #[test]
     fn who_stays_after_being_alone_is_never_active_beside_another_who_is_alone() {
-        check(|| {
-            let quiet = Arc::new(Exclusion::default());
-            let data = Arc::new(UnsafeCell::new(0u32));
-            let mut first = quiet.join();
-            let mut second = quiet.join();
-            let other = {
-                let data = Arc::clone(&data);
-                // SAFETY: the model checks that no other thread reads or writes meanwhile.
-                thread::spawn(move || second.exclusively(|| data.with_mut(|value| unsafe { *value += 1 })))
-            };
-            // SAFETY: as above.
-            let seen = first.exclusively_and_stay_unless(
-                || false,
-                || {
-                    data.with_mut(|value| unsafe {
-                        *value += 1;
-                        *value
-                    })
-                },
-            );
-            // SAFETY: active, and the model checks that no thread writes meanwhile.
-            assert_eq!(data.with(|value| unsafe { *value }), seen.expect("it does not give up"));
+        check(|[mut first, mut second]| {
+            let data = Data::default();
+            let shared = data.clone();
+            let other = thread::spawn(move || second.exclusively(|| shared.increment()));
+            let seen = first.exclusively_and_stay_unless(|| false, || data.increment());
+            assert_eq!(data.get(), seen.expect("it does not give up"));
             first.leave();
             other.join().unwrap();
         });
@@ -469,33 +451,22 @@ mod model {
 
     #[test]
     fn two_who_want_to_be_alone_take_turns() {
-        check(|| {
-            let quiet = Arc::new(Exclusion::default());
-            let data = Arc::new(UnsafeCell::new(0u32));
-            let mut first = quiet.join();
-            let mut second = quiet.join();
-            let other = {
-                let data = Arc::clone(&data);
-                // SAFETY: the model checks that the two don't overlap.
-                thread::spawn(move || second.exclusively(|| data.with_mut(|value| unsafe { *value += 1 })))
-            };
-            // SAFETY: as above.
-            first.exclusively(|| data.with_mut(|value| unsafe { *value += 1 }));
+        check(|[mut first, mut second]| {
+            let data = Data::default();
+            let shared = data.clone();
+            let other = thread::spawn(move || second.exclusively(|| shared.increment()));
+            first.exclusively(|| data.increment());
             other.join().unwrap();
-            // SAFETY: both have ended.
-            assert_eq!(data.with(|value| unsafe { *value }), 2);
+            assert_eq!(data.get(), 2);
         });
     }
 
     #[test]
     fn what_is_published_alone_stays_the_same_for_whoever_is_active() {
-        check(|| {
-            let quiet = Arc::new(Exclusion::default());
+        check(|[mut worker, mut boss]| {
             // A role, a pause, the moment of a snapshot: two words that belong together. The thread with exclusive
             // access writes them, and the others read them without any ordering of their own.
             let published = Arc::new((AtomicBool::new(false), AtomicBool::new(false)));
-            let mut worker = quiet.join();
-            let mut boss = quiet.join();
             let other = {
                 let published = Arc::clone(&published);
                 thread::spawn(move || {

@@ -1,6 +1,6 @@
 //! The keyspace: 16384 slots with their locks and tables, entries, expiry and snapshots.
 //!
-//! Read in this order: `slot`, `entry` (the memory layout of a key), `space` and `quiet` (locks and exclusive access),
+//! Read in this order: `slot`, `entry` (the memory layout of a key), `space` and `exclusive` (locks and exclusive access),
 //! `view` (the only access to data), `walk` (snapshots). The crate knows no sockets, no wire format and no commands.
 //! Values and their encodings are in `quorate-values`.
 

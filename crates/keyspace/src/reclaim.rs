@@ -57,7 +57,7 @@ impl Garbage {
             Garbage::Entry(entry) => entry.sampled_bytes(SAMPLES),
             Garbage::Tables(flushed) => {
                 let mut sizes = Vec::new();
-                for table in flushed.tables().iter().take(SAMPLES) {
+                for table in flushed.tables.iter().take(SAMPLES) {
                     table.scan(0, 1, |entry| sizes.push(entry.weight()));
                 }
                 sizes.iter().sum::<usize>() / sizes.len().max(1)
@@ -156,7 +156,8 @@ impl Reclaim {
                 count(1);
             }
             // Table by table, so that the counters show the progress.
-            Garbage::Tables(flushed) => flushed.for_each_table(|keys, table| {
+            Garbage::Tables(flushed) => flushed.tables.into_iter().for_each(|table| {
+                let keys = table.len();
                 drop(table);
                 count(keys);
                 pause();
@@ -172,16 +173,12 @@ mod tests {
     use quorate_values::{Limits, Set, Value};
 
     use super::*;
-    use crate::{Db, Expiry, Keyspace, Scope, Slot, SlotSet};
+    use crate::{Db, Expiry, Keyspace, Member, Scope, SlotSet};
 
     fn large(key: &str) -> Entry {
         let members = (0..1000).map(|number| format!("member {number}"));
         let set = Set::from_members(members, &Limits::default()).unwrap();
         Entry::new(key.as_bytes(), Value::Set(Box::new(set)))
-    }
-
-    fn scope() -> Scope {
-        Scope::for_test(1, Expiry::Remove)
     }
 
     /// Waits until `objects` objects were freed.
@@ -196,33 +193,22 @@ mod tests {
 
     #[test]
     fn large_values_and_whole_databases_are_freed_elsewhere_and_counted() {
-        let space = Arc::new(Keyspace::new(2));
-        let stop = Arc::new(AtomicBool::new(false));
-        let pauses = Arc::new(AtomicUsize::new(0));
-        let thread = {
-            let (space, stop, pauses) = (Arc::clone(&space), Arc::clone(&stop), Arc::clone(&pauses));
-            let pause = move || {
-                pauses.fetch_add(1, Ordering::Relaxed);
-            };
-            std::thread::spawn(move || space.reclaim().run(|| stop.load(Ordering::Acquire), pause))
-        };
+        static STOP: AtomicBool = AtomicBool::new(false);
+        static PAUSES: AtomicUsize = AtomicUsize::new(0);
+        let (space, mut member) = Member::for_test(2);
+        let shared = Arc::clone(&space);
+        let pause = || _ = PAUSES.fetch_add(1, Ordering::Relaxed);
+        let thread = std::thread::spawn(move || shared.reclaim().run(|| STOP.load(Ordering::Acquire), pause));
         while !space.reclaim().running.load(Ordering::Acquire) {
             std::thread::yield_now();
         }
-        let mut member = space.join();
-        let scope = scope();
-        member.enter();
-        for key in ["a", "b", "c", "d"] {
-            let mut view = member.view(SlotSet::One(Slot::of(key.as_bytes())), &scope);
-            view.insert(Db(0), large(key));
-        }
-        let mut view = member.view(SlotSet::One(Slot::of(b"a")), &scope);
+        let (scope, keys) = (Scope::for_test(1, Expiry::Remove), ["a", "b", "c", "d"]);
+        let mut view = member.view(SlotSet::of_keys(keys.into_iter().map(str::as_bytes)), &scope);
+        keys.iter().for_each(|key| view.insert(Db(0), large(key)));
         let entry = view.remove(Db(0), b"a").unwrap();
         view.discard(entry, true);
-        drop(view);
         await_freed(&space, 1);
-        assert!(pauses.load(Ordering::Relaxed) > 1, "a value of a thousand members is freed in pieces");
-        let mut view = member.view(SlotSet::One(Slot::of(b"b")), &scope);
+        assert!(PAUSES.load(Ordering::Relaxed) > 1, "a value of a thousand members is freed in pieces");
         let entry = view.remove(Db(0), b"b").unwrap();
         view.discard(entry, false);
         view.set_str(Db(0), b"b", b"small", None);
@@ -232,7 +218,7 @@ mod tests {
         assert_eq!(flushed.keys(), 3);
         space.reclaim().tables(flushed);
         await_freed(&space, 4);
-        stop.store(true, Ordering::Release);
+        STOP.store(true, Ordering::Release);
         space.reclaim().wake();
         thread.join().unwrap();
     }

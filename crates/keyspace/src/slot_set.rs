@@ -37,10 +37,7 @@ impl SlotSet {
     }
 
     pub fn union(self, other: SlotSet) -> SlotSet {
-        let mut slots: SmallVec<[Slot; 8]> = SmallVec::new();
-        slots.extend(self.iter());
-        slots.extend(other.iter());
-        SlotSet::from_unordered(slots)
+        SlotSet::of_slots(self.iter().chain(other.iter()))
     }
 
     fn from_unordered(mut slots: SmallVec<[Slot; 8]>) -> SlotSet {

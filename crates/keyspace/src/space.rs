@@ -217,11 +217,6 @@ impl Keyspace {
         self.sums(|all| [&all.keys[db.index()], &all.expires[db.index()], &all.fielded[db.index()]])
     }
 
-    /// Number of hashes in a database that have fields with an expiry.
-    pub fn fielded(&self, db: Db) -> usize {
-        usize::try_from(self.sum(|counters| counters.fielded[db.index()].get())).unwrap_or(0)
-    }
-
     /// The first slot from `from` on that holds keys of `db`; a hint unless its lock is held.
     pub fn next_occupied(&self, db: Db, from: usize) -> Option<Slot> {
         self.occupied[db.index()].next(from)
@@ -337,7 +332,7 @@ impl SlotData {
 
     /// Whether `key` exists, expired or not.
     fn has(&self, db: Db, key: &[u8]) -> bool {
-        self.table(db).is_some_and(|table| table.get(hash_bytes(key), key).is_some())
+        self.table(db).is_some_and(|table| table.find(hash_bytes(key), key).is_some())
     }
 
     /// The table of `db`, created if the slot has none.
@@ -358,7 +353,7 @@ impl SlotData {
     /// Frees the empty tables of the databases other than 0.
     #[cold]
     pub(crate) fn give_back(&mut self) {
-        self.others.retain(|(_, table)| table.len() > 0);
+        self.others.retain(|(_, table)| !table.is_empty());
         self.others.shrink_to_fit();
     }
 
@@ -561,15 +556,13 @@ impl<'a> Exclusive<'a> {
             }
             let table = std::mem::take(data.table_mut(db));
             keys += table.len();
-            volatile += table.volatile();
-            fielded += table.fielded();
+            volatile += table.expiring.volatile.get();
+            fielded += table.expiring.fielded.get();
             tables.push(table);
             data.give_back();
             self.space.set_occupied(db, slot, false);
         }
-        self.counters.keys[db.index()].add(-(keys as i64));
-        self.counters.expires[db.index()].add(-(volatile as i64));
-        self.counters.fielded[db.index()].add(-(fielded as i64));
+        recount(self.counters, db, [keys, volatile, fielded].map(|count| count as i64), [0; 3]);
         Flushed { tables, keys }
     }
 
@@ -588,7 +581,7 @@ impl<'a> Exclusive<'a> {
             from = slot.index() + 1;
             // SAFETY: this thread has exclusive access.
             let data = unsafe { self.space.data_mut(slot) };
-            let has = [a, b].map(|db| data.table(db).is_some_and(|table| table.len() > 0));
+            let has = [a, b].map(|db| data.table(db).is_some_and(|table| !table.is_empty()));
             if let Some(extras) = &data.extras {
                 extras.touch_where(|at, key| (at == a || at == b) && (data.has(a, key) || data.has(b, key)));
             }
@@ -633,7 +626,7 @@ impl<'a> Exclusive<'a> {
                 space.soonest(slot).store(0, Ordering::Relaxed);
                 for number in 0..databases {
                     let db = Db(number as u16);
-                    space.set_occupied(db, slot, data.table(db).is_some_and(|table| table.len() > 0));
+                    space.set_occupied(db, slot, data.table(db).is_some_and(|table| !table.is_empty()));
                 }
             }
         }
@@ -688,7 +681,7 @@ fn recount(counters: &Counters, db: Db, before: [i64; 3], after: [i64; 3]) {
 
 /// The former content of a flushed database.
 pub struct Flushed {
-    tables: Vec<Table>,
+    pub(crate) tables: Vec<Table>,
     keys: usize,
 }
 
@@ -696,15 +689,6 @@ impl Flushed {
     /// Number of keys that were removed.
     pub fn keys(&self) -> usize {
         self.keys
-    }
-
-    pub(crate) fn tables(&self) -> &[Table] {
-        &self.tables
-    }
-
-    /// Passes on the tables one by one, each with its number of keys.
-    pub(crate) fn for_each_table(self, mut each: impl FnMut(usize, Table)) {
-        self.tables.into_iter().for_each(|table| each(table.len(), table));
     }
 }
 

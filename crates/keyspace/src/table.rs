@@ -1,8 +1,7 @@
 //! The keys of one database in one slot.
 
-use std::ops::{Deref, DerefMut};
+use std::ops::Deref;
 
-use quorate_stdx::Rng;
 use quorate_values::dict::{Dict, Handle};
 
 use crate::entry::{Entry, Record};
@@ -13,9 +12,43 @@ pub(crate) struct Table {
     entries: Dict<Entry>,
     /// Counted here too, because FLUSHALL and RANDOMKEY ask many tables, whose own memory is in no cache.
     len: u32,
-    volatile: u32,
+    pub(crate) expiring: Expiring,
+}
+
+/// The numbers of a table's entries in which something expires.
+#[derive(Default)]
+pub(crate) struct Expiring {
+    /// Entries with an expiry.
+    pub(crate) volatile: Count,
     /// Hashes with fields that expire.
-    fielded: u32,
+    pub(crate) fielded: Count,
+}
+
+#[derive(Default)]
+pub(crate) struct Count(u32);
+
+impl Count {
+    pub(crate) fn get(&self) -> usize {
+        self.0 as usize
+    }
+
+    #[inline]
+    pub(crate) fn add(&mut self, by: i64) {
+        self.0 = self.0.checked_add_signed(by as i32).expect("the count never falls below 0");
+    }
+}
+
+/// An entry that may be changed, or replaced by another one with the same key, and the counts of its table.
+pub(crate) type Lent<'t> = (Handle<'t, Entry>, &'t mut Expiring);
+
+/// Only for reading, because changes have to keep the counts.
+impl Deref for Table {
+    type Target = Dict<Entry>;
+
+    #[inline]
+    fn deref(&self) -> &Dict<Entry> {
+        &self.entries
+    }
 }
 
 impl Table {
@@ -24,42 +57,14 @@ impl Table {
         self.len as usize
     }
 
-    pub(crate) fn volatile(&self) -> usize {
-        self.volatile as usize
-    }
-
-    /// Adjusts the number of entries with an expiry.
     #[inline]
-    pub(crate) fn add_volatile(&mut self, by: i64) {
-        self.volatile = self.volatile.checked_add_signed(by as i32).expect("the count never falls below 0");
-    }
-
-    /// Number of hashes with fields that expire.
-    pub(crate) fn fielded(&self) -> usize {
-        self.fielded as usize
-    }
-
-    /// Adjusts the number of hashes with fields that expire.
-    #[inline]
-    pub(crate) fn add_fielded(&mut self, by: i64) {
-        self.fielded = self.fielded.checked_add_signed(by as i32).expect("the count never falls below 0");
+    pub(crate) fn is_empty(&self) -> bool {
+        self.len == 0
     }
 
     #[inline]
-    pub(crate) fn get(&self, hash: u64, key: &[u8]) -> Option<&Record> {
-        self.entries.find(hash, key)
-    }
-
-    /// The underlying table, for prefetching.
-    #[inline]
-    pub(crate) fn entries(&self) -> &Dict<Entry> {
-        &self.entries
-    }
-
-    #[inline]
-    pub(crate) fn get_mut(&mut self, hash: u64, key: &[u8]) -> Option<EntryGuard<'_>> {
-        let Table { entries, volatile, fielded, .. } = self;
-        entries.find_mut(hash, key).map(|handle| EntryGuard { handle, volatile, fielded })
+    pub(crate) fn get_mut(&mut self, hash: u64, key: &[u8]) -> Option<Lent<'_>> {
+        Some((self.entries.find_mut(hash, key)?, &mut self.expiring))
     }
 
     /// See [`Dict::renew`].
@@ -88,45 +93,5 @@ impl Table {
         let entry = self.entries.remove(hash, key)?;
         self.len -= 1;
         Some(entry)
-    }
-
-    pub(crate) fn scan(&self, cursor: u64, budget: usize, each: impl FnMut(&Record)) -> u64 {
-        self.entries.scan(cursor, budget, each)
-    }
-
-    pub(crate) fn random(&self, rng: &mut Rng) -> Option<&Record> {
-        self.entries.random(rng)
-    }
-}
-
-/// An entry of a table that may be changed, or replaced by another one with the same key.
-pub(crate) struct EntryGuard<'t> {
-    handle: Handle<'t, Entry>,
-    volatile: &'t mut u32,
-    fielded: &'t mut u32,
-}
-
-impl EntryGuard<'_> {
-    /// Adjusts the table's number of hashes with fields that expire.
-    pub(crate) fn add_fielded(&mut self, by: i64) {
-        *self.fielded = self.fielded.checked_add_signed(by as i32).expect("the count never falls below 0");
-    }
-
-    /// Adjusts the table's number of entries with an expiry.
-    pub(crate) fn add_volatile(&mut self, by: i64) {
-        *self.volatile = self.volatile.checked_add_signed(by as i32).expect("the count never falls below 0");
-    }
-}
-
-impl Deref for EntryGuard<'_> {
-    type Target = Entry;
-    fn deref(&self) -> &Entry {
-        &self.handle
-    }
-}
-
-impl DerefMut for EntryGuard<'_> {
-    fn deref_mut(&mut self) -> &mut Entry {
-        &mut self.handle
     }
 }

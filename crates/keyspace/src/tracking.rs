@@ -40,14 +40,7 @@ pub enum Stale {
 }
 
 /// The holders of copies of one slot's keys; guarded by the slot's lock.
-#[derive(Default)]
-pub(crate) struct Held(HashMap<Box<[u8]>, Vec<Holder>>);
-
-impl Held {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-}
+pub(crate) type Held = HashMap<Box<[u8]>, Vec<Holder>>;
 
 /// The state shared by all slots; see the module's text.
 #[derive(Default)]
@@ -125,11 +118,11 @@ impl Tracking {
         if held.is_empty() {
             self.slots.set(slot, true);
         }
-        if !held.0.contains_key(key) {
+        if !held.contains_key(key) {
             self.keys.fetch_add(1, Ordering::Relaxed);
-            held.0.insert(key.into(), Vec::new());
+            held.insert(key.into(), Vec::new());
         }
-        let holders = held.0.get_mut(key).expect("it was inserted");
+        let holders = held.get_mut(key).expect("it was inserted");
         // Sorted by client ID; a newer client has a higher one.
         if let Err(at) = holders.binary_search(&holder) {
             holders.insert(at, holder);
@@ -138,11 +131,11 @@ impl Tracking {
     }
 
     fn take(&self, held: &mut Held, slot: Slot, key: &[u8]) -> Box<[Holder]> {
-        let Some(holders) = held.0.remove(key) else { return Box::default() };
+        let Some(holders) = held.remove(key) else { return Box::default() };
         self.keys.fetch_sub(1, Ordering::Relaxed);
         self.items.fetch_sub(holders.len(), Ordering::Relaxed);
         if held.is_empty() {
-            held.0 = HashMap::new();
+            *held = HashMap::new();
             self.slots.set(slot, false);
         }
         holders.into_boxed_slice()
@@ -166,7 +159,7 @@ impl KeyView<'_> {
         // SAFETY: the view covers the slot.
         let data = unsafe { space.data_mut(slot) };
         let Some(extras) = &mut data.extras else { return false };
-        let Some(key) = extras.held.0.keys().next().cloned() else { return false };
+        let Some(key) = extras.held.keys().next().cloned() else { return false };
         let holders = space.tracking().take(&mut extras.held, slot, &key);
         data.trim_extras();
         space.tracking().queue(Stale::Key { key, holders, by: 0, changed: false });
@@ -297,10 +290,8 @@ mod tests {
                 _ => exclusive.swap(Db(0), Db(1)),
             });
             member.enter();
-            assert_eq!(
-                (space.tracking().keys(), space.tracking().items(), space.tracking().next_slot(0)),
-                (0, 0, None)
-            );
+            let tracking = space.tracking();
+            assert_eq!((tracking.keys(), tracking.items(), tracking.next_slot(0)), (0, 0, None));
             assert_eq!(stale(&space), [Stale::All], "{what}");
         }
     }

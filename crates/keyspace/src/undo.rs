@@ -91,14 +91,10 @@ mod tests {
     use quorate_stdx::UnixMs;
     use quorate_values::{Limits, Set, Value};
 
-    fn scope(now: i64) -> Scope {
-        Scope::for_test(now, Expiry::Remove)
-    }
-
     #[test]
     fn what_is_taken_back_was_never_there() {
         let (space, mut member) = Member::for_test(2);
-        let early = scope(1_000);
+        let early = Scope::for_test(1_000, Expiry::Remove);
         let keys: [&[u8]; 4] = [b"{t}changed", b"{t}gone", b"{t}fresh", b"{t}due"];
         {
             let mut view = member.view(SlotSet::of_keys(keys.into_iter()), &early);
@@ -106,7 +102,7 @@ mod tests {
             view.insert_value(Db(0), keys[1], Value::Set(Box::new(Set::for_member(b"1", &Limits::default()))));
             view.set_str(Db(1), keys[3], b"soon", Some(UnixMs(2_000)));
         }
-        let late = scope(3_000);
+        let late = Scope::for_test(3_000, Expiry::Remove);
         let mut view = member.view(SlotSet::of_keys(keys.into_iter()), &late);
         view.keep_undo();
         view.set_str(Db(0), keys[0], b"new", None);
@@ -123,6 +119,5 @@ mod tests {
         assert!(!view.has_notices());
         drop(view);
         assert_eq!((space.len(Db(0)), space.volatile(Db(0)), space.len(Db(1)), space.volatile(Db(1))), (2, 1, 1, 1));
-        member.leave();
     }
 }

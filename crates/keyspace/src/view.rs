@@ -246,13 +246,13 @@ impl<'a> KeyView<'a> {
     /// The entry of `key`, without counting the read. Expired keys are hidden but not removed.
     #[inline]
     pub fn peek(&self, db: Db, key: &[u8]) -> Option<&Record> {
-        let entry = self.table(self.slot_of(key), db)?.get(self.hash_of(key), key)?;
+        let entry = self.table(self.slot_of(key), db)?.find(self.hash_of(key), key)?;
         if self.scope.expiry != Expiry::Ignore && self.is_due(entry) { None } else { Some(entry) }
     }
 
     /// The entry of `key`, expired or not.
     pub fn peek_raw(&self, db: Db, key: &[u8]) -> Option<&Record> {
-        self.table(self.slot_of(key), db)?.get(self.hash_of(key), key)
+        self.table(self.slot_of(key), db)?.find(self.hash_of(key), key)
     }
 
     #[cold]
@@ -324,7 +324,7 @@ impl<'a> KeyView<'a> {
     fn look(&mut self, db: Db, key: &[u8], touch: bool) -> Option<&'a Record> {
         let slot = self.slot_of(key);
         // SAFETY: the slot is held, and no mutable reference into it is alive.
-        let entry = unsafe { self.space.data(slot) }.table(db)?.get(self.hash_of(key), key)?;
+        let entry = unsafe { self.space.data(slot) }.table(db)?.find(self.hash_of(key), key)?;
         if self.scope.expiry != Expiry::Ignore && self.is_due(entry) {
             self.expire_now(db, key);
             return None;
@@ -362,13 +362,13 @@ impl<'a> KeyView<'a> {
             data.table_mut(db).get_mut(hash, key)
         };
         if !self.saves_old() {
-            let entry = find()?;
+            let (entry, expiring) = find()?;
             // Usually the entry has no expiry, and one lookup is enough.
             if entry.expiry().is_none() && entry.field_expiry().is_none() {
                 if !self.scope.no_touch {
                     self.note_access(&entry);
                 }
-                return Some(EntryMut::new(entry, space, counters, slot, db));
+                return Some(EntryMut::new((entry, expiring), space, counters, slot, db));
             }
         }
         // Clients can't change the hidden keys of a replica.
@@ -405,7 +405,7 @@ impl<'a> KeyView<'a> {
     pub fn add(&mut self, db: Db, entry: Entry) -> Result<(), Entry> {
         let hash = hash_bytes(entry.key());
         let table = self.table(self.slot_of(entry.key()), db);
-        if table.is_some_and(|table| table.get(hash, entry.key()).is_some()) {
+        if table.is_some_and(|table| table.find(hash, entry.key()).is_some()) {
             return Err(entry);
         }
         self.insert_at(db, hash, entry);
@@ -440,11 +440,11 @@ impl<'a> KeyView<'a> {
             self.space.set_occupied(db, slot, true);
         }
         let volatile = i64::from(expiry.is_some()) - i64::from(was_volatile);
-        table.add_volatile(volatile);
+        table.expiring.volatile.add(volatile);
         self.count(db, slot, keys, volatile);
         let fielded = i64::from(field_expiry.is_some()) - i64::from(was_fielded);
         if fielded != 0 {
-            table.add_fielded(fielded);
+            table.expiring.fielded.add(fielded);
             self.counters.fielded[db.index()].add(fielded);
         }
         for at in [expiry, field_expiry].into_iter().flatten() {
@@ -487,7 +487,7 @@ impl<'a> KeyView<'a> {
         self.announce(data, slot, db, key, self.scope.acting.get());
         let table = data.table_mut(db);
         let mut replaced = None;
-        let (keys, volatile) = if let Some(mut entry) = table.get_mut(hash, key) {
+        let (keys, volatile) = if let Some((mut entry, _)) = table.get_mut(hash, key) {
             let before = entry.expiry().is_some();
             if entry.is_collection() {
                 let access = entry.access();
@@ -512,7 +512,7 @@ impl<'a> KeyView<'a> {
             (1, i64::from(expiry.is_some()))
         };
         if volatile != 0 {
-            table.add_volatile(volatile);
+            table.expiring.volatile.add(volatile);
         }
         self.count(db, slot, keys, volatile);
         if let Some(at) = expiry {
@@ -520,7 +520,7 @@ impl<'a> KeyView<'a> {
         }
         if let Some(replaced) = replaced {
             if replaced.field_expiry().is_some() {
-                table.add_fielded(-1);
+                table.expiring.fielded.add(-1);
                 self.counters.fielded[db.index()].add(-1);
             }
             if is_stream(&replaced) {
@@ -564,12 +564,12 @@ impl<'a> KeyView<'a> {
         let table = data.table_mut(db);
         let entry = table.remove(hash, key)?;
         let volatile = -i64::from(entry.expiry().is_some());
-        table.add_volatile(volatile);
+        table.expiring.volatile.add(volatile);
         if entry.field_expiry().is_some() {
-            table.add_fielded(-1);
+            table.expiring.fielded.add(-1);
             self.counters.fielded[db.index()].add(-1);
         }
-        if table.len() == 0 {
+        if table.is_empty() {
             // Scans must still find the keys from before a draft.
             self.space.set_occupied(db, slot, self.undo().is_some());
             if db != Db(0) {

@@ -149,7 +149,7 @@ impl Walk {
             let db = Db(number as u16);
             if let Some(table) = data.table(db) {
                 let saved = data.extras.as_ref().map(|extras| &extras.saved);
-                let next = table.scan(at, left, |entry| {
+                at = table.scan(at, left, |entry| {
                     left = left.saturating_sub(1);
                     let skip =
                         saved.is_some_and(|saved| !saved.is_empty() && saved.contains(&(db, entry.key().into())));
@@ -157,8 +157,7 @@ impl Walk {
                         self.sink.entry(db, entry);
                     }
                 });
-                at = next;
-                if next != 0 {
+                if at != 0 {
                     self.db.store(number, Ordering::Relaxed);
                     self.position.store(at, Ordering::Relaxed);
                     return 0;
@@ -205,7 +204,7 @@ impl Walk {
         if !is_new {
             return;
         }
-        if let Some(entry) = data.table(db).and_then(|table| table.get(hash, key)) {
+        if let Some(entry) = data.table(db).and_then(|table| table.find(hash, key)) {
             self.sink.old(db, entry);
         }
     }

@@ -74,11 +74,11 @@ impl Held {
                 if keys > wanted.min(SCANNED) {
                     break;
                 }
-                table.inspect(|table| table.entries().prefetch_first_cells());
+                table.inspect(|table| table.prefetch_first_cells());
                 (tables[count], count) = ((slot, table), count + 1);
             }
             let tables = &tables[..count];
-            tables[1..].iter().filter_map(|(_, table)| *table).for_each(|table| table.entries().prefetch_first_items());
+            tables[1..].iter().filter_map(|(_, table)| *table).for_each(|table| table.prefetch_first_items());
             tables.iter().all(|&(slot, table)| each(slot, table));
         });
     }
@@ -91,14 +91,14 @@ pub(crate) const PREFETCHED: usize = 16;
 #[inline]
 pub(crate) fn prefetch_entries(lookups: &[Option<(&Table, u64)>]) {
     for (table, hash) in lookups.iter().flatten() {
-        table.entries().prefetch_segment(*hash);
+        table.prefetch_segment(*hash);
     }
     for (table, hash) in lookups.iter().flatten() {
-        table.entries().prefetch_home(*hash);
+        table.prefetch_home(*hash);
     }
     let mut entries = [None; PREFETCHED];
     for (lookup, entry) in lookups.iter().zip(&mut entries) {
-        *entry = lookup.and_then(|(table, hash)| table.entries().prefetch_item(hash));
+        *entry = lookup.and_then(|(table, hash)| table.prefetch_item(hash));
     }
     for entry in entries[..lookups.len()].iter().flatten() {
         entry.prefetch_value();

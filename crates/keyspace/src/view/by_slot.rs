@@ -24,28 +24,26 @@ impl KeyView<'_> {
 
     /// Number of keys in a slot, including expired ones.
     pub fn count_in(&mut self, db: Db, slot: Slot) -> usize {
-        let space = self.space;
-        self.held.visit(space, slot, || {
+        self.held.visit(self.space, slot, || {
             // SAFETY: the slot is held for the time of the visit.
-            let (table, draft) = unsafe { (space.data(slot).table(db), self.hidden_draft(slot)) };
+            let (table, draft) = unsafe { (self.space.data(slot).table(db), self.hidden_draft(slot)) };
             draft.map_or(table.map_or(0, |table| table.len()), |draft| draft.count(db, table))
         })
     }
 
     /// Number of keys in a slot in all databases, including expired ones.
     pub fn count_in_all(&mut self, slot: Slot) -> usize {
-        let space = self.space;
         // SAFETY: the slot is held for the time of the visit.
-        self.held.visit(space, slot, || unsafe { space.data(slot) }.tables().map(|(_, table)| table.len()).sum())
+        self.held
+            .visit(self.space, slot, || unsafe { self.space.data(slot) }.tables().map(|(_, table)| table.len()).sum())
     }
 
     /// The first database from `from` on in which a slot has keys.
     pub fn next_database(&mut self, slot: Slot, from: usize) -> Option<Db> {
-        let space = self.space;
-        self.held.visit(space, slot, || {
+        self.held.visit(self.space, slot, || {
             // SAFETY: the slot is held for the time of the visit.
-            let mut tables = unsafe { space.data(slot) }.tables();
-            tables.find(|(db, table)| db.index() >= from && table.len() > 0).map(|(db, _)| db)
+            let mut tables = unsafe { self.space.data(slot) }.tables();
+            tables.find(|(db, table)| db.index() >= from && !table.is_empty()).map(|(db, _)| db)
         })
     }
 
@@ -66,11 +64,10 @@ impl KeyView<'_> {
 
     /// Up to `most` keys of a slot, including expired ones.
     pub fn keys_in(&mut self, db: Db, slot: Slot, most: usize) -> Vec<Box<[u8]>> {
-        let space = self.space;
         let mut keys: Vec<Box<[u8]>> = Vec::new();
-        self.held.visit(space, slot, || {
+        self.held.visit(self.space, slot, || {
             // SAFETY: the slot is held for the time of the visit.
-            let (table, draft) = unsafe { (space.data(slot).table(db), self.hidden_draft(slot)) };
+            let (table, draft) = unsafe { (self.space.data(slot).table(db), self.hidden_draft(slot)) };
             let mut cursor = 0;
             while keys.len() < most {
                 let each = |entry: &Record| keys.push(entry.key().into());

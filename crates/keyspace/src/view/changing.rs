@@ -2,17 +2,19 @@
 //! updated.
 
 use quorate_stdx::UnixMs;
+use quorate_values::dict::Handle;
 
 use super::note_expiry;
 use crate::counters::Counters;
 use crate::entry::Entry;
 use crate::slot::Slot;
 use crate::space::{Db, Keyspace};
-use crate::table::EntryGuard;
+use crate::table::{Expiring, Lent};
 
 /// An entry that may be changed. Dropping it updates the counts of keys with an expiry.
 pub struct EntryMut<'v> {
-    entry: EntryGuard<'v>,
+    entry: Handle<'v, Entry>,
+    expiring: &'v mut Expiring,
     /// Expiry of the entry, and soonest expiry of its fields, before the change.
     before: (Option<UnixMs>, Option<UnixMs>),
     space: &'v Keyspace,
@@ -22,15 +24,10 @@ pub struct EntryMut<'v> {
 }
 
 impl<'v> EntryMut<'v> {
-    pub(super) fn new(
-        entry: EntryGuard<'v>,
-        space: &'v Keyspace,
-        counters: &'v Counters,
-        slot: Slot,
-        db: Db,
-    ) -> EntryMut<'v> {
+    pub(super) fn new(lent: Lent<'v>, space: &'v Keyspace, counters: &'v Counters, slot: Slot, db: Db) -> EntryMut<'v> {
+        let (entry, expiring) = lent;
         let before = (entry.expiry(), entry.field_expiry());
-        EntryMut { entry, before, space, counters, slot, db }
+        EntryMut { entry, expiring, before, space, counters, slot, db }
     }
 }
 
@@ -57,11 +54,11 @@ impl Drop for EntryMut<'_> {
             |after: Option<UnixMs>, before: Option<UnixMs>| i64::from(after.is_some()) - i64::from(before.is_some());
         let (volatile, fielded) = (change(after.0, self.before.0), change(after.1, self.before.1));
         if volatile != 0 {
-            self.entry.add_volatile(volatile);
+            self.expiring.volatile.add(volatile);
             self.counters.expires[self.db.index()].add(volatile);
         }
         if fielded != 0 {
-            self.entry.add_fielded(fielded);
+            self.expiring.fielded.add(fielded);
             self.counters.fielded[self.db.index()].add(fielded);
         }
         for at in [after.0, after.1].into_iter().flatten() {

@@ -60,7 +60,7 @@ impl Draft {
         table.map_or(0, Table::len).saturating_add_signed(-added as isize)
     }
 
-    /// As [`Table::scan`], for the keys before the draft. A value that has changed in place is the present one.
+    /// As [`quorate_values::dict::Dict::scan`], for the keys before the draft. A value that has changed in place is the present one.
     pub(crate) fn scan(
         &self,
         db: Db,
@@ -85,7 +85,7 @@ impl Draft {
 
     /// A random entry from before the draft.
     pub(crate) fn random<'d>(&'d self, db: Db, table: Option<&'d Table>, rng: &mut Rng) -> Option<&'d Record> {
-        let unchanged = table.into_iter().flat_map(|table| table.entries().iter());
+        let unchanged = table.into_iter().flat_map(|table| table.iter());
         let mut all = unchanged.filter(|entry| !self.undo.has(db, entry.key())).chain(self.undo.old_entries(db));
         all.nth(rng.below(self.count(db, table).max(1) as u64) as usize)
     }
@@ -132,7 +132,7 @@ impl KeyView<'_> {
         self.held.visit(self.space, slot, || {
             // SAFETY: the slot is held for the time of the visit.
             let (data, draft) = unsafe { (self.space.data(slot), self.hidden_draft(slot)) };
-            let present = || data.table(db)?.get(hash_bytes(key), key);
+            let present = || data.table(db)?.find(hash_bytes(key), key);
             let entry = draft.and_then(|draft| draft.undo.old_entry(db, key)).unwrap_or_else(present);
             entry.is_some_and(|entry| self.scope.expiry == super::Expiry::Ignore || !self.is_due(entry))
         })

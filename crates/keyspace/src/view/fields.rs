@@ -136,20 +136,17 @@ mod tests {
     #[test]
     fn who_may_remove_fields_does_so_at_a_look_and_the_hash_goes_with_the_last() {
         let (space, mut member) = member(&[("a", Some(5)), ("b", Some(6)), ("c", Some(7))]);
-        let mut looks = Vec::new();
-        for now in [4, 5, 7, 8] {
+        for (now, seen, notices) in [
+            (4, Some(3), vec![]),
+            (5, Some(2), vec![fields(&["a"], false)]),
+            (7, None, vec![fields(&["b", "c"], true)]),
+            (8, None, vec![]),
+        ] {
             let scope = Scope::for_test(now, Expiry::Remove);
             let mut view = view(&mut member, &scope);
-            looks.push((len(&mut view), view.take_notices()));
+            assert_eq!((len(&mut view), view.take_notices()), (seen, notices), "{now}");
         }
-        let expected = [
-            (Some(3), vec![]),
-            (Some(2), vec![fields(&["a"], false)]),
-            (None, vec![fields(&["b", "c"], true)]),
-            (None, vec![]),
-        ];
-        assert_eq!(looks, expected);
-        assert_eq!((space.len(Db(0)), space.fielded(Db(0))), (0, 0));
+        assert_eq!((space.len(Db(0)), space.counts(Db(0))[2]), (0, 0));
         assert_eq!(member.counters().expired_fields.get(), 3);
     }
 
@@ -166,7 +163,7 @@ mod tests {
             let mut view = view(&mut member, &scope);
             assert_eq!((len(&mut view), view.take_notices()), (seen, vec![]), "{now} {expiry:?}");
         }
-        assert_eq!((space.len(Db(0)), space.fielded(Db(0))), (1, 1));
+        assert_eq!((space.len(Db(0)), space.counts(Db(0))[2]), (1, 1));
     }
 
     #[test]
@@ -183,7 +180,7 @@ mod tests {
             let mut sweep = Sweep::new(slot);
             while !member.view(SlotSet::One(slot), &late).sweep(&mut sweep, 64).finished {}
         }
-        assert_eq!((space.next_due(0, UnixMs(i64::MAX - 1)), space.fielded(Db(0))), (None, 0));
+        assert_eq!((space.next_due(0, UnixMs(i64::MAX - 1)), space.counts(Db(0))[2]), (None, 0));
         assert_eq!(len(&mut view(&mut member, &late)), Some(500));
     }
 
@@ -191,10 +188,10 @@ mod tests {
     fn hashes_with_fields_that_expire_are_counted_wherever_they_go() {
         let (space, mut member) = member(&[("a", Some(5))]);
         let scope = Scope::for_test(0, Expiry::Remove);
-        let mut counts = vec![space.fielded(Db(0))];
+        let mut counts = vec![space.counts(Db(0))[2]];
         let mut count = |member: &mut Member, change: &dyn Fn(&mut KeyView<'_>)| {
             change(&mut view(member, &scope));
-            counts.push(space.fielded(Db(0)));
+            counts.push(space.counts(Db(0))[2]);
         };
         count(&mut member, &|view| {
             let mut entry = view.modify(Db(0), b"h").unwrap();

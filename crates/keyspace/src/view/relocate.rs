@@ -64,7 +64,7 @@ impl KeyView<'_> {
         if let Some((db, key, cursor)) = relocation.later.pop() {
             // It may have been removed or replaced since.
             if data.table(db).is_some()
-                && let Some(mut entry) = data.table_mut(db).get_mut(hash_bytes(&key), &key)
+                && let Some((mut entry, _)) = data.table_mut(db).get_mut(hash_bytes(&key), &key)
             {
                 beside(&entry);
                 match relocate_part(&mut entry, cursor, budget) {
@@ -113,13 +113,11 @@ fn relocate_part(entry: &mut Entry, cursor: u64, budget: usize) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use quorate_stdx::UnixMs;
     use quorate_values::{Hash, Limits, List, Set, Value, ValueRef, ZSet};
 
     use super::*;
-    use crate::{Expiry, Keyspace, Member, Scope, SlotSet};
+    use crate::{Expiry, Member, Scope, SlotSet};
 
     /// One of four kinds of collections, with `elements` elements.
     fn collection(kind: i64, elements: u32) -> Value {
@@ -130,17 +128,10 @@ mod tests {
                 names.for_each(|name| list.push_back(name.as_bytes(), &limits));
                 Value::List(Box::new(list))
             }
-            1 => {
-                let mut set = Set::for_member(b"x", &limits);
-                names.for_each(|name| _ = set.insert(name.as_bytes(), &limits));
-                Value::Set(Box::new(set))
-            }
+            1 => Value::Set(Box::new(Set::from_members(names, &limits).unwrap())),
             2 => {
-                let mut zset = ZSet::new();
-                names
-                    .zip(0..)
-                    .for_each(|(name, score)| _ = zset.insert(name.as_bytes(), f64::from(score % 100), &limits));
-                Value::ZSet(Box::new(zset))
+                let members = names.zip(0..).map(|(name, score)| (name.into_bytes(), f64::from(score % 100)));
+                Value::ZSet(Box::new(ZSet::from_members(members.collect(), &limits).unwrap()))
             }
             _ => {
                 let mut hash = Hash::new();
@@ -174,8 +165,7 @@ mod tests {
 
     #[test]
     fn entries_lie_elsewhere_and_are_the_same() {
-        let space = Arc::new(Keyspace::new(3));
-        let mut member = space.join();
+        let (space, mut member) = Member::for_test(3);
         let scope = Scope::for_test(1000, Expiry::Remove);
         let slot = Slot::of(b"t");
         let mut entries = Vec::new();
@@ -194,7 +184,6 @@ mod tests {
         }
         let shown = |entry: &Record| (content(entry), entry.encoding(), entry.expiry(), entry.access());
         let names: Vec<_> = entries.iter().map(|(db, entry)| (*db, entry.key().to_vec())).collect();
-        member.enter();
         let mut view = member.view(SlotSet::One(slot), &scope);
         entries.into_iter().for_each(|(db, entry)| view.insert(db, entry));
         names.iter().zip(1..).for_each(|((db, key), access)| view.peek_raw(*db, key).unwrap().set_access(access));
@@ -215,8 +204,6 @@ mod tests {
         // The allocator may reuse the memory of one entry for another, but not for all of them.
         assert!(places(&view).iter().zip(&old).filter(|(new, old)| new != old).count() > 150);
         assert_eq!(all(&view), before);
-        drop(view);
-        member.leave();
         assert_eq!((space.len(Db(0)), space.len(Db(2)), space.volatile(Db(0)) + space.volatile(Db(2))), (100, 100, 67));
     }
 }

@@ -33,7 +33,7 @@ impl KeyView<'_> {
     #[cold]
     pub(super) fn save_for_undo(&mut self, slot: Slot, db: Db, hash: u64, key: &[u8]) {
         if self.undo_lacks(slot, db, key) {
-            let old = self.table(slot, db).and_then(|table| table.get(hash, key)).map(Record::to_entry);
+            let old = self.table(slot, db).and_then(|table| table.find(hash, key)).map(Record::to_entry);
             self.undo_mut().expect("only an undo lacks a value").keep(db, key, old);
         }
     }
@@ -60,7 +60,7 @@ impl KeyView<'_> {
     /// Marks the slots as empty that have lost their last key under this undo.
     fn vacate(&self, undo: &Undo) {
         for (db, slot, _) in &undo.resized {
-            if self.table(*slot, *db).is_none_or(|table| table.len() == 0) {
+            if self.table(*slot, *db).is_none_or(|table| table.is_empty()) {
                 self.space.set_occupied(*db, *slot, false);
             }
         }

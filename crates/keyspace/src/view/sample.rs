@@ -73,7 +73,7 @@ impl KeyView<'_> {
 /// Passes at most `count` entries of a table to `each`, from position `start` on, and continues at the beginning when
 /// it reaches the end.
 fn sample_table(table: &Table, volatile: bool, count: usize, start: u64, mut each: impl FnMut(&Record)) {
-    if table.len() == 0 || (volatile && table.volatile() == 0) {
+    if table.is_empty() || (volatile && table.expiring.volatile.get() == 0) {
         return;
     }
     let (mut seen, mut looked, mut wrapped) = (0, 0, false);
@@ -117,13 +117,8 @@ mod tests {
         }
         let mut seen: HashMap<Vec<u8>, usize> = HashMap::new();
         for _ in 0..1000 {
-            member.view(SlotSet::None, &scope).sample(
-                Db(1),
-                volatile,
-                5,
-                || false,
-                |entry| *seen.entry(entry.key().to_vec()).or_default() += 1,
-            );
+            let count = |entry: &Record| *seen.entry(entry.key().to_vec()).or_default() += 1;
+            member.view(SlotSet::None, &scope).sample(Db(1), volatile, 5, || false, count);
         }
         seen
     }

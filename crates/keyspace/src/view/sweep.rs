@@ -74,7 +74,9 @@ impl KeyView<'_> {
         let mut looked = 0;
         while sweep.db < space.databases() && looked < budget {
             let db = Db(sweep.db as u16);
-            if let Some(table) = self.table(slot, db).filter(|table| table.volatile() + table.fielded() > 0) {
+            if let Some(table) =
+                self.table(slot, db).filter(|table| table.expiring.volatile.get() + table.expiring.fielded.get() > 0)
+            {
                 sweep.cursor = table.scan(sweep.cursor, STEP.min(budget - looked), |entry| {
                     looked += 1;
                     match soonest_of(entry) {
