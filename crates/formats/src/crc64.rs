@@ -8,7 +8,7 @@ use crc_fast::CrcAlgorithm::Crc64Redis;
 /// A running checksum.
 ///
 /// It starts at 0, which is also the checksum of no bytes at all.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct Digest {
     state: crc_fast::Digest,
 }
@@ -32,12 +32,6 @@ impl Digest {
 impl Default for Digest {
     fn default() -> Digest {
         Digest::new()
-    }
-}
-
-impl std::fmt::Debug for Digest {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Digest({:#018x})", self.value())
     }
 }
 

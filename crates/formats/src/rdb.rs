@@ -39,8 +39,8 @@ mod string;
 mod tests;
 mod writer;
 
-pub(crate) use error::Malformed;
-pub use error::{Error, ModuleName};
+pub use error::Error;
+pub(crate) use error::{Malformed, require};
 pub(crate) use reader::read_functions;
 pub use reader::{ChecksumResult, Checksums, Entry, Item, ReadOptions, Reader, Sanitize};
 pub use record::{

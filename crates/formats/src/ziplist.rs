@@ -17,7 +17,7 @@
 
 use quorate_values::listpack::Item;
 
-use crate::rdb::Malformed;
+use crate::rdb::{Malformed, require};
 
 const HEADER: usize = 10;
 const END: u8 = 0xff;
@@ -28,104 +28,76 @@ pub(crate) fn read<'a>(
     mut each: impl FnMut(Item<'a>) -> Result<(), Malformed>,
 ) -> Result<(), Malformed> {
     let promised = ziplist.first_chunk().map(|bytes| u32::from_le_bytes(*bytes) as usize);
-    if ziplist.len() < HEADER + 1 || promised != Some(ziplist.len()) {
-        return Err(Malformed("a ziplist of the announced length"));
-    }
-    let mut entries = Entries { ziplist, at: HEADER, previous: HEADER, seen: 0 };
-    while ziplist.get(entries.at) != Some(&END) {
-        each(entries.entry()?)?;
-    }
-    entries.check_end()
-}
-
-struct Entries<'a> {
-    ziplist: &'a [u8],
-    at: usize,
-    /// Offset of the entry before this one.
-    previous: usize,
-    /// Entries seen so far.
-    seen: usize,
-}
-
-impl<'a> Entries<'a> {
-    fn entry(&mut self) -> Result<Item<'a>, Malformed> {
-        let begin = self.at;
-        let before = match self.byte()? {
-            0xfe => u32::from_le_bytes(self.array()?) as usize,
-            END => return Err(Malformed("a ziplist entry")),
+    require(ziplist.len() > HEADER && promised == Some(ziplist.len()), "a ziplist of the announced length")?;
+    let mut input = Input { rest: &ziplist[4..], cut_off: Malformed("a ziplist entry that ends before the ziplist") };
+    let last = u32::from_le_bytes(input.array()?) as usize;
+    let count = u16::from_le_bytes(input.array()?);
+    // The offset of the entry before this one, and the entries seen so far.
+    let (mut previous, mut seen) = (HEADER, 0);
+    while input.rest.first() != Some(&END) {
+        let begin = ziplist.len() - input.rest.len();
+        let before = match input.byte()? {
+            0xfe => u32::from_le_bytes(input.array()?) as usize,
             short => usize::from(short),
         };
-        if before != begin - self.previous {
-            return Err(Malformed("a ziplist entry with the length of the previous one"));
-        }
-        let element = self.element()?;
+        require(before == begin - previous, "a ziplist entry with the length of the previous one")?;
+        let element = element(&mut input)?;
         // The end mark lies behind every entry, so no entry may reach the last byte.
-        if self.at >= self.ziplist.len() {
-            return Err(Malformed("the end mark of a ziplist"));
-        }
-        self.previous = begin;
-        self.seen += 1;
-        Ok(element)
+        require(!input.rest.is_empty(), "the end mark of a ziplist")?;
+        each(element)?;
+        previous = begin;
+        seen += 1;
     }
+    require(input.rest.len() == 1, "a ziplist that ends with its end mark")?;
+    require(count == u16::MAX || usize::from(count) == seen, "a ziplist with the announced number of entries")?;
+    require(last == previous, "a ziplist with the correct offset of its last entry")
+}
 
-    fn element(&mut self) -> Result<Item<'a>, Malformed> {
-        let encoding = self.byte()?;
-        let len = match encoding {
-            0x00..=0x3f => usize::from(encoding),
-            0x40..=0x7f => usize::from(encoding & 0x3f) << 8 | usize::from(self.byte()?),
-            0x80..=0xbf => u32::from_be_bytes(self.array()?) as usize,
-            0xc0 => return Ok(Item::Int(i16::from_le_bytes(self.array()?).into())),
-            0xd0 => return Ok(Item::Int(i32::from_le_bytes(self.array()?).into())),
-            0xe0 => return Ok(Item::Int(i64::from_le_bytes(self.array()?))),
-            0xf0 => {
-                let [a, b, c] = self.array()?;
-                return Ok(Item::Int((i32::from_le_bytes([0, a, b, c]) >> 8).into()));
-            }
-            0xfe => return Ok(Item::Int(i8::from_le_bytes(self.array()?).into())),
-            0xf1..=0xfd => return Ok(Item::Int(i64::from(encoding & 0x0f) - 1)),
-            _ => return Err(Malformed("the encoding of a ziplist entry")),
-        };
-        self.bytes(len).map(Item::Bytes)
-    }
+fn element<'a>(input: &mut Input<'a>) -> Result<Item<'a>, Malformed> {
+    let encoding = input.byte()?;
+    let len = match encoding {
+        0x00..=0x3f => usize::from(encoding),
+        0x40..=0x7f => usize::from(encoding & 0x3f) << 8 | usize::from(input.byte()?),
+        0x80..=0xbf => u32::from_be_bytes(input.array()?) as usize,
+        0xc0 => return Ok(Item::Int(i16::from_le_bytes(input.array()?).into())),
+        0xd0 => return Ok(Item::Int(i32::from_le_bytes(input.array()?).into())),
+        0xe0 => return Ok(Item::Int(i64::from_le_bytes(input.array()?))),
+        0xf0 => {
+            let [a, b, c] = input.array()?;
+            return Ok(Item::Int((i32::from_le_bytes([0, a, b, c]) >> 8).into()));
+        }
+        0xfe => return Ok(Item::Int(i8::from_le_bytes(input.array()?).into())),
+        0xf1..=0xfd => return Ok(Item::Int(i64::from(encoding & 0x0f) - 1)),
+        _ => return Err(Malformed("the encoding of a ziplist entry")),
+    };
+    input.bytes(len).map(Item::Bytes)
+}
 
-    /// Checks the header's statements about the last entry and the number of entries.
-    fn check_end(&self) -> Result<(), Malformed> {
-        let (last, count) = match self.ziplist[4..] {
-            [a, b, c, d, e, f, ..] => (u32::from_le_bytes([a, b, c, d]) as usize, u16::from_le_bytes([e, f])),
-            _ => unreachable!("the header's length is checked when reading begins"),
-        };
-        if self.at + 1 != self.ziplist.len() {
-            return Err(Malformed("a ziplist that ends with its end mark"));
-        }
-        if count != u16::MAX && usize::from(count) != self.seen {
-            return Err(Malformed("a ziplist with the announced number of entries"));
-        }
-        if last != self.previous {
-            return Err(Malformed("a ziplist with the correct offset of its last entry"));
-        }
-        Ok(())
-    }
+/// The unread part of a ziplist or a zipmap.
+pub(crate) struct Input<'a> {
+    pub(crate) rest: &'a [u8],
+    /// The error for a read beyond the end.
+    pub(crate) cut_off: Malformed,
+}
 
-    fn byte(&mut self) -> Result<u8, Malformed> {
+impl<'a> Input<'a> {
+    pub(crate) fn byte(&mut self) -> Result<u8, Malformed> {
         self.array().map(|[byte]| byte)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        let bytes = self.bytes(N)?;
-        Ok(*bytes.first_chunk().expect("as many bytes were taken"))
+    pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
+        Ok(*self.bytes(N)?.first_chunk().expect("as many bytes were taken"))
     }
 
-    fn bytes(&mut self, len: usize) -> Result<&'a [u8], Malformed> {
-        let rest = &self.ziplist[self.at..];
-        let (bytes, _) = rest.split_at_checked(len).ok_or(Malformed("a ziplist entry that ends before the ziplist"))?;
-        self.at += len;
-        Ok(bytes)
+    pub(crate) fn bytes(&mut self, len: usize) -> Result<&'a [u8], Malformed> {
+        self.rest.split_off(..len).ok_or(self.cut_off)
     }
 }
 
-/// Builds the old encodings, for tests here and of the RDB reader.
 #[cfg(test)]
-pub(crate) mod fixtures {
+mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     /// The content of an entry as Redis would encode it; `wide` forces the longest string lengths.
@@ -156,7 +128,7 @@ pub(crate) mod fixtures {
     }
 
     /// A ziplist of `elements`; `wide` chooses the longest forms that are legal.
-    pub(crate) fn ziplist(elements: &[Item<'_>], wide: bool) -> Vec<u8> {
+    fn ziplist(elements: &[Item<'_>], wide: bool) -> Vec<u8> {
         let mut out = vec![0; HEADER];
         let (mut last, mut before) = (HEADER, 0);
         for element in elements {
@@ -177,14 +149,6 @@ pub(crate) mod fixtures {
         out[8..10].copy_from_slice(&count.to_le_bytes());
         out
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::fixtures::ziplist;
-    use super::*;
 
     fn read(bytes: &[u8]) -> Result<Vec<Item<'_>>, Malformed> {
         let mut all = Vec::new();
@@ -199,21 +163,9 @@ mod tests {
     fn a_ziplist_of_every_encoding_is_read() {
         let long = vec![b'x'; 300];
         let huge = vec![b'y'; 20_000];
-        let elements = [
-            Item::Bytes(b""),
-            Item::Bytes(b"short"),
-            Item::Bytes(&long),
-            Item::Bytes(&huge),
-            Item::Int(0),
-            Item::Int(12),
-            Item::Int(13),
-            Item::Int(-1),
-            Item::Int(-129),
-            Item::Int(0x7f_ffff),
-            Item::Int(-0x80_0000),
-            Item::Int(i64::from(i32::MIN)),
-            Item::Int(i64::MAX),
-        ];
+        let strings = [&b""[..], b"short", &long, &huge].map(Item::Bytes);
+        let integers = [0, 12, 13, -1, -129, 0x7f_ffff, -0x80_0000, i64::from(i32::MIN), i64::MAX].map(Item::Int);
+        let elements = [&strings[..], &integers].concat();
         assert_eq!(read(&ziplist(&elements, false)).unwrap(), elements);
         assert_eq!(read(&ziplist(&elements, true)).unwrap(), elements);
         assert_eq!(read(&ziplist(&[], false)).unwrap(), []);

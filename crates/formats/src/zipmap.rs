@@ -6,67 +6,49 @@
 //! length: one byte below 254, or fe and u32 little-endian, which then is at least 254
 //! ```
 
-use crate::rdb::Malformed;
+use crate::rdb::{Malformed, require};
+use crate::ziplist::Input;
 
 const END: u8 = 0xff;
 const LONG: u8 = 0xfe;
 
-/// Passes the fields and values of `zipmap` to `each`, in order. They are known to be complete only if no error follows.
+/// Passes the fields and values of `zipmap` to `each`, alternating. They are known to be complete only if no error follows.
 pub(crate) fn read<'a>(
     zipmap: &'a [u8],
-    mut each: impl FnMut(&'a [u8], &'a [u8]) -> Result<(), Malformed>,
+    mut each: impl FnMut(&'a [u8]) -> Result<(), Malformed>,
 ) -> Result<(), Malformed> {
     let [promised, rest @ ..] = zipmap else { return Err(Malformed("a zipmap")) };
-    let (mut input, mut seen) = (Input { rest }, 0);
+    let (mut input, mut seen) = (Input { rest, cut_off: Malformed("a pair that ends before its zipmap") }, 0);
     while input.rest.first() != Some(&END) {
-        let len = input.length()?;
+        let len = length(&mut input)?;
         let field = input.bytes(len)?;
-        let len = input.length()?;
-        let [unused] = input.array()?;
+        let len = length(&mut input)?;
+        let unused = input.byte()?;
         let value = input.bytes(len)?;
         input.bytes(usize::from(unused))?;
-        each(field, value)?;
+        each(field)?;
+        each(value)?;
         seen += 1;
     }
-    if input.rest.len() != 1 {
-        return Err(Malformed("a zipmap that ends with its end mark"));
-    }
-    if *promised < LONG && usize::from(*promised) != seen {
-        return Err(Malformed("a zipmap with the announced number of pairs"));
-    }
-    Ok(())
+    require(input.rest.len() == 1, "a zipmap that ends with its end mark")?;
+    require(*promised >= LONG || usize::from(*promised) == seen, "a zipmap with the announced number of pairs")
 }
 
-struct Input<'a> {
-    rest: &'a [u8],
-}
-
-impl<'a> Input<'a> {
-    fn length(&mut self) -> Result<usize, Malformed> {
-        match self.array()? {
-            [END] => Err(Malformed("a length in a zipmap")),
-            [LONG] => match u32::from_le_bytes(self.array()?) {
-                short if short < u32::from(LONG) => Err(Malformed("a zipmap's short length in its short form")),
-                len => Ok(len as usize),
-            },
-            [short] => Ok(usize::from(short)),
-        }
-    }
-
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        Ok(*self.bytes(N)?.first_chunk().expect("as many bytes were taken"))
-    }
-
-    fn bytes(&mut self, len: usize) -> Result<&'a [u8], Malformed> {
-        let (bytes, rest) = self.rest.split_at_checked(len).ok_or(Malformed("a pair that ends before its zipmap"))?;
-        self.rest = rest;
-        Ok(bytes)
+fn length(input: &mut Input<'_>) -> Result<usize, Malformed> {
+    match input.byte()? {
+        END => Err(Malformed("a length in a zipmap")),
+        LONG => match u32::from_le_bytes(input.array()?) {
+            short if short < u32::from(LONG) => Err(Malformed("a zipmap's short length in its short form")),
+            len => Ok(len as usize),
+        },
+        short => Ok(usize::from(short)),
     }
 }
 
-/// Builds zipmaps, for tests here and of the RDB reader.
 #[cfg(test)]
-pub(crate) mod fixtures {
+mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     fn push_length(out: &mut Vec<u8>, len: usize) {
@@ -79,9 +61,9 @@ pub(crate) mod fixtures {
     }
 
     /// A zipmap of `pairs`, each value followed by `unused` spare bytes.
-    pub(crate) fn zipmap(pairs: &[(&[u8], &[u8])], unused: u8) -> Vec<u8> {
+    fn zipmap(pairs: &[[Vec<u8>; 2]], unused: u8) -> Vec<u8> {
         let mut out = vec![pairs.len().min(usize::from(LONG)) as u8];
-        for (field, value) in pairs {
+        for [field, value] in pairs {
             push_length(&mut out, field.len());
             out.extend_from_slice(field);
             push_length(&mut out, value.len());
@@ -92,22 +74,11 @@ pub(crate) mod fixtures {
         out.push(END);
         out
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::fixtures::zipmap;
-    use super::*;
-
-    /// Fields with their values.
-    type Pairs<'a> = Vec<(&'a [u8], &'a [u8])>;
-
-    fn read(bytes: &[u8]) -> Result<Pairs<'_>, Malformed> {
+    fn read(bytes: &[u8]) -> Result<Vec<&[u8]>, Malformed> {
         let mut all = Vec::new();
-        super::read(bytes, |field, value| {
-            all.push((field, value));
+        super::read(bytes, |text| {
+            all.push(text);
             Ok(())
         })?;
         Ok(all)
@@ -116,8 +87,8 @@ mod tests {
     #[test]
     fn a_known_zipmap_is_read() {
         let bytes = b"\x02\x03foo\x03\x00bar\x05hello\x05\x02world--\xff";
-        assert_eq!(read(bytes).unwrap(), [(&b"foo"[..], &b"bar"[..]), (b"hello", b"world")]);
-        assert_eq!(read(b"\x00\xff").unwrap(), []);
+        assert_eq!(read(bytes).unwrap(), [&b"foo"[..], b"bar", b"hello", b"world"]);
+        assert_eq!(read(b"\x00\xff"), Ok(Vec::new()));
     }
 
     #[test]
@@ -135,12 +106,11 @@ mod tests {
     proptest! {
         #[test]
         fn what_was_packed_is_read_back(
-            owned in prop::collection::vec((prop::collection::vec(any::<u8>(), 0..300), prop::collection::vec(any::<u8>(), 0..300)), 0..20),
+            pairs in prop::collection::vec(prop::array::uniform2(prop::collection::vec(any::<u8>(), 0..300)), 0..20),
             unused in 0u8..5,
         ) {
-            let pairs: Vec<(&[u8], &[u8])> = owned.iter().map(|(f, v)| (&f[..], &v[..])).collect();
             let packed = zipmap(&pairs, unused);
-            prop_assert_eq!(read(&packed).unwrap(), pairs);
+            prop_assert_eq!(read(&packed).unwrap(), pairs.concat());
         }
 
         #[test]

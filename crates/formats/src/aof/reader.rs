@@ -51,19 +51,6 @@ pub enum Error {
     },
 }
 
-/// Why an item can't be read.
-enum Flaw {
-    Truncated,
-    Malformed(&'static str),
-    Io(io::Error),
-}
-
-impl From<io::Error> for Flaw {
-    fn from(error: io::Error) -> Flaw {
-        Flaw::Io(error)
-    }
-}
-
 /// Reads a file from its beginning, or from where another reader has stopped.
 pub struct Reader<R> {
     input: R,
@@ -104,16 +91,9 @@ impl<R: BufRead> Reader<R> {
     /// error.
     #[allow(clippy::should_implement_trait, reason = "what it returns borrows from the reader")]
     pub fn next(&mut self) -> Result<Option<Item<'_>>, Error> {
-        let at = self.at;
         self.bytes.clear();
         self.words.clear();
-        let is_annotation = match self.read_item() {
-            Ok(Some(is_annotation)) => is_annotation,
-            Ok(None) => return Ok(None),
-            Err(Flaw::Truncated) => return Err(Error::Truncated { at }),
-            Err(Flaw::Malformed(expected)) => return Err(Error::Malformed { at, expected }),
-            Err(Flaw::Io(source)) => return Err(Error::Io { at, source }),
-        };
+        let Some(is_annotation) = self.read_item()? else { return Ok(None) };
         self.at += self.bytes.len() as u64;
         Ok(Some(if is_annotation {
             let line = self.bytes.trim_ascii_end();
@@ -129,8 +109,10 @@ impl<R: BufRead> Reader<R> {
     }
 
     /// Reads an item into the buffers and returns whether it is an annotation; `None` at the file's end.
-    fn read_item(&mut self) -> Result<Option<bool>, Flaw> {
-        let buffered = self.input.fill_buf()?;
+    fn read_item(&mut self) -> Result<Option<bool>, Error> {
+        let at = self.at;
+        let failed = |source| Error::Io { at, source };
+        let buffered = self.input.fill_buf().map_err(failed)?;
         if buffered.is_empty() {
             return Ok(None);
         }
@@ -146,29 +128,29 @@ impl<R: BufRead> Reader<R> {
         }
         let count = self.number(line, b'*', "the number of a request's arguments")?;
         if count == 0 || count > MOST {
-            return Err(Flaw::Malformed("at least one argument of a request"));
+            return Err(Error::Malformed { at, expected: "at least one argument of a request" });
         }
         for _ in 0..count {
             let line = self.line()?;
             let length = self.number(line, b'$', "the length of an argument")?;
             if length > LONGEST {
-                return Err(Flaw::Malformed("an argument of at most 512 megabytes"));
+                return Err(Error::Malformed { at, expected: "an argument of at most 512 megabytes" });
             }
             let start = self.bytes.len();
             // The buffer grows as bytes arrive, not by the announced length.
-            let read = (&mut self.input).take(length).read_to_end(&mut self.bytes)?;
+            let read = (&mut self.input).take(length).read_to_end(&mut self.bytes).map_err(failed)?;
             if (read as u64) < length {
-                return Err(Flaw::Truncated);
+                return Err(Error::Truncated { at });
             }
             self.words.push(start..self.bytes.len());
             let mut end = [0; 2];
             match self.input.read_exact(&mut end) {
                 Ok(()) => {}
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(Flaw::Truncated),
-                Err(error) => return Err(error.into()),
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(Error::Truncated { at }),
+                Err(error) => return Err(failed(error)),
             }
             if end != *b"\r\n" {
-                return Err(Flaw::Malformed("the end of an argument"));
+                return Err(Error::Malformed { at, expected: "the end of an argument" });
             }
             self.bytes.extend_from_slice(&end);
         }
@@ -176,20 +158,21 @@ impl<R: BufRead> Reader<R> {
     }
 
     /// Reads a line and returns its position in `bytes`.
-    fn line(&mut self) -> Result<Range<usize>, Flaw> {
-        let start = self.bytes.len();
-        let read = (&mut self.input).take(LINE as u64).read_until(b'\n', &mut self.bytes)?;
-        if self.bytes.last() != Some(&b'\n') || read == 0 {
-            return Err(if read < LINE { Flaw::Truncated } else { Flaw::Malformed("the end of a line") });
+    fn line(&mut self) -> Result<Range<usize>, Error> {
+        let (at, start) = (self.at, self.bytes.len());
+        match (&mut self.input).take(LINE as u64).read_until(b'\n', &mut self.bytes) {
+            Ok(1..) if self.bytes.ends_with(b"\n") => Ok(start..self.bytes.len()),
+            Ok(..LINE) => Err(Error::Truncated { at }),
+            Ok(_) => Err(Error::Malformed { at, expected: "the end of a line" }),
+            Err(source) => Err(Error::Io { at, source }),
         }
-        Ok(start..self.bytes.len())
     }
 
-    fn number(&self, line: Range<usize>, sign: u8, expected: &'static str) -> Result<u64, Flaw> {
+    fn number(&self, line: Range<usize>, sign: u8, expected: &'static str) -> Result<u64, Error> {
         let digits = self.bytes[line].strip_prefix(&[sign]).and_then(|rest| rest.strip_suffix(b"\r\n"));
         let number = digits.filter(|digits| digits.iter().all(u8::is_ascii_digit));
         let number = number.and_then(|digits| std::str::from_utf8(digits).ok()?.parse().ok());
-        number.ok_or(Flaw::Malformed(expected))
+        number.ok_or(Error::Malformed { at: self.at, expected })
     }
 }
 

@@ -21,15 +21,14 @@
 use std::io::BufRead;
 
 use quorate_values::listpack::Item;
-use quorate_values::{Hash, Intset, List, Listpack, Node, Set, Value, ZSet, parse_double, parse_i64};
+use quorate_values::{Hash, Intset, List, Listpack, Node, Set, Value, ZSet, parse_double};
 
 use super::Type;
-use super::error::{Error, Malformed, ModuleName};
+use super::error::{Error, Malformed, module_name, require};
 use super::expiring;
 use super::reader::ReadOptions;
 use super::source::Source;
 use super::stream::{self, Form};
-use super::string::Text;
 use crate::{ziplist, zipmap};
 
 /// A list node with a single large element.
@@ -37,14 +36,13 @@ pub(super) const PLAIN: u64 = 1;
 /// A list node that is a listpack.
 pub(super) const PACKED: u64 = 2;
 
-/// Reads the body of a value; `None` for an empty collection.
-pub(crate) fn value<R: BufRead>(
-    source: &mut Source<R>,
-    kind: Type,
-    options: &ReadOptions,
-) -> Result<Option<Value>, Error> {
+/// A value, or `None` for an empty collection.
+pub(super) type Decoded = Result<Option<Value>, Error>;
+
+/// Reads the body of a value.
+pub(crate) fn value<R: BufRead>(source: &mut Source<R>, kind: Type, options: &ReadOptions) -> Decoded {
     match kind {
-        Type::String => string(source).map(Some),
+        Type::String => source.string_value().map(Some),
         Type::List => plain_list(source, options),
         Type::ListZiplist => ziplist_list(source, 1),
         Type::ListQuicklist => {
@@ -67,21 +65,16 @@ pub(crate) fn value<R: BufRead>(
         Type::HashZipmap => packed(source, zipmap, |packed| hash_of(packed, options)),
         Type::HashZiplist => packed(source, ziplist, |packed| hash_of(packed, options)),
         Type::HashListpack => packed(source, listpack, |packed| hash_of(packed, options)),
-        Type::Stream1 | Type::Stream2 | Type::Stream3 | Type::Stream4 | Type::Stream5 => {
-            stream(source, kind, options).map(Some)
-        }
+        Type::Stream1 => stream(source, Form::One, options),
+        Type::Stream2 => stream(source, Form::Two, options),
+        Type::Stream3 => stream(source, Form::Three, options),
+        Type::Stream4 => stream(source, Form::Four, options),
+        Type::Stream5 => stream(source, Form::Five, options),
         Type::ModulePreRelease | Type::Module => {
-            let module = ModuleName::from_id(source.length()?);
+            let module = module_name(source.length()?);
             Err(Error::Module { at: source.position(), module })
         }
     }
-}
-
-fn string<R: BufRead>(source: &mut Source<R>) -> Result<Value, Error> {
-    Ok(match source.text()? {
-        Text::Int(int) => Value::Int(int),
-        Text::Bytes(bytes) => parse_i64(&bytes).map_or(Value::Str(bytes), Value::Int),
-    })
 }
 
 // ---- Packed collections ---------------------------------------------------------------------------
@@ -92,7 +85,7 @@ fn packed<R: BufRead>(
     source: &mut Source<R>,
     unpack: fn(Vec<u8>) -> Result<Listpack, Malformed>,
     build: impl FnOnce(Listpack) -> Result<Value, Malformed>,
-) -> Result<Option<Value>, Error> {
+) -> Decoded {
     let bytes = source.new_string()?;
     let value = unpack(bytes).and_then(|packed| if packed.is_empty() { Ok(None) } else { build(packed).map(Some) });
     value.map_err(|malformed| source.malformed(malformed))
@@ -110,16 +103,12 @@ fn ziplist(bytes: Vec<u8>) -> Result<Listpack, Malformed> {
 
 fn zipmap(bytes: Vec<u8>) -> Result<Listpack, Malformed> {
     let mut packed = Listpack::with_capacity(bytes.len());
-    zipmap::read(&bytes, |field, value| {
-        push(&mut packed, field.into()).and_then(|()| push(&mut packed, value.into()))
-    })?;
+    zipmap::read(&bytes, |text| push(&mut packed, text.into()))?;
     Ok(packed)
 }
 
 fn push(packed: &mut Listpack, item: Item<'_>) -> Result<(), Malformed> {
-    if !packed.has_room_for(Listpack::element_bytes(item)) {
-        return Err(Malformed("a packed collection below 1 GiB"));
-    }
+    require(packed.has_room_for(Listpack::element_bytes(item)), "a packed collection below 1 GiB")?;
     packed.push_back(item);
     Ok(())
 }
@@ -139,7 +128,7 @@ fn zset_of(packed: Listpack, options: &ReadOptions) -> Result<Value, Malformed> 
     zset.map(|zset| Value::ZSet(Box::new(zset))).map_err(|_| Malformed("a sorted set without duplicate members"))
 }
 
-fn intset<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Result<Option<Value>, Error> {
+fn intset<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Decoded {
     let bytes = source.new_string()?;
     let ints = Intset::from_bytes(bytes).map_err(|_| source.malformed(Malformed("an intset")))?;
     Ok((!ints.is_empty()).then(|| Value::Set(Box::new(Set::from_intset(ints, &options.limits)))))
@@ -152,24 +141,22 @@ fn room_for(len: u64, most_compact: usize) -> Option<usize> {
     (len > most_compact as u64).then_some(len.min(1 << 16) as usize)
 }
 
-fn plain_set<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Result<Option<Value>, Error> {
+fn plain_set<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Decoded {
     let (len, limits) = (source.length()?, &options.limits);
     let Some(room) = room_for(len, limits.set_max_listpack_entries.max(limits.set_max_intset_entries)) else {
         return small_set(source, len, options);
     };
     let (mut set, mut member) = (Set::large(room), Vec::new());
     for _ in 0..len {
-        member.clear();
-        source.string(&mut member)?;
-        if !set.insert(&member, &options.limits) {
-            return Err(source.malformed(Malformed("a set without duplicate members")));
-        }
+        source.string_into(&mut member)?;
+        let is_new = set.insert(&member, &options.limits);
+        source.require(is_new, "a set without duplicate members")?;
     }
     Ok(Some(Value::Set(Box::new(set))))
 }
 
 /// Reads all members first, because each insertion into a compact set would search it.
-fn small_set<R: BufRead>(source: &mut Source<R>, len: u64, options: &ReadOptions) -> Result<Option<Value>, Error> {
+fn small_set<R: BufRead>(source: &mut Source<R>, len: u64, options: &ReadOptions) -> Decoded {
     let room = len.min(512) as usize;
     let (mut bytes, mut ranges) = (Vec::with_capacity(64 + 16 * room), Vec::with_capacity(room));
     for _ in 0..len {
@@ -184,18 +171,15 @@ fn small_set<R: BufRead>(source: &mut Source<R>, len: u64, options: &ReadOptions
     Ok((len > 0).then(|| Value::Set(Box::new(set))))
 }
 
-fn plain_hash<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Result<Option<Value>, Error> {
+fn plain_hash<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Decoded {
     let len = source.length()?;
     let mut hash = room_for(len, options.limits.hash_max_listpack_entries).map_or_else(Hash::new, Hash::large);
     let (mut field, mut value) = (Vec::new(), Vec::new());
     for _ in 0..len {
-        field.clear();
-        source.string(&mut field)?;
-        value.clear();
-        source.string(&mut value)?;
-        if !hash.insert(&field, &value, &options.limits) {
-            return Err(source.malformed(Malformed("a hash without duplicate fields")));
-        }
+        source.string_into(&mut field)?;
+        source.string_into(&mut value)?;
+        let is_new = hash.insert(&field, &value, &options.limits);
+        source.require(is_new, "a hash without duplicate fields")?;
     }
     Ok((!hash.is_empty()).then(|| Value::Hash(Box::new(hash))))
 }
@@ -205,20 +189,16 @@ fn plain_zset<R: BufRead>(
     source: &mut Source<R>,
     options: &ReadOptions,
     score: fn(&mut Source<R>) -> Result<f64, Error>,
-) -> Result<Option<Value>, Error> {
+) -> Decoded {
     let len = source.length()?;
     let mut zset = room_for(len, options.limits.zset_max_listpack_entries).map_or_else(ZSet::new, ZSet::large);
     let mut member = Vec::new();
     for _ in 0..len {
-        member.clear();
-        source.string(&mut member)?;
+        source.string_into(&mut member)?;
         let score = score(source)?;
-        if score.is_nan() {
-            return Err(source.malformed(Malformed("a score that is a number")));
-        }
-        if !zset.insert(&member, score, &options.limits) {
-            return Err(source.malformed(Malformed("a sorted set without duplicate members")));
-        }
+        source.require(!score.is_nan(), "a score that is a number")?;
+        let is_new = zset.insert(&member, score, &options.limits);
+        source.require(is_new, "a sorted set without duplicate members")?;
     }
     Ok((!zset.is_empty()).then(|| Value::ZSet(Box::new(zset))))
 }
@@ -242,19 +222,18 @@ fn text_score<R: BufRead>(source: &mut Source<R>) -> Result<f64, Error> {
 
 // ---- Lists and streams ----------------------------------------------------------------------------
 
-fn plain_list<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Result<Option<Value>, Error> {
+fn plain_list<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Decoded {
     let mut list = List::new();
     let mut element = Vec::new();
     for _ in 0..source.length()? {
-        element.clear();
-        source.string(&mut element)?;
+        source.string_into(&mut element)?;
         list.push_back(&element, &options.limits);
     }
     Ok((!list.is_empty()).then(|| Value::List(Box::new(list))))
 }
 
 /// Reads a list of `nodes` ziplists and leaves out the empty ones.
-fn ziplist_list<R: BufRead>(source: &mut Source<R>, nodes: u64) -> Result<Option<Value>, Error> {
+fn ziplist_list<R: BufRead>(source: &mut Source<R>, nodes: u64) -> Decoded {
     let mut list = Vec::new();
     for _ in 0..nodes {
         let bytes = source.new_string()?;
@@ -267,7 +246,7 @@ fn ziplist_list<R: BufRead>(source: &mut Source<R>, nodes: u64) -> Result<Option
 }
 
 /// Reads a list of listpacks and large elements, and leaves out empty listpacks.
-fn quicklist<R: BufRead>(source: &mut Source<R>) -> Result<Option<Value>, Error> {
+fn quicklist<R: BufRead>(source: &mut Source<R>) -> Decoded {
     let mut list = Vec::new();
     for _ in 0..source.length()? {
         let container = source.length()?;
@@ -291,13 +270,6 @@ fn list_of(nodes: Vec<Node>) -> Option<Value> {
     (!nodes.is_empty()).then(|| Value::List(Box::new(List::from_nodes(nodes))))
 }
 
-fn stream<R: BufRead>(source: &mut Source<R>, kind: Type, options: &ReadOptions) -> Result<Value, Error> {
-    let form = match kind {
-        Type::Stream1 => Form::One,
-        Type::Stream2 => Form::Two,
-        Type::Stream3 => Form::Three,
-        Type::Stream4 => Form::Four,
-        _ => Form::Five,
-    };
-    stream::read(source, form, options).map(|stream| Value::Stream(Box::new(stream)))
+fn stream<R: BufRead>(source: &mut Source<R>, form: Form, options: &ReadOptions) -> Decoded {
+    Ok(Some(Value::Stream(Box::new(stream::read(source, form, options)?))))
 }

@@ -4,7 +4,7 @@
 //! unchanged, and comes back unchanged.
 
 use quorate_values::listpack::Item;
-use quorate_values::{HashView, List, NodeRef, Set, SetView, StrRef, ValueRef, ZSetView};
+use quorate_values::{HashView, List, NodeRef, Set, SetView, ValueRef, ZSetView};
 
 use super::Type;
 use super::decode::{PACKED, PLAIN};
@@ -17,8 +17,7 @@ use super::string::{push_int, push_length, push_string};
 pub(crate) fn push_body(out: &mut Vec<u8>, value: ValueRef<'_>, options: &WriteOptions) {
     let compress = options.compress;
     match value {
-        ValueRef::Str(StrRef::Int(int)) => push_int(out, int),
-        ValueRef::Str(StrRef::Bytes(bytes)) => push_string(out, bytes, compress),
+        ValueRef::Str(text) => push_item(out, text, compress),
         ValueRef::List(list) => push_list(out, list, compress),
         ValueRef::Set(set) => push_set(out, set, options),
         ValueRef::ZSet(zset) => match zset.view() {
@@ -97,16 +96,12 @@ fn push_set(out: &mut Vec<u8>, set: &Set, options: &WriteOptions) {
 fn push_list(out: &mut Vec<u8>, list: &List, compress: bool) {
     push_length(out, list.nodes().count() as u64);
     for node in list.nodes() {
-        match node {
-            NodeRef::Packed(packed) => {
-                push_length(out, PACKED);
-                push_string(out, packed.as_bytes(), compress);
-            }
-            NodeRef::Plain(element) => {
-                push_length(out, PLAIN);
-                push_string(out, element, compress);
-            }
-        }
+        let (container, bytes) = match node {
+            NodeRef::Packed(packed) => (PACKED, packed.as_bytes()),
+            NodeRef::Plain(element) => (PLAIN, element),
+        };
+        push_length(out, container);
+        push_string(out, bytes, compress);
     }
 }
 

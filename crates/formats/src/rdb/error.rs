@@ -1,6 +1,5 @@
 //! Errors in RDB files: one enum, with the position of each error.
 
-use std::fmt;
 use std::io;
 
 /// Most bytes of a key's name in an error.
@@ -43,10 +42,10 @@ pub enum Error {
     /// A value that belongs to a module. Without the module its meaning is unknown. In the form from before Redis 4.0
     /// even its length is unknown.
     #[error("byte {at}: a value of module {module:?}, which can't be loaded")]
-    Module { at: u64, module: ModuleName },
+    Module { at: u64, module: String },
     /// As [`Error::Module`], in a file. `key` is the escaped name of the key, or its beginning.
     #[error("byte {at}: the key '{key}' has a value of module {module:?}, which can't be loaded; delete the key first")]
-    ModuleKey { at: u64, key: String, module: ModuleName },
+    ModuleKey { at: u64, key: String, module: String },
     /// A function in the form of the release candidates of Redis 7.0, which no release reads.
     #[error("byte {at}: a function library from a release candidate of Redis 7.0, which no release can load")]
     PreReleaseFunction { at: u64 },
@@ -93,33 +92,17 @@ pub(super) fn shown(key: &[u8]) -> String {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Malformed(pub(crate) &'static str);
 
-/// The name of a module's data type: nine characters, which a file holds as a 64-bit id.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub struct ModuleName([u8; 9]);
-
-impl ModuleName {
-    /// Decodes the name in `id`: nine times six bits from the top. The last ten bits are the version of the type's
-    /// encoding.
-    pub fn from_id(id: u64) -> ModuleName {
-        const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-        ModuleName(std::array::from_fn(|i| LETTERS[(id >> (58 - 6 * i)) as usize & 63]))
-    }
-
-    pub fn as_str(&self) -> &str {
-        std::str::from_utf8(&self.0).expect("it is made of ASCII letters")
-    }
+/// Fails with the `expected` element unless the input `is_valid`.
+#[inline]
+pub(crate) fn require(is_valid: bool, expected: &'static str) -> Result<(), Malformed> {
+    if is_valid { Ok(()) } else { Err(Malformed(expected)) }
 }
 
-impl fmt::Debug for ModuleName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self.as_str(), f)
-    }
-}
-
-impl fmt::Display for ModuleName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
+/// The name of a module's data type, which a file holds as a 64-bit id: nine characters of six bits, from the top. The last ten
+/// bits are the version of the type's encoding.
+pub(super) fn module_name(id: u64) -> String {
+    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    (0..9).map(|index| char::from(LETTERS[(id >> (58 - 6 * index)) as usize & 63])).collect()
 }
 
 #[cfg(test)]
@@ -129,8 +112,8 @@ mod tests {
     #[test]
     fn a_module_id_spells_its_name() {
         // "AAAAAAAAA" is all zeros; each letter takes six bits, the first the highest.
-        assert_eq!(ModuleName::from_id(0x3ff).as_str(), "AAAAAAAAA");
-        assert_eq!(ModuleName::from_id(1 << 58 | 63 << 10).as_str(), "BAAAAAAA_");
+        assert_eq!(module_name(0x3ff), "AAAAAAAAA");
+        assert_eq!(module_name(1 << 58 | 63 << 10), "BAAAAAAA_");
     }
 
     #[test]

@@ -18,8 +18,9 @@ use quorate_values::listpack::Item;
 use quorate_values::{Hash, HashView, Listpack, Value};
 
 use super::Type;
+use super::decode::Decoded;
 use super::encode::push_item;
-use super::error::{Error, Malformed};
+use super::error::{Error, Malformed, require};
 use super::reader::ReadOptions;
 use super::record::{Version, WriteOptions};
 use super::source::Source;
@@ -92,17 +93,12 @@ fn push_with_times(out: &mut Vec<u8>, hash: &Hash, compress: bool) {
 
 /// Reads the body of [`Type::Hash2`]; `None` if it is empty. An expiry beyond the latest that our commands set becomes
 /// that one.
-pub(super) fn read_with_times<R: BufRead>(
-    source: &mut Source<R>,
-    options: &ReadOptions,
-) -> Result<Option<Value>, Error> {
+pub(super) fn read_with_times<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Decoded {
     let mut hash = Hash::new();
     let (mut field, mut value) = (Vec::new(), Vec::new());
     for _ in 0..source.length()? {
-        field.clear();
-        source.string(&mut field)?;
-        value.clear();
-        source.string(&mut value)?;
+        source.string_into(&mut field)?;
+        source.string_into(&mut value)?;
         let at = match i64::from_le_bytes(source.array()?) {
             NEVER => 0,
             at => at.clamp(1, LATEST_SET).cast_unsigned(),
@@ -113,18 +109,12 @@ pub(super) fn read_with_times<R: BufRead>(
 }
 
 /// Reads the body of a hash with fields that may expire; `None` if it is empty.
-pub(super) fn read<R: BufRead>(
-    source: &mut Source<R>,
-    kind: Type,
-    options: &ReadOptions,
-) -> Result<Option<Value>, Error> {
+pub(super) fn read<R: BufRead>(source: &mut Source<R>, kind: Type, options: &ReadOptions) -> Decoded {
     let soonest = match kind {
         Type::HashMetadata | Type::HashListpackEx => u64::from_le_bytes(source.array()?),
         _ => 0,
     };
-    if soonest > LATEST + 1 {
-        return Err(source.malformed(Malformed("the first expiration time of a field")));
-    }
+    source.require(soonest <= LATEST + 1, "the first expiration time of a field")?;
     let mut hash = Hash::new();
     match kind {
         Type::HashListpackEx | Type::HashListpackExEarly => read_packed(source, &mut hash, options)?,
@@ -136,10 +126,8 @@ pub(super) fn read<R: BufRead>(
                     after if kind == Type::HashMetadata => soonest.saturating_add(after - 1),
                     at => at,
                 };
-                field.clear();
-                source.string(&mut field)?;
-                value.clear();
-                source.string(&mut value)?;
+                source.string_into(&mut field)?;
+                source.string_into(&mut value)?;
                 add(&mut hash, &field, &value, at, options).map_err(|malformed| source.malformed(malformed))?;
             }
         }
@@ -166,12 +154,9 @@ fn read_packed<R: BufRead>(source: &mut Source<R>, hash: &mut Hash, options: &Re
 
 /// Adds a field that expires at `at`, in Unix milliseconds; 0 is never.
 fn add(hash: &mut Hash, field: &[u8], value: &[u8], at: u64, options: &ReadOptions) -> Result<(), Malformed> {
-    if at > LATEST {
-        return Err(Malformed("a field's expiration time"));
-    }
-    if !hash.insert(field, value, &options.limits) {
-        return Err(Malformed("a hash without duplicate fields"));
-    }
+    require(at <= LATEST, "a field's expiration time")?;
+    let is_new = hash.insert(field, value, &options.limits);
+    require(is_new, "a hash without duplicate fields")?;
     if at > 0 {
         hash.set_expiry(field, Some(UnixMs(at.cast_signed())));
     }
@@ -185,6 +170,7 @@ mod tests {
     use super::*;
     use crate::dump;
     use crate::rdb::payload;
+    use crate::rdb::tests::{fields, pack};
 
     fn hash(packed: bool) -> Hash {
         let limits = Limits { hash_max_listpack_entries: if packed { 512 } else { 0 }, ..Limits::default() };
@@ -196,17 +182,6 @@ mod tests {
         hash
     }
 
-    type Triple = (Vec<u8>, Vec<u8>, Option<i64>);
-
-    fn triples(hash: &Hash) -> Vec<Triple> {
-        let mut all: Vec<Triple> = hash
-            .iter_all()
-            .map(|(field, value)| (field.to_vec(), value.to_vec(), hash.expiry(&field.to_vec()).map(|at| at.0)))
-            .collect();
-        all.sort();
-        all
-    }
-
     #[test]
     fn a_hash_with_expiring_fields_comes_back_in_either_form_and_an_older_server_refuses_it() {
         for packed in [true, false] {
@@ -215,7 +190,7 @@ mod tests {
             assert_eq!(bytes[0], if packed { 25 } else { 24 });
             assert_eq!(bytes[bytes.len() - 10..][..2], [12, 0], "the version of the payload");
             let Value::Hash(back) = dump::decode(&bytes, &ReadOptions::default()).unwrap() else { panic!("a hash") };
-            assert_eq!(triples(&back), triples(&hash));
+            assert_eq!(fields(&back), fields(&hash));
         }
     }
 
@@ -231,6 +206,13 @@ mod tests {
         }
     }
 
+    /// A string that is a listpack of these elements.
+    fn stored(elements: &str) -> Vec<u8> {
+        let mut out = Vec::new();
+        push_string(&mut out, &pack(elements), false);
+        out
+    }
+
     /// Type, soonest expiry and the rest, as described above.
     fn by_hand(kind: u8, soonest: Option<i64>, body: &[u8]) -> Vec<u8> {
         let soonest = soonest.map_or(Vec::new(), |at| at.to_le_bytes().to_vec());
@@ -239,14 +221,7 @@ mod tests {
 
     #[test]
     fn every_form_is_read_as_it_is_described() {
-        let mut packed = Listpack::new();
-        for item in [Item::from(&b"f"[..]), Item::from(&b"v"[..]), Item::Int(1000), Item::from(&b"g"[..])] {
-            packed.push_back(item);
-        }
-        packed.push_back(Item::from(&b"w"[..]));
-        packed.push_back(Item::Int(0));
-        let mut listpack = Vec::new();
-        push_string(&mut listpack, packed.as_bytes(), false);
+        let listpack = stored("f v 1000  g w 0");
         let plain = |at: &[u8]| [&[2][..], at, b"\x01f\x01v", b"\x00\x01g\x01w"].concat();
         for bytes in [
             by_hand(24, Some(1000), &plain(&[1])),
@@ -257,8 +232,8 @@ mod tests {
         ] {
             let (value, len) = payload::read(&bytes, 12, &ReadOptions::default()).unwrap();
             let Some(Value::Hash(hash)) = value else { panic!("a hash") };
-            let expected = [(b"f".to_vec(), b"v".to_vec(), Some(1000)), (b"g".to_vec(), b"w".to_vec(), None)];
-            assert_eq!((triples(&hash), len), (expected.to_vec(), bytes.len() as u64));
+            let expected = [(b"f".to_vec(), b"v".to_vec(), Some(UnixMs(1000))), (b"g".to_vec(), b"w".to_vec(), None)];
+            assert_eq!((fields(&hash), len), (expected.to_vec(), bytes.len() as u64));
         }
     }
 
@@ -268,12 +243,12 @@ mod tests {
         let theirs = b"\x16\x03\x01a\xc0\x01\x00@\x94R\xa3\x03\x00\x00\x01b\xc0\x02\xf4A\x94R\xa3\x03\x00\x00\
             \x01c\xc0\x03\xff\xff\xff\xff\xff\xff\xff\xffP\x00\xb8\x82\xbb\x83\xb6\xb4X~";
         let Value::Hash(hash) = dump::decode(theirs, &ReadOptions::default()).unwrap() else { panic!("a hash") };
-        let expected: [Triple; 3] = [
-            (b"a".to_vec(), b"1".to_vec(), Some(4_000_000_000_000)),
-            (b"b".to_vec(), b"2".to_vec(), Some(4_000_000_000_500)),
+        let expected = [
+            (b"a".to_vec(), b"1".to_vec(), Some(UnixMs(4_000_000_000_000))),
+            (b"b".to_vec(), b"2".to_vec(), Some(UnixMs(4_000_000_000_500))),
             (b"c".to_vec(), b"3".to_vec(), None),
         ];
-        assert_eq!(triples(&hash), expected);
+        assert_eq!(fields(&hash), expected);
         let (mut ours, options) = (Vec::new(), WriteOptions { version: Version::Eighty, ..WriteOptions::default() });
         dump::encode(&mut ours, ValueRef::Hash(&hash), &options);
         assert_eq!(ours, theirs);
@@ -293,11 +268,7 @@ mod tests {
     fn what_no_server_writes_is_an_error() {
         let late = |kind| by_hand(kind, Some(i64::MAX), &[0]);
         let twice = by_hand(24, Some(1), b"\x02\x01\x01f\x01v\x01\x01f\x01v");
-        let mut listpack = Vec::new();
-        let mut packed = Listpack::new();
-        packed.push_back(Item::Int(1));
-        push_string(&mut listpack, packed.as_bytes(), false);
-        for bytes in [late(24), late(25), twice, by_hand(25, Some(1), &listpack)] {
+        for bytes in [late(24), late(25), twice, by_hand(25, Some(1), &stored("1"))] {
             assert!(payload::read(&bytes, 12, &ReadOptions::default()).is_err(), "{bytes:?}");
         }
     }

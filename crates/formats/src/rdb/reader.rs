@@ -5,7 +5,7 @@ use std::io::BufRead;
 use quorate_stdx::UnixMs;
 use quorate_values::{Limits, Value};
 
-use super::error::{Error, Malformed, ModuleName, shown};
+use super::error::{Error, Malformed, module_name, shown};
 use super::source::Source;
 use super::{Access, COMPRESSED, NEWEST_VERSION, Type, VALKEY_VERSION, VERSION_MAX, decode, opcode};
 
@@ -54,8 +54,8 @@ pub enum Item<'a> {
     EmptyKey { key: &'a [u8] },
     /// The source code of a function library.
     Function(Vec<u8>),
-    /// Data that a module has saved beside the keys. It was skipped.
-    ModuleAux(ModuleName),
+    /// The name of a module that has saved data beside the keys. The data were skipped.
+    ModuleAux(String),
     /// The end of the file, with the result for its checksum. Further calls return it again.
     End { checksum: ChecksumResult },
 }
@@ -99,13 +99,6 @@ pub struct Reader<R> {
     keys_with_module_data: u64,
 }
 
-/// The records before a key that belong to it.
-#[derive(Default)]
-struct Announced {
-    expire_at: Option<UnixMs>,
-    access: Option<Access>,
-}
-
 impl<R: BufRead> Reader<R> {
     /// Reads the file's header.
     pub fn new(input: R, options: ReadOptions) -> Result<Reader<R>, Error> {
@@ -141,7 +134,8 @@ impl<R: BufRead> Reader<R> {
     // This is not an Iterator, because an entry borrows its key from the reader.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<Item<'_>, Error> {
-        let mut announced = Announced::default();
+        // The records before a key that belong to it.
+        let (mut expire_at, mut access) = (None, None);
         loop {
             if let Some(checksum) = self.ended {
                 return Ok(Item::End { checksum });
@@ -150,13 +144,13 @@ impl<R: BufRead> Reader<R> {
             source.expected = "a value type or an opcode";
             let byte = source.byte()?;
             match byte {
-                opcode::EXPIRE_MS => announced.expire_at = Some(UnixMs(i64::from_le_bytes(source.array()?))),
+                opcode::EXPIRE_MS => expire_at = Some(UnixMs(i64::from_le_bytes(source.array()?))),
                 opcode::EXPIRE_SECONDS => {
                     let seconds = i32::from_le_bytes(source.array()?);
-                    announced.expire_at = Some(UnixMs(i64::from(seconds) * 1000));
+                    expire_at = Some(UnixMs(i64::from(seconds) * 1000));
                 }
-                opcode::IDLE => announced.access = Some(Access::Idle { seconds: source.length()? }),
-                opcode::FREQUENCY => announced.access = Some(Access::Frequency(source.byte()?)),
+                opcode::IDLE => access = Some(Access::Idle { seconds: source.length()? }),
+                opcode::FREQUENCY => access = Some(Access::Frequency(source.byte()?)),
                 opcode::SELECT_DB => return self.select_db(),
                 opcode::RESIZE_DB => {
                     return Ok(Item::ResizeDb { keys: source.length()?, expires: source.length()? });
@@ -176,7 +170,7 @@ impl<R: BufRead> Reader<R> {
                     self.keys_with_module_data += 1;
                 }
                 opcode::END => self.ended = Some(self.end()?),
-                byte => return self.entry(byte, announced),
+                byte => return self.entry(byte, expire_at, access),
             }
         }
     }
@@ -197,19 +191,16 @@ impl<R: BufRead> Reader<R> {
         Ok(Item::Function(self.source.new_string()?))
     }
 
-    fn entry(&mut self, byte: u8, announced: Announced) -> Result<Item<'_>, Error> {
+    fn entry(&mut self, byte: u8, expire_at: Option<UnixMs>, access: Option<Access>) -> Result<Item<'_>, Error> {
         let Some(kind) = Type::from_byte(byte, self.version) else { return Err(self.unknown(byte)) };
         let source = &mut self.source;
         source.expected = "a key";
-        self.key.clear();
-        source.string(&mut self.key)?;
+        source.string_into(&mut self.key)?;
         source.expected = "a value";
         let value = decode::value(source, kind, &self.options).map_err(|error| error.with_key(&self.key))?;
         Ok(match value {
             None => Item::EmptyKey { key: &self.key },
-            Some(value) => {
-                Item::Entry(Entry { key: &self.key, value, expire_at: announced.expire_at, access: announced.access })
-            }
+            Some(value) => Item::Entry(Entry { key: &self.key, value, expire_at, access }),
         })
     }
 
@@ -281,9 +272,9 @@ fn read_version<R: BufRead>(source: &mut Source<R>) -> Result<u32, Error> {
 
 /// Skips the data of a module: its id, the time at which the module wants the data, and tagged values up to an end
 /// mark. The tags make this possible without knowing the module.
-fn skip_module_aux<R: BufRead>(source: &mut Source<R>) -> Result<ModuleName, Error> {
+fn skip_module_aux<R: BufRead>(source: &mut Source<R>) -> Result<String, Error> {
     source.expected = "the data of a module";
-    let module = ModuleName::from_id(source.length()?);
+    let module = module_name(source.length()?);
     if source.length()? != UNSIGNED {
         return Err(source.malformed(Malformed("the loading time of a module's data")));
     }

@@ -7,7 +7,7 @@ use quorate_stdx::{Offset, ReplId, UnixMs};
 use quorate_values::ValueRef;
 
 use super::encode::{push_body, type_byte};
-use super::string::{push_int, push_length, push_string};
+use super::string::{push_length, push_string};
 use super::{Access, opcode};
 use crate::crc64::Digest;
 
@@ -32,25 +32,20 @@ impl Default for WriteOptions {
 pub enum Version {
     /// For Redis 7.0 and later. It lacks the time at which a stream's consumer was last active; a reader takes the time
     /// at which it was last seen instead.
-    Ten,
+    Ten = 10,
     /// For Redis 7.2 and later, and for Valkey. It has that time, and packs small sets better.
-    Eleven,
+    Eleven = 11,
     /// For Redis 7.4 and later. It has hashes with expiring fields. Files of older versions get these hashes too, in
     /// the same form, because Redis 7.4 doesn't compare types with the version.
-    Twelve,
+    Twelve = 12,
     /// For Valkey 9 and later. It has hashes with expiring fields, in a form of its own.
-    Eighty,
+    Eighty = 80,
 }
 
 impl Version {
     /// The number in the file's header.
     pub fn number(self) -> u16 {
-        match self {
-            Version::Ten => 10,
-            Version::Eleven => 11,
-            Version::Twelve => 12,
-            Version::Eighty => 80,
-        }
+        self as u16
     }
 }
 
@@ -108,9 +103,7 @@ pub fn write_preamble(out: &mut Vec<u8>, preamble: &Preamble<'_>) {
 }
 
 fn write_aux_number(out: &mut Vec<u8>, name: &str, value: i64) {
-    out.push(opcode::AUX);
-    push_string(out, name.as_bytes(), false);
-    push_int(out, value);
+    write_aux(out, name, value.to_string().as_bytes());
 }
 
 /// Appends the number of the database that holds the keys that follow.

@@ -62,6 +62,12 @@ impl<R: BufRead> Source<R> {
         Error::Malformed { at: self.position(), expected }
     }
 
+    /// Fails with that error unless the input `is_valid`.
+    #[inline]
+    pub(crate) fn require(&self, is_valid: bool, expected: &'static str) -> Result<(), Error> {
+        if is_valid { Ok(()) } else { Err(self.malformed(Malformed(expected))) }
+    }
+
     pub(crate) fn byte(&mut self) -> Result<u8, Error> {
         let byte = self.window()?[0];
         self.decoded += 1;

@@ -71,13 +71,9 @@ pub(crate) fn read<R: BufRead>(source: &mut Source<R>, form: Form, options: &Rea
 
     source.expected = "a stream's length and ids";
     let entries = source.length()?;
-    if entries != stream.len() {
-        return Err(source.malformed(Malformed("a stream's length to match its nodes")));
-    }
+    source.require(entries == stream.len(), "a stream's length to match its nodes")?;
     let last_id = read_id(source)?;
-    if last_id < stream.last_id {
-        return Err(source.malformed(Malformed("a stream's last id not to be lower than its last entry")));
-    }
+    source.require(last_id >= stream.last_id, "a stream's last id not to be lower than its last entry")?;
     stream.last_id = last_id;
     if form == Form::One {
         stream.refresh_first_id();
@@ -98,9 +94,8 @@ pub(crate) fn read<R: BufRead>(source: &mut Source<R>, form: Form, options: &Rea
             Form::Two | Form::Three | Form::Four | Form::Five => u64::try_from(source.length()?.cast_signed()).ok(),
         };
         let group = read_group(source, form, options.sanitize, Group::new(last_id, entries_read))?;
-        if !stream.add_group(&name, group) {
-            return Err(source.malformed(Malformed("a stream's groups to have different names")));
-        }
+        let is_new = stream.add_group(&name, group);
+        source.require(is_new, "a stream's groups to have different names")?;
     }
     if form >= Form::Four {
         read_producers(source, &mut stream, options.limits.stream_idmp)?;
@@ -118,15 +113,12 @@ fn read_producers<R: BufRead>(source: &mut Source<R>, stream: &mut Stream, usual
     let window = Window { seconds: within(Window::SECONDS)?, ids: within(Window::IDS)? };
     let (mut name, mut id) = (Vec::new(), Vec::new());
     for _ in 0..source.length()? {
-        name.clear();
-        source.string(&mut name)?;
+        source.string_into(&mut name)?;
         for _ in 0..source.length()? {
-            id.clear();
-            source.string(&mut id)?;
+            source.string_into(&mut id)?;
             let producers = stream.producers_mut(window);
-            if producers.find(&name, &id, 0).is_some() {
-                return Err(source.malformed(Malformed("a producer's idempotent ids to be different")));
-            }
+            let is_new = producers.find(&name, &id, 0).is_none();
+            source.require(is_new, "a producer's idempotent ids to be different")?;
             producers.record(&name, &id, read_id(source)?);
         }
     }
@@ -146,16 +138,14 @@ fn read_nodes<R: BufRead>(source: &mut Source<R>, stream: &mut Stream) -> Result
     source.expected = "a stream's nodes";
     let mut id = Vec::new();
     for _ in 0..source.length()? {
-        id.clear();
-        source.string(&mut id)?;
+        source.string_into(&mut id)?;
         let base = id.as_slice().try_into().map(StreamId::from_bytes);
         let base = base.map_err(|_| source.malformed(Malformed("a stream node's id of 16 bytes")))?;
         let entries = source.new_string()?;
         let pack = Listpack::from_bytes(entries);
         let pack = pack.map_err(|_| source.malformed(Malformed("a stream node's listpack")))?;
-        if !stream.push_node(base, pack) {
-            return Err(source.malformed(Malformed("a stream node's entries, in their order")));
-        }
+        let is_valid = stream.push_node(base, pack);
+        source.require(is_valid, "a stream node's entries, in their order")?;
     }
     Ok(())
 }
@@ -208,9 +198,7 @@ fn read_consumer<R: BufRead>(
     unclaimed: &mut Unclaimed,
 ) -> Result<(), Error> {
     let name = source.new_string()?;
-    if group.find_consumer(&name).is_some() {
-        return Err(source.malformed(Malformed("a group's consumers to have different names")));
-    }
+    source.require(group.find_consumer(&name).is_none(), "a group's consumers to have different names")?;
     let seen = i64::from_le_bytes(source.array()?);
     let active = if form >= Form::Three { i64::from_le_bytes(source.array()?) } else { seen };
     let consumer = group.add_consumer(&name, seen);
@@ -218,15 +206,11 @@ fn read_consumer<R: BufRead>(
     for _ in 0..source.length()? {
         let id = StreamId::from_bytes(source.array()?);
         // If an entry were pending for two consumers, acknowledging it for one would leave it with the other.
-        match unclaimed.remove(&id) {
-            Some((delivered, deliveries)) => {
-                group.set_pending(id, Pending { delivered, deliveries, owner: Owner::Consumer(consumer) });
-            }
-            None if group.pending(id).is_some() => {
-                return Err(source.malformed(Malformed("a pending entry to have one consumer")));
-            }
-            None => return Err(source.malformed(Malformed("a consumer's pending entry to be one of its group's"))),
-        }
+        let Some((delivered, deliveries)) = unclaimed.remove(&id) else {
+            source.require(group.pending(id).is_none(), "a pending entry to have one consumer")?;
+            return Err(source.malformed(Malformed("a consumer's pending entry to be one of its group's")));
+        };
+        group.set_pending(id, Pending { delivered, deliveries, owner: Owner::Consumer(consumer) });
     }
     Ok(())
 }
@@ -315,41 +299,34 @@ fn push_group(out: &mut Vec<u8>, group: &Group, form: Form, options: &WriteOptio
     }
 }
 
-/// Builds streams, for tests here and of the RDB reader.
 #[cfg(test)]
-pub(crate) mod fixtures {
+mod tests {
     use super::*;
+    use crate::rdb::tests::pack;
 
     /// The parts of a stream, each of which a test may corrupt.
     #[derive(Clone)]
-    pub(crate) struct Sample {
-        pub(crate) form: Form,
+    struct Sample {
+        form: Form,
         /// Node ids and their entries.
-        pub(crate) nodes: Vec<(Vec<u8>, Vec<u8>)>,
-        pub(crate) entries: u64,
-        pub(crate) groups: Vec<Readers>,
+        nodes: Vec<(Vec<u8>, Vec<u8>)>,
+        entries: u64,
+        groups: Vec<Readers>,
     }
 
     #[derive(Clone)]
-    pub(crate) struct Readers {
-        pub(crate) name: &'static str,
-        pub(crate) pending: Vec<u64>,
-        pub(crate) consumers: Vec<(&'static str, Vec<u64>)>,
+    struct Readers {
+        name: &'static str,
+        pending: Vec<u64>,
+        consumers: Vec<(&'static str, Vec<u64>)>,
     }
 
-    pub(crate) fn id(ms: u64) -> Vec<u8> {
+    fn id(ms: u64) -> Vec<u8> {
         [ms.to_be_bytes(), 0u64.to_be_bytes()].concat()
     }
 
-    /// A listpack of numbers and words.
-    pub(crate) fn pack(elements: &str) -> Vec<u8> {
-        let mut listpack = Listpack::new();
-        elements.split_whitespace().for_each(|element| listpack.push_back(element.as_bytes()));
-        listpack.as_bytes().to_vec()
-    }
-
     /// Two nodes, four entries (one of them deleted), two groups, pending entries.
-    pub(crate) fn sample(form: Form) -> Sample {
+    fn sample(form: Form) -> Sample {
         let first = pack("2 1 2 name age 0  2 0 0 ada 36 5  3 1 0 bob 41 5  0 2 0 1 only this 6");
         let second = pack("1 0 1 name 0  2 0 0 eve 4");
         let groups = vec![
@@ -360,7 +337,7 @@ pub(crate) mod fixtures {
     }
 
     impl Sample {
-        pub(crate) fn bytes(&self) -> Vec<u8> {
+        fn bytes(&self) -> Vec<u8> {
             let mut out = Vec::new();
             push_length(&mut out, self.nodes.len() as u64);
             for (id, entries) in &self.nodes {
@@ -411,12 +388,6 @@ pub(crate) mod fixtures {
             }
         }
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::fixtures::*;
-    use super::*;
 
     fn options(sanitize: Sanitize) -> ReadOptions {
         ReadOptions { sanitize, ..ReadOptions::default() }

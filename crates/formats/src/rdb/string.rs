@@ -16,7 +16,7 @@
 
 use std::io::BufRead;
 
-use quorate_values::{parse_i64, write_i64};
+use quorate_values::{Value, parse_i64, write_i64};
 
 use super::error::{Error, Malformed};
 use super::source::Source;
@@ -33,12 +33,6 @@ const WORTH_COMPRESSING: usize = 21;
 /// Longest string in bytes; `quorate-values` holds no longer ones in its collections.
 const LONGEST: u64 = i32::MAX as u64;
 
-/// A length, or the encoding that stands in its place.
-enum Length {
-    Length(u64),
-    Encoding(u8),
-}
-
 /// How the next string is stored; its content is not read yet.
 enum Form {
     Raw { len: u64 },
@@ -46,45 +40,38 @@ enum Form {
     Compressed { block: u64, len: u64 },
 }
 
-/// A string, or the integer of which it is the decimal form.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Text {
-    Bytes(Vec<u8>),
-    Int(i64),
-}
-
 impl<R: BufRead> Source<R> {
-    fn length_or_encoding(&mut self) -> Result<Length, Error> {
-        let first = self.byte()?;
-        Ok(Length::Length(match first {
+    /// Reads the rest of a length that begins with the byte `first`.
+    fn length_from(&mut self, first: u8) -> Result<u64, Error> {
+        Ok(match first {
             0x00..=0x3f => u64::from(first),
             0x40..=0x7f => u64::from(first & 0x3f) << 8 | u64::from(self.byte()?),
             0x80 => u32::from_be_bytes(self.array()?).into(),
             0x81 => u64::from_be_bytes(self.array()?),
-            0x82..=0xbf => return Err(self.malformed(Malformed("a length"))),
-            0xc0..=0xff => return Ok(Length::Encoding(first)),
-        }))
+            0x82.. => return Err(self.malformed(Malformed("a length"))),
+        })
     }
 
     /// Reads a length, or a number that is stored as one.
     pub(crate) fn length(&mut self) -> Result<u64, Error> {
-        match self.length_or_encoding()? {
-            Length::Length(length) => Ok(length),
-            Length::Encoding(_) => Err(self.malformed(Malformed("a length"))),
-        }
+        let first = self.byte()?;
+        self.length_from(first)
     }
 
     fn form(&mut self) -> Result<Form, Error> {
-        match self.length_or_encoding()? {
-            Length::Length(len) => Ok(Form::Raw { len: self.bounded(len)? }),
-            Length::Encoding(INT8) => Ok(Form::Int(i8::from_le_bytes(self.array()?).into())),
-            Length::Encoding(INT16) => Ok(Form::Int(i16::from_le_bytes(self.array()?).into())),
-            Length::Encoding(INT32) => Ok(Form::Int(i32::from_le_bytes(self.array()?))),
-            Length::Encoding(LZF) => {
+        match self.byte()? {
+            first @ ..INT8 => {
+                let len = self.length_from(first)?;
+                Ok(Form::Raw { len: self.bounded(len)? })
+            }
+            INT8 => Ok(Form::Int(i8::from_le_bytes(self.array()?).into())),
+            INT16 => Ok(Form::Int(i16::from_le_bytes(self.array()?).into())),
+            INT32 => Ok(Form::Int(i32::from_le_bytes(self.array()?))),
+            LZF => {
                 let (block, len) = (self.length()?, self.length()?);
                 Ok(Form::Compressed { block: self.bounded(block)?, len: self.bounded(len)? })
             }
-            Length::Encoding(_) => Err(self.malformed(Malformed("a string's encoding"))),
+            _ => Err(self.malformed(Malformed("a string's encoding"))),
         }
     }
 
@@ -108,6 +95,13 @@ impl<R: BufRead> Source<R> {
         self.any_string(out)
     }
 
+    /// Like [`Source::string`], but replaces the content of `buffer`.
+    #[inline]
+    pub(crate) fn string_into(&mut self, buffer: &mut Vec<u8>) -> Result<(), Error> {
+        buffer.clear();
+        self.string(buffer)
+    }
+
     /// Like [`Source::string`], into a vector of its own.
     pub(crate) fn new_string(&mut self) -> Result<Vec<u8>, Error> {
         let mut bytes = Vec::new();
@@ -126,15 +120,15 @@ impl<R: BufRead> Source<R> {
         }
     }
 
-    /// Reads the next string, as an integer if it is stored as one.
-    pub(crate) fn text(&mut self) -> Result<Text, Error> {
+    /// Reads the next string, as an integer if it is the decimal form of one.
+    pub(crate) fn string_value(&mut self) -> Result<Value, Error> {
         let mut bytes = Vec::new();
         match self.form()? {
             Form::Raw { len } => self.bytes(len, &mut bytes)?,
             Form::Compressed { block, len } => self.compressed(block, len, &mut bytes)?,
-            Form::Int(int) => return Ok(Text::Int(int.into())),
+            Form::Int(int) => return Ok(Value::Int(int.into())),
         }
-        Ok(Text::Bytes(bytes))
+        Ok(parse_i64(&bytes).map_or(Value::Str(bytes), Value::Int))
     }
 
     /// Skips the next string; a compressed one is not expanded.
@@ -266,9 +260,8 @@ mod tests {
     }
 
     fn string(stored: &[u8]) -> Result<Vec<u8>, Error> {
-        let mut out = Vec::new();
         let mut source = Source::new(stored, false);
-        source.string(&mut out)?;
+        let out = source.new_string()?;
         assert_eq!(source.position(), stored.len() as u64);
         Ok(out)
     }

@@ -1,7 +1,7 @@
 //! Files that other servers have written, and files with records that only some servers know.
 
 use quorate_stdx::{Rng, UnixMs};
-use quorate_values::{Hash, Limits, Value, ValueRef};
+use quorate_values::{Hash, Limits, Listpack, Value, ValueRef};
 
 use super::*;
 use crate::dump;
@@ -25,6 +25,13 @@ fn keys(file: &[u8]) -> Result<Vec<String>, Error> {
             _ => {}
         }
     }
+}
+
+/// A listpack of numbers and words.
+pub(super) fn pack(elements: &str) -> Vec<u8> {
+    let mut listpack = Listpack::new();
+    elements.split_whitespace().for_each(|element| listpack.push_back(element.as_bytes()));
+    listpack.as_bytes().to_vec()
 }
 
 /// A file without a checksum.
@@ -96,12 +103,9 @@ fn hash(rng: &mut Rng) -> Hash {
 }
 
 /// The fields of a hash with their values and expiry times, sorted.
-fn fields(hash: &Hash) -> Vec<(Vec<u8>, Vec<u8>, Option<UnixMs>)> {
-    let with_expiry = |field: Vec<u8>, value| {
-        let at = hash.expiry(&field);
-        (field, value, at)
-    };
-    let mut all: Vec<_> = hash.iter_all().map(|(field, value)| with_expiry(field.to_vec(), value.to_vec())).collect();
+pub(super) fn fields(hash: &Hash) -> Vec<(Vec<u8>, Vec<u8>, Option<UnixMs>)> {
+    let all = hash.iter_all().map(|(field, value)| (field.to_vec(), value.to_vec(), hash.expiry(&field.to_vec())));
+    let mut all: Vec<_> = all.collect();
     all.sort();
     all
 }
