@@ -49,6 +49,7 @@ pub struct ReplicationLog {
     provided: AtomicU64,
 }
 
+#[derive(Default)]
 struct State {
     blocks: VecDeque<Arc<Block>>,
     /// Blocks for future bytes; the kernel has already provided their memory.
@@ -122,12 +123,7 @@ pub struct Stretch {
 impl Stretch {
     /// The bytes, in order.
     pub fn slices(&self) -> impl Iterator<Item = &[u8]> {
-        self.blocks.iter().map(|block| {
-            let bytes = block.published();
-            let start = self.from.saturating_sub(block.base()) as usize;
-            let end = (self.to.saturating_sub(block.base()) as usize).min(bytes.len());
-            &bytes[start.min(end)..end]
-        })
+        self.slices_between(Offset(self.from)..Offset(self.to))
     }
 
     /// The bytes between two offsets, in order.
@@ -163,20 +159,7 @@ impl Stretch {
 impl Default for ReplicationLog {
     fn default() -> ReplicationLog {
         ReplicationLog {
-            state: CachePadded::new(Mutex::new(State {
-                blocks: VecDeque::new(),
-                spare: Vec::new(),
-                end: 0,
-                backlog: None,
-                origin: 0,
-                served_from: 0,
-                databases: VecDeque::new(),
-                readers: Vec::new(),
-                db: None,
-                leading: true,
-                notes: None,
-                last_aside: 0..0,
-            })),
+            state: CachePadded::new(Mutex::new(State { leading: true, ..State::default() })),
             buffers: Buffers::new(),
             on: AtomicBool::new(false),
             end: CachePadded::new(AtomicU64::new(0)),

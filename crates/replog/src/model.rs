@@ -9,6 +9,11 @@ fn check(model: impl Fn() + Sync + Send + 'static) {
     builder.check(model);
 }
 
+fn spawn_writer(replog: &Arc<ReplicationLog>, requests: &'static [&[u8]]) -> thread::JoinHandle<()> {
+    let replog = Arc::clone(replog);
+    thread::spawn(move || requests.iter().for_each(|request| _ = replog.append_raw(request)))
+}
+
 fn read(replog: &ReplicationLog, position: &Position) -> Vec<u8> {
     replog.stretch(position, usize::MAX).slices().flatten().copied().collect()
 }
@@ -18,14 +23,8 @@ fn a_reader_sees_whole_requests_in_their_order_while_the_writer_goes_on() {
     check(|| {
         let replog = Arc::new(ReplicationLog::default());
         let position = replog.read_from(Offset(0)).unwrap();
-        let writer = {
-            let replog = Arc::clone(&replog);
-            // Together they are longer than a block.
-            thread::spawn(move || {
-                replog.append_raw(b"abc");
-                replog.append_raw(b"def");
-            })
-        };
+        // Together they are longer than a block.
+        let writer = spawn_writer(&replog, &[b"abc", b"def"]);
         let first = read(&replog, &position);
         assert!([&b""[..], b"abc", b"abcdef"].contains(&first.as_slice()), "{first:?}");
         position.set(Offset(first.len() as u64));
@@ -39,10 +38,7 @@ fn what_the_logs_end_promises_can_be_read() {
     check(|| {
         let replog = Arc::new(ReplicationLog::default());
         let position = replog.read_from(Offset(0)).unwrap();
-        let writer = {
-            let replog = Arc::clone(&replog);
-            thread::spawn(move || replog.append_raw(b"abcdef"))
-        };
+        let writer = spawn_writer(&replog, &[b"abcdef"]);
         let end = replog.end();
         assert!(read(&replog, &position).len() as u64 >= end.0);
         writer.join().unwrap();
@@ -57,10 +53,7 @@ fn a_stretch_outlives_the_room_that_its_reader_gives_back() {
         replog.append_raw(b"abcde");
         let stretch = replog.stretch(&position, usize::MAX);
         position.set(Offset(5));
-        let writer = {
-            let replog = Arc::clone(&replog);
-            thread::spawn(move || replog.append_raw(b"fghij"))
-        };
+        let writer = spawn_writer(&replog, &[b"fghij"]);
         assert_eq!(stretch.slices().flatten().copied().collect::<Vec<u8>>(), b"abcde");
         writer.join().unwrap();
         assert_eq!(read(&replog, &position), b"fghij");
@@ -72,10 +65,7 @@ fn two_writers_requests_do_not_mingle() {
     check(|| {
         let replog = Arc::new(ReplicationLog::default());
         let position = replog.read_from(Offset(0)).unwrap();
-        let writer = {
-            let replog = Arc::clone(&replog);
-            thread::spawn(move || replog.append_raw(b"aaa"))
-        };
+        let writer = spawn_writer(&replog, &[b"aaa"]);
         replog.append_raw(b"bbb");
         writer.join().unwrap();
         let all = read(&replog, &position);
@@ -84,14 +74,14 @@ fn two_writers_requests_do_not_mingle() {
 }
 
 fn slot(number: usize) -> Slot {
-    Slot::new(number).unwrap()
+    Slot::new(number).expect("the models use the first slots")
 }
 
 /// A log that has selected database 0, and a reader behind that.
 fn selected() -> (Arc<ReplicationLog>, Arc<Position>) {
     let replog = Arc::new(ReplicationLog::default());
     let end = replog.append(Db(0), b"");
-    let position = replog.read_from(end).unwrap();
+    let position = replog.read_from(end).expect("the end can be read");
     (replog, position)
 }
 

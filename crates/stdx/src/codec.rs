@@ -143,25 +143,8 @@ impl Wire for ReplId {
     }
 }
 
-impl Wire for Offset {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.0.put(out);
-    }
-
-    fn take(input: &mut &[u8]) -> Option<Offset> {
-        u64::take(input).map(Offset)
-    }
-}
-
-impl Wire for UnixMs {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.0.put(out);
-    }
-
-    fn take(input: &mut &[u8]) -> Option<UnixMs> {
-        i64::take(input).map(UnixMs)
-    }
-}
+crate::wire!(struct Offset { 0 });
+crate::wire!(struct UnixMs { 0 });
 
 /// The list of its ranges, in ascending order.
 impl Wire for Slots {
@@ -181,7 +164,7 @@ impl Wire for Slots {
 /// Implements [`Wire`] for a struct by its fields, or for an enum by a tag and the fields of each variant.
 #[macro_export]
 macro_rules! wire {
-    (struct $name:ident { $($field:ident),* $(,)? }) => {
+    (struct $name:ident { $($field:tt),* $(,)? }) => {
         impl $crate::codec::Wire for $name {
             fn put(&self, out: &mut Vec<u8>) {
                 $($crate::codec::Wire::put(&self.$field, out);)*
