@@ -72,6 +72,10 @@ fn older_of(all: &[SupportedCipherSuite], list: &str) -> Result<Vec<SupportedCip
             sign @ (b'!' | b'-' | b'+') => (sign, &word[1..]),
             _ => (b' ', word),
         };
+        // To OpenSSL, RSA is a key exchange, which none of our suites has. Without a sign, it selects those for RSA certificates.
+        if sign != b' ' && word.split('+').any(|group| group == "RSA") {
+            continue;
+        }
         let meant: Vec<SupportedCipherSuite> = all.iter().filter(|suite| is_meant(suite, word)).copied().collect();
         match sign {
             b'!' | b'-' => chosen.retain(|suite| !meant.contains(suite)),
@@ -145,6 +149,7 @@ mod tests {
         let older = |list: &str| names(None, Some(list)).map(|names| names[tls13..].to_vec());
         assert_eq!(older("HIGH:!aNULL:!MD5").unwrap().len(), 6);
         assert_eq!(older("ALL:!COMPLEMENTOFDEFAULT").unwrap().len(), 6);
+        assert_eq!(["ALL:!RSA", "ALL:!aRSA", "RSA"].map(|list| older(list).unwrap().len()), [6, 3, 3]);
         assert_eq!(older("ECDHE+AESGCM:!ECDSA").unwrap().len(), 2);
         assert_eq!(older("!CHACHA20:ALL").unwrap().len(), 4);
         assert_eq!(
