@@ -43,8 +43,9 @@ pub fn python(module: &str, name: &str) -> Option<Command> {
 /// Like [`python`], with the modules in this folder of `target/peers`.
 pub fn python_in(folder: &str, module: &str, name: &str) -> Option<Command> {
     let python = installed(&format!("{folder}/bin/python"));
-    let imported = Command::new(&python).args(["-c", &format!("import {module}")]).stderr(Stdio::null()).status();
-    if !imported.is_ok_and(|status| status.success()) {
+    let search = format!("from importlib.util import find_spec; assert find_spec('{module}')");
+    let found = Command::new(&python).args(["-c", &search]).stderr(Stdio::null()).status();
+    if !found.is_ok_and(|status| status.success()) {
         skip_without(&format!("{module} (Python)"));
         return None;
     }
