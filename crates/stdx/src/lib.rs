@@ -13,6 +13,7 @@ mod id;
 mod lineage;
 mod machine;
 mod persistent_map;
+mod planting;
 mod port;
 pub mod printable;
 mod rng;

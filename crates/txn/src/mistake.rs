@@ -27,19 +27,4 @@ pub(crate) enum Mistake {
     LostWakeUp,
 }
 
-#[cfg(test)]
-thread_local! {
-    pub(crate) static PLANTED: std::cell::Cell<Option<Mistake>> = const { std::cell::Cell::new(None) };
-}
-
-impl Mistake {
-    #[cfg(test)]
-    pub(crate) fn is_planted(self) -> bool {
-        PLANTED.get() == Some(self)
-    }
-
-    #[cfg(not(test))]
-    pub(crate) fn is_planted(self) -> bool {
-        false
-    }
-}
+quorate_stdx::plantable!(Mistake);
