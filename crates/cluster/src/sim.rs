@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn a_node_that_accepts_a_stranger_at_a_known_address_is_caught() {
-        assert_ever_caught(Planted::TrustsStrangers, 100, "two clusters", World::play_joining);
+        assert_ever_caught(Planted::TrustsStrangers, 100, "of two clusters know each other", World::play_joining);
     }
 
     #[test]

@@ -118,14 +118,15 @@ impl World {
 
     /// Waits until each site is a cluster, and checks that the two know nothing of each other.
     fn await_sites(&mut self) -> Result<(), String> {
-        self.await_lasting("two clusters", World::has_two_clusters)?;
+        // Sites that have merged never become two clusters. Their acquaintance is then the cause of the timeout.
+        let formed = self.await_lasting("two clusters", World::has_two_clusters);
+        let knows = |host, other| self.is(host, |host| self.is(other, |other| host.knows(other.id())));
         for (one, other) in (0..SITE).flat_map(|one| (SITE..2 * SITE).map(move |other| (one, other))) {
-            let knows = |host: usize, other: usize| self.is(host, |machine| machine.knows(self.id(other)));
             if knows(one, other) || knows(other, one) {
                 return Err(format!("hosts {one} and {other} of two clusters know each other"));
             }
         }
-        Ok(())
+        formed
     }
 
     fn has_two_clusters(&self) -> bool {
