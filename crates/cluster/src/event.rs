@@ -9,62 +9,121 @@ use crate::{Epoch, NodeId, Slots, TransferId};
 pub(crate) use member::NO_MEMBER;
 pub use member::{MemberEvent, Refusal};
 
-/// An event for the server's log.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the text of each, below, says what it is")]
+/// An event for the server's log. Most are no errors: `thiserror` only derives their texts.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Event {
+    #[error("No cluster configuration found, I'm {0}")]
     NewIdentity(NodeId),
+    #[error("IP address for this node updated to {0}")]
     OwnAddress(String),
+    #[error("Address updated for node {node}, now {place}")]
     AddressUpdated { node: NodeId, place: String },
+    #[error("Handshake with node {0} completed.")]
     HandshakeDone(NodeId),
+    #[error("Handshake with a node timed out")]
     HandshakeExpired,
+    #[error("The address of a new node belongs to this node itself")]
     MetOurselves,
+    #[error("{0}")]
     Member(MemberEvent),
+    #[error("*** NODE {0} possibly failing")]
     Suspected(NodeId),
+    #[error("Node {0} closed its link and refuses connections: its process is gone")]
     ProcessGone(NodeId),
+    #[error("*** NODE {0} is reachable again")]
     NoLongerSuspected(NodeId),
+    #[error("Node {by} reported node {node} as not reachable.")]
     Reported { node: NodeId, by: NodeId },
+    #[error("Node {by} reported node {node} is back online.")]
     ReportWithdrawn { node: NodeId, by: NodeId },
+    #[error("Marking node {0} as failing (quorum reached).")]
     Failed(NodeId),
+    #[error("FAIL message received from {by} about {node}")]
     FailedSays { node: NodeId, by: NodeId },
+    #[error("Clear FAIL state for node {0}: replica or master without slots is reachable again.")]
     ClearedReplica(NodeId),
+    #[error("Clear FAIL state for node {0}: is reachable again and nobody is serving its slots after some time.")]
     ClearedReturned(NodeId),
+    #[error("Cluster state changed: {}", if *.is_ok { "ok" } else { "fail" })]
     StateChanged { is_ok: bool },
+    #[error("WARNING: configEpoch collision with node {node}. Both had {epoch}: configEpoch set to {new}")]
     EpochCollision { node: NodeId, epoch: Epoch, new: Epoch },
+    #[error("New configEpoch set to {0}")]
     EpochSet(Epoch),
+    #[error("Configuration change detected. Reconfiguring myself as a replica of {primary}")]
     Reconfigured { primary: NodeId },
+    #[error("{count} slots of this node have another owner now")]
     SlotsLost { count: usize },
+    #[error("Start of election delayed for {} milliseconds (rank #{rank}, offset {offset}).", .delay.as_millis())]
     ElectionDelayed { delay: Duration, rank: usize, offset: u64 },
+    #[error("Replica rank updated to #{rank}, added {} milliseconds of delay.", .delay.as_millis())]
     RankChanged { rank: usize, delay: Duration },
+    #[error("Starting a failover election for epoch {0}.")]
     ElectionStarted(Epoch),
+    #[error("Failover election won: I'm the new master. configEpoch set to {0} after successful failover")]
     ElectionWon(Epoch),
+    #[error("Currently unable to failover: Failover attempt expired.")]
     ElectionExpired,
+    #[error("Failover auth granted to {to} for epoch {epoch}")]
     VoteGranted { to: NodeId, epoch: Epoch },
+    #[error("Failover auth denied to {to}: {why}")]
     VoteDenied { to: NodeId, why: &'static str },
+    #[error("{0}")]
     ManualAccepted(&'static str),
+    #[error("Manual failover requested by replica {0}.")]
     ManualAsked(NodeId),
+    #[error("Received replication offset for paused master manual failover: {0}")]
     ManualOffset(u64),
+    #[error("All master replication stream processed, manual failover can start.")]
     ManualCanStart,
+    #[error("Manual failover timed out.")]
     ManualTimedOut,
+    #[error("Migrating to orphaned master {to}")]
     Migrating { to: NodeId },
+    #[error("Node {node} is forgotten at the request of node {by}")]
     Forgotten { node: NodeId, by: NodeId },
+    #[error("Node {found} answers at the address of node {expected}, whose new address is unknown")]
     Impostor { expected: NodeId, found: NodeId },
+    #[error("No command progressed for the node timeout: this node reports itself as failed")]
     DataPlaneHangs,
+    #[error("Commands make progress again: this node answers the cluster again")]
     DataPlaneGetsOn,
+    #[error("The disk has stopped writes for the node timeout: a replica should take over")]
     DiskStopsWrites,
+    #[error("This primary has restarted without its data: it waits for a replica to take over")]
     CameBackEmpty,
+    #[error("This primary has restarted with older data than a replica, which should take over")]
     CameBackBehind,
+    #[error("No replica has taken over from this primary, which has restarted with less data: it serves as it is")]
     LeadsNothing,
+    #[error("This node has won an election that its nodes.conf lacks, so it is a primary again")]
     ElectionRecalled,
+    #[error("Writes wait: a replica and too many primaries don't answer, so this node may be cut off")]
     WritesWait,
+    #[error("Writes go on")]
     WritesGoOn,
+    #[error(
+        "This node has keys of slots that belong to other nodes: {}. It keeps the keys, and marks the slots as \
+         importing. Run redis-cli --cluster fix to move the keys to the owners of the slots.",
+        .0.to_words(" ")
+    )]
     StraysKept(Slots),
+    #[error(
+        "This node takes slots that it imports, because their owner no longer claims them: {}",
+        .0.to_words(" ")
+    )]
     SlotsAdopted(Slots),
+    #[error("Failover occurred in migration target. Slots that were moving to node {old} now move to node {new}")]
     TargetReplaced { old: NodeId, new: NodeId },
+    #[error("Migration {id} of {count} slots to node {to} begins")]
     ExportBegins { id: TransferId, to: NodeId, count: usize },
+    #[error("Migration {id} of {count} slots from node {from} begins")]
     ImportBegins { id: TransferId, from: NodeId, count: usize },
+    #[error("Migration {id} was incomplete when this node stopped: writes to its slots wait for node {node}")]
     TransferInDoubt { id: TransferId, node: NodeId },
+    #[error("Migration {id} has ended: {how}{}{why}", if .why.is_empty() { "" } else { ". " })]
     TransferEnded { id: TransferId, how: &'static str, why: String },
+    #[error("{0}")]
     Balance(String),
 }
 
@@ -89,123 +148,6 @@ impl Event {
             Event::ClearedReplica(_) | Event::ClearedReturned(_) | Event::HandshakeDone(_) => Level::Notice,
             Event::Balance(_) => Level::Notice,
             _ => Level::Warning,
-        }
-    }
-}
-
-impl std::fmt::Display for Event {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Event::NewIdentity(id) => write!(f, "No cluster configuration found, I'm {id}"),
-            Event::OwnAddress(ip) => write!(f, "IP address for this node updated to {ip}"),
-            Event::AddressUpdated { node, place } => write!(f, "Address updated for node {node}, now {place}"),
-            Event::HandshakeDone(id) => write!(f, "Handshake with node {id} completed."),
-            Event::Balance(text) => f.write_str(text),
-            Event::MetOurselves => f.write_str("The address of a new node belongs to this node itself"),
-            Event::HandshakeExpired => f.write_str("Handshake with a node timed out"),
-            Event::Member(event) => event.fmt(f),
-            Event::Suspected(id) => write!(f, "*** NODE {id} possibly failing"),
-            Event::ProcessGone(id) => {
-                write!(f, "Node {id} closed its link and refuses connections: its process is gone")
-            }
-            Event::NoLongerSuspected(id) => write!(f, "*** NODE {id} is reachable again"),
-            Event::Reported { node, by } => write!(f, "Node {by} reported node {node} as not reachable."),
-            Event::ReportWithdrawn { node, by } => write!(f, "Node {by} reported node {node} is back online."),
-            Event::Failed(id) => write!(f, "Marking node {id} as failing (quorum reached)."),
-            Event::FailedSays { node, by } => write!(f, "FAIL message received from {by} about {node}"),
-            Event::ClearedReplica(id) => {
-                write!(f, "Clear FAIL state for node {id}: replica or master without slots is reachable again.")
-            }
-            Event::ClearedReturned(id) => write!(
-                f,
-                "Clear FAIL state for node {id}: is reachable again and nobody is serving its slots after some time."
-            ),
-            Event::StateChanged { is_ok } => {
-                write!(f, "Cluster state changed: {}", if *is_ok { "ok" } else { "fail" })
-            }
-            Event::EpochCollision { node, epoch, new } => {
-                write!(f, "WARNING: configEpoch collision with node {node}. Both had {epoch}: configEpoch set to {new}")
-            }
-            Event::EpochSet(epoch) => write!(f, "New configEpoch set to {epoch}"),
-            Event::Reconfigured { primary } => {
-                write!(f, "Configuration change detected. Reconfiguring myself as a replica of {primary}")
-            }
-            Event::SlotsLost { count } => write!(f, "{count} slots of this node have another owner now"),
-            Event::ElectionDelayed { delay, rank, offset } => {
-                let delay = delay.as_millis();
-                write!(f, "Start of election delayed for {delay} milliseconds (rank #{rank}, offset {offset}).")
-            }
-            Event::RankChanged { rank, delay } => {
-                write!(f, "Replica rank updated to #{rank}, added {} milliseconds of delay.", delay.as_millis())
-            }
-            Event::ElectionStarted(epoch) => write!(f, "Starting a failover election for epoch {epoch}."),
-            Event::ElectionWon(epoch) => write!(
-                f,
-                "Failover election won: I'm the new master. configEpoch set to {epoch} after successful failover"
-            ),
-            Event::ElectionExpired => f.write_str("Currently unable to failover: Failover attempt expired."),
-            Event::VoteGranted { to, epoch } => write!(f, "Failover auth granted to {to} for epoch {epoch}"),
-            Event::VoteDenied { to, why } => write!(f, "Failover auth denied to {to}: {why}"),
-            Event::ManualAccepted(text) => f.write_str(text),
-            Event::ManualAsked(replica) => write!(f, "Manual failover requested by replica {replica}."),
-            Event::ManualOffset(offset) => {
-                write!(f, "Received replication offset for paused master manual failover: {offset}")
-            }
-            Event::ManualCanStart => f.write_str("All master replication stream processed, manual failover can start."),
-            Event::ManualTimedOut => f.write_str("Manual failover timed out."),
-            Event::Migrating { to } => write!(f, "Migrating to orphaned master {to}"),
-            Event::DataPlaneHangs => {
-                f.write_str("No command progressed for the node timeout: this node reports itself as failed")
-            }
-            Event::DataPlaneGetsOn => f.write_str("Commands make progress again: this node answers the cluster again"),
-            Event::DiskStopsWrites => {
-                f.write_str("The disk has stopped writes for the node timeout: a replica should take over")
-            }
-            Event::CameBackEmpty => {
-                f.write_str("This primary has restarted without its data: it waits for a replica to take over")
-            }
-            Event::CameBackBehind => {
-                f.write_str("This primary has restarted with older data than a replica, which should take over")
-            }
-            Event::LeadsNothing => f.write_str(
-                "No replica has taken over from this primary, which has restarted with less data: it serves as it is",
-            ),
-            Event::ElectionRecalled => {
-                f.write_str("This node has won an election that its nodes.conf lacks, so it is a primary again")
-            }
-            Event::WritesWait => {
-                f.write_str("Writes wait: a replica and too many primaries don't answer, so this node may be cut off")
-            }
-            Event::WritesGoOn => f.write_str("Writes go on"),
-            Event::Forgotten { node, by } => write!(f, "Node {node} is forgotten at the request of node {by}"),
-            Event::ExportBegins { id, to, count } => write!(f, "Migration {id} of {count} slots to node {to} begins"),
-            Event::ImportBegins { id, from, count } => {
-                write!(f, "Migration {id} of {count} slots from node {from} begins")
-            }
-            Event::TransferInDoubt { id, node } => write!(
-                f,
-                "Migration {id} was incomplete when this node stopped: writes to its slots wait for node {node}"
-            ),
-            Event::TransferEnded { id, how, why } if why.is_empty() => write!(f, "Migration {id} has ended: {how}"),
-            Event::TransferEnded { id, how, why } => write!(f, "Migration {id} has ended: {how}. {why}"),
-            Event::StraysKept(slots) => write!(
-                f,
-                "This node has keys of slots that belong to other nodes: {}. It keeps the keys, and marks the slots as \
-                 importing. Run redis-cli --cluster fix to move the keys to the owners of the slots.",
-                slots.to_words(" ")
-            ),
-            Event::SlotsAdopted(slots) => write!(
-                f,
-                "This node takes slots that it imports, because their owner no longer claims them: {}",
-                slots.to_words(" ")
-            ),
-            Event::TargetReplaced { old, new } => write!(
-                f,
-                "Failover occurred in migration target. Slots that were moving to node {old} now move to node {new}"
-            ),
-            Event::Impostor { expected, found } => {
-                write!(f, "Node {found} answers at the address of node {expected}, whose new address is unknown")
-            }
         }
     }
 }

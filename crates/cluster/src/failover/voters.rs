@@ -84,7 +84,7 @@ impl Cluster {
             return;
         }
         self.myself_mut().has_vote = has_vote;
-        self.announce(Event::Member(MemberEvent::Seat { is_taken: has_vote }));
+        self.announce(Event::Member(if has_vote { MemberEvent::VoteTaken } else { MemberEvent::VoteLeft }));
         self.persist_and_tell();
     }
 }

@@ -100,7 +100,8 @@ impl Cluster {
         self.rejoining.acts_at = Some(now + REJOIN_PERIOD);
         let is_forgotten = self.count_estranged_voters() > acquainted;
         if !std::mem::replace(&mut self.rejoining.is_forgotten, is_forgotten) && is_forgotten {
-            self.announce(Event::Member(MemberEvent::WasForgotten { rejoins: self.manages_itself() }));
+            let event = if self.manages_itself() { MemberEvent::Rejoins } else { MemberEvent::WasForgotten };
+            self.announce(Event::Member(event));
             self.set_vote(false);
             self.end_departure();
         }
