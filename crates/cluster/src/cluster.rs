@@ -26,7 +26,7 @@ use crate::membership::identity::Membership;
 use crate::membership::joining::Joining;
 use crate::membership::rejoining::Rejoining;
 use crate::membership::retirement::Retirement;
-use crate::node::{Address, Node, Role};
+use crate::node::{Node, Role};
 use crate::nodes::{Count, Nodes};
 use crate::nodes_conf::NodesConf;
 use crate::slots::export::SlotExport;
@@ -36,7 +36,7 @@ use crate::slots::reshard::Reshard;
 use crate::slots::transfer::{TransferId, TransferView};
 use crate::state::State;
 use crate::timers::{RANDOM_PING_PERIOD, TICK};
-use crate::{DataOrigin, Epoch, NodeId, SavedNode, ShardId, Slots, text};
+use crate::{Address, DataOrigin, Epoch, NodeId, SavedNode, ShardId, Slots, text};
 
 /// The state machine of a node.
 pub struct Cluster {

@@ -3,7 +3,7 @@
 use quorate_stdx::{Machine as _, Mono, Now, Rng, UnixMs};
 
 use crate::packet::{Body, Header, Heartbeat, Packet};
-use crate::{Cluster, Config, Epoch, Input, LinkId, NodeFlags, NodeId, NodesConf, Output, SavedNode, Slots};
+use crate::{Address, Cluster, Config, Epoch, Input, LinkId, NodeFlags, NodeId, NodesConf, Output, SavedNode, Slots};
 
 pub(crate) const NOW: Now = Now { mono: Mono(1_000_000), unix: UnixMs(1_700_000_000_000) };
 /// The link on which all packets arrive, from 10.0.0.2 to 10.0.0.1.
@@ -39,21 +39,11 @@ pub(crate) fn started(config: Config, nodes: Vec<SavedNode>) -> Cluster {
 pub(crate) fn header(sender: u64) -> Header {
     Header {
         sender: id(sender),
-        current_epoch: Epoch(0),
-        config_epoch: Epoch(0),
-        offset: 0,
-        slots: Slots::none(),
-        primary: None,
-        ip: None,
-        port: 7000,
-        second_port: 0,
-        bus_port: 17000,
+        address: Address { port: 7000, bus_port: 17000, ..Address::default() },
         flags: NodeFlags::PRIMARY,
         state_ok: true,
-        paused: false,
-        force_ack: false,
         knows_extensions: true,
-        identity: None,
+        ..Header::default()
     }
 }
 

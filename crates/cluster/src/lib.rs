@@ -39,6 +39,7 @@
 //! 6. While [`Cluster::holds_writes`] is true, no write of a client begins. After [`Cluster::writable_until`], none begins
 //!    before [`Input::Replication`]. Writes go on with [`Output::ReleaseWrites`].
 
+mod address;
 mod balance;
 mod bus;
 mod cluster;
@@ -65,6 +66,7 @@ mod text;
 mod timers;
 mod view;
 
+pub use address::Address;
 pub use balance::driver::BalanceView;
 pub use balance::{BalanceSettings, ChangeKind, Measure, NodeLoad, Pair, PairCounts, Steering};
 pub use bus::packet;
@@ -80,7 +82,7 @@ pub use interface::{
 pub use membership::absent_voters::AbsentVoters;
 pub use membership::bootstrap::AcceptorState;
 pub use membership::placement;
-pub use node::{Address, ClientAddress, Health, Reach, Role};
+pub use node::{ClientAddress, Health, Reach, Role};
 pub use nodes_conf::{ConfError, DataOrigin, NodesConf, SavedGrant, SavedNode};
 pub use orders::{Answer, Order, OrderId, SlotOrder};
 pub use problems::Problems;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_stdx::{Mono, Now};
@@ -10,33 +9,7 @@ use quorate_stdx::{Mono, Now};
 use crate::bus::packet::{Extension, Gossip, Identity};
 use crate::membership::absent_voters::AbsentVoters;
 use crate::membership::bootstrap::AcceptorState;
-use crate::{Epoch, LinkId, NodeFlags, NodeId, SavedNode, ShardId, Slots};
-
-/// The address and the ports of a node.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Address {
-    /// `None` if unknown.
-    pub ip: Option<Arc<str>>,
-    pub port: u16,
-    /// The other port for clients, with or without TLS; 0 if there is none.
-    pub second_port: u16,
-    pub bus_port: u16,
-}
-
-impl Address {
-    /// `IP:PORT`, for people.
-    pub(crate) fn to_text(&self) -> String {
-        match self.ip.as_deref().unwrap_or_default() {
-            ip if ip.contains(':') => format!("[{ip}]:{}", self.port),
-            ip => format!("{ip}:{}", self.port),
-        }
-    }
-
-    /// The port for a client. With `otherwise`, the client uses TLS and the nodes don't, or the other way round.
-    pub fn port_for(&self, otherwise: bool) -> u16 {
-        if otherwise && self.second_port > 0 { self.second_port } else { self.port }
-    }
-}
+use crate::{Address, Epoch, LinkId, NodeFlags, NodeId, SavedNode, ShardId, Slots};
 
 /// The address and the ports that a node announces for clients, if other nodes reach it elsewhere (`cluster-announce-client-*` of
 /// Valkey).
@@ -236,7 +209,6 @@ impl Node {
 
     /// Restores a node without its slots, because two saved nodes may claim the same ones.
     pub(crate) fn of_saved(saved: &SavedNode, now: Now) -> Node {
-        let SavedNode { ip, port, second_port, bus_port, .. } = saved.clone();
         let health = if saved.flags.any(NodeFlags::FAILED) {
             Health::Failed { since: now.mono }
         } else if saved.flags.any(NodeFlags::SUSPECTED) {
@@ -257,7 +229,7 @@ impl Node {
             // The times of the file don't count: this node did not listen while it was down.
             ping_sent: (saved.ping_sent != 0).then_some(now),
             pong_received: (saved.pong_received != 0).then_some(now),
-            ..Node::new(saved.id, Address { ip, port, second_port, bus_port }, now.mono)
+            ..Node::new(saved.id, saved.address.clone(), now.mono)
         }
     }
 
@@ -267,13 +239,9 @@ impl Node {
     }
 
     pub(crate) fn to_saved(&self, me: NodeId) -> SavedNode {
-        let Address { ip, port, second_port, bus_port } = self.address.clone();
         let unix = |moment: Option<Now>| moment.map_or(0, |moment| moment.unix.0);
         SavedNode {
-            ip,
-            port,
-            second_port,
-            bus_port,
+            address: self.address.clone(),
             client: self.client,
             hostname: self.hostname.clone(),
             human_name: self.human_name.clone(),
@@ -307,7 +275,6 @@ impl Node {
 
     /// This node's gossip entry about the node.
     pub(crate) fn gossip(&self, me: NodeId) -> Gossip {
-        let Address { ip, port, second_port, bus_port } = self.address.clone();
         let seconds =
             |moment: Option<Now>| moment.map_or(0, |moment| u32::try_from(moment.unix.seconds()).unwrap_or(0));
         Gossip {
@@ -315,10 +282,7 @@ impl Node {
             // A ping is only reported if its answer is late.
             ping_sent: seconds(self.ping_sent.filter(|_| self.is_late)),
             pong_received: seconds(self.pong_received),
-            ip,
-            port,
-            second_port,
-            bus_port,
+            address: self.address.clone(),
             flags: self.flags(me),
         }
     }

@@ -17,8 +17,8 @@
 //! This module only converts the text. The machine decides when to write the file, and the server writes it.
 
 use std::fmt::Write as _;
-use std::sync::Arc;
 
+use crate::address::Address;
 use crate::balance::SavedBalance;
 use crate::membership::bootstrap::AcceptorState;
 use crate::{ClientAddress, ClusterId, Epoch, NodeFlags, NodeId, Reach, SLOTS, ShardId, Slots, TransferId, text};
@@ -77,12 +77,7 @@ pub struct SavedGrant {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SavedNode {
     pub id: NodeId,
-    /// `None` if unknown.
-    pub ip: Option<Arc<str>>,
-    pub port: u16,
-    /// The other port for clients: plain if `port` is for TLS, and the other way round; 0 if there is none.
-    pub second_port: u16,
-    pub bus_port: u16,
+    pub address: Address,
     pub client: ClientAddress,
     /// Empty if the node announces none.
     pub hostname: String,
@@ -344,16 +339,16 @@ impl SavedNode {
         let colon = place.iter().rposition(|&byte| byte == b':').ok_or(WHAT)?;
         let (ip, ports) = (&place[..colon], &place[colon + 1..]);
         let mut ports = ports.split(|&byte| byte == b'@');
-        self.port = ports.next().and_then(number).ok_or(WHAT)?;
+        self.address.port = ports.next().and_then(number).ok_or(WHAT)?;
         // Before Redis 4, the file did not name the port of the bus, because it was always this one.
-        self.bus_port = match ports.next() {
+        self.address.bus_port = match ports.next() {
             Some(port) => number(port).ok_or(WHAT)?,
-            None => self.port.wrapping_add(10000),
+            None => self.address.port.wrapping_add(10000),
         };
         if ports.next().is_some() {
             return Err(WHAT);
         }
-        self.ip = if ip.is_empty() { None } else { Some(text::address(ip).ok_or(WHAT)?.into()) };
+        self.address.ip = if ip.is_empty() { None } else { Some(text::address(ip).ok_or(WHAT)?.into()) };
         self.hostname = text::host_name(parts.next().unwrap_or_default()).ok_or("a host name is invalid")?.to_owned();
         parts.try_for_each(|pair| self.parse_detail(pair))
     }
@@ -368,7 +363,7 @@ impl SavedNode {
             b"shard-id" => self.shard = Some(ShardId::parse(value).ok_or("a shard ID is invalid")?),
             // Redis 8 allows more characters.
             b"nodename" => self.human_name = text::node_name(value).unwrap_or_default().to_owned(),
-            b"tls-port" | b"tcp-port" => self.second_port = port()?,
+            b"tls-port" | b"tcp-port" => self.address.second_port = port()?,
             // Valkey saves the secret of a Redis 8 node here.
             b"client-ipv4" => self.client.ipv4 = address.parse().ok(),
             b"client-ipv6" => self.client.ipv6 = address.parse().ok(),
@@ -402,14 +397,10 @@ impl SavedNode {
         if !reach.otherwise && self.client == ClientAddress::default() {
             return self.to_line();
         }
-        let port = if reach.otherwise && self.second_port > 0 { self.second_port } else { self.port };
-        let ip = self.client.ip(reach.uses_ipv6).map(|ip| ip.to_string().into());
-        SavedNode {
-            ip: ip.or_else(|| self.ip.clone()),
-            port: self.client.port_or(port, reach.uses_tls),
-            ..self.clone()
-        }
-        .to_line()
+        let mut shown = self.clone();
+        shown.address.ip = self.client.ip(reach.uses_ipv6).map(|ip| ip.to_string().into()).or(shown.address.ip);
+        shown.address.port = self.client.port_or(self.address.port_for(reach.otherwise), reach.uses_tls);
+        shown.to_line()
     }
 
     /// The line of CLUSTER NODES, without a line break.
@@ -426,7 +417,7 @@ impl SavedNode {
         let shown = |port: u16| if port > 0 { port.to_string() } else { String::new() };
         let details = [
             ("nodename", self.human_name.clone()),
-            (if encrypted { "tcp-port" } else { "tls-port" }, shown(self.second_port)),
+            (if encrypted { "tcp-port" } else { "tls-port" }, shown(self.address.second_port)),
             ("client-ipv4", ipv4.map(|ip| ip.to_string()).unwrap_or_default()),
             ("client-ipv6", ipv6.map(|ip| ip.to_string()).unwrap_or_default()),
             ("client-tcp-port", shown(port)),
@@ -439,9 +430,9 @@ impl SavedNode {
     }
 
     fn write(&self, to: &mut String) {
-        let Self { id, port, bus_port, .. } = self;
+        let Self { id, address: Address { ip, port, bus_port, .. }, .. } = self;
         // Writing to a string can't fail.
-        let _ = write!(to, "{id} {}:{port}@{bus_port}", self.ip.as_deref().unwrap_or_default());
+        let _ = write!(to, "{id} {}:{port}@{bus_port}", ip.as_deref().unwrap_or_default());
         if !self.hostname.is_empty() {
             let _ = write!(to, ",{}", self.hostname);
         }
@@ -471,10 +462,6 @@ mod tests {
     const A: &str = "07c37dfeb235213a872192d90877d0cd55635b91";
     const B: &str = "e7d1eecce10fd6bb5eb35b9f99a514335d9ba9ca";
 
-    fn id() -> NodeId {
-        NodeId::parse(A.as_bytes()).unwrap()
-    }
-
     fn file() -> String {
         format!(
             "{A} 127.0.0.1:30004@31004,host4,nodename=four,tls-port=0,shard-id={B} slave {B} 0 1426238317239 4 connected\n\
@@ -488,10 +475,10 @@ mod tests {
         let conf = NodesConf::parse(file().as_bytes()).unwrap().unwrap();
         assert_eq!((conf.current_epoch, conf.last_vote_epoch), (Epoch(12), Epoch(3)));
         let [replica, myself] = &conf.nodes[..] else { panic!("two nodes") };
-        assert_eq!((replica.ip.as_deref(), replica.port, replica.bus_port), (Some("127.0.0.1"), 30004, 31004));
+        assert_eq!((&*replica.address.to_text(), replica.address.bus_port), ("127.0.0.1:30004", 31004));
         assert_eq!((&*replica.hostname, &*replica.human_name), ("host4", "four"));
         assert_eq!(replica.primary, Some(myself.id));
-        assert_eq!(myself.ip.as_deref(), Some("::1"));
+        assert_eq!(myself.address.ip.as_deref(), Some("::1"));
         assert_eq!(myself.slots.len(), 16384 - 2);
         assert_eq!((&myself.importing[..], &myself.migrating[..]), (&[(93, replica.id)][..], &[(77, replica.id)][..]));
     }
@@ -500,7 +487,7 @@ mod tests {
     fn what_was_written_is_read_again() {
         let mut conf = NodesConf::parse(file().as_bytes()).unwrap().unwrap();
         let client = ClientAddress { ipv4: Some([10, 0, 0, 1].into()), ipv6: None, port: 7000, tls_port: 7001 };
-        (conf.nodes[1].second_port, conf.nodes[1].client) = (30002, client);
+        (conf.nodes[1].address.second_port, conf.nodes[1].client) = (30002, client);
         conf.cluster = ClusterId::parse(b"00000000000000ff");
         conf.acceptor_state = AcceptorState::parse(format!("2:{A}:1:{B}:00000000000000ff:{A},{B}").as_bytes()).unwrap();
         for encrypted in [false, true] {
@@ -538,14 +525,8 @@ mod tests {
     #[test]
     fn clients_get_the_address_that_a_node_announces_for_them() {
         let client = ClientAddress { ipv4: Some([10, 1, 2, 3].into()), ipv6: None, port: 0, tls_port: 7778 };
-        let node = SavedNode {
-            ip: Some("127.0.0.1".into()),
-            port: 1,
-            second_port: 2,
-            bus_port: 3,
-            client,
-            ..SavedNode::new(id())
-        };
+        let address = Address { ip: Some("127.0.0.1".into()), port: 1, second_port: 2, bus_port: 3 };
+        let node = SavedNode { address, client, ..SavedNode::default() };
         let place = |reach| node.to_line_for(reach).split(' ').nth(1).unwrap().to_owned();
         assert_eq!(place(Reach::default()), "10.1.2.3:1@3");
         assert_eq!(place(Reach { uses_ipv6: true, ..Reach::default() }), "127.0.0.1:1@3");
@@ -583,7 +564,7 @@ mod tests {
     fn files_of_older_versions_are_read() {
         let file = format!("{B} :0@0 myself,master - 0 0 0 connected\nvars currentEpoch 0 lastVoteEpoch 0\n");
         let conf = NodesConf::parse(file.as_bytes()).unwrap().unwrap();
-        assert_eq!((conf.nodes[0].ip.as_deref(), conf.nodes[0].port), (None, 0));
+        assert_eq!(conf.nodes[0].address, Address::default());
         assert_eq!(NodesConf::parse(b""), Ok(None));
     }
 

@@ -3,8 +3,7 @@
 mod perform;
 mod slots;
 
-use crate::node::Address;
-use crate::{Epoch, NodeId, Slots, Steering, TransferId};
+use crate::{Address, Epoch, NodeId, Slots, Steering, TransferId};
 
 /// The client that waits for an answer. The server numbers its clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -4,8 +4,8 @@ use quorate_stdx::Now;
 
 use crate::cluster::Cluster;
 use crate::id::LinkId;
-use crate::node::{Address, ClientAddress, Health, Node};
-use crate::{ClusterId, Epoch, NodeId, NodesConf, SavedNode, ShardId, Slots};
+use crate::node::{ClientAddress, Health, Node};
+use crate::{Address, ClusterId, Epoch, NodeId, NodesConf, SavedNode, ShardId, Slots};
 
 /// The fields of CLUSTER INFO.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -130,8 +130,8 @@ impl Balance {
         let plan = self.plan.iter().map(|change| format!("Next: {change}"));
         let lacks = self.lacks.iter().map(|lack| format!("Lacks: {lack}"));
         lines.extend(forbidden.chain(change).chain(plan).chain(lacks));
-        known.iter().fold(lines.join("\n"), |text, node| match &node.ip {
-            Some(ip) => text.replace(&node.id.to_string(), &format!("{ip}:{}", node.port)),
+        known.iter().fold(lines.join("\n"), |text, node| match &node.address.ip {
+            Some(ip) => text.replace(&node.id.to_string(), &format!("{ip}:{}", node.address.port)),
             None => text,
         })
     }

@@ -237,7 +237,7 @@ fn join(nodes: &mut [Member], leading: &[usize], shares: &[(u16, u16)], followin
 /// Lets a node join the cluster of another one.
 fn introduce(new: &mut Member, to: &mut Member) -> Result<()> {
     let meet = |other: &Member| {
-        format!("CLUSTER MEET {} {} {}", other.address.ip(), other.address.port(), other.reported.bus_port)
+        format!("CLUSTER MEET {} {} {}", other.address.ip(), other.address.port(), other.reported.address.bus_port)
     };
     new.node.say(&meet(to))?;
     if new.node.info("INFO server")?.get("quorate_version").is_none() {

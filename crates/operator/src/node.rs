@@ -211,7 +211,7 @@ pub(crate) fn text(reply: &Reply) -> String {
 
 /// The address in a line of CLUSTER NODES, as `host:port`.
 pub(crate) fn place(line: &SavedNode) -> Option<String> {
-    Some(Address { host: line.ip.as_deref()?.to_owned(), port: line.port }.to_string())
+    Some(Address { host: line.address.ip.as_deref()?.to_owned(), port: line.address.port }.to_string())
 }
 
 /// Resolves `host:port`.

@@ -9,11 +9,11 @@ use crate::bus::packet::{Body, Extension, Gossip, Header, Heartbeat, Packet};
 use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::id::LinkId;
-use crate::node::{Address, ClientAddress, Contact, Health, Node, Role};
+use crate::node::{ClientAddress, Contact, Health, Node, Role};
 use crate::nodes::Count;
 use crate::slots::claims::Claim;
 use crate::timers::LONGEST_BAN;
-use crate::{NodeFlags, NodeId};
+use crate::{Address, NodeFlags, NodeId};
 
 /// Smallest number of gossip entries in a heartbeat, if the cluster has enough nodes.
 const FEWEST_ENTRIES: usize = 3;
@@ -26,7 +26,6 @@ impl Cluster {
     pub(crate) fn header(&self) -> Header {
         let me = self.myself();
         let lead = self.lead();
-        let Address { port, second_port, bus_port, .. } = me.address;
         Header {
             sender: self.me,
             current_epoch: self.current_epoch,
@@ -35,10 +34,7 @@ impl Cluster {
             offset: if !self.status.has_data && self.yields() { 0 } else { self.status.offset },
             slots: lead.slots.clone(),
             primary: me.primary(),
-            ip: self.config.announce.ip.clone(),
-            port,
-            second_port,
-            bus_port,
+            address: Address { ip: self.config.announce.ip.clone(), ..me.address },
             flags: me.flags(self.me),
             state_ok: self.state.is_ok,
             paused: me.is_primary() && self.has_paused(),
@@ -312,9 +308,10 @@ impl Cluster {
 
     /// The address that the sender announces, or else the one that it connects from.
     pub(crate) fn address_of(&self, link: LinkId, header: &Header) -> Option<Address> {
-        let ip = header.ip.clone().or_else(|| self.inbound.get(&link).map(|inbound| inbound.from.clone()))?;
-        let bus_port = if header.bus_port == 0 { header.port.wrapping_add(10000) } else { header.bus_port };
-        Some(Address { ip: Some(ip), port: header.port, second_port: header.second_port, bus_port })
+        let told = &header.address;
+        let ip = told.ip.clone().or_else(|| self.inbound.get(&link).map(|inbound| inbound.from.clone()))?;
+        let bus_port = if told.bus_port == 0 { told.port.wrapping_add(10000) } else { told.bus_port };
+        Some(Address { ip: Some(ip), bus_port, ..*told })
     }
 
     /// Whether the expected node answers on our link. A node in handshake gets its real ID here.
@@ -343,17 +340,17 @@ impl Cluster {
             self.remove_node(temporary);
             return false;
         }
+        let address = Address { port: header.address.port, second_port: header.address.second_port, ..address };
         if let Some(known) = self.known(header.sender) {
             // We know this node already. Now we also know its address.
             self.remove_node(temporary);
-            self.move_to(known, Address { port: header.port, second_port: header.second_port, ..address });
+            self.move_to(known, address);
             return false;
         }
         let mut node = self.nodes.remove(temporary).expect("the caller has looked it up");
         node.id = header.sender;
         node.handshake_since = None;
-        node.address.port = header.port;
-        node.address.second_port = header.second_port;
+        node.address = address;
         node.config_epoch = if header.primary.is_none() { header.config_epoch } else { crate::Epoch(0) };
         node.offset = header.offset;
         node.heard = self.now.mono;
@@ -521,11 +518,11 @@ impl Cluster {
         let now = self.now;
         let node = self.nodes.at(place);
         if (!node.is_fine() || node.address.ip.is_none())
-            && entry.ip.is_some()
+            && entry.address.ip.is_some()
             && !entry.flags.any(NodeFlags::NO_ADDRESS)
-            && (node.address.ip != entry.ip || node.address.bus_port != entry.bus_port)
+            && (node.address.ip != entry.address.ip || node.address.bus_port != entry.address.bus_port)
         {
-            return self.move_to(entry.node, address_in(entry));
+            return self.move_to(entry.node, entry.address.clone());
         }
         if entry.ping_sent != 0 && !node.is_doubted {
             self.node_mut(entry.node).is_doubted = true;
@@ -548,12 +545,12 @@ impl Cluster {
 
     /// Adds a node that is only known from gossip.
     fn learn_of(&mut self, entry: &Gossip) {
-        let is_nowhere = entry.flags.any(NodeFlags::NO_ADDRESS) || entry.ip.is_none();
+        let is_nowhere = entry.flags.any(NodeFlags::NO_ADDRESS) || entry.address.ip.is_none();
         if is_nowhere || self.banned.contains_key(&entry.node) || entry.flags.any(NodeFlags::HANDSHAKE) {
             return;
         }
         let role = Role::of(entry.flags, None);
-        self.nodes.insert(Node { role, ..Node::new(entry.node, address_in(entry), self.now.mono) });
+        self.nodes.insert(Node { role, ..Node::new(entry.node, entry.address.clone(), self.now.mono) });
         self.note_moved();
     }
 
@@ -581,10 +578,6 @@ fn change_text(text: &mut String, told: Option<&String>) -> bool {
         *text = told.to_owned();
     }
     changes
-}
-
-fn address_in(entry: &Gossip) -> Address {
-    Address { ip: entry.ip.clone(), port: entry.port, second_port: entry.second_port, bus_port: entry.bus_port }
 }
 
 /// The instant at which the wall clock showed `unix` milliseconds, as far as both clocks agree.
@@ -641,7 +634,8 @@ mod tests {
 
     #[test]
     fn a_node_that_restarts_at_another_address_learns_it_from_the_first_ping() {
-        let me = SavedNode { ip: Some("10.0.0.9".into()), ..empty_primary(1) };
+        let mut me = empty_primary(1);
+        me.address.ip = Some("10.0.0.9".into());
         let mut machine = started(Config::default(), vec![me, SavedNode::new(id(2))]);
         receive(&mut machine, header(2), ping());
         assert_eq!(machine.myself().address.ip.as_deref(), Some("10.0.0.1"));

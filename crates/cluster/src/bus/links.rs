@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use quorate_stdx::{Mono, Now};
 
-use crate::NodeId;
 use crate::bus::packet::{Body, Header, Heartbeat, Packet, Published};
 use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::id::LinkId;
 use crate::interface::{CloseReason, Output};
-use crate::node::{Address, Contact, Node, Outgoing};
+use crate::node::{Contact, Node, Outgoing};
 use crate::nodes::Count;
 use crate::timers::{RANDOM_PING_PERIOD, SHORTEST_HANDSHAKE};
+use crate::{Address, NodeId};
 
 /// Number of random nodes of which the one with the oldest answer gets a ping.
 const SAMPLE: usize = 5;

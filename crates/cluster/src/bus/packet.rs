@@ -21,9 +21,7 @@ mod extension;
 mod gossip;
 mod identity;
 
-use std::sync::Arc;
-
-use crate::{Epoch, NodeFlags, NodeId, Slots};
+use crate::{Address, Epoch, NodeFlags, NodeId, Slots};
 use bytes::{Reader, Writer};
 
 pub use body::{Body, Heartbeat, Published};
@@ -58,7 +56,7 @@ pub struct Packet {
 }
 
 /// State of the sender, which every packet has unless its header is light.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Header {
     pub sender: NodeId,
     /// The greatest epoch that the sender has seen.
@@ -71,14 +69,9 @@ pub struct Header {
     pub slots: Slots,
     /// The primary of the sender; `None` if the sender is one.
     pub primary: Option<NodeId>,
-    /// The address that the sender announces. If `None`, receivers use the one that it connects from.
-    pub ip: Option<Arc<str>>,
-    /// Port for clients: the TLS port if the bus uses TLS.
-    pub port: u16,
-    /// The other port for clients, with or without TLS; 0 if there is none.
-    pub second_port: u16,
-    /// Port of the sender's bus; 0 means `port` + 10000.
-    pub bus_port: u16,
+    /// The address that the sender announces. Without an IP, receivers use the one that it connects from. A bus port of 0 means
+    /// `port` + 10000.
+    pub address: Address,
     /// The sender's flags for itself.
     pub flags: NodeFlags,
     /// Whether cluster_state is ok, as the sender sees it.
@@ -205,7 +198,7 @@ impl Packet {
         writer.bytes(SIGNATURE);
         writer.u32(0);
         writer.u16(VERSION);
-        writer.u16(self.header.as_ref().map_or(0, |header| header.port));
+        writer.u16(self.header.as_ref().map_or(0, |header| header.address.port));
         writer.u16(kind);
         writer.u16(if self.header.is_some() { entries } else { 0 });
         if let Some(header) = &self.header {
@@ -241,10 +234,7 @@ impl Header {
             offset,
             slots,
             primary,
-            ip,
-            port,
-            second_port,
-            bus_port,
+            address: Address { ip, port, second_port, bus_port },
             flags,
             state_ok: state == 0,
             paused: message & PAUSED != 0,
@@ -262,11 +252,11 @@ impl Header {
         writer.bytes(&self.sender.digits());
         writer.bytes(&self.slots.to_bytes());
         writer.optional_name(self.primary);
-        writer.address(self.ip.as_deref());
+        writer.address(self.address.ip.as_deref());
         writer.u16(extensions);
         identity::encode(self.identity, writer);
-        writer.u16(self.second_port);
-        writer.u16(self.bus_port);
+        writer.u16(self.address.second_port);
+        writer.u16(self.address.bus_port);
         writer.u16(self.flags.0);
         let flag = |on: bool, bit: u8| if on { bit } else { 0 };
         let message =

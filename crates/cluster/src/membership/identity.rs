@@ -25,9 +25,9 @@ use crate::cluster::Cluster;
 use crate::event::{Event, MemberEvent, Refusal};
 use crate::id::LinkId;
 use crate::membership::bootstrap::AcceptorState;
-use crate::node::{Address, Contact};
+use crate::node::Contact;
 use crate::timers::{NAMING_WAIT, REFUSAL_REMINDER};
-use crate::{ClusterId, NodeId};
+use crate::{Address, ClusterId, NodeId};
 
 /// The log mentions at most this number of refused nodes within [`REFUSAL_REMINDER`].
 const MENTIONED: usize = 100;

@@ -32,13 +32,13 @@ use crate::id::LinkId;
 use crate::interface::{Output, Seed};
 use crate::membership::bootstrap::{self, AcceptorState, MEMBERS_MAX, Plan};
 use crate::membership::placement;
-use crate::node::{Address, Contact, Node};
+use crate::node::{Contact, Node};
 use crate::nodes::Count;
 use crate::problems::MOST_NAMED;
 use crate::timers::{
     BALLOT_TIME, CALM_SEARCH_PERIOD, FOUNDING_REMINDER, FOUNDING_WAIT, GREETING_TIME, PLAN_LIFE, SEARCH_PERIOD,
 };
-use crate::{ClusterId, Epoch, NodeId, Slots};
+use crate::{Address, ClusterId, Epoch, NodeId, Slots};
 
 #[derive(Debug, Default)]
 pub(crate) struct Joining {

@@ -21,14 +21,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_stdx::Mono;
 
-use crate::NodeId;
 use crate::bus::packet::{Extension, Heartbeat};
 use crate::cluster::Cluster;
 use crate::event::{Event, MemberEvent};
 use crate::membership::absent_voters::{AbsentVoters, LONGEST_LIST};
-use crate::node::{Address, Health, Node, Role};
+use crate::node::{Health, Node, Role};
 use crate::nodes::Count;
 use crate::timers::{REPORT_PAUSE_A_NODE, RETIRE_MISSED, RETIRE_REPLACED, RETIRE_UNNEEDED, RETIRED_BAN};
+use crate::{Address, NodeId};
 
 /// With fewer voters, the loss of one leaves no majority.
 const FEWEST_VOTERS: usize = 3;

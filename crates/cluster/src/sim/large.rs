@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::world::{Fault, World};
 use crate::node::Node;
-use crate::{Address, Config, Epoch, NodeFlags, NodeId, NodesConf, SLOTS, SavedNode};
+use crate::{Config, Epoch, NodeFlags, NodeId, NodesConf, SLOTS, SavedNode};
 
 /// Interval at which the nodes with news of a failure are counted.
 const LOOK: Duration = Duration::from_millis(20);
@@ -82,8 +82,7 @@ fn start_formed(world: &mut World) -> Result<(), String> {
     let (hosts, primaries) = (world.hosts(), world.primaries);
     let ids: Vec<NodeId> = (0..hosts).map(|_| NodeId::random(&mut world.dice.0)).collect();
     let node = |host: usize| {
-        let Address { ip, port, bus_port, .. } = world.address(host);
-        let known = SavedNode { ip, port, bus_port, ..SavedNode::new(ids[host]) };
+        let known = SavedNode { address: world.address(host), ..SavedNode::new(ids[host]) };
         if host >= primaries {
             return SavedNode { flags: NodeFlags::REPLICA, primary: Some(ids[host % primaries]), ..known };
         }

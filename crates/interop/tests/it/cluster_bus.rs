@@ -67,10 +67,7 @@ fn introduction(bus_port: u16, primary: Option<NodeId>) -> Header {
         offset: 0,
         slots: Slots::none(),
         primary,
-        ip: Some("127.0.0.1".into()),
-        port: free_port(),
-        second_port: 0,
-        bus_port,
+        address: quorate_cluster::Address { ip: Some("127.0.0.1".into()), port: free_port(), second_port: 0, bus_port },
         flags: NodeFlags::MYSELF.and(role),
         state_ok: true,
         paused: false,
@@ -101,7 +98,7 @@ fn a_real_node_takes_us_for_one_and_all_that_it_sends_is_encoded_alike() {
     from_it.send(&us, heartbeat(Heartbeat::Pong));
     from_it.await_packet(&us, is_ping);
     from_it.send(&us, heartbeat(Heartbeat::Pong));
-    let line = format!("{} 127.0.0.1:{}@{} slave {real_id}", us.sender, us.port, us.bus_port);
+    let line = format!("{} 127.0.0.1:{}@{} slave {real_id}", us.sender, us.address.port, us.address.bus_port);
     let nodes = client.ask("CLUSTER NODES");
     assert!(nodes.contains(&line), "{nodes}\nlacks {line}");
 

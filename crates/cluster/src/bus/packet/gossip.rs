@@ -1,10 +1,8 @@
 //! Gossip: a node's report about another node, in an entry of 104 bytes.
 
-use std::sync::Arc;
-
 use super::Malformed;
 use super::bytes::{Reader, Writer};
-use crate::{NodeFlags, NodeId};
+use crate::{Address, NodeFlags, NodeId};
 
 /// Size of an entry, in bytes.
 pub(super) const ENTRY: usize = 104;
@@ -18,13 +16,7 @@ pub struct Gossip {
     pub ping_sent: u32,
     /// Time of the last answer, Unix seconds; 0 for never.
     pub pong_received: u32,
-    /// `None` if unknown.
-    pub ip: Option<Arc<str>>,
-    /// Port for clients: the TLS port if the bus uses TLS.
-    pub port: u16,
-    /// The other port for clients, with or without TLS; 0 if there is none.
-    pub second_port: u16,
-    pub bus_port: u16,
+    pub address: Address,
     /// The sender's flags for the node.
     pub flags: NodeFlags,
 }
@@ -41,18 +33,18 @@ impl Gossip {
         let flags = NodeFlags(reader.u16(WHAT)?);
         let second_port = reader.u16(WHAT)?;
         let _unused = reader.u16(WHAT)?;
-        Ok(Gossip { node, ping_sent, pong_received, ip, port, second_port, bus_port, flags })
+        Ok(Gossip { node, ping_sent, pong_received, address: Address { ip, port, second_port, bus_port }, flags })
     }
 
     pub(super) fn encode(&self, writer: &mut Writer<'_>) {
         writer.bytes(&self.node.digits());
         writer.u32(self.ping_sent);
         writer.u32(self.pong_received);
-        writer.address(self.ip.as_deref());
-        writer.u16(self.port);
-        writer.u16(self.bus_port);
+        writer.address(self.address.ip.as_deref());
+        writer.u16(self.address.port);
+        writer.u16(self.address.bus_port);
         writer.u16(self.flags.0);
-        writer.u16(self.second_port);
+        writer.u16(self.address.second_port);
         writer.u16(0);
     }
 }

@@ -15,10 +15,7 @@ fn header() -> Header {
         offset: 77,
         slots: [0, 1, 16383].into_iter().collect(),
         primary: None,
-        ip: Some("10.0.0.1".into()),
-        port: 6379,
-        second_port: 0,
-        bus_port: 16379,
+        address: Address { ip: Some("10.0.0.1".into()), port: 6379, second_port: 0, bus_port: 16379 },
         flags: NodeFlags::PRIMARY.and(NodeFlags::MYSELF),
         state_ok: true,
         paused: false,
@@ -45,10 +42,7 @@ fn entry(seed: u64) -> Gossip {
         node: id(seed),
         ping_sent: 1,
         pong_received: 2,
-        ip: Some("fe80::1".into()),
-        port: 7000,
-        second_port: 7001,
-        bus_port: 17000,
+        address: Address { ip: Some("fe80::1".into()), port: 7000, second_port: 7001, bus_port: 17000 },
         flags: NodeFlags::REPLICA.and(NodeFlags::SUSPECTED),
     }
 }
@@ -114,10 +108,7 @@ fn what_was_encoded_is_decoded_again() {
 
 #[test]
 fn each_field_has_its_place() {
-    let mut header = header();
-    header.primary = Some(id(5));
-    header.paused = true;
-    header.state_ok = false;
+    let header = Header { primary: Some(id(5)), paused: true, state_ok: false, ..header() };
     let bytes = encoded(&Packet::new(header, Body::Fail(id(4))));
     assert_eq!(bytes.len(), HEADER + 40);
     assert_eq!(&bytes[..16], b"RCmb\0\0\x08\xf8\0\x01\x18\xeb\0\x03\0\0");
