@@ -1,6 +1,5 @@
 //! The cluster bus: its packets, the links between nodes, and the state that heartbeats exchange.
 
-pub(crate) mod counts;
 pub(crate) mod heartbeat;
 pub(crate) mod links;
 pub mod packet;

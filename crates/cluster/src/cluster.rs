@@ -10,8 +10,7 @@ use std::sync::Arc;
 use quorate_stdx::{Machine, Mono, Now, Rng};
 
 use crate::balance::driver::Balance;
-use crate::bus::counts::Counts;
-use crate::bus::links::Inbound;
+use crate::bus::links::{Counts, Inbound};
 use crate::config::Config;
 use crate::event::Event;
 use crate::failover::election::Election;
@@ -30,7 +29,7 @@ use crate::node::{Node, Role};
 use crate::nodes::{Count, Nodes};
 use crate::nodes_conf::NodesConf;
 use crate::slots::export::SlotExport;
-use crate::slots::import::{Claimed, SlotImport};
+use crate::slots::import::Claimed;
 use crate::slots::map::Map;
 use crate::slots::reshard::Reshard;
 use crate::slots::transfer::{TransferId, TransferView};
@@ -64,7 +63,7 @@ pub struct Cluster {
     /// Exports: slots that move to another primary with all their keys.
     pub(crate) exports: BTreeMap<TransferId, SlotExport>,
     /// Imports: slots that come from another primary with all their keys.
-    pub(crate) imports: BTreeMap<TransferId, SlotImport>,
+    pub(crate) imports: BTreeMap<TransferId, TransferView>,
     /// Ended imports whose source has not shown yet that it knows the new owner.
     pub(crate) claimed: BTreeMap<TransferId, Claimed>,
     /// Ended migrations, the latest first.
@@ -96,7 +95,8 @@ pub struct Cluster {
     pub(crate) next_tick: Mono,
     /// When one of a few random nodes is pinged before its time.
     pub(crate) next_question: Mono,
-    pub(crate) counts: Counts,
+    pub(crate) sent: Counts,
+    pub(crate) received: Counts,
     /// This node's role, slots or promises have changed.
     pub(crate) is_conf_dirty: bool,
     /// Other nodes have changed. Such news come in crowds and may be written later: if a crash loses them, this node hears them
@@ -166,7 +166,8 @@ impl Cluster {
             balance: Balance::new(saved.balance, now.mono),
             next_tick: now.mono + TICK,
             next_question: now.mono + RANDOM_PING_PERIOD,
-            counts: Counts::default(),
+            sent: Counts::default(),
+            received: Counts::default(),
             is_conf_dirty: true,
             has_news: false,
             is_map_dirty: true,
@@ -247,10 +248,7 @@ impl Cluster {
 
     /// Whether this node's offset is comparable with those of its primary and the other replicas.
     pub(crate) fn has_history(&self) -> bool {
-        if self.config.has(crate::config::Planted::ComparesHistories) {
-            return true;
-        }
-        self.data == DataOrigin::Primary
+        self.data == DataOrigin::Primary || self.config.has(crate::config::Planted::ComparesHistories)
     }
 
     /// Whether this node holds the data of another shard, which it belonged to before.
@@ -369,12 +367,22 @@ impl Cluster {
         let me = self.myself_mut();
         me.role = Role::Replica { of: Some(primary) };
         me.shard = Some(shard);
-        self.migrating.clear();
-        self.importing.clear();
         // The primary's data will replace ours. The primary shares the slot states that belong to them.
         self.dirty = Slots::none();
+        self.leave_role();
+    }
+
+    /// Ends the failover and the moves key by key that belonged to this node's former role.
+    pub(crate) fn leave_role(&mut self) {
+        self.migrating.clear();
+        self.importing.clear();
         self.end_manual();
         self.election = Election::default();
+        self.note_own_change();
+    }
+
+    /// This node's role or slot states have changed: nodes.conf and clients need them at once.
+    pub(crate) fn note_own_change(&mut self) {
         self.is_conf_dirty = true;
         self.is_map_dirty = true;
     }
@@ -445,7 +453,7 @@ impl Cluster {
         }
         NodesConf {
             nodes,
-            voters: self.nodes.iter().filter(|node| node.has_vote).map(|node| node.id).collect(),
+            voters: self.nodes.ids(|node| node.has_vote),
             savers: self.replicas(self.me).filter(|node| node.has_saved_keys).map(|node| node.id).collect(),
             cluster: self.membership.cluster,
             acceptor_state: self.joining.acceptor_state.clone(),
@@ -455,7 +463,7 @@ impl Cluster {
             claimed: self.to_saved_claims(),
             dirty: self.dirty.clone(),
             data: self.data,
-            balance: self.balance.to_saved(),
+            balance: self.balance.balancer.to_saved(),
         }
     }
 
@@ -647,7 +655,7 @@ impl Cluster {
             && self.manual == Manual::None
             && moves_nothing
             && self.reshard.is_calm()
-            && !self.balance.is_at_work()
+            && !self.balance.balancer.is_at_work()
             && !self.health_check.hangs
             && self.restart.is_calm()
             && self.nodes.count(Count::Unwell) == 1

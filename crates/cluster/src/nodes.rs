@@ -158,6 +158,11 @@ impl Nodes {
         self.nodes.iter()
     }
 
+    /// The IDs of the wanted nodes, in their order.
+    pub(crate) fn ids(&self, is_wanted: impl Fn(&Node) -> bool) -> Vec<NodeId> {
+        self.iter().filter(|node| is_wanted(node)).map(|node| node.id).collect()
+    }
+
     pub(crate) fn greatest_epoch(&self) -> Epoch {
         self.iter().map(|node| node.config_epoch).max().unwrap_or_default()
     }

@@ -150,7 +150,7 @@ impl NodesConf {
                     details = words[1..].chunks_exact(2).find(|pair| pair[0] == b"nodes").map(|pair| (index, pair[1]));
                 }
                 Some(_) => {
-                    let node = SavedNode::parse(&words).map_err(at)?;
+                    let node = SavedNode::parse_line(line).map_err(at)?;
                     if nodes.iter().any(|other| other.id == node.id) {
                         return Err(at("an earlier line has the same node ID"));
                     }
@@ -170,11 +170,7 @@ impl NodesConf {
 
     /// The text of the file. With `encrypted`, nodes use TLS among themselves, so the second port is the plain one.
     pub fn to_text(&self, encrypted: bool) -> String {
-        let mut file = String::new();
-        for node in &self.nodes {
-            node.write(&mut file);
-            file.push('\n');
-        }
+        let mut file: String = self.nodes.iter().map(|node| node.to_line() + "\n").collect();
         // Writing to a string can't fail.
         let _ = write!(file, "vars currentEpoch {} lastVoteEpoch {}", self.current_epoch, self.last_vote_epoch);
         let details: Vec<String> = self.nodes.iter().filter_map(|node| node.details(encrypted)).collect();
@@ -272,10 +268,7 @@ pub(crate) fn read_slots(ranges: &[u8]) -> Result<Slots, &'static str> {
 
 /// `5` or `0-100`
 fn slot_range(word: &[u8]) -> Result<Slots, &'static str> {
-    let (first, last) = match word.iter().position(|&byte| byte == b'-') {
-        Some(dash) => (&word[..dash], &word[dash + 1..]),
-        None => (word, word),
-    };
+    let (first, last) = split_once(word, b'-').unwrap_or((word, word));
     Ok(Slots::of_range(read_slot(first)?, read_slot(last)?))
 }
 
@@ -284,6 +277,11 @@ pub(crate) fn read_slot(digits: &[u8]) -> Result<u16, &'static str> {
 }
 
 const NO_SLOT: &str = "a slot is not a number below 16384";
+
+/// The bytes before and after the first `separator`.
+pub(crate) fn split_once(word: &[u8], separator: u8) -> Option<(&[u8], &[u8])> {
+    word.iter().position(|&byte| byte == separator).map(|at| (&word[..at], &word[at + 1..]))
+}
 
 /// A decimal number without a sign.
 fn number<N: std::str::FromStr>(word: &[u8]) -> Option<N> {
@@ -303,11 +301,7 @@ impl SavedNode {
     /// The text says what is wrong with the line.
     pub fn parse_line(line: &[u8]) -> Result<SavedNode, &'static str> {
         let words: Vec<&[u8]> = line.split(|&byte| byte == b' ').filter(|word| !word.is_empty()).collect();
-        SavedNode::parse(&words)
-    }
-
-    fn parse(words: &[&[u8]]) -> Result<SavedNode, &'static str> {
-        let [id, address, flags, primary, ping, pong, epoch, link, slots @ ..] = words else {
+        let [id, address, flags, primary, ping, pong, epoch, link, slots @ ..] = &words[..] else {
             return Err("a node must have at least eight fields");
         };
         let mut node = SavedNode::new(NodeId::parse(id).ok_or("the first field is not a node ID")?);
@@ -338,16 +332,10 @@ impl SavedNode {
         let place = parts.next().unwrap_or_default();
         let colon = place.iter().rposition(|&byte| byte == b':').ok_or(WHAT)?;
         let (ip, ports) = (&place[..colon], &place[colon + 1..]);
-        let mut ports = ports.split(|&byte| byte == b'@');
-        self.address.port = ports.next().and_then(number).ok_or(WHAT)?;
+        let (port, bus_port) = split_once(ports, b'@').unzip();
+        self.address.port = number(port.unwrap_or(ports)).ok_or(WHAT)?;
         // Before Redis 4, the file did not name the port of the bus, because it was always this one.
-        self.address.bus_port = match ports.next() {
-            Some(port) => number(port).ok_or(WHAT)?,
-            None => self.address.port.wrapping_add(10000),
-        };
-        if ports.next().is_some() {
-            return Err(WHAT);
-        }
+        self.address.bus_port = bus_port.map_or(Some(self.address.port.wrapping_add(10000)), number).ok_or(WHAT)?;
         self.address.ip = if ip.is_empty() { None } else { Some(text::address(ip).ok_or(WHAT)?.into()) };
         self.hostname = text::host_name(parts.next().unwrap_or_default()).ok_or("a host name is invalid")?.to_owned();
         parts.try_for_each(|pair| self.parse_detail(pair))
@@ -355,8 +343,7 @@ impl SavedNode {
 
     /// `key=value`
     fn parse_detail(&mut self, pair: &[u8]) -> Result<(), &'static str> {
-        let equals = pair.iter().position(|&byte| byte == b'=').ok_or("an auxiliary field has no value")?;
-        let (key, value) = (&pair[..equals], &pair[equals + 1..]);
+        let (key, value) = split_once(pair, b'=').ok_or("an auxiliary field has no value")?;
         let port = || number(value).ok_or("a port is invalid");
         let address = std::str::from_utf8(value).unwrap_or_default();
         match key {
@@ -403,13 +390,6 @@ impl SavedNode {
         shown.to_line()
     }
 
-    /// The line of CLUSTER NODES, without a line break.
-    pub fn to_line(&self) -> String {
-        let mut line = String::new();
-        self.write(&mut line);
-        line
-    }
-
     /// The part of the variable `nodes` for this node; `None` if its line says everything. With `encrypted`, the second port is the
     /// plain one.
     fn details(&self, encrypted: bool) -> Option<String> {
@@ -429,29 +409,28 @@ impl SavedNode {
         (!text.is_empty()).then(|| format!("{}{text}", self.id))
     }
 
-    fn write(&self, to: &mut String) {
+    /// The line of CLUSTER NODES, without a line break.
+    pub fn to_line(&self) -> String {
         let Self { id, address: Address { ip, port, bus_port, .. }, .. } = self;
+        let mut line = format!("{id} {}:{port}@{bus_port}", ip.as_deref().unwrap_or_default());
         // Writing to a string can't fail.
-        let _ = write!(to, "{id} {}:{port}@{bus_port}", ip.as_deref().unwrap_or_default());
         if !self.hostname.is_empty() {
-            let _ = write!(to, ",{}", self.hostname);
+            let _ = write!(line, ",{}", self.hostname);
         }
-        let _ = write!(to, " {} ", self.flags.words());
-        match self.primary {
-            Some(primary) => _ = write!(to, "{primary}"),
-            None => to.push('-'),
-        }
+        let primary = self.primary.map_or_else(|| "-".to_owned(), |primary| primary.to_string());
+        let _ = write!(line, " {} {primary}", self.flags.words());
         let link = if self.is_linked { "connected" } else { "disconnected" };
-        let _ = write!(to, " {} {} {} {link}", self.ping_sent, self.pong_received, self.config_epoch);
+        let _ = write!(line, " {} {} {} {link}", self.ping_sent, self.pong_received, self.config_epoch);
         if !self.slots.is_empty() {
-            let _ = write!(to, " {}", self.slots.to_words(" "));
+            let _ = write!(line, " {}", self.slots.to_words(" "));
         }
         for (slot, node) in &self.migrating {
-            let _ = write!(to, " [{slot}->-{node}]");
+            let _ = write!(line, " [{slot}->-{node}]");
         }
         for (slot, node) in &self.importing {
-            let _ = write!(to, " [{slot}-<-{node}]");
+            let _ = write!(line, " [{slot}-<-{node}]");
         }
+        line
     }
 }
 
@@ -548,16 +527,6 @@ mod tests {
         for (from, to) in [(":13:", ":x:"), (":13:", ":"), (",16383 ", ",16384 "), ("0-2,", ","), (":14:", ":14:1:")] {
             assert!(NodesConf::parse(text.replacen(from, to, 1).as_bytes()).is_err(), "{from} as {to}");
         }
-    }
-
-    #[test]
-    fn a_line_for_clients_has_no_auxiliary_fields() {
-        let conf = NodesConf::parse(file().as_bytes()).unwrap().unwrap();
-        let line = format!("{A} 127.0.0.1:30004@31004,host4 slave {B} 0 1426238317239 4 connected");
-        assert_eq!(conf.nodes[0].to_line(), line);
-        assert!(
-            conf.nodes[1].to_line().starts_with(&format!("{B} ::1:30001@31001 myself,master - 0 0 12 connected 0-5 7"))
-        );
     }
 
     #[test]

@@ -57,9 +57,8 @@ impl Cluster {
         if is_ok == self.state.is_ok {
             return;
         }
-        let delay = self.config.rejoin_delay();
         // No node replaces a primary without slots. So one that has just joined can get slots at once.
-        if is_ok && self.myself().leads_shard() && self.state.minority_at.is_some_and(|at| now.since(at) < delay) {
+        if is_ok && self.myself().leads_shard() && !has_rejoined {
             self.state.is_stale = true;
             return;
         }

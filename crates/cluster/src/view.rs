@@ -100,8 +100,8 @@ impl Cluster {
             is_witness: self.is_witness(),
             current_epoch: self.current_epoch,
             my_epoch: self.lead().config_epoch,
-            sent: self.counts.sent.clone(),
-            received: self.counts.received.clone(),
+            sent: self.sent.0.clone(),
+            received: self.received.0.clone(),
         }
     }
 
@@ -117,8 +117,9 @@ impl Cluster {
         nodes
     }
 
-    fn view(&self, node: &Node) -> View {
-        View {
+    /// All nodes except those in handshake.
+    pub fn views(&self) -> Vec<View> {
+        let view = |node: &Node| View {
             id: node.id,
             address: node.address.clone(),
             client: node.client,
@@ -129,12 +130,8 @@ impl Cluster {
             offset: node.offset,
             health: node.health,
             shard: node.shard(),
-        }
-    }
-
-    /// All nodes except those in handshake.
-    pub fn views(&self) -> Vec<View> {
-        self.nodes.iter().filter(|node| !node.is_in_handshake()).map(|node| self.view(node)).collect()
+        };
+        self.nodes.iter().filter(|node| !node.is_in_handshake()).map(view).collect()
     }
 
     /// CLUSTER SHARDS: each primary with its replicas. A replica with an unknown primary is a shard of its own.

@@ -114,12 +114,8 @@ pub(crate) struct Share {
 pub(super) fn share_of(group: &Group, own: &Slots, sizes: &[(u16, u64)]) -> Option<Share> {
     let size = |slot: &u16| sizes.iter().find(|(measured, _)| measured == slot).map(|(_, size)| *size);
     let sizes: Vec<u64> = group.iter().filter(|slot| own.has(**slot)).map(size).collect::<Option<_>>()?;
-    Some(Share {
-        group: *group.first()?,
-        slots: sizes.len() as u16,
-        of: group.len() as u16,
-        size: sizes.into_iter().max()?,
-    })
+    let size = *sizes.iter().max()?;
+    Some(Share { group: *group.first()?, slots: sizes.len() as u16, of: group.len() as u16, size })
 }
 
 #[cfg(test)]

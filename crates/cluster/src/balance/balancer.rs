@@ -47,7 +47,7 @@ pub(crate) struct Balancer {
     /// The latest moment at which the coordinator certainly was one, by this node's clock.
     sure_at: Mono,
     /// This node may stop: it has announced its departure, and no other one needs it.
-    pub(super) is_released: bool,
+    pub(crate) is_released: bool,
     pub(super) doing: Option<Task>,
     done: Option<Done>,
     /// The coordinator does not know the end of a change yet.
@@ -58,7 +58,7 @@ pub(crate) struct Balancer {
     /// The slots that belong together, as the coordinator has last told.
     pub(super) groups: Vec<Group>,
     pub(super) coordinating: Option<CoordinatorState>,
-    outputs: VecDeque<BalancerOutput>,
+    pub(super) outputs: VecDeque<BalancerOutput>,
 }
 
 impl Balancer {
@@ -69,10 +69,6 @@ impl Balancer {
 
     pub(crate) fn to_saved(&self) -> SavedBalance {
         SavedBalance { limits: self.limits, leaves: self.leaves }
-    }
-
-    pub(crate) fn poll_act(&mut self) -> Option<BalancerOutput> {
-        self.outputs.pop_front()
     }
 
     fn tell(&mut self, to: NodeId, message: Message) {
@@ -119,9 +115,7 @@ impl Balancer {
 
     /// Stops everything, because the balance was switched off.
     pub(crate) fn rest(&mut self) {
-        if let Some(task) = self.doing.take() {
-            self.outputs.push_back(BalancerOutput::Cancel(task.change));
-        }
+        self.outputs.extend(self.doing.take().map(|task| BalancerOutput::Cancel(task.change)));
         (self.coordinating, self.lead, self.is_released) = (None, None, false);
     }
 
@@ -397,20 +391,13 @@ mod tests {
         Heartbeat { term, sent: Mono(5), run: 7, echo: echo.mono, leads: true, task, ..Heartbeat::default() }
     }
 
-    fn send(
-        voter: &mut Balancer,
-        now: Now,
-        from: NodeId,
-        heartbeat: &Heartbeat,
-    ) -> (StatusReport, Vec<BalancerOutput>) {
-        voter.on_heartbeat(now.mono, &own(), from, heartbeat);
-        let mut outputs: Vec<BalancerOutput> = std::iter::from_fn(|| voter.poll_act()).collect();
+    fn send(voter: &mut Balancer, now: Now, from: NodeId, beat: &Heartbeat) -> (StatusReport, Vec<BalancerOutput>) {
+        voter.on_heartbeat(now.mono, &own(), from, beat);
+        let mut outputs = Vec::from_iter(voter.outputs.drain(..));
         let Some(BalancerOutput::Tell(to, message)) = outputs.pop() else { panic!("no answer") };
         assert_eq!(to, from);
-        match *message {
-            Message::StatusReport(status) => (status, outputs),
-            Message::Heartbeat(heartbeat) => panic!("no answer: {heartbeat:?}"),
-        }
+        let Message::StatusReport(status) = *message else { panic!("no answer: {message:?}") };
+        (status, outputs)
     }
 
     fn task(number: u64) -> Task {
@@ -456,9 +443,9 @@ mod tests {
                 continue;
             }
             voter.tick(at(12), &own(), &Scene::default(), &BalanceSettings::default());
-            assert!(voter.poll_act().is_none());
+            assert!(voter.outputs.is_empty());
             voter.tick(at(13), &own(), &Scene::default(), &BalanceSettings::default());
-            assert!(std::iter::from_fn(|| voter.poll_act()).any(|output| output == cancelled));
+            assert!(voter.outputs.contains(&cancelled));
         }
     }
 

@@ -15,17 +15,17 @@ pub(super) fn choose(slots: &Slots, grouped: &Slots, weigh: impl Fn(u16) -> u64,
     let mut candidates: Vec<(u16, u64)> = slots.iter().filter(may_go).map(|slot| (slot, weigh(slot).max(1))).collect();
     candidates.sort_unstable_by_key(|(slot, weight)| (class(*weight), Reverse(*slot)));
     let most_slots = if amount.most == Amount::ALL { slots.len() } else { slots.len().saturating_sub(1) };
-    let (mut chosen, mut sum) = (Vec::new(), 0_u64);
+    let (mut chosen, mut sum) = (Slots::none(), 0_u64);
     for (slot, weight) in candidates {
         if sum >= amount.enough || chosen.len() == most_slots {
             break;
         }
         if weight <= amount.most - sum {
-            chosen.push(slot);
+            chosen.insert(slot);
             sum += weight;
         }
     }
-    chosen.into_iter().collect()
+    chosen
 }
 
 #[cfg(test)]
@@ -41,10 +41,8 @@ mod tests {
     fn equal_slots_go_in_one_range() {
         let slots = Slots::of_range(0, 999);
         assert_eq!(choose(&slots, &Slots::none(), |_| 1, &amount(300, 100)), Slots::of_range(900, 999));
-        assert_eq!(
-            choose(&slots, &Slots::none(), |slot| 90 + u64::from(slot % 7), &amount(10_000, 450)),
-            Slots::of_range(995, 999)
-        );
+        let similar = |slot| 90 + u64::from(slot % 7);
+        assert_eq!(choose(&slots, &Slots::none(), similar, &amount(10_000, 450)), Slots::of_range(995, 999));
         assert_eq!(choose(&slots, &Slots::none(), |_| 1, &amount(Amount::ALL, 5000)), slots);
         assert_eq!(choose(&slots, &Slots::none(), |_| 1, &amount(5000, 5000)).len(), 999);
     }

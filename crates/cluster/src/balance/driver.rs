@@ -26,7 +26,7 @@ const FILL: u64 = 85;
 /// The part of the machine that belongs to the balance.
 #[derive(Default)]
 pub(crate) struct Balance {
-    balancer: Balancer,
+    pub(crate) balancer: Balancer,
     /// When the change that this node carries out has begun.
     begun: Mono,
     /// When this node was last seen to copy the data of its new primary.
@@ -61,26 +61,7 @@ pub struct BalanceView {
 
 impl Balance {
     pub(crate) fn new(saved: SavedBalance, now: Mono) -> Balance {
-        Balance {
-            balancer: Balancer::new(saved, now),
-            begun: now,
-            synced_at: now,
-            next_measurement: now,
-            ..Balance::default()
-        }
-    }
-
-    pub(crate) fn to_saved(&self) -> SavedBalance {
-        self.balancer.to_saved()
-    }
-
-    /// Whether this node has announced its departure, and may stop.
-    pub(crate) fn is_released(&self) -> bool {
-        self.balancer.is_released
-    }
-
-    pub(crate) fn is_at_work(&self) -> bool {
-        self.balancer.is_at_work()
+        Balance { balancer: Balancer::new(saved, now), next_measurement: now, ..Balance::default() }
     }
 }
 
@@ -119,7 +100,7 @@ impl Cluster {
     /// Another node has sent the message of a module.
     pub(crate) fn on_module(&mut self, sender: NodeId, data: &[u8]) {
         let Some(settings) = self.balance_settings() else { return };
-        let (now, before) = (self.now.mono, self.balance.to_saved());
+        let (now, before) = (self.now.mono, self.balance.balancer.to_saved());
         match Message::decode(data) {
             Some(Message::Heartbeat(heartbeat)) => {
                 let own = self.own_state(&settings);
@@ -128,7 +109,7 @@ impl Cluster {
             Some(Message::StatusReport(status)) => self.balance.balancer.on_status_report(now, sender, &status),
             None => return,
         }
-        self.is_conf_dirty |= self.balance.to_saved() != before;
+        self.is_conf_dirty |= self.balance.balancer.to_saved() != before;
         self.perform_outputs();
     }
 
@@ -251,7 +232,7 @@ impl Cluster {
     // ---- changes ----------------------------------------------------------------------------------------
 
     fn perform_outputs(&mut self) {
-        while let Some(output) = self.balance.balancer.poll_act() {
+        while let Some(output) = self.balance.balancer.outputs.pop_front() {
             match output {
                 BalancerOutput::Tell(to, message) if self.nodes.has(to) => {
                     self.send(to, Body::Module(message.encode()))
@@ -380,12 +361,10 @@ impl Cluster {
         let balancer = &self.balance.balancer;
         let Some(settings) = &self.config.balance else { return };
         if balancer.leaves {
-            found.warnings.push(match balancer.is_released {
-                true => "has left the cluster. Stop its process".to_owned(),
-                false => {
-                    "has announced its departure, but is still needed. quorate cluster balance shows why".to_owned()
-                }
-            });
+            found.warnings.push(String::from(match balancer.is_released {
+                true => "has left the cluster. Stop its process",
+                false => "has announced its departure, but is still needed. quorate cluster balance shows why",
+            }));
         }
         let Some(coordinating) = balancer.leading() else { return };
         let wishes = coordinating.wishes(settings, &balancer.limits);
@@ -433,9 +412,7 @@ impl Cluster {
                 (true, false) => "announced",
                 (true, true) => "ready",
             },
-            change: coordinating
-                .and_then(|coordinating| coordinating.task.as_ref())
-                .map(|ordered| ordered.task.change.to_string()),
+            change: coordinating.and_then(|it| it.task.as_ref()).map(|ordered| ordered.task.change.to_string()),
             plan: Vec::new(),
             lacks: Vec::new(),
         };

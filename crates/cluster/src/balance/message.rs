@@ -111,31 +111,18 @@ pub(crate) struct Report {
 impl Message {
     /// The body of a module's message.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut out = MODULE.to_vec();
-        out.extend([0; PREFIX - MODULE.len()]);
-        match self {
-            Message::Heartbeat(heartbeat) => {
-                out[PREFIX - 1] = HEARTBEAT;
-                heartbeat.encode(&mut out);
-            }
-            Message::StatusReport(status) => {
-                out[PREFIX - 1] = STATUS_REPORT;
-                status.encode(&mut out);
-            }
-        }
-        let length = (out.len() - PREFIX) as u32;
-        out[MODULE.len()..PREFIX - 1].copy_from_slice(&length.to_be_bytes());
-        out
+        let (kind, payload) = match self {
+            Message::Heartbeat(heartbeat) => (HEARTBEAT, heartbeat.encode()),
+            Message::StatusReport(status) => (STATUS_REPORT, status.encode()),
+        };
+        [&MODULE[..], &(payload.len() as u32).to_be_bytes(), &[kind], &payload].concat()
     }
 
     /// Reads the body of a module's message; `None` if it is another module's, or malformed.
     pub(crate) fn decode(data: &[u8]) -> Option<Message> {
-        let (prefix, payload) = data.split_first_chunk::<PREFIX>()?;
-        if !prefix.starts_with(&MODULE) {
-            return None;
-        }
-        let mut fields = Fields(payload);
-        match prefix[PREFIX - 1] {
+        let mut fields = Fields(data.strip_prefix(&MODULE)?);
+        let [_length @ .., kind] = fields.take::<{ PREFIX - MODULE.len() }>()?;
+        match kind {
             HEARTBEAT => Heartbeat::decode(&mut fields).map(Message::Heartbeat),
             STATUS_REPORT => StatusReport::decode(&mut fields).map(Message::StatusReport),
             _ => None,
@@ -144,16 +131,18 @@ impl Message {
 }
 
 impl Heartbeat {
-    fn encode(&self, out: &mut Vec<u8>) {
-        put(out, [self.term, self.sent.0, self.run, self.echo.0]);
+    fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        put(&mut out, [self.term, self.sent.0, self.run, self.echo.0]);
         out.push(bits([self.leads, self.is_new, self.releases, self.task.is_some()]));
         if let Some(task) = &self.task {
-            put_task(out, task);
+            put_task(&mut out, task);
         }
-        put_limits(out, &self.limits);
+        put_limits(&mut out, &self.limits);
         // Earlier releases expect the length of a list here.
-        put(out, [0]);
-        put_list(out, &self.groups, |out, group| put_list(out, group, |out, slot| out.extend(slot.to_be_bytes())));
+        put(&mut out, [0]);
+        put_list(&mut out, &self.groups, |out, group| put_list(out, group, |out, slot| out.extend(slot.to_be_bytes())));
+        out
     }
 
     fn decode(fields: &mut Fields<'_>) -> Option<Heartbeat> {
@@ -169,33 +158,33 @@ impl Heartbeat {
 }
 
 impl StatusReport {
-    fn encode(&self, out: &mut Vec<u8>) {
-        let Report {
-            zone, is_empty, is_synced, is_busy, strain, measure, weight, lightest, bytes, room, failure, ..
-        } = &self.report;
-        put(out, [self.term, self.run, self.sent.0, self.echo.0, *weight, *lightest]);
+    fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        let report = &self.report;
+        put(&mut out, [self.term, self.run, self.sent.0, self.echo.0, report.weight, report.lightest]);
         out.push(bits([self.backs, self.is_outdated, self.doing.is_some(), self.done.is_some()]));
-        let durability = [self.report.is_durable.is_some(), self.report.is_durable == Some(true)];
-        out.push(bits([false, *is_empty, *is_synced, *is_busy, durability[0], durability[1]]));
-        out.extend([*strain, *measure as u8]);
+        let durability = [report.is_durable.is_some(), report.is_durable == Some(true)];
+        out.push(bits([false, report.is_empty, report.is_synced, report.is_busy, durability[0], durability[1]]));
+        out.extend([report.strain, report.measure as u8]);
         if let Some(task) = &self.doing {
-            put_task(out, task);
+            put_task(&mut out, task);
         }
         if let Some(Done { id, succeeded }) = self.done {
-            put(out, [id.term, id.number, u64::from(succeeded)]);
+            put(&mut out, [id.term, id.number, u64::from(succeeded)]);
         }
-        put_limits(out, &self.limits);
-        put_text(out, zone, LONGEST_ZONE);
-        put(out, [*bytes, *room]);
-        put_text(out, failure, LONGEST_FAILURE);
-        put_list(out, &self.report.pairs, |out, pair| {
+        put_limits(&mut out, &self.limits);
+        put_text(&mut out, &report.zone, LONGEST_ZONE);
+        put(&mut out, [report.bytes, report.room]);
+        put_text(&mut out, &report.failure, LONGEST_FAILURE);
+        put_list(&mut out, &report.pairs, |out, pair| {
             out.extend(pair.slots.map(u16::to_be_bytes).as_flattened());
             out.extend(pair.requests.to_be_bytes());
         });
-        put_list(out, &self.report.shares, |out, share| {
+        put_list(&mut out, &report.shares, |out, share| {
             out.extend([share.group, share.slots, share.of].map(u16::to_be_bytes).as_flattened());
             put(out, [share.size]);
         });
+        out
     }
 
     fn decode(fields: &mut Fields<'_>) -> Option<StatusReport> {
@@ -205,13 +194,8 @@ impl StatusReport {
         let [strain, measure] = fields.take()?;
         let measure = *Measure::ALL.get(usize::from(measure))?;
         let doing = if is_doing { Some(fields.task()?) } else { None };
-        let done = match has_done {
-            true => {
-                let [term, number, succeeded] = fields.numbers()?;
-                Some(Done { id: TaskId { term, number }, succeeded: succeeded != 0 })
-            }
-            false => None,
-        };
+        let done = if has_done { Some(fields.numbers()?) } else { None };
+        let done = done.map(|[term, number, outcome]| Done { id: TaskId { term, number }, succeeded: outcome != 0 });
         let limits = fields.limits()?;
         let zone = fields.text()?;
         // The reports of earlier releases end here.

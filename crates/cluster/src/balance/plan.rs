@@ -35,7 +35,7 @@ const LONGEST_OUTLOOK: usize = 12;
 pub(super) const WHOLE: u64 = 1024;
 
 /// A node as the planner sees it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct PlannedNode {
     pub(crate) id: NodeId,
     /// Its primary; `None` for a primary.
@@ -73,8 +73,9 @@ pub(crate) struct PlannedNode {
     pub(crate) shares: Vec<Share>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Presence {
+    #[default]
     Up,
     /// It does not answer, but may return soon.
     Away,
@@ -212,10 +213,8 @@ impl<'s> Table<'s> {
         let replicas = || self.shards().map(|lead| self.replicas[lead]);
         let fewest = replicas().map(|them| them.known).min().unwrap_or(0);
         let staying: usize = replicas().map(|them| them.staying).sum();
-        let shards = match self.lasting_shards().count() {
-            0 => self.shards.max(1),
-            count => count,
-        };
+        let lasting = self.lasting_shards().count();
+        let shards = if lasting > 0 { lasting } else { self.shards.max(1) };
         // Rounded, because a replacement may not have come yet.
         let most = (2 * staying + shards - 1) / (2 * shards);
         fewest.min(most.max(1)).max(usize::from(staying > 0))
@@ -496,10 +495,9 @@ impl<'s> Table<'s> {
     fn divided_groups(&self) -> impl Iterator<Item = Vec<(usize, Share)>> {
         let mut groups: BTreeMap<u16, Vec<(usize, Share)>> = BTreeMap::new();
         for lead in self.shards() {
-            self.planned[lead]
-                .shares
-                .iter()
-                .for_each(|share| groups.entry(share.group).or_default().push((lead, *share)));
+            for share in &self.planned[lead].shares {
+                groups.entry(share.group).or_default().push((lead, *share));
+            }
         }
         groups.into_values().filter_map(|mut shares| {
             shares.sort_by_key(|(lead, share)| (share.size.max(LARGE - 1), share.slots, *lead));
@@ -533,9 +531,8 @@ impl<'s> Table<'s> {
         let share = shards.iter().map(|lead| weight(*lead)).sum::<u64>().checked_div(shards.len() as u64)?;
         let tolerated = (share * self.wishes.measure.tolerance() / 100).max(1);
         shards.iter().rev().take_while(|from| weight(**from) > share).find_map(|from| {
-            let to = *shards
-                .iter()
-                .find(|to| *to != from && self.is_as_safe(**to, *from) && self.fitting(*from, **to) > 0)?;
+            let can_take = |to: &usize| to != from && self.is_as_safe(*to, *from) && self.fitting(*from, *to) > 0;
+            let to = shards.iter().copied().find(can_take)?;
             let (excess, lack) = (weight(*from) - share, share.saturating_sub(weight(to)));
             let most = excess.min(lack);
             let is_worth_it = excess.max(lack) > tolerated && self.has_slot_of(*from, most);
@@ -610,12 +607,9 @@ impl<'s> Table<'s> {
             lacks.push(format!("{id} has no replica outside of its zone {zone}"));
         }
         for shares in self.divided_groups() {
-            if let [.., (_, second), _] = shares[..]
-                && second.size >= LARGE
-            {
+            if let [.., (_, Share { group, size: LARGE.., .. }), _] = shares[..] {
                 lacks.push(format!(
-                    "requests use slot {} with those of other shards, but their keys are too large to move",
-                    second.group
+                    "requests use slot {group} with those of other shards, but their keys are too large to move"
                 ));
             }
         }

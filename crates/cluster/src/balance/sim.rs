@@ -72,6 +72,13 @@ struct Host {
     sound_at: Mono,
 }
 
+impl Host {
+    fn finish(&mut self, succeeded: bool) {
+        self.running = None;
+        self.balancer.finish(succeeded);
+    }
+}
+
 pub(crate) struct World {
     now: Mono,
     rng: Rng,
@@ -104,24 +111,16 @@ pub(super) const WISHES: Wishes = Wishes {
 /// A primary with these slots; or, without any, a new node.
 pub(super) fn planned_primary(id: NodeId, slots: u64) -> PlannedNode {
     PlannedNode {
-        lacks_durability: false,
         id,
-        of: None,
         slots,
         weight: slots,
         lightest: slots.min(1),
-        bytes: 0,
         room: u64::MAX,
-        presence: Presence::Up,
         takes_part: true,
         is_settled: true,
         is_synced: true,
         is_empty: slots == 0,
-        is_busy: false,
-        leaves: false,
-        is_gone: false,
-        zone: "".into(),
-        shares: Vec::new(),
+        ..PlannedNode::default()
     }
 }
 
@@ -240,9 +239,13 @@ impl World {
         self.hosts.get(&id).is_some_and(|host| !host.is_gone && host.down_until <= self.now)
     }
 
+    fn is_awake(&self, id: NodeId) -> bool {
+        self.runs(id) && self.hosts[&id].frozen_until <= self.now
+    }
+
     /// Whether the majority can reach a node.
     fn is_reachable(&self, id: NodeId) -> bool {
-        self.runs(id) && !self.cut.contains(&id) && self.hosts[&id].frozen_until <= self.now
+        self.is_awake(id) && !self.cut.contains(&id)
     }
 
     // ---- a round ----------------------------------------------------------------------------------------
@@ -261,10 +264,7 @@ impl World {
         for id in self.hosts.keys().copied().collect::<Vec<_>>() {
             self.run(id)?;
         }
-        let is_at_work = |id: &NodeId| {
-            let host = &self.hosts[id];
-            host.running.is_some() && host.frozen_until <= self.now && self.runs(*id)
-        };
+        let is_at_work = |id: &NodeId| self.hosts[id].running.is_some() && self.is_awake(*id);
         let working: Vec<NodeId> = self.hosts.keys().copied().filter(is_at_work).collect();
         if !working.is_empty() {
             self.busy_at = self.now;
@@ -343,7 +343,7 @@ impl World {
 
     /// Lets a node process its messages and tick.
     fn run(&mut self, id: NodeId) -> Result<(), String> {
-        if !self.runs(id) || self.hosts[&id].frozen_until > self.now {
+        if !self.is_awake(id) {
             return Ok(());
         }
         let side = usize::from(self.cut.contains(&id));
@@ -356,7 +356,7 @@ impl World {
             }
         }
         host.balancer.tick(now, &own, &self.scenes[side], &self.settings);
-        while let Some(output) = self.host(id).balancer.poll_act() {
+        while let Some(output) = self.host(id).balancer.outputs.pop_front() {
             match output {
                 BalancerOutput::Tell(to, message) => {
                     let arrives = self.cut.contains(&id) == self.cut.contains(&to) && self.runs(to);
@@ -418,9 +418,7 @@ impl World {
         if let Change::Follow { of, .. } = change {
             // The roles may have changed since the coordinator has decided.
             if self.entry(id).slots > 0 || !self.leads(of) {
-                let host = self.host(id);
-                host.running = None;
-                host.balancer.finish(false);
+                self.host(id).finish(false);
                 return Ok(());
             }
             // The node leaves its former primary at once.
@@ -452,10 +450,8 @@ impl World {
 
     /// The nodes as they are, and as each coordinator and candidate knows them.
     fn picture(&self) -> String {
-        let coordinator_states =
-            self.hosts.iter().filter_map(|(id, host)| Some((id, host.balancer.coordinating.as_ref()?)));
-        let seen =
-            coordinator_states.map(|(id, coordinating)| format!("\n{id:?} sees {}", sketch(&coordinating.planned)));
+        let states = self.hosts.iter().filter_map(|(id, host)| Some((id, host.balancer.coordinating.as_ref()?)));
+        let seen = states.map(|(id, state)| format!("\n{id:?} sees {}", sketch(&state.planned)));
         sketch(&self.judged()) + &seen.collect::<String>()
     }
 
@@ -482,9 +478,7 @@ impl World {
         if succeeds && !matches!(change, Change::Follow { .. }) {
             self.carry_out(&change)?;
         }
-        let host = self.host(id);
-        host.running = None;
-        host.balancer.finish(succeeds);
+        self.host(id).finish(succeeds);
         Ok(())
     }
 
@@ -643,24 +637,16 @@ mod tests {
         assert!(count < 100 || changes > count / 2, "{changes} changes are too few for a test");
     }
 
-    /// Proves that a checker works.
-    fn is_caught(bug: Planted, property: &str) {
-        quorate_sim::assert_caught(bug, 20_000, property, |seed, bug| run(seed, bug).map(drop));
-    }
-
+    /// Proves that the checkers work.
     #[test]
-    fn a_shard_that_gives_its_last_replica_away_is_caught() {
-        is_caught(Planted::TakesLastReplica, "copies, and had");
-    }
-
-    #[test]
-    fn an_executor_that_goes_on_without_its_coordinator_is_caught() {
-        is_caught(Planted::IgnoresSilence, "two changes at once");
-    }
-
-    #[test]
-    fn a_node_that_may_stop_too_early_is_caught() {
-        is_caught(Planted::ReleasesAtOnce, "may stop, but is needed");
+    fn each_planted_bug_is_caught() {
+        for (bug, property) in [
+            (Planted::TakesLastReplica, "copies, and had"),
+            (Planted::IgnoresSilence, "two changes at once"),
+            (Planted::ReleasesAtOnce, "may stop, but is needed"),
+        ] {
+            quorate_sim::assert_caught(bug, 20_000, property, |seed, bug| run(seed, bug).map(drop));
+        }
     }
 
     /// `cargo xtask cluster grow` plays it with a thousand nodes.

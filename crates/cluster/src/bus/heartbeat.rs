@@ -47,8 +47,7 @@ impl Cluster {
     pub(crate) fn send_heartbeat(&mut self, to: NodeId, kind: Heartbeat) {
         let body = self.heartbeat(kind, Some(to));
         if kind != Heartbeat::Pong {
-            let now = self.now;
-            self.node_mut(to).ping_sent = Some(now);
+            self.node_mut(to).ping_sent = Some(self.now);
         }
         self.send(to, body);
     }
@@ -118,17 +117,15 @@ impl Cluster {
         let Some(to) = to else { return Vec::new() };
         let mut extensions = self.names(to);
         if to.knows_shards() {
-            extensions.extend(
-                self.banned
-                    .iter()
-                    .map(|(&node, until)| Extension::Forgotten { node, seconds: until.since(self.now.mono).as_secs() }),
-            );
+            for (&node, until) in &self.banned {
+                extensions.push(Extension::Forgotten { node, seconds: until.since(self.now.mono).as_secs() });
+            }
             extensions.push(Extension::Shard(self.myself().shard()));
         }
         if to.identity.is_some() {
             extensions.push(Extension::Zone(self.myself().zone.clone()));
             extensions.extend(self.acceptor_state_for(to));
-            extensions.extend(self.absent_voters_for(to));
+            extensions.push(self.absent_voters_for(to));
         }
         extensions
     }
@@ -179,7 +176,7 @@ impl Cluster {
     // ---- receiving --------------------------------------------------------------------------------------
 
     pub(crate) fn on_received(&mut self, link: LinkId, packet: Packet) {
-        self.counts.received(&packet.body);
+        self.received.add(packet.body.word());
         let Packet { header, body } = packet;
         let Some(header) = header else {
             // A light header proves nothing. But the sender has introduced itself on this link before.
@@ -392,16 +389,16 @@ impl Cluster {
         let (mut is_renamed, mut has_news) = (false, false);
         // A missing name was removed. But the sender omits all extensions until it knows that we understand them.
         if hostname.is_some() || !extensions.is_empty() {
-            is_renamed = change_text(&mut node.hostname, hostname);
+            is_renamed = change(&mut node.hostname, hostname.cloned().unwrap_or_default());
         }
         if shard.is_some() {
             node.tells_shard = true;
-            is_renamed |= std::mem::replace(&mut node.client, client) != client;
-            has_news |= change_text(&mut node.human_name, human_name);
-            has_news |= std::mem::replace(&mut node.shard, shard) != shard;
+            is_renamed |= change(&mut node.client, client);
+            has_news |= change(&mut node.human_name, human_name.cloned().unwrap_or_default());
+            has_news |= change(&mut node.shard, shard);
             // This node may have followed it before it announced its shard.
             if self.myself().primary() == Some(sender) {
-                has_news |= std::mem::replace(&mut self.myself_mut().shard, shard) != shard;
+                has_news |= change(&mut self.myself_mut().shard, shard);
             }
         }
         self.has_news |= has_news;
@@ -446,10 +443,7 @@ impl Cluster {
     }
 
     pub(crate) fn note_role(&mut self, sender: NodeId, header: &Header) {
-        let role = match header.primary {
-            None => Role::Primary,
-            Some(primary) => Role::Replica { of: Some(primary) },
-        };
+        let role = header.primary.map_or(Role::Primary, |primary| Role::Replica { of: Some(primary) });
         if self.nodes[sender].role == role {
             return;
         }
@@ -570,14 +564,9 @@ impl Cluster {
     }
 }
 
-/// Sets `text` to `told`, or clears it. Returns whether it has changed.
-fn change_text(text: &mut String, told: Option<&String>) -> bool {
-    let told = told.map_or("", String::as_str);
-    let changes = text != told;
-    if changes {
-        *text = told.to_owned();
-    }
-    changes
+/// Sets a field. Returns whether it has changed.
+fn change<T: PartialEq>(field: &mut T, new: T) -> bool {
+    std::mem::replace(field, new) != *field
 }
 
 /// The instant at which the wall clock showed `unix` milliseconds, as far as both clocks agree.

@@ -33,6 +33,19 @@ pub(crate) struct Inbound {
     pub(crate) since: quorate_stdx::UnixMs,
 }
 
+/// Numbers of packets by type, for CLUSTER INFO.
+#[derive(Default)]
+pub(crate) struct Counts(pub(crate) Vec<(&'static str, u64)>);
+
+impl Counts {
+    pub(crate) fn add(&mut self, word: &'static str) {
+        match self.0.iter_mut().find(|(counted, _)| *counted == word) {
+            Some((_, count)) => *count += 1,
+            None => self.0.push((word, 1)),
+        }
+    }
+}
+
 impl Cluster {
     pub(crate) fn on_accepted(&mut self, link: LinkId, from: String, local: String) {
         let (from, local) = (from.into(), local.into());
@@ -41,10 +54,7 @@ impl Cluster {
 
     /// The node to which this one made `link`.
     pub(crate) fn node_of(&self, link: LinkId) -> Option<NodeId> {
-        match link {
-            LinkId::From(_) => None,
-            LinkId::To(_) => self.links.get(&link).copied(),
-        }
+        self.links.get(&link).copied()
     }
 
     /// The node at the other end of `link`, in either direction, once it has told its ID.
@@ -80,7 +90,7 @@ impl Cluster {
     pub(crate) fn on_closed(&mut self, link: LinkId, why: CloseReason) {
         self.inbound.remove(&link);
         if let CloseReason::Malformed(Some(word)) = why {
-            self.counts.received_word(word);
+            self.received.add(word);
         }
         let Some(id) = self.links.remove(&link) else { return };
         let node = self.node_mut(id);
@@ -115,15 +125,15 @@ impl Cluster {
         self.push(Output::Connect { link, ip: ip.to_string(), port });
     }
 
-    /// Starts a handshake with a node of which only the address is known. Returns false if there is one already.
-    pub(crate) fn greet(&mut self, address: Address, contact: Contact) -> bool {
+    /// Starts a handshake with a node of which only the address is known, unless there is one already.
+    pub(crate) fn greet(&mut self, address: Address, contact: Contact) {
         let is_known = |node: &&Node| {
             node.is_in_handshake() && node.address.ip == address.ip && node.address.bus_port == address.bus_port
         };
         match self.nodes.iter().find(is_known) {
             // A probe may not accept the node that it finds.
             Some(node) if node.is_probe() && contact != Contact::Seed => self.remove_node(node.id),
-            Some(_) => return false,
+            Some(_) => return,
             None => {}
         }
         let id = NodeId::random(&mut self.rng);
@@ -131,7 +141,6 @@ impl Cluster {
         let greet = contact == Contact::Order;
         self.nodes.insert(Node { handshake_since: Some(now), greet, contact, ..Node::new(id, address, now) });
         self.connect(id);
-        true
     }
 
     // ---- sending ----------------------------------------------------------------------------------------
@@ -157,7 +166,7 @@ impl Cluster {
         if self.health_check.hangs {
             return; // An answer would hide that this node hangs.
         }
-        self.counts.sent(&packet.body);
+        self.sent.add(packet.body.word());
         self.push(Output::Send { link, packet });
     }
 
@@ -170,8 +179,7 @@ impl Cluster {
     }
 
     pub(crate) fn linked(&self, wanted: impl Fn(&Node) -> bool) -> Vec<NodeId> {
-        let can_hear = |node: &&Node| node.id != self.me && node.is_linked() && !node.is_in_handshake();
-        self.nodes.iter().filter(can_hear).filter(|node| wanted(node)).map(|node| node.id).collect()
+        self.nodes.ids(|node| node.id != self.me && node.is_linked() && !node.is_in_handshake() && wanted(node))
     }
 
     /// Sends a client's message to all nodes, or to this shard only if its channel is sharded. Nodes that understand a light header
@@ -262,19 +270,10 @@ impl Cluster {
 
     /// Pings the node with the oldest answer among a few random ones.
     fn ask_the_quietest(&mut self) {
-        let mut quietest: Option<(Option<Mono>, NodeId)> = None;
-        for _ in 0..SAMPLE {
-            let node = self.nodes.at(self.rng.below(self.nodes.len() as u64) as usize);
-            if !node.is_linked() || node.ping_sent.is_some() || node.is_in_handshake() {
-                continue;
-            }
-            let pong = node.pong_received.map(|pong| pong.mono);
-            if quietest.is_none_or(|(earliest, _)| pong < earliest) {
-                quietest = Some((pong, node.id));
-            }
-        }
-        if let Some((_, id)) = quietest {
-            self.send_heartbeat(id, Heartbeat::Ping);
+        let sample = (0..SAMPLE).map(|_| self.nodes.at(self.rng.below(self.nodes.len() as u64) as usize));
+        let idle = sample.filter(|node| node.is_linked() && node.ping_sent.is_none() && !node.is_in_handshake());
+        if let Some(node) = idle.min_by_key(|node| node.pong_received.map(|pong| pong.mono)) {
+            self.send_heartbeat(node.id, Heartbeat::Ping);
         }
     }
 
@@ -287,9 +286,7 @@ impl Cluster {
         let now = self.now.mono;
         // The kernel repeats an unanswered attempt to connect at growing intervals, and a seed that starts must be found soon.
         let limit_of = |node: &Node| if node.is_probe() && !node.is_linked() { SHORTEST_HANDSHAKE } else { limit };
-        let is_over = |node: &&Node| node.handshake_since.is_some_and(|since| now.since(since) > limit_of(node));
-        let over: Vec<NodeId> = self.nodes.iter().filter(is_over).map(|node| node.id).collect();
-        for id in over {
+        for id in self.nodes.ids(|node| node.handshake_since.is_some_and(|since| now.since(since) > limit_of(node))) {
             // A seed may start later.
             if self.nodes[id].contact != Contact::Seed {
                 self.announce(Event::HandshakeExpired);

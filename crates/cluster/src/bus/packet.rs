@@ -164,11 +164,11 @@ impl Packet {
         if length(bytes)? != Some(bytes.len()) {
             return Err(Malformed::Truncated("the header"));
         }
-        let mut reader = Reader::new(bytes);
+        let mut reader = Reader(bytes);
         let start: [u8; LIGHT_HEADER] = reader.array("the header")?;
         let number = |at: usize| u16::from_be_bytes([start[at], start[at + 1]]);
         let kind = number(12);
-        if number(8) != VERSION || !body::is_known(kind & !LIGHT) {
+        if number(8) != VERSION || body::word_of(kind & !LIGHT).is_none() {
             return Ok(None);
         }
         if kind & LIGHT != 0 {
@@ -194,7 +194,7 @@ impl Packet {
         let start = out.len();
         let mut writer = Writer(out);
         let kind = self.body.kind() | if self.header.is_some() { 0 } else { LIGHT };
-        let (entries, extensions) = self.body.counts();
+        let body::Counts { entries, extensions } = self.body.counts();
         writer.bytes(SIGNATURE);
         writer.u32(0);
         writer.u16(VERSION);

@@ -303,8 +303,8 @@ impl Cluster {
     fn count_votes(&mut self) {
         let Election::Asking { epoch, votes, .. } = &self.election else { return };
         let (epoch, count) = (*epoch, votes.len());
-        let needed = self.majority();
-        let needed = if self.config.has(crate::config::Planted::WinsWithOneVote) { 1 } else { needed };
+
+        let needed = if self.config.has(crate::config::Planted::WinsWithOneVote) { 1 } else { self.majority() };
         if count >= needed {
             self.announce(Event::ElectionWon(epoch));
             let me = self.myself_mut();
@@ -391,11 +391,9 @@ impl Cluster {
     }
 
     fn note_vote(&mut self, to: NodeId, primary: NodeId) {
-        let now = self.now.mono;
-        let epoch = self.current_epoch;
-        self.node_mut(primary).voted = Some((now, to));
-        self.last_vote_epoch = epoch;
-        self.announce(Event::VoteGranted { to, epoch });
+        self.node_mut(primary).voted = Some((self.now.mono, to));
+        self.last_vote_epoch = self.current_epoch;
+        self.announce(Event::VoteGranted { to, epoch: self.current_epoch });
     }
 
     fn vote(&mut self, link: LinkId, header: &Header, primary: NodeId) {

@@ -20,7 +20,7 @@ use crate::NodeId;
 use crate::bus::packet::Body;
 use crate::cluster::Cluster;
 use crate::event::Event;
-use crate::node::{Contact, Health, Node};
+use crate::node::{Health, Node};
 use crate::nodes::Count;
 
 /// If more nodes than this are suspected or late, only the periodic heartbeats report them.
@@ -34,7 +34,7 @@ impl Cluster {
     pub(crate) fn on_refused(&mut self, id: NodeId) {
         let now = self.now.mono;
         let node = self.node_mut(id);
-        if node.is_in_handshake() && node.contact == Contact::Seed {
+        if node.is_probe() {
             return self.remove_node(id); // The search for seeds goes on without it.
         }
         if node.is_in_handshake() || node.pong_received.is_none() || node.is_gone {
@@ -130,10 +130,8 @@ impl Cluster {
     /// Number of primaries with a valid failure report about a node.
     pub(crate) fn count_reports(&mut self, id: NodeId) -> usize {
         let (now, validity) = (self.now.mono, self.config.report_validity());
-        let reports = &mut self.node_mut(id).reports;
-        reports.retain(|_, at| now.since(*at) <= validity);
-        let voters: Vec<NodeId> = reports.keys().copied().collect();
-        voters.into_iter().filter(|by| self.nodes.get(*by).is_some_and(|node| node.is_voter())).count()
+        self.node_mut(id).reports.retain(|_, at| now.since(*at) <= validity);
+        self.nodes[id].reports.keys().filter(|by| self.nodes.get(**by).is_some_and(Node::is_voter)).count()
     }
 
     /// Marks a suspected node as failed if a majority agrees.
@@ -158,16 +156,16 @@ impl Cluster {
         if by == id {
             self.node_mut(id).resigned_at = Some(self.now.mono);
         }
-        let Some(node) = self.nodes.get(id).filter(|node| id != self.me && !node.is_failed()) else { return };
-        let id = node.id;
+        if id == self.me || self.nodes.get(id).is_none_or(Node::is_failed) {
+            return;
+        }
         self.announce(Event::FailedSays { node: id, by });
         self.set_failed(id);
         self.tend_election();
     }
 
     fn set_failed(&mut self, id: NodeId) {
-        let since = self.now.mono;
-        self.node_mut(id).health = Health::Failed { since };
+        self.node_mut(id).health = Health::Failed { since: self.now.mono };
         self.state.is_stale = true;
         self.has_news = true;
     }

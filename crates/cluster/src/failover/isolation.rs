@@ -291,12 +291,11 @@ impl Cluster {
     /// Drops the links to primaries that have owed an answer for long. The next tick makes new ones.
     fn renew_links(&mut self) {
         let now = self.now.mono;
-        let is_stuck = |node: &&Node| {
+        let is_stuck = |node: &Node| {
             let has_old_link = node.link.is_some_and(|link| now.since(link.since) >= LINK_RENEWAL);
             node.is_voter() && has_old_link && node.ping_sent.is_some_and(|ping| now.since(ping.mono) >= LINK_RENEWAL)
         };
-        let stuck: Vec<NodeId> = self.nodes.iter().filter(is_stuck).map(|node| node.id).collect();
-        stuck.into_iter().for_each(|id| self.drop_link(id));
+        self.nodes.ids(is_stuck).into_iter().for_each(|id| self.drop_link(id));
     }
 }
 

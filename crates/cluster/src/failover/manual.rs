@@ -18,7 +18,6 @@ use crate::bus::packet::{Body, Heartbeat};
 use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::interface::Output;
-use crate::node::Health;
 use crate::timers::{MANUAL_FAILOVER_TIME, MANUAL_PAUSE, STREAM_CHECK_PERIOD};
 
 /// The state of a manual failover.
@@ -134,21 +133,18 @@ impl Cluster {
     /// Continues a manual failover, or gives it up.
     pub(crate) fn tend_manual(&mut self) {
         let now = self.now.mono;
-        let has_history = self.has_history();
+        let has_reached_goal = self.has_reached_goal();
         match &mut self.manual {
-            Manual::None => {}
             Manual::Yielding { until, .. } | Manual::Taking { until, .. } if now >= *until => {
                 self.announce(Event::ManualTimedOut);
                 self.end_manual();
             }
-            Manual::Taking { goal: Some(goal), may_start: may_start @ false, .. }
-                if has_history && self.status.offset >= *goal =>
-            {
+            Manual::Taking { may_start: may_start @ false, .. } if has_reached_goal => {
                 *may_start = true;
                 self.announce(Event::ManualCanStart);
                 self.tend_election();
             }
-            Manual::Yielding { .. } | Manual::Taking { .. } => {}
+            Manual::None | Manual::Yielding { .. } | Manual::Taking { .. } => {}
         }
     }
 
@@ -171,12 +167,11 @@ impl Cluster {
 
     /// Returns our primary, or the reason why CLUSTER FAILOVER is impossible here.
     pub(crate) fn may_take_over(&self, needs_primary: bool) -> Result<NodeId, &'static str> {
-        const NO_PRIMARY: &str = "I'm a replica but my master is unknown to me";
         if !self.myself().is_replica() {
             return Err("You should send CLUSTER FAILOVER to a replica");
         }
-        let primary = self.own_primary().ok_or(NO_PRIMARY)?;
-        let is_down = matches!(primary.health, Health::Failed { .. }) || !primary.is_linked();
+        let primary = self.own_primary().ok_or("I'm a replica but my master is unknown to me")?;
+        let is_down = primary.is_failed() || !primary.is_linked();
         if needs_primary && is_down {
             return Err("Master is down or failed, please use CLUSTER FAILOVER FORCE");
         }

@@ -105,9 +105,8 @@ impl Cluster {
         if !self.config.is_quick() || !is_known || !(is_ours || me.is_voter()) || self.quick.watches.contains_key(&id) {
             return;
         }
-        self.quick
-            .watches
-            .insert(id, Watch { since: now, looked_at: now, observed: Duration::ZERO, is_ours, is_over: false });
+        let watch = Watch { since: now, looked_at: now, observed: Duration::ZERO, is_ours, is_over: false };
+        self.quick.watches.insert(id, watch);
         if self.nodes[id].ping_sent.is_none() {
             self.send_heartbeat(id, Heartbeat::Ping);
         }
@@ -155,11 +154,8 @@ impl Cluster {
         let silence = now.since(watch.since);
         if !watch.is_over {
             watch.observe(now, |passed| passed.min(LONGEST_WATCH_STEP));
-            self.quick.slowness.add(
-                now,
-                watch.observed.saturating_sub(node.round_trip()).min(SLOWNESS_MAX),
-                SLOWNESS_HALF_LIFE,
-            );
+            let delay = watch.observed.saturating_sub(node.round_trip());
+            self.quick.slowness.add(now, delay.min(SLOWNESS_MAX), SLOWNESS_HALF_LIFE);
         } else if node.is_failed() && silence < self.config.node_timeout && !self.config.has(Planted::NeverWaitsLonger)
         {
             self.quick.penalty.add(now, silence, PENALTY_HALF_LIFE);

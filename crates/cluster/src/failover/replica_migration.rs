@@ -33,22 +33,20 @@ impl Cluster {
         if !may_go || !self.has_spare_copy() || ours < 2 || ours <= self.config.migration_barrier as usize {
             return;
         }
-        let most = self.nodes.iter().filter(|node| node.leads_shard()).map(|node| node.replicas).max();
-        let has_most = |primary: &NodeId| self.nodes.get(*primary).is_some_and(|node| node.replicas == ours);
-        if most != Some(ours) {
-            return;
-        }
-        if let Some(target) = self.orphan_for_us(has_most) {
+        if let Some(target) = self.orphan_for_us(ours) {
             self.announce(Event::Migrating { to: target });
             self.follow(target);
         }
     }
 
     /// The primary that this node should move to. Of all replicas of the primaries with the most replicas, the one with the
-    /// smallest ID moves.
-    fn orphan_for_us(&self, has_most: impl Fn(&NodeId) -> bool) -> Option<NodeId> {
+    /// smallest ID moves. Our primary has `ours` working replicas.
+    fn orphan_for_us(&self, ours: usize) -> Option<NodeId> {
         let now = self.now.mono;
-        let is_spare = |node: &&Node| !node.is_failed() && node.primary().as_ref().is_some_and(&has_most);
+        let counts = self.nodes.iter().filter(|node| node.leads_shard()).map(|node| node.replicas);
+        let most = counts.max().filter(|most| *most == ours)?;
+        let has_most = |primary: NodeId| self.nodes.get(primary).is_some_and(|node| node.replicas == most);
+        let is_spare = |node: &&Node| !node.is_failed() && node.primary().is_some_and(has_most);
         let first = self.nodes.iter().filter(is_spare).map(|node| node.id).min()?;
         let has_waited = |node: &&Node| node.orphaned_since.is_some_and(|since| now.since(since) > ORPHAN_WAIT);
         let target = self.nodes.iter().find(has_waited)?;

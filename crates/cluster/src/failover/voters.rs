@@ -48,7 +48,7 @@ impl Cluster {
     /// Runs at each tick.
     pub(crate) fn tend_vote(&mut self) {
         // The vote of a node that has left would be missed until the others forget it.
-        if self.config.vote_policy == VotePolicy::Primary || self.balance.is_released() {
+        if self.config.vote_policy == VotePolicy::Primary || self.balance.balancer.is_released {
             return self.set_vote(false);
         }
         let stranger = self.nodes.iter().find(|node| node.counts_all_voters == Some(false)).map(|node| node.id);

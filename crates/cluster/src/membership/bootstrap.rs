@@ -51,6 +51,10 @@ pub struct AcceptorState {
 }
 
 impl AcceptorState {
+    fn accepted_ballot(&self) -> Option<Ballot> {
+        self.accepted.as_ref().map(|(ballot, _)| *ballot)
+    }
+
     /// Begins a new ballot.
     pub(crate) fn begin(&mut self, me: NodeId) {
         let round = self.promised.map_or(0, |ballot| ballot.round).saturating_add(1);
@@ -59,19 +63,14 @@ impl AcceptorState {
 
     /// Processes the acceptor state of another node. Returns whether our own one has changed.
     pub(crate) fn hear(&mut self, other: &AcceptorState) -> bool {
-        let mut has_changed = false;
-        if let Some((ballot, _)) = &other.accepted
-            && Some(*ballot) >= self.promised
-            && self.accepted.as_ref().is_none_or(|(ours, _)| ours < ballot)
-        {
-            (self.promised, self.accepted) = (Some(*ballot), other.accepted.clone());
-            has_changed = true;
+        let ballot = other.accepted_ballot();
+        let accepts = ballot >= self.promised && ballot > self.accepted_ballot();
+        if accepts {
+            (self.promised, self.accepted) = (ballot, other.accepted.clone());
         }
-        if other.promised > self.promised {
-            self.promised = other.promised;
-            has_changed = true;
-        }
-        has_changed
+        let promises = other.promised > self.promised;
+        self.promised = self.promised.max(other.promised);
+        accepts || promises
     }
 
     /// Continues our own ballot: once a quorum has promised it, accepts a plan. `acceptor_states` are those of all nodes, with
@@ -84,7 +83,7 @@ impl AcceptorState {
         plan: impl FnOnce() -> Plan,
     ) -> bool {
         let Some(ballot) = self.promised.filter(|ballot| ballot.by == me) else { return false };
-        let has_proposed = self.accepted.as_ref().is_some_and(|(accepted, _)| *accepted == ballot);
+        let has_proposed = self.accepted_ballot() == Some(ballot);
         let promising = holders(acceptor_states, |acceptor_state| acceptor_state.promised == Some(ballot));
         if has_proposed || !is_quorum(&promising) {
             return false;
@@ -130,11 +129,8 @@ impl AcceptorState {
     }
 }
 
-fn holders(
-    acceptor_states: &BTreeMap<NodeId, AcceptorState>,
-    is_so: impl Fn(&AcceptorState) -> bool,
-) -> BTreeSet<NodeId> {
-    acceptor_states.iter().filter(|(_, acceptor_state)| is_so(acceptor_state)).map(|(node, _)| *node).collect()
+fn holders(states: &BTreeMap<NodeId, AcceptorState>, is_so: impl Fn(&AcceptorState) -> bool) -> BTreeSet<NodeId> {
+    states.iter().filter(|(_, state)| is_so(state)).map(|(node, _)| *node).collect()
 }
 
 /// The plan that a quorum has accepted in one ballot, with this ballot.
@@ -142,13 +138,8 @@ pub(crate) fn chosen(
     acceptor_states: &BTreeMap<NodeId, AcceptorState>,
     is_quorum: impl Fn(&BTreeSet<NodeId>) -> bool,
 ) -> Option<(Ballot, Plan)> {
-    let accepted = || acceptor_states.values().filter_map(|acceptor_state| acceptor_state.accepted.as_ref());
-    let has_won = |ballot: &Ballot| {
-        is_quorum(&holders(acceptor_states, |acceptor_state| {
-            acceptor_state.accepted.as_ref().is_some_and(|(accepted, _)| accepted == ballot)
-        }))
-    };
-    accepted().find(|(ballot, _)| has_won(ballot)).cloned()
+    let has_won = |ballot| is_quorum(&holders(acceptor_states, |state| state.accepted_ballot() == Some(ballot)));
+    acceptor_states.values().filter_map(|state| state.accepted.as_ref()).find(|(ballot, _)| has_won(*ballot)).cloned()
 }
 
 #[cfg(test)]
@@ -186,10 +177,6 @@ mod tests {
         assert_eq!(AcceptorState::parse(b"1"), None);
     }
 
-    fn age(state: &AcceptorState) -> (Option<Ballot>, Option<Ballot>) {
-        (state.promised, state.accepted.as_ref().map(|(ballot, _)| *ballot))
-    }
-
     /// Five nodes hear states of each other in any order, and any of them may begin a ballot at any time. Returns all
     /// clusters that came into being.
     fn found(seed: u64) -> BTreeSet<ClusterId> {
@@ -212,7 +199,7 @@ mod tests {
                 acceptor_state.hear(state);
                 // Links keep the order of messages.
                 let last = heard[node].entry(*from).or_default();
-                if age(state) > age(last) {
+                if (state.promised, state.accepted_ballot()) > (last.promised, last.accepted_ballot()) {
                     last.clone_from(state);
                 }
             }

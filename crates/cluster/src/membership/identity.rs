@@ -59,13 +59,11 @@ impl Membership {
 
 impl Cluster {
     pub(crate) fn identity(&self) -> Identity {
-        let (has_vote, is_witness) = (self.myself().has_vote, self.is_witness());
-        let leaves = self.leaves();
         Identity {
             cluster: self.membership.cluster,
-            has_vote,
-            is_witness,
-            leaves,
+            has_vote: self.myself().has_vote,
+            is_witness: self.is_witness(),
+            leaves: self.leaves(),
             is_starting: self.restart.is_starting,
             is_preparing: self.is_preparing(),
             has_saved_keys: self.restart.has_saved_keys,
@@ -184,13 +182,11 @@ impl Cluster {
         node.identity = header.identity;
         let Some(identity) = header.identity else { return };
         node.is_proven |= identity.proof == Proof::Valid;
-        if !self.is_for_us(identity) {
-            return;
-        }
-        match (identity.cluster, self.membership.cluster) {
-            (Some(theirs), None) => self.join_cluster(theirs),
-            (Some(theirs), Some(ours)) if theirs < ours => self.join_cluster(theirs),
-            _ => {}
+        let wins = |theirs: &ClusterId| self.membership.cluster.is_none_or(|ours| *theirs < ours);
+        if self.is_for_us(identity)
+            && let Some(theirs) = identity.cluster.filter(wins)
+        {
+            self.join_cluster(theirs);
         }
     }
 
@@ -258,12 +254,8 @@ mod tests {
     }
 
     fn told(number: u64, to: u64, proof: Proof) -> Option<Identity> {
-        Some(Identity {
-            cluster: ClusterId::of(number),
-            to: (to > 0).then(|| id(to).start()),
-            proof,
-            ..Identity::default()
-        })
+        let to = (to > 0).then(|| id(to).start());
+        Some(Identity { cluster: ClusterId::of(number), to, proof, ..Identity::default() })
     }
 
     #[test]

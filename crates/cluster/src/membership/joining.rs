@@ -126,12 +126,13 @@ impl Cluster {
             return false;
         }
         let misses_some = || {
-            let words: BTreeSet<usize> = self.joining.seeds.iter().map(|seed| seed.word).collect();
-            self.nodes.count(Count::Unwell) > 1
-                || words.len() < self.config.seeds
-                || self.silent_seeds().next().is_some()
+            self.nodes.count(Count::Unwell) > 1 || self.has_unresolved_seed() || self.silent_seeds().next().is_some()
         };
         since >= CALM_SEARCH_PERIOD || (since >= SEARCH_PERIOD && (self.is_lost() || misses_some()))
+    }
+
+    fn has_unresolved_seed(&self) -> bool {
+        BTreeSet::from_iter(self.joining.seeds.iter().map(|seed| seed.word)).len() < self.config.seeds
     }
 
     /// The seeds' addresses at which this node has no link to a known node.
@@ -173,14 +174,10 @@ impl Cluster {
         }
         let (found, expected) = (self.acceptor_states().len(), self.expected());
         let mut text = format!("has no cluster yet: {found} of {expected} expected nodes are there");
-        let silent: Vec<String> = self.silent_seeds().take(MOST_NAMED).map(Address::to_text).collect();
-        let words: BTreeSet<usize> = self.joining.seeds.iter().map(|seed| seed.word).collect();
+        let silent = Vec::from_iter(self.silent_seeds().take(MOST_NAMED).map(Address::to_text)).join(", ");
         if !silent.is_empty() {
-            text += &format!(
-                ". No node answers at {} of cluster-join. Start it, or compare cluster-secret",
-                silent.join(", ")
-            );
-        } else if words.len() < self.config.seeds {
+            text += &format!(". No node answers at {silent} of cluster-join. Start it, or compare cluster-secret");
+        } else if self.has_unresolved_seed() {
             text += ". A name in cluster-join has no address";
         } else if found < expected {
             text += ". Start more nodes, or lower cluster-shards or cluster-replicas";

@@ -31,44 +31,35 @@ pub fn roles(machines: &[String], primaries: usize) -> (Vec<usize>, Vec<(usize, 
     let replicas: Vec<usize> = order.iter().skip(primaries).copied().collect();
     for some in replicas.chunks(leading.len().max(1)) {
         let mut chosen = vec![None; leading.len()];
-        let left: Vec<usize> =
-            some.iter().copied().filter(|node| !place(*node, machines, &leading, &mut chosen)).collect();
-        let mut free = (0..leading.len()).filter(|index| chosen[*index].is_none()).collect::<Vec<usize>>().into_iter();
-        for (node, index) in left.into_iter().zip(&mut free) {
-            chosen[index] = Some(node);
+        let is_left = |node: &usize| !place(*node, machines, &leading, &mut chosen, &mut vec![false; leading.len()]);
+        let mut left = Vec::from_iter(some.iter().copied().filter(is_left)).into_iter();
+        for (node, primary) in chosen.into_iter().zip(&leading) {
+            following.extend(node.or_else(|| left.next()).map(|node| (node, *primary)));
         }
-        following.extend(chosen.iter().zip(&leading).filter_map(|(node, primary)| Some(((*node)?, *primary))));
     }
     (leading, following)
 }
 
 /// Finds a primary on another machine for `node`. Nodes placed earlier may change their primary for that: this is an
 /// augmenting path (H. W. Kuhn, 1955). False if there is none.
-fn place(node: usize, machines: &[String], leading: &[usize], chosen: &mut [Option<usize>]) -> bool {
-    fn augment(
-        node: usize,
-        machines: &[String],
-        leading: &[usize],
-        chosen: &mut [Option<usize>],
-        tried: &mut [bool],
-    ) -> bool {
-        for index in 0..leading.len() {
-            if tried[index] || machines[leading[index]] == machines[node] {
-                continue;
-            }
-            tried[index] = true;
-            if chosen[index].is_none_or(|other| augment(other, machines, leading, chosen, tried)) {
-                chosen[index] = Some(node);
-                return true;
-            }
+fn place(node: usize, machines: &[String], leading: &[usize], chosen: &mut [Option<usize>], seen: &mut [bool]) -> bool {
+    for index in 0..leading.len() {
+        if seen[index] || machines[leading[index]] == machines[node] {
+            continue;
         }
-        false
+        seen[index] = true;
+        if chosen[index].is_none_or(|other| place(other, machines, leading, chosen, seen)) {
+            chosen[index] = Some(node);
+            return true;
+        }
     }
-    augment(node, machines, leading, chosen, &mut vec![false; leading.len()])
+    false
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]
@@ -87,12 +78,10 @@ mod tests {
         let machines: Vec<String> = ["x", "x", "y", "y", "z", "z"].map(str::to_owned).to_vec();
         let (leading, following) = roles(&machines, 3);
         assert_eq!(leading.len(), 3);
-        let distinct: std::collections::BTreeSet<&String> = leading.iter().map(|index| &machines[*index]).collect();
+        let distinct: BTreeSet<&String> = leading.iter().map(|index| &machines[*index]).collect();
         assert_eq!(distinct.len(), 3);
         assert!(following.iter().all(|(node, primary)| machines[*node] != machines[*primary]), "{following:?}");
-        let mut followed: Vec<usize> = following.iter().map(|(_, primary)| *primary).collect();
-        followed.sort_unstable();
-        followed.dedup();
+        let followed: BTreeSet<usize> = following.iter().map(|(_, primary)| *primary).collect();
         assert_eq!(followed.len(), 3);
     }
 }

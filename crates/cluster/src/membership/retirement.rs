@@ -17,7 +17,7 @@
 //! **All nodes count the same voters.** Gossip doesn't name dead nodes, so a new node adopts those that a majority lists. A node
 //! that has missed a retirement drops a voter that the majority doesn't know.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use quorate_stdx::Mono;
 
@@ -51,10 +51,10 @@ fn is_absent(node: &Node) -> bool {
 
 impl Cluster {
     /// This node's report in a heartbeat to `to`.
-    pub(crate) fn absent_voters_for(&self, to: &Node) -> Option<Extension> {
+    pub(crate) fn absent_voters_for(&self, to: &Node) -> Extension {
         let theirs = to.absent_voters.iter().flat_map(|theirs| &theirs.absent);
         let unknown = theirs.copied().filter(|id| !self.nodes.get(*id).is_some_and(Node::is_voter)).collect();
-        Some(Extension::AbsentVoters(AbsentVoters { unknown, ..self.retirement.report.clone() }))
+        Extension::AbsentVoters(AbsentVoters { unknown, ..self.retirement.report.clone() })
     }
 
     /// Runs at each tick.
@@ -123,22 +123,20 @@ impl Cluster {
     /// Retires nodes without a vote. Each node does so by itself, because a coordinator that joined later doesn't know them.
     fn retire_others(&mut self) {
         if self.state.is_ok && self.is_balancing() {
-            let due = self.nodes.iter().filter(|node| !node.is_voter() && self.is_due(node));
-            due.map(|node| node.id).collect::<Vec<_>>().into_iter().for_each(|node| self.retire(node));
+            self.nodes.ids(|node| !node.is_voter() && self.is_due(node)).into_iter().for_each(|node| self.retire(node));
         }
     }
 
     /// Drops nodes that only gossip has named, and that never answered. A node that was away spreads those that are retired.
     fn drop_hearsay(&mut self) {
         let now = self.now.mono;
-        let is_hearsay = |node: &&Node| {
+        let is_hearsay = |node: &Node| {
             let is_silent =
                 !node.is_heard() && !node.is_fine() && node.joined > Mono(0) && now.since(node.joined) >= RETIRED_BAN;
             is_silent && !node.is_voter() && !node.is_in_handshake() && self.myself().primary() != Some(node.id)
         };
         if self.state.is_ok && self.manages_itself() {
-            let nodes: Vec<NodeId> = self.nodes.iter().filter(is_hearsay).map(|node| node.id).collect();
-            nodes.into_iter().for_each(|node| self.remove_node(node));
+            self.nodes.ids(is_hearsay).into_iter().for_each(|node| self.remove_node(node));
         }
     }
 
@@ -213,9 +211,7 @@ impl Cluster {
         let mut unknown = self.tally(|report| &report.unknown);
         unknown.retain(|id, _| self.nodes.get(*id).is_some_and(is_absent) && self.myself().primary() != Some(*id));
         let others = self.voters() - unknown.len();
-        let retired: BTreeSet<NodeId> =
-            unknown.into_iter().filter(|(_, count)| count * 2 > others).map(|(id, _)| id).collect();
-        for node in retired {
+        for (node, _) in unknown.into_iter().filter(|(_, count)| count * 2 > others) {
             self.announce(Event::Member(MemberEvent::Retired(node)));
             self.remove_node(node);
             self.state.is_stale = true;

@@ -85,10 +85,7 @@ impl Cluster {
         if to {
             self.drop_link(node);
         }
-        let its: Vec<_> =
-            self.inbound.iter().filter(|(_, link)| link.node == Some(node)).map(|(link, _)| *link).collect();
-        for link in its.into_iter().filter(|_| from) {
-            self.inbound.remove(&link);
+        for (link, _) in Vec::from_iter(self.inbound.extract_if(.., |_, link| from && link.node == Some(node))) {
             self.push(Output::Disconnect { link });
         }
         Ok(())
@@ -128,11 +125,8 @@ impl Cluster {
         let shard = ShardId::random(&mut self.rng);
         let me = self.myself_mut();
         (me.role, me.shard) = (Role::Primary, Some(shard));
-        self.end_manual();
-        self.election = crate::failover::election::Election::default();
-        self.migrating.clear();
-        self.importing.clear();
-        (self.state.is_stale, self.is_conf_dirty, self.is_map_dirty) = (true, true, true);
+        self.leave_role();
+        self.state.is_stale = true;
         self.tell(|_| true);
     }
 
@@ -145,21 +139,16 @@ impl Cluster {
             self.myself_mut().role = Role::Primary;
         }
         self.assign_slots(&Slots::all(), None);
-        self.end_manual();
-        self.election = crate::failover::election::Election::default();
-        let others: Vec<NodeId> = self.nodes.iter().map(|node| node.id).filter(|id| *id != self.me).collect();
-        for id in others {
+        self.leave_role();
+        for id in self.nodes.ids(|node| node.id != self.me) {
             self.remove_node(id);
         }
-        self.migrating.clear();
-        self.importing.clear();
         self.membership = crate::membership::identity::Membership::default();
         self.myself_mut().has_vote = false;
         self.joining = crate::membership::joining::Joining::dismissed();
         (self.rejoining, self.retirement, self.restart) = Default::default();
         self.balance = crate::balance::driver::Balance::new(crate::balance::SavedBalance::default(), self.now.mono);
-        let shard = ShardId::random(&mut self.rng);
-        self.myself_mut().shard = Some(shard);
+        self.myself_mut().shard = Some(ShardId::random(&mut self.rng));
         if hard {
             self.current_epoch = Epoch(0);
             self.last_vote_epoch = Epoch(0);
@@ -171,8 +160,6 @@ impl Cluster {
             self.announce(crate::Event::NewIdentity(self.me));
         }
         self.state.is_stale = true;
-        self.is_conf_dirty = true;
-        self.is_map_dirty = true;
         Ok(())
     }
 

@@ -58,8 +58,7 @@ impl Cluster {
             }
             SlotOrder::Node(to) => self.assign(slot, to, is_ours, is_empty)?,
         }
-        self.is_conf_dirty = true;
-        self.is_map_dirty = true;
+        self.note_own_change();
         self.state.is_stale = true;
         Ok(())
     }

@@ -19,7 +19,7 @@ const THROTTLE: (u64, u64) = (8 << 20, 1 << 20);
 pub(crate) const TAKEN_BACK: &str = "The target node is down; this node keeps the slots";
 
 /// Slots that move from this node to another primary.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct SlotExport {
     pub(crate) to: NodeId,
     pub(crate) slots: Slots,
@@ -34,8 +34,9 @@ pub(crate) struct SlotExport {
     heard: UnixMs,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Stage {
+    #[default]
     Connecting,
     Copying,
     Following,
@@ -57,17 +58,7 @@ enum Stage {
 
 impl SlotExport {
     fn new(to: NodeId, slots: Slots, now: UnixMs) -> SlotExport {
-        SlotExport {
-            to,
-            slots,
-            stage: Stage::Connecting,
-            is_throttled: false,
-            contended: None,
-            behind: 0,
-            created: now,
-            updated: now,
-            heard: now,
-        }
+        SlotExport { to, slots, created: now, updated: now, heard: now, ..SlotExport::default() }
     }
 
     /// Whether writes to its slots wait.
@@ -96,19 +87,9 @@ impl SlotExport {
     }
 
     fn view(&self, id: TransferId, source: NodeId) -> TransferView {
-        TransferView {
-            id,
-            exports: true,
-            slots: self.slots.clone(),
-            source,
-            target: self.to,
-            created: self.created,
-            updated: self.updated,
-            heard: self.heard,
-            state: self.word(),
-            message: String::new(),
-            behind: self.behind,
-        }
+        let begun = TransferView::new(id, self.slots.clone(), source, self.to, self.created);
+        let SlotExport { updated, heard, behind, .. } = *self;
+        TransferView { exports: true, state: self.word(), updated, heard, behind, ..begun }
     }
 }
 
@@ -135,20 +116,18 @@ impl Cluster {
         let mut all = Slots::none();
         for (slots, to) in &offers {
             self.may_export(slots, *to)?;
-            for slot in slots.iter() {
-                if !all.insert(slot) {
-                    return Err("Slot ranges in migrations overlap".into());
-                }
+            if !slots.common(&all).is_empty() {
+                return Err("Slot ranges in migrations overlap".into());
             }
+            all = all.and(slots);
         }
         for (slots, to) in offers {
             let id = TransferId::random(&mut self.rng);
             let address = self.nodes[to].address.clone();
             let Some(ip) = address.ip else { return Err("Target node has no known address".into()) };
-            let now = self.now.unix;
             self.announce(Event::ExportBegins { id, to, count: slots.len() });
             self.push(Output::StartExport { id, slots: slots.clone(), ip: ip.to_string(), port: address.port });
-            self.exports.insert(id, SlotExport::new(to, slots, now));
+            self.exports.insert(id, SlotExport::new(to, slots, self.now.unix));
         }
         Ok(())
     }
@@ -257,10 +236,9 @@ impl Cluster {
     }
 
     fn set_stage(&mut self, id: TransferId, stage: Stage) {
-        let now = self.now.unix;
         let export = self.exports.get_mut(&id).expect("the caller has looked it up");
         export.stage = stage;
-        export.updated = now;
+        export.updated = self.now.unix;
         // This may change which writes wait.
         self.is_map_dirty = true;
     }
@@ -272,10 +250,7 @@ impl Cluster {
         let (far, near) = THROTTLE;
         let was_throttled = export.is_throttled;
         export.is_throttled = export.behind > if was_throttled { near } else { far };
-        if export.is_throttled != was_throttled {
-            self.is_map_dirty = true;
-        }
-        let export = &self.exports[&id];
+        self.is_map_dirty |= export.is_throttled != was_throttled;
         if export.stage == Stage::Following && export.behind <= NEAR {
             self.set_stage(id, Stage::Holding { since });
             self.holds_due.push(id);
@@ -298,7 +273,7 @@ impl Cluster {
     /// The slots that `node` may claim, because it has all of their keys.
     pub(crate) fn granted_to(&self, node: NodeId) -> Slots {
         let granted = self.exports.values().filter(|export| export.is_granted() && export.to == node);
-        granted.fold(Slots::none(), |granted, export| granted.and(&export.slots))
+        granted.map(|export| &export.slots).sum()
     }
 
     /// The target has everything: allows it to claim the slots. nodes.conf must remember this, or this node would serve the slots
@@ -448,7 +423,6 @@ impl Cluster {
     /// CLUSTER GETSLOTMIGRATIONS: the current migrations, then the ended ones, the latest first.
     pub fn transfers(&self) -> Vec<TransferView> {
         let exports = self.exports.iter().map(|(id, export)| export.view(*id, self.me));
-        let imports = self.imports.iter().map(|(id, import)| import.view(*id, self.me));
-        exports.chain(imports).chain(self.ended.iter().cloned()).collect()
+        exports.chain(self.imports.values().chain(&self.ended).cloned()).collect()
     }
 }

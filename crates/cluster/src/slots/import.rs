@@ -1,8 +1,6 @@
 //! The target's side of a slot migration (an import): accepts keys for slots of another primary, and claims the slots once they are
 //! granted.
 
-use quorate_stdx::UnixMs;
-
 use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::orders::Answer;
@@ -22,42 +20,13 @@ pub fn is_temporary_refusal(error: &str) -> bool {
     [KEYS_LEFT, OTHER_OWNER, OTHER_OWNER_AT_VALKEY].iter().any(|text| error.contains(text))
 }
 
-/// Slots that move from another primary to this node.
-#[derive(Debug, Clone)]
-pub(crate) struct SlotImport {
-    pub(crate) from: NodeId,
-    pub(crate) slots: Slots,
-    created: UnixMs,
-    heard: UnixMs,
-}
-
 /// Imported slots, until their source shows that it knows the new owner. If this node restarts before that, the source may have
 /// taken the slots back, as from a failed node.
 #[derive(Debug, Clone)]
 pub(crate) struct Claimed {
-    from: NodeId,
-    epoch: Epoch,
-    slots: Slots,
+    grant: SavedGrant,
     /// This node has restarted since, and does not know what happened meanwhile.
     is_in_doubt: bool,
-}
-
-impl SlotImport {
-    pub(crate) fn view(&self, id: TransferId, target: NodeId) -> TransferView {
-        TransferView {
-            id,
-            exports: false,
-            slots: self.slots.clone(),
-            source: self.from,
-            target,
-            created: self.created,
-            updated: self.created,
-            heard: self.heard,
-            state: "receiving-snapshot",
-            message: String::new(),
-            behind: 0,
-        }
-    }
 }
 
 impl Cluster {
@@ -90,13 +59,12 @@ impl Cluster {
             self.drops_due = self.drops_due.and(&slots.common(&self.dirty));
             return Err(KEYS_LEFT.into());
         }
-        let now = self.now.unix;
         self.announce(Event::ImportBegins { id, from, count: slots.len() });
         // Until this node owns the slots, their keys here are a copy.
         self.dirty = self.dirty.and(&slots);
-        self.is_conf_dirty = true;
-        self.imports.insert(id, SlotImport { from, slots, created: now, heard: now });
-        self.is_map_dirty = true;
+        let import = TransferView::new(id, slots, from, self.me, self.now.unix);
+        self.imports.insert(id, TransferView { state: "receiving-snapshot", ..import });
+        self.note_own_change();
         Ok(())
     }
 
@@ -113,10 +81,10 @@ impl Cluster {
         if epoch <= greatest {
             return Answer::Outdated(greatest);
         }
-        let (from, slots) = (import.from, import.slots.clone());
-        self.claimed.insert(id, Claimed { from, epoch, slots: slots.clone(), is_in_doubt: false });
+        let grant = SavedGrant { id, other: import.source, epoch, slots: import.slots.clone() };
         self.take_epoch(epoch);
-        self.assign_slots(&slots, Some(self.me));
+        self.assign_slots(&grant.slots, Some(self.me));
+        self.claimed.insert(id, Claimed { grant, is_in_doubt: false });
         self.end_import(id, Ending::Success);
         self.persist_and_tell();
         Answer::Ok
@@ -124,11 +92,7 @@ impl Cluster {
 
     /// The unconfirmed claims, for nodes.conf.
     pub(crate) fn to_saved_claims(&self) -> Vec<SavedGrant> {
-        let saved = |(id, claimed): (&TransferId, &Claimed)| {
-            let Claimed { from, epoch, slots, .. } = claimed.clone();
-            SavedGrant { id: *id, other: from, epoch, slots }
-        };
-        self.claimed.iter().map(saved).collect()
+        self.claimed.values().map(|claimed| claimed.grant.clone()).collect()
     }
 
     /// Restores the claims that were unconfirmed when this node stopped.
@@ -136,55 +100,51 @@ impl Cluster {
         if self.config.has(crate::config::Planted::ForgetsClaims) {
             return;
         }
-        for SavedGrant { id, other: from, epoch, slots } in claimed {
-            self.announce(Event::TransferInDoubt { id, node: from });
-            self.claimed.insert(id, Claimed { from, epoch, slots, is_in_doubt: true });
+        for grant in claimed {
+            self.announce(Event::TransferInDoubt { id: grant.id, node: grant.other });
+            self.claimed.insert(grant.id, Claimed { grant, is_in_doubt: true });
         }
     }
 
     /// Slots whose source has not shown yet that it knows the claim. If another node wins one of them, the source has taken it back.
     pub(crate) fn unconfirmed(&self) -> Slots {
-        self.claimed.values().fold(Slots::none(), |slots, claimed| slots.and(&claimed.slots))
+        self.claimed.values().map(|claimed| &claimed.grant.slots).sum()
     }
 
     /// Slots that this node still counts as its own, although the source may have taken them back.
     pub(crate) fn claims_in_doubt(&self) -> impl Iterator<Item = &Slots> {
-        self.claimed.values().filter(|claimed| claimed.is_in_doubt).map(|claimed| &claimed.slots)
+        self.claimed.values().filter(|claimed| claimed.is_in_doubt).map(|claimed| &claimed.grant.slots)
     }
 
     /// Another node has announced its slots. It has not taken back any slots that it does not claim.
     pub(crate) fn note_confirmed(&mut self, sender: NodeId, slots: &Slots) {
-        self.forget_claims(|_, claimed| claimed.from == sender && claimed.slots.common(slots).is_empty());
+        self.forget_claims(|_, claimed| claimed.other == sender && claimed.slots.common(slots).is_empty());
     }
 
     /// Drops claims to slots that this node no longer has, or that no node can take back.
     fn tend_claimed(&mut self) {
         self.forget_claims(|cluster, claimed| {
             let has_some = !claimed.slots.common(&cluster.myself().slots).is_empty();
-            let can_take_back = cluster.nodes.get(claimed.from).is_some_and(crate::node::Node::is_primary);
-            !has_some || !can_take_back || cluster.is_replaced(claimed.from)
+            let can_take_back = cluster.nodes.get(claimed.other).is_some_and(crate::node::Node::is_primary);
+            !has_some || !can_take_back || cluster.is_replaced(claimed.other)
         });
     }
 
-    fn forget_claims(&mut self, is_over: impl Fn(&Cluster, &Claimed) -> bool) {
-        let over: Vec<TransferId> =
-            self.claimed.iter().filter(|(_, claimed)| is_over(self, claimed)).map(|(id, _)| *id).collect();
-        for id in over {
+    fn forget_claims(&mut self, is_over: impl Fn(&Cluster, &SavedGrant) -> bool) {
+        let over = self.claimed.values().filter(|claimed| is_over(self, &claimed.grant));
+        for id in Vec::from_iter(over.map(|claimed| claimed.grant.id)) {
             if let Some(claimed) = self.claimed.remove(&id).filter(|claimed| claimed.is_in_doubt) {
                 // The source may have taken the slots back and given them to a third node, whose claim is on its way.
-                self.expect_loss(&claimed.slots);
+                self.expect_loss(&claimed.grant.slots);
             }
-            self.is_conf_dirty = true;
-            self.is_map_dirty = true;
+            self.note_own_change();
         }
     }
 
     /// SYNCSLOTS VERDICT: whether this node has taken the granted slots. If not, it never will. If a third node has them, this one
     /// can't tell.
     pub(crate) fn verdict(&mut self, id: TransferId, from: NodeId, slots: &Slots) -> Answer {
-        if self.imports.contains_key(&id) {
-            self.end_import(id, Ending::Failed("The source node asked before it granted the slots".into()));
-        }
+        self.end_import(id, Ending::Failed("The source node asked before it granted the slots".into()));
         if self.owns(self.me, slots) {
             Answer::Word("TAKEN".into())
         } else if self.owns(from, slots) {
@@ -195,9 +155,7 @@ impl Cluster {
     }
 
     pub(crate) fn on_import_closed(&mut self, id: TransferId) {
-        if self.imports.contains_key(&id) {
-            self.end_import(id, Ending::Failed("The connection to the source node was lost".into()));
-        }
+        self.end_import(id, Ending::Failed("The connection to the source node was lost".into()));
     }
 
     /// Runs at each tick, and when slots or nodes have changed.
@@ -207,9 +165,9 @@ impl Cluster {
             let import = &self.imports[&id];
             let why = if !self.myself().is_primary() {
                 "The target node is no longer a primary"
-            } else if !self.owns(import.from, &import.slots) {
+            } else if !self.owns(import.source, &import.slots) {
                 "The slots have another owner"
-            } else if self.nodes.get(import.from).is_none_or(|source| source.is_failed()) {
+            } else if self.nodes.get(import.source).is_none_or(|source| source.is_failed()) {
                 "The source node is down"
             } else {
                 continue;
@@ -218,12 +176,14 @@ impl Cluster {
         }
     }
 
+    /// Ends an import, if it still runs.
     fn end_import(&mut self, id: TransferId, ending: Ending) {
-        let import = self.imports.remove(&id).expect("the caller has looked it up");
+        let Some(import) = self.imports.remove(&id) else { return };
         if ending != Ending::Success && self.myself().is_primary() {
             self.drops_due = self.drops_due.and(&import.slots);
         }
-        self.end_transfer(import.view(id, self.me), ending);
+        // CLUSTER RESET HARD may have changed this node's ID.
+        self.end_transfer(TransferView { target: self.me, ..import }, ending);
     }
 }
 

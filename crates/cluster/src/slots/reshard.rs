@@ -96,8 +96,7 @@ impl Cluster {
         if self.myself().is_primary() {
             self.own_inherited();
         }
-        self.is_conf_dirty = true;
-        self.is_map_dirty = true;
+        self.note_own_change();
     }
 
     /// The slots of a new primary are neither dirty nor importing.
@@ -139,12 +138,11 @@ impl Cluster {
         let empty = lost.without(occupied).without(&self.myself().slots);
         if !empty.are_in(&self.dirty) {
             self.dirty = self.dirty.and(&empty);
-            self.is_conf_dirty = true;
-            self.is_map_dirty = true;
+            self.note_own_change();
         }
         let others = self.nodes.iter().filter(|node| node.id != self.me);
         let theirs = others.fold(Slots::none(), |theirs, node| theirs.and(&node.slots)).common(occupied);
-        let coming = self.imports.values().fold(Slots::none(), |coming, import| coming.and(&import.slots));
+        let coming = self.imports.values().map(|import| &import.slots).sum();
         let strays = theirs.without(&coming).without(&self.importing.keys().copied().collect());
         if self.config.has(crate::config::Planted::DeletesStrays) {
             self.drops_due = self.drops_due.and(&strays);
@@ -160,8 +158,7 @@ impl Cluster {
             let owner = self.owner(slot).expect("it is a slot of another node");
             self.importing.insert(slot, owner);
         }
-        self.is_conf_dirty = true;
-        self.is_map_dirty = true;
+        self.note_own_change();
     }
 
     /// Slots of other nodes have a new owner: this node now imports from that one.
@@ -189,8 +186,7 @@ impl Cluster {
             let Some(new) = self.successor(old) else { continue };
             self.announce(Event::TargetReplaced { old, new });
             self.migrating.values_mut().filter(|to| **to == old).for_each(|to| *to = new);
-            self.is_conf_dirty = true;
-            self.is_map_dirty = true;
+            self.note_own_change();
         }
     }
 
@@ -209,10 +205,9 @@ impl Cluster {
         let mut abandoned = std::mem::take(&mut self.reshard.abandoned);
         abandoned.retain(|slot, _| is_abandoned(slot));
         let before = abandoned.len();
-        self.importing
-            .keys()
-            .filter(|slot| is_abandoned(slot))
-            .for_each(|slot| _ = abandoned.entry(*slot).or_insert(now));
+        for slot in self.importing.keys().copied().filter(is_abandoned) {
+            abandoned.entry(slot).or_insert(now);
+        }
         let is_new = abandoned.len() > before;
         let is_due = |(slot, since): (&u16, &Mono)| {
             let may_take = now.since(*since) >= ADOPTION_WAIT && self.has_heard_all_since(*since);

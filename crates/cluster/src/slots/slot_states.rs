@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use crate::nodes_conf::{read_slot, read_slots};
+use crate::nodes_conf::{read_slot, read_slots, split_once};
 use crate::{NodeId, Slots};
 
 /// First word of the text. It distinguishes the text from any other PING.
@@ -62,8 +62,8 @@ impl SlotStates {
 
 /// `slot:node`
 fn moving(word: &[u8]) -> Option<(u16, NodeId)> {
-    let colon = word.iter().position(|&byte| byte == b':')?;
-    Some((read_slot(&word[..colon]).ok()?, NodeId::parse(&word[colon + 1..])?))
+    let (slot, node) = split_once(word, b':')?;
+    Some((read_slot(slot).ok()?, NodeId::parse(node)?))
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ use crate::{Epoch, NodeId, Slots};
 pub type TransferId = NodeId;
 
 /// A migration as CLUSTER GETSLOTMIGRATIONS shows it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TransferView {
     pub id: TransferId,
     /// Whether this node is the source.
@@ -47,6 +47,13 @@ pub struct TransferView {
     pub message: String,
     /// Bytes of the log that the target has not confirmed.
     pub behind: u64,
+}
+
+impl TransferView {
+    /// A migration that begins now.
+    pub(crate) fn new(id: TransferId, slots: Slots, source: NodeId, target: NodeId, now: UnixMs) -> TransferView {
+        TransferView { id, slots, source, target, created: now, updated: now, heard: now, ..TransferView::default() }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

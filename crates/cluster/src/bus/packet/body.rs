@@ -91,10 +91,6 @@ pub(super) fn carries_data(kind: u16) -> bool {
     matches!(kind, PUBLISH | PUBLISH_SHARD | MODULE)
 }
 
-pub(super) fn is_known(kind: u16) -> bool {
-    kind <= PUBLISH_SHARD
-}
-
 impl Body {
     pub(super) fn kind(&self) -> u16 {
         match self {
@@ -121,12 +117,10 @@ impl Body {
     ///
     /// # Panics
     /// If there are more than 65535 of either. No sender creates such a body.
-    pub(super) fn counts(&self) -> (u16, u16) {
+    pub(super) fn counts(&self) -> Counts {
         let count = |length: usize| u16::try_from(length).expect("a sender tells of fewer nodes than that");
-        match self {
-            Body::Heartbeat { entries, extensions, .. } => (count(entries.len()), count(extensions.len())),
-            _ => (0, 0),
-        }
+        let Body::Heartbeat { entries, extensions, .. } = self else { return Counts { entries: 0, extensions: 0 } };
+        Counts { entries: count(entries.len()), extensions: count(extensions.len()) }
     }
 
     pub(super) fn decode(kind: u16, counts: Counts, reader: &mut Reader<'_>) -> Result<Body, Malformed> {

@@ -11,13 +11,9 @@ const ADDRESS: usize = 46;
 const NAME: usize = 40;
 
 /// Reads fields in order. No method reads beyond the end.
-pub(super) struct Reader<'a>(&'a [u8]);
+pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(bytes: &'a [u8]) -> Reader<'a> {
-        Reader(bytes)
-    }
-
     /// Number of unread bytes.
     pub(super) fn left(&self) -> usize {
         self.0.len()

@@ -84,11 +84,11 @@ impl Extension {
         let value = reader.take(length - PREFIX, WHAT)?;
         Ok(match kind {
             FORGOTTEN => {
-                let mut reader = Reader::new(value);
+                let mut reader = Reader(value);
                 let node = reader.name("a forgotten node")?;
                 Extension::Forgotten { node, seconds: reader.u64(WHAT)? }
             }
-            SHARD => Extension::Shard(Reader::new(value).name("a shard")?),
+            SHARD => Extension::Shard(Reader(value).name("a shard")?),
             _ => Extension::announced(kind, value).unwrap_or_else(|| Extension::Unknown(kind, value.to_vec())),
         })
     }
@@ -100,10 +100,8 @@ impl Extension {
         match kind {
             HOSTNAME => text::host_name(until_zero(value)?).map(|name| Extension::Hostname(name.to_owned())),
             HUMAN_NAME => text::node_name(until_zero(value)?).map(|name| Extension::HumanName(name.to_owned())),
-            CLIENT_IPV4 if value.len() <= LONGEST_IPV4 => {
-                address()?.parse::<Ipv4Addr>().ok().map(Extension::ClientIpv4)
-            }
-            CLIENT_IPV6 => address()?.parse::<Ipv6Addr>().ok().map(Extension::ClientIpv6),
+            CLIENT_IPV4 if value.len() <= LONGEST_IPV4 => address()?.parse().ok().map(Extension::ClientIpv4),
+            CLIENT_IPV6 => address()?.parse().ok().map(Extension::ClientIpv6),
             CLIENT_PORT => port().map(Extension::ClientPort),
             CLIENT_TLS_PORT => port().map(Extension::ClientTlsPort),
             ZONE => text::node_name(until_zero(value)?).map(|zone| Extension::Zone(zone.to_owned())),
