@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use quorate_client::{Client, Reply};
-use quorate_stdx::codec::Wire;
 use quorate_tls::{Encryption, Outgoing};
 use quorate_topology::Address;
 
@@ -142,13 +141,6 @@ impl Connection {
             Reply::Error(error) if error.starts_with(b"ERR unknown command") => Ok(None),
             reply => self.judge(reply).map(Some),
         }
-    }
-
-    /// Sends a subcommand of JOURNAL, and decodes its reply.
-    pub(crate) fn journal<T: Wire>(&mut self, subcommand: &str) -> Result<T> {
-        T::decode(&bytes(self.call(&["JOURNAL", subcommand])?)).ok_or_else(|| {
-            anyhow!("{} answers JOURNAL {subcommand} in an unknown form. Upgrade this program", self.address)
-        })
     }
 
     /// Turns an error reply into an error.

@@ -122,11 +122,8 @@ impl Deployment {
         Ok(())
     }
 
-    pub(crate) fn register_at(
-        &self,
-        primary: &mut Connection,
-        Registration { kind, term }: &Registration,
-    ) -> Result<()> {
+    pub(crate) fn register_at(&self, primary: &mut Connection, registration: &Registration) -> Result<()> {
+        let Registration { kind, term } = registration;
         primary.call(&["JOURNAL", "REGISTER", &self.name, kind, &term.to_string()]).map(drop)
     }
 
@@ -152,10 +149,8 @@ impl Deployment {
             while deployment.upgrade().is_some_and(|deployment| deployment.look(&address, &mut observer)) {
                 let mut span = hurried.0.lock();
                 let hurry = span.filter(|(_, last)| last.elapsed() < HEARTBEAT);
-                hurried.1.wait_for(
-                    &mut span,
-                    hurry.map_or(HEARTBEAT, |(first, _)| (first.elapsed() / 50).clamp(RETRY, HEARTBEAT)),
-                );
+                let pause = hurry.map_or(HEARTBEAT, |(first, _)| (first.elapsed() / 50).clamp(RETRY, HEARTBEAT));
+                hurried.1.wait_for(&mut span, pause);
             }
         });
     }

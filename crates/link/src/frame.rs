@@ -2,7 +2,7 @@
 
 use std::io::Read as _;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use quorate_journal::{Header, Position};
 use quorate_stdx::codec::Wire;
 use xxhash_rust::xxh3::xxh3_64;
@@ -87,13 +87,8 @@ impl Frame {
 }
 
 pub(crate) fn strip_magic(bytes: &[u8]) -> Result<&[u8]> {
-    match bytes.strip_prefix(MAGIC) {
-        Some(rest) => Ok(rest),
-        None if bytes.starts_with(b"QUORATE-JOURNAL ") => {
-            bail!("its format has an unknown version. Use a later Quorate")
-        }
-        None => bail!("it doesn't begin like a journal"),
-    }
+    ensure!(bytes.starts_with(b"QUORATE-JOURNAL "), "it doesn't begin like a journal");
+    bytes.strip_prefix(MAGIC).context("its format has an unknown version. Use a later Quorate")
 }
 
 impl Wire for Frame {
@@ -130,13 +125,8 @@ mod tests {
         }
         let catalog =
             (rng.below(2) == 0).then(|| Catalog { functions: vec![b"f".to_vec()], users: vec![b"user a".to_vec()] });
-        let header = Header {
-            time: UnixMs(rng.below(1 << 42) as i64),
-            kind: Kind::Whole,
-            flushed: slots,
-            catalog,
-            ..Header::default()
-        };
+        let time = UnixMs(rng.below(1 << 42) as i64);
+        let header = Header { time, kind: Kind::Whole, flushed: slots, catalog, ..Header::default() };
         let position = Position { journal: rng.next_u64(), batch: 1 + rng.below(99) };
         (Frame::new(position, rng.next_u64(), header, &entries).unwrap(), entries)
     }
@@ -161,10 +151,8 @@ mod tests {
                 bytes[at] = rng.below(256) as u8;
             }
             seal(&payload, &mut forged);
-            assert!(
-                Frame::decode(&forged).is_none_or(|read| (read.entries(), read.encode()).1 == forged),
-                "seed {seed}"
-            );
+            let read = Frame::decode(&forged).inspect(|read| _ = read.entries());
+            assert!(read.is_none_or(|read| read.encode() == forged), "seed {seed}");
             if let Some(read) = Entry::parse_all(&entries) {
                 let mut again = Vec::new();
                 read.iter().for_each(|entry| entry.put(&mut again));

@@ -19,7 +19,7 @@ use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::{CommandFactory as _, Parser};
 use quorate_journal::Role;
 use quorate_stdx::codec::Wire as _;
@@ -194,8 +194,7 @@ impl Remote {
     }
 
     fn report(&self) -> Result<Report> {
-        let Some(report) = Report::decode(&self.ask(Order::Status)?) else { bail!("the link runs another release") };
-        Ok(report)
+        Report::decode(&self.ask(Order::Status)?).context("the link runs another release")
     }
 }
 
@@ -213,10 +212,8 @@ fn status(report: &Report, as_json: bool) -> Result<()> {
         if let Some((lag, time)) = lag_ms.zip(*time) {
             println!("lag      {:.2} s: the standby has all writes before {}", lag as f64 / 1000.0, shown_time(time));
         }
-        println!(
-            "journal  {} on disk\ncopies   {copies} (full copies of a shard since this link has started)",
-            shown_size(*journal_bytes)
-        );
+        println!("journal  {} on disk", shown_size(*journal_bytes));
+        println!("copies   {copies} (full copies of a shard since this link has started)");
     }
     problem.clone().map_or(Ok(()), |problem| bail!(problem))
 }

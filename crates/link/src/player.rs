@@ -5,6 +5,7 @@
 
 pub(crate) mod catalog;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -53,10 +54,8 @@ impl Player {
         let (mut before, mut shards) = (std::mem::take(&mut self.shards), Vec::new());
         for primary in self.target.all_primaries()? {
             let address = &primary.address;
-            ensure!(
-                primary.is_ours,
-                Lasting(format!("{address} lacks the command JOURNAL. It must run this release of Quorate"))
-            );
+            let remedy = "It must run this release of Quorate";
+            ensure!(primary.is_ours, Lasting(format!("{address} lacks the command JOURNAL. {remedy}")));
             let kept = before.extract_if(.., |shard| shard.primary.process == primary.process).next();
             let mut connection =
                 kept.map_or_else(|| self.target.connect(&primary, PATIENCE), |shard| Ok(shard.connection))?;
@@ -75,11 +74,8 @@ impl Player {
         if self.shards.is_empty() {
             self.refresh()?;
         }
-        let mut positions =
-            Vec::from_iter(self.shards.iter().flat_map(|shard| &shard.positions).map(|(position, _)| *position));
-        positions.sort();
-        positions.dedup();
-        Ok(positions)
+        let all = self.shards.iter().flat_map(|shard| &shard.positions).map(|(position, _)| *position);
+        Ok(Vec::from_iter(BTreeSet::from_iter(all)))
     }
 
     /// Fails if the target can't take batches with these needs.
@@ -90,10 +86,8 @@ impl Player {
             return Ok(());
         };
         let directive = if primary.cluster.is_some() { "cluster-databases" } else { "databases" };
-        bail!(Lasting(format!(
-            "{} has too few databases. Start the target with `{directive} {databases}` or more",
-            primary.address
-        )))
+        let remedy = format!("Start the target with `{directive} {databases}` or more");
+        bail!(Lasting(format!("{} has too few databases. {remedy}", primary.address)))
     }
 
     /// Fails if a shard is open, and has keys.
@@ -133,11 +127,9 @@ impl Player {
             let entries = frame.entries()?;
             for entry in Entry::parse_all(&entries).context(Lasting("a batch has an unknown entry".to_owned()))? {
                 let is_for = |slots: &Slots| !matches!(entry, Entry::Write { slot, .. } if !slots.has(slot));
-                steps
-                    .iter_mut()
-                    .zip(&slots)
-                    .filter(|(_, slots)| is_for(slots))
-                    .for_each(|(step, _)| entry.put(&mut step.entries));
+                for (step, _) in steps.iter_mut().zip(&slots).filter(|(_, slots)| is_for(slots)) {
+                    entry.put(&mut step.entries);
+                }
             }
         }
         self.apply(steps, "OPEN")
@@ -158,14 +150,12 @@ impl Player {
     }
 
     fn steps(&self, to: impl Fn(Option<Position>) -> Option<Position>) -> Vec<Step> {
-        let all = self
-            .shards
-            .iter()
-            .enumerate()
-            .flat_map(|(index, shard)| shard.positions.iter().map(move |(from, _)| (index, *from)));
-        all.map(|(shard, from)| Step { shard, from, to: to(from), entries: Vec::new() })
-            .filter(|step| step.from != step.to)
-            .collect()
+        let mut steps = Vec::new();
+        for (shard, Shard { positions, .. }) in self.shards.iter().enumerate() {
+            steps.extend(positions.iter().map(|&(from, _)| Step { shard, from, to: to(from), entries: Vec::new() }));
+        }
+        steps.retain(|step| step.from != step.to);
+        steps
     }
 
     /// The shards work at the same time. `open` is the word for slots without a position.
@@ -203,10 +193,8 @@ fn receive(target: &Deployment, primary: &Facts, connection: &mut Connection) ->
     let start = Instant::now();
     loop {
         let reply = connection.client.receive_within(HEARTBEAT / 4).map_err(|error| connection.broken(&error));
-        if let Some(reply) = reply
-            .and_then(|reply| reply.map(|reply| connection.judge(reply)).transpose())
-            .inspect_err(|_| target.hurry())?
-        {
+        let judged = reply.and_then(|reply| reply.map(|reply| connection.judge(reply)).transpose());
+        if let Some(reply) = judged.inspect_err(|_| target.hurry())? {
             return Ok(crate::connection::bytes(reply));
         }
         target.hurry();

@@ -16,7 +16,7 @@ use quorate_journal::Registration;
 use quorate_stdx::Mono;
 
 pub(crate) use self::decoder::{keys_of, slot_of};
-use self::driver::{Driver, Input};
+use self::driver::{Driver, Input, Job};
 pub(crate) use self::poller::read_catalog;
 use crate::deployment::Deployment;
 use crate::process::spawn;
@@ -61,7 +61,8 @@ impl Recording {
     /// Resumes at the end of the spool.
     pub(crate) fn start(source: &Arc<Deployment>, spool: &Arc<Spool>, options: Options) -> Recording {
         let ((inputs, receiver), status) = (crossbeam_channel::bounded(QUEUE), Shared::default());
-        let driver = Driver::new(Arc::clone(source), Arc::clone(spool), options, inputs.clone(), Arc::clone(&status));
+        let (source, spool) = (Arc::clone(source), Arc::clone(spool));
+        let driver = Driver::new(Job { source, spool, options, inputs: inputs.clone(), status: Arc::clone(&status) });
         Recording { inputs, status, thread: Mutex::new(Some(spawn(move || driver.run(&receiver)))) }
     }
 

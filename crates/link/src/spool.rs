@@ -120,15 +120,10 @@ pub(crate) struct Spool {
 /// The numbers that name the entries of a folder, in ascending order.
 fn numbered(folder: &Path, prefix: &str) -> Result<Vec<u64>> {
     let names = fs::read_dir(folder).with_context(|| format!("can't read {}", folder.display()))?.flatten();
-    let mut numbers = Vec::from_iter(
-        names.filter_map(|entry| u64::from_str_radix(entry.file_name().to_str()?.strip_prefix(prefix)?, 16).ok()),
-    );
+    let number = |name: &str| u64::from_str_radix(name.strip_prefix(prefix)?, 16).ok();
+    let mut numbers = Vec::from_iter(names.filter_map(|entry| number(entry.file_name().to_str()?)));
     numbers.sort_unstable();
     Ok(numbers)
-}
-
-fn folder_of(parent: &Path, journal: u64) -> PathBuf {
-    parent.join(format!("journal-{journal:016x}"))
 }
 
 impl Spool {
@@ -145,14 +140,8 @@ impl Spool {
     }
 
     fn at(parent: &Path, journal: u64, limit: u64) -> Spool {
-        Spool {
-            journal,
-            limit,
-            folder: folder_of(parent, journal),
-            index: Mutex::default(),
-            version: Mutex::new(0),
-            changed: Condvar::new(),
-        }
+        let folder = parent.join(format!("journal-{journal:016x}"));
+        Spool { journal, limit, folder, index: Mutex::default(), version: Mutex::new(0), changed: Condvar::new() }
     }
 
     pub(crate) fn open(parent: &Path, journal: u64, limit: u64) -> Result<Arc<Spool>> {
@@ -176,10 +165,8 @@ impl Spool {
             let end = (bytes.len() - rest.len()) as u64;
             group.push((frame, (std::mem::replace(&mut start, end), end)));
             let Some(checkpoint) = checkpoint else { continue };
-            ensure!(
-                index.batches.is_empty() || group[0].0.position.batch == index.end().0 + 1,
-                "a file before it is missing"
-            );
+            let continues = index.batches.is_empty() || group[0].0.position.batch == index.end().0 + 1;
+            ensure!(continues, "a file before it is missing");
             group.drain(..).for_each(|(frame, place)| index.add(&frame, file, place));
             (index.checkpoint, kept) = (checkpoint, end);
         }

@@ -8,11 +8,8 @@ use quorate_stdx::UnixMs;
 use quorate_topology::Address;
 
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let signed = text
-        .trim()
-        .to_lowercase()
-        .parse::<Span>()
-        .and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
+    let span = text.trim().to_lowercase().parse::<Span>();
+    let signed = span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
     let duration =
         signed.ok().and_then(|signed| Duration::try_from(signed).ok()).filter(|duration| !duration.is_zero());
     duration.ok_or_else(|| "expected a duration such as 500ms, 10s, 30m, 24h, 7d or 4w".to_owned())

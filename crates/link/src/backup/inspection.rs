@@ -56,9 +56,8 @@ pub(super) fn problems(archive: &Archive, journal: &Journal) -> Vec<String> {
     let (mut problems, mut end) = (Vec::from_iter(journal.gaps().map(|(_, gap)| gap)), None);
     problems.extend(journal.has_damaged_head.then(|| format!("{} is damaged", path(journal.id, HEAD))));
     // The first upload may have ended before its head was written.
-    problems.extend(
-        (!journal.has(HEAD) && journal.parts.len() > 1).then(|| format!("{} is missing", path(journal.id, HEAD))),
-    );
+    let lacks_head = !journal.has(HEAD) && journal.parts.len() > 1;
+    problems.extend(lacks_head.then(|| format!("{} is missing", path(journal.id, HEAD))));
     let decode = |frame: &Frame| Entry::parse_all(&frame.entries()?).map(drop).context("an entry is malformed");
     let mut objects = Objects::of(archive, journal);
     for (index, part) in journal.parts.iter().enumerate() {
@@ -72,19 +71,17 @@ pub(super) fn problems(archive: &Archive, journal: &Journal) -> Vec<String> {
 }
 
 pub(super) fn check(archive: &Archive) -> Result<()> {
-    let (journals, mut count) = (Journal::usable(archive)?, 0);
+    let (journals, mut is_intact) = (Journal::usable(archive)?, true);
     for journal in &journals {
         let found = problems(archive, journal);
         // Retention may have deleted the journal meanwhile.
         if !found.is_empty() && Journal::usable(archive)?.iter().any(|present| present.id == journal.id) {
             found.iter().for_each(|problem| println!("{problem}"));
-            count += found.len();
+            is_intact = false;
         }
     }
-    ensure!(
-        count == 0,
-        "objects in {archive} are damaged or missing. For a new full copy, restart the backup with an empty --dir"
-    );
+    let remedy = "For a new full copy, restart the backup with an empty --dir";
+    ensure!(is_intact, "objects in {archive} are damaged or missing. {remedy}");
     let (_, newest) = ranges(&journals).pop().context("nothing can be restored: no full copy is complete")?;
     let (objects, bytes) =
         journals.iter().fold((0, 0), |sum, journal| (sum.0 + journal.parts.len(), sum.1 + journal.bytes));

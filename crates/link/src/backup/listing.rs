@@ -116,13 +116,8 @@ impl Journal {
             // A running backup may have added objects since the list was made.
             let again = archive.list(&format!("{:016x}", self.id))?;
             self.objects = again.iter().filter_map(|object| Some(object.name.split_once('/')?.1.to_owned())).collect();
-            self.parts = self
-                .objects
-                .iter()
-                .filter_map(|name| Part::parse(name))
-                .filter(|part| *part < head)
-                .chain([head])
-                .collect();
+            let parts = self.objects.iter().filter_map(|name| Part::parse(name));
+            self.parts = parts.filter(|part| *part < head).chain([head]).collect();
         }
         Ok(self)
     }

@@ -1,6 +1,6 @@
 //! Finds the batch at which a restore ends. It reads every object up to there, so damage shows before the target changes.
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use quorate_archive::Archive;
 use quorate_journal::{Header, Kind};
 use quorate_stdx::{Slots, UnixMs};
@@ -24,13 +24,8 @@ pub(super) fn choose(journals: &[Journal], at: Option<UnixMs>) -> Result<&Journa
     let spans = || journals.iter().filter_map(Journal::span);
     let newest = spans().map(|span| span.1).max().context("no full copy is complete yet")?;
     let at = at.unwrap_or(newest);
-    if at > newest {
-        bail!(
-            "the backup ends at {}, before {}. Name an earlier time, or leave --at out",
-            shown_time(newest),
-            shown_time(at)
-        );
-    }
+    let (end, wanted) = (shown_time(newest), shown_time(at));
+    ensure!(at <= newest, "the backup ends at {end}, before {wanted}. Name an earlier time, or leave --at out");
     // A journal with a gap may have had the instant, and must not silently give way to an older one.
     let rank = |journal: &Journal| {
         let intact = journal.intact().iter().filter_map(|part| part.whole);
@@ -42,7 +37,7 @@ pub(super) fn choose(journals: &[Journal], at: Option<UnixMs>) -> Result<&Journa
     };
     let best = journals.iter().filter(|journal| rank(journal).is_some()).max_by_key(|journal| rank(journal));
     let first = shown_time(spans().min().unwrap_or_default().0);
-    best.ok_or_else(|| anyhow!("the backup begins at {first}, after {}. Name a later time", shown_time(at)))
+    best.ok_or_else(|| anyhow!("the backup begins at {first}, after {wanted}. Name a later time"))
 }
 
 /// The plan for the last whole batch up to `at`, or for the one before the last flush up to then.
@@ -52,13 +47,11 @@ pub(super) fn make(archive: &Archive, journal: &Journal, at: UnixMs, before_flus
     let mut flush = (Slots::none(), UnixMs(0), None);
     let (gap, mut end, mut objects) = (journal.gaps().next(), Some((0, 0)), Objects::of(archive, journal));
     let last_flush = journal.parts.iter().rposition(|part| part.flush.is_some()).filter(|_| before_flush);
+    let start = shown_time(start_of(journal.id));
     for index in 0..last_flush.map_or(journal.parts.len(), |index| index + 1) {
         let advice = || match &whole {
             Some(whole) => format!("only times up to {} can be restored, with --at", shown_time(whole.header.time)),
-            None => format!(
-                "the full copy of {} can't be restored, but earlier ones may be",
-                shown_time(start_of(journal.id))
-            ),
+            None => format!("the full copy of {start} can't be restored, but earlier ones may be"),
         };
         let frames = match &gap {
             Some((first, gap)) if index == *first => Err(anyhow!("{gap}")),

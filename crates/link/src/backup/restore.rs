@@ -45,11 +45,8 @@ pub(super) fn run(options: &Restore) -> Result<()> {
     if options.at.is_some_and(|at| !options.before_flush && is_gap(plan.header.time, at)) {
         println!("The backup has nothing at the time that you named. The last instant before it is {time}.");
     }
-    println!(
-        "{} the state of {time}: {}",
-        if positions.is_empty() { "Restoring" } else { "Resuming" },
-        shown_size(plan.bytes)
-    );
+    let verb = if positions.is_empty() { "Restoring" } else { "Resuming" };
+    println!("{verb} the state of {time}: {}", shown_size(plan.bytes));
     let objects = Objects::of(&archive, journal);
     let mut replay = Replay { objects, journal, plan: &plan, frames: Vec::new(), shown: Instant::now() };
     let catalog = plan.header.catalog.clone().unwrap_or_default();

@@ -39,9 +39,8 @@ pub(super) fn apply(archive: &Archive, keep: Duration, running: u64) -> Result<(
 
 /// The mark comes first and goes last, so a journal that is half deleted doesn't look damaged.
 fn delete(archive: &Archive, id: u64) -> Result<()> {
-    let Some(journal) =
-        Journal::list(archive, Some(id))?.pop().filter(|journal| journal.has(EXPIRED) || !is_pinned(journal))
-    else {
+    let may_go = |journal: &Journal| journal.has(EXPIRED) || !is_pinned(journal);
+    let Some(journal) = Journal::list(archive, Some(id))?.pop().filter(may_go) else {
         return Ok(());
     };
     archive.put(&path(id, EXPIRED), b"")?;

@@ -36,11 +36,8 @@ struct Service<'s> {
 
 pub(super) fn run(options: &Run) -> Result<()> {
     let _lock = lock_folder(&options.dir)?;
-    ensure!(
-        !options.dir.join(crate::link::STATE).exists(),
-        "{} belongs to a link. Choose another --dir",
-        options.dir.display()
-    );
+    let is_of_link = options.dir.join(crate::link::STATE).exists();
+    ensure!(!is_of_link, "{} belongs to a link. Choose another --dir", options.dir.display());
     let (archive, source) = options.source.open("", Some(&options.dir.join("servers")))?;
     let mut service =
         Service { options, archive, source, owner: Owner::default(), uploads: Vec::new(), retention: None };
@@ -61,10 +58,8 @@ pub(super) fn run(options: &Run) -> Result<()> {
         safe = safe.max(service.uploads.iter().filter_map(|upload| upload.newest).max());
         let problem = failure.or_else(|| oldest?.recording.status().problem);
         let problem = problem.or_else(|| safe.is_none().then(|| "the first copy is under way".to_owned()));
-        service.source.report(
-            safe.or(oldest.map(|upload| start_of(upload.spool.journal))).unwrap_or(now().unix),
-            problem.as_deref(),
-        );
+        let begun = oldest.map(|upload| start_of(upload.spool.journal));
+        service.source.report(safe.or(begun).unwrap_or(now().unix), problem.as_deref());
         reported.note(problem);
     }
     service.keep_location()?;
@@ -117,10 +112,8 @@ impl Service<'_> {
 
     /// It reads a whole journal, which must not delay the uploads.
     fn start_retention(&mut self) {
-        let (Some(keep), Some(running)) = (self.options.keep, self.uploads.first().map(|upload| upload.spool.journal))
-        else {
-            return;
-        };
+        let Some(keep) = self.options.keep else { return };
+        let Some(running) = self.uploads.first().map(|upload| upload.spool.journal) else { return };
         let interval = (keep / 10).min(REPLAY * 6);
         if self.retention.as_ref().is_none_or(|(at, thread)| thread.is_finished() && at.elapsed() > interval) {
             let archive = Arc::clone(&self.archive);

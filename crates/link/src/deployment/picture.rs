@@ -121,9 +121,8 @@ impl Picture {
             };
             return claimants.iter().filter(|facts| facts.cluster.is_some() && !is_replaced(facts)).cloned().collect();
         }
-        if let Some(watched) =
-            self.present().filter_map(|facts| facts.watched.as_ref()).max_by_key(|watched| watched.epoch)
-        {
+        let sentinels = self.present().filter_map(|facts| facts.watched.as_ref());
+        if let Some(watched) = sentinels.max_by_key(|watched| watched.epoch) {
             let named = self.nodes.get(&watched.primary).and_then(Node::present);
             claimants.retain(|facts| named.is_some_and(|named| named.process == facts.process));
         }
@@ -139,19 +138,15 @@ impl Picture {
 
     /// The error of the first seed, if every address has failed.
     pub(super) fn refusal(&self) -> Option<String> {
-        self.nodes[self.seeds.first()?]
-            .failure
-            .clone()
-            .filter(|_| self.nodes.values().all(|node| node.failure.is_some()))
+        let have_all_failed = self.nodes.values().all(|node| node.failure.is_some());
+        self.nodes[self.seeds.first()?].failure.clone().filter(|_| have_all_failed)
     }
 
     /// The error of a server that may have these slots.
     pub(super) fn failure(&self, slots: &Slots) -> Option<String> {
         let may_have = |facts: &Arc<Facts>| facts.is_primary && !facts.slots.common(slots).is_empty();
-        self.nodes
-            .values()
-            .filter(|node| node.facts.as_ref().is_none_or(may_have))
-            .find_map(|node| node.failure.clone())
+        let mut owners = self.nodes.values().filter(|node| node.facts.as_ref().is_none_or(may_have));
+        owners.find_map(|node| node.failure.clone())
     }
 
     fn present(&self) -> impl Iterator<Item = &Arc<Facts>> {

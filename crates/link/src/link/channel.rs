@@ -60,13 +60,9 @@ impl Security {
     }
 
     pub(super) fn dial(&self, address: &Address) -> Result<Channel> {
-        let connection = Connection::over(
-            dial(address)?,
-            self.outgoing.clone().map(|tls| tls.named(&address.host)).as_ref(),
-            SILENCE,
-        );
-        let connection =
-            connection.with_context(|| format!("TLS with {address} fails. Check its certificate and the CA"))?;
+        let tls = self.outgoing.clone().map(|tls| tls.named(&address.host));
+        let connection = Connection::over(dial(address)?, tls.as_ref(), SILENCE)
+            .with_context(|| format!("TLS with {address} fails. Check its certificate and the CA"))?;
         let mut channel = self
             .greet(connection, true)
             .with_context(|| format!("{address} doesn't answer as a link. Check the port, and TLS"))?;
@@ -99,11 +95,9 @@ impl Security {
             let key = hmac::sign(&self.secret, &[from, to, &[is_dialler.into()]].concat());
             Signer { key: hmac::Key::new(hmac::HMAC_SHA256, key.as_ref()), count: 0 }
         };
-        Ok(Channel {
-            connection,
-            sent: signer(&own, &other, has_dialled),
-            received: signer(&other, &own, !has_dialled),
-        })
+        let sent = signer(&own, &other, has_dialled);
+        let received = signer(&other, &own, !has_dialled);
+        Ok(Channel { connection, sent, received })
     }
 }
 
@@ -130,10 +124,8 @@ impl Channel {
     /// The next order may take a while.
     pub(super) fn reply(&mut self, result: Result<Vec<u8>>) -> Result<()> {
         self.connection.set_timeout(PATIENCE * 2)?;
-        self.send(&Message::Reply {
-            is_done: result.is_ok(),
-            bytes: result.unwrap_or_else(|error| format!("{error:#}").into()),
-        })
+        let is_done = result.is_ok();
+        self.send(&Message::Reply { is_done, bytes: result.unwrap_or_else(|error| format!("{error:#}").into()) })
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<()> {

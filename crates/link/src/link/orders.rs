@@ -75,7 +75,7 @@ fn switch(link: &Link, requests: &Sender<Request>) -> Result<String> {
     let is_ready = |state: &mut State| {
         let standby =
             state.standby().filter(|standby| standby.problem.is_none() && standby.progress.played.is_some())?;
-        standby.progress.time.filter(|time| age(*time) < HEARTBEAT / 2 * 3 && state.broken.is_none())
+        standby.progress.time.filter(|time| age(*time) < HEARTBEAT / 2 * 3 && state.problems.broken.is_none())
     };
     link.await_state(GRACE, is_ready).with_context(|| format!("nothing was changed: {}", why(link)))?;
     let start = Instant::now();
@@ -83,7 +83,7 @@ fn switch(link: &Link, requests: &Sender<Request>) -> Result<String> {
     let end = |state: &mut State| {
         let is_done =
             state.peer.as_ref().is_some_and(|peer| peer.site.role == Role::Source && state.site.follows(&peer.site));
-        state.abandoned.take().map(Err).or(is_done.then(|| Ok(start.elapsed())))
+        state.problems.abandoned.take().map(Err).or(is_done.then(|| Ok(start.elapsed())))
     };
     let ended = link
         .await_state(PATIENCE, end)

@@ -19,7 +19,7 @@ pub(super) fn keep_sending(link: &Link) {
         let channel = link.dial(address).context("the other link can't be reached");
         let ended =
             channel.and_then(|channel| send(link, channel).context("the connection to the other link has ended"));
-        link.change(|state| state.broken = ended.err().map(|error| format!("{error:#}")));
+        link.change(|state| state.problems.broken = ended.err().map(|error| format!("{error:#}")));
         // The other link is back when it connects.
         let connections = link.state().connections;
         link.await_state(HEARTBEAT, |state| (state.connections > connections).then_some(()));
@@ -28,7 +28,7 @@ pub(super) fn keep_sending(link: &Link) {
 }
 
 fn send(link: &Link, mut channel: Channel) -> Result<()> {
-    link.change(|state| state.broken = None);
+    link.change(|state| state.problems.broken = None);
     let (mut told, mut heard, mut sent) = (None::<(Standing, Instant)>, Instant::now(), None);
     loop {
         let spool = Arc::clone(&link.state().spool);
@@ -58,14 +58,11 @@ fn send(link: &Link, mut channel: Channel) -> Result<()> {
         }
         let mut frames = Vec::new();
         if let Some(standby) = standby {
-            let after = sent
-                .filter(|(journal, _)| *journal == spool.journal)
-                .map(|(_, after)| after)
-                .max(resume_at(&spool, &standby));
+            let sent_until = sent.filter(|(journal, _)| *journal == spool.journal).map(|(_, after)| after);
+            let after = sent_until.max(resume_at(&spool, &standby));
             let wanted = standby.progress.wants_base.max(after.is_none().then_some(standby.received.0));
-            if let Some((wanted, recording)) =
-                wanted.filter(|wanted| spool.index().base <= *wanted || after.is_none()).zip(recording)
-            {
+            let wanted = wanted.filter(|wanted| spool.index().base <= *wanted || after.is_none());
+            if let Some((wanted, recording)) = wanted.zip(recording) {
                 let start = spool.index().start();
                 recording.want_base(wanted.max(start));
             }
@@ -113,6 +110,6 @@ fn store(link: &Link, mut frames: Vec<Frame>) -> Result<()> {
         state.site.role == Role::Standby && frame.position.journal == journal && frame.position.batch > last
     });
     let stored = state.spool.append(&frames, Vec::new());
-    state.unstored = stored.as_ref().err().map(|error| format!("{error:#}"));
+    state.problems.unstored = stored.as_ref().err().map(|error| format!("{error:#}"));
     stored
 }

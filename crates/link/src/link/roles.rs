@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Instant;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use crossbeam_channel::{Receiver, Sender};
 use quorate_journal::{Origin, Position, Registration, Role, Site};
 
@@ -42,15 +42,8 @@ pub(super) struct Worker {
 
 impl Worker {
     pub(super) fn new(link: Arc<Link>, saved: Saved) -> Worker {
-        Worker {
-            player: Player::new(&link.local),
-            link,
-            saved,
-            standby: Standby::default(),
-            checked: None,
-            fence: None,
-            late: (0, 0),
-        }
+        let player = Player::new(&link.local);
+        Worker { player, link, saved, standby: Standby::default(), checked: None, fence: None, late: (0, 0) }
     }
 
     pub(super) fn run(mut self, requests: &Receiver<Request>) {
@@ -69,8 +62,8 @@ impl Worker {
             let problem =
                 error.filter(|error| error.is::<Lasting>() || time > Some(SILENCE)).map(|error| format!("{error:#}"));
             let problem = problem.or(self.standby.refused.clone().map(|(_, why)| why));
-            if self.link.state().problem != problem {
-                self.link.change(|state| state.problem = problem);
+            if self.link.state().problems.work != problem {
+                self.link.change(|state| state.problems.work = problem);
             }
             match time {
                 Some(time) => pause((time / 20).clamp(RETRY, HEARTBEAT / 2)),
@@ -112,7 +105,7 @@ impl Worker {
         let mut ended = None;
         link.change(|state| {
             (state.site, state.spool, state.progress) = (site, spool, Progress::default());
-            (state.problem, state.unstored) = (None, None);
+            (state.problems.work, state.problems.unstored) = (None, None);
             ended = state.recording.take_if(|_| is_new || matches!(site.role, Role::Fencing { .. }));
             state.copies += ended.as_ref().map_or(0, |recording| recording.status().copies);
         });
@@ -182,10 +175,8 @@ impl Worker {
         self.player.refresh()?;
         self.player.shift(|position| position.filter(|position| !is_ours(position.journal)))?;
         let is_fenced = self.player.positions()?.contains(&Some(Position::VOID));
-        ensure!(
-            !is_fenced,
-            Lasting("the other site was promoted, and has fenced these servers. Connect the links again".to_owned())
-        );
+        let why = "the other site was promoted, and has fenced these servers. Connect the links again";
+        ensure!(!is_fenced, Lasting(why.to_owned()));
         Ok(())
     }
 
@@ -205,9 +196,8 @@ impl Worker {
         let options =
             Options { registration: Registration { kind: "link".to_owned(), term: site.term }, skips_copy, is_limited };
         let spool = Arc::clone(&state.spool);
-        Arc::clone(
-            state.recording.get_or_insert_with(|| Arc::new(Recording::start(self.link.source(), &spool, options))),
-        )
+        let start = || Arc::new(Recording::start(self.link.source(), &spool, options));
+        Arc::clone(state.recording.get_or_insert_with(start))
     }
 
     /// A journal begins only when there is a standby for it.
@@ -235,15 +225,11 @@ impl Worker {
             ensure!(player.positions()? == [closed], "a shard has failed over, or is being restored");
             spool.sync().map(|_| last)
         });
-        match last.and_then(|last| self.take_role(Role::Closed { last })) {
-            Ok(()) => Ok(()),
-            Err(error) => {
-                self.take_role(Role::Source)?;
-                let released = self.release();
-                self.link.change(|state| state.abandoned = Some(format!("{error:#}")));
-                released
-            }
-        }
+        let Err(error) = last.and_then(|last| self.take_role(Role::Closed { last })) else { return Ok(()) };
+        self.take_role(Role::Source)?;
+        let released = self.release();
+        self.link.change(|state| state.problems.abandoned = Some(format!("{error:#}")));
+        released
     }
 
     fn open(&mut self) -> Result<()> {
@@ -290,10 +276,9 @@ impl Worker {
         for frame in spool.read(self.late.0.max(batch), u64::MAX, usize::MAX)? {
             self.late = (frame.position.batch, self.late.1 + set_aside::count_writes(&frame)?);
         }
-        if self.late.1 > 0 {
-            let remedy = "Stop their clients; quorate link end sets these writes aside";
-            bail!(Lasting(format!("the old servers have taken writes since the switch. {remedy}")));
-        }
+
+        let remedy = "Stop their clients; quorate link end sets these writes aside";
+        ensure!(self.late.1 == 0, Lasting(format!("the old servers have taken writes since the switch. {remedy}")));
         Ok(())
     }
 }

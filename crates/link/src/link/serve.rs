@@ -49,20 +49,8 @@ pub(super) fn run(options: Serve) -> Result<()> {
     }
     log(format_args!("Listening at {listen} as the {}, in term {}", saved.site.role.name(), saved.site.term));
     let (site, spool) = (saved.site, Spool::open(&folder, saved.journal(), options.max_journal)?);
-    let (recording, progress, problem, broken, unstored, abandoned, peer) = Default::default();
-    let state = State {
-        site,
-        spool,
-        recording,
-        progress,
-        problem,
-        broken,
-        unstored,
-        abandoned,
-        peer,
-        connections: 0,
-        copies: 0,
-    };
+    let (progress, problems) = Default::default();
+    let state = State { site, spool, recording: None, progress, problems, peer: None, connections: 0, copies: 0 };
     let link = Arc::new(Link { options, security, local, foreign, state: Mutex::new(state), changed: Condvar::new() });
     let ((requests, receiver), [listening, sending]) =
         (crossbeam_channel::unbounded(), [(); 2].map(|()| Arc::clone(&link)));
@@ -101,10 +89,8 @@ fn prepare(local: &Arc<Deployment>, foreign: Option<&Deployment>, role: Role) ->
     ensure!(!is_own, "--from names the target itself");
     if role == Role::Source {
         let is_open = primaries.iter().all(|primary| !primary.info.flag("journal_read_only"));
-        ensure!(
-            is_open,
-            "these servers are a standby. Add --standby, or open them with JOURNAL RELEASE at each primary"
-        );
+        let remedy = "Add --standby, or open them with JOURNAL RELEASE at each primary";
+        ensure!(is_open, "these servers are a standby. {remedy}");
         return Ok(());
     }
     let mut player = Player::new(local);
@@ -129,12 +115,8 @@ fn foreign(options: &Serve, name: &str) -> Result<Option<Arc<Deployment>>> {
     let encryption = Encryption { tls: from.from_tls, cacert, cert, key, ..Encryption::default() };
     let master_name = from.from_master_name.clone().or(options.access.master_name.clone());
     let access = AccessOptions { user: from.from_user.clone(), master_name, encryption };
-    Ok(Some(Deployment::watch(
-        seeds,
-        access.access_by(&["QUORATE_FROM_AUTH"], "QUORATE_FROM_SENTINEL_AUTH")?,
-        name,
-        Some(&file),
-    )))
+    let access = access.access_by(&["QUORATE_FROM_AUTH"], "QUORATE_FROM_SENTINEL_AUTH")?;
+    Ok(Some(Deployment::watch(seeds, access, name, Some(&file))))
 }
 
 fn accept(link: &Arc<Link>, listener: &TcpListener, requests: &Sender<Request>) {

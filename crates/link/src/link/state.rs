@@ -83,18 +83,23 @@ pub(super) struct State {
     pub(super) spool: Arc<Spool>,
     pub(super) recording: Option<Arc<Recording>>,
     pub(super) progress: Progress,
-    /// The trouble of the role's work, and that of the connections between the links.
-    pub(super) problem: Option<String>,
-    pub(super) broken: Option<String>,
-    /// Why the last batches that arrived are not in the spool.
-    pub(super) unstored: Option<String>,
-    /// Why the last switch was given up.
-    pub(super) abandoned: Option<String>,
+    pub(super) problems: Problems,
     /// The last word of the other link, and the number of its open connections to this one.
     pub(super) peer: Option<Standing>,
     pub(super) connections: usize,
     /// The shards that earlier recordings have copied.
     pub(super) copies: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Problems {
+    /// The trouble of the role's work, and that of the connections between the links.
+    pub(super) work: Option<String>,
+    pub(super) broken: Option<String>,
+    /// Why the last batches that arrived are not in the spool.
+    pub(super) unstored: Option<String>,
+    /// Why the last switch was given up.
+    pub(super) abandoned: Option<String>,
 }
 
 impl State {
@@ -106,7 +111,7 @@ impl State {
     /// The problem that begins at this site.
     pub(super) fn own_problem(&self) -> Option<String> {
         let recorded = self.recording.as_ref().and_then(|recording| recording.status().problem);
-        self.problem.clone().or(self.unstored.clone()).or(recorded)
+        self.problems.work.clone().or(self.problems.unstored.clone()).or(recorded)
     }
 }
 
@@ -181,15 +186,8 @@ impl Link {
             }
             _ => None,
         };
-        let problem = match self.foreign.is_some() {
-            true => state.own_problem(),
-            false => state
-                .problem
-                .clone()
-                .or(state.unstored.clone())
-                .or_else(|| between(&state, peer))
-                .or_else(|| state.own_problem()),
-        };
+        let is_own_first = self.foreign.is_some() || state.problems.work.is_some() || state.problems.unstored.is_some();
+        let problem = between(&state, peer).filter(|_| !is_own_first).or_else(|| state.own_problem());
         let theirs = || Some(format!("at the other site, {}", peer?.problem.as_ref()?));
         Report {
             site: state.site,
@@ -205,7 +203,7 @@ impl Link {
 
 /// The problem that lies between the two sites.
 fn between(state: &State, peer: Option<&Standing>) -> Option<String> {
-    let (site, broken) = (state.site, state.broken.as_deref());
+    let (site, broken) = (state.site, state.problems.broken.as_deref());
     let text = match peer.map(|peer| peer.site) {
         None if matches!(site.role, Role::Closed { .. }) => {
             "a switch waits for the other link, and this site refuses writes. If the other site is lost, run quorate link promote here"

@@ -116,16 +116,14 @@ impl Comparison<'_> {
             let written = self.written_since(played)?.filter(|_| !is_late);
             keys = Vec::new();
             for (digests, (db, name)) in pairs {
-                match digests {
-                    _ if written.as_ref().is_none_or(|written| written.contains(&name)) => keys.push((db, name)),
-                    (_, None) => self.note(format_args!("the key {} in database {db} is missing", name.escape_ascii())),
-                    (None, _) => {
-                        self.note(format_args!("the key {} in database {db} is not at the source", name.escape_ascii()))
-                    }
-                    _ => self.note(format_args!(
-                        "the key {} in database {db} has another value or expiry",
-                        name.escape_ascii()
-                    )),
+                let how = match digests {
+                    (_, None) => "is missing",
+                    (None, _) => "is not at the source",
+                    _ => "has another value or expiry",
+                };
+                match written.as_ref().is_none_or(|written| written.contains(&name)) {
+                    true => keys.push((db, name)),
+                    false => self.note(format_args!("the key {} in database {db} {how}", name.escape_ascii())),
                 }
             }
         }

@@ -51,10 +51,8 @@ impl KeptUsers {
             dump::encode_functions(&mut payload, catalog.functions.iter().map(Vec::as_slice), &Default::default());
             connection.call(&[b"JOURNAL".as_slice(), b"FUNCTIONS", &payload]).context("can't load the functions")?;
         }
-        let present = Catalog {
-            users: items(connection.call(&["ACL", "LIST"])?)?.into_iter().map(bytes).collect(),
-            ..Catalog::default()
-        };
+        let lines = items(connection.call(&["ACL", "LIST"])?)?.into_iter().map(bytes).collect();
+        let present = Catalog { users: lines, ..Catalog::default() };
         let (wanted, present, kept) = (users(catalog), users(&present), self.at(target, &mut connection)?);
         let changed = wanted.iter().filter(|(name, rules)| present.get(*name) != Some(rules));
         let removed = present.keys().filter(|name| former.contains(**name) && !wanted.contains_key(*name));
@@ -73,21 +71,15 @@ impl KeptUsers {
         let mut result = Ok(());
         for request in requests {
             let (reply, name) = (connection.ask(&request)?, request[2].escape_ascii());
-            result = result.and(
-                connection
-                    .judge(reply)
-                    .map(drop)
-                    .with_context(|| format!("can't set the user {name}; --keep-user skips it")),
-            );
+            let judged = connection.judge(reply).map(drop);
+            result = result.and(judged.with_context(|| format!("can't set the user {name}; --keep-user skips it")));
         }
         if server.plain.is_none()
             && !connection.accepts(&["ACL", "SAVE"])?
             && !connection.accepts(&["CONFIG", "REWRITE"])?
         {
-            log(format_args!(
-                "{} can't save its users, and loses them at a restart. Give it an aclfile",
-                server.address
-            ));
+            let address = &server.address;
+            log(format_args!("{address} can't save its users, and loses them at a restart. Give it an aclfile"));
         }
         result
     }

@@ -61,11 +61,8 @@ pub(super) fn write_of(entry: &rdb::Entry<'_>, db: u16) -> anyhow::Result<(Op, u
         (ValueRef::Str(text), Some(at)) => write(db, &[b"SET", key, &text.to_cow(), b"PXAT", at.as_bytes()]),
         (value, at) => {
             let mut payload = Vec::new();
-            dump::encode(
-                &mut payload,
-                value,
-                &rdb::WriteOptions { version: rdb::Version::Eleven, compress: false, checksum: true },
-            );
+            let options = rdb::WriteOptions { version: rdb::Version::Eleven, compress: false, checksum: true };
+            dump::encode(&mut payload, value, &options);
             write(db, &[b"RESTORE", key, at.as_deref().unwrap_or("0").as_bytes(), &payload, b"REPLACE", b"ABSTTL"])
         }
     };
@@ -94,10 +91,8 @@ impl Decoder {
             let request = &input[at..at + length];
             let words = Vec::from_iter(parser.arguments(request));
             if !words.is_empty() && self.follow(&words, request).is_none() {
-                return Err(format!(
-                    "the command {}, which Quorate can't replay",
-                    words[0][..words[0].len().min(64)].escape_ascii()
-                ));
+                let name = words[0][..words[0].len().min(64)].escape_ascii();
+                return Err(format!("the command {name}, which Quorate can't replay"));
             }
             parser.clear();
             (at, self.place.offset) = (at + length, self.place.offset.advance(length));

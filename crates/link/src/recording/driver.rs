@@ -52,12 +52,17 @@ struct Failure {
     pause: Duration,
 }
 
+/// The parts of a recording that its driver is given.
+pub(super) struct Job {
+    pub(super) source: Arc<Deployment>,
+    pub(super) spool: Arc<Spool>,
+    pub(super) options: Options,
+    pub(super) inputs: Sender<Input>,
+    pub(super) status: Shared,
+}
+
 pub(super) struct Driver {
-    source: Arc<Deployment>,
-    spool: Arc<Spool>,
-    options: Options,
-    inputs: Sender<Input>,
-    status: Shared,
+    job: Job,
     recorder: Recorder,
     feeds: BTreeMap<u64, Feed>,
     last_feed: u64,
@@ -71,28 +76,9 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub(super) fn new(
-        source: Arc<Deployment>,
-        spool: Arc<Spool>,
-        options: Options,
-        inputs: Sender<Input>,
-        status: Shared,
-    ) -> Driver {
+    pub(super) fn new(job: Job) -> Driver {
         let (recorder, feeds, failures, polled, urged) = Default::default();
-        Driver {
-            source,
-            spool,
-            options,
-            inputs,
-            status,
-            recorder,
-            feeds,
-            last_feed: 0,
-            failures,
-            polled,
-            urged,
-            floor: 0,
-        }
+        Driver { job, recorder, feeds, last_feed: 0, failures, polled, urged, floor: 0 }
     }
 
     /// After an error of the disk, it resumes from the spool as a new process would.
@@ -108,13 +94,13 @@ impl Driver {
     }
 
     fn record(&mut self, inputs: &Receiver<Input>) -> Result<()> {
-        self.await_room(self.spool.limit / 4 * 3, Duration::ZERO)?;
-        let (checkpoint, start) = (self.spool.index().checkpoint.clone(), now().mono);
+        self.await_room(self.job.spool.limit / 4 * 3, Duration::ZERO)?;
+        let (checkpoint, start) = (self.job.spool.index().checkpoint.clone(), now().mono);
         self.recorder = Recorder::default();
         if !checkpoint.is_empty() {
             self.recorder =
                 Recorder::resume(Checkpoint::decode(&checkpoint).context("the spool is of a later version")?);
-        } else if !self.options.skips_copy {
+        } else if !self.job.options.skips_copy {
             self.recorder.start_over(now());
         }
         let mut reviewed = None;
@@ -134,14 +120,14 @@ impl Driver {
             }
             self.recorder.advance(now());
             self.store()?;
-            self.await_room(self.spool.limit, SILENCE)?;
+            self.await_room(self.job.spool.limit, SILENCE)?;
         }
     }
 
     /// Lets a copy go no faster than the spool empties. A longer wait would fill the memory of the primaries.
     fn await_room(&self, most: u64, limit: Duration) -> Result<()> {
-        let (start, size) = (Instant::now(), self.spool.limit);
-        while self.options.is_limited && self.spool.index().surplus() > most {
+        let (start, size) = (Instant::now(), self.job.spool.limit);
+        while self.job.options.is_limited && self.job.spool.index().surplus() > most {
             let is_waiting = start.elapsed() < limit;
             ensure!(is_waiting, "the journal has reached --max-journal ({}), so recording pauses", shown_size(size));
             pause(RETRY);
@@ -157,10 +143,9 @@ impl Driver {
         if now.mono.since(self.polled) >= interval {
             self.polled = now.mono;
             self.recorder.poll(now);
+            let question = Question { asked: now.mono, urged: self.urged };
             // A poller that has ended has said so.
-            self.feeds
-                .values()
-                .for_each(|feed| _ = feed.questions.send(Question { asked: now.mono, urged: self.urged }));
+            self.feeds.values().for_each(|feed| _ = feed.questions.send(question));
         }
         (self.polled + interval).since(now.mono)
     }
@@ -172,7 +157,7 @@ impl Driver {
 
     fn on_want_base(&mut self, after: u64) -> Result<()> {
         self.store()?;
-        if self.spool.index().base <= after {
+        if self.job.spool.index().base <= after {
             self.feeds.clear();
             self.floor = after;
             self.recorder.start_over(now());
@@ -188,7 +173,7 @@ impl Driver {
             (News::Snapshot(snapshot), _) => {
                 if let Some(keys) = snapshot.keys {
                     log(format_args!("Copying about {keys} keys from {}", feed.primary.address));
-                    self.status.0.lock().copies += 1;
+                    self.job.status.0.lock().copies += 1;
                 }
                 (feed.history, feed.has_copied) = (snapshot.place.history, true);
                 feed.stream = Some(self.recorder.on_snapshot(now(), *snapshot));
@@ -226,12 +211,12 @@ impl Driver {
         };
         let pause = (before * 2).clamp(least, most);
         self.failures.insert(feed.primary.process.clone(), Failure { at: Instant::now(), error, pause });
-        self.source.hurry();
+        self.job.source.hurry();
     }
 
     /// Ends the feeds of former primaries, and starts those of new ones.
     fn review(&mut self, start: Mono) {
-        let primaries = self.source.primaries();
+        let primaries = self.job.source.primaries();
         for number in Vec::from_iter(self.feeds.keys().copied()) {
             let feed = self.feeds.get_mut(&number).expect("it was just listed");
             let succeeds = |new: &Arc<Facts>| {
@@ -248,7 +233,7 @@ impl Driver {
         self.failures.retain(|_, failure| failure.at.elapsed() < failure.pause + PATIENCE);
         primaries.iter().for_each(|primary| self.start_feed(primary));
         if self.is_behind() {
-            self.source.hurry();
+            self.job.source.hurry();
         }
         self.publish(self.judge(&primaries, start).as_ref().err());
     }
@@ -265,35 +250,32 @@ impl Driver {
             return;
         }
         let (stream, place) = self.recorder.reconnect(&histories).unzip();
-        let ((questions, receiver), inputs) = (crossbeam_channel::unbounded(), self.inputs.clone());
+        let ((questions, receiver), inputs) = (crossbeam_channel::unbounded(), self.job.inputs.clone());
         self.last_feed += 1;
         let (number, primary) = (self.last_feed, Arc::clone(primary));
         let follower = Follower {
-            source: Arc::clone(&self.source),
+            source: Arc::clone(&self.job.source),
             primary: Arc::clone(&primary),
-            registration: self.options.registration.clone(),
-            skips_copy: self.options.skips_copy && self.spool.index().end().0 == 0,
+            registration: self.job.options.registration.clone(),
+            skips_copy: self.job.options.skips_copy && self.job.spool.index().end().0 == 0,
             tell: Arc::new(move |news| {
                 inputs.send(Input::Feed(number, news)).map_err(|_| anyhow!("the recording has ended"))
             }),
         };
         follower::start(follower, place, receiver);
         let (history, measured) = (histories[0], Some((primary.at, primary.info.number("master_repl_offset"))));
-        self.feeds.insert(
-            number,
-            Feed { primary, history, stream, questions, closers: Vec::new(), has_copied: false, measured },
-        );
+        let feed = Feed { primary, history, stream, questions, closers: Vec::new(), has_copied: false, measured };
+        self.feeds.insert(number, feed);
     }
 
     /// The reason why there is no recent whole batch.
     fn judge(&self, primaries: &[Arc<Facts>], start: Mono) -> Result<()> {
         let missing = self.recorder.missing();
-        let lacking = primaries.iter().filter(|primary| !primary.slots.common(&missing).is_empty());
-        let failure =
-            lacking.filter_map(|primary| self.failures.get(&primary.process)).next().map(|failure| &failure.error);
+        let mut lacking = primaries.iter().filter(|primary| !primary.slots.common(&missing).is_empty());
+        let failure = lacking.find_map(|primary| self.failures.get(&primary.process)).map(|failure| &failure.error);
         match failure {
             Some(error) if error.is::<Lasting>() => bail!(Lasting(format!("{error:#}"))),
-            _ if self.recorder.is_copying() && self.spool.index().whole.is_none() => {
+            _ if self.recorder.is_copying() && self.job.spool.index().whole.is_none() => {
                 bail!("the first copy is under way")
             }
             _ if now().mono.since(self.recorder.whole_as_of().unwrap_or(start)) < SILENCE => return Ok(()),
@@ -303,41 +285,37 @@ impl Driver {
         if let Some(Feed { primary, .. }) = self.feeds.values().find(|feed| feed.stream.is_none()) {
             bail!("{} has not begun its snapshot yet", primary.address);
         }
-        self.source.require_all(&Slots::all().without(&missing))?;
+        self.job.source.require_all(&Slots::all().without(&missing))?;
         ensure!(!self.recorder.is_copying(), "a shard is copied again");
-        self.source.all_primaries()?;
+        self.job.source.all_primaries()?;
         bail!("a primary is slow to confirm its writes, or they come faster than they can be recorded")
     }
 
     fn publish(&self, problem: Option<&anyhow::Error>) {
-        let mut status = self.status.0.lock();
+        let mut status = self.job.status.0.lock();
         status.problem = problem.map(|problem| format!("{problem:#}"));
         status.is_lasting = problem.is_some_and(anyhow::Error::is::<Lasting>);
         status.is_copying = self.recorder.is_copying();
-        self.status.1.notify_all();
+        self.job.status.1.notify_all();
     }
 
     fn store(&mut self) -> Result<()> {
-        let ((mut number, mut previous), mut frames, mut whole) = (self.spool.index().end(), Vec::new(), None);
+        let ((mut number, mut previous), mut frames, mut whole) = (self.job.spool.index().end(), Vec::new(), None);
         for batch in self.recorder.take_batches() {
             number = if batch.header.kind == Kind::Base { number.max(self.floor) } else { number } + 1;
             whole = if batch.header.kind == Kind::Whole { Some(number) } else { whole };
-            let frame = Frame::new(
-                Position { journal: self.spool.journal, batch: number },
-                previous,
-                batch.header,
-                &batch.entries,
-            )?;
+            let position = Position { journal: self.job.spool.journal, batch: number };
+            let frame = Frame::new(position, previous, batch.header, &batch.entries)?;
             previous = frame.checksum;
             frames.push(frame);
             if let Some(checkpoint) = batch.checkpoint {
-                self.spool.append(&std::mem::take(&mut frames), checkpoint.encode())?;
+                self.job.spool.append(&std::mem::take(&mut frames), checkpoint.encode())?;
             }
         }
         if let Some(whole) = self.recorder.whole_as_of().zip(whole) {
             self.failures.retain(|_, failure| failure.error.is::<Lasting>() || failure.at.elapsed() < SILENCE);
-            self.status.0.lock().whole = Some(whole);
-            self.status.1.notify_all();
+            self.job.status.0.lock().whole = Some(whole);
+            self.job.status.1.notify_all();
         }
         Ok(())
     }

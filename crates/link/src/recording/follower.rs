@@ -163,9 +163,8 @@ impl Follower {
             let events = match decoder.read(&piece[..count]) {
                 Ok(events) => events,
                 Err(why) => {
-                    return (self.tell)(News::Unreadable(
-                        Lasting(format!("{} has sent {why}. {AFTER_UNREADABLE}", self.primary.address)).into(),
-                    ));
+                    let error = Lasting(format!("{} has sent {why}. {AFTER_UNREADABLE}", self.primary.address));
+                    return (self.tell)(News::Unreadable(error.into()));
                 }
             };
             if std::mem::take(&mut decoder.has_changed_functions) {
@@ -189,10 +188,9 @@ impl Follower {
 
 /// Another attempt helps only if the connection was at fault.
 fn unreadable(error: rdb::Error) -> anyhow::Error {
-    if matches!(error, rdb::Error::Io { .. } | rdb::Error::Truncated { .. }) {
-        error.into()
-    } else {
-        Lasting(error.to_string()).into()
+    match error {
+        rdb::Error::Io { .. } | rdb::Error::Truncated { .. } => error.into(),
+        _ => Lasting(error.to_string()).into(),
     }
 }
 

@@ -4,6 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 use crossbeam_channel::Receiver;
 use quorate_formats::dump;
 use quorate_journal::{Answer, Catalog, Service};
+use quorate_stdx::codec::Wire as _;
 use quorate_stdx::{Mono, Offset, ReplId, Slots};
 use quorate_topology::Info;
 
@@ -59,10 +60,16 @@ impl Poller {
 
     fn ask(&mut self, asked: Mono) -> Result<(ReplId, Answer)> {
         let sent = now().mono;
-        let polled = if self.is_ours { self.connection.journal("POLL")? } else { self.ask_foreign()? };
+        let polled = if self.is_ours { self.ask_ours()? } else { self.ask_foreign()? };
         let (((history, offset), promoted), (service, keys)): Polled = polled;
         let promoted = promoted.map(|(age, offset)| (Mono(sent.0.saturating_sub(age)), offset));
         Ok((history, Answer { asked, offset, service, keys, promoted, logs_slots: self.is_ours, catalog: None }))
+    }
+
+    fn ask_ours(&mut self) -> Result<Polled> {
+        let (reply, address) = (self.connection.call(&["JOURNAL", "POLL"])?, &self.connection.address);
+        Polled::decode(&bytes(reply))
+            .with_context(|| format!("{address} answers JOURNAL POLL in an unknown form. Upgrade this program"))
     }
 
     /// The slots are read last, so a slot that has left before the offset is not among them.

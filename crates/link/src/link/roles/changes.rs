@@ -22,14 +22,12 @@ impl Worker {
         match (order, role) {
             (Order::Switch, Role::Standby) if self.saved.is_migration => {
                 let last = self.record().cut(GRACE).context("nothing was changed")?;
-                ensure!(
-                    self.catch_up(false)? >= last,
-                    "nothing was changed; quorate link status shows why the target is behind"
-                );
+                let played = self.catch_up(false)?;
+                ensure!(played >= last, "nothing was changed; quorate link status shows why the target is behind");
                 self.promote(false)
             }
             (Order::Switch, Role::Source) if !self.saved.is_migration => {
-                self.link.state().abandoned = None;
+                self.link.state().problems.abandoned = None;
                 self.take_role(Role::Closing).map(|()| String::new())
             }
             (Order::Promote { partial }, _) => self.promote(*partial),
@@ -75,10 +73,8 @@ impl Worker {
         // A standby that has never met its source begins a pair of its own.
         let is_alone = site.pair == 0;
         let site = if is_alone { Site { role: site.role, ..Site::new_source(rand::random()) } } else { site };
-        self.enter(
-            site.promote(batch)
-                .with_context(|| format!("nothing was changed: the role of this site is {}", site.role.name()))?,
-        )?;
+        let refusal = || format!("nothing was changed: the role of this site is {}", site.role.name());
+        self.enter(site.promote(batch).with_context(refusal)?)?;
         let kept = match time {
             _ if partial => " Keys and parts of transactions may be missing.".to_owned(),
             Some(time) => format!(" Nothing is lost that was acknowledged before {time}."),

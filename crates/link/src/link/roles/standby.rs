@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use quorate_journal::{Batch, Position, Site};
 use quorate_stdx::ReplId;
 
@@ -51,9 +51,7 @@ impl Worker {
         drop(index);
         self.publish(Progress { played: Some(played), time, wants_base: None });
         spool.trim(kept)?;
-        if is_stopped && played >= last {
-            bail!(Lasting(SOURCE_HAS_LOST.to_owned()));
-        }
+        ensure!(!is_stopped || played < last, Lasting(SOURCE_HAS_LOST.to_owned()));
         Ok(())
     }
 

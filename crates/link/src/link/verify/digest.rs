@@ -48,11 +48,8 @@ fn of_stream(stream: &Stream) -> u64 {
     });
     let groups = stream.groups().map(|(name, group)| {
         let pending = group.pending_range(StreamId::MIN, StreamId::MAX);
-        chain(
-            pending
-                .flat_map(|(entry, pending)| [id(entry), group.owner_name(pending).to_vec()])
-                .chain([name.to_vec(), id(group.last_id)]),
-        )
+        let pending = pending.flat_map(|(entry, pending)| [id(entry), group.owner_name(pending).to_vec()]);
+        chain(pending.chain([name.to_vec(), id(group.last_id)]))
     });
     entries.chain(groups).fold(chain([id(stream.last_id)]), u64::wrapping_add)
 }

@@ -55,11 +55,9 @@ impl Reader {
     fn at_first<T>(&mut self, work: impl Fn(&Deployment, &mut Connection) -> Result<T>) -> Result<T> {
         let servers = Arc::clone(&self.servers);
         retry(PATIENCE, || {
-            let primary = servers
-                .all_primaries()?
-                .into_iter()
-                .find(|primary| primary.slots.has(0))
-                .context("slot 0 has no primary")?;
+            let primaries = servers.all_primaries()?;
+            let primary =
+                primaries.into_iter().find(|primary| primary.slots.has(0)).context("slot 0 has no primary")?;
             self.at(&primary, |connection| work(&servers, connection))
         })
     }
@@ -76,19 +74,16 @@ impl Reader {
     pub(super) fn scan(&mut self) -> Result<Option<Vec<Key>>> {
         retry(PATIENCE, || {
             let primaries = self.servers.all_primaries()?;
-            let mut scan =
-                match (self.scan.take(), primaries.iter().find(|primary| !primary.slots.are_in(&self.scanned))) {
-                    (Some(scan), _) => scan,
-                    (None, None) => return Ok(None),
-                    (None, Some(primary)) => {
-                        let info = Info::read(&self.at(primary, |connection| connection.call(&["INFO", "keyspace"]))?);
-                        Scan {
-                            primary: Arc::clone(primary),
-                            dbs: info.numbered("db").map(|(db, _)| db as u16).collect(),
-                            cursor: b"0".to_vec(),
-                        }
-                    }
-                };
+            let next = primaries.iter().find(|primary| !primary.slots.are_in(&self.scanned));
+            let mut scan = match (self.scan.take(), next) {
+                (Some(scan), _) => scan,
+                (None, None) => return Ok(None),
+                (None, Some(primary)) => {
+                    let info = Info::read(&self.at(primary, |connection| connection.call(&["INFO", "keyspace"]))?);
+                    let dbs = info.numbered("db").map(|(db, _)| db as u16).collect();
+                    Scan { primary: Arc::clone(primary), dbs, cursor: b"0".to_vec() }
+                }
+            };
             let (wanted, mut keys) = (scan.primary.slots.without(&self.scanned), Vec::new());
             while let Some(&db) = scan.dbs.last().filter(|_| keys.len() < PAGE) {
                 let reply = self.at(&scan.primary, |connection| {
@@ -96,12 +91,8 @@ impl Reader {
                     items(connection.call(&[b"SCAN".as_slice(), &scan.cursor, b"COUNT", b"1000"])?)
                 })?;
                 let Ok([cursor, names]) = <[Reply; 2]>::try_from(reply) else { bail!("SCAN has an unknown reply") };
-                keys.extend(
-                    items(names)?
-                        .into_iter()
-                        .map(|name| (db, bytes(name)))
-                        .filter(|(_, name)| wanted.has(slot_of(name))),
-                );
+                let names = items(names)?.into_iter().map(bytes);
+                keys.extend(names.filter(|name| wanted.has(slot_of(name))).map(|name| (db, name)));
                 scan.cursor = bytes(cursor);
                 scan.dbs.pop_if(|_| scan.cursor == b"0");
             }
@@ -127,9 +118,8 @@ impl Reader {
         retry(PATIENCE, || {
             let mut digests = vec![None; keys.len()];
             for primary in self.servers.all_primaries()? {
-                let mut own = Vec::from_iter(
-                    keys.iter().zip(&mut digests).filter(|((_, name), _)| primary.slots.has(slot_of(name))),
-                );
+                let mut own = Vec::from_iter(keys.iter().zip(&mut digests));
+                own.retain(|((_, name), _)| primary.slots.has(slot_of(name)));
                 for of_db in own.chunk_by_mut(|(left, _), (right, _)| left.0 == right.0) {
                     self.at(&primary, |connection| read(connection, of_db, horizon))?;
                 }
@@ -148,9 +138,8 @@ fn read(connection: &mut Connection, keys: &mut [(&Key, &mut Option<u64>)], hori
     };
     for some in keys.chunks_mut(PIPELINE) {
         for ((_, name), _) in &*some {
-            [b"DUMP".as_slice(), b"PEXPIRETIME"]
-                .into_iter()
-                .for_each(|command| connection.client.push(&[command, name]));
+            connection.client.push(&[b"DUMP".as_slice(), name]);
+            connection.client.push(&[b"PEXPIRETIME".as_slice(), name]);
         }
         connection.client.flush()?;
         for ((_, name), found) in some {
