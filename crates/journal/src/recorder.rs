@@ -240,9 +240,8 @@ impl Recorder {
             saved.follows = saved.follows.common(&service.serves);
         }
         let mut first = answer.asked;
-        for poll in
-            self.polls.iter_mut().filter(|poll| poll.asked.mono <= answer.asked && !poll.answers.contains_key(&id))
-        {
+        let is_open = |poll: &&mut Poll| poll.asked.mono <= answer.asked && !poll.answers.contains_key(&id);
+        for poll in self.polls.iter_mut().filter(is_open) {
             let offset = match answer.promoted {
                 Some((at, offset)) if poll.asked.mono < at => offset,
                 _ => answer.offset,
@@ -403,11 +402,8 @@ impl Recorder {
     }
 
     fn followed_by(&self, is_wanted: impl Fn(StreamId, &Stream) -> bool) -> Slots {
-        self.streams
-            .iter()
-            .filter(|(id, stream)| is_wanted(**id, stream))
-            .map(|(_, stream)| &stream.saved.follows)
-            .sum()
+        let wanted = self.streams.iter().filter(|(id, stream)| is_wanted(**id, stream));
+        wanted.map(|(_, stream)| &stream.saved.follows).sum()
     }
 
     fn unfollow(&mut self, slots: &Slots) {

@@ -246,11 +246,8 @@ impl Coordinator {
                 let share = open.attempt.shares.get_mut(&peer).expect("it was asked");
                 (share.token, share.written) = (Some(token), written);
                 if let Some(late) = open.attempt.awaited.first().filter(|_| Mistake::EarlyVote.is_planted()) {
-                    host.call(
-                        peer,
-                        Call::Notice,
-                        Request::Prepare { id, token, decider: open.attempt.shares[late].slot },
-                    );
+                    let decider = open.attempt.shares[late].slot;
+                    host.call(peer, Call::Notice, Request::Prepare { id, token, decider });
                 }
                 self.advance(host, request);
             }

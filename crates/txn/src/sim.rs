@@ -212,9 +212,8 @@ impl World {
             Event::Response(caller, _) => self.calls.get(caller).map(|(peer, ..)| *peer),
             _ => None,
         };
-        if let Some(process) =
-            receiver.and_then(|peer| self.processes.get(&peer)).filter(|it| it.hangs_until > self.now)
-        {
+        let process = receiver.and_then(|peer| self.processes.get(&peer));
+        if let Some(process) = process.filter(|it| it.hangs_until > self.now) {
             return self.queue.put(process.hangs_until, event);
         }
         match event {
@@ -406,17 +405,7 @@ fn each_planted_mistake_is_caught() {
 #[test]
 fn seeds_replay_and_reach_the_rare_cases() {
     quorate_sim::assert_replays(0..3, 200, |seed| play(seed, None, true).1);
-    let cases = [
-        "an old log returns",
-        "moves",
-        "hangs",
-        "Renew {",
-        "Ask {",
-        "Unknown",
-        "Committed",
-        "Resume",
-        "Applied",
-        "Abort {",
-    ];
-    quorate_sim::assert_reached(0..10, &cases, |seed| play(seed, None, true).1);
+    let faults = ["an old log returns", "moves", "hangs"];
+    let steps = ["Renew {", "Ask {", "Unknown", "Committed", "Resume", "Applied", "Abort {"];
+    quorate_sim::assert_reached(0..10, &[&faults[..], &steps].concat(), |seed| play(seed, None, true).1);
 }

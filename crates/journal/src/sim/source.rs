@@ -128,11 +128,8 @@ impl Source {
         }
         let mut steps = vec![(voter, Step::Log(vec![Op::Prepare(id)]))];
         if rng.below(8) == 0 {
-            steps.extend([
-                (decider, Step::Unlock(from)),
-                (voter, Step::Log(vec![Op::Abort(id)])),
-                (voter, Step::Unlock(to)),
-            ]);
+            steps.push((decider, Step::Unlock(from)));
+            steps.extend([(voter, Step::Log(vec![Op::Abort(id)])), (voter, Step::Unlock(to))]);
         } else {
             steps.extend([(decider, Step::Log(vec![take, Op::Commit(id)])), (decider, Step::Unlock(from))]);
             steps.extend([(voter, Step::Log(vec![put, Op::Applied(id)])), (voter, Step::Unlock(to))]);
@@ -159,17 +156,11 @@ impl Source {
             steps.extend([(to, Step::Import(slot, true)), copy, (from, Step::Hold(slot))]);
             steps.push((from, Step::Log(vec![Op::Give(transfer.clone(), slots.clone())])));
             steps.push((to, Step::Log(vec![Op::Take(transfer, slots)])));
-            steps.extend(match rng.below(5) {
-                0 => [
-                    (from, Step::Own(slot, true)),
-                    (from, Step::Unlock(slot)),
-                    (to, Step::Import(slot, false)),
-                    drop(to),
-                ],
-                _ => {
-                    [(to, Step::Own(slot, true)), (to, Step::Unlock(slot)), (from, Step::Own(slot, false)), drop(from)]
-                }
-            });
+            let (owner, loser, end) = match rng.below(5) {
+                0 => (from, to, Step::Import(slot, false)),
+                _ => (to, from, Step::Own(slot, false)),
+            };
+            steps.extend([(owner, Step::Own(slot, true)), (owner, Step::Unlock(slot)), (loser, end), drop(loser)]);
         }
         self.begin(&[slot], steps);
         Some(())

@@ -40,8 +40,10 @@ struct Draft {
     watched: Vec<(Slot, usize)>,
 }
 
+#[derive(Default)]
 pub(super) struct Node {
-    peer: Peer,
+    /// Milliseconds by which its clock is ahead.
+    skew: i64,
     pub(super) shard: usize,
     pub(super) now: Mono,
     pub(super) log: Vec<Entry>,
@@ -61,22 +63,7 @@ pub(super) struct Node {
 
 impl Node {
     pub(super) fn new(peer: Peer, shard: usize, log: Vec<Entry>, replicated: usize, serves: [bool; SLOTS]) -> Node {
-        let mut node = Node {
-            peer,
-            shard,
-            now: Mono(0),
-            log: Vec::new(),
-            replicated,
-            values: Default::default(),
-            ledger: Ledger::default(),
-            intents: BTreeSet::new(),
-            drafts: BTreeMap::new(),
-            serves,
-            map: [None; SLOTS],
-            is_paused: false,
-            is_alone: false,
-            actions: Vec::new(),
-        };
+        let mut node = Node { skew: i64::from(peer.0 % 7), shard, replicated, serves, ..Node::default() };
         log.into_iter().for_each(|entry| node.append(entry));
         node.actions.clear();
         // The empty entry stands for the sync set's consent, without which a new primary confirms nothing.
@@ -144,7 +131,7 @@ impl Node {
 impl Host for Node {
     fn now(&self) -> Now {
         // The clocks of the nodes differ by up to 6 ms.
-        Now { mono: self.now, unix: UnixMs((self.now.0 / 1000) as i64 + i64::from(self.peer.0 % 7)) }
+        Now { mono: self.now, unix: UnixMs((self.now.0 / 1000) as i64 + self.skew) }
     }
 
     fn owner(&mut self, slot: Slot) -> Option<Peer> {
@@ -195,10 +182,8 @@ impl Host for Node {
     fn is_unchanged(&mut self, id: TxnId) -> bool {
         // As on a server, a watch notices only committed changes.
         let drafted = |slot| self.drafts.values().filter(|draft| draft.applied.contains(slot)).count();
-        self.drafts[&id]
-            .watched
-            .iter()
-            .all(|(slot, len)| self.values[usize::from(slot.0)].len() - drafted(slot) == *len)
+        let watched = &self.drafts[&id].watched;
+        watched.iter().all(|(slot, len)| self.values[usize::from(slot.0)].len() - drafted(slot) == *len)
     }
 
     fn seal(&mut self, id: TxnId, _: bool) -> Result<Vec<Piece>, Vec<u8>> {
