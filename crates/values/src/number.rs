@@ -258,6 +258,7 @@ pub fn write_double(out: &mut Vec<u8>, value: f64) {
 /// Appends a double with 17 significant digits, like C's `%.17g`. Redis writes this form into AOF files, DEBUG DIGEST
 /// and the oldest kind of RDB files.
 pub fn write_double_17g(out: &mut Vec<u8>, value: f64) {
+    // C would print the sign of a NaN.
     let value = if value.is_nan() { value.abs() } else { value };
     out.extend_from_slice(DoubleText::general(value, 17).as_bytes());
 }

@@ -11,7 +11,7 @@ use quorate_commands::Group::Connection;
 use quorate_commands::{Args, CommandError, Flags, Outcome};
 
 use crate::admin::declaration::{ANY_STATE, Declaration, TO_ALL_NODES, command, container, help};
-use crate::admin::reply::{Compound, error};
+use crate::admin::reply::error;
 use crate::control::observers;
 use crate::data::clients::client::{ReplyMode, Session};
 use crate::data::clients::client_list::{describe, is_printable};

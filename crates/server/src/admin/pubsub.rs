@@ -9,7 +9,6 @@ use quorate_values::{Case, glob_matches};
 
 use crate::admin::declaration::{ANY_STATE, Declaration, command, container};
 use crate::admin::observed;
-use crate::admin::reply::Compound;
 use crate::data::clients::subscriptions::Kind;
 use crate::data::push::pubsub::{Listener, leave};
 use crate::data::request::call::Cx;

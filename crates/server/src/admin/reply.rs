@@ -26,8 +26,6 @@ pub(crate) trait Compound {
 
     /// Writes a map of strings.
     fn pairs(&mut self, pairs: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]);
-
-    fn bulk_or_null(&mut self, bytes: Option<&[u8]>);
 }
 
 impl Compound for ReplyWriter<'_> {
@@ -46,13 +44,6 @@ impl Compound for ReplyWriter<'_> {
         for (name, value) in pairs {
             self.bulk(name.as_ref());
             self.bulk(value.as_ref());
-        }
-    }
-
-    fn bulk_or_null(&mut self, bytes: Option<&[u8]>) {
-        match bytes {
-            Some(bytes) => self.bulk(bytes),
-            None => self.null(),
         }
     }
 }

@@ -2,7 +2,6 @@
 
 use super::{Cx, Outcome, unknown_subcommand, wrong_number};
 use crate::admin::client::INVALID_NAME;
-use crate::admin::reply::Compound;
 use crate::data::clients::client_list::is_printable;
 use crate::sentinel::clients::Client;
 
