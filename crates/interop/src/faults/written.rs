@@ -28,7 +28,8 @@ impl Writers {
         let mut writer = Writer { router, ledger: Shared::default(), insists: false };
         self.sets.push((key.clone(), writer.ledger.clone()));
         self.crew.repeat(move |traffic| {
-            if let Some((_, Reply::Int(_))) = writer.store(&key, |number| vec![format!("SADD {key} {number}")]) {
+            if let Some((_, reply)) = writer.store(&key, |number| vec![format!("SADD {key} {number}")]) {
+                assert!(matches!(reply, Reply::Int(_)), "SADD answers {reply:?}");
                 traffic.step();
             }
             WRITE_PAUSE

@@ -1,7 +1,7 @@
 //! Clients that wait for keys, on a server with several network threads.
 
 use quorate_client::Client;
-use quorate_interop::{Server, Talk, Traffic, await_data, await_that};
+use quorate_interop::{Server, Talk, Traffic, await_data};
 
 fn start() -> Server {
     Server::start(&["--network-threads", "4"])
@@ -15,7 +15,7 @@ fn block(client: &mut Client, line: &str, watcher: &mut Client) {
 
 fn await_blocked(watcher: &mut Client, count: usize) {
     let wanted = format!("blocked_clients:{count}\r\n");
-    await_that(&format!("{count} clients are blocked"), || watcher.ask("INFO clients").contains(&wanted));
+    await_data(&format!("{count} clients are blocked"), || watcher.ask("INFO clients").contains(&wanted));
 }
 
 /// Blocks a new client for each request, in this order.
@@ -33,9 +33,9 @@ fn clients_are_served_in_order_also_if_some_wait_in_several_slots() {
     let server = start();
     let mut clients = queue(&server, &["BLPOP k 0"; 3]);
     assert_eq!([server.ask("RPUSH k a b"), clients[0].hear(), clients[1].hear()], ["2", "[k a]", "[k b]"]);
-    server.await_info("blocked_clients", "1");
+    await_blocked(&mut server.connect(), 1);
     assert_eq!([server.ask("EXISTS k; RPUSH k c"), clients[2].hear()], ["0; 1", "[k c]"]);
-    server.await_info("blocked_clients", "0");
+    await_blocked(&mut server.connect(), 0);
 
     let mixed = ["BLPOP k other 0", "BLPOP k 0", "BLPOP third k 0", "BLPOP k 0", "BLPOP k other 0"];
     let mut clients = queue(&server, &mixed);
@@ -110,7 +110,7 @@ fn each_element_reaches_exactly_one_of_many() {
         await_data("all elements are taken, and one consumer has ended", || {
             server.ask("EXISTS a b c") == "0" && consumers.steps() == 1
         });
-        server.await_info("blocked_clients", "3");
+        await_blocked(&mut server.connect(), 3);
         server.ask("RPUSH stop 1 2 3");
     });
     let mut taken = taken.concat();

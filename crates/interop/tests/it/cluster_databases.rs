@@ -141,13 +141,15 @@ fn an_import_or_a_migration_keeps_the_databases_or_changes_nothing() {
         let said = tool(&format!("cluster import {} --from {} --yes", nodes[0].address(), source.address())).said();
         (nodes, said)
     };
-    let (nodes, said) = import(["3", "2"]);
-    assert!(said.contains("start all nodes with cluster-databases 3"), "{said}");
-    assert!(nodes.iter().all(|node| node.ask("DBSIZE") == "0"));
-    connect(&nodes[0], 2).order("SET {b}key two");
-    nodes[0].migrate_slots(SLOT, SLOT, &nodes[1]);
-    nodes[0].await_log("same cluster-databases");
-    assert_eq!(connect(&nodes[0], 2).ask("GET {b}key"), "two");
+    for too_few in ["1", "2"] {
+        let (nodes, said) = import(["3", too_few]);
+        assert!(said.contains("start all nodes with cluster-databases 3"), "{said}");
+        assert!(nodes.iter().all(|node| node.ask("DBSIZE") == "0"));
+        connect(&nodes[0], 2).order("SET {b}key two");
+        nodes[0].migrate_slots(SLOT, SLOT, &nodes[1]);
+        nodes[0].await_log("same cluster-databases");
+        assert_eq!(connect(&nodes[0], 2).ask("GET {b}key"), "two");
+    }
 
     let (nodes, said) = import(["3", "3"]);
     assert!(said.contains("[OK] 4 keys moved"), "{said}");

@@ -49,12 +49,12 @@ fn what_slots_hold_goes_with_them_and_nothing_stays() {
     }
     let size = |index: usize| cluster.node(index).ask("DBSIZE");
     await_data("the replica has the keys", || size(1) == size(4) && size(1) != "0");
-    let (to, order) = (cluster.id(0), "CLUSTER MIGRATESLOTS SLOTSRANGE 0 100 200 200 NODE");
-    let order = format!("{order} {to} SLOTSRANGE 101 199 201 5000 NODE {to}");
+    let (to, order) = (cluster.id(0), "CLUSTER MIGRATESLOTS SLOTSRANGE 0 100 200 200 202 2000 NODE");
+    let order = format!("{order} {to} SLOTSRANGE 101 199 201 201 2001 5000 NODE {to}");
     cluster.node(1).order(&order);
     await_that("both migrations succeed", || states(cluster.node(1))[..2] == ["success"; 2]);
     // valkey-cli finds its migration by the text of the ranges.
-    assert!(cluster.node(1).migrations().iter().any(|fields| fields["slot_ranges"] == "0-100 200-200"));
+    assert!(cluster.node(1).migrations().iter().any(|fields| fields["slot_ranges"] == "0-100 200-200 202-2000"));
     before.require_at(&[cluster.node(0).address()]);
 }
 

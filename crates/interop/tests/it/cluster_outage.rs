@@ -27,7 +27,7 @@ fn kill_once() -> f64 {
         nodes.await_all("all slots are served", |node| node.cluster_info("cluster_slots_ok") == "16384");
         let count = || nodes.node(4).ask("SCARD c").parse().unwrap_or(0_u64);
         let before = count();
-        await_that("the successor takes writes", || count() > before + 1000);
+        await_data("the successor takes writes", || count() > before + 1000);
     });
     written.iter().zip([0, 4, 2]).for_each(|(numbers, owner)| numbers.require_at(nodes.node(owner)));
     println!("outage {:?}, elsewhere {:?}", written[1].stall, written[0].stall.max(written[2].stall));

@@ -2,7 +2,8 @@
 //! Links break, replicas form a chain, and primaries change. At each stop, DEBUG DIGEST must be the same on all
 //! servers.
 //!
-//! `QUORATE_KEYS` sets the number of keys (default: 20000). `QUORATE_WRITES` sets the writes of each round (default: 4000).
+//! `QUORATE_KEYS` sets the number of keys (default: 20000). `QUORATE_WRITES` sets the writes of each round (default: 20000).
+//! A sync may take at most 60 s.
 
 use std::process::Command;
 
@@ -18,6 +19,12 @@ fn keys() -> u64 {
 
 fn digest(server: &Server) -> String {
     shown(&server.connect().must("DEBUG DIGEST"))
+}
+
+/// A full sync that never ends is a fault, so CI must not try again.
+fn follow(replica: &Server, primary: &Server) {
+    replica.connect().must(&primary.replicaof());
+    await_data("the link is up", || replica.is_linked());
 }
 
 fn await_stream(replica: &Server, primary: &Server, key: &str) {
@@ -108,7 +115,7 @@ fn under_writes(server: &Server, seed: u64, test: impl FnOnce(&Traffic)) {
 }
 
 fn write_for_a_while(server: &Server, seed: u64) {
-    under_writes(server, seed, |traffic| traffic.await_steps(setting("QUORATE_WRITES", 4000)));
+    under_writes(server, seed, |traffic| traffic.await_steps(setting("QUORATE_WRITES", 20_000)));
 }
 
 /// Cuts the links of a primary's replicas three times under writes. They must need no full sync.
@@ -163,7 +170,7 @@ fn a_dataset_of_a_real_redis_goes_through_ours_and_back() {
 fn fields_of_hashes_go_everywhere_when_the_primary_says_so_and_are_hidden_before() {
     let primary = Server::start(&[OPTIONS, &["--appendonly", "yes"]].concat());
     let replica = Server::start(OPTIONS);
-    replica.follow(&primary);
+    follow(&replica, &primary);
     let hash = |number: usize| {
         [
             format!("HSET hash:{number} stays 1 goes 2"),
@@ -199,8 +206,8 @@ fn ours_follows_a_real_primary_and_takes_its_place() {
     dataset::fill(&mut redis.connect(), keys(), 2).expect("Redis accepts the dataset");
     let ours = Server::start(OPTIONS);
     let Some(chained) = Server::of(Make::Redis, OPTIONS) else { return };
-    ours.follow(&redis);
-    chained.follow(&ours);
+    follow(&ours, &redis);
+    follow(&chained, &ours);
     assert_same(&redis, &[&ours, &chained]);
 
     cut_links(&redis, 1, 10);
@@ -221,9 +228,9 @@ fn real_replicas_follow_ours_and_one_takes_its_place() {
     let (Some(first), second) = (Server::of(Make::Redis, OPTIONS), Server::start(OPTIONS)) else { return };
     // They ask at the same time.
     first.order(&ours.replicaof());
-    second.follow(&ours);
+    follow(&second, &ours);
     let Some(chained) = Server::of(Make::Redis, OPTIONS) else { return };
-    chained.follow(&second);
+    follow(&chained, &second);
     assert_same(&ours, &[&first, &second, &chained]);
 
     cut_links(&ours, 2, 40);
@@ -232,7 +239,7 @@ fn real_replicas_follow_ours_and_one_takes_its_place() {
 
     ours.order(&format!("FAILOVER TO 127.0.0.1 {}", first.port()));
     await_data("the real server leads", || first.is_primary());
-    second.follow(&first);
+    follow(&second, &first);
     write_for_a_while(&first, 60);
     assert_same(&first, &[&ours, &second, &chained]);
     assert_eq!(first.figure("sync_full"), 0, "no replica may need a full sync");
@@ -242,7 +249,7 @@ fn real_replicas_follow_ours_and_one_takes_its_place() {
 fn filled_pair(options: &[&str]) -> [Server; 2] {
     let (primary, replica) = (Server::start(options), Server::start(OPTIONS));
     dataset::fill(&mut primary.connect(), 1000, 4).unwrap();
-    replica.follow(&primary);
+    follow(&replica, &primary);
     assert_same(&primary, &[&replica]);
     [primary, replica]
 }
@@ -257,7 +264,7 @@ fn an_empty_primary_that_restarted_wipes_nobody_unless_an_operator_says_so() {
     assert_eq!(digest(&replica), held, "the replica must keep its data");
     assert_eq!(replica.info("master_link_status"), "down");
 
-    replica.follow(&primary);
+    follow(&replica, &primary);
     assert_same(&primary, &[&replica]);
 }
 
@@ -364,7 +371,7 @@ fn what_a_busy_script_holds_up_outlives_the_primary() {
 /// A replica, and the client whose endless script reads `key` there.
 fn busy_replica(primary: &Server, command: &str, key: &str) -> (Server, Client) {
     let replica = Server::start(&[OPTIONS, &["--busy-reply-threshold", "20"]].concat());
-    replica.follow(primary);
+    follow(&replica, primary);
     await_stream(&replica, primary, key);
     let mut script = replica.connect();
     script.push(&[command, "while true do redis.call('GET', KEYS[1]) end", "1", key]);

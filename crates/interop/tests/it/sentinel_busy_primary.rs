@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use quorate_client::{Client, Reply};
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::deployment::{Deployment, QUICK};
-use quorate_interop::{Server, Talk, await_that, is_redis_installed, setting};
+use quorate_interop::{Server, Talk, assert_in_time, await_that, is_redis_installed, pause, setting};
 
 /// The script uses a key that it did not declare, so it runs exclusively and blocks all other requests.
 const ENDLESS: &str = "redis.call('get', 'undeclared') while true do end";
@@ -32,12 +32,15 @@ fn observer(server: &Server) -> Client {
 }
 
 fn nobody_minds(deployment: &Deployment, mut is_over: impl FnMut() -> bool) {
-    await_that("the primary has been busy for long enough", || {
+    // A sync of gigabytes takes longer than the usual wait.
+    let deadline = Instant::now() + stall() + Duration::from_secs(600);
+    while !is_over() {
         for sentinel in &deployment.sentinels {
             assert_eq!(sentinel.field("flags").as_deref(), Some("master"), "port {}", sentinel.port());
         }
-        is_over()
-    });
+        assert_in_time!(Instant::now() < deadline, "the primary stays busy");
+        pause();
+    }
     for sentinel in &deployment.sentinels {
         assert!(!sentinel.log().contains("+sdown master") && !sentinel.log().contains("+odown"), "{}", sentinel.log());
     }

@@ -15,7 +15,8 @@ const EPOCH: u64 = 1_700_000_000_000_000;
 /// A wall clock counts as wrong if it is off by more than this, in microseconds.
 const WRONG: i64 = 5_000;
 
-/// The cases that the seeds must reach.
+/// The cases that the seeds must reach. "doubled" is a grant while another lock is valid, in runs that break the assumptions.
+/// "stale" is a write that the store refuses for its old token.
 pub(crate) const CASES: [&str; 10] =
     ["granted", "refused", "extended", "not extended", "lost", "released", "crashed", "forgotten", "doubled", "stale"];
 
@@ -264,7 +265,9 @@ impl World {
         self.seen.insert(case);
         // Remaining requests are sent. Later answers are ignored, as after the end of a program.
         while let Some(output) = self.session(asker).and_then(|session| session.lock.poll_output()) {
-            self.perform_output(asker, output);
+            if let Output::Send { .. } = output {
+                self.perform_output(asker, output);
+            }
         }
         self.clients[asker.client].session = None;
         let pause = self.dice.below(20_000);

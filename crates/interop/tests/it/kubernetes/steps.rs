@@ -232,7 +232,7 @@ impl Operator<'_> {
             assert_in_time!(report.longest_wait < LONGEST_WAIT, "{name} {step:?} has held writes back: {report:?}");
         }
         format!(
-            "{service}: {} writes, longest wait {:.1?}, repeated {:?}",
+            "{service}: {} writes, longest wait or pause {:.1?}, repeated {:?}",
             report.acknowledged, report.longest_wait, report.errors
         )
     }
