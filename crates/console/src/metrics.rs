@@ -102,7 +102,7 @@ fn instance(info: &Info, page: &mut Encoder) {
 /// Writes the fields that hold a single figure.
 fn fixed(info: &Info, fields: &[Field], labels: &[(&str, &str)], page: &mut Encoder) {
     for field in fields {
-        let value = match info.get(field.info) {
+        let value = match info.get(field.info()) {
             Some("ok") => Some(1.0),
             Some("err") => Some(0.0),
             text => decimal(text).map(|value| value * field.scale),
@@ -123,7 +123,7 @@ fn parts<'a, const N: usize>(
     for field in fields {
         let mut family = page.family(field.name, field.kind, field.help);
         for (labels, value) in &values {
-            if let Some(figure) = decimal(part(value, field.info)) {
+            if let Some(figure) = decimal(part(value, field.info())) {
                 family.sample(labels, figure * field.scale);
             }
         }
@@ -210,8 +210,7 @@ fn latencies(info: &Info, page: &mut Encoder) {
     let help = "Latency of the command, in microseconds.";
     let mut family = page.gauge("redis_latency_percentiles_usec", help);
     for (command, value) in named(info, "latency_percentiles_usec_") {
-        for part in value.split(',') {
-            let Some((percentile, value)) = part.split_once('=') else { continue };
+        for (percentile, value) in value.split(',').filter_map(|part| part.split_once('=')) {
             let quantile = percentile.strip_prefix('p').and_then(|text| text.parse::<f64>().ok());
             if let (Some(quantile), Some(value)) = (quantile, decimal(Some(value))) {
                 let quantile = format!("{}", (quantile * 1e6).round() / 1e8);

@@ -28,7 +28,6 @@ pub(super) struct Family<'a> {
     name: &'a str,
     kind: Kind,
     help: &'a str,
-    is_begun: bool,
     /// How many samples there are with the same labels.
     repeats: BTreeMap<String, u32>,
 }
@@ -39,7 +38,7 @@ impl Encoder {
     }
 
     pub(super) fn family<'a>(&'a mut self, name: &'a str, kind: Kind, help: &'a str) -> Family<'a> {
-        Family { encoder: self, name, kind, help, is_begun: false, repeats: BTreeMap::new() }
+        Family { encoder: self, name, kind, help, repeats: BTreeMap::new() }
     }
 
     pub(super) fn gauge<'a>(&'a mut self, name: &'a str, help: &'a str) -> Family<'a> {
@@ -60,8 +59,7 @@ impl Family<'_> {
     pub(super) fn sample(&mut self, labels: &[(&str, &str)], value: f64) {
         let is_open = self.encoder.format == Format::Open;
         let text = &mut self.encoder.text;
-        if !self.is_begun {
-            self.is_begun = true;
+        if self.repeats.is_empty() {
             // In OpenMetrics only the samples of a counter have the suffix, not its family.
             let family =
                 if is_open && self.kind == Kind::Counter { self.name.trim_end_matches("_total") } else { self.name };

@@ -34,38 +34,27 @@ pub fn start(address: SocketAddr, told: Arc<Told>) -> io::Result<SocketAddr> {
 }
 
 fn answer<B>(request: &Request<B>, told: &Told) -> Response<Full<Bytes>> {
-    let (status, kind, text) = match (request.method(), request.uri().path()) {
-        (&Method::GET, "/metrics") => {
-            let format = wanted(request.headers());
-            match told() {
-                Some(said) => (StatusCode::OK, kind(format), page(&said, format)),
-                None => (StatusCode::SERVICE_UNAVAILABLE, TEXT, "The process does not report its state.\n".to_owned()),
-            }
-        }
-        (&Method::GET, "/live") => probe(told, |_| None, "The process is alive.\n"),
-        (&Method::GET, "/ready") => probe(told, unready, "The process is ready for clients.\n"),
-        (&Method::GET, "/primary") => probe(told, unfit_to_write, "This is a primary that takes writes.\n"),
-        (&Method::GET, "/") => {
-            (StatusCode::OK, TEXT, "Metrics are at /metrics, probes at /live, /ready and /primary.\n".to_owned())
-        }
-        _ => (StatusCode::NOT_FOUND, TEXT, "Metrics are at /metrics.\n".to_owned()),
+    let state = || told().ok_or_else(|| "The process does not report its state.".to_owned());
+    // A probe fails for the reason that `refusal` returns.
+    let probe = |refusal: fn(&Said) -> Option<String>, success: &str| match refusal(&state()?) {
+        Some(why) => Err(why),
+        None => Ok((StatusCode::OK, TEXT, success.to_owned())),
     };
+    let (format, kind) = wanted(request.headers());
+    let answer = match (request.method(), request.uri().path()) {
+        (&Method::GET, "/metrics") => state().map(|said| (StatusCode::OK, kind, page(&said, format))),
+        (&Method::GET, "/live") => probe(|_| None, "The process is alive.\n"),
+        (&Method::GET, "/ready") => probe(unready, "The process is ready for clients.\n"),
+        (&Method::GET, "/primary") => probe(unfit_to_write, "This is a primary that takes writes.\n"),
+        (&Method::GET, "/") => {
+            Ok((StatusCode::OK, TEXT, "Metrics are at /metrics, probes at /live, /ready and /primary.\n".to_owned()))
+        }
+        _ => Ok((StatusCode::NOT_FOUND, TEXT, "Metrics are at /metrics.\n".to_owned())),
+    };
+    let (status, kind, text) = answer.unwrap_or_else(|why| (StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{why}\n")));
     let mut response = listener::response(status, kind, Full::new(Bytes::from(text)));
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
-}
-
-/// The answer to a probe that fails for the reason that `refusal` returns.
-fn probe(
-    told: &Told,
-    refusal: impl FnOnce(&Said) -> Option<String>,
-    success: &str,
-) -> (StatusCode, &'static str, String) {
-    match told().map(|said| refusal(&said)) {
-        Some(None) => (StatusCode::OK, TEXT, success.to_owned()),
-        Some(Some(why)) => (StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{why}\n")),
-        None => (StatusCode::SERVICE_UNAVAILABLE, TEXT, "The process does not report its state.\n".to_owned()),
-    }
 }
 
 /// The reason why clients can't write here. None for a primary that takes writes.
@@ -103,15 +92,12 @@ fn unready(said: &Said) -> Option<String> {
     Some(why.to_owned())
 }
 
-fn wanted(headers: &HeaderMap) -> Format {
+/// The format for this client, and its content type.
+fn wanted(headers: &HeaderMap) -> (Format, &'static str) {
     let accepted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    if accepted.contains("application/openmetrics-text") { Format::Open } else { Format::Plain }
-}
-
-fn kind(format: Format) -> &'static str {
-    match format {
-        Format::Open => "application/openmetrics-text; version=1.0.0; charset=utf-8",
-        Format::Plain => "text/plain; version=0.0.4; charset=utf-8",
+    match accepted.contains("application/openmetrics-text") {
+        true => (Format::Open, "application/openmetrics-text; version=1.0.0; charset=utf-8"),
+        false => (Format::Plain, "text/plain; version=0.0.4; charset=utf-8"),
     }
 }
 
