@@ -33,7 +33,7 @@ use tokio::time::Instant;
 
 use self::board::Board;
 use self::jobs::Jobs;
-use crate::local::{Roster, RosterFolder};
+use crate::local::RosterFolder;
 use crate::options::{ANSWER_TIMEOUT, Access, ConnectOptions, address};
 use crate::watch::Watch;
 
@@ -93,11 +93,11 @@ pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
         }
     });
     println!("The page is at http://{place}");
-    let gate = gate::Gate::new(options.names, token);
+    let gate = gate::Gate { names: options.names, token };
     // The first process of a container ignores signals without a handler.
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
-        () = serve(listener, &seeds, roster, options.access.connect_options()?, gate) => {}
+        () = serve(listener, Watch::following(&seeds, roster, options.access.connect_options()?), gate) => {}
         _ = terminate.recv() => {}
     }
     Ok(0)
@@ -113,27 +113,19 @@ pub fn start(address: SocketAddr, node: SocketAddr, password: Option<String>) ->
     let connect_options =
         ConnectOptions { user: None, passwords: password.into_iter().collect(), limit: ANSWER_TIMEOUT, tls: None };
     crate::listener::spawn("dashboard", address, async move |listener| {
-        serve(listener, &[seed], None, connect_options, gate::Gate::new(Vec::new(), None)).await;
+        serve(listener, Watch::new(&[seed], connect_options), gate::Gate::default()).await;
     })
 }
 
 /// Serves the page forever.
-async fn serve(
-    listener: TcpListener,
-    seeds: &[Address],
-    roster: Option<Roster>,
-    connect_options: ConnectOptions,
-    gate: gate::Gate,
-) {
-    let mut watch = Watch::following(seeds, roster, connect_options);
+async fn serve(listener: TcpListener, mut watch: Watch, gate: gate::Gate) {
     let connect_options = watch.connect_options().clone();
     let (board, mut requests) = Board::new();
-    let may_act = gate.may_act();
-    let inspector = inspector::Inspector::new(connect_options.clone());
-    let mut jobs = Jobs::new(connect_options);
+    let may_act = gate.token.is_some();
+    let mut jobs = Jobs::new(connect_options.clone());
     let local = tokio::task::LocalSet::new();
     let everything = async {
-        let parts = http::Service { board: Rc::clone(&board), gate, inspector };
+        let parts = http::Service { board: Rc::clone(&board), gate, connect_options };
         tokio::task::spawn_local(http::accept(listener, parts));
         let mut published = Instant::now();
         let mut last_event = 0;

@@ -67,15 +67,11 @@ impl History {
     }
 
     pub(crate) fn json(&self) -> Value {
-        let nodes: serde_json::Map<String, Value> = self
-            .nodes
-            .iter()
-            .map(|(address, samples)| {
-                let ops: Vec<u64> = samples.iter().map(|sample| sample.ops).collect();
-                let lag: Vec<Option<u64>> = samples.iter().map(|sample| sample.lag).collect();
-                (address.to_string(), json!({ "ops": ops, "lag": lag }))
-            })
-            .collect();
+        let mut nodes = json!({});
+        for (address, samples) in &self.nodes {
+            let (ops, lag): (Vec<_>, Vec<_>) = samples.iter().map(|sample| (sample.ops, sample.lag)).unzip();
+            nodes[address.to_string()] = json!({ "ops": ops, "lag": lag });
+        }
         json!({ "times": self.times.iter().map(|at| at.0).collect::<Vec<_>>(), "nodes": nodes })
     }
 }

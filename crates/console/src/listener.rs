@@ -27,12 +27,8 @@ pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 pub(crate) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let is_all = address.ip() == Ipv6Addr::UNSPECIFIED;
     let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
-    let socket = match rustix::net::socket_with(
-        family,
-        SocketType::STREAM,
-        SocketFlags::CLOEXEC | SocketFlags::NONBLOCK,
-        None,
-    ) {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let socket = match rustix::net::socket_with(family, SocketType::STREAM, flags, None) {
         Err(Errno::AFNOSUPPORT) if is_all => return bind((Ipv4Addr::UNSPECIFIED, address.port()).into()),
         socket => socket?,
     };

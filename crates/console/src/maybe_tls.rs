@@ -21,11 +21,7 @@ impl MaybeTlsStream {
     pub(crate) async fn over(socket: TcpStream, context: Option<&Outgoing>) -> io::Result<MaybeTlsStream> {
         let Some(context) = context else { return Ok(MaybeTlsStream::Plain(socket)) };
         let tls = Box::new(context.connect().map_err(|error| io::Error::new(ErrorKind::InvalidData, error))?);
-        let proceed = || match tls.proceed(&socket) {
-            Ok(true) => Ok(()),
-            Ok(false) => Err(ErrorKind::WouldBlock.into()),
-            Err(error) => Err(error),
-        };
+        let proceed = || if tls.proceed(&socket)? { Ok(()) } else { Err(ErrorKind::WouldBlock.into()) };
         until_done(&socket, Interest::READABLE, proceed).await?;
         Ok(MaybeTlsStream::Encrypted(socket, tls))
     }

@@ -188,12 +188,7 @@ fn balance(topology: &Topology, shards: &[Shard]) -> String {
 }
 
 fn shard_rows(topology: &Topology, shard: &Shard) -> Vec<Vec<String>> {
-    let mut rows = Vec::new();
-    let nodes =
-        shard.primary.iter().map(|address| (address, 0)).chain(shard.replicas.iter().map(|address| (address, 1)));
-    for (address, depth) in nodes {
-        let first = if depth == 0 { ranges(&shard.slots) } else { String::new() };
-        rows.push([vec![first], server_row(topology, address, depth)].concat());
-    }
-    rows
+    let row = |slots, address, depth| [vec![slots], server_row(topology, address, depth)].concat();
+    let primary = shard.primary.iter().map(|address| row(ranges(&shard.slots), address, 0));
+    primary.chain(shard.replicas.iter().map(|address| row(String::new(), address, 1))).collect()
 }

@@ -102,10 +102,7 @@ impl Watch {
         }
         self.perform();
         let wake = self.explorer.poll_timeout().map(|(at, _)| at.since(self.now().mono));
-        let input = match wake {
-            None => self.inputs.recv().await,
-            Some(wake) => tokio::time::timeout(wake, self.inputs.recv()).await.unwrap_or(Some(Input::Timeout)),
-        };
+        let input = tokio::time::timeout(wake.unwrap_or(Duration::MAX), self.inputs.recv()).await.ok().flatten();
         self.explorer.handle(now(self.start), input.unwrap_or(Input::Timeout));
         while let Ok(input) = self.inputs.try_recv() {
             self.explorer.handle(now(self.start), input);
@@ -190,13 +187,11 @@ async fn answer(
             if is_new && !matches!(replies.first(), Some(Reply::Error(_))) {
                 open.name_as_observer();
             }
-            Ok((open, replies))
+            connection = Some(open);
+            Ok(replies)
         };
         let input = match exchange.await {
-            Ok((open, replies)) => {
-                connection = Some(open);
-                Input::Answered(address.clone(), replies)
-            }
+            Ok(replies) => Input::Answered(address.clone(), replies),
             Err(fault) => Input::Failed(address.clone(), fault),
         };
         if inputs.send(input).is_err() {

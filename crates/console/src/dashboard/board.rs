@@ -38,7 +38,8 @@ pub(super) struct Records {
     pub(super) history: History,
     pub(super) figures: Figures,
     colours: Colours,
-    directory: Rc<Directory>,
+    /// The nodes that answer at present.
+    pub(super) directory: Rc<Directory>,
     /// The number of samples so far.
     samples: u64,
 }
@@ -80,11 +81,6 @@ impl Board {
 
     pub(super) fn records(&self) -> Ref<'_, Records> {
         self.records.borrow()
-    }
-
-    /// The nodes that answer at present.
-    pub(super) fn directory(&self) -> Rc<Directory> {
-        Rc::clone(&self.records().directory)
     }
 
     pub(super) async fn request(&self, kind: RequestKind) -> Result<Value, String> {

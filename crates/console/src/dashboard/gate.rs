@@ -6,9 +6,11 @@
 
 use std::net::IpAddr;
 
-pub(crate) struct Gate {
-    names: Vec<String>,
-    token: Option<String>,
+#[derive(Default)]
+pub(super) struct Gate {
+    pub(super) names: Vec<String>,
+    /// Without one, no request may act.
+    pub(super) token: Option<String>,
 }
 
 /// The reason for a refusal, with its HTTP status.
@@ -32,14 +34,6 @@ pub(super) struct Headers<'a> {
 const FORBIDDEN: u16 = 403;
 
 impl Gate {
-    pub(crate) fn new(names: Vec<String>, token: Option<String>) -> Gate {
-        Gate { names, token }
-    }
-
-    pub(crate) fn may_act(&self) -> bool {
-        self.token.is_some()
-    }
-
     /// Whether the request may read.
     pub(super) fn let_read(&self, headers: Headers<'_>) -> Result<(), Refusal> {
         let host = headers.host.unwrap_or_default();
@@ -97,7 +91,7 @@ mod tests {
     use super::*;
 
     fn gate() -> Gate {
-        Gate::new(vec!["board.example".to_owned()], Some("secret".to_owned()))
+        Gate { names: vec!["board.example".to_owned()], token: Some("secret".to_owned()) }
     }
 
     fn good<'a>() -> Headers<'a> {
@@ -148,6 +142,6 @@ mod tests {
         ] {
             assert_eq!(gate().let_act(bad).unwrap_err().status, status, "{bad:?}");
         }
-        assert_eq!(Gate::new(Vec::new(), None).let_act(good()).unwrap_err().status, 403);
+        assert_eq!(Gate::default().let_act(good()).unwrap_err().status, 403);
     }
 }

@@ -30,8 +30,9 @@ use tokio::sync::watch::Receiver;
 use super::assets;
 use super::board::{Board, RequestKind};
 use super::gate::{Gate, Headers, Refusal};
-use super::inspector::Inspector;
+use super::inspector::Inquiry;
 use crate::listener::{self, REQUEST_TIMEOUT, TEXT};
+use crate::options::ConnectOptions;
 
 type Body = UnsyncBoxBody<Bytes, Infallible>;
 
@@ -50,7 +51,7 @@ const OPEN: [&str; 4] = ["slowlog", "clients", "locks", "gateways"];
 pub(super) struct Service {
     pub(super) board: Rc<Board>,
     pub(super) gate: Gate,
-    pub(super) inspector: Inspector,
+    pub(super) connect_options: ConnectOptions,
 }
 
 /// Accepts connections forever.
@@ -80,7 +81,7 @@ async fn answer(request: Request<Incoming>, parts: &Service) -> Response<Body> {
 }
 
 async fn get(path: &str, subject: &str, query: &Value, parts: &Service) -> Response<Body> {
-    let Service { board, inspector, .. } = parts;
+    let board = &parts.board;
     match subject {
         "state" => response(StatusCode::OK, "application/json", board.follow().borrow().clone()),
         "history" => value_response(Ok(board.records().history.json())),
@@ -90,11 +91,9 @@ async fn get(path: &str, subject: &str, query: &Value, parts: &Service) -> Respo
             let figures = board.records().figures.json(query["range"].as_str().unwrap_or("5m"), node.as_ref());
             value_response(figures.ok_or_else(|| "unknown range; choose 5m, 1h, 6h, 24h or 7d".to_owned()))
         }
-        subject if OPEN.contains(&subject) => {
-            value_response(inspector.answer(subject, &board.directory(), query, false).await)
-        }
+        subject if OPEN.contains(&subject) => inspect(subject, query, false, parts).await,
         _ => match assets::find(path) {
-            Some(asset) => response(StatusCode::OK, asset.kind, asset.text),
+            Some((kind, text)) => response(StatusCode::OK, kind, text),
             None => response(StatusCode::NOT_FOUND, TEXT, "This page does not exist.\n"),
         },
     }
@@ -109,12 +108,18 @@ async fn post(subject: &str, body: Incoming, parts: &Service) -> Response<Body> 
     let kind = match subject {
         "plan" => action(&body).map(RequestKind::Plan),
         "perform" => body["plan"].as_u64().map(RequestKind::Perform),
-        _ => return value_response(parts.inspector.answer(subject, &parts.board.directory(), &body, true).await),
+        _ => return inspect(subject, &body, true, parts).await,
     };
     value_response(match kind {
         Some(kind) => parts.board.request(kind).await,
         None => Err("unknown action, or invalid address".to_owned()),
     })
+}
+
+async fn inspect(subject: &str, fields: &Value, is_trusted: bool, parts: &Service) -> Response<Body> {
+    let directory = &Rc::clone(&parts.board.records().directory);
+    let inquiry = Inquiry { connect_options: &parts.connect_options, directory, fields, is_trusted };
+    value_response(inquiry.answer(subject).await)
 }
 
 /// The fields of a query such as `range=1h&node=127.0.0.1%3A6379`.

@@ -32,7 +32,7 @@ use crate::connection::NodeConnection;
 use crate::options::ConnectOptions;
 
 /// The number of requests that may ask nodes at the same time; more wait.
-const TURNS: usize = 8;
+static TURNS: Semaphore = Semaphore::const_new(8);
 /// The number of servers to ask if the request names none.
 const SERVERS: usize = 32;
 
@@ -43,51 +43,36 @@ fn words<const N: usize>(words: [&[u8]; N]) -> Words {
     words.map(<[u8]>::to_vec).into()
 }
 
-pub(super) struct Inspector {
-    connect_options: ConnectOptions,
-    turns: Semaphore,
-}
-
 /// A request of the page.
 #[derive(Clone, Copy)]
-struct Inquiry<'a> {
-    directory: &'a Directory,
+pub(super) struct Inquiry<'a> {
+    pub(super) connect_options: &'a ConnectOptions,
+    pub(super) directory: &'a Directory,
     /// The fields of the request.
-    fields: &'a Value,
+    pub(super) fields: &'a Value,
     /// Whether the client has the token.
-    is_trusted: bool,
+    pub(super) is_trusted: bool,
 }
 
-impl Inspector {
-    pub(super) fn new(connect_options: ConnectOptions) -> Inspector {
-        Inspector { connect_options, turns: Semaphore::new(TURNS) }
-    }
-
+impl<'a> Inquiry<'a> {
     /// Answers a request of the page about a subject.
-    pub(super) async fn answer(
-        &self,
-        subject: &str,
-        directory: &Directory,
-        fields: &Value,
-        is_trusted: bool,
-    ) -> Result<Value, String> {
-        let _turn = self.turns.acquire().await.map_err(|_| "the dashboard is ending".to_owned())?;
-        let inquiry = Inquiry { directory, fields, is_trusted };
-        match (subject, is_trusted) {
-            ("slowlog", _) => slow_log::answer(self, inquiry).await,
-            ("clients", _) => clients::answer(self, inquiry).await,
-            ("gateways", _) => gateways::answer(self, inquiry).await,
-            ("locks", _) => locks::answer(self, inquiry).await,
-            ("keys", true) => keys::answer(self, inquiry).await,
-            ("hotkeys", true) => hot_keys::answer(self, inquiry).await,
-            ("value", true) => values::answer(self, inquiry).await,
-            ("command", true) => command_line::answer(self, inquiry).await,
+    pub(super) async fn answer(self, subject: &str) -> Result<Value, String> {
+        let _turn = TURNS.acquire().await.map_err(|_| "the dashboard is ending".to_owned())?;
+        match (subject, self.is_trusted) {
+            ("slowlog", _) => slow_log::answer(self).await,
+            ("clients", _) => clients::answer(self).await,
+            ("gateways", _) => gateways::answer(self).await,
+            ("locks", _) => locks::answer(self).await,
+            ("keys", true) => keys::answer(self).await,
+            ("hotkeys", true) => hot_keys::answer(self).await,
+            ("value", true) => values::answer(self).await,
+            ("command", true) => command_line::answer(self).await,
             _ => Err("this request is not supported".to_owned()),
         }
     }
 
     async fn connect(&self, address: &Address) -> Result<Session, String> {
-        let connection = NodeConnection::connect(address, &self.connect_options).await.map_err(at(address))?;
+        let connection = NodeConnection::connect(address, self.connect_options).await.map_err(at(address))?;
         Ok(Session { address: address.clone(), connection })
     }
 
@@ -116,24 +101,22 @@ impl Inspector {
     }
 
     /// Connects to the node that the request names, and selects the database that it names. An empty name stands for a plain port.
-    async fn open(&self, inquiry: Inquiry<'_>) -> Result<Session, String> {
-        let (address, known) = match inquiry.text("node") {
-            Some("") => (inquiry.directory.plain_port(self.connect_options.tls.is_some())?, None),
-            _ => inquiry.node().map(|(address, known)| (address, Some(known)))?,
+    async fn open(&self) -> Result<Session, String> {
+        let (address, known) = match self.text("node") {
+            Some("") => (self.directory.plain_port(self.connect_options.tls.is_some())?, None),
+            _ => self.node().map(|(address, known)| (address, Some(known)))?,
         };
         let mut session = self.connect(&address).await?;
         if known.is_some_and(|known| known.part == Part::ClusterNode && !known.is_primary) {
             // Otherwise a replica sends readers to its primary.
             session.ask(&[b"READONLY"]).await?;
         }
-        if let Some(database) = inquiry.fields["db"].as_u64().filter(|database| *database > 0) {
+        if let Some(database) = self.fields["db"].as_u64().filter(|database| *database > 0) {
             session.ask(&[b"SELECT", database.to_string().as_bytes()]).await?;
         }
         Ok(session)
     }
-}
 
-impl<'a> Inquiry<'a> {
     /// The node that the request names.
     fn node(&self) -> Result<(Address, Known), String> {
         let address = self.text("node").and_then(Address::parse).ok_or("choose a node")?;

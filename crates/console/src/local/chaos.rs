@@ -103,7 +103,8 @@ pub(crate) async fn play(mut chaos: Chaos) -> Result<u8> {
             }
             let silent = divide(&folder).await?;
             folder.save()?;
-            println!("{} cut off from the other nodes; clients still reach all nodes", listed(&names));
+            let verb = if names.len() == 1 { "is" } else { "are" };
+            println!("{} {verb} cut off from the other nodes; clients still reach all nodes", names.join(", "));
             require_all(&silent)?;
         }
         Chaos::Heal(node) => heal(&node).await?,
@@ -114,8 +115,7 @@ pub(crate) async fn play(mut chaos: Chaos) -> Result<u8> {
 /// Disturbs or heals the whole site in the folder `path`. `first` is the folder of the first site.
 async fn play_site(chaos: &Chaos, name: &str, path: &Path, first: &Path) -> Result<()> {
     let mut site = Folder::open(path)?;
-    let signal_all =
-        |signal| site.processes.iter().filter(|it| site.runs(it)).try_for_each(|it| site.signal(it, signal));
+    let signal_all = |signal| site.processes.iter().filter(|it| it.runs()).try_for_each(|it| it.signal(signal));
     match chaos {
         Chaos::List { .. } => {}
         Chaos::Kill(_) => {
@@ -163,7 +163,7 @@ fn list(paths: &[PathBuf]) -> Result<()> {
 
 fn state(folder: &Folder, process: &Process) -> &'static str {
     let is_cut_off = process.side != 0 || process.name == sites::LINK && sites::is_cut_off(&folder.path);
-    match (folder.runs(process), folder.is_paused(process), is_cut_off) {
+    match (process.runs(), process.is_paused(), is_cut_off) {
         (false, ..) => "is down",
         (true, true, false) => "is paused",
         (true, true, true) => "is paused and cut off",
@@ -188,7 +188,7 @@ async fn find<'f>(folder: &'f Folder, name: &str) -> Result<&'f Process> {
 async fn signal(node: &Node, signal: Signal, what: &str) -> Result<()> {
     let folder = Folder::open(&node.folder.dir)?;
     let process = find(&folder, &node.node).await?;
-    folder.signal(process, signal)?;
+    process.signal(signal)?;
     if signal == Signal::KILL {
         process.await_end()?;
     }
@@ -206,19 +206,12 @@ pub(crate) async fn down(options: Down) -> Result<u8> {
     Ok(0)
 }
 
-fn listed(names: &[String]) -> String {
-    match names {
-        [one] => format!("{one} is"),
-        all => format!("{} are", all.join(", ")),
-    }
-}
-
 async fn heal(node: &Node) -> Result<()> {
     let mut folder = Folder::open(&node.folder.dir)?;
     let process = find(&folder, &node.node).await?.clone();
     let name = &process.name;
-    if folder.runs(&process) {
-        folder.signal(&process, Signal::CONT)?;
+    if process.runs() {
+        process.signal(Signal::CONT)?;
         println!("{name} is running");
     } else {
         folder.start(name, process.port, process.argv.clone(), process.source.clone())?;
@@ -242,12 +235,8 @@ async fn heal(node: &Node) -> Result<()> {
 
 /// Fails if a node was not told about the partition.
 fn require_all(silent: &[(&str, Fault)]) -> Result<()> {
-    match silent.first() {
-        None => Ok(()),
-        Some((name, fault)) => {
-            bail!("{name} was not told which nodes are cut off: {fault}; run quorate chaos heal {name}")
-        }
-    }
+    let Some((name, fault)) = silent.first() else { return Ok(()) };
+    bail!("{name} was not told which nodes are cut off: {fault}; run quorate chaos heal {name}")
 }
 
 /// Tells each node to drop the packets of all nodes on other sides. Returns the nodes that don't answer. Paused nodes are left out: they

@@ -266,7 +266,7 @@ impl Deployment {
     /// Sends a signal to the process with this port. After SIGKILL it has ended.
     pub fn signal(&self, port: u16, signal: Signal) -> Result<()> {
         let process = self.folder.find(&port.to_string())?;
-        self.folder.signal(process, signal)?;
+        process.signal(signal)?;
         if signal == Signal::KILL { process.await_end() } else { Ok(()) }
     }
 

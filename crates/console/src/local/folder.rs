@@ -40,16 +40,34 @@ impl Process {
         self.name.starts_with("server-")
     }
 
+    /// Whether the process on the list still runs.
+    pub(super) fn runs(&self) -> bool {
+        started(self.pid) == Some(self.started)
+    }
+
+    /// Whether the process was stopped by a signal. It doesn't answer before it resumes.
+    pub(super) fn is_paused(&self) -> bool {
+        stat(self.pid).is_some_and(|(state, started)| state == "T" && started == self.started)
+    }
+
+    pub(super) fn signal(&self, signal: Signal) -> Result<()> {
+        ensure!(self.runs(), "{} is not running", self.name);
+        let pid = Pid::from_raw(self.pid).filter(|pid| !pid.is_init());
+        let pid = pid.context("the list of processes has an invalid PID")?;
+        kill_process(pid, signal).with_context(|| format!("can't send a signal to {}", self.name))
+    }
+
+    /// Sends a signal that ends a process. If the process has just ended by itself, there is nothing left to do.
+    fn end(&self, signal: Signal) -> Result<()> {
+        self.signal(signal).or_else(|error| if self.runs() { Err(error) } else { Ok(()) })
+    }
+
     /// Waits until a killed process is gone and has released its ports. Its main thread may be dead while other threads still hold
     /// them.
     pub(super) fn await_end(&self) -> Result<()> {
         let deadline = Instant::now() + STOP_TIMEOUT;
-        let is_left = || match stat(self.pid) {
-            Some((_, started)) if started != self.started => false,
-            Some((state, _)) => !is_over(&state) || threads(self.pid) > 1,
-            None => false,
-        };
-        while is_left() {
+        let lives = |state: &str| !is_over(state) || threads(self.pid) > 1;
+        while stat(self.pid).is_some_and(|(state, started)| started == self.started && lives(&state)) {
             ensure!(Instant::now() < deadline, "{} still runs; wait until it has ended, and try again", self.name);
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -149,8 +167,8 @@ impl Folder {
 
     fn revive_one(&mut self, process: &Process) -> Result<()> {
         let Process { name, port, argv, source, .. } = process;
-        if self.runs(process) {
-            return self.signal(process, Signal::CONT);
+        if process.runs() {
+            return process.signal(Signal::CONT);
         }
         std::net::TcpListener::bind(("127.0.0.1", *port))
             .with_context(|| format!("can't listen at port {port}, which {name} needs"))?;
@@ -169,7 +187,7 @@ impl Folder {
 
     /// The nodes that run, and are not paused.
     pub(super) fn answering(&self) -> impl Iterator<Item = &Process> {
-        self.nodes().filter(|node| self.runs(node) && !self.is_paused(node))
+        self.nodes().filter(|node| node.runs() && !node.is_paused())
     }
 
     /// Takes a process that has ended off the list, and deletes its files.
@@ -186,28 +204,6 @@ impl Folder {
         self.processes.iter().find(is_it).with_context(|| format!("there is no {name}, only {}", names.join(", ")))
     }
 
-    /// Whether the process on the list still runs.
-    pub(super) fn runs(&self, process: &Process) -> bool {
-        started(process.pid) == Some(process.started)
-    }
-
-    /// Whether the process was stopped by a signal. It doesn't answer before it resumes.
-    pub(super) fn is_paused(&self, process: &Process) -> bool {
-        stat(process.pid).is_some_and(|(state, started)| state == "T" && started == process.started)
-    }
-
-    pub(super) fn signal(&self, process: &Process, signal: Signal) -> Result<()> {
-        ensure!(self.runs(process), "{} is not running", process.name);
-        let pid = Pid::from_raw(process.pid).filter(|pid| !pid.is_init());
-        let pid = pid.context("the list of processes has an invalid PID")?;
-        kill_process(pid, signal).with_context(|| format!("can't send a signal to {}", process.name))
-    }
-
-    /// Sends a signal that ends a process. If the process has just ended by itself, there is nothing left to do.
-    fn end(&self, process: &Process, signal: Signal) -> Result<()> {
-        self.signal(process, signal).or_else(|error| if self.runs(process) { Err(error) } else { Ok(()) })
-    }
-
     /// Ends all processes, the last of the list first, and returns their number.
     pub(super) fn end_all(&self) -> Result<usize> {
         self.end_each(self.processes.iter().rev())
@@ -219,22 +215,22 @@ impl Folder {
     }
 
     pub(super) fn end_each<'a>(&self, processes: impl Iterator<Item = &'a Process>) -> Result<usize> {
-        let running: Vec<&Process> = processes.filter(|process| self.runs(process)).collect();
+        let running: Vec<&Process> = processes.filter(|process| process.runs()).collect();
         let mut refusal = None;
         for process in &running {
             // If one can't be stopped, the others still have to be.
-            refusal = refusal.or(self.end(process, Signal::TERM).err());
+            refusal = refusal.or(process.end(Signal::TERM).err());
             // A paused process can't end before it resumes.
-            self.signal(process, Signal::CONT).ok();
+            process.signal(Signal::CONT).ok();
         }
         let deadline = Instant::now() + STOP_TIMEOUT;
         let mut bar = ProgressBar::new("stopping".to_owned(), running.len());
         for (done, process) in running.iter().enumerate() {
             bar.at(done, "");
-            while self.runs(process) && Instant::now() < deadline {
+            while process.runs() && Instant::now() < deadline {
                 std::thread::sleep(Duration::from_millis(20));
             }
-            refusal = refusal.or(self.end(process, Signal::KILL).err());
+            refusal = refusal.or(process.end(Signal::KILL).err());
         }
         if let Some(refusal) = refusal {
             return Err(refusal);
@@ -282,16 +278,16 @@ mod tests {
         let folder = Folder::open(&place).unwrap();
         let process = folder.find("one").unwrap();
         let deadline = Instant::now() + Duration::from_secs(30);
-        while !folder.runs(process) {
+        while !process.runs() {
             assert!(Instant::now() < deadline, "it never runs");
         }
         assert!(folder.find("two").unwrap_err().to_string().contains("only one"));
         assert_eq!(folder.end_all().unwrap(), 1);
         // It may end by itself between the look at it and the signal.
-        assert!(folder.signal(process, Signal::TERM).is_err() && folder.end(process, Signal::TERM).is_ok());
+        assert!(process.signal(Signal::TERM).is_err() && process.end(Signal::TERM).is_ok());
         // Another process may have got this PID since.
         let other = Process { pid: 1, ..process.clone() };
-        assert!(!folder.runs(&other) && folder.signal(&other, Signal::TERM).is_err());
+        assert!(!other.runs() && other.signal(Signal::TERM).is_err());
         folder.delete().unwrap();
         assert!(!place.exists());
     }

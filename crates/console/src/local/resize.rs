@@ -5,7 +5,7 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use quorate_resp::Reply;
 use quorate_topology::{Address, Explorer, Facts, Topology};
 
@@ -98,10 +98,9 @@ async fn remove(deployment: &mut Deployment, name: &str, before: &Topology, with
     let process = deployment.folder.find(name)?.clone();
     let (name, address) = (&process.name, here(process.port));
     ensure!(process.is_server(), "{name} is no server; quorate chaos kill {name} stops it");
-    ensure!(!deployment.folder.is_paused(&process), "{name} is paused; run quorate chaos heal {name} first");
-    let others = before.live().filter(|(node, facts)| facts.holds_data() && node.address != address);
-    let others: Vec<&Address> = others.map(|(node, _)| &node.address).collect();
-    ensure!(!others.is_empty(), "no other server answers; quorate down --delete ends the whole deployment");
+    ensure!(!process.is_paused(), "{name} is paused; run quorate chaos heal {name} first");
+    let has_others = before.live().any(|(node, facts)| facts.holds_data() && node.address != address);
+    ensure!(has_others, "no other server answers; quorate down --delete ends the whole deployment");
     match deployment.plan.strategy {
         Strategy::Cluster => leave_cluster(deployment, &process, before, within),
         Strategy::Replication | Strategy::Sentinel => leave_shard(deployment, &process, before, within).await,
@@ -124,7 +123,7 @@ fn leave_cluster(deployment: &Deployment, process: &Process, before: &Topology, 
         return deployment.folder.stop(process);
     };
     let (leaving, seconds) = (address.to_string(), within.as_secs().to_string());
-    if deployment.plan.is_self_forming && deployment.folder.runs(process) {
+    if deployment.plan.is_self_forming && process.runs() {
         if let Err(error) = run(&deployment.folder, &["cluster", "leave", &leaving, "--timeout", &seconds]) {
             run(&deployment.folder, &["cluster", "leave", &leaving, "--cancel"])?;
             return Err(error);
@@ -225,8 +224,7 @@ fn run(folder: &Folder, words: &[&str]) -> Result<()> {
     let mut command = Command::new(own_program()?);
     command.args(words).stdin(Stdio::null()).env_remove("QUORATE_AUTH").env_remove("REDISCLI_AUTH");
     command.envs(folder.password().map(|password| ("REDISCLI_AUTH", password)));
-    match command.status().with_context(|| format!("can't run {line}"))? {
-        status if status.success() => Ok(()),
-        _ => bail!("{line} has failed"),
-    }
+    let status = command.status().with_context(|| format!("can't run {line}"))?;
+    ensure!(status.success(), "{line} has failed");
+    Ok(())
 }

@@ -46,7 +46,7 @@ impl RosterFolder {
             return Ok((names(&folder).into_keys().collect(), Some(roster)));
         }
         // Other servers may have taken the ports of a deployment that was stopped.
-        let runs = folder.nodes().any(|node| folder.runs(node));
+        let runs = folder.nodes().any(|node| node.runs());
         Ok((given.to_vec(), runs.then_some(roster)))
     }
 }

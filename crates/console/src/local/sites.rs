@@ -80,9 +80,9 @@ pub(super) async fn await_links(sites: &[Deployment], within: Duration, holds: f
         let link = site.folder.find(LINK)?;
         let has_reported =
             |now: &Explorer| now.topology().journals().into_iter().any(|it| it.lag.is_some() && holds(it));
-        let (is_over, _) = site.explore(within, |now| has_reported(now) || !site.folder.runs(link)).await;
+        let (is_over, _) = site.explore(within, |now| has_reported(now) || !link.runs()).await;
         let log = site.folder.home(LINK)?.join("log");
-        ensure!(is_over && site.folder.runs(link), "a link does not work; see {}", log.display());
+        ensure!(is_over && link.runs(), "a link does not work; see {}", log.display());
     }
     Ok(())
 }

@@ -108,11 +108,7 @@ fn draw_head(frame: &mut Frame<'_>, area: Rect, scene: &Scene<'_>) {
 
 fn draw_foot(frame: &mut Frame<'_>, area: Rect, ui: &UiState) {
     let line = if ui.is_filtering {
-        Line::from(vec![
-            Span::raw("filter: "),
-            Span::raw(plain(&ui.filter)),
-            Span::raw("_  Enter keeps the filter, Esc clears it"),
-        ])
+        Line::from(format!("filter: {}_  Enter keeps the filter, Esc clears it", plain(&ui.filter)))
     } else {
         let keys: &[(&str, &str)] = match ui.page() {
             Page::Nodes => &[
@@ -240,25 +236,19 @@ fn node_row<'a>(topology: &Topology, address: &Address, depth: usize, columns: &
     let Some(node) = topology.node(address) else {
         return TableRow::new([Cell::from(place), Cell::from("not found")]).style(Style::new().red());
     };
-    let role = match (&node.state, node.live()) {
-        (State::Unknown, _) => "asking",
-        (State::Down { .. }, _) => "down",
-        _ => rows::role(node),
+    let is_impaired =
+        |facts: &Facts| !facts.complaints.is_empty() || matches!(facts.role, Role::Replica { is_linked: false, .. });
+    let (role, style) = match node.state {
+        State::Unknown => ("asking", Style::new().dim()),
+        State::Down { .. } => ("down", Style::new().red()),
+        State::Up if node.live().is_some_and(is_impaired) => (rows::role(node), Style::new().yellow()),
+        State::Up => (rows::role(node), Style::new()),
     };
     let mut cells = vec![Cell::from(place), Cell::from(role)];
     if let Some(facts) = node.live() {
         let cell = |column: &&Column| Cell::from(Line::from((column.cell)(topology, address, facts)).right_aligned());
         cells.extend(columns.iter().map(cell));
     }
-    let is_impaired = node.live().is_some_and(|facts| {
-        !facts.complaints.is_empty() || matches!(facts.role, Role::Replica { is_linked: false, .. })
-    });
-    let style = match (&node.state, is_impaired) {
-        (State::Down { .. }, _) => Style::new().red(),
-        (State::Unknown, _) => Style::new().dim(),
-        (State::Up, true) => Style::new().yellow(),
-        (State::Up, false) => Style::new(),
-    };
     TableRow::new(cells).style(style)
 }
 

@@ -1,7 +1,6 @@
 //! Takes the terminal, and restores it at the end, on an error, on a signal and on a panic.
 
 use std::io::{self, IsTerminal as _, Stdout, Write as _};
-use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ratatui::backend::CrosstermBackend;
@@ -70,14 +69,11 @@ fn restore() {
 
 /// Restores the terminal before a panic is reported, so that the report can be read.
 fn restore_on_panic() {
-    static ONCE: Once = Once::new();
-    ONCE.call_once(|| {
-        let report = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |panic| {
-            restore();
-            report(panic);
-        }));
-    });
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        restore();
+        report(panic);
+    }));
 }
 
 #[cfg(test)]

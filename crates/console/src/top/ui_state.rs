@@ -1,5 +1,6 @@
 //! The state that keys change: open pages, selection, order and filter. It uses neither the terminal nor the network.
 
+use clap::ValueEnum as _;
 use quorate_topology::Address;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 
@@ -22,8 +23,6 @@ pub(super) enum Sort {
     /// Most clients first.
     Clients,
 }
-
-const SORTS: [Sort; 7] = [Sort::Topology, Sort::Node, Sort::Ops, Sort::Lag, Sort::Keys, Sort::Memory, Sort::Clients];
 
 /// The page that fills the screen.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,7 +117,7 @@ impl UiState {
                 _ => self.show(Page::Events),
             },
             KeyCode::Char('>' | '.' | 's') => self.sort_by(1),
-            KeyCode::Char('<' | ',' | 'S') => self.sort_by(SORTS.len() - 1),
+            KeyCode::Char('<' | ',' | 'S') => self.sort_by(Sort::value_variants().len() - 1),
             KeyCode::Char('r') => self.is_reversed = !self.is_reversed,
             KeyCode::Char('/') => (self.pages, self.is_filtering) = (vec![Page::Nodes], true),
             KeyCode::Char('?') if self.page() != Page::Keys => self.show(Page::Keys),
@@ -141,8 +140,9 @@ impl UiState {
     }
 
     fn sort_by(&mut self, by: usize) {
-        let place = SORTS.iter().position(|sort| *sort == self.sort).unwrap_or(0);
-        (self.sort, self.is_reversed) = (SORTS[(place + by) % SORTS.len()], false);
+        let sorts = Sort::value_variants();
+        let place = sorts.iter().position(|sort| *sort == self.sort).unwrap_or(0);
+        (self.sort, self.is_reversed) = (sorts[(place + by) % sorts.len()], false);
     }
 
     fn show(&mut self, page: Page) {
@@ -163,18 +163,10 @@ impl UiState {
     }
 
     fn open(&mut self) {
-        match self.page() {
-            Page::Nodes => {
-                if let Some(node) = self.node.clone() {
-                    self.show(Page::Node(node));
-                }
-            }
-            Page::Events => {
-                if let Some(failover) = self.event.filter(|event| self.failovers.contains(event)) {
-                    self.show(Page::Failover(failover));
-                }
-            }
-            Page::Node(_) | Page::Failover(_) | Page::Keys => {}
+        match (self.page(), self.node.clone(), self.event) {
+            (Page::Nodes, Some(node), _) => self.show(Page::Node(node)),
+            (Page::Events, _, Some(event)) if self.failovers.contains(&event) => self.show(Page::Failover(event)),
+            _ => {}
         }
     }
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use super::Inquiry;
 use super::escaped::escape;
-use super::{Inquiry, Inspector};
 
 /// With more clients than this, CLIENT LIST could delay them.
 const MOST: u64 = 20_000;
@@ -23,7 +23,7 @@ const ACTIVITIES: &[(char, &str)] = &[
     ('x', "transaction"),
 ];
 
-pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Result<Value, String> {
+pub(super) async fn answer(inquiry: Inquiry<'_>) -> Result<Value, String> {
     let (address, known) = inquiry.node()?;
     if known.clients > MOST {
         return Err(format!(
@@ -31,7 +31,7 @@ pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Resul
             known.clients
         ));
     }
-    let text = inspector.observe(&address).await?.ask(&[b"CLIENT", b"LIST"]).await?.text();
+    let text = inquiry.observe(&address).await?.ask(&[b"CLIENT", b"LIST"]).await?.text();
     let mut clients: Vec<Value> = text.lines().map(client).collect();
     let count = clients.len();
     clients.sort_by_key(|client| Reverse(client["memory"].as_u64()));

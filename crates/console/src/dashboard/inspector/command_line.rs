@@ -6,8 +6,8 @@ use quorate_topology::{Address, Fault};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use super::Inquiry;
 use super::reply_text::text_of;
-use super::{Inquiry, Inspector};
 
 /// The decision about a command.
 #[derive(Debug, PartialEq, Eq)]
@@ -95,7 +95,7 @@ fn judge(words: &[Vec<u8>]) -> &'static Verdict {
     VERDICTS.iter().find(fits).map_or(&Run, |(_, verdict)| verdict)
 }
 
-pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Result<Value, String> {
+pub(super) async fn answer(inquiry: Inquiry<'_>) -> Result<Value, String> {
     let line = inquiry.text("line").unwrap_or_default();
     let words = split_words(line.as_bytes()).ok_or("a quote is not closed, or has no space behind it")?;
     if words.is_empty() {
@@ -108,10 +108,10 @@ pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Resul
         Refuse(reason) => return Err((*reason).to_owned()),
     }
     let begun = Instant::now();
-    let mut session = inspector.open(inquiry).await?;
+    let mut session = inquiry.open().await?;
     let mut reply = session.connection.call(&words).await.map_err(failed(&session.address))?;
     if let Some(owner) = moved_to(&reply).filter(|owner| inquiry.directory.find(owner).is_ok()) {
-        session = inspector.connect(&owner).await?;
+        session = inquiry.connect(&owner).await?;
         reply = session.connection.call(&words).await.map_err(failed(&owner))?;
     }
     let (name, full) = names(&words);

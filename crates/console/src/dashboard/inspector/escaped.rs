@@ -27,24 +27,17 @@ pub(super) fn escape(bytes: &[u8]) -> String {
 pub(super) fn unescape(text: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
+    let digit = |byte: &u8| char::from(*byte).to_digit(16);
     loop {
-        rest = match rest {
+        let (byte, length) = match rest {
             [] => return Some(bytes),
-            [b'\\', b'\\', rest @ ..] => {
-                bytes.push(b'\\');
-                rest
-            }
-            [b'\\', b'x', high, low, rest @ ..] => {
-                let digit = |byte: u8| char::from(byte).to_digit(16);
-                bytes.push(u8::try_from(digit(*high)? * 16 + digit(*low)?).ok()?);
-                rest
-            }
+            [b'\\', b'\\', ..] => (b'\\', 2),
+            [b'\\', b'x', high, low, ..] => (u8::try_from(digit(high)? * 16 + digit(low)?).ok()?, 4),
             [b'\\', ..] => return None,
-            [byte, rest @ ..] => {
-                bytes.push(*byte);
-                rest
-            }
+            [byte, ..] => (*byte, 1),
         };
+        bytes.push(byte);
+        rest = &rest[length..];
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quorate_topology::Info;
 use serde_json::{Value, json};
 
-use super::{Inquiry, Inspector, SERVERS};
+use super::{Inquiry, SERVERS};
 
 /// The name of each figure in the answer, and its field of INFO.
 const FIGURES: [(&str, &str); 5] = [
@@ -18,12 +18,12 @@ const FIGURES: [(&str, &str); 5] = [
 /// The number of keys to show.
 const KEYS: usize = 10;
 
-pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Result<Value, String> {
+pub(super) async fn answer(inquiry: Inquiry<'_>) -> Result<Value, String> {
     // A primary has conflicts and waiting locks also without a plain port of its own.
     let nodes = inquiry.directory.nodes.iter().filter(|(_, known)| known.is_primary || known.plain_ports != [0, 0]);
     let nodes = nodes.map(|(address, _)| address.clone()).take(SERVERS).collect();
     let (replies, problems) =
-        inspector.survey(nodes, async |node| node.ask(&[b"INFO", b"gateway", b"cluster", b"spanning"]).await).await;
+        inquiry.survey(nodes, async |node| node.ask(&[b"INFO", b"gateway", b"cluster", b"spanning"]).await).await;
     let (mut rows, mut requests) = (Vec::new(), BTreeMap::new());
     for (address, reply) in replies {
         let info = Info::read(&reply);

@@ -8,15 +8,15 @@ use quorate_topology::Address;
 use serde_json::{Value, json};
 
 use super::escaped::escape;
-use super::{Inquiry, Inspector, Session};
+use super::{Inquiry, Session};
 
 /// How long the servers measure.
 const MEASURING_TIME: Duration = Duration::from_secs(2);
 /// The number of keys to show.
 const KEYS: usize = 20;
 
-pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Result<Value, String> {
-    let (reports, problems) = inspector.survey(inquiry.servers()?, measure).await;
+pub(super) async fn answer(inquiry: Inquiry<'_>) -> Result<Value, String> {
+    let (reports, problems) = inquiry.survey(inquiry.servers()?, measure).await;
     let mut keys = Vec::from_iter(reports.iter().flat_map(|(address, report)| rows(address, report)));
     keys.sort_by_key(|key| std::cmp::Reverse((key["time"].as_i64(), key["bytes"].as_i64())));
     keys.truncate(KEYS);

@@ -4,7 +4,7 @@ use quorate_topology::Info;
 use serde_json::{Value, json};
 
 use super::escaped::escape;
-use super::{Inquiry, Inspector, Session, describing};
+use super::{Inquiry, Session, describing};
 
 /// A page ends when it has this many keys.
 const PAGE: usize = 50;
@@ -13,8 +13,8 @@ const STEP: &[u8] = b"100";
 /// The number of steps for a page. With a rare pattern, a page may be empty although more keys follow.
 const STEPS: usize = 100;
 
-pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Result<Value, String> {
-    let mut node = inspector.open(inquiry).await?;
+pub(super) async fn answer(inquiry: Inquiry<'_>) -> Result<Value, String> {
+    let mut node = inquiry.open().await?;
     let mut cursor = inquiry.text("cursor").unwrap_or("0").to_owned();
     // The first page also shows which databases have keys.
     let databases = if cursor == "0" { databases(&mut node).await? } else { Value::Null };

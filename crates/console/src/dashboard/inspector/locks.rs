@@ -10,7 +10,7 @@ use quorate_topology::Address;
 use serde_json::{Value, json};
 
 use super::escaped::escape;
-use super::{Inquiry, Inspector, SERVERS, Session, words};
+use super::{Inquiry, SERVERS, Session, words};
 
 /// The number of keys in a step. The server answers other clients between two steps.
 const STEP: &[u8] = b"500";
@@ -21,7 +21,7 @@ const LONGEST: i64 = 24 * 60 * 60 * 1000;
 /// The number of digits of a token to show. All of them would allow others to release the lock.
 const DIGITS: usize = 12;
 
-pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Result<Value, String> {
+pub(super) async fn answer(inquiry: Inquiry<'_>) -> Result<Value, String> {
     let sets = &inquiry.directory.lock_servers;
     let servers = sets.iter().flat_map(|set| set.iter().map(move |address| (address, set.len())));
     let live = servers.filter(|(address, _)| inquiry.directory.nodes.contains_key(*address));
@@ -32,7 +32,7 @@ pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Resul
         _ => Some("0".to_owned()),
     };
     let begun = live.filter_map(|(address, servers)| Some((address, servers, begin(address)?))).take(SERVERS);
-    let searches = begun.map(|(address, servers, cursor)| search(inspector, inquiry, address, servers, cursor));
+    let searches = begun.map(|(address, servers, cursor)| search(inquiry, address, servers, cursor));
     let (mut locks, mut problems, mut next) = (Vec::new(), Vec::new(), serde_json::Map::new());
     for outcome in join_all(searches).await {
         match outcome {
@@ -54,14 +54,8 @@ struct Found {
 }
 
 /// Searches the keys of one server. `servers` is the number of servers that grant its locks together.
-async fn search(
-    inspector: &Inspector,
-    inquiry: Inquiry<'_>,
-    address: &Address,
-    servers: usize,
-    mut cursor: String,
-) -> Result<Found, String> {
-    let mut node = inspector.observe(address).await?;
+async fn search(inquiry: Inquiry<'_>, address: &Address, servers: usize, mut cursor: String) -> Result<Found, String> {
+    let mut node = inquiry.observe(address).await?;
     // Otherwise the search would make old keys look recently used. Servers before Redis 7.2 don't know this command.
     node.ask_all([words([b"CLIENT", b"NO-TOUCH", b"ON"])]).await?;
     let mut found = Found::default();

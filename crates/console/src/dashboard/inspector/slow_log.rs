@@ -4,19 +4,18 @@ use quorate_resp::Reply;
 use quorate_topology::Address;
 use serde_json::{Value, json};
 
+use super::Inquiry;
 use super::escaped::escape;
-use super::{Inquiry, Inspector};
 
 /// The number of commands to read from each server, and to show together.
 const COMMANDS: usize = 128;
 /// The longest text of a command, in characters.
 const LONGEST: usize = 1000;
 
-pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Result<Value, String> {
+pub(super) async fn answer(inquiry: Inquiry<'_>) -> Result<Value, String> {
     let count = COMMANDS.to_string();
-    let (logs, problems) = inspector
-        .survey(inquiry.servers()?, async |node| node.ask(&[b"SLOWLOG", b"GET", count.as_bytes()]).await)
-        .await;
+    let (logs, problems) =
+        inquiry.survey(inquiry.servers()?, async |node| node.ask(&[b"SLOWLOG", b"GET", count.as_bytes()]).await).await;
     let mut commands = Vec::new();
     for (address, log) in &logs {
         commands.extend(log.items().iter().filter_map(|one| entry(address, one, inquiry.is_trusted)));

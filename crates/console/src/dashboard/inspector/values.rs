@@ -4,7 +4,7 @@ use quorate_resp::Reply;
 use serde_json::{Value, json};
 
 use super::escaped::{element, escape};
-use super::{Inquiry, Inspector, Session, describing};
+use super::{Inquiry, Session, describing};
 
 /// The number of bytes in a piece of a string.
 const BYTES: usize = 4096;
@@ -16,8 +16,8 @@ const BUDGET: i64 = 1 << 20;
 /// The elements of a piece, and the beginning of the next one.
 type Piece = (Vec<Value>, Option<String>);
 
-pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Result<Value, String> {
-    let mut node = inspector.open(inquiry).await?;
+pub(super) async fn answer(inquiry: Inquiry<'_>) -> Result<Value, String> {
+    let mut node = inquiry.open().await?;
     let key = inquiry.key()?;
     let from = inquiry.text("from").unwrap_or_default();
     let replies = node.ask_all(describing(&key)).await?;
