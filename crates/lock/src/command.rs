@@ -14,21 +14,13 @@ use tokio::process::{Child, Command};
 
 use crate::signals::{self, Signals, Target};
 use crate::watchdog::{self, Watchdog};
-use crate::{CANNOT_RUN, LOST, NOT_ACQUIRED, NOT_FOUND, Run, UNUSABLE, complain};
+use crate::{CANNOT_RUN, LOST, NOT_ACQUIRED, NOT_FOUND, Outcome, Run, complain};
 
-pub(crate) async fn run(run: &Run) -> ExitCode {
-    let redlock = match run.nodes.lock() {
-        Ok(redlock) => redlock,
-        Err(error) => return complain(UNUSABLE, &error),
-    };
-    if let Err(error) = redlock.check().await {
-        return complain(UNUSABLE, &error);
-    }
+pub(crate) async fn run(run: &Run) -> Outcome {
+    let redlock = run.nodes.lock()?;
+    redlock.check().await?;
     let request = redlock.request([run.resource.as_str()], run.ttl).fenced(true).fair(run.fair).wait(run.wait);
-    let mut signals = match Signals::catch() {
-        Ok(signals) => signals,
-        Err(error) => return complain(UNUSABLE, &error),
-    };
+    let mut signals = Signals::catch()?;
     let mut asking = std::pin::pin!(request.extend_for(run.max_hold.max(run.ttl)).lock());
     let asked = loop {
         tokio::select! {
@@ -36,14 +28,13 @@ pub(crate) async fn run(run: &Run) -> ExitCode {
             signal = signals.next() => match signal {
                 Signal::TSTP => signals::suspend(),
                 // The lock is released on the servers that have granted it by then.
-                _ => return ended_by(signal),
+                _ => return Ok(ended_by(signal)),
             },
         }
     };
     let guard = match asked {
-        Ok(guard) => guard,
-        Err(error @ LockError::NotAcquired { .. }) => return complain(NOT_ACQUIRED, &error),
-        Err(error) => return complain(UNUSABLE, &error),
+        Err(error @ LockError::NotAcquired { .. }) => return Ok(complain(NOT_ACQUIRED, &error)),
+        asked => asked?,
     };
     let code = match Watchdog::start(run.kill_after) {
         Ok(watchdog) => {
@@ -54,7 +45,7 @@ pub(crate) async fn run(run: &Run) -> ExitCode {
         Err(error) => complain(CANNOT_RUN, &format!("can't start the process that watches the command: {error}")),
     };
     guard.release().await;
-    code
+    Ok(code)
 }
 
 /// The time of [`watchdog::now`] at which the command is killed: early enough for it to have ended at the lock's expiry.

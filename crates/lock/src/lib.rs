@@ -145,10 +145,14 @@ pub fn run(words: &[std::ffi::OsString]) -> ExitCode {
     if words == [watchdog::WORD] {
         return watchdog::run();
     }
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return complain(UNUSABLE, &error),
-    };
+    perform(words).unwrap_or_else(|error| complain(UNUSABLE, &error))
+}
+
+/// An exit status, or the reason for [`UNUSABLE`].
+type Outcome = Result<ExitCode, Box<dyn std::error::Error>>;
+
+fn perform(words: &[std::ffi::OsString]) -> Outcome {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     if words.first().is_some_and(|word| word == "status") {
         let status = parse("quorate lock status", &words[1..]).unwrap_or_else(|error| error.exit());
         return runtime.block_on(status::show(&status));

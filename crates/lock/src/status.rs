@@ -5,26 +5,18 @@ use std::process::ExitCode;
 use quorate_redlock::{NodeView, quorum};
 use quorate_stdx::printable::line;
 
-use crate::{NOT_ACQUIRED, Status, UNUSABLE, complain};
+use crate::{NOT_ACQUIRED, Outcome, Status};
 
 /// Prints the table. Succeeds if a majority names the same holder, so that scripts can test whether the lock is held.
-pub(crate) async fn show(status: &Status) -> ExitCode {
-    let redlock = match status.nodes.lock() {
-        Ok(redlock) => redlock,
-        Err(error) => return complain(UNUSABLE, &error),
-    };
-    let views = redlock.inspect(&status.resource).await;
+pub(crate) async fn show(status: &Status) -> Outcome {
+    let views = status.nodes.lock()?.inspect(&status.resource).await;
     print!("{}", table(&views));
-    match holder(&views) {
-        Some(token) => {
-            println!("{} is held by {}", status.resource, line(&token));
-            ExitCode::SUCCESS
-        }
-        None => {
-            println!("{}: no majority of the servers names the same holder", status.resource);
-            ExitCode::from(NOT_ACQUIRED)
-        }
-    }
+    let Some(token) = holder(&views) else {
+        println!("{}: no majority of the servers names the same holder", status.resource);
+        return Ok(ExitCode::from(NOT_ACQUIRED));
+    };
+    println!("{} is held by {}", status.resource, line(&token));
+    Ok(ExitCode::SUCCESS)
 }
 
 fn table(views: &[NodeView]) -> String {
@@ -45,12 +37,8 @@ fn table(views: &[NodeView]) -> String {
         });
     }
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default();
-    let widths = [0, 1, 2].map(width);
-    let aligned = |row: &[String; 4]| {
-        let [a, b, c, d] = row;
-        let [x, y, z] = widths;
-        format!("{a:x$}  {b:y$}  {c:z$}  {d}").trim_end().to_owned() + "\n"
-    };
+    let [x, y, z] = [0, 1, 2].map(width);
+    let aligned = |[a, b, c, d]: &[String; 4]| format!("{a:x$}  {b:y$}  {c:z$}  {d}").trim_end().to_owned() + "\n";
     rows.iter().map(aligned).collect()
 }
 

@@ -162,7 +162,6 @@ pub struct Lock {
     give_up_at: Mono,
     /// The number of attempts that won some nodes, but no majority.
     splits: u32,
-    is_listening: bool,
     listening: Vec<bool>,
     next_request: u64,
     /// Acquisitions without an answer, so that a late grant can be undone.
@@ -225,7 +224,6 @@ impl Lock {
             attempts: 0,
             give_up_at: Mono(0),
             splits: 0,
-            is_listening: false,
             listening: vec![false; nodes],
             next_request: 0,
             open: BTreeMap::new(),
@@ -323,19 +321,17 @@ impl Lock {
         let raised = Round::new(self.terms.nodes, now, now + self.terms.node_timeout);
         let mut raising = Raising { asking, fence, raised };
         for node in (0..self.terms.nodes).map(NodeId) {
-            match raising.asking.round.vote(node) {
-                Vote::Yes => self.confirm(node, &mut raising),
-                Vote::Pending => {}
-                vote => raising.raised.set(node, vote.clone()),
-            }
+            self.confirm(node, &mut raising);
         }
         self.judge_raise(now, raising)
     }
 
-    /// Handles a node that has granted the lock. Its counter equals the token, must be raised to it, or is already higher. A higher
-    /// counter can't be used.
+    /// Handles the vote of a node. If it has granted the lock, its counter equals the token, must be raised to it, or is already higher.
+    /// A higher counter can't be used.
     fn confirm(&mut self, node: NodeId, raising: &mut Raising) {
+        let vote = raising.asking.round.vote(node);
         match raising.asking.fences[node.0] {
+            _ if *vote != Vote::Yes => raising.raised.set(node, vote.clone()),
             Some(counter) if counter == raising.fence || self.is_forgetful() => raising.raised.set(node, Vote::Yes),
             Some(counter) if counter < raising.fence => {
                 let command = Command::Raise { token: raising.asking.token.clone(), fence: raising.fence };
@@ -398,8 +394,7 @@ impl Lock {
             self.outputs.push_back(Output::Refused(Refusal { votes: round.votes(), reason, attempts: self.attempts }));
             return Phase::Over;
         }
-        if !self.is_listening {
-            self.is_listening = true;
+        if self.attempts == 1 {
             self.outputs.push_back(Output::Listen);
         }
         Phase::Waiting(Waiting { retry_at, token, closed, freed })
@@ -411,7 +406,7 @@ impl Lock {
         let is_possible = open >= quorum(self.terms.nodes) && round.no() > 0;
         // Fair waiters don't take votes from each other, so only a release is a reason to hurry.
         if is_possible && (was_told || !self.terms.is_fair) {
-            return now + if self.terms.is_fair { Duration::ZERO } else { self.scatter() };
+            return now + self.scatter();
         }
         let jitter = self.rng.below(self.terms.retry.jitter.as_micros() as u64 + 1);
         now + self.terms.retry.delay + Duration::from_micros(jitter)
@@ -419,7 +414,7 @@ impl Lock {
 
     /// A short random delay, so that contenders that split the votes don't collide again.
     fn scatter(&mut self) -> Duration {
-        if self.splits == 0 {
+        if self.splits == 0 || self.terms.is_fair {
             return Duration::ZERO;
         }
         let most = (SCATTER * (1 << self.splits.min(16))).min(self.terms.retry.delay.max(SCATTER));
@@ -436,16 +431,16 @@ impl Lock {
             }
             Phase::Raising(mut raising) => {
                 if raising.asking.count(node, request, answer) {
-                    match raising.asking.round.vote(node) {
-                        Vote::Yes => self.confirm(node, &mut raising),
-                        vote => raising.raised.set(node, vote.clone()),
-                    }
+                    self.confirm(node, &mut raising);
                 } else {
                     raising.raised.count(node, request, answer);
                 }
                 self.judge_raise(now, raising)
             }
-            Phase::Held(held) => self.on_extension_reply(now, held, node, request, answer),
+            Phase::Held(mut held) => match held.count(node, request, answer) {
+                true => self.on_time_held(now, held),
+                false => Phase::Held(held),
+            },
             Phase::Releasing(mut round) => {
                 round.count(node, request, answer);
                 self.judge_release(now, round)
@@ -498,7 +493,7 @@ impl Lock {
 
     /// Brings the next attempt forward, since it may succeed now.
     fn hurry(&mut self, now: Mono) {
-        let soon = now + if self.terms.is_fair { Duration::ZERO } else { self.scatter() };
+        let soon = now + self.scatter();
         if let Phase::Waiting(waiting) = &mut self.phase {
             waiting.retry_at = waiting.retry_at.min(soon);
         }
@@ -516,26 +511,16 @@ impl Lock {
     }
 
     fn on_release(&mut self, now: Mono) {
-        let phase = std::mem::replace(&mut self.phase, Phase::Over);
-        let abandoned = match phase {
-            Phase::Held(held) => {
-                let command = Command::Release { token: held.token, is_told: true, leave: self.place() };
-                let round = self.ask_all(now, &command);
-                self.phase = Phase::Releasing(round);
-                return;
-            }
-            Phase::Releasing(round) => {
-                self.phase = Phase::Releasing(round);
-                return;
-            }
-            Phase::Asking(asking) => Some(asking.token),
-            Phase::Raising(raising) => Some(raising.asking.token),
-            Phase::Waiting(_) => self.terms.is_fair.then(|| Token::of(self.terms.identity, self.attempts)),
-            Phase::Fresh | Phase::Over => None,
+        let token = match &self.phase {
+            Phase::Releasing(_) => return,
+            Phase::Waiting(waiting) if self.terms.is_fair => Some(waiting.token.clone()),
+            _ => self.current().cloned(),
         };
-        if let Some(token) = abandoned {
-            self.ask_all(now, &Command::Release { token, is_told: true, leave: self.place() });
-        }
+        let command = token.map(|token| Command::Release { token, is_told: true, leave: self.place() });
+        self.phase = match command.map(|command| self.ask_all(now, &command)) {
+            Some(round) if matches!(self.phase, Phase::Held(_)) => Phase::Releasing(round),
+            _ => Phase::Over,
+        };
     }
 
     fn judge_release(&mut self, now: Mono, mut round: Round) -> Phase {

@@ -144,7 +144,7 @@ impl Terms {
         if self.nodes == 0 {
             return Err(TermsError::NoNodes);
         }
-        check_ttl(self.ttl, self.drift)?;
+        self.check_extension(self.ttl)?;
         if self.node_timeout.is_zero() || self.node_timeout >= self.ttl {
             return Err(TermsError::NodeTimeout { timeout: self.node_timeout, ttl: self.ttl });
         }
@@ -154,31 +154,23 @@ impl Terms {
         Ok(())
     }
 
-    /// Checks the TTL of an extension.
+    /// Checks that a TTL, such as that of an extension, leaves time to work.
     ///
     /// # Errors
     /// Names a remedy.
     pub fn check_extension(&self, ttl: Duration) -> Result<(), TermsError> {
-        check_ttl(ttl, self.drift)
+        if !(MIN_TTL..=MAX_TTL).contains(&ttl) {
+            return Err(TermsError::Ttl { ttl });
+        }
+        if !ttl.subsec_nanos().is_multiple_of(1_000_000) {
+            return Err(TermsError::TtlFraction { ttl });
+        }
+        let drift = self.drift.of(ttl);
+        if drift >= ttl {
+            return Err(TermsError::Drift { drift, ttl });
+        }
+        Ok(())
     }
-}
-
-/// Checks that a TTL leaves time to work.
-///
-/// # Errors
-/// Names a remedy.
-pub(crate) fn check_ttl(ttl: Duration, drift: Drift) -> Result<(), TermsError> {
-    if !(MIN_TTL..=MAX_TTL).contains(&ttl) {
-        return Err(TermsError::Ttl { ttl });
-    }
-    if !ttl.subsec_nanos().is_multiple_of(1_000_000) {
-        return Err(TermsError::TtlFraction { ttl });
-    }
-    let drift = drift.of(ttl);
-    if drift >= ttl {
-        return Err(TermsError::Drift { drift, ttl });
-    }
-    Ok(())
 }
 
 /// Invalid parameters of a lock.

@@ -181,22 +181,19 @@ fn a_waiter_wakes_when_the_lock_is_released() {
     });
 }
 
-#[test]
-fn a_waiter_wakes_when_another_library_releases_if_the_server_tells_of_keys() {
+#[tokio::test]
+async fn a_waiter_wakes_when_another_library_releases_if_the_server_tells_of_keys() {
     let Some(servers) = Servers::start_with(3, &["--notify-keyspace-events", "KA"]) else { return };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
-        let retry = Retry { delay: Duration::from_secs(15), jitter: Duration::ZERO };
-        let redlock = RedLock::builder().nodes(servers.addresses()).retry(retry).wait(TIMEOUT).build().unwrap();
-        tell_all(&servers.addresses(), redis::cmd("SET").arg("r").arg("theirs")).await;
-        let waiting = tokio::spawn(redlock.request(["r"], TTL).lock());
-        let listeners = |seen: &(String, i64)| seen.1 > 0;
-        until_all(&servers, redis::cmd("PUBSUB").arg("NUMSUB").arg("__keyspace@0__:r"), listeners).await;
-        let released = Instant::now();
-        tell_all(&servers.addresses(), redis::cmd("DEL").arg("r")).await;
-        waiting.await.unwrap().unwrap().release().await;
-        assert!(released.elapsed() < Duration::from_secs(5), "{:?}", released.elapsed());
-    });
+    let retry = Retry { delay: Duration::from_secs(15), jitter: Duration::ZERO };
+    let redlock = RedLock::builder().nodes(servers.addresses()).retry(retry).wait(TIMEOUT).build().unwrap();
+    tell_all(&servers.addresses(), redis::cmd("SET").arg("r").arg("theirs")).await;
+    let waiting = tokio::spawn(redlock.request(["r"], TTL).lock());
+    let listeners = |seen: &(String, i64)| seen.1 > 0;
+    until_all(&servers, redis::cmd("PUBSUB").arg("NUMSUB").arg("__keyspace@0__:r"), listeners).await;
+    let released = Instant::now();
+    tell_all(&servers.addresses(), redis::cmd("DEL").arg("r")).await;
+    waiting.await.unwrap().unwrap().release().await;
+    assert!(released.elapsed() < Duration::from_secs(5), "{:?}", released.elapsed());
 }
 
 #[test]
@@ -351,31 +348,25 @@ fn a_primary_that_becomes_a_replica_loses_its_vote() {
     });
 }
 
-#[test]
-fn wrong_passwords_and_ttls_are_refused_with_the_remedy() {
+#[tokio::test]
+async fn wrong_passwords_and_ttls_are_refused_with_the_remedy() {
     let Some(servers) = Servers::start_with(3, &["--requirepass", "secret"]) else { return };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
-        let with = |password: &str| -> Vec<String> {
-            servers.addresses().iter().map(|address| format!("redis://:{password}@{address}")).collect()
-        };
-        for nodes in [with("wrong"), servers.addresses()] {
-            let error = RedLock::builder().nodes(nodes.clone()).connect().await.err().unwrap();
-            assert!(
-                matches!(&error, BuildError::Check(check) if matches!(check.0[0].1, Fault::Refused(_))),
-                "{error:?}"
-            );
-            assert!(error.to_string().contains("check the user and password"), "{error}");
-            let redlock = RedLock::builder().nodes(nodes).build().unwrap();
-            let error = redlock.try_lock("r", TTL).await.unwrap_err().to_string();
-            assert!(error.contains("check the user and password"), "{error}");
-        }
-        let redlock = RedLock::builder().nodes(with("secret")).connect().await.unwrap();
-        assert_eq!(redlock.lock("", TTL).await.unwrap_err(), LockError::NoResource);
-        assert_eq!(redlock.lock_many::<String>([], TTL).await.unwrap_err(), LockError::NoResource);
-        for ttl in [Duration::ZERO, ms(1), MAX_TTL + ms(1)] {
-            assert!(matches!(redlock.lock("r", ttl).await.unwrap_err(), LockError::Terms(TermsError::Ttl { .. })));
-        }
-        redlock.lock("r", TTL).await.unwrap().release().await;
-    });
+    let with = |password: &str| -> Vec<String> {
+        servers.addresses().iter().map(|address| format!("redis://:{password}@{address}")).collect()
+    };
+    for nodes in [with("wrong"), servers.addresses()] {
+        let error = RedLock::builder().nodes(nodes.clone()).connect().await.err().unwrap();
+        assert!(matches!(&error, BuildError::Check(check) if matches!(check.0[0].1, Fault::Refused(_))), "{error:?}");
+        assert!(error.to_string().contains("check the user and password"), "{error}");
+        let redlock = RedLock::builder().nodes(nodes).build().unwrap();
+        let error = redlock.try_lock("r", TTL).await.unwrap_err().to_string();
+        assert!(error.contains("check the user and password"), "{error}");
+    }
+    let redlock = RedLock::builder().nodes(with("secret")).connect().await.unwrap();
+    assert_eq!(redlock.lock("", TTL).await.unwrap_err(), LockError::NoResource);
+    assert_eq!(redlock.lock_many::<String>([], TTL).await.unwrap_err(), LockError::NoResource);
+    for ttl in [Duration::ZERO, ms(1), MAX_TTL + ms(1)] {
+        assert!(matches!(redlock.lock("r", ttl).await.unwrap_err(), LockError::Terms(TermsError::Ttl { .. })));
+    }
+    redlock.lock("r", TTL).await.unwrap().release().await;
 }

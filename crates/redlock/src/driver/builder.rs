@@ -25,9 +25,9 @@ pub struct Builder {
 
 /// The addresses that have one vote.
 #[derive(Debug, Clone)]
-enum Listed {
-    Server(String),
-    Shard(Vec<String>),
+struct Listed {
+    texts: Vec<String>,
+    is_shard: bool,
 }
 
 /// A list of servers that can't be used for a majority lock.
@@ -68,22 +68,21 @@ impl Builder {
     /// Adds a server, as `host:port` or as a URL with user, password and database.
     #[must_use]
     pub fn node(mut self, address: impl Into<String>) -> Builder {
-        self.nodes.push(Listed::Server(address.into()));
+        self.nodes.push(Listed { texts: vec![address.into()], is_shard: false });
         self
     }
 
     /// Adds servers, as `host:port` or as URLs with user, password and database.
     #[must_use]
-    pub fn nodes<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Builder {
-        self.nodes.extend(addresses.into_iter().map(|address| Listed::Server(address.into())));
-        self
+    pub fn nodes<A: Into<String>>(self, addresses: impl IntoIterator<Item = A>) -> Builder {
+        addresses.into_iter().fold(self, Builder::node)
     }
 
     /// Adds all servers of one shard with durable writes (`sync-replication yes`). Together they have one vote, which the
     /// primary gives. Such a vote survives a failover, so a single shard is enough for a lock.
     #[must_use]
     pub fn shard<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Builder {
-        self.nodes.push(Listed::Shard(addresses.into_iter().map(Into::into).collect()));
+        self.nodes.push(Listed { texts: addresses.into_iter().map(Into::into).collect(), is_shard: true });
         self
     }
 
@@ -166,13 +165,9 @@ impl Builder {
     /// The list is empty, has an even number of servers, or names a server twice; or an address is invalid.
     pub fn build(self) -> Result<RedLock, BuildError> {
         let mut servers: Vec<Servers> = Vec::new();
-        for listed in &self.nodes {
-            let (texts, is_shard) = match listed {
-                Listed::Server(text) => (std::slice::from_ref(text), false),
-                Listed::Shard(texts) => (&texts[..], true),
-            };
+        for Listed { texts, is_shard } in self.nodes {
             let mut infos: Vec<ConnectionInfo> = Vec::new();
-            for text in texts {
+            for text in &texts {
                 let info = parse(text)?;
                 #[cfg(feature = "tls")]
                 let info = self.certificates.apply(info)?;

@@ -32,42 +32,39 @@ fn any_command(dice: &mut Rng) -> Command {
     }
 }
 
-#[test]
-fn the_model_answers_as_a_server_does() {
+#[tokio::test]
+async fn the_model_answers_as_a_server_does() {
     let Some(servers) = Servers::start(1) else { return };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
-        let client = redis::Client::open(format!("redis://{}", servers.addresses()[0])).unwrap();
-        let mut server = client.get_multiplexed_async_connection().await.unwrap();
-        let mut model = Node::new(None);
-        let mut dice = Rng::new(7);
-        let (mut done, mut not_ours) = (0, 0);
-        for step in 0..COMMANDS {
-            let sets: [&[Resource]; 3] = [&[0], &[1], &[0, 1]];
-            let mut resources = sets[dice.below(3) as usize];
-            let mut command = any_command(&mut dice);
-            // The first two steps set the counters to a known value.
-            let token = Token::of(9, 1);
-            match step {
-                0 => command = Command::Acquire { token, ttl: TTL, is_fenced: true, place: None },
-                1 => command = Command::Raise { token, fence: START },
-                2 => command = Command::Release { token, is_told: true, leave: None },
-                _ => {}
-            }
-            if step < 3 {
-                resources = &[0, 1];
-            }
-            let keys = Keys::of(resources.iter().map(|resource| format!("conformance:{resource}")).collect());
-            let request = wire::request(&command, &keys);
-            let cmd = wire::with_source(&request).unwrap_or(request.cmd);
-            let said = wire::answer(server.send_packed_command(&cmd).await);
-            let (expected, _) = model.perform(1, START - 1, resources, &command);
-            if step > 0 {
-                assert_eq!(said, expected, "step {step}: {command:?} on {resources:?}");
-            }
-            done += usize::from(matches!(said, Answer::Done { .. }));
-            not_ours += usize::from(said == Answer::NotOurs);
+    let client = redis::Client::open(format!("redis://{}", servers.addresses()[0])).unwrap();
+    let mut server = client.get_multiplexed_async_connection().await.unwrap();
+    let mut model = Node::new(None);
+    let mut dice = Rng::new(7);
+    let (mut done, mut not_ours) = (0, 0);
+    for step in 0..COMMANDS {
+        let sets: [&[Resource]; 3] = [&[0], &[1], &[0, 1]];
+        let mut resources = sets[dice.below(3) as usize];
+        let mut command = any_command(&mut dice);
+        // The first two steps set the counters to a known value.
+        let token = Token::of(9, 1);
+        match step {
+            0 => command = Command::Acquire { token, ttl: TTL, is_fenced: true, place: None },
+            1 => command = Command::Raise { token, fence: START },
+            2 => command = Command::Release { token, is_told: true, leave: None },
+            _ => {}
         }
-        assert!(done > COMMANDS / 10 && not_ours > COMMANDS / 10, "{done} done, {not_ours} refused");
-    });
+        if step < 3 {
+            resources = &[0, 1];
+        }
+        let keys = Keys::of(resources.iter().map(|resource| format!("conformance:{resource}")).collect());
+        let request = wire::request(&command, &keys);
+        let cmd = wire::with_source(&request).unwrap_or(request.cmd);
+        let said = wire::answer(server.send_packed_command(&cmd).await);
+        let (expected, _) = model.perform(1, START - 1, resources, &command);
+        if step > 0 {
+            assert_eq!(said, expected, "step {step}: {command:?} on {resources:?}");
+        }
+        done += usize::from(matches!(said, Answer::Done { .. }));
+        not_ours += usize::from(said == Answer::NotOurs);
+    }
+    assert!(done > COMMANDS / 10 && not_ours > COMMANDS / 10, "{done} done, {not_ours} refused");
 }

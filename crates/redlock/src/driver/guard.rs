@@ -178,7 +178,7 @@ impl Keeper {
     }
 
     fn extend(&mut self, ttl: Duration, reply: oneshot::Sender<Result<(), ExtendError>>) {
-        if let Err(error) = self.session.terms().check_extension(ttl) {
+        if let Err(error) = self.session.lock().terms().check_extension(ttl) {
             // The caller may have gone.
             let _ = reply.send(Err(ExtendError::Terms(error)));
             return;
@@ -213,7 +213,7 @@ impl Keeper {
 
     /// If an extension shortens the TTL, the shorter validity holds from the moment of sending.
     fn note_validity(&mut self) {
-        if let Some(valid_until) = self.session.valid_until() {
+        if let Some(valid_until) = self.session.lock().valid_until() {
             self.status.send_modify(|status| status.valid_until = valid_until);
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use redis::Value;
 
 use super::node::Node;
-use super::wire::counter_of;
+use super::wire::{counter_of, text};
 use crate::Fault;
 
 /// The time limit for the answers of one server.
@@ -38,18 +38,11 @@ pub(crate) async fn look(node: &Arc<Node>, resource: &str) -> NodeView {
 }
 
 async fn ask(node: &Arc<Node>, resource: &str) -> Result<ResourceView, Fault> {
-    let token = text(node.query(redis::cmd("GET").arg(resource)).await?);
+    let token = text(&node.query(redis::cmd("GET").arg(resource)).await?);
     let ttl = match node.query(redis::cmd("PTTL").arg(resource)).await? {
         Value::Int(ms) => u64::try_from(ms).ok().map(Duration::from_millis),
         _ => None,
     };
-    let fence = text(node.query(redis::cmd("GET").arg(counter_of(resource))).await?);
+    let fence = text(&node.query(redis::cmd("GET").arg(counter_of(resource))).await?);
     Ok(ResourceView { token, ttl, fence: fence.and_then(|digits| digits.parse().ok()) })
-}
-
-fn text(value: Value) -> Option<String> {
-    match value {
-        Value::BulkString(bytes) => Some(String::from_utf8_lossy(&bytes).into_owned()),
-        _ => None,
-    }
 }

@@ -3,11 +3,10 @@
 //!
 //! In place of one server there can be a shard with durable writes. Then the connection leads to its primary.
 
-use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::Shared;
+use futures_util::future::{BoxFuture, Shared};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use redis::aio::MultiplexedConnection;
@@ -23,7 +22,7 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait before a server whose vote doesn't count is checked again.
 const BARRED_FOR: Duration = Duration::from_secs(1);
 
-type Dial = Shared<Pin<Box<dyn Future<Output = Result<Link, Fault>> + Send>>>;
+type Dial = Shared<BoxFuture<'static, Result<Link, Fault>>>;
 
 /// The servers that have one vote.
 pub(crate) struct Servers {
@@ -70,16 +69,8 @@ impl Node {
     ) -> Node {
         let addresses: Vec<String> = servers.infos.iter().map(|info| info.addr().to_string()).collect();
         let address = addresses.join(",");
-        let subscribed = tokio::sync::Mutex::new((0, Vec::new()));
-        Node {
-            id,
-            address,
-            servers,
-            state: Mutex::new(State::Down { links: 0 }),
-            release_listener,
-            identities,
-            subscribed,
-        }
+        let state = Mutex::new(State::Down { links: 0 });
+        Node { id, address, servers, state, release_listener, identities, subscribed: tokio::sync::Mutex::default() }
     }
 
     pub(crate) fn db(&self) -> i64 {
@@ -107,7 +98,7 @@ impl Node {
             Err(fault) => return (Answer::Failed(fault), false),
         };
         let mut reply = link.connection.send_packed_command(&request.cmd).await;
-        if code_of(&reply).as_deref() == Some("NOSCRIPT")
+        if code_of(&reply) == Some("NOSCRIPT")
             && let Some(cmd) = wire::with_source(request)
         {
             reply = link.connection.send_packed_command(&cmd).await;
@@ -115,7 +106,7 @@ impl Node {
         self.note(&link, reply.as_ref().err());
         let has_closed = reply.as_ref().is_err_and(|error| is_useless(error) && !error.is_timeout());
         // The primary was replaced, or may have been. So the next connection looks for it again.
-        let is_replaced = matches!(code_of(&reply).as_deref(), Some("READONLY" | "NOREPLICAS" | "UNCOMMITTED"));
+        let is_replaced = matches!(code_of(&reply), Some("READONLY" | "NOREPLICAS" | "UNCOMMITTED"));
         if is_replaced {
             self.drop_link(link.number);
         }
@@ -127,11 +118,7 @@ impl Node {
         let mut link = self.link().await?;
         let reply = link.connection.send_packed_command(cmd).await;
         self.note(&link, reply.as_ref().err());
-        match reply {
-            Ok(Value::ServerError(error)) => Err(wire::fault(&RedisError::from(error))),
-            Ok(value) => Ok(value),
-            Err(error) => Err(wire::fault(&error)),
-        }
+        reply.and_then(Value::extract_error).map_err(|error| wire::fault(&error))
     }
 
     /// Drops the connection after an error that makes it useless.
@@ -168,11 +155,10 @@ impl Node {
 
     /// Connects in a task of its own. If the caller gives up waiting, the next one finds the connection ready.
     fn begin_dial(self: Arc<Node>, number: u64) -> Dial {
-        let node = self;
         let task = tokio::spawn(async move {
             let dialed =
-                tokio::time::timeout(CONNECTION_TIMEOUT, node.dial(number)).await.unwrap_or(Err(Fault::Silent));
-            let mut state = node.state.lock().unwrap_or_else(PoisonError::into_inner);
+                tokio::time::timeout(CONNECTION_TIMEOUT, self.dial(number)).await.unwrap_or(Err(Fault::Silent));
+            let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
             *state = match &dialed {
                 Ok(link) => State::Up(link.clone()),
                 Err(fault @ (Fault::Replica { .. } | Fault::Duplicate(_))) => {
@@ -182,9 +168,7 @@ impl Node {
             };
             dialed
         });
-        let outcome = async move { task.await.unwrap_or_else(|error| Err(Fault::Unreachable(error.to_string()))) };
-        let outcome: Pin<Box<dyn Future<Output = _> + Send>> = Box::pin(outcome);
-        outcome.shared()
+        task.map(|joined| joined.unwrap_or_else(|error| Err(Fault::Unreachable(error.to_string())))).boxed().shared()
     }
 
     async fn dial(self: &Arc<Node>, number: u64) -> Result<Link, Fault> {
@@ -268,21 +252,16 @@ impl Node {
     fn register(&self, run_id: String) -> Result<(), Fault> {
         let mut identities = self.identities.lock().unwrap_or_else(PoisonError::into_inner);
         let known = identities.iter().position(|other| other.as_ref() == Some(&run_id));
-        match known {
-            Some(index) if index != self.id.0 => Err(Fault::Duplicate(NodeId(index))),
-            _ => {
-                identities[self.id.0] = Some(run_id);
-                Ok(())
-            }
+        if let Some(other) = known.map(NodeId).filter(|other| *other != self.id) {
+            return Err(Fault::Duplicate(other));
         }
+        identities[self.id.0] = Some(run_id);
+        Ok(())
     }
 
     /// Updates the subscriptions to the wanted channels. Returns whether the node reports releases.
     pub(crate) async fn listen(self: &Arc<Node>) -> bool {
-        let Ok(mut link) = self.link().await else { return false };
-        if !link.gets_pushes {
-            return false;
-        }
+        let Some(mut link) = self.link().await.ok().filter(|link| link.gets_pushes) else { return false };
         let mut subscribed = self.subscribed.lock().await;
         if subscribed.0 != link.number {
             *subscribed = (link.number, Vec::new());
@@ -307,10 +286,10 @@ fn is_useless(error: &RedisError) -> bool {
     error.is_io_error() || error.is_connection_dropped() || error.is_timeout()
 }
 
-fn code_of(reply: &RedisResult<Value>) -> Option<String> {
+fn code_of(reply: &RedisResult<Value>) -> Option<&str> {
     match reply {
-        Ok(Value::ServerError(error)) => Some(error.code().to_owned()),
-        Err(error) => error.code().map(str::to_owned),
+        Ok(Value::ServerError(error)) => Some(error.code()),
+        Err(error) => error.code(),
         Ok(_) => None,
     }
 }
@@ -318,14 +297,9 @@ fn code_of(reply: &RedisResult<Value>) -> Option<String> {
 /// The primary of a replica, from its reply to ROLE. None for a server that can vote.
 fn primary_of(role: &Value) -> Option<String> {
     let Value::Array(parts) = role else { return None };
-    let text = |value: Option<&Value>| match value {
-        Some(Value::BulkString(bytes)) => String::from_utf8_lossy(bytes).into_owned(),
-        Some(Value::SimpleString(text)) => text.clone(),
-        Some(Value::Int(number)) => number.to_string(),
-        _ => String::new(),
-    };
-    match text(parts.first()).as_str() {
-        "slave" => Some(format!("{}:{}", text(parts.get(1)), text(parts.get(2)))),
+    let text = |index| parts.get(index).and_then(wire::text).unwrap_or_default();
+    match text(0).as_str() {
+        "slave" => Some(format!("{}:{}", text(1), text(2))),
         "sentinel" => Some("others (it is a Sentinel)".into()),
         _ => None,
     }
@@ -354,11 +328,7 @@ fn without_primary(faults: Vec<Fault>) -> Fault {
 
 /// A field of an INFO reply.
 fn field(info: &Value, name: &str) -> Option<String> {
-    let text = match info {
-        Value::BulkString(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-        Value::VerbatimString { text, .. } => text.clone(),
-        _ => return None,
-    };
+    let text = wire::text(info)?;
     let mut fields = text.lines().filter_map(|line| line.split_once(':'));
     fields.find(|(key, _)| *key == name).map(|(_, value)| value.trim().to_owned())
 }

@@ -41,7 +41,7 @@ pub struct RedLock {
     pub(crate) defaults: Arc<Defaults>,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Copy)]
 pub(crate) struct Defaults {
     pub(crate) drift: Drift,
     pub(crate) node_timeout: Option<Duration>,

@@ -1,12 +1,11 @@
 //! A request for a lock with its own terms.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::clock;
 use super::error::{LockError, NodeVotes, WithError};
 use super::guard::{Guard, Held, Loss};
-use super::redlock::RedLock;
+use super::redlock::{Defaults, RedLock};
 use super::session::Session;
 use super::wire::Keys;
 use crate::{Output, Terms};
@@ -18,41 +17,31 @@ pub struct Request {
     redlock: RedLock,
     resources: Vec<String>,
     ttl: Duration,
-    wait: Duration,
-    is_fenced: bool,
-    is_fair: bool,
+    /// Those of the builder, with the changes of this request.
+    settings: Defaults,
     extend_for: Option<Duration>,
 }
 
 impl Request {
     pub(crate) fn new(redlock: RedLock, resources: Vec<String>, ttl: Duration) -> Request {
-        let defaults = redlock.defaults.clone();
-        Request {
-            redlock,
-            resources,
-            ttl,
-            wait: defaults.wait,
-            is_fenced: defaults.is_fenced,
-            is_fair: defaults.is_fair,
-            extend_for: None,
-        }
+        Request { settings: *redlock.defaults, redlock, resources, ttl, extend_for: None }
     }
 
     /// Sets how long to keep trying. Zero means a single attempt.
     pub fn wait(mut self, wait: Duration) -> Request {
-        self.wait = wait;
+        self.settings.wait = wait;
         self
     }
 
     /// Sets whether the lock has a fencing token.
     pub fn fenced(mut self, is_fenced: bool) -> Request {
-        self.is_fenced = is_fenced;
+        self.settings.is_fenced = is_fenced;
         self
     }
 
     /// Sets whether waiters get the lock in the order of their arrival.
     pub fn fair(mut self, is_fair: bool) -> Request {
-        self.is_fair = is_fair;
+        self.settings.is_fair = is_fair;
         self
     }
 
@@ -66,13 +55,11 @@ impl Request {
         if self.resources.is_empty() || self.resources.iter().any(String::is_empty) {
             return Err(LockError::NoResource);
         }
-        let defaults = &self.redlock.defaults;
-        let mut terms = Terms::new(self.redlock.addresses.len(), self.ttl, rand::random());
-        terms.drift = defaults.drift;
-        terms.retry = defaults.retry;
-        terms.node_timeout = defaults.node_timeout.unwrap_or_else(|| Terms::default_node_timeout(self.ttl));
-        (terms.wait, terms.is_fenced, terms.is_fair) = (self.wait, self.is_fenced, self.is_fair);
-        (terms.extend_for, terms.arrival) = (self.extend_for, clock::wall_micros());
+        let Defaults { drift, node_timeout, retry, wait, is_fenced, is_fair, .. } = self.settings;
+        let usual = Terms::new(self.redlock.addresses.len(), self.ttl, rand::random());
+        let node_timeout = node_timeout.unwrap_or(usual.node_timeout);
+        let (extend_for, arrival) = (self.extend_for, clock::wall_micros());
+        let terms = Terms { drift, node_timeout, retry, wait, is_fenced, is_fair, extend_for, arrival, ..usual };
         terms.check()?;
         Ok(terms)
     }
@@ -83,14 +70,11 @@ impl Request {
     /// The lock could not be acquired. The error has the vote of each server.
     pub async fn lock(self) -> Result<Guard, LockError> {
         let terms = self.terms()?;
-        let (nodes, addresses) = (Arc::clone(&self.redlock.nodes), Arc::clone(&self.redlock.addresses));
-        let mut session = Session::begin(terms, nodes, Arc::new(Keys::of(self.resources)));
+        let RedLock { nodes, addresses, .. } = self.redlock;
+        let mut session = Session::begin(terms, nodes, Keys::of(self.resources));
         loop {
             match session.next().await {
-                Output::Granted(grant) => {
-                    session.stop_listening();
-                    return Ok(Guard::keep(session, grant, addresses));
-                }
+                Output::Granted(grant) => return Ok(Guard::keep(session, grant, addresses)),
                 Output::Refused(refusal) => {
                     let votes = NodeVotes::new(&addresses, refusal.votes);
                     return Err(LockError::NotAcquired { votes, reason: refusal.reason, attempts: refusal.attempts });
@@ -106,7 +90,7 @@ impl Request {
     /// # Errors
     /// The lock could not be acquired, or was lost before the work was done.
     pub async fn with<T, F: Future<Output = T>>(mut self, work: impl FnOnce(Held) -> F) -> Result<T, WithError> {
-        let cap = self.extend_for.unwrap_or(self.redlock.defaults.extend_for);
+        let cap = self.extend_for.unwrap_or(self.settings.extend_for);
         self.extend_for = Some(cap.max(self.ttl));
         let guard = self.lock().await?;
         let done = tokio::select! {

@@ -1,15 +1,14 @@
 //! Carries out the decisions of one lock's machine: it sends, listens and sleeps. When a session is dropped, a background task
 //! releases the lock.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
-use quorate_stdx::{Machine, Mono};
+use quorate_stdx::Machine;
 use tokio::runtime::Handle;
 
 use super::clock;
@@ -20,8 +19,6 @@ use crate::{Command, Input, Lock, Output, Terms};
 
 /// The delay before unused subscriptions are cancelled.
 const SUBSCRIPTION_LINGER: Duration = Duration::from_secs(1);
-
-type Asked = Pin<Box<dyn Future<Output = Input> + Send>>;
 
 /// The servers of one list.
 pub(crate) struct Nodes {
@@ -36,15 +33,15 @@ pub(crate) struct Session(Option<Running>);
 struct Running {
     lock: Lock,
     nodes: Arc<Nodes>,
-    keys: Arc<Keys>,
-    asked: FuturesUnordered<Asked>,
+    keys: Keys,
+    asked: FuturesUnordered<BoxFuture<'static, Input>>,
     listener: Option<Listener>,
     /// The runtime for the background task that releases the lock. A session may be dropped outside of it.
     runtime: Handle,
 }
 
 impl Session {
-    pub(crate) fn begin(terms: Terms, nodes: Arc<Nodes>, keys: Arc<Keys>) -> Session {
+    pub(crate) fn begin(terms: Terms, nodes: Arc<Nodes>, keys: Keys) -> Session {
         let lock = Lock::new(terms);
         let (asked, runtime) = (FuturesUnordered::new(), Handle::current());
         let mut session = Session(Some(Running { lock, nodes, keys, asked, listener: None, runtime }));
@@ -61,23 +58,13 @@ impl Session {
         self.running().lock.handle(clock::now(), input);
     }
 
-    pub(crate) fn terms(&mut self) -> &Terms {
-        self.running().lock.terms()
-    }
-
-    /// The end of the lock's validity, if it is held.
-    pub(crate) fn valid_until(&mut self) -> Option<Mono> {
-        self.running().lock.valid_until()
+    pub(crate) fn lock(&mut self) -> &Lock {
+        &self.running().lock
     }
 
     /// Waits for the next output that concerns the holder. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Output {
         self.running().next().await.unwrap_or_else(|| unreachable!("a lock that is over is not asked for more"))
-    }
-
-    /// Stops listening for releases.
-    pub(crate) fn stop_listening(&mut self) {
-        self.running().stop_listening();
     }
 }
 
@@ -97,6 +84,10 @@ impl Running {
                         }));
                     }
                     Output::Listen => self.listen(),
+                    Output::Granted(_) => {
+                        self.stop_listening();
+                        return Some(output);
+                    }
                     output => return Some(output),
                 }
             }
@@ -119,12 +110,7 @@ impl Running {
                 None => std::future::pending().await,
             }
         };
-        let hear = async {
-            match &mut self.listener {
-                Some(listener) => listener.heard.recv().await,
-                None => std::future::pending().await,
-            }
-        };
+        let hear = async { self.listener.as_mut()?.heard.recv().await };
         tokio::select! {
             biased;
             Some(input) = self.asked.next(), if !self.asked.is_empty() => Some(input),

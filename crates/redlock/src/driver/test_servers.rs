@@ -63,14 +63,9 @@ impl Servers {
         await_ready(port);
     }
 
-    /// The PID of a server. None if it was killed.
-    pub fn pid(&self, index: usize) -> Option<u32> {
-        self.0[index].0.as_ref().map(Child::id)
-    }
-
     /// Suspends a server, or resumes it.
     pub fn hang(&self, index: usize, hangs: bool) {
-        let pid = self.pid(index).and_then(|pid| i32::try_from(pid).ok()).and_then(rustix::process::Pid::from_raw);
+        let pid = self.0[index].0.as_ref().map(rustix::process::Pid::from_child);
         let signal = if hangs { rustix::process::Signal::STOP } else { rustix::process::Signal::CONT };
         if let Some(pid) = pid {
             // It may have ended already.

@@ -7,7 +7,7 @@
 
 use std::sync::LazyLock;
 
-use redis::{Cmd, RedisError, RedisResult, Value};
+use redis::{Cmd, RedisError, RedisResult, ToRedisArgs, Value};
 
 use crate::{Answer, Command, Fault};
 
@@ -174,12 +174,9 @@ pub(crate) struct Request {
 }
 
 impl Request {
-    fn script(script: &'static Script, keys: &[&[String]]) -> Request {
+    fn script(script: &'static Script, keys: &[&[String]], arguments: impl ToRedisArgs) -> Request {
         let mut cmd = redis::cmd("EVALSHA");
-        cmd.arg(script.hash.as_str()).arg(keys.iter().map(|keys| keys.len()).sum::<usize>());
-        keys.iter().flat_map(|keys| keys.iter()).for_each(|key| {
-            cmd.arg(key);
-        });
+        cmd.arg(script.hash.as_str()).arg(keys.iter().map(|keys| keys.len()).sum::<usize>()).arg(keys).arg(arguments);
         Request { cmd, script: Some(script) }
     }
 }
@@ -197,32 +194,21 @@ pub(crate) fn request(command: &Command, keys: &Keys) -> Request {
         Command::Acquire { token, ttl, is_fenced, place } => {
             let counters = if *is_fenced { counters.as_slice() } else { &[] };
             let queues = if place.is_some() { queues.as_slice() } else { &[] };
-            let mut request = Request::script(&SCRIPTS.acquire, &[resources, counters, queues]);
-            request.cmd.arg(token.as_str()).arg(ttl.as_millis() as u64).arg(n).arg(u8::from(*is_fenced));
-            match place {
-                Some(place) => {
-                    request.cmd.arg(place.waiter.as_str()).arg(place.since).arg(place.patience.as_millis() as u64)
-                }
-                None => request.cmd.arg(""),
-            };
-            request
+            let terms = (token.as_str(), ttl.as_millis() as u64, n, u8::from(*is_fenced));
+            let waiter = place.as_ref().map_or("", |place| place.waiter.as_str());
+            let times = place.as_ref().map(|place| (place.since, place.patience.as_millis() as u64));
+            Request::script(&SCRIPTS.acquire, &[resources, counters, queues], (terms, waiter, times))
         }
         Command::Raise { token, fence } => {
-            let mut request = Request::script(&SCRIPTS.raise, &[resources, counters]);
-            request.cmd.arg(token.as_str()).arg(*fence).arg(n);
-            request
+            Request::script(&SCRIPTS.raise, &[resources, counters], (token.as_str(), *fence, n))
         }
         Command::Extend { token, ttl } => {
-            let mut request = Request::script(&SCRIPTS.extend, &[resources]);
-            request.cmd.arg(token.as_str()).arg(ttl.as_millis() as u64);
-            request
+            Request::script(&SCRIPTS.extend, &[resources], (token.as_str(), ttl.as_millis() as u64))
         }
         Command::Release { token, is_told, leave } => {
             let queues = if leave.is_some() { queues.as_slice() } else { &[] };
-            let mut request = Request::script(&SCRIPTS.release, &[resources, queues]);
             let waiter = leave.as_ref().map_or("", |place| place.waiter.as_str());
-            request.cmd.arg(token.as_str()).arg(n).arg(u8::from(*is_told)).arg(waiter);
-            request
+            Request::script(&SCRIPTS.release, &[resources, queues], (token.as_str(), n, u8::from(*is_told), waiter))
         }
     }
 }
@@ -242,10 +228,9 @@ pub(crate) fn with_source(request: &Request) -> Option<Cmd> {
     let mut cmd = redis::cmd("EVAL");
     cmd.arg(script.source.as_str());
     for arg in request.cmd.args_iter().skip(2) {
-        match arg {
-            redis::Arg::Simple(bytes) => cmd.arg(bytes),
-            _ => &mut cmd,
-        };
+        if let redis::Arg::Simple(bytes) = arg {
+            cmd.arg(bytes);
+        }
     }
     Some(cmd)
 }
@@ -266,17 +251,24 @@ pub(crate) fn answer(reply: RedisResult<Value>) -> Answer {
     }
 }
 
+/// A string or a number as text.
+pub(crate) fn text(value: &Value) -> Option<String> {
+    match value {
+        Value::BulkString(bytes) => Some(String::from_utf8_lossy(bytes).into_owned()),
+        other => redis::from_redis_value_ref(other).ok(),
+    }
+}
+
 /// The reason for a missing answer, with a remedy where there is one.
 pub(crate) fn fault(error: &RedisError) -> Fault {
     let text = match (error.code(), error.detail()) {
         (Some(code), Some(detail)) => format!("{code} {detail}"),
         _ => error.to_string(),
     };
+    if error.kind() == redis::ErrorKind::AuthenticationFailed || matches!(error.code(), Some("NOAUTH" | "WRONGPASS")) {
+        return Fault::Refused(format!("{text} (check the user and password of its address)"));
+    }
     match error.code() {
-        _ if error.kind() == redis::ErrorKind::AuthenticationFailed => {
-            Fault::Refused(format!("{text} (check the user and password of its address)"))
-        }
-        Some("NOAUTH" | "WRONGPASS") => Fault::Refused(format!("{text} (check the user and password of its address)")),
         Some(_) => Fault::Refused(text),
         None if error.is_timeout() => Fault::Silent,
         None => Fault::Unreachable(text),

@@ -11,7 +11,6 @@ use quorate_stdx::Mono;
 use super::{Lock, LossReason, Output, Phase, Timer};
 use crate::command::Command;
 use crate::round::Round;
-use crate::terms::check_ttl;
 use crate::{Answer, NodeId, RequestId, Terms, Token, Vote, Votes};
 
 #[derive(Debug)]
@@ -39,6 +38,11 @@ impl Held {
         Held { token, valid_until, extension: None, next, cap }
     }
 
+    /// Counts an answer. Returns whether it belongs to an extension that is under way.
+    pub(super) fn count(&mut self, node: NodeId, request: RequestId, answer: &Answer) -> bool {
+        self.extension.as_mut().is_some_and(|extension| extension.round.count(node, request, answer))
+    }
+
     pub(super) fn timeout(&self) -> (Mono, Timer) {
         let deadline = self.extension.as_ref().map(|extension| (extension.round.deadline, Timer::Deadline));
         let next = self.next.map(|at| (at, Timer::Extension));
@@ -52,7 +56,7 @@ impl Lock {
         let phase = std::mem::replace(&mut self.phase, Phase::Over);
         self.phase = match phase {
             Phase::Held(held) if now >= held.valid_until => self.lose(now, held),
-            Phase::Held(held) if check_ttl(ttl, self.terms.drift).is_ok() => self.extend(now, held, ttl, false),
+            Phase::Held(held) if self.terms.check_extension(ttl).is_ok() => self.extend(now, held, ttl, false),
             phase => {
                 let nodes = self.terms.nodes;
                 self.outputs.push_back(Output::NotExtended(Votes(vec![Vote::Pending; nodes])));
@@ -67,21 +71,6 @@ impl Lock {
         held.next = None;
         held.extension = Some(Extension { round, ttl, is_automatic });
         Phase::Held(held)
-    }
-
-    pub(super) fn on_extension_reply(
-        &mut self,
-        now: Mono,
-        mut held: Held,
-        node: NodeId,
-        request: RequestId,
-        answer: &Answer,
-    ) -> Phase {
-        let Some(extension) = &mut held.extension else { return Phase::Held(held) };
-        if !extension.round.count(node, request, answer) {
-            return Phase::Held(held);
-        }
-        self.on_time_held(now, held)
     }
 
     /// Checks the validity and the votes of an extension.
@@ -128,8 +117,7 @@ impl Lock {
     fn extend_by_itself(&mut self, now: Mono, mut held: Held) -> Phase {
         let left = held.cap.map_or(Duration::ZERO, |cap| cap.since(now));
         let ttl = Duration::from_millis(u64::try_from(left.min(self.terms.ttl).as_millis()).unwrap_or(u64::MAX));
-        let drift = self.terms.drift;
-        if check_ttl(ttl, drift).is_err() || now + (ttl - drift.of(ttl)) <= held.valid_until {
+        if self.terms.check_extension(ttl).is_err() || now + (ttl - self.terms.drift.of(ttl)) <= held.valid_until {
             held.next = None;
             return Phase::Held(held);
         }
