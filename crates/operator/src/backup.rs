@@ -7,7 +7,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use quorate_resp::encode_request;
 use quorate_tls::Connection;
 use serde::Serialize;
@@ -107,12 +107,8 @@ fn write_file<T>(path: &Path, write: impl FnOnce(&mut File) -> Result<T>) -> Res
         fs::rename(&partial, path)?;
         Ok(written)
     };
-    let written = attempt();
-    if written.is_err() {
-        // The file may not exist, and the first error says more.
-        let _ = fs::remove_file(&partial);
-    }
-    written.with_context(|| format!("can't save {}", path.display()))
+    // The file may not exist, and the first error says more.
+    attempt().inspect_err(|_| _ = fs::remove_file(&partial)).with_context(|| format!("can't save {}", path.display()))
 }
 
 /// Requests a snapshot with SYNC, as a replica does, and writes it to `out`. Returns its length in bytes.
@@ -132,30 +128,24 @@ fn fetch(address: SocketAddr, credentials: &Credentials, out: &mut File) -> Resu
     }
     ask(&mut reader, &["SYNC"])?;
     // Empty lines only show that the node is alive.
-    let header = loop {
-        let line = read_line(&mut reader).with_context(|| format!("{address} sends no snapshot"))?;
-        if !line.is_empty() {
-            break line;
-        }
-    };
-    let length = header.strip_prefix('$').with_context(|| format!("{address} answers SYNC: {header}"))?;
-    match length.strip_prefix("EOF:") {
-        Some(mark) => copy_to_mark(&mut reader, mark.as_bytes(), out),
-        None => {
-            let length: u64 = length.parse().with_context(|| format!("{address} answers SYNC: {header}"))?;
-            let copied = std::io::copy(&mut reader.by_ref().take(length), out)?;
-            ensure!(copied == length, "{address} has sent only {copied} of {length} bytes; repeat the backup");
-            Ok(copied)
-        }
+    let mut header = String::new();
+    while header.is_empty() {
+        header = read_line(&mut reader).with_context(|| format!("{address} sends no snapshot"))?;
     }
+    let length = header.strip_prefix('$').with_context(|| format!("{address} answers SYNC: {header}"))?;
+    if let Some(mark) = length.strip_prefix("EOF:") {
+        return copy_to_mark(&mut reader, mark.as_bytes(), out);
+    }
+    let length: u64 = length.parse().with_context(|| format!("{address} answers SYNC: {header}"))?;
+    let copied = std::io::copy(&mut reader.by_ref().take(length), out)?;
+    ensure!(copied == length, "{address} has sent only {copied} of {length} bytes; repeat the backup");
+    Ok(copied)
 }
 
 fn read_line(reader: &mut impl BufRead) -> Result<String> {
     let mut line = Vec::new();
     reader.take(1024).read_until(b'\n', &mut line)?;
-    if line.is_empty() {
-        bail!("the connection was closed");
-    }
+    ensure!(!line.is_empty(), "the connection was closed");
     Ok(String::from_utf8_lossy(line.trim_ascii_end()).into_owned())
 }
 

@@ -137,15 +137,10 @@ impl Balance {
     }
 }
 
-/// The nodes that a node knows.
-fn known(node: &mut Node) -> Result<Vec<SavedNode>> {
-    let lines = node.say("CLUSTER NODES")?;
-    Ok(lines.lines().filter_map(|line| SavedNode::parse_line(line.as_bytes()).ok()).collect())
-}
-
 /// The balance as the coordinator of `node` sees it, and the nodes that `node` knows.
 fn ask_coordinator(node: &mut Node, credentials: &Credentials) -> Result<(Balance, Vec<SavedNode>)> {
-    let (mut balance, known) = (Balance::ask(node)?, known(node)?);
+    let (mut balance, lines) = (Balance::ask(node)?, node.say("CLUSTER NODES")?);
+    let known = Vec::from_iter(lines.lines().filter_map(|line| SavedNode::parse_line(line.as_bytes()).ok()));
     let coordinator = known.iter().find(|other| other.id.to_string() == balance.coordinator);
     if let Some(place) = coordinator.and_then(place)
         && balance.state == "coordinated"

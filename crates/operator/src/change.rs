@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use quorate_cluster::{NodeId, placement};
 use serde::Serialize;
 
@@ -91,9 +91,7 @@ fn show(cluster: &ClusterView, moves: &[Move], options: &Options) -> Result<()> 
 /// Waits until all nodes agree.
 fn settle(cluster: &mut ClusterView) -> Result<()> {
     cluster.refresh()?;
-    if !cluster.agrees() {
-        bail!("the nodes don't agree about the slots; look for problems with quorate cluster check");
-    }
+    ensure!(cluster.agrees(), "the nodes don't agree about the slots; look for problems with quorate cluster check");
     Ok(())
 }
 
@@ -102,18 +100,14 @@ fn settle(cluster: &mut ClusterView) -> Result<()> {
 /// # Errors
 /// An entry has no valid weight (0 to 1,000,000), or names no primary that takes part.
 pub(crate) fn shares(cluster: &ClusterView, weights: &[String], use_empty: bool) -> Result<Vec<Share>> {
-    let mut shares: Vec<Share> = cluster
-        .primaries()
-        .filter(|member| (use_empty && !member.is_witness) || !member.reported.slots.is_empty())
-        .map(|member| Share { id: member.id(), slots: member.reported.slots.clone(), weight: 1.0 })
-        .collect();
+    let takes_part = |member: &&Member| (use_empty && !member.is_witness) || !member.reported.slots.is_empty();
+    let share = |member: &Member| Share { id: member.id(), slots: member.reported.slots.clone(), weight: 1.0 };
+    let mut shares = Vec::from_iter(cluster.primaries().filter(takes_part).map(share));
     for weight in weights {
         let (name, value) = weight.split_once('=').with_context(|| format!("{weight} has no =; write NODE=WEIGHT"))?;
         let id = cluster.named(name)?;
         let value: f64 = value.parse().with_context(|| format!("weight {value} is no number"))?;
-        if !(0.0..=1e6).contains(&value) {
-            bail!("weight {value} is out of range; choose between 0 and 1000000");
-        }
+        ensure!((0.0..=1e6).contains(&value), "weight {value} is out of range; choose between 0 and 1000000");
         let share = shares.iter_mut().find(|share| share.id == id);
         share.with_context(|| format!("{name} is no primary, or --skip-empty leaves it out"))?.weight = value;
     }
@@ -214,10 +208,7 @@ fn join(nodes: &mut [Member], leading: &[usize], shares: &[(u16, u16)], followin
         introduce(member, first)?;
     }
     await_that("all nodes to know each other", || {
-        let mut lines = Vec::new();
-        for member in nodes.iter_mut() {
-            lines.push(member.node.say("CLUSTER NODES")?);
-        }
+        let lines = nodes.iter_mut().map(|member| member.node.say("CLUSTER NODES")).collect::<Result<Vec<_>>>()?;
         Ok(lines.iter().all(|text| text.lines().count() == lines.len() && !text.contains("handshake")))
     })?;
     for (node, primary) in following {
@@ -225,12 +216,7 @@ fn join(nodes: &mut [Member], leading: &[usize], shares: &[(u16, u16)], followin
         nodes[*node].node.say(&format!("CLUSTER REPLICATE {primary}"))?;
     }
     await_that("all nodes to report cluster_state:ok", || {
-        for member in nodes.iter_mut() {
-            if !member.node.sees_working_cluster()? {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        nodes.iter_mut().try_fold(true, |all, member| Ok(all && member.node.sees_working_cluster()?))
     })
 }
 
@@ -328,9 +314,7 @@ pub(crate) fn remove(mut cluster: ClusterView, name: &str, rebalance: bool, opti
     let member = cluster.member(id).context("it was just named")?;
     println!(">>> Removing node {id} from cluster {}", cluster.entry);
     if !member.reported.slots.is_empty() {
-        if !rebalance {
-            bail!("node {} still has slots; move them first, or leave out --no-rebalance", member.address);
-        }
+        ensure!(rebalance, "node {} still has slots; move them first, or leave out --no-rebalance", member.address);
         let Some(moves) = drain(&cluster, member)? else {
             bail!("node {} is the only one with slots; give slots to another primary first", member.address);
         };
@@ -380,9 +364,7 @@ pub(crate) fn forget(cluster: &mut ClusterView, id: NodeId, options: &Options) -
     for member in cluster.members.iter_mut().filter(|member| member.id() != id) {
         if let Err(error) = member.node.say(&format!("CLUSTER FORGET {id}")) {
             // It may have forgotten the node already, because another node told it to.
-            if !format!("{error:#}").contains("Unknown node") {
-                return Err(error);
-            }
+            ensure!(format!("{error:#}").contains("Unknown node"), error);
         }
     }
     Ok(())

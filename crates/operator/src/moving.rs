@@ -182,18 +182,13 @@ pub(crate) fn send_keys(cluster: &mut ClusterView, slot: u16, from: NodeId, to: 
     let target = cluster.node(to)?.address;
     let source = &mut cluster.node(from)?.node;
     for db in source.databases()? {
-        source.in_database(db, |source| send_database(source, (db, slot), target, &credentials))?;
+        source.in_database(db, |source| send_database(source, db, slot, target, &credentials))?;
     }
     Ok(())
 }
 
 /// Sends the keys that the selected database has in a slot.
-fn send_database(
-    source: &mut Node,
-    (db, slot): (u32, u16),
-    target: SocketAddr,
-    credentials: &Credentials,
-) -> Result<()> {
+fn send_database(source: &mut Node, db: u32, slot: u16, target: SocketAddr, credentials: &Credentials) -> Result<()> {
     let mut held_back = None;
     loop {
         let keys = source.call(&["CLUSTER", "GETKEYSINSLOT", &slot.to_string(), &KEYS.to_string()])?;
@@ -211,10 +206,8 @@ fn send_database(
                 }
                 sleep(POLL_PAUSE);
             }
-            told => {
-                told?;
-                held_back = None;
-            }
+            Err(error) => return Err(error),
+            Ok(_) => held_back = None,
         }
     }
 }

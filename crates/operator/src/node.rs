@@ -99,10 +99,7 @@ impl Node {
     pub(crate) fn call(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Reply> {
         // The second word of AUTH may be a password.
         let shown = if words.first().is_some_and(|word| word.as_ref().eq_ignore_ascii_case(b"AUTH")) { 1 } else { 2 };
-        let name = || {
-            String::from_utf8_lossy(&words.iter().take(shown).map(|word| word.as_ref()).collect::<Vec<_>>().join(&b' '))
-                .into_owned()
-        };
+        let name = || Vec::from_iter(words.iter().take(shown).map(|it| String::from_utf8_lossy(it.as_ref()))).join(" ");
         let begun = Instant::now();
         loop {
             let reply = self.client.call(words);

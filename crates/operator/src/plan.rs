@@ -1,7 +1,5 @@
 //! Decides which node gets which slots. All functions are pure.
 
-use std::collections::BTreeMap;
-
 use quorate_cluster::{NodeId, Slots};
 
 /// Slots that go from one node to another.
@@ -60,14 +58,8 @@ pub(crate) fn rebalance(shares: &[Share], threshold: f64) -> Vec<Move> {
     let mut giving: Vec<(NodeId, Vec<u16>)> = Vec::new();
     let mut taking: Vec<(NodeId, usize)> = Vec::new();
     for (share, target) in shares.iter().zip(targets) {
-        match share.slots.len().checked_sub(target) {
-            Some(0) => {}
-            Some(extra) => {
-                let slots: Vec<u16> = share.slots.iter().collect();
-                giving.push((share.id, slots[slots.len() - extra..].to_vec()));
-            }
-            None => taking.push((share.id, target - share.slots.len())),
-        }
+        giving.push((share.id, share.slots.iter().skip(target).collect()));
+        taking.push((share.id, target.saturating_sub(share.slots.len())));
     }
     pair(giving, taking)
 }
@@ -104,34 +96,23 @@ pub(crate) fn reshard(sources: &[Share], to: NodeId, count: usize) -> Vec<Move> 
     moves
 }
 
-/// Moves that empty `leaving`. The other nodes end with shares by their weights.
+/// Moves that empty `leaving`. The other nodes end with shares by their weights, of which at least one is above 0.
 pub(crate) fn drain(leaving: &Share, others: &[Share]) -> Vec<Move> {
     let mut all = others.to_vec();
     all.push(Share { weight: 0.0, ..leaving.clone() });
-    let targets = targets(&all);
-    let mut slots: Vec<u16> = leaving.slots.iter().collect();
-    let mut moves: BTreeMap<NodeId, Slots> = BTreeMap::new();
     // The node furthest below its target gets the most. Nodes above their target keep their slots.
-    let mut wants: Vec<(NodeId, usize)> = others
-        .iter()
-        .zip(targets)
-        .map(|(share, target)| (share.id, target.saturating_sub(share.slots.len())))
-        .collect();
+    let want = |(share, target): (&Share, usize)| (share.id, target.saturating_sub(share.slots.len()));
+    let mut wants = Vec::from_iter(others.iter().zip(targets(&all)).map(want));
     wants.sort_by_key(|(_, wanted)| std::cmp::Reverse(*wanted));
-    for (to, wanted) in &wants {
-        let count = (*wanted).min(slots.len());
-        if count > 0 {
-            moves.insert(*to, slots.drain(..count).collect());
-        }
-    }
-    for (slot, (to, _)) in slots.into_iter().zip(wants.iter().cycle()) {
-        moves.entry(*to).or_insert_with(Slots::none).insert(slot);
-    }
-    moves.into_iter().map(|(to, slots)| Move { from: leaving.id, to, slots }).collect()
+    let mut moves = pair(vec![(leaving.id, leaving.slots.iter().collect())], wants);
+    moves.sort_by_key(|step| step.to);
+    moves
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     fn id(digit: char) -> NodeId {

@@ -42,9 +42,8 @@ impl PlannedMove {
         let cluster = ClusterView::settled(from, credentials)?;
         let member = cluster.members.iter().find(|member| member.address == from);
         let member = member.with_context(|| format!("{from} is no node of the cluster"))?;
-        let Some(moves) = drain(&cluster, member)? else {
-            bail!("{from} is the only node with slots; give slots to another primary first");
-        };
+        let moves = drain(&cluster, member)?
+            .with_context(|| format!("{from} is the only node with slots; give slots to another primary first"))?;
         Ok(moves.into_iter().map(|step| PlannedMove::of(&cluster, step)).collect())
     }
 

@@ -106,13 +106,8 @@ pub(crate) fn merge(own: &str, primaries: &[String]) -> String {
             fields.clone_from(first);
         }
         let numbers = |name: &str| -> Vec<u64> {
-            theirs
-                .iter()
-                .copied()
-                .flatten()
-                .filter(|(other, _)| *other == name)
-                .filter_map(|(_, value)| value.parse().ok())
-                .collect()
+            let named = theirs.iter().copied().flatten().filter(|(other, _)| *other == name);
+            named.filter_map(|(_, value)| value.parse().ok()).collect()
         };
         for (name, value) in fields {
             match name.strip_suffix("_human") {
