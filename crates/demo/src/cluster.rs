@@ -35,7 +35,7 @@ pub(crate) fn show(options: &Options) -> Result<u64> {
     story.screen.tell();
     println!("\n{lost} acknowledged writes were lost");
     if options.keep {
-        println!("The nodes are still running: quorate cluster info 127.0.0.1:{}", story.nodes[0].port());
+        println!("The nodes are still running: quorate cluster info 127.0.0.1:{}", story.nodes[0].port);
         story.local.keep();
     }
     Ok(lost)
@@ -54,11 +54,10 @@ struct Story {
 impl Story {
     fn begin(options: &Options) -> Result<Story> {
         let mut screen = Screen::new();
-        let local =
-            Local::up(local::plan(Strategy::Cluster, 6, options.binary.as_deref(), options.dashboard), &mut screen)?;
+        let local = Local::up(local::plan(Strategy::Cluster, 6, &options.setup), &mut screen)?;
         let nodes = local.nodes(local.plan.servers());
         screen.event("three primaries and three replicas form a cluster, at default settings");
-        let routes = Arc::new(Routes::learn(nodes.iter().map(Node::port).collect())?);
+        let routes = Arc::new(Routes::learn(local.plan.servers())?);
         let lanes = THIRDS.iter().map(|&[first, last]| Lane::start(&routes, first..=last)).collect();
         screen.event("three clients write numbered values, each to a third of the slots");
         Ok(Story { nodes, lanes, routes, screen, dead: 0, local })
@@ -86,7 +85,7 @@ impl Story {
     /// Kills the primary of the first third and waits until its slots are written again.
     fn lose_a_primary(&mut self) -> Result<()> {
         let old = self.routes.owner(THIRDS[0][0]);
-        self.dead = self.nodes.iter().position(|node| node.port() == old).context("an unknown node owns slots")?;
+        self.dead = self.nodes.iter().position(|node| node.port == old).context("an unknown node owns slots")?;
         self.pauses();
         self.nodes[self.dead].kill()?;
         let killed = Instant::now();
@@ -115,7 +114,7 @@ impl Story {
         let next = self.routes.owner(THIRDS[0][0]);
         self.nodes[self.dead].start_again()?;
         let begun = Instant::now();
-        let old = self.nodes[self.dead].port();
+        let old = self.nodes[self.dead].port;
         self.screen.event(format!("the killed node on port {old} is started again"));
         until("the killed node follows the new primary", || Ok(self.nodes[self.dead].follows(next).then_some(())))?;
         let after = begun.elapsed().as_millis();
@@ -129,10 +128,10 @@ impl Story {
         for index in 6..8 {
             let mut node = self.local.add_server(index)?;
             node.await_ready()?;
-            self.routes.add(node.port());
+            self.routes.add(node.port);
             self.nodes.push(node);
         }
-        let [seventh, eighth] = [6, 7].map(|index: usize| self.nodes[index].port());
+        let [seventh, eighth] = [6, 7].map(|index: usize| self.nodes[index].port);
         let [primary, replica] = [6, 7].map(|index: usize| self.nodes[index].address().to_string());
         self.screen.event(format!("a seventh node, on port {seventh}, joins: quorate cluster add-node"));
         self.pauses();

@@ -15,10 +15,11 @@ mod screen;
 mod sentinel;
 mod writer;
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
+
+use crate::local::Setup;
 
 #[derive(Parser)]
 #[command(
@@ -69,12 +70,8 @@ struct Options {
     /// Leave the servers running, and print how to connect.
     #[arg(long)]
     keep: bool,
-    /// Server program to run instead of this one: redis-server, valkey-server or another quorate.
-    #[arg(long, value_name = "PATH")]
-    binary: Option<PathBuf>,
-    /// Serve the dashboard at this port of 127.0.0.1 during the demonstration (without a value: 7379).
-    #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "7379")]
-    dashboard: Option<u16>,
+    #[command(flatten)]
+    setup: Setup,
     /// Length of the writes before the primary dies, and again afterwards, in seconds.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
@@ -83,12 +80,8 @@ struct Options {
 /// Let eight clients share a lock on five servers, of which some crash or hang; count violations of the lock.
 #[derive(clap::Args)]
 struct RedlockOptions {
-    /// Server program to run instead of this one: redis-server, valkey-server or another quorate.
-    #[arg(long, value_name = "PATH")]
-    binary: Option<PathBuf>,
-    /// Serve the dashboard at this port of 127.0.0.1 during the demonstration (without a value: 7379).
-    #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "7379")]
-    dashboard: Option<u16>,
+    #[command(flatten)]
+    setup: Setup,
     /// Length of each part of the demonstration, in seconds.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
@@ -102,8 +95,7 @@ pub fn command() -> clap::Command {
 /// Runs `quorate demo` with the arguments that follow it. Succeeds if no acknowledged write was lost and no lock was held twice.
 pub fn run(words: &[String]) -> ExitCode {
     let demo = Demo::parse_from(["quorate demo"].into_iter().chain(words.iter().map(String::as_str)));
-    let which =
-        demo.which.unwrap_or(Which::Cluster(Options { keep: false, binary: None, dashboard: None, seconds: 3 }));
+    let which = demo.which.unwrap_or(Which::Cluster(Options { keep: false, setup: Setup::default(), seconds: 3 }));
     let shown = interrupt::listen().and_then(|()| match which {
         Which::Cluster(options) => cluster::show(&options),
         Which::Replication(options) => replication::show(&options, false),

@@ -21,29 +21,33 @@ pub(crate) struct Local {
     place: Option<tempfile::TempDir>,
 }
 
-/// A plan for servers that keep their data only in memory, and otherwise have default settings.
-pub(crate) fn plan(strategy: Strategy, nodes: u16, binary: Option<&Path>, dashboard: Option<u16>) -> Plan {
-    let words = |path: &Path| {
-        let word = (!is_another(path)).then(|| "server".to_owned());
-        [path.display().to_string()].into_iter().chain(word).collect()
-    };
-    let directives = ["--save", "", "--repl-diskless-sync-delay", "0"].map(str::to_owned).to_vec();
-    Plan {
-        strategy,
-        nodes,
-        port: 0,
-        dashboard,
-        program: binary.map(words),
-        directives,
-        silence: None,
-        is_self_forming: false,
+#[derive(Default, clap::Args)]
+pub(crate) struct Setup {
+    /// Server program to run instead of this one: redis-server, valkey-server or another quorate.
+    #[arg(long, value_name = "PATH")]
+    binary: Option<PathBuf>,
+    /// Serve the dashboard at this port of 127.0.0.1 during the demonstration (without a value: 7379).
+    #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "7379")]
+    dashboard: Option<u16>,
+}
+
+impl Setup {
+    /// Whether the program is Redis or Valkey, which don't know our directives.
+    pub(crate) fn is_another(&self) -> bool {
+        let name = self.binary.as_deref().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
+        ["redis-server", "valkey-server"].iter().any(|other| name.starts_with(other))
     }
 }
 
-/// Whether the program is Redis or Valkey, which don't know our directives.
-pub(crate) fn is_another(binary: &Path) -> bool {
-    let name = binary.file_name().unwrap_or_default().to_string_lossy();
-    ["redis-server", "valkey-server"].iter().any(|other| name.starts_with(other))
+/// A plan for servers that keep their data only in memory, and otherwise have default settings.
+pub(crate) fn plan(strategy: Strategy, nodes: u16, setup: &Setup) -> Plan {
+    let words = |path: &Path| {
+        let word = (!setup.is_another()).then(|| "server".to_owned());
+        [path.display().to_string()].into_iter().chain(word).collect()
+    };
+    let directives = ["--save", "", "--repl-diskless-sync-delay", "0"].map(str::to_owned).to_vec();
+    let (program, dashboard) = (setup.binary.as_deref().map(words), setup.dashboard);
+    Plan { strategy, nodes, port: 0, dashboard, program, directives, silence: None, is_self_forming: false }
 }
 
 impl Local {

@@ -23,8 +23,8 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) struct Node {
     deployment: Rc<RefCell<Deployment>>,
-    port: u16,
-    is_alive: bool,
+    pub(crate) port: u16,
+    pub(crate) is_alive: bool,
     /// The connection for [`Node::call`], opened when it is needed.
     client: Option<Client>,
 }
@@ -40,16 +40,8 @@ impl Node {
         self.deployment.borrow_mut().restart(self.port)
     }
 
-    pub(crate) fn port(&self) -> u16 {
-        self.port
-    }
-
     pub(crate) fn address(&self) -> SocketAddr {
         SocketAddr::from((Ipv4Addr::LOCALHOST, self.port))
-    }
-
-    pub(crate) fn is_alive(&self) -> bool {
-        self.is_alive
     }
 
     pub(crate) fn await_ready(&mut self) -> Result<()> {

@@ -138,8 +138,8 @@ struct Story {
 
 impl Story {
     fn begin(options: &RedlockOptions) -> Result<Story> {
-        let is_ours = !options.binary.as_deref().is_some_and(local::is_another);
-        let mut plan = local::plan(Strategy::Redlock, SERVERS, options.binary.as_deref(), options.dashboard);
+        let is_ours = !options.setup.is_another();
+        let mut plan = local::plan(Strategy::Redlock, SERVERS, &options.setup);
         if is_ours {
             plan.directives.extend(["--lock-quarantine", QUARANTINE].map(str::to_owned));
         }
@@ -151,7 +151,7 @@ impl Story {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
         let mut story =
             Story { nodes, shared, screen, runtime, contenders: Vec::new(), parts: Vec::new(), is_ours, _local: local };
-        let ports = Vec::from_iter(story.nodes.iter().map(|node| node.port().to_string()));
+        let ports = Vec::from_iter(story.nodes.iter().map(|node| node.port.to_string()));
         story.screen.event(format!("five servers answer: ports {}", ports.join(", ")));
         story.contend()?;
         story.await_first_lock()?;
@@ -182,7 +182,7 @@ impl Story {
     }
 
     fn event(&mut self, index: usize, what: &str) {
-        let port = self.nodes[index].port();
+        let port = self.nodes[index].port;
         self.screen.event(format!("the server on port {port} {what}"));
     }
 

@@ -54,12 +54,9 @@ struct Story {
 impl Story {
     fn begin(options: &Options, is_durable: bool) -> Result<Story> {
         let mut screen = Screen::new();
-        let mut plan = local::plan(Strategy::Replication, 3, options.binary.as_deref(), options.dashboard);
+        let mut plan = local::plan(Strategy::Replication, 3, &options.setup);
         if is_durable {
-            ensure!(
-                !options.binary.as_deref().is_some_and(local::is_another),
-                "only Quorate has durable writes; omit --binary"
-            );
+            ensure!(!options.setup.is_another(), "only Quorate has durable writes; omit --binary");
             plan.directives.extend(["--sync-replication", "yes"].map(str::to_owned));
         }
         let local = Local::up(plan, &mut screen)?;
@@ -93,7 +90,7 @@ impl Story {
     }
 
     fn port(&self, index: usize) -> u16 {
-        self.nodes[index].port()
+        self.nodes[index].port
     }
 
     /// Lets the writes go on for this time.
@@ -185,7 +182,7 @@ impl Story {
             return;
         }
         let acknowledged = self.writer.acknowledged();
-        let views = Vec::from_iter(self.nodes.iter_mut().map(|node| node.is_alive().then(|| node.info())?.ok()));
+        let views = Vec::from_iter(self.nodes.iter_mut().map(|node| node.is_alive.then(|| node.info())?.ok()));
         let head = views.iter().flatten().filter(|view| view.is_primary()).map(|view| view.offset()).max();
         let mut lines: Vec<String> =
             (0..views.len()).map(|index| self.describe(index, views[index].as_ref(), head)).collect();

@@ -46,7 +46,7 @@ pub(crate) fn show(options: &Options) -> Result<u64> {
     story.screen.tell();
     println!("\n{lost} acknowledged writes were lost");
     if options.keep {
-        println!("The servers are still running: redis-cli -p {} SENTINEL EXPLAIN {NAME}", story.sentinels[0].port());
+        println!("The servers are still running: redis-cli -p {} SENTINEL EXPLAIN {NAME}", story.sentinels[0].port);
         story.local.keep();
     }
     Ok(lost)
@@ -66,10 +66,9 @@ impl Story {
     fn begin(options: &Options) -> Result<Story> {
         let started = Instant::now();
         let mut screen = Screen::new();
-        let local =
-            Local::up(local::plan(Strategy::Sentinel, 3, options.binary.as_deref(), options.dashboard), &mut screen)?;
+        let local = Local::up(local::plan(Strategy::Sentinel, 3, &options.setup), &mut screen)?;
         let (servers, mut sentinels) = (local.nodes(local.plan.servers()), local.nodes(local.plan.sentinels()));
-        let primary = servers[0].port();
+        let primary = servers[0].port;
         screen.event(format!("a primary on port {primary}, two replicas, three Sentinels at default settings"));
         for sentinel in &mut sentinels {
             until("the Sentinels know each other and the replicas", || {
@@ -112,7 +111,7 @@ impl Story {
 
     /// Kills the primary, and lets the client ask until a Sentinel names another. Returns the index of the new primary.
     fn lose_the_primary(&mut self) -> Result<usize> {
-        let old = self.servers[0].port();
+        let old = self.servers[0].port;
         self.servers[0].kill()?;
         let killed = Instant::now();
         let before = self.writer.acknowledged();
@@ -132,24 +131,24 @@ impl Story {
         }
         let outage = self.writer.outage().unwrap_or_default().as_millis();
         self.screen.event(format!("writes are acknowledged again, after a pause of {outage} ms"));
-        self.servers.iter().position(|server| server.port() == next).context("a Sentinel names an unknown server")
+        self.servers.iter().position(|server| server.port == next).context("a Sentinel names an unknown server")
     }
 
     /// Reads back all acknowledged writes, and returns the number that the new primary lacks.
     fn count(&mut self, primary: usize) -> Result<u64> {
         let acknowledged = self.writer.stop();
         let lost = self.servers[primary].missing(acknowledged)?;
-        let port = self.servers[primary].port();
+        let port = self.servers[primary].port;
         self.screen.event(format!("port {port} lacks {lost} of {acknowledged} acknowledged writes"));
         Ok(lost)
     }
 
     /// Starts the killed server again. Its configuration still makes it a primary.
     fn bring_back(&mut self, primary: usize) -> Result<()> {
-        let port = self.servers[primary].port();
+        let port = self.servers[primary].port;
         self.servers[0].start_again()?;
         let begun = Instant::now();
-        let old = self.servers[0].port();
+        let old = self.servers[0].port;
         self.screen.event(format!("the old primary on port {old} is started again"));
         until("the old primary follows the new one", || Ok(self.servers[0].follows(port).then_some(())))?;
         let after = begun.elapsed().as_millis();
