@@ -4,6 +4,8 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
+
 /// Servers that run until this value is dropped.
 #[derive(Debug)]
 pub struct Servers(Vec<(Option<Child>, u16)>);
@@ -65,11 +67,12 @@ impl Servers {
 
     /// Suspends a server, or resumes it.
     pub fn hang(&self, index: usize, hangs: bool) {
-        let pid = self.0[index].0.as_ref().map(rustix::process::Pid::from_child);
-        let signal = if hangs { rustix::process::Signal::STOP } else { rustix::process::Signal::CONT };
-        if let Some(pid) = pid {
-            // It may have ended already.
-            let _ = rustix::process::kill_process(pid, signal);
+        let Some(pid) = self.0[index].0.as_ref().map(Pid::from_child) else { return };
+        // It may have ended already.
+        let _ = kill_process(pid, if hangs { Signal::STOP } else { Signal::CONT });
+        if hangs {
+            // Its other threads go on answering until one of them has taken the signal.
+            let _ = waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT);
         }
     }
 }
