@@ -389,13 +389,13 @@ fn each_planted_mistake_is_caught() {
         (Mistake::ConfirmationBeforeReplicated, "atomicity"),
         (Mistake::AbortBeforeReplicated, "atomicity"),
         (Mistake::IntentTimesOut, "atomicity"),
-        (Mistake::VoteWithoutLocks, ""),
-        (Mistake::EarlyVote, ""),
-        (Mistake::SnapshotOverDraft, ""),
+        (Mistake::VoteWithoutLocks, "atomicity"),
+        (Mistake::EarlyVote, "stuck"),
+        (Mistake::SnapshotOverDraft, "atomicity"),
         (Mistake::ReadIgnoresChanges, "isolation"),
         (Mistake::ReadIgnoresLocks, "isolation"),
-        (Mistake::DraftOutlastsLocks, ""),
-        (Mistake::ConfirmationWithoutSlot, ""),
+        (Mistake::DraftOutlastsLocks, "atomicity"),
+        (Mistake::ConfirmationWithoutSlot, "atomicity"),
         (Mistake::LostWakeUp, "stuck"),
     ] {
         quorate_sim::assert_caught(mistake, 3000, property, |seed, mistake| play(seed, mistake, false).0);

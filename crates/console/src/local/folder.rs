@@ -286,7 +286,7 @@ mod tests {
         // It may end by itself between the look at it and the signal.
         assert!(process.signal(Signal::TERM).is_err() && process.end(Signal::TERM).is_ok());
         // Another process may have got this PID since.
-        let other = Process { pid: 1, ..process.clone() };
+        let other = Process { pid: std::process::id() as _, started: process.started + 1, ..process.clone() };
         assert!(!other.runs() && other.signal(Signal::TERM).is_err());
         folder.delete().unwrap();
         assert!(!place.exists());

@@ -103,7 +103,6 @@ fn the_dashboard_and_the_alerts_ask_for_names_that_there_are() {
     let source = repository("crates/console/src/metrics");
     let told = ["../metrics.rs", "table.rs"].map(|file| std::fs::read_to_string(source.join(file)).unwrap()).concat();
     for name in expressions.iter().flat_map(|expression| names(expression)) {
-        let stem = name.trim_start_matches("redis_");
-        assert!(told.contains(&format!("\"{name}\"")) || told.contains(&format!("\"{stem}\"")), "no metric {name}");
+        assert!(told.contains(&format!("\"{name}\"")), "no metric {name}");
     }
 }
