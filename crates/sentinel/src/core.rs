@@ -17,6 +17,7 @@ use crate::address::Addr;
 use crate::event::{Event, Level};
 use crate::machine::{ConnId, Output, Reply, Timer};
 use crate::names::Names;
+use crate::planted::Planted;
 use crate::scripts::Scripts;
 use crate::settings::{Globals, Periods, Secret};
 use crate::timers::DISK_RETRY;
@@ -77,8 +78,7 @@ pub(crate) struct Core {
     /// Number of times that TILT mode has begun.
     pub(crate) tilts: u64,
     /// A planted bug, with which the simulation tests its checks.
-    #[cfg(test)]
-    pub(crate) planted: Option<crate::sim::Planted>,
+    pub(crate) planted: Option<Planted>,
     conns: BTreeMap<ConnId, Owner>,
     next_id: u64,
     out: VecDeque<Output>,
@@ -107,7 +107,6 @@ impl Core {
             failpoints: Failpoints::default(),
             tilt: None,
             tilts: 0,
-            #[cfg(test)]
             planted: None,
             conns: BTreeMap::new(),
             next_id: 1,
@@ -214,11 +213,7 @@ impl Core {
 
     /// Whether the state with this number is durable.
     pub(crate) fn is_saved(&self, point: u64) -> bool {
-        #[cfg(test)]
-        if self.planted == Some(crate::sim::Planted::VotesBeforePersist) {
-            return true;
-        }
-        self.disk.done >= point
+        self.disk.done >= point || Planted::VotesBeforePersist.is(self.planted)
     }
 
     /// Whether the driver has tried to save the state with this number.

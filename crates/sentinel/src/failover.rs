@@ -22,6 +22,7 @@ use crate::core::Core;
 use crate::event::Level;
 use crate::handover::Stage;
 use crate::machine::{Output, Timer};
+use crate::planted::Planted;
 use crate::primary::{Primary, Reconfiguration};
 use crate::timers::{
     BUSY_INFO_PERIOD, EAGER_INFO_TIME, FRESH_INFO_WAIT, PROMOTION_INFO_PERIOD, RECONFIGURATION_INFO_PERIOD,
@@ -117,17 +118,6 @@ impl Failover {
         }
     }
 
-    /// The epoch in which this Sentinel was elected; `None` after the promotion.
-    #[cfg(test)]
-    pub(crate) fn leading(&self) -> Option<u64> {
-        match *self {
-            Failover::Selecting { epoch, .. }
-            | Failover::Promoting { epoch, .. }
-            | Failover::Awaiting { epoch, .. } => Some(epoch),
-            _ => None,
-        }
-    }
-
     /// Time between INFO requests during the failover.
     pub(crate) fn info_period(&self, now: Mono) -> Option<Duration> {
         let is_recent = |since| now.since(since) < EAGER_INFO_TIME;
@@ -197,13 +187,6 @@ impl Primary {
 
     pub(crate) fn candidates(&self, core: &Core) -> Vec<Candidate> {
         let now = core.mono();
-        let has_synced = |info: &crate::info::Info| {
-            #[cfg(test)]
-            if core.planted == Some(crate::sim::Planted::IgnoresLineage) {
-                return None;
-            }
-            self.has_synced(info)
-        };
         let candidate = |(addr, server): (&Addr, &crate::primary::Server)| {
             let info_age = server.info_at.map(|at| now.since(at));
             let following = server.following();
@@ -212,7 +195,8 @@ impl Primary {
             let is_age_ignored = server.has_more && self.server.emptied.is_some();
             let cut_off = following.filter(|_| !is_age_ignored).and_then(|it| it.down_for).unwrap_or_default();
             let info = server.info.as_ref();
-            let has_synced = info.and_then(has_synced);
+            let has_synced =
+                info.filter(|_| !Planted::IgnoresLineage.is(core.planted)).and_then(|info| self.has_synced(info));
             let content = match info {
                 Some(info) if info.is_loading => Content::Loading,
                 Some(info) if info.is_blank() => Content::Blank,

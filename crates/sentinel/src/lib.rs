@@ -13,7 +13,7 @@
 //!
 //! Read in this order: `hello`, `info` and `wire` (the messages), `link` and `primary` (the state), `down`, `vote`,
 //! `newcomer`, `choice`, `failover` and `correct` (the decisions), [`Sentinel`] (the machine), `saved` (the state on
-//! disk). `timers` has all durations.
+//! disk). `timers` has all durations. The crate `world` simulates whole deployments.
 //!
 //! # Rules for a driver
 //!
@@ -40,14 +40,13 @@ mod machine;
 mod names;
 mod newcomer;
 mod order;
+mod planted;
 mod primary;
 mod restart;
 mod round_trips;
 pub mod saved;
 mod scripts;
 pub mod settings;
-#[cfg(test)]
-mod sim;
 mod strangers;
 mod timeline;
 mod timers;
@@ -60,5 +59,6 @@ pub use core::Failpoints;
 pub use event::{Event, Level};
 pub use machine::{ConnId, Input, LostReason, NoSuchPrimary, Output, Reply, Sentinel, Setup, Timer};
 pub use order::{Change, Order, period};
+pub use planted::Planted;
 pub use quorate_stdx::ReplId as RunId;
 pub use scripts::{JobId, ScriptEnd};

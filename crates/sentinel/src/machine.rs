@@ -10,6 +10,7 @@ use crate::core::{Core, Failpoints};
 use crate::event::{Event, Level};
 use crate::hello::Hello;
 use crate::order::Order;
+use crate::planted::Planted;
 use crate::primary::Primary;
 use crate::saved::{Saved, SavedPrimary};
 use crate::scripts::{JobId, ScriptEnd, Verdict};
@@ -261,21 +262,12 @@ impl Sentinel {
     }
 
     /// Plants a bug, so that a simulation can test its checks.
-    #[cfg(test)]
-    pub(crate) fn plant(&mut self, planted: Option<crate::sim::Planted>) {
+    pub fn plant(&mut self, planted: Option<Planted>) {
         self.core.planted = planted;
     }
 
-    /// The epoch in which this Sentinel leads a failover, and the chosen replica.
-    #[cfg(test)]
-    pub(crate) fn leads(&self, name: &str) -> Option<(u64, Option<Addr>)> {
-        let failover = &self.primaries.get(name)?.failover;
-        Some((failover.leading()?, failover.chosen().cloned()))
-    }
-
-    /// Whether a replica has synced with the primary; `None` if unknown.
-    #[cfg(test)]
-    pub(crate) fn has_synced(&self, name: &str, replica: &Addr) -> Option<bool> {
+    /// Whether a replica has synced with the primary; `None` if unknown. The simulation compares this with the truth.
+    pub fn has_synced(&self, name: &str, replica: &Addr) -> Option<bool> {
         let primary = self.primaries.get(name)?;
         primary.has_synced(primary.replicas.get(replica)?.info.as_ref()?)
     }

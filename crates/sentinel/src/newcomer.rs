@@ -33,6 +33,7 @@ use quorate_stdx::{Mono, ReplId};
 
 use crate::core::Core;
 use crate::machine::Timer;
+use crate::planted::Planted;
 use crate::primary::{Peer, Primary};
 use crate::settings::Watch;
 use crate::timers::URGENT_REPORT_WAIT;
@@ -76,8 +77,7 @@ impl Primary {
     /// Lets a newcomer take part in elections, as soon as it can't vote twice in an epoch.
     pub(crate) fn end_abstention(&mut self, core: &mut Core) {
         let Some(until) = self.newcomer_until else { return };
-        #[cfg(test)]
-        if core.planted == Some(crate::sim::Planted::VotesUnheard) {
+        if Planted::VotesUnheard.is(core.planted) {
             self.newcomer_until = None;
             return;
         }

@@ -14,6 +14,7 @@ use crate::core::Core;
 use crate::event::Level;
 use crate::info::Info;
 use crate::machine::Timer;
+use crate::planted::Planted;
 use crate::primary::{Primary, Server};
 use crate::timers::{BLANK_DATA_CHECK_WAIT, DATA_CHECK_WAIT};
 
@@ -114,8 +115,7 @@ impl Primary {
                 is_open |= info.is_none_or(|info| self.may_still_refuse(core, replica, info));
             }
         }
-        #[cfg(test)]
-        let is_open = is_open && core.planted != Some(crate::sim::Planted::AwaitsNoVerdict);
+        is_open &= !Planted::AwaitsNoVerdict.is(core.planted);
         let is_urgent = !better.is_empty() && self.server.info.as_ref().is_some_and(|info| !info.states_lineage);
         if is_open && !(has_restarted && is_urgent) && !core.due(until, Timer::Down) {
             self.data_check = DataCheck::Comparing { since, until, has_restarted };

@@ -31,6 +31,7 @@ use crate::event::Level;
 use crate::failover::Failover;
 use crate::lease::Backing;
 use crate::machine::{Output, Timer};
+use crate::planted::Planted;
 use crate::primary::{Peer, Primary};
 use crate::timers::{CANDIDACY_STAGGER, CANDIDACY_STAGGER_MAX, DEAD_LEADER_WAIT, ELECTION_RETRY, ELECTION_RETRY_MAX};
 
@@ -63,9 +64,7 @@ impl Primary {
     pub(crate) fn on_vote_asked(&mut self, core: &mut Core, epoch: u64, candidate: ReplId) -> Option<(ReplId, u64)> {
         self.see_epoch(core, epoch);
         let may = may_vote(epoch, self.leader_epoch, core.epoch) && self.newcomer_until.is_none();
-        #[cfg(test)]
-        let may = may || (core.planted == Some(crate::sim::Planted::VotesTwice) && epoch == core.epoch);
-        if may {
+        if may || (Planted::VotesTwice.is(core.planted) && epoch == core.epoch) {
             self.vote_for(core, candidate, epoch);
             if candidate != core.my_id {
                 // Let the candidate lead the failover. If it does not succeed, stand for election later.
@@ -171,15 +170,10 @@ impl Primary {
     }
 
     fn standing(&self, core: &Core, epoch: u64) -> Standing {
-        let needed = self.majority().max(self.watch.quorum as usize);
-        #[cfg(test)]
-        let needed = match core.planted {
-            // Unreachable Sentinels don't count.
-            Some(crate::sim::Planted::MajorityOfLive) => {
-                let live = self.peers.values().filter(|peer| peer.node.is_reachable()).count() + 1;
-                live / 2 + 1
-            }
-            _ => needed,
+        let live = self.peers.values().filter(|peer| peer.node.is_reachable()).count() + 1;
+        let needed = match Planted::MajorityOfLive.is(core.planted) {
+            true => live / 2 + 1,
+            false => self.majority().max(self.watch.quorum as usize),
         };
         let of_peers = || self.peers.values().filter_map(|peer| peer.vote).filter(|(_, voted)| *voted == epoch);
         let own = self.leader.filter(|_| self.leader_epoch == epoch);
@@ -193,12 +187,12 @@ impl Primary {
         if core.epoch > epoch {
             return Standing::Lost { by: None };
         }
-        let is_reachable = |peer: &&Peer| peer.node.is_reachable();
-        let could_win_again = self.peers.values().filter(is_reachable).count() + 1 >= needed;
+        let could_win_again = live >= needed;
         // A Sentinel that has voted in this epoch or a later one casts no further vote in this one. The vote of an
         // unreachable one is worth the wait only if a new election would need it, too.
-        let may_vote =
-            |peer: &&Peer| peer.vote.is_none_or(|(_, voted)| voted < epoch) && (is_reachable(peer) || !could_win_again);
+        let may_vote = |peer: &&Peer| {
+            peer.vote.is_none_or(|(_, voted)| voted < epoch) && (peer.node.is_reachable() || !could_win_again)
+        };
         let undecided = self.peers.values().filter(may_vote).count();
         let for_us = votes().filter(|id| *id == core.my_id).count();
         if for_us + undecided >= needed { Standing::Open } else { Standing::Lost { by: None } }

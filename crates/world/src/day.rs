@@ -9,15 +9,14 @@ mod steps;
 use std::time::Duration;
 
 use quorate_replication::{Authority, Order};
-use quorate_sentinel::saved::{Saved, SavedPrimary};
 use quorate_sentinel::settings::{Periods, Watch};
 use quorate_sim::{MS, Outcome, SECOND};
 use quorate_stdx::Rng;
 
 use crate::Bug;
-use crate::env::{PORT, ip_of, primary_at};
+use crate::env::primary_at;
 use crate::folder::{Folder, Persistence, Settings};
-use crate::sentinel::{NAME, Watcher};
+use crate::sentinel::{NAME, Watcher, first_file};
 use crate::server::Server;
 use crate::world::World;
 
@@ -64,10 +63,8 @@ impl Day {
             failover_timeout: Duration::from_secs(10),
             ..Watch::new(2, &Periods::default())
         };
-        let mut saved = Saved::default();
-        saved.primaries.insert(NAME.to_owned(), SavedPrimary::new(quorate_sentinel::Addr::new(ip_of(0), PORT), watch));
         for host in &day.sentinels {
-            day.world.folder(*host).sentinel = Some(saved.clone());
+            day.world.folder(*host).sentinel = Some(first_file(watch.clone()));
             day.world.start(*host);
         }
         day

@@ -10,6 +10,7 @@ use quorate_stdx::{Mono, Now, Rng, UnixMs};
 use quorate_syncset as syncset;
 
 use crate::Bug;
+use crate::elections::Elections;
 use crate::folder::Image;
 use crate::history::History;
 use crate::keys::Ledger;
@@ -85,7 +86,7 @@ pub(crate) enum Timer {
     Wake,
     /// The dataset of the start is loaded.
     Started,
-    /// nodes.conf is on disk.
+    /// The write of nodes.conf or sentinel.conf has ended.
     Persisted,
     /// The next state of sync-set.conf is on disk.
     VotesWritten,
@@ -140,6 +141,8 @@ pub(crate) struct Odds {
     pub(crate) failed_snapshot: u64,
     /// A replica can't apply an entry of its stream.
     pub(crate) unapplied: u64,
+    /// A Sentinel can't write its file.
+    pub(crate) failed_save: u64,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -147,6 +150,10 @@ pub(crate) struct Hardware {
     pub(crate) drift: Drift,
     /// The usual time of a write of sync-set.conf; 0 if each is durable at once.
     pub(crate) disk: u64,
+    /// The additional time for the load of the dataset at the start.
+    pub(crate) load: u64,
+    /// The error of the wall clock, in milliseconds.
+    pub(crate) skew: i64,
 }
 
 pub(crate) struct Env {
@@ -157,10 +164,13 @@ pub(crate) struct Env {
     pub(crate) pace: Pace,
     pub(crate) odds: Odds,
     pub(crate) hardware: [Hardware; HOSTS],
+    /// The time of a write of sentinel.conf; `None` if each is durable at once.
+    pub(crate) sentinel_disk: Option<Delay>,
     pub(crate) ledger: Ledger,
     /// With it, half of the requests only read, and each reply is compared with all earlier ones.
     pub(crate) history: Option<History>,
     pub(crate) audit: Option<Audit>,
+    pub(crate) elections: Option<Elections>,
     pub(crate) trace: Trace,
     pub(crate) violation: Option<String>,
     pub(crate) bug: Option<Bug>,
@@ -182,9 +192,11 @@ impl Env {
             pace: Pace::USUAL,
             odds: Odds::default(),
             hardware: Default::default(),
+            sentinel_disk: None,
             ledger: Ledger::default(),
             history: None,
             audit: None,
+            elections: None,
             trace: Trace::new(is_traced),
             violation: None,
             bug,
@@ -201,7 +213,7 @@ impl Env {
 
     pub(crate) fn clock_at(&self, host: usize, started: u64) -> Now {
         let mono = Mono(self.hardware[host].drift.local(self.now - started));
-        Now { mono, unix: UnixMs(1_700_000_000_000 + (self.now / 1000) as i64) }
+        Now { mono, unix: UnixMs(1_700_000_000_000 + (self.now / 1000) as i64 + self.hardware[host].skew) }
     }
 
     pub(crate) fn mono(&self) -> Mono {

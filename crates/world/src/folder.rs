@@ -45,6 +45,10 @@ pub(crate) struct Settings {
     pub(crate) backlog: u64,
     /// Its INFO and its snapshots have no lineage, like those of Redis.
     pub(crate) hides_lineage: bool,
+    /// Like that of Redis, its INFO counts changes, and has the offset of a replica that has never synced.
+    pub(crate) mimics_redis: bool,
+    /// Its INFO offers Sentinels no lease.
+    pub(crate) hides_lease: bool,
     /// The other directives of replication; `None` for the usual ones.
     pub(crate) replication: Option<quorate_replication::Config>,
     /// With `cluster-enabled`.

@@ -16,9 +16,11 @@
 //! | `folder.rs` | the settings and the files of a process |
 //! | `keys.rs` | datasets, and the writes that must survive |
 //! | `history.rs` | checks that the replies to reads and writes are strictly serializable |
+//! | `elections.rs` | checks the votes of Sentinels, and the choices of their leaders |
 #![cfg(test)]
 
 mod day;
+mod elections;
 mod env;
 mod folder;
 mod history;
@@ -45,5 +47,6 @@ enum Bug {
     /// A server that doesn't lead sends its snapshot to members of the sync set.
     ReplacesFreely,
     Replication(quorate_replication::Planted),
+    Sentinel(quorate_sentinel::Planted),
     SyncSet(quorate_syncset::Planted),
 }

@@ -3,25 +3,34 @@
 use std::collections::BTreeMap;
 
 use quorate_resp::Reply as Wire;
-use quorate_sentinel::settings::Periods;
+use quorate_sentinel::saved::{Saved, SavedPrimary};
+use quorate_sentinel::settings::{Periods, Watch};
 use quorate_sentinel::view::Fields;
 use quorate_sentinel::wire::{self, Tag};
 use quorate_sentinel::{Addr, ConnId, Input, LostReason, Output, Reply, Sentinel, Setup, hello};
 use quorate_sim::End;
 use quorate_stdx::{Machine as _, ReplId};
 
-use crate::env::{Env, Message, PORT, Purpose, Socket, host_at, ip_of};
+use crate::env::{Env, Message, PORT, Purpose, Socket, Timer, host_at, ip_of, planted};
 use crate::folder::Folder;
 use crate::witness::Witness;
 
 /// The name of the only primary.
 pub(crate) const NAME: &str = "m";
 
+/// The sentinel.conf that an operator writes. It names host 0.
+pub(crate) fn first_file(watch: Watch) -> Saved {
+    let primary = SavedPrimary::new(Addr::new(ip_of(0), PORT), watch);
+    Saved { primaries: [(NAME.to_owned(), primary)].into(), ..Saved::default() }
+}
+
 pub(crate) struct Watcher {
     pub(crate) folder: Folder,
     pub(crate) machine: Sentinel,
     witness: Witness,
     conns: BTreeMap<ConnId, u64>,
+    /// The state that is on its way to the disk, with its number.
+    unwritten: Option<(u64, Box<Saved>)>,
     wakes_at: u64,
 }
 
@@ -29,9 +38,17 @@ impl Watcher {
     pub(crate) fn start(env: &mut Env, folder: Folder) -> Watcher {
         let saved = folder.sentinel.clone().expect("the folder is a Sentinel's");
         let setup = Setup { port: PORT, own_password: None, periods: Periods::default() };
-        let machine = Sentinel::new(saved, setup, env.dice.next_u64(), env.clock());
-        let mut watcher =
-            Watcher { folder, machine, witness: Witness::default(), conns: BTreeMap::new(), wakes_at: u64::MAX };
+        env.note(|| format!("starts with the votes of epoch {}", saved.epoch));
+        let mut machine = Sentinel::new(saved, setup, env.dice.next_u64(), env.clock());
+        machine.plant(planted!(env, Sentinel));
+        let mut watcher = Watcher {
+            folder,
+            machine,
+            witness: Witness::default(),
+            conns: BTreeMap::new(),
+            unwritten: None,
+            wakes_at: u64::MAX,
+        };
         watcher.handle(env, Input::Timeout);
         watcher
     }
@@ -47,8 +64,21 @@ impl Watcher {
         Some((saved.config_epoch, host_at(&saved.addr.host)))
     }
 
-    pub(crate) fn on_wake(&mut self, env: &mut Env) {
-        if self.wakes_at <= env.now {
+    /// Ends the write of sentinel.conf, and returns the report for the machine.
+    fn end_write(&mut self, env: &mut Env) -> Input {
+        let (number, saved) = self.unwritten.take().expect("a write has begun");
+        let error = env.one_in(env.odds.failed_save).then(|| "No space left on device".to_owned());
+        if error.is_none() {
+            self.folder.sentinel = Some(*saved);
+        }
+        Input::Persisted { number, error }
+    }
+
+    pub(crate) fn on_timer(&mut self, env: &mut Env, timer: Timer) {
+        if let Timer::Persisted = timer {
+            let report = self.end_write(env);
+            self.handle(env, report);
+        } else if self.wakes_at <= env.now {
             self.wakes_at = u64::MAX;
             self.handle(env, Input::Timeout);
         }
@@ -68,6 +98,9 @@ impl Watcher {
                 }
                 ending => {
                     self.conns.remove(&conn);
+                    env.note(|| {
+                        format!("is {} by host {}", if ending.is_some() { "refused" } else { "left" }, socket.peer)
+                    });
                     Input::Lost { conn, why: if ending.is_some() { LostReason::Refused } else { LostReason::Closed } }
                 }
             },
@@ -103,6 +136,10 @@ impl Watcher {
     pub(crate) fn handle(&mut self, env: &mut Env, input: Input) {
         self.machine.handle(env.clock(), input);
         while let Some(output) = self.machine.poll_output() {
+            if let Some(Err(why)) = env.elections.as_mut().map(|elections| elections.on_output(&self.machine, &output))
+            {
+                env.fail(why);
+            }
             self.perform(env, output);
         }
         env.wake_at(self.machine.poll_timeout().map(|(at, _)| at), &mut self.wakes_at);
@@ -111,8 +148,14 @@ impl Watcher {
     fn perform(&mut self, env: &mut Env, output: Output) {
         match output {
             Output::Persist { number, saved } => {
-                self.folder.sentinel = Some(*saved);
-                self.machine.handle(env.clock(), Input::Persisted { number, error: None });
+                assert!(self.unwritten.replace((number, saved)).is_none(), "a Sentinel saves one state at a time");
+                match env.sentinel_disk.map(|disk| disk.draw(&mut env.dice)) {
+                    Some(time) => env.after(time, Timer::Persisted),
+                    None => {
+                        let report = self.end_write(env);
+                        self.machine.handle(env.clock(), report);
+                    }
+                }
             }
             Output::Connect { conn, to, listens } => {
                 self.conns.insert(conn, env.dial(host_at(&to.ip().to_string()), Purpose::Watch(conn, listens)));

@@ -69,7 +69,8 @@ impl Server {
             wakes_at: u64::MAX,
         };
         let longest = [5 * MS, 300 * MS][env.dice.below(2) as usize];
-        env.within(longest.min(env.pace.start), Timer::Started);
+        let time = 1 + env.dice.below(longest.min(env.pace.start));
+        env.after(time + env.hardware[env.host].load, Timer::Started);
         server.settle(env);
         server
     }
@@ -150,7 +151,8 @@ impl Server {
         self.reconfigure(env);
     }
 
-    fn reconfigure(&mut self, env: &Env) {
+    /// Tells replication the settings in the folder.
+    pub(crate) fn reconfigure(&mut self, env: &Env) {
         self.replication.inputs.push_back(Input::Configure(Box::new(self.data.replication_config(env))));
     }
 

@@ -3,4 +3,5 @@
 //! A seed draws a deployment and its faults. Then all faults end, and the deployment must recover.
 
 mod replication;
+mod sentinel;
 mod sync_set;

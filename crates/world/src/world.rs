@@ -315,7 +315,7 @@ impl World {
             (_, Some(socket), process) => deliver(process, env, socket),
             (Event::Timer { started, .. }, ..) if started != env.started => {}
             (Event::Timer { timer, .. }, _, Process::Server(server)) => server.on_timer(env, timer),
-            (_, _, Process::Sentinel(watcher)) => watcher.on_wake(env),
+            (Event::Timer { timer, .. }, _, Process::Sentinel(watcher)) => watcher.on_timer(env, timer),
             _ => {}
         }
     }

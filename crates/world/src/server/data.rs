@@ -67,7 +67,7 @@ pub(super) struct Data {
     pub(super) writes: Keys,
     /// See [`Image::digest`].
     pub(super) digest: u64,
-    changes: u64,
+    pub(super) changes: u64,
     /// An operator has told this server to follow, and no stream has begun since.
     pub(super) is_given_up: bool,
     /// It has started as a primary, and waits for its Sentinels.

@@ -7,7 +7,7 @@ use quorate_replication::lease::{self, Confirmation};
 use quorate_replication::{Addr, Authority, LinkView, Order, RoleView};
 use quorate_resp::Reply;
 use quorate_sentinel::hello;
-use quorate_sim::End;
+use quorate_sim::{End, MS};
 use quorate_stdx::{Mono, ReplId};
 use quorate_syncset::Closed;
 
@@ -77,6 +77,10 @@ impl Server {
                 let (sentinels, stamp) = (number(sentinels) as u32, Mono(number(stamp)));
                 let confirmation = Confirmation { by, sentinels, term: millis(term), timeout: millis(timeout), stamp };
                 self.observers.conns.insert(conn, Some(by));
+                let is_valid = self.data.primary.is_none() && Mono(0) < stamp && stamp <= env.mono();
+                if let Some(elections) = env.elections.as_mut().filter(|_| is_valid) {
+                    elections.on_lease(env.host, by, env.started + stamp.0, number(term) * MS);
+                }
                 self.data.submit_to_lease(env.clock(), lease::Input::Confirmed(confirmation));
                 return Reply::Int(env.mono().0 as i64);
             }
@@ -130,6 +134,10 @@ impl Server {
         let Some(order) = self.observers.queued.remove(&conn).filter(|_| !self.data.state.is_loading) else {
             return reply_of("-EXECABORT");
         };
+        if let Some(elections) = env.elections.as_mut().filter(|_| order == Order::Lead && self.data.primary.is_some())
+        {
+            elections.on_promoted(env.host, self.data.history.id());
+        }
         let line = self.command(env, order);
         self.rewrite_config();
         for other in self.observers.conns.keys().copied().filter(|other| *other != conn).collect::<Vec<_>>() {
@@ -151,7 +159,6 @@ impl Server {
             format!("run_id:{}\r\nuptime_in_seconds:{}", data.run_id, env.mono().since(Mono(0)).as_secs()),
             format!("loading:{}\r\nrdb_last_load_keys_loaded:{}", u8::from(data.state.is_loading), data.loaded_keys),
             format!("aof_enabled:{}", u8::from(data.folder.settings.persistence.appends())),
-            format!("tenure:{}", if data.is_unconfirmed { "held" } else { "confirmed" }),
             format!("master_replid:{}\r\nmaster_repl_offset:{}", data.history.id(), data.end()),
             format!("master_failover_state:{}", view.failover),
         ];
@@ -160,9 +167,15 @@ impl Server {
                 .previous()
                 .map(|(id, end)| format!("master_replid2:{id}\r\nsecond_repl_offset:{}", end.advance(1))),
         );
+        let settings = &data.folder.settings;
+        let tenure = if data.is_unconfirmed { "held" } else { "confirmed" };
+        lines.extend((!settings.hides_lease).then(|| format!("tenure:{tenure}")));
+        // The keys of its files count as changes, like the commands of an append-only file.
+        let changes = data.changes + data.loaded_keys;
+        lines.extend(settings.mimics_redis.then(|| format!("rdb_changes_since_last_save:{changes}\r\nrdb_saves:0")));
         lines.extend(view.former_primary.map(|addr| format!("former_primary:{addr}")));
-        lines.extend((!data.folder.settings.hides_lineage).then(|| format!("lineage:{}", data.lineage())));
-        lines.push(format!("set_aside_enabled:{}", u8::from(data.sets_aside() && !data.folder.settings.hides_lineage)));
+        lines.extend((!settings.hides_lineage).then(|| format!("lineage:{}", data.lineage())));
+        lines.push(format!("set_aside_enabled:{}", u8::from(data.sets_aside() && !settings.hides_lineage)));
         lines.extend((!data.keys.is_empty()).then(|| format!("db0:keys={}", data.keys.len())));
         lines.extend(data.commit_point.is_on().then(|| self.sync_set_info()));
         match view.role {
@@ -176,7 +189,8 @@ impl Server {
                 ));
                 lines.push(format!("master_link_status:{status}\r\nmaster_link_down_since_seconds:{down_for}"));
                 lines.extend(primary.error.map(|error| format!("master_link_error:{error}")));
-                let is_comparable = primary.has_history || self.has_all_writes();
+                lines.extend(settings.replication.as_ref().map(|config| format!("slave_priority:{}", config.priority)));
+                let is_comparable = primary.has_history || self.has_all_writes() || settings.mimics_redis;
                 lines.push(format!("slave_repl_offset:{}", if is_comparable { data.end().0 } else { 0 }));
             }
         }

@@ -1,0 +1,23 @@
+//! Deliberate bugs, with which the simulated world tests its checks. A release build contains none.
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Planted {
+    /// A Sentinel reports a vote before it is durable.
+    VotesBeforePersist,
+    /// A Sentinel votes twice in the same epoch.
+    VotesTwice,
+    /// A majority of the reachable Sentinels is enough.
+    MajorityOfLive,
+    /// A replica with other data than the primary can be chosen like any other.
+    IgnoresLineage,
+    /// A new Sentinel votes at once, without the reports of the others.
+    VotesUnheard,
+    /// A Sentinel does not wait for the replicas of an empty primary.
+    AwaitsNoVerdict,
+}
+
+impl Planted {
+    pub(crate) fn is(self, planted: Option<Planted>) -> bool {
+        cfg!(debug_assertions) && planted == Some(self)
+    }
+}

@@ -1,0 +1,303 @@
+//! Sentinels whose disks are slow, fail or get lost, over servers that mostly look like Redis.
+//!
+//! `elections.rs` checks each vote and each choice of a replica. In the end, all must agree on one primary.
+
+mod deployment;
+mod scenarios;
+
+use std::time::Duration;
+
+use quorate_replication::{Authority, Config, Order};
+use quorate_sentinel::Planted;
+use quorate_sim::{Delay, MS, Mix, Outcome, SECOND, assert_all_pass, assert_caught, assert_reached, assert_replays};
+use quorate_stdx::{Offset, ReplId, Rng, seeds};
+
+use crate::Bug;
+use crate::env::primary_at;
+use crate::folder::Image;
+use crate::server::Server;
+use crate::world::{Stop, World};
+use deployment::Deployment;
+
+#[derive(Clone, Copy)]
+enum Scenario {
+    RandomFaults,
+    EarlyFault,
+    SlowDisks,
+    LostDisk,
+    LostData,
+}
+
+impl Scenario {
+    fn play(self, seed: u64, planted: Option<Planted>, is_traced: bool) -> Outcome {
+        let mut deployment =
+            Deployment::new(World::new(Rng::new(seed), 400 * MS, planted.map(Bug::Sentinel), is_traced));
+        let result = match self {
+            Scenario::RandomFaults => deployment.play_faults(),
+            Scenario::EarlyFault => deployment.fail_early(),
+            Scenario::SlowDisks => deployment.fail_with_slow_disks(),
+            Scenario::LostDisk => deployment.lose_disk(seed),
+            Scenario::LostData => deployment.lose_data(),
+        };
+        deployment.world.end(result)
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Fault {
+    StopPrimary(Stop),
+    StopServer,
+    StartServers,
+    /// By a supervisor, which is quick.
+    RestartPrimary,
+    ForeignData,
+    StopSentinel,
+    StartSentinels,
+    CrashVoters,
+    LoseDisk,
+    Block,
+    Partition,
+    Heal,
+    Freeze,
+    ResetLinksAndClock,
+}
+
+/// Each with the maximum of its weight.
+const FAULTS: [(u64, Fault); 15] = [
+    (40, Fault::StopPrimary(Stop::Kill)),
+    (10, Fault::StopPrimary(Stop::Power)),
+    (10, Fault::StopServer),
+    (30, Fault::StartServers),
+    (15, Fault::RestartPrimary),
+    (15, Fault::ForeignData),
+    (20, Fault::StopSentinel),
+    (25, Fault::StartSentinels),
+    (20, Fault::CrashVoters),
+    (4, Fault::LoseDisk),
+    (12, Fault::Block),
+    (8, Fault::Partition),
+    (15, Fault::Heal),
+    (10, Fault::Freeze),
+    (6, Fault::ResetLinksAndClock),
+];
+
+impl Deployment {
+    fn play_faults(&mut self) -> Result<(), String> {
+        self.servers = 2 + self.draw(3);
+        self.found(10)?;
+        self.draw_settings();
+        let (quorum, majority) = (self.watch.quorum as usize, self.sentinels / 2 + 1);
+        // With a lower quorum, Sentinels that have not met could elect two leaders.
+        if quorum >= majority && self.one_in(5) {
+            // The first fault may come before they have met. A later newcomer is only safe if another Sentinel knows all of them.
+            self.sentinel_hosts().for_each(|host| self.start_newcomer(host));
+            self.pass_some(3 * SECOND)?;
+        } else {
+            // If the quorum exceeds the majority, one lost disk could prevent all elections. With a quorum of 1, a newcomer
+            // that meets no other Sentinel elects itself.
+            self.may_lose_disk = (2..=majority).contains(&quorum);
+            self.start_sentinels();
+            self.pass(4 * SECOND)?;
+        }
+        let mix = Mix::draw(&mut self.env.dice, &FAULTS.map(|(most, _)| most), 10);
+        for _ in 0..8 + self.draw(25) {
+            let pause = self.pick(&[5 * MS, 50 * MS, SECOND, 4 * SECOND]);
+            self.pass_some(pause)?;
+            let (_, fault) = FAULTS[mix.pick(&mut self.env.dice)];
+            self.disturb(fault)?;
+        }
+        self.recover()
+    }
+
+    fn draw_settings(&mut self) {
+        let (least, jitter) = self.pick(&[(100, 300), (500, 3 * MS), (MS, 40 * MS)]);
+        self.env.net.delay = Delay { least, jitter };
+        self.env.sentinel_disk = Some(Delay { least: 1, jitter: self.pick(&[MS, 10 * MS, 150 * MS]) });
+        self.env.odds.failed_save = self.pick(&[0, 0, 0, 5]);
+        if self.one_in(5) {
+            self.watch.quorum = 1 + self.world.draw(self.sentinels) as u32;
+        }
+        self.watch.down_after = Duration::from_secs(self.pick(&[1, 2, 5]));
+        self.watch.failover_timeout = Duration::from_secs(self.pick(&[5, 10, 60]));
+        self.watch.parallel_syncs = self.pick(&[1, 2]);
+        self.watch.crash_evidence = !self.one_in(4);
+        for host in 0..self.servers {
+            // One replica can always be promoted.
+            let priority = self.pick(&[100, 100, 100, 50, if host == 1 { 100 } else { 0 }]);
+            let refuse_empty_primary = !self.files(host).settings.mimics_redis;
+            self.folder(host).settings.replication =
+                Some(Config { priority, refuse_empty_primary, ..Config::default() });
+            self.at_server(host, |server, env| server.reconfigure(env));
+        }
+    }
+
+    fn disturb(&mut self, fault: Fault) -> Result<(), String> {
+        let hosts = self.sentinel_hosts().end;
+        let (server, sentinel) = (self.world.draw(self.servers), self.any_sentinel());
+        let (host, other, is_rare) = (self.draw(hosts), self.draw(hosts), self.one_in(3));
+        match fault {
+            Fault::StopPrimary(how) => _ = self.stop_primary(how),
+            Fault::StopServer => self.stop(server, if is_rare { Stop::Power } else { Stop::Kill }),
+            Fault::StartServers => (0..self.servers).for_each(|host| self.start_server(host, !is_rare)),
+            Fault::RestartPrimary => {
+                if let Some(primary) = self.stop_primary(Stop::Kill) {
+                    self.pass_some(400 * MS)?;
+                    let has_data = self.one_in(2);
+                    self.start_server(primary, has_data);
+                }
+            }
+            Fault::ForeignData => self.bring_foreign_data(server)?,
+            Fault::StopSentinel => self.stop(sentinel, Stop::Kill),
+            Fault::StartSentinels => self.sentinel_hosts().for_each(|host| self.start(host)),
+            Fault::CrashVoters => self.crash_voters()?,
+            // A lost disk costs a voter, because the other Sentinels still count the old id. So at most one disk is lost.
+            Fault::LoseDisk if std::mem::take(&mut self.may_lose_disk) => self.start_newcomer(sentinel),
+            Fault::LoseDisk => {}
+            Fault::Block if is_rare => self.block(host, other),
+            Fault::Block => self.cut(host, other),
+            Fault::Partition => {
+                let group = Vec::from_iter((0..hosts).filter(|_| self.one_in(2)));
+                self.isolate(&group);
+            }
+            Fault::Heal => self.heal(),
+            Fault::Freeze => {
+                let time = self.draw_time(8 * SECOND);
+                self.freeze(host, time);
+            }
+            Fault::ResetLinksAndClock => {
+                self.reset_links(host, other);
+                self.env.hardware[sentinel].skew = self.draw(20_000) as i64 - 10_000;
+            }
+        }
+        Ok(())
+    }
+
+    fn stop_primary(&mut self, how: Stop) -> Option<usize> {
+        let (host, _) = self.primaries().next()?;
+        self.stop(host, how);
+        Some(host)
+    }
+
+    fn start_server(&mut self, host: usize, has_data: bool) {
+        if !has_data && !self.is_up(host) {
+            self.wipe(host);
+        }
+        self.start(host);
+    }
+
+    /// Sentinels crash while they save their votes.
+    fn crash_voters(&mut self) -> Result<(), String> {
+        self.stop_primary(Stop::Kill);
+        for _ in 0..12 {
+            self.pass_some(25 * MS)?;
+            for host in self.sentinel_hosts() {
+                if self.sentinel(host).is_some_and(|watcher| watcher.machine.is_saving()) && self.one_in(2) {
+                    self.stop(host, Stop::Kill);
+                    self.start(host);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// An operator puts a server with much other data in the place of a replica. It can't sync until the network heals.
+    fn bring_foreign_data(&mut self, host: usize) -> Result<(), String> {
+        let Some(primary) = self.server(host).and_then(Server::primary) else { return Ok(()) };
+        self.narrate(|| format!("host {host} gets foreign data"));
+        self.stop(host, Stop::Kill);
+        self.cut(host, primary);
+        let mut image =
+            Image { position: Some((ReplId::random(&mut self.env.dice), Offset(1_000_000))), ..Image::default() };
+        image.keys.set(0, true);
+        self.folder(host).save(Some(image));
+        self.folder(host).settings.replica_of = None;
+        self.boot(host)?;
+        let position = self.at_server(host, |server, env| {
+            server.command(env, Order::Follow { to: primary_at(primary), by: Authority::Operator });
+            server.rewrite_config();
+            server.replication().position()
+        });
+        self.elections().foreign.push(position.flatten().expect("its file has a position").0);
+        Ok(())
+    }
+}
+
+#[test]
+fn nothing_breaks_under_faults_and_all_agree_when_they_end() {
+    assert_all_pass(seeds(500), |seed, is_traced| Scenario::RandomFaults.play(seed, None, is_traced));
+}
+
+#[test]
+fn a_failover_right_after_the_start_takes_no_longer_than_a_later_one() {
+    assert_all_pass(seeds(200), |seed, is_traced| Scenario::EarlyFault.play(seed, None, is_traced));
+}
+
+#[test]
+fn slow_disks_split_an_election_only_once() {
+    assert_all_pass(seeds(50), |seed, is_traced| Scenario::SlowDisks.play(seed, None, is_traced));
+}
+
+#[test]
+fn a_sentinel_can_lose_its_disk_at_any_step_of_an_election() {
+    assert_all_pass(seeds(400), |seed, is_traced| Scenario::LostDisk.play(seed, None, is_traced));
+}
+
+#[test]
+fn a_primary_that_returns_empty_from_an_outage_of_all_never_takes_a_write() {
+    assert_all_pass(seeds(100), |seed, is_traced| Scenario::LostData.play(seed, None, is_traced));
+}
+
+#[test]
+fn each_planted_bug_is_caught() {
+    for (bug, scenario, property) in [
+        (Planted::VotesBeforePersist, Scenario::RandomFaults, "it votes for"),
+        (Planted::VotesTwice, Scenario::RandomFaults, "it votes for"),
+        (Planted::MajorityOfLive, Scenario::RandomFaults, "second leader"),
+        (Planted::IgnoresLineage, Scenario::RandomFaults, "foreign data"),
+        (Planted::VotesUnheard, Scenario::LostDisk, "second leader"),
+        (Planted::AwaitsNoVerdict, Scenario::LostData, "without the data"),
+    ] {
+        assert_caught(bug, 2000, property, |seed, bug| scenario.play(seed, bug, false).0);
+    }
+}
+
+#[test]
+fn the_same_seed_gives_the_same_trace() {
+    assert_replays((0..20).chain([500, 1_000_000]), 10, |seed| Scenario::RandomFaults.play(seed, None, true).1);
+}
+
+#[test]
+fn the_seeds_reach_every_corner_that_has_a_name() {
+    let corners = [
+        "+sdown",
+        "-sdown",
+        "+odown",
+        "-odown",
+        "+new-epoch",
+        "+vote-for-leader",
+        "+elected-leader",
+        "-failover-abort-not-elected",
+        "-failover-abort-no-good-slave",
+        "-failover-abort-slave-timeout",
+        "+promoted-slave",
+        "+slave-reconf-sent",
+        "+slave-reconf-done",
+        "+failover-end ",
+        "+switch-master",
+        "+config-update-from",
+        "+convert-to-slave",
+        "+fix-slave-config",
+        "+role-change",
+        "-role-change",
+        "+reboot",
+        "+tilt",
+        "-tilt",
+        "+sentinel ",
+        "-config-save-error",
+        "is refused by",
+        "starts with the votes of epoch 1",
+        "gets a new disk",
+        "gets foreign data",
+    ];
+    assert_reached(0..150, &corners, |seed| Scenario::RandomFaults.play(seed, None, true).1);
+}

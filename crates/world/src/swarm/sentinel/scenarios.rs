@@ -1,0 +1,214 @@
+//! Single faults at the worst moment: right after the start, in the middle of an election, or at all processes at once.
+
+use quorate_sim::{Delay, MS, SECOND};
+
+use super::Deployment;
+use crate::sentinel::NAME;
+use crate::world::Stop;
+
+/// Number of events at the beginning of an election after each of which a disk is lost, in one of as many runs.
+const STEPS: u64 = 200;
+/// The time in which the Sentinels of a new deployment meet.
+const MET: u64 = 200 * MS;
+/// Maximum time until a silent primary is found down. The phase of the PINGs is random.
+const SILENCE_MAX: u64 = 1400 * MS;
+/// Maximum time from this until all Sentinels name another primary.
+const ELECTION_MAX: u64 = 100 * MS;
+/// Additional time if another Sentinel has not reported to a new one.
+const REPORTS_MAX: u64 = 1300 * MS;
+/// After an outage, all servers are back within this time, which is less than the Sentinels wait for a replica.
+const RETURN: u64 = 6 * SECOND;
+/// A replica may load for longer than that wait.
+const LOADING_MAX: u64 = 25 * SECOND;
+/// Sentinels may come much later, so that the first ones can't elect a leader for a long time.
+const SENTINELS_RETURN: u64 = 40 * SECOND;
+/// Interval between two looks at the deployment. A lease lasts longer.
+const LOOK: u64 = 10 * MS;
+
+impl Deployment {
+    /// Plays a fault in the first moments of a deployment, or later. A failover must always be fast.
+    pub(super) fn fail_early(&mut self) -> Result<(), String> {
+        self.found(4)?;
+        // In some seeds, two Sentinels never reach each other. Then one of them is missing to the other, if it is new.
+        let (first, is_cut, is_spread) = (self.sentinel_hosts().start, self.one_in(4), self.one_in(3));
+        if is_cut {
+            self.cut(first, first + 1);
+        }
+        for host in self.sentinel_hosts() {
+            self.start_newcomer(host);
+            if is_spread && self.one_in(2) {
+                self.pass_some(5 * SECOND)?;
+            }
+        }
+        let wait = match self.draw(4) {
+            0 => self.draw_time(20 * MS),
+            1 => 11 * SECOND + self.draw_time(SECOND),
+            _ => MET + self.draw_time(3 * SECOND),
+        };
+        self.pass(wait)?;
+        let (are_complete, have_met) = (wait >= MET && !is_cut, self.have_met());
+        if are_complete && !self.files(0).settings.hides_lease && !self.is_confirmed(0) {
+            return Err(format!("no majority renews the lease after {} ms", wait / MS));
+        }
+        if are_complete && !have_met {
+            return Err(format!("the Sentinels have not met after {} ms", wait / MS));
+        }
+        if self.one_in(2) {
+            // It runs on the machine of the primary. The others are a majority that can reach each other.
+            let host = if is_cut { first } else { self.any_sentinel() };
+            self.stop(host, Stop::Kill);
+        }
+        let limit = self.strike() + ELECTION_MAX + if are_complete { 0 } else { REPORTS_MAX };
+        if wait >= MET || have_met {
+            self.await_successor(limit)?;
+        }
+        self.recover()
+    }
+
+    /// Whether each Sentinel knows all others and the replicas. Before that, a failover may be impossible.
+    fn have_met(&self) -> bool {
+        self.watchers().all(|watcher| {
+            watcher.machine.peers(NAME).is_some_and(|peers| peers.len() == self.sentinels - 1)
+                && watcher.machine.replicas(NAME).is_some_and(|replicas| !replicas.is_empty())
+        })
+    }
+
+    /// Stops the first primary in one of three ways. Returns the maximum time until the Sentinels notice it.
+    fn strike(&mut self) -> u64 {
+        let how = self.pick(&[Some(Stop::Kill), Some(Stop::Power), None]);
+        match how {
+            Some(how) => self.stop(0, how),
+            None => self.isolate(&[0]),
+        }
+        if how == Some(Stop::Kill) { 5 * MS } else { SILENCE_MAX }
+    }
+
+    fn await_successor(&mut self, limit: u64) -> Result<(), String> {
+        for _ in 0..limit / LOOK {
+            self.pass(LOOK)?;
+            if self.watchers().all(|watcher| watcher.primary().is_some_and(|host| host != 0)) {
+                return Ok(());
+            }
+        }
+        Err(format!("the primary is not replaced within {} ms", limit / MS))
+    }
+
+    /// Plays the crash of a primary just after the disks of all Sentinels have become slow.
+    pub(super) fn fail_with_slow_disks(&mut self) -> Result<(), String> {
+        self.found(0)?;
+        self.start_sentinels();
+        self.pass(4 * SECOND)?;
+        let write = 100 * MS + self.draw_time(300 * MS);
+        self.env.sentinel_disk = Some(Delay { least: write, jitter: 0 });
+        self.stop(0, Stop::Kill);
+        self.await_successor(12 * SECOND)?;
+        // All may stand before they are asked. After that split, they must wait for each other.
+        let candidacies = self.elections().candidacies.len();
+        if candidacies > self.sentinels + 1 {
+            return Err(format!("a failover needs {candidacies} candidacies if a write takes {} ms", write / MS));
+        }
+        Ok(())
+    }
+
+    /// Replaces a Sentinel by one without its disk during an election. Successive seeds do so at successive events.
+    pub(super) fn lose_disk(&mut self, seed: u64) -> Result<(), String> {
+        self.found(8)?;
+        self.start_sentinels();
+        self.pass(2 * SECOND)?;
+        // The Sentinel with the greatest id is never the first candidate, so it often votes for another one.
+        let last = self.sentinel_hosts().max_by_key(|host| self.sentinel(*host).map(|it| it.machine.id()));
+        let lost = last.filter(|_| self.one_in(2)).unwrap_or_else(|| self.any_sentinel());
+        let others = Vec::from_iter(self.sentinel_hosts().filter(|host| *host != lost));
+        if !self.one_in(4) {
+            // Each half of the others gets a candidate for the next election.
+            for (index, one) in others.iter().enumerate() {
+                others.iter().skip(index + 1).step_by(2).for_each(|other| self.cut(*one, *other));
+            }
+            self.pass(3 * SECOND)?;
+        }
+        self.strike();
+        let limit = self.env.now + 10 * SECOND;
+        while self.elections().candidacies.is_empty() && self.step(limit)? {}
+        if !self.one_in(4) {
+            // The replicas answer late. So the leader can't end the election of another candidate by a promotion.
+            (1..self.servers).for_each(|host| self.freeze(host, 400 * MS));
+        }
+        for _ in 0..seed % STEPS {
+            self.step(u64::MAX)?;
+        }
+        self.start_newcomer(lost);
+        match self.draw(4) {
+            // The new Sentinel can't hear one of the others, so it has to wait.
+            0 => self.isolate(&others[..1]),
+            // Another one is replaced when the first one takes part again.
+            1 => {
+                self.pass(12 * SECOND)?;
+                self.start_newcomer(others[0]);
+            }
+            _ => {}
+        }
+        self.pass_some(15 * SECOND)?;
+        self.recover()
+    }
+
+    /// All processes stop and return in any order, but the primary has lost its data. It must never get the leases that it needs
+    /// for a write, and a server with the keys must lead in the end.
+    pub(super) fn lose_data(&mut self) -> Result<(), String> {
+        self.found(1)?;
+        self.sentinel_hosts().for_each(|host| self.start_newcomer(host));
+        self.pass(3 * SECOND)?;
+        (0..self.sentinel_hosts().end).for_each(|host| self.stop(host, Stop::Kill));
+        self.elections().end_leases(0);
+        self.quiet_until = u64::MAX;
+        // One of the replicas may have lost its data too.
+        let also_empty = self.world.draw(2 * self.servers);
+        let mut loaded = 0;
+        for (at, host) in self.draw_returns(also_empty) {
+            self.watch_until(at)?;
+            if host < self.servers && [0, also_empty].contains(&host) {
+                self.wipe(host);
+            } else if host < self.servers {
+                let longest = self.pick(&[MS, SECOND, LOADING_MAX]);
+                self.env.hardware[host].load = self.draw_time(longest);
+            }
+            loaded = loaded.max(at + self.env.hardware[host].load);
+            self.start(host);
+        }
+        self.watch_until(loaded + 3 * SECOND)?;
+        self.recover()?;
+        self.empty_primaries().next().map_or(Ok(()), |host| Err(format!("host {host} leads without the data")))
+    }
+
+    /// The time at which each host returns, in their order.
+    fn draw_returns(&mut self, also_empty: usize) -> Vec<(u64, usize)> {
+        let of_servers = self.pick(&[20 * MS, SECOND, RETURN]);
+        let of_sentinels = self.pick(&[of_servers, SENTINELS_RETURN]);
+        let mut returns = Vec::new();
+        for host in 0..self.sentinel_hosts().end {
+            let spread = if host < self.servers { of_servers } else { of_sentinels };
+            returns.push((self.env.now + self.draw_time(spread), host));
+        }
+        if (1..self.servers).contains(&also_empty) {
+            // While it is the only server that the Sentinels reach, they would rightly promote it.
+            let others = (1..self.servers).filter(|host| *host != also_empty).map(|host| returns[host].0);
+            returns[also_empty].0 = returns[also_empty].0.max(others.min().unwrap_or(0) + SECOND);
+        }
+        returns.sort_unstable();
+        returns
+    }
+
+    fn empty_primaries(&self) -> impl Iterator<Item = usize> {
+        self.primaries().filter(|(_, server)| server.keys().is_empty()).map(|(host, _)| host)
+    }
+
+    /// Lets time pass, and fails as soon as a server without the data has the leases of a majority.
+    fn watch_until(&mut self, end: u64) -> Result<(), String> {
+        while self.env.now < end {
+            self.pass(LOOK.min(end - self.env.now))?;
+            if let Some(host) = self.empty_primaries().find(|host| self.is_confirmed(*host)) {
+                return Err(format!("host {host} may take writes without the data"));
+            }
+        }
+        Ok(())
+    }
+}
