@@ -65,7 +65,9 @@ impl Primary {
             // The old primary may return while its replicas are still being reconfigured.
             let promoted = promoted.clone();
             let is_back = self.server.says_it_leads && self.server.node.is_reachable() && self.is_heard_since_switch();
-            if is_back && self.may_correct(core, None) {
+            // If the promoted replica has failed, a later failover may have chosen the old primary again.
+            let has_successor = self.replicas.get(&promoted).is_some_and(|server| server.node.is_reachable());
+            if is_back && has_successor && self.may_correct(core, None) {
                 let old = self.server.node.addr.clone();
                 self.convert(core, &old, &promoted, "+convert-to-slave");
             }

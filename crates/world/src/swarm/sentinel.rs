@@ -247,6 +247,12 @@ fn a_primary_that_returns_empty_from_an_outage_of_all_never_takes_a_write() {
     assert_all_pass(seeds(100), |seed, is_traced| Scenario::LostData.play(seed, None, is_traced));
 }
 
+/// The promoted replica dies, and a second failover chooses the old primary while the first leader is still at work.
+#[test]
+fn a_leader_tells_no_primary_to_follow_a_dead_successor() {
+    assert_eq!(Scenario::RandomFaults.play(548, None, false).0, Ok(()));
+}
+
 #[test]
 fn each_planted_bug_is_caught() {
     for (bug, scenario, property) in [
