@@ -145,12 +145,15 @@ impl Primary {
         if priority == 0 || has_its_stream || self.is_stranger(core, replica) {
             return false;
         }
+        // Redis names only two histories. So a primary that has kept the last one seems unrelated to a replica in an older one.
+        let has_lost_history =
+            has_restarted && !self.lineage.as_ref().and_then(Lineage::latest).is_some_and(|id| own.contains(id));
         match theirs.compare(own) {
             Relation::Covered => false,
             Relation::Ahead => has_restarted || primary.awaits_lease || primary.is_blank(),
             // Without a lineage of its own, each hello since its start counts as a write of the primary.
             Relation::Diverged => has_restarted && !primary.states_lineage,
-            Relation::Foreign | Relation::Unknown if has_restarted && self.has_synced(info) == Some(true) => true,
+            Relation::Foreign | Relation::Unknown if has_lost_history && self.has_synced(info) == Some(true) => true,
             Relation::Foreign | Relation::Unknown => {
                 let keeps_keys = info.has_keys && (refuses || info.states_lineage);
                 primary.is_blank() && keeps_keys && self.is_followed_by(core, replica)

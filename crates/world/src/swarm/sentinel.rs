@@ -253,6 +253,12 @@ fn a_leader_tells_no_primary_to_follow_a_dead_successor() {
     assert_eq!(Scenario::RandomFaults.play(548, None, false).0, Ok(()));
 }
 
+/// The primary states no lineage, and restarts with all its data. The former primary returns at the same time.
+#[test]
+fn a_restarted_primary_does_not_give_way_to_a_copy_from_before_its_promotion() {
+    assert_eq!(Scenario::RandomFaults.play(1278, None, false).0, Ok(()));
+}
+
 #[test]
 fn each_planted_bug_is_caught() {
     for (bug, scenario, property) in [
