@@ -14,7 +14,9 @@ pub use disk::Disk;
 pub use faults::{Drift, Mix, Paths};
 pub use network::{Connection, Delay, End, Network};
 pub use queue::Queue;
-pub use runner::{Outcome, assert_all_pass, assert_caught, assert_reached, assert_replays, play_all};
+pub use runner::{
+    Outcome, assert_all_pass, assert_caught, assert_caught_among, assert_reached, assert_replays, play_all,
+};
 pub use trace::Trace;
 
 pub const MS: u64 = 1000;

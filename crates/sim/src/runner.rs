@@ -48,8 +48,18 @@ pub fn assert_caught<B: Copy + Debug>(
     property: &str,
     play: impl Fn(u64, Option<B>) -> Result<(), String>,
 ) {
-    let caught = (0..tries).find_map(|seed| Some((seed, play(seed, Some(bug)).err()?)));
-    let Some((seed, why)) = caught else { panic!("{bug:?} is not caught by {tries} seeds") };
+    assert_caught_among(bug, 0..tries, property, play);
+}
+
+/// Like [`assert_caught`]. For a bug that few seeds find, the range can begin at the first of these.
+pub fn assert_caught_among<B: Copy + Debug>(
+    bug: B,
+    seeds: Range<u64>,
+    property: &str,
+    play: impl Fn(u64, Option<B>) -> Result<(), String>,
+) {
+    let caught = seeds.clone().find_map(|seed| Some((seed, play(seed, Some(bug)).err()?)));
+    let Some((seed, why)) = caught else { panic!("{bug:?} is not caught by the seeds {seeds:?}") };
     println!("{bug:?}: seed {seed}: {why}");
     assert!(why.contains(property), "{bug:?} is caught as something else than {property:?}");
     assert_eq!(play(seed, None), Ok(()), "seed {seed} fails without {bug:?}, too");
@@ -69,6 +79,9 @@ pub fn assert_reached(seeds: Range<u64>, cases: &[&str], trace: impl Fn(u64) -> 
     let mut missed = cases.to_vec();
     for trace in seeds.map(trace) {
         missed.retain(|case| !trace.contains(case));
+        if missed.is_empty() {
+            break;
+        }
     }
     assert!(missed.is_empty(), "never seen: {missed:?}");
 }

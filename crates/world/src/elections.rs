@@ -81,7 +81,7 @@ impl Elections {
                 return Err(format!("it chooses foreign data, although {name} has the primary's"));
             }
             if other.is_suitable() && other.is_better_than(chosen) {
-                return Err(format!("it chooses {}, although {name} is better", chosen.fields["name"]));
+                return Err(format!("it chooses {chosen:?}\nalthough this is better: {other:?}"));
             }
         }
         Ok(())
@@ -111,6 +111,7 @@ impl Elections {
 }
 
 /// A replica as the leader knows it. The leader can't know of changes after the last INFO.
+#[derive(Debug)]
 struct Replica {
     /// Its entry in SENTINEL REPLICAS.
     fields: BTreeMap<&'static str, String>,

@@ -1,9 +1,11 @@
 //! The seeds must pass, and must find the faults that earlier versions had when these are planted again.
+//!
+//! Each bug comes with the first seed that has found it. That only saves time: if the seeds draw differently, the search goes on.
 
 use quorate_cluster::Planted as InCluster;
 use quorate_node::Planted as InNode;
 use quorate_replication::Planted as InReplication;
-use quorate_sim::{assert_all_pass, assert_caught, assert_replays};
+use quorate_sim::{assert_all_pass, assert_caught_among, assert_replays};
 use quorate_stdx::{print_trace, seeds};
 use quorate_syncset::Planted as InSyncSet;
 
@@ -72,151 +74,81 @@ fn the_same_seed_gives_the_same_trace() {
     assert_replays([1], 100, |seed| year::play(seed, &Plan::year(seed), None, true).1);
 }
 
-fn is_caught_in_a_day(bug: Bug, property: &str) {
-    print_trace(|seed| day::play(seed, Some(bug), true).1);
-    assert_caught(bug, 1000, property, |seed, bug| day::play(seed, bug, false).0);
-}
-
-fn is_caught_in_a_year(bug: Bug, property: &str) {
-    assert_caught(bug, 60, property, |seed, bug| year::play(seed, &Plan::year(seed), bug, false).0);
+#[test]
+fn each_planted_bug_is_caught_in_a_day() {
+    for (bug, first, property) in [
+        (Bug::Node(InNode::StartsWithoutShard), 113, "no server leads"),
+        (Bug::Node(InNode::TrustsSettings), 0, "key"),
+        (Bug::Link(InNode::OverwritesMembers, InReplication::TrustsPlainPrimary), 8, "without the directive"),
+        (Bug::SyncSet(InSyncSet::IgnoresOutsiders), 8, "returns with less"),
+        (Bug::Node(InNode::AdmitsDuplicates), 21, "one identity"),
+        (Bug::SyncSet(InSyncSet::NeverCompares), 98, "no server leads"),
+        (Bug::SyncSet(InSyncSet::MissesCircles), 63, "no server leads"),
+        (Bug::SyncSet(InSyncSet::StaysBehindReplica), 32, "follows another one"),
+        (Bug::SyncSet(InSyncSet::HidesAddresses), 12, "doesn't take over"),
+        (Bug::SyncSet(InSyncSet::GuardsNothing), 2, "backup"),
+        (Bug::Replication(InReplication::IgnoresTail), 32, "the log has the tail"),
+    ] {
+        print_trace(|seed| day::play(seed, Some(bug), true).1);
+        assert_caught_among(bug, first..1000, property, |seed, bug| day::play(seed, bug, false).0);
+    }
 }
 
 #[test]
-fn a_member_that_starts_without_its_shard_is_caught() {
-    is_caught_in_a_day(Bug::Node(InNode::StartsWithoutShard), "no server leads");
+fn each_planted_bug_is_caught_in_an_outage() {
+    for (bug, first, property) in [
+        (Bug::Replication(InReplication::SkipsSetAside), 3, "dropped without an order"),
+        (Bug::Replication(InReplication::LoadsEmptiness), 30, "dropped without an order"),
+        (Bug::Replication(InReplication::ForgetsWrites), 398, "is covered by"),
+        (Bug::AdvisesReplicaof, 30, "dropped without an order"),
+    ] {
+        assert_caught_among(bug, first..5000, property, |seed, bug| day::outage::play(seed, bug, false).0);
+    }
 }
 
 #[test]
-fn a_server_that_trusts_its_files_because_of_its_settings_is_caught() {
-    is_caught_in_a_day(Bug::Node(InNode::TrustsSettings), "key");
+fn each_planted_bug_is_caught_in_a_year() {
+    for (bug, first, property) in [
+        (Bug::Cluster(InCluster::LeadsAfterRestart), 1, "LosePower"),
+        (Bug::Cluster(InCluster::MovesWithoutConsent), 0, "without its primary's stream"),
+        (Bug::Cluster(InCluster::KeepsDeadVoters), 0, "a dead node in a table"),
+        (Bug::Cluster(InCluster::IgnoresSeeds), 0, "a second cluster"),
+    ] {
+        assert_caught_among(bug, first..60, property, |seed, bug| year::play(seed, &Plan::year(seed), bug, false).0);
+    }
 }
 
 #[test]
-fn members_that_load_the_snapshot_of_a_plain_primary_are_caught() {
-    is_caught_in_a_day(
-        Bug::Link(InNode::OverwritesMembers, InReplication::TrustsPlainPrimary),
-        "without the directive",
-    );
-}
-
-#[test]
-fn a_primary_that_ignores_a_removed_member_with_more_data_is_caught() {
-    is_caught_in_a_day(Bug::SyncSet(InSyncSet::IgnoresOutsiders), "returns with less");
-}
-
-#[test]
-fn two_servers_with_one_identity_are_caught() {
-    is_caught_in_a_day(Bug::Node(InNode::AdmitsDuplicates), "one identity");
-}
-
-#[test]
-fn a_restarted_primary_that_never_leads_again_is_caught() {
-    is_caught_in_a_day(Bug::SyncSet(InSyncSet::NeverCompares), "no server leads");
-}
-
-#[test]
-fn servers_that_follow_each_other_for_ever_are_caught() {
-    is_caught_in_a_day(Bug::SyncSet(InSyncSet::MissesCircles), "no server leads");
-}
-
-#[test]
-fn a_member_that_stays_behind_another_replica_is_caught() {
-    is_caught_in_a_day(Bug::SyncSet(InSyncSet::StaysBehindReplica), "follows another one");
-}
-
-#[test]
-fn a_candidate_that_never_finds_the_moved_members_is_caught() {
-    is_caught_in_a_day(Bug::SyncSet(InSyncSet::HidesAddresses), "doesn't take over");
-}
-
-#[test]
-fn empty_replicas_that_refuse_a_restored_backup_are_caught() {
-    is_caught_in_a_day(Bug::SyncSet(InSyncSet::GuardsNothing), "backup");
-}
-
-#[test]
-fn a_reset_that_counts_as_a_promotion_is_caught() {
-    assert_caught(Bug::Node(InNode::ResetPromotes), 20, "deposed", |seed, bug| {
-        year::play(seed, &Plan::maintenance(seed), bug, false).0
-    });
-}
-
-#[test]
-fn a_replica_that_can_never_change_shards_is_caught() {
-    assert_caught(Bug::SyncSet(InSyncSet::NeverLeaves), 20, "", |seed, bug| {
-        year::play(seed, &Plan::maintenance(seed), bug, false).0
-    });
-}
-
-#[test]
-fn a_primary_that_leads_with_less_after_a_power_failure_is_caught() {
-    is_caught_in_a_year(Bug::Cluster(InCluster::LeadsAfterRestart), "LosePower");
-}
-
-#[test]
-fn a_spare_replica_that_refuses_its_new_primary_is_caught() {
-    is_caught_in_a_year(Bug::Cluster(InCluster::MovesWithoutConsent), "without its primary's stream");
-}
-
-#[test]
-fn dead_nodes_that_keep_their_votes_are_caught() {
-    is_caught_in_a_year(Bug::Cluster(InCluster::KeepsDeadVoters), "a dead node in a table");
-}
-
-#[test]
-fn seeds_that_found_a_second_cluster_are_caught() {
-    is_caught_in_a_year(Bug::Cluster(InCluster::IgnoresSeeds), "a second cluster");
+fn each_planted_bug_is_caught_in_maintenance() {
+    for (bug, first, property) in [
+        (Bug::Node(InNode::ResetPromotes), 4, "deposed"),
+        (Bug::SyncSet(InSyncSet::NeverLeaves), 0, "without its primary's stream"),
+    ] {
+        assert_caught_among(bug, first..20, property, |seed, bug| {
+            year::play(seed, &Plan::maintenance(seed), bug, false).0
+        });
+    }
 }
 
 #[test]
 fn each_rule_that_keeps_quick_failovers_calm_is_needed() {
-    let bugs = [
-        (InCluster::AccusesAfterPause, "FreezeAll"),
-        (InCluster::NeverWaitsLonger, "Stutter"),
-        (InCluster::KeepsOldReports, "FlapReplicas"),
-    ];
-    for (bug, incident) in bugs {
-        assert_caught(Bug::Cluster(bug), 200, incident, |seed, bug| {
+    for (bug, first, property) in [
+        (Bug::Cluster(InCluster::AccusesAfterPause), 0, "FreezeAll"),
+        (Bug::Cluster(InCluster::NeverWaitsLonger), 3, "Stutter"),
+        (Bug::Cluster(InCluster::KeepsOldReports), 46, "FlapReplicas"),
+    ] {
+        assert_caught_among(bug, first..200, property, |seed, bug| {
             year::play(seed, &Plan::profile(seed), bug, false).0
         });
     }
 }
 
-fn is_caught_in_an_outage(bug: Bug, property: &str) {
-    assert_caught(bug, 5000, property, |seed, bug| day::outage::play(seed, bug, false).0);
-}
-
-#[test]
-fn a_replica_that_sets_nothing_aside_is_caught() {
-    is_caught_in_an_outage(Bug::Replication(InReplication::SkipsSetAside), "dropped without an order");
-}
-
-#[test]
-fn a_replica_that_loads_a_refused_dataset_is_caught() {
-    is_caught_in_an_outage(Bug::Replication(InReplication::LoadsEmptiness), "dropped without an order");
-}
-
-#[test]
-fn a_snapshot_in_place_of_a_tail_is_caught() {
-    is_caught_in_a_day(Bug::Replication(InReplication::IgnoresTail), "the log has the tail");
-}
-
-#[test]
-fn a_lineage_that_misses_writes_is_caught() {
-    is_caught_in_an_outage(Bug::Replication(InReplication::ForgetsWrites), "is covered by");
-}
-
 #[test]
 fn sentinels_that_compare_no_lineages_are_caught() {
-    // Other checks catch this bug in earlier seeds.
-    for property in ["another deployment", "a worse copy leads"] {
-        assert_caught(Bug::SentinelsSeeNoLineage, 5000, property, |seed, bug| {
+    // Other checks catch this bug in other seeds.
+    for (first, property) in [(288, "another deployment"), (876, "a worse copy leads")] {
+        assert_caught_among(Bug::SentinelsSeeNoLineage, first..5000, property, |seed, bug| {
             day::outage::play(seed, bug, false).0.err().filter(|why| why.contains(property)).map_or(Ok(()), Err)
         });
     }
-}
-
-#[test]
-fn advice_that_destroys_a_copy_is_caught() {
-    is_caught_in_an_outage(Bug::AdvisesReplicaof, "dropped without an order");
 }

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use quorate_replication::{Authority, Config, Order};
 use quorate_sentinel::Planted;
-use quorate_sim::{Delay, MS, Mix, Outcome, SECOND, assert_all_pass, assert_caught, assert_reached, assert_replays};
+use quorate_sim::{
+    Delay, MS, Mix, Outcome, SECOND, assert_all_pass, assert_caught_among, assert_reached, assert_replays,
+};
 use quorate_stdx::{Offset, ReplId, Rng, seeds};
 
 use crate::Bug;
@@ -261,15 +263,15 @@ fn a_restarted_primary_does_not_give_way_to_a_copy_from_before_its_promotion() {
 
 #[test]
 fn each_planted_bug_is_caught() {
-    for (bug, scenario, property) in [
-        (Planted::VotesBeforePersist, Scenario::RandomFaults, "it votes for"),
-        (Planted::VotesTwice, Scenario::RandomFaults, "it votes for"),
-        (Planted::MajorityOfLive, Scenario::RandomFaults, "second leader"),
-        (Planted::IgnoresLineage, Scenario::RandomFaults, "foreign data"),
-        (Planted::VotesUnheard, Scenario::LostDisk, "second leader"),
-        (Planted::AwaitsNoVerdict, Scenario::LostData, "without the data"),
+    for (bug, scenario, first, property) in [
+        (Planted::VotesBeforePersist, Scenario::RandomFaults, 238, "it votes for"),
+        (Planted::VotesTwice, Scenario::RandomFaults, 0, "it votes for"),
+        (Planted::MajorityOfLive, Scenario::RandomFaults, 16, "second leader"),
+        (Planted::IgnoresLineage, Scenario::RandomFaults, 39, "foreign data"),
+        (Planted::VotesUnheard, Scenario::LostDisk, 56, "second leader"),
+        (Planted::AwaitsNoVerdict, Scenario::LostData, 0, "without the data"),
     ] {
-        assert_caught(bug, 2000, property, |seed, bug| scenario.play(seed, bug, false).0);
+        assert_caught_among(bug, first..2000, property, |seed, bug| scenario.play(seed, bug, false).0);
     }
 }
 
