@@ -276,7 +276,9 @@ impl Primary {
         }
         let (mut candidates, limits) = (self.candidates(core), self.limits(core));
         // A successor that has no more than the primary would gain nothing.
-        candidates.retain(|candidate| self.server.emptied.is_none() || self.replicas[&candidate.addr].has_more);
+        candidates.retain(|candidate| {
+            self.server.emptied.is_none() || self.keeps_lost_writes(&self.replicas[&candidate.addr])
+        });
         for candidate in &candidates {
             let verdict = choice::refused(candidate, &candidates, &limits).unwrap_or("it can be promoted");
             let Candidate { addr, priority, offset, .. } = candidate;

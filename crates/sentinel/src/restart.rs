@@ -129,6 +129,14 @@ impl Primary {
         }
     }
 
+    /// Whether a replica has the writes that the primary has lost. The comparison may have ended before its report arrived.
+    pub(crate) fn keeps_lost_writes(&self, replica: &Server) -> bool {
+        let mut better = self.replicas.values().filter(|other| other.has_more).filter_map(Server::lineage);
+        let covers_one =
+            |own: &Lineage| better.any(|other| !other.is_blank() && other.compare(own) == Relation::Covered);
+        replica.has_more || replica.lineage().is_some_and(covers_one)
+    }
+
     /// Whether a replica without a lineage of its own has yet to accept or refuse a blank primary.
     fn may_still_refuse(&self, core: &Core, replica: &Server, info: &Info) -> bool {
         let is_undecided = replica.following().is_some_and(|it| it.priority > 0 && !it.is_linked && !it.refuses);

@@ -149,6 +149,9 @@ impl Replica {
     }
 
     fn is_better_than(&self, other: &Replica) -> bool {
+        if self.info.is_blank() && !other.info.is_blank() {
+            return false;
+        }
         // After a restart, a replica of ours reports the offset 0. Its lineage shows what it has.
         let lineages =
             self.info.lineage.as_ref().zip(other.info.lineage.as_ref()).filter(|_| other.info.states_lineage);

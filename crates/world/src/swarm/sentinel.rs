@@ -261,6 +261,12 @@ fn a_restarted_primary_does_not_give_way_to_a_copy_from_before_its_promotion() {
     assert_eq!(Scenario::RandomFaults.play(1278, None, false).0, Ok(()));
 }
 
+/// The primary states no lineage, and restarts empty. The Sentinels find it down before the best replica has reported.
+#[test]
+fn a_late_report_does_not_cost_a_replica_its_priority() {
+    assert_eq!(Scenario::RandomFaults.play(3617, None, false).0, Ok(()));
+}
+
 #[test]
 fn each_planted_bug_is_caught() {
     for (bug, scenario, first, property) in [
