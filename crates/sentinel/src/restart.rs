@@ -159,6 +159,8 @@ impl Primary {
         match theirs.compare(own) {
             Relation::Covered => false,
             Relation::Ahead => has_restarted || primary.awaits_lease || primary.is_blank(),
+            // An aborted failover has promoted it, so its own writes were never the primary's.
+            Relation::Diverged if replica.says_it_leads && self.has_synced(info) == Some(false) => false,
             // Without a lineage of its own, each hello since its start counts as a write of the primary.
             Relation::Diverged => has_restarted && !primary.states_lineage,
             Relation::Foreign | Relation::Unknown if has_lost_history && self.has_synced(info) == Some(true) => true,

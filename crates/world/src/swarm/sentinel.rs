@@ -267,6 +267,12 @@ fn a_late_report_does_not_cost_a_replica_its_priority() {
     assert_eq!(Scenario::RandomFaults.play(3617, None, false).0, Ok(()));
 }
 
+/// The primary states no lineage, and restarts with all its data. A delayed order has promoted a replica with less.
+#[test]
+fn a_restarted_primary_does_not_give_way_to_a_stray_one() {
+    assert_eq!(Scenario::RandomFaults.play(8383, None, false).0, Ok(()));
+}
+
 #[test]
 fn each_planted_bug_is_caught() {
     for (bug, scenario, first, property) in [
