@@ -122,6 +122,10 @@ impl Primary {
             return;
         }
         self.data_check = DataCheck::Done;
+        // Any keys outdo a blank primary, but those that it had come first.
+        let has_synced =
+            |addr: &Addr| self.replicas[addr].info.as_ref().and_then(|info| self.has_synced(info)) == Some(true);
+        better.sort_by_key(|addr| !has_synced(addr));
         self.replicas.iter_mut().for_each(|(addr, replica)| replica.has_more = better.contains(addr));
         if let Some(best) = better.first() {
             self.lineage = self.replicas[best].lineage().cloned();

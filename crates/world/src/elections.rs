@@ -22,6 +22,8 @@ pub(crate) struct Elections {
     leaders: BTreeMap<u64, ReplId>,
     /// The replication ids of data that no primary has had.
     pub(crate) foreign: Vec<ReplId>,
+    /// A primary has started without its data, and no replica was promoted since.
+    pub(crate) was_primary_emptied: bool,
     /// The end of the lease that a host has got from a Sentinel.
     leases: BTreeMap<(usize, ReplId), u64>,
     /// The longest term of a lease so far.
@@ -45,7 +47,7 @@ impl Elections {
                 Ok(())
             }
             Output::Announce(event) if event.name == "+elected-leader" => self.check_leader(machine.id()),
-            Output::Announce(event) if event.name == "+selected-slave" => self.check_choice(&Replica::all(machine)),
+            Output::Announce(event) if event.name == "+selected-slave" => self.check_choice(machine),
             _ => Ok(()),
         }
     }
@@ -69,12 +71,19 @@ impl Elections {
 
     /// The leader must recognize foreign data, and may choose them only if no replica with the primary's data is up. No
     /// suitable replica may have a better rank than the chosen one.
-    fn check_choice(&self, replicas: &[Replica]) -> Result<(), String> {
+    fn check_choice(&self, machine: &Sentinel) -> Result<(), String> {
+        let replicas = Replica::all(machine);
         let chosen = replicas.iter().find(|it| it.fields["flags"].contains("promoted")).expect("one is chosen");
         let is_foreign = |replica: &Replica| replica.info.history.is_some_and(|id| self.foreign.contains(&id));
-        for other in replicas {
+        // If the primary has returned empty and no copy of its data is left, any keys are better than none.
+        let primary = machine.info_cache(NAME).and_then(|mut all| info::parse(&all.swap_remove(0)?.1).ok());
+        let new_history = primary.and_then(|info| info.history);
+        let is_copy =
+            |it: &Replica| it.is_up() && it.info.has_keys && !is_foreign(it) && it.info.history != new_history;
+        let is_all_lost = self.was_primary_emptied && !replicas.iter().any(is_copy);
+        for other in &replicas {
             let (name, has_synced) = (&other.fields["name"], other.has_synced == Some(true));
-            if has_synced && is_foreign(other) {
+            if has_synced && is_foreign(other) && !is_all_lost {
                 return Err(format!("it takes the foreign data of {name} for the primary's"));
             }
             if has_synced && other.is_up() && is_foreign(chosen) {
@@ -95,7 +104,7 @@ impl Elections {
 
     /// `history` is the replication id that the server had as a replica.
     pub(crate) fn on_promoted(&mut self, host: usize, history: ReplId) {
-        self.promoted = Some(host);
+        (self.promoted, self.was_primary_emptied) = (Some(host), false);
         self.foreign.retain(|id| *id != history);
         self.end_leases(host);
     }

@@ -28,6 +28,7 @@ enum Scenario {
     SlowDisks,
     LostDisk,
     LostData,
+    LostDataBesideForeign,
 }
 
 impl Scenario {
@@ -40,6 +41,7 @@ impl Scenario {
             Scenario::SlowDisks => deployment.fail_with_slow_disks(),
             Scenario::LostDisk => deployment.lose_disk(seed),
             Scenario::LostData => deployment.lose_data(),
+            Scenario::LostDataBesideForeign => deployment.lose_data_beside_foreign(),
         };
         deployment.world.end(result)
     }
@@ -183,6 +185,7 @@ impl Deployment {
     fn start_server(&mut self, host: usize, has_data: bool) {
         if !has_data && !self.is_up(host) {
             self.wipe(host);
+            self.elections().was_primary_emptied |= self.files(host).settings.replica_of.is_none();
         }
         self.start(host);
     }
@@ -271,6 +274,11 @@ fn a_late_report_does_not_cost_a_replica_its_priority() {
 #[test]
 fn a_restarted_primary_does_not_give_way_to_a_stray_one() {
     assert_eq!(Scenario::RandomFaults.play(8383, None, false).0, Ok(()));
+}
+
+#[test]
+fn an_empty_primary_gives_way_to_its_own_data_and_not_to_foreign_ones() {
+    assert_all_pass(0..8, |seed, is_traced| Scenario::LostDataBesideForeign.play(seed, None, is_traced));
 }
 
 #[test]

@@ -179,6 +179,21 @@ impl Deployment {
         self.empty_primaries().next().map_or(Ok(()), |host| Err(format!("host {host} leads without the data")))
     }
 
+    /// The primary restarts empty while one replica has foreign data. The other replica must take over.
+    pub(super) fn lose_data_beside_foreign(&mut self) -> Result<(), String> {
+        self.found(1)?;
+        self.start_sentinels();
+        self.pass(2 * SECOND)?;
+        self.bring_foreign_data(1)?;
+        self.pass(2 * SECOND)?;
+        self.quiet_until = u64::MAX;
+        self.stop(0, Stop::Kill);
+        self.start_server(0, false);
+        self.await_successor(12 * SECOND)?;
+        let is_right = self.watchers().all(|watcher| watcher.primary() == Some(2));
+        if is_right { self.recover() } else { Err("the foreign data lead".to_owned()) }
+    }
+
     /// The time at which each host returns, in their order.
     fn draw_returns(&mut self, also_empty: usize) -> Vec<(u64, usize)> {
         let of_servers = self.pick(&[20 * MS, SECOND, RETURN]);
