@@ -75,11 +75,17 @@ impl Elections {
         let replicas = Replica::all(machine);
         let chosen = replicas.iter().find(|it| it.fields["flags"].contains("promoted")).expect("one is chosen");
         let is_foreign = |replica: &Replica| replica.info.history.is_some_and(|id| self.foreign.contains(&id));
+        let cached = machine.info_cache(NAME).and_then(|mut all| all.swap_remove(0));
+        let primary = cached.and_then(|(_, text)| info::parse(&text).ok()).unwrap_or_default();
+        // A restarted primary that waits for its lease gives way only to a replica that has more.
+        let is_back = primary.awaits_lease
+            && machine
+                .primary(NAME)
+                .is_some_and(|fields| !BTreeMap::from_iter(fields)["flags"].contains("disconnected"));
+        let is_useless = |replica: &Replica| is_back && is_covered(&replica.info, &primary);
         // If the primary has returned empty and no copy of its data is left, any keys are better than none.
-        let primary = machine.info_cache(NAME).and_then(|mut all| info::parse(&all.swap_remove(0)?.1).ok());
-        let new_history = primary.and_then(|info| info.history);
         let is_copy =
-            |it: &Replica| it.is_up() && it.info.has_keys && !is_foreign(it) && it.info.history != new_history;
+            |it: &Replica| it.is_up() && it.info.has_keys && !is_foreign(it) && it.info.history != primary.history;
         let is_all_lost = self.was_primary_emptied && !replicas.iter().any(is_copy);
         for other in &replicas {
             let (name, has_synced) = (&other.fields["name"], other.has_synced == Some(true));
@@ -89,7 +95,7 @@ impl Elections {
             if has_synced && other.is_up() && is_foreign(chosen) {
                 return Err(format!("it chooses foreign data, although {name} has the primary's"));
             }
-            if other.is_suitable() && other.is_better_than(chosen) {
+            if other.is_suitable() && other.is_better_than(chosen) && (!is_useless(other) || is_useless(chosen)) {
                 return Err(format!("it chooses {chosen:?}\nalthough this is better: {other:?}"));
             }
         }
@@ -117,6 +123,14 @@ impl Elections {
     pub(crate) fn leases(&self, host: usize, now: u64) -> usize {
         self.leases.iter().filter(|((holder, _), until)| *holder == host && **until > now).count()
     }
+}
+
+/// Whether the second server has all writes of the first.
+fn is_covered(own: &Info, theirs: &Info) -> bool {
+    own.lineage
+        .as_ref()
+        .zip(theirs.lineage.as_ref())
+        .is_some_and(|(own, theirs)| own.compare(theirs) == Relation::Covered)
 }
 
 /// A replica as the leader knows it. The leader can't know of changes after the last INFO.
@@ -162,9 +176,7 @@ impl Replica {
             return false;
         }
         // After a restart, a replica of ours reports the offset 0. Its lineage shows what it has.
-        let lineages =
-            self.info.lineage.as_ref().zip(other.info.lineage.as_ref()).filter(|_| other.info.states_lineage);
-        let is_covered = lineages.is_some_and(|(own, theirs)| own.compare(theirs) == Relation::Covered);
+        let is_covered = other.info.states_lineage && is_covered(&self.info, &other.info);
         let (own, theirs) = (self.number("slave-priority"), other.number("slave-priority"));
         own < theirs || (own == theirs && self.info.offset > other.info.offset && !is_covered)
     }
