@@ -409,7 +409,7 @@ impl SavedNode {
         (!text.is_empty()).then(|| format!("{}{text}", self.id))
     }
 
-    /// The line of CLUSTER NODES, without a line break.
+    /// The line of nodes.conf and of CLUSTER NODES, without a line break.
     pub fn to_line(&self) -> String {
         let Self { id, address: Address { ip, port, bus_port, .. }, .. } = self;
         let mut line = format!("{id} {}:{port}@{bus_port}", ip.as_deref().unwrap_or_default());

@@ -103,7 +103,8 @@ fn import_database(
     let options = Vec::from_iter(how.copy.then_some("COPY").into_iter().chain(how.replace.then_some("REPLACE")));
     loop {
         let reply = source.call(&["SCAN", &cursor, "COUNT", &COUNT.to_string()])?;
-        let [next, Reply::Array(found)] = reply.items() else { bail!("{from} sends an invalid reply to SCAN") };
+        let Reply::Array(parts) = reply else { bail!("{from} sends an invalid reply to SCAN") };
+        let [next, Reply::Array(found)] = &parts[..] else { bail!("{from} sends an invalid reply to SCAN") };
         let found: Vec<Vec<u8>> = found.iter().map(|key| key.bytes().to_vec()).collect();
         for (target, keys) in by_target(cluster, found)? {
             // MIGRATE has TLS only if the source has certificates. But only MIGRATE moves a key without losing a write to it.

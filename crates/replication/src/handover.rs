@@ -216,7 +216,7 @@ mod tests {
             (ready, None, false, Some(Duration::ZERO), "greater than 0"),
             (ready, None, true, second, "requires both"),
             (ready, some, true, None, "requires both"),
-            (Situation { failing_over: true, primary: false, ..ready }, None, false, None, "in progress"),
+            (Situation { failing_over: true, primary: false, ..ready }, None, false, None, "already in progress"),
             (Situation { primary: false, alone: true, ..ready }, None, false, None, "is a replica"),
             (Situation { alone: true, ..ready }, None, true, None, "connected replicas"),
             (Situation { target_online: None, ..ready }, some, false, None, "is not a replica"),

@@ -132,10 +132,16 @@ mod tests {
             requests in prop::collection::vec(prop::collection::vec(prop::collection::vec(any::<u8>(), 0..30), 1..4), 0..5),
             size in 1..40_usize,
         ) {
-            let mut stream = Vec::new();
+            let (mut stream, mut ends) = (Vec::new(), Vec::new());
             for words in &requests {
                 encode_request(&mut stream, &words.iter().map(Vec::as_slice).collect::<Vec<_>>());
+                ends.push(stream.len());
             }
+            let (mut framer, mut found) = (Framer::of_replies(), Vec::new());
+            for (index, piece) in stream.chunks(size).enumerate() {
+                framer.feed(piece, |frame| found.push(index * size + frame.end));
+            }
+            prop_assert_eq!(found, ends);
             prop_assert_eq!(frames(&stream, size), (vec![b'*'; requests.len()], true));
         }
 

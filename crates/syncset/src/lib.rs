@@ -57,9 +57,9 @@
 //! # The duties of the driver
 //!
 //! - A replica names its shard ([`View::shard`]) when it connects. The primary refuses it if that is
-//!   another shard than its own. It sends no snapshot to a replica with a shard before its lease is valid and
-//!   its open [`Rule`] lacks this replica. A replica without a shard can get one at any time.
-//!   Without the refusal, two servers that have lost their data could found another shard.
+//!   another shard than its own. Otherwise two servers that have lost their data could found another shard.
+//! - The primary sends a snapshot to a replica with a shard only while its lease is valid and its open [`Rule`] lacks
+//!   this replica (rule 8). A replica without a shard can get one at any time.
 //! - A replica with a shard loads no snapshot of a primary without a sync set.
 //! - The record that the files are intact is written when that becomes true, and removed before it ends.
 //! - A history names one sequence of writes. So a server takes a new replication id when it becomes a primary, and when

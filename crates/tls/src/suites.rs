@@ -72,7 +72,7 @@ fn older_of(all: &[SupportedCipherSuite], list: &str) -> Result<Vec<SupportedCip
             sign @ (b'!' | b'-' | b'+') => (sign, &word[1..]),
             _ => (b' ', word),
         };
-        // To OpenSSL, RSA is a key exchange, which none of our suites has. Without a sign, it selects those for RSA certificates.
+        // To OpenSSL, RSA is a key exchange, which none of our suites has. We still let it add those for RSA certificates.
         if sign != b' ' && word.split('+').any(|group| group == "RSA") {
             continue;
         }

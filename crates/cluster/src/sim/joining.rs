@@ -123,7 +123,7 @@ impl World {
         let knows = |host, other| self.is(host, |host| self.is(other, |other| host.knows(other.id())));
         for (one, other) in (0..SITE).flat_map(|one| (SITE..2 * SITE).map(move |other| (one, other))) {
             if knows(one, other) || knows(other, one) {
-                return Err(format!("hosts {one} and {other} of two clusters know each other"));
+                return Err(format!("hosts {one} and {other} of two clusters know each other (the wait: {formed:?})"));
             }
         }
         formed

@@ -49,7 +49,7 @@ fn srandmember(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let set = as_set(cx.keys.read(cx.db, args.at(1)))?;
     let mut rng = rng.borrow_mut();
     match (count, set) {
-        (None, _) => answer_item(&mut cx.reply, set.and_then(|set| set.random(&mut rng))),
+        (None, _) => answer_item(&mut cx.reply, set.map(|set| set.random(&mut rng).expect("no set is empty"))),
         (Some(_), None) => cx.reply.array(0),
         (Some(Count::Repeating(amount)), Some(set)) => {
             cx.reply.array(amount);

@@ -38,11 +38,12 @@ pub(crate) async fn look(node: &Arc<Node>, resource: &str) -> NodeView {
 }
 
 async fn ask(node: &Arc<Node>, resource: &str) -> Result<ResourceView, Fault> {
-    let token = text(&node.query(redis::cmd("GET").arg(resource)).await?);
+    let bulk = |value: Value| text(&value).filter(|_| matches!(value, Value::BulkString(_)));
+    let token = bulk(node.query(redis::cmd("GET").arg(resource)).await?);
     let ttl = match node.query(redis::cmd("PTTL").arg(resource)).await? {
         Value::Int(ms) => u64::try_from(ms).ok().map(Duration::from_millis),
         _ => None,
     };
-    let fence = text(&node.query(redis::cmd("GET").arg(counter_of(resource))).await?);
+    let fence = bulk(node.query(redis::cmd("GET").arg(counter_of(resource))).await?);
     Ok(ResourceView { token, ttl, fence: fence.and_then(|digits| digits.parse().ok()) })
 }

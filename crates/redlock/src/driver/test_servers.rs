@@ -65,6 +65,11 @@ impl Servers {
         await_ready(port);
     }
 
+    /// The PID of a server. None if it was killed.
+    pub fn pid(&self, index: usize) -> Option<u32> {
+        self.0[index].0.as_ref().map(Child::id)
+    }
+
     /// Suspends a server, or resumes it.
     pub fn hang(&self, index: usize, hangs: bool) {
         let Some(pid) = self.0[index].0.as_ref().map(Pid::from_child) else { return };

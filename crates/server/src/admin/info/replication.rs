@@ -132,6 +132,7 @@ fn replication(lines: &mut Lines, view: &View, config: &Config) {
     lines.field("second_repl_offset", previous.map_or(-1, |(_, Offset(limit))| limit as i64 + 1));
     lines.flag("repl_backlog_active", view.backlog.is_some());
     lines.field("repl_backlog_size", view.backlog_size);
+    // This field counts from 1.
     lines.field("repl_backlog_first_byte_offset", view.backlog.as_ref().map_or(0, |held| held.start.0 + 1));
     lines.field("repl_backlog_histlen", view.backlog.as_ref().map_or(0, |held| held.end.0 - held.start.0));
 }
