@@ -19,6 +19,8 @@ pub struct Info {
     pub role: Role,
     /// The replication id of its data. `None` for servers before 4.0.
     pub history: Option<ReplId>,
+    /// The offset at which that id has replaced the previous one; `None` if there was none.
+    pub history_start: Option<u64>,
     /// Bytes of the replication stream that it has written as a primary, or applied as a replica.
     pub offset: u64,
     /// The end of its own replication log in bytes. Before the first sync, a replica reports the end of its earlier
@@ -167,6 +169,7 @@ impl<'a> Fields<'a> {
             b"replica_announced" => self.unannounced = value == b"0",
             b"slave_repl_offset" => self.replica_offset = number(value)?,
             b"master_replid" => info.history = ReplId::parse(value),
+            b"second_repl_offset" => info.history_start = number(value).ok(),
             b"sync_repl_committed_offset" => info.settled = number(value)?,
             b"master_repl_offset" => info.log_end = number(value)?,
             [b's', b'l', b'a', b'v', b'e', digits @ ..]

@@ -122,13 +122,12 @@ impl Primary {
             return;
         }
         self.data_check = DataCheck::Done;
-        // Any keys outdo a blank primary, but those that it had come first.
-        let has_synced =
-            |addr: &Addr| self.replicas[addr].info.as_ref().and_then(|info| self.has_synced(info)) == Some(true);
-        better.sort_by_key(|addr| !has_synced(addr));
         self.replicas.iter_mut().for_each(|(addr, replica)| replica.has_more = better.contains(addr));
-        if let Some(best) = better.first() {
-            self.lineage = self.replicas[best].lineage().cloned();
+        if !better.is_empty() {
+            // A Sentinel that has seen only the empty primary doesn't know which data it had.
+            if !self.has_copy() {
+                self.lineage.take_if(|lineage| lineage.is_blank());
+            }
             self.server.emptied = Some(core.mono());
         }
     }
@@ -138,7 +137,7 @@ impl Primary {
         let mut better = self.replicas.values().filter(|other| other.has_more).filter_map(Server::lineage);
         let covers_one =
             |own: &Lineage| better.any(|other| !other.is_blank() && other.compare(own) == Relation::Covered);
-        replica.has_more || replica.lineage().is_some_and(covers_one)
+        (replica.has_more || replica.lineage().is_some_and(covers_one)) && !self.would_replace_copy(replica)
     }
 
     /// Whether a replica without a lineage of its own has yet to accept or refuse a blank primary.
@@ -154,17 +153,18 @@ impl Primary {
         let (priority, refuses) = replica.following().map_or((1, false), |it| (it.priority, it.refuses));
         // The two reports are of different moments, so a replica of this very process may seem to be ahead.
         let has_its_stream = own.latest().is_some_and(|id| theirs.contains(id));
-        if priority == 0 || has_its_stream || self.is_stranger(core, replica) {
+        if priority == 0 || has_its_stream || self.is_stranger(core, replica) || self.would_replace_copy(replica) {
             return false;
         }
         // Redis names only two histories. So a primary that has kept the last one seems unrelated to a replica in an older one.
         let has_lost_history =
             has_restarted && !self.lineage.as_ref().and_then(Lineage::latest).is_some_and(|id| own.contains(id));
+        // No finished failover has promoted it, so only its writes from before the promotion were the primary's.
+        let is_stray = replica.says_it_leads && self.has_synced(info) == Some(false);
         match theirs.compare(own) {
             Relation::Covered => false,
             Relation::Ahead => has_restarted || primary.awaits_lease || primary.is_blank(),
-            // An aborted failover has promoted it, so its own writes were never the primary's.
-            Relation::Diverged if replica.says_it_leads && self.has_synced(info) == Some(false) => false,
+            Relation::Diverged if is_stray && info.history_start <= primary.history_start => false,
             // Without a lineage of its own, each hello since its start counts as a write of the primary.
             Relation::Diverged => has_restarted && !primary.states_lineage,
             Relation::Foreign | Relation::Unknown if has_lost_history && self.has_synced(info) == Some(true) => true,

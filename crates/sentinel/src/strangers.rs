@@ -21,7 +21,8 @@ impl Primary {
             Role::Replica(following) => !of_primary && following.is_linked && leads(&following.of),
         };
         let is_in_doubt = self.server.emptied.is_some() || (self.data_check.is_open() && self.lineage.is_some());
-        if tells && !is_in_doubt && info.lineage.is_some() {
+        let has_lost_all = info.is_blank() && self.has_copy();
+        if tells && !is_in_doubt && !has_lost_all && info.lineage.is_some() {
             self.lineage.clone_from(&info.lineage);
         }
     }
@@ -34,6 +35,18 @@ impl Primary {
             self.server.info.as_ref().is_some_and(|it| it.awaits_lease || (it.shard.is_some() && !it.leads_shard));
         let is_no_fork = theirs.compare(ours) == Relation::Covered || (is_closed && theirs.exceeds(ours));
         Some(theirs.latest().is_some_and(|id| ours.contains(id)) || (is_no_fork && ours.is_related_to(theirs)))
+    }
+
+    /// Whether a reachable replica has keys of the primary. Its priority doesn't matter.
+    pub(crate) fn has_copy(&self) -> bool {
+        let reachable = self.replicas.values().filter(|replica| replica.node.is_reachable());
+        reachable.filter_map(|it| it.info.as_ref()).any(|info| info.has_keys && self.has_synced(info) == Some(true))
+    }
+
+    /// Whether the promotion of this replica would replace a copy of the primary's data by foreign data.
+    pub(crate) fn would_replace_copy(&self, replica: &Server) -> bool {
+        let lineages = self.lineage.as_ref().zip(replica.lineage());
+        lineages.is_some_and(|(ours, theirs)| !ours.is_related_to(theirs)) && self.has_copy()
     }
 
     /// The replica's position in the primary's replication stream, as far as it is known. After a restart, a replica

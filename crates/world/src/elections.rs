@@ -22,8 +22,6 @@ pub(crate) struct Elections {
     leaders: BTreeMap<u64, ReplId>,
     /// The replication ids of data that no primary has had.
     pub(crate) foreign: Vec<ReplId>,
-    /// A primary has started without its data, and no replica was promoted since.
-    pub(crate) was_primary_emptied: bool,
     /// The end of the lease that a host has got from a Sentinel.
     leases: BTreeMap<(usize, ReplId), u64>,
     /// The longest term of a lease so far.
@@ -83,13 +81,9 @@ impl Elections {
                 .primary(NAME)
                 .is_some_and(|fields| !BTreeMap::from_iter(fields)["flags"].contains("disconnected"));
         let is_useless = |replica: &Replica| is_back && is_covered(&replica.info, &primary);
-        // If the primary has returned empty and no copy of its data is left, any keys are better than none.
-        let is_copy =
-            |it: &Replica| it.is_up() && it.info.has_keys && !is_foreign(it) && it.info.history != primary.history;
-        let is_all_lost = self.was_primary_emptied && !replicas.iter().any(is_copy);
         for other in &replicas {
             let (name, has_synced) = (&other.fields["name"], other.has_synced == Some(true));
-            if has_synced && is_foreign(other) && !is_all_lost {
+            if has_synced && is_foreign(other) {
                 return Err(format!("it takes the foreign data of {name} for the primary's"));
             }
             if has_synced && other.is_up() && is_foreign(chosen) {
@@ -110,7 +104,7 @@ impl Elections {
 
     /// `history` is the replication id that the server had as a replica.
     pub(crate) fn on_promoted(&mut self, host: usize, history: ReplId) {
-        (self.promoted, self.was_primary_emptied) = (Some(host), false);
+        self.promoted = Some(host);
         self.foreign.retain(|id| *id != history);
         self.end_leases(host);
     }

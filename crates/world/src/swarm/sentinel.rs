@@ -29,6 +29,8 @@ enum Scenario {
     LostDisk,
     LostData,
     LostDataBesideForeign,
+    LostDataBesideExcluded,
+    OldDataBesideStray,
 }
 
 impl Scenario {
@@ -42,6 +44,8 @@ impl Scenario {
             Scenario::LostDisk => deployment.lose_disk(seed),
             Scenario::LostData => deployment.lose_data(),
             Scenario::LostDataBesideForeign => deployment.lose_data_beside_foreign(),
+            Scenario::LostDataBesideExcluded => deployment.lose_data_beside_excluded(),
+            Scenario::OldDataBesideStray => deployment.lose_writes_beside_stray(),
         };
         deployment.world.end(result)
     }
@@ -185,7 +189,6 @@ impl Deployment {
     fn start_server(&mut self, host: usize, has_data: bool) {
         if !has_data && !self.is_up(host) {
             self.wipe(host);
-            self.elections().was_primary_emptied |= self.files(host).settings.replica_of.is_none();
         }
         self.start(host);
     }
@@ -279,6 +282,23 @@ fn a_restarted_primary_does_not_give_way_to_a_stray_one() {
 #[test]
 fn an_empty_primary_gives_way_to_its_own_data_and_not_to_foreign_ones() {
     assert_all_pass(0..8, |seed, is_traced| Scenario::LostDataBesideForeign.play(seed, None, is_traced));
+}
+
+#[test]
+fn foreign_data_do_not_replace_a_copy_with_priority_0() {
+    assert_all_pass(0..16, |seed, is_traced| Scenario::LostDataBesideExcluded.play(seed, None, is_traced));
+}
+
+#[test]
+fn foreign_data_do_not_count_as_synced_after_empty_restarts() {
+    for seed in [8981, 11417] {
+        assert_eq!(Scenario::RandomFaults.play(seed, None, false).0, Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_restarted_primary_gives_way_to_a_stray_one_that_has_its_lost_writes() {
+    assert_all_pass(0..8, |seed, is_traced| Scenario::OldDataBesideStray.play(seed, None, is_traced));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Single faults at the worst moment: right after the start, in the middle of an election, or at all processes at once.
 
+use quorate_replication::{Config, Order};
 use quorate_sim::{Delay, MS, SECOND};
 
 use super::Deployment;
@@ -192,6 +193,47 @@ impl Deployment {
         self.await_successor(12 * SECOND)?;
         let is_right = self.watchers().all(|watcher| watcher.primary() == Some(2));
         if is_right { self.recover() } else { Err("the foreign data lead".to_owned()) }
+    }
+
+    /// The same, but the other replica has priority 0. None may take over, however long the primary stays empty.
+    pub(super) fn lose_data_beside_excluded(&mut self) -> Result<(), String> {
+        self.found(0)?;
+        self.folder(2).settings.replication = Some(Config { priority: 0, ..Config::default() });
+        self.at_server(2, |server, env| server.reconfigure(env));
+        self.start_sentinels();
+        self.pass(2 * SECOND)?;
+        self.bring_foreign_data(1)?;
+        self.quiet_until = u64::MAX;
+        self.pass(2 * SECOND)?;
+        self.stop(0, Stop::Kill);
+        self.start_server(0, false);
+        self.pass(35 * SECOND)?;
+        let is_right = self.watchers().all(|watcher| watcher.primary() == Some(0));
+        if is_right { Ok(()) } else { Err("the empty primary is not kept".to_owned()) }
+    }
+
+    /// The primary restarts with old files, just after a promotion that was no part of a failover.
+    pub(super) fn lose_writes_beside_stray(&mut self) -> Result<(), String> {
+        self.servers = 2;
+        self.found(0)?;
+        self.start_sentinels();
+        self.pass(2 * SECOND)?;
+        let old = self.copy_folder(0);
+        self.pass(4 * SECOND)?;
+        self.at_server(1, |server, env| server.command(env, Order::Lead));
+        // With new links, the Sentinels see its role at once.
+        self.sentinel_hosts().for_each(|host| self.reset_links(host, 1));
+        self.pass(SECOND)?;
+        self.stop(0, Stop::Kill);
+        *self.folder(0) = old;
+        self.quiet_until = u64::MAX;
+        self.boot(0)?;
+        if self.files(0).settings.mimics_redis {
+            // No lease holds it back, so the two diverge.
+            self.pass(self.env.pace.load)?;
+            self.write();
+        }
+        self.await_successor(3 * SECOND)
     }
 
     /// The time at which each host returns, in their order.
