@@ -116,8 +116,11 @@ fn huge_pages_are_allowed_only_while_the_kernel_could_fill_few_gaps_and_the_dire
         await_that("the server obeys", || allows(server.pid()) == is_allowed);
     }
     for_keys(&server, (0..1000).step_by(2), "DEL", None);
-    server.order("MEMORY PURGE");
-    await_that("the returned pages stay returned", || !allows(server.pid()));
+    await_that("the returned pages stay returned", || {
+        // jemalloc skips a purge while its background thread works on the same arena.
+        server.order("MEMORY PURGE");
+        !allows(server.pid())
+    });
 }
 
 /// The kernel fills up each huge page that is in use at all, but only in the course of minutes.
