@@ -57,9 +57,6 @@ impl ApplyBuffer {
         // This never moves more bytes than were applied since the last move.
         if self.applied >= all.len() - self.applied {
             all.drain(..std::mem::take(&mut self.applied));
-            if all.is_empty() && all.capacity() > KEPT {
-                *all = Vec::new();
-            }
         }
         all.extend_from_slice(bytes);
     }
@@ -81,6 +78,9 @@ impl ApplyBuffer {
     pub fn advance(&mut self, count: usize) -> bool {
         debug_assert!(count <= self.len());
         (self.applied, self.stuck) = (self.applied + count, 0);
+        if self.is_empty() && self.heap_bytes() > KEPT {
+            (self.bytes, self.applied) = (Arc::default(), 0);
+        }
         self.due = self.due.saturating_sub(count);
         self.due == 0
     }
@@ -126,9 +126,8 @@ mod tests {
         let mut buffer = ApplyBuffer::default();
         buffer.push(&vec![7; 4 * KEPT]);
         buffer.advance(4 * KEPT);
-        assert!(buffer.is_empty());
+        assert!(buffer.is_empty() && buffer.heap_bytes() < KEPT);
         buffer.push(b"x");
-        assert!(buffer.heap_bytes() < KEPT);
         assert_eq!(buffer.rest(), b"x");
     }
 }
