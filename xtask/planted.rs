@@ -39,7 +39,9 @@ impl Drop for Crashed {
 /// Two clients read a counter and write it back. In one run of three, both read before one has written.
 #[test]
 fn race() {
-    let (overlaps, counter, both) = (earlier_tries() % 3 == 0, AtomicU32::new(0), Barrier::new(2));
+    let overlaps = earlier_tries() % 3 == 0;
+    let counter = AtomicU32::new(0);
+    let both = Barrier::new(2);
     let increment = || {
         let read = counter.load(SeqCst);
         if overlaps {

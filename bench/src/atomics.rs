@@ -26,7 +26,8 @@ pub(super) fn by_function(dump: &str, program: &Path) -> Result<BTreeMap<String,
 /// Adds up the executions of the chosen addresses, by function. `is_chosen` gets the path of an object file and an address in it.
 pub(super) fn executions(dump: &str, is_chosen: impl Fn(&str, u64) -> bool) -> BTreeMap<String, u64> {
     let mut counts = BTreeMap::new();
-    let (mut object, mut function) = ("", "");
+    let mut object = "";
+    let mut function = "";
     let mut lines = dump.lines();
     while let Some(line) = lines.next() {
         if let Some(path) = line.strip_prefix("ob=") {
@@ -96,7 +97,9 @@ fn segments(file: &[u8]) -> Option<Vec<Segment>> {
     if !file.starts_with(b"\x7fELF\x02\x01") || number(file, 18, 2)? != X86_64 {
         return None;
     }
-    let (table, size, count) = (number(file, 32, 8)?, number(file, 54, 2)?, number(file, 56, 2)?);
+    let table = number(file, 32, 8)?;
+    let size = number(file, 54, 2)?;
+    let count = number(file, 56, 2)?;
     let mut found = Vec::new();
     for index in 0..count {
         let header = file.get(usize::try_from(table.checked_add(index * size)?).ok()?..)?;

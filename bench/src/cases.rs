@@ -343,7 +343,8 @@ impl Batch {
 /// The bytes of a request, and the offsets of its variables.
 fn encode(request: &str) -> (Vec<u8>, Vec<(usize, Variable)>) {
     let words = split_words(request.as_bytes()).expect("the quotes of a request are balanced");
-    let (mut bytes, mut variables) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut variables = Vec::new();
     for command in words.split(|word| word == b";") {
         push_multibulk(&mut bytes, command.len());
         for word in command {

@@ -56,15 +56,21 @@ pub(super) fn cost(launcher: &Launcher, kinds: &[Kind], effort: &Effort) -> Resu
             quickest = quickest.min(took);
         }
         for _ in 0..effort.rounds {
-            subjects.iter_mut().try_for_each(|subject| subject.turn(if quickest < QUICK { PIPELINE } else { 1 }))?;
+            for subject in &mut subjects {
+                subject.turn(if quickest < QUICK { PIPELINE } else { 1 })?;
+            }
         }
         let mut figure = Figure::new(line, "µs");
-        subjects.iter_mut().for_each(|subject| figure.push(subject.server.kind, subject.micros.drain(..)));
+        for subject in &mut subjects {
+            figure.push(subject.server.kind, subject.micros.drain(..));
+        }
         figures.push(figure);
     }
     let ratio = |figure: &Figure| figure.against_better_peer().unwrap_or(0.0);
     figures.sort_by(|one, other| ratio(one).total_cmp(&ratio(other)));
-    subjects.into_iter().try_for_each(|subject| subject.server.end())?;
+    for subject in subjects {
+        subject.server.end()?;
+    }
     Ok(figures)
 }
 
@@ -153,7 +159,9 @@ impl Subject {
 
     fn turn(&mut self, pipeline: usize) -> Result<()> {
         let batch = self.request.repeat(pipeline);
-        let (before, began, mut requests) = (proc::cpu(self.server.pid())?, Instant::now(), 0);
+        let before = proc::cpu(self.server.pid())?;
+        let began = Instant::now();
+        let mut requests = 0;
         while requests == 0 || began.elapsed() < TURN {
             self.exchange(&batch)?;
             requests += pipeline;

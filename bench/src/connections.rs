@@ -24,6 +24,8 @@ pub(super) fn cost(launcher: &Launcher, kinds: &[Kind], effort: &Effort) -> Resu
         }
     }
     let mut figure = Figure::new("CPU per connection with one PING", "µs");
-    servers.into_iter().for_each(|(server, micros)| figure.push(server.kind, micros));
+    for (server, micros) in servers {
+        figure.push(server.kind, micros);
+    }
     Ok(vec![figure])
 }

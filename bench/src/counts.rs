@@ -81,8 +81,12 @@ pub(super) fn run(args: &[String]) -> Result<()> {
         return write(server);
     }
     let Comparison { steady, grown, skipped } = compare(server)?;
-    skipped.iter().for_each(|reason| println!("SKIPPED {reason}"));
-    grown.iter().for_each(|line| println!("{line}"));
+    for reason in &skipped {
+        println!("SKIPPED {reason}");
+    }
+    for line in &grown {
+        println!("{line}");
+    }
     println!("{steady} cases are steady, and {} have grown", grown.len());
     if grown.is_empty() { Ok(()) } else { bail!("requests execute more instructions; accept that with {COMMAND}") }
 }
@@ -134,7 +138,8 @@ impl Count {
     fn growth_from(self, before: Count) -> Option<String> {
         let growth = self.instructions / before.instructions - 1.0;
         if growth > TOLERANCE {
-            let (now, before) = (self.instructions, before.instructions);
+            let now = self.instructions;
+            let before = before.instructions;
             return Some(format!("{now:.0} instructions a request, {:.1} % more than {before:.0}", growth * 100.0));
         }
         (self.atomics > before.atomics + MORE_ATOMICS)
@@ -178,7 +183,8 @@ fn has_count(case: &Case) -> bool {
 fn write(server: PathBuf) -> Result<()> {
     let surroundings = surroundings::here()?;
     let launcher = launcher(server)?;
-    let (mut cases, again) = (count(&launcher, |_| true)?, count(&launcher, |_| true)?);
+    let mut cases = count(&launcher, |_| true)?;
+    let again = count(&launcher, |_| true)?;
     let mut widest = 0.0_f64;
     for (name, first) in &mut cases {
         let second = *again.get(name).context("both runs count the same cases")?;

@@ -131,7 +131,8 @@ fn two_nodes(launcher: &Launcher, kind: Kind, keys: u64) -> Result<(Server, Serv
         let extra = ["--cluster-enabled", "yes", "--cluster-port", &bus, "--cluster-allow-replica-migration", "no"];
         Ok((launcher.start(&Launch { extra: &extra, ..Launch::of(kind, Affinity::Anywhere) })?, bus))
     };
-    let ((first, _), (second, bus)) = (node()?, node()?);
+    let (first, _) = node()?;
+    let (second, bus) = node()?;
     first.client()?.call(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?;
     first.client()?.call(&["CLUSTER", "MEET", "127.0.0.1", &second.port.to_string(), &bus])?;
     for server in [&first, &second] {

@@ -170,7 +170,9 @@ impl Load {
         self.start(bounds.requests)?;
         self.pump_until(Instant::now() + bounds.warmup)?;
         ensure!(self.budget > 0, "the warm-up used all {} requests; raise --keys", bounds.requests);
-        let (began, answered, cpu) = (Instant::now(), self.answered, server_cpu()?);
+        let began = Instant::now();
+        let answered = self.answered;
+        let cpu = server_cpu()?;
         self.pump_until(began + bounds.window)?;
         let window = Window {
             requests: self.answered - answered,
@@ -230,7 +232,9 @@ impl Load {
             if self.ring.is_some() && is_short && group.len() > 1 {
                 self.serve_together(group)?;
             } else {
-                group.into_iter().try_for_each(|index| self.serve(index))?;
+                for index in group {
+                    self.serve(index)?;
+                }
             }
         }
         events.clear();
@@ -368,7 +372,8 @@ pub(super) fn reply_len(bytes: &[u8], expected: Reply) -> Result<Option<usize>> 
 
 /// The length of `count` replies of any kind and depth; `None` if they are incomplete.
 fn nested_len(bytes: &[u8], count: usize) -> Option<usize> {
-    let (mut at, mut open) = (0, count);
+    let mut at = 0;
+    let mut open = count;
     while open > 0 {
         let rest = bytes.get(at..)?;
         let feed = rest.iter().position(|&byte| byte == b'\n')?;
@@ -410,7 +415,8 @@ mod tests {
         let request = vec![0; batch.request_len()];
         let load = Load::connect(&Endpoint::plain(listener.local_addr().unwrap().port()), 3, batch, Reply::Ok).unwrap();
         for stream in listener.incoming().take(3) {
-            let (mut stream, mut request) = (stream.unwrap(), request.clone());
+            let mut stream = stream.unwrap();
+            let mut request = request.clone();
             stream.set_nodelay(true).unwrap();
             std::thread::spawn(
                 move || while stream.read_exact(&mut request).is_ok() && stream.write_all(reply).is_ok() {},

@@ -90,7 +90,9 @@ fn choices() -> Vec<(&'static str, String)> {
 /// Prints each figure when it is known, because a whole run takes an hour.
 fn compare(options: &Options) -> Result<()> {
     if options.list {
-        choices().iter().for_each(|(name, what)| println!("{name:<27} {what}"));
+        for (name, what) in &choices() {
+            println!("{name:<27} {what}");
+        }
         return Ok(());
     }
     for name in &options.cases {
@@ -110,7 +112,8 @@ fn compare(options: &Options) -> Result<()> {
     ensure!(!programs.is_empty(), "no server can be measured");
     let all = Vec::from_iter(programs.iter().map(|program| program.0));
     let like_redis = Vec::from_iter(all.iter().copied().filter(|&kind| kind != Kind::Kevy));
-    let (launcher, effort) = (Launcher::new(programs, options.binaries.threads)?, &options.effort);
+    let launcher = Launcher::new(programs, options.binaries.threads)?;
+    let effort = &options.effort;
     report::print_head(&launcher, effort);
     let mut times = Vec::new();
     for case in cases {
@@ -121,15 +124,17 @@ fn compare(options: &Options) -> Result<()> {
     report::print_summary(&times);
     for &(name, _, scenario) in SCENARIOS.iter().filter(|scenario| wanted(scenario.0)) {
         let figures = scenario(&launcher, if name == "memory" { &all } else { &like_redis }, effort)?;
-        figures.iter().for_each(|figure| println!("{figure}"));
+        for figure in &figures {
+            println!("{figure}");
+        }
         if name == "commands" {
             report::print_summary(&figures);
         }
     }
     for (name, disturbance) in Disturbance::ALL.into_iter().filter(|(name, _)| wanted(name)) {
-        stalls::latencies(&launcher, &like_redis, effort, name, disturbance)?
-            .iter()
-            .for_each(|figure| println!("{figure}"));
+        for figure in &stalls::latencies(&launcher, &like_redis, effort, name, disturbance)? {
+            println!("{figure}");
+        }
     }
     Ok(())
 }

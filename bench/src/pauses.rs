@@ -139,7 +139,8 @@ fn covered(mut times: Vec<(Instant, Instant)>, start: Instant, end: Instant) -> 
     let mut reached = start;
     let mut sum = Duration::ZERO;
     for (from, to) in times {
-        let (from, to) = (from.max(reached), to.min(end));
+        let from = from.max(reached);
+        let to = to.min(end);
         sum += to.saturating_duration_since(from);
         reached = reached.max(to);
     }

@@ -115,7 +115,8 @@ fn probe(
     pauses: &Pauses,
     stop: &AtomicBool,
 ) -> Result<()> {
-    let (get, set) = (cases::find("get")?, cases::find("set")?);
+    let get = cases::find("get")?;
+    let set = cases::find("set")?;
     let mut turns = [(get, get.batch(keys)), (set, set.batch(keys))];
     let mut inbox = [0; 1024];
     while !stop.load(Ordering::Relaxed) {

@@ -34,7 +34,8 @@ pub(super) fn run(options: &ProfileOptions) -> Result<()> {
 
 fn count(launcher: &Launcher, case: &Case, options: &ProfileOptions) -> Result<()> {
     let recording = Recorder::start(launcher, options.on, case.directives, case.encrypted)?.record(case)?;
-    let (instructions, atomics) = (recording.instructions, recording.atomics.values().sum::<f64>());
+    let instructions = recording.instructions;
+    let atomics = recording.atomics.values().sum::<f64>();
     println!(
         "{} on {}: {instructions:.0} instructions a request, {atomics:.2} of them atomic",
         case.name,
@@ -76,6 +77,8 @@ fn sample(launcher: &Launcher, case: &Case, options: &ProfileOptions, scratch: &
     let output = report.stderr(Stdio::null()).output().context("can't start perf report")?;
     let text = String::from_utf8_lossy(&output.stdout);
     let rows = text.lines().map(str::trim_end).filter(|line| !line.is_empty() && !line.starts_with('#'));
-    rows.take(options.top).for_each(|row| println!("{row}"));
+    for row in rows.take(options.top) {
+        println!("{row}");
+    }
     Ok(())
 }

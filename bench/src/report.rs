@@ -69,7 +69,9 @@ impl Figure {
 
 impl fmt::Display for Figure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Kind::ALL.into_iter().try_for_each(|kind| write!(f, "{:>COLUMN$}", self.cell(kind)))?;
+        for kind in Kind::ALL {
+            write!(f, "{:>COLUMN$}", self.cell(kind))?;
+        }
         write!(f, "  {:<5}  {}", self.unit, self.name)
     }
 }
@@ -134,13 +136,17 @@ mod tests {
 
     fn figure(name: &str, of: &[(Kind, &[f64])]) -> Figure {
         let mut figure = Figure::new(name, "µs");
-        of.iter().for_each(|&(kind, samples)| figure.push(kind, samples.iter().copied()));
+        for &(kind, samples) in of {
+            figure.push(kind, samples.iter().copied());
+        }
         figure
     }
 
     #[test]
     fn a_line_shows_who_wins_most_rounds_even_if_its_median_is_greater() {
-        let (ours, close, slow) = ([1.0, 5.0, 8.0], [2.0, 4.0, 9.0], [100.0, 500.0, 800.0]);
+        let ours = [1.0, 5.0, 8.0];
+        let close = [2.0, 4.0, 9.0];
+        let slow = [100.0, 500.0, 800.0];
         let get = figure("get", &[(Kind::Kevy, &close), (Kind::Valkey, &slow), (Kind::Quorate, &ours)]);
         let line = "        500 (0.01)                        4.00 (0.89?)      5.00 (140 %)  µs     get";
         assert_eq!(get.to_string(), line);

@@ -40,7 +40,8 @@ impl Samples {
     /// Whether chance may decide if these ratios are above or below 1. By the sign test, the lead of one side must be twice the
     /// standard deviation of a tie, unless the other side has no ratio at all.
     pub(super) fn is_level(&self) -> bool {
-        let (all, above) = (self.0.len(), self.0.iter().filter(|&&ratio| ratio > 1.0).count());
+        let all = self.0.len();
+        let above = self.0.iter().filter(|&&ratio| ratio > 1.0).count();
         (1..all).contains(&above) && above.abs_diff(all - above).pow(2) < 4 * all
     }
 

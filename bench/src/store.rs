@@ -39,7 +39,9 @@ pub(super) fn throughput(launcher: &Launcher, kinds: &[Kind], effort: &Effort) -
         let start = |kind: &Kind| Deployment::start(launcher, *kind, append, effort).with_context(|| kind.name());
         let mut deployments = kinds.iter().map(start).collect::<Result<Vec<_>>>()?;
         for round in 0..effort.rounds as usize {
-            (0..kinds.len()).try_for_each(|turn| deployments[(round + turn) % kinds.len()].round(effort))?;
+            for turn in 0..kinds.len() {
+                deployments[(round + turn) % kinds.len()].round(effort)?;
+            }
         }
         for (index, (clients, case)) in LOADS.into_iter().enumerate() {
             let mut figure = Figure::new(format!("{case} of {clients} clients, appendfsync {policy}"), "1/s");
@@ -84,7 +86,9 @@ impl Deployment {
         } else {
             let launch = Launch { extra: &directives, ..Launch::of(kind, Affinity::Anywhere) };
             let servers = (0..3).map(|_| launcher.start(&launch)).collect::<Result<Vec<_>>>()?;
-            servers[1..].iter().try_for_each(|replica| follow(replica, &servers[0]).map(drop))?;
+            for replica in &servers[1..] {
+                follow(replica, &servers[0]).map(drop)?;
+            }
             let port = servers[0].port;
             (servers, port)
         };
@@ -105,14 +109,17 @@ impl Deployment {
             let window = load.measure(bounds, || Ok(Duration::ZERO))?;
             rates.push(window.requests as f64 / window.elapsed.as_secs_f64());
             // Asynchronous replicas must not work in the time of the next measurement.
-            self.servers[1..].iter().try_for_each(|replica| caught_up(&self.servers[0], replica))?;
+            for replica in &self.servers[1..] {
+                caught_up(&self.servers[0], replica)?;
+            }
         }
         Ok(())
     }
 }
 
 fn caught_up(primary: &Server, replica: &Server) -> Result<()> {
-    let (mut primary, mut replica) = (primary.client()?, replica.client()?);
+    let mut primary = primary.client()?;
+    let mut replica = replica.client()?;
     until("the replica has caught up", Duration::from_millis(10), || {
         ensure!(replica.info("replication", "master_link_status")? == "up", "the replica lost its link");
         let written: u64 = primary.info("replication", "master_repl_offset")?.parse()?;

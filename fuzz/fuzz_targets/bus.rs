@@ -31,7 +31,8 @@ fn extend(bytes: &mut Vec<u8>, (kind, value): (u8, &[u8])) {
 }
 
 fn changed((kind, count, extensions, changes, end): Changes<'_>) -> Vec<u8> {
-    let (kind, count) = (kind % 16, count % 8);
+    let kind = kind % 16;
+    let count = count % 8;
     let mut bytes = vec![0; HEADER];
     bytes[9] = 1;
     bytes[13] = kind;
@@ -40,9 +41,13 @@ fn changed((kind, count, extensions, changes, end): Changes<'_>) -> Vec<u8> {
     if kind < 3 {
         let mut entry = [0; ENTRY];
         entry[NAME].fill(b'b');
-        (0..count).for_each(|_| bytes.extend_from_slice(&entry));
+        for _ in 0..count {
+            bytes.extend_from_slice(&entry);
+        }
         bytes[EXTENSIONS] = extensions.len().min(16) as u8;
-        extensions.into_iter().take(16).for_each(|extension| extend(&mut bytes, extension));
+        for extension in extensions.into_iter().take(16) {
+            extend(&mut bytes, extension);
+        }
     }
     for (at, byte) in changes {
         let at = usize::from(at) % bytes.len();

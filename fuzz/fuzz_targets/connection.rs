@@ -68,7 +68,8 @@ static PORTS: LazyLock<[u16; 4]> = LazyLock::new(|| {
     functions::set_server_commands(quorate_server::admin::table());
     let folder = std::env::temp_dir().join(format!("quorate-fuzz-{}", std::process::id()));
     std::fs::create_dir_all(&folder).expect("a temporary directory can be created");
-    let (alone, ports) = (free_port(), [(); 3].map(|()| [(); 3].map(|()| free_port())));
+    let alone = free_port();
+    let ports = [(); 3].map(|()| [(); 3].map(|()| free_port()));
     let [[normal, _, plain_0], [_, _, plain_1], _] = ports;
     let seeds = ports.map(|[port, bus, _]| format!("127.0.0.1:{port}@{bus}")).join(" ");
     let nodes = ports.into_iter().zip(["connection", "key", "connection"]).map(|([port, bus, plain], order)| {
@@ -111,7 +112,8 @@ fn is_harmless(stream: &[u8]) -> bool {
 }
 
 fn play(port: u16, stream: &[u8], packet: usize, reads: bool) -> std::io::Result<Vec<u8>> {
-    let (mut socket, mut replies) = (TcpStream::connect((Ipv4Addr::LOCALHOST, port))?, Vec::new());
+    let mut socket = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
+    let mut replies = Vec::new();
     socket.set_nodelay(true)?;
     for packet in stream.chunks(packet) {
         socket.write_all(packet)?;
@@ -126,7 +128,8 @@ fn play(port: u16, stream: &[u8], packet: usize, reads: bool) -> std::io::Result
 
 fuzz_target!(init: LazyLock::force(&PORTS), |input: &[u8]| -> Corpus {
     let [how, packet, rest @ ..] = input else { return Corpus::Reject };
-    let (mut stream, mut bytes) = (Vec::new(), rest.iter());
+    let mut stream = Vec::new();
+    let mut bytes = rest.iter();
     while let Some(&byte) = bytes.next() {
         match bytes.as_slice().first().filter(|_| byte == NAME) {
             Some(&index) => {

@@ -10,7 +10,9 @@ use quorate_stdx::codec::Wire;
 fn check_entries(bytes: &[u8]) {
     let Some(entries) = Entry::parse_all(bytes) else { return };
     let mut again = Vec::new();
-    entries.iter().for_each(|entry| entry.put(&mut again));
+    for entry in entries.iter() {
+        entry.put(&mut again);
+    }
     assert_eq!(again, bytes);
 }
 

@@ -25,7 +25,8 @@ fuzz_target!(|input: &[u8]| {
     }
 
     let messages = |size: usize| {
-        let (mut inbox, mut found) = (Inbox::default(), Vec::new());
+        let mut inbox = Inbox::default();
+        let mut found = Vec::new();
         let _ = input.chunks(size).try_for_each(|piece| {
             inbox.bytes.extend_from_slice(piece);
             inbox.drain(|stream, message| {

@@ -50,7 +50,8 @@ impl Host for Fuzzed<'_> {
 
 fn run(engine: &mut Engine, source: &[u8], argv: &[&[u8]], replies: &[u8]) {
     let Ok(id) = engine.load(source) else { return };
-    let (mut reply, mut host) = (Vec::new(), Fuzzed { replies, questions: 0 });
+    let mut reply = Vec::new();
+    let mut host = Fuzzed { replies, questions: 0 };
     let call = Call { keys: &[b"key"], argv, protocol: Protocol::Resp3, reply_limit: usize::MAX };
     engine.eval(&id, &call, &mut host, &mut reply).expect("a loaded script can run");
     let (_, length) = parse_reply(&reply).expect("the reply is valid").expect("the reply is complete");

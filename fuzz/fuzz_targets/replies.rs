@@ -7,7 +7,8 @@ use quorate_resp::{Framer, parse_reply};
 
 fuzz_target!(|input: &[u8]| {
     let ends = |size: usize| {
-        let (mut framer, mut ends) = (Framer::of_replies(), Vec::new());
+        let mut framer = Framer::of_replies();
+        let mut ends = Vec::new();
         for (index, piece) in input.chunks(size).enumerate() {
             framer.feed(piece, |frame| ends.push(index * size + frame.end));
         }

@@ -9,7 +9,8 @@ use quorate_resp::{Limits, Parsed, RequestParser, find_whole};
 fn read(input: &[u8], piece: usize, limits: &Limits) -> (Vec<Vec<Vec<u8>>>, Option<String>) {
     let mut parser = RequestParser::default();
     let mut requests = Vec::new();
-    let (mut start, mut end) = (0, 0);
+    let mut start = 0;
+    let mut end = 0;
     loop {
         match parser.parse(&input[start..end], limits) {
             Parsed::Request(length) => {
@@ -26,7 +27,9 @@ fn read(input: &[u8], piece: usize, limits: &Limits) -> (Vec<Vec<Vec<u8>>>, Opti
 }
 
 fn found(input: &[u8]) -> Vec<Vec<Vec<u8>>> {
-    let (mut requests, mut at, mut spans) = (Vec::new(), 0, Vec::new());
+    let mut requests = Vec::new();
+    let mut at = 0;
+    let mut spans = Vec::new();
     while let Some(length) = find_whole(&input[at..], &mut spans) {
         let word = |(start, length): (u32, u32)| input[at + start as usize..][..length as usize].to_vec();
         requests.push(spans.drain(..).map(word).collect());

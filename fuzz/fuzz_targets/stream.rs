@@ -16,7 +16,9 @@ fn payload(kind: u8, base: [u8; 16], elements: Option<Vec<i64>>, rest: &[u8]) ->
     let mut payload = vec![TYPES[usize::from(kind) % TYPES.len()]];
     if let Some(elements) = elements {
         let mut pack = Listpack::new();
-        elements.iter().for_each(|element| pack.push_back(*element));
+        for element in elements.iter() {
+            pack.push_back(*element);
+        }
         payload.extend_from_slice(&[1, 16]);
         payload.extend_from_slice(&base);
         payload.push(0x80);
@@ -38,7 +40,9 @@ fuzz_target!(|input: (u8, [u8; 16], Option<Vec<i64>>, &[u8])| {
     reversed.reverse();
     assert_eq!(ids, reversed);
     assert_eq!(ids.len() as u64, stream.len());
-    stream.groups().for_each(|(_, group)| _ = stream.lag(group));
+    for (_, group) in stream.groups() {
+        let _ = stream.lag(group);
+    }
 
     let mut left = stream.len();
     for id in ids.iter().step_by(2) {

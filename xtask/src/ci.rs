@@ -87,7 +87,9 @@ fn run_lanes(steps: &[&Step], run: impl Fn(&Step) -> Tally + Sync) -> Tally {
 fn spawn(step: &Step) -> Result<Tally> {
     let [report, log] = ["json", "log"]
         .map(|ending| workspace::scratch("ci").map(|place| place.join(step.name).with_extension(ending)));
-    let (report, log, start) = (report?, log?, Instant::now());
+    let report = report?;
+    let log = log?;
+    let start = Instant::now();
     // A report of an earlier run may be there.
     let _ = fs::remove_file(&report);
     // The build replaces this program's file.

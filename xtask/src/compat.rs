@@ -182,7 +182,10 @@ fn run_files(
     };
     std::thread::scope(|scope| -> Result<()> {
         let workers: Vec<_> = (0..options.jobs).map(|_| scope.spawn(work)).collect();
-        workers.into_iter().try_for_each(|worker| worker.join().expect("no worker panics"))
+        for worker in workers {
+            worker.join().expect("no worker panics")?;
+        }
+        Ok(())
     })?;
     let mut rows = judged.into_inner().expect("no judge panics").1;
     rows.sort_by_key(|(index, _)| *index);

@@ -51,7 +51,8 @@ struct Table {
 fn jobs() -> Result<Vec<Job>> {
     let mut jobs = Vec::new();
     for simulation in simulations::all()? {
-        let (name, count) = (simulation.name(), simulation.seeds.long.div_ceil(PARTS));
+        let name = simulation.name();
+        let count = simulation.seeds.long.div_ceil(PARTS);
         jobs.extend((0..PARTS).map(|part| Job {
             name: format!("sim-{}-{part}", name.replace("::", "-")),
             run: format!("cargo xtask sim {name} --first {} --seeds {count}", part * count),
@@ -90,7 +91,8 @@ fn resume(Job { name, run }: &Job, place: &Path, again: bool) -> Result<Tally> {
     // They may not exist.
     let _ = (fs::remove_file(&passed), fs::remove_file(&failed));
     println!("== {name}: {}", run.trim());
-    let (out, start) = (File::create(&log)?, Instant::now());
+    let out = File::create(&log)?;
+    let start = Instant::now();
     let mut command = Command::new("sh");
     command.args(["-ec", run]).current_dir(workspace::root()).stdin(Stdio::null()).stdout(out.try_clone()?).stderr(out);
     let is_good = command.status().context("can't start sh")?.success();

@@ -132,7 +132,8 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
 
 /// Installs the missing peers if `install` is set, and prints all that are there. Returns a line for each missing one.
 pub(crate) fn provide(install: bool) -> Result<Vec<String>> {
-    let (place, mut refusals) = (workspace::scratch("peers")?, Vec::new());
+    let place = workspace::scratch("peers")?;
+    let mut refusals = Vec::new();
     if install {
         let missing = PROGRAMS.iter().filter(|(name, _)| find_program(name).is_err());
         refusals.extend(install_packages(&Vec::from_iter(missing.map(|(_, package)| *package))).err());
@@ -173,7 +174,8 @@ fn find_program(name: &str) -> Result<String> {
         "haproxy" => output(Command::new(&path).arg("-v"))?,
         _ => output(Command::new(&path).arg("--version"))?.replace("valgrind-", ""),
     };
-    let (version, path) = (first_version(&printed).context("prints no version number")?, path.display());
+    let version = first_version(&printed).context("prints no version number")?;
+    let path = path.display();
     ensure!(
         !name.starts_with("redis-") || version == REDIS,
         "{path} has version {version}, but the tests need {REDIS}"

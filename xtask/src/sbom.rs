@@ -128,9 +128,11 @@ fn document(metadata: &Value, lock: &Table) -> Result<Value> {
 
 /// All parts by cargo's ID: the product and its dependencies, except those that only tests need.
 fn parts(metadata: &Value) -> Result<BTreeMap<&str, Part<'_>>> {
-    let (packages, nodes) = (by_id(&metadata["packages"]), by_id(&metadata["resolve"]["nodes"]));
+    let packages = by_id(&metadata["packages"]);
+    let nodes = by_id(&metadata["resolve"]["nodes"]);
     let first = packages.iter().find(|(_, package)| package["name"] == PRODUCT).context("no package quorate")?.0;
-    let (mut parts, mut open) = (BTreeMap::new(), vec![*first]);
+    let mut parts = BTreeMap::new();
+    let mut open = vec![*first];
     while let Some(id) = open.pop() {
         if parts.contains_key(id) {
             continue;

@@ -84,7 +84,8 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
     let exists = chosen.iter().any(|one| one.name() == options.name);
     chosen.retain(|one| if exists { one.name() == options.name } else { one.name().contains(&options.name) });
     ensure!(!chosen.is_empty(), "{TABLE} has no simulation with {:?} in its name", options.name);
-    let (mut tally, first) = (Tally::default(), first_of_commit()?);
+    let mut tally = Tally::default();
+    let first = first_of_commit()?;
     for one in &chosen {
         let built = build::build_of(&package(&one.folder))?;
         if let Some(seed) = options.trace {
@@ -102,7 +103,8 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
 
 /// The step of CI.
 pub(crate) fn play_for_commit() -> Result<Tally> {
-    let (built, first) = (build::build(build::EVERYTHING)?.unit_tests, first_of_commit()?);
+    let built = build::build(build::EVERYTHING)?.unit_tests;
+    let first = first_of_commit()?;
     all()?.iter().map(|one| one.play(&built, &one.ranges(first))).sum()
 }
 
@@ -133,9 +135,11 @@ impl Simulation {
     }
 
     fn play(&self, built: &[(PathBuf, PathBuf)], ranges: &[Range<u64>]) -> Result<Tally> {
-        let (name, start) = (self.name(), Instant::now());
+        let name = self.name();
+        let start = Instant::now();
         for range in ranges.iter().filter(|range| !range.is_empty()) {
-            let (first, count) = (range.start, range.end - range.start);
+            let first = range.start;
+            let count = range.end - range.start;
             let mut command = self.command(built)?;
             let ended = command.env("SIM_SEED", first.to_string()).env("SIM_SEEDS", count.to_string()).output()?;
             if !ended.status.success() {

@@ -77,6 +77,8 @@ pub(crate) fn run() -> Result<Tally> {
     manifests::check(&tree, &sources, &mut found);
     simulations::check(&tree, &sources, &mut found);
     found.0.sort();
-    found.0.iter().for_each(|violation| println!("{violation}"));
+    for violation in &found.0 {
+        println!("{violation}");
+    }
     Ok(Tally::of("tidy", found.0.is_empty()))
 }

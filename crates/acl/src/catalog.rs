@@ -51,7 +51,8 @@ impl Catalog {
             let categories = bits.fold(0, |all, bit| all | bit);
             let name = listed.name.to_ascii_lowercase().into_boxed_str();
             catalog.by_name.insert(name.clone(), id);
-            let (container, subcommands) = (listed.container.map(CommandId), Vec::new());
+            let container = listed.container.map(CommandId);
+            let subcommands = Vec::new();
             catalog.entries.push(Entry { name, container, subcommands, categories });
         }
         catalog

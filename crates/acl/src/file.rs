@@ -77,7 +77,8 @@ fn parse_line<'l>(
     let rules = merge(words).map_err(|begun| {
         format!("{file}:{number}: Unmatched parenthesis in selector definition, at '{}'. ", shown(words[begun]))
     })?;
-    let (mut user, mut errors) = (User::new(name, terms), String::new());
+    let mut user = User::new(name, terms);
+    let mut errors = String::new();
     for rule in rules {
         if let Err(error) = user.apply(rule.trim_ascii(), terms) {
             errors += &format!("{file}:{number}: Error in applying operation '{}': {error}. ", shown(&rule));

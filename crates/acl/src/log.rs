@@ -107,7 +107,8 @@ impl Log {
             None => {
                 let id = self.next;
                 self.next += 1;
-                let (object, user) = (object.to_vec(), user.to_vec());
+                let object = object.to_vec();
+                let user = user.to_vec();
                 Entry { id, count: 1, reason, context, object, user, client, created: now, updated: now }
             }
         };

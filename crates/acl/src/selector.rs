@@ -206,7 +206,8 @@ impl Selector {
     }
 
     fn set_bit(&mut self, CommandId(index): CommandId, allowed: bool) {
-        let (word, bit) = (&mut self.allowed[index / 64], 1 << (index % 64));
+        let word = &mut self.allowed[index / 64];
+        let bit = 1 << (index % 64);
         *word = if allowed { *word | bit } else { *word & !bit };
         self.first_arguments.remove(&CommandId(index));
     }
@@ -316,7 +317,8 @@ impl Selector {
 /// Splits the subject `command|word` into the command and its first argument, in lower case.
 fn split_first_argument(about: &[u8], allows: bool, catalog: &Catalog) -> Result<(CommandId, Box<[u8]>), RuleError> {
     let Some(bar) = about.iter().rposition(|&byte| byte == b'|') else { return Err(RuleError::Unknown) };
-    let (name, word) = (&about[..bar], &about[bar + 1..]);
+    let name = &about[..bar];
+    let word = &about[bar + 1..];
     let id = catalog.find(name).filter(|_| allows).ok_or(RuleError::Unknown)?;
     if catalog.is_subcommand(id) {
         return Err(RuleError::FirstArgumentOfSubcommand);

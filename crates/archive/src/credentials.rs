@@ -245,10 +245,13 @@ fn profile(environment: &Environment) -> Result<Environment> {
 }
 
 fn section(text: &str, profile: &str) -> Vec<(String, String)> {
-    let (mut settings, mut is_chosen, mut in_table) = (Vec::new(), false, false);
+    let mut settings = Vec::new();
+    let mut is_chosen = false;
+    let mut in_table = false;
     for line in text.trim_start_matches('\u{feff}').lines().filter(|line| !line.trim().starts_with(['#', ';'])) {
         if let Some((title, _)) = line.trim().strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-            (is_chosen, in_table) = (title.trim().trim_start_matches("profile ").trim() == profile, false);
+            is_chosen = title.trim().trim_start_matches("profile ").trim() == profile;
+            in_table = false;
         } else if let Some((key, value)) = line.split_once('=')
             && is_chosen
             // A key without a value opens a table of indented settings for one service.

@@ -81,7 +81,8 @@ impl S3 {
                 _ => Err(reply.refusal(&server, remedy(&reply))),
             }
         };
-        let (mut failed, mut pause) = (None, RETRY_PERIOD / 200);
+        let mut failed = None;
+        let mut pause = RETRY_PERIOD / 200;
         loop {
             match attempt() {
                 Err(error)
@@ -133,7 +134,9 @@ impl Store for S3 {
     }
 
     fn list(&self, folder: &str) -> Result<Vec<Object>> {
-        let (mut objects, mut token, mut seen) = (Vec::new(), None::<String>, HashSet::new());
+        let mut objects = Vec::new();
+        let mut token = None::<String>;
+        let mut seen = HashSet::new();
         loop {
             let body = self.call(|credentials| {
                 let mut action = self.bucket.list_objects_v2(Some(credentials));

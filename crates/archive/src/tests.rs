@@ -28,7 +28,8 @@ impl Mock {
     fn over(tls: Option<Contexts>, answers: &[&str]) -> Mock {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http{}://{}", if tls.is_some() { "s" } else { "" }, listener.local_addr().unwrap());
-        let (answers, (sender, requests)) = (Vec::from_iter(answers.iter().map(ToString::to_string)), channel());
+        let answers = Vec::from_iter(answers.iter().map(ToString::to_string));
+        let (sender, requests) = channel();
         std::thread::spawn(move || {
             for (index, socket) in listener.incoming().flatten().take(1000).enumerate() {
                 let text = &answers[index.min(answers.len() - 1)];
@@ -67,7 +68,8 @@ impl Mock {
 }
 
 fn answer(stream: impl Read + Write, text: &str, requests: &Sender<String>) -> io::Result<()> {
-    let (mut stream, mut request) = (BufReader::new(stream), String::new());
+    let mut stream = BufReader::new(stream);
+    let mut request = String::new();
     while stream.read_line(&mut request)? > 2 {}
     let length = request.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
     stream.by_ref().take(length.unwrap_or(0)).read_to_string(&mut request)?;
@@ -118,7 +120,9 @@ fn a_folder_keeps_private_files_and_no_leftovers() {
     let archive = Archive::open(root.to_str().unwrap()).unwrap();
     archive.delete("1/a").unwrap();
     assert_eq!((archive.list("").unwrap(), archive.get("1/a").unwrap(), root.exists()), (vec![], None, false));
-    ["top", "10/b", "1/a"].iter().for_each(|name| archive.put(name, b"old").unwrap());
+    for name in &["top", "10/b", "1/a"] {
+        archive.put(name, b"old").unwrap();
+    }
     let [killed, busy] = [1, 2].map(|id| root.join(format!(".quorate-partial-{id}")));
     let files = [&killed, &busy].map(|path| File::create(path).unwrap());
     files[1].lock().unwrap();
@@ -131,7 +135,9 @@ fn a_folder_keeps_private_files_and_no_leftovers() {
     assert_eq!(["", "1", "1/a"].map(mode), [0o700, 0o700, 0o600]);
     drop(files);
     assert_refused(archive.put("top/a", b"x"), "shop/top/a");
-    ["top", "10/b", "1/a"].iter().for_each(|name| archive.delete(name).unwrap());
+    for name in &["top", "10/b", "1/a"] {
+        archive.delete(name).unwrap();
+    }
     assert_eq!(fs::read_dir(root).unwrap().count(), 0);
 }
 
@@ -192,7 +198,8 @@ fn a_private_authority_is_trusted_only_with_the_bundle() {
         file
     });
     let [own, other] = files.each_ref().map(|file| file.path().to_str().unwrap());
-    let (key, client_authentication) = (Some(Text::from(own)), ClientAuthentication::No);
+    let key = Some(Text::from(own));
+    let client_authentication = ClientAuthentication::No;
     let tls = Tls { certificate: key.clone(), key, client_authentication, ..Tls::default() };
     let mock = Mock::over(Some(Contexts::load(&tls).unwrap()), &["200"]);
     mock.archive(&format!("{KEYS} AWS_CA_BUNDLE={own}")).put("a", b"x").unwrap();
@@ -201,8 +208,10 @@ fn a_private_authority_is_trusted_only_with_the_bundle() {
 
 #[test]
 fn profiles_come_after_the_environment_and_are_read_again_after_a_refusal() {
-    let (place, mock) = (tempfile::tempdir().unwrap(), Mock::new(&["200", "403", "200"]));
-    let (home, folder) = (format!("HOME={}", place.path().display()), place.path().join(".aws"));
+    let place = tempfile::tempdir().unwrap();
+    let mock = Mock::new(&["200", "403", "200"]);
+    let home = format!("HOME={}", place.path().display());
+    let folder = place.path().join(".aws");
     fs::create_dir(&folder).unwrap();
     let keys = |title: &str, key: &str| {
         format!("\u{feff}[{title}]\r\naws_access_key_id = {key} # x\r\nAWS_SECRET_ACCESS_KEY=s\r\n")
@@ -221,7 +230,9 @@ fn profiles_come_after_the_environment_and_are_read_again_after_a_refusal() {
     archive.get("a").unwrap();
     fs::write(folder.join("credentials"), keys("default", "third")).unwrap();
     archive.get("a").unwrap();
-    ["=first", "=first", "=third"].iter().for_each(|key| mock.has_received(&[key]));
+    for key in &["=first", "=first", "=third"] {
+        mock.has_received(&[key]);
+    }
 }
 
 #[test]

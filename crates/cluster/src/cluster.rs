@@ -186,7 +186,8 @@ impl Cluster {
     fn resume(&mut self, saved: NodesConf, is_new: bool) {
         self.adopt_saved_slots(&saved.nodes);
         self.nodes.change_all(|node| {
-            (node.has_vote, node.has_saved_keys) = (saved.voters.contains(&node.id), saved.savers.contains(&node.id));
+            node.has_vote = saved.voters.contains(&node.id);
+            node.has_saved_keys = saved.savers.contains(&node.id);
         });
         // Some may be slots of our own, which we may still lose to an earlier claim.
         self.dirty = saved.dirty;

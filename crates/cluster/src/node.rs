@@ -291,7 +291,9 @@ impl Node {
     pub(crate) fn raise_epoch(&mut self, epoch: Epoch) {
         if epoch > self.config_epoch {
             // The node was elected again, so our last vote to replace it must not delay the next one.
-            (self.config_epoch, self.claims_heard, self.voted) = (epoch, false, None);
+            self.config_epoch = epoch;
+            self.claims_heard = false;
+            self.voted = None;
         }
     }
 

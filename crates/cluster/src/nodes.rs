@@ -89,7 +89,9 @@ impl Nodes {
             endpoints: None,
             nodes,
         };
-        (0..new.nodes.len()).for_each(|place| new.recount(place));
+        for place in 0..new.nodes.len() {
+            new.recount(place);
+        }
         new
     }
 

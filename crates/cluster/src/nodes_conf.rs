@@ -139,7 +139,8 @@ impl NodesConf {
         }
         let lines = file.strip_suffix(b"\n").ok_or(ConfError::CutOff)?;
         let mut nodes: Vec<SavedNode> = Vec::new();
-        let (mut remembered, mut details) = (None, None);
+        let mut remembered = None;
+        let mut details = None;
         for (line, index) in lines.split(|&byte| byte == b'\n').zip(1..) {
             let at = |what| ConfError::Line { line: index, what };
             let words: Vec<&[u8]> = line.split(|&byte| byte == b' ').filter(|word| !word.is_empty()).collect();
@@ -211,7 +212,9 @@ impl NodesConf {
 
 /// Reads the last line, without its first word.
 fn vars(words: &[&[u8]]) -> Result<NodesConf, &'static str> {
-    let (mut conf, mut current, mut vote) = (NodesConf::default(), None, None);
+    let mut conf = NodesConf::default();
+    let mut current = None;
+    let mut vote = None;
     for pair in words.chunks(2) {
         let [name, value] = pair else { return Err("a variable has no value") };
         let epoch = || number::<u64>(value).map(Epoch).ok_or("an epoch is not a number");
@@ -244,7 +247,9 @@ fn read_details(nodes: &mut [SavedNode], details: &[u8]) -> Result<(), &'static 
         let mut parts = item.split(|&byte| byte == b',');
         let id = parts.next().and_then(NodeId::parse).ok_or("the variable nodes contains an invalid ID")?;
         if let Some(node) = nodes.iter_mut().find(|node| node.id == id) {
-            parts.try_for_each(|pair| node.parse_detail(pair))?;
+            for pair in parts {
+                node.parse_detail(pair)?;
+            }
         }
     }
     Ok(())
@@ -331,14 +336,18 @@ impl SavedNode {
         let mut parts = field.split(|&byte| byte == b',');
         let place = parts.next().unwrap_or_default();
         let colon = place.iter().rposition(|&byte| byte == b':').ok_or(WHAT)?;
-        let (ip, ports) = (&place[..colon], &place[colon + 1..]);
+        let ip = &place[..colon];
+        let ports = &place[colon + 1..];
         let (port, bus_port) = split_once(ports, b'@').unzip();
         self.address.port = number(port.unwrap_or(ports)).ok_or(WHAT)?;
         // Before Redis 4, the file did not name the port of the bus, because it was always this one.
         self.address.bus_port = bus_port.map_or(Some(self.address.port.wrapping_add(10000)), number).ok_or(WHAT)?;
         self.address.ip = if ip.is_empty() { None } else { Some(text::address(ip).ok_or(WHAT)?.into()) };
         self.hostname = text::host_name(parts.next().unwrap_or_default()).ok_or("a host name is invalid")?.to_owned();
-        parts.try_for_each(|pair| self.parse_detail(pair))
+        for pair in parts {
+            self.parse_detail(pair)?;
+        }
+        Ok(())
     }
 
     /// `key=value`
@@ -466,7 +475,8 @@ mod tests {
     fn what_was_written_is_read_again() {
         let mut conf = NodesConf::parse(file().as_bytes()).unwrap().unwrap();
         let client = ClientAddress { ipv4: Some([10, 0, 0, 1].into()), ipv6: None, port: 7000, tls_port: 7001 };
-        (conf.nodes[1].address.second_port, conf.nodes[1].client) = (30002, client);
+        conf.nodes[1].address.second_port = 30002;
+        conf.nodes[1].client = client;
         conf.cluster = ClusterId::parse(b"00000000000000ff");
         conf.acceptor_state = AcceptorState::parse(format!("2:{A}:1:{B}:00000000000000ff:{A},{B}").as_bytes()).unwrap();
         for encrypted in [false, true] {
@@ -496,7 +506,8 @@ mod tests {
         );
         let conf = NodesConf::parse(file.as_bytes()).unwrap().unwrap();
         assert_eq!(conf.nodes[0].client, ClientAddress::default(), "this is the secret of a Redis 8 node");
-        let (ipv4, ipv6) = (Some([10, 1, 2, 3].into()), Some([0, 0, 0, 0, 0, 0, 0, 5].into()));
+        let ipv4 = Some([10, 1, 2, 3].into());
+        let ipv6 = Some([0, 0, 0, 0, 0, 0, 0, 5].into());
         assert_eq!(conf.nodes[1].client, ClientAddress { ipv4, ipv6, port: 7777, tls_port: 7778 });
         assert_eq!(conf.nodes[1].human_name, "a:b/c\u{fc}");
     }
@@ -519,9 +530,11 @@ mod tests {
             let slots = [0, 1, 2, 7, 16383].into_iter().collect();
             SavedGrant { id: conf.nodes[0].id, other: conf.nodes[1].id, epoch: Epoch(epoch), slots }
         };
-        (conf.granted, conf.claimed) = (vec![grant(13)], vec![grant(14)]);
+        conf.granted = vec![grant(13)];
+        conf.claimed = vec![grant(14)];
         let text = conf.to_text(false);
-        let (granted, claimed) = (format!("{A}:{B}:13:0-2,7,16383"), format!("{A}:{B}:14:0-2,7,16383"));
+        let granted = format!("{A}:{B}:13:0-2,7,16383");
+        let claimed = format!("{A}:{B}:14:0-2,7,16383");
         assert!(text.ends_with(&format!(" granted {granted} claimed {claimed}\n")));
         assert_eq!(NodesConf::parse(text.as_bytes()), Ok(Some(conf)));
         for (from, to) in [(":13:", ":x:"), (":13:", ":"), (",16383 ", ",16384 "), ("0-2,", ","), (":14:", ":14:1:")] {

@@ -253,7 +253,8 @@ mod tests {
     fn slots_that_were_granted_to_a_node_which_dies_are_somebodys_as_soon_as_its_replica_leads() {
         for seed in 0..10 {
             let mut world = three_shards(seed, 1, Config::default());
-            let (step, limit) = (MS / 10, Duration::from_secs(60));
+            let step = MS / 10;
+            let limit = Duration::from_secs(60);
             world.fault_now(Fault::Migrate { host: 0, to: 1, share: 0 });
             world.time_until("the grant", step, limit, |world| world.node(0).is_in_doubt()).unwrap();
             world.fault_now(Fault::Crash(1));

@@ -110,7 +110,10 @@ impl Cluster {
         let NodesConf { mut nodes, .. } = self.to_conf();
         if self.is_replica() {
             // The slot states belong to the primary, which shows them itself.
-            nodes.iter_mut().for_each(|node| (node.migrating, node.importing) = (Vec::new(), Vec::new()));
+            for node in &mut nodes {
+                node.migrating = Vec::new();
+                node.importing = Vec::new();
+            }
         }
         let greeted = self.nodes.iter().filter(|node| node.is_in_handshake() && !node.is_probe());
         nodes.extend(greeted.map(|node| node.to_saved(self.me)));

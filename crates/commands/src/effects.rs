@@ -109,7 +109,9 @@ impl Effects {
             requests = vec![(db, text)];
         }
         self.clear();
-        requests.iter().for_each(|(db, text)| self.record(*db, &[b"PING", text]));
+        for (db, text) in &requests {
+            self.record(*db, &[b"PING", text]);
+        }
     }
 
     /// Propagates only recorded requests, even if there are none.

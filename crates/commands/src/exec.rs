@@ -79,7 +79,9 @@ impl<'a, 'v> Exec<'a, 'v> {
     /// Replies to a HELP subcommand.
     pub fn help(&mut self, lines: &[&str]) -> Outcome {
         self.reply.array(lines.len());
-        lines.iter().for_each(|line| self.reply.simple(line));
+        for line in lines {
+            self.reply.simple(line);
+        }
         Ok(())
     }
 

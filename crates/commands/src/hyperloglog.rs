@@ -153,7 +153,9 @@ fn pfdebug(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         let registers = union_of(cx, &[key])?.registers();
         densify(cx, key, is_sparse)?;
         cx.reply.array(REGISTERS);
-        registers.iter().for_each(|register| cx.reply.int((*register).into()));
+        for register in &registers {
+            cx.reply.int((*register).into());
+        }
     } else if args.is(1, "DECODE") {
         if !is_sparse {
             return Err(CommandError::text("ERR HLL encoding is not sparse"));
@@ -182,7 +184,8 @@ fn densify(cx: &mut Exec<'_, '_>, key: &[u8], is_sparse: bool) -> Outcome {
 
 fn pfselftest(cx: &mut Exec<'_, '_>, _: Args<'_>) -> Outcome {
     const FAILED: CommandError = CommandError::text("ERR TESTFAILED The estimate is too far from the truth");
-    let (mut grows, mut dense) = (hll::empty(), hll::empty());
+    let mut grows = hll::empty();
+    let mut dense = hll::empty();
     for number in 1..=100_000_u64 {
         hll::add(&mut grows, &number.to_le_bytes(), cx.settings.limits.hll_sparse_max_bytes)?;
         hll::add(&mut dense, &number.to_le_bytes(), 0)?;

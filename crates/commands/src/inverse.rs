@@ -106,14 +106,19 @@ fn trimmed(list: &List, front: usize, back: usize, limits: Limits) -> Option<Inv
     let front: Vec<Vec<u8>> = list.iter().take(front).map(|element| element.to_vec()).collect();
     let back: Vec<Vec<u8>> = list.iter_rev().take(back).map(|element| element.to_vec()).collect();
     on!(List, |list| if list.len() < len {
-        front.iter().rev().for_each(|element| list.push_front(element, &limits));
-        back.iter().rev().for_each(|element| list.push_back(element, &limits));
+        for element in front.iter().rev() {
+            list.push_front(element, &limits);
+        }
+        for element in back.iter().rev() {
+            list.push_back(element, &limits);
+        }
     })
 }
 
 /// The inverse of LREM.
 fn removed(list: &List, count: i64, element: &[u8], limits: Limits) -> Option<Inverse> {
-    let (len, needle) = (list.len(), Needle::new(element));
+    let len = list.len();
+    let needle = Needle::new(element);
     let most = if count == 0 { usize::MAX } else { usize::try_from(count.unsigned_abs()).ok()? };
     let found = |(index, item)| needle.is(item).then_some(index);
     let mut indices: Vec<usize> = match count {
@@ -123,7 +128,9 @@ fn removed(list: &List, count: i64, element: &[u8], limits: Limits) -> Option<In
     indices.sort_unstable();
     let element = element.to_vec();
     on!(List, |list| if list.len() < len {
-        indices.iter().for_each(|index| list.insert(*index, &element, &limits));
+        for index in &indices {
+            list.insert(*index, &element, &limits);
+        }
     })
 }
 

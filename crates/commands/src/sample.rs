@@ -103,7 +103,8 @@ pub(crate) fn draw_distinct<'a, T>(
     draw: impl FnMut() -> Option<T>,
     name: impl Fn(&T) -> Item<'a>,
 ) -> Vec<T> {
-    let (mut seen, mut drawn) = (HashSet::with_capacity(amount), Vec::with_capacity(amount));
+    let mut seen = HashSet::with_capacity(amount);
+    let mut drawn = Vec::with_capacity(amount);
     drawn.extend(std::iter::from_fn(draw).filter(|element| seen.insert(name(element))).take(amount));
     drawn
 }

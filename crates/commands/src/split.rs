@@ -142,7 +142,9 @@ fn on(args: Args<'_>, key: usize, name: &[u8], rest: &[&[u8]]) -> Step {
 fn on_one_key(spec: &Spec, args: Args<'_>, chosen: usize) -> Step {
     let indices = spec.key_indices(args);
     let mut step = step(indices[chosen], args.words());
-    indices.iter().for_each(|index| step.words[*index] = args.at(step.key).to_vec());
+    for index in &indices {
+        step.words[*index] = args.at(step.key).to_vec();
+    }
     step
 }
 
@@ -161,7 +163,9 @@ fn merge(split: Split, replies: &[Vec<u8>]) -> Vec<u8> {
         (Split::Sum, _) => push_int(&mut merged, replies.iter().map(|reply| integer(reply)).sum()),
         (Split::Items, _) => {
             push_multibulk(&mut merged, replies.len());
-            replies.iter().for_each(|reply| merged.extend_from_slice(only_item(reply)));
+            for reply in replies {
+                merged.extend_from_slice(only_item(reply));
+            }
         }
         _ => merged.clone_from(&replies[0]),
     }
@@ -272,12 +276,15 @@ mod tests {
         let run =
             |bench: &mut Bench, words: &[Vec<u8>]| bench.wire_reply(&Vec::from_iter(words.iter().map(Vec::as_slice)));
         for seed in 0..300 {
-            let (mut rng, protocol) = (Rng::new(seed), [Protocol::Resp2, Protocol::Resp3][seed as usize % 2]);
-            let [mut whole, mut split] = [(); 2].map(|()| Bench::in_transaction(protocol));
+            let mut rng = Rng::new(seed);
+            let protocol = [Protocol::Resp2, Protocol::Resp3][seed as usize % 2];
+            let mut whole = Bench::in_transaction(protocol);
+            let mut split = Bench::in_transaction(protocol);
             for _ in 0..100 {
                 let command = draw(&mut rng);
                 let words = Vec::from_iter(command.iter().map(Vec::as_slice));
-                let (args, mut rounds) = (Args::new(&words), Vec::new());
+                let args = Args::new(&words);
+                let mut rounds = Vec::new();
                 let spec = lookup(args);
                 let keys = Vec::from_iter(spec.keys_of(args));
                 let reply = loop {
@@ -292,7 +299,8 @@ mod tests {
                     }
                     assert!(rounds.len() <= 2);
                 };
-                let (line, expected) = (words.join(&b' '), run(&mut whole, &command));
+                let line = words.join(&b' ');
+                let expected = run(&mut whole, &command);
                 assert_eq!(
                     reply.escape_ascii().to_string(),
                     expected.escape_ascii().to_string(),

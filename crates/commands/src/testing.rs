@@ -151,12 +151,15 @@ impl Bench {
 
     /// Runs `command cursor options` until the cursor is 0 again. Returns the words of all pages, and the number of pages.
     pub(crate) fn scan(&mut self, command: &str, options: &str) -> (Vec<String>, usize) {
-        let (mut cursor, mut words, mut pages) = ("0".to_owned(), Vec::new(), 0);
+        let mut cursor = "0".to_owned();
+        let mut words = Vec::new();
+        let mut pages = 0;
         while pages == 0 || cursor != "0" {
             let reply = self.run(&format!("{command} {cursor} {options}"));
             let (next, page) = reply[1..reply.len() - 2].split_once(" [").expect("two elements");
             words.extend(page.split_whitespace().map(str::to_owned));
-            (cursor, pages) = (next.to_owned(), pages + 1);
+            cursor = next.to_owned();
+            pages += 1;
         }
         (words, pages)
     }

@@ -15,9 +15,11 @@ impl Config {
             let idle = others.iter().filter(|(_, is_set)| *is_set && !is_on);
             found.extend(idle.map(|(name, _)| format!("{name} has no effect without {needed}")));
         };
-        let (has_profile, usual) = (self.general.profile != Profile::None, Plain::default());
+        let has_profile = self.general.profile != Profile::None;
+        let usual = Plain::default();
         let is_quick = cluster.quick_failover && !has_profile;
-        let (waits, has_witnesses) = (replication.min_sync_replicas > 0, !replication.witnesses.is_empty());
+        let waits = replication.min_sync_replicas > 0;
+        let has_witnesses = !replication.witnesses.is_empty();
         check(
             "sync-replication yes",
             replication.sync,

@@ -40,7 +40,8 @@ mod tests {
             memory_by(|path| all.iter().find(|(name, _)| Path::new(name) == path).map(|(_, text)| (*text).to_owned()))
         };
         assert_eq!(memory(&[]), Some(8192));
-        let (inner, outer) = (("/sys/fs/cgroup/a/b/memory.max", "max\n"), ("/sys/fs/cgroup/a/memory.max", "500\n"));
+        let inner = ("/sys/fs/cgroup/a/b/memory.max", "max\n");
+        let outer = ("/sys/fs/cgroup/a/memory.max", "500\n");
         assert_eq!(memory(&[("/proc/self/cgroup", "0::/a/b\n"), inner, outer]), Some(500));
         let old = ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "700\n");
         assert_eq!(memory(&[("/proc/self/cgroup", "3:cpu:/x\n4:memory:/x\n"), old]), Some(700));

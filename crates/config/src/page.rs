@@ -78,7 +78,8 @@ pub fn reference() -> String {
         let (live, others): (Vec<&Spec>, Vec<&Spec>) = table.iter().partition(|spec| spec.meaning == Meaning::Live);
         for spec in live.into_iter().chain(others) {
             let names: Vec<String> = spec.names().map(|name| format!("`{name}`")).collect();
-            let (values, default) = (values(spec), default(spec, &defaults));
+            let values = values(spec);
+            let default = default(spec, &defaults);
             let _ = writeln!(page, "| {} | {values} | {default} | {} |", names.join("<br>"), meaning(spec));
         }
     }
@@ -110,7 +111,8 @@ fn range(bounds: Bounds, unit: &str) -> String {
         _ if value == i128::from(u64::MAX) => "2⁶⁴-1".to_owned(),
         _ => bounds.show(value),
     };
-    let (low, high) = (number(bounds.low), number(bounds.high));
+    let low = number(bounds.low);
+    let high = number(bounds.high);
     match bounds.notation {
         Notation::Decimal => format!("{low} to {high} {unit}").trim_end().to_owned(),
         Notation::Octal => format!("{low} to {high}, in octal"),

@@ -160,7 +160,10 @@ pub(crate) fn load_each(mode: Mode, sources: &[Source]) -> Result<Loaded, ParseE
         Mode::Sentinel => Config::of_sentinel(),
     };
     include::remember_folder();
-    let (renames, users, modules, sentinel) = (vec![], vec![], vec![], vec![]);
+    let renames = vec![];
+    let users = vec![];
+    let modules = vec![];
+    let sentinel = vec![];
     let loaded = Loaded { config, renames, users, modules, sentinel, seen: HashSet::new() };
     let mut reader = Reader { mode, loaded, source: 0, included: 0, users: HashMap::new() };
     let mut lines_before = 0;

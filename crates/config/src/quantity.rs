@@ -75,7 +75,8 @@ impl Bounds {
         if (self.low..=self.high).contains(&value) {
             return Ok(value);
         }
-        let (low, high) = (self.bound(self.low), self.bound(self.high));
+        let low = self.bound(self.low);
+        let high = self.bound(self.high);
         Err(format!("argument must be between {low} and {high} inclusive").into())
     }
 

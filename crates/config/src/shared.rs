@@ -272,19 +272,25 @@ mod tests {
     #[test]
     fn nodes_agree_after_exchanges_in_any_order_and_a_change_wins_over_all_that_its_node_has_seen() {
         for seed in 0..500 {
-            let (mut rng, mut nodes) = (Rng::new(seed), vec![SharedSettings::default(); 3]);
+            let mut rng = Rng::new(seed);
+            let mut nodes = vec![SharedSettings::default(); 3];
             for _ in 0..30 {
-                let (from, to) = (rng.below(3) as usize, rng.below(3) as usize);
+                let from = rng.below(3) as usize;
+                let to = rng.below(3) as usize;
                 let mut before = nodes[from].clone();
                 if from == to {
                     assert!(before.merge(&change(&mut nodes[from], from as u64, &mut rng)), "seed {seed}");
                 }
-                settings(&before).iter().for_each(|setting| _ = nodes[to].merge(setting));
+                for setting in &settings(&before) {
+                    let _ = nodes[to].merge(setting);
+                }
                 let are_equal = settings(&nodes[from]) == settings(&nodes[to]);
                 assert_eq!(nodes[from].digest() == nodes[to].digest(), are_equal, "seed {seed}");
             }
             for (from, to) in [(0, 1), (1, 2), (2, 0), (2, 1)] {
-                settings(&nodes[from]).iter().for_each(|setting| _ = nodes[to].merge(setting));
+                for setting in &settings(&nodes[from]) {
+                    let _ = nodes[to].merge(setting);
+                }
             }
             assert!(nodes.iter().all(|node| settings(node) == settings(&nodes[0])), "seed {seed}");
         }
@@ -293,11 +299,13 @@ mod tests {
     #[test]
     fn a_file_that_is_cut_anywhere_gives_the_state_after_its_last_whole_line() {
         for seed in 0..200 {
-            let (mut rng, mut node) = (Rng::new(seed), SharedSettings::default());
+            let mut rng = Rng::new(seed);
+            let mut node = SharedSettings::default();
             node.belong_to(b"c1");
             let mut text = node.text();
             for _ in 0..10 {
-                let (before, subject) = (node.clone(), change(&mut node, 7, &mut rng).subject);
+                let before = node.clone();
+                let subject = change(&mut node, 7, &mut rng).subject;
                 let replaces = [Effect::Replaces(None), Effect::Replaces(Some(bytes(&mut rng)))];
                 let effects = [&[Effect::Waiting, Effect::Applied, Effect::Overridden][..], &replaces].concat();
                 node.set_effect(&subject, effects[rng.below(5) as usize].clone());

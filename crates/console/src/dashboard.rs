@@ -146,7 +146,8 @@ async fn serve(listener: TcpListener, mut watch: Watch, gate: gate::Gate) {
             let age = published.elapsed();
             // A client that has started a job must find it in the next state.
             if age >= LONGEST_PUBLISH_PAUSE || has_news && (age >= SHORTEST_PUBLISH_PAUSE || was_asked) {
-                (published, last_event) = (Instant::now(), newest);
+                published = Instant::now();
+                last_event = newest;
                 board.publish(&watch, &mut jobs, may_act, age >= LONGEST_PUBLISH_PAUSE);
             }
         }

@@ -127,7 +127,8 @@ pub fn step_down(means: &StepDown<'_>, tell: &dyn Fn(&str)) -> Result<()> {
         let named = logins.iter().map(|login| with(login.user.clone(), vec![login.password.clone()]));
         named.chain([with(None, Vec::new())]).collect()
     };
-    let (servers, sentinels) = (options(&means.servers), options(&means.sentinels));
+    let servers = options(&means.servers);
+    let sentinels = options(&means.sentinels);
     let routes = Routes { servers: &servers, sentinels: &sentinels, needs_coordinator: means.needs_coordinator };
     let called_off = async {
         while !means.is_called_off.load(Ordering::Relaxed) {
@@ -170,7 +171,8 @@ impl<'a> Handover<'a> {
 
     /// Runs the handover to its end. However it fails, the hold is released if that is safe.
     async fn finish(mut self, interrupted: impl Future<Output = ()>) -> Result<()> {
-        let (deadline, seconds) = (self.deadline, self.within.as_secs());
+        let deadline = self.deadline;
+        let seconds = self.within.as_secs();
         let ended = tokio::select! {
             outcome = self.run() => Ok(outcome),
             () = sleep_until(deadline) => Err(format!("did not finish within {seconds} s")),

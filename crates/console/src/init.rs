@@ -124,7 +124,8 @@ fn create(options: &Options) -> Result<String> {
 }
 
 fn add(options: &Options) -> Result<String> {
-    let (folder, plan) = (&options.folder, Plan::read(&options.folder)?);
+    let folder = &options.folder;
+    let plan = Plan::read(&options.folder)?;
     host::require_distinct(&[&plan.seeds[..], &options.add].concat())?;
     let certificates = match &options.certificates {
         Some(_) if !plan.has_tls => bail!("this deployment has no TLS; leave --certificates out"),
@@ -193,7 +194,8 @@ impl Plan {
 
     fn read(folder: &Path) -> Result<Plan> {
         let text = read(&folder.join(PLAN)).context("quorate init has not written this folder; begin with --hosts")?;
-        let (password, hosts) = (read(&folder.join(PASSWORD))?, read(&folder.join(HOSTS))?);
+        let password = read(&folder.join(PASSWORD))?;
+        let hosts = read(&folder.join(HOSTS))?;
         let parse = |stored: Value| {
             let aliases = stored["aliases"].as_array()?.iter().map(|alias| Host::parse(alias.as_str()?).ok());
             Some(Plan {
@@ -227,7 +229,8 @@ impl Plan {
     }
 
     fn next_steps(&self, folder: &Path, hosts: &[Host]) -> String {
-        let (first, folder) = (&hosts[0], folder.display());
+        let first = &hosts[0];
+        let folder = folder.display();
         let (tls, scheme) = if self.has_tls {
             (format!(" --tls --cacert {folder}/ca.crt"), "rediss")
         } else {

@@ -87,7 +87,8 @@ pub(crate) async fn serve<B: Body<Error = Infallible> + 'static>(
                 open.remove(which_to_close(&have_asked)).0.abort();
             }
             let has_asked = Rc::<Cell<bool>>::default();
-            let (flag, answer) = (Rc::clone(&has_asked), Rc::clone(&answer));
+            let flag = Rc::clone(&has_asked);
+            let answer = Rc::clone(&answer);
             let service = service_fn(move |request| {
                 flag.set(true);
                 let answer = Rc::clone(&answer);

@@ -203,7 +203,9 @@ fn spanning_slots(info: &Info, page: &mut Encoder) {
     }
     let help = "Requests on several shards that have used the hottest keys of this slot, within 10 seconds.";
     let mut family = page.gauge("quorate_txn_hot_slot_requests", help);
-    slots.into_iter().for_each(|(slot, requests)| family.sample(&[("slot", slot)], requests));
+    for (slot, requests) in slots {
+        family.sample(&[("slot", slot)], requests);
+    }
 }
 
 fn latencies(info: &Info, page: &mut Encoder) {
@@ -241,7 +243,9 @@ fn watched(watched: &[Watched], page: &mut Encoder) {
         || watched.iter().zip(&addresses).map(|(one, at)| (one, [("master_name", &*one.name), ("master_address", at)]));
     for (name, help, count) in counts {
         let mut family = page.gauge(name, help);
-        labelled().for_each(|(one, labels)| family.sample(&labels, count(one)));
+        for (one, labels) in labelled() {
+            family.sample(&labels, count(one));
+        }
     }
     let mut family = page.gauge("redis_sentinel_master_status", "Whether the Sentinel sees the primary as up.");
     for (one, [name, address]) in labelled() {
@@ -278,7 +282,8 @@ mod tests {
     /// Checks that each line is valid in the format.
     fn check(text: &str, format: Format) {
         let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') && !name.is_empty();
-        let (mut families, mut samples) = (BTreeSet::new(), BTreeSet::new());
+        let mut families = BTreeSet::new();
+        let mut samples = BTreeSet::new();
         let mut current = (String::new(), String::new());
         let body = match format {
             Format::Open => text.strip_suffix("# EOF\n").unwrap(),

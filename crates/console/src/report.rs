@@ -12,7 +12,8 @@ use crate::text::{bytes, counted, plain, table, thousands};
 
 /// The whole report, with the verdict at its end.
 pub(crate) fn report(topology: &Topology, health: &Health) -> String {
-    let (mut text, mut placed) = (String::new(), BTreeSet::new());
+    let mut text = String::new();
+    let mut placed = BTreeSet::new();
     for group in topology.groups() {
         let (title, rows) = match &group {
             Group::Tree { name, branches, sentinels } => {
@@ -59,7 +60,8 @@ pub(crate) fn report(topology: &Topology, health: &Health) -> String {
 
 /// The verdict in one line.
 pub(crate) fn conclusion(topology: &Topology, health: &Health) -> String {
-    let (all, live) = (topology.nodes.len(), topology.live().count());
+    let all = topology.nodes.len();
+    let live = topology.live().count();
     let nodes = if all == live { counted(all as u64, "node") } else { format!("{live} of {all} nodes answer") };
     let nodes = match topology.read_only() {
         Some(ReadOnly::Standby) => format!("{nodes}, a read-only standby"),

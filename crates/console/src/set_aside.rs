@@ -81,7 +81,9 @@ fn list(dir: &Path) -> Result<()> {
         let age = text::span(now.saturating_sub(file.time.unsigned_abs()));
         vec![kind.to_owned(), format!("{age} ago"), text::bytes(file.bytes), file.path.display().to_string()]
     };
-    text::table(&files.iter().map(row).collect::<Vec<_>>()).iter().for_each(|line| println!("{line}"));
+    for line in &text::table(&files.iter().map(row).collect::<Vec<_>>()) {
+        println!("{line}");
+    }
     Ok(())
 }
 

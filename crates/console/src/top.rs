@@ -79,12 +79,14 @@ pub(crate) async fn show(options: Options) -> Result<u8> {
     let (seeds, roster) = options.folder.locate(&options.nodes)?;
     ensure!(terminal::is_terminal(), "standard input and output must be a terminal; use quorate status instead");
     let mut watch = Watch::following(&seeds, roster, options.access.connect_options()?);
-    let (mut history, mut ui) = (History::default(), UiState::new(options.sort));
+    let mut history = History::default();
+    let mut ui = UiState::new(options.sort);
     let mut ended =
         signals::catch(&[SignalKind::terminate(), SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit()])?;
     let mut screen = FullScreen::enter()?;
     let mut keys = keys();
-    let (mut drawn, mut sampled) = (None::<Instant>, Instant::now());
+    let mut drawn = None::<Instant>;
+    let mut sampled = Instant::now();
     loop {
         let age = drawn.map_or(SAMPLE_INTERVAL, |drawn| drawn.elapsed());
         let is_sample = sampled.elapsed() >= SAMPLE_INTERVAL;

@@ -46,7 +46,8 @@ impl Watch {
     pub(crate) fn new(seeds: &[Address], connect_options: ConnectOptions) -> Watch {
         let start = Instant::now();
         let (sender, inputs) = mpsc::unbounded_channel();
-        let (explorer, seeds) = (Explorer::new(seeds, now(start)), seeds.to_vec());
+        let explorer = Explorer::new(seeds, now(start));
+        let seeds = seeds.to_vec();
         Watch { explorer, connect_options, start, nodes: BTreeMap::new(), sender, inputs, seeds, roster: None }
     }
 

@@ -139,7 +139,8 @@ impl Story {
         add_node(&[&primary, &known, "--yes"], || interrupt::check().and_then(|()| self.show_state()))?;
         let after = begun.elapsed().as_millis();
         self.routes.refresh()?;
-        let (count, pauses) = (self.routes.count(seventh), self.pauses());
+        let count = self.routes.count(seventh);
+        let pauses = self.pauses();
         let longest = pauses.iter().max().copied().unwrap_or_default();
         self.screen
             .event(format!("it owns {count} slots after {after} ms; the longest pause of a client was {longest} ms"));
@@ -152,7 +153,9 @@ impl Story {
 
     /// Reads back all acknowledged writes, and returns the number that is missing.
     fn count(&mut self) -> Result<u64> {
-        self.lanes.iter_mut().for_each(Lane::stop);
+        for lane in &mut self.lanes {
+            lane.stop();
+        }
         self.routes.refresh()?;
         let written: u64 = self.lanes.iter().map(Lane::count).sum();
         let lost = self.lanes.iter().map(Lane::missing).sum::<Result<u64>>()?;

@@ -151,7 +151,9 @@ impl Lane {
         for (port, numbers) in of {
             let mut client = connect(port)?;
             for batch in numbers.chunks(BATCH) {
-                batch.iter().for_each(|&number| client.push(&["GET", &key(number)]));
+                for &number in batch {
+                    client.push(&["GET", &key(number)]);
+                }
                 client.flush()?;
                 for &number in batch {
                     match client.receive()? {
@@ -193,7 +195,8 @@ impl Shared {
                     Attempt::Again => {}
                 }
             }
-            let (mut progress, now) = (self.progress.lock(), Instant::now());
+            let mut progress = self.progress.lock();
+            let now = Instant::now();
             let longest = progress.longest.max(now.duration_since(progress.last));
             *progress = Progress { acknowledged: number, count: progress.count + 1, last: now, longest };
         }

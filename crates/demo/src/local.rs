@@ -46,7 +46,8 @@ pub(crate) fn plan(strategy: Strategy, nodes: u16, setup: &Setup) -> Plan {
         [path.display().to_string()].into_iter().chain(word).collect()
     };
     let directives = ["--save", "", "--repl-diskless-sync-delay", "0"].map(str::to_owned).to_vec();
-    let (program, dashboard) = (setup.binary.as_deref().map(words), setup.dashboard);
+    let program = setup.binary.as_deref().map(words);
+    let dashboard = setup.dashboard;
     Plan { strategy, nodes, port: 0, dashboard, program, directives, silence: None, is_self_forming: false }
 }
 
@@ -67,7 +68,9 @@ impl Local {
             }
         });
         let local = Local { deployment: Rc::new(RefCell::new(deployment)), plan, place: Some(place) };
-        launched?.into_iter().for_each(|line| screen.event(line));
+        if let Some(line) = launched? {
+            screen.event(line);
+        }
         Ok(local)
     }
 

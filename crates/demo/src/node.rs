@@ -104,7 +104,8 @@ impl Node {
 
     /// Sends SIGKILL, which resembles a power failure: the server flushes nothing and tells no other node.
     pub(crate) fn kill(&mut self) -> Result<()> {
-        (self.client, self.is_alive) = (None, false);
+        self.client = None;
+        self.is_alive = false;
         self.signal(Signal::KILL)
     }
 

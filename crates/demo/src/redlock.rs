@@ -145,7 +145,8 @@ impl Story {
         }
         let mut screen = Screen::new();
         let local = Local::up(plan, &mut screen)?;
-        let (nodes, file) = (local.nodes(local.plan.servers()), local.file("counter"));
+        let nodes = local.nodes(local.plan.servers());
+        let file = local.file("counter");
         fs::write(&file, "0")?;
         let shared = Arc::new(Shared { tally: Mutex::default(), file, stop: AtomicBool::new(false) });
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
@@ -225,7 +226,8 @@ impl Story {
         for contender in std::mem::take(&mut self.contenders) {
             self.runtime.block_on(contender)??;
         }
-        let (number, tally) = (self.shared.number()?, self.shared.tally.lock());
+        let number = self.shared.number()?;
+        let tally = self.shared.tally.lock();
         let made: u64 = tally.done.iter().sum();
         self.screen.event(format!("the file has the number {number} after {made} additions"));
         self.screen.tell();

@@ -60,7 +60,8 @@ impl Story {
             plan.directives.extend(["--sync-replication", "yes"].map(str::to_owned));
         }
         let local = Local::up(plan, &mut screen)?;
-        let (mut nodes, port) = (local.nodes(local.plan.servers()), local.plan.port);
+        let mut nodes = local.nodes(local.plan.servers());
+        let port = local.plan.port;
         screen.event(format!("a primary runs on port {port} of 127.0.0.1, and its two replicas are in sync"));
         let pace = (Instant::now(), 0);
         // Acknowledged writes are safe only once the replicas receive them.
@@ -103,14 +104,18 @@ impl Story {
 
     /// Shows that no write is acknowledged while the replicas stand still.
     fn stall(&mut self, primary: usize, replicas: [usize; 2]) -> Result<()> {
-        replicas.iter().try_for_each(|index| self.nodes[*index].signal(Signal::STOP))?;
+        for index in &replicas {
+            self.nodes[*index].signal(Signal::STOP)?;
+        }
         self.screen.event("SIGSTOP to both replicas");
         // Replies that were on their way arrive first. The display would wait for the replicas.
         std::thread::sleep(HALF_STALL);
         let before = self.writer.acknowledged();
         std::thread::sleep(HALF_STALL);
         let during = self.writer.acknowledged() - before;
-        replicas.iter().try_for_each(|index| self.nodes[*index].signal(Signal::CONT))?;
+        for index in &replicas {
+            self.nodes[*index].signal(Signal::CONT)?;
+        }
         self.screen.event(format!("{during} writes were acknowledged meanwhile; SIGCONT to both replicas"));
         self.until("all servers are in the sync set, and writes go on", |story| {
             let goes_on = story.writer.acknowledged() > before + during;
@@ -134,7 +139,8 @@ impl Story {
         }
         let offsets = [self.info(first)?.offset(), self.info(second)?.offset()];
         let (best, other) = if offsets[0] >= offsets[1] { (first, second) } else { (second, first) };
-        let ([one, two], [at_one, at_two]) = ([first, second].map(|index| self.port(index)), offsets);
+        let [one, two] = [first, second].map(|index| self.port(index));
+        let [at_one, at_two] = offsets;
         self.screen.event(format!(
             "both replicas have lost the primary; port {one} has offset {at_one}, port {two} has {at_two}"
         ));
@@ -165,7 +171,8 @@ impl Story {
         let acknowledged = self.writer.stop();
         self.screen.event(format!("the client stops after {acknowledged} acknowledged writes"));
         interrupt::until("the replica has caught up", || {
-            let (ours, theirs) = (self.info(primary)?, self.info(replica)?);
+            let ours = self.info(primary)?;
+            let theirs = self.info(replica)?;
             Ok((theirs.is_linked() && theirs.offset() >= ours.offset()).then_some(()))
         })?;
         let mut worst = 0;
@@ -196,7 +203,8 @@ impl Story {
     fn describe(&self, index: usize, view: Option<&Info>, head: Option<u64>) -> String {
         let port = self.port(index);
         let Some(view) = view else { return format!("{port} is dead") };
-        let (offset, link) = (view.offset(), if view.is_linked() { "up" } else { "down" });
+        let offset = view.offset();
+        let link = if view.is_linked() { "up" } else { "down" };
         match (view.primary().map(|primary| primary.port), head.filter(|_| view.is_linked())) {
             (None, _) => format!("{port} primary, offset {offset}"),
             (Some(of), Some(head)) => format!("{port} replica of {of}, {} bytes behind", head.saturating_sub(offset)),

@@ -67,7 +67,8 @@ impl Story {
         let started = Instant::now();
         let mut screen = Screen::new();
         let local = Local::up(local::plan(Strategy::Sentinel, 3, &options.setup), &mut screen)?;
-        let (servers, mut sentinels) = (local.nodes(local.plan.servers()), local.nodes(local.plan.sentinels()));
+        let servers = local.nodes(local.plan.servers());
+        let mut sentinels = local.nodes(local.plan.sentinels());
         let primary = servers[0].port;
         screen.event(format!("a primary on port {primary}, two replicas, three Sentinels at default settings"));
         for sentinel in &mut sentinels {
@@ -116,7 +117,8 @@ impl Story {
         let killed = Instant::now();
         let before = self.writer.acknowledged();
         self.screen.event(format!("SIGKILL to the primary on port {old}; {before} writes are acknowledged"));
-        let (mut next, deadline) = (old, killed + STEP_LIMIT);
+        let mut next = old;
+        let deadline = killed + STEP_LIMIT;
         while self.writer.acknowledged() <= before || self.writer.outage().is_none() {
             interrupt::check()?;
             ensure!(Instant::now() < deadline, "no Sentinel names a primary that takes writes");

@@ -27,7 +27,8 @@ pub(crate) struct Background {
 
 impl Background {
     pub(crate) fn start<T: Send + Sync + 'static>(shared: &Arc<T>, work: fn(&T, &AtomicBool)) -> Background {
-        let (shared, stop) = (Arc::clone(shared), Arc::<AtomicBool>::default());
+        let shared = Arc::clone(shared);
+        let stop = Arc::<AtomicBool>::default();
         Background { stop: Arc::clone(&stop), thread: Some(std::thread::spawn(move || work(&shared, &stop))) }
     }
 
@@ -157,7 +158,8 @@ mod tests {
 
     #[test]
     fn only_what_was_acknowledged_counts_and_the_rest_is_sent_again() {
-        let (first, second) = (TcpListener::bind("127.0.0.1:0").unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
+        let first = TcpListener::bind("127.0.0.1:0").unwrap();
+        let second = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut writer = Writer::start(first.local_addr().unwrap());
         acknowledge(&first, 5);
         writer.turn_to(second.local_addr().unwrap());

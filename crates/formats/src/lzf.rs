@@ -53,7 +53,8 @@ fn expand(mut block: &[u8], out: &mut [u8]) -> Option<()> {
                 (Some(to), Some(from)) if len <= STRIDE => *to = *from,
                 _ => out.get_mut(at..at + len)?.copy_from_slice(tail.get(..len)?),
             }
-            (at, block) = (at + len, &tail[len..]);
+            at += len;
+            block = &tail[len..];
         } else {
             let (len, tail) = match (control >> 5, tail) {
                 (7, [more, tail @ ..]) => (usize::from(*more) + 9, tail),
@@ -68,7 +69,8 @@ fn expand(mut block: &[u8], out: &mut [u8]) -> Option<()> {
             } else {
                 repeat_beginning(out.get_mut(from..at + len)?, back);
             }
-            (at, block) = (at + len, tail);
+            at += len;
+            block = tail;
         }
     }
     (at == out.len()).then_some(())

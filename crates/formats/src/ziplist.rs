@@ -33,7 +33,8 @@ pub(crate) fn read<'a>(
     let last = u32::from_le_bytes(input.array()?) as usize;
     let count = u16::from_le_bytes(input.array()?);
     // The offset of the entry before this one, and the entries seen so far.
-    let (mut previous, mut seen) = (HEADER, 0);
+    let mut previous = HEADER;
+    let mut seen = 0;
     while input.rest.first() != Some(&END) {
         let begin = ziplist.len() - input.rest.len();
         let before = match input.byte()? {
@@ -130,7 +131,8 @@ mod tests {
     /// A ziplist of `elements`; `wide` chooses the longest forms that are legal.
     fn ziplist(elements: &[Item<'_>], wide: bool) -> Vec<u8> {
         let mut out = vec![0; HEADER];
-        let (mut last, mut before) = (HEADER, 0);
+        let mut last = HEADER;
+        let mut before = 0;
         for element in elements {
             last = out.len();
             if before < 254 && !wide {
@@ -143,7 +145,8 @@ mod tests {
             before = out.len() - last;
         }
         out.push(END);
-        let (bytes, count) = (out.len() as u32, elements.len().min(0xffff) as u16);
+        let bytes = out.len() as u32;
+        let count = elements.len().min(0xffff) as u16;
         out[0..4].copy_from_slice(&bytes.to_le_bytes());
         out[4..8].copy_from_slice(&(last as u32).to_le_bytes());
         out[8..10].copy_from_slice(&count.to_le_bytes());

@@ -18,7 +18,8 @@ pub(crate) fn read<'a>(
     mut each: impl FnMut(&'a [u8]) -> Result<(), Malformed>,
 ) -> Result<(), Malformed> {
     let [promised, rest @ ..] = zipmap else { return Err(Malformed("a zipmap")) };
-    let (mut input, mut seen) = (Input { rest, cut_off: Malformed("a pair that ends before its zipmap") }, 0);
+    let mut input = Input { rest, cut_off: Malformed("a pair that ends before its zipmap") };
+    let mut seen = 0;
     while input.rest.first() != Some(&END) {
         let len = length(&mut input)?;
         let field = input.bytes(len)?;

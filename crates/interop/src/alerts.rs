@@ -44,7 +44,9 @@ pub fn check_series(lines: &[String], names: &[&str], wakes: bool) -> Result<(),
     };
     let firing = names.iter().map(|name| format!("{{alertname={name:?}}}")).collect();
     let mut expected = vec![expect(r#"group by (alertname) (ALERTS{alertstate="firing"})"#, firing)];
-    expected.extend(wakes.then(|| expect(r#"group(ALERTS{severity="critical"})"#, vec!["{}".to_owned()])));
+    if wakes {
+        expected.push(expect(r#"group(ALERTS{severity="critical"})"#, vec!["{}".to_owned()]));
+    }
     let test = json!({
         "rule_files": [repository("deploy/prometheus/alerts.yml")],
         "tests": [{ "interval": "1m", "input_series": input, "promql_expr_test": expected }],

@@ -31,7 +31,8 @@ fn last_build() -> PathBuf {
 /// A source that has changed since the binary was built. Cargo lists the sources beside the binary, as a rule of make.
 fn newer_source(binary: &Path) -> Option<PathBuf> {
     let modified = |path: &Path| path.metadata().and_then(|metadata| metadata.modified()).ok();
-    let (built, now) = (modified(binary)?, SystemTime::now());
+    let built = modified(binary)?;
+    let now = SystemTime::now();
     let rule = std::fs::read_to_string(binary.with_extension("d")).ok()?.replace("\\ ", "\0");
     let mut sources = rule.split_once(": ")?.1.split_whitespace().map(|path| PathBuf::from(path.replace('\0', " ")));
     // No build could catch up with a time in the future.
@@ -49,7 +50,8 @@ mod tests {
     fn a_binary_is_stale_once_a_listed_source_has_changed() {
         let folder = tempfile::tempdir().unwrap();
         let [binary, source, other] = ["quorate", "my lib.rs", "other.rs"].map(|name| folder.path().join(name));
-        let (now, hour) = (SystemTime::now(), Duration::from_secs(3600));
+        let now = SystemTime::now();
+        let hour = Duration::from_secs(3600);
         let write = |path: &Path, time| File::create(path).unwrap().set_modified(time).unwrap();
         write(&binary, now - hour);
         write(&source, now);

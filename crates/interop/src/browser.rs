@@ -61,7 +61,9 @@ impl Browser {
         let window = format!("--window-size={width},{height}");
         let mut arguments = [OPTIONS, options, &[&window]].concat();
         // Chromium refuses to run its sandbox as root.
-        arguments.extend(rustix::process::geteuid().is_root().then_some("--no-sandbox"));
+        if rustix::process::geteuid().is_root() {
+            arguments.push("--no-sandbox");
+        }
         let wanted = json!({ "capabilities": { "alwaysMatch": {
             "browserName": "chrome",
             "goog:loggingPrefs": { "browser": "ALL" },

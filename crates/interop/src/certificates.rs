@@ -34,7 +34,9 @@ impl Authority {
     /// Creates a CA with the certificates `server` and `client`.
     pub fn with_both() -> Authority {
         let authority = Authority::new();
-        ["server", "client"].into_iter().for_each(|name| authority.issue(name));
+        for name in ["server", "client"] {
+            authority.issue(name);
+        }
         authority
     }
 

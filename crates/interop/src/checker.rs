@@ -58,7 +58,9 @@ pub fn linearize<S: Clone + Default + Eq + Hash, O>(
             continue;
         }
         order.push((index, std::mem::replace(&mut state, after)));
-        events_of(index).iter().for_each(|event| _ = events.remove(event));
+        for event in &events_of(index) {
+            let _ = events.remove(event);
+        }
         if order.len() > longest.len() {
             longest = order.iter().map(|(index, _)| *index).collect();
         }

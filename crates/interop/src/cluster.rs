@@ -196,7 +196,8 @@ impl Server {
 
     /// The keys of [`Server::write_keys`] that lack their value.
     pub fn lost_keys(&self, count: usize) -> Vec<String> {
-        let (mut router, keys) = (self.router(), (0..count).map(|number| format!("key:{number}")));
+        let mut router = self.router();
+        let keys = (0..count).map(|number| format!("key:{number}"));
         keys.filter(|key| ask_owner(&mut router, &format!("GET {key}")) != *key).collect()
     }
 }

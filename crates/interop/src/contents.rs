@@ -19,7 +19,8 @@ impl Contents {
         primaries: usize,
         ask: impl Fn(usize, &[String]) -> Result<Vec<Reply>, String>,
     ) -> Result<Contents, String> {
-        let (mut contents, mut functions) = (BTreeMap::new(), BTreeSet::new());
+        let mut contents = BTreeMap::new();
+        let mut functions = BTreeSet::new();
         for primary in 0..primaries {
             let mut replies = ask(primary, &["FUNCTION LIST WITHCODE".into(), "INFO keyspace".into()])?;
             let (keyspace, Some(Reply::Array(libraries))) = (replies.pop().and_then(text), replies.pop()) else {
@@ -50,7 +51,8 @@ impl Contents {
     /// # Errors
     /// The first difference.
     pub fn compare(&self, copy: &Contents) -> Result<(), String> {
-        let (original, copy) = (&self.0, &copy.0);
+        let original = &self.0;
+        let copy = &copy.0;
         let differs = |name: &&String| original.get(*name) != copy.get(*name);
         let differing: BTreeSet<&String> = original.keys().chain(copy.keys()).filter(differs).collect();
         let Some(first) = differing.first() else { return Ok(()) };

@@ -30,7 +30,8 @@ impl Dashboard {
 
     /// Like [`Dashboard::watch`], with the default time limit, and with a password for the nodes.
     pub fn watch_with(addresses: &[SocketAddr], options: &[&str], password: Option<&str>) -> Dashboard {
-        let (port, list) = (free_port(), Vec::from_iter(addresses.iter().map(SocketAddr::to_string)));
+        let port = free_port();
+        let list = Vec::from_iter(addresses.iter().map(SocketAddr::to_string));
         let mut command = quorate(&format!("dashboard --watch {} --listen 127.0.0.1:{port}", list.join(",")));
         command.env("QUORATE_DASHBOARD_TOKEN", TOKEN).envs(password.map(|password| ("QUORATE_AUTH", password)));
         let dashboard = Dashboard { _process: Process::start(command.args(options).stdout(Stdio::null())), port };

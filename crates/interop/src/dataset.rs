@@ -134,7 +134,8 @@ fn stream(is_read: bool, key: &str, n: u64) -> Vec<Vec<String>> {
     let mut requests = Vec::new();
     let mut push = |words: &[&str]| requests.push(words.iter().map(|word| (*word).to_owned()).collect());
     for i in 1..=150_u64 {
-        let (id, value) = (format!("{}-*", n + i / 3), format!("value {i}"));
+        let id = format!("{}-*", n + i / 3);
+        let value = format!("value {i}");
         match i % 10 {
             0 => push(&["XADD", key, "MAXLEN", "~", "120", &id, "other", &value]),
             5 => push(&["XADD", key, &id, "name", &value, "number", &i.to_string()]),

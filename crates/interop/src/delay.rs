@@ -28,7 +28,8 @@ impl Network {
 
     /// An address that leads to `server` through this network.
     pub fn relay(&self, server: SocketAddr) -> SocketAddr {
-        let ((listener, address), network) = (fake::listen(), self.clone());
+        let (listener, address) = fake::listen();
+        let network = self.clone();
         std::thread::spawn(move || {
             for near in listener.incoming().map_while(Result::ok) {
                 let Ok(far) = TcpStream::connect(server) else { continue };

@@ -102,7 +102,9 @@ const CLEAN: &[&[&str]] = &[
 pub fn run(source: Source, replies: usize, seed: u64) -> Option<Report> {
     let options: &[&str] = if source == Source::Cases { &[] } else { OPTIONS };
     let start = |version| Server::of(version, options);
-    let (valkey, redis, ours) = (start(Make::Valkey)?, start(Make::Redis88)?, Server::start(options));
+    let valkey = start(Make::Valkey)?;
+    let redis = start(Make::Redis88)?;
+    let ours = Server::start(options);
     let (syntaxes, servers) = match source {
         Source::Syntax | Source::Cases => {
             (syntax::common(&mut valkey.connect(), &mut redis.connect()), [valkey, redis, ours])
@@ -122,7 +124,9 @@ pub fn run(source: Source, replies: usize, seed: u64) -> Option<Report> {
     let mut addresses = servers.each_ref().map(Server::address);
     let cluster =
         (source == Source::Plain).then(|| Nodes::cluster(3, 0, &[options, &["--cluster-databases", "4"]].concat()));
-    cluster.iter().for_each(|cluster| addresses[2].set_port(cluster.plain_ports[0]));
+    if let Some(cluster) = &cluster {
+        addresses[2].set_port(cluster.plain_ports[0]);
+    }
     let mut grammar = (source == Source::Cases).then(|| Grammar::new(seed));
     let names = grammar.iter().flat_map(|grammar| &grammar.lines).filter_map(|line| line.split(' ').next());
     report.unreached = names.map(str::to_owned).collect();
@@ -163,7 +167,9 @@ impl Session {
     fn begin(servers: [SocketAddr; 3], protocol: &str) -> Session {
         let clients = servers.map(|server| {
             let mut client = Client::connect(server, REPLY_MAX).expect("the server accepts connections");
-            CLEAN.iter().for_each(|words| expect_success(&mut client, words));
+            for words in CLEAN {
+                expect_success(&mut client, words);
+            }
             expect_success(&mut client, &["HELLO", protocol]);
             client
         });

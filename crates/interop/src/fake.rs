@@ -24,7 +24,8 @@ pub fn serve(listener: TcpListener, on_request: impl Fn(&[String], &mut Caller) 
         for (number, stream) in listener.incoming().map_while(Result::ok).enumerate() {
             let on_request = Arc::clone(&on_request);
             std::thread::spawn(move || {
-                let (mut input, mut caller) = (BufReader::new(&stream), Caller { number, stream: &stream });
+                let mut input = BufReader::new(&stream);
+                let mut caller = Caller { number, stream: &stream };
                 while let Some(words) = next_request(&mut input) {
                     on_request(&words, &mut caller);
                 }

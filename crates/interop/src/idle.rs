@@ -54,11 +54,14 @@ impl Options {
             let packets: u64 = nodes.iter().map(packets).sum();
             (cpu, packets, if is_alone { traffic() } else { None })
         };
-        let (begun, before) = (Instant::now(), counted());
+        let begun = Instant::now();
+        let before = counted();
         std::thread::sleep(self.length);
-        let (after, spent) = (counted(), begun.elapsed());
+        let after = counted();
+        let spent = begun.elapsed();
         let each = |sum: f64| sum / spent.as_secs_f64() / self.nodes as f64;
-        let (cpu, packets) = (each((after.0 - before.0).as_secs_f64() * 1e6), each((after.1 - before.1) as f64));
+        let cpu = each((after.0 - before.0).as_secs_f64() * 1e6);
+        let packets = each((after.1 - before.1) as f64);
         let bytes = after.2.zip(before.2).map(|(after, before)| each((after - before) as f64));
         let bytes = bytes.map_or("-".to_owned(), |bytes| format!("{bytes:.0}"));
         let memory = nodes.iter().map(resident_kib).sum::<u64>() / self.nodes as u64;

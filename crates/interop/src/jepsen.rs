@@ -114,7 +114,8 @@ impl Run {
 impl fmt::Display for Run {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [ok, fail, info] = self.counts;
-        let (all, faults) = (ok + fail + info, self.faults.len());
+        let all = ok + fail + info;
+        let faults = self.faults.len();
         write!(f, "{all} operations, {ok} ok, {fail} fail, {info} info, {faults} faults: {}", self.report)?;
         match self.second_opinion.is_empty() {
             true => f.write_str("; adya: valid")?,
@@ -127,10 +128,14 @@ impl fmt::Display for Run {
             write!(f, "; NOT RECOVERED\n{why}")?;
         }
         if !self.is_good() {
-            let (anomalies, faults) = (self.report.explanations().collect::<String>(), self.faults.join("\n"));
+            let anomalies = self.report.explanations().collect::<String>();
+            let faults = self.faults.join("\n");
             write!(f, "\n{anomalies}{faults}\nhistory: {}", self.history.display())?;
         }
-        self.folder.iter().try_for_each(|folder| write!(f, "\nconfiguration files and logs: {}", folder.display()))
+        if let Some(folder) = &self.folder {
+            write!(f, "\nconfiguration files and logs: {}", folder.display())?;
+        }
+        Ok(())
     }
 }
 
@@ -167,7 +172,8 @@ impl Options {
     /// # Errors
     /// The reason if the options don't fit together, the deployment does not start, or the history can't be stored.
     pub fn play(&self, seed: u64) -> Result<Run, String> {
-        let (kinds, mut rng) = (self.kinds()?, Rng::new(seed));
+        let kinds = self.kinds()?;
+        let mut rng = Rng::new(seed);
         if self.spans && !self.topology.is_cluster() {
             return Err("--plain needs a cluster".to_owned());
         }

@@ -35,7 +35,9 @@ impl Joined {
     /// If the cluster does not form.
     pub fn form(count: usize, options: &str) -> Joined {
         let mut cluster = Joined::new(count, options);
-        (0..count).for_each(|host| cluster.start(host));
+        for host in 0..count {
+            cluster.start(host);
+        }
         cluster.await_whole();
         cluster
     }
@@ -148,7 +150,9 @@ impl Joined {
     /// If a write is refused, or a replica doesn't get it.
     pub fn write(&self, numbers: std::ops::Range<usize>) {
         let mut router = self.router();
-        numbers.for_each(|number| assert_eq!(ask_owner(&mut router, &format!("SET key:{number} v")), "OK"));
+        for number in numbers {
+            assert_eq!(ask_owner(&mut router, &format!("SET key:{number} v")), "OK");
+        }
         for replica in self.roles().1 {
             let is_its = |host: &usize| self.running[host].port().to_string() == self.field(replica, "master_port");
             let Some(primary) = self.hosts().into_iter().find(is_its) else { continue };

@@ -68,7 +68,8 @@ pub fn run(plan: Plan, work: impl FnOnce(&Kubernetes) + Send) {
         return;
     }
     let on_node = move || {
-        let (network, place) = (Network::enter(plan.family), tempfile::tempdir().expect("a folder can be created"));
+        let network = Network::enter(plan.family);
+        let place = tempfile::tempdir().expect("a folder can be created");
         let (control_plane, api) = ControlPlane::start(&network, place.path());
         let (containers, warnings, traffic) = Default::default();
         let kubernetes = Kubernetes { plan, place, helm, kubectl, network, api, containers, warnings, traffic };

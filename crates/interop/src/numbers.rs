@@ -23,7 +23,8 @@ impl Numbers {
     /// Writes until the traffic ends. Each acknowledged write is a step.
     pub fn write(discovery: Discovery, seeds: &[SocketAddr], key: &str, traffic: &Traffic) -> Numbers {
         let mut router = Router::with(Directory::new(discovery, seeds.to_vec()).into(), LIMITS);
-        let (mut numbers, mut last) = (Numbers { key: key.to_owned(), ..Numbers::default() }, Instant::now());
+        let mut numbers = Numbers { key: key.to_owned(), ..Numbers::default() };
+        let mut last = Instant::now();
         for number in (0_u64..).take_while(|_| traffic.goes_on()).map(|number| number.to_string()) {
             let sent = router.send(key.as_bytes(), &[["SADD", key, &number]]);
             let reply = sent.ok().map(|(_, replies)| shown(&replies[0]));

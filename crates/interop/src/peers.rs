@@ -133,7 +133,8 @@ impl BackgroundWriter {
     /// The output, if the program reports an error.
     pub fn outcome(mut self) -> Result<String, String> {
         std::fs::write(self.directory.path().join("stop"), "").expect("the file can be written");
-        let (mut out, mut errors) = (String::new(), String::new());
+        let mut out = String::new();
+        let mut errors = String::new();
         self.lines.read_to_string(&mut out).expect("the output is text");
         let pipe = self.child.stderr.as_mut().expect("its errors are a pipe");
         pipe.read_to_string(&mut errors).expect("the output is text");

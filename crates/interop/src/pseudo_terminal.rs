@@ -47,7 +47,8 @@ impl PseudoTerminal {
         command.arg("--ctty").arg(program.get_program()).args(program.get_args()).env("TERM", "xterm-256color");
         let child = command.stdin(side()).stdout(side()).stderr(side()).spawn().expect("the program can be started");
         let screen = Arc::new(Mutex::new(vt100::Parser::new(some(rows), some(columns), 0)));
-        let (mut output, seen) = (keyboard.try_clone().expect("a descriptor can be duplicated"), Arc::clone(&screen));
+        let mut output = keyboard.try_clone().expect("a descriptor can be duplicated");
+        let seen = Arc::clone(&screen);
         std::thread::spawn(move || {
             let mut chunk = [0; 4096];
             // The read fails when the last descriptor of the other side is closed.

@@ -176,7 +176,8 @@ impl Router {
     /// # Errors
     /// A server did not answer, or none was found within the time limit of a reply.
     pub fn follow(&mut self, key: &[u8], requests: &[Vec<String>]) -> Result<Vec<Reply>, Unanswered> {
-        let (deadline, mut asked) = (Instant::now() + self.limits.reply, None);
+        let deadline = Instant::now() + self.limits.reply;
+        let mut asked = None;
         for attempt in 0_u32.. {
             let answered = match asked.take() {
                 Some(to) => self
@@ -264,7 +265,11 @@ impl Router {
             replies.map_err(|error| Unanswered::Broken(error.kind()))
         });
         match &replies {
-            Ok(replies) => replies.iter().for_each(|reply| self.learn(to, reply)),
+            Ok(replies) => {
+                for reply in replies {
+                    self.learn(to, reply);
+                }
+            }
             Err(_) => {
                 self.silent.insert(to, Instant::now());
                 self.leave(to);
@@ -312,7 +317,8 @@ impl Router {
     fn redirection(&self, reply: &Reply) -> Option<(u16, SocketAddr)> {
         let Reply::Error(text) = reply else { return None };
         let mut words = std::str::from_utf8(text).ok()?.split(' ').skip(1);
-        let (slot, (host, port)) = (words.next()?.parse().ok()?, words.next()?.rsplit_once(':')?);
+        let slot = words.next()?.parse().ok()?;
+        let (host, port) = words.next()?.rsplit_once(':')?;
         let directory = self.directory.lock();
         Some((slot, directory.resolve(host, port).filter(|_| directory.discovery == Discovery::Nodes)?))
     }
@@ -333,7 +339,9 @@ impl Router {
 
 /// Sends requests at once, and returns their replies.
 pub(crate) fn pipeline<W: AsRef<[u8]>>(client: &mut Client, requests: &[impl AsRef<[W]>]) -> io::Result<Vec<Reply>> {
-    requests.iter().for_each(|request| client.push(request.as_ref()));
+    for request in requests {
+        client.push(request.as_ref());
+    }
     client.flush()?;
     requests.iter().map(|_| client.receive()).collect()
 }

@@ -170,7 +170,8 @@ impl Server {
 
     /// Like [`Server::configured`], for a Sentinel.
     pub fn sentinel(make: Make, lines: &str) -> Server {
-        let (server, program) = (Server::prepare(localhost(free_port())), make.program().expect(INSTALLED).into());
+        let server = Server::prepare(localhost(free_port()));
+        let program = make.program().expect(INSTALLED).into();
         match make {
             Make::Ours => server.with_file(vec![program, "sentinel".into()], lines, None),
             _ => server.with_file(vec![program], lines, Some("--sentinel")),

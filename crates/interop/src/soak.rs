@@ -59,7 +59,9 @@ pub struct Outcome {
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{} requests answered", self.answered)?;
-        self.figures.iter().try_for_each(|(name, figure)| writeln!(f, "{name}: {figure}"))?;
+        for (name, figure) in &self.figures {
+            writeln!(f, "{name}: {figure}")?;
+        }
         writeln!(f, "digests of the primary, two replicas, and the restarted primary: {}", self.digests.join(" "))?;
         write!(f, "equal: {}\n{}", if are_equal(&self.digests) { "yes" } else { "NO" }, self.flatness)
     }
@@ -91,11 +93,13 @@ impl Options {
         let own = ["--appendonly", "yes", "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0"];
         let limits = ["--maxmemory", &format!("{}mb", self.memory), "--maxmemory-policy", "allkeys-lru"];
         let mut primary = Server::start(&[OF_ALL, &own, &limits].concat());
-        let (stays, mut guest) = (follow(&primary), None);
+        let stays = follow(&primary);
+        let mut guest = None;
         let load = Load::start(&primary, self);
-        let (began, stretch) =
-            (Instant::now(), Duration::from_secs_f64(self.minutes.clamp(0.1, 1e6) * 60.0) / STRETCHES);
-        let (mut rng, mut samples) = (Rng::new(self.seed), Vec::new());
+        let began = Instant::now();
+        let stretch = Duration::from_secs_f64(self.minutes.clamp(0.1, 1e6) * 60.0) / STRETCHES;
+        let mut rng = Rng::new(self.seed);
+        let mut samples = Vec::new();
         for number in 0..STRETCHES {
             operate(&primary, &mut guest, number, &mut rng);
             std::thread::sleep((stretch * (number + 1)).saturating_sub(began.elapsed()));

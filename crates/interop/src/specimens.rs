@@ -57,7 +57,9 @@ pub struct Specimens {
 impl Specimens {
     /// Creates the types of this make for each tag. Each collection exists with 5 elements, and with `large` ones.
     pub fn write(servers: &[SocketAddr], make: Make, tags: &[String], large: u32) -> Specimens {
-        let (mut client, mut keys, lines) = (Finder::new(servers), BTreeSet::new(), creation(make, large));
+        let mut client = Finder::new(servers);
+        let mut keys = BTreeSet::new();
+        let lines = creation(make, large);
         for tag in tags {
             for line in lines.iter().map(|line| line.replace('@', tag)) {
                 client.call(tag, &line);

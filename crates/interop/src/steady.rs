@@ -47,7 +47,9 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (count, p999, worst) = (self.latencies.len(), self.latency(0.999), self.latency(1.0));
+        let count = self.latencies.len();
+        let p999 = self.latency(0.999);
+        let worst = self.latency(1.0);
         write!(f, "{count} requests, p99.9 {p999:.1?}, worst {worst:.1?}, {} lost, errors {:?}", self.lost, self.errors)
     }
 }
@@ -66,7 +68,8 @@ impl Steady {
         let router = Router::with(directory.into(), Limits { connect: plan.timeout, reply: plan.timeout });
         let counters = Shared::from(Counters { values: vec![0; KEYS], router, report: Report::default() });
         let mut steady = Steady { counters: counters.clone(), crew: Crew::default() };
-        let (begun, interval) = (Instant::now(), Duration::from_secs(1) / plan.rate);
+        let begun = Instant::now();
+        let interval = Duration::from_secs(1) / plan.rate;
         steady.crew.repeat(move |traffic| counters.lock().take_turn(begun, interval, traffic));
         steady.await_round();
         steady
@@ -74,7 +77,9 @@ impl Steady {
 
     fn await_round(&self) {
         // The first of these may be under way already.
-        self.crew.traffic().for_each(|traffic| traffic.await_steps(2 * KEYS as u64));
+        for traffic in self.crew.traffic() {
+            traffic.await_steps(2 * KEYS as u64);
+        }
     }
 
     /// Lets the client use all counters once more, so that it notices each loss.
@@ -103,7 +108,8 @@ type Request = (usize, Instant);
 impl Counters {
     /// Repeats the requests that are due until all are done.
     fn take_turn(&mut self, begun: Instant, interval: Duration, traffic: &Traffic) -> Duration {
-        let (now, next) = (Instant::now(), self.report.latencies.len());
+        let now = Instant::now();
+        let next = self.report.latencies.len();
         let requests = (next..next + KEYS).map(|number| (number % KEYS, begun + interval * number as u32));
         let mut open: Vec<Request> = requests.take_while(|(_, due)| *due <= now).collect();
         while let Some((first, _)) = open.first() {
@@ -113,7 +119,9 @@ impl Counters {
             let batch: Vec<Request> = open.extract_if(.., |(key, _)| owner(*key) == to).collect();
             open.extend(self.send(to, batch));
         }
-        (next..self.report.latencies.len()).for_each(|_| traffic.step());
+        for _ in next..self.report.latencies.len() {
+            traffic.step();
+        }
         BATCH_PAUSE
     }
 

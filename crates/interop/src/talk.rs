@@ -79,7 +79,9 @@ pub trait Talk {
 
 impl Talk for Client {
     fn send(&mut self, requests: &str) {
-        requests.split("; ").for_each(|request| self.push(&request.split(' ').collect::<Vec<_>>()));
+        for request in requests.split("; ") {
+            self.push(&request.split(' ').collect::<Vec<_>>());
+        }
         self.flush().expect("the server takes requests");
     }
 
@@ -107,7 +109,9 @@ impl Talk for Client {
 
     fn fill(&mut self, portion: usize, requests: impl IntoIterator<Item = String>) {
         for requests in Vec::from_iter(requests).chunks(portion) {
-            requests.iter().for_each(|request| self.push(&request.split(' ').collect::<Vec<_>>()));
+            for request in requests {
+                self.push(&request.split(' ').collect::<Vec<_>>());
+            }
             self.flush().expect("the server takes requests");
             for request in requests {
                 let reply = self.receive().expect("the server answers");

@@ -33,7 +33,8 @@ impl Traffic {
                 self.0.end();
             }
         }
-        let (traffic, client) = (&Traffic::default(), &client);
+        let traffic = &Traffic::default();
+        let client = &client;
         std::thread::scope(|scope| {
             let end = End(traffic);
             let threads = Vec::from_iter((0..count).map(|number| scope.spawn(move || client(number, traffic))));
@@ -88,7 +89,8 @@ pub(crate) struct Crew {
 impl Crew {
     /// Starts a thread with a [`Traffic`] of its own. Each turn returns the pause before the next one.
     pub(crate) fn repeat(&mut self, mut turn: impl FnMut(&Traffic) -> Duration + Send + 'static) {
-        let (traffic, gate) = (Arc::<Traffic>::default(), Arc::clone(&self.gate));
+        let traffic = Arc::<Traffic>::default();
+        let gate = Arc::clone(&self.gate);
         let own = Arc::clone(&traffic);
         let thread = std::thread::spawn(move || {
             while own.goes_on() {
@@ -107,7 +109,9 @@ impl Crew {
     }
 
     pub(crate) fn begin_round(&self) {
-        self.traffic().for_each(Traffic::reset);
+        for traffic in self.traffic() {
+            traffic.reset();
+        }
     }
 
     /// The first thread that has made at most so many steps in this round.
@@ -120,13 +124,19 @@ impl Crew {
     /// # Panics
     /// If a thread has panicked.
     pub(crate) fn finish(&mut self) {
-        self.traffic().for_each(Traffic::end);
-        self.members.drain(..).for_each(|(_, thread)| thread.join().expect("no thread beside the test panics"));
+        for traffic in self.traffic() {
+            traffic.end();
+        }
+        for (_, thread) in self.members.drain(..) {
+            thread.join().expect("no thread beside the test panics");
+        }
     }
 }
 
 impl Drop for Crew {
     fn drop(&mut self) {
-        self.traffic().for_each(Traffic::end);
+        for traffic in self.traffic() {
+            traffic.end();
+        }
     }
 }

@@ -64,7 +64,8 @@ impl Wire {
     }
 
     fn read_until(&mut self, is_complete: impl Fn(&[u8]) -> bool) -> String {
-        let (mut heard, mut byte) = (Vec::new(), [0]);
+        let mut heard = Vec::new();
+        let mut byte = [0];
         while !is_complete(&heard) {
             match self.0.read(&mut byte) {
                 Ok(1) => heard.push(byte[0]),
@@ -121,6 +122,8 @@ impl Server {
     /// its loop later.
     pub fn await_turns(&self) {
         let mut wire = self.wire();
-        (0..3).for_each(|_| wire.ask("PING", "+PONG\r\n"));
+        for _ in 0..3 {
+            wire.ask("PING", "+PONG\r\n");
+        }
     }
 }

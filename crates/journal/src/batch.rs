@@ -81,7 +81,8 @@ impl<'a> Entry<'a> {
     fn take(input: &mut &'a [u8]) -> Option<Entry<'a>> {
         Some(match u8::take(input)? {
             1 => {
-                let (slot, db) = (u16::take(input).filter(|slot| *slot < SLOTS)?, u16::take(input)?);
+                let slot = u16::take(input).filter(|slot| *slot < SLOTS)?;
+                let db = u16::take(input)?;
                 let length = u32::take(input)? as usize;
                 Entry::Write { slot, db, request: input.split_off(..length)? }
             }

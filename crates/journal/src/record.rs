@@ -180,12 +180,17 @@ mod tests {
 
     #[test]
     fn a_slot_has_the_position_of_its_last_record_also_after_a_snapshot() {
-        let (mut state, mut loaded) = (LogState::default(), LogState::default());
-        let (first, second, range) = (Position::parse(b"1:1"), Position::parse(b"1:2"), Slots::of_range);
+        let mut state = LogState::default();
+        let mut loaded = LogState::default();
+        let first = Position::parse(b"1:1");
+        let second = Position::parse(b"1:2");
+        let range = Slots::of_range;
         assert!(state.follow(&Record::Reach { slots: range(0, 9), position: first }));
         assert!(state.follow(&Record::Reach { slots: range(5, 9), position: second }));
         assert!(!state.follow(&Record::Reach { slots: range(10, 20), position: None }));
-        state.records().iter().for_each(|record| _ = loaded.follow(record));
+        for record in &state.records() {
+            let _ = loaded.follow(record);
+        }
         let expected = [(None, range(10, 12)), (first, range(3, 4)), (second, range(5, 9))];
         assert_eq!(loaded.positions_of(&range(3, 12)), expected);
     }

@@ -111,7 +111,9 @@ impl Recorder {
     pub fn resume(checkpoint: Checkpoint) -> Recorder {
         let Checkpoint { streams, given, unconfirmed, is_whole, time } = checkpoint;
         let mut recorder = Recorder { given, unconfirmed, is_whole, ..Recorder::default() };
-        streams.into_iter().for_each(|saved| _ = recorder.add(Stream::new(saved, Phase::Disconnected)));
+        for saved in streams {
+            let _ = recorder.add(Stream::new(saved, Phase::Disconnected));
+        }
         recorder.writer.set_time(time, Duration::ZERO);
         recorder
     }
@@ -161,7 +163,8 @@ impl Recorder {
 
     /// Begins a stream with a copy of its shard. [`Recorder::on_keys`] and [`Recorder::on_copied`] follow.
     pub fn on_snapshot(&mut self, now: Now, snapshot: Snapshot) -> StreamId {
-        let (slots, has_lost) = (snapshot.owns.clone(), self.has_lost_data(&snapshot));
+        let slots = snapshot.owns.clone();
+        let has_lost = self.has_lost_data(&snapshot);
         self.unfollow(&slots);
         if !Mistake::UnconfirmedCopy.is_planted() {
             self.unconfirmed = self.unconfirmed.and(&slots);
@@ -179,7 +182,9 @@ impl Recorder {
     /// Takes a batch's worth of a snapshot's keys.
     pub fn on_keys(&mut self, id: StreamId, writes: Vec<Op>) {
         if self.has(id) {
-            writes.into_iter().for_each(|write| self.merge_one(id, write));
+            for write in writes {
+                self.merge_one(id, write);
+            }
         }
         if !self.writer.is_empty() {
             self.seal(Kind::Copy);
@@ -188,13 +193,16 @@ impl Recorder {
 
     pub fn on_copied(&mut self, now: Now, id: StreamId) {
         if let Some(stream) = self.streams.get_mut(&id) {
-            (stream.phase, self.settled) = (Phase::Connected, now.mono);
+            stream.phase = Phase::Connected;
+            self.settled = now.mono;
         }
     }
 
     pub fn on_events(&mut self, id: StreamId, events: Vec<Event>) {
         if let Some(stream) = self.streams.get_mut(&id) {
-            events.into_iter().for_each(|event| stream.push(event));
+            for event in events {
+                stream.push(event);
+            }
         }
     }
 
@@ -221,7 +229,9 @@ impl Recorder {
         stream.phase = Phase::Connected;
         if std::mem::replace(&mut stream.saved.place.history, history) != history {
             let answers = self.polls.iter_mut().filter_map(|poll| poll.answers.get_mut(&id));
-            answers.for_each(|(offset, _)| *offset = fork.min(*offset));
+            for (offset, _) in answers {
+                *offset = fork.min(*offset);
+            }
         }
     }
 
@@ -358,7 +368,8 @@ impl Recorder {
     }
 
     fn seal_partial(&mut self, now: Now) {
-        (self.is_whole, self.settled) = (false, now.mono);
+        self.is_whole = false;
+        self.settled = now.mono;
         if !self.writer.is_empty() || !self.writer.is_sealed() {
             self.seal(Kind::Partial);
         }
@@ -386,7 +397,9 @@ impl Recorder {
             self.orphans = (orphans, now.mono);
         } else if !orphans.is_empty() && now.mono.since(self.orphans.1) >= COPY_DELAY {
             let owners = poll.answers.iter().filter(|(_, (_, service))| !service.serves.common(&orphans).is_empty());
-            owners.for_each(|(id, _)| self.remove(*id));
+            for (id, _) in owners {
+                self.remove(*id);
+            }
             self.orphans.0 = Slots::none();
         }
     }
@@ -407,7 +420,9 @@ impl Recorder {
     }
 
     fn unfollow(&mut self, slots: &Slots) {
-        self.streams.values_mut().for_each(|stream| stream.saved.follows = stream.saved.follows.without(slots));
+        for stream in self.streams.values_mut() {
+            stream.saved.follows = stream.saved.follows.without(slots);
+        }
         self.given.remove(slots);
     }
 
@@ -422,7 +437,9 @@ impl Recorder {
         if let Some(stream) = self.streams.remove(&id) {
             self.given.remove(&stream.saved.follows);
         }
-        self.polls.iter_mut().for_each(|poll| _ = poll.answers.remove(&id));
+        for poll in &mut self.polls {
+            let _ = poll.answers.remove(&id);
+        }
     }
 }
 
@@ -435,7 +452,8 @@ mod tests {
     #[test]
     fn each_poll_during_a_failover_at_the_default_node_timeout_becomes_an_instant() {
         let at = |seconds: u64| Now { mono: Mono(seconds * 1_000_000), unix: UnixMs(seconds as i64 * 1000) };
-        let (mut recorder, mut rng) = (Recorder::default(), Rng::new(1));
+        let mut recorder = Recorder::default();
+        let mut rng = Rng::new(1);
         let [healthy, frozen] = [Slots::of_range(0, 99), Slots::of_range(100, SLOTS - 1)].map(|owns| {
             let place = Place { history: ReplId::random(&mut rng), offset: Offset(0), db: 0 };
             let snapshot = Snapshot { place, previous: None, owns: owns.clone(), ledger: Vec::new(), keys: None };
@@ -446,7 +464,8 @@ mod tests {
         for second in 1..=20 {
             recorder.poll(at(second));
             for (id, service) in [&healthy, &frozen].into_iter().take(if second < 20 { 1 } else { 2 }).cloned() {
-                let (asked, offset) = (at(second).mono, Offset(0));
+                let asked = at(second).mono;
+                let offset = Offset(0);
                 let answer =
                     Answer { asked, offset, service, keys: 0, promoted: None, logs_slots: true, catalog: None };
                 recorder.on_answer(at(second), id, answer);

@@ -87,7 +87,9 @@ impl World {
 
     /// Moves one thing along a connection.
     fn deliver(&mut self, at: usize) -> Option<()> {
-        let (connection, shard, now) = (self.connections[at].as_mut()?, &self.source.shards[at], self.now);
+        let connection = self.connections[at].as_mut()?;
+        let shard = &self.source.shards[at];
+        let now = self.now;
         match (connection.sync.pop_front(), self.rng.below(3)) {
             (Some(Sync::Begin(snapshot)), _) => connection.stream = Some(self.recorder.on_snapshot(now, *snapshot)),
             (Some(Sync::Keys(keys)), _) => self.recorder.on_keys(connection.stream?, keys),
@@ -188,15 +190,18 @@ impl World {
     }
 
     fn run(&mut self) -> Result<(), String> {
-        let (has_faults, moves) = (!self.one_in(4), [10, 100, 1000][self.rng.below(3) as usize]);
-        let (delays, outage) =
-            ([(); SHARDS].map(|()| 1 << self.rng.below(5)), [20, 20, 1500][self.rng.below(3) as usize]);
+        let has_faults = !self.one_in(4);
+        let moves = [10, 100, 1000][self.rng.below(3) as usize];
+        let delays = [(); SHARDS].map(|()| 1 << self.rng.below(5));
+        let outage = [20, 20, 1500][self.rng.below(3) as usize];
         self.recorder.start_over(self.now);
         for ms in 1..BUSY + CALM {
             self.now = Now { mono: Mono(ms * 1000), unix: UnixMs(ms as i64) };
             if ms % 10 == 0 && (self.recorder.wants_poll() || ms % 500 == 0) {
                 self.recorder.poll(self.now);
-                self.connections.iter_mut().flatten().for_each(|connection| connection.asked = Some(self.now.mono));
+                for connection in self.connections.iter_mut().flatten() {
+                    connection.asked = Some(self.now.mono);
+                }
             }
             self.run_shards(delays, if ms < BUSY { outage } else { 1 });
             self.record()?;

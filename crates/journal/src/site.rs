@@ -176,12 +176,14 @@ mod tests {
     #[test]
     fn switches_never_open_both_sites_and_any_promotions_end_with_one_source() {
         for seed in 0..2000 {
-            let (mut rng, promotes) = (Rng::new(seed), seed % 2 == 1);
+            let mut rng = Rng::new(seed);
+            let promotes = seed % 2 == 1;
             let mut pasts = [vec![Site::new_source(seed)], vec![Site::NEW_STANDBY]];
             let now = |past: &Vec<Site>| past[past.len() - 1];
             for _ in 0..200 {
                 let at = rng.below(2) as usize;
-                let (site, other) = (now(&pasts[at]), &pasts[1 - at]);
+                let site = now(&pasts[at]);
+                let other = &pasts[1 - at];
                 let heard = other[other.len().saturating_sub(1 + rng.below(6) as usize)];
                 pasts[at].push(match rng.below(9) {
                     0 if promotes => site.promote(3).unwrap_or(site),
@@ -193,13 +195,16 @@ mod tests {
                 assert!(promotes || !pasts.iter().all(may_write), "seed {seed}");
                 assert!(promotes || !matches!(now(&pasts[at]).role, Role::Fencing { .. }), "seed {seed}");
                 // A link that has restarted has heard nothing.
-                let (site, other) = (now(&pasts[at]), now(&pasts[1 - at]));
+                let site = now(&pasts[at]);
+                let other = now(&pasts[1 - at]);
                 assert!(!site.fences(None) || yields(other, site.term) == (other.term < site.term), "seed {seed}");
                 assert!(promotes || !site.fences(None), "seed {seed}");
             }
             let [mut east, mut west] = [now(&pasts[0]), now(&pasts[1])];
             for _ in 0..8 {
-                (east, west) = (work(east, true).meet(&west, Some(7)), work(west, true).meet(&east, Some(7)));
+                let next_east = work(east, true).meet(&west, Some(7));
+                west = work(west, true).meet(&east, Some(7));
+                east = next_east;
             }
             assert!(east.follows(&west) || west.follows(&east), "seed {seed}: {east:?} {west:?}");
         }

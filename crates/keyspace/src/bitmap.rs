@@ -16,7 +16,8 @@ impl Default for Bitmap {
 impl Bitmap {
     #[cold]
     pub(crate) fn set(&self, slot: Slot, value: bool) {
-        let (word, bit) = (&self.0[slot.index() / 64], 1 << (slot.index() % 64));
+        let word = &self.0[slot.index() / 64];
+        let bit = 1 << (slot.index() % 64);
         if value {
             word.fetch_or(bit, Ordering::Relaxed);
         } else {

@@ -89,7 +89,9 @@ impl Registry {
     pub(crate) fn sums<const N: usize>(&self, pick: impl Fn(&Counters) -> [&Tally; N]) -> [i64; N] {
         let mut sums = [0; N];
         for counters in &*self.all.lock() {
-            sums.iter_mut().zip(pick(counters)).for_each(|(sum, tally)| *sum += tally.get());
+            for (sum, tally) in sums.iter_mut().zip(pick(counters)) {
+                *sum += tally.get();
+            }
         }
         sums
     }
@@ -98,7 +100,9 @@ impl Registry {
     pub(crate) fn positive(&self, len: usize, pick: impl Fn(&Counters) -> &[Tally]) -> SmallVec<[usize; 4]> {
         let mut sums: SmallVec<[i64; 16]> = smallvec![0; len];
         for counters in &*self.all.lock() {
-            sums.iter_mut().zip(pick(counters)).for_each(|(sum, tally)| *sum += tally.get());
+            for (sum, tally) in sums.iter_mut().zip(pick(counters)) {
+                *sum += tally.get();
+            }
         }
         (0..len).filter(|index| sums[*index] > 0).collect()
     }
@@ -123,7 +127,9 @@ mod tests {
     fn members_that_have_left_still_count_but_take_no_more_memory() {
         let registry = Registry::new(1);
         let stays = registry.join();
-        (0..100).for_each(|_| registry.join().hits.add(1));
+        for _ in 0..100 {
+            registry.join().hits.add(1);
+        }
         assert_eq!((registry.sum(|counters| counters.hits.get()), stays.hits.get()), (100, 0));
         assert_eq!(registry.all.lock().len(), 2);
     }

@@ -506,7 +506,9 @@ impl Record {
         match self.value() {
             ValueRef::Str(StrRef::Bytes(bytes)) if self.kind() == Kind::Raw => {
                 // The processor follows by itself from there.
-                bytes.chunks(64).take(8).for_each(|line| prefetch(line.as_ptr()));
+                for line in bytes.chunks(64).take(8) {
+                    prefetch(line.as_ptr());
+                }
             }
             ValueRef::Str(_) => {}
             ValueRef::List(list) => list.prefetch(),
@@ -566,7 +568,8 @@ impl Record {
 
     /// A deep copy, including expiry and access time.
     pub(crate) fn to_entry(&self) -> Entry {
-        let (key, expiry) = (self.key(), self.expiry());
+        let key = self.key();
+        let expiry = self.expiry();
         let copy = match self.value() {
             ValueRef::Str(StrRef::Int(number)) => Entry::int(key, number, expiry),
             // A string that has grown once may grow again, so it stays raw.

@@ -316,7 +316,8 @@ mod tests {
     #[test]
     fn a_participant_that_has_missed_the_flag_and_stays_busy_is_asked_again() {
         let exclusion = Arc::new(Exclusion::default());
-        let (mut busy, mut asking) = (exclusion.join(), exclusion.join());
+        let mut busy = exclusion.join();
+        let mut asking = exclusion.join();
         let deadline = std::time::Instant::now() + Duration::from_secs(30);
         let is_late = || std::time::Instant::now() > deadline;
         busy.enter();
@@ -338,7 +339,9 @@ mod tests {
     #[test]
     fn who_takes_long_keeps_only_those_waiting_who_want_to_be_alone() {
         let quiet = Arc::new(Exclusion::default());
-        let (mut slow, mut other, mut boss) = (quiet.join(), quiet.join(), quiet.join());
+        let mut slow = quiet.join();
+        let mut other = quiet.join();
+        let mut boss = quiet.join();
         slow.enter();
         let was_alone = Arc::new(AtomicBool::new(false));
         let noted = Arc::clone(&was_alone);
@@ -380,7 +383,11 @@ mod tests {
                 }
             }
         };
-        std::thread::scope(|threads| (0..4).for_each(|n| _ = threads.spawn(move || work(n, shared))));
+        std::thread::scope(|threads| {
+            for n in 0..4 {
+                let _ = threads.spawn(move || work(n, shared));
+            }
+        });
         // SAFETY: all threads have ended.
         assert_eq!(unsafe { *shared.0.get() }, 4 * 400);
     }

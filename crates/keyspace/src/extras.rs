@@ -85,7 +85,9 @@ impl Extras {
     /// Raises the flags of the watched keys for which `changes` returns true.
     pub(crate) fn touch_where(&self, changes: impl Fn(Db, &[u8]) -> bool) {
         for (_, _, watchers) in self.watched.iter().filter(|(db, key, _)| changes(*db, key)) {
-            watchers.armed.values().for_each(|flag| flag.store(true, Ordering::Release));
+            for flag in watchers.armed.values() {
+                flag.store(true, Ordering::Release);
+            }
         }
     }
 
@@ -123,7 +125,8 @@ mod tests {
 
     #[test]
     fn a_key_counts_from_its_first_client_to_its_last() {
-        let (mut extras, db) = (Extras::default(), Db(0));
+        let mut extras = Extras::default();
+        let db = Db(0);
         let [first, second] = [WatchFlag::default(), WatchFlag::default()];
         let watches = [extras.watch(db, b"a", &first), extras.watch(db, b"a", &second), extras.watch(db, b"b", &first)];
         assert_eq!(watches, [true, false, true]);

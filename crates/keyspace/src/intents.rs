@@ -56,7 +56,8 @@ mod tests {
     #[test]
     fn a_key_under_an_intent_neither_expires_nor_is_evicted() {
         let (space, mut member) = Member::for_test(1);
-        let (slot, scope) = (Slot::of(b"k"), Scope::for_test(10, Expiry::Remove));
+        let slot = Slot::of(b"k");
+        let scope = Scope::for_test(10, Expiry::Remove);
         let mut view = member.view(SlotSet::One(slot), &scope);
         view.set_str(Db(0), b"k", b"v", Some(UnixMs(5)));
         space.intents().add(slot);

@@ -156,12 +156,14 @@ impl Reclaim {
                 count(1);
             }
             // Table by table, so that the counters show the progress.
-            Garbage::Tables(flushed) => flushed.tables.into_iter().for_each(|table| {
-                let keys = table.len();
-                drop(table);
-                count(keys);
-                pause();
-            }),
+            Garbage::Tables(flushed) => {
+                for table in flushed.tables {
+                    let keys = table.len();
+                    drop(table);
+                    count(keys);
+                    pause();
+                }
+            }
         }
     }
 }
@@ -202,9 +204,12 @@ mod tests {
         while !space.reclaim().running.load(Ordering::Acquire) {
             std::thread::yield_now();
         }
-        let (scope, keys) = (Scope::for_test(1, Expiry::Remove), ["a", "b", "c", "d"]);
+        let scope = Scope::for_test(1, Expiry::Remove);
+        let keys = ["a", "b", "c", "d"];
         let mut view = member.view(SlotSet::of_keys(keys.into_iter().map(str::as_bytes)), &scope);
-        keys.iter().for_each(|key| view.insert(Db(0), large(key)));
+        for key in &keys {
+            view.insert(Db(0), large(key));
+        }
         let entry = view.remove(Db(0), b"a").unwrap();
         view.discard(entry, true);
         await_freed(&space, 1);
@@ -226,7 +231,8 @@ mod tests {
     #[test]
     fn the_bytes_that_wait_are_known_until_they_are_free() {
         let reclaim = Reclaim { running: AtomicBool::new(true), ..Reclaim::default() };
-        let (entry, bytes) = (large("k"), large("k").heap_bytes());
+        let entry = large("k");
+        let bytes = large("k").heap_bytes();
         reclaim.entry(entry);
         assert!(reclaim.pending_bytes().abs_diff(bytes) < bytes / 10, "{} of {bytes}", reclaim.pending_bytes());
         reclaim.run(|| reclaim.pending() == 0, || assert!(reclaim.pending_bytes() > 0));

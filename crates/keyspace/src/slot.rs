@@ -72,7 +72,9 @@ mod carryless {
     const MU: u64 = quotient_of_x80();
 
     const fn quotient_of_x80() -> u64 {
-        let (mut rest, mut quotient, mut at) = (1u128 << 80, 0u128, 80);
+        let mut rest = 1u128 << 80;
+        let mut quotient = 0u128;
+        let mut at = 80;
         while at >= 16 {
             if rest >> at & 1 == 1 {
                 rest ^= (1 << 16 | P as u128) << (at - 16);
@@ -95,7 +97,8 @@ mod carryless {
     fn checksum(key: &[u8]) -> Option<u16> {
         // Leading zeros don't change the checksum, so the bytes that don't fill a piece of eight come first.
         let (over, pieces) = key.split_at(key.len() % 8);
-        let (mut may_have_tag, mut rest) = (false, _mm_setzero_si128());
+        let mut may_have_tag = false;
+        let mut rest = _mm_setzero_si128();
         if !over.is_empty() {
             let first = match key.first_chunk::<8>() {
                 Some(first) => u64::from_be_bytes(*first) >> (64 - 8 * over.len()),

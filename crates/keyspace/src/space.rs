@@ -169,7 +169,8 @@ impl Keyspace {
 
     /// Makes the calling thread a member.
     pub fn join(self: &Arc<Keyspace>) -> Member {
-        let (participant, counters) = (self.exclusion.join(), self.registry.join());
+        let participant = self.exclusion.join();
+        let counters = self.registry.join();
         Member { locker: Locker { participant, counters, space: Arc::clone(self) } }
     }
 
@@ -416,7 +417,9 @@ impl Locker {
     ) -> Option<KeyView<'a>> {
         if let SlotSet::Many(slots) = &slots {
             // A lock orders memory, so each would wait for its line alone.
-            slots.iter().for_each(|slot| prefetch(&raw const self.space.cells[slot.index()]));
+            for slot in slots {
+                prefetch(&raw const self.space.cells[slot.index()]);
+            }
         }
         for (locked, slot) in slots.iter().enumerate() {
             if !self.space.lock_unless(slot, &gives_up) {
@@ -496,7 +499,8 @@ impl Member {
     /// Waits until every other member is quiet and runs `work` with exclusive access to everything. The member must be
     /// quiet itself.
     pub fn exclusively<R>(&mut self, work: impl FnOnce(&mut Exclusive<'_>) -> R) -> R {
-        let (space, counters) = (&self.locker.space, &self.locker.counters);
+        let space = &self.locker.space;
+        let counters = &self.locker.counters;
         self.locker.participant.exclusively(|| work(&mut Exclusive { space, counters }))
     }
 
@@ -508,7 +512,8 @@ impl Member {
         gives_up: impl Fn() -> bool,
         work: impl FnOnce(&mut Exclusive<'_>) -> R,
     ) -> Option<R> {
-        let (space, counters) = (&self.locker.space, &self.locker.counters);
+        let space = &self.locker.space;
+        let counters = &self.locker.counters;
         self.locker.participant.exclusively_and_stay_unless(gives_up, || work(&mut Exclusive { space, counters }))
     }
 }
@@ -545,7 +550,9 @@ impl<'a> Exclusive<'a> {
     pub fn flush(&mut self, db: Db) -> Flushed {
         self.before_replacement();
         let mut tables = Vec::new();
-        let (mut keys, mut volatile, mut fielded) = (0, 0, 0);
+        let mut keys = 0;
+        let mut volatile = 0;
+        let mut fielded = 0;
         let mut from = 0;
         while let Some(slot) = self.space.next_occupied(db, from) {
             from = slot.index() + 1;
@@ -611,7 +618,8 @@ impl<'a> Exclusive<'a> {
         let all = |space: &Keyspace| -> Vec<[i64; 3]> {
             (0..space.databases).map(|db| space.counts(Db(db as u16))).collect()
         };
-        let (ours, theirs) = (all(self.space), all(other.space));
+        let ours = all(self.space);
+        let theirs = all(other.space);
         for slot in Slot::all() {
             // SAFETY: exclusive access to both.
             let (data, fresh) = unsafe { (self.space.data_mut(slot), other.space.data_mut(slot)) };
@@ -800,7 +808,8 @@ mod tests {
     fn to_expect_keys_waits_for_no_slot_and_keeps_none() {
         let (space, mut member) = filled(&[(0, "a"), (1, "b")]);
         member.enter();
-        let (held, free) = (Slot::of(b"a"), Slot::of(b"b"));
+        let held = Slot::of(b"a");
+        let free = Slot::of(b"b");
         space.lock(held);
         for db in 0..3 {
             member.prefetch_keys(&[&b"a"[..], b"b", b"absent"].map(|key| Place::of(Db(db), key)));

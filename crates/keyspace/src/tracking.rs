@@ -145,7 +145,8 @@ impl Tracking {
 impl KeyView<'_> {
     /// Records that a client may hold a copy of `key` from now on, so that it is told of the next change.
     pub fn remember(&mut self, key: &[u8], holder: Holder) {
-        let (space, slot) = (self.space, self.slot_of(key));
+        let space = self.space;
+        let slot = self.slot_of(key);
         // SAFETY: `slot_of` has checked that the slot is held.
         let data = unsafe { space.data_mut(slot) };
         space.tracking().note(&mut data.extras().held, slot, key, holder);
@@ -286,7 +287,11 @@ mod tests {
             view(&mut member, &scope, "k").remember(b"k", ONE);
             member.leave();
             member.exclusively(|exclusive| match what {
-                "flush" => (0..2).for_each(|db| drop(exclusive.flush(Db(db)))),
+                "flush" => {
+                    for db in 0..2 {
+                        drop(exclusive.flush(Db(db)));
+                    }
+                }
                 _ => exclusive.swap(Db(0), Db(1)),
             });
             member.enter();

@@ -353,8 +353,10 @@ impl<'a> KeyView<'a> {
     /// changes the entry calls [`KeyView::touch`] too.
     #[inline]
     pub fn modify(&mut self, db: Db, key: &[u8]) -> Option<EntryMut<'_>> {
-        let (slot, hash) = (self.slot_of(key), self.hash_of(key));
-        let (space, counters) = (self.space, self.counters);
+        let slot = self.slot_of(key);
+        let hash = self.hash_of(key);
+        let space = self.space;
+        let counters = self.counters;
         let find = || {
             // SAFETY: the slot is held, and no other reference into it is alive.
             let data = unsafe { space.data_mut(slot) };
@@ -422,7 +424,8 @@ impl<'a> KeyView<'a> {
         if entry.access() == 0 {
             entry.set_access(self.scope.access.initial(self.scope.now));
         }
-        let (expiry, field_expiry) = (entry.expiry(), entry.field_expiry());
+        let expiry = entry.expiry();
+        let field_expiry = entry.field_expiry();
         let wakes = matches!(entry.value(), ValueRef::List(_) | ValueRef::ZSet(_) | ValueRef::Stream(_));
         // SAFETY: the slot is held, and no other reference into it is alive.
         let data = unsafe { self.space.data_mut(slot) };
@@ -758,7 +761,9 @@ mod tests {
         let (_, mut member) = Member::for_test(1);
         let scope = Scope::for_test(5, Expiry::Remove);
         let mut view = member.view(SlotSet::One(Slot::of(b"t")), &scope);
-        [&b"{t}a"[..], b"{t}b"].iter().for_each(|key| view.set_str(Db(0), key, b"v", None));
+        for key in &[&b"{t}a"[..], b"{t}b"] {
+            view.set_str(Db(0), key, b"v", None);
+        }
         let mut found = 0;
         view.scan_slot(Db(0), Slot::of(b"t"), 0, 10, |entry| {
             found += usize::from(view.peek(Db(0), entry.key()).is_some());

@@ -143,7 +143,8 @@ impl Walk {
 
     /// Walks within one slot and returns the rest of the budget.
     fn walk_slot(&self, data: &mut SlotData, slot: Slot, budget: usize) -> usize {
-        let (mut number, mut at) = (self.db.load(Ordering::Relaxed), self.position.load(Ordering::Relaxed));
+        let mut number = self.db.load(Ordering::Relaxed);
+        let mut at = self.position.load(Ordering::Relaxed);
         let mut left = budget;
         while number < self.databases {
             let db = Db(number as u16);

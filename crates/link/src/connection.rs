@@ -85,7 +85,8 @@ pub(crate) struct Connection {
 impl Access {
     /// Connects and logs in. No later wait takes longer than `limit`.
     pub(crate) fn connect(&self, address: &Address, limit: Duration) -> Result<Connection> {
-        let (socket, tls) = (dial(address)?, self.tls.clone().map(|tls| tls.named(&address.host)));
+        let socket = dial(address)?;
+        let tls = self.tls.clone().map(|tls| tls.named(&address.host));
         let client = Client::over(socket.try_clone()?, tls.as_ref(), SILENCE)
             .with_context(|| format!("TLS with {address} fails. Check --cacert, and the port"))?;
         let mut connection = Connection { address: address.clone(), client, socket, variable: self.variable };
@@ -95,7 +96,8 @@ impl Access {
     }
 
     fn log_in(&self, connection: &mut Connection) -> Result<()> {
-        let (user, password) = (self.user.as_deref(), self.password.as_deref());
+        let user = self.user.as_deref();
+        let password = self.password.as_deref();
         let login = ["AUTH", user.unwrap_or("default"), password.unwrap_or_default()];
         if user.or(password).is_some() && connection.accepts(&login)? {
             return Ok(());

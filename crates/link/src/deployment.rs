@@ -44,11 +44,15 @@ impl Deployment {
     pub(crate) fn watch(seeds: &Seeds, access: Access, name: &str, file: Option<&Path>) -> Arc<Deployment> {
         let remembered = file.and_then(|file| quorate_config::replace::read(file).ok()).unwrap_or_default();
         let picture = Picture::new(&seeds.0, &String::from_utf8_lossy(&remembered));
-        let (addresses, picture) = (picture.addresses(), Mutex::new(picture));
-        let (name, file) = (name.to_owned(), file.map(Path::to_owned));
+        let addresses = picture.addresses();
+        let picture = Mutex::new(picture);
+        let name = name.to_owned();
+        let file = file.map(Path::to_owned);
         let deployment =
             Arc::new(Deployment { access, name, file, picture, hurried: Arc::default(), report: Mutex::default() });
-        addresses.into_iter().for_each(|address| deployment.observe(address));
+        for address in addresses {
+            deployment.observe(address);
+        }
         deployment
     }
 
@@ -99,7 +103,8 @@ impl Deployment {
 
     /// Looks at the servers often for a moment, because a role may be changing.
     pub(crate) fn hurry(&self) {
-        let (mut hurried, now) = (self.hurried.0.lock(), Instant::now());
+        let mut hurried = self.hurried.0.lock();
+        let now = Instant::now();
         let first = hurried.filter(|(_, last)| now - *last < HEARTBEAT).map(|(first, _)| first);
         *hurried = Some((first.unwrap_or(now), now));
         if first.is_none() {
@@ -143,7 +148,8 @@ impl Deployment {
     }
 
     fn observe(self: &Arc<Self>, address: Address) {
-        let (deployment, hurried): (Weak<Deployment>, _) = (Arc::downgrade(self), Arc::clone(&self.hurried));
+        let deployment: Weak<Deployment> = Arc::downgrade(self);
+        let hurried = Arc::clone(&self.hurried);
         spawn(move || {
             let mut observer = None;
             while deployment.upgrade().is_some_and(|deployment| deployment.look(&address, &mut observer)) {
@@ -166,13 +172,16 @@ impl Deployment {
         });
         let mut picture = self.picture.lock();
         let new = picture.note(address, facts.map_err(|error| format!("{error:#}")));
-        let (stays, text) = (picture.keeps(address), picture.to_text());
+        let stays = picture.keeps(address);
+        let text = picture.to_text();
         drop(picture);
         if let Some(file) = self.file.as_ref().filter(|_| !new.is_empty() || !stays) {
             // Without the file, the next start has only the seeds.
             let _ = quorate_config::replace::write(file, text.as_bytes());
         }
-        new.into_iter().for_each(|address| self.observe(address));
+        for address in new {
+            self.observe(address);
+        }
         stays
     }
 }

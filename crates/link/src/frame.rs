@@ -34,7 +34,8 @@ pub fn seal(payload: &[u8], out: &mut Vec<u8>) {
 /// The inverse of [`seal`]; also returns the checksum.
 pub(crate) fn unseal<'i>(input: &mut &'i [u8]) -> Option<(&'i [u8], u64)> {
     let length = u32::take(input)? as usize;
-    let (payload, checksum) = (input.split_off(..length)?, u64::take(input)?);
+    let payload = input.split_off(..length)?;
+    let checksum = u64::take(input)?;
     (xxh3_64(payload) == checksum).then_some((payload, checksum))
 }
 
@@ -76,7 +77,8 @@ impl Frame {
     /// # Errors
     /// It is damaged, or of a later version.
     pub fn parse_object(object: &[u8]) -> Result<Vec<Frame>> {
-        let (mut rest, mut frames) = (strip_magic(object)?, Vec::new());
+        let mut rest = strip_magic(object)?;
+        let mut frames = Vec::new();
         while !rest.is_empty() {
             let at = object.len() - rest.len();
             frames
@@ -112,9 +114,11 @@ mod tests {
     use super::*;
 
     fn drawn(rng: &mut Rng) -> (Frame, Vec<u8>) {
-        let (mut entries, slots) = (Vec::new(), Slots::from_iter((0..rng.below(9)).map(|_| rng.below(16384) as u16)));
+        let mut entries = Vec::new();
+        let slots = Slots::from_iter((0..rng.below(9)).map(|_| rng.below(16384) as u16));
         for _ in 0..rng.below(6) {
-            let (request, db) = (Vec::from_iter((0..rng.below(300)).map(|_| rng.below(4) as u8)), rng.below(16) as u16);
+            let request = Vec::from_iter((0..rng.below(300)).map(|_| rng.below(4) as u8));
+            let db = rng.below(16) as u16;
             let entry = match rng.below(4) {
                 0 => Entry::Clear { slots: slots.clone(), db: db.checked_sub(4) },
                 1 => Entry::Swap { dbs: (db, 1) },
@@ -145,7 +149,8 @@ mod tests {
             assert!(Frame::parse_object(&object).is_err(), "seed {seed}");
 
             // Behind a right checksum, any bytes are refused, or written again as they were.
-            let (mut payload, mut forged) = (frame.payload(), Vec::new());
+            let mut payload = frame.payload();
+            let mut forged = Vec::new();
             for bytes in [&mut payload, &mut entries].into_iter().filter(|bytes| !bytes.is_empty()) {
                 let at = rng.below(bytes.len() as u64) as usize;
                 bytes[at] = rng.below(256) as u8;
@@ -155,7 +160,9 @@ mod tests {
             assert!(read.is_none_or(|read| read.encode() == forged), "seed {seed}");
             if let Some(read) = Entry::parse_all(&entries) {
                 let mut again = Vec::new();
-                read.iter().for_each(|entry| entry.put(&mut again));
+                for entry in &read {
+                    entry.put(&mut again);
+                }
                 assert_eq!(again, entries, "seed {seed}");
             }
         }

@@ -200,7 +200,8 @@ impl Remote {
 
 fn status(report: &Report, as_json: bool) -> Result<()> {
     let Report { site, other, time, lag_ms, copies, journal_bytes, problem } = report;
-    let (role, term) = (site.role.name(), site.term);
+    let role = site.role.name();
+    let term = site.term;
     if as_json {
         let json = json!({
             "role": role, "term": term, "other": other, "lag_ms": lag_ms, "time_ms": time.map(|time| time.0),
@@ -221,8 +222,11 @@ fn status(report: &Report, as_json: bool) -> Result<()> {
 fn confirm(report: &Report) -> Result<()> {
     ensure!(report.site.role != Role::Source, "nothing was changed: this site is the source already");
     println!("The other site is {}. It accepts writes until it hears of the promotion.", report.other);
-    report.time.into_iter().for_each(|time| println!("Its writes after {} may be missing here.", shown_time(time)));
-    let (input, mut answer) = (std::io::stdin(), String::new());
+    if let Some(time) = report.time {
+        println!("Its writes after {} may be missing here.", shown_time(time));
+    }
+    let input = std::io::stdin();
+    let mut answer = String::new();
     eprint!("Promote this site? (yes/no) ");
     input.read_line(&mut answer)?;
     let hint = if input.is_terminal() { "" } else { ". --yes skips the question" };

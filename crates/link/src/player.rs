@@ -51,7 +51,8 @@ impl Player {
 
     /// Asks the target for the positions again.
     pub(crate) fn refresh(&mut self) -> Result<()> {
-        let (mut before, mut shards) = (std::mem::take(&mut self.shards), Vec::new());
+        let mut before = std::mem::take(&mut self.shards);
+        let mut shards = Vec::new();
         for primary in self.target.all_primaries()? {
             let address = &primary.address;
             let remedy = "It must run this release of Quorate";
@@ -95,7 +96,8 @@ impl Player {
         self.positions()?;
         let is_used = |shard: &&Shard| matches!(shard.positions[..], [(None, _)]) && shard.primary.info.keys() > 0;
         if let Some(Shard { primary, .. }) = self.shards.iter().find(is_used) {
-            let (address, keys) = (&primary.address, primary.info.keys());
+            let address = &primary.address;
+            let keys = primary.info.keys();
             let remedy = "Name another deployment, or run FLUSHALL there if nobody needs these keys";
             bail!(Lasting(format!("{address} has {keys} keys, and the target must be empty. {remedy}")));
         }
@@ -117,7 +119,8 @@ impl Player {
     /// Applies consecutive batches to the slots that stand right before them. It stops where other slots stand, so that all go on together.
     pub(crate) fn play(&mut self, frames: &[Frame]) -> Result<()> {
         let Some(first) = frames.first().map(|frame| frame.position) else { return Ok(()) };
-        let (from, positions) = (Some(Position { batch: first.batch - 1, ..first }), self.positions()?);
+        let from = Some(Position { batch: first.batch - 1, ..first });
+        let positions = self.positions()?;
         let last =
             frames.iter().position(|frame| positions.contains(&Some(frame.position))).unwrap_or(frames.len() - 1);
         let mut steps = self.steps(|position| if position == from { Some(frames[last].position) } else { position });
@@ -137,14 +140,15 @@ impl Player {
 
     /// Gives the replicas a moment to get all that this player has applied.
     pub(crate) fn await_replicas(&mut self) -> Result<()> {
-        let (mut shards, limit) = (std::mem::take(&mut self.shards), (HEARTBEAT / 2).as_millis().to_string());
+        let mut shards = std::mem::take(&mut self.shards);
+        let limit = (HEARTBEAT / 2).as_millis().to_string();
         for Shard { primary, connection, .. } in &mut shards {
             let online = primary.info.numbered("slave").filter(|(_, replica)| replica.contains("state=online")).count();
             connection.send(&["WAIT", &online.to_string(), &limit])?;
         }
-        shards
-            .iter_mut()
-            .try_for_each(|shard| receive(&self.target, &shard.primary, &mut shard.connection).map(drop))?;
+        for shard in &mut shards {
+            receive(&self.target, &shard.primary, &mut shard.connection).map(drop)?;
+        }
         self.shards = shards;
         Ok(())
     }

@@ -60,8 +60,10 @@ pub(crate) struct Recording {
 impl Recording {
     /// Resumes at the end of the spool.
     pub(crate) fn start(source: &Arc<Deployment>, spool: &Arc<Spool>, options: Options) -> Recording {
-        let ((inputs, receiver), status) = (crossbeam_channel::bounded(QUEUE), Shared::default());
-        let (source, spool) = (Arc::clone(source), Arc::clone(spool));
+        let (inputs, receiver) = crossbeam_channel::bounded(QUEUE);
+        let status = Shared::default();
+        let source = Arc::clone(source);
+        let spool = Arc::clone(spool);
         let driver = Driver::new(Job { source, spool, options, inputs: inputs.clone(), status: Arc::clone(&status) });
         Recording { inputs, status, thread: Mutex::new(Some(spawn(move || driver.run(&receiver)))) }
     }
@@ -77,7 +79,8 @@ impl Recording {
 
     /// Waits for a whole batch with all writes, functions and users up to now. Returns its number.
     pub(crate) fn cut(&self, limit: Duration) -> Result<u64> {
-        let (asked, deadline) = (now().mono, Instant::now() + limit);
+        let asked = now().mono;
+        let deadline = Instant::now() + limit;
         self.send(Input::Cut);
         let mut status = self.status.0.lock();
         loop {

@@ -92,8 +92,12 @@ impl Index {
     }
 
     fn add(&mut self, frame: &Frame, file: u64, (start, end): (u64, u64)) {
-        let (number, header) = (frame.position.batch, &frame.header);
-        let (time, kind, checksum, length) = (header.time, header.kind, frame.checksum, frame.length);
+        let number = frame.position.batch;
+        let header = &frame.header;
+        let time = header.time;
+        let kind = header.kind;
+        let checksum = frame.checksum;
+        let length = frame.length;
         let stored = Stored { number, time, kind, checksum, file, start, end, length };
         match kind {
             Kind::Base => self.base = number,
@@ -157,18 +161,24 @@ impl Spool {
     }
 
     fn load(&self, file: u64, is_last: bool) -> Result<()> {
-        let (bytes, mut index) = (fs::read(self.path(file))?, self.index());
+        let bytes = fs::read(self.path(file))?;
+        let mut index = self.index();
         let is_torn = is_last && (MAGIC.starts_with(&bytes) || bytes[0] == 0);
         let mut rest = if is_torn { &[] } else { strip_magic(&bytes)? };
-        let (mut group, mut start, mut kept) = (Vec::new(), MAGIC.len() as u64, 0);
+        let mut group = Vec::new();
+        let mut start = MAGIC.len() as u64;
+        let mut kept = 0;
         while let Some((frame, checkpoint)) = take_stored(&mut rest) {
             let end = (bytes.len() - rest.len()) as u64;
             group.push((frame, (std::mem::replace(&mut start, end), end)));
             let Some(checkpoint) = checkpoint else { continue };
             let continues = index.batches.is_empty() || group[0].0.position.batch == index.end().0 + 1;
             ensure!(continues, "a file before it is missing");
-            group.drain(..).for_each(|(frame, place)| index.add(&frame, file, place));
-            (index.checkpoint, kept) = (checkpoint, end);
+            for (frame, place) in group.drain(..) {
+                index.add(&frame, file, place);
+            }
+            index.checkpoint = checkpoint;
+            kept = end;
         }
         ensure!(is_last || kept == bytes.len() as u64, "it is damaged at byte {kept}");
         if kept == 0 {
@@ -197,7 +207,8 @@ impl Spool {
         }
         let last = index.batches.back().filter(|last| last.end < FILE.min(self.limit / 16));
         let (file, at) = last.map_or((first.position.batch, 0), |last| (last.file, last.end));
-        let (mut bytes, mut places) = (if at == 0 { MAGIC.to_vec() } else { Vec::new() }, Vec::new());
+        let mut bytes = if at == 0 { MAGIC.to_vec() } else { Vec::new() };
+        let mut places = Vec::new();
         for (count, frame) in (1..).zip(frames) {
             let start = at + bytes.len() as u64;
             frame.put(&mut bytes);
@@ -206,7 +217,9 @@ impl Spool {
         }
         let written = self.write(index.open.clone(), file, at, &bytes);
         index.open = Some(written.with_context(|| format!("can't write to {}", self.folder.display()))?);
-        frames.iter().zip(places).for_each(|(frame, place)| index.add(frame, file, place));
+        for (frame, place) in frames.iter().zip(places) {
+            index.add(frame, file, place);
+        }
         index.checkpoint = checkpoint;
         self.wake();
         Ok(())
@@ -244,13 +257,16 @@ impl Spool {
         let index = self.index();
         ensure!(index.continues(after), "the batches after {after} are no longer in {}", self.folder.display());
         let Some(&first) = index.get(after + 1).filter(|first| first.number <= last) else { return Ok(Vec::new()) };
-        let (mut end, mut length) = (first, first.length as usize);
+        let mut end = first;
+        let mut length = first.length as usize;
         while let Some(next) =
             index.get(end.number + 1).filter(|next| next.file == first.file && next.number <= last && length < enough)
         {
-            (end, length) = (*next, length + next.length as usize);
+            end = *next;
+            length += next.length as usize;
         }
-        let (path, mut bytes) = (self.path(first.file), vec![0; (end.end - first.start) as usize]);
+        let path = self.path(first.file);
+        let mut bytes = vec![0; (end.end - first.start) as usize];
         let file = File::open(&path);
         drop(index);
         file.and_then(|file| file.read_exact_at(&mut bytes, first.start))
@@ -290,7 +306,10 @@ impl Spool {
 
     fn clear(&self, index: &mut Index) -> Result<()> {
         *index = Index::default();
-        Ok(numbered(&self.folder, "batch-")?.into_iter().try_for_each(|file| fs::remove_file(self.path(file)))?)
+        for file in numbered(&self.folder, "batch-")? {
+            fs::remove_file(self.path(file))?;
+        }
+        Ok(())
     }
 }
 
@@ -325,7 +344,8 @@ mod tests {
         let bytes = fs::read(spool.path(1)).unwrap();
         for length in (0..bytes.len()).step_by(7) {
             fs::write(spool.path(1), &bytes[..length]).unwrap();
-            let (spool, kept) = (open(), usize::from(length >= first));
+            let spool = open();
+            let kept = usize::from(length >= first);
             assert_eq!(spool.index().checkpoint, vec![7; kept]);
             append(&spool, 1, 9);
             assert_eq!(open().read(0, u64::MAX, usize::MAX).unwrap().len(), kept + 1);
@@ -336,7 +356,9 @@ mod tests {
     fn trimming_keeps_the_named_batch_and_a_missing_file_is_noticed() {
         let folder = tempfile::tempdir().unwrap();
         let spool = Spool::open(folder.path(), 1, 16).unwrap();
-        (0..5).for_each(|_| append(&spool, 2, 0));
+        for _ in 0..5 {
+            append(&spool, 2, 0);
+        }
         spool.sync().unwrap();
         spool.trim(4).unwrap();
         assert_eq!(spool.index().start(), 2);

@@ -67,7 +67,9 @@ mod tests {
     fn values_are_read_as_people_write_them() {
         let noon = UnixMs(1_798_632_000_250);
         let forms = ["2026-12-30 13:00:00.25+01:00", "2026-12-30 12:00:00.250 utc", "1798632000.25", "1798632000250"];
-        forms.into_iter().chain([&*shown_time(noon)]).for_each(|text| assert_eq!(time(text), Ok(noon), "{text}"));
+        for text in forms.into_iter().chain([&*shown_time(noon)]) {
+            assert_eq!(time(text), Ok(noon), "{text}");
+        }
         assert!(["", "noon", "NaN", "12"].into_iter().all(|text| time(text).is_err()));
         assert!(["7d", "1W", "168 hours"].into_iter().all(|text| duration(text) == Ok(Duration::from_secs(7 * 86400))));
         assert!(["7", "0s", "-1h", "1mo"].into_iter().all(|text| duration(text).is_err()));

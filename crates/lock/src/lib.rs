@@ -171,7 +171,8 @@ fn complain(code: u8, error: &dyn std::fmt::Display) -> ExitCode {
 
 impl Nodes {
     fn lock(&self) -> Result<RedLock, BuildError> {
-        let (mut nodes, mut shard) = (self.nodes.clone(), self.shard.clone());
+        let mut nodes = self.nodes.clone();
+        let mut shard = self.shard.clone();
         if nodes.is_empty() && shard.is_empty() {
             match listed(NODES) {
                 Some(servers) => nodes = servers,

@@ -112,7 +112,9 @@ impl Watchdog {
 /// The watchdog's process.
 pub(crate) fn run() -> ExitCode {
     let pipe = rustix::stdio::stdin();
-    let (mut target, mut deadline, mut grace) = (None, Duration::MAX, Duration::ZERO);
+    let mut target = None;
+    let mut deadline = Duration::MAX;
+    let mut grace = Duration::ZERO;
     loop {
         let left = deadline.saturating_sub(now());
         let timeout = Timespec::try_from(if target.is_some() { left.min(LONGEST_SLEEP) } else { LONGEST_SLEEP }).ok();

@@ -110,7 +110,8 @@ impl ClusterPart {
     /// Returns the answer, and an input that the sync set must get before the next task is performed.
     pub fn order(&mut self, now: Now, order: Order) -> (Answer, Option<syncset::Input>) {
         self.orders += 1;
-        let (by, is_reset) = (OrderId(self.orders), matches!(order, Order::Reset { .. }));
+        let by = OrderId(self.orders);
+        let is_reset = matches!(order, Order::Reset { .. });
         self.handle(now, Input::Ordered { by, order });
         let answer = self.answers.remove(&by).expect("the machine answers each order before it takes the next input");
         // The node becomes a primary next, which must not count as a promotion in its shard.

@@ -248,7 +248,8 @@ mod tests {
     /// The verdict at the time 5 for a replica that needs a snapshot.
     fn verdict(leadership: &mut Leadership, member: u64, shard: Option<u64>, lease: u64) -> Result<(), &'static str> {
         let introduction = &Introduction { member: Some(id(member)), shard: shard.map(id), ..Introduction::default() };
-        let (addr, lease) = (&Addr { host: "replica".into(), port: 1 }, Mono(lease));
+        let addr = &Addr { host: "replica".into(), port: 1 };
+        let lease = Mono(lease);
         let application = Application {
             introduction,
             addr,

@@ -119,7 +119,8 @@ impl ReplicationPart {
             self.knows_writes = true;
             Input::Wrote(host.writes())
         } else {
-            (self.is_fed, self.knows_writes) = (false, false);
+            self.is_fed = false;
+            self.knows_writes = false;
             self.inputs.pop_front().expect("the queue is not empty")
         };
         self.machine.handle(host.now(), input);

@@ -239,7 +239,8 @@ impl SyncSetPart {
             }
         }
         self.primary = host.primary().or(self.primary.take());
-        let (witnesses, state) = (self.witnesses.look(host, now), host.state());
+        let witnesses = self.witnesses.look(host, now);
+        let state = host.state();
         // A server that has started without files has no log, and must still say that it has nothing.
         let is_known = self.is_loaded && (has_log || !state.is_loading);
         let report = Report {
@@ -321,7 +322,9 @@ impl SyncSetPart {
                 },
                 _ => Some(output),
             };
-            output.into_iter().for_each(|output| self.queue(host, output));
+            if let Some(output) = output {
+                self.queue(host, output);
+            }
         }
     }
 
@@ -396,7 +399,8 @@ impl SyncSetPart {
                 Some(Action::Answer { by, reply })
             }
             Output::Rule(rule) => {
-                (self.has_refused, self.owes_report) = (false, true);
+                self.has_refused = false;
+                self.owes_report = true;
                 Some(Action::Rule(rule))
             }
             Output::Lease { until } => Some(Action::Lease { until }),

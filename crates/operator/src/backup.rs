@@ -64,7 +64,8 @@ fn set_aside_others(place: &Path, current: &[String]) -> Result<()> {
     for entry in fs::read_dir(place).with_context(|| format!("can't read {}", place.display()))? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         if name.starts_with("redis-node-") && name.ends_with(".rdb") && !current.contains(&name) {
-            let (path, aside) = (place.join(&name), place.join(format!("{name}.old")));
+            let path = place.join(&name);
+            let aside = place.join(format!("{name}.old"));
             fs::rename(&path, &aside).with_context(|| format!("can't rename {}", path.display()))?;
             println!("{}: from an earlier backup, and no part of this one", aside.display());
         }
@@ -152,7 +153,8 @@ fn read_line(reader: &mut impl BufRead) -> Result<String> {
 /// Copies the bytes before the mark, and returns their number.
 fn copy_to_mark(reader: &mut impl BufRead, mark: &[u8], out: &mut impl Write) -> Result<u64> {
     ensure!(mark.len() == MARK, "the end mark of a snapshot must have {MARK} bytes");
-    let (mut held, mut written) = (Vec::new(), 0);
+    let mut held = Vec::new();
+    let mut written = 0;
     loop {
         let chunk = reader.fill_buf()?;
         ensure!(!chunk.is_empty(), "the connection was closed before the end of the snapshot");

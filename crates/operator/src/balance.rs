@@ -139,7 +139,8 @@ impl Balance {
 
 /// The balance as the coordinator of `node` sees it, and the nodes that `node` knows.
 fn ask_coordinator(node: &mut Node, credentials: &Credentials) -> Result<(Balance, Vec<SavedNode>)> {
-    let (mut balance, lines) = (Balance::ask(node)?, node.say("CLUSTER NODES")?);
+    let mut balance = Balance::ask(node)?;
+    let lines = node.say("CLUSTER NODES")?;
     let known = Vec::from_iter(lines.lines().filter_map(|line| SavedNode::parse_line(line.as_bytes()).ok()));
     let coordinator = known.iter().find(|other| other.id.to_string() == balance.coordinator);
     if let Some(place) = coordinator.and_then(place)
@@ -200,7 +201,9 @@ pub(crate) fn leave(entry: SocketAddr, how: &LeaveOptions, credentials: &Credent
         println!("[OK] {entry} stays.");
         return Ok(());
     }
-    let (begun, mut looked, mut said) = (Instant::now(), Instant::now(), String::new());
+    let begun = Instant::now();
+    let mut looked = Instant::now();
+    let mut said = String::new();
     while Balance::ask(&mut node)?.departure != "ready" {
         let is_over = begun.elapsed() >= Duration::from_secs(how.timeout);
         if is_over || looked.elapsed() >= PROGRESS_INTERVAL {
@@ -248,7 +251,8 @@ mod tests {
         ];
         let flat = fields.iter().flat_map(|(name, value)| [bulk(name), value.clone()]).collect();
         let pairs = fields.iter().map(|(name, value)| (bulk(name), value.clone())).collect();
-        let (old, new) = (Balance::read(&Reply::Array(flat)).unwrap(), Balance::read(&Reply::Map(pairs)).unwrap());
+        let old = Balance::read(&Reply::Array(flat)).unwrap();
+        let new = Balance::read(&Reply::Map(pairs)).unwrap();
         assert_eq!(old, new);
         assert_eq!(Balance::read(&Reply::Array(Vec::new())), None);
         let line = format!("{id} 10.0.0.1:7000@17000 myself,master - 0 0 1 connected 0-16383");

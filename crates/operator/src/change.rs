@@ -151,7 +151,8 @@ pub(crate) fn create(
     let shares = placement::shares(primaries);
     for ((index, (first, last)), number) in leading.iter().zip(&shares).zip(0..) {
         println!("Master[{number}] -> Slots {first} - {last}");
-        let (member, count) = (&nodes[*index], last - first + 1);
+        let member = &nodes[*index];
+        let count = last - first + 1;
         println!("M: {} {}\n   slots:[{first}-{last}] ({count} slots) master", member.id(), member.address);
     }
     for (node, primary) in &following {

@@ -248,7 +248,8 @@ impl ClusterView {
         for member in self.primaries() {
             for (slot, to) in &member.reported.migrating {
                 let slot = open.entry(*slot).or_default();
-                (slot.migrating, slot.to) = (Some(member.id()), Some(*to));
+                slot.migrating = Some(member.id());
+                slot.to = Some(*to);
             }
             for (slot, _) in &member.reported.importing {
                 open.entry(*slot).or_default().importing.push(member.id());

@@ -52,7 +52,8 @@ pub(crate) fn run(cluster: &mut ClusterView, how: &ImportOptions, options: &Opti
     if source.info("INFO cluster")?.flag("cluster_enabled") {
         bail!("can't import from {from}: it is a cluster node");
     }
-    let (databases, keys) = (source.databases()?, source.count_keys()? as usize);
+    let databases = source.databases()?;
+    let keys = source.count_keys()? as usize;
     if let Some(last) = databases.iter().max() {
         check_database(cluster, *last).with_context(|| format!("can't import from {from}"))?;
     }
@@ -99,7 +100,8 @@ fn import_database(
     how: &ImportOptions,
     mut count: impl FnMut(usize),
 ) -> Result<()> {
-    let (from, mut cursor) = (source.address, "0".to_owned());
+    let from = source.address;
+    let mut cursor = "0".to_owned();
     let options = Vec::from_iter(how.copy.then_some("COPY").into_iter().chain(how.replace.then_some("REPLACE")));
     loop {
         let reply = source.call(&["SCAN", &cursor, "COUNT", &COUNT.to_string()])?;
@@ -146,7 +148,8 @@ fn by_target(cluster: &mut ClusterView, keys: Vec<Vec<u8>>) -> Result<BTreeMap<S
 /// Copies keys through this process, with DUMP and RESTORE.
 fn copy(source: &mut Node, target: &mut Node, db: u32, keys: &[Vec<u8>], how: &ImportOptions) -> Result<()> {
     let reads = keys.iter().flat_map(|key| [&b"DUMP"[..], b"PTTL"].map(|name| vec![name.to_vec(), key.clone()]));
-    let (replies, mut restores) = (source.call_all(&Vec::from_iter(reads))?, Vec::new());
+    let replies = source.call_all(&Vec::from_iter(reads))?;
+    let mut restores = Vec::new();
     ensure_no_error(source.address, &replies)?;
     for (key, pair) in keys.iter().zip(replies.chunks(2)) {
         // Other replies mean that the key has expired since SCAN.

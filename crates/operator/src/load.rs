@@ -88,7 +88,8 @@ pub(crate) fn show(cluster: &ClusterView, shares: &[Share], weights: &Weights, m
 }
 
 fn wait(by: By, time: Duration) {
-    let (begun, mut bar) = (Instant::now(), ProgressBar::waiting(format!("measuring {}", by.word())));
+    let begun = Instant::now();
+    let mut bar = ProgressBar::waiting(format!("measuring {}", by.word()));
     while begun.elapsed() < time {
         bar.at(0, "");
         std::thread::sleep(Duration::from_millis(100).min(time));

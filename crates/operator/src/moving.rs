@@ -85,7 +85,8 @@ fn libraries(node: &mut Node) -> BTreeMap<String, String> {
 pub(crate) fn check_databases(cluster: &mut ClusterView, slots: &[u16], from: NodeId, to: NodeId) -> Result<()> {
     for db in cluster.node(from)?.node.databases()?.into_iter().filter(|db| *db > 0) {
         let source = &mut cluster.node(from)?.node;
-        let (keys, address) = (source.count_in_database(db, slots)?.into_iter().sum::<i64>(), source.address);
+        let keys = source.count_in_database(db, slots)?.into_iter().sum::<i64>();
+        let address = source.address;
         if keys > 0 {
             cluster.node(to)?.node.in_database(db, |_| Ok(())).with_context(|| {
                 format!(
@@ -220,7 +221,9 @@ pub(crate) fn migrate_words(
     credentials: &Credentials,
     keys: impl Iterator<Item = Vec<u8>>,
 ) -> Vec<Vec<u8>> {
-    let (ip, port, db) = (to.ip().to_string(), to.port().to_string(), db.to_string());
+    let ip = to.ip().to_string();
+    let port = to.port().to_string();
+    let db = db.to_string();
     let mut words = vec!["MIGRATE", &ip, &port, "", &db, MIGRATE_TIMEOUT_MS];
     words.extend(options);
     match (&credentials.password, &credentials.user) {

@@ -161,7 +161,9 @@ impl Node {
         let mut sums = vec![0; slots.len()];
         for db in self.databases()? {
             let counts = self.count_in_database(db, slots)?;
-            sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
+            for (sum, count) in sums.iter_mut().zip(counts) {
+                *sum += count;
+            }
         }
         Ok(sums)
     }
@@ -189,7 +191,9 @@ impl Node {
     /// # Errors
     /// The connection breaks.
     pub(crate) fn call_all(&mut self, requests: &[Vec<Vec<u8>>]) -> Result<Vec<Reply>> {
-        requests.iter().for_each(|words| self.client.push(words));
+        for words in requests {
+            self.client.push(words);
+        }
         self.client.flush().with_context(|| format!("can't send to {}", self.address))?;
         let receive = |_| self.client.receive().with_context(|| format!("{} does not answer", self.address));
         requests.iter().map(receive).collect()

@@ -34,7 +34,8 @@ pub(crate) fn targets(shares: &[Share]) -> Vec<usize> {
     // move.
     let mut order: Vec<usize> = (0..shares.len()).filter(|index| shares[*index].weight > 0.0).collect();
     order.sort_by(|a, b| {
-        let (left, right) = (exact[*a] - exact[*a].floor(), exact[*b] - exact[*b].floor());
+        let left = exact[*a] - exact[*a].floor();
+        let right = exact[*b] - exact[*b].floor();
         right.total_cmp(&left).then(shares[*b].slots.len().cmp(&shares[*a].slots.len()))
     });
     let rest = total - targets.iter().sum::<usize>();
@@ -49,7 +50,8 @@ pub(crate) fn targets(shares: &[Share]) -> Vec<usize> {
 pub(crate) fn rebalance(shares: &[Share], threshold: f64) -> Vec<Move> {
     let targets = targets(shares);
     let is_off = |(share, target): (&Share, &usize)| {
-        let (have, want) = (share.slots.len() as f64, *target as f64);
+        let have = share.slots.len() as f64;
+        let want = *target as f64;
         if want == 0.0 { have > 0.0 } else { (have - want).abs() * 100.0 / want > threshold }
     };
     if !shares.iter().zip(&targets).any(is_off) {

@@ -216,19 +216,26 @@ impl Survivor {
 /// A node still reaches a primary that we don't, a node refuses, or the cluster doesn't work in time.
 pub(crate) fn run(entry: SocketAddr, credentials: &Credentials, options: &Options) -> Result<()> {
     let mut cluster = read_with_slots(entry, credentials)?;
-    cluster.lost().keys().try_for_each(|id| cluster.ensure_down(*id))?;
-    let (inventory, state) = (Inventory::of(&mut cluster)?, State::of(&mut cluster)?);
+    for id in cluster.lost().keys() {
+        cluster.ensure_down(*id)?;
+    }
+    let inventory = Inventory::of(&mut cluster)?;
+    let state = State::of(&mut cluster)?;
     let has_majority = state.has_majority(&inventory, cluster.unreachable.len());
     // A takeover moves the vote of a primary to its replica, but no other vote. A primary may also wait for a lost replica.
     let forgets = !state.is_ok && (inventory.lost.is_empty() || (state.has_slotless_voters && !has_majority));
     let gone: Vec<NodeId> = cluster.unreachable.iter().filter(|_| forgets).map(|(id, ..)| *id).collect();
-    gone.iter().try_for_each(|id| cluster.ensure_down(*id))?;
+    for id in &gone {
+        cluster.ensure_down(*id)?;
+    }
     let stuck = if cluster.unreachable.is_empty() { Vec::new() } else { durable::stuck(&mut cluster)? };
     if options.json {
         println!("{}", serde_json::to_string(&inventory)?);
     } else {
         print!("{}", inventory.describe(state.is_ok));
-        gone.iter().for_each(|id| println!("The cluster forgets {id}, which doesn't answer."));
+        for id in &gone {
+            println!("The cluster forgets {id}, which doesn't answer.");
+        }
         for id in &stuck {
             println!("{id} lacks the voters of its sync set, and goes on with the data that it has.");
         }
@@ -317,7 +324,9 @@ mod tests {
     }
 
     fn lost(id: &str, replacement: Option<&str>) -> LostPrimary {
-        let (id, address, ranges) = (id.into(), "10.0.0.1:6379".into(), "0-2".into());
+        let id = id.into();
+        let address = "10.0.0.1:6379".into();
+        let ranges = "0-2".into();
         LostPrimary { id, address, slots: 3, ranges, replacement: replacement.map(str::to_owned) }
     }
 
@@ -338,7 +347,8 @@ mod tests {
     #[test]
     fn a_restarted_replica_takes_over_if_its_lineage_has_more_writes() {
         let written = |node: Survivor| {
-            let (mut lineage, end) = (Lineage::default(), quorate_stdx::Offset(node.progress.offset));
+            let mut lineage = Lineage::default();
+            let end = quorate_stdx::Offset(node.progress.offset);
             lineage.begin(quorate_stdx::ReplId::parse(&[b'a'; 40]).unwrap(), quorate_stdx::Offset(0));
             lineage.advance(end, end);
             Survivor { lineage: Some(lineage), ..node }

@@ -125,7 +125,12 @@ pub(crate) fn perform(cluster: &mut ClusterView, repair: &Repair) -> Result<()> 
             moving::check_databases(cluster, &[*slot], *from, *to)?;
             moving::key_by_key(cluster, *slot, *from, *to)
         }
-        Repair::Forget(slot, marked) => marked.iter().try_for_each(|id| stable(cluster, *slot, *id)),
+        Repair::Forget(slot, marked) => {
+            for id in marked {
+                stable(cluster, *slot, *id)?;
+            }
+            Ok(())
+        }
         Repair::BringBack(slot, from, to) => {
             moving::check_databases(cluster, &[*slot], *from, *to)?;
             cluster.node(*to)?.node.say(&format!("CLUSTER SETSLOT {slot} IMPORTING {from}"))?;

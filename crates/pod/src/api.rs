@@ -46,7 +46,8 @@ pub(crate) struct Api {
 impl Api {
     /// Reads the login. Kubernetes replaces the token regularly, so don't keep the result.
     pub(crate) fn of_this_pod() -> Result<Api> {
-        let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
+        let host = variable("KUBERNETES_SERVICE_HOST")?;
+        let port = variable("KUBERNETES_SERVICE_PORT")?;
         let url = match host.parse::<IpAddr>() {
             Ok(ip) => format!("https://{}", SocketAddr::new(ip, port.parse()?)),
             Err(_) => format!("https://{host}:{port}"),
@@ -56,7 +57,8 @@ impl Api {
             let text = file::read_text(&path).with_context(|| format!("can't read {}", path.display()))?;
             Ok(String::from_utf8_lossy(&text).trim().to_owned())
         };
-        let (namespace, token) = (read("namespace")?, read("token")?);
+        let namespace = read("namespace")?;
+        let token = read("token")?;
         let web = Web::load(&Tls { authorities: Some(Text::from(&*format!("{ACCOUNT}/ca.crt"))), ..Tls::default() })?;
         let authorities = web.authorities.iter().map(|authority| Certificate::from_der(authority).to_owned());
         let tls = TlsConfig::builder().root_certs(RootCerts::from(authorities));

@@ -40,8 +40,11 @@ mod tests {
             (None, false, 5),
             (None, true, 540),
         ] {
-            let (name, component, since) = ("db-0".to_owned(), Component::Server, Timestamp::UNIX_EPOCH);
-            let (deleted, grace) = (grace.map(|_| since), grace.map(Duration::from_secs));
+            let name = "db-0".to_owned();
+            let component = Component::Server;
+            let since = Timestamp::UNIX_EPOCH;
+            let deleted = grace.map(|_| since);
+            let grace = grace.map(Duration::from_secs);
             let pod = Member { name, component, ip: None, is_ready: true, since, deleted, grace };
             assert_eq!(limit(&pod, Duration::from_secs(540), would_lose_keys).as_secs(), seconds, "{grace:?}");
         }

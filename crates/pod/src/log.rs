@@ -27,7 +27,8 @@ impl Log {
         if self.recent.contains(&message) {
             return;
         }
-        let (time, pid) = (format!("{:.3}", jiff::Timestamp::now()), std::process::id());
+        let time = format!("{:.3}", jiff::Timestamp::now());
+        let pid = std::process::id();
         let line = json!({ "time": time, "level": "notice", "pid": pid, "role": "pod", "message": message });
         if self.file.as_mut().is_none_or(|file| file.write_all(format!("{line}\n").as_bytes()).is_err()) {
             println!("{line}");

@@ -55,7 +55,8 @@ impl Access {
 impl Peer {
     /// Sends a request. An error names only its command, because the other words may be passwords.
     pub(crate) fn call(&mut self, words: &[&str]) -> Result<Reply> {
-        let (address, command) = (self.address, words[0]);
+        let address = self.address;
+        let command = words[0];
         match self.client.call(words).with_context(|| format!("{address} does not answer {command}"))? {
             Reply::Error(error) => bail!("{address} refuses {command}: {}", String::from_utf8_lossy(&error)),
             reply => Ok(reply),

@@ -67,7 +67,8 @@ pub(crate) struct Pod {
 
 impl Pod {
     pub(crate) fn new(options: Options) -> Result<Pod> {
-        let (name, ip) = (variable("POD")?, variable("POD_IP")?.parse().context("POD_IP is no IP address")?);
+        let name = variable("POD")?;
+        let ip = variable("POD_IP")?.parse().context("POD_IP is no IP address")?;
         let access = Access { passwords: vec![variable("REDISCLI_AUTH")?], tls: options.encryption.outgoing()? };
         Ok(Pod { options, name, ip, access })
     }

@@ -57,7 +57,8 @@ fn take_over(pod: &Pod) -> Result<()> {
         own.call(&["REPLICAOF", "NO", "ONE"])?;
     }
     Volume::of_this_pod().store_role(&Role::Primary)?;
-    let (primary, port) = (pod.primary_service(), Component::Server.port().to_string());
+    let primary = pod.primary_service();
+    let port = Component::Server.port().to_string();
     // A server without an address gets its role at its start.
     for ip in pod.others(Component::Server, pod.roster().ok().as_ref()).into_iter().flatten() {
         let mut other = pod.access.connect(ip, Component::Server)?;

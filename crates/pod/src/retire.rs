@@ -24,7 +24,8 @@ pub(crate) fn run(pod: &Pod, own: &mut Peer, roster: Option<&Roster>, log: &mut 
         Ok(()) => Volume::of_this_pod().mark_as_left()?,
         Err(error) => log.say(format!("The primary may still count this replica: {error:#}")),
     }
-    let (host, port) = (pod.host(), Component::Server.port().to_string());
+    let host = pod.host();
+    let port = Component::Server.port().to_string();
     for ip in pod.others(Component::Sentinel, roster).into_iter().flatten() {
         let forget = ["SENTINEL", "FORGET", PRIMARY_NAME, "REPLICA", &host, &port];
         if let Err(error) = pod.access.connect(ip, Component::Sentinel).and_then(|mut sentinel| sentinel.call(&forget))
@@ -37,7 +38,8 @@ pub(crate) fn run(pod: &Pod, own: &mut Peer, roster: Option<&Roster>, log: &mut 
 
 fn leave_primary(pod: &Pod, own: &mut Peer, info: &Info) -> Result<()> {
     ensure!(info.is_linked(), "it has no link");
-    let (mut primary, host) = (pod.access.primary_of(info)?, pod.host());
+    let mut primary = pod.access.primary_of(info)?;
+    let host = pod.host();
     if own.has_durable_writes()? {
         primary.call(&["SYNCSET", "RETIRE", &format!("{host}:{}", Component::Server.port())])?;
         await_absence(&mut primary, &["SYNCSET", "INFO"], &host)?;

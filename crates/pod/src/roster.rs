@@ -91,7 +91,8 @@ impl StatefulSet {
 
 impl Member {
     fn read(pod: &Value) -> Option<Member> {
-        let (metadata, status) = (&pod["metadata"], &pod["status"]);
+        let metadata = &pod["metadata"];
+        let status = &pod["status"];
         let time = |text: &Value| text.as_str()?.parse::<Timestamp>().ok();
         let mut conditions = status["conditions"].as_array().into_iter().flatten();
         let ready = conditions.find(|condition| condition["type"] == "Ready").unwrap_or(&Value::Null);
@@ -123,7 +124,8 @@ mod tests {
             let metadata = json!({ "name": name, "labels": labels, "creationTimestamp": "1970-01-01T00:00:05Z" });
             json!({ "metadata": metadata, "spec": { "replicas": 2 } })
         };
-        let (mut pod, mut set) = (object("db-0", "server"), object("b", "server"));
+        let mut pod = object("db-0", "server");
+        let mut set = object("b", "server");
         pod["metadata"]["deletionTimestamp"] = json!("1970-01-01T01:00:09Z");
         pod["metadata"]["deletionGracePeriodSeconds"] = json!(3600);
         set["metadata"]["deletionTimestamp"] = json!("1970-01-01T00:00:09Z");

@@ -33,7 +33,9 @@ const PIPE: usize = 4096;
 pub(crate) fn run(pod: &Pod, arguments: &[OsString]) -> Result<()> {
     // The first process of a container ignores signals without a handler, and Kubernetes would wait for the whole grace period.
     signal_hook::flag::register_conditional_shutdown(signal_hook::consts::SIGTERM, 0, Arc::new(true.into()))?;
-    let (volume, mut log, component) = (Volume::of_this_pod(), Log::default(), pod.options.component);
+    let volume = Volume::of_this_pod();
+    let mut log = Log::default();
+    let component = pod.options.component;
     let mut command = Command::new(std::env::current_exe()?);
     let text = match component {
         Component::Server => {
@@ -108,7 +110,8 @@ fn find_primary(pod: &Pod, log: &mut Log) -> String {
         return opinion.primary.clone();
     }
     let named = ask_all(pod, Component::Server, roster.as_ref(), |_, server| {
-        let (info, announced) = (server.info(&["INFO"])?, server.fields(&["CONFIG", "GET", "replica-announce-ip"])?);
+        let info = server.info(&["INFO"])?;
+        let announced = server.fields(&["CONFIG", "GET", "replica-announce-ip"])?;
         let primary = if info.is_primary() { announced.get("replica-announce-ip") } else { info.get("master_host") };
         // After a change of the mode, replicas still follow a Service.
         let primary = primary.filter(|host| host.ends_with(&pod.service(Component::Server)));

@@ -49,7 +49,8 @@ struct Hook {
 }
 
 pub(crate) fn run(pod: Pod) -> Result<()> {
-    let (begun, log) = (Instant::now(), Log::of_hook());
+    let begun = Instant::now();
+    let log = Log::of_hook();
     let limit = Duration::from_secs(pod.options.within.into());
     let mut hook =
         Hook { pod, log, begun, limit, heard: begun, turn: None, is_password_current: false, is_leaving: false };
@@ -75,7 +76,8 @@ pub(crate) fn run(pod: Pod) -> Result<()> {
 
 impl Hook {
     fn look(&mut self, roster: Result<Roster>) -> Result<Outcome> {
-        let (options, name) = (&self.pod.options, &self.pod.name);
+        let options = &self.pod.options;
+        let name = &self.pod.name;
         let mut own = self.pod.access.own(options.component);
         if let Some(pod) = roster.as_ref().ok().and_then(|roster| roster.pod(name)) {
             let has_keys = |own: &mut Peer| own.info(&["INFO"]).is_ok_and(|info| has_keys(&info));
@@ -167,7 +169,8 @@ impl Hook {
     }
 
     fn examine(&mut self, own: &mut Peer, fate: Fate, roster: Option<&Roster>) -> Result<Server> {
-        let (options, info) = (&self.pod.options, own.info(&["INFO"])?);
+        let options = &self.pod.options;
+        let info = own.info(&["INFO"])?;
         let place = if info.is_primary() {
             let has_replica = info.numbered("slave").any(|(_, replica)| replica.contains("state=online"));
             let is_cluster = options.mode == Mode::Cluster;

@@ -135,7 +135,8 @@ mod tests {
         let waits = |roster: &Roster, now: i64| obstacle(roster, "db-0", at(now), SETTLE).is_some();
         let mut sentinel = roster.pods.pop().unwrap();
         assert!(waits(&roster, 101));
-        (sentinel.is_ready, sentinel.since) = (false, at(101));
+        sentinel.is_ready = false;
+        sentinel.since = at(101);
         roster.pods.push(sentinel);
         assert_eq!([220, 221].map(|now| waits(&roster, now)), [true, false]);
         roster.pods[3].is_ready = true;

@@ -95,7 +95,8 @@ impl Volume {
 
     /// Writes the file of a new Sentinel.
     pub(crate) fn watch(&self, primary: &str) -> Result<()> {
-        let (port, quorum) = (Component::Server.port().to_string(), MAJORITY.to_string());
+        let port = Component::Server.port().to_string();
+        let quorum = MAJORITY.to_string();
         self.write(Component::Sentinel, &line("sentinel monitor", &[PRIMARY_NAME, primary, &port, &quorum]))
     }
 

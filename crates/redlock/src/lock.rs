@@ -280,7 +280,8 @@ impl Lock {
     fn attempt(&mut self, now: Mono) -> Phase {
         self.attempts += 1;
         let token = Token::of(self.terms.identity, self.attempts);
-        let (ttl, is_fenced) = (self.terms.ttl, self.terms.is_fenced);
+        let ttl = self.terms.ttl;
+        let is_fenced = self.terms.is_fenced;
         let command = Command::Acquire { token: token.clone(), ttl, is_fenced, place: self.place() };
         let round = self.ask_all(now, &command);
         let nodes = self.terms.nodes;

@@ -113,7 +113,8 @@ mod tests {
     fn round(answers: &[Option<bool>]) -> Round {
         let mut round = Round::new(answers.len(), Mono(0), Mono(10));
         for (index, answer) in answers.iter().enumerate() {
-            let (node, request) = (NodeId(index), RequestId(index as u64));
+            let node = NodeId(index);
+            let request = RequestId(index as u64);
             round.asked(node, request);
             match answer {
                 Some(true) => assert!(round.count(node, request, &Answer::Done { fence: None })),
@@ -126,7 +127,8 @@ mod tests {
 
     #[test]
     fn a_majority_of_all_decides_as_soon_as_it_can() {
-        let (yes, no) = (Some(true), Some(false));
+        let yes = Some(true);
+        let no = Some(false);
         for (answers, is_won, is_lost) in [
             (&[yes, yes, None, None, None][..], false, false),
             (&[yes, yes, yes, None, None], true, false),

@@ -247,7 +247,8 @@ mod tests {
 
     #[test]
     fn each_attempt_has_its_own_token_of_forty_digits() {
-        let (first, second) = (Token::of(7, 1), Token::of(7, 2));
+        let first = Token::of(7, 1);
+        let second = Token::of(7, 2);
         assert_ne!(first, second);
         assert_eq!(first.as_str(), "0000000000000000000000000000000700000001");
     }

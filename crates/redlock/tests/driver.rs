@@ -203,7 +203,8 @@ fn those_who_wait_in_order_get_it_in_order() {
         let (sender, mut order) = tokio::sync::mpsc::unbounded_channel();
         let mut waiters = Vec::new();
         for number in 0..6 {
-            let (redlock, sender) = (redlock.clone(), sender.clone());
+            let redlock = redlock.clone();
+            let sender = sender.clone();
             waiters.push(tokio::spawn(async move {
                 let lock = redlock.request(["r"], TTL).fair(true).wait(TIMEOUT).lock().await.unwrap();
                 sender.send(number).unwrap();

@@ -40,7 +40,8 @@ impl Backlog {
 
     /// Opens the backlog at the end of `held`. The log already has the bytes of this range.
     pub(crate) fn open_from(&mut self, held: Range<Offset>) {
-        (self.start, self.end) = (Some(held.start), held.end);
+        self.start = Some(held.start);
+        self.end = held.end;
     }
 
     pub(crate) fn close(&mut self) {

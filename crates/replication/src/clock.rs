@@ -93,7 +93,8 @@ pub struct GroupClock {
 
 impl GroupClock {
     pub fn alone(now: Now) -> GroupClock {
-        let (wall, at) = (Distance::of(now.unix, now.mono), now.mono);
+        let wall = Distance::of(now.unix, now.mono);
+        let at = now.mono;
         GroupClock {
             trust: Trust::Alone,
             time: wall,
@@ -139,13 +140,17 @@ impl GroupClock {
 
     /// Adopts the time of the primary whose data we have.
     pub fn on_primary(&mut self, now: Mono, time: Distance, agreed: Distance) {
-        (self.trust, self.time, self.agreed) = (Trust::Member, time, agreed);
-        (self.heard_at, self.follows_until) = (now, now + VALIDITY);
+        self.trust = Trust::Member;
+        self.time = time;
+        self.agreed = agreed;
+        self.heard_at = now;
+        self.follows_until = now + VALIDITY;
     }
 
     /// Moves the time. `now` has our wall clock.
     pub fn on_tick(&mut self, now: Now, facts: Facts) {
-        let (wall, now) = (Distance::of(now.unix, now.mono), now.mono);
+        let wall = Distance::of(now.unix, now.mono);
+        let now = now.mono;
         let elapsed = now.since(std::mem::replace(&mut self.ticked_at, now));
         self.readings.retain(|_, reading| now < reading.until);
         if !facts.leads {
@@ -183,7 +188,8 @@ impl GroupClock {
         let kept = medians(self.times()).map(|(early, _)| early);
         self.time = kept.unwrap_or(early);
         self.agreed = self.time;
-        let (has_others, waited) = (!self.readings.is_empty(), now.since(self.leads_since));
+        let has_others = !self.readings.is_empty();
+        let waited = now.since(self.leads_since);
         self.trust = match () {
             () if has_others && (kept.is_some() || early.agrees_with(late) || waited >= LONGEST_CLOCK_DOUBT) => {
                 Trust::Member

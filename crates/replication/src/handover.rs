@@ -181,7 +181,8 @@ mod tests {
     fn only_a_target_with_a_history_of_its_own_is_believed_to_lead_after_its_answer_was_lost() {
         use TakeoverOutcome::*;
         let id = |digit: u8| ReplId::parse(&[digit; 40]).unwrap();
-        let (ours, new) = (id(b'a'), id(b'b'));
+        let ours = id(b'a');
+        let new = id(b'b');
         let full = |id| PsyncReply::FullResync { id, at: Offset(7) };
         let go_on = |id| PsyncReply::Continue { id };
         let table = [
@@ -208,7 +209,8 @@ mod tests {
     fn a_failover_begins_only_where_it_can_succeed() {
         let ready = Situation { failing_over: false, primary: true, alone: false, target_online: Some(true) };
         let target = Addr::new("h", 1);
-        let (some, second) = (Some(&target), Some(Duration::from_secs(1)));
+        let some = Some(&target);
+        let second = Some(Duration::from_secs(1));
         let table = [
             (ready, None, false, None, "+OK"),
             (ready, some, false, None, "+OK"),

@@ -79,7 +79,8 @@ impl History {
 
     /// Takes an id from which no replica can continue.
     pub(crate) fn replace(&mut self, id: ReplId) {
-        (self.id, self.previous) = (id, None);
+        self.id = id;
+        self.previous = None;
     }
 
     /// The present lineage of our dataset. `end` is the end of the log.
@@ -98,7 +99,8 @@ impl History {
 
     /// Our dataset has this lineage now. `is_logged` says whether the log continues it.
     pub(crate) fn set_lineage(&mut self, lineage: Lineage, is_logged: bool) {
-        (self.lineage, self.count) = (lineage, if is_logged { Count::Offsets } else { Count::Nothing });
+        self.lineage = lineage;
+        self.count = if is_logged { Count::Offsets } else { Count::Nothing };
     }
 
     /// Begins a branch for our new id. Call it when the backlog is as that branch needs it.

@@ -147,7 +147,8 @@ pub struct Lease {
 impl Lease {
     /// `wait` is the longest wait for the first Sentinel; `None` if no record of a majority's confirmation is on disk.
     pub fn new(leads: bool, enabled: bool, wait: Option<Duration>, now: Mono) -> Lease {
-        let (woken, is_remembered) = (wait.map(|wait| (now, now + wait)), wait.is_some());
+        let woken = wait.map(|wait| (now, now + wait));
+        let is_remembered = wait.is_some();
         let mut lease = Lease { leads, enabled, woken, is_remembered, now, ..Lease::default() };
         lease.settle();
         lease
@@ -322,9 +323,11 @@ impl Machine for Lease {
                 if self.leads == leads {
                     return;
                 }
-                (self.leads, self.demoted_at) = (leads, (!leads).then_some(self.now));
+                self.leads = leads;
+                self.demoted_at = (!leads).then_some(self.now);
                 self.sentinels.clear();
-                (self.named, self.woken) = (None, None);
+                self.named = None;
+                self.woken = None;
                 self.remember(false);
             }
             Input::Enabled(enabled) => self.enabled = enabled,
@@ -413,7 +416,8 @@ mod tests {
         }
 
         fn confirm(&mut self, by: u8, sentinels: u32, stamp: u64) -> bool {
-            let (by, stamp) = (id(by), Mono(stamp * 1000));
+            let by = id(by);
+            let stamp = Mono(stamp * 1000);
             self.put(Input::Confirmed(Confirmation { by, sentinels, term: TERM, timeout: TIMEOUT, stamp }))
         }
 
@@ -434,7 +438,9 @@ mod tests {
             let mut inputs: Vec<_> = announcements.iter().map(|at| (*at, hello("new"))).collect();
             inputs.push((5000, Input::Role { leads: false }));
             inputs.sort_by_key(|(at, _)| *at);
-            inputs.into_iter().for_each(|(at, input)| _ = primary.at(at, input));
+            for (at, input) in inputs {
+                let _ = primary.at(at, input);
+            }
             let is_being_replaced = [end - 1, end].map(|millis| primary.lease.is_being_replaced(Mono(millis * 1000)));
             assert_eq!(is_being_replaced, [true, false], "{announcements:?}");
         }
@@ -569,7 +575,9 @@ mod tests {
     /// was undisturbed for a while.
     #[test]
     fn it_never_takes_a_write_a_term_after_a_majority_was_cut_off() {
-        quorate_stdx::seeds(300).for_each(play);
+        for seed in quorate_stdx::seeds(300) {
+            play(seed);
+        }
     }
 
     fn play(seed: u64) {
@@ -582,7 +590,8 @@ mod tests {
         let mut cut: Vec<Option<u64>> = vec![None; count];
         let mut due = vec![1; count];
         let mut under_way: Vec<(u64, usize, u64)> = Vec::new();
-        let (mut frozen_until, mut quiet_since) = (0, 0);
+        let mut frozen_until = 0;
+        let mut quiet_since = 0;
         for millis in 1..6000u64 {
             if rng.below(400) == 0 {
                 let sentinel = rng.below(count as u64) as usize;

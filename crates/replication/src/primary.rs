@@ -587,7 +587,9 @@ impl Primary {
         self.start_snapshot(cx);
         if self.keep_alive_due.is_some_and(|due| due <= cx.now) {
             let waiting = || self.peers.iter().filter(|(_, peer)| peer.needs_keep_alive()).map(|(id, _)| *id);
-            waiting().for_each(|replica| cx.push(Output::KeepAlive { replica }));
+            for replica in waiting() {
+                cx.push(Output::KeepAlive { replica });
+            }
             self.keep_alive_due = waiting().next().map(|_| cx.now + KEEP_ALIVE_PERIOD);
         }
         if self.ping_due(cx.config, cx.standing, cx.quiet).is_some_and(|due| due <= cx.now) {

@@ -497,7 +497,8 @@ impl Replica {
 
     fn on_psync_answered(&mut self, cx: &mut Cx<'_>, link: LinkId, reply: Reply) -> Turn {
         let Some(Stage::Handshaking(shake)) = self.stage(cx.now, link) else { return Turn::Stay };
-        let (asked_from, origin) = (shake.from, shake.origin.clone());
+        let asked_from = shake.from;
+        let origin = shake.origin.clone();
         let answer = PsyncReply::parse(&reply);
         if let Some(upstream) = &mut self.upstream
             && let Some(outcome) = upstream.takeover.judge(cx.history.id(), &answer)
@@ -599,7 +600,8 @@ impl Replica {
         if !partly {
             return Turn::Stay;
         }
-        (upstream.has_history, self.stream) = (false, None);
+        upstream.has_history = false;
+        self.stream = None;
         Turn::Damaged
     }
 
@@ -616,10 +618,16 @@ impl Replica {
         };
         *heard = cx.now;
         *stage = Stage::Streaming { ack_due: acks.then(|| cx.now + KEEP_ALIVE_PERIOD), unsure: 0 };
-        (self.stream, self.is_stuck, self.has_plain_primary) = (Some(link), false, origin.is_plain);
+        self.stream = Some(link);
+        self.is_stuck = false;
+        self.has_plain_primary = origin.is_plain;
         if let Some(upstream) = &mut self.upstream {
-            (upstream.heard, upstream.down_since, upstream.consent) = (Some(cx.now), None, Consent::None);
-            (upstream.failures, upstream.refused, upstream.has_history) = (0, false, true);
+            upstream.heard = Some(cx.now);
+            upstream.down_since = None;
+            upstream.consent = Consent::None;
+            upstream.failures = 0;
+            upstream.refused = false;
+            upstream.has_history = true;
             upstream.trouble.on_stream(cx.now);
             upstream.streams_from = cx.backlog.end();
             upstream.run = origin.run;
@@ -647,7 +655,8 @@ impl Replica {
 
     fn on_ack_wanted(&mut self, cx: &mut Cx<'_>, link: LinkId) {
         if let Some(Stage::Streaming { ack_due: Some(due), unsure }) = self.stage(cx.now, link) {
-            (*due, *unsure) = (cx.now + KEEP_ALIVE_PERIOD, 0);
+            *due = cx.now + KEEP_ALIVE_PERIOD;
+            *unsure = 0;
             cx.push(Output::Send { link, request: Replica::ack(cx) });
         }
     }

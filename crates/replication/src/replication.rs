@@ -445,7 +445,8 @@ impl Replication {
         let (mut cx, primary, replica) = self.rooms(now);
         replica.lead(&mut cx);
         cx.standing = Standing::Primary;
-        let (previous, limit) = (cx.history.id(), cx.backlog.end());
+        let previous = cx.history.id();
+        let limit = cx.backlog.end();
         let id = ReplId::random(cx.rng);
         let id = if cx.config.has(Planted::KeepsIdOnPromotion) { previous } else { id };
         cx.history.shift(id, limit);
@@ -463,7 +464,8 @@ impl Replication {
     // ---- FAILOVER ---------------------------------------------------------------------------------------
 
     fn on_failover(&mut self, now: Mono, by: OrderId, plan: Plan, timeout: Option<std::time::Duration>) {
-        let (target, force) = (plan.target.clone(), plan.force);
+        let target = plan.target.clone();
+        let force = plan.force;
         let situation = Situation {
             failing_over: self.handover.is_under_way(),
             primary: self.standing() == Standing::Primary,
@@ -579,7 +581,8 @@ impl Replication {
         match replica.handle(&mut cx, input) {
             Turn::Stay => {}
             Turn::Continue { renamed, theirs } => {
-                let (before, mut lineage) = (cx.lineage(), cx.lineage());
+                let before = cx.lineage();
+                let mut lineage = cx.lineage();
                 if let Some(id) = renamed {
                     cx.history.shift(id, cx.backlog.end());
                     primary.drop_all(&mut cx, DropReason::HistoryChanged);

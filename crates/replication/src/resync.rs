@@ -100,7 +100,9 @@ mod tests {
     #[test]
     fn a_replica_continues_exactly_where_it_holds_a_prefix_and_the_rest_is_held() {
         use FullReason::*;
-        let (ours, old, other) = (AskedId::Id(id(b'b')), AskedId::Id(id(b'a')), AskedId::Id(id(b'c')));
+        let ours = AskedId::Id(id(b'b'));
+        let old = AskedId::Id(id(b'a'));
+        let other = AskedId::Id(id(b'c'));
         let go_on = |from| Resync::Continue { from: Offset(from) };
         let table = [
             (AskedId::Unknown, -1, Resync::Full(Requested)),

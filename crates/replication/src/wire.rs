@@ -284,7 +284,8 @@ impl Origin {
         };
         let run = text("run_id").and_then(|id| ReplId::parse(id.as_bytes()));
         let is_plain = text("role").is_some() && text("sync_repl_wait_reason").is_none();
-        let (awaits_sentinels, lineage) = (text("tenure") == Some("held"), Lineage::of_info_text(&info));
+        let awaits_sentinels = text("tenure") == Some("held");
+        let lineage = Lineage::of_info_text(&info);
         let uptime = field("uptime_in_seconds").map(Duration::from_secs);
         Origin { uptime, started, run, is_plain, awaits_sentinels, lineage }
     }

@@ -39,7 +39,9 @@ impl Block {
     /// Writes to every page, so that the kernel provides the memory now and not at the first append.
     pub(crate) fn touch(&mut self) {
         const PAGE: usize = 4096;
-        self.bytes.iter_mut().step_by(PAGE).for_each(|byte| *std::hint::black_box(byte.get_mut()) = 0);
+        for byte in self.bytes.iter_mut().step_by(PAGE) {
+            *std::hint::black_box(byte.get_mut()) = 0;
+        }
     }
 
     /// Sets the offset of its first byte.
@@ -60,7 +62,9 @@ impl Block {
     pub(crate) fn published(&self) -> &[u8] {
         let len = self.len.load(Ordering::Acquire);
         #[cfg(loom)]
-        self.witnesses[..len].iter().for_each(|witness| witness.with(|_| ()));
+        for witness in self.witnesses[..len].iter() {
+            witness.with(|_| ());
+        }
         // SAFETY: bytes below `len` were written before it was raised and never change again.
         unsafe { std::slice::from_raw_parts(self.bytes.as_ptr().cast(), len) }
     }
@@ -73,7 +77,9 @@ impl Block {
         let len = self.len.load(Ordering::Relaxed);
         let fits = bytes.len().min(self.bytes.len() - len);
         #[cfg(loom)]
-        self.witnesses[len..len + fits].iter().for_each(|witness| witness.with_mut(|_| ()));
+        for witness in self.witnesses[len..len + fits].iter() {
+            witness.with_mut(|_| ());
+        }
         // SAFETY: the room behind `len` is unpublished, and the lock makes us its only writer.
         unsafe {
             let at = self.bytes.as_ptr().add(len).cast_mut().cast::<u8>();

@@ -44,7 +44,8 @@ impl Buffers {
     /// Keeps a write to `slot`, whose lock the caller holds. Returns false if the buffers must be collected first.
     #[inline]
     pub(crate) fn add(&self, thread: usize, slot: Slot, db: Db, request: &[u8]) -> bool {
-        let (index, last) = (thread % BUFFERS, &self.last[slot.index() % STAMPS]);
+        let index = thread % BUFFERS;
+        let last = &self.last[slot.index() % STAMPS];
         let stamp = last.load(Ordering::Relaxed);
         let other = usize::from(stamp) % BUFFERS;
         // An old stamp that comes round again only causes a needless collection.

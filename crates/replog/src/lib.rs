@@ -128,7 +128,8 @@ impl Stretch {
 
     /// The bytes between two offsets, in order.
     pub fn slices_between(&self, range: Range<Offset>) -> impl Iterator<Item = &[u8]> {
-        let (from, to) = (range.start.0.max(self.from), range.end.0.min(self.to));
+        let from = range.start.0.max(self.from);
+        let to = range.end.0.min(self.to);
         self.blocks.iter().map(move |block| {
             let bytes = block.published();
             let start = (from.saturating_sub(block.base()) as usize).min(bytes.len());
@@ -356,7 +357,9 @@ impl ReplicationLog {
     /// As [`ReplicationLog::open`], but keeps the bytes right before `at`. The stream is in `db` there.
     pub fn open_behind(&self, at: Offset, db: Db, past: Past<impl Iterator<Item = Vec<u8>>>, bytes: u64) {
         self.open(Offset(at.0.saturating_sub(past.bytes)), bytes.max(past.bytes));
-        past.pieces.for_each(|piece| _ = self.append_raw(&piece));
+        for piece in past.pieces {
+            let _ = self.append_raw(&piece);
+        }
         let mut state = self.lock();
         state.served_from = at.0.saturating_sub(past.exact);
         state.databases = past.databases.into_iter().map(|(offset, db)| (offset.0, db)).collect();
@@ -433,7 +436,8 @@ impl ReplicationLog {
         state.blocks.clear();
         state.end = offset.0;
         state.origin = offset.0;
-        (state.served_from, state.databases) = (0, VecDeque::new());
+        state.served_from = 0;
+        state.databases = VecDeque::new();
         state.last_aside = offset.0..offset.0;
         state.db = None;
         if let Some(notes) = &mut state.notes {

@@ -11,7 +11,11 @@ fn check(model: impl Fn() + Sync + Send + 'static) {
 
 fn spawn_writer(replog: &Arc<ReplicationLog>, requests: &'static [&[u8]]) -> thread::JoinHandle<()> {
     let replog = Arc::clone(replog);
-    thread::spawn(move || requests.iter().for_each(|request| _ = replog.append_raw(request)))
+    thread::spawn(move || {
+        for request in requests.iter() {
+            let _ = replog.append_raw(request);
+        }
+    })
 }
 
 fn read(replog: &ReplicationLog, position: &Position) -> Vec<u8> {
@@ -91,7 +95,8 @@ fn buffered_writes_to_a_slot_keep_their_order_while_a_third_thread_collects() {
         let (replog, position) = selected();
         let key = Arc::new(Mutex::new(Vec::new()));
         let write = |thread: usize, bytes: &'static [u8]| {
-            let (replog, key) = (Arc::clone(&replog), Arc::clone(&key));
+            let replog = Arc::clone(&replog);
+            let key = Arc::clone(&key);
             thread::spawn(move || {
                 for byte in bytes {
                     let mut value = key.lock();
@@ -102,7 +107,9 @@ fn buffered_writes_to_a_slot_keep_their_order_while_a_third_thread_collects() {
         };
         let writers = [write(0, b"a"), write(1, b"bc")];
         replog.end();
-        writers.into_iter().for_each(|writer| writer.join().unwrap());
+        for writer in writers {
+            writer.join().unwrap();
+        }
         assert_eq!(read(&replog, &position), *key.lock());
     });
 }
@@ -113,7 +120,8 @@ fn the_end_includes_each_buffered_write_that_a_thread_has_seen() {
         let (replog, position) = selected();
         let key = Arc::new(Mutex::new(false));
         let writer = {
-            let (replog, key) = (Arc::clone(&replog), Arc::clone(&key));
+            let replog = Arc::clone(&replog);
+            let key = Arc::clone(&key);
             thread::spawn(move || {
                 let mut is_set = key.lock();
                 *is_set = true;

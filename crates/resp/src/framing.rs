@@ -37,7 +37,8 @@ impl Framer {
         let len = bytes.len();
         while let Some(&first) = bytes.first() {
             if self.kind.is_none() {
-                (self.kind, self.elements) = (Some(first), 1);
+                self.kind = Some(first);
+                self.elements = 1;
             }
             let used = if self.missing > 0 { self.skip_string(bytes) } else { self.read_line(bytes) };
             bytes = &bytes[used..];
@@ -96,7 +97,8 @@ mod tests {
 
     /// The kinds of the frames in a stream that comes in pieces of this size, and whether the last one has ended.
     fn frames(stream: &[u8], size: usize) -> (Vec<u8>, bool) {
-        let (mut framer, mut found) = (Framer::of_replies(), Vec::new());
+        let mut framer = Framer::of_replies();
+        let mut found = Vec::new();
         for piece in stream.chunks(size) {
             framer.feed(piece, |frame| found.push(frame.kind));
         }
@@ -132,12 +134,14 @@ mod tests {
             requests in prop::collection::vec(prop::collection::vec(prop::collection::vec(any::<u8>(), 0..30), 1..4), 0..5),
             size in 1..40_usize,
         ) {
-            let (mut stream, mut ends) = (Vec::new(), Vec::new());
+            let mut stream = Vec::new();
+            let mut ends = Vec::new();
             for words in &requests {
                 encode_request(&mut stream, &words.iter().map(Vec::as_slice).collect::<Vec<_>>());
                 ends.push(stream.len());
             }
-            let (mut framer, mut found) = (Framer::of_replies(), Vec::new());
+            let mut framer = Framer::of_replies();
+            let mut found = Vec::new();
             for (index, piece) in stream.chunks(size).enumerate() {
                 framer.feed(piece, |frame| found.push(index * size + frame.end));
             }

@@ -101,7 +101,8 @@ mod tests {
     const WHOLE: &[u8] = b"first:abc,de,fgh.";
 
     fn with_gaps() -> (Lent, Vec<u8>) {
-        let (mut lent, mut out) = (Lent::default(), b"first:".to_vec());
+        let mut lent = Lent::default();
+        let mut out = b"first:".to_vec();
         for (string, behind) in [("abc", ","), ("d", ""), ("", ""), ("e", ","), ("fgh", ".")] {
             lent.append(&out, Arc::new(string.into()));
             out.extend_from_slice(behind.as_bytes());
@@ -128,9 +129,13 @@ mod tests {
 
     #[test]
     fn strings_beyond_the_limit_are_copied_at_once() {
-        let (mut lent, mut out, string) = (Lent::default(), Vec::new(), Arc::new(vec![1; MOST / 2]));
+        let mut lent = Lent::default();
+        let mut out = Vec::new();
+        let string = Arc::new(vec![1; MOST / 2]);
         let mut writer = crate::ReplyWriter::new(&mut out, crate::Protocol::Resp2);
-        (0..5).for_each(|_| writer.lend_bulk(Arc::clone(&string), &mut lent));
+        for _ in 0..5 {
+            writer.lend_bulk(Arc::clone(&string), &mut lent);
+        }
         let framing = format!("${}\r\n\r\n", string.len()).len();
         assert_eq!((lent.len(), out.len()), (MOST, MOST / 2 * 3 + 5 * framing));
     }

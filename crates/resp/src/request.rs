@@ -285,7 +285,8 @@ enum Line {
 #[inline]
 fn read_line_number(input: &[u8], at: usize) -> Line {
     if let Some(&[a, b, c, d]) = input.get(at..at + 4).and_then(|bytes| bytes.first_chunk::<4>()) {
-        let (x, y) = (a.wrapping_sub(b'0'), b.wrapping_sub(b'0'));
+        let x = a.wrapping_sub(b'0');
+        let y = b.wrapping_sub(b'0');
         if x < 10 && b == b'\r' {
             return Line::Number(i64::from(x), at + 3);
         }
@@ -372,7 +373,8 @@ fn header(input: &[u8], mark: u8) -> Option<(usize, usize)> {
 fn long_header(input: &[u8], mark: u8) -> Option<(usize, usize)> {
     let line = u64::from_le_bytes(*input.first_chunk::<8>()?);
     let apart = line ^ u64::from_le_bytes([mark, b'0', b'0', b'\r', b'\n', 0, 0, 0]);
-    let (tens, ones) = (apart >> 8 & 0xff, apart >> 16 & 0xff);
+    let tens = apart >> 8 & 0xff;
+    let ones = apart >> 16 & 0xff;
     if apart & 0xff_ff00_00ff == 0 && tens.wrapping_sub(1) < 9 && ones < 10 {
         return Some(((tens * 10 + ones) as usize, 5));
     }
@@ -523,7 +525,10 @@ mod tests {
                 encode_request(&mut wire, request);
             }
             let mut parser = RequestParser::default();
-            let (mut start, mut end, mut cuts, mut found) = (0, 0, cuts.into_iter().cycle(), Vec::new());
+            let mut start = 0;
+            let mut end = 0;
+            let mut cuts = cuts.into_iter().cycle();
+            let mut found = Vec::new();
             while start < wire.len() {
                 match parser.parse(&wire[start..end], &LIMITS) {
                     Parsed::Request(len) => {

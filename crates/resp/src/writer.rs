@@ -345,7 +345,8 @@ fn push_prefixed(out: &mut Vec<u8>, mark: u8, value: i64) {
     if (0..10).contains(&value) {
         out.extend_from_slice(&[mark, b'0' + value as u8, b'\r', b'\n']);
     } else if (10..100).contains(&value) {
-        let (tens, ones) = (value as u8 / 10, value as u8 % 10);
+        let tens = value as u8 / 10;
+        let ones = value as u8 % 10;
         out.extend_from_slice(&[mark, b'0' + tens, b'0' + ones, b'\r', b'\n']);
     } else {
         let mut buffer = itoa::Buffer::new();
@@ -409,7 +410,9 @@ mod tests {
                 let written = |limit| {
                     let mut out = Vec::new();
                     let mut writer = ReplyWriter::within(&mut out, protocol, limit);
-                    (0..1000).for_each(|_| write(&mut writer));
+                    for _ in 0..1000 {
+                        write(&mut writer);
+                    }
                     (writer.is_cut(), out)
                 };
                 let (_, whole) = written(usize::MAX);

@@ -39,7 +39,9 @@ pub fn destination(needs: Needs, owners: impl Iterator<Item = Option<usize>> + C
         return if needs.primary { Destination::Any } else { Destination::Gateway };
     }
     let mut counts = vec![0usize; primaries];
-    owners.flatten().for_each(|owner| counts[owner] += 1);
+    for owner in owners.flatten() {
+        counts[owner] += 1;
+    }
     let most = (0..primaries).rev().max_by_key(|owner| counts[*owner]);
     most.filter(|_| first.is_some()).map_or(Destination::Any, Destination::Home)
 }

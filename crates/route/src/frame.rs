@@ -74,10 +74,13 @@ impl Outbox {
         let Some(stream) = behind.next().map(|(stream, _)| *stream) else { return };
         let (framed, messages) = self.queues.get_mut(&stream).expect("it was just found");
         let rest = &messages[0][*framed..];
-        let (len, has_more) = (rest.len().min(PIECE), rest.len() > PIECE);
+        let len = rest.len().min(PIECE);
+        let has_more = rest.len() > PIECE;
         self.ready.extend_from_slice(&header(stream, len, has_more));
         self.ready.extend_from_slice(&rest[..len]);
-        (self.last, self.queued, *framed) = (stream, self.queued - len, *framed + len);
+        self.last = stream;
+        self.queued -= len;
+        *framed += len;
         if !has_more {
             *framed = 0;
             messages.pop_front();
@@ -114,7 +117,8 @@ impl Inbox {
         while let Some((word, behind)) = rest.split_first_chunk::<4>()
             && let Some((stream, behind)) = behind.split_first_chunk::<8>()
         {
-            let (word, stream) = (u32::from_le_bytes(*word), u64::from_le_bytes(*stream));
+            let word = u32::from_le_bytes(*word);
+            let stream = u64::from_le_bytes(*stream);
             let len = (word & !MORE) as usize;
             if len > PIECE {
                 return Err(Malformed);
@@ -156,18 +160,24 @@ mod tests {
     fn each_stream_keeps_its_order_however_the_bytes_are_cut() {
         for seed in 0..20 {
             let mut rng = Rng::new(seed);
-            let (mut outbox, mut inbox) = (Outbox::default(), Inbox::default());
-            let (mut sent, mut got, mut wire) = (Vec::new(), Vec::new(), Vec::new());
+            let mut outbox = Outbox::default();
+            let mut inbox = Inbox::default();
+            let mut sent = Vec::new();
+            let mut got = Vec::new();
+            let mut wire = Vec::new();
             while sent.len() < 40 || !outbox.is_empty() {
                 if sent.len() < 40 && rng.below(3) > 0 {
                     let len = [0, 1, 300, PIECE, PIECE + 1, 7 * PIECE][rng.below(6) as usize];
-                    let (stream, message) = (rng.below(3), vec![sent.len() as u8; len]);
+                    let stream = rng.below(3);
+                    let message = vec![sent.len() as u8; len];
                     outbox.send(stream, |out| out.extend_from_slice(&message));
                     sent.push((stream, message));
                     continue;
                 }
                 outbox.take(&mut wire);
-                wire.chunks(1 + rng.below(50_000) as usize).for_each(|bytes| receive(&mut inbox, bytes, &mut got));
+                for bytes in wire.chunks(1 + rng.below(50_000) as usize) {
+                    receive(&mut inbox, bytes, &mut got);
+                }
             }
             sent.sort_by_key(|(stream, _)| *stream);
             got.sort_by_key(|(stream, _)| *stream);
@@ -177,7 +187,9 @@ mod tests {
 
     #[test]
     fn a_small_message_overtakes_a_large_one_of_another_stream() {
-        let (mut outbox, mut wire, mut got) = (Outbox::default(), Vec::new(), Vec::new());
+        let mut outbox = Outbox::default();
+        let mut wire = Vec::new();
+        let mut got = Vec::new();
         outbox.send(1, |out| out.resize(100 * PIECE, 0));
         outbox.send(1, |out| out.push(1));
         outbox.send(2, |out| out.push(2));

@@ -41,7 +41,8 @@ impl Liveness {
     }
 
     pub fn on_heard(&mut self, now: Mono) {
-        (self.heard_at, self.awaited_since) = (now, None);
+        self.heard_at = now;
+        self.awaited_since = None;
     }
 
     /// Returns whether to send a ping now. `is_busy` says whether a request waits for the owner.
@@ -78,8 +79,8 @@ mod tests {
 
     #[test]
     fn silence_counts_from_the_first_ping_on() {
-        let (at, limit) =
-            (|millis: u64| Mono(millis * 1000), (short_wait(Duration::from_secs(4)), Duration::from_secs(6)));
+        let at = |millis: u64| Mono(millis * 1000);
+        let limit = (short_wait(Duration::from_secs(4)), Duration::from_secs(6));
         let mut liveness = Liveness::new(at(0));
         assert!(!liveness.on_tick(at(300), false));
         assert_eq!(liveness.health(at(60_000), limit, true), Health::Fine);

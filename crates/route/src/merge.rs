@@ -64,12 +64,16 @@ impl Merge {
                 if good[0].starts_with(b"*") {
                     writer.array(least.len());
                 }
-                least.into_iter().for_each(|number| writer.int(number));
+                for number in least {
+                    writer.int(number);
+                }
             }
             Merge::Join => {
                 let arrays: Vec<(usize, &[u8])> = good.iter().filter_map(|reply| elements(reply)).collect();
                 writer.array(arrays.iter().map(|(count, _)| count).sum());
-                arrays.iter().for_each(|(_, elements)| writer.raw(elements));
+                for (_, elements) in &arrays {
+                    writer.raw(elements);
+                }
             }
             Merge::Random => {
                 let found: Vec<_> = good.iter().filter(|reply| !matches!(**reply, b"$-1\r\n" | b"_\r\n")).collect();
@@ -100,7 +104,8 @@ fn failures(answers: &[Answer]) -> Vec<u8> {
         Some(_) => None,
     });
     let failed: Vec<String> = failed.collect();
-    let (done, all) = (answers.len() - failed.len(), answers.len());
+    let done = answers.len() - failed.len();
+    let all = answers.len();
     format!("ERR The command succeeded on {done} of {all} nodes: {}", failed.join("; ")).into_bytes()
 }
 

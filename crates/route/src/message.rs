@@ -268,7 +268,8 @@ impl<'a> Reader<'a> {
     }
 
     fn span(&mut self) -> Read<Span> {
-        let (has_written, all) = (self.flag()?, [Reads::None, Reads::Tracked, Reads::Untracked]);
+        let has_written = self.flag()?;
+        let all = [Reads::None, Reads::Tracked, Reads::Untracked];
         Ok(Span { has_written, reads: *all.get(self.number::<usize>()?).ok_or(Malformed)? })
     }
 
@@ -388,14 +389,16 @@ mod tests {
         let tracking = Some(Tracking { noloop: true, prefixes: vec![b"", b"a:"] });
         let profile =
             Profile { id: u64::MAX, address: b"1.2.3.4:5", name: b"n", user: Some((b"u", b"+get")), tracking };
-        let (scripts, queue) = (Some(vec![&b"return 1"[..]]), Some(&b"PING\r\n"[..]));
+        let scripts = Some(vec![&b"return 1"[..]]);
+        let queue = Some(&b"PING\r\n"[..]);
         let batch =
             Batch { db: 300, waits: Some(false), watch: 7, scripts, queue, requests: &[9; 200], ..Batch::default() };
         let mut samples =
             vec![Message::Ping, Message::Pong, Message::Close, Message::Profile(profile), Message::Run(batch)];
         samples.push(Message::Listen { topic: Topic::ShardChannel, is_on: true, names: vec![b"news"] });
         samples.push(Message::Output { has_pushes: true, bytes: b"+OK\r\n" });
-        let (follows, ask) = (Stop::Follows(address.clone()), Stop::Ask(address.clone()));
+        let follows = Stop::Follows(address.clone());
+        let ask = Stop::Ask(address.clone());
         for stop in [Stop::Wait, follows, ask, Stop::NoScript, Stop::Spans, Stop::Refused(b"BUSY".to_vec())] {
             let replicas = vec![address.clone()];
             samples.push(Message::End(End {
@@ -423,12 +426,14 @@ mod tests {
 
     #[test]
     fn the_fields_that_earlier_versions_lack_follow_all_others() {
-        let (watched, span) = (vec![(3, &b"key"[..])], Some(Span { has_written: true, reads: Reads::Untracked }));
+        let watched = vec![(3, &b"key"[..])];
+        let span = Some(Span { has_written: true, reads: Reads::Untracked });
         for (new, old) in [
             (Message::Run(Batch { watched, ..Batch::default() }), Message::Run(Batch::default())),
             (Message::End(End { span, ..End::default() }), Message::End(End::default())),
         ] {
-            let (mut long, mut short) = (Vec::new(), Vec::new());
+            let mut long = Vec::new();
+            let mut short = Vec::new();
             new.encode(&mut long);
             old.encode(&mut short);
             assert!(long.starts_with(&short) && Message::decode(&long) == Ok(new));
@@ -439,7 +444,8 @@ mod tests {
     fn changed_bytes_are_refused_or_give_a_message_that_can_be_encoded() {
         let mut rng = Rng::new(1);
         for message in samples().iter().cycle().take(20_000) {
-            let (mut bytes, mut again) = (Vec::new(), Vec::new());
+            let mut bytes = Vec::new();
+            let mut again = Vec::new();
             message.encode(&mut bytes);
             let at = rng.below(bytes.len().min(32) as u64) as usize;
             bytes[at] = rng.below(256) as u8;

@@ -86,7 +86,9 @@ fn write_table(frame: &mut Frame<'_>, bytes: &mut Vec<u8>, table: i32, depth: us
 
 /// The number of entries in a table, and whether their keys are 1, 2, 3, ... up to this number.
 fn survey(frame: &mut Frame<'_>, table: i32) -> (u32, bool) {
-    let (mut entries, mut highest, mut positions) = (0u32, 0.0f64, true);
+    let mut entries = 0u32;
+    let mut highest = 0.0f64;
+    let mut positions = true;
     let mut cursor = 0;
     while frame.step(table, &mut cursor) {
         let key = frame.top() - 1;

@@ -110,7 +110,8 @@ impl Functions {
         if registered.is_empty() {
             return Err(LibraryError::NoFunctions);
         }
-        let (mut functions, mut callbacks) = (Vec::new(), HashMap::new());
+        let mut functions = Vec::new();
+        let mut callbacks = HashMap::new();
         for Registered { function, callback } in registered {
             callbacks.insert(function.name.clone(), callback);
             functions.push(function);
@@ -242,7 +243,10 @@ fn from_table(frame: &mut Frame<'_>) -> Result<Registered, &'static str> {
              named arguments).",
         );
     }
-    let (mut name, mut description, mut flags, mut callback) = (None, None, Flags::default(), None);
+    let mut name = None;
+    let mut description = None;
+    let mut flags = Flags::default();
+    let mut callback = None;
     let mut cursor = 0;
     while frame.step(1, &mut cursor) {
         let value = frame.top();
@@ -383,7 +387,8 @@ mod tests {
         let source = b"#!lua name=lib\nlocal n = 0\nredis.register_function{function_name = 'f', description = 'd', \
             flags = {'no-writes'}, callback = function(keys, args) n = n + 1 return {keys[1], args[2], n} end}\n\
             redis.register_function('bad', function() return redis.call('echo') .. nil end)";
-        let (mut functions, mut host) = (Functions::new(Options::default()), Trial::default());
+        let mut functions = Functions::new(Options::default());
+        let mut host = Trial::default();
         let library = functions.load(source, &mut host).unwrap();
         assert_eq!(library.functions.len(), 2);
         assert_eq!(library.functions[0].flags.names().collect::<Vec<_>>(), ["no-writes"]);

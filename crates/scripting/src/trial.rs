@@ -55,7 +55,8 @@ impl Host for Trial {
 impl Trial {
     /// Runs `script` in a new engine, for a caller with this protocol. Returns its reply as text.
     pub(crate) fn run(&mut self, script: &str, protocol: Protocol) -> String {
-        let (mut engine, mut out) = (Engine::new(Options::default()), Vec::new());
+        let mut engine = Engine::new(Options::default());
+        let mut out = Vec::new();
         let call = Call { keys: &[b"key1", b"key2"], argv: &[b"arg1", b"5"], protocol, reply_limit: usize::MAX };
         let id = engine.load(script.as_bytes()).expect("the script compiles");
         engine.eval(&id, &call, self, &mut out).expect("the script was loaded");

@@ -162,7 +162,8 @@ impl Core {
     }
 
     pub(crate) fn begin_pass(&mut self) {
-        (self.acted, self.wake) = (false, None);
+        self.acted = false;
+        self.wake = None;
     }
 
     /// Records a change that produced no output.
@@ -254,11 +255,14 @@ impl Core {
     pub(crate) fn persisted(&mut self, number: u64, error: Option<String>) {
         let held = std::mem::take(&mut self.disk.held);
         let (ready, waiting): (Vec<_>, Vec<_>) = held.into_iter().partition(|(point, _)| *point <= number);
-        (self.disk.held, self.disk.reported) = (waiting, number);
+        self.disk.held = waiting;
+        self.disk.reported = number;
         match error {
             None => {
                 self.disk.done = self.disk.done.max(number);
-                ready.into_iter().for_each(|(_, output)| self.push(output));
+                for (_, output) in ready {
+                    self.push(output);
+                }
             }
             Some(error) => {
                 self.disk.retry_at = Some(self.now.mono + DISK_RETRY);

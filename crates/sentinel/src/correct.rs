@@ -19,14 +19,18 @@ impl Primary {
     /// Handles the role in a server's INFO.
     pub(crate) fn follow_up(&mut self, core: &mut Core, node: NodeId) {
         let Some(server) = self.server_mut(node) else { return };
-        let (addr, leads) = (server.node.addr.clone(), server.says_it_leads);
+        let addr = server.node.addr.clone();
+        let leads = server.says_it_leads;
         if !leads {
-            (server.was_primary, server.leads_since) = (false, None);
+            server.was_primary = false;
+            server.leads_since = None;
         }
         if leads && server.was_primary && server.leads_since.is_none() {
             // A former primary has returned. Ask at once whether other Sentinels have made it the primary again.
             server.leads_since = Some(core.mono());
-            self.peers.values_mut().for_each(|peer| peer.was_asked_where = false);
+            for peer in self.peers.values_mut() {
+                peer.was_asked_where = false;
+            }
         }
         match self.failover.clone() {
             Failover::HandingOver { .. } if self.server.node.id == node => self.on_handover_info(core),
@@ -44,7 +48,8 @@ impl Primary {
     fn note_progress(&mut self, core: &mut Core, addr: &Addr, promoted: &Addr) {
         let Some(server) = self.replicas.get_mut(addr) else { return };
         let Some(following) = server.following() else { return };
-        let (is_right, is_linked) = (core.names.same_place(&following.of, promoted), following.is_linked);
+        let is_right = core.names.same_place(&following.of, promoted);
+        let is_linked = following.is_linked;
         let mut steps = Vec::new();
         if matches!(server.reconfiguration, Reconfiguration::Sent(_)) && is_right {
             server.reconfiguration = Reconfiguration::InProgress;

@@ -151,7 +151,8 @@ mod tests {
             }
             match directive.value {
                 Value::Number { low, high, .. } => {
-                    let (low, high) = (i64::from(low), i64::from(high));
+                    let low = i64::from(low);
+                    let high = i64::from(high);
                     let accepted = [low - 1, low, high, high + 1].map(|value| with(&value).is_some());
                     assert_eq!(accepted, [false, true, true, false], "{name} has another range");
                 }

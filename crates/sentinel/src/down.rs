@@ -59,8 +59,12 @@ impl Primary {
             None => format!("it has been silent for {} ms", self.watch.down_after.as_millis()),
         };
         self.timeline.tell(core.now, format!("this Sentinel sees the primary as down: {why}"));
-        self.servers_mut().for_each(|server| server.node.link.want_info());
-        self.peers.values_mut().for_each(|peer| peer.asked = None);
+        for server in self.servers_mut() {
+            server.node.link.want_info();
+        }
+        for peer in self.peers.values_mut() {
+            peer.asked = None;
+        }
     }
 
     fn judge_replicas(&mut self, core: &mut Core) {
@@ -124,7 +128,8 @@ impl Primary {
         let is_eager = now.since(fresh_since) < EAGER_ASK_TIME;
         let period = if is_eager { EAGER_ASK_PERIOD.min(core.periods.ask) } else { core.periods.ask };
         let candidate = election.filter(|(_, _, saved)| core.is_saved(*saved)).map(|_| core.my_id);
-        let (shown, plain) = (core.shown(&self.server.node.addr), self.watch.for_sentinels());
+        let shown = core.shown(&self.server.node.addr);
+        let plain = self.watch.for_sentinels();
         // Ask for a vote in the epoch of the candidacy, even if a later epoch has begun.
         let epoch = election.map_or(core.epoch, |(epoch, ..)| epoch);
         for peer in self.peers.values_mut() {

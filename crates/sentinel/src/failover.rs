@@ -274,7 +274,8 @@ impl Primary {
         if self.awaits_info(core, since, self.server.node.down.unwrap_or(since)) {
             return;
         }
-        let (mut candidates, limits) = (self.candidates(core), self.limits(core));
+        let mut candidates = self.candidates(core);
+        let limits = self.limits(core);
         // A successor that has no more than the primary would gain nothing.
         candidates.retain(|candidate| {
             self.server.emptied.is_none() || self.keeps_lost_writes(&self.replicas[&candidate.addr])
@@ -413,7 +414,9 @@ impl Primary {
                 slow.push(addr.clone());
             }
         }
-        slow.iter().for_each(|addr| self.announce_replica(core, Level::Notice, "-slave-reconf-sent-timeout", addr));
+        for addr in &slow {
+            self.announce_replica(core, Level::Notice, "-slave-reconf-sent-timeout", addr);
+        }
     }
 
     fn finish(&mut self, core: &mut Core, promoted: &Addr, is_late: bool) {
@@ -475,7 +478,9 @@ impl Primary {
         }
         if !self.has_successor(core) {
             // The next attempt finds a replica that has connected since the last INFO.
-            self.servers_mut().for_each(|server| server.node.link.want_info());
+            for server in self.servers_mut() {
+                server.node.link.want_info();
+            }
             return Err("NOGOODSLAVE No suitable replica to promote");
         }
         match handover {

@@ -44,19 +44,27 @@ impl Primary {
             .collect();
         let peers: Vec<ReplId> =
             self.peers.iter().filter(|(_, peer)| is_dead(core, &peer.node)).map(|(id, _)| *id).collect();
-        replicas.iter().for_each(|addr| self.forget_replica(core, addr));
-        peers.into_iter().for_each(|id| self.forget_peer(core, id));
+        for addr in &replicas {
+            self.forget_replica(core, addr);
+        }
+        for id in peers {
+            self.forget_peer(core, id);
+        }
     }
 
     pub(crate) fn forget_replica(&mut self, core: &mut Core, addr: &Addr) {
         self.announce_replica(core, Level::Notice, "-slave", addr);
-        self.replicas.remove(addr).into_iter().for_each(|mut server| server.node.link.close(core, core.mono()));
+        if let Some(mut server) = self.replicas.remove(addr) {
+            server.node.link.close(core, core.mono());
+        }
         core.save();
     }
 
     pub(crate) fn forget_peer(&mut self, core: &mut Core, id: ReplId) {
         self.announce_peer(core, "-sentinel", id);
-        self.peers.remove(&id).into_iter().for_each(|mut peer| peer.node.link.close(core, core.mono()));
+        if let Some(mut peer) = self.peers.remove(&id) {
+            peer.node.link.close(core, core.mono());
+        }
         core.save();
     }
 }

@@ -78,7 +78,9 @@ impl Primary {
         self.announce(core, Level::Warning, "+new-epoch", core.epoch.to_string());
         self.announce_self(core, Level::Warning, "+try-failover");
         // Priorities and links may have changed since the last INFO.
-        self.servers_mut().for_each(|server| server.node.link.want_info());
+        for server in self.servers_mut() {
+            server.node.link.want_info();
+        }
         self.failover =
             Failover::Preparing { epoch: core.epoch, since: core.mono(), saved: core.save_point(), timeout };
         Ok(())
@@ -126,7 +128,8 @@ impl Primary {
         self.announce_replica(core, Level::Warning, "+selected-slave", &replica);
         self.server.node.send(core, Tag::Handover, wire::hand_over(&to, timeout), &self.watch);
         self.announce_replica(core, Level::Notice, "+failover-state-wait-promotion", &replica);
-        let (since, stage) = (core.mono(), Stage::Told);
+        let since = core.mono();
+        let stage = Stage::Told;
         self.failover =
             Failover::HandingOver { epoch, replica, since, until: since + timeout + ROLE_SWITCH_TIME, stage };
     }
@@ -208,7 +211,8 @@ mod tests {
     #[test]
     fn only_a_complete_request_is_read() {
         let parse = |text: String| Request::parse(text.as_bytes());
-        let (run_id, timeout) = (ReplId::parse(ID.as_bytes()).unwrap(), Duration::from_millis(900));
+        let run_id = ReplId::parse(ID.as_bytes()).unwrap();
+        let timeout = Duration::from_millis(900);
         assert_eq!(parse(format!("handover {ID} {ID} 900")), Some(Request { to: Some(run_id), run_id, timeout }));
         assert_eq!(parse(format!("handover * {ID} 900")), Some(Request { to: None, run_id, timeout }));
         for bad in ["handover", "handover * ID", "handover * ID 0", "handover x ID 1", "handover * ID 1 2", "* ID 1"] {

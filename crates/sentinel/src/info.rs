@@ -147,7 +147,10 @@ impl<'a> Fields<'a> {
         match name {
             b"run_id" => info.run_id = ReplId::parse(value),
             b"role" => self.role = value,
-            b"tenure" => (info.has_lease, info.awaits_lease) = (true, value == b"held"),
+            b"tenure" => {
+                info.has_lease = true;
+                info.awaits_lease = value == b"held";
+            }
             b"lineage" => info.states_lineage = true,
             b"sync_repl_shard" => info.shard = ReplId::parse(value),
             b"sync_repl_wait_reason" => info.leads_shard = value == b"none" || value == b"lagging_member",

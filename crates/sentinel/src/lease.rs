@@ -43,7 +43,8 @@ impl Primary {
             let plain = self.watch.for_sentinels();
             let words = wire::words(&["SENTINEL", "MASTER", &self.name]);
             if core.due(backing.ask_at, Timer::Lease) && peer.node.send(core, Tag::Outcome, words, &plain) {
-                (peer.asked_outcome, backing.ask_at) = (Some(backing.epoch), core.mono() + OUTCOME_PERIOD);
+                peer.asked_outcome = Some(backing.epoch);
+                backing.ask_at = core.mono() + OUTCOME_PERIOD;
             }
         }
         !self.backed.is_empty()
@@ -80,7 +81,8 @@ impl Primary {
         if talk.confirmed.is_some_and(|at| !core.due(at + self.watch.renewal_period(), Timer::Lease)) {
             return;
         }
-        let (sentinels, timeout) = (self.voters(), self.watch.lease_timeout(term));
+        let sentinels = self.voters();
+        let timeout = self.watch.lease_timeout(term);
         let words = [
             "TENURE".to_owned(),
             "CONFIRM".to_owned(),
@@ -93,7 +95,8 @@ impl Primary {
         let watch = self.watch.clone();
         if self.server.node.send(core, Tag::Lease, words.to_vec(), &watch) {
             let talk = &mut self.server.node.link.lease;
-            (talk.confirmed, talk.waits) = (Some(core.mono()), true);
+            talk.confirmed = Some(core.mono());
+            talk.waits = true;
         }
     }
 }

@@ -156,7 +156,9 @@ impl Link {
     /// role.
     pub(crate) fn restart_clock(&mut self, now: Mono) {
         self.waiting_since = self.waiting_since.map(|_| now);
-        (self.last_ok, self.last_reply, self.last_event) = (now, now, now);
+        self.last_ok = now;
+        self.last_reply = now;
+        self.last_event = now;
     }
 
     /// Requests an INFO at the next opportunity.
@@ -204,7 +206,8 @@ impl Link {
         if self.lease.stamp <= 0 && stamp > 0 {
             self.lease.confirmed = None;
         }
-        (self.lease.stamp, self.lease.waits) = (stamp, false);
+        self.lease.stamp = stamp;
+        self.lease.waits = false;
     }
 
     /// Closes both connections. They are reopened at the time `again_at`.
@@ -386,7 +389,8 @@ impl Node {
         self.link.local = local;
         self.link.pending = said;
         self.link.was_up = true;
-        (self.link.info_asked, self.link.published) = (None, None);
+        self.link.info_asked = None;
+        self.link.published = None;
         self.link.lease = LeaseRenewal::default();
         self.ping(core, care.watch);
     }

@@ -309,9 +309,15 @@ impl Sentinel {
             Scope::Due => {
                 let now = self.core.mono();
                 let due = self.primaries.values_mut().filter(|primary| primary.wake.is_some_and(|(at, _)| at <= now));
-                due.for_each(|primary| settle_one(&mut self.core, primary));
+                for primary in due {
+                    settle_one(&mut self.core, primary);
+                }
             }
-            Scope::All => self.primaries.values_mut().for_each(|primary| settle_one(&mut self.core, primary)),
+            Scope::All => {
+                for primary in self.primaries.values_mut() {
+                    settle_one(&mut self.core, primary);
+                }
+            }
         }
         self.leave_tilt();
         self.run_scripts();
@@ -351,7 +357,10 @@ impl Sentinel {
             // The saved address may be outdated, as after a restart.
             primary.is_unconfirmed |= !primary.peers.is_empty();
             primary.since = now;
-            primary.peers.values_mut().for_each(|peer| (peer.heard, peer.was_asked_where) = (None, false));
+            for peer in primary.peers.values_mut() {
+                peer.heard = None;
+                peer.was_asked_where = false;
+            }
         }
     }
 
@@ -426,7 +435,9 @@ impl Sentinel {
         if let Some(conn) = conn {
             self.with(conn, |core, primary, node| {
                 let now = core.mono();
-                primary.server_mut(node).into_iter().for_each(|server| server.node.link.on_event(now));
+                if let Some(server) = primary.server_mut(node) {
+                    server.node.link.on_event(now);
+                }
             });
         }
         if let Some(primary) = self.primaries.get_mut(&hello.name).filter(|_| hello.id != self.core.my_id) {

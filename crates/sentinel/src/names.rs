@@ -91,7 +91,8 @@ mod tests {
 
     #[test]
     fn a_name_is_asked_for_once_and_again_when_it_leads_nowhere() {
-        let (mut names, now) = (Names::default(), Mono(5_000_000));
+        let mut names = Names::default();
+        let now = Mono(5_000_000);
         let ip: IpAddr = "10.0.0.1".parse().unwrap();
         assert_eq!(names.look_up("10.0.0.1", now), Known::As(ip));
         assert_eq!(names.look_up("h", now), Known::Ask);

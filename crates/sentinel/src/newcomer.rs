@@ -189,7 +189,8 @@ mod tests {
 
         /// Hands in an input, and acts for the disk and the network. Returns the vote in the answer, if there is one.
         fn put(&mut self, input: Input) -> Option<(ReplId, u64)> {
-            let (mut inputs, mut vote) = (VecDeque::from([input]), None);
+            let mut inputs = VecDeque::from([input]);
+            let mut vote = None;
             while let Some(input) = inputs.pop_front() {
                 self.sentinel.handle(Now { mono: Mono(self.millis * 1000), unix: UnixMs(0) }, input);
                 while let Some(output) = self.sentinel.poll_output() {
@@ -216,7 +217,8 @@ mod tests {
         /// Receives a direct hello.
         fn hear(&mut self, digit: u8, epoch: u64) {
             let from = Addr::new(format!("10.0.0.{digit}"), PORT);
-            let (name, primary) = ("m".to_owned(), primary());
+            let name = "m".to_owned();
+            let primary = primary();
             let hello = Hello { from, id: id(digit), epoch, name, primary, config_epoch: 0 };
             self.put(Input::Heard { conn: None, hello });
         }

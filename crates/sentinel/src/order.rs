@@ -96,7 +96,9 @@ impl Change {
                 let is_secret = matches!(name.as_str(), "auth-pass" | "auth-user");
                 if is_secret {
                     // Open links have logged in with the old credentials.
-                    primary.servers_mut().for_each(|server| server.node.link.close(core, core.mono()));
+                    for server in primary.servers_mut() {
+                        server.node.link.close(core, core.mono());
+                    }
                 }
                 let shown = if name == "auth-pass" { "******".into() } else { String::from_utf8_lossy(value) };
                 format!("{title} {name} {shown}")

@@ -188,7 +188,8 @@ impl Primary {
 
     /// `slave 127.0.0.1:6380 127.0.0.1 6380 @ mymaster 127.0.0.1 6379`
     pub(crate) fn title_of(&self, core: &Core, kind: &str, name: &str, addr: &Addr) -> String {
-        let (own, primary) = (self.shown(core, addr), self.shown(core, &self.server.node.addr));
+        let own = self.shown(core, addr);
+        let primary = self.shown(core, &self.server.node.addr);
         format!("{kind} {name} {own} @ {} {primary}", self.name)
     }
 
@@ -274,8 +275,12 @@ impl Primary {
     }
 
     pub(crate) fn close(&mut self, core: &mut Core) {
-        self.servers_mut().for_each(|server| server.node.link.close(core, core.mono()));
-        self.peers.values_mut().for_each(|peer| peer.node.link.close(core, core.mono()));
+        for server in self.servers_mut() {
+            server.node.link.close(core, core.mono());
+        }
+        for peer in self.peers.values_mut() {
+            peer.node.link.close(core, core.mono());
+        }
     }
 
     // ---- links ----------------------------------------------------------------------------------------------
@@ -310,10 +315,13 @@ impl Primary {
         for server in std::iter::once(server).chain(replicas.values_mut()) {
             server.node.tend(core, &care);
         }
-        let (user, password) = (core.globals.user.clone(), core.peer_password());
+        let user = core.globals.user.clone();
+        let password = core.peer_password();
         let plain = watch.for_sentinels();
         care.credentials = credentials(&user, &password);
-        (care.listens, care.info_period, care.watch) = (false, None, &plain);
+        care.listens = false;
+        care.info_period = None;
+        care.watch = &plain;
         for peer in peers.values_mut() {
             peer.node.tend(core, &care);
             if !peer.was_asked_where && peer.node.link.commands.up().is_some() {
@@ -349,7 +357,8 @@ impl Primary {
 
     pub(crate) fn on_opened(&mut self, core: &mut Core, node: NodeId, conn: ConnId, local: Option<IpAddr>) {
         let Primary { name, watch, server, replicas, peers, .. } = self;
-        let (user, password) = (core.globals.user.clone(), core.peer_password());
+        let user = core.globals.user.clone();
+        let password = core.peer_password();
         let mut care = Care {
             primary: name,
             watch,
@@ -363,7 +372,9 @@ impl Primary {
             server.node.on_opened(core, conn, local, &care);
         } else if let Some(peer) = peers.values_mut().find(|peer| peer.node.id == node) {
             care.credentials = credentials(&user, &password);
-            (peer.was_asked_where, peer.report.was_asked, peer.asked_outcome) = (false, false, None);
+            peer.was_asked_where = false;
+            peer.report.was_asked = false;
+            peer.asked_outcome = None;
             peer.node.on_opened(core, conn, local, &care);
         }
     }
@@ -474,7 +485,8 @@ impl Primary {
         let leads = matches!(info.role, Role::Primary { .. });
         let turned = leads != server.says_it_leads;
         if turned {
-            (server.says_it_leads, server.role_since) = (leads, now);
+            server.says_it_leads = leads;
+            server.role_since = now;
             server.follows_since = now;
         }
         let known = match &info.role {
@@ -551,7 +563,9 @@ impl Primary {
                 return;
             }
             let old = self.peers.remove(&hello.id);
-            old.into_iter().for_each(|mut peer| peer.node.link.close(core, core.mono()));
+            if let Some(mut peer) = old {
+                peer.node.link.close(core, core.mono());
+            }
             let Addr { host, port } = core.shown(&addr);
             let text = format!("{} ip {host} port {port} for {}", self.title(core), hello.id);
             self.announce(core, Level::Notice, "+sentinel-address-switch", text);
@@ -560,7 +574,9 @@ impl Primary {
             // Another Sentinel, which does not have the old id, has taken over this address.
             let old = *old;
             self.announce_peer(core, "+sentinel-invalid-addr", old);
-            self.peers.remove(&old).into_iter().for_each(|mut peer| peer.node.link.close(core, core.mono()));
+            if let Some(mut peer) = self.peers.remove(&old) {
+                peer.node.link.close(core, core.mono());
+            }
         }
         let peer = Peer::new(core, addr);
         self.peers.insert(hello.id, peer);
@@ -611,7 +627,8 @@ impl Primary {
     /// Makes another server the primary. The links and the known state move with the servers. Evidence against the old
     /// primary does not apply to the new one.
     pub(crate) fn switch(&mut self, core: &mut Core, to: &Addr) {
-        let (old, new) = (self.shown(core, &self.server.node.addr), self.shown(core, to));
+        let old = self.shown(core, &self.server.node.addr);
+        let new = self.shown(core, to);
         self.announce(core, Level::Warning, "+switch-master", format!("{} {old} {new}", self.name));
         let now = core.mono();
         let key = self.replicas.keys().find(|known| core.names.same_place(known, to)).cloned();
@@ -624,8 +641,11 @@ impl Primary {
         let mut old = promoted;
         old.was_primary = true;
         for server in [&mut old, &mut self.server] {
-            (server.rebooted, server.emptied, server.leads_since) = (None, None, None);
-            (server.role_since, server.follows_since) = (now, now);
+            server.rebooted = None;
+            server.emptied = None;
+            server.leads_since = None;
+            server.role_since = now;
+            server.follows_since = now;
         }
         self.data_check = DataCheck::Done;
         self.former.retain(|addr| addr != to && *addr != old.node.addr);
@@ -639,17 +659,23 @@ impl Primary {
         }
         self.server.node.down = None;
         self.server.was_primary = false;
-        (self.server.node.link.refused, self.server.script_killed) = (None, false);
+        self.server.node.link.refused = None;
+        self.server.script_killed = false;
         for peer in self.peers.values_mut() {
-            (peer.says_down, peer.asked) = (None, None);
+            peer.says_down = None;
+            peer.asked = None;
         }
-        (self.o_down, self.candidacy, self.failures) = (None, None, 0);
+        self.o_down = None;
+        self.candidacy = None;
+        self.failures = 0;
         // A leader that this Sentinel has elected in a later epoch may replace this primary, too.
         self.hold_until = self.hold_until.filter(|_| self.leader_epoch > self.config_epoch);
         self.failover = Failover::None;
         self.want_news();
         let replicas: Vec<Addr> = self.replicas.keys().cloned().collect();
-        replicas.iter().for_each(|addr| self.announce_replica(core, Level::Notice, "+slave", addr));
+        for addr in &replicas {
+            self.announce_replica(core, Level::Notice, "+slave", addr);
+        }
         core.save();
         self.config_saved = core.save_point();
         self.timeline.end(core.now);
@@ -661,7 +687,9 @@ impl Primary {
             server.node.link.want_info();
             server.node.link.want_hello();
         }
-        self.peers.values_mut().for_each(|peer| peer.node.link.want_hello());
+        for peer in self.peers.values_mut() {
+            peer.node.link.want_hello();
+        }
     }
 
     pub(crate) fn call_reconfig_script(&mut self, core: &mut Core, role: &str, state: &str, to: &Addr) {
@@ -681,17 +709,26 @@ impl Primary {
         self.server = Server::new(core, addr, true);
         self.replicas.clear();
         self.peers.clear();
-        (self.o_down, self.candidacy, self.hold_until, self.failures) = (None, None, None, 0);
-        (self.leader, self.is_unconfirmed) = (None, false);
-        (self.failover, self.lineage) = (Failover::None, None);
+        self.o_down = None;
+        self.candidacy = None;
+        self.hold_until = None;
+        self.failures = 0;
+        self.leader = None;
+        self.is_unconfirmed = false;
+        self.failover = Failover::None;
+        self.lineage = None;
         core.save();
         self.announce_self(core, Level::Warning, "+reset-master");
     }
 
     /// Restarts the silence of all links, because this process itself stood still.
     pub(crate) fn restart_clocks(&mut self, now: Mono) {
-        self.servers_mut().for_each(|server| server.node.link.restart_clock(now));
-        self.peers.values_mut().for_each(|peer| peer.node.link.restart_clock(now));
+        for server in self.servers_mut() {
+            server.node.link.restart_clock(now);
+        }
+        for peer in self.peers.values_mut() {
+            peer.node.link.restart_clock(now);
+        }
     }
 }
 

@@ -67,7 +67,8 @@ impl Primary {
     /// Handles an INFO of the primary. A server reports its data only when it has loaded its files.
     pub(crate) fn check_data(&mut self, core: &Core) {
         let Some(info) = self.server.info.as_ref().filter(|info| !info.is_loading) else { return };
-        let (now, has_restarted) = (core.mono(), self.data_check == DataCheck::Restarted);
+        let now = core.mono();
+        let has_restarted = self.data_check == DataCheck::Restarted;
         let may_yield = self.server.says_it_leads && info.shard.is_none();
         // A replica that returns late also outdoes a primary that is still blank.
         let is_due = match self.data_check {
@@ -85,7 +86,9 @@ impl Primary {
         self.data_check = DataCheck::Done;
         if is_due && may_yield {
             self.data_check = DataCheck::Comparing { since: now, until: now + self.wait(), has_restarted };
-            self.replicas.values_mut().for_each(|replica| replica.node.link.want_info());
+            for replica in self.replicas.values_mut() {
+                replica.node.link.want_info();
+            }
         }
     }
 
@@ -100,7 +103,8 @@ impl Primary {
     /// Decides about the primary when all replicas have reported their data.
     pub(crate) fn compare_copies(&mut self, core: &mut Core) {
         let DataCheck::Comparing { since, mut until, has_restarted } = self.data_check else { return };
-        let (mut is_open, mut better) = (false, Vec::new());
+        let mut is_open = false;
+        let mut better = Vec::new();
         for (addr, replica) in &self.replicas {
             // A replica without a lineage of its own is soon overwritten, so its last INFO has to do.
             let is_urgent = has_restarted
@@ -110,7 +114,8 @@ impl Primary {
             if (info.is_some() || is_urgent) && self.is_outdone_by(core, replica, has_restarted) {
                 better.push(addr.clone());
             } else if let Some(at) = replica.info_at.filter(|_| info.is_some_and(|info| info.is_loading)) {
-                (is_open, until) = (true, until.max(at + self.wait()));
+                is_open = true;
+                until = until.max(at + self.wait());
             } else {
                 is_open |= info.is_none_or(|info| self.may_still_refuse(core, replica, info));
             }
@@ -122,7 +127,9 @@ impl Primary {
             return;
         }
         self.data_check = DataCheck::Done;
-        self.replicas.iter_mut().for_each(|(addr, replica)| replica.has_more = better.contains(addr));
+        for (addr, replica) in &mut self.replicas {
+            replica.has_more = better.contains(addr);
+        }
         if !better.is_empty() {
             // A Sentinel that has seen only the empty primary doesn't know which data it had.
             if !self.has_copy() {

@@ -35,7 +35,9 @@ mod tests {
     fn the_estimate_follows_a_lasting_change_and_ignores_a_single_pause() {
         let mut trips = RoundTrips::default();
         let mut after = |millis: &[u64]| {
-            millis.iter().for_each(|millis| trips.note(Duration::from_millis(*millis)));
+            for millis in millis {
+                trips.note(Duration::from_millis(*millis));
+            }
             trips.usual().as_millis()
         };
         assert_eq!([after(&[]), after(&[2]), after(&[2, 900, 900]), after(&[2; 8])], [0, 2, 2, 2]);

@@ -331,7 +331,8 @@ impl Saved {
 
 impl SavedPrimary {
     fn lines(&self, name: &str, periods: &Periods, lines: &mut Lines) {
-        let (watch, default) = (&self.watch, Watch::new(self.watch.quorum, periods));
+        let watch = &self.watch;
+        let default = Watch::new(self.watch.quorum, periods);
         lines.add(&["monitor", name, &self.addr.host, &self.addr.port.to_string(), &watch.quorum.to_string()]);
         let millis = |new: Duration, old: Duration| (new != old).then(|| new.as_millis().to_string());
         let level = match watch.webhook_level {
@@ -419,7 +420,8 @@ mod tests {
             *line.last_mut().unwrap() = b"caf\xe9".to_vec();
         }
         let saved = parse(&lines, &Periods::default()).unwrap();
-        let (name, password) = (Some(b"caf\xe9".to_vec()), Some(Secret(b"caf\xe9".to_vec())));
+        let name = Some(b"caf\xe9".to_vec());
+        let password = Some(Secret(b"caf\xe9".to_vec()));
         let watch = &saved.primaries["m"].watch;
         assert!(saved.globals.password == password && watch.password == password);
         assert!(saved.globals.user == name && watch.user == name);

@@ -144,7 +144,8 @@ mod tests {
 
     #[test]
     fn a_script_that_fails_is_run_again_after_a_delay_that_doubles() {
-        let (mut scripts, periods) = (Scripts::default(), Periods::default());
+        let mut scripts = Scripts::default();
+        let periods = Periods::default();
         call(&mut scripts, "a");
         let mut now = Mono(0);
         for again in 0..TRIES_MAX {
@@ -165,7 +166,8 @@ mod tests {
 
     #[test]
     fn other_codes_are_final_and_one_that_hangs_is_killed_once() {
-        let (mut scripts, periods) = (Scripts::default(), Periods::default());
+        let mut scripts = Scripts::default();
+        let periods = Periods::default();
         call(&mut scripts, "a");
         let (id, _) = scripts.start(Mono(0)).unwrap();
         assert_eq!(scripts.overdue(seconds(59), &periods), None);
@@ -178,7 +180,9 @@ mod tests {
     #[test]
     fn sixteen_run_and_the_oldest_that_waits_makes_room() {
         let mut scripts = Scripts::default();
-        (0..300).for_each(|number| call(&mut scripts, &number.to_string()));
+        for number in 0..300 {
+            call(&mut scripts, &number.to_string());
+        }
         assert_eq!(scripts.jobs().len(), QUEUE_MAX);
         let (_, argv) = scripts.start(Mono(0)).unwrap();
         assert_eq!(argv, ["44"]);

@@ -29,7 +29,8 @@ impl Primary {
 
     /// Whether a replica with this INFO has synced with the primary. `None` if either lineage is unknown.
     pub(crate) fn has_synced(&self, info: &Info) -> Option<bool> {
-        let (ours, theirs) = (self.lineage.as_ref()?, info.lineage.as_ref()?);
+        let ours = self.lineage.as_ref()?;
+        let theirs = info.lineage.as_ref()?;
         // A primary that takes writes has gone on since its last INFO, so a copy with a branch of its own may only seem ahead.
         let is_closed =
             self.server.info.as_ref().is_some_and(|it| it.awaits_lease || (it.shard.is_some() && !it.leads_shard));

@@ -52,7 +52,8 @@ impl Timeline {
 
     /// Marks the failover as ended. Lines that follow at once still belong to this timeline.
     pub(crate) fn end(&mut self, now: Now) {
-        (self.has_ended, self.last) = (true, now.mono);
+        self.has_ended = true;
+        self.last = now.mono;
     }
 
     /// The time of each step in one line. If a step occurs several times, the first time counts.
@@ -103,7 +104,9 @@ mod tests {
         assert_eq!(lines(&timeline), [(0, "a".to_owned()), (2, "b".to_owned()), (3, "c".to_owned())]);
         timeline.note(at(20), "d".to_owned());
         assert_eq!(lines(&timeline), [(0, "d".to_owned())]);
-        (0..1000).for_each(|n| timeline.tell(at(21), n.to_string()));
+        for n in 0..1000 {
+            timeline.tell(at(21), n.to_string());
+        }
         assert_eq!(lines(&timeline).len(), LINES_MAX);
         assert_eq!(lines(&timeline)[0].1, "d");
         timeline.tell(at(22), "+odown master m".to_owned());

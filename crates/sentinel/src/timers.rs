@@ -265,7 +265,8 @@ mod tests {
 
     #[test]
     fn a_term_covers_two_round_trips_and_ends_before_a_failover_can_begin() {
-        let (millis, base) = (Duration::from_millis, Duration::from_millis(100));
+        let millis = Duration::from_millis;
+        let base = Duration::from_millis(100);
         for down_after in [1000, 3000, 30_000].map(millis) {
             let watch = Watch { down_after, ..Watch::new(2, &Periods::default()) };
             assert_eq!((watch.lease_term(Duration::ZERO), watch.lease_timeout(base)), (base, down_after / 2));

@@ -163,7 +163,8 @@ impl Sentinel {
             "none" => "no failover is running".to_owned(),
             word => format!("a failover is running ({word})"),
         };
-        let (voters, needed) = (primary.voters(), primary.majority().max(primary.watch.quorum as usize));
+        let voters = primary.voters();
+        let needed = primary.majority().max(primary.watch.quorum as usize);
         lines.push(format!("primary {addr}, configuration epoch {}, {state}", primary.config_epoch));
         lines.push(format!(
             "{voters} Sentinels are known; {} must see the primary as down, {needed} must vote for a leader",
@@ -241,7 +242,9 @@ fn of_primary(core: &Core, primary: &Primary) -> Fields {
     if matches!(primary.failover, Failover::Electing { is_forced: true, .. }) {
         flags.push("force_failover");
     }
-    flags.extend(server.script_killed.then_some("script_kill_sent"));
+    if server.script_killed {
+        flags.push("script_kill_sent");
+    }
     flags.extend(server.rebooted.map(|_| "master_reboot"));
     let mut fields = common(core, &primary.name, &server.node, server.run_id, &flags);
     if !primary.failover.is_none() {
@@ -281,7 +284,9 @@ fn of_replica(core: &Core, primary: &Primary, server: &Server) -> Fields {
     flags.extend(server.node.down.map(|_| "s_down"));
     flags.push("slave");
     link_flags(&server.node, &mut flags);
-    flags.extend((primary.failover.chosen() == Some(&server.node.addr)).then_some("promoted"));
+    if primary.failover.chosen() == Some(&server.node.addr) {
+        flags.push("promoted");
+    }
     flags.extend(match server.reconfiguration {
         _ if primary.failover.promoted().is_none() => None,
         Reconfiguration::No => None,
@@ -289,7 +294,9 @@ fn of_replica(core: &Core, primary: &Primary, server: &Server) -> Fields {
         Reconfiguration::InProgress => Some("reconf_inprog"),
         Reconfiguration::Done => Some("reconf_done"),
     });
-    flags.extend(server.script_killed.then_some("script_kill_sent"));
+    if server.script_killed {
+        flags.push("script_kill_sent");
+    }
     let mut fields = common(core, &server.node.addr.to_string(), &server.node, server.run_id, &flags);
     pings(core, &server.node, &mut fields);
     fields.push(("down-after-milliseconds", primary.watch.down_after.as_millis().to_string()));
@@ -315,7 +322,9 @@ fn of_peer(core: &Core, primary: &Primary, id: ReplId, peer: &Peer) -> Fields {
     flags.extend(peer.node.down.map(|_| "s_down"));
     flags.push("sentinel");
     link_flags(&peer.node, &mut flags);
-    flags.extend(peer.finds_it_down(core.mono(), &core.periods).then_some("master_down"));
+    if peer.finds_it_down(core.mono(), &core.periods) {
+        flags.push("master_down");
+    }
     let mut fields = common(core, id.as_str(), &peer.node, Some(id), &flags);
     pings(core, &peer.node, &mut fields);
     let (leader, epoch) = match peer.vote {

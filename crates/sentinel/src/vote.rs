@@ -44,7 +44,9 @@ pub(crate) fn may_vote(asked: u64, voted: u64, current: u64) -> bool {
 /// The candidate with at least `needed` votes.
 pub(crate) fn winner(votes: impl Iterator<Item = ReplId>, needed: usize) -> Option<ReplId> {
     let mut counts: BTreeMap<ReplId, usize> = BTreeMap::new();
-    votes.for_each(|candidate| *counts.entry(candidate).or_default() += 1);
+    for candidate in votes {
+        *counts.entry(candidate).or_default() += 1;
+    }
     counts.into_iter().find(|(_, count)| *count >= needed).map(|(candidate, _)| candidate)
 }
 
@@ -78,7 +80,8 @@ impl Primary {
     }
 
     fn vote_for(&mut self, core: &mut Core, candidate: ReplId, epoch: u64) {
-        (self.leader, self.leader_epoch) = (Some(candidate), epoch);
+        self.leader = Some(candidate);
+        self.leader_epoch = epoch;
         core.save();
         self.vote_saved = core.save_point();
         if core.round.is_none_or(|(round, _)| round < epoch) {
@@ -163,7 +166,9 @@ impl Primary {
         let epoch = core.epoch;
         self.announce_self(core, Level::Warning, "+try-failover");
         self.vote_for(core, core.my_id, epoch);
-        self.replicas.values_mut().for_each(|replica| replica.node.link.want_info());
+        for replica in self.replicas.values_mut() {
+            replica.node.link.want_info();
+        }
         let saved = core.save_point();
         self.failover = Failover::Electing { epoch, since: core.mono(), saved, is_forced };
         core.acted();

@@ -90,7 +90,8 @@ fn run(invocation: Invocation) -> ExitCode {
             if matches!(checked, Ok(true)) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Invocation::CheckAof(task, path) => {
-            let (answers, out) = (&mut std::io::stdin().lock(), &mut printable::Writer(std::io::stdout().lock()));
+            let answers = &mut std::io::stdin().lock();
+            let out = &mut printable::Writer(std::io::stdout().lock());
             let checked = persist::aof::check::Check { task, now: unix_now(), answers, out }.run(&path);
             if matches!(checked, Ok(true)) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }

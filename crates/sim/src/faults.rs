@@ -26,7 +26,9 @@ impl Paths {
     /// Cuts all paths between these hosts and the others.
     pub fn isolate(&mut self, group: &[usize]) {
         for outside in (0..HOSTS_MAX).filter(|host| !group.contains(host)) {
-            group.iter().for_each(|inside| self.cut(*inside, outside));
+            for inside in group {
+                self.cut(*inside, outside);
+            }
         }
     }
 

@@ -81,10 +81,12 @@ impl<S, M> Network<S, M> {
 
     /// Sends a message, or closes this end with `None`. Returns the time of arrival, unless this end was closed or both are now.
     pub fn send(&mut self, id: u64, from: End, message: Option<M>, now: u64, dice: &mut Rng) -> Option<u64> {
-        let (at, way) = (now + self.delay.draw(dice), from as usize);
+        let at = now + self.delay.draw(dice);
+        let way = from as usize;
         let conn = self.conns.get_mut(&id).filter(|conn| conn.is_open(from))?;
         let at = at + self.lags[conn.client].max(self.lags[conn.server]);
-        (conn.open[way], conn.last[way]) = (message.is_some(), at.max(conn.last[way] + 1));
+        conn.open[way] = message.is_some();
+        conn.last[way] = at.max(conn.last[way] + 1);
         conn.queues[way].push_back(message);
         if conn.open == [false; 2] {
             self.conns.remove(&id);
@@ -108,10 +110,12 @@ impl<S, M> Network<S, M> {
 
     /// Changes the paths. Returns an entry for each delayed message that must be delivered now.
     pub fn reroute(&mut self, paths: Paths) -> Vec<(u64, End)> {
-        let (before, mut held) = (std::mem::replace(&mut self.paths, paths), Vec::new());
+        let before = std::mem::replace(&mut self.paths, paths);
+        let mut held = Vec::new();
         for (id, conn) in &self.conns {
             for from in [End::Client, End::Server] {
-                let (sender, receiver) = (conn.host(from), conn.host(from.other()));
+                let sender = conn.host(from);
+                let receiver = conn.host(from.other());
                 if before.is_blocked(sender, receiver) && !self.paths.is_blocked(sender, receiver) {
                     held.extend(std::iter::repeat_n((*id, from), conn.queues[from as usize].len()));
                 }

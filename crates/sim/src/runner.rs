@@ -13,7 +13,8 @@ pub type Outcome = (Result<(), String>, String);
 /// # Panics
 /// A seed fails. No further seed begins then, unless `SIM_GO_ON` is set.
 pub fn play_all<T: Send>(seeds: Range<u64>, play: impl Fn(u64) -> Result<T, String> + Sync) -> Vec<T> {
-    let (next, goes_on) = (AtomicU64::new(seeds.start), std::env::var_os("SIM_GO_ON").is_some());
+    let next = AtomicU64::new(seeds.start);
+    let goes_on = std::env::var_os("SIM_GO_ON").is_some();
     let play_next = || {
         let seed = Some(next.fetch_add(1, Relaxed)).filter(|seed| seeds.contains(seed))?;
         let result = catch_unwind(AssertUnwindSafe(|| play(seed))).unwrap_or_else(|_| Err("a panic".to_owned()));

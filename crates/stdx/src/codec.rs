@@ -26,7 +26,9 @@ pub trait Wire: Sized {
 
     /// Writes the items of a list. Bytes override it, so that they are copied at once.
     fn put_all(items: &[Self], out: &mut Vec<u8>) {
-        items.iter().for_each(|item| item.put(out));
+        for item in items {
+            item.put(out);
+        }
     }
 
     /// Reads `count` items of a list. Each has at least one byte, so a wrong count can't take much memory.
@@ -94,7 +96,9 @@ impl<T: Wire> Wire for Vec<T> {
 impl<T: Wire> Wire for Option<T> {
     fn put(&self, out: &mut Vec<u8>) {
         self.is_some().put(out);
-        self.iter().for_each(|value| value.put(out));
+        if let Some(value) = self {
+            value.put(out);
+        }
     }
 
     fn take(input: &mut &[u8]) -> Option<Option<T>> {

@@ -16,14 +16,17 @@ pub fn append(out: &mut Vec<u8>, bytes: &[u8]) {
 fn append_long(out: &mut Vec<u8>, bytes: &[u8]) {
     out.reserve(bytes.len());
     let is_slow = out.as_ptr_range().end.addr().wrapping_sub(bytes.as_ptr().addr()) % 4096 < 128;
-    bytes.chunks(if is_slow { SHORT } else { bytes.len() }).for_each(|piece| out.extend_from_slice(piece));
+    for piece in bytes.chunks(if is_slow { SHORT } else { bytes.len() }) {
+        out.extend_from_slice(piece);
+    }
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
     fn a_long_string_is_the_same_wherever_it_lies_in_its_page() {
-        let (source, mut out) = (Vec::from_iter((0..10_000).map(|index| (index % 251) as u8)), b"head".to_vec());
+        let source = Vec::from_iter((0..10_000).map(|index| (index % 251) as u8));
+        let mut out = b"head".to_vec();
         for bytes in source.windows(5000) {
             out.truncate(4);
             super::append(&mut out, bytes);

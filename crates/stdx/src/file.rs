@@ -54,7 +54,9 @@ pub fn text(bytes: &[u8]) -> io::Result<Vec<u8>> {
         let line = rest.strip_prefix(BYTE_ORDER_MARK).unwrap_or(rest);
         let (content, end) = line.split_at(line_length(line));
         text.extend_from_slice(content);
-        text.extend((!end.is_empty()).then_some(b'\n'));
+        if !end.is_empty() {
+            text.push(b'\n');
+        }
         rest = end.strip_prefix(b"\r\n").or_else(|| end.get(1..)).unwrap_or_default();
     }
     Ok(text)
@@ -63,7 +65,8 @@ pub fn text(bytes: &[u8]) -> io::Result<Vec<u8>> {
 /// The number of bytes before the first line end. A CR between quotes is part of a value.
 fn line_length(text: &[u8]) -> usize {
     let is_comment = text.iter().find(|byte| !matches!(byte, b' ' | b'\t')) == Some(&b'#');
-    let (mut quote, mut at) = (None, 0);
+    let mut quote = None;
+    let mut at = 0;
     while let Some(&byte) = text.get(at) {
         match (byte, quote) {
             (b'\n', _) | (b'\r', None) => break,

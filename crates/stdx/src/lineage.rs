@@ -166,7 +166,8 @@ impl Lineage {
 
     /// Moves the copy on to `end`. `written` is the end of the last write; it is ignored if the copy has passed it before.
     pub fn advance(&mut self, end: Offset, written: Offset) {
-        let (before, end) = (self.end(), end.max(written));
+        let before = self.end();
+        let end = end.max(written);
         while let Some(last) = self.branches.last_mut() {
             let next = self.upcoming.first().copied().filter(|(_, start)| *start <= end);
             last.end = last.end.max(next.map_or(end, |(_, start)| start));
@@ -251,7 +252,8 @@ impl Lineage {
         let (mut index, _, mut from) = self.fork(theirs).filter(|_| !self.is_damaged && !theirs.is_damaged)?;
         index = self.branch_of(index, from);
         while let Some(next) = self.branches.get(index + 1).filter(|_| from == self.branches[index].end) {
-            (index, from) = (index + 1, next.start);
+            index += 1;
+            from = next.start;
         }
         let lacks_older_keys = theirs.is_blank() && self.written == Written::Earlier;
         (from >= self.branches[index].start && self.is_contiguous_from(index) && !lacks_older_keys).then_some(from)

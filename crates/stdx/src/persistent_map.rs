@@ -54,7 +54,8 @@ impl<K, V> PersistentMap<K, V> {
 
     /// The entries in the order of their keys.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&K, &V)> {
-        let (mut above, mut next) = (Vec::new(), self.root.as_deref());
+        let mut above = Vec::new();
+        let mut next = self.root.as_deref();
         (0..self.len).map(move |_| {
             while let Some(node) = next {
                 above.push(node);
@@ -199,7 +200,9 @@ mod tests {
 
     #[test]
     fn it_behaves_like_a_sorted_map_stays_balanced_and_leaves_its_copies_alone() {
-        let (mut rng, mut map, mut model) = (Rng::new(7), PersistentMap::default(), BTreeMap::new());
+        let mut rng = Rng::new(7);
+        let mut map = PersistentMap::default();
+        let mut model = BTreeMap::new();
         let mut copies = Vec::new();
         for step in 0..20_000 {
             let key = rng.below(200);

@@ -43,7 +43,8 @@ fn is_plain(text: &str) -> bool {
 #[inline(never)]
 fn escaped(text: &str, stays: impl Fn(&str) -> bool) -> Cow<'_, str> {
     let must_go = |&(at, c): &(usize, char)| is_control(c) && !stays(&text[at..]);
-    let (mut out, mut copied) = (String::new(), 0);
+    let mut out = String::new();
+    let mut copied = 0;
     for (at, c) in text.char_indices().filter(must_go) {
         out.push_str(&text[copied..at]);
         copied = at + c.len_utf8();

@@ -65,7 +65,8 @@ impl Slots {
         assert!(last < SLOTS, "a slot's number is checked where it is read");
         let mut bits = [0; WORDS];
         for word in first / 64..=last / 64 {
-            let (from, to) = (first.saturating_sub(word * 64), (last - word * 64).min(63));
+            let from = first.saturating_sub(word * 64);
+            let to = (last - word * 64).min(63);
             bits[usize::from(word)] = (u64::MAX << from) & (u64::MAX >> (63 - to));
         }
         Slots::of_bits(bits)
@@ -185,7 +186,8 @@ impl Slots {
                 let length = (rest >> first).trailing_ones() as u16;
                 let last = first + length - 1;
                 rest = if last == 63 { 0 } else { rest & (u64::MAX << (last + 1)) };
-                let (first, last) = (start + first, start + last);
+                let first = start + first;
+                let last = start + last;
                 match ranges.last_mut() {
                     Some((_, end)) if *end + 1 == first => *end = last,
                     _ => ranges.push((first, last)),
@@ -242,7 +244,8 @@ mod tests {
 
     #[test]
     fn sets_are_combined_slot_by_slot() {
-        let (one, other): (Slots, Slots) = ([1, 2, 64, 16383].into_iter().collect(), [2, 64, 65].into_iter().collect());
+        let one: Slots = [1, 2, 64, 16383].into_iter().collect();
+        let other: Slots = [2, 64, 65].into_iter().collect();
         assert_eq!(one.common(&other), [2, 64].into_iter().collect());
         assert_eq!(one.without(&other), [1, 16383].into_iter().collect());
         assert_eq!(one.and(&other), [1, 2, 64, 65, 16383].into_iter().collect());

@@ -260,10 +260,11 @@ pub(crate) mod tests {
     /// `a` has lost its folder. The witness `e` has not stored the membership that names it.
     #[test]
     fn if_no_answer_shows_which_membership_holds_all_voters_with_data_must_have_lost_some() {
-        let (mut answers, newest) = (Answers::default(), membership((1, 5), 'a', "ab", "abce"));
+        let mut answers = Answers::default();
+        let newest = membership((1, 5), 'a', "ab", "abce");
         let new = Replica { id: id('d'), addr: addr('a'), is_online: true, acked: Offset(0), is_heard: true };
-        let (own, report) =
-            (lost(7).unwrap(), Report { replicas: vec![new], witnesses: vec![addr('e')], ..Report::default() });
+        let own = lost(7).unwrap();
+        let report = Report { replicas: vec![new], witnesses: vec![addr('e')], ..Report::default() };
         answers.add(id('b'), &addr('b'), 1, Some(&newest), None);
         answers.add(id('e'), &addr('e'), 0, None, None);
         answers.add(id('c'), &addr('c'), 1, Some(&newest), None);
@@ -275,7 +276,8 @@ pub(crate) mod tests {
     #[test]
     fn a_server_outside_of_the_sync_set_counts_without_the_writes_of_a_deposed_leader() {
         for (term, committed, is_richer) in [(3, 0, true), (2, 7, false), (2, 8, true)] {
-            let (mut answers, alone) = (Answers::default(), membership((3, 5), 'a', "a", "ab"));
+            let mut answers = Answers::default();
+            let alone = membership((3, 5), 'a', "a", "ab");
             let provenance = Some(Provenance { term, committed: Offset(committed) });
             answers.add(id('a'), &addr('a'), 3, Some(&alone), None);
             answers.add(id('b'), &addr('b'), 3, Some(&alone), lost(100).map(|data| Data { provenance, ..data }));

@@ -107,13 +107,17 @@ impl Candidate {
     }
 
     fn rest(&mut self, now: Mono, time: Duration) {
-        (self.answers, self.election, self.is_resting) = (Answers::default(), None, true);
+        self.answers = Answers::default();
+        self.election = None;
+        self.is_resting = true;
         self.until = now + time;
         self.beat = self.until;
     }
 
     fn begin(&mut self, core: &mut Core, now: Mono) {
-        (self.answers, self.election, self.is_resting) = (Answers::default(), None, false);
+        self.answers = Answers::default();
+        self.election = None;
+        self.is_resting = false;
         self.go_on(core, now);
         self.ask_strangers(core);
     }
@@ -327,7 +331,8 @@ impl Candidate {
 
     fn ask_for_votes(&mut self, core: &mut Core, now: Mono) {
         let Some(election) = &mut self.election else { return };
-        let (id, base) = (core.id(), &election.base);
+        let id = core.id();
+        let base = &election.base;
         let request = Request::Elect { shard: base.shard, term: election.term, candidate: id, knows: base.number() };
         let own = core.vote(now, &request);
         for (_, addr) in base.voters.iter().filter(|(voter, _)| **voter != id) {
@@ -344,7 +349,8 @@ impl Candidate {
     /// Leads if a majority has voted for us, and if the previous leader can't answer any more (rule 6).
     fn count(&mut self, core: &mut Core, now: Mono) -> Option<Box<Leader>> {
         let election = self.election.as_ref()?;
-        let (term, base) = (election.term, &election.base);
+        let term = election.term;
+        let base = &election.base;
         let mut ends: Vec<Mono> = base.voters.keys().filter_map(|id| election.votes.get(id).copied()).collect();
         ends.sort_unstable();
         let free = *ends.get(base.majority() - 1)?;

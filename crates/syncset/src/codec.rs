@@ -134,7 +134,8 @@ impl Reply {
     /// The text is no reply, or one of a later release.
     pub fn parse(text: &str) -> Result<Reply> {
         let mut words = Words::of(text);
-        let (by, term) = (words.id("voter")?, words.small("term")?);
+        let by = words.id("voter")?;
+        let term = words.small("term")?;
         let verdict = match words.next("verdict")? {
             "known" => Verdict::Known { membership: words.maybe_membership()?, data: words.data()? },
             "granted" => Verdict::Granted { after: Duration::from_micros(words.number("time")?) },
@@ -376,9 +377,11 @@ impl<'a> Words<'a> {
 
     fn membership(&mut self) -> Result<Membership> {
         let shard = self.id("shard")?;
-        let (term, version) = (self.small("term")?, self.small("version")?);
+        let term = self.small("term")?;
+        let version = self.small("version")?;
         let leader = self.id("leader")?;
-        let (mut sync, mut voters) = (BTreeSet::new(), BTreeMap::new());
+        let mut sync = BTreeSet::new();
+        let mut voters = BTreeMap::new();
         for _ in 0..self.count()? {
             if !sync.insert(self.id("member")?) {
                 return Err(Unreadable::Wrong("member"));
@@ -436,7 +439,8 @@ mod tests {
         }
 
         fn membership(&mut self) -> Membership {
-            let (members, voters) = (self.below(9), self.below(9));
+            let members = self.below(9);
+            let voters = self.below(9);
             Membership {
                 shard: self.id(),
                 term: self.below(NUMBERS_END),
@@ -465,14 +469,16 @@ mod tests {
         }
 
         fn request(&mut self) -> Request {
-            let (shard, term) = (self.id(), self.below(NUMBERS_END));
+            let shard = self.id();
+            let term = self.below(NUMBERS_END);
             match self.below(5) {
                 0 => Request::Ask { shard },
                 3 => Request::Compare { shard },
                 1 => Request::Elect { shard, term, candidate: self.id(), knows: (self.below(9), self.below(9)) },
                 2 => Request::Resign { shard, term },
                 _ => {
-                    let (stamp, promise) = (Mono(self.0.next_u64()), self.promise());
+                    let stamp = Mono(self.0.next_u64());
+                    let promise = self.promise();
                     Request::Propose { membership: self.membership(), stamp, committed: self.position(), promise }
                 }
             }
@@ -527,7 +533,9 @@ mod tests {
     fn everything_survives_the_way_through_text() {
         for seed in 0..3000 {
             let mut dice = Dice(Rng::new(seed));
-            let (request, reply, saved) = (dice.request(), dice.reply(), dice.saved());
+            let request = dice.request();
+            let reply = dice.reply();
+            let saved = dice.saved();
             assert_eq!(Request::parse(&request.to_text()), Ok(request), "seed {seed}");
             assert_eq!(Reply::parse(&reply.to_text()), Ok(reply), "seed {seed}");
             assert_eq!(Saved::parse(&saved.to_text()), Ok(saved), "seed {seed}");
@@ -540,8 +548,12 @@ mod tests {
         let mut refused = 0;
         for seed in 0..10_000 {
             let mut dice = Dice(Rng::new(seed));
-            let (request, reply, saved) = (dice.request().to_text(), dice.reply().to_text(), dice.saved().to_text());
-            let (request, reply, saved) = (dice.damage(&request), dice.damage(&reply), dice.damage(&saved));
+            let request = dice.request().to_text();
+            let reply = dice.reply().to_text();
+            let saved = dice.saved().to_text();
+            let request = dice.damage(&request);
+            let reply = dice.damage(&reply);
+            let saved = dice.damage(&saved);
             refused += u32::from(Request::parse(&request).is_err());
             refused += u32::from(Reply::parse(&reply).is_err());
             refused += u32::from(Saved::parse(&saved).is_err());

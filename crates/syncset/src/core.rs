@@ -191,13 +191,16 @@ impl Core {
     /// how much it has. The caller stores this.
     pub(crate) fn join(&mut self, shard: ReplId) {
         let saved = self.voter.saved_mut();
-        (saved.shard, saved.is_complete, saved.source) = (Some(shard), false, None);
+        saved.shard = Some(shard);
+        saved.is_complete = false;
+        saved.source = None;
         saved.left.take_if(|left| *left == shard);
     }
 
     pub(crate) fn leave(&mut self) {
         let Some(shard) = self.voter.leave_shard() else { return };
-        (self.leader, self.report.is_linked) = (None, false);
+        self.leader = None;
+        self.report.is_linked = false;
         self.store();
         self.announce(Event::Left { shard });
     }
@@ -267,7 +270,8 @@ impl Core {
     /// this.
     pub(crate) fn takes_lead(&mut self, shard: ReplId) {
         let saved = self.voter.saved_mut();
-        (saved.shard, saved.is_complete) = (Some(shard), true);
+        saved.shard = Some(shard);
+        saved.is_complete = true;
         self.basis = Basis::Leader;
         self.leader = Some(self.id());
     }

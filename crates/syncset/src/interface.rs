@@ -46,7 +46,8 @@ pub struct Source {
 impl Saved {
     pub(crate) fn accept(&mut self, membership: &Membership) {
         let vote = self.votes.entry(membership.shard).or_default();
-        (vote.term, vote.candidate) = (membership.term, Some(membership.leader));
+        vote.term = membership.term;
+        vote.candidate = Some(membership.leader);
         vote.membership = Some(membership.clone());
     }
 }

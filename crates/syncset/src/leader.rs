@@ -111,7 +111,8 @@ impl Leader {
 
     /// Founds a shard with its first replica. Without one, nobody else has the data.
     pub(crate) fn founded(core: &mut Core, now: Mono, replica: Option<(ReplId, Addr)>) -> Box<Leader> {
-        let (shard, leader) = (core.new_id(), core.id());
+        let shard = core.new_id();
+        let leader = core.id();
         let voters: BTreeMap<_, _> = replica.into_iter().chain([(leader, core.config.addr.clone())]).collect();
         let sync = voters.keys().copied().collect();
         Leader::new(core, now, Membership { shard, term: 1, version: 1, leader, sync, voters }, true)
@@ -233,7 +234,8 @@ impl Leader {
     fn renew(&mut self, core: &mut Core, now: Mono) {
         self.excuse_idle_voters(now);
         let committed = core.committed();
-        (self.beat, self.renewed) = (now + if self.is_idle { IDLE_BEAT } else { BEAT }, (now, committed.end));
+        self.beat = now + if self.is_idle { IDLE_BEAT } else { BEAT };
+        self.renewed = (now, committed.end);
         core.note_source(self.membership.term, committed);
         let request = |membership: &Membership, promise| Request::Propose {
             membership: membership.clone(),
@@ -273,7 +275,8 @@ impl Leader {
                 let stamp = if core.bugs.has(Planted::CountsFromArrival) { now } else { *stamp };
                 voter.stamp = voter.stamp.max(Some(stamp));
                 voter.until = voter.until.max(Some((stamp + promise.mul_f64(1.0 - DRIFT), *promise)));
-                (voter.stored, voter.has_left) = (voter.stored.max(*stored), false);
+                voter.stored = voter.stored.max(*stored);
+                voter.has_left = false;
             }
             Verdict::Refused { membership: None } if reply.term == 0 => voter.has_left = true,
             _ => {}
@@ -466,7 +469,8 @@ impl Leader {
             };
             progress.limit = limit;
             if progress.acked >= progress.goal {
-                (progress.goal, progress.silent) = (core.end(), Duration::ZERO);
+                progress.goal = core.end();
+                progress.silent = Duration::ZERO;
             } else if replica.is_none_or(|replica| replica.is_heard) {
                 progress.silent += passed;
             }

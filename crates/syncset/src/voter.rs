@@ -60,7 +60,9 @@ impl Voter {
     /// next membership.
     pub fn leave_shard(&mut self) -> Option<ReplId> {
         let shard = self.saved.shard.take()?;
-        (self.saved.is_complete, self.saved.source, self.saved.left) = (false, None, Some(shard));
+        self.saved.is_complete = false;
+        self.saved.source = None;
+        self.saved.left = Some(shard);
         Some(shard)
     }
 
@@ -113,7 +115,8 @@ impl Voter {
         }
         if is_new {
             let vote = self.saved.votes.entry(shard).or_default();
-            (vote.term, vote.candidate) = (term, Some(candidate));
+            vote.term = term;
+            vote.candidate = Some(candidate);
         }
         let after = self.promises.get(&shard).map_or(Duration::ZERO, |until| until.since(now));
         (Verdict::Granted { after }, is_new)
@@ -269,7 +272,8 @@ mod tests {
 
     #[test]
     fn a_long_promise_survives_a_shorter_one_and_a_restart() {
-        let (mut voter, long) = (Voter::new(id(9), Saved::default(), ms(0)), Duration::from_millis(700));
+        let mut voter = Voter::new(id(9), Saved::default(), ms(0));
+        let long = Duration::from_millis(700);
         ask(&mut voter, ms(0), &propose(1, 1, ms(0)));
         assert!(ask(&mut voter, ms(0), &propose_for(long, 1, 1, ms(0))).1, "a longer promise is stored");
         assert!(!ask(&mut voter, ms(0), &propose_for(long, 1, 1, ms(0))).1, "its renewal is not");

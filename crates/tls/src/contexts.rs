@@ -103,7 +103,8 @@ impl Contexts {
         if authorities.is_empty() && (judges || settings.cluster || settings.replication) {
             return Err(Error::NoAuthorities);
         }
-        let (provider, authorities) = (Arc::new(provider), Arc::new(authorities));
+        let provider = Arc::new(provider);
+        let authorities = Arc::new(authorities);
         let versions = versions(settings)?;
         let algorithms = provider.signature_verification_algorithms;
         let verifier = Chain { authorities: Arc::clone(&authorities), checks_name: false, algorithms };
@@ -143,7 +144,8 @@ impl Outgoing {
         if authorities.is_empty() {
             return Err(Error::NobodyTrusted);
         }
-        let (authorities, algorithms) = (Arc::new(authorities), provider.signature_verification_algorithms);
+        let authorities = Arc::new(authorities);
+        let algorithms = provider.signature_verification_algorithms;
         let verifier = Chain { authorities, checks_name: trusts_system && name.is_some(), algorithms };
         let outgoing = Outgoing::of(&Arc::new(provider), &versions(settings)?, verifier, own)?;
         Ok(Outgoing { name, ..outgoing })
@@ -203,7 +205,8 @@ impl Web {
         if authorities.is_empty() {
             return Err(Error::NobodyTrusted);
         }
-        let (mut provider, versions) = (provider(settings)?, versions(settings)?);
+        let mut provider = provider(settings)?;
+        let versions = versions(settings)?;
         provider.cipher_suites.retain(|suite| versions.contains(&suite.version()));
         let provider = Arc::new(provider);
         // HTTP clients panic if the library refuses the provider.
@@ -306,7 +309,8 @@ impl ServerCertVerifier for Chain {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let certificate = ParsedCertificate::try_from(end_entity)?;
-        let (authorities, algorithms) = (&self.authorities, self.algorithms.all);
+        let authorities = &self.authorities;
+        let algorithms = self.algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&certificate, authorities, intermediates, now, algorithms)?;
         if self.checks_name {
             verify_server_name(&certificate, name)?;

@@ -28,7 +28,8 @@ pub(crate) fn decrypt(der: &[u8], password: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
     let mut parts = Items(scheme.take(SEQUENCE)?);
-    let (mut derivation, mut encryption) = (Items(parts.take(SEQUENCE)?), Items(parts.take(SEQUENCE)?));
+    let mut derivation = Items(parts.take(SEQUENCE)?);
+    let mut encryption = Items(parts.take(SEQUENCE)?);
     let (algorithm, length) = match encryption.take(OBJECT)?.strip_prefix(AES)? {
         [0x02] => (&cipher::AES_128, 16),
         [0x16] => (&cipher::AES_192, 24),

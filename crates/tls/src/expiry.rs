@@ -13,7 +13,9 @@ pub(crate) fn not_after(certificate: &[u8]) -> Option<i64> {
         fields.take(VERSION)?;
     }
     // The serial number, the algorithm of the signature, and the issuer.
-    [INTEGER, SEQUENCE, SEQUENCE].into_iter().try_for_each(|kind| fields.take(kind).map(drop))?;
+    for kind in [INTEGER, SEQUENCE, SEQUENCE] {
+        fields.take(kind).map(drop)?;
+    }
     let mut validity = Items(fields.take(SEQUENCE)?);
     time(&mut validity)?;
     time(&mut validity)

@@ -78,7 +78,9 @@ pub(crate) fn authorities(settings: &Tls) -> Result<Vec<CertificateDer<'static>>
 /// Parses the certificates of trusted CAs.
 pub(crate) fn store(certificates: &[CertificateDer<'static>]) -> Result<RootCertStore, rustls::Error> {
     let mut store = RootCertStore::empty();
-    certificates.iter().try_for_each(|certificate| store.add(certificate.clone()))?;
+    for certificate in certificates {
+        store.add(certificate.clone())?;
+    }
     Ok(store)
 }
 

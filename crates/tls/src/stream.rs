@@ -205,7 +205,8 @@ impl Inner {
         let mut space = [MaybeUninit::uninit(); READ];
         let kept = std::mem::take(&mut self.raw);
         let mut bytes = &kept[..];
-        let (mut filled, mut is_emptied) = (0, false);
+        let mut filled = 0;
+        let mut is_emptied = false;
         loop {
             match self.connection.reader().read(&mut into[filled..]) {
                 Ok(0) if filled < into.len() => return Ok(filled),
@@ -231,7 +232,8 @@ impl Inner {
                     Err(error) if error.kind() == ErrorKind::WouldBlock && filled > 0 => return Ok(filled),
                     Err(error) => return Err(error),
                 }
-                (self.ended, is_emptied) = (bytes.is_empty(), bytes.len() < READ);
+                self.ended = bytes.is_empty();
+                is_emptied = bytes.len() < READ;
             }
             self.take_in(socket, &mut bytes)?;
             if is_shaking_hands && !self.connection.is_handshaking() {

@@ -72,7 +72,8 @@ fn pair() -> (UnixStream, UnixStream) {
 /// Performs the handshake and returns the first error of either end.
 fn met(server: &Contexts, client: &Outgoing) -> std::io::Result<[(Stream, UnixStream); 2]> {
     let (near, far) = pair();
-    let (server, client) = (server.accept().unwrap(), client.connect().unwrap());
+    let server = server.accept().unwrap();
+    let client = client.connect().unwrap();
     let mut errors = Vec::new();
     for _ in 0..20 {
         for (stream, socket) in [(&client, &far), (&server, &near)] {
@@ -96,7 +97,9 @@ fn what_is_written_arrives_however_little_the_socket_takes_at_once() {
         let contexts = Contexts::load(&authority.settings(&format!("tls-protocols {protocols}"))).unwrap();
         let [(server, near), (client, far)] = met(&contexts, contexts.outgoing()).unwrap();
         let sent: Vec<u8> = (0..5_000_000_u32).map(|number| (number.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
-        let (mut written, mut arrived, mut blocked) = (0, Vec::new(), 0);
+        let mut written = 0;
+        let mut arrived = Vec::new();
+        let mut blocked = 0;
         let mut room = vec![0; 70_000];
         while arrived.len() < sent.len() {
             match server.write(&near, &sent[written..]) {
@@ -155,7 +158,8 @@ fn an_end_that_comes_with_data_leaves_the_socket_readable() {
 
 #[test]
 fn who_has_no_certificate_that_is_vouched_for_is_refused_unless_none_is_asked_for() {
-    let (authority, stranger) = (Authority::new(), Authority::new());
+    let authority = Authority::new();
+    let stranger = Authority::new();
     let client = |settings: Tls| Outgoing::load(&settings, None).unwrap();
     let anonymous = client(Tls { client_certificate: None, client_key: None, ..authority.settings("") });
     let known = client(authority.settings(""));
@@ -256,7 +260,8 @@ fn what_cant_be_read_or_obeyed_is_an_error_that_names_it() {
 
 #[test]
 fn a_directory_of_authorities_may_hold_other_things_too() {
-    let (authority, other) = (Authority::new(), Authority::new());
+    let authority = Authority::new();
+    let other = Authority::new();
     let directory = tempfile::tempdir().unwrap();
     std::fs::copy(authority.file("ca.crt"), directory.path().join("0a1b2c3d.0")).unwrap();
     std::fs::copy(other.file("ca.crt"), directory.path().join("other.pem")).unwrap();

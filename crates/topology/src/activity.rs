@@ -140,7 +140,8 @@ impl Totals {
             return Work::default();
         }
         let grown = |now: u64, before: u64| if now < before { now } else { now - before };
-        let (now, before) = (&self.work, &earlier.work);
+        let now = &self.work;
+        let before = &earlier.work;
         let durations = (self.has_durations && earlier.has_durations).then(|| now.durations.since(&before.durations));
         Work {
             period: self.at.since(earlier.at),
@@ -266,7 +267,8 @@ mod tests {
         let total = |is_replica| Durations::read(&reply, is_replica).unwrap().total();
         assert_eq!((total(false), total(true)), (81, 10));
         // After a failover, the totals of before can't be compared.
-        let (replica, primary) = (Totals { is_replica: true, ..Totals::default() }, totals(9, 9, &reply));
+        let replica = Totals { is_replica: true, ..Totals::default() };
+        let primary = totals(9, 9, &reply);
         assert_eq!(primary.since(&replica), Work::default());
     }
 

@@ -148,7 +148,8 @@ impl Cluster {
             info.get("cluster_directives").unwrap_or_default().split(',').filter_map(|pair| pair.split_once('='));
         let common =
             digests.chain(directives).take(MOST_TEXTS).map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let (always_votes, has_profile) = (info.get("cluster_vote").is_some(), info.flag("cluster_profile"));
+        let always_votes = info.get("cluster_vote").is_some();
+        let has_profile = info.flag("cluster_profile");
         Cluster { warnings, common: common.collect(), always_votes, has_profile, ..self }
     }
 
@@ -176,8 +177,14 @@ impl Cluster {
 fn member(line: &str, moving: &mut Vec<OpenSlot>) -> Option<Member> {
     let mut words = line.split(' ');
     let mut word = || words.next();
-    let (id, place, flags, primary) = (word()?, word()?, word()?, word()?);
-    let (_ping, _pong, epoch, _link) = (word()?, word()?, word()?, word()?);
+    let id = word()?;
+    let place = word()?;
+    let flags = word()?;
+    let primary = word()?;
+    let _ping = word()?;
+    let _pong = word()?;
+    let epoch = word()?;
+    let _link = word()?;
     let mut slots = Vec::new();
     for word in words {
         match word.strip_prefix('[') {
@@ -210,7 +217,8 @@ fn place_of(place: &str) -> Option<Address> {
 
 fn range(word: &str) -> Option<SlotRange> {
     let (first, last) = word.split_once('-').unwrap_or((word, word));
-    let (first, last): (u16, u16) = (first.parse().ok()?, last.parse().ok()?);
+    let first: u16 = first.parse().ok()?;
+    let last: u16 = last.parse().ok()?;
     (first <= last && u32::from(last) < SLOTS).then_some(SlotRange { first, last })
 }
 

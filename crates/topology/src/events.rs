@@ -106,7 +106,8 @@ pub(crate) fn draft(node: &Address, kind: EventKind, tone: Tone, text: impl Into
 
 /// The events between two states of a node.
 pub(crate) fn of_node(topology: &Topology, before: &Node, after: &Node) -> Vec<Event> {
-    let (node, was_down) = (&after.address, before.fault().is_some());
+    let node = &after.address;
+    let was_down = before.fault().is_some();
     let mut events = Vec::new();
     match (&before.state, &after.state) {
         (State::Unknown | State::Up, State::Down { fault, .. }) => {
@@ -172,7 +173,8 @@ fn of_role(node: &Address, before: &Facts, facts: &Facts, was_down: bool, events
 
 /// Reports a planned operation, with the clients that have noticed it so far.
 fn of_planned(node: &Address, before: &Facts, facts: &Facts, events: &mut Vec<Event>) {
-    let (old, new) = (&before.planned, &facts.planned);
+    let old = &before.planned;
+    let new = &facts.planned;
     if before.run_id != facts.run_id || new.operations <= old.operations {
         return;
     }
@@ -191,7 +193,8 @@ fn of_planned(node: &Address, before: &Facts, facts: &Facts, events: &mut Vec<Ev
 fn of_watched(topology: &Topology, node: &Address, before: &Facts, facts: &Facts, events: &mut Vec<Event>) {
     for watched in &facts.watched {
         let Some(old) = before.watched.iter().find(|old| old.name == watched.name) else { continue };
-        let (from, to) = (topology.known_as(&old.primary), topology.known_as(&watched.primary));
+        let from = topology.known_as(&old.primary);
+        let to = topology.known_as(&watched.primary);
         if from != to {
             let text = format!("sends clients of {} to {to} instead of {from}", watched.name);
             events.push(draft(node, EventKind::Switched, Tone::Plain, text).concerning(from).concerning(to));
@@ -224,7 +227,8 @@ fn of_cluster(node: &Address, before: &Cluster, after: &Cluster, events: &mut Ve
 
 /// Reports changes in the slots of a cluster node.
 fn of_slots(node: &Address, old: &Member, new: &Member, events: &mut Vec<Event>) {
-    let (had, has) = (old.slot_count(), new.slot_count());
+    let had = old.slot_count();
+    let has = new.slot_count();
     let text = match (had, has) {
         _ if old.slots == new.slots => return,
         (_, 0) => format!("owns no slots any more; it had {had}"),

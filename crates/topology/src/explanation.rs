@@ -57,7 +57,8 @@ impl Failover {
 
     /// The nodes with an event that `is_it` accepts, and the time of the last one among their first such events.
     fn nodes(&self, is_it: impl Fn(&Event) -> bool) -> Option<(usize, UnixMs)> {
-        let (mut nodes, mut last) = (BTreeSet::new(), None);
+        let mut nodes = BTreeSet::new();
+        let mut last = None;
         for event in self.events.iter().filter(|event| is_it(event)) {
             if nodes.insert(&event.node) {
                 last = Some(event.at);

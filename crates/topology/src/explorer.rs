@@ -550,7 +550,9 @@ mod tests {
     fn servers_that_stand_alone_grant_locks_as_long_as_a_majority_answers() {
         let mut world = World::default();
         let names = ["a.x:1", "b.x:1", "c.x:1"];
-        names.iter().for_each(|name| world.info(name, "redis_mode:standalone role:master"));
+        for name in &names {
+            world.info(name, "redis_mode:standalone role:master");
+        }
         let seeds = names.map(at);
         let mut explorer = world.explore(&names);
         assert_eq!(explorer.topology().groups(), [Group::Independent { nodes: seeds.to_vec() }]);
@@ -561,7 +563,9 @@ mod tests {
         }
         // A node that has never answered counts, too.
         let mut world = World::default();
-        ["a.x:1", "b.x:1"].iter().for_each(|name| world.info(name, "redis_mode:standalone role:master"));
+        for name in &["a.x:1", "b.x:1"] {
+            world.info(name, "redis_mode:standalone role:master");
+        }
         let explorer = world.explore(&names);
         assert_eq!(explorer.topology().groups(), [Group::Independent { nodes: seeds.to_vec() }]);
         assert_eq!(explorer.topology().health().verdict, HealthVerdict::Degraded);

@@ -244,7 +244,9 @@ impl Facts {
                         Question::SentinelSentinels(name.clone()),
                         Question::SentinelQuorum(name.clone()),
                     ]);
-                    wanted.extend(is_ours.then_some(Question::SentinelExplain(name)));
+                    if is_ours {
+                        wanted.push(Question::SentinelExplain(name));
+                    }
                 }
             }
         }
@@ -413,7 +415,8 @@ fn complaints(info: &Info) -> Vec<String> {
     if info.get("disk_status").is_some_and(|status| status != "ok") {
         complaints.push("its disk hangs. Repair the disk, or move this server to another one".to_owned());
     }
-    let (used, most) = (info.number("used_memory"), info.number("maxmemory"));
+    let used = info.number("used_memory");
+    let most = info.number("maxmemory");
     // A cache that evicts keys is always nearly full.
     if most > 0 && used > most / 10 * 9 && info.get("maxmemory_policy") == Some("noeviction") {
         complaints.push("it uses more than 90 % of maxmemory, and evicts no keys".to_owned());
@@ -422,7 +425,8 @@ fn complaints(info: &Info) -> Vec<String> {
         complaints.push("no replica has its acknowledged writes: it is alone in its sync set".to_owned());
     }
     if let Some(skew) = info.parsed::<i64>("clock_skew_ms").filter(|skew| *skew != 0) {
-        let (seconds, side) = ((skew.unsigned_abs() + 500) / 1000, if skew > 0 { "ahead of" } else { "behind" });
+        let seconds = (skew.unsigned_abs() + 500) / 1000;
+        let side = if skew > 0 { "ahead of" } else { "behind" };
         complaints.push(format!(
             "its clock is {seconds} s {side} the time of its group, by which keys expire. Correct the clock, and run NTP"
         ));

@@ -130,7 +130,8 @@ impl Failover {
 
     /// The failover in one sentence.
     pub fn summary(&self) -> String {
-        let (from, to) = (&self.from, &self.to);
+        let from = &self.from;
+        let to = &self.to;
         let took = self.elapsed(self.at).unwrap_or_else(|| "less than 0.1 s".to_owned());
         match self.lost() {
             // The failure was noticed only after the promotion, so its time is unknown.
@@ -165,7 +166,8 @@ mod tests {
     }
 
     fn told(events: &[Event]) -> Failover {
-        let (mut failovers, mut past) = (Failovers::default(), VecDeque::new());
+        let mut failovers = Failovers::default();
+        let mut past = VecDeque::new();
         for event in events {
             failovers.take(event, &past);
             past.push_back(event.clone());

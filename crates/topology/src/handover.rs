@@ -145,7 +145,8 @@ impl Hello {
     /// Reads `ip,port,runid,epoch,name,primary ip,primary port,primary epoch`.
     pub fn read(payload: &str) -> Option<Hello> {
         let [host, port, id, _, name, _, _, epoch] = payload.split(',').collect::<Vec<_>>()[..] else { return None };
-        let (id, name) = (id.to_owned(), name.to_owned());
+        let id = id.to_owned();
+        let name = name.to_owned();
         Some(Hello { from: Address::of(host, port)?, id, name, config_epoch: epoch.parse().ok()? })
     }
 }

@@ -190,7 +190,8 @@ impl Topology {
 
     /// Judges a Sentinel's view of a primary.
     fn judge_watched(&self, node: &Node, watched: &Watched, found: &mut Findings) {
-        let (address, name) = (Some(&node.address), &watched.name);
+        let address = Some(&node.address);
+        let name = &watched.name;
         if watched.has("o_down") {
             found.add(Down, address, format!("finds {name} down, and a quorum of Sentinels agrees"));
         } else if watched.has("s_down") {
@@ -301,7 +302,8 @@ impl Topology {
     fn judge_majority(&self, nodes: &[Address], found: &mut Findings) {
         let works = |node: &Node| node.live().is_some_and(|facts| facts.refusal.is_none()) || node.denies_access();
         let lives = |address: &&Address| self.nodes.get(*address).is_some_and(works);
-        let (live, majority) = (nodes.iter().filter(lives).count(), nodes.len() / 2 + 1);
+        let live = nodes.iter().filter(lives).count();
+        let majority = nodes.len() / 2 + 1;
         let is_known =
             nodes.iter().all(|address| self.nodes.get(address).is_some_and(|node| node.state != State::Unknown));
         if is_known && live < majority {
@@ -391,7 +393,8 @@ fn judge_members(views: &[(&Node, &Cluster)], found: &mut Findings) {
         let is_apart =
             largest.is_some_and(|other| other.members.iter().all(|member| view.member(&member.id).is_none()));
         if is_apart || (others.peek().is_some() && others.all(|other| other.member(&me.id).is_none())) {
-            let (address, keys) = (&node.address, node.live().map_or(0, |facts| facts.load.keys));
+            let address = &node.address;
+            let keys = node.live().map_or(0, |facts| facts.load.keys);
             let remedy = match keys {
                 0 => "Stop it, or send it CLUSTER RESET and add it with quorate cluster add-node".to_owned(),
                 _ => format!(
@@ -424,7 +427,9 @@ fn judge_differences(views: &[(&Node, &Cluster)], found: &mut Findings) {
                 "users" => format!("has other users or rights than {other}. Compare ACL LIST"),
                 _ => format!("has {name} '{value}', but {other} has '{usual}'"),
             };
-            nodes.iter().for_each(|node| found.add(Healthy, Some(node), text.as_str()));
+            for node in nodes {
+                found.add(Healthy, Some(node), text.as_str());
+            }
         }
     }
 }
@@ -434,7 +439,9 @@ fn judge_view(address: &Address, cluster: &Cluster, found: &mut Findings) {
     if !cluster.is_ok {
         found.add(Down, Some(address), "says that the cluster is down");
     }
-    cluster.warnings.iter().for_each(|text| found.add(Healthy, Some(address), text.as_str()));
+    for text in &cluster.warnings {
+        found.add(Healthy, Some(address), text.as_str());
+    }
     for member in &cluster.members {
         let name = member.address.as_ref().map_or_else(|| member.id.clone(), Address::to_string);
         if member.has("fail") && member.address.is_none() {

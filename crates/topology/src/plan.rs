@@ -173,7 +173,8 @@ impl Topology {
         let (Part::ClusterNode, Some(of)) = (facts.part, facts.primary()) else {
             return Err("this node is not a replica in a cluster".to_owned());
         };
-        let (mut words, mut warnings) = (vec!["CLUSTER", "FAILOVER"], Vec::new());
+        let mut words = vec!["CLUSTER", "FAILOVER"];
+        let mut warnings = Vec::new();
         if self.facts_of(of).is_none() {
             words.push("FORCE");
             warnings.push(format!("{of} does not answer: writes that only it has are lost"));

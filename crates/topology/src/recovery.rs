@@ -162,13 +162,17 @@ impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let condition = if self.is_outage { "the outage lasts for 30 s" } else { "they belong together" };
         write!(f, "{}. If {condition}, run these commands, which lose no write:", self.trouble)?;
-        self.steps.iter().enumerate().try_for_each(|(index, step)| write!(f, " ({}) {step}", index + 1))
+        for (index, step) in self.steps.iter().enumerate() {
+            write!(f, " ({}) {step}", index + 1)?;
+        }
+        Ok(())
     }
 }
 
 /// A plan for each group of servers that needs one. `all_answer` says that no known server is missing.
 pub fn plans(servers: &[Server], all_answer: bool) -> Vec<Plan> {
-    let (mut left, mut plans): (Vec<&Server>, _) = (servers.iter().collect(), Vec::new());
+    let mut left: Vec<&Server> = servers.iter().collect();
+    let mut plans = Vec::new();
     let mut groups = 0;
     while !left.is_empty() {
         groups += 1;
@@ -282,12 +286,16 @@ fn plan(group: &[&Server], all_answer: bool) -> Option<Plan> {
         let is_covered = copy.compare(&leader.copy) == Relation::Covered && !copy.is_open() && !copy.is_linked;
         let to = format!("{} {}", leader.address.host, leader.address.port);
         let may_lose = !copy.sets_aside && (copy.is_open() || copy.compare(&leader.copy) != Relation::Covered);
-        steps.extend(may_lose.then(|| Step::BackUp(address.clone())));
+        if may_lose {
+            steps.push(Step::BackUp(address.clone()));
+        }
         if copy.knows_rejoin && (changes_shard || !is_covered) {
             steps.push(command(address, &format!("REJOIN {to}{}", if changes_shard { " NEWSHARD" } else { "" })));
         } else {
             steps.push(command(address, &format!("REPLICAOF {to}")));
-            steps.extend(changes_shard.then(|| command(address, "SYNCSET LEAVE")));
+            if changes_shard {
+                steps.push(command(address, "SYNCSET LEAVE"));
+            }
         }
         moved.insert(address);
     }

@@ -114,9 +114,11 @@ mod tests {
 
     /// Each shard has the addresses of its nodes, the primary first. `h1:1/a` is in the zone `a`.
     fn cluster(shards: &[&str], info: &str) -> Topology {
-        let (mut lines, mut all) = (Vec::new(), Vec::new());
+        let mut lines = Vec::new();
+        let mut all = Vec::new();
         for (index, shard) in shards.iter().enumerate() {
-            let (first, primary) = (all.len(), shard.split([' ', '/']).next().unwrap());
+            let first = all.len();
+            let primary = shard.split([' ', '/']).next().unwrap();
             let slots = format!("{}-{}", index * 16384 / shards.len(), (index + 1) * 16384 / shards.len() - 1);
             for node in shard.split(' ') {
                 let (at, zone) = node.split_once('/').unwrap_or((node, ""));
@@ -152,7 +154,8 @@ mod tests {
 
     #[test]
     fn a_cluster_is_healthy_if_it_survives_each_host_and_each_zone() {
-        let (fine, bad) = ((Healthy, String::new()), |text: &str| (Degraded, text.to_owned()));
+        let fine = (Healthy, String::new());
+        let bad = |text: &str| (Degraded, text.to_owned());
         assert_eq!(judged(&["a:1 b:2", "b:1 c:2", "c:1 a:2"], ""), fine);
         assert_eq!(judged(&["a:1 a:2", "a:3 a:4", "a:5 a:6"], ""), fine);
         assert_eq!(judged(&["a:1/x b:1/y c:1/z"], "cluster_vote:always"), fine);

@@ -116,7 +116,9 @@ impl Attempt {
     }
 
     fn abort(&self, host: &mut impl Host) {
-        self.shares.keys().for_each(|peer| host.call(*peer, Call::Notice, Request::Abort { id: self.id }));
+        for peer in self.shares.keys() {
+            host.call(*peer, Call::Notice, Request::Abort { id: self.id });
+        }
     }
 
     /// Asks all participants but the decider for their votes.
@@ -124,7 +126,8 @@ impl Attempt {
         let writers = Vec::from_iter(self.shares.iter().filter_map(|(peer, share)| Some((*peer, share.written?))));
         // This node decides if it has writes. That saves a round trip, and no other node's death leaves the outcome unknown.
         let decider = writers.iter().find(|(_, slot)| host.serves(*slot)).or(writers.first()).copied();
-        let (id, mut commit) = (self.id, None);
+        let id = self.id;
+        let mut commit = None;
         for (peer, token) in Vec::from_iter(self.shares.iter().map(|(peer, share)| (*peer, share.token))) {
             let token = token.expect("a run follows all answers");
             if decider.is_some_and(|(decider, _)| decider == peer) {
@@ -160,10 +163,12 @@ impl Open {
     /// Sends the queries to their owners, which are in `order`.
     fn ask(&mut self, host: &mut impl Host, request: RequestId, queries: Vec<Query>, order: Vec<Peer>) {
         let mut by_peer: BTreeMap<Peer, Vec<Query>> = BTreeMap::new();
-        queries.into_iter().zip(&order).for_each(|(query, peer)| by_peer.entry(*peer).or_default().push(query));
+        for (query, peer) in queries.into_iter().zip(&order) {
+            by_peer.entry(*peer).or_default().push(query);
+        }
         self.attempt.stage = Stage::Asking { order, answers: BTreeMap::new() };
-        let (patience_ms, takes_locks) =
-            (self.patience().as_millis() as u32, !self.only_reads || self.aborts >= READS_WITHOUT_LOCKS);
+        let patience_ms = self.patience().as_millis() as u32;
+        let takes_locks = !self.only_reads || self.aborts >= READS_WITHOUT_LOCKS;
         for (peer, queries) in by_peer {
             let new = Share { slot: queries[0].slots[0], token: None, written: None };
             let token = self.attempt.shares.entry(peer).or_insert(new).token;
@@ -183,8 +188,10 @@ impl Coordinator {
 
     /// With `only_reads`, the request takes no locks unless writes keep disturbing it. The participants' hosts get `context`.
     pub fn begin(&mut self, host: &mut impl Host, request: RequestId, only_reads: bool, context: Vec<u8>) {
-        let (now, id) = (host.now(), self.next_id());
-        let (age, attempt) = (Age { unix_ms: now.unix.0, tie: id }, Attempt::new(id, Stage::Running, now.mono));
+        let now = host.now();
+        let id = self.next_id();
+        let age = Age { unix_ms: now.unix.0, tie: id };
+        let attempt = Attempt::new(id, Stage::Running, now.mono);
         let deadline = now.mono + REQUEST_TIMEOUT;
         self.open.insert(request, Open { age, only_reads, context, deadline, backoff: BACKOFF, aborts: 0, attempt });
         host.run(request, None);
@@ -244,7 +251,8 @@ impl Coordinator {
                 more.reverse();
                 answers.insert(peer, more);
                 let share = open.attempt.shares.get_mut(&peer).expect("it was asked");
-                (share.token, share.written) = (Some(token), written);
+                share.token = Some(token);
+                share.written = written;
                 if let Some(late) = open.attempt.awaited.first().filter(|_| Mistake::EarlyVote.is_planted()) {
                     let decider = open.attempt.shares[late].slot;
                     host.call(peer, Call::Notice, Request::Prepare { id, token, decider });
@@ -299,13 +307,17 @@ impl Coordinator {
 
     /// Renews the locks of the attempts whose participants all answer. The others lose theirs when a request needs them.
     fn renew(&mut self, host: &mut impl Host) {
-        let (now, mut ids) = (host.now().mono, BTreeMap::<Peer, Vec<TxnId>>::new());
+        let now = host.now().mono;
+        let mut ids = BTreeMap::<Peer, Vec<TxnId>>::new();
         for open in self.open.values().filter(|open| now.since(open.attempt.began_at) >= RENEWAL) {
-            let (peers, patience) = (open.attempt.shares.keys(), open.patience().max(open.attempt.credit));
+            let peers = open.attempt.shares.keys();
+            let patience = open.patience().max(open.attempt.credit);
             let is_silent =
                 |peer| self.renewing.get(peer).is_some_and(|at| now.since(*at) >= patience.min(PATIENCE_MAX));
             if !peers.clone().any(is_silent) {
-                peers.for_each(|peer| ids.entry(*peer).or_default().push(open.attempt.id));
+                for peer in peers {
+                    ids.entry(*peer).or_default().push(open.attempt.id);
+                }
             }
         }
         ids.retain(|peer, _| !self.renewing.contains_key(peer));
@@ -337,7 +349,8 @@ impl Coordinator {
     }
 
     fn retry(&mut self, host: &mut impl Host, request: RequestId, backs_off: bool) {
-        let (now, id) = (host.now().mono, self.next_id());
+        let now = host.now().mono;
+        let id = self.next_id();
         let open = self.open.get_mut(&request).expect("the caller has found it");
         // Work in vain counts as a wait, or attempts could fail for ever. But a long script must get several of them.
         open.deadline = Mono(open.deadline.0.saturating_sub(open.attempt.credit.min(PATIENCE_MAX).as_micros() as u64));

@@ -40,7 +40,9 @@ impl Locks {
         match &mut slots {
             Some(slots) => {
                 slots.retain(|slot| self.owners.get(slot) != Some(&owner));
-                slots.iter().for_each(|slot| _ = self.queues.entry(*slot).or_default().insert((age, owner)));
+                for slot in slots.iter() {
+                    let _ = self.queues.entry(*slot).or_default().insert((age, owner));
+                }
                 self.candidates.insert(owner);
             }
             None => _ = self.queue_for_all.insert((age, owner)),

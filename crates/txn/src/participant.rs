@@ -68,7 +68,9 @@ impl Participant {
     pub fn lead(&mut self, host: &mut impl Host, records: impl Iterator<Item = Record>) {
         self.resign(host);
         self.leads = true;
-        records.for_each(|record| self.recover(host, record));
+        for record in records {
+            self.recover(host, record);
+        }
     }
 
     /// This node is no longer a primary, or its data were replaced.
@@ -78,12 +80,20 @@ impl Participant {
         }
         let old =
             std::mem::replace(self, Participant { conflicts: self.conflicts, ..Participant::new(self.last_token) });
-        old.prepared.into_keys().for_each(|id| host.forget(id, false));
-        old.held.into_iter().for_each(|(_, caller, _)| host.respond(caller, Response::Unknown));
-        old.decisions.into_values().for_each(|decision| decision.abandon(host));
+        for id in old.prepared.into_keys() {
+            host.forget(id, false);
+        }
+        for (_, caller, _) in old.held {
+            host.respond(caller, Response::Unknown);
+        }
+        for decision in old.decisions.into_values() {
+            decision.abandon(host);
+        }
         let queued =
             old.locks.waiters().filter_map(|owner| if let Owner::Client(ticket) = owner { Some(ticket) } else { None });
-        queued.chain(old.set_aside).for_each(|ticket| host.resume(ticket));
+        for ticket in queued.chain(old.set_aside) {
+            host.resume(ticket);
+        }
     }
 
     /// Revokes the attempts that have not voted, and have used a slot that is no longer ours. The host calls it for each new map.
@@ -105,7 +115,11 @@ impl Participant {
             Request::Run { id, token, terms, queries } => self.on_run(host, caller, (id, token), terms, queries),
             Request::Renew { ids } => {
                 let now = host.now().mono;
-                ids.iter().for_each(|id| self.locking.get_mut(id).into_iter().for_each(|known| known.heard_at = now));
+                for id in &ids {
+                    if let Some(known) = self.locking.get_mut(id) {
+                        known.heard_at = now;
+                    }
+                }
                 Err(Response::Yes)
             }
             Request::Prepare { id, token, decider } => {
@@ -173,8 +187,11 @@ impl Participant {
         for id in Vec::from_iter(self.locking.iter().filter(stalls).map(|(id, _)| *id)) {
             let waiters = BTreeSet::from_iter(self.locks.behind(Owner::Txn(id)));
             let Some(locking) = self.locking.get_mut(&id) else { continue };
-            (locking.is_stalled, locking.is_missed) = (true, !waiters.is_empty());
-            waiters.into_iter().for_each(|waiter| self.turn_away(host, waiter));
+            locking.is_stalled = true;
+            locking.is_missed = !waiters.is_empty();
+            for waiter in waiters {
+                self.turn_away(host, waiter);
+            }
         }
         if now >= self.retry_at {
             self.resume_set_aside(host);
@@ -212,13 +229,18 @@ impl Participant {
         if self.prepared.contains_key(&id) || !slots.iter().all(|slot| host.serves(*slot)) {
             return Err(unavailable(host));
         }
-        let (now, age) = (host.now().mono, terms.age);
+        let now = host.now().mono;
+        let age = terms.age;
         let locking = self.locking.entry(id).or_insert_with(|| {
             self.last_token = self.last_token.wrapping_add(1);
-            let (token, read, is_stalled, is_missed) = (self.last_token, BTreeSet::new(), false, false);
+            let token = self.last_token;
+            let read = BTreeSet::new();
+            let is_stalled = false;
+            let is_missed = false;
             Locking { terms, token, began_at: now, heard_at: now, read, is_stalled, is_missed, waiting: None }
         });
-        (locking.heard_at, locking.waiting) = (now, Some((caller, queries)));
+        locking.heard_at = now;
+        locking.waiting = Some((caller, queries));
         self.enqueue(host, Owner::Txn(id), age, Some(slots));
         Ok(())
     }
@@ -231,7 +253,8 @@ impl Participant {
         for id in rivals() {
             // A younger rival would lose its locks now. That also holds if it is slow, or two long scripts could starve each other.
             if let Some(rival) = self.locking.get_mut(&id).filter(|rival| rival.is_stalled && rival.terms.age < age) {
-                (rival.is_missed, is_stalled) = (true, true);
+                rival.is_missed = true;
+                is_stalled = true;
             }
         }
         if is_stalled {
@@ -258,13 +281,17 @@ impl Participant {
 
     fn resume_set_aside(&mut self, host: &mut impl Host) {
         self.retry_at = host.now().mono + RETRY_STALLED;
-        std::mem::take(&mut self.set_aside).into_iter().for_each(|ticket| host.resume(ticket));
+        for ticket in std::mem::take(&mut self.set_aside) {
+            host.resume(ticket);
+        }
     }
 
     fn on_granted(&mut self, host: &mut impl Host, id: TxnId, slots: BTreeSet<Slot>) {
         let locking = self.locking.get_mut(&id).expect("a revoked attempt leaves the queues");
         if locking.terms.takes_locks {
-            slots.into_iter().for_each(|slot| host.set_intent(slot, true));
+            for slot in slots {
+                host.set_intent(slot, true);
+            }
         } else {
             locking.read.extend(slots);
             self.locks.release(Owner::Txn(id));
@@ -291,7 +318,9 @@ impl Participant {
     /// Frees the slots of an attempt that has not voted.
     fn unlock(&mut self, host: &mut impl Host, id: TxnId) -> Option<Locking> {
         let locking = self.locking.remove(&id)?;
-        self.locks.held_by(Owner::Txn(id)).for_each(|slot| host.set_intent(slot, false));
+        for slot in self.locks.held_by(Owner::Txn(id)) {
+            host.set_intent(slot, false);
+        }
         self.locks.release(Owner::Txn(id));
         if locking.is_missed {
             self.resume_set_aside(host);

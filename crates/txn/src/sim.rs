@@ -96,7 +96,9 @@ impl World {
             let burst = world.dice.below(6) * FAULTS_END / 6;
             world.queue.put(burst + world.dice.below(10 * MS), Event::Begin);
         }
-        (0..4).for_each(|_| world.queue.put(CALM, Event::Begin));
+        for _ in 0..4 {
+            world.queue.put(CALM, Event::Begin);
+        }
         world
     }
 
@@ -111,7 +113,8 @@ impl World {
         self.shards[shard].primary = peer;
         let seed = u64::from(self.serial) << 32;
         let node = Node::new(peer, shard, log, replicated, self.owners.map(|owner| owner == shard));
-        let (coordinator, participant) = (Coordinator::new(seed), Participant::new(seed));
+        let coordinator = Coordinator::new(seed);
+        let participant = Participant::new(seed);
         self.processes.insert(peer, Process { node, coordinator, participant, is_ticking: false, hangs_until: 0 });
         self.with(peer, |Process { node, participant, .. }| {
             let records = Vec::from_iter(node.ledger.records().cloned());
@@ -121,9 +124,9 @@ impl World {
     }
 
     fn spread_map(&mut self) {
-        Vec::from_iter(self.processes.keys().copied())
-            .into_iter()
-            .for_each(|peer| self.later(20 * MS, Event::LearnMap(peer)));
+        for peer in Vec::from_iter(self.processes.keys().copied()) {
+            self.later(20 * MS, Event::LearnMap(peer));
+        }
     }
 
     /// Gives a process an input, unless it is dead, and performs its actions.
@@ -138,7 +141,9 @@ impl World {
         if starts_ticking {
             self.queue.put(self.now + 20 * MS, Event::Tick(peer));
         }
-        actions.into_iter().for_each(|action| self.perform(peer, action));
+        for action in actions {
+            self.perform(peer, action);
+        }
     }
 
     fn is_lost(&mut self) -> bool {
@@ -191,7 +196,8 @@ impl World {
 
     /// Tries an ordinary write. Every third one needs the whole shard.
     fn write(&mut self, peer: Peer, ticket: Ticket) {
-        let (request, mut is_over) = (RequestId(ticket.0), false);
+        let request = RequestId(ticket.0);
+        let mut is_over = false;
         let slot = self.history.first_slot(request);
         self.with(peer, |Process { node, participant, .. }| {
             let slots = Some([slot].into()).filter(|_| !ticket.0.is_multiple_of(3));
@@ -265,7 +271,9 @@ impl World {
         self.processes.remove(&peer);
         self.history.abandon(peer);
         let lost = Vec::from_iter(self.calls.iter().filter(|(_, (_, _, to))| *to == peer).map(|(caller, _)| *caller));
-        lost.into_iter().for_each(|caller| self.later(5 * MS, Event::Response(caller, None)));
+        for caller in lost {
+            self.later(5 * MS, Event::Response(caller, None));
+        }
     }
 
     fn fault(&mut self) {
@@ -285,7 +293,8 @@ impl World {
             }
             1 | 2 => {
                 let slot = self.dice.below(SLOTS as u64) as usize;
-                let (peer, slot) = (self.shards[self.owners[slot]].primary, Slot(slot as u16));
+                let peer = self.shards[self.owners[slot]].primary;
+                let slot = Slot(slot as u16);
                 self.with(peer, |process| process.node.serves[usize::from(slot.0)] = false);
                 self.later(MS, Event::Move(peer, slot, self.now + SECOND));
             }
@@ -303,7 +312,8 @@ impl World {
     fn fail_over(&mut self, shard: usize) {
         let peer = self.shards[shard].primary;
         let Node { log, replicated, .. } = &self.processes[&peer].node;
-        let (old, replicated) = (log.clone(), *replicated);
+        let old = log.clone();
+        let replicated = *replicated;
         let cut = replicated + self.dice.below((old.len() - replicated) as u64 + 1) as usize;
         let log = match self.shards[shard].old_tail.take().filter(|(_, shared)| replicated <= *shared) {
             Some((tail, _)) => {

@@ -161,7 +161,8 @@ mod tests {
         fn it_holds_what_a_vector_would_hold(
             steps in prop::collection::vec((0_u8..6, any::<u8>(), 0_usize..300), 0..100),
         ) {
-            let (mut buffer, mut model) = (Buffer::default(), Vec::new());
+            let mut buffer = Buffer::default();
+            let mut model = Vec::new();
             for (step, byte, count) in steps {
                 let change = |bytes: &mut Vec<u8>| match step {
                     0 => bytes.extend(std::iter::repeat_n(byte, count)),

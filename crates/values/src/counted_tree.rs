@@ -443,7 +443,9 @@ impl<T: Weighed> Body<T> {
             Body::Leaf(items) => {
                 let slot = |left| Seek::<T>::slot(&mut Between { left }, items);
                 let slots = slot(range.start)..slot(range.end);
-                items.drain(slots).for_each(taken);
+                for item in items.drain(slots) {
+                    taken(item);
+                }
                 shrink(items);
             }
             Body::Branch(children) => {
@@ -483,8 +485,16 @@ impl<T: Weighed> Body<T> {
     /// Passes all items to `taken`.
     fn drain(self, taken: &mut impl FnMut(T)) {
         match self {
-            Body::Leaf(items) => items.into_iter().for_each(taken),
-            Body::Branch(children) => children.into_iter().for_each(|child| child.body.drain(taken)),
+            Body::Leaf(items) => {
+                for item in items {
+                    taken(item);
+                }
+            }
+            Body::Branch(children) => {
+                for child in children {
+                    child.body.drain(taken);
+                }
+            }
         }
     }
 
@@ -736,7 +746,8 @@ mod tests {
             }
             check(&tree);
             let at = at % tree.weight();
-            let (mut index, mut before) = (0, 0);
+            let mut index = 0;
+            let mut before = 0;
             while before + loads[index] <= at {
                 before += loads[index];
                 index += 1;

@@ -154,7 +154,9 @@ fn occupied(cells: &[u64]) -> impl Iterator<Item = u64> + '_ {
             prefetch_item(pointer_in(cell));
         }
     };
-    (0..CELLS_AHEAD).for_each(|index| fetch(cells.get(index)));
+    for index in 0..CELLS_AHEAD {
+        fetch(cells.get(index));
+    }
     let cells = cells.iter().enumerate().inspect(move |(index, _)| fetch(cells.get(index + CELLS_AHEAD)));
     cells.map(|(_, &cell)| cell).filter(|&cell| cell != 0)
 }
@@ -187,7 +189,8 @@ impl<T: Item> Dict<T> {
             table.reserve_for(items);
         } else {
             // Chance gives some segments more than their share.
-            let (cells, depth) = (cells_for(items / count * 17 / 16), count.ilog2());
+            let cells = cells_for(items / count * 17 / 16);
+            let depth = count.ilog2();
             let segments = (0..count).map(|_| Segment::new(cells, depth)).collect();
             table.root = address_of(Box::into_raw(Box::new(Directory { segments, depth, len: 0 }))) + 1;
         }
@@ -319,7 +322,9 @@ impl<T: Item> Dict<T> {
         if let Root::Single(segment) = self.root() {
             // SAFETY: the table is borrowed.
             let cells = unsafe { segment.cells() }.iter().take(CELLS_AHEAD);
-            cells.filter(|&&cell| cell != 0).for_each(|&cell| prefetch(pointer_in(cell).as_ptr()));
+            for &cell in cells.filter(|&&cell| cell != 0) {
+                prefetch(pointer_in(cell).as_ptr());
+            }
         }
     }
 
@@ -567,7 +572,9 @@ impl<T: Item> Dict<T> {
             let is_aligned = at << depth << 16 == 0;
             let mut previous = None;
             let following = || occupied(&cells[start_of(cells, first)..]).filter(|&cell| tag_in(cell) >= first);
-            following().take(left.min(16)).for_each(|cell| prefetch(pointer_in(cell).as_ptr()));
+            for cell in following().take(left.min(16)) {
+                prefetch(pointer_in(cell).as_ptr());
+            }
             for cell in following() {
                 let tag = tag_in(cell);
                 if left == 0 && previous != Some(tag) {
@@ -759,7 +766,9 @@ mod tests {
 
     fn filled(items: u32) -> Dict<ThinBytes> {
         let mut dict = Dict::new();
-        (0..items).for_each(|number| insert(&mut dict, &key(number)));
+        for number in 0..items {
+            insert(&mut dict, &key(number));
+        }
         dict
     }
 
@@ -798,7 +807,8 @@ mod tests {
     fn it_grows_by_splitting_and_finds_everything() {
         let mut dict = filled(20_000);
         check(&dict);
-        let (mut cursor, mut steps) = (0, 0);
+        let mut cursor = 0;
+        let mut steps = 0;
         while steps == 0 || cursor != 0 {
             cursor = dict.renew(cursor, 100, |item| Some(ThinBytes::new(item)));
             steps += 1;
@@ -824,7 +834,9 @@ mod tests {
             let mut dict = Dict::new();
             dict.reserve_for(items);
             let bytes = dict.heap_bytes();
-            (0..items as u32).for_each(|number| insert(&mut dict, &key(number)));
+            for number in 0..items as u32 {
+                insert(&mut dict, &key(number));
+            }
             check(&dict);
             assert_eq!(dict.heap_bytes(), bytes, "{items}");
             assert_eq!(dict.renew(0, items, |item| Some(ThinBytes::new(item))), 0);

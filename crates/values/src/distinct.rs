@@ -18,7 +18,8 @@ pub(crate) fn check<'a>(names: impl Iterator<Item = Item<'a>>, len: usize) -> Re
         let mut seen = Vec::with_capacity(len);
         // Open addressing. A cell has the number of a name, counted from 1. So many are empty that few names are compared.
         let mut cells: SmallVec<[u32; 512]> = smallvec![0; (3 * len).next_power_of_two()];
-        let (mask, cells) = (cells.len() - 1, &mut cells[..]);
+        let mask = cells.len() - 1;
+        let cells = &mut cells[..];
         names.position(|name| {
             let mut at = match name {
                 Item::Int(number) => hash_bytes(&number.to_le_bytes()),

@@ -65,7 +65,8 @@ pub fn glob_matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
         let Some(star) = &mut retry else { return false };
         let Some(found) = next_start(&pattern[star.pattern_at..], text, star.text_at + 1, case) else { return false };
         star.text_at = found;
-        (pattern_at, text_at) = (star.pattern_at, found);
+        pattern_at = star.pattern_at;
+        text_at = found;
     }
     pattern[pattern_at..].iter().all(|&byte| byte == b'*')
 }
@@ -138,7 +139,8 @@ fn match_set(set: &[u8], byte: u8, case: Case) -> (bool, usize) {
             }
             // The bounds are ordered before their case is folded, so that [Z-a] and [a-Z] stay the same range.
             [one, b'-', other, ..] => {
-                let (low, high) = (case.fold(*one.min(other)), case.fold(*one.max(other)));
+                let low = case.fold(*one.min(other));
+                let high = case.fold(*one.max(other));
                 found |= (low..=high).contains(&folded);
                 at += 3;
             }
@@ -274,7 +276,8 @@ mod tests {
             insensitive: bool,
         ) {
             let case = if insensitive { Case::Insensitive } else { Case::Sensitive };
-            let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
+            let pattern = pattern.as_bytes();
+            let text = text.as_bytes();
             prop_assert_eq!(glob_matches(pattern, text, case), model(pattern, text, case));
         }
 

@@ -106,7 +106,8 @@ impl Form {
         let Form::Listpack(pack) = self else { return };
         let mut table = Dict::with_capacity(pack.len() / 2);
         for (field, value) in pack.pairs() {
-            let (mut field_text, mut value_text) = (itoa::Buffer::new(), itoa::Buffer::new());
+            let mut field_text = itoa::Buffer::new();
+            let mut value_text = itoa::Buffer::new();
             let field = field.text(&mut field_text);
             table.insert_new(hash_bytes(field), FieldValue::new(field, value.text(&mut value_text)));
         }
@@ -393,7 +394,9 @@ impl Hash {
     pub fn scan(&self, cursor: u64, budget: usize, mut each: impl FnMut(Item<'_>, Item<'_>)) -> u64 {
         match self.view() {
             Form::Listpack(_) => {
-                self.iter().for_each(|(field, value)| each(field, value));
+                for (field, value) in self.iter() {
+                    each(field, value);
+                }
                 0
             }
             Form::Table(table) => table.scan(cursor, budget, |pair| {
@@ -528,7 +531,9 @@ mod tests {
             let mut hash = Hash::new();
             hash.reserve_for(&texts, &limits);
             let reserved = hash.heap_bytes();
-            texts.chunks_exact(2).for_each(|pair| assert!(hash.insert(pair[0], pair[1], &limits)));
+            for pair in texts.chunks_exact(2) {
+                assert!(hash.insert(pair[0], pair[1], &limits));
+            }
             let Form::Listpack(pack) = hash.view() else { panic!("it is small") };
             assert_eq!([reserved, hash.heap_bytes()], [size_class(pack.byte_len()); 2]);
             // A hash that has fields already grows as usual.

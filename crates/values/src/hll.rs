@@ -123,7 +123,8 @@ fn known_elements(bytes: &[u8], elements: &[&[u8]]) -> u64 {
     };
     let mut sorted: SmallVec<[u32; 64]> = elements.iter().enumerate().map(pack).collect();
     sorted.sort_unstable();
-    let (mut from, mut known) = (Cursor::START, 0);
+    let mut from = Cursor::START;
+    let mut known = 0;
     for &packed in &sorted {
         let Ok((found, run, _)) = from.seek(bytes, packed as usize >> 16) else { break };
         from = found;
@@ -199,7 +200,9 @@ impl Union {
             bytes.truncate(HEADER);
             quorate_stdx::copy::append(bytes, &self.packed[..]);
         } else {
-            let (registers, mut from, mut index) = (self.registers(), Cursor::START, 0);
+            let registers = self.registers();
+            let mut from = Cursor::START;
+            let mut index = 0;
             loop {
                 index += vector::run_len(&registers[index..], 0);
                 let Some(&value) = registers.get(index) else { break };
@@ -258,7 +261,8 @@ pub fn describe_sparse(bytes: &[u8]) -> String {
 
 /// Raises a register to `value`, and returns whether it was lower.
 fn raise_dense(packed: &mut [u8], index: usize, value: u8) -> bool {
-    let (byte, bit) = (index * REGISTER_BITS / 8, index * REGISTER_BITS % 8);
+    let byte = index * REGISTER_BITS / 8;
+    let bit = index * REGISTER_BITS % 8;
     let word = u16::from_le_bytes([packed[byte], packed.get(byte + 1).copied().unwrap_or(0)]);
     if value <= (word >> bit) as u8 & 0x3f {
         return false;
@@ -329,7 +333,8 @@ impl Run {
 
 /// Calls `each` with every run and the index of its first register. The runs must cover all registers.
 fn for_each_run(bytes: &[u8], mut each: impl FnMut(usize, Run)) -> Result<(), Corrupt> {
-    let (mut at, mut register) = (HEADER, 0);
+    let mut at = HEADER;
+    let mut register = 0;
     while at < bytes.len() {
         let (run, len) = Run::read(&bytes[at..]).ok_or(Corrupt)?;
         if run.len > REGISTERS - register {
@@ -360,12 +365,14 @@ impl Cursor {
         const EVEN: u64 = 0x00ff_00ff_00ff_00ff;
         let sum = |bytes: u64| (((bytes & EVEN) + (bytes >> 8 & EVEN)).wrapping_mul(EACH & EVEN) >> 48) as usize;
         // All masks have 0xff for each of their bytes.
-        let (high, may_be_long) = ((word >> 7 & EACH) * 0xff, (word >> 6 & !(word >> 7) & EACH) * 0xff);
+        let high = (word >> 7 & EACH) * 0xff;
+        let may_be_long = (word >> 6 & !(word >> 7) & EACH) * 0xff;
         // In a row of bytes that look like the start of a long opcode, each second one is the end of such an opcode. An addition
         // at the start of a row clears it, and so tells the rows that start at an even byte from the others.
         let even_rows = may_be_long & !may_be_long.wrapping_add(may_be_long & !(may_be_long << 8) & EVEN & EACH);
         let long = (even_rows & EVEN) | (may_be_long & !even_rows & !EVEN);
-        let (ends, short) = (long << 8, !(long | long << 8));
+        let ends = long << 8;
+        let short = !(long | long << 8);
         let lengths = word & (ends | (short & (EACH * 3)) | (short & !high & (EACH * 0x3f)));
         let opcodes = ((!long & EACH).wrapping_mul(EACH) >> 56) as usize;
         let registers = sum(lengths) + (sum(word & (ends >> 8) & (EACH * 0x3f)) << 8) + opcodes;
@@ -382,7 +389,8 @@ impl Cursor {
             if register < behind.first {
                 break;
             }
-            (*self, here) = (here, behind);
+            *self = here;
+            here = behind;
         }
         here = *self;
         loop {
@@ -390,7 +398,8 @@ impl Cursor {
             if register < here.first + run.len {
                 return Ok((here, run, len));
             }
-            (*self, here) = (here, Cursor { at: here.at + len, first: here.first + run.len });
+            *self = here;
+            here = Cursor { at: here.at + len, first: here.first + run.len };
         }
     }
 }
@@ -469,7 +478,8 @@ fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;
     }
-    let (mut y, mut sum) = (1.0, x);
+    let mut y = 1.0;
+    let mut sum = x;
     loop {
         x *= x;
         let before = sum;
@@ -485,7 +495,8 @@ fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;
     }
-    let (mut y, mut sum) = (1.0, 1.0 - x);
+    let mut y = 1.0;
+    let mut sum = 1.0 - x;
     loop {
         x = x.sqrt();
         let before = sum;
@@ -532,7 +543,9 @@ mod tests {
 
     fn union_of(parts: &[&[u8]]) -> Union {
         let mut union = Union::default();
-        parts.iter().for_each(|part| union.add(part).unwrap());
+        for part in parts {
+            union.add(part).unwrap();
+        }
         union
     }
 
@@ -541,7 +554,9 @@ mod tests {
         let texts = Vec::from_iter((0..2500_u32).map(|number| (number * 7 % 1901).to_le_bytes()));
         let elements = Vec::from_iter(texts.iter().map(|text| &text[..]));
         for count in [3, 4, 64, 65, 700, 2500] {
-            let (mut single, mut together, mut changes) = (filled(300, 3000), filled(300, 3000), 0);
+            let mut single = filled(300, 3000);
+            let mut together = filled(300, 3000);
+            let mut changes = 0;
             let expected = elements[..count].iter().filter(|element| add(&mut single, element, 3000).unwrap()).count();
             add_all(&mut together, &elements[..count], 3000, &mut changes).unwrap();
             assert!(together == single && changes == expected, "{count} elements");
@@ -639,9 +654,11 @@ mod tests {
         let mut rng = quorate_stdx::Rng::new(1);
         for _ in 0..100_000 {
             let bytes = [(); 8].map(|()| rng.below(256) as u8);
-            let (mut at, mut first) = (0, 0);
+            let mut at = 0;
+            let mut first = 0;
             while let Some((run, len)) = Run::read(&bytes[at..]) {
-                (at, first) = (at + len, first + run.len);
+                at += len;
+                first += run.len;
             }
             let behind = Cursor { at: 0, first: 0 }.behind(u64::from_le_bytes(bytes));
             assert_eq!((behind.at, behind.first), (at, first), "{bytes:02x?}");
@@ -660,7 +677,8 @@ mod tests {
                 }
                 bytes
             });
-            let (union, mut expected) = (union_of(&[&own, &other]), own.clone());
+            let union = union_of(&[&own, &other]);
+            let mut expected = own.clone();
             for (register, &value) in union.registers().iter().enumerate().filter(|(_, value)| **value > 0) {
                 raise(&mut expected, register, value, 500).unwrap();
             }

@@ -208,7 +208,8 @@ mod tests {
                 0..200,
             )
         ) {
-            let (mut set, mut model) = (Intset::new(), BTreeSet::new());
+            let mut set = Intset::new();
+            let mut model = BTreeSet::new();
             for (insert, value) in steps {
                 if insert {
                     prop_assert_eq!(set.insert(value), model.insert(value));

@@ -188,7 +188,8 @@ impl List {
     /// Moves the nodes of about `budget` elements to other memory, from the index `from` on. Returns the index to
     /// continue from, 0 at the end.
     pub fn relocate(&mut self, from: u64, budget: usize) -> u64 {
-        let (start, len) = (usize::try_from(from).unwrap_or(usize::MAX), self.len());
+        let start = usize::try_from(from).unwrap_or(usize::MAX);
+        let len = self.len();
         let mut at = start;
         while at < len && at - start < budget {
             at += self.edit(at, |chunk, within| {
@@ -327,7 +328,8 @@ impl List {
             let inside = if end == End::Front { Some(at).filter(|&at| at < self.len()) } else { at.checked_sub(1) };
             let Some(inside) = inside.filter(|_| gone < most) else { return gone };
             let (chunk, offset) = self.chunk(inside);
-            let (start, held) = (inside - offset, chunk.count());
+            let start = inside - offset;
+            let held = chunk.count();
             let mut here = 0;
             if chunk.has(needle) {
                 here = self.edit(start, |chunk, _| chunk.remove_matching(needle, most - gone, end));

@@ -111,7 +111,8 @@ impl Listpack {
         if end < HEADER || bytes[..4] != u32::try_from(bytes.len()).map_err(|_| Corrupt { at: 0 })?.to_le_bytes() {
             return Err(Corrupt { at: 0 });
         }
-        let (mut at, mut count) = (HEADER, 0usize);
+        let mut at = HEADER;
+        let mut count = 0usize;
         while at < end {
             at += checked_len(&bytes[at..end]).ok_or(Corrupt { at })?;
             count += 1;
@@ -395,7 +396,9 @@ impl Listpack {
                 make_room(bytes, exactly, growth);
             }
             bytes.pop();
-            items.for_each(|item| item.append_to(bytes));
+            for item in items {
+                item.append_to(bytes);
+            }
             bytes.push(END);
         });
         self.state_total();
@@ -416,7 +419,8 @@ impl Listpack {
 
     /// Replaces the element at `pos`. The position stays valid.
     pub fn replace<'a>(&mut self, pos: Pos, item: impl Into<Item<'a>>) {
-        let (item, at) = (item.into().canonical(), pos.0 as usize);
+        let item = item.into().canonical();
+        let at = pos.0 as usize;
         if let (Item::Int(number @ 0..=127), 0..=127) = (item, self.bytes[at]) {
             self.bytes[at] = number as u8;
             return;
@@ -447,7 +451,8 @@ impl Listpack {
     /// it is the position of the next element, or the end.
     pub fn delete_from(&mut self, pos: Pos, count: usize) -> usize {
         let end = self.bytes.len() - 1;
-        let (mut at, mut deleted) = (pos.0 as usize, 0);
+        let mut at = pos.0 as usize;
+        let mut deleted = 0;
         while deleted < count && at < end {
             at = self.skip(at);
             deleted += 1;
@@ -712,7 +717,8 @@ mod tests {
     #[test]
     fn growth_is_amortised_and_shrinking_exact() {
         let mut listpack = Listpack::new();
-        let (mut allocations, mut capacity) = (0, 0);
+        let mut allocations = 0;
+        let mut capacity = 0;
         for number in 0..100_000i64 {
             listpack.push_back(number);
             if listpack.heap_bytes() != capacity {
@@ -807,7 +813,8 @@ mod tests {
     proptest! {
         #[test]
         fn any_changes_leave_what_a_vector_would_hold(changes in proptest::collection::vec(change(), 1..60)) {
-            let (mut listpack, mut model) = (Listpack::new(), Vec::new());
+            let mut listpack = Listpack::new();
+            let mut model = Vec::new();
             for change in changes {
                 apply(&mut listpack, &mut model, change);
                 check(&listpack);

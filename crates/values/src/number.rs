@@ -471,7 +471,8 @@ mod tests {
                 digits.trim_matches('0').to_owned()
             };
             // Two texts may be equally near, such as ...9.2 and ...9.3 to ...9.25. Then either is right.
-            let (ours, rusts) = (written(write_double, value), format!("{value:e}"));
+            let ours = written(write_double, value);
+            let rusts = format!("{value:e}");
             prop_assert_eq!(digits(&ours).len(), digits(&rusts).len(), "{} {}", ours, rusts);
         }
 

@@ -285,7 +285,9 @@ impl Set {
     pub fn scan(&self, cursor: u64, budget: usize, mut each: impl FnMut(Item<'_>)) -> u64 {
         match &self.0 {
             Form::Intset(_) | Form::Listpack(_) => {
-                self.iter().for_each(each);
+                for member in self.iter() {
+                    each(member);
+                }
                 0
             }
             Form::Table(table) => table.scan(cursor, budget, |member| each(Item::Bytes(member))),

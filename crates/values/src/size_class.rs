@@ -99,7 +99,8 @@ pub(crate) fn make_room(buffer: &mut Vec<u8>, more: usize, growth: Growth) {
 /// Resizes the `old` bytes at `at` to `new` bytes, and moves the bytes behind them. The caller fills the new bytes.
 #[inline]
 pub(crate) fn resize_gap(buffer: &mut Vec<u8>, at: usize, old: usize, new: usize) {
-    let (len, behind) = (buffer.len(), at + old);
+    let len = buffer.len();
+    let behind = at + old;
     let total = len - old + new;
     if total > buffer.capacity() && total <= MAY_GROW_IN_PLACE {
         let mut grown = Growth::Slow.larger(len, new - old);
@@ -140,7 +141,8 @@ mod tests {
 
     #[test]
     fn a_long_buffer_wastes_less_than_a_page_until_it_grows() {
-        let (mut buffer, mut capacities) = (vec![0; 7], Vec::new());
+        let mut buffer = vec![0; 7];
+        let mut capacities = Vec::new();
         for more in [33_000].into_iter().chain([100; 500]) {
             reserve(&mut buffer, more);
             buffer.resize(buffer.len() + more, 0);

@@ -152,7 +152,8 @@ mod tests {
             start in any::<u8>(),
             end in any::<u8>(),
         ) {
-            let (mut map, mut model) = (SmallMap::default(), BTreeMap::new());
+            let mut map = SmallMap::default();
+            let mut model = BTreeMap::new();
             for (index, (step, key)) in steps.into_iter().enumerate() {
                 // The map grows at first, and then becomes empty.
                 if usize::from(step) * 60 > index {
@@ -171,9 +172,13 @@ mod tests {
     #[test]
     fn it_is_a_tree_only_while_it_is_large() {
         let mut map = SmallMap::default();
-        (0..=FEW).for_each(|key| assert!(map.insert(key, ()).is_none()));
+        for key in 0..=FEW {
+            assert!(map.insert(key, ()).is_none());
+        }
         assert!(matches!(map, SmallMap::Many(_)));
-        (0..=FEW).for_each(|key| assert!(map.remove(&key).is_some()));
+        for key in 0..=FEW {
+            assert!(map.remove(&key).is_some());
+        }
         assert!(matches!(map, SmallMap::Few(_)));
     }
 }

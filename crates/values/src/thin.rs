@@ -113,7 +113,8 @@ impl FieldValue {
     /// Replaces the value, in place if the size class of the allocation stays the same.
     pub fn set_value(&mut self, value: &[u8]) {
         let field_len = self.pair().field().len();
-        let (old, new) = (8 + field_len + self.pair().value().len(), 8 + field_len + value.len());
+        let old = 8 + field_len + self.pair().value().len();
+        let new = 8 + field_len + value.len();
         if size_class(old) == size_class(new) && value.len() >> 31 == 0 {
             // SAFETY: the class has room for the new value.
             unsafe {

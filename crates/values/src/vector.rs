@@ -55,10 +55,26 @@ pub fn combine(own: &mut [u8], other: &[u8], operation: Bitwise) {
     let done: usize = with_avx2!(combine(own, other, operation));
     let pairs = own[done..].iter_mut().zip(&other[done..]);
     match operation {
-        Bitwise::And => pairs.for_each(|(own, other)| *own &= other),
-        Bitwise::Or => pairs.for_each(|(own, other)| *own |= other),
-        Bitwise::Xor => pairs.for_each(|(own, other)| *own ^= other),
-        Bitwise::AndNot => pairs.for_each(|(own, other)| *own &= !other),
+        Bitwise::And => {
+            for (own, other) in pairs {
+                *own &= other;
+            }
+        }
+        Bitwise::Or => {
+            for (own, other) in pairs {
+                *own |= other;
+            }
+        }
+        Bitwise::Xor => {
+            for (own, other) in pairs {
+                *own ^= other;
+            }
+        }
+        Bitwise::AndNot => {
+            for (own, other) in pairs {
+                *own &= !other;
+            }
+        }
     }
 }
 
@@ -117,7 +133,9 @@ pub(crate) fn raise_packed(own: &mut [u8], other: &[u8]) {
 pub(crate) fn histogram(values: &[u8]) -> [u32; 64] {
     let mut counts = [0; 64];
     let done: usize = with_avx2!(histogram(values, &mut counts));
-    values[done..].iter().for_each(|value| counts[usize::from(*value)] += 1);
+    for value in &values[done..] {
+        counts[usize::from(*value)] += 1;
+    }
     counts
 }
 
@@ -202,7 +220,8 @@ mod tests {
     fn a_string_is_overwritten_by_a_shorter_or_a_longer_one() {
         let lengths = [0, 5, 32_767, 32_768, 32_800, 40_001];
         for (old, new) in lengths.into_iter().flat_map(|old| lengths.map(|new| (old, new))) {
-            let (mut own, bytes) = (vec![0xff; old], Vec::from_iter((0..new).map(|at| (at % 251) as u8)));
+            let mut own = vec![0xff; old];
+            let bytes = Vec::from_iter((0..new).map(|at| (at % 251) as u8));
             overwrite(&mut own, &bytes);
             assert!(own == bytes, "{old} bytes by {new}");
         }

@@ -63,7 +63,8 @@ fn pairs(pack: &Listpack, at: Option<Pos>) -> impl Iterator<Item = (Pos, Item<'_
     let mut items = pack.iter_from(at.unwrap_or(pack.end()));
     std::iter::from_fn(move || {
         let at = items.pos();
-        let (member, score) = (items.next()?, items.next()?);
+        let member = items.next()?;
+        let score = items.next()?;
         Some((at, member, score_of(score).expect("scores were looked at when they came in")))
     })
 }
@@ -87,7 +88,8 @@ fn count_while(pack: &Listpack, mut from: Option<Pos>, test: impl Fn(Item<'_>, f
             pairs(pack, from.and_then(|from| (0..2 * STRIDE).try_fold(from, |at, _| pack.next(at)))).next()
         && test(member, score)
     {
-        (count, from) = (count + STRIDE, Some(at));
+        count += STRIDE;
+        from = Some(at);
     }
     let behind = pairs(pack, from).find(|&(_, member, score)| {
         let passes = test(member, score);
@@ -416,7 +418,9 @@ impl ZSet {
     pub fn scan(&self, cursor: u64, budget: usize, mut each: impl FnMut(Item<'_>, f64)) -> u64 {
         match &self.0 {
             Form::Listpack(_) => {
-                self.iter().for_each(|(member, score)| each(member, score));
+                for (member, score) in self.iter() {
+                    each(member, score);
+                }
                 0
             }
             Form::Table(ranking) => ranking.scan(cursor, budget, |member, score| each(Item::Bytes(member), score)),
@@ -465,7 +469,8 @@ impl<'a> Members<'a> {
             Walk::Backward(walk) => walk.next()?,
             Walk::PackedForward(items) => return Some((items.next()?, score_of(items.next()?)?)),
             Walk::PackedBackward(items) => {
-                let (score, member) = (items.next()?, items.next()?);
+                let score = items.next()?;
+                let member = items.next()?;
                 return Some((member, score_of(score)?));
             }
         };
@@ -587,7 +592,8 @@ mod tests {
             min in score(), max in score(),
         ) {
             let limits = Limits { zset_max_listpack_entries: most, ..Limits::default() };
-            let (mut zset, mut model) = (ZSet::new(), Model::new());
+            let mut zset = ZSet::new();
+            let mut model = Model::new();
             // Larger listpacks would only make the test slow.
             let steps = &steps[..if most == 5000 { steps.len().min(250) } else { steps.len() }];
             for step in steps {
@@ -602,7 +608,9 @@ mod tests {
                         let end = (start + usize::from(len) % 64).min(model.len());
                         let expected = ordered(&model)[start..end].to_vec();
                         zset.remove_range(start..end);
-                        expected.iter().for_each(|(member, _)| assert!(model.remove(member).is_some()));
+                        for (member, _) in &expected {
+                            assert!(model.remove(member).is_some());
+                        }
                         prop_assert!(zset.len() == model.len() && expected.iter().all(|(member, _)| zset.score(member).is_none()));
                     }
                 }
@@ -622,8 +630,11 @@ mod tests {
         ) {
             let limits = Limits { zset_max_listpack_entries: most, ..Limits::default() };
             let mut zset = ZSet::new();
-            members.iter().for_each(|member| assert!(zset.insert(&name(*member), 0.0, &limits)));
-            let (min, max) = (name(min), name(max));
+            for member in &members {
+                assert!(zset.insert(&name(*member), 0.0, &limits));
+            }
+            let min = name(min);
+            let max = name(max);
             let bounds = [
                 (LexBound::First, LexBound::Last),
                 (LexBound::Last, LexBound::First),
@@ -726,12 +737,15 @@ mod tests {
             let limits = Limits { zset_max_listpack_entries: most, ..Limits::default() };
             let mut zset = ZSet::new();
             assert!(zset.random(&mut Rng::new(1)).is_none());
-            (0..100u16).for_each(|number| assert!(zset.insert(&name(number), number.into(), &limits)));
+            for number in 0..100u16 {
+                assert!(zset.insert(&name(number), number.into(), &limits));
+            }
             let mut rng = Rng::new(7);
             let drawn: HashSet<Vec<u8>> =
                 (0..3000).map(|_| zset.random(&mut rng).expect("it is not empty").0.to_vec()).collect();
             assert_eq!(drawn.len(), 100);
-            let (mut cursor, mut seen) = (0, BTreeMap::new());
+            let mut cursor = 0;
+            let mut seen = BTreeMap::new();
             loop {
                 cursor = zset.scan(cursor, 10, |member, score| assert!(seen.insert(member.to_vec(), score).is_none()));
                 if cursor == 0 {
@@ -758,13 +772,17 @@ mod tests {
 
     #[test]
     fn a_long_listpack_finds_each_place_and_rank() {
-        let (limits, mut zset, mut model) = (Limits::default(), ZSet::new(), Model::new());
+        let limits = Limits::default();
+        let mut zset = ZSet::new();
+        let mut model = Model::new();
         for number in 0..100 {
             let score = f64::from(number * 37 % 100 / 3) / 2.0;
             zset.insert(&name(number), score, &limits);
             model.insert(name(number), score);
             check(&zset, &model);
-            (0..36).for_each(|min| check_ranges(&zset, &model, f64::from(min) / 2.0, f64::from(min)));
+            for min in 0..36 {
+                check_ranges(&zset, &model, f64::from(min) / 2.0, f64::from(min));
+            }
         }
         assert_eq!(zset.encoding(), "listpack");
     }

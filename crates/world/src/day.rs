@@ -48,16 +48,21 @@ impl Day {
     fn deploy(mut world: World, has_sentinels: bool) -> Day {
         use Persistence::{Always, EverySecond, None, Snapshot};
         let sentinels = if has_sentinels { vec![10, 11, 12] } else { Vec::new() };
-        let (is_durable, count) = (world.draw(3) > 0, world.pick(&[2, 3, 3, 4]));
+        let is_durable = world.draw(3) > 0;
+        let count = world.pick(&[2, 3, 3, 4]);
         let witnesses = if is_durable && count == 2 && sentinels.is_empty() { vec![9] } else { Vec::new() };
-        let (persistence, backlog) =
-            (world.pick(&[None, Snapshot, EverySecond, Always, Always]), world.pick(&[2, 1000]));
+        let persistence = world.pick(&[None, Snapshot, EverySecond, Always, Always]);
+        let backlog = world.pick(&[2, 1000]);
         let settings = Settings { persistence, is_durable, witnesses, backlog, ..Settings::default() };
         world.narrate(|| format!("{count} servers, {} Sentinels, {settings:?}", sentinels.len()));
         world.bystanders.clone_from(&settings.witnesses);
         let mut day = Day { world, settings, servers: Vec::new(), sentinels, primary: 0 };
-        (0..count).for_each(|host| day.add(host));
-        day.settings.witnesses.iter().for_each(|host| day.world.start(*host));
+        for host in 0..count {
+            day.add(host);
+        }
+        for host in &day.settings.witnesses {
+            day.world.start(*host);
+        }
         let watch = Watch {
             down_after: Duration::from_secs(1),
             failover_timeout: Duration::from_secs(10),

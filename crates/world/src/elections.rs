@@ -82,7 +82,8 @@ impl Elections {
                 .is_some_and(|fields| !BTreeMap::from_iter(fields)["flags"].contains("disconnected"));
         let is_useless = |replica: &Replica| is_back && is_covered(&replica.info, &primary);
         for other in &replicas {
-            let (name, has_synced) = (&other.fields["name"], other.has_synced == Some(true));
+            let name = &other.fields["name"];
+            let has_synced = other.has_synced == Some(true);
             if has_synced && is_foreign(other) {
                 return Err(format!("it takes the foreign data of {name} for the primary's"));
             }
@@ -99,7 +100,8 @@ impl Elections {
     /// `from` is the time of the world at which the primary has made the stamp.
     pub(crate) fn on_lease(&mut self, host: usize, by: ReplId, from: u64, term: u64) {
         let until = self.leases.entry((host, by)).or_default();
-        (*until, self.term) = ((*until).max(from + term), self.term.max(term));
+        *until = (*until).max(from + term);
+        self.term = self.term.max(term);
     }
 
     /// `history` is the replication id that the server had as a replica.
@@ -171,7 +173,8 @@ impl Replica {
         }
         // After a restart, a replica of ours reports the offset 0. Its lineage shows what it has.
         let is_covered = other.info.states_lineage && is_covered(&self.info, &other.info);
-        let (own, theirs) = (self.number("slave-priority"), other.number("slave-priority"));
+        let own = self.number("slave-priority");
+        let theirs = other.number("slave-priority");
         own < theirs || (own == theirs && self.info.offset > other.info.offset && !is_covered)
     }
 }

@@ -126,7 +126,8 @@ impl Folder {
     }
 
     pub(crate) fn on_votes_written(&mut self, env: &mut Env) {
-        (self.votes, self.written) = (self.unwritten.pop_front(), self.written + 1);
+        self.votes = self.unwritten.pop_front();
+        self.written += 1;
         if !self.unwritten.is_empty() {
             begin_write(env);
         }

@@ -52,7 +52,8 @@ impl History {
             (None, _) => {}
         }
         if is_write {
-            (self.pause, self.written_at) = (self.longest_pause(now), now);
+            self.pause = self.longest_pause(now);
+            self.written_at = now;
         }
         self.served[usize::from(is_write)] += u32::from(began >= self.since);
         Ok(())
@@ -60,7 +61,10 @@ impl History {
 
     /// Begins to count served requests anew.
     pub(crate) fn count_from(&mut self, now: u64) {
-        (self.since, self.served, self.written_at, self.pause) = (now, [0; 2], now, 0);
+        self.since = now;
+        self.served = [0; 2];
+        self.written_at = now;
+        self.pause = 0;
     }
 
     /// The longest time without a successful write since the count began.
@@ -79,7 +83,9 @@ fn lost_and_forked_keys_are_found() {
     let mut history = History::default();
     let mut reply = |floor, keys: &[u32]| {
         let mut shows = Keys::default();
-        keys.iter().for_each(|key| shows.set(*key, true));
+        for key in keys {
+            shows.set(*key, true);
+        }
         history.succeed(1, Operation { is_write: true, began: 0, floor, shows })
     };
     assert_eq!(reply(0, &[1, 2]), Ok(()));

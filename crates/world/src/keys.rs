@@ -18,7 +18,8 @@ pub(crate) struct Keys {
 
 impl Keys {
     pub(crate) fn set(&mut self, key: Key, is_there: bool) {
-        let (index, bit) = (key as usize / 64, 1 << (key % 64));
+        let index = key as usize / 64;
+        let bit = 1 << (key % 64);
         self.words.resize(self.words.len().max(index + 1), 0);
         if (self.words[index] & bit != 0) != is_there {
             self.words[index] ^= bit;
@@ -91,6 +92,7 @@ impl Ledger {
 
     /// From now on, acknowledged writes must survive only in some file, and the primary may lack them.
     pub(crate) fn end_promise(&mut self) {
-        (self.is_promising, self.promised) = (false, Keys::default());
+        self.is_promising = false;
+        self.promised = Keys::default();
     }
 }

@@ -161,7 +161,9 @@ impl Watcher {
                 self.conns.insert(conn, env.dial(host_at(&to.ip().to_string()), Purpose::Watch(conn, listens)));
             }
             Output::Disconnect { conn } => {
-                self.conns.remove(&conn).into_iter().for_each(|conn| env.close(conn, End::Client))
+                if let Some(conn) = self.conns.remove(&conn) {
+                    env.close(conn, End::Client);
+                }
             }
             Output::Send { conn, tag, words } => {
                 if let Some(conn) = self.conns.get(&conn) {

@@ -49,8 +49,8 @@ impl Server {
     pub(crate) fn start(env: &mut Env, mut folder: Folder) -> Server {
         let sync_set = sync_set::Thread::open(env, &mut folder);
         let image = folder.data.read().clone().unwrap_or_default();
-        let (saved, lineage) =
-            (image.position, Lineage::of_file(image.lineage, image.position, !image.keys.is_empty()));
+        let saved = image.position;
+        let lineage = Lineage::of_file(image.lineage, image.position, !image.keys.is_empty());
         let follow = folder.settings.replica_of.map(primary_at);
         let cluster = ClusterNode::open(env, &folder);
         let mut data = Data::new(env, folder, sync_set.as_ref().map(|thread| thread.identity));

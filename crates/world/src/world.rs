@@ -154,7 +154,8 @@ impl World {
 
     /// Makes the process of a host the running one.
     fn enter(&mut self, host: usize) -> (&mut Process, &mut Env) {
-        (self.env.host, self.env.started) = (host, self.hosts[host].started);
+        self.env.host = host;
+        self.env.started = self.hosts[host].started;
         (&mut self.hosts[host].process, &mut self.env)
     }
 
@@ -178,7 +179,8 @@ impl World {
         let folder = std::mem::take(&mut **folder);
         // Timers tell processes apart by the time of their start.
         self.hosts[host].started = self.env.now.max(self.hosts[host].started + 1);
-        (self.env.now, self.hosts[host].frozen_until) = (self.hosts[host].started, 0);
+        self.env.now = self.hosts[host].started;
+        self.hosts[host].frozen_until = 0;
         self.set_dark(host, false);
         let (process, env) = self.enter(host);
         env.note(|| format!("starts with {:?} as a replica of {:?}", folder.data.read(), folder.settings.replica_of));
@@ -211,7 +213,8 @@ impl World {
             self.set_dark(host, true);
         }
         folder.data.sync();
-        (self.hosts[host].process, self.hosts[host].frozen_until) = (Process::None(Box::new(folder)), 0);
+        self.hosts[host].process = Process::None(Box::new(folder));
+        self.hosts[host].frozen_until = 0;
         for (conn, end) in self.env.net.ends_at(host) {
             self.env.close(conn, end);
         }
@@ -232,8 +235,12 @@ impl World {
     pub(crate) fn partition(&mut self, change: impl FnOnce(&mut Paths)) {
         change(&mut self.partition);
         let mut paths = self.partition.clone();
-        (0..HOSTS).filter(|host| self.hosts[*host].is_dark).for_each(|host| paths.isolate(&[host]));
-        self.env.net.reroute(paths).into_iter().for_each(|(conn, from)| self.deliver_soon(conn, from));
+        for host in (0..HOSTS).filter(|host| self.hosts[*host].is_dark) {
+            paths.isolate(&[host]);
+        }
+        for (conn, from) in self.env.net.reroute(paths) {
+            self.deliver_soon(conn, from);
+        }
     }
 
     pub(crate) fn isolate(&mut self, group: &[usize]) {
@@ -261,7 +268,9 @@ impl World {
         self.narrate(|| format!("the links between hosts {a} and {b} are reset"));
         for conn in self.env.net.between(a, b) {
             self.env.net.reset(conn);
-            [End::Client, End::Server].into_iter().for_each(|from| self.deliver_soon(conn, from));
+            for from in [End::Client, End::Server] {
+                self.deliver_soon(conn, from);
+            }
         }
     }
 

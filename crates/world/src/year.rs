@@ -97,7 +97,8 @@ impl Plan {
 
     /// An outage of one or two shards. Half of them have durable writes, and half of these the profile.
     pub(crate) fn outage(seed: u64) -> Plan {
-        let (is_durable, has_profile) = (seed % 2 == 1, seed % 4 == 3);
+        let is_durable = seed % 2 == 1;
+        let has_profile = seed % 4 == 3;
         let nodes = FEWEST_NODES
             + Rng::new(!seed).below(if has_profile { 2 } else { 3 }) as usize * if has_profile { 3 } else { 1 };
         Plan { nodes, is_durable, has_profile, incidents: vec![Outage] }
@@ -143,7 +144,8 @@ pub(crate) fn play(seed: u64, plan: &Plan, bug: Option<Bug>, is_traced: bool) ->
     } else {
         world.pick(&[Persistence::EverySecond, Persistence::Always])
     };
-    let (is_durable, backlog) = (plan.is_durable, world.pick(&[4, 1000]));
+    let is_durable = plan.is_durable;
+    let backlog = world.pick(&[4, 1000]);
     let settings = Settings { persistence, is_durable, backlog, cluster: Some(cluster), ..Settings::default() };
     let mut year =
         Year { world, settings, members: Vec::new(), backups: Vec::new(), has_returned: false, copies: plan.copies() };
@@ -153,7 +155,9 @@ pub(crate) fn play(seed: u64, plan: &Plan, bug: Option<Bug>, is_traced: bool) ->
 
 impl Year {
     fn play(&mut self, plan: &Plan) -> Result<(), String> {
-        (0..plan.nodes).for_each(|host| self.start_new(host));
+        for host in 0..plan.nodes {
+            self.start_new(host);
+        }
         self.world.env.ledger.is_promising = plan.is_durable;
         self.await_whole()?;
         for (number, incident) in plan.incidents.iter().enumerate() {
@@ -193,7 +197,9 @@ impl Year {
     fn write_keys(&mut self) {
         self.backups = self.members.iter().map(|host| self.world.folder(*host).data.read().clone()).collect();
         self.world.env.ledger.is_promising = true;
-        (0..16).for_each(|_| self.world.write());
+        for _ in 0..16 {
+            self.world.write();
+        }
     }
 
     /// Gives the promised keys the time to reach all copies, and all disks if the power is going to fail.
@@ -207,9 +213,11 @@ impl Year {
     /// Does nothing if the cluster is too small or too large for the incident.
     fn suffer(&mut self, incident: Incident) -> Result<(), String> {
         let members = self.members.clone();
-        let (any, other, free) =
-            (self.world.pick(&members), self.world.pick(&members[SEEDS..]), self.world.free_host(&[]));
-        let (has_room, how) = (members.len() < MOST_NODES, self.world.pick(&[Stop::Kill, Stop::Power]));
+        let any = self.world.pick(&members);
+        let other = self.world.pick(&members[SEEDS..]);
+        let free = self.world.free_host(&[]);
+        let has_room = members.len() < MOST_NODES;
+        let how = self.world.pick(&[Stop::Kill, Stop::Power]);
         self.world.narrate(|| format!("{incident:?} in {members:?}, with {any} or {other}, and {free}"));
         if !matches!(incident, Grow | Shrink | HandOver) {
             self.before_accident(if incident == LosePower { 1100 * MS } else { 20 * MS })?;
@@ -236,8 +244,12 @@ impl Year {
                 }
             }
             LoseSeeds if members.len() > 4 && self.machine(0).shard_id() != self.machine(1).shard_id() => {
-                (0..SEEDS).for_each(|host| self.stop(host, Stop::Kill));
-                (0..SEEDS).for_each(|host| self.start_new(host));
+                for host in 0..SEEDS {
+                    self.stop(host, Stop::Kill);
+                }
+                for host in 0..SEEDS {
+                    self.start_new(host);
+                }
             }
             LosePower => return self.lose_power(any),
             Outage => return self.suffer_outage(),
@@ -263,12 +275,15 @@ impl Year {
     /// All hosts stop at once. `victim` returns with old data, without data, or without its folder.
     fn lose_power(&mut self, victim: usize) -> Result<(), String> {
         let members = self.members.clone();
-        let (shard, leads) = (self.machine(victim).shard_id(), !self.machine(victim).is_replica());
+        let shard = self.machine(victim).shard_id();
+        let leads = !self.machine(victim).is_replica();
         let siblings: Vec<usize> =
             members.iter().copied().filter(|host| self.machine(*host).shard_id() == shard).collect();
-        members.iter().for_each(|host| self.world.stop(*host, Stop::Power));
-        let (damage, backup) =
-            (self.world.draw(3), self.backups[members.partition_point(|host| *host < victim)].take());
+        for host in &members {
+            self.world.stop(*host, Stop::Power);
+        }
+        let damage = self.world.draw(3);
+        let backup = self.backups[members.partition_point(|host| *host < victim)].take();
         match damage {
             // The manual forbids old files beside sync-set.proof.
             0 if !self.settings.is_durable => self.world.folder(victim).save(backup),
@@ -299,9 +314,12 @@ impl Year {
             self.order(replica, Order::Failover);
             return Ok(());
         }
-        let (id, primary) = (self.machine(replica).id(), self.server(replica).source().expect("the cluster is whole"));
+        let id = self.machine(replica).id();
+        let primary = self.server(replica).source().expect("the cluster is whole");
         self.members.retain(|host| *host != replica);
-        self.members.clone().into_iter().for_each(|host| self.order(host, Order::Forget(id)));
+        for host in self.members.clone() {
+            self.order(host, Order::Forget(id));
+        }
         self.order(replica, Order::Reset { hard: false, is_empty: false });
         self.world.pass(2 * SECOND)?;
         if self.server(primary).sync_set().is_none_or(|(_, view)| view.closed.is_some()) {
@@ -318,7 +336,8 @@ impl Year {
     fn check_keys(&mut self) -> Result<(), String> {
         self.world.quiet_until = self.world.env.now + 50 * MS;
         self.world.pass(50 * MS)?;
-        let (promised, views) = (&self.world.env.ledger.promised, self.machine(0).views());
+        let promised = &self.world.env.ledger.promised;
+        let views = self.machine(0).views();
         for view in &views {
             let lead = views.iter().find(|lead| lead.id == view.primary.unwrap_or(view.id)).unwrap_or(view);
             let lost =
@@ -377,7 +396,8 @@ impl Year {
 
     /// Waits until there has been no defect for the time `lasting`.
     fn await_none(&mut self, lasting: u64, defect: impl Fn(&Year) -> Option<&'static str>) -> Result<(), String> {
-        let (begun, mut since) = (self.world.env.now, None);
+        let begun = self.world.env.now;
+        let mut since = None;
         while since.is_none_or(|since| self.world.env.now - since < lasting) {
             self.world.pass(500 * MS)?;
             since = match defect(self) {

@@ -64,7 +64,8 @@ fn compile(words: &[&str]) -> Result<Build> {
     let mut command = cargo();
     command.args(words).args(["--message-format", "json"]);
     let mut child = command.stdout(Stdio::piped()).spawn().context("can't start cargo")?;
-    let (mut is_clean, mut unit_tests) = (true, Vec::new());
+    let mut is_clean = true;
+    let mut unit_tests = Vec::new();
     for line in BufReader::new(child.stdout.take().context("standard output is a pipe")?).lines() {
         let message: Value = serde_json::from_str(&line?).unwrap_or_default();
         if let Some(diagnostic) = message["message"]["rendered"].as_str() {

@@ -54,7 +54,8 @@ impl Suite {
 
     /// Runs the tests that a filterset selects, with a profile of `.config/nextest.toml`.
     pub(crate) fn run(&self, profile: &str, filter: &str) -> Result<Tally> {
-        let (mut tally, mut late) = (Tally::default(), Vec::new());
+        let mut tally = Tally::default();
+        let mut late = Vec::new();
         for case in self.attempt(profile, filter)? {
             match excuse(&case) {
                 Some(reason) => late.push((case, reason)),
@@ -128,7 +129,9 @@ pub(crate) fn run_libtest(name: &str, cargo_test: &mut Command) -> Result<Tally>
     let mut tally = read_libtest(&text);
     if !ended.status.success() {
         print!("{text}");
-        tally.failed.extend(tally.failed.is_empty().then(|| name.to_owned()));
+        if tally.failed.is_empty() {
+            tally.failed.push(name.to_owned());
+        }
     }
     Ok(tally)
 }

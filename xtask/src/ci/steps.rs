@@ -65,7 +65,8 @@ fn checked(name: &str, command: &mut Command) -> Result<Tally> {
 
 /// Runs a program below `target/peers`.
 fn checked_by_peer(path: &str, words: &[&str]) -> Result<Tally> {
-    let (program, name) = (workspace::scratch("peers")?.join(path), path.rsplit('/').next().unwrap_or(path));
+    let program = workspace::scratch("peers")?.join(path);
+    let name = path.rsplit('/').next().unwrap_or(path);
     if !program.is_file() {
         return Ok(Tally::skipped(name, "not installed (cargo xtask peers)"));
     }

@@ -74,9 +74,15 @@ impl Tally {
         for (name, reasons) in &all.skipped {
             println!("{SKIPPED}{name}: {}", reasons.join("; "));
         }
-        all.retried.iter().for_each(|line| println!("RETRIED {line}"));
-        all.failed.iter().for_each(|line| println!("FAILED {line}"));
-        let (skipped, retried, failed) = (all.skipped.len(), all.retried.len(), all.failed.len());
+        for line in &all.retried {
+            println!("RETRIED {line}");
+        }
+        for line in &all.failed {
+            println!("FAILED {line}");
+        }
+        let skipped = all.skipped.len();
+        let retried = all.retried.len();
+        let failed = all.failed.len();
         println!("{} passed, {failed} failed, {skipped} skipped, {retried} retried", all.passed);
         if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
@@ -94,7 +100,9 @@ impl Tally {
 impl std::iter::Sum for Tally {
     fn sum<I: Iterator<Item = Tally>>(parts: I) -> Tally {
         let mut all = Tally::default();
-        parts.for_each(|part| all.add(part));
+        for part in parts {
+            all.add(part);
+        }
         all
     }
 }

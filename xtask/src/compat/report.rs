@@ -40,8 +40,10 @@ pub(super) fn line(row: Option<&Row>) -> String {
 /// The sums over all files.
 pub(super) fn total_line(rows: &[Row]) -> String {
     let sum = |count: fn(&Score) -> usize| rows.iter().map(|row| count(&row.score)).sum::<usize>();
-    let (passed, applicable) = (sum(|score| score.passed), sum(|score| score.applicable));
-    let (exempt, aborted) = (sum(|score| score.not_applicable), sum(|score| usize::from(score.aborted.is_some())));
+    let passed = sum(|score| score.passed);
+    let applicable = sum(|score| score.applicable);
+    let exempt = sum(|score| score.not_applicable);
+    let aborted = sum(|score| usize::from(score.aborted.is_some()));
     let percent = if applicable == 0 { 100.0 } else { 100.0 * passed as f64 / applicable as f64 };
     format!(
         "{passed} of {applicable} applicable tests passed ({percent:.1} %), {exempt} not applicable, {aborted} of {} files aborted",
@@ -165,7 +167,8 @@ fn conditions() -> String {
 }
 
 fn change_bullet(Change { file, text, instead, why }: &Change) -> String {
-    let (text, instead) = (one_line(text), one_line(instead));
+    let text = one_line(text);
+    let instead = one_line(instead);
     bullet(&format!("`{file}`: `{text}` becomes `{instead}`. {why}"))
 }
 

@@ -325,7 +325,9 @@ impl<'a> Sandbox<'a> {
         let parts = PARTS.iter().map(|part| self.source.join(part));
         output(Command::new("cp").arg("-a").args(parts).arg(&self.tree))?;
         if let Server::Ours(_) = self.server {
-            CHANGES.iter().try_for_each(|change| self.change(change.file, change.text, change.instead))?;
+            for change in CHANGES {
+                self.change(change.file, change.text, change.instead)?;
+            }
         }
         self.set_ports()?;
         self.mark_late_waits()?;

@@ -51,7 +51,9 @@ pub(super) fn score(transcript: &Transcript, expected: &[String], exemptions: &[
         if is_exempt(name) {
             out.not_applicable += 1;
             details.remove(name);
-            out.needlessly_exempt.extend(has_passed.then(|| name.clone()));
+            if has_passed {
+                out.needlessly_exempt.push(name.clone());
+            }
             continue;
         }
         out.applicable += 1;

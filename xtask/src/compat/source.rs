@@ -107,7 +107,8 @@ fn source_line(line: &str) -> Option<String> {
         None => (String::new(), rest),
     };
     let mut words = rest.split_whitespace();
-    let (uri, suite) = (words.next()?, words.next()?);
+    let uri = words.next()?;
+    let suite = words.next()?;
     SUITES.contains(&suite).then(|| format!("deb-src {options}{uri} {suite} main\n"))
 }
 

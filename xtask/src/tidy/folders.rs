@@ -58,7 +58,8 @@ fn check_cycles(imports: &Imports<'_>, found: &mut Findings) {
             cycle.iter().map(|file| if file.path.starts_with(TABLE) { TABLE } else { file.module }),
         );
         if parts.len() > CYCLE_MAX {
-            let (count, names) = (parts.len(), Vec::from_iter(parts).join(" "));
+            let count = parts.len();
+            let names = Vec::from_iter(parts).join(" ");
             found.push(
                 cycle[0].path,
                 0,

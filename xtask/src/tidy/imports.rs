@@ -63,7 +63,8 @@ impl<'a> Imports<'a> {
     }
 
     fn reached(&self, from: &'a str) -> BTreeSet<&'a str> {
-        let (mut reached, mut open) = (BTreeSet::new(), vec![from]);
+        let mut reached = BTreeSet::new();
+        let mut open = vec![from];
         while let Some(module) = open.pop() {
             open.extend(self.0[module].imports.iter().map(|import| import.module).filter(|&to| reached.insert(to)));
         }

@@ -72,7 +72,8 @@ mod tests {
         let table = "[a]\nlisted = { fixed = 1, fresh = 1, long = 1 }\ngone = { fixed = 1, fresh = 1, long = 1 }\n";
         let code = "//! x\n#[cfg(test)]\nmod tests {\nfn listed() { play(seeds(1)); }\nfn other() { play(0..1); }\n\
                     fn forgotten() { for _ in quorate_stdx::seeds(1) {} }\n}\n";
-        let (tree, mut found) = (Tree::of(&[(TABLE, table), ("crates/a/src/sim.rs", code)]), Findings::default());
+        let tree = Tree::of(&[(TABLE, table), ("crates/a/src/sim.rs", code)]);
+        let mut found = Findings::default();
         check(&tree, &Sources::parse(&tree, &mut found), &mut found);
         assert_eq!(found.places(), ["crates/a/src/sim.rs:6", "tests/simulations.toml:0"]);
     }

@@ -30,7 +30,8 @@ pub(super) fn check(tree: &Tree, sources: &Sources<'_>, found: &mut Findings) {
     let entries = Vec::from_iter(tree.get(RATCHET).unwrap_or_default().lines());
     let mut needed = Vec::new();
     for source in &sources.0 {
-        let (path, lines) = (source.path, source.product_lines());
+        let path = source.path;
+        let lines = source.product_lines();
         if lines > FILE {
             found.push(path, 0, format!("{lines} lines without tests, more than {FILE}"));
         }

@@ -86,7 +86,8 @@ fn parse<'a>(path: &'a str, text: &'a str) -> syn::Result<Source<'a>> {
     let tokens: TokenStream = text.parse().map_err(syn::Error::from)?;
     let mut tests = TestLines::default();
     tests.visit_file(&syntax);
-    let (mut named, mut attributes) = (Vec::new(), Vec::new());
+    let mut named = Vec::new();
+    let mut attributes = Vec::new();
     collect_paths(tokens.clone(), &[], &mut named);
     collect_attributes(tokens, &mut attributes);
     // Integration tests, benchmarks and examples are outside of `src`.

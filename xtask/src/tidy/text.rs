@@ -48,7 +48,8 @@ mod tests {
 
     #[test]
     fn rows_of_tables_may_be_long_in_markdown_only() {
-        let (row, broad) = (format!("| {} |\n", "é".repeat(140)), "é".repeat(140) + "\n");
+        let row = format!("| {} |\n", "é".repeat(140));
+        let broad = "é".repeat(140) + "\n";
         let mut found = Findings::default();
         check(&Tree::of(&[("a.md", &row), ("a.rs", &row), ("b.rs", &broad)]), &mut found);
         assert_eq!(found.places(), ["a.rs:1"]);

@@ -34,7 +34,9 @@ impl Tree {
     #[cfg(test)]
     pub(super) fn of(files: &[(&str, &str)]) -> Tree {
         let mut tree = Tree::default();
-        files.iter().for_each(|&(path, text)| tree.add(path, text.into()));
+        for &(path, text) in files {
+            tree.add(path, text.into());
+        }
         tree
     }
 

@@ -68,7 +68,9 @@ impl PairCounts {
         hot.sort_by_key(|pair| Reverse(pair.requests));
         hot.truncate(REPORTED);
 
-        self.uses.iter_mut().for_each(|uses| *uses /= 2);
+        for uses in &mut self.uses {
+            *uses /= 2;
+        }
         self.pairs.retain(|_, requests| {
             *requests /= 2;
             *requests > 0
@@ -161,7 +163,9 @@ mod tests {
     #[test]
     fn a_pair_cools_down_when_its_requests_end() {
         let mut counts = PairCounts::default();
-        (0..100).for_each(|_| counts.count([1, 2].into_iter()));
+        for _ in 0..100 {
+            counts.count([1, 2].into_iter());
+        }
         assert_eq!([(); 4].map(|()| counts.take_hot().len()), [1, 1, 1, 0]);
     }
 }

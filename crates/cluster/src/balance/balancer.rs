@@ -100,7 +100,8 @@ impl Balancer {
     pub(crate) fn steer(&mut self, now: Now, order: Steering) {
         match order {
             Steering::Leave(leaves) => {
-                (self.leaves, self.is_released) = (leaves, false);
+                self.leaves = leaves;
+                self.is_released = false;
                 return;
             }
             Steering::Pause(until) => self.limits.paused_until = until.unwrap_or(Limits::FOREVER),
@@ -116,7 +117,9 @@ impl Balancer {
     /// Stops everything, because the balance was switched off.
     pub(crate) fn rest(&mut self) {
         self.outputs.extend(self.doing.take().map(|task| BalancerOutput::Cancel(task.change)));
-        (self.coordinating, self.lead, self.is_released) = (None, None, false);
+        self.coordinating = None;
+        self.lead = None;
+        self.is_released = false;
     }
 
     // ---- voters and executors ---------------------------------------------------------------------------
@@ -141,7 +144,8 @@ impl Balancer {
             self.backed = Some((from, now + BACKING_PROMISE));
         }
         if !is_outdated && (backs || heartbeat.leads) {
-            (self.term, self.holder) = (heartbeat.term, Some(from));
+            self.term = heartbeat.term;
+            self.holder = Some(from);
         }
         if !is_outdated && heartbeat.leads {
             if self.coordinating.take().is_some() {
@@ -150,7 +154,8 @@ impl Balancer {
             self.obey(now, own, from, heartbeat);
         } else if from < own.id && self.leading().is_none() {
             // The candidate with the smallest ID goes first.
-            (self.coordinating, self.waits_until) = (None, now + VACANCY);
+            self.coordinating = None;
+            self.waits_until = now + VACANCY;
             self.backed = self.backed.filter(|(to, _)| *to != own.id);
         }
         let status = self.status(now, own, Some(heartbeat), backs, is_outdated);
@@ -174,7 +179,8 @@ impl Balancer {
 
     /// Follows the coordinator, if its heartbeat is certainly fresh.
     fn obey(&mut self, now: Mono, own: &Own, from: NodeId, heartbeat: &Heartbeat) {
-        (self.lead, self.waits_until) = (Some((from, now)), now + VACANCY);
+        self.lead = Some((from, now));
+        self.waits_until = now + VACANCY;
         let is_fresh =
             heartbeat.run == self.run && heartbeat.echo <= now && now.since(heartbeat.echo) <= COORDINATOR_LEASE;
         if !is_fresh {
@@ -265,13 +271,15 @@ impl Balancer {
     ) -> Option<CoordinatorState> {
         let at = now.mono;
         if !own.is_voter || (coordinating.leads_since.is_none() && at.since(coordinating.tried_at) > CANDIDACY_TIME) {
-            (self.backed, self.waits_until) = (None, at + VACANCY);
+            self.backed = None;
+            self.waits_until = at + VACANCY;
             return None;
         }
         self.backed = Some((own.id, at + BACKING_PROMISE));
         let has_majority = coordinating.has_majority(at, own.id, scene);
         if has_majority != coordinating.leads_since.is_some() {
-            (coordinating.leads_since, coordinating.task) = (has_majority.then_some(at), None);
+            coordinating.leads_since = has_majority.then_some(at);
+            coordinating.task = None;
             let change = if has_majority { "now" } else { "no longer, because too few primaries answer" };
             self.log(format!("This node coordinates the balance of the cluster {change}"));
         }

@@ -15,7 +15,8 @@ pub(super) fn choose(slots: &Slots, grouped: &Slots, weigh: impl Fn(u16) -> u64,
     let mut candidates: Vec<(u16, u64)> = slots.iter().filter(may_go).map(|slot| (slot, weigh(slot).max(1))).collect();
     candidates.sort_unstable_by_key(|(slot, weight)| (class(*weight), Reverse(*slot)));
     let most_slots = if amount.most == Amount::ALL { slots.len() } else { slots.len().saturating_sub(1) };
-    let (mut chosen, mut sum) = (Slots::none(), 0_u64);
+    let mut chosen = Slots::none();
+    let mut sum = 0_u64;
     for (slot, weight) in candidates {
         if sum >= amount.enough || chosen.len() == most_slots {
             break;
@@ -61,7 +62,8 @@ mod tests {
 
     #[test]
     fn the_slots_of_groups_stay_unless_all_must_go() {
-        let (slots, grouped) = (Slots::of_range(0, 9), Slots::of_range(8, 9));
+        let slots = Slots::of_range(0, 9);
+        let grouped = Slots::of_range(8, 9);
         assert_eq!(choose(&slots, &grouped, |_| 1, &amount(3, 3)), Slots::of_range(5, 7));
         assert_eq!(choose(&slots, &grouped, |_| 1, &amount(Amount::ALL, 10)), slots);
     }

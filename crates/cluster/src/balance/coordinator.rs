@@ -93,7 +93,9 @@ pub(super) struct CoordinatorState {
 
 impl CoordinatorState {
     pub(super) fn new(term: u64, now: Mono) -> CoordinatorState {
-        let (tried_at, next_beat, rests_until) = (now, now, now);
+        let tried_at = now;
+        let next_beat = now;
+        let rests_until = now;
         CoordinatorState { term, tried_at, next_beat, rests_until, pace: FIRST_PACE, ..CoordinatorState::default() }
     }
 
@@ -145,7 +147,9 @@ impl CoordinatorState {
         let lasts = known.filter(|member| is_same && now.since(member.heard) <= COORDINATOR_LEASE);
         let since = lasts.map_or(now, |member| member.since);
         let backed_at = if status.backs { Some(status.echo) } else { known.and_then(|member| member.backed_at) };
-        let (run, sent, report) = (status.run, status.sent, status.report.clone());
+        let run = status.run;
+        let sent = status.sent;
+        let report = status.report.clone();
         self.members.insert(from, Member { run, sent, heard: now, since, backed_at, report });
         self.follow_task(now, from, status);
     }
@@ -248,7 +252,8 @@ impl CoordinatorState {
         let mut primaries = scene.nodes.iter().filter(|known| known.is_voter());
         let is_durable = primaries.any(|known| durability(known) == Some(true));
         let entry = |known: &Known| {
-            let (member, report) = (self.members.get(&known.id), report_of(known.id));
+            let member = self.members.get(&known.id);
+            let report = report_of(known.id);
             let is_heard =
                 known.id == own.id || member.is_none_or(|member| now.since(member.heard) <= COORDINATOR_LEASE);
             let has_been = |is_up: bool, time: Duration| {
@@ -283,6 +288,7 @@ impl CoordinatorState {
             }
         };
         let planned = scene.nodes.iter().map(entry).collect();
-        (self.planned, self.measure) = (planned, measure);
+        self.planned = planned;
+        self.measure = measure;
     }
 }

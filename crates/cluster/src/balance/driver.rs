@@ -92,7 +92,8 @@ impl Cluster {
             self.push(Output::MeasureLoad(settings.measure, grouped.iter().collect()));
         }
         self.look_at_change();
-        let (own, scene) = (self.own_state(&settings), self.scene());
+        let own = self.own_state(&settings);
+        let scene = self.scene();
         self.balance.balancer.tick(now, &own, &scene, &settings);
         self.perform_outputs();
     }
@@ -100,7 +101,8 @@ impl Cluster {
     /// Another node has sent the message of a module.
     pub(crate) fn on_module(&mut self, sender: NodeId, data: &[u8]) {
         let Some(settings) = self.balance_settings() else { return };
-        let (now, before) = (self.now.mono, self.balance.balancer.to_saved());
+        let now = self.now.mono;
+        let before = self.balance.balancer.to_saved();
         match Message::decode(data) {
             Some(Message::Heartbeat(heartbeat)) => {
                 let own = self.own_state(&settings);
@@ -158,7 +160,8 @@ impl Cluster {
     /// Whether this node needs no other work after its shard's last slots have moved to `owner`, because it leaves. If `owner` has
     /// replaced its primary or itself, it is still needed as a replica.
     pub(crate) fn is_done_without_slots(&self, owner: NodeId) -> bool {
-        let (lead, owner) = (self.lead().id, &self.nodes[owner]);
+        let lead = self.lead().id;
+        let owner = &self.nodes[owner];
         let is_successor = owner.replaces == Some(lead) || owner.shard() == self.myself().shard();
         self.leaves() && !is_successor
     }
@@ -175,7 +178,8 @@ impl Cluster {
         let MemoryUse { used, dataset, limit, evicts } = self.status.memory;
         let moves_some = !self.exports.is_empty() || !self.migrating.is_empty() || !self.importing.is_empty();
         let is_measured = settings.measure != Measure::Slots && load.weights.len() == usize::from(SLOTS);
-        let (weigh, grouped) = (|slot: u16| load.weights[usize::from(slot)].max(1), self.grouped_slots());
+        let weigh = |slot: u16| load.weights[usize::from(slot)].max(1);
+        let grouped = self.grouped_slots();
         let lightest = || me.slots.iter().filter(|slot| !grouped.has(*slot)).map(weigh).min().unwrap_or(u64::MAX);
         let (weight, lightest) = match is_measured {
             true => (me.slots.iter().map(weigh).sum(), if me.slots.is_empty() { 0 } else { lightest() }),
@@ -239,7 +243,8 @@ impl Cluster {
                 }
                 BalancerOutput::Tell(..) => {}
                 BalancerOutput::Begin(change) => {
-                    (self.balance.begun, self.balance.synced_at) = (self.now.mono, self.now.mono);
+                    self.balance.begun = self.now.mono;
+                    self.balance.synced_at = self.now.mono;
                     if let Err(why) = self.begin_change(&change) {
                         self.announce(Event::Balance(format!("Balance: {change}: {why}")));
                         self.end_change(Err(why));
@@ -285,7 +290,8 @@ impl Cluster {
                 Order::ExportSlots(vec![(slots, to)])
             }
             Change::Join { to, group, .. } => {
-                let (own, sizes) = (&self.myself().slots, &self.balance.load.sizes);
+                let own = &self.myself().slots;
+                let sizes = &self.balance.load.sizes;
                 let may_move = |slots: &&Vec<u16>| {
                     share_of(slots, own, sizes).is_some_and(|share| {
                         share.group == group && share.size < LARGE && usize::from(share.slots) < own.len()
@@ -377,7 +383,8 @@ impl Cluster {
 
     fn balance_state(&self) -> &'static str {
         let Some(settings) = &self.config.balance else { return "off" };
-        let (now, balancer) = (self.now, &self.balance.balancer);
+        let now = self.now;
+        let balancer = &self.balance.balancer;
         let Some(coordinating) = balancer.leading() else {
             return if balancer.coordinator(now.mono).is_some() { "coordinated" } else { "no-coordinator" };
         };
@@ -398,7 +405,8 @@ impl Cluster {
 
     /// CLUSTER BALANCE, or its part in CLUSTER INFO, which has only the first change of the plan.
     pub fn balance_view(&self, has_plan: bool) -> BalanceView {
-        let (now, balancer) = (self.now, &self.balance.balancer);
+        let now = self.now;
+        let balancer = &self.balance.balancer;
         let limits = &balancer.limits;
         let forbidden = ChangeKind::ALL.into_iter().filter(|kind| limits.forbids(*kind)).map(ChangeKind::word);
         let coordinating = balancer.leading();

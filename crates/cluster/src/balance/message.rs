@@ -151,7 +151,8 @@ impl Heartbeat {
         let task = if has_task { Some(fields.task()?) } else { None };
         let limits = fields.limits()?;
         let [_unused] = fields.numbers()?;
-        let (sent, echo) = (Mono(sent), Mono(echo));
+        let sent = Mono(sent);
+        let echo = Mono(echo);
         let groups = fields.later(|fields| fields.list(|fields| fields.list(Fields::slot)))?;
         Some(Heartbeat { term, sent, run, echo, leads, is_new, releases, task, limits, groups })
     }
@@ -220,13 +221,16 @@ impl StatusReport {
             pairs,
             shares,
         };
-        let (sent, echo) = (Mono(sent), Mono(echo));
+        let sent = Mono(sent);
+        let echo = Mono(echo);
         Some(StatusReport { term, run, sent, echo, backs, is_outdated, doing, done, limits, report })
     }
 }
 
 fn put<const N: usize>(out: &mut Vec<u8>, numbers: [u64; N]) {
-    numbers.iter().for_each(|number| out.extend(number.to_be_bytes()));
+    for number in &numbers {
+        out.extend(number.to_be_bytes());
+    }
 }
 
 /// A text of at most `longest` bytes, behind its length.
@@ -240,7 +244,9 @@ fn put_text(out: &mut Vec<u8>, text: &str, longest: usize) {
 fn put_list<T>(out: &mut Vec<u8>, items: &[T], put_item: impl Fn(&mut Vec<u8>, &T)) {
     let count = u8::try_from(items.len()).unwrap_or(u8::MAX);
     out.push(count);
-    items.iter().take(count.into()).for_each(|item| put_item(out, item));
+    for item in items.iter().take(count.into()) {
+        put_item(out, item);
+    }
 }
 
 /// Flags in a byte, the first one in the lowest bit.
@@ -260,7 +266,9 @@ fn put_task(out: &mut Vec<u8>, task: &Task) {
     };
     put(out, [task.id.term, task.id.number, amount.most, amount.enough]);
     out.extend([kind, amount.measure as u8]);
-    [task.by, one, other].iter().for_each(|node| out.extend(node.digits()));
+    for node in &[task.by, one, other] {
+        out.extend(node.digits());
+    }
 }
 
 fn put_limits(out: &mut Vec<u8>, limits: &Limits) {
@@ -314,7 +322,9 @@ impl Fields<'_> {
     }
 
     fn share(&mut self) -> Option<Share> {
-        let (group, slots, of) = (self.slot()?, u16::from_be_bytes(self.take()?), u16::from_be_bytes(self.take()?));
+        let group = self.slot()?;
+        let slots = u16::from_be_bytes(self.take()?);
+        let of = u16::from_be_bytes(self.take()?);
         Some(Share { group, slots, of, size: u64::from_be_bytes(self.take()?) })
     }
 
@@ -326,7 +336,9 @@ impl Fields<'_> {
         let [term, number, most, enough] = self.numbers()?;
         let [kind, measure] = self.take()?;
         let measure = *Measure::ALL.get(usize::from(measure))?;
-        let (by, one, other) = (self.node()?, self.node()?, self.node()?);
+        let by = self.node()?;
+        let one = self.node()?;
+        let other = self.node()?;
         let change = match kind {
             0 => Change::Follow { node: one, of: other },
             1 => Change::Promote { node: one, of: other },

@@ -183,8 +183,10 @@ impl<'s> Table<'s> {
         table.shards = table.shards().count();
         table.wanted = wishes.replicas.unwrap_or_else(|| table.usual_replicas());
         let useful = || planned.iter().filter(|entry| table.is_useful(entry));
-        let (all, ready) = (useful().count(), useful().filter(|entry| entry.is_ready()).count());
-        (table.possible, table.possible_now) = (all / (1 + table.wanted), ready / (1 + table.wanted));
+        let all = useful().count();
+        let ready = useful().filter(|entry| entry.is_ready()).count();
+        table.possible = all / (1 + table.wanted);
+        table.possible_now = ready / (1 + table.wanted);
         table
     }
 
@@ -233,7 +235,8 @@ impl<'s> Table<'s> {
         if self.hindrance().is_some() {
             return None;
         }
-        let (dissolved, new) = (self.dissolved(), self.newcomer());
+        let dissolved = self.dissolved();
+        let new = self.newcomer();
         self.forget()
             .or_else(|| self.replace(dissolved))
             .or_else(|| self.relieve(dissolved))
@@ -314,7 +317,8 @@ impl<'s> Table<'s> {
         let node = (0..self.planned.len()).find(is_idle).filter(|_| self.wanted > 0 && self.wishes.may_place)?;
         let entry = &self.planned[node];
         let lead = self.lasting_shards().min_by_key(|lead| {
-            let (leader, them) = (&self.planned[*lead], &self.replicas[*lead]);
+            let leader = &self.planned[*lead];
+            let them = &self.replicas[*lead];
             let separates = them.apart == 0 && entry.is_apart_from(leader);
             // A replica that is away may not return.
             (!separates, them.attached, them.copies, leader.id)
@@ -419,7 +423,8 @@ impl<'s> Table<'s> {
 
     /// The weight of the slots of `from` for whose keys `to` has room, if all weight takes memory alike.
     fn fitting(&self, from: usize, to: usize) -> u64 {
-        let (giver, room) = (&self.planned[from], self.planned[to].room);
+        let giver = &self.planned[from];
+        let room = self.planned[to].room;
         match giver.bytes <= room {
             true => u64::MAX,
             false => (u128::from(giver.weight) * u128::from(room) / u128::from(giver.bytes)) as u64,
@@ -438,7 +443,9 @@ impl<'s> Table<'s> {
             return None;
         }
         let mut led_in: BTreeMap<&str, usize> = BTreeMap::new();
-        self.shards().for_each(|lead| *led_in.entry(&self.planned[lead].zone).or_default() += 1);
+        for lead in self.shards() {
+            *led_in.entry(&self.planned[lead].zone).or_default() += 1;
+        }
         (0..self.planned.len()).filter(|node| self.is_free(*node)).min_by_key(|node| {
             let entry = &self.planned[*node];
             // One that has got replicas already is chosen again.
@@ -449,7 +456,9 @@ impl<'s> Table<'s> {
     /// As [`Table::follow`], for a new shard. If its last replica would be in its own zone like all others, that node first frees a
     /// replica of another shard.
     fn follow_apart(&self, new: usize) -> Option<Change> {
-        let (change, leader, them) = (self.follow(new)?, &self.planned[new], &self.replicas[new]);
+        let change = self.follow(new)?;
+        let leader = &self.planned[new];
+        let them = &self.replicas[new];
         let Change::Follow { node, .. } = change else { return Some(change) };
         let entry = &self.planned[place(self.planned, node)?];
         if them.apart > 0 || them.attached + 1 < self.wanted || entry.is_apart_from(leader) {
@@ -533,7 +542,8 @@ impl<'s> Table<'s> {
         shards.iter().rev().take_while(|from| weight(**from) > share).find_map(|from| {
             let can_take = |to: &usize| to != from && self.is_as_safe(*to, *from) && self.fitting(*from, *to) > 0;
             let to = shards.iter().copied().find(can_take)?;
-            let (excess, lack) = (weight(*from) - share, share.saturating_sub(weight(to)));
+            let excess = weight(*from) - share;
+            let lack = share.saturating_sub(weight(to));
             let most = excess.min(lack);
             let is_worth_it = excess.max(lack) > tolerated && self.has_slot_of(*from, most);
             if is_worth_it { self.transfer(*from, to, most) } else { None }
@@ -597,7 +607,8 @@ impl<'s> Table<'s> {
             lacks.push(format!("{} gets no more slots, because it is close to its maxmemory", self.planned[lead].id));
         }
         for lead in self.shards() {
-            let (id, copies) = (self.planned[lead].id, self.replicas[lead].copies);
+            let id = self.planned[lead].id;
+            let copies = self.replicas[lead].copies;
             if copies < self.wanted {
                 lacks.push(format!("{id} has {copies} of {} replicas", self.wanted));
             }
@@ -653,8 +664,13 @@ pub(crate) fn apply(planned: &mut Vec<PlannedNode>, change: &Change) {
         Change::Follow { node, of } => attach(planned, node, of),
         Change::Promote { node, of } => {
             let Some([new, old]) = pair(planned, node, of) else { return };
-            (new.of, new.slots, new.weight, new.lightest) = (None, old.slots, old.weight, old.lightest);
-            (old.slots, old.weight, old.lightest) = (0, 0, 0);
+            new.of = None;
+            new.slots = old.slots;
+            new.weight = old.weight;
+            new.lightest = old.lightest;
+            old.slots = 0;
+            old.weight = 0;
+            old.lightest = 0;
             attach(planned, of, node);
         }
         Change::Move { from, to, amount } => {
@@ -665,8 +681,11 @@ pub(crate) fn apply(planned: &mut Vec<PlannedNode>, change: &Change) {
             let each = (weight / slots.max(1)).max(1);
             let count = amount.enough.div_ceil(each).min(amount.most / each).min(slots - u64::from(!must_be_empty));
             let moved = if count == slots { weight } else { each * count };
-            (giver.slots, giver.weight, giver.lightest) = (slots - count, weight - moved, each);
-            (taker.slots, taker.weight) = (taker.slots + count, taker.weight + moved);
+            giver.slots = slots - count;
+            giver.weight = weight - moved;
+            giver.lightest = each;
+            taker.slots += count;
+            taker.weight += moved;
             taker.lightest = each;
             let bytes = (u128::from(giver.bytes) * u128::from(moved) / u128::from(weight.max(1))) as u64;
             giver.bytes = giver.bytes.saturating_sub(bytes);
@@ -675,17 +694,24 @@ pub(crate) fn apply(planned: &mut Vec<PlannedNode>, change: &Change) {
             if count == slots {
                 // A primary without slots and its replicas follow their new owner, unless they leave.
                 let follows = |entry: &&mut PlannedNode| !entry.leaves && (entry.id == from || entry.of == Some(from));
-                planned.iter_mut().filter(follows).for_each(|entry| (entry.of, entry.is_empty) = (Some(to), false));
+                for entry in planned.iter_mut().filter(follows) {
+                    entry.of = Some(to);
+                    entry.is_empty = false;
+                }
             }
         }
         Change::Join { from, to, group } => {
             let Some([giver, taker]) = pair(planned, from, to) else { return };
             let Some(at) = giver.shares.iter().position(|share| share.group == group) else { return };
             let moved = giver.shares.remove(at).slots;
-            taker.shares.iter_mut().filter(|share| share.group == group).for_each(|share| share.slots += moved);
+            for share in taker.shares.iter_mut().filter(|share| share.group == group) {
+                share.slots += moved;
+            }
             let moved = u64::from(moved);
-            (giver.slots, giver.weight) = (giver.slots - moved, giver.weight - moved);
-            (taker.slots, taker.weight) = (taker.slots + moved, taker.weight + moved);
+            giver.slots -= moved;
+            giver.weight -= moved;
+            taker.slots += moved;
+            taker.weight += moved;
         }
         Change::Forget { node } => planned.retain(|entry| entry.id != node),
     }
@@ -700,7 +726,8 @@ fn pair(planned: &mut [PlannedNode], one: NodeId, other: NodeId) -> Option<[&mut
 /// Makes a node and its replicas replicas of `of`.
 fn attach(planned: &mut [PlannedNode], node: NodeId, of: NodeId) {
     for entry in planned.iter_mut().filter(|entry| entry.id != of && (entry.id == node || entry.of == Some(node))) {
-        (entry.of, entry.is_empty) = (Some(of), false);
+        entry.of = Some(of);
+        entry.is_empty = false;
     }
 }
 
@@ -830,7 +857,9 @@ mod tests {
         let shards_at_rest = |fewest_shards| {
             let mut planned = planned.clone();
             let wishes = Wishes { replicas: Some(1), fewest_shards, ..WISHES };
-            outlook(planned.clone(), &wishes).iter().for_each(|change| apply(&mut planned, change));
+            for change in &outlook(planned.clone(), &wishes) {
+                apply(&mut planned, change);
+            }
             slots(&planned).len()
         };
         assert_eq!([None, Some(1), Some(2), Some(3), Some(9)].map(shards_at_rest), [3, 2, 2, 3, 3]);
@@ -866,7 +895,9 @@ mod tests {
     fn nodes_that_take_no_part_stay_as_they_are() {
         let mut planned = pairs();
         planned.extend([primary(21, 0), primary(22, 0)]);
-        planned.iter_mut().filter(|entry| entry.id != id(1)).for_each(|entry| entry.takes_part = false);
+        for entry in planned.iter_mut().filter(|entry| entry.id != id(1)) {
+            entry.takes_part = false;
+        }
         assert_eq!(next(&planned), None);
         assert!(Table::new(&planned, &WISHES).lacks().iter().any(|lack| lack.starts_with("7 nodes stay as they are")));
     }

@@ -158,7 +158,8 @@ pub(super) fn check_copies(
             Change::Move { from, to, .. } if to == entry.id => from,
             _ => entry.id,
         };
-        let (had, has) = (copies(before, former), copies(after, entry.id));
+        let had = copies(before, former);
+        let has = copies(after, entry.id);
         if has < had.min(wanted) {
             return Err(format!("{change}: {:?} has {has} copies, and had {had}", entry.id));
         }
@@ -192,7 +193,9 @@ impl World {
             }
         }
         for entry in &mut world.planned {
-            (entry.weight, entry.lightest, entry.is_empty) = (entry.slots, entry.slots.min(1), false);
+            entry.weight = entry.slots;
+            entry.lightest = entry.slots.min(1);
+            entry.is_empty = false;
         }
         world
     }
@@ -347,7 +350,8 @@ impl World {
             return Ok(());
         }
         let side = usize::from(self.cut.contains(&id));
-        let (now, own) = (self.clock(), self.own(id, side));
+        let now = self.clock();
+        let own = self.own(id, side);
         let host = self.hosts.get_mut(&id).expect("it runs");
         for (from, message) in host.inbox.drain(..) {
             match message {
@@ -397,7 +401,8 @@ impl World {
         for entry in &mut planned {
             let host = &self.hosts[&entry.id];
             let is_sound = !host.is_gone && self.now.since(host.sound_at) <= IGNORANCE;
-            (entry.presence, entry.is_synced) = (if is_sound { Presence::Up } else { Presence::Away }, is_sound);
+            entry.presence = if is_sound { Presence::Up } else { Presence::Away };
+            entry.is_synced = is_sound;
         }
         planned
     }
@@ -431,7 +436,8 @@ impl World {
 
     /// Changes the roles, and checks the copies.
     fn carry_out(&mut self, change: &Change) -> Result<(), String> {
-        let (before, wishes) = (self.judged(), self.wishes());
+        let before = self.judged();
+        let wishes = self.wishes();
         let wanted = Table::new(&before, &wishes).wanted;
         apply(&mut self.planned, change);
         if let Change::Forget { node } = change {
@@ -493,7 +499,8 @@ impl World {
             }
         }
         for id in released {
-            let (judged, wishes) = (self.judged(), self.wishes());
+            let judged = self.judged();
+            let wishes = self.wishes();
             let wanted = Table::new(&judged, &wishes).wanted;
             let PlannedNode { of, slots, .. } = *self.entry(id);
             let leads = |of: NodeId| judged.iter().any(|entry| entry.id == of && entry.slots > 0);
@@ -514,7 +521,9 @@ impl World {
     }
 
     fn suffer(&mut self, fault: Fault) {
-        let (now, clock, id) = (self.now, self.clock(), self.pick());
+        let now = self.now;
+        let clock = self.clock();
+        let id = self.pick();
         match fault {
             Fault::Join => {
                 let zone = ["a", "b", "c"][self.rng.below(3) as usize];
@@ -529,7 +538,9 @@ impl World {
                 let saved = self.hosts[&id].balancer.to_saved();
                 let balancer = self.start(saved);
                 let host = self.host(id);
-                (host.balancer, host.down_until, host.running) = (balancer, now + time, None);
+                host.balancer = balancer;
+                host.down_until = now + time;
+                host.running = None;
                 host.inbox.clear();
             }
             Fault::Cut(time, is_at_work) if self.cut.is_empty() => {
@@ -542,7 +553,8 @@ impl World {
                 let votes = |entry: &&PlannedNode| entry.of.is_none() && entry.slots > 0;
                 let lost = self.planned.iter().filter(votes).filter(|entry| cut.contains(&entry.id)).count();
                 if lost * 2 < self.planned.iter().filter(votes).count() {
-                    (self.cut, self.heals_at) = (cut, now + time);
+                    self.cut = cut;
+                    self.heals_at = now + time;
                 }
             }
             Fault::Freeze(time) => self.host(id).frozen_until = now + time,
@@ -584,7 +596,8 @@ impl World {
 
     /// A node that may stop and does not know it.
     fn uninformed(&self) -> Option<NodeId> {
-        let (judged, wishes) = (self.judged(), self.wishes());
+        let judged = self.judged();
+        let wishes = self.wishes();
         let is_uninformed = |id: &NodeId| self.runs(*id) && !self.hosts[id].balancer.is_released;
         Table::new(&judged, &wishes).released().find(is_uninformed)
     }
@@ -593,7 +606,8 @@ impl World {
 /// Plays the cluster and the faults of a seed.
 pub(crate) fn run(seed: u64, planted: Option<Planted>) -> Result<usize, String> {
     let mut rng = Rng::new(seed ^ 0xBA1A);
-    let (shards, replicas) = (1 + rng.below(5) as usize, rng.below(3) as usize);
+    let shards = 1 + rng.below(5) as usize;
+    let replicas = rng.below(3) as usize;
     let zones: &[&str] = if rng.below(2) == 0 { &["a", "b", "c"] } else { &["a"] };
     let mut world = World::new(seed, shards, replicas, zones, planted);
     world.settings.replicas = (rng.below(2) == 0).then_some(replicas);
@@ -619,7 +633,9 @@ pub(crate) fn run(seed: u64, planted: Option<Planted>) -> Result<usize, String> 
         world.round()?;
     }
     let now = world.clock();
-    world.hosts.values_mut().for_each(|host| host.balancer.steer(now, Steering::Resume));
+    for host in world.hosts.values_mut() {
+        host.balancer.steer(now, Steering::Resume);
+    }
     world.settle(CALM)?;
     world.await_departures()?;
     Ok(world.changes)
@@ -632,7 +648,8 @@ mod tests {
     #[test]
     fn clusters_come_to_rest_and_never_make_two_changes_at_once_or_lose_a_copy() {
         let outcomes = quorate_sim::play_all(quorate_stdx::seeds(10_000), |seed| run(seed, None));
-        let (count, changes) = (outcomes.len(), outcomes.iter().sum::<usize>());
+        let count = outcomes.len();
+        let changes = outcomes.iter().sum::<usize>();
         println!("{changes} changes in {count} clusters");
         assert!(count < 100 || changes > count / 2, "{changes} changes are too few for a test");
     }
@@ -655,7 +672,8 @@ mod tests {
         let number = |name: &str, otherwise: usize| {
             std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(otherwise)
         };
-        let (nodes, more) = (number("SIM_NODES", 40), number("SIM_MORE", 8));
+        let nodes = number("SIM_NODES", 40);
+        let more = number("SIM_MORE", 8);
         let mut world = World::new(1, nodes / 2, 1, &["a", "b", "c"], None);
         world.settle(CALM).expect("nothing is to be done");
         for _ in 0..more {

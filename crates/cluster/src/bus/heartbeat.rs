@@ -134,7 +134,8 @@ impl Cluster {
     /// failed ones with slots. Most nodes already know of older answers. News of suspected nodes must travel fast, and a replica
     /// may have missed the FAIL message. The receiver is among the entries only if it is suspected or has failed.
     fn entries(&mut self, to: Option<NodeId>) -> Vec<Gossip> {
-        let (now, fresh) = (self.now.mono, self.config.freshness());
+        let now = self.now.mono;
+        let fresh = self.config.freshness();
         let tells_failures = !self.config.has(crate::config::Planted::TellsFailuresOnce);
         let Cluster { nodes, rng, me, .. } = self;
         let is_reported = |node: &Node| {
@@ -327,7 +328,8 @@ impl Cluster {
     /// A node in handshake has told its ID. Returns whether the node is new.
     fn end_handshake(&mut self, temporary: NodeId, header: &Header) -> bool {
         let node = &self.nodes[temporary];
-        let (address, is_seed) = (node.address.clone(), node.contact == Contact::Seed);
+        let address = node.address.clone();
+        let is_seed = node.contact == Contact::Seed;
         if is_seed && !self.note_seed(&address, header) {
             self.remove_node(temporary);
             return false;
@@ -366,7 +368,9 @@ impl Cluster {
     fn note_introduction(&mut self, sender: NodeId, header: &Header, extensions: &[Extension]) {
         let lasting = NodeFlags::NO_FAILOVER.and(NodeFlags::LIGHT_PUBLISH);
         let told = NodeFlags(header.flags.0 & lasting.0).and_if(header.knows_extensions, NodeFlags::EXTENSIONS);
-        let (mut hostname, mut human_name, mut shard) = (None, None, None);
+        let mut hostname = None;
+        let mut human_name = None;
+        let mut shard = None;
         let mut client = ClientAddress::default();
         for extension in extensions {
             match extension {
@@ -386,7 +390,8 @@ impl Cluster {
         if !header.knows_extensions {
             return;
         }
-        let (mut is_renamed, mut has_news) = (false, false);
+        let mut is_renamed = false;
+        let mut has_news = false;
         // A missing name was removed. But the sender omits all extensions until it knows that we understand them.
         if hostname.is_some() || !extensions.is_empty() {
             is_renamed = change(&mut node.hostname, hostname.cloned().unwrap_or_default());

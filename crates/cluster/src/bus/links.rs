@@ -48,7 +48,8 @@ impl Counts {
 
 impl Cluster {
     pub(crate) fn on_accepted(&mut self, link: LinkId, from: String, local: String) {
-        let (from, local) = (from.into(), local.into());
+        let from = from.into();
+        let local = local.into();
         self.inbound.insert(link, Inbound { from, local, node: None, since: self.now.unix });
     }
 
@@ -203,7 +204,8 @@ impl Cluster {
     /// Checks these nodes: makes missing links, drops links that seem dead, and pings nodes that are due. From time to time it
     /// pings one more node.
     pub(crate) fn tend_links(&mut self, places: &[usize]) {
-        let (now, timeout) = (self.now.mono, self.config.node_timeout);
+        let now = self.now.mono;
+        let timeout = self.config.node_timeout;
         for &place in places {
             let node = self.nodes.at(place);
             let id = node.id;
@@ -255,7 +257,8 @@ impl Cluster {
 
     /// When to check a node next, unless something is heard of it before.
     pub(crate) fn next_look(&self, node: &Node) -> Mono {
-        let (now, timeout) = (self.now.mono, self.config.node_timeout);
+        let now = self.now.mono;
+        let timeout = self.config.node_timeout;
         match (node.link, node.ping_sent) {
             (Some(link), None) if link.is_up && !node.is_in_handshake() => self.asks_at(node),
             // The silence of a node has consequences only at these moments.

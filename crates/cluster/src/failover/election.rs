@@ -280,7 +280,8 @@ impl Cluster {
         let Some(primary) = me.primary().filter(|primary| me.has_vote && header.primary != Some(*primary)) else {
             return;
         };
-        let (now, turns) = (self.now.mono, 1 + self.count_failed_before(primary));
+        let now = self.now.mono;
+        let turns = 1 + self.count_failed_before(primary);
         if let Election::Asking { epoch, retry_at, retries, .. } = &mut self.election
             && header.current_epoch >= *epoch
             && *retries < RETRIES
@@ -302,7 +303,8 @@ impl Cluster {
 
     fn count_votes(&mut self) {
         let Election::Asking { epoch, votes, .. } = &self.election else { return };
-        let (epoch, count) = (*epoch, votes.len());
+        let epoch = *epoch;
+        let count = votes.len();
 
         let needed = if self.config.has(crate::config::Planted::WinsWithOneVote) { 1 } else { self.majority() };
         if count >= needed {
@@ -403,7 +405,8 @@ impl Cluster {
         // the failed node.
         let primary = &self.nodes[primary];
         if primary.slots != header.slots {
-            let (config_epoch, slots) = (primary.config_epoch, primary.slots.without(&self.unclaimed));
+            let config_epoch = primary.config_epoch;
+            let slots = primary.slots.without(&self.unclaimed);
             self.answer(link, Body::Update { config_epoch, node: primary.id, slots });
         }
         self.answer(link, Body::AuthAck);
@@ -418,7 +421,8 @@ mod tests {
 
     #[test]
     fn a_node_that_became_a_replica_just_now_gets_a_vote() {
-        let (ours, theirs) = (Slots::of_range(0, 8000), Slots::of_range(8001, 16383));
+        let ours = Slots::of_range(0, 8000);
+        let theirs = Slots::of_range(8001, 16383);
         let nodes = vec![primary(1, 1, ours), primary(2, 2, theirs.clone()), primary(3, 3, Slots::none())];
         let request = Header {
             current_epoch: Epoch(4),

@@ -74,11 +74,14 @@ impl Cluster {
     /// Runs at each tick. Marks nodes that have owed an answer for long. The first node to see this tells the primaries, so that
     /// all of them ask in time.
     pub(crate) fn look_for_late(&mut self, places: &[usize]) {
-        let (now, lateness) = (self.now.mono, self.config.lateness());
+        let now = self.now.mono;
+        let lateness = self.config.lateness();
         let is_late = |node: &Node| node.ping_sent.is_some_and(|ping| now.since(ping.mono) >= lateness);
         let late = places.iter().map(|place| self.nodes.at(*place)).filter(|node| !node.is_late && is_late(node));
         let late: Vec<NodeId> = late.map(|node| node.id).collect();
-        late.iter().for_each(|id| self.node_mut(*id).is_late = true);
+        for id in &late {
+            self.node_mut(*id).is_late = true;
+        }
         let news = late.iter().map(|id| &self.nodes[*id]).filter(|node| !node.is_doubted);
         let news: Vec<_> = news.map(|node| node.gossip(self.me)).collect();
         if !news.is_empty() && self.nodes.count(Count::Late) <= SPREAD_AT_ONCE {
@@ -88,7 +91,8 @@ impl Cluster {
 
     /// Runs at each tick. Suspects nodes that have been silent for the node timeout.
     pub(crate) fn look_for_failures(&mut self, places: &[usize]) {
-        let (now, timeout) = (self.now.mono, self.config.node_timeout);
+        let now = self.now.mono;
+        let timeout = self.config.node_timeout;
         let is_silent = |node: &Node| node.is_fine() && !node.is_in_handshake() && node.silence(now) > timeout;
         let silent = places.iter().map(|place| self.nodes.at(*place)).filter(|node| is_silent(node));
         let silent: Vec<NodeId> = silent.map(|node| node.id).collect();
@@ -129,7 +133,8 @@ impl Cluster {
 
     /// Number of primaries with a valid failure report about a node.
     pub(crate) fn count_reports(&mut self, id: NodeId) -> usize {
-        let (now, validity) = (self.now.mono, self.config.report_validity());
+        let now = self.now.mono;
+        let validity = self.config.report_validity();
         self.node_mut(id).reports.retain(|_, at| now.since(*at) <= validity);
         self.nodes[id].reports.keys().filter(|by| self.nodes.get(**by).is_some_and(Node::is_voter)).count()
     }
@@ -172,7 +177,8 @@ impl Cluster {
 
     /// A node has answered: ends its suspicion or failure.
     pub(crate) fn note_alive(&mut self, id: NodeId) {
-        let (now, node) = (self.now.mono, &self.nodes[id]);
+        let now = self.now.mono;
+        let node = &self.nodes[id];
         let limit = self.config.failure_hold(self.has_resigned(node));
         match node.health {
             Health::Fine => return,

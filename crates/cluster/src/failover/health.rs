@@ -61,14 +61,16 @@ impl Cluster {
         self.health_check.hangs = hangs;
         for link in std::mem::take(&mut self.health_check.owing) {
             let asker = self.inbound.get(&link).and_then(|inbound| self.nodes.get(inbound.node?));
-            let (from, knows_extensions) = (asker.map(|node| node.id), asker.is_some_and(Node::knows_extensions));
+            let from = asker.map(|node| node.id);
+            let knows_extensions = asker.is_some_and(Node::knows_extensions);
             self.answer_heartbeat(link, from, knows_extensions);
         }
     }
 
     /// Processes the state of the disk, which the driver has just reported.
     pub(crate) fn note_disk(&mut self) {
-        let (now, disk) = (self.now.mono, self.status.disk);
+        let now = self.now.mono;
+        let disk = self.status.disk;
         let is_bad = disk != DiskHealth::Works;
         if std::mem::replace(&mut self.health_check.has_bad_disk, is_bad) != is_bad {
             let primary = self.lead().id;

@@ -160,12 +160,14 @@ impl Cluster {
     pub(crate) fn note_followers(&mut self) {
         let now = self.now.mono;
         let is_limited = !self.config.unreplicated_max.is_zero() && self.myself().leads_shard();
-        let (node_timeout, period) = (self.config.node_timeout, self.config.ack_request_period());
+        let node_timeout = self.config.node_timeout;
+        let period = self.config.ack_request_period();
         let followers = if is_limited { self.status.followers } else { Followers::default() };
         let Followers { count, written, acked, heard, is_idle } = followers;
         let isolation = &mut self.isolation;
         if !is_limited || count >= isolation.expected || now.since(isolation.followed_at) >= node_timeout {
-            (isolation.expected, isolation.followed_at) = (count, now);
+            isolation.expected = count;
+            isolation.followed_at = now;
         }
         let is_one_gone = count < isolation.expected;
         let lacks_some = count > 0 && acked < written;
@@ -175,7 +177,8 @@ impl Cluster {
             let heard = if is_one_gone { Mono(0) } else { heard };
             isolation.silent_since = Some(isolation.silent_since.map_or(first, |since| since.max(heard)));
         } else {
-            (isolation.silent_since, isolation.complete_at) = (None, now);
+            isolation.silent_since = None;
+            isolation.complete_at = now;
         }
         isolation.is_restless = is_one_gone || lacks_some || (count > 0 && !is_idle);
         if count > 0 {
@@ -198,7 +201,8 @@ impl Cluster {
         let is_doubted = entries.iter().any(|entry| entry.node == self.me && entry.flags.any(down));
         // An older answer may have been in the socket while the others replaced this node.
         let counts = !is_doubted && round_trip < self.config.standstill();
-        let (limit, farthest) = (self.config.unreplicated_max, self.config.farthest());
+        let limit = self.config.unreplicated_max;
+        let farthest = self.config.farthest();
         let node = self.node_mut(sender);
         node.round_trips = [round_trip, node.round_trips[0]];
         // The next answer will take as long as this one.
@@ -270,7 +274,8 @@ impl Cluster {
         let now = self.now.mono;
         let Some(distance) = self.able_replicas(self.me).map(Node::round_trip).max() else {
             let isolation = &mut self.isolation;
-            (isolation.expected, isolation.unsure_at) = (0, None);
+            isolation.expected = 0;
+            isolation.unsure_at = None;
             isolation.silent_since = isolation.silent_since.map(|_| now);
             return;
         };
@@ -295,7 +300,9 @@ impl Cluster {
             let has_old_link = node.link.is_some_and(|link| now.since(link.since) >= LINK_RENEWAL);
             node.is_voter() && has_old_link && node.ping_sent.is_some_and(|ping| now.since(ping.mono) >= LINK_RENEWAL)
         };
-        self.nodes.ids(is_stuck).into_iter().for_each(|id| self.drop_link(id));
+        for id in self.nodes.ids(is_stuck) {
+            self.drop_link(id);
+        }
     }
 }
 
@@ -403,7 +410,9 @@ mod tests {
     #[test]
     fn the_age_of_the_oldest_write_is_known_however_long_a_replica_is_silent() {
         let mut isolation = Isolation::default();
-        (1..=10_000).for_each(|millis| isolation.mark(at(millis), millis, 0));
+        for millis in 1..=10_000 {
+            isolation.mark(at(millis), millis, 0);
+        }
         assert!(isolation.marks.len() < 150 && isolation.marks[0] == (at(1), 1));
         isolation.mark(at(10_000), 10_000, 5000);
         let (since, end) = isolation.marks[0];

@@ -98,7 +98,9 @@ impl Cluster {
 
     /// Pings a primary, and begins to count its silence. A replica does this at each tick, and a voter when it hears of a doubt.
     pub(crate) fn watch(&mut self, id: NodeId) {
-        let (now, me, node) = (self.now.mono, self.myself(), &self.nodes[id]);
+        let now = self.now.mono;
+        let me = self.myself();
+        let node = &self.nodes[id];
         let is_ours = me.primary() == Some(id);
         // Before its second answer, the distance of a node is unknown.
         let is_known = !node.round_trip().is_zero() && node.leads_shard() && node.is_fine();
@@ -125,12 +127,14 @@ impl Cluster {
 
     /// Runs at each timeout.
     pub(crate) fn tend_watches(&mut self) {
-        let (now, is_saving) = (self.now.mono, self.status.is_saving);
+        let now = self.now.mono;
+        let is_saving = self.status.is_saving;
         let longest = if self.config.has(Planted::AccusesAfterPause) { Duration::MAX } else { LONGEST_WATCH_STEP };
         let Cluster { quick, nodes, config, .. } = self;
         quick.watches.retain(|id, _| config.is_quick() && nodes.get(*id).is_some_and(|node| !node.is_gone));
         for id in Vec::from_iter(self.quick.watches.iter().filter(|(_, watch)| !watch.is_over).map(|(id, _)| *id)) {
-            let (node, patience) = (&self.nodes[id], self.patience_with(&self.nodes[id], now));
+            let node = &self.nodes[id];
+            let patience = self.patience_with(&self.nodes[id], now);
             let watch = self.quick.watches.get_mut(&id).expect("it was just listed");
             watch.observe(now, |passed| if is_saving { Duration::ZERO } else { passed.min(longest) });
             let doubts_at = node.round_trip() + QUICK_DOUBT;
@@ -150,7 +154,8 @@ impl Cluster {
     /// A node has answered our ping. Its health is still the one from before.
     pub(crate) fn end_watch(&mut self, id: NodeId) {
         let Some(mut watch) = self.quick.watches.remove(&id) else { return };
-        let (now, node) = (self.now.mono, &self.nodes[id]);
+        let now = self.now.mono;
+        let node = &self.nodes[id];
         let silence = now.since(watch.since);
         if !watch.is_over {
             watch.observe(now, |passed| passed.min(LONGEST_WATCH_STEP));

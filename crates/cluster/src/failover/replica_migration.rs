@@ -12,7 +12,9 @@ impl Cluster {
         let now = self.now.mono;
         let mut working = vec![0; self.nodes.len()];
         let primaries = self.nodes.iter().filter(|node| !node.is_failed()).filter_map(Node::primary);
-        primaries.filter_map(|primary| self.nodes.place(primary)).for_each(|place| working[place] += 1);
+        for place in primaries.filter_map(|primary| self.nodes.place(primary)) {
+            working[place] += 1;
+        }
         let mut working = working.into_iter();
         self.nodes.change_all(|node| {
             node.replicas = working.next().expect("there is a count for each node");

@@ -99,7 +99,9 @@ impl Cluster {
         if self.status.is_loading && self.replicas(self.me).next().is_some() {
             return Standing::Awaits(self.me);
         }
-        let (now, started, ours) = (self.now.mono, self.state.started, self.status.offset);
+        let now = self.now.mono;
+        let started = self.state.started;
+        let ours = self.status.offset;
         let is_empty = !self.status.has_data;
         // Data without an offset were put here by an operator, or written by another server.
         if !is_empty && (self.config.is_durable || ours == 0) {
@@ -204,7 +206,8 @@ impl Cluster {
         if !self.status.has_data || self.status.is_loading || self.has_foreign_data() {
             return false;
         }
-        let (now, uptime) = (self.now.mono, self.now.mono.since(self.state.started));
+        let now = self.now.mono;
+        let uptime = self.now.mono.since(self.state.started);
         let has_less = !primary.is_preparing() && (primary.offset == 0 || primary.offset < self.status.offset);
         let has_resigned = has_less && primary.resigned_at.is_some_and(|at| now.since(at) < RESIGNATION_VALIDITY);
         let stays_away = !primary.is_heard() && uptime >= self.config.restart_wait();

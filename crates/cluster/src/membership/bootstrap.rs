@@ -66,7 +66,8 @@ impl AcceptorState {
         let ballot = other.accepted_ballot();
         let accepts = ballot >= self.promised && ballot > self.accepted_ballot();
         if accepts {
-            (self.promised, self.accepted) = (ballot, other.accepted.clone());
+            self.promised = ballot;
+            self.accepted = other.accepted.clone();
         }
         let promises = other.promised > self.promised;
         self.promised = self.promised.max(other.promised);
@@ -190,7 +191,8 @@ mod tests {
         let is_quorum = |nodes: &BTreeSet<NodeId>| nodes.len() > 2;
         for _ in 0..400 {
             let node = rng.below(5) as usize;
-            let (me, acceptor_state) = (ids[node], &mut own[node]);
+            let me = ids[node];
+            let acceptor_state = &mut own[node];
             if rng.below(40) == 0 {
                 acceptor_state.begin(me);
             } else if !sent.is_empty() {

@@ -141,7 +141,8 @@ impl Cluster {
             (Heartbeat::Ping | Heartbeat::Meet, _) => {
                 let is_harmless = is_other_cluster || (header.identity.is_none() && *kind == Heartbeat::Ping);
                 if is_harmless {
-                    let (entries, extensions) = (Vec::new(), Vec::new());
+                    let entries = Vec::new();
+                    let extensions = Vec::new();
                     self.answer(link, Body::Heartbeat { kind: Heartbeat::Pong, entries, extensions });
                 }
             }

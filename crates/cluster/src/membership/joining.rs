@@ -172,7 +172,8 @@ impl Cluster {
         if !self.may_found() {
             return None;
         }
-        let (found, expected) = (self.acceptor_states().len(), self.expected());
+        let found = self.acceptor_states().len();
+        let expected = self.expected();
         let mut text = format!("has no cluster yet: {found} of {expected} expected nodes are there");
         let silent = Vec::from_iter(self.silent_seeds().take(MOST_NAMED).map(Address::to_text)).join(", ");
         if !silent.is_empty() {
@@ -265,13 +266,15 @@ impl Cluster {
         let acceptor_states = self.acceptor_states();
         let nodes: BTreeSet<NodeId> = acceptor_states.keys().copied().collect();
         if let Some(chosen) = bootstrap::chosen(&acceptor_states, |nodes| self.is_quorum(nodes)) {
-            let (cluster, shards) = (chosen.1.cluster, chosen.1.shards.len());
+            let cluster = chosen.1.cluster;
+            let shards = chosen.1.shards.len();
             self.joining.acceptor_state = AcceptorState { promised: Some(chosen.0), accepted: Some(chosen) };
             self.announce(Event::Member(MemberEvent::Founded { cluster, shards }));
             self.join_cluster(cluster);
             return self.tell_proposers(&nodes);
         }
-        let (me, now) = (self.me, self.now.mono);
+        let me = self.me;
+        let now = self.now.mono;
         if nodes.first() != Some(&me) || self.with_data(&nodes).count() < self.config.shards || !self.is_quorum(&nodes)
         {
             self.joining.enough_since = None;

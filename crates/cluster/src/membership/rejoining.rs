@@ -91,7 +91,8 @@ impl Cluster {
         if !self.nodes.iter().any(is_estranged) {
             let is_member = acquainted + usize::from(self.myself().is_voter()) >= self.majority();
             self.rejoining.was_away = !is_member || self.rejoins();
-            (self.rejoining.acts_at, self.rejoining.is_forgotten) = (None, false);
+            self.rejoining.acts_at = None;
+            self.rejoining.is_forgotten = false;
             return;
         }
         if now < *self.rejoining.acts_at.get_or_insert(now + REJOIN_PERIOD) {

@@ -123,7 +123,9 @@ impl Cluster {
     /// Retires nodes without a vote. Each node does so by itself, because a coordinator that joined later doesn't know them.
     fn retire_others(&mut self) {
         if self.state.is_ok && self.is_balancing() {
-            self.nodes.ids(|node| !node.is_voter() && self.is_due(node)).into_iter().for_each(|node| self.retire(node));
+            for node in self.nodes.ids(|node| !node.is_voter() && self.is_due(node)) {
+                self.retire(node);
+            }
         }
     }
 
@@ -136,7 +138,9 @@ impl Cluster {
             is_silent && !node.is_voter() && !node.is_in_handshake() && self.myself().primary() != Some(node.id)
         };
         if self.state.is_ok && self.manages_itself() {
-            self.nodes.ids(is_hearsay).into_iter().for_each(|node| self.remove_node(node));
+            for node in self.nodes.ids(is_hearsay) {
+                self.remove_node(node);
+            }
         }
     }
 
@@ -151,7 +155,9 @@ impl Cluster {
     /// How many of these reports have each node in a list.
     fn tally(&self, list: fn(&AbsentVoters) -> &Vec<NodeId>) -> BTreeMap<NodeId, usize> {
         let mut counts = BTreeMap::new();
-        self.reports().flat_map(list).for_each(|id| *counts.entry(*id).or_default() += 1);
+        for id in self.reports().flat_map(list) {
+            *counts.entry(*id).or_default() += 1;
+        }
         counts
     }
 
@@ -162,12 +168,16 @@ impl Cluster {
             due: absent().filter(|node| self.is_due(node)).map(|node| node.id).collect(),
             unknown: Vec::new(),
         };
-        let (now, voters, retirement) = (self.now.mono, self.voters(), &mut self.retirement);
+        let now = self.now.mono;
+        let voters = self.voters();
+        let retirement = &mut self.retirement;
         retirement.has_news |=
             report != retirement.report || (voters != retirement.voters && !report.absent.is_empty());
-        (retirement.report, retirement.voters) = (report, voters);
+        retirement.report = report;
+        retirement.voters = voters;
         if retirement.has_news && now.since(retirement.told_at) >= REPORT_PAUSE_A_NODE * self.nodes.len() as u32 {
-            (retirement.has_news, retirement.told_at) = (false, now);
+            retirement.has_news = false;
+            retirement.told_at = now;
             self.send_heartbeats(Heartbeat::Pong, |node| node.identity.is_some());
         }
     }
@@ -189,7 +199,8 @@ impl Cluster {
 
     /// Counts the absent voters that a majority lists, and that this node has never heard.
     fn adopt_absent_voters(&mut self) {
-        let (now, needed) = (self.now.mono, self.majority());
+        let now = self.now.mono;
+        let needed = self.majority();
         for (id, count) in self.tally(|report| &report.absent) {
             let is_new =
                 self.nodes.get(id).is_none_or(|node| !node.has_vote && !node.is_heard() && node.slots.is_empty());
@@ -200,7 +211,8 @@ impl Cluster {
                 self.nodes.insert(Node { role: Role::Primary, ..Node::new(id, Address::default(), now) });
             }
             let node = self.node_mut(id);
-            (node.has_vote, node.health) = (true, Health::Failed { since: now });
+            node.has_vote = true;
+            node.health = Health::Failed { since: now };
             self.state.is_stale = true;
             self.note_moved();
         }

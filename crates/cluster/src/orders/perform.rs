@@ -113,7 +113,8 @@ impl Cluster {
 
     fn rejoin(&mut self) -> Result<(), &'static str> {
         self.myself().primary().ok_or("This node follows no primary. Send REJOIN to a replica")?;
-        (self.consent, self.is_map_dirty) = (Some(Consent::Replace), true);
+        self.consent = Some(Consent::Replace);
+        self.is_map_dirty = true;
         Ok(())
     }
 
@@ -124,7 +125,8 @@ impl Cluster {
         self.push(Output::DropEverything);
         let shard = ShardId::random(&mut self.rng);
         let me = self.myself_mut();
-        (me.role, me.shard) = (Role::Primary, Some(shard));
+        me.role = Role::Primary;
+        me.shard = Some(shard);
         self.leave_role();
         self.state.is_stale = true;
         self.tell(|_| true);

@@ -23,7 +23,9 @@ pub(super) fn grow_and_shrink(seed: u64) -> Result<(), String> {
     let mut world = three_pairs(seed, BalanceSettings::default())?;
     let view = |world: &World, host: usize| world.node(host).balance_view(false);
     world.await_all("a coordinator", |world| view(world, 0).coordinator.is_some())?;
-    NEW.into_iter().for_each(|host| world.join(host));
+    for host in NEW {
+        world.join(host);
+    }
     let has_work = |machine: &Cluster| machine.is_replica() || !machine.myself().slots.is_empty();
     world.await_all("the new nodes to have work", |world| {
         NEW.iter().all(|host| world.is(*host, has_work)) && world.is(0, |machine| machine.shard_count() == 4)

@@ -75,7 +75,8 @@ impl World {
         let now = self.now;
         let (acked, heard) = self.ledger.acks.entry((host, replica)).or_insert((count, now));
         if count > *acked {
-            (*acked, *heard) = (count, now);
+            *acked = count;
+            *heard = now;
         }
     }
 
@@ -117,10 +118,11 @@ impl World {
     fn check_pause(&self, since: Mono) -> Result<(), String> {
         let times = self.ledger.accepted.iter().filter(|(at, by)| *by == 0 && *at >= since).map(|(at, _)| *at);
         let mut last = since;
-        times.chain([self.now]).try_for_each(|at| {
+        for at in times.chain([self.now]) {
             let pause = at.since(std::mem::replace(&mut last, at));
-            ensure(pause <= PAUSE_MAX, || format!("writes waited for {pause:?} although no other node could lead"))
-        })
+            ensure(pause <= PAUSE_MAX, || format!("writes waited for {pause:?} although no other node could lead"))?;
+        }
+        Ok(())
     }
 
     /// Checks that the owner of the slot has the accepted writes, except for those of at most this time.
@@ -149,7 +151,9 @@ impl World {
         self.form_of(primaries, replicas)?;
         let hosts = self.hosts();
         self.ledger.held = vec![Vec::new(); hosts];
-        (0..hosts).for_each(|host| self.ask_replicas(host));
+        for host in 0..hosts {
+            self.ask_replicas(host);
+        }
         self.write_for(Duration::from_secs(1))?;
         let length = self.dice.millis(100..4100);
         let mut allowed = Duration::ZERO;
@@ -171,7 +175,8 @@ impl World {
 
     /// The host of the first primary's replica loses power. That must not disturb clients.
     fn lose_replica(&mut self, length: Duration) -> Result<(), String> {
-        let (begun, replica) = (self.now, self.primaries);
+        let begun = self.now;
+        let replica = self.primaries;
         self.fault_at(begun, Fault::PowerOff(replica));
         self.write_for(length)?;
         self.check_pause(begun)?;

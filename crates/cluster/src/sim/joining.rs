@@ -46,7 +46,8 @@ impl World {
 
     pub(super) fn play_joining(&mut self) -> Result<(), String> {
         let begun = self.now;
-        (self.sites.are_two, self.config.seeds) = (true, 1);
+        self.sites.are_two = true;
+        self.config.seeds = 1;
         self.lay_out(0, 0, 2 * SITE);
         for host in 0..2 * SITE {
             self.members.insert(host);
@@ -107,7 +108,8 @@ impl World {
             self.fault_now(Fault::PowerOff(host));
         }
         self.pass(LOOK)?;
-        (self.sites.shift, self.sites.is_stale) = (SITE + 1, true);
+        self.sites.shift = SITE + 1;
+        self.sites.is_stale = true;
         for host in 0..2 * SITE {
             let at = self.now + self.dice.millis(0..1000);
             self.fault_at(at, Fault::Start { host, keeps_data: true });

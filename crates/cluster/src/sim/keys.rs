@@ -39,12 +39,14 @@ impl World {
 
     pub(super) fn replicate_from(&mut self, host: usize, primary: Option<usize>) {
         let process = self.process(host);
-        (process.following, process.sync) = (primary, Sync::None);
+        process.following = primary;
+        process.sync = Sync::None;
     }
 
     /// A primary writes. A replica gets the data of its primary, if it can reach it.
     pub(super) fn replicate(&mut self, host: usize) {
-        let (now, is_ok) = (self.now, self.node(host).is_ok());
+        let now = self.now;
+        let is_ok = self.node(host).is_ok();
         let is_linked = self.sync(host);
         let mut followers = self.followers(host);
         if self.process(host).disk != crate::DiskHealth::Works {
@@ -97,7 +99,8 @@ impl World {
         }
         let offset = self.process(primary).offset;
         let process = self.process(host);
-        (process.offset, process.has_data) = (offset, true);
+        process.offset = offset;
+        process.has_data = true;
         true
     }
 

@@ -38,7 +38,8 @@ fn a_large_cluster_agrees_on_a_failure_and_settles_after_a_cut() -> Result<(), S
     world.pass(QUIET)?;
     let (packets, bytes) = world.traffic.take().unwrap_or_default();
     let a_node = |sum: u64| sum as f64 / QUIET.as_secs_f64() / hosts as f64;
-    let (packets, bytes) = (a_node(packets), a_node(bytes));
+    let packets = a_node(packets);
+    let bytes = a_node(bytes);
     let crash = watch(&mut world, 0, Fault::Crash(0), timeout)?;
     let silence = watch(&mut world, 1, Fault::PowerOff(1), timeout)?;
     // The third never contains both a primary and its replica.
@@ -79,7 +80,8 @@ fn a_large_cluster_agrees_on_a_failure_and_settles_after_a_cut() -> Result<(), S
 
 /// Starts nodes that know each other from their files. Introducing them to each other would take far longer than the measurement.
 fn start_formed(world: &mut World) -> Result<(), String> {
-    let (hosts, primaries) = (world.hosts(), world.primaries);
+    let hosts = world.hosts();
+    let primaries = world.primaries;
     let ids: Vec<NodeId> = (0..hosts).map(|_| NodeId::random(&mut world.dice.0)).collect();
     let node = |host: usize| {
         let known = SavedNode { address: world.address(host), ..SavedNode::new(ids[host]) };
@@ -159,8 +161,10 @@ fn picture(hosts: usize, curves: &[(&str, &Curve)]) -> String {
     );
     // Writing to a string can't fail.
     for quarter in 0..=4 {
-        let (known, time) = (hosts * quarter / 4, longest * quarter as f64 / 4.0);
-        let (at, below) = (y(known), height - MARGIN);
+        let known = hosts * quarter / 4;
+        let time = longest * quarter as f64 / 4.0;
+        let at = y(known);
+        let below = height - MARGIN;
         let _ = write!(
             svg,
             "<line x1=\"{MARGIN}\" x2=\"{}\" y1=\"{at:.1}\" y2=\"{at:.1}\" stroke=\"#ddd\"/>\n\

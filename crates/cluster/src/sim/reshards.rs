@@ -121,7 +121,8 @@ impl World {
         if !self.is_primary(0) || !self.is_primary(1) {
             return false;
         }
-        let (source, target) = (self.id(0), self.id(1));
+        let source = self.id(0);
+        let target = self.id(1);
         match step {
             0 => self.set_slot(1, SLOT, SlotOrder::Importing(source)),
             1 => self.set_slot(0, SLOT, SlotOrder::Migrating(target)),
@@ -155,10 +156,14 @@ impl World {
             self.pass(pause)?;
         }
         self.await_lasting("all that are left to agree", World::survivors_agree)?;
-        all.iter().try_for_each(|key| self.finds(*key))?;
+        for key in &all {
+            self.finds(*key)?;
+        }
         self.start_all();
         self.await_agreement()?;
-        all.iter().try_for_each(|key| self.finds(*key))?;
+        for key in &all {
+            self.finds(*key)?;
+        }
         self.fix(SLOT)?;
         self.pass(Duration::from_secs(1))?;
         self.check_keys(&all)
@@ -174,7 +179,8 @@ impl World {
         self.process(last).offset += 1_000_000;
         self.pass(Duration::from_secs(1))?;
         self.longest_sync = Duration::from_secs(20);
-        let (source, target) = (self.id(last), self.id(0));
+        let source = self.id(last);
+        let target = self.id(0);
         self.set_slot(0, SLOTS - 1, SlotOrder::Importing(source));
         self.set_slot(last, SLOTS - 1, SlotOrder::Migrating(target));
         for key in 0..KEYS {
@@ -189,7 +195,9 @@ impl World {
         let fault = if self.dice.one_in(2) { Fault::Crash(0) } else { Fault::PowerOff(0) };
         self.fault_now(fault);
         self.await_lasting("all that are left to agree", World::survivors_agree)?;
-        all.iter().try_for_each(|key| self.finds(*key))?;
+        for key in &all {
+            self.finds(*key)?;
+        }
         self.fault_now(Fault::Start { host: 0, keeps_data: true });
         self.await_agreement()?;
         self.check_keys(&all)

@@ -126,7 +126,9 @@ impl World {
 
     /// Starts all members that are down, with their data.
     pub(super) fn start_all(&mut self) {
-        self.all().for_each(|host| self.fault_now(Fault::Start { host, keeps_data: true }));
+        for host in self.all() {
+            self.fault_now(Fault::Start { host, keeps_data: true });
+        }
     }
 
     pub(super) fn play_faults(&mut self) -> Result<(), String> {
@@ -147,7 +149,9 @@ impl World {
             self.fault_at(end + Duration::from_secs(later), Fault::SettleMembership);
         }
         self.await_agreement()?;
-        let (sent, seconds, hosts) = (self.sent, self.now.0 / 1_000_000, self.all().len() as u64);
+        let sent = self.sent;
+        let seconds = self.now.0 / 1_000_000;
+        let hosts = self.all().len() as u64;
         ensure(sent <= BUSIEST * seconds * hosts * hosts, || format!("{sent} packets in {seconds} seconds are a storm"))
     }
 
@@ -189,13 +193,15 @@ impl World {
     fn draw_migration(&mut self, at: Mono) -> (usize, usize) {
         let hosts = self.all().len();
         let host = self.dice.index(hosts);
-        let (to, share) = ((host + 1 + self.dice.index(hosts - 1)) % hosts, self.dice.index(4));
+        let to = (host + 1 + self.dice.index(hosts - 1)) % hosts;
+        let share = self.dice.index(4);
         self.fault_at(at, Fault::Migrate { host, to, share });
         (host, to)
     }
 
     fn draw_faults(&mut self, end: Mono) {
-        let (mut at, spare) = (self.now, self.hosts());
+        let mut at = self.now;
+        let spare = self.hosts();
         loop {
             at = at + self.dice.millis(200..200 + end.since(self.now).as_millis() as u64 / 5);
             let host = self.dice.index(self.all().len());

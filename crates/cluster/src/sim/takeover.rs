@@ -45,7 +45,8 @@ impl World {
         let mut successors = self.successors();
         self.await_all("the replicas to sync", |world| world.in_sync(0).len() == successors.len())?;
         self.pass(self.config.node_timeout)?;
-        let (keeper, now) = (successors.swap_remove(self.dice.index(2)), self.now);
+        let keeper = successors.swap_remove(self.dice.index(2));
+        let now = self.now;
         for host in 0..self.hosts() {
             self.fault_at(now, Fault::PowerOff(host));
             let stays_away = host == 0 || (host != 1 && host % self.primaries == 1);
@@ -62,7 +63,8 @@ impl World {
     /// The replica dies, and then its primary. The replica returns first, and an operator promotes it.
     pub(super) fn play_old_failure(&mut self) -> Result<(), String> {
         self.form_of(3, 1)?;
-        let (successor, timeout) = (self.successors()[0], self.config.node_timeout);
+        let successor = self.successors()[0];
+        let timeout = self.config.node_timeout;
         self.fault_now(Fault::Crash(successor));
         self.pass(timeout * 2)?;
         self.order(0, Order::SaveConfig);
@@ -81,7 +83,8 @@ impl World {
     pub(super) fn play_missed_failure(&mut self) -> Result<(), String> {
         let (primaries, replicas) = self.draw_size(3..7);
         self.form_of(primaries, replicas)?;
-        let (successors, timeout) = (self.successors(), self.config.node_timeout.as_millis() as u64);
+        let successors = self.successors();
+        let timeout = self.config.node_timeout.as_millis() as u64;
         self.fault_now(Fault::Partition(successors.iter().copied().collect()));
         let death = self.now + self.dice.millis(0..2 * timeout);
         let fault = if self.dice.one_in(2) { Fault::Crash(0) } else { Fault::PowerOff(0) };

@@ -46,7 +46,8 @@ pub(super) enum Transfer {
 impl World {
     /// Performs an output for migrations.
     pub(super) fn perform_transfer(&mut self, source: Party, output: Output) {
-        let (host, from) = (source.host, self.id(source.host));
+        let host = source.host;
+        let from = self.id(source.host);
         match output {
             Output::StartExport { id, slots, ip, .. } => {
                 let to = self.host_at(&ip);

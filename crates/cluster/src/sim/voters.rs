@@ -37,7 +37,9 @@ fn two_of_three_primaries_are_replaced_within_two_timeouts_only_if_replicas_vote
         let mut world = formed(seed, vote_policy, None);
         let fault = [Fault::PowerOff, Fault::Crash][seed as usize % 2];
         world.pass(Duration::from_millis(seed * 7)).unwrap();
-        (0..2).for_each(|host| world.fault_now(fault(host)));
+        for host in 0..2 {
+            world.fault_now(fault(host));
+        }
         world.pass(Duration::from_secs(2)).unwrap();
         assert_eq!((2..5).all(|host| serves(&world, host)), vote_policy == VotePolicy::Always, "seed {seed}");
     }
@@ -62,7 +64,9 @@ fn replicas_that_take_votes_in_a_minority_are_caught() {
 #[test]
 fn a_node_that_restarts_alone_still_counts_all_voters() {
     let mut world = formed(1, VotePolicy::Always, None);
-    (0..6).for_each(|host| world.fault_now(Fault::Crash(host)));
+    for host in 0..6 {
+        world.fault_now(Fault::Crash(host));
+    }
     world.pass(Duration::from_millis(10)).unwrap();
     world.start(3, true);
     let machine = world.node(3);
@@ -114,7 +118,8 @@ fn half_of_the_voters_retire_none() {
     let absent = world.id(3);
     for host in 0..3 {
         let machine = world.machines[host].as_mut().unwrap();
-        (machine.config.seeds, machine.config.replicas) = (1, 0);
+        machine.config.seeds = 1;
+        machine.config.replicas = 0;
         machine.joining = crate::membership::joining::Joining::dismissed();
         machine.forget_address(absent);
     }

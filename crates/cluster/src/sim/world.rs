@@ -211,7 +211,8 @@ impl World {
 
     /// Sets up the hosts: the primaries, then rows of replicas, and then spares without a node. No node may run yet.
     pub(super) fn lay_out(&mut self, primaries: usize, replicas: usize, spares: usize) {
-        (self.primaries, self.replicas) = (primaries, replicas);
+        self.primaries = primaries;
+        self.replicas = replicas;
         self.rng = Dice(Rng::new(self.dice.0.next_u64()));
         let hosts = self.hosts() + spares;
         self.machines.resize_with(hosts, || None);
@@ -325,7 +326,8 @@ impl World {
         let saved = self.disks[host].clone();
         self.machines[host] = Some(Cluster::new(config, saved, self.rng.0.next_u64(), self.clock()));
         self.sequence += 1;
-        let (incarnation, offset) = (self.sequence, u64::from(keeps_data));
+        let incarnation = self.sequence;
+        let offset = u64::from(keeps_data);
         self.processes[host] = Some(Process { incarnation, offset, has_data: keeps_data, ..Process::default() });
         self.members.insert(host);
         self.dark.remove(&host);
@@ -563,7 +565,8 @@ impl World {
         if let Some((packets, sum)) = &mut self.traffic {
             let mut bytes = Vec::new();
             packet.encode(&mut bytes);
-            (*packets, *sum) = (*packets + 1, *sum + bytes.len() as u64);
+            *packets += 1;
+            *sum += bytes.len() as u64;
         }
         let Some(&line) = self.process(host).links.get(&link) else { return };
         if matches!(packet.body, Body::AuthAck) {
@@ -583,7 +586,8 @@ impl World {
 
     fn witness(&mut self, host: usize, event: &Event) -> Result<(), String> {
         self.note(|| format!("{host} * {event:?}"));
-        let (id, site) = (self.id(host), self.sites.of(host));
+        let id = self.id(host);
+        let site = self.sites.of(host);
         match event {
             Event::TransferEnded { how, why, .. } => {
                 self.endings.insert(*how == "success");

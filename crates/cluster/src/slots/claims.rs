@@ -183,7 +183,8 @@ impl Cluster {
 
     /// Takes an unused epoch without votes. Returns false if this node keeps its epoch.
     pub(crate) fn bump_epoch(&mut self) -> bool {
-        let (ours, greatest) = (self.myself().config_epoch, self.nodes.greatest_epoch());
+        let ours = self.myself().config_epoch;
+        let greatest = self.nodes.greatest_epoch();
         let is_unique = self.nodes.iter().all(|node| node.id == self.me || node.config_epoch != ours);
         if !self.may_take_epoch() || (ours != Epoch(0) && ours == greatest && is_unique) {
             return false;

@@ -26,7 +26,8 @@ impl Cluster {
             && header.config_epoch < node.config_epoch
             && !inherited.is_empty();
         if header.current_epoch < node.config_epoch || is_candidate {
-            let (now, patience) = (self.now.mono, self.config.node_timeout.max(DEMOTION_WAIT));
+            let now = self.now.mono;
+            let patience = self.config.node_timeout.max(DEMOTION_WAIT);
             let node = self.node_mut(sender);
             let is_lasting = now.since(*node.demoted_since.get_or_insert(now)) >= patience;
             // A primary that answers takes the slots back. Otherwise the sender must recall its election.

@@ -188,7 +188,9 @@ impl Cluster {
     pub(crate) fn cancel_exports_where(&mut self, is_meant: impl Fn(&Slots) -> bool) {
         let open = self.exports.iter().filter(|(_, export)| !export.is_granted() && is_meant(&export.slots));
         let ids: Vec<_> = open.map(|(id, _)| *id).collect();
-        ids.into_iter().for_each(|id| self.end_export(id, Ending::Cancelled));
+        for id in ids {
+            self.end_export(id, Ending::Cancelled);
+        }
     }
 
     pub(crate) fn on_export_progress(&mut self, id: TransferId, news: ExportNews) {
@@ -316,7 +318,8 @@ impl Cluster {
     /// The target has claimed the slots with the granted epoch.
     fn believe(&mut self, id: TransferId, epoch: Epoch) {
         let export = &self.exports[&id];
-        let (to, slots) = (export.to, export.slots.clone());
+        let to = export.to;
+        let slots = export.slots.clone();
         if let Some(target) = self.nodes.get_mut(to) {
             target.raise_epoch(epoch);
         }
@@ -330,7 +333,8 @@ impl Cluster {
         if let Stage::Granted { ask_at, .. } = &mut export.stage {
             *ask_at = now + VERDICT_PERIOD;
         }
-        let (to, slots) = (export.to, export.slots.clone());
+        let to = export.to;
+        let slots = export.slots.clone();
         let Some(address) = self.nodes.get(to).map(|node| node.address.clone()) else { return };
         if let Some(ip) = address.ip {
             self.push(Output::AskVerdict { id, slots, ip: ip.to_string(), port: address.port });

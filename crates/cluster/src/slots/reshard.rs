@@ -185,7 +185,9 @@ impl Cluster {
         for old in targets {
             let Some(new) = self.successor(old) else { continue };
             self.announce(Event::TargetReplaced { old, new });
-            self.migrating.values_mut().filter(|to| **to == old).for_each(|to| *to = new);
+            for to in self.migrating.values_mut().filter(|to| **to == old) {
+                *to = new;
+            }
             self.note_own_change();
         }
     }

@@ -77,7 +77,9 @@ mod tests {
         let mut rng = Rng::new(1);
         for _ in 0..200 {
             let mut slots = || (0..rng.below(5)).map(|_| rng.below(16384) as u16).collect::<Vec<_>>();
-            let (migrating, importing, dirty) = (slots(), slots(), slots());
+            let migrating = slots();
+            let importing = slots();
+            let dirty = slots();
             let mut named = |slots: Vec<u16>| slots.into_iter().map(|slot| (slot, NodeId::random(&mut rng))).collect();
             let states = SlotStates {
                 migrating: named(migrating),

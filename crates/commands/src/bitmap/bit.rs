@@ -51,7 +51,8 @@ fn setbit(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         _ => return Err(CommandError::text("ERR bit is not an integer or out of range")),
     };
     let text = as_str(cx.keys.find(cx.db, key))?;
-    let (was, len) = (bit(text, byte, mask), text.map(StrRef::text_len));
+    let was = bit(text, byte, mask);
+    let len = text.map(StrRef::text_len);
     if was != on || len.is_none_or(|len| len <= byte) {
         cx.with_bytes(key, len.is_none(), byte + 1, |bytes| {
             bytes[byte] = if on { bytes[byte] | mask } else { bytes[byte] & !mask };

@@ -170,7 +170,8 @@ fn write(cx: &mut Exec<'_, '_>, key: &[u8], actions: &[(Field, Action)], end: us
     let len = as_str(cx.keys.find(cx.db, key))?.map(StrRef::text_len);
     // A string that has grown counts as changed, even if it got only zeros.
     let grown = len.is_none_or(|len| len < end);
-    let (mut answers, mut changes) = (Vec::with_capacity(actions.len()), 0);
+    let mut answers = Vec::with_capacity(actions.len());
+    let mut changes = 0;
     cx.with_bytes(key, len.is_none(), end, |bytes| {
         for (field, action) in actions {
             let old = field.get(bytes);
@@ -198,7 +199,9 @@ fn write(cx: &mut Exec<'_, '_>, key: &[u8], actions: &[(Field, Action)], end: us
         cx.announce(key, changes.max(1), Class::STRING, "setbit");
     }
     cx.reply.array(answers.len());
-    answers.into_iter().for_each(|answer| cx.reply.int_or_null(answer));
+    for answer in answers {
+        cx.reply.int_or_null(answer);
+    }
     Ok(())
 }
 

@@ -79,7 +79,8 @@ impl Operation {
             Operation::Diff1 => with_first(Bitwise::AndNot),
             Operation::AndOr => with_first(Bitwise::And),
             Operation::One => {
-                let (mut any, mut several) = (vec![0_u8; len], vec![0_u8; len]);
+                let mut any = vec![0_u8; len];
+                let mut several = vec![0_u8; len];
                 for source in sources {
                     let mut again = source.to_vec();
                     vector::combine(&mut again, &any, Bitwise::And);
@@ -104,7 +105,9 @@ fn combine(sources: &[Cow<'_, [u8]>], len: usize, operation: Bitwise) -> Vec<u8>
     result.resize(len, 0);
     if let [_, second, others @ ..] = sources {
         fold(&mut result[done..], &second[done..], operation);
-        others.iter().for_each(|source| fold(&mut result, source, operation));
+        for source in others {
+            fold(&mut result, source, operation);
+        }
     }
     result
 }
@@ -119,7 +122,8 @@ fn fold(result: &mut [u8], more: &[u8], operation: Bitwise) {
 
 fn bitop(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let operation = Operation::of(args)?;
-    let (key, sources) = (args.at(2), args.from(3));
+    let key = args.at(2);
+    let sources = args.from(3);
     let mut len = 0;
     for source in sources {
         len = len.max(as_str(cx.keys.read(cx.db, source))?.map_or(0, |text| text.text_len()));

@@ -30,7 +30,8 @@ fn mask(byte: usize, from: usize, to: usize) -> u8 {
 }
 
 fn count(bytes: &[u8], from: usize, to: usize) -> usize {
-    let (first, last) = (from / 8, (to - 1) / 8);
+    let first = from / 8;
+    let last = (to - 1) / 8;
     let ones = |byte: usize| (bytes[byte] & mask(byte, from, to)).count_ones() as usize;
     if first == last {
         return ones(first);

@@ -125,7 +125,8 @@ struct Common {
 
 impl Common {
     fn of(value: &Value) -> Common {
-        let (mut payload, mut times) = (Vec::new(), Vec::new());
+        let mut payload = Vec::new();
+        let mut times = Vec::new();
         match value {
             Value::Hash(hash) if hash.expiring() > 0 => {
                 let mut lasting = hash.clone();
@@ -300,7 +301,8 @@ mod tests {
     fn replicas_get_payloads_of_redis_8_and_valkey_9_in_a_form_that_all_servers_read() {
         let mut bench = Bench::new();
         bench.check("SET n 5", "OK").check("HSET lasting a 1 b 2", "2");
-        let (number, hash) = (dump(&mut bench, "n"), dump(&mut bench, "lasting"));
+        let number = dump(&mut bench, "n");
+        let hash = dump(&mut bench, "lasting");
         for version in [12, 80] {
             assert_eq!(restore(&mut bench, "n", "0", &sealed(b"\x00\xc0\x05", version), &["REPLACE"]), "OK");
             bench.propagates(&format!("RESTORE n 0 {} REPLACE", String::from_utf8_lossy(&number)));

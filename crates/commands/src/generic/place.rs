@@ -34,7 +34,8 @@ pub(crate) static RENAMENX: Spec = Spec::of(GENERIC, "renamenx", Exactly(3), ren
 
 /// Moves the entry to another key. It keeps its expiry and access data.
 fn renamed(entry: Entry, key: &[u8]) -> Entry {
-    let (expiry, access) = (entry.expiry(), entry.access());
+    let expiry = entry.expiry();
+    let access = entry.access();
     let mut entry = Entry::new(key, entry.into_value());
     entry.set_expiry(expiry);
     entry.set_access(access);
@@ -42,7 +43,8 @@ fn renamed(entry: Entry, key: &[u8]) -> Entry {
 }
 
 fn rename(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (from, to) = (args.at(1), args.at(2));
+    let from = args.at(1);
+    let to = args.at(2);
     if from == to {
         cx.keys.find(cx.db, from).ok_or(CommandError::NoSuchKey)?;
     } else {
@@ -53,7 +55,8 @@ fn rename(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn renamenx(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (from, to) = (args.at(1), args.at(2));
+    let from = args.at(1);
+    let to = args.at(2);
     cx.keys.find(cx.db, from).ok_or(CommandError::NoSuchKey)?;
     let free = cx.keys.find(cx.db, to).is_none();
     if free {
@@ -98,8 +101,10 @@ fn move_key(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn copy(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (from, to) = (args.at(1), args.at(2));
-    let (mut db, mut replace) = (cx.db, false);
+    let from = args.at(1);
+    let to = args.at(2);
+    let mut db = cx.db;
+    let mut replace = false;
     let mut at = 3;
     while at < args.len() {
         if args.is(at, "REPLACE") {

@@ -115,7 +115,8 @@ pub(super) fn parse_cursor(text: &[u8]) -> Outcome<u64> {
 fn scan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let cursor = parse_cursor(args.at(1))?;
     let options = Options::parse(args, 2, Scanned::Keyspace)?;
-    let (mut found, mut count) = (Vec::with_capacity(1024), 0);
+    let mut found = Vec::with_capacity(1024);
+    let mut count = 0;
     let next = cx.keys.scan(cx.db, cursor, options.count, |entry| {
         let is_wanted = options.kind.is_none_or(|wanted| entry.value().type_name() == wanted);
         if options.accepts(entry.key()) && is_wanted {
@@ -142,7 +143,8 @@ fn keys(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         cx.reply.close_array(place, found);
         return Ok(());
     }
-    let (prefix, mut cursor) = (glob_prefix(pattern), 0);
+    let prefix = glob_prefix(pattern);
+    let mut cursor = 0;
     loop {
         cursor = cx.keys.scan(cx.db, cursor, usize::MAX, |entry| {
             // In KEYS, a single `*` matches the empty key too. `glob_matches` doesn't do that.

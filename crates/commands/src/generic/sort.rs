@@ -77,7 +77,8 @@ impl<'a> Pattern<'a> {
             return Pattern::Element;
         }
         let Some(star) = text.iter().position(|&byte| byte == b'*') else { return Pattern::Nothing };
-        let (before, rest) = (&text[..star], &text[star + 1..]);
+        let before = &text[..star];
+        let rest = &text[star + 1..];
         // An arrow at the end of the pattern is a part of the key.
         let arrow = rest.windows(2).position(|pair| pair == b"->").filter(|at| at + 2 < rest.len());
         match arrow {
@@ -143,7 +144,8 @@ impl<'a> Query<'a> {
             } else if args.is(at, "ALPHA") {
                 query.alpha = true;
             } else if args.is(at, "LIMIT") && left >= 2 {
-                (query.offset, query.count) = (args.int(at + 1)?, args.int(at + 2)?);
+                query.offset = args.int(at + 1)?;
+                query.count = args.int(at + 2)?;
                 at += 2;
             } else if args.is(at, "STORE") && left >= 1 && may_store {
                 query.store_at = Some(at + 1);
@@ -239,7 +241,8 @@ impl Rows {
     /// Sets the weight of each row. Fails if a numeric weight is not a number.
     fn weigh(&mut self, cx: &mut Exec<'_, '_>, query: &Query<'_>) -> Outcome {
         const NO_NUMBER: CommandError = CommandError::text("ERR One or more scores can't be converted into double");
-        let (mut key, mut found) = (Vec::new(), Vec::new());
+        let mut key = Vec::new();
+        let mut found = Vec::new();
         for index in 0..self.rows.len() {
             let text = self.rows[index].text.clone();
             let weight = match query.by {
@@ -269,7 +272,8 @@ impl Rows {
         let texts = &self.texts;
         let weight = |row: &Row| row.weight.clone().map(|weight| &texts[weight]);
         let by_text = |left: &Row, right: &Row| texts[left.text.clone()].cmp(&texts[right.text.clone()]);
-        let (rows, first) = (&mut self.rows, window.end);
+        let rows = &mut self.rows;
+        let first = window.end;
         match (query.alpha, query.by) {
             (false, _) => keep_first(rows, first, query, |left, right| {
                 if left.score == right.score { by_text(left, right) } else { left.score.total_cmp(&right.score) }
@@ -325,11 +329,16 @@ fn gather(cx: &mut Exec<'_, '_>, key: &[u8], query: &mut Query<'_>) -> Outcome<(
         None => {}
         Some(ValueRef::List(list)) if stays => {
             let window = query.window(list.len());
-            let (skip, count) = (window.start, window.len());
+            let skip = window.start;
+            let count = window.len();
             if query.descending {
-                list.iter_rev().skip(skip).take(count).for_each(|item| rows.add(item));
+                for item in list.iter_rev().skip(skip).take(count) {
+                    rows.add(item);
+                }
             } else {
-                list.iter_from(skip).take(count).for_each(|item| rows.add(item));
+                for item in list.iter_from(skip).take(count) {
+                    rows.add(item);
+                }
             }
             return Ok((rows, 0..count));
         }
@@ -341,16 +350,29 @@ fn gather(cx: &mut Exec<'_, '_>, key: &[u8], query: &mut Query<'_>) -> Outcome<(
             } else {
                 zset.range(window)
             };
-            members.for_each(|(item, _)| rows.add(item));
+            for (item, _) in members {
+                rows.add(item);
+            }
             return Ok((rows, 0..count));
         }
-        Some(ValueRef::List(list)) => list.iter().for_each(|item| rows.add(item)),
-        Some(ValueRef::ZSet(zset)) => zset.iter().for_each(|(item, _)| rows.add(item)),
+        Some(ValueRef::List(list)) => {
+            for item in list.iter() {
+                rows.add(item);
+            }
+        }
+        Some(ValueRef::ZSet(zset)) => {
+            for (item, _) in zset.iter() {
+                rows.add(item);
+            }
+        }
         Some(ValueRef::Set(set)) => {
-            set.iter().for_each(|item| rows.add(item));
+            for item in set.iter() {
+                rows.add(item);
+            }
             if stays && (query.store_at.is_some() || cx.origin == Origin::Script) {
                 // The order of a set differs between servers. The result of STORE or of a script must not.
-                (query.by, query.alpha) = (Pattern::Element, true);
+                query.by = Pattern::Element;
+                query.alpha = true;
             }
         }
         Some(_) => return Err(CommandError::WrongType),
@@ -365,7 +387,8 @@ fn gather(cx: &mut Exec<'_, '_>, key: &[u8], query: &mut Query<'_>) -> Outcome<(
 
 fn answer(cx: &mut Exec<'_, '_>, rows: &Rows, picked: &[Row], gets: &[Pattern<'_>]) {
     cx.reply.array(picked.len() * gets.len().max(1));
-    let (mut key, mut found) = (Vec::new(), Vec::new());
+    let mut key = Vec::new();
+    let mut found = Vec::new();
     for row in picked {
         let text = rows.text(row);
         if gets.is_empty() {
@@ -382,7 +405,8 @@ fn answer(cx: &mut Exec<'_, '_>, rows: &Rows, picked: &[Row], gets: &[Pattern<'_
 fn store(cx: &mut Exec<'_, '_>, destination: &[u8], rows: &Rows, picked: &[Row], gets: &[Pattern<'_>]) {
     let limits = cx.settings.limits;
     let mut list = List::new();
-    let (mut key, mut found) = (Vec::new(), Vec::new());
+    let mut key = Vec::new();
+    let mut found = Vec::new();
     for row in picked {
         let text = rows.text(row);
         if gets.is_empty() {

@@ -29,9 +29,12 @@ impl Point {
 
     /// The center of these points: their mean in space, moved to the surface.
     pub(crate) fn center(points: &[Point]) -> Point {
-        let (mut x, mut y, mut z) = (0.0, 0.0, 0.0);
+        let mut x = 0.0;
+        let mut y = 0.0;
+        let mut z = 0.0;
         for point in points {
-            let (longitude, latitude) = (point.longitude * RADIANS, point.latitude * RADIANS);
+            let longitude = point.longitude * RADIANS;
+            let latitude = point.latitude * RADIANS;
             x += latitude.cos() * longitude.cos();
             y += latitude.cos() * longitude.sin();
             z += latitude.sin();
@@ -45,7 +48,8 @@ impl Point {
         if v == 0.0 {
             return self.latitude_distance(other);
         }
-        let (from, to) = (self.latitude * RADIANS, other.latitude * RADIANS);
+        let from = self.latitude * RADIANS;
+        let to = other.latitude * RADIANS;
         let u = ((to - from) / 2.0).sin();
         // For opposite points, rounding can give a little more than 1, whose arc sine is no number.
         2.0 * RADIUS * (u * u + from.cos() * to.cos() * v * v).sqrt().min(1.0).asin()
@@ -329,7 +333,8 @@ mod tests {
     #[test]
     fn opposite_points_have_a_distance() {
         for step in 0..18_000 {
-            let (longitude, latitude) = (f64::from(step) / 100.0, f64::from(step % 8500) / 100.0);
+            let longitude = f64::from(step) / 100.0;
+            let latitude = f64::from(step % 8500) / 100.0;
             let opposite = Point { longitude: longitude - 180.0, latitude: -latitude };
             let distance = Point { longitude, latitude }.distance(opposite);
             assert!((distance - std::f64::consts::PI * RADIUS).abs() < 1.0, "{longitude} {latitude}: {distance}");

@@ -61,7 +61,8 @@ fn circle(radius: &[u8], unit: &[u8]) -> Outcome<(Shape, f64)> {
 }
 
 fn rectangle(width: &[u8], height: &[u8], unit: &[u8]) -> Outcome<(Shape, f64)> {
-    let (width, height) = (length(width, "width")?, length(height, "height")?);
+    let width = length(width, "width")?;
+    let height = length(height, "height")?;
     if width < 0.0 || height < 0.0 {
         return Err(CommandError::text("ERR height or width cannot be negative"));
     }

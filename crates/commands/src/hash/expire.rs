@@ -98,7 +98,9 @@ fn change_each(
     })?;
     let outcomes = outcomes.unwrap_or_else(|| vec![ABSENT; fields.len()]);
     cx.reply.array(outcomes.len());
-    outcomes.iter().for_each(|outcome| cx.reply.int(*outcome));
+    for outcome in &outcomes {
+        cx.reply.int(*outcome);
+    }
     Ok(outcomes)
 }
 
@@ -140,7 +142,8 @@ fn hexpire(cx: &mut Exec<'_, '_>, args: Args<'_>, unit: Unit, name: &'static str
 pub(super) fn pass_on(cx: &mut Exec<'_, '_>, key: &[u8], at: UnixMs, set: &[&[u8]], removed: &[&[u8]]) {
     if !set.is_empty() {
         cx.announce(key, set.len(), Class::HASH, "hexpire");
-        let (mut at_text, count) = (itoa::Buffer::new(), set.len().to_string());
+        let mut at_text = itoa::Buffer::new();
+        let count = set.len().to_string();
         let at = at_text.format(at.0).as_bytes();
         cx.propagate(&fields::request(&[b"HPEXPIREAT", key, at], &count, set));
     }
@@ -170,7 +173,8 @@ fn hpersist(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// Replies for each field with `show(expiry, now)`, -1 without expiry, or -2 if there is no such field.
 fn show(cx: &mut Exec<'_, '_>, args: Args<'_>, show: fn(i64, i64) -> i64) -> Outcome {
-    let (key, now) = (args.at(1), cx.now.0);
+    let key = args.at(1);
+    let now = cx.now.0;
     cx.hash(key)?;
     let fields = fields::parse(args, 2, 1, WORDING)?;
     let hash = crate::exec::as_hash(cx.keys.peek(cx.db, key))?;

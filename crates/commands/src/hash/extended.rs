@@ -99,7 +99,9 @@ fn hgetex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         (_, None) => {
             let changed = cx.with_hash(key, fields, |hash, _| {
                 let expiring = Vec::from_iter(present.into_iter().filter(|field| hash.expiry(field).is_some()));
-                expiring.iter().for_each(|field| hash.set_expiry(field, None));
+                for field in &expiring {
+                    hash.set_expiry(field, None);
+                }
                 expiring
             })?;
             let changed = changed.unwrap_or_default();
@@ -134,7 +136,8 @@ fn hsetex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.at(1);
     cx.hash(key)?;
     // Whether the key and the fields must exist; `None` if that doesn't matter.
-    let (mut of_key, mut of_fields) = (None, None);
+    let mut of_key = None;
+    let mut of_fields = None;
     let mut wish = Wish::None;
     let pairs = fields::parse_among(args, 2, (2, WORDING), CommandError::Syntax, |at| {
         let (condition, present) = match () {

@@ -18,7 +18,8 @@ pub(crate) static HINCRBYFLOAT: Spec = Spec::of(HASH, "hincrbyfloat", Exactly(4)
     .summary("Increments the floating-point number in a field of a hash. A missing field counts as 0.");
 
 fn hincrby(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (key, field) = (args.at(1), args.at(2));
+    let key = args.at(1);
+    let field = args.at(2);
     let by = args.int(3)?;
     let sum = cx.with_hash_or_new(key, [&field], |hash, limits| {
         let number = match hash.get(field) {
@@ -35,7 +36,8 @@ fn hincrby(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn hincrbyfloat(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (key, field) = (args.at(1), args.at(2));
+    let key = args.at(1);
+    let field = args.at(2);
     let by = LongDouble::parse(args.at(3)).ok_or(CommandError::NotFloat)?;
     if !by.is_finite() {
         return Err(CommandError::text("ERR value is NaN or Infinity"));

@@ -51,8 +51,11 @@ fn hrandfield(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
                 answer(&mut cx.reply, element);
             }
         }
-        Count::Distinct(_) => pick(hash.iter(), &distinct(hash.len(), amount, &mut rng))
-            .for_each(|element| answer(&mut cx.reply, element)),
+        Count::Distinct(_) => {
+            for element in pick(hash.iter(), &distinct(hash.len(), amount, &mut rng)) {
+                answer(&mut cx.reply, element);
+            }
+        }
     }
     Ok(())
 }

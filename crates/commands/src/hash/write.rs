@@ -59,7 +59,8 @@ fn set_fields(cx: &mut Exec<'_, '_>, args: Args<'_>, name: &str) -> Outcome<usiz
 }
 
 fn hsetnx(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (key, field) = (args.at(1), args.at(2));
+    let key = args.at(1);
+    let field = args.at(2);
     let present = cx.hash(key)?.is_some_and(|hash| hash.contains(field));
     if !present {
         cx.with_hash_or_new(key, [&field], |hash, limits| hash.insert(field, args.at(3), limits))?;

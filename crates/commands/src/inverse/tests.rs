@@ -37,7 +37,8 @@ const COPIED: &str = "lset list N N; linsert list before N N; lmove list list le
 fn filled() -> Bench {
     let mut bench = Bench::new();
     let limits = &mut bench.settings.limits;
-    (limits.list_max_listpack_size, limits.stream_node_max_entries) = (4, 4);
+    limits.list_max_listpack_size = 4;
+    limits.stream_node_max_entries = 4;
     bench.origin = Origin::Script;
     // A long element turns a compact encoding into the other one.
     let long = "x".repeat(100);
@@ -107,8 +108,14 @@ fn state(view: &mut KeyView<'_>) -> BTreeSet<String> {
 #[test]
 fn any_run_of_write_commands_is_taken_back_and_raises_no_watch_flag() {
     let templates: Vec<&str> = INVERTED.split("; ").chain(COPIED.split("; ")).collect();
-    let (mut bench, flag, mut changes) = (filled(), WatchFlag::default(), 0);
-    bench.with_view(|view, _| KEYS.iter().for_each(|key| view.watch(Db(0), key.as_bytes(), &flag)));
+    let mut bench = filled();
+    let flag = WatchFlag::default();
+    let mut changes = 0;
+    bench.with_view(|view, _| {
+        for key in &KEYS {
+            view.watch(Db(0), key.as_bytes(), &flag);
+        }
+    });
     let before = bench.with_view(|view, _| state(view));
     let seeds = seeds(1000);
     for seed in seeds.clone() {

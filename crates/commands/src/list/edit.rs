@@ -33,7 +33,8 @@ pub(crate) static LTRIM: Spec = Spec::of(LIST, "ltrim", Exactly(4), ltrim)
     .summary("Removes all elements outside a range of indices. Removes an empty list.");
 
 fn lset(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (key, element) = (args.at(1), args.at(3));
+    let key = args.at(1);
+    let element = args.at(3);
     let changed = cx.with_list(key, |list, limits| {
         let index = args.int(2)?;
         // Redis 8 and Valkey 9 only use the low 32 bits. So the lowest integer stands for the first element.
@@ -56,7 +57,9 @@ fn lset(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn linsert(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let behind = args.choice(2, &[("BEFORE", 0), ("AFTER", 1)]).ok_or(CommandError::Syntax)?;
-    let (key, pivot, element) = (args.at(1), Needle::new(args.at(3)), args.at(4));
+    let key = args.at(1);
+    let pivot = Needle::new(args.at(3));
+    let element = args.at(4);
     let Some(list) = crate::exec::as_list(cx.keys.find(cx.db, key))? else {
         cx.reply.int(0);
         return Ok(());
@@ -75,7 +78,8 @@ fn linsert(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn lrem(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (key, needle) = (args.at(1), Needle::new(args.at(3)));
+    let key = args.at(1);
+    let needle = Needle::new(args.at(3));
     let (most, end) = match args.negatable(2)? {
         0 => (usize::MAX, End::Front),
         count @ 1.. => (usize::try_from(count).unwrap_or(usize::MAX), End::Front),
@@ -88,7 +92,9 @@ fn lrem(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn ltrim(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (key, start, stop) = (args.at(1), args.int(2)?, args.int(3)?);
+    let key = args.at(1);
+    let start = args.int(2)?;
+    let stop = args.int(3)?;
     let gone = cx.with_list(key, |list, _| {
         let len = list.len();
         let kept = crate::span::of_elements(start, stop, len);

@@ -111,12 +111,21 @@ fn take_one(cx: &mut Exec<'_, '_>, key: &[u8], end: End, name: Option<&[u8]>) ->
 /// Takes up to `count` elements of an existing list, replies with them, and returns their number.
 fn take(cx: &mut Exec<'_, '_>, key: &[u8], end: End, count: usize) -> Outcome<usize> {
     let Some(list) = as_list(cx.keys.find(cx.db, key))? else { return Ok(0) };
-    let (len, amount) = (list.len(), count.min(list.len()));
+    let len = list.len();
+    let amount = count.min(list.len());
     cx.reply.array(amount);
     let mut text = itoa::Buffer::new();
     match end {
-        End::Front => list.iter().take(amount).for_each(|element| cx.reply.bulk(element.text(&mut text))),
-        End::Back => list.iter_rev().take(amount).for_each(|element| cx.reply.bulk(element.text(&mut text))),
+        End::Front => {
+            for element in list.iter().take(amount) {
+                cx.reply.bulk(element.text(&mut text));
+            }
+        }
+        End::Back => {
+            for element in list.iter_rev().take(amount) {
+                cx.reply.bulk(element.text(&mut text));
+            }
+        }
     }
     if amount > 0 {
         cx.with_list(key, |list, _| list.remove(end, amount))?;

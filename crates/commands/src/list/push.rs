@@ -36,9 +36,12 @@ pub(super) fn event(end: End) -> &'static str {
 }
 
 fn push(cx: &mut Exec<'_, '_>, args: Args<'_>, end: End) -> Outcome {
-    let (key, elements) = (args.at(1), args.from(2));
+    let key = args.at(1);
+    let elements = args.from(2);
     let len = cx.with_list_or_new(key, |list, limits| {
-        elements.iter().for_each(|element| list.push(end, element, limits));
+        for element in elements {
+            list.push(end, element, limits);
+        }
         list.len()
     })?;
     cx.announce(key, elements.len(), Class::LIST, event(end));
@@ -47,9 +50,12 @@ fn push(cx: &mut Exec<'_, '_>, args: Args<'_>, end: End) -> Outcome {
 }
 
 fn push_if_there(cx: &mut Exec<'_, '_>, args: Args<'_>, end: End) -> Outcome {
-    let (key, elements) = (args.at(1), args.from(2));
+    let key = args.at(1);
+    let elements = args.from(2);
     let len = cx.with_list(key, |list, limits| {
-        elements.iter().for_each(|element| list.push(end, element, limits));
+        for element in elements {
+            list.push(end, element, limits);
+        }
         list.len()
     })?;
     if len.is_some() {

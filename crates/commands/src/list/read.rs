@@ -52,7 +52,8 @@ fn lindex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn lrange(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (start, stop) = (args.int(2)?, args.int(3)?);
+    let start = args.int(2)?;
+    let stop = args.int(3)?;
     let Some(list) = as_list(cx.keys.read(cx.db, args.at(1)))? else {
         cx.reply.array(0);
         return Ok(());
@@ -133,7 +134,9 @@ fn lpos(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         (None, Some(&index)) => cx.reply.count(index),
         (Some(_), _) => {
             cx.reply.array(found.len());
-            found.iter().for_each(|&index| cx.reply.count(index));
+            for &index in &found {
+                cx.reply.count(index);
+            }
         }
     }
     Ok(())

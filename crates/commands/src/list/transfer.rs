@@ -37,7 +37,8 @@ pub(crate) static RPOPLPUSH: Spec = Spec::of(MOVE, "rpoplpush", Exactly(3), rpop
     .summary("Moves the last element of one list to the start of another.");
 
 fn lmove(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (from, to) = (super::end(args, 3)?, super::end(args, 4)?);
+    let from = super::end(args, 3)?;
+    let to = super::end(args, 4)?;
     if !transfer(cx, args.at(1), from, args.at(2), to)? {
         cx.reply.null();
     }
@@ -52,7 +53,8 @@ fn rpoplpush(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn blmove(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (from, to) = (super::end(args, 3)?, super::end(args, 4)?);
+    let from = super::end(args, 3)?;
+    let to = super::end(args, 4)?;
     let timeout = Timeout::seconds(args, 5, cx.now)?;
     if transfer(cx, args.at(1), from, args.at(2), to)? {
         cx.propagate(&[b"LMOVE", args.at(1), args.at(2), args.at(3), args.at(4)]);

@@ -93,7 +93,9 @@ fn difference<'s>(sources: &Sources<'s>, each: &mut dyn FnMut(Item<'s>) -> Flow)
 fn sift<'s>(first: &'s Set, others: &[&Set], keeps_members: bool, each: &mut dyn FnMut(Item<'s>) -> Flow) {
     if let (SetView::Intset(first), Some(others)) = (first.view(), intsets(others.iter().copied())) {
         let mut numbers = first.to_vec();
-        others.iter().for_each(|other| other.sift(&mut numbers, keeps_members));
+        for other in &others {
+            other.sift(&mut numbers, keeps_members);
+        }
         return pass_on(numbers.into_iter().map(Item::Int), each);
     }
     pass_on(first.iter().filter(|&member| others.iter().all(|set| set.has(member) == keeps_members)), each);
@@ -104,7 +106,9 @@ fn union<'s>(sources: &Sources<'s>, each: &mut dyn FnMut(Item<'s>) -> Flow) {
     // A request may name the same set thousands of times, and only the table takes no memory for that.
     if let Some(intsets) = intsets(sets()).filter(|intsets| intsets.len() <= 16) {
         let mut numbers = Vec::new();
-        intsets.iter().for_each(|intset| numbers.append(&mut intset.to_vec()));
+        for intset in &intsets {
+            numbers.append(&mut intset.to_vec());
+        }
         // The stable sort merges ascending runs.
         numbers.sort();
         numbers.dedup();
@@ -147,7 +151,8 @@ fn collect(sources: &Sources<'_>, operation: Operation, limits: &Limits) -> Opti
 }
 
 fn store(cx: &mut Exec<'_, '_>, args: Args<'_>, operation: Operation, event: &'static str) -> Outcome {
-    let (key, limits) = (args.at(1), cx.settings.limits);
+    let key = args.at(1);
+    let limits = cx.settings.limits;
     let set = collect(&sources(cx, args.from(2))?, operation, &limits);
     let len = set.as_ref().map_or(0, Set::len);
     match set {
@@ -230,7 +235,8 @@ mod tests {
         let mut rng = quorate_stdx::Rng::new(1);
         for round in 0..600 {
             let models = [(); 3].map(|()| {
-                let (len, scale) = (1 + rng.below([5, 300][rng.clone().below(2) as usize]), 1 << (round % 3 * 20));
+                let len = 1 + rng.below([5, 300][rng.clone().below(2) as usize]);
+                let scale = 1 << (round % 3 * 20);
                 BTreeSet::from_iter((0..len).map(|_| (rng.below(200) as i64 - 100) * scale))
             });
             let sets = models.each_ref().map(|model| {

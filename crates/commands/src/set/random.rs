@@ -79,7 +79,9 @@ fn spop(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn spop_one(cx: &mut Exec<'_, '_>, key: &[u8]) -> Outcome {
     let rng = &cx.keys.scope().rng;
-    let (reply, effects, db) = (&mut cx.reply, &mut cx.effects, cx.db);
+    let reply = &mut cx.reply;
+    let effects = &mut cx.effects;
+    let db = cx.db;
     let Some(mut entry) = cx.keys.modify(db, key) else {
         reply.null();
         return Ok(());
@@ -113,7 +115,11 @@ fn spop_many(cx: &mut Exec<'_, '_>, key: &[u8], count: usize) -> Outcome {
     }
     let members: Vec<Vec<u8>> =
         choose(set, count, &mut rng.borrow_mut()).iter().map(|member| member.to_vec()).collect();
-    cx.with_set(key, |set, _| members.iter().for_each(|member| assert!(set.remove(member), "chosen from the set")))?;
+    cx.with_set(key, |set, _| {
+        for member in &members {
+            assert!(set.remove(member), "chosen from the set");
+        }
+    })?;
     cx.announce(key, count, Class::SET, "spop");
     for batch in members.chunks(BATCH) {
         let mut words: Vec<&[u8]> = vec![b"SREM", key];
@@ -121,7 +127,9 @@ fn spop_many(cx: &mut Exec<'_, '_>, key: &[u8], count: usize) -> Outcome {
         cx.propagate(&words);
     }
     cx.reply.set(count);
-    members.iter().for_each(|member| cx.reply.bulk(member));
+    for member in &members {
+        cx.reply.bulk(member);
+    }
     Ok(())
 }
 

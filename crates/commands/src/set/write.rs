@@ -45,7 +45,9 @@ fn srem(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn smove(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (from, to, member) = (args.at(1), args.at(2), args.at(3));
+    let from = args.at(1);
+    let to = args.at(2);
+    let member = args.at(3);
     let Some(source) = as_set(cx.keys.find(cx.db, from))? else {
         cx.reply.int(0);
         return Ok(());

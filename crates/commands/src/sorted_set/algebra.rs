@@ -223,7 +223,9 @@ fn result(mut sources: Vec<Source<'_>>, operation: Operation, options: &Options)
     for (source, weight) in sources.iter_mut().zip(&options.weights) {
         source.weight = *weight;
     }
-    sources.iter_mut().for_each(|source| source.ignores_scores = options.aggregate == Aggregate::Count);
+    for source in &mut sources {
+        source.ignores_scores = options.aggregate == Aggregate::Count;
+    }
     match operation {
         Operation::Difference => difference(&sources),
         Operation::Union => {

@@ -95,7 +95,9 @@ fn take(cx: &mut Exec<'_, '_>, key: &[u8], end: End, count: usize, scores: Score
         End::Min => (0..count, zset.range(0..count)),
         End::Max => (len - count..len, zset.range_rev(len - count..len)),
     };
-    members.for_each(|(member, score)| scores.member(&mut cx.reply, member, score));
+    for (member, score) in members {
+        scores.member(&mut cx.reply, member, score);
+    }
     if count == len {
         cx.keys.remove(cx.db, key);
         cx.changed(count);

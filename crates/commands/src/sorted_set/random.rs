@@ -1,7 +1,6 @@
 //! ZRANDMEMBER: random members of a sorted set.
 
 use quorate_values::ZSetView;
-use quorate_values::listpack::Item;
 
 use super::SORTED_SET;
 use super::reply::Scores;
@@ -36,11 +35,18 @@ fn zrandmember(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     scores.head(&mut cx.reply, amount);
     match count {
         Count::Distinct(_) => {
-            let answer = |(member, score): (Item<'_>, f64)| scores.member(&mut cx.reply, member, score);
             let ranks = distinct(zset.len(), amount, &mut rng);
             match zset.view() {
-                ZSetView::Listpack(_) => pick(zset.iter(), &ranks).for_each(answer),
-                ZSetView::Table(_) => ranks.iter().flat_map(|&rank| zset.range(rank..rank + 1)).for_each(answer),
+                ZSetView::Listpack(_) => {
+                    for (member, score) in pick(zset.iter(), &ranks) {
+                        scores.member(&mut cx.reply, member, score);
+                    }
+                }
+                ZSetView::Table(_) => {
+                    for (member, score) in ranks.iter().flat_map(|&rank| zset.range(rank..rank + 1)) {
+                        scores.member(&mut cx.reply, member, score);
+                    }
+                }
             }
         }
         Count::Repeating(_) => repeat(&mut cx.reply, cx.settings.max_string, amount, |reply| {

@@ -122,15 +122,18 @@ impl<'a> Request<'a> {
     /// Parses bounds and options from the argument at `from` on. Options can't change `by` or `order` if the command
     /// sets them.
     fn parse(args: Args<'a>, from: usize, by: Option<By>, order: Option<Order>, stores: bool) -> Outcome<Request<'a>> {
-        let (mut offset, mut limit) = (0, -1);
+        let mut offset = 0;
+        let mut limit = -1;
         let mut with_scores = false;
-        let (mut chosen_by, mut chosen_order) = (by, order);
+        let mut chosen_by = by;
+        let mut chosen_order = order;
         let mut at = from + 2;
         while at < args.len() {
             if !stores && args.is(at, "WITHSCORES") {
                 with_scores = true;
             } else if args.is(at, "LIMIT") && at + 2 < args.len() {
-                (offset, limit) = (args.int(at + 1)?, args.int(at + 2)?);
+                offset = args.int(at + 1)?;
+                limit = args.int(at + 2)?;
                 at += 2;
             } else if chosen_order.is_none() && args.is(at, "REV") {
                 chosen_order = Some(Order::Reverse);
@@ -143,7 +146,8 @@ impl<'a> Request<'a> {
             }
             at += 1;
         }
-        let (by, order) = (chosen_by.unwrap_or(By::Rank), chosen_order.unwrap_or(Order::Forward));
+        let by = chosen_by.unwrap_or(By::Rank);
+        let order = chosen_order.unwrap_or(Order::Forward);
         if limit != -1 && by == By::Rank {
             return Err(CommandError::text(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
@@ -156,7 +160,8 @@ impl<'a> Request<'a> {
             // Ranks take no LIMIT. Redis accepts a limit of -1, which has no effect.
             offset = 0;
         }
-        let (first, second) = (args.at(from), args.at(from + 1));
+        let first = args.at(from);
+        let second = args.at(from + 1);
         // A reverse range begins with its upper bound. Ranks keep their order, but count from the other end.
         let is_swapped = order == Order::Reverse && by != By::Rank;
         let (min, max) = if is_swapped { (second, first) } else { (first, second) };

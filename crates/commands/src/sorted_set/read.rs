@@ -207,7 +207,9 @@ mod tests {
              ZSCAN z 0 TYPE zset => ERR syntax error",
         );
         bench.settings.limits.zset_max_listpack_entries = 0;
-        (0..100).for_each(|number| assert_eq!(bench.run(&format!("ZADD large {number} m{number}")), "1"));
+        for number in 0..100 {
+            assert_eq!(bench.run(&format!("ZADD large {number} m{number}")), "1");
+        }
         assert_eq!(bench.scan("ZSCAN large", "").0.len(), 200);
     }
 }

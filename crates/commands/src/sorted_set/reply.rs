@@ -48,7 +48,9 @@ impl Scores {
             return self.members(reply, members);
         }
         reply.array(members.len());
-        members.names().for_each(|member| reply.bulk(member.text(&mut itoa::Buffer::new())));
+        for member in members.names() {
+            reply.bulk(member.text(&mut itoa::Buffer::new()));
+        }
     }
 
     /// Writes an array of all members.
@@ -58,7 +60,9 @@ impl Scores {
         members: impl ExactSizeIterator<Item = (Item<'m>, f64)>,
     ) {
         self.head(reply, members.len());
-        members.for_each(|(member, score)| self.member(reply, member, score));
+        for (member, score) in members {
+            self.member(reply, member, score);
+        }
     }
 }
 

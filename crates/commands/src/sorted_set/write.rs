@@ -146,7 +146,8 @@ pub(crate) fn zadd(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         if pairs.len() > 1 {
             zset.reserve_for(pairs, &scores, limits);
         }
-        let (mut added, mut moved) = (0, 0);
+        let mut added = 0;
+        let mut moved = 0;
         for ([_, member], score) in pairs.iter().zip(&scores) {
             match options.apply(zset, limits, member, *score) {
                 Fate::Added(_) => added += 1,

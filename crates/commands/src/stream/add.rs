@@ -65,7 +65,8 @@ impl Options {
                 options.never_made = true;
                 at += 1;
             } else if let Some(references) = References::parse(args, at).filter(|_| options.references_at.is_none()) {
-                (options.references, options.references_at) = (references, Some(at));
+                options.references = references;
+                options.references_at = Some(at);
                 at += 1;
             } else if adds {
                 let Some((mark, words)) = Mark::parse(args, at) else { break };
@@ -100,7 +101,8 @@ impl Options {
         } else {
             Keep::From(ids::strict(args.at(threshold_at))?)
         };
-        (self.keep, self.threshold_at) = (Some(keep), threshold_at);
+        self.keep = Some(keep);
+        self.threshold_at = threshold_at;
         Ok(threshold_at + 1)
     }
 
@@ -245,7 +247,8 @@ fn xadd(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     if wanted == Wanted::This(StreamId::MIN) {
         return Err(CommandError::text("ERR The ID specified in XADD must be greater than 0-0"));
     }
-    let (origin, now) = (cx.origin, cx.now.0);
+    let origin = cx.origin;
+    let now = cx.now.0;
     let marked = options.mark_at.and_then(|(at, _)| Mark::parse(args, at)).map(|(mark, _)| mark.resolve(pairs));
     // Our primary has decided with its own clock whether the entry is new. Redis also sends its duplicates, without an ID.
     if marked.is_some() && origin == Origin::Replication && wanted == Wanted::Any {

@@ -178,7 +178,8 @@ fn apply(
     let done = with_group(cx, reader.key, reader.group, |group| {
         let mut outcomes = Outcomes { moved: last_id > group.last_id, ..Outcomes::default() };
         group.last_id = group.last_id.max(last_id);
-        (outcomes.last_id, outcomes.entries_read) = (group.last_id, group.entries_read);
+        outcomes.last_id = group.last_id;
+        outcomes.entries_read = group.entries_read;
         let (consumer, is_new) = reader.appear(group, now);
         outcomes.is_new = is_new;
         for (id, step) in plan {
@@ -268,7 +269,9 @@ impl Search {
     fn plan(&self, stream: &Stream, group: &Group, now: i64) -> (Vec<(StreamId, Step)>, StreamId) {
         /// Maximum number of entries to look at for each entry to claim.
         const ATTEMPTS: usize = 10;
-        let (mut plan, mut left, mut attempts) = (Vec::new(), self.count, self.count.saturating_mul(ATTEMPTS));
+        let mut plan = Vec::new();
+        let mut left = self.count;
+        let mut attempts = self.count.saturating_mul(ATTEMPTS);
         for (id, pending) in group.pending_range(self.start, StreamId::MAX) {
             if left == 0 || attempts == 0 {
                 return (plan, id);

@@ -61,7 +61,8 @@ fn xdel(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 fn xsetid(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.at(1);
     let id = ids::strict(args.at(2))?;
-    let (mut added, mut max_deleted) = (None, None);
+    let mut added = None;
+    let mut max_deleted = None;
     for at in (3..args.len()).step_by(2) {
         if args.is(at, "ENTRIESADDED") && at + 1 < args.len() {
             const POSITIVE: CommandError = CommandError::text("ERR entries_added must be positive");

@@ -88,7 +88,8 @@ fn position(text: &[u8], stream: Option<&Stream>, parse: impl FnOnce(&[u8]) -> O
 }
 
 fn create(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (key, name) = (args.at(2), args.at(3));
+    let key = args.at(2);
+    let name = args.at(3);
     let options = Options::parse(args, true)?;
     let stream = as_stream(cx.keys.find(cx.db, key))?;
     if stream.is_none() && !options.makes_stream {
@@ -116,13 +117,17 @@ fn check(cx: &mut Exec<'_, '_>, key: &[u8], group: &[u8]) -> Outcome {
 }
 
 fn set_id(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (key, name) = (args.at(2), args.at(3));
+    let key = args.at(2);
+    let name = args.at(3);
     let options = Options::parse(args, false)?;
     check(cx, key, name)?;
     let stream = as_stream(cx.keys.peek(cx.db, key))?;
     // Unlike CREATE, SETID accepts - and + as ids.
     let last_id = position(args.at(4), stream, |text| ids::bound(text, 0))?;
-    with_group(cx, key, name, |group| (group.last_id, group.entries_read) = (last_id, options.entries_read))?;
+    with_group(cx, key, name, |group| {
+        group.last_id = last_id;
+        group.entries_read = options.entries_read;
+    })?;
     cx.changed(1);
     cx.notify(Class::STREAM, "xgroup-setid", key);
     cx.reply.ok();
@@ -130,7 +135,8 @@ fn set_id(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn destroy(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (key, name) = (args.at(2), args.at(3));
+    let key = args.at(2);
+    let name = args.at(3);
     as_stream(cx.keys.find(cx.db, key))?.ok_or(KEY_REQUIRED)?;
     let removed = with_stream(cx, key, |stream, _| stream.remove_group(name))?.flatten().is_some();
     if removed {
@@ -163,7 +169,8 @@ fn create_consumer(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn delete_consumer(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (key, name) = (args.at(2), args.at(3));
+    let key = args.at(2);
+    let name = args.at(3);
     check(cx, key, name)?;
     let removed = with_group(cx, key, name, |group| group.remove_consumer(args.at(4)))?.flatten();
     if removed.is_some() {

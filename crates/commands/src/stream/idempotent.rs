@@ -59,7 +59,8 @@ impl<'a> Mark<'a> {
 /// The idempotent id of IDMPAUTO. It is that of Redis, so that an entry is also recognised after a migration.
 fn content_id(pairs: &[&[u8]]) -> [u8; 16] {
     // For the low and the high half of the pairs' hashes: their sum, and their XOR.
-    let (mut sums, mut xors) = ([0u64; 2], [0u64; 2]);
+    let mut sums = [0u64; 2];
+    let mut xors = [0u64; 2];
     for pair in pairs.chunks_exact(2) {
         let mut hasher = Xxh3::new();
         for part in [pair[0], &(pair[0].len() as u64).to_le_bytes(), pair[1]] {
@@ -71,7 +72,8 @@ fn content_id(pairs: &[&[u8]]) -> [u8; 16] {
             xors[index] ^= half;
         }
     }
-    let (low, high) = (sums[0] ^ xors[1].rotate_left(1), sums[1] ^ xors[0].rotate_left(1));
+    let low = sums[0] ^ xors[1].rotate_left(1);
+    let high = sums[1] ^ xors[0].rotate_left(1);
     (u128::from(high) << 64 | u128::from(low)).to_le_bytes()
 }
 
@@ -101,7 +103,8 @@ fn xcfgset(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.at(1);
     let stream = as_stream(cx.keys.find(cx.db, key))?.ok_or(CommandError::NoSuchKey)?;
     let before = stream.producers().map_or(cx.settings.limits.stream_idmp, |producers| producers.window());
-    let (mut seconds, mut most) = (None, None);
+    let mut seconds = None;
+    let mut most = None;
     for at in (2..args.len()).step_by(2) {
         let (value, name, range, unit) = match () {
             () if at + 1 == args.len() => return Err(CommandError::Syntax),
@@ -131,7 +134,9 @@ fn xcfgset(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn xidmprecord(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (key, marked, now) = (args.at(1), Marked { producer: args.at(2), id: args.at(3).into() }, cx.now.0);
+    let key = args.at(1);
+    let marked = Marked { producer: args.at(2), id: args.at(3).into() };
+    let now = cx.now.0;
     let entry = ids::strict(args.at(4))?;
     if marked.producer.is_empty() {
         return Err(CommandError::text("ERR producer ID must be non-empty"));

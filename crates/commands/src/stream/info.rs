@@ -61,7 +61,9 @@ fn progress(reply: &mut ReplyWriter<'_>, stream: &Stream, group: &Group) {
 }
 
 fn consumers(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (key, name, now) = (args.at(2), args.at(3), cx.now.0);
+    let key = args.at(2);
+    let name = args.at(3);
+    let now = cx.now.0;
     let stream = as_stream(cx.keys.read(cx.db, key))?.ok_or(CommandError::NoSuchKey)?;
     let group = stream.group(name).ok_or_else(|| no_such_group(key, name))?;
     let since = |at: i64| now.saturating_sub(at).max(0);
@@ -103,7 +105,8 @@ fn stream(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     number(reply, "entries-added", stream.entries_added() as i64);
     text(reply, "recorded-first-entry-id", &stream.first_id().text());
     if let Some(producers) = stream.producers() {
-        let (window, (names, ids)) = (producers.window(), producers.count(cx.now.0 as u64));
+        let window = producers.window();
+        let (names, ids) = producers.count(cx.now.0 as u64);
         number(reply, "idmp-duration", window.seconds.into());
         number(reply, "idmp-maxsize", window.ids.into());
         number(reply, "pids-tracked", names as i64);
@@ -158,7 +161,9 @@ fn whole(reply: &mut ReplyWriter<'_>, stream: &Stream, shown: usize) {
         }
         reply.bulk(b"consumers");
         reply.array(group.consumers().len());
-        group.consumers().for_each(|consumer| whole_consumer(reply, group, consumer, shown));
+        for consumer in group.consumers() {
+            whole_consumer(reply, group, consumer, shown);
+        }
     }
 }
 
@@ -233,7 +238,9 @@ mod tests {
             let mut bench = Bench::new();
             let setup = ["XADD s 1 a 1", "XADD s 2 a 1", "XADD s 3 a 1", "XGROUP CREATE s g 0"];
             let reads = ["XREADGROUP GROUP g c COUNT 1 STREAMS s >", removal, "XREADGROUP GROUP g c STREAMS s >"];
-            setup.iter().chain(&reads).for_each(|line| drop(bench.run(line)));
+            for line in setup.iter().chain(&reads) {
+                drop(bench.run(line));
+            }
             let groups = bench.run("XINFO GROUPS s");
             assert!(groups.ends_with("entries-read 3 lag 0]]"), "{removal}: {groups}");
         }

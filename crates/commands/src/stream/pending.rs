@@ -21,7 +21,8 @@ pub(crate) static XPENDING: Spec = Spec::of(STREAM, "xpending", AtLeast(3), xpen
     .summary("Returns the pending entries of a group and their consumers.");
 
 fn xack(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (key, name) = (args.at(1), args.at(2));
+    let key = args.at(1);
+    let name = args.at(2);
     if as_stream(cx.keys.find(cx.db, key))?.and_then(|stream| stream.group(name)).is_none() {
         cx.reply.int(0);
         return Ok(());
@@ -59,13 +60,15 @@ impl<'a> Part<'a> {
             return Err(CommandError::Syntax);
         }
         let count = usize::try_from(args.int(at + 2)?).unwrap_or(0);
-        let (start, end) = (ids::start(args.at(at))?, ids::end(args.at(at + 1))?);
+        let start = ids::start(args.at(at))?;
+        let end = ids::end(args.at(at + 1))?;
         Ok(Some(Part { min_idle, start, end, count, consumer: args.get(at + 3) }))
     }
 }
 
 fn xpending(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (key, name) = (args.at(1), args.at(2));
+    let key = args.at(1);
+    let name = args.at(2);
     let part = Part::parse(args)?;
     let stream = as_stream(cx.keys.read(cx.db, key))?;
     let group = stream.and_then(|stream| stream.group(name)).ok_or_else(|| no_group(key, name, b""))?;

@@ -18,7 +18,8 @@ pub(crate) static XREVRANGE: Spec = Spec::of(RANGE, "xrevrange", AtLeast(4), |cx
 
 fn range(cx: &mut Exec<'_, '_>, args: Args<'_>, backwards: bool) -> Outcome {
     let (start_at, end_at) = if backwards { (3, 2) } else { (2, 3) };
-    let (start, end) = (ids::start(args.at(start_at))?, ids::end(args.at(end_at))?);
+    let start = ids::start(args.at(start_at))?;
+    let end = ids::end(args.at(end_at))?;
     let mut count = None;
     for at in (4..args.len()).step_by(2) {
         if !args.is(at, "COUNT") || at + 1 == args.len() {

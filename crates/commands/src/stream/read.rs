@@ -293,7 +293,9 @@ fn read_history(cx: &mut Exec<'_, '_>, reader: Reader<'_>, consumer: u32, id: St
             }
         }
     })?;
-    repeated.into_iter().for_each(|(id, pending, last_id)| reader.propagate_claim(cx, id, pending, last_id));
+    for (id, pending, last_id) in repeated {
+        reader.propagate_claim(cx, id, pending, last_id);
+    }
     Ok(())
 }
 
@@ -335,15 +337,20 @@ fn claim_idle(
     let mut claimed = Vec::new();
     for (found, before) in idle.filter_map(|(id, pending)| Some((stream.get(id)?, pending))).take(count) {
         reply::claimed_entry(&mut cx.reply, &found, before.idle(now).unwrap_or(now), before.deliveries);
-        let (deliveries, owner) = (delivered_again(before.deliveries), Owner::Consumer(consumer));
+        let deliveries = delivered_again(before.deliveries);
+        let owner = Owner::Consumer(consumer);
         claimed.push((found.id, Pending { delivered: now, deliveries, owner }));
     }
     let Some(group) = stream.group_mut(reader.group).filter(|_| !claimed.is_empty()) else { return Ok(0) };
     group.consumer_mut(consumer).active = Some(now);
-    claimed.iter().for_each(|(id, pending)| group.set_pending(*id, *pending));
+    for (id, pending) in &claimed {
+        group.set_pending(*id, *pending);
+    }
     let last_id = group.last_id;
     drop(entry);
-    claimed.iter().for_each(|(id, pending)| reader.propagate_claim(cx, *id, *pending, last_id));
+    for (id, pending) in &claimed {
+        reader.propagate_claim(cx, *id, *pending, last_id);
+    }
     Ok(claimed.len())
 }
 
@@ -365,7 +372,8 @@ fn read_new(cx: &mut Exec<'_, '_>, reader: Reader<'_>, consumer: u32, request: &
     let Some(stream) = as_stream(cx.keys.peek(cx.db, reader.key))? else { return Ok(0) };
     let Some(group) = stream.group(reader.group) else { return Ok(0) };
     let Some(start) = group.last_id.next() else { return Ok(0) };
-    let (mut ids, mut entries_read) = (Vec::new(), group.entries_read);
+    let mut ids = Vec::new();
+    let mut entries_read = group.entries_read;
     for entry in stream.range(start, StreamId::MAX).take(request.count) {
         match request.min_idle {
             Some(_) => reply::claimed_entry(&mut cx.reply, &entry, 0, 0),
@@ -382,9 +390,13 @@ fn read_new(cx: &mut Exec<'_, '_>, reader: Reader<'_>, consumer: u32, request: &
         group.last_id = last_id;
         group.entries_read = entries_read;
         group.consumer_mut(consumer).active = Some(now);
-        pending_ids.iter().for_each(|id| group.set_pending(*id, pending));
+        for id in pending_ids {
+            group.set_pending(*id, pending);
+        }
     })?;
-    pending_ids.iter().for_each(|id| reader.propagate_claim(cx, *id, pending, last_id));
+    for id in pending_ids {
+        reader.propagate_claim(cx, *id, pending, last_id);
+    }
     reader.propagate_position(cx, last_id, entries_read);
     Ok(ids.len())
 }

@@ -144,7 +144,8 @@ fn is_referenced(stream: &Stream, id: StreamId) -> bool {
 fn options<'a>(args: Args<'a>, mut at: usize) -> Outcome<(References, &'a [&'a [u8]])> {
     const POSITIVE: CommandError = CommandError::text("ERR Number of IDs must be a positive integer");
     const COUNT: CommandError = CommandError::text("ERR The `numids` parameter must match the number of arguments");
-    let (mut references, mut ids) = (None, None);
+    let mut references = None;
+    let mut ids = None;
     while at < args.len() {
         if let Some(option) = References::parse(args, at).filter(|_| references.is_none()) {
             references = Some(option);
@@ -168,7 +169,9 @@ fn run(cx: &mut Exec<'_, '_>, args: Args<'_>, group: Option<&[u8]>) -> Outcome {
     let (references, texts) = options(args, if group.is_some() { 3 } else { 2 })?;
     if !is_there {
         cx.reply.array(texts.len());
-        texts.iter().for_each(|_| cx.reply.int(ABSENT));
+        for _ in texts {
+            cx.reply.int(ABSENT);
+        }
         return Ok(());
     }
     let ids = texts.iter().map(|text| ids::strict(text)).collect::<Result<Vec<StreamId>, _>>()?;
@@ -189,7 +192,9 @@ fn run(cx: &mut Exec<'_, '_>, args: Args<'_>, group: Option<&[u8]>) -> Outcome {
     removal.propagate(cx, key);
     let results = results.unwrap_or_default();
     cx.reply.array(results.len());
-    results.into_iter().for_each(|result| cx.reply.int(result));
+    for result in results {
+        cx.reply.int(result);
+    }
     Ok(())
 }
 

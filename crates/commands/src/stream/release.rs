@@ -36,7 +36,10 @@ impl Request {
             () if args.is(3, "FATAL") => |_| i64::MAX as u64,
             () => return Err(CommandError::text("ERR mode must be SILENT, FAIL, or FATAL")),
         };
-        let (mut texts, mut deliveries, mut force, mut at) = (None, None, false, 4);
+        let mut texts = None;
+        let mut deliveries = None;
+        let mut force = false;
+        let mut at = 4;
         while at < args.len() {
             let has_value = at + 1 < args.len();
             if args.is(at, "IDS") && has_value {
@@ -47,7 +50,8 @@ impl Request {
                 deliveries = Some(u64::try_from(args.int(at + 1)?).map_err(|_| RETRIES)?);
                 at += 2;
             } else if args.is(at, "FORCE") {
-                (force, at) = (true, at + 1);
+                force = true;
+                at += 1;
             } else {
                 return Err(CommandError::Bytes([b"ERR Unrecognized XNACK option '", args.at(at), b"'"].concat()));
             }
@@ -59,7 +63,8 @@ impl Request {
 }
 
 fn xnack(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (key, name) = (args.at(1), args.at(2));
+    let key = args.at(1);
+    let name = args.at(2);
     let stream = as_stream(cx.keys.find(cx.db, key))?;
     stream.and_then(|stream| stream.group(name)).ok_or_else(|| no_group(key, name, b""))?;
     let request = Request::parse(args)?;
@@ -90,7 +95,9 @@ mod tests {
     #[test]
     fn released_entries_have_no_consumer_and_are_claimed_first_in_the_order_of_their_release() {
         let mut bench = Bench::new();
-        (1..=4).for_each(|ms| drop(bench.run(&format!("XADD s {ms}-0 f v"))));
+        for ms in 1..=4 {
+            drop(bench.run(&format!("XADD s {ms}-0 f v")));
+        }
         bench.run("XGROUP CREATE s g 0");
         bench.run("XREADGROUP GROUP g alice COUNT 3 STREAMS s >");
         bench.now += 50;

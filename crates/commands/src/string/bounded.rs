@@ -111,7 +111,9 @@ struct Options<'a> {
 
 impl<'a> Options<'a> {
     fn parse(args: Args<'a>, now: UnixMs) -> Outcome<Options<'a>> {
-        let (mut options, mut wish, mut at) = (Options::default(), Wish::None, 2);
+        let mut options = Options::default();
+        let mut wish = Wish::None;
+        let mut at = 2;
         while at < args.len() {
             let has_increment = options.by_int.or(options.by_float).is_some();
             let valued = match () {
@@ -170,7 +172,8 @@ fn increx(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn increment<N: Number>(cx: &mut Exec<'_, '_>, key: &[u8], by: N, mut options: Options<'_>) -> Outcome {
-    let (zero, (lowest, highest)) = (N::from(0), N::limits());
+    let zero = N::from(0);
+    let (lowest, highest) = N::limits();
     let lower = options.lower.map_or(Ok(lowest), |text| number(text, "LBOUND"))?;
     let upper = options.upper.map_or(Ok(highest), |text| number(text, "UBOUND"))?;
     if lower > upper {

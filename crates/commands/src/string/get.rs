@@ -67,7 +67,9 @@ fn getdel(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn getex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (key, mut wish, mut at) = (args.at(1), Wish::None, 2);
+    let key = args.at(1);
+    let mut wish = Wish::None;
+    let mut at = 2;
     while at < args.len() {
         at += wish.option(args, at, "PERSIST").ok_or(CommandError::Syntax)?;
     }
@@ -86,7 +88,8 @@ fn getex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn getset(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (key, value) = (args.at(1), args.at(2));
+    let key = args.at(1);
+    let value = args.at(2);
     answer(cx, key)?;
     cx.keys.set_str(cx.db, key, value, None);
     cx.changed(1);

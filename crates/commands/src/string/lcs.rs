@@ -49,7 +49,8 @@ fn lcs(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         Ok(text) => Ok(text.map_or_else(Vec::new, |text| text.to_vec())),
         Err(_) => Err(CommandError::text("ERR The specified keys must contain string values")),
     };
-    let (a, b) = (text(cx, args.at(1))?, text(cx, args.at(2))?);
+    let a = text(cx, args.at(1))?;
+    let b = text(cx, args.at(2))?;
     let options = options(args)?;
     let table = Table::of(&a, &b, cx.settings.max_string)
         .ok_or(CommandError::text("ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len"))?;
@@ -134,11 +135,13 @@ impl Table {
 
     /// The runs of one longest subsequence, the last one first.
     fn matches(&self, a: &[u8], b: &[u8]) -> Vec<Match> {
-        let (mut i, mut j) = (a.len(), b.len());
+        let mut i = a.len();
+        let mut j = b.len();
         let mut matches: Vec<Match> = Vec::new();
         while i > 0 && j > 0 {
             if a[i - 1] == b[j - 1] {
-                (i, j) = (i - 1, j - 1);
+                i -= 1;
+                j -= 1;
                 match matches.last_mut() {
                     Some(run) if run.a == i + 1 && run.b == j + 1 => {
                         *run = Match { a: i, b: j, len: run.len + 1 };
@@ -189,7 +192,8 @@ mod tests {
         let mut rng = Rng::new(1);
         for round in 0..300 {
             let mut text = || Vec::from_iter((0..rng.below(200)).map(|_| rng.below(1 + round % 60) as u8));
-            let (a, b) = (text(), text());
+            let a = text();
+            let b = text();
             let table = Table::of(&a, &b, usize::MAX).unwrap();
             let mut above = vec![0; b.len() + 1];
             for (i, byte) in a.iter().enumerate() {

@@ -39,7 +39,8 @@ pub(crate) static SUBSTR: Spec = Spec::of(STRING, "substr", Exactly(4), getrange
     .summary("Returns a part of the string at a key. It is the old name of GETRANGE.");
 
 fn append(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (key, more) = (args.at(1), args.at(2));
+    let key = args.at(1);
+    let more = args.at(2);
     let max = cx.settings.max_string;
     let len = if let Some(mut entry) = cx.keys.modify(cx.db, key) {
         let len = as_str(Some(&entry))?.expect("there is an entry").text_len() + more.len();
@@ -64,7 +65,8 @@ fn strlen(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn getrange(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (start, end) = (args.int(2)?, args.int(3)?);
+    let start = args.int(2)?;
+    let end = args.int(3)?;
     match as_str(cx.keys.read(cx.db, args.at(1)))? {
         None => cx.reply.bulk(b""),
         Some(text) => cx.reply.bulk(part(text.text(&mut itoa::Buffer::new()), start, end)),
@@ -78,7 +80,8 @@ fn part(text: &[u8], start: i64, end: i64) -> &[u8] {
 }
 
 fn setrange(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (key, value) = (args.at(1), args.at(3));
+    let key = args.at(1);
+    let value = args.at(3);
     let offset = usize::try_from(args.int(2)?).map_err(|_| CommandError::text("ERR offset is out of range"))?;
     let old = as_str(cx.keys.find(cx.db, key))?.map(|text| text.text_len());
     if value.is_empty() {

@@ -95,7 +95,9 @@ pub(super) fn options<'a>(
     mut at: usize,
     command: &'static str,
 ) -> Outcome<Options<'a>> {
-    let (mut condition, mut get, mut wish) = (Condition::Always, false, Wish::None);
+    let mut condition = Condition::Always;
+    let mut get = false;
+    let mut wish = Wish::None;
     while at < args.len() {
         let may_be = |other: Condition<'_>| condition == Condition::Always || condition == other;
         if args.is(at, "NX") && may_be(Condition::IfAbsent) {
@@ -125,7 +127,8 @@ pub(super) fn options<'a>(
 }
 
 fn set(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let (key, value) = (args.at(1), args.at(2));
+    let key = args.at(1);
+    let value = args.at(2);
     if args.len() == 3 {
         cx.keys.set_str(cx.db, key, value, None);
         cx.changed(1);

@@ -184,7 +184,8 @@ fn parse_lenient_seconds(text: &[u8]) -> Option<u64> {
 fn output_buffer_lines(config: &Config) -> Vec<Vec<Vec<u8>>> {
     let size = memory(0, i128::from(u64::MAX));
     let line = |(_, name, limit): &(&str, &str, OutputBufferLimit)| {
-        let (hard, soft) = (size.write(limit.hard.into()), size.write(limit.soft.into()));
+        let hard = size.write(limit.hard.into());
+        let soft = size.write(limit.soft.into());
         [(*name).to_owned(), hard, soft, limit.soft_time.as_secs().to_string()].map(String::into_bytes).to_vec()
     };
     config.clients.output_buffer.classes().iter().map(line).collect()

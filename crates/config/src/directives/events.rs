@@ -38,7 +38,11 @@ impl EventClasses {
         let mut classes = 0;
         for &letter in text {
             match letter {
-                b'A' => ALL.iter().filter_map(|&letter| bit(letter)).for_each(|bit| classes |= bit),
+                b'A' => {
+                    for bit in ALL.iter().filter_map(|&letter| bit(letter)) {
+                        classes |= bit;
+                    }
+                }
                 letter => classes |= bit(letter)?,
             }
         }

@@ -79,7 +79,8 @@ const WORDS: &[&str] = &["default", "save", "nosave", "now", "force", "safe", "f
 
 fn parse(arguments: &[&[u8]]) -> Result<ShutdownOptions, Refusal> {
     let mut options = ShutdownOptions::default();
-    let (mut save, mut nosave) = (false, false);
+    let mut save = false;
+    let mut nosave = false;
     if arguments.is_empty() {
         return Err(choice::none_of(WORDS));
     }

@@ -80,7 +80,8 @@ fn seen(raw: &[u8]) -> Vec<u8> {
 fn a_crash_in_a_write_in_place_leaves_the_old_text_or_the_new_one() {
     for seed in 0..400 {
         let mut rng = Rng::new(seed);
-        let (old, new) = (text(&mut rng), text(&mut rng));
+        let old = text(&mut rng);
+        let new = text(&mut rng);
         let recorder = Recorder::default();
         overwrite(&recorder, old.len(), &new).unwrap();
         let mut versions = vec![old.clone()];
@@ -104,7 +105,8 @@ fn a_crash_in_a_write_in_place_leaves_the_old_text_or_the_new_one() {
 fn an_interrupted_write_is_finished_or_undone_by_the_next_reader() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("a.conf");
-    let (old, new) = (b"port 1\n".to_vec(), b"port 2\nmaxclients 5\n".to_vec());
+    let old = b"port 1\n".to_vec();
+    let new = b"port 2\nmaxclients 5\n".to_vec();
     let recorder = Recorder::default();
     overwrite(&recorder, old.len(), &new).unwrap();
     let steps = recorder.0.take();
@@ -198,7 +200,8 @@ fn a_lock_passes_to_the_file_that_takes_the_place() {
 #[test]
 fn mode_and_links_stay() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, link) = (folder.path().join("a.conf"), folder.path().join("link"));
+    let path = folder.path().join("a.conf");
+    let link = folder.path().join("link");
     fs::write(&path, "old").unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
     std::os::unix::fs::symlink(&path, &link).unwrap();

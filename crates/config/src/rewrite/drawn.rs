@@ -142,7 +142,8 @@ impl Dice {
         let specs: Vec<&Spec> = directives::all().collect();
         let spec = if self.one_in(3) { directives::find(self.of(&OFTEN)).unwrap() } else { self.of(&specs) };
         let names: Vec<&str> = spec.names().collect();
-        let (name, value) = (self.of(&names), self.value(spec));
+        let name = self.of(&names);
+        let value = self.value(spec);
         self.line(name, &value)
     }
 
@@ -200,7 +201,11 @@ impl Dice {
         match self.below(4) {
             0 if users.len() > 1 => drop(users.pop_last()),
             1 => drop(users.insert(b"new".to_vec(), vec![b"on".to_vec()])),
-            2 => users.values_mut().take(1).for_each(|rules| rules.push(b"+ping".to_vec())),
+            2 => {
+                for rules in users.values_mut().take(1) {
+                    rules.push(b"+ping".to_vec());
+                }
+            }
             _ => {}
         }
     }
@@ -239,7 +244,8 @@ fn rewrites(seed: u64) -> bool {
         Err(error) if error.to_string().starts_with("replicaof directive not allowed") => return false,
         Err(error) => panic!("seed {seed}: {error}"),
     };
-    let (mut config, mut users) = (loaded.config.clone(), users_of(&loaded.users));
+    let mut config = loaded.config.clone();
+    let mut users = users_of(&loaded.users);
     config.general.directory.get_or_insert("/somewhere".into());
     dice.change(&mut config, &mut users);
 
@@ -252,7 +258,8 @@ fn rewrites(seed: u64) -> bool {
     let shown = String::from_utf8_lossy(&text);
     let again = load(Mode::Server, &sources[..1]).unwrap_or_else(|error| panic!("seed {seed}: {error}\n{shown}"));
     for spec in directives::all() {
-        let (new, old) = (spec.get(&again.config), spec.get(&config));
+        let new = spec.get(&again.config);
+        let old = spec.get(&config);
         assert_eq!(
             new.escape_ascii().to_string(),
             old.escape_ascii().to_string(),

@@ -58,7 +58,8 @@ impl Board {
 
     /// Publishes the state to all readers. `is_sample` is true once a second, and adds the figures to the history.
     pub(super) fn publish(&self, watch: &Watch, jobs: &mut Jobs, may_act: bool, is_sample: bool) {
-        let (topology, now) = (watch.explorer().topology(), watch.now().unix);
+        let topology = watch.explorer().topology();
+        let now = watch.now().unix;
         let Records { history, figures, colours, directory, samples } = &mut *self.records.borrow_mut();
         if is_sample {
             history.add(now, topology);

@@ -110,7 +110,8 @@ impl Figures {
     /// The figures of one node, or of all together. None if the range is unknown.
     pub(super) fn json(&self, range: &str, node: Option<&Address>) -> Option<Value> {
         let index = RANGES.iter().position(|(name, ..)| *name == range)?;
-        let ((_, period, most), range) = (RANGES[index], &self.ranges[index]);
+        let (_, period, most) = RANGES[index];
+        let range = &self.ranges[index];
         let (past, open) = match node {
             None => (Some(&range.all), together(&range.nodes)),
             Some(node) => {
@@ -242,7 +243,9 @@ mod tests {
         for second in 0..30 {
             let mut topology = topology(second, second * 100, 0);
             if (10..20).contains(&second) {
-                topology.nodes.values_mut().for_each(|node| node.state = State::Unknown);
+                for node in topology.nodes.values_mut() {
+                    node.state = State::Unknown;
+                }
             }
             figures.add(UnixMs(1_700_000_000_000 + second * 1000), &topology);
         }

@@ -60,7 +60,8 @@ pub(super) async fn accept(listener: TcpListener, parts: Service) {
 }
 
 async fn answer(request: Request<Incoming>, parts: &Service) -> Response<Body> {
-    let (acts, path) = (request.method() == Method::POST, request.uri().path().to_owned());
+    let acts = request.method() == Method::POST;
+    let path = request.uri().path().to_owned();
     let subject = path.strip_prefix("/api/").unwrap_or_default();
     let headers = headers(request.headers());
     let allowed = match acts {

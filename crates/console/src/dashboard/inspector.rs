@@ -90,7 +90,9 @@ impl<'a> Inquiry<'a> {
         ask: impl AsyncFn(&mut Session) -> Result<Reply, String>,
     ) -> (Vec<(Address, Reply)>, Vec<String>) {
         let visit = async |address: &Address| ask(&mut self.observe(address).await?).await;
-        let (answers, mut replies, mut problems) = (join_all(nodes.iter().map(visit)).await, Vec::new(), Vec::new());
+        let answers = join_all(nodes.iter().map(visit)).await;
+        let mut replies = Vec::new();
+        let mut problems = Vec::new();
         for (address, answer) in nodes.into_iter().zip(answers) {
             match answer {
                 Ok(reply) => replies.push((address, reply)),

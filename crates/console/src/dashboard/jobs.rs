@@ -71,11 +71,18 @@ impl JobList {
     }
 
     fn report(&self, part: (usize, usize), note: &str) {
-        self.change_running(|job| (job.part, job.note) = (part, note.to_owned()));
+        self.change_running(|job| {
+            job.part = part;
+            job.note = note.to_owned();
+        });
     }
 
     fn finish_step(&self) {
-        self.change_running(|job| (job.done, job.part, job.note) = (job.done + 1, (0, 0), String::new()));
+        self.change_running(|job| {
+            job.done += 1;
+            job.part = (0, 0);
+            job.note = String::new();
+        });
     }
 }
 
@@ -99,7 +106,8 @@ impl Jobs {
         match kind {
             RequestKind::Plan(action) => {
                 let plan = topology.plan(&action).map_err(anyhow::Error::msg);
-                let (connect_options, plans) = (self.connect_options.clone(), Rc::clone(&self.plans));
+                let connect_options = self.connect_options.clone();
+                let plans = Rc::clone(&self.plans);
                 let completed = async move { complete(plan?, &connect_options).await.map(|plan| store(&plans, plan)) };
                 tokio::task::spawn_local(async { answer.send(completed.await.map_err(|error| format!("{error:#}"))) });
             }
@@ -117,7 +125,8 @@ impl Jobs {
         let complete = self.plans.borrow_mut().remove(index);
         let job = Job { complete: complete.clone(), done: 0, part: (0, 0), note: String::new(), outcome: None };
         self.list.0.send_modify(|jobs| push_within(JOBS, jobs, job));
-        let (list, mut connect_options) = (self.list.clone(), self.connect_options.clone());
+        let list = self.list.clone();
+        let mut connect_options = self.connect_options.clone();
         connect_options.limit = connect_options.limit.max(STEP_TIMEOUT);
         tokio::task::spawn_local(async move {
             let outcome = perform(complete, &connect_options, &list).await.map_err(|error| format!("{error:#}"));
@@ -211,7 +220,8 @@ fn resolve(address: &Address) -> Result<SocketAddr> {
 
 async fn perform(complete: CompletePlan, connect_options: &ConnectOptions, list: &JobList) -> Result<()> {
     for step in complete.moves {
-        let (shared, slots) = (list.clone(), step.slots);
+        let shared = list.clone();
+        let slots = step.slots;
         let mut on_progress = move |done, note: &str| shared.report((done, slots), note);
         blocking(connect_options, move |credentials| step.carry_out(credentials, &mut on_progress)).await?;
         list.finish_step();
@@ -305,7 +315,8 @@ mod tests {
         let local = tokio::task::LocalSet::new();
         runtime.block_on(local.run_until(async {
             let mut jobs = jobs();
-            let (one, other) = (store(&jobs), store(&jobs));
+            let one = store(&jobs);
+            let other = store(&jobs);
             assert!(jobs.start(one).is_ok());
             assert!(jobs.start(other).unwrap_err().contains("another action is running"));
             while jobs.changes.borrow()[0].outcome.is_none() {

@@ -44,7 +44,8 @@ impl Handover<'_> {
 
     /// Returns whether the target has taken over. If not, another attempt may succeed.
     async fn fail_over_to(&mut self, target: &Address) -> Result<bool> {
-        let (port, millis) = (target.port.to_string(), self.time_left().as_millis().to_string());
+        let port = target.port.to_string();
+        let millis = self.time_left().as_millis().to_string();
         let words = ["FAILOVER", "TO", &target.host, &port, "TIMEOUT", &millis];
         self.announce(&self.old, &words);
         self.hold = Hold::Failover;

@@ -106,7 +106,8 @@ impl<'a> Handover<'a> {
     }
 
     async fn ask_until_replaced(&mut self, heard: &Heard, run_id: &str) -> Result<()> {
-        let (mut messages, mut may_coordinate) = (0, true);
+        let mut messages = 0;
+        let mut may_coordinate = true;
         loop {
             let state = self.look_for_replicas().await?;
             if state.is_replaced() {
@@ -300,7 +301,8 @@ impl<'a> Handover<'a> {
 
     /// Waits until the favourites have all writes, and for at most `extra` until the other replicas have them too.
     async fn await_replicas(&mut self, favourites: &[Address], places: &Places, extra: Duration) -> Result<()> {
-        let (mut state, until) = (self.look().await?, Instant::now() + extra);
+        let mut state = self.look().await?;
+        let until = Instant::now() + extra;
         let goal = state.offset;
         let has_all = |replica: &Attached| replica.offset >= goal;
         loop {

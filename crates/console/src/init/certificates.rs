@@ -49,7 +49,8 @@ fn params_of_authority() -> Result<CertificateParams> {
 
 impl Authority {
     pub(super) fn new() -> Result<Authority> {
-        let (params, key) = (params_of_authority()?, KeyPair::generate()?);
+        let params = params_of_authority()?;
+        let key = KeyPair::generate()?;
         Ok(Authority { certificate: params.self_signed(&key)?.pem(), issuer: Issuer::new(params, key) })
     }
 
@@ -68,7 +69,8 @@ impl Authority {
     /// A node shows its certificate to clients, and to the nodes to which it connects.
     pub(super) fn issue(&self, host: &Host, aliases: &[Host]) -> Result<Identity> {
         let names = [host].into_iter().chain(aliases).map(|host| host.name().to_owned()).collect();
-        let (mut params, key) = (params(host.name(), names, HOST_DAYS)?, KeyPair::generate()?);
+        let mut params = params(host.name(), names, HOST_DAYS)?;
+        let key = KeyPair::generate()?;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         // Python's strict checks demand it.

@@ -43,8 +43,10 @@ pub(crate) struct Options {
 }
 
 pub(crate) async fn run(options: Options) -> Result<u8> {
-    let (folder, plan) = (&options.folder, Plan::read(&options.folder)?);
-    let (current, next) = (folder.join(PASSWORD), folder.join(NEXT));
+    let folder = &options.folder;
+    let plan = Plan::read(&options.folder)?;
+    let current = folder.join(PASSWORD);
+    let next = folder.join(NEXT);
     let mut connection = connect(folder, &plan, options.port).await?;
     if options.end_old {
         ensure!(!next.exists(), "a change is not complete; run quorate password {} first", folder.display());
@@ -86,7 +88,8 @@ fn from_stdin() -> Result<String> {
 async fn connect(folder: &Path, plan: &Plan, port: u16) -> Result<NodeConnection> {
     let encryption =
         quorate_tls::Encryption { tls: plan.has_tls, cacert: Some(folder.join("ca.crt")), ..Default::default() };
-    let (passwords, tls) = (vec![plan.password.clone()], encryption.outgoing()?);
+    let passwords = vec![plan.password.clone()];
+    let tls = encryption.outgoing()?;
     let options = ConnectOptions { user: None, passwords, limit: ANSWER_TIMEOUT, tls };
     let mut faults = Vec::new();
     for host in &plan.seeds {

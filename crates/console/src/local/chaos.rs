@@ -82,7 +82,9 @@ pub(crate) async fn play(mut chaos: Chaos) -> Result<u8> {
         }
         let prefix = format!("{site}/");
         if names.iter().all(|name| name.starts_with(&prefix)) {
-            names.iter_mut().for_each(|name| name.replace_range(..prefix.len(), ""));
+            for name in names.iter_mut() {
+                name.replace_range(..prefix.len(), "");
+            }
             dir.clone_from(path);
         }
     }
@@ -120,7 +122,9 @@ async fn play_site(chaos: &Chaos, name: &str, path: &Path, first: &Path) -> Resu
         Chaos::List { .. } => {}
         Chaos::Kill(_) => {
             signal_all(Signal::KILL)?;
-            site.processes.iter().try_for_each(Process::await_end)?;
+            for process in &site.processes {
+                process.await_end()?;
+            }
             println!("{name} was killed");
         }
         Chaos::Pause(_) => {
@@ -143,7 +147,9 @@ async fn play_site(chaos: &Chaos, name: &str, path: &Path, first: &Path) -> Resu
 /// Starts, resumes and reconnects all processes of one site.
 pub(super) async fn heal_all(site: &mut Folder) -> Result<()> {
     site.revive().await?;
-    site.processes.iter_mut().for_each(|process| process.side = 0);
+    for process in &mut site.processes {
+        process.side = 0;
+    }
     site.save()?;
     require_all(&divide(site).await?)
 }
@@ -157,7 +163,9 @@ fn list(paths: &[PathBuf]) -> Result<()> {
             rows.push(vec![name, format!("127.0.0.1:{}", process.port), state(&folder, process).to_owned()]);
         }
     }
-    crate::text::table(&rows).iter().for_each(|line| println!("{line}"));
+    for line in &crate::text::table(&rows) {
+        println!("{line}");
+    }
     Ok(())
 }
 
@@ -249,7 +257,8 @@ async fn divide(folder: &Folder) -> Result<Vec<(&str, Fault)>> {
     for process in folder.answering() {
         let peers = others(folder, process);
         let words: Vec<&str> = ["DEBUG", "DROP-FROM"].into_iter().chain(peers.iter().map(String::as_str)).collect();
-        let (address, options) = (deployment::here(process.port), deployment::connect_options(folder));
+        let address = deployment::here(process.port);
+        let options = deployment::connect_options(folder);
         let ask = async || call_once(&address, &options, &words).await;
         let name = process.name.as_str();
         let mut said = ask().await;

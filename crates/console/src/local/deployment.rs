@@ -83,7 +83,10 @@ impl Plan {
 
     /// Checks that every port is free that the deployment needs.
     pub fn require_free_ports(&self) -> Result<()> {
-        let (strategy, ports, sentinels, dashboard) = (self.strategy, self.servers(), self.sentinels(), self.dashboard);
+        let strategy = self.strategy;
+        let ports = self.servers();
+        let sentinels = self.sentinels();
+        let dashboard = self.dashboard;
         let buses =
             ports.iter().filter(|_| strategy == Strategy::Cluster).map(|port| (port + BUS, "a cluster bus", "--port"));
         let needed = ports.iter().map(|port| (*port, "a server", "--port"));
@@ -143,8 +146,11 @@ impl Deployment {
 
     /// Starts all nodes, and joins them.
     pub async fn launch(&mut self) -> Result<()> {
-        let (servers, sentinels) = (self.plan.servers(), self.plan.sentinels());
-        (0..self.plan.nodes).try_for_each(|index| self.start_server(index).map(drop))?;
+        let servers = self.plan.servers();
+        let sentinels = self.plan.sentinels();
+        for index in 0..self.plan.nodes {
+            self.start_server(index).map(drop)?;
+        }
         for (index, port) in sentinels.into_iter().enumerate() {
             // A Sentinel that starts without an ID abstains from votes for a while, because it may have lost its earlier votes.
             let id = crate::init::random_word();
@@ -182,8 +188,12 @@ impl Deployment {
                 lines += "cluster-enabled yes\ncluster-announce-ip 127.0.0.1\n";
                 lines.extend(silence.map(|ms| format!("cluster-node-timeout {ms}\n")));
                 // Another program may not know the directive.
-                lines.extend(self.plan.program.is_none().then(|| format!("cluster-secret {}\n", self.secret)));
-                lines.extend(self.plan.is_self_forming.then(|| self.joining()));
+                if self.plan.program.is_none() {
+                    lines += &format!("cluster-secret {}\n", self.secret);
+                }
+                if self.plan.is_self_forming {
+                    lines += &self.joining();
+                }
             }
             Strategy::Replication | Strategy::Sentinel if first + index != primary => {
                 lines += &format!("replicaof 127.0.0.1 {primary}\n")
@@ -211,7 +221,8 @@ impl Deployment {
 
     fn start(&mut self, word: &str, index: usize, port: u16, lines: &str) -> Result<()> {
         let name = format!("{word}-{}", index + 1);
-        let (home, source) = (self.folder.home(&name)?, free_source(&self.folder)?);
+        let home = self.folder.home(&name)?;
+        let source = free_source(&self.folder)?;
         let file = home.join("conf");
         let text = format!(
             "port {port}\nbind 127.0.0.1\nprotected-mode no\nbind-source-addr {source}\nenable-debug-command local\ndir \"{}\"\n{lines}",
@@ -237,7 +248,8 @@ impl Deployment {
     /// Waits until the deployment is healthy, for at most the time `within`. Returns whether it is, and its state as
     /// `quorate status` prints it.
     pub async fn await_health(&self, within: Duration) -> (bool, String) {
-        let (nodes, all) = (usize::from(self.plan.nodes), self.folder.nodes().count());
+        let nodes = usize::from(self.plan.nodes);
+        let all = self.folder.nodes().count();
         // The user may have asked for too few nodes to give each primary a replica.
         let has_replicas = self.plan.strategy != Strategy::Cluster || nodes >= 2 * self.plan.shards();
         let is_well = |explorer: &Explorer| {
@@ -251,7 +263,8 @@ impl Deployment {
     /// Starts the dashboard, if the plan has one. Returns a line that says where it is.
     pub async fn serve_dashboard(&mut self) -> Result<Option<String>> {
         let Some(port) = self.plan.dashboard else { return Ok(None) };
-        let (folder, listen) = (format!("--dir={}", self.folder.path.display()), format!("--listen=127.0.0.1:{port}"));
+        let folder = format!("--dir={}", self.folder.path.display());
+        let listen = format!("--listen=127.0.0.1:{port}");
         let argv = [&own_program()?, "dashboard", "--actions", &folder, &listen].map(str::to_owned);
         self.folder.start("dashboard", port, argv.to_vec(), None)?;
         let deadline = Instant::now() + START_TIMEOUT;
@@ -331,11 +344,13 @@ async fn form(folder: &Folder, ports: &[u16]) -> Result<()> {
     for (index, port) in ports.iter().enumerate() {
         ask(folder, *port, &["CLUSTER", "SET-CONFIG-EPOCH", &(index + 1).to_string()]).await?;
         if index < primaries {
-            let (first, last) = (index * SLOTS / primaries, (index + 1) * SLOTS / primaries - 1);
+            let first = index * SLOTS / primaries;
+            let last = (index + 1) * SLOTS / primaries - 1;
             ask(folder, *port, &["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()]).await?;
         }
         if index > 0 {
-            let (first, bus) = (ports[0].to_string(), (ports[0] + BUS).to_string());
+            let first = ports[0].to_string();
+            let bus = (ports[0] + BUS).to_string();
             ask(folder, *port, &["CLUSTER", "MEET", "127.0.0.1", &first, &bus]).await?;
         }
     }

@@ -158,11 +158,16 @@ impl Folder {
     /// Starts each process that has ended, and resumes the others. A link needs its servers, so it starts when they answer.
     pub(super) async fn revive(&mut self) -> Result<()> {
         let (nodes, others): (Vec<_>, Vec<_>) = self.processes.iter().cloned().partition(|it| it.source.is_some());
-        nodes.iter().try_for_each(|node| self.revive_one(node))?;
+        for node in &nodes {
+            self.revive_one(node)?;
+        }
         for node in &nodes {
             super::deployment::ask(self, node.port, &["INFO", "server"]).await?;
         }
-        others.iter().try_for_each(|other| self.revive_one(other))
+        for other in &others {
+            self.revive_one(other)?;
+        }
+        Ok(())
     }
 
     fn revive_one(&mut self, process: &Process) -> Result<()> {
@@ -236,7 +241,9 @@ impl Folder {
             return Err(refusal);
         }
         // The next deployment may need the same ports.
-        running.iter().try_for_each(|process| process.await_end())?;
+        for process in &running {
+            process.await_end()?;
+        }
         Ok(running.len())
     }
 }

@@ -75,14 +75,18 @@ async fn add(deployment: &mut Deployment, count: u16, before: &Topology, within:
     let indexes = (0..MOST_SERVERS).filter(|index| deployment.folder.find(&(first + index).to_string()).is_err());
     let indexes: Vec<u16> = indexes.take(usize::from(count)).collect();
     ensure!(indexes.len() == usize::from(count), "a local deployment has at most {MOST_SERVERS} servers");
-    indexes.iter().try_for_each(|index| deployment.plan.require_free_server(first + index))?;
+    for index in &indexes {
+        deployment.plan.require_free_server(first + index)?;
+    }
     let mut added = Vec::new();
     for index in indexes {
         let port = deployment.start_beside(index, primary)?;
-        let (name, address) = (deployment.folder.find(&port.to_string())?.name.clone(), here(port));
+        let name = deployment.folder.find(&port.to_string())?.name.clone();
+        let address = here(port);
         let mut joined = ask(&deployment.folder, port, &["PING"]).await.map(drop);
         if joined.is_ok() && strategy == Strategy::Cluster && !deployment.plan.is_self_forming {
-            let (new, known) = (address.to_string(), here(primary).to_string());
+            let new = address.to_string();
+            let known = here(primary).to_string();
             joined = run(&deployment.folder, &["cluster", "add-node", &new, &known, "--replica-of"]);
         }
         joined.with_context(|| format!("{name} has not joined; quorate up remove {name} deletes it"))?;
@@ -96,7 +100,8 @@ async fn add(deployment: &mut Deployment, count: u16, before: &Topology, within:
 
 async fn remove(deployment: &mut Deployment, name: &str, before: &Topology, within: Duration) -> Result<()> {
     let process = deployment.folder.find(name)?.clone();
-    let (name, address) = (&process.name, here(process.port));
+    let name = &process.name;
+    let address = here(process.port);
     ensure!(process.is_server(), "{name} is no server; quorate chaos kill {name} stops it");
     ensure!(!process.is_paused(), "{name} is paused; run quorate chaos heal {name} first");
     let has_others = before.live().any(|(node, facts)| facts.holds_data() && node.address != address);
@@ -122,7 +127,8 @@ fn leave_cluster(deployment: &Deployment, process: &Process, before: &Topology, 
         // The node has never joined, or the cluster has retired it.
         return deployment.folder.stop(process);
     };
-    let (leaving, seconds) = (address.to_string(), within.as_secs().to_string());
+    let leaving = address.to_string();
+    let seconds = within.as_secs().to_string();
     if deployment.plan.is_self_forming && process.runs() {
         if let Err(error) = run(&deployment.folder, &["cluster", "leave", &leaving, "--timeout", &seconds]) {
             run(&deployment.folder, &["cluster", "leave", &leaving, "--cancel"])?;
@@ -175,7 +181,8 @@ async fn leave_shard(deployment: &Deployment, process: &Process, before: &Topolo
 
 /// Takes a stopped server out of the voters of the sync set. The primary refuses while an earlier change is under way.
 async fn retire(folder: &Folder, primary: u16, voter: &Address, within: Duration) -> Result<()> {
-    let (voter, deadline) = (voter.to_string(), tokio::time::Instant::now() + within);
+    let voter = voter.to_string();
+    let deadline = tokio::time::Instant::now() + within;
     loop {
         let refusal = ask(folder, primary, &["SYNCSET", "RETIRE", &voter]).await.err();
         if !mentions(&ask(folder, primary, &["SYNCSET", "INFO"]).await?, &voter) {

@@ -68,7 +68,9 @@ pub(super) async fn link(sites: &mut [Deployment], within: Duration) -> Result<(
         let mut argv = vec![own_program()?, LINK.to_owned(), "serve".to_owned(), seeds.join(",")];
         argv.push(format!("--dir={}", folder.path.join(DATA).display()));
         argv.extend([format!("--listen={}", here(link_port(plan))), format!("--peer={peer}")]);
-        argv.extend((index == 1).then(|| "--standby".to_owned()));
+        if index == 1 {
+            argv.push("--standby".to_owned());
+        }
         folder.start(LINK, link_port(plan), argv, None)?;
     }
     await_links(sites, within, |journal| journal.problem.is_none()).await

@@ -134,7 +134,8 @@ fn create(options: &mut Up) -> Result<Vec<Deployment>> {
             options.binary.is_none(),
             "another program has no profiles; name the kind of deployment, such as cluster"
         );
-        (options.self_forming, options.durable) = (true, false);
+        options.self_forming = true;
+        options.durable = false;
         options.nodes.get_or_insert(3);
         options.directives.splice(0..0, ["--profile", "store"].map(str::to_owned));
     }
@@ -282,7 +283,8 @@ async fn present_sites(options: &Up, both: &mut [Deployment]) -> Result<()> {
             source = index;
         }
     }
-    let (folder, old) = (&options.folder.dir, sites::NAMES[source]);
+    let folder = &options.folder.dir;
+    let old = sites::NAMES[source];
     let (name, more) = invocation(folder);
     let [of_source, of_standby] = [source, 1 - source].map(|index| here(sites::link_port(&both[index].plan)));
     let steps = [

@@ -27,7 +27,8 @@ pub(super) fn read(path: &Path, each: impl FnMut(u32, Write) -> Result<()>) -> R
 
 fn read_snapshot(input: impl BufRead, mut each: impl FnMut(u32, Write) -> Result<()>) -> Result<()> {
     const DAMAGED: &str = "the snapshot is damaged";
-    let (mut reader, mut db) = (rdb::Reader::new(input, rdb::ReadOptions::default()).context(DAMAGED)?, 0);
+    let mut reader = rdb::Reader::new(input, rdb::ReadOptions::default()).context(DAMAGED)?;
+    let mut db = 0;
     loop {
         match reader.next().context(DAMAGED)? {
             rdb::Item::SelectDb(number) => db = number,
@@ -44,8 +45,11 @@ fn read_snapshot(input: impl BufRead, mut each: impl FnMut(u32, Write) -> Result
 }
 
 fn read_tail(input: impl BufRead, mut each: impl FnMut(u32, Write) -> Result<()>) -> Result<()> {
-    let (mut reader, mut commands) = (aof::Reader::new(input, 0), Vec::<Words>::new());
-    let (mut db, mut first_db, mut is_in_transaction) = (0, 0, false);
+    let mut reader = aof::Reader::new(input, 0);
+    let mut commands = Vec::<Words>::new();
+    let mut db = 0;
+    let mut first_db = 0;
+    let mut is_in_transaction = false;
     while let Some(item) = reader.next().context("the file is neither a tail nor a snapshot, or it is damaged")? {
         let aof::Item::Request(request) = item else { continue };
         if !is_in_transaction {

@@ -68,7 +68,9 @@ pub(super) fn run(options: &Options) -> Result<u8> {
         bail!("the file has {}, so there is nothing to replay", counted(total, "write"));
     }
     let mut client = connect(options).with_context(|| format!("can't use {}", options.server))?;
-    let (mut done, mut counts, mut selected) = (0, Counts::default(), Some(0));
+    let mut done = 0;
+    let mut counts = Counts::default();
+    let mut selected = Some(0);
     let result = content::read(&options.file, |db, write| {
         if done >= options.skip {
             if selected != Some(db)
@@ -93,12 +95,14 @@ pub(super) fn run(options: &Options) -> Result<u8> {
 }
 
 fn connect(options: &Options) -> Result<Client> {
-    let (login, Address { host, port }) = (options.access.connect_options()?, &options.server);
+    let login = options.access.connect_options()?;
+    let Address { host, port } = &options.server;
     let mut client = Err(std::io::Error::other("the name has no address"));
     for address in (host.as_str(), *port).to_socket_addrs()? {
         client = client.or_else(|_| Client::connect_over(address, login.tls.as_ref(), login.limit));
     }
-    let (mut client, mut refusal) = (client?, None);
+    let mut client = client?;
+    let mut refusal = None;
     for password in &login.passwords {
         refusal = error_of(&client.call(&["AUTH", login.user.as_deref().unwrap_or("default"), password])?);
         if refusal.is_none() {
@@ -132,7 +136,9 @@ fn commands(write: Write, replaces: bool) -> Vec<Words> {
 
 /// Sends the write with this number. An error means that the replay must stop before it.
 fn send(client: &mut Client, commands: &[Words], number: u64, counts: &mut Counts) -> Result<()> {
-    commands.iter().for_each(|words| client.push(words));
+    for words in commands {
+        client.push(words);
+    }
     let replies =
         client.flush().and_then(|()| commands.iter().map(|_| client.receive()).collect::<Result<Vec<_>, _>>());
     let replies = replies.context("the connection failed, so this write may or may not have been applied")?;

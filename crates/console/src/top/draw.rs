@@ -315,7 +315,8 @@ fn node_lines(scene: &Scene<'_>, address: &Address, events: &[&Event]) -> Vec<Li
 }
 
 fn said_lines(topology: &Topology, address: &Address, facts: &Facts, lines: &mut Vec<Line<'static>>) {
-    let (load, work) = (&facts.load, &facts.totals.work);
+    let load = &facts.load;
+    let work = &facts.totals.work;
     lines.extend(facts.complaints.iter().map(|text| fact("problem", text).fg(Color::Yellow)));
     lines.push(fact("program", format!("{} {}, up for {}", json::make(facts.make), facts.version, span(facts.uptime))));
     match &facts.role {

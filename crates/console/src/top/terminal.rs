@@ -107,8 +107,10 @@ mod tests {
         };
         let text = String::from_utf8_lossy(&output.stdout);
         let find = |what: &str| text.find(what).unwrap_or_else(|| panic!("{what:?} is not in {text:?}"));
-        let (entered, shown) = (find("\x1b[?1049h"), find("Hamlet"));
-        let (left, reported) = (find("\x1b[?1049l"), find("the play is over"));
+        let entered = find("\x1b[?1049h");
+        let shown = find("Hamlet");
+        let left = find("\x1b[?1049l");
+        let reported = find("the play is over");
         assert_eq!(text.matches("\x1b[?1049l").count(), 1, "the report is drawn over: {text:?}");
         assert!(entered < shown && shown < left && left < reported, "{text:?}");
         let settings = &text[find("speed ")..];

@@ -119,7 +119,10 @@ impl UiState {
             KeyCode::Char('>' | '.' | 's') => self.sort_by(1),
             KeyCode::Char('<' | ',' | 'S') => self.sort_by(Sort::value_variants().len() - 1),
             KeyCode::Char('r') => self.is_reversed = !self.is_reversed,
-            KeyCode::Char('/') => (self.pages, self.is_filtering) = (vec![Page::Nodes], true),
+            KeyCode::Char('/') => {
+                self.pages = vec![Page::Nodes];
+                self.is_filtering = true;
+            }
             KeyCode::Char('?') if self.page() != Page::Keys => self.show(Page::Keys),
             _ => {}
         }
@@ -142,7 +145,8 @@ impl UiState {
     fn sort_by(&mut self, by: usize) {
         let sorts = Sort::value_variants();
         let place = sorts.iter().position(|sort| *sort == self.sort).unwrap_or(0);
-        (self.sort, self.is_reversed) = (sorts[(place + by) % sorts.len()], false);
+        self.sort = sorts[(place + by) % sorts.len()];
+        self.is_reversed = false;
     }
 
     fn show(&mut self, page: Page) {
@@ -198,7 +202,9 @@ mod tests {
     fn ui() -> UiState {
         let mut ui = UiState::new(Sort::Topology);
         ui.nodes = ["a:1", "b:1", "c:1"].iter().filter_map(|text| Address::parse(text)).collect();
-        (ui.events, ui.failovers, ui.leap) = (vec![9, 8, 7], vec![8], 2);
+        ui.events = vec![9, 8, 7];
+        ui.failovers = vec![8];
+        ui.leap = 2;
         ui.node = ui.nodes.first().cloned();
         ui
     }

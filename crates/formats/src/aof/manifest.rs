@@ -67,7 +67,9 @@ impl Manifest {
             return Err("The AOF manifest file contains too long line");
         }
         let words = split_words(line).filter(|words| words.len() >= 6 && words.len().is_multiple_of(2));
-        let (mut name, mut seq, mut kind) = (None, 0, None);
+        let mut name = None;
+        let mut seq = 0;
+        let mut kind = None;
         for pair in words.ok_or(INVALID)?.chunks(2) {
             let value = &pair[1];
             match pair[0].to_ascii_lowercase().as_slice() {

@@ -159,7 +159,8 @@ impl<R: BufRead> Reader<R> {
 
     /// Reads a line and returns its position in `bytes`.
     fn line(&mut self) -> Result<Range<usize>, Error> {
-        let (at, start) = (self.at, self.bytes.len());
+        let at = self.at;
+        let start = self.bytes.len();
         match (&mut self.input).take(LINE as u64).read_until(b'\n', &mut self.bytes) {
             Ok(1..) if self.bytes.ends_with(b"\n") => Ok(start..self.bytes.len()),
             Ok(..LINE) => Err(Error::Truncated { at }),

@@ -142,11 +142,13 @@ fn room_for(len: u64, most_compact: usize) -> Option<usize> {
 }
 
 fn plain_set<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Decoded {
-    let (len, limits) = (source.length()?, &options.limits);
+    let len = source.length()?;
+    let limits = &options.limits;
     let Some(room) = room_for(len, limits.set_max_listpack_entries.max(limits.set_max_intset_entries)) else {
         return small_set(source, len, options);
     };
-    let (mut set, mut member) = (Set::large(room), Vec::new());
+    let mut set = Set::large(room);
+    let mut member = Vec::new();
     for _ in 0..len {
         source.string_into(&mut member)?;
         let is_new = set.insert(&member, &options.limits);
@@ -158,7 +160,8 @@ fn plain_set<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Decod
 /// Reads all members first, because each insertion into a compact set would search it.
 fn small_set<R: BufRead>(source: &mut Source<R>, len: u64, options: &ReadOptions) -> Decoded {
     let room = len.min(512) as usize;
-    let (mut bytes, mut ranges) = (Vec::with_capacity(64 + 16 * room), Vec::with_capacity(room));
+    let mut bytes = Vec::with_capacity(64 + 16 * room);
+    let mut ranges = Vec::with_capacity(room);
     for _ in 0..len {
         let start = bytes.len();
         // The source would grow the buffer by each member alone.
@@ -174,7 +177,8 @@ fn small_set<R: BufRead>(source: &mut Source<R>, len: u64, options: &ReadOptions
 fn plain_hash<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Decoded {
     let len = source.length()?;
     let mut hash = room_for(len, options.limits.hash_max_listpack_entries).map_or_else(Hash::new, Hash::large);
-    let (mut field, mut value) = (Vec::new(), Vec::new());
+    let mut field = Vec::new();
+    let mut value = Vec::new();
     for _ in 0..len {
         source.string_into(&mut field)?;
         source.string_into(&mut value)?;

@@ -84,11 +84,15 @@ fn push_set(out: &mut Vec<u8>, set: &Set, options: &WriteOptions) {
         }
         SetView::Listpack(packed) => {
             push_length(out, packed.len() as u64);
-            packed.iter().for_each(|member| push_item(out, member, options.compress));
+            for member in packed.iter() {
+                push_item(out, member, options.compress);
+            }
         }
         SetView::Table(table) => {
             push_length(out, table.len() as u64);
-            table.iter().for_each(|member| push_string(out, member, options.compress));
+            for member in table.iter() {
+                push_string(out, member, options.compress);
+            }
         }
     }
 }

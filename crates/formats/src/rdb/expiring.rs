@@ -95,7 +95,8 @@ fn push_with_times(out: &mut Vec<u8>, hash: &Hash, compress: bool) {
 /// that one.
 pub(super) fn read_with_times<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Decoded {
     let mut hash = Hash::new();
-    let (mut field, mut value) = (Vec::new(), Vec::new());
+    let mut field = Vec::new();
+    let mut value = Vec::new();
     for _ in 0..source.length()? {
         source.string_into(&mut field)?;
         source.string_into(&mut value)?;
@@ -119,7 +120,8 @@ pub(super) fn read<R: BufRead>(source: &mut Source<R>, kind: Type, options: &Rea
     match kind {
         Type::HashListpackEx | Type::HashListpackExEarly => read_packed(source, &mut hash, options)?,
         _ => {
-            let (mut field, mut value) = (Vec::new(), Vec::new());
+            let mut field = Vec::new();
+            let mut value = Vec::new();
             for _ in 0..source.length()? {
                 let at = match source.length()? {
                     0 => 0,
@@ -185,7 +187,8 @@ mod tests {
     #[test]
     fn a_hash_with_expiring_fields_comes_back_in_either_form_and_an_older_server_refuses_it() {
         for packed in [true, false] {
-            let (hash, mut bytes) = (hash(packed), Vec::new());
+            let hash = hash(packed);
+            let mut bytes = Vec::new();
             dump::encode(&mut bytes, ValueRef::Hash(&hash), &WriteOptions::default());
             assert_eq!(bytes[0], if packed { 25 } else { 24 });
             assert_eq!(bytes[bytes.len() - 10..][..2], [12, 0], "the version of the payload");
@@ -197,7 +200,8 @@ mod tests {
     #[test]
     fn a_hash_without_expiring_fields_is_written_as_ever() {
         for packed in [true, false] {
-            let (mut hash, mut bytes) = (hash(packed), Vec::new());
+            let mut hash = hash(packed);
+            let mut bytes = Vec::new();
             hash.set_expiry(b"12", None);
             hash.set_expiry(b"c", None);
             dump::encode(&mut bytes, ValueRef::Hash(&hash), &WriteOptions::default());
@@ -249,7 +253,8 @@ mod tests {
             (b"c".to_vec(), b"3".to_vec(), None),
         ];
         assert_eq!(fields(&hash), expected);
-        let (mut ours, options) = (Vec::new(), WriteOptions { version: Version::Eighty, ..WriteOptions::default() });
+        let mut ours = Vec::new();
+        let options = WriteOptions { version: Version::Eighty, ..WriteOptions::default() };
         dump::encode(&mut ours, ValueRef::Hash(&hash), &options);
         assert_eq!(ours, theirs);
     }

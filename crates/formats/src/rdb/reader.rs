@@ -135,7 +135,8 @@ impl<R: BufRead> Reader<R> {
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<Item<'_>, Error> {
         // The records before a key that belong to it.
-        let (mut expire_at, mut access) = (None, None);
+        let mut expire_at = None;
+        let mut access = None;
         loop {
             if let Some(checksum) = self.ended {
                 return Ok(Item::End { checksum });
@@ -240,7 +241,8 @@ impl<R: BufRead> Reader<R> {
 
 /// Reads function libraries, and nothing else, up to the end of `bytes`.
 pub(crate) fn read_functions(bytes: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
-    let (mut source, mut codes) = (Source::new(bytes, false), Vec::new());
+    let mut source = Source::new(bytes, false);
+    let mut codes = Vec::new();
     source.expected = "a function library";
     while source.position() < bytes.len() as u64 {
         if source.byte()? != opcode::FUNCTION {

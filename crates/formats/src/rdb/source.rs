@@ -160,7 +160,8 @@ impl<R: BufRead> Source<R> {
                 Ok(buffer) => {
                     self.window.clear();
                     self.window.extend_from_slice(&buffer[..buffer.len().min(WINDOW)]);
-                    (self.decoded, self.settled) = (0, 0);
+                    self.decoded = 0;
+                    self.settled = 0;
                     return Ok(());
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

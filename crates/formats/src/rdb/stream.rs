@@ -111,7 +111,8 @@ fn read_producers<R: BufRead>(source: &mut Source<R>, stream: &mut Stream, usual
         number.ok_or_else(|| source.malformed(Malformed("a window for idempotent ids within its limits")))
     };
     let window = Window { seconds: within(Window::SECONDS)?, ids: within(Window::IDS)? };
-    let (mut name, mut id) = (Vec::new(), Vec::new());
+    let mut name = Vec::new();
+    let mut id = Vec::new();
     for _ in 0..source.length()? {
         source.string_into(&mut name)?;
         for _ in 0..source.length()? {
@@ -291,11 +292,15 @@ fn push_group(out: &mut Vec<u8>, group: &Group, form: Form, options: &WriteOptio
             out.extend_from_slice(&consumer.active.unwrap_or(-1).to_le_bytes());
         }
         push_length(out, consumer.pending_len() as u64);
-        consumer.pending_from(StreamId::MIN).for_each(|id| out.extend_from_slice(&id.to_bytes()));
+        for id in consumer.pending_from(StreamId::MIN) {
+            out.extend_from_slice(&id.to_bytes());
+        }
     }
     if form >= Form::Five {
         push_length(out, group.released_len() as u64);
-        group.by_time().take(group.released_len()).for_each(|(id, _)| out.extend_from_slice(&id.to_bytes()));
+        for (id, _) in group.by_time().take(group.released_len()) {
+            out.extend_from_slice(&id.to_bytes());
+        }
     }
 }
 
@@ -346,7 +351,9 @@ mod tests {
             }
             let further = [self.entries, 9, 0, 1, 0, 2, 0, 4];
             let further = if self.form == Form::One { &further[..3] } else { &further };
-            further.iter().for_each(|number| push_length(&mut out, *number));
+            for number in further {
+                push_length(&mut out, *number);
+            }
             push_length(&mut out, self.groups.len() as u64);
             for group in &self.groups {
                 group.push(self.form, &mut out);
@@ -363,7 +370,9 @@ mod tests {
         fn push(&self, form: Form, out: &mut Vec<u8>) {
             push_string(out, self.name.as_bytes(), false);
             let numbers = if form == Form::One { &[9, 0][..] } else { &[9, 0, 4] };
-            numbers.iter().for_each(|number| push_length(out, *number));
+            for number in numbers {
+                push_length(out, *number);
+            }
             push_length(out, self.pending.len() as u64);
             let is_released = |ms: &&u64| !self.consumers.iter().any(|(_, pending)| pending.contains(ms));
             for ms in &self.pending {
@@ -380,11 +389,15 @@ mod tests {
                     out.extend_from_slice(&1_700_000_000_002u64.to_le_bytes());
                 }
                 push_length(out, pending.len() as u64);
-                pending.iter().for_each(|ms| out.extend_from_slice(&id(*ms)));
+                for ms in pending {
+                    out.extend_from_slice(&id(*ms));
+                }
             }
             if form == Form::Five {
                 push_length(out, self.pending.iter().filter(is_released).count() as u64);
-                self.pending.iter().filter(is_released).for_each(|ms| out.extend_from_slice(&id(*ms)));
+                for ms in self.pending.iter().filter(is_released) {
+                    out.extend_from_slice(&id(*ms));
+                }
             }
         }
     }

@@ -68,7 +68,8 @@ impl<R: BufRead> Source<R> {
             INT16 => Ok(Form::Int(i16::from_le_bytes(self.array()?).into())),
             INT32 => Ok(Form::Int(i32::from_le_bytes(self.array()?))),
             LZF => {
-                let (block, len) = (self.length()?, self.length()?);
+                let block = self.length()?;
+                let len = self.length()?;
                 Ok(Form::Compressed { block: self.bounded(block)?, len: self.bounded(len)? })
             }
             _ => Err(self.malformed(Malformed("a string's encoding"))),

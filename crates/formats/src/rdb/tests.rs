@@ -30,7 +30,9 @@ fn keys(file: &[u8]) -> Result<Vec<String>, Error> {
 /// A listpack of numbers and words.
 pub(super) fn pack(elements: &str) -> Vec<u8> {
     let mut listpack = Listpack::new();
-    elements.split_whitespace().for_each(|element| listpack.push_back(element.as_bytes()));
+    for element in elements.split_whitespace() {
+        listpack.push_back(element.as_bytes());
+    }
     listpack.as_bytes().to_vec()
 }
 

@@ -69,7 +69,10 @@ impl Site {
 
     fn delay_syncs(&self, hosts: &[usize], delay: Duration) -> Done {
         self.note(format!("# Left out: each fsync of the hosts {hosts:?} takes {delay:?} longer."));
-        Ok(hosts.iter().try_for_each(|host| self.deployment.hosts.hardware.slow_disk(*host, delay))?)
+        for host in hosts {
+            self.deployment.hosts.hardware.slow_disk(*host, delay)?;
+        }
+        Ok(())
     }
 
     /// snapshots.md: a server takes a snapshot, which the operator moves away. Meanwhile its disk is slow, or all are.
@@ -128,7 +131,8 @@ impl Site {
 
     /// The clock of a host jumps, or the host boots with a wrong one. Some seconds later it is corrected.
     pub(super) fn wrong_clock(&mut self, step: Step) -> Done {
-        let (host, boots) = (self.target(step, false)?, !step.is_quick());
+        let host = self.target(step, false)?;
+        let boots = !step.is_quick();
         if boots {
             self.deployment.hosts.kill(host);
             self.deployment.hosts.hardware.boot(host)?;
@@ -170,7 +174,8 @@ impl Site {
         }
         // The old primary of a pair without a coordinator is unknown to its successor.
         if self.deployment.role(host) != Role::Separate && self.model.topology.discovery() != Discovery::Configured {
-            let (address, name) = (self.deployment.address(host).to_string(), self.deployment.name(host));
+            let address = self.deployment.address(host).to_string();
+            let name = self.deployment.name(host);
             // observe.md: only other Sentinels remember a dead one.
             let only =
                 if self.deployment.sentinels() == [host] { self.deployment.endpoint(host) } else { String::new() };
@@ -239,7 +244,9 @@ impl Site {
         let best = best.ok_or_else(|| "there is no replica".to_owned())?;
         self.order(best, "REPLICAOF NO ONE")?;
         self.order(best, "CONFIG REWRITE")?;
-        replicas.iter().filter(|host| **host != best).try_for_each(|host| self.follow(*host, best))?;
+        for host in replicas.iter().filter(|host| **host != best) {
+            self.follow(*host, best)?;
+        }
         self.deployment.tell_clients(best);
         Ok(best)
     }
@@ -258,7 +265,10 @@ impl Site {
         let hosts = step.rotate(self.deployment.all());
         self.deployment.kill_together(&hosts)?;
         victim.map_or(Ok(()), |host| self.lose_data(host))?;
-        Ok(hosts.iter().try_for_each(|host| self.deployment.start_process(*host))?)
+        for host in &hosts {
+            self.deployment.start_process(*host)?;
+        }
+        Ok(())
     }
 
     /// Gives hosts new addresses. The operator replaces the old ones in the files that no running Sentinel rewrites.

@@ -122,7 +122,9 @@ impl Site {
             self.heal()?;
             self.wait("the deployment takes writes", Site::probe)?;
             let is_still_wrong = self.await_status(Truth::Healthy, &entry)?.is_some();
-            self.violations.extend(is_still_wrong.then_some(violation));
+            if is_still_wrong {
+                self.violations.push(violation);
+            }
         }
         self.heal()
     }
@@ -215,8 +217,11 @@ impl Site {
     /// Writes the dataset, and remembers what its reads return.
     pub(super) fn fill(&mut self) -> Done {
         self.load_functions()?;
-        let (items, primary) = (dataset::items(&self.model), self.deployment.primaries().first().copied().unwrap_or(0));
-        items.iter().for_each(|item| self.note(format!("cli {primary} {}", quoted(&item.write))));
+        let items = dataset::items(&self.model);
+        let primary = self.deployment.primaries().first().copied().unwrap_or(0);
+        for item in &items {
+            self.note(format!("cli {primary} {}", quoted(&item.write)));
+        }
         let groups: Vec<_> = items.into_iter().map(|item| (item.key, vec![item.write, item.read])).collect();
         self.expected = self.wait("the deployment takes the dataset", |site| site.query(&groups))?;
         if self.model.has(Setting::Cache) { self.fill_cache() } else { Ok(()) }
@@ -264,7 +269,8 @@ impl Site {
         let groups: Vec<_> = (0..TAGS.len()).map(of_tag).chain(of_items).collect();
         let mut replies = self.wait("the deployment returns its data", |site| site.query(&groups))?;
         let read = replies.split_off(TAGS.len());
-        let (mut held, mut halves) = (BTreeSet::new(), BTreeSet::new());
+        let mut held = BTreeSet::new();
+        let mut halves = BTreeSet::new();
         for reply in replies {
             let Reply::Array(parts) = reply else { return Err(format!("EXEC answers {reply:?}").into()) };
             let parts: Vec<BTreeSet<u64>> = parts.into_iter().map(numbers).collect();

@@ -78,7 +78,8 @@ impl Clients {
     pub(super) fn start(&mut self, deployment: &Deployment, model: &Model) -> Result<(), String> {
         let others = CLIENTS.iter().filter(|client| model.has(client.0)).map(|client| client.1);
         for (index, turn) in [Player::write as Turn].into_iter().chain(others).enumerate() {
-            let (directory, has_script) = (deployment.directory.clone(), model.has(Setting::Scripts));
+            let directory = deployment.directory.clone();
+            let has_script = model.has(Setting::Scripts);
             let mut router = Router::with(directory.clone(), LIMITS);
             router.greeting = has_script.then(|| ["SCRIPT", "LOAD", SCRIPT].map(str::to_owned).into());
             let mut player = Player {
@@ -167,7 +168,8 @@ impl Player {
 
     fn transact(&mut self, tag: usize) -> Option<()> {
         let second = if self.has_script { format!("EVALSHA {SCRIPT_SHA1} 1") } else { "SADD".to_owned() };
-        let (left, right) = (key(tag, "left"), key(tag, "right"));
+        let left = key(tag, "left");
+        let right = key(tag, "right");
         self.store(tag, |n| transaction([format!("SADD {left} {n}"), format!("{second} {right} {n}")]))
     }
 
@@ -201,7 +203,8 @@ impl Player {
     /// Finds the plain port of a replica, or of a primary that has none.
     fn find_gateway(&mut self) -> Option<SocketAddr> {
         self.ask(0, &[format!("EXISTS {}", TAGS[0])])?;
-        let (directory, mut address) = (self.directory.get(), self.writer.router.route(TAGS[0].as_bytes())?);
+        let directory = self.directory.get();
+        let mut address = self.writer.router.route(TAGS[0].as_bytes())?;
         let Reply::Array(mut role) = self.connect(address)?.call(&["ROLE"]).ok()? else { return None };
         if let Some(Reply::Array(mut replicas)) = role.pop()
             && let Some([host, port, _]) = replicas.pop().map(texts).as_deref()
@@ -232,7 +235,9 @@ impl Player {
         let parts: Vec<_> = tags.map(|tag| (key(tag, "written"), self.writer.next_number())).collect();
         let writes: Vec<String> = parts.iter().map(|(key, number)| format!("SADD {key} {number}")).collect();
         self.ask_gateway(&if writes.len() > 1 { transaction(writes) } else { writes })?;
-        parts.iter().for_each(|(_, number)| self.writer.note(*number, true));
+        for (_, number) in &parts {
+            self.writer.note(*number, true);
+        }
         let (key, number) = parts.last()?;
         if self.ask_gateway(&[format!("SISMEMBER {key} {number}")])? == Reply::Int(0) {
             self.writer.notice(Notice::StaleRead);

@@ -61,7 +61,9 @@ impl Options {
         };
         let days = self.choose(&builds)?;
         if self.list {
-            days.iter().for_each(|(label, day)| println!("{label}: {day}"));
+            for (label, day) in &days {
+                println!("{label}: {day}");
+            }
             print!("\n{}", tally(&Vec::from_iter(days.into_iter().map(|(_, day)| day))));
             return Ok(Score::default());
         }
@@ -112,11 +114,14 @@ fn report(day: &Day, builds: &Builds, folder: &Path, attempts: usize) -> Result<
         return Ok(Verdict { is_good: true, text, result: played });
     };
     let mut text = format!("FAILED after {} s\n", begun.elapsed().as_secs());
-    outcome.findings.iter().for_each(|finding| text += &format!("  {finding}\n"));
+    for finding in &outcome.findings {
+        text += &format!("  {finding}\n");
+    }
     let steps = first.step.map_or(outcome.steps, |(index, _)| index + 1);
     let mut smallest: (Outcome, PathBuf) = (outcome, folder.to_owned());
     let shrunk = shrink(&Day { steps: day.steps[..steps].to_vec(), ..day.clone() }, attempts, |smaller| {
-        let (attempt, kept) = (folder.join("attempt"), folder.join("shrunk"));
+        let attempt = folder.join("attempt");
+        let kept = folder.join("shrunk");
         let outcome = play(smaller, builds, &attempt).ok();
         let again = outcome.filter(|outcome| outcome.findings.iter().any(|finding| finding.resembles(&first)));
         // Neither folder has to exist.
@@ -125,6 +130,8 @@ fn report(day: &Day, builds: &Builds, folder: &Path, attempts: usize) -> Result<
     });
     let (outcome, folder) = smallest;
     text += &format!("  again: cargo xtask days --day '{shrunk}'\n  logs and script: {}/day.sh\n", folder.display());
-    outcome.commands.lines().for_each(|line| text += &format!("    {line}\n"));
+    for line in outcome.commands.lines() {
+        text += &format!("    {line}\n");
+    }
     Ok(Verdict { is_good: false, text, result: played })
 }

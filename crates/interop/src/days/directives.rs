@@ -36,7 +36,8 @@ pub(super) fn offsite_users(model: &Model, has_journal: bool) -> Vec<(&'static s
         true => [" +journal|help +journal|poll +journal|register +journal|report +journal|forget", " +journal"],
         false => ["", ""],
     };
-    let (records, links) = (format!("{follows}{reads}"), format!("{follows} {plays}{writes}"));
+    let records = format!("{follows}{reads}");
+    let links = format!("{follows} {plays}{writes}");
     let users = [(Backup, (RECORDER, records)), (Standby, (LINK, links))].into_iter();
     users.filter(|(setting, _)| model.has(*setting) && model.has(Users)).map(|(_, user)| user).collect()
 }

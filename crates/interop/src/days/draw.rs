@@ -131,7 +131,8 @@ fn deployment(rng: &mut Rng, restrictions: &Restrictions) -> Option<Model> {
     // Of two settings that exclude each other, the earlier one stays.
     groups.sort_by_key(|group| group[0].is_pressure() != restrictions.pressure);
     for group in groups {
-        let (point, mut bound) = (rng.below(100), 0);
+        let point = rng.below(100);
+        let mut bound = 0;
         let drawn = group.iter().copied().find(|setting| {
             bound += percent(*setting, restrictions.pressure);
             point < bound
@@ -165,7 +166,8 @@ fn steps(rng: &mut Rng, mut model: Model, restrictions: &Restrictions) -> Option
     for index in 0..count {
         let actions = if upgrade_at == Some(index) { &[Action::Upgrade] } else { &swarm[..] };
         let mut candidates = (0..if actions.is_empty() { 0 } else { ATTEMPTS }).map(|_| {
-            let (action, pick) = (one_of(rng, actions), rng.below(Step::PICKS.into()) as u8);
+            let action = one_of(rng, actions);
+            let pick = rng.below(Step::PICKS.into()) as u8;
             let accident = one_of(rng, &[Action::Kill, Action::Pause, Action::Partition, Action::LoseData]);
             let is_interrupted = has_interruptions && rng.below(2) == 0 && restrictions.permit(accident);
             Step { action, pick, accident: is_interrupted.then_some(accident) }
@@ -181,7 +183,9 @@ fn steps(rng: &mut Rng, mut model: Model, restrictions: &Restrictions) -> Option
 pub(super) fn tally(days: &[Day]) -> String {
     let steps = || days.iter().flat_map(|day| &day.steps);
     let mut accidents = BTreeMap::<String, usize>::new();
-    steps().filter_map(|step| step.accident).for_each(|accident| *accidents.entry(name(accident)).or_default() += 1);
+    for accident in steps().filter_map(|step| step.accident) {
+        *accidents.entry(name(accident)).or_default() += 1;
+    }
     let accidents: Vec<String> = accidents.iter().map(|(name, count)| format!("{name} {count}")).collect();
     format!(
         "topologies: {}\nsettings: {}\nsteps: {}\naccidents in the middle of a step: {}\n",
@@ -210,7 +214,9 @@ mod tests {
         let all = days(&Restrictions::default());
         assert_eq!(all, days(&Restrictions::default()));
         assert_eq!(all.iter().map(Day::to_string).collect::<BTreeSet<_>>().len(), all.len());
-        all.iter().for_each(|day| assert_eq!(day.to_string().parse().as_ref(), Ok(day)));
+        for day in &all {
+            assert_eq!(day.to_string().parse().as_ref(), Ok(day));
+        }
     }
 
     #[test]

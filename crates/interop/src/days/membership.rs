@@ -53,7 +53,9 @@ impl Site {
         if self.model.topology != Topology::Cluster {
             return Ok(());
         }
-        let (new, entry, id) = (self.deployment.endpoint(host), self.deployment.endpoint(primary), self.id(primary)?);
+        let new = self.deployment.endpoint(host);
+        let entry = self.deployment.endpoint(primary);
+        let id = self.id(primary)?;
         self.tool(&format!("cluster add-node {new} {entry} --replica-of {id}"))
     }
 
@@ -65,7 +67,8 @@ impl Site {
             self.tool(&format!("cluster leave {} --timeout 60", self.deployment.endpoint(host)))?;
             self.stop(&[host])?;
         } else if topology.is_cluster() {
-            let (entry, id) = (self.entry(host), self.id(host)?);
+            let entry = self.entry(host);
+            let id = self.id(host)?;
             self.tool(&format!("cluster del-node {entry} {id}"))?;
             self.stop(&[host])?;
         } else {
@@ -153,11 +156,15 @@ impl Site {
     pub(super) fn add_shard(&mut self, step: Step) -> Done {
         if self.model.topology.has_profile() {
             // production.md: three further hosts become a shard.
-            return (0..self.model.copies()).try_for_each(|_| self.add_replica(0));
+            for _ in 0..self.model.copies() {
+                self.add_replica(0)?;
+            }
+            return Ok(());
         }
         let primary = self.provide(Role::Server, 0)?;
         self.start(&[primary])?;
-        let (new, entry) = (self.deployment.endpoint(primary), self.entry(primary));
+        let new = self.deployment.endpoint(primary);
+        let entry = self.entry(primary);
         let has_slots_first = step.is_quick() && !self.deployment.layout.is_durable;
         self.tool(&format!("cluster add-node {new} {entry}{}", if has_slots_first { "" } else { " --no-rebalance" }))?;
         self.add_replica(primary)?;
@@ -168,7 +175,10 @@ impl Site {
     /// The primary leaves first, and its replica follows another one until it leaves, too.
     pub(super) fn remove_shard(&mut self, step: Step) -> Done {
         if self.model.topology.has_profile() {
-            return (0..self.model.copies()).try_for_each(|_| self.remove_node(step));
+            for _ in 0..self.model.copies() {
+                self.remove_node(step)?;
+            }
+            return Ok(());
         }
         let pairs = self.pairs()?;
         let (primary, replica) = step.choose(&pairs).ok_or_else(|| "no shard has exactly one replica".to_owned())?;

@@ -141,7 +141,8 @@ impl Model {
     /// Why the settings don't fit together; `None` if they do.
     pub(super) fn conflict(&self) -> Option<&'static str> {
         let is_twice = |group: &&[Setting]| group.iter().filter(|setting| self.has(**setting)).count() > 1;
-        let (topology, is_foreign) = (self.topology, self.has_foreign_servers());
+        let topology = self.topology;
+        let is_foreign = self.has_foreign_servers();
         let is_released_and_durable = self.has_released_servers() && self.has(Durable);
         let rules = [
             (is_released_and_durable && self.has(LongDelay), "the last release gets no lease at this distance"),
@@ -335,7 +336,9 @@ mod tests {
         let day: Day = text.parse().unwrap();
         let (last, earlier) = day.steps.split_last().unwrap();
         let mut model = Model::new(day.topology, day.settings.clone());
-        earlier.iter().for_each(|step| model.apply(*step));
+        for step in earlier {
+            model.apply(*step);
+        }
         model.promise(*last)
     }
 

@@ -68,7 +68,9 @@ impl Site {
     }
 
     fn run_backup(&mut self, plan: Plan) -> Done {
-        let (archive, spool, access) = (self.path("archive"), self.path("spool"), self.access(RECORDER));
+        let archive = self.path("archive");
+        let spool = self.path("spool");
+        let access = self.access(RECORDER);
         let rotation = if plan.rotates { " --full-every 20s --keep 30s" } else { "" };
         self.serve(
             "backup",
@@ -77,7 +79,9 @@ impl Site {
     }
 
     fn run_link(&mut self, name: &str, servers: &str, [own, peer]: [u16; 2]) -> Done {
-        let (own, peer, access) = (self.beside(own), self.endpoint_beside(peer), self.access(LINK));
+        let own = self.beside(own);
+        let peer = self.endpoint_beside(peer);
+        let access = self.access(LINK);
         let mut line = format!("link serve {servers} --dir {} --listen {own} --peer {peer}{access}", self.path(name));
         if self.model.has_tls() {
             let [certificate, key, authority] = ["link.crt", "link.key", "ca.crt"].map(|name| self.path(name));
@@ -153,7 +157,8 @@ impl Site {
             let [original, copy] = places(site);
             Ok(site.contents(&original)?.compare(&site.contents(&copy)?)?)
         })?;
-        let ([_, copy], write) = (places(self), format!("SET {} 1", key(0, "refused")));
+        let [_, copy] = places(self);
+        let write = format!("SET {} 1", key(0, "refused"));
         let replies = Vec::from_iter((0..copy.seeds.len()).map(|seed| self.say_at(&copy, seed, &write)));
         let is_refused = replies.iter().any(|reply| reply.as_ref().is_err_and(|error| error.contains("READONLY")));
         if is_refused { Ok(()) } else { Err(format!("a write to the standby gets {replies:?}").into()) }

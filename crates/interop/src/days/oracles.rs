@@ -233,7 +233,8 @@ mod tests {
     #[test]
     fn a_missing_write_is_a_violation_exactly_if_it_was_promised() {
         let early = Instant::now();
-        let (begun, late) = (early + Duration::from_secs(1), early + Duration::from_secs(2));
+        let begun = early + Duration::from_secs(1);
+        let late = early + Duration::from_secs(2);
         let fails = |loss_allowed, is_durable, at, is_acknowledged| {
             let promise = Promise { loss: loss_allowed, is_durable, ..STRICT };
             loss(promise, begun, &[Write { number: 1, sent: None, at, is_acknowledged }], &[]).is_some()
@@ -248,7 +249,8 @@ mod tests {
 
     #[test]
     fn only_the_time_of_an_expiry_may_shift_and_only_a_little() {
-        let (same, time) = (|read, earlier| is_same(&Reply::Int(read), &Reply::Int(earlier)), 1_800_000_000_000);
+        let same = |read, earlier| is_same(&Reply::Int(read), &Reply::Int(earlier));
+        let time = 1_800_000_000_000;
         assert!(same(time + 20, time) && same(300, 300));
         assert!(!same(time + 60_000, time) && !same(-1, time) && !same(299, 300));
     }
@@ -285,7 +287,8 @@ mod tests {
 
     #[test]
     fn status_must_agree_with_the_truth_and_give_a_reason() {
-        let (dead, problem) = (Truth::Lacks(["10.0.0.1:6379", "n0.test"]), ["n0.test:6379 does not answer".to_owned()]);
+        let dead = Truth::Lacks(["10.0.0.1:6379", "n0.test"]);
+        let problem = ["n0.test:6379 does not answer".to_owned()];
         assert_eq!((status(Truth::Healthy, Some(0), &[]), status(dead, Some(1), &problem)), (None, None));
         assert_eq!(status(Truth::Broken("no link"), Some(2), &problem), None);
         for wrong in [

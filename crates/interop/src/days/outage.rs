@@ -56,7 +56,8 @@ impl Site {
         let (_, report) = self.run_tool(&format!("status {}", self.deployment.endpoints(&self.deployment.all())))?;
         for (at, command) in commands(&report) {
             let is_there = |host: &&usize| {
-                let (address, name) = (self.deployment.address(**host), self.deployment.name(**host));
+                let address = self.deployment.address(**host);
+                let name = self.deployment.name(**host);
                 at == address.to_string() || at == format!("{name}:{}", address.port())
             };
             let host = *self.deployment.nodes.keys().find(is_there).ok_or_else(|| format!("status names {at}"))?;
@@ -121,7 +122,8 @@ fn tool_for_lost_nodes(report: &str, entry: &str) -> Option<String> {
 /// The numbers of the clients' writes in a file.
 fn numbers_in(program: &Path, file: &Path, is_snapshot: bool) -> Result<BTreeSet<u64>, String> {
     let run = |words: &[&str]| Some(Ran::of(Command::new(program).arg("set-aside").args(words))).filter(Ran::is_ok);
-    let (name, failed) = (file.to_string_lossy(), || format!("can't read {}", file.display()));
+    let name = file.to_string_lossy();
+    let failed = || format!("can't read {}", file.display());
     if !is_snapshot {
         let shown = run(&["show", &name]).ok_or_else(failed)?.out;
         let writes = shown

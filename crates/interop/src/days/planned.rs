@@ -17,7 +17,9 @@ impl Site {
     /// Configures and starts all processes.
     pub(super) fn open(&mut self) -> Done {
         let (sentinels, others) = self.sentinels_and_others();
-        others.iter().chain(&sentinels).try_for_each(|host| self.configure(*host, 0))?;
+        for host in others.iter().chain(&sentinels) {
+            self.configure(*host, 0)?;
+        }
         // durable.md: the first primary starts before its replicas.
         self.start(&others[..1])?;
         self.start(&others[1..])?;
@@ -61,7 +63,9 @@ impl Site {
                 Err(_) if self.has_accident => return Ok(()),
                 primary => self.deployment.tell_clients(primary?),
             }
-            self.deployment.servers().into_iter().try_for_each(|server| self.order(server, "CONFIG REWRITE"))?;
+            for server in self.deployment.servers() {
+                self.order(server, "CONFIG REWRITE")?;
+            }
         }
         Ok(())
     }
@@ -121,7 +125,10 @@ impl Site {
         self.await_links()?;
         let primaries: Vec<usize> =
             self.deployment.primaries().into_iter().filter(|host| self.is_upgrading(*host)).collect();
-        primaries.into_iter().try_for_each(|host| self.order(host, "CLIENT PAUSE 300 WRITE"))
+        for host in primaries {
+            self.order(host, "CLIENT PAUSE 300 WRITE")?;
+        }
+        Ok(())
     }
 
     fn heal_without_sync_set(&mut self) -> Done<Shards> {
@@ -177,10 +184,14 @@ impl Site {
     /// persistence.md: changes the directives while the servers run, or in their files with a restart of each.
     pub(super) fn change_persistence(&mut self, step: Step) -> Done {
         self.model.apply(step);
-        let (directives, servers) = (persistence(self.model.persistence()), self.deployment.servers());
+        let directives = persistence(self.model.persistence());
+        let servers = self.deployment.servers();
         if !step.is_quick() {
             return self.roll(servers, &|site, host| {
-                directives.iter().try_for_each(|(name, value)| site.edit(host, name, value))
+                for (name, value) in &directives {
+                    site.edit(host, name, value)?;
+                }
+                Ok(())
             });
         }
         for host in servers {
@@ -215,9 +226,15 @@ impl Site {
             return self.change_shared_password(new);
         }
         let (sentinels, servers) = self.sentinels_and_others();
-        servers.iter().try_for_each(|host| self.order(*host, &format!("ACL SETUSER default >{new}")))?;
-        servers.iter().try_for_each(|host| self.order(*host, &format!("CONFIG SET masterauth {new}")))?;
-        sentinels.iter().try_for_each(|host| self.order(*host, &format!("SENTINEL SET {NAME} auth-pass {new}")))?;
+        for host in &servers {
+            self.order(*host, &format!("ACL SETUSER default >{new}"))?;
+        }
+        for host in &servers {
+            self.order(*host, &format!("CONFIG SET masterauth {new}"))?;
+        }
+        for host in &sentinels {
+            self.order(*host, &format!("SENTINEL SET {NAME} auth-pass {new}"))?;
+        }
         self.password.clone_from(&new);
         self.tell_login();
         self.await_clients()?;
@@ -239,8 +256,10 @@ impl Site {
 
     /// Sends a request to a plain port.
     fn order_all(&self, line: &str) -> Done {
-        let (deployment, host) = (&self.deployment, self.deployment.servers()[0]);
-        let (address, directory) = (deployment.plain_address(host), deployment.directory.get());
+        let deployment = &self.deployment;
+        let host = self.deployment.servers()[0];
+        let address = deployment.plain_address(host);
+        let directory = deployment.directory.get();
         self.note(format!("cli {host} -p {} {}", address.port(), quoted(words(line))));
         match deployment.hosts.lan.within(host, || directory.connect(address, LIMITS)?.call(&words(line)))? {
             Ok(Reply::Simple(_)) => Ok(()),
@@ -251,9 +270,13 @@ impl Site {
     /// tls.md: replaces the files, and sets the directives again.
     pub(super) fn change_certificate(&mut self) -> Done {
         self.issue_certificate()?;
-        let (certificate, key) = (self.file("node.crt"), self.file("node.key"));
+        let certificate = self.file("node.crt");
+        let key = self.file("node.key");
         let line = format!("CONFIG SET tls-cert-file {} tls-key-file {}", certificate.display(), key.display());
-        self.sentinels_and_others().1.into_iter().try_for_each(|host| self.order(host, &line))
+        for host in self.sentinels_and_others().1 {
+            self.order(host, &line)?;
+        }
+        Ok(())
     }
 
     /// durable.md: restarts the replicas, hands over, and restarts the old primary.
@@ -277,7 +300,8 @@ impl Site {
         // An accident may replace the primary that the command names.
         self.repeat_after_accident(|site| {
             let host = site.primary(step)?;
-            let (entry, id) = (site.entry(host), site.id(host)?);
+            let entry = site.entry(host);
+            let id = site.id(host)?;
             site.tool(&format!("cluster rebalance {entry} --weight {id}={weight}"))
         })
     }

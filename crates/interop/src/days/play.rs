@@ -72,10 +72,13 @@ fn watch_stalls(crew: &mut Crew, longest: Shared<Duration>) {
 /// # Errors
 /// The hosts can't be created, a program is missing, or the folder can't be written.
 pub fn play(day: &Day, builds: &Builds, folder: &Path) -> Result<Outcome, String> {
-    let (mut site, begun) = (Site::create(day, builds)?, Instant::now());
-    let (mut watcher, longest_stall) = (Crew::default(), Shared::default());
+    let mut site = Site::create(day, builds)?;
+    let begun = Instant::now();
+    let mut watcher = Crew::default();
+    let longest_stall = Shared::default();
     watch_stalls(&mut watcher, longest_stall.clone());
-    let (mut findings, mut steps) = (Vec::new(), 0);
+    let mut findings = Vec::new();
+    let mut steps = 0;
     // Returns whether the day can go on.
     let mut conclude = |site: &mut Site, step, done: Done| {
         let failure = done.and_then(|()| site.judge_processes(begun.elapsed())).err();
@@ -97,7 +100,8 @@ pub fn play(day: &Day, builds: &Builds, folder: &Path) -> Result<Outcome, String
         if goes_on {
             site.note(format!("\n# step {}: {step}", index + 1));
             let done = take(&mut site, step, day);
-            (goes_on, steps) = (conclude(&mut site, Some((index, step)), done), index + 1);
+            goes_on = conclude(&mut site, Some((index, step)), done);
+            steps = index + 1;
         }
     }
     if goes_on {
@@ -120,7 +124,8 @@ pub fn play(day: &Day, builds: &Builds, folder: &Path) -> Result<Outcome, String
         site.deployment.hosts.take_exit(host);
     }
     let writes = site.clients.ledger.lock().writes.iter().filter(|write| write.is_acknowledged).count();
-    let (has_needed_operator, commands) = (site.has_needed_operator, script[set_up..].to_owned());
+    let has_needed_operator = site.has_needed_operator;
+    let commands = script[set_up..].to_owned();
     Ok(Outcome { findings, steps, writes, has_needed_operator, commands })
 }
 
@@ -141,7 +146,8 @@ fn begin(site: &mut Site, plan: Plan) -> Done {
 
 /// Takes one step, waits until the deployment has healed, and judges it.
 fn take(site: &mut Site, step: Step, day: &Day) -> Done {
-    let (promise, mut after) = (site.model.promise(step), site.model.clone());
+    let promise = site.model.promise(step);
+    let mut after = site.model.clone();
     after.apply(step);
     if day.has_action(Action::OldFolder) || day.has_action(Action::Outage) {
         site.copy_folders()?;
@@ -171,7 +177,8 @@ fn take(site: &mut Site, step: Step, day: &Day) -> Done {
     site.settle()?;
     site.await_clients()?;
     site.judge_step(promise, begun)?;
-    (site.has_accident, site.was_interrupted) = (false, false);
+    site.has_accident = false;
+    site.was_interrupted = false;
     if is_cut_due {
         let cut = Step { action: Action::Partition, pick: 0, accident: None };
         site.judge_survival(step)?;

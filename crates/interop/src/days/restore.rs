@@ -26,15 +26,20 @@ impl Site {
 
     fn restore_primary(&mut self, backup: &Path) -> Done {
         let (primary, replicas) = self.heal()?.pop_first().unwrap_or_default();
-        let (snapshot, copy) = (self.deployment.data(primary).join("dump.rdb"), backup.join("dump.rdb"));
+        let snapshot = self.deployment.data(primary).join("dump.rdb");
+        let copy = backup.join("dump.rdb");
         self.await_persistence(primary)?;
         self.order(primary, "BGSAVE")?;
         self.await_persistence(primary)?;
         self.copy_file(&snapshot, &copy)?;
         self.order(primary, "FLUSHALL")?;
-        self.deployment.servers().into_iter().try_for_each(|host| self.order(host, "CONFIG REWRITE"))?;
+        for host in self.deployment.servers() {
+            self.order(host, "CONFIG REWRITE")?;
+        }
         let sentinels = self.deployment.sentinels();
-        [&sentinels[..], &replicas, &[primary]].into_iter().try_for_each(|hosts| self.stop(hosts))?;
+        for hosts in [&sentinels[..], &replicas, &[primary]] {
+            self.stop(hosts)?;
+        }
         self.deployment.remove_files(primary, |_| true)?;
         self.copy_file(&copy, &snapshot)?;
         let has_log = self.model.has(Setting::Everysec) || self.model.has(Setting::Always);
@@ -57,7 +62,9 @@ impl Site {
         let entry = self.entry(usize::MAX);
         self.tool(&format!("cluster backup {entry} {}", backup.display()))?;
         let hosts = self.deployment.all();
-        hosts.iter().for_each(|host| self.deployment.hosts.kill(*host));
+        for host in &hosts {
+            self.deployment.hosts.kill(*host);
+        }
         for host in &hosts {
             self.deployment.remove_files(*host, |_| true)?;
             self.configure(*host, *host)?;
@@ -72,7 +79,8 @@ impl Site {
             let host = self.provide(Role::Separate, 0)?;
             self.deployment.nodes.insert(host, (Role::Separate, Program::Quorate(self.builds.server.clone())));
             // The names of the snapshots contain node IDs, which differ in each run.
-            let (folder, snapshot) = (backup.display(), self.deployment.data(host).join("dump.rdb"));
+            let folder = backup.display();
+            let snapshot = self.deployment.data(host).join("dump.rdb");
             self.note(format!("cp \"$(ls {folder}/*.rdb | sed -n {}p)\" {}", index + 1, snapshot.display()));
             fs::copy(file, snapshot).map_err(|error| error.to_string())?;
             // The tool needs a plain port of the source. MIGRATE uses TLS only with `tls-cluster`.

@@ -75,8 +75,11 @@ impl Site {
     pub(super) fn serve(&mut self, name: &str, line: &str) -> Done {
         let kept = self.services.remove(name).filter(|_| !line.contains(SOURCE)).map(|old| old.login.clone());
         let login = kept.unwrap_or_else(|| self.deployment.directory.get().login);
-        let (hosts, host, endpoints) = (&self.deployment.hosts, self.deployment.client_host(), self.endpoints());
-        let (arguments, passwords) = (words(line.replace(SOURCE, &endpoints.join(","))), self.passwords(&login));
+        let hosts = &self.deployment.hosts;
+        let host = self.deployment.client_host();
+        let endpoints = self.endpoints();
+        let arguments = words(line.replace(SOURCE, &endpoints.join(",")));
+        let passwords = self.passwords(&login);
         let variables: String = passwords.iter().map(|(name, value)| format!("{name}={value} ")).collect();
         self.note(format!("{variables}serve {name} {host} {} {}", self.builds.server.display(), quoted(&arguments)));
         let log = hosts.append_log(name, &format!("$ quorate {}\n", arguments.join(" ")))?;
@@ -106,7 +109,8 @@ impl Site {
 
     /// Kills and starts the services that are due. Restarts those with an old password, or with only old addresses.
     pub(super) fn tend_services(&mut self) -> Done {
-        let (now, endpoints) = (Instant::now(), self.endpoints());
+        let now = Instant::now();
+        let endpoints = self.endpoints();
         for name in Vec::from_iter(self.services.keys().cloned()) {
             let Some(service) = self.services.get_mut(&name) else { continue };
             let is_outdated = service.login != self.deployment.directory.lock().login
@@ -162,10 +166,15 @@ impl Site {
         let seeds = (0..shards).map(|shard| self.beside(first_port + 10 * shard)).collect();
         let target = Directory { seeds, ..self.deployment.directory.get() };
         for (shard, address) in target.seeds.iter().enumerate() {
-            let (service, ip, port) = (format!("{name}{shard}"), address.ip(), address.port());
-            let (data, file) = (self.file(&service), self.file(&format!("{service}.conf")));
+            let service = format!("{name}{shard}");
+            let ip = address.ip();
+            let port = address.port();
+            let data = self.file(&service);
+            let file = self.file(&format!("{service}.conf"));
             let name = &self.deployment.name(self.deployment.client_host());
-            let (role, password, folder) = (Role::Server, &self.password, self.deployment.hosts.path());
+            let role = Role::Server;
+            let password = &self.password;
+            let folder = self.deployment.hosts.path();
             let lines =
                 Process { model, role, is_quorate: true, is_released: false, name, port, password, folder }.lines();
             let cluster = if shards > 1 { "cluster-enabled yes\n" } else { "" };

@@ -35,7 +35,8 @@ pub(super) fn shrink(first: &Day, attempts: usize, mut fails: impl FnMut(&Day) -
     let mut tried = vec![first.clone()];
     let mut size = parts.len().div_ceil(3).max(1);
     loop {
-        let (before, mut start) = (parts.len(), 0);
+        let before = parts.len();
+        let mut start = 0;
         while start < parts.len() && tried.len() <= attempts {
             let mut fewer = parts.clone();
             fewer.drain(start..parts.len().min(start + size));

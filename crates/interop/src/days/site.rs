@@ -219,7 +219,9 @@ impl Site {
             };
             self.note(format!("echo \"{login}{}\" > {file}", self.tls_options()));
         }
-        self.passwords(&directory.login).iter().for_each(|(name, value)| self.note(format!("export {name}={value}")));
+        for (name, value) in &self.passwords(&directory.login) {
+            self.note(format!("export {name}={value}"));
+        }
     }
 
     /// The variables with the passwords for tools.
@@ -234,10 +236,14 @@ impl Site {
 
     /// Writes a new configuration file for a process that joins `primary`.
     pub(super) fn configure(&mut self, host: usize, primary: usize) -> Done {
-        let (name, folder) = (self.deployment.name(host), self.deployment.hosts.path().to_owned());
-        let (role, is_quorate, is_released) =
-            (self.deployment.role(host), self.is_quorate(host), self.is_released(host));
-        let (model, password, port) = (&self.model, &self.password, self.deployment.address(host).port());
+        let name = self.deployment.name(host);
+        let folder = self.deployment.hosts.path().to_owned();
+        let role = self.deployment.role(host);
+        let is_quorate = self.is_quorate(host);
+        let is_released = self.is_released(host);
+        let model = &self.model;
+        let password = &self.password;
+        let port = self.deployment.address(host).port();
         let lines =
             Process { model, role, is_quorate, is_released, name: &name, port, password, folder: &folder }.lines();
         Ok(self.deployment.configure(host, primary, &lines)?)
@@ -255,7 +261,9 @@ impl Site {
 
     /// Starts processes at once, and waits until each has loaded its data.
     pub(super) fn start(&mut self, hosts: &[usize]) -> Done {
-        hosts.iter().try_for_each(|host| self.deployment.start_process(*host))?;
+        for host in hosts {
+            self.deployment.start_process(*host)?;
+        }
         for host in hosts {
             self.note(format!("retry says PONG {} ping", self.deployment.cli(*host)));
             self.wait("a process answers", |site| match site.deployment.say(*host, "PING") {
@@ -273,12 +281,17 @@ impl Site {
             self.end_interruption()?;
             // A process that has just started may not handle the signal yet.
             self.wait("a process answers", |site| {
-                hosts.iter().try_for_each(|host| site.deployment.say(*host, "ROLE").map(drop))
+                for host in hosts {
+                    site.deployment.say(*host, "ROLE")?;
+                }
+                Ok(())
             })?;
         }
         // The operator does not start a process twice, so no accident hits one that it stops.
         self.interruption.take_if(|accident| hosts.contains(&accident.host));
-        hosts.iter().try_for_each(|host| self.deployment.hosts.signal(*host, Signal::TERM).map(drop))?;
+        for host in hosts {
+            self.deployment.hosts.signal(*host, Signal::TERM).map(drop)?;
+        }
         let deadline = Instant::now() + WAIT_MAX;
         for host in hosts {
             self.note(format!("ended {host}"));
@@ -305,7 +318,8 @@ impl Site {
         match &mut self.interruption {
             Some(accident) if accident.ends.is_none() && now >= accident.begins => {
                 accident.ends = Some(now + NODE_TIMEOUT * 3 / 2);
-                (self.has_accident, self.was_interrupted) = (true, true);
+                self.has_accident = true;
+                self.was_interrupted = true;
                 self.deployment.cause(&accident.fault)?;
             }
             Some(Interruption { ends: Some(ends), .. }) if now >= *ends => self.end_interruption()?,
@@ -339,7 +353,8 @@ impl Site {
         what: &str,
         mut check: impl FnMut(&Site) -> Result<T, String>,
     ) -> Done<T> {
-        let (begun, mut pause) = (Instant::now(), LOOK_PAUSE / 8);
+        let begun = Instant::now();
+        let mut pause = LOOK_PAUSE / 8;
         loop {
             let mut hosts = self.deployment.all().into_iter();
             if let Some((host, status)) = hosts.find_map(|host| Some((host, self.deployment.hosts.take_exit(host)?))) {
@@ -415,18 +430,21 @@ impl Site {
     /// Runs a tool on the clients' host. Returns its exit status and its output; no status if it did not end in time.
     pub(super) fn run_tool(&mut self, line: &str) -> Done<(Option<i32>, String)> {
         let failed = |error: std::io::Error| format!("can't run quorate {line}: {error}");
-        let (path, hosts) = (self.file("tool.out"), &self.deployment.hosts);
+        let path = self.file("tool.out");
+        let hosts = &self.deployment.hosts;
         let mut command = hosts.command(self.builds.server.as_os_str());
         command.args(self.tool_words(line)).envs(self.passwords(&self.deployment.directory.get().login));
         let mut child =
             hosts.spawn(self.deployment.client_host(), &mut command, File::create(&path).map_err(failed)?)?;
-        let (deadline, mut slept) = (Instant::now() + 2 * WAIT_MAX, Ok(()));
+        let deadline = Instant::now() + 2 * WAIT_MAX;
+        let mut slept = Ok(());
         while slept.is_ok() && Instant::now() < deadline && matches!(child.try_wait(), Ok(None)) {
             slept = self.sleep(LOOK_PAUSE / 10);
         }
         // The tool has usually ended already.
         let _ = child.kill();
-        let (code, output) = (child.wait().map_err(failed)?.code(), fs::read_to_string(path).map_err(failed)?);
+        let code = child.wait().map_err(failed)?.code();
+        let output = fs::read_to_string(path).map_err(failed)?;
         if !line.starts_with("status") || code != Some(0) {
             self.deployment.hosts.append_log("tools", &format!("$ quorate {line}\n{output}"))?;
         }

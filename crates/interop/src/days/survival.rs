@@ -25,8 +25,8 @@ impl Site {
             }
             self.sleep(Duration::from_millis(100))?;
         }
-        let (mut rng, primaries) =
-            (Rng::new(u64::from(step.pick) << 8 | step.action as u64), self.deployment.primaries());
+        let mut rng = Rng::new(u64::from(step.pick) << 8 | step.action as u64);
+        let primaries = self.deployment.primaries();
         let victims = if rng.below(3) == 0 || primaries.is_empty() { &hosts } else { &primaries };
         let host = one_of(&mut rng, victims);
         self.deployment.cause(&self.deployment.isolation(host))?;

@@ -204,10 +204,12 @@ mod tests {
 
     #[test]
     fn only_sets_have_no_order() {
-        let (one, other) = (list(&["a", "b"]), list(&["b", "a"]));
+        let one = list(&["a", "b"]);
+        let other = list(&["b", "a"]);
         assert!(rule("smembers").are_alike(&one, &other));
         assert!(!rule("lrange").are_alike(&one, &other));
-        let (one, other) = (list(&["a", "1", "b", "2"]), list(&["b", "2", "a", "1"]));
+        let one = list(&["a", "1", "b", "2"]);
+        let other = list(&["b", "2", "a", "1"]);
         assert!(rule("hgetall").are_alike(&one, &other));
         assert!(!rule("hgetall").are_alike(&one, &list(&["a", "2", "b", "1"])));
     }
@@ -232,7 +234,8 @@ mod tests {
     #[test]
     fn errors_are_compared_without_the_script_that_they_name() {
         let error = |text: &str| Reply::Error(text.as_bytes().to_vec());
-        let (one, other) = (error("ERR x script: on @user_script:1."), error("ERR x script: f, on @user_script:1."));
+        let one = error("ERR x script: on @user_script:1.");
+        let other = error("ERR x script: f, on @user_script:1.");
         assert!(rule("info").are_alike(&one, &other));
         assert!(!rule("info").are_alike(&error("ERR x"), &error("ERR y")));
         assert!(!rule("info").are_alike(&error("ERR x"), &bulk("ERR x")));

@@ -61,7 +61,8 @@ impl Grammar {
     pub(super) fn draw(&mut self) -> Request {
         loop {
             let line = crate::drawing::one_of(&mut self.rng, &self.lines);
-            let (command, words) = (line.split(' ').next().unwrap_or(line), self.request(line));
+            let command = line.split(' ').next().unwrap_or(line);
+            let words = self.request(line);
             let count = words.get(2).and_then(|word| String::from_utf8_lossy(word).parse::<i64>().ok());
             let rule = match command {
                 // This would change the data at random, or draw elements for too long.

@@ -14,9 +14,12 @@ use crate::server::Server;
 /// # Panics
 /// If a server does not answer.
 pub fn lacking(version: Make) -> Option<BTreeSet<String>> {
-    let (reference, server) = (Server::of(version, &[])?, Server::start(&[]));
-    let (mut theirs, mut ours) = (reference.connect(), server.connect());
-    let (known, mut lines) = (syntax::read(&mut ours), BTreeSet::new());
+    let reference = Server::of(version, &[])?;
+    let server = Server::start(&[]);
+    let mut theirs = reference.connect();
+    let mut ours = server.connect();
+    let known = syntax::read(&mut ours);
+    let mut lines = BTreeSet::new();
     for syntax in syntax::read(&mut theirs) {
         let name = syntax.command.replace(' ', "|");
         if known.iter().any(|known| known.command == syntax.command) {

@@ -61,14 +61,18 @@ pub fn compare_replays(rounds: usize, seed: u64) {
     let mut run =
         Run { client, rng: Rng::new(!seed), requests: Requests::new(seed, syntaxes), passed: 0, past: vec![] };
     for round in 0..rounds {
-        (0..ROUND).for_each(|_| run.step());
+        for _ in 0..ROUND {
+            run.step();
+        }
         let before = run.data();
         run.set_clock(if round % 2 == 0 { LATER } else { run.passed });
         assert_eq!(run.client.ask("DEBUG LOADAOF"), "OK");
         for ((read, before), (_, after)) in before.iter().zip(&run.data()) {
             let rule = READS.iter().find(|(form, _)| form.split(' ').next() == read.split(' ').next());
             let are_alike = before == after || rule.is_some_and(|(_, rule)| rule.are_alike(before, after));
-            let (past, before, after) = (run.past.join("\n"), shown(before), shown(after));
+            let past = run.past.join("\n");
+            let before = shown(before);
+            let after = shown(after);
             assert!(are_alike, "{past}\nseed {seed}, round {round}, {read}:\nbefore: {before}\nreplayed: {after}");
         }
         run.set_clock(run.passed);
@@ -78,8 +82,10 @@ pub fn compare_replays(rounds: usize, seed: u64) {
 
 impl Run {
     fn step(&mut self) {
-        let (number, field) = (1 + self.rng.below(2), one_of(&mut self.rng, &FIELDS));
-        let (letter, time) = (one_of(&mut self.rng, LETTERS).1, (1 + self.rng.below(20)) * 100_000);
+        let number = 1 + self.rng.below(2);
+        let field = one_of(&mut self.rng, &FIELDS);
+        let letter = one_of(&mut self.rng, LETTERS).1;
+        let time = (1 + self.rng.below(20)) * 100_000;
         match self.rng.below(40) {
             0..=3 => self.say(&format!("PEXPIRE {letter}{number} {time}")),
             4 => self.say(&format!("HPEXPIRE h{number} {time} FIELDS 1 {field}")),
@@ -101,7 +107,9 @@ impl Run {
             }
             16 | 17 => {
                 self.say("MULTI");
-                (0..3).for_each(|_| self.draw());
+                for _ in 0..3 {
+                    self.draw();
+                }
                 self.say("EXEC");
             }
             _ => self.draw(),

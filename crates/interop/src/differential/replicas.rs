@@ -47,10 +47,13 @@ pub fn compare_replicas(make: Make, count: usize, seed: u64) -> Option<()> {
     let mut clients = servers.each_ref().map(Server::connect);
     // Without another reference, all commands have the same weight.
     let syntaxes = syntax::of_data(&mut servers[0].connect(), &mut clients[0], &mut servers[2].connect());
-    let (mut requests, mut past) = (Requests::new(seed, syntaxes), Vec::new());
+    let mut requests = Requests::new(seed, syntaxes);
+    let mut past = Vec::new();
     for round in 0..count / ROUND {
         if round % ROUNDS == 0 {
-            CLEAN.iter().for_each(|words| expect_success(&mut clients[0], words));
+            for words in CLEAN {
+                expect_success(&mut clients[0], words);
+            }
             past.clear();
         }
         for request in std::iter::repeat_with(|| requests.draw(false)).take(ROUND) {

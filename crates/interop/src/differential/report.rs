@@ -79,7 +79,8 @@ impl Report {
         requests.reverse();
         requests.extend(subjects().map(line));
         let given = given.map_or_else(|| "no reply".to_owned(), shown);
-        let (command, expected) = (request.command.clone(), shown(expected));
+        let command = request.command.clone();
+        let expected = shown(expected);
         let reason = known::reason(self.is_of_plain_port, &command, &line(request), &expected, &given);
         self.differences.push(Difference { count: 1, command, reason, requests, expected, given, outlines });
     }
@@ -87,12 +88,17 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (agreed, replies, percent) = (self.agreed, self.replies, self.share() * 100.0);
+        let agreed = self.agreed;
+        let replies = self.replies;
+        let percent = self.share() * 100.0;
         write!(
             f,
             "the references agree on {agreed} of {replies} replies, and Quorate agrees with them on {percent:.3} % of these"
         )?;
-        self.differences.iter().try_for_each(|difference| write!(f, "\n{difference}"))
+        for difference in &self.differences {
+            write!(f, "\n{difference}")?;
+        }
+        Ok(())
     }
 }
 

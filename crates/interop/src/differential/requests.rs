@@ -97,7 +97,9 @@ fn write(rng: &mut Rng, syntax: &Syntax) -> Request {
     let words = syntax.command.split(' ').map(|word| word.to_uppercase().into_bytes()).collect();
     let repetitions = one_of(rng, &[1, 1, 2, 2, 3]);
     let mut writer = Writer { rng, syntax, repetitions, words, has_time: false };
-    syntax.arguments.iter().for_each(|argument| writer.write(argument));
+    for argument in &syntax.arguments {
+        writer.write(argument);
+    }
     // The effects of other commands outlast the session, and some of them would change the server.
     if syntax.is_data() && !writer.has_time && writer.rng.below(25) == 0 {
         writer.damage();
@@ -130,7 +132,11 @@ impl Writer<'_> {
             }
             match &*argument.kind {
                 "pure-token" => {}
-                "block" => argument.parts.iter().for_each(|part| self.write(part)),
+                "block" => {
+                    for part in &argument.parts {
+                        self.write(part);
+                    }
+                }
                 "oneof" => {
                     let choice = self.rng.below(argument.parts.len() as u64) as usize;
                     if let Some(part) = argument.parts.get(choice) {
@@ -171,7 +177,8 @@ impl Writer<'_> {
         let first = self.syntax.command.split(' ').count();
         let count = self.words.len() - first;
         let mut place = || first + self.rng.below(count as u64) as usize;
-        let (one, other) = (place(), place());
+        let one = place();
+        let other = place();
         match self.rng.below(3) {
             0 if count > 0 => drop(self.words.remove(one)),
             1 if count > 0 => self.words.swap(one, other),

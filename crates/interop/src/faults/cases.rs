@@ -46,7 +46,8 @@ impl Case {
 }
 
 const fn sentinel(name: &'static str, what: &'static str, faults: fn() -> Vec<Fault>) -> Case {
-    let (topology, timeout) = (Topology::Sentinel, Duration::from_secs(1));
+    let topology = Topology::Sentinel;
+    let timeout = Duration::from_secs(1);
     Case { name, what, topology, lines: "", timeout, faults, replaces: Some(true) }
 }
 

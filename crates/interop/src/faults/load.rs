@@ -47,7 +47,8 @@ impl Load {
 
     /// The busy process in each cgroup uses the quota up, so the server stands still for most of each period.
     pub(super) fn limit(servers: &[u32]) -> Result<Load, String> {
-        let (mut load, (parent, is_first_version)) = (Load::default(), own_cgroup()?);
+        let mut load = Load::default();
+        let (parent, is_first_version) = own_cgroup()?;
         for server in servers {
             let group = parent.join(format!("quorate-test-{server}"));
             fs::create_dir(&group).map_err(|error| format!("{}: {error}", group.display()))?;

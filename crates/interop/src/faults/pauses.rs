@@ -92,7 +92,8 @@ pub struct Pause {
 fn start(trial: &Trial) -> Result<Deployment, String> {
     let topology = if trial.has_three_shards { Topology::StoreShards } else { Topology::Store };
     let layout = Layout::new(topology, Program::under_test(), Duration::from_secs(2));
-    let (lines, delay) = ("enable-debug-command yes\n".to_owned(), Duration::from_millis(trial.round_trip) / 2);
+    let lines = "enable-debug-command yes\n".to_owned();
+    let delay = Duration::from_millis(trial.round_trip) / 2;
     let deployment = Deployment::start(Layout { is_durable: true, lines, delay, ..layout })?;
     let has_voters = |host| deployment.sync_set(host) == Some((3, if trial.has_three_shards { 5 } else { 3 }));
     let is_ready = || deployment.check_shards().is_ok() && deployment.primaries().into_iter().all(has_voters);
@@ -180,13 +181,18 @@ impl Trial {
         if !self.idleness.is_zero() {
             // The numbers of the next clients begin again, so the present ones must not stand in for lost writes.
             clients.crew.finish();
-            clients.sets.iter().try_for_each(|(key, _)| deployment.say(primary, &format!("DEL {key}")).map(drop))?;
+            for (key, _) in &clients.sets {
+                deployment.say(primary, &format!("DEL {key}")).map(drop)?;
+            }
         }
         // Each run hits another moment between two heartbeats.
         let phase = u64::from(UNIX_EPOCH.elapsed().unwrap_or_default().subsec_nanos()) % 400;
         std::thread::sleep(self.idleness + Duration::from_millis(500 + phase));
-        let (before, mut since) = (failovers(&deployment), Instant::now());
-        faults.iter().try_for_each(|fault| deployment.cause(fault).map(drop))?;
+        let before = failovers(&deployment);
+        let mut since = Instant::now();
+        for fault in &faults {
+            deployment.cause(fault).map(drop)?;
+        }
         if !self.idleness.is_zero() {
             since = Instant::now();
             clients = start_clients(&deployment, &survivors)?;

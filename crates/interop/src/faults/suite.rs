@@ -82,7 +82,11 @@ impl Kind {
             Kind::Apart => Router::with(pinned(APART), LIMITS),
         };
         let mut writers = Writers::default();
-        let start = || self.keys(is_cluster).into_iter().for_each(|key| writers.add(key, router()));
+        let start = || {
+            for key in self.keys(is_cluster) {
+                writers.add(key, router());
+            }
+        };
         deployment.hosts.lan.within(host, start)?;
         Ok(writers)
     }
@@ -131,7 +135,8 @@ impl Case {
         let mut clients = [roaming?, pinned?, elsewhere?, apart?];
         let all_write = || clients.iter().all(|group| group.crew.laggard(50).is_none());
         deployment.hosts.await_that("clients write", all_write)?;
-        let (faults, struck) = ((self.faults)(), Instant::now());
+        let faults = (self.faults)();
+        let struck = Instant::now();
         let times = faults.iter().map(|fault| deployment.cause(fault)).collect::<Result<Vec<_>, _>>()?;
         let hit = times[faults.iter().position(|fault| matches!(fault, Fault::Cut(_))).unwrap_or(0)];
         let done = Instant::now();
@@ -150,7 +155,9 @@ impl Case {
         deployment.hosts.await_that("the deployment has recovered", || deployment.check_roles().is_ok())?;
         let healed = undone.elapsed();
         clients[0].await_more(&deployment, 25)?;
-        clients.iter_mut().for_each(|group| group.crew.finish());
+        for group in &mut clients {
+            group.crew.finish();
+        }
         let [roaming, pinned, elsewhere, apart] = clients;
         let lost_roaming = roaming.lost(&deployment)?.len() + elsewhere.lost(&deployment)?.len();
         let lost_pinned = pinned.lost(&deployment)?;

@@ -53,7 +53,8 @@ impl Writers {
 
     /// The writes that the deployment does not have. The crew must have finished.
     pub(super) fn lost(&self, deployment: &Deployment) -> Result<Vec<Write>, String> {
-        let (primaries, mut lost) = (deployment.primaries(), Vec::new());
+        let primaries = deployment.primaries();
+        let mut lost = Vec::new();
         for (key, ledger) in &self.sets {
             let mut replies = primaries.iter().filter_map(|host| deployment.ask(*host, &["SMEMBERS", key]));
             let members = replies.find(|reply| matches!(reply, Reply::Array(_) | Reply::Set(_)));

@@ -196,7 +196,8 @@ impl Deployment {
 
     /// Creates the hosts, without processes.
     pub(crate) fn create(layout: Layout) -> Result<Deployment, String> {
-        let (topology, roles) = (layout.topology, layout.topology.roles());
+        let topology = layout.topology;
+        let roles = layout.topology.roles();
         if topology == Topology::RedisSentinel && !is_redis_installed() {
             return Err("redis-sentinel is not installed; cargo xtask peers installs it".to_owned());
         }
@@ -205,7 +206,9 @@ impl Deployment {
         hosts.has_names = layout.has_names;
         if topology == Topology::StorePairs {
             let pairs = [(3, 0), (4, 1), (5, 2), (7, 6)].into_iter().filter(|(host, _)| *host < client_host);
-            pairs.for_each(|(host, machine)| hosts.lan.share(host, machine));
+            for (host, machine) in pairs {
+                hosts.lan.share(host, machine);
+            }
         }
         if layout.has_ipv6 {
             hosts.lan.use_ipv6()?;
@@ -313,13 +316,17 @@ impl Deployment {
         }
         self.hosts.note(format!("mkdir -p data{host}"));
         std::fs::create_dir_all(self.data(host)).map_err(|error| error.to_string())?;
-        let (own, folder, layout) = (self.address(host), self.data(host), &self.layout);
+        let own = self.address(host);
+        let folder = self.data(host);
+        let layout = &self.layout;
         let mut text = format!("port {}\nbind {}\nprotected-mode no\ndir {}\n", own.port(), own.ip(), folder.display());
-        let (leader, timeout) = (self.name(primary), layout.timeout.as_millis());
+        let leader = self.name(primary);
+        let timeout = layout.timeout.as_millis();
         match self.role(host) {
             Role::Separate => text += "save \"\"\n",
             Role::Sentinel => {
-                let (quorum, failover) = (self.sentinels().len() / 2 + 1, layout.failover_timeout.as_millis());
+                let quorum = self.sentinels().len() / 2 + 1;
+                let failover = layout.failover_timeout.as_millis();
                 text += if layout.has_names { "sentinel resolve-hostnames yes\n" } else { "" };
                 text += &format!(
                     "sentinel monitor {NAME} {leader} {SERVER_PORT} {quorum}\n\
@@ -344,7 +351,8 @@ impl Deployment {
         let seeds = self.endpoints(&Vec::from_iter(self.all().into_iter().take(3)));
         let join = format!("cluster-join {seeds}\ncluster-replicas 1\ncluster-balance yes\ncluster-shards");
         let profile = |shards| {
-            let (plain, metrics) = (self.plain_address(host).port(), 9121 + self.port_offset(host));
+            let plain = self.plain_address(host).port();
+            let metrics = 9121 + self.port_offset(host);
             format!(
                 "profile store\ncluster-join {seeds}\ncluster-shards {shards}\nplain-port {plain}\nmetrics-port {metrics}\n"
             )
@@ -380,9 +388,13 @@ impl Deployment {
     /// first has to hear from all others, because it may have lost a vote.
     pub(super) fn renew_sentinels(&mut self) -> Result<(), String> {
         let sentinels = self.sentinels();
-        sentinels.iter().for_each(|host| self.hosts.kill(*host));
+        for host in &sentinels {
+            self.hosts.kill(*host);
+        }
         let begun = Instant::now();
-        sentinels.iter().try_for_each(|host| self.configure(*host, 0, "").and_then(|()| self.start_process(*host)))?;
+        for host in &sentinels {
+            self.configure(*host, 0, "").and_then(|()| self.start_process(*host))?;
+        }
         let can_vote = |host: &usize| {
             self.say(*host, &format!("SENTINEL CKQUORUM {NAME}")).is_ok_and(|told| told.starts_with("OK 3 usable"))
         };
@@ -428,7 +440,8 @@ impl Deployment {
         host: usize,
         work: impl FnOnce(&mut Client) -> io::Result<R> + Send,
     ) -> Option<R> {
-        let (directory, address) = (self.directory.get(), self.address(host));
+        let directory = self.directory.get();
+        let address = self.address(host);
         let connect = if self.role(host) == Role::Sentinel { Directory::connect_sentinel } else { Directory::connect };
         self.hosts.lan.within(host, || work(&mut connect(&directory, address, LIMITS)?)).ok()?.ok()
     }

@@ -60,7 +60,8 @@ impl Disk {
         if !is_full {
             return std::fs::remove_file(path).map_err(|error| error.to_string());
         }
-        let (file, mut length) = (File::create(path).map_err(|error| error.to_string())?, 0);
+        let file = File::create(path).map_err(|error| error.to_string())?;
+        let mut length = 0;
         for piece in [1 << 24, 1 << 17, 1 << 10] {
             while length < SIZE && fallocate(&file, FallocateFlags::empty(), length, piece).is_ok() {
                 length += piece;

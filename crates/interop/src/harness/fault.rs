@@ -62,12 +62,20 @@ impl Deployment {
             }
             Fault::PowerOff(hosts) => {
                 // The cables go one by one. Meanwhile a primary could go on without its replica, and have the only copy.
-                hosts.iter().try_for_each(|host| self.hosts.signal(*host, Signal::STOP).map(drop))?;
+                for host in hosts {
+                    self.hosts.signal(*host, Signal::STOP).map(drop)?;
+                }
                 // They are cut before the kill, so that no peer sees how the connections close.
                 self.hosts.lan.cut(&cables(hosts, self.client_host()))?;
-                hosts.iter().for_each(|host| self.hosts.kill(*host));
-                hosts.iter().try_for_each(|host| self.lose_power(*host))?;
-                hosts.iter().try_for_each(|host| self.hosts.hardware.boot(*host))?;
+                for host in hosts {
+                    self.hosts.kill(*host);
+                }
+                for host in hosts {
+                    self.lose_power(*host)?;
+                }
+                for host in hosts {
+                    self.hosts.hardware.boot(*host)?;
+                }
             }
             Fault::Pause(host) => return self.hosts.signal(*host, Signal::STOP),
             Fault::Block(host) => {
@@ -93,7 +101,10 @@ impl Deployment {
     /// Ends all faults, the cuts first. Processes that start again don't have to be ready then.
     pub(crate) fn mend(&mut self) -> Result<(), String> {
         self.damage.sort_by_key(|fault| !matches!(fault, Fault::Cut(_)));
-        std::mem::take(&mut self.damage).iter().try_for_each(|fault| self.undo(fault))
+        for fault in &std::mem::take(&mut self.damage) {
+            self.undo(fault)?;
+        }
+        Ok(())
     }
 
     fn undo(&mut self, fault: &Fault) -> Result<(), String> {
@@ -101,7 +112,10 @@ impl Deployment {
             Fault::Kill(host) => self.start_process(*host),
             Fault::PowerOff(hosts) => {
                 self.hosts.lan.mend(&cables(hosts, self.client_host()))?;
-                hosts.iter().try_for_each(|host| self.start_process(*host))
+                for host in hosts {
+                    self.start_process(*host)?;
+                }
+                Ok(())
             }
             Fault::Pause(host) => self.hosts.signal(*host, Signal::CONT).map(drop),
             Fault::Throttle(host) => self.hosts.end_throttle(*host),
@@ -120,8 +134,12 @@ impl Deployment {
 
     /// Kills processes at the same moment. Otherwise a primary could go on alone while the others are killed.
     pub(crate) fn kill_together(&mut self, hosts: &[usize]) -> Result<(), String> {
-        hosts.iter().try_for_each(|host| self.hosts.signal(*host, Signal::STOP).map(drop))?;
-        hosts.iter().for_each(|host| self.hosts.kill(*host));
+        for host in hosts {
+            self.hosts.signal(*host, Signal::STOP).map(drop)?;
+        }
+        for host in hosts {
+            self.hosts.kill(*host);
+        }
         Ok(())
     }
 }
@@ -189,7 +207,8 @@ mod tests {
         let mut shapes = std::collections::BTreeSet::new();
         for seed in 0..100 {
             let mut rng = Rng::new(seed);
-            let (clients, host) = (3 + rng.below(4) as usize, rng.below(3) as usize);
+            let clients = 3 + rng.below(4) as usize;
+            let host = rng.below(3) as usize;
             let (what, Fault::Cut(cut)) = partition(host, clients, &mut rng) else { panic!("seed {seed}") };
             assert!(!cut.is_empty() && cut.iter().all(|(from, to)| from != to), "{what}: {cut:?}");
             let hears = |to: usize| (0..clients).filter(|from| !cut.contains(&(*from, to))).count();

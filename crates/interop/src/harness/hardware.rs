@@ -106,7 +106,8 @@ impl Default for SlowDisk {
 impl SlowDisk {
     /// The words before a command that let it use this disk.
     pub fn prefix(&self) -> Vec<std::ffi::OsString> {
-        let (library, dials) = (self.hardware.library.display(), self.hardware.dials(0));
+        let library = self.hardware.library.display();
+        let dials = self.hardware.dials(0);
         vec!["env".into(), format!("LD_PRELOAD={library}").into(), format!("QUORATE_DIALS={}", dials.display()).into()]
     }
 

@@ -71,7 +71,8 @@ impl Deployment {
             let view = self.view_of(*host);
             view.number("config-epoch").filter(|_| view.get("flags").is_some_and(|flags| !flags.contains("failover")))
         };
-        let (sentinels, shards) = (self.sentinels(), self.check_links().ok()?);
+        let sentinels = self.sentinels();
+        let shards = self.check_links().ok()?;
         let epochs: BTreeSet<i64> = sentinels.iter().map(epoch).collect::<Option<_>>()?;
         let is_right = |host: &usize| self.named_by(*host).is_some_and(|named| shards.contains_key(&named));
         let (right, wrong): (Vec<usize>, Vec<usize>) = sentinels.into_iter().partition(is_right);
@@ -85,7 +86,10 @@ impl Deployment {
     }
 
     pub(crate) fn check_sentinels(&self) -> Result<(), String> {
-        self.sentinels().into_iter().try_for_each(|host| self.check_sentinel(host))
+        for host in self.sentinels() {
+            self.check_sentinel(host)?;
+        }
+        Ok(())
     }
 
     /// Checks that a Sentinel knows all others and all replicas, and has no doubt about the primary.
@@ -109,7 +113,8 @@ impl Deployment {
 
     /// Checks that each server leads or is linked to a primary, and that each primary has a replica.
     pub(crate) fn check_links(&self) -> Result<Shards, String> {
-        let (mut shards, mut replicas) = (Shards::new(), Vec::new());
+        let mut shards = Shards::new();
+        let mut replicas = Vec::new();
         for host in self.servers() {
             let info = Info(self.say(host, "INFO replication")?);
             let leader = info.get("master_host").zip(info.get("master_port"));
@@ -130,7 +135,8 @@ impl Deployment {
     }
 
     fn check_discovery(&self, shards: &Shards) -> Result<(), String> {
-        let (topology, primary) = (self.layout.topology, shards.keys().next().copied());
+        let topology = self.layout.topology;
+        let primary = shards.keys().next().copied();
         let dissenters: Vec<usize> = match topology.discovery() {
             Discovery::Nodes => {
                 let works = |info: Info| {

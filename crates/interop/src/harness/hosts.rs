@@ -207,7 +207,11 @@ impl Drop for Hosts {
         // The thread must not signal a process ID that is free again.
         self.throttle.finish();
         // A crash ends the loop below, and no process may outlive the test.
-        self.processes.values_mut().for_each(|process| drop(process.kill()));
-        (0..self.lan.size()).for_each(|host| self.kill(host));
+        for process in self.processes.values_mut() {
+            drop(process.kill());
+        }
+        for host in 0..self.lan.size() {
+            self.kill(host);
+        }
     }
 }

@@ -57,8 +57,10 @@ impl Lan {
         }
         let mut cables = String::new();
         for (one, other) in pairs(hosts) {
-            let (from, to) = (&lan.names[one], &lan.names[other]);
-            let (near, far) = (end(one, other), end(other, one));
+            let from = &lan.names[one];
+            let to = &lan.names[other];
+            let near = end(one, other);
+            let far = end(other, one);
             cables += &format!("link add {near} netns {from} type veth peer name {far} netns {to}\n");
         }
         lan.journal.run(&["ip", "-batch", "-"], &cables)?;
@@ -66,7 +68,8 @@ impl Lan {
             let own = Lan::ip(host);
             let mut lines = format!("link set lo up\naddress add {own}/32 dev lo\n");
             for other in (0..hosts).filter(|other| *other != host) {
-                let (end, to) = (end(host, other), Lan::ip(other));
+                let end = end(host, other);
+                let to = Lan::ip(other);
                 lines += &format!("link set {end} up\nroute add {to}/32 dev {end} src {own}\n");
             }
             lan.configure(host, &lines)?;
@@ -144,7 +147,8 @@ impl Lan {
 
     /// Delays each packet between two hosts, unless one of them is `near`.
     pub(crate) fn delay(&mut self, near: usize, delay: Duration) -> Result<(), String> {
-        let (device, to_near) = (latency::DEVICE, self.addresses[near]);
+        let device = latency::DEVICE;
+        let to_near = self.addresses[near];
         let family = if to_near.is_ipv4() { "-4" } else { "-6" };
         self.journal.note(format!("# Left out: each packet between two hosts takes {delay:?}, as with tc's netem."));
         for host in (0..self.names.len()).filter(|host| *host != near && self.machines[*host] == *host) {
@@ -206,7 +210,8 @@ impl Lan {
     fn at_each(&self, ends: &[(usize, usize)], line: impl Fn(&str) -> String) -> Result<Instant, String> {
         let ends = ends.iter().map(|(from, to)| (self.machines[*from], self.machines[*to]));
         // Hosts may share a cable. The order must stay, because callers cut the clients off first.
-        let (mut seen, mut first) = (std::collections::BTreeSet::new(), None);
+        let mut seen = std::collections::BTreeSet::new();
+        let mut first = None;
         let ends = Vec::from_iter(ends.filter(|(from, to)| from != to && seen.insert((*from, *to))));
         for (host, name) in self.names.iter().enumerate() {
             let own = ends.iter().filter(|(from, _)| *from == host);

@@ -40,7 +40,8 @@ pub(super) fn create() -> io::Result<File> {
 
 /// Returns the turn of the thread.
 pub(super) fn relay(mut device: File, delay: Duration) -> impl FnMut(&Traffic) -> Duration {
-    let (mut waiting, mut packet) = (VecDeque::<(Instant, Vec<u8>)>::new(), [0; 2048]);
+    let mut waiting = VecDeque::<(Instant, Vec<u8>)>::new();
+    let mut packet = [0; 2048];
     move |traffic| {
         while let Some((_, due)) = waiting.pop_front_if(|(due, _)| *due <= Instant::now()) {
             // A network may lose a packet.

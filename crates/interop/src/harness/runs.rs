@@ -42,7 +42,8 @@ pub(crate) fn play_all<T: Send, R: Send>(
         let verdict = play(run).inspect_err(|why| println!("{label}: FAILED {why}"));
         verdict.inspect(|verdict| println!("{label}: {}", verdict.text)).ok()
     });
-    let (all, verdicts) = (results.len(), Vec::from_iter(results.into_iter().flatten()));
+    let all = results.len();
+    let verdicts = Vec::from_iter(results.into_iter().flatten());
     let good = verdicts.iter().filter(|verdict| verdict.is_good).count();
     (verdicts.into_iter().map(|verdict| verdict.result).collect(), Score { good, all })
 }

@@ -75,7 +75,8 @@ impl Nemesis<'_> {
     /// # Errors
     /// The reason if a fault can't be caused, or the deployment does not recover within 60 s.
     pub(super) fn play(&mut self, kinds: &[Kind], length: Duration, played: &mut Vec<String>) -> Result<(), String> {
-        let (begun, mut next) = (Instant::now(), Vec::new());
+        let begun = Instant::now();
+        let mut next = Vec::new();
         let longest = (length / 6).clamp(Duration::from_millis(1500), FAULT_LENGTH_MAX);
         while begun.elapsed() < length || played.len() < kinds.len() {
             // Clients need some time to write what the fault may lose.
@@ -103,7 +104,8 @@ impl Nemesis<'_> {
 
     /// Causes a fault at one of the hosts in `target`, or anywhere if there is none. Returns its description.
     fn cause(&mut self, kind: Kind, target: &[usize]) -> Result<String, String> {
-        let (layout, rng) = (&self.deployment.layout, &mut self.rng);
+        let layout = &self.deployment.layout;
+        let rng = &mut self.rng;
         let has_our_sentinels =
             matches!(layout.program, Program::Quorate(_)) && layout.topology != Topology::RedisSentinel;
         let hosts = match kind {
@@ -126,7 +128,8 @@ impl Nemesis<'_> {
             Kind::PowerOffAll => ("power-off of all servers".to_owned(), Fault::PowerOff(self.deployment.servers())),
             Kind::Partition => partition(one_of(rng, &hosts), self.deployment.client_host(), rng),
             Kind::Clock => {
-                let (host, seconds) = (one_of(rng, &hosts), one_of(rng, &[1_i64, -1]) << rng.below(JUMP_BITS + 1));
+                let host = one_of(rng, &hosts);
+                let seconds = one_of(rng, &[1_i64, -1]) << rng.below(JUMP_BITS + 1);
                 (format!("clock of host {host} at {seconds:+} s"), Fault::Clock(host, seconds))
             }
         };
@@ -136,7 +139,9 @@ impl Nemesis<'_> {
 
     /// Moves the slot of each hash tag to another primary. Only its owner accepts the order, and not with itself as the target.
     fn migrate(&mut self) -> String {
-        let (deployment, primaries, mut moves) = (&*self.deployment, self.deployment.primaries(), 0);
+        let deployment = &*self.deployment;
+        let primaries = self.deployment.primaries();
+        let mut moves = 0;
         for slot in (0..3).map(|key| slot(name_of(key).as_bytes())) {
             let moves_to = |target: &usize| {
                 let id = deployment.say(*target, "CLUSTER MYID").unwrap_or_default();

@@ -32,9 +32,12 @@ impl Operator {
     /// Starts an operator on the clients' host. It keeps the address of the primary in their directory.
     pub(super) fn start(deployment: &Deployment, seed: u64) -> Result<Operator, String> {
         let mut operator = Operator { replaces: Shared::default(), crew: Crew::default() };
-        let (servers, directory, replaces) =
-            (deployment.servers(), deployment.directory.clone(), operator.replaces.clone());
-        let (mut primary, mut written, mut rng) = (0, Instant::now(), Rng::new(seed));
+        let servers = deployment.servers();
+        let directory = deployment.directory.clone();
+        let replaces = operator.replaces.clone();
+        let mut primary = 0;
+        let mut written = Instant::now();
+        let mut rng = Rng::new(seed);
         let look = move |_: &_| {
             if matches!(ask(primary, &["SET", "operator", "works"]), Some(Reply::Simple(_))) {
                 written = Instant::now();

@@ -59,7 +59,8 @@ impl Lists {
         *last += 1;
         let step = Step::Append { key: *key, element: *last };
         if *last == LONGEST {
-            (*key, *last) = (*key + count, 0);
+            *key += count;
+            *last = 0;
         }
         step
     }
@@ -142,7 +143,9 @@ impl Player {
 fn plain_ports(deployment: &Deployment, first: usize) -> Shared<Directory> {
     let mut directory = deployment.directory.get();
     let count = directory.seeds.len();
-    directory.seeds.iter_mut().for_each(|seed| seed.set_port(PLAIN_PORT));
+    for seed in &mut directory.seeds {
+        seed.set_port(PLAIN_PORT);
+    }
     directory.seeds.rotate_left(first % count);
     directory.into()
 }
@@ -165,13 +168,15 @@ impl Clients {
 
     pub(super) fn start(deployment: &Deployment, options: &Options, seed: u64) -> Result<Clients, String> {
         let hosts = deployment.servers().into_iter().chain([deployment.client_host(); ELSEWHERE]);
-        let (longest_pause, spans) = (2_000_000 * hosts.clone().count() as u64 / options.rate, options.spans);
+        let longest_pause = 2_000_000 * hosts.clone().count() as u64 / options.rate;
+        let spans = options.spans;
         let (history, audits, crew) = Default::default();
         let mut clients = Clients { begun: Instant::now(), lists: Lists::new(), history, audits, crew };
         for (client, host) in hosts.enumerate() {
             let directory = if spans { plain_ports(deployment, client) } else { deployment.directory.clone() };
             let mut player = clients.player(&directory, options.planted);
-            let (lists, mut rng) = (clients.lists.clone(), Rng::new(seed ^ (client as u64 + 1) << 32));
+            let lists = clients.lists.clone();
+            let mut rng = Rng::new(seed ^ (client as u64 + 1) << 32);
             let turn = move |_: &_| {
                 player.take_turn(&lists, spans, &mut rng);
                 Duration::from_micros(rng.below(longest_pause))
@@ -205,7 +210,8 @@ mod tests {
 
     #[test]
     fn steps_use_lists_of_one_tag_and_never_repeat_an_element() {
-        let (lists, mut rng) = (Lists::new(), Rng::new(1));
+        let lists = Lists::new();
+        let mut rng = Rng::new(1);
         let mut appended = std::collections::HashSet::new();
         for number in 0..5000 {
             let tag = number % TAGS.len();

@@ -70,11 +70,15 @@ impl Parts<'_> {
     /// Starts the container. `None` if an object that it needs is missing.
     pub(super) fn start(&self) -> Option<(Child, Entrance)> {
         let container = &self.pod["spec"]["containers"][0];
-        let (user, variables) = (self.pod["spec"]["securityContext"]["runAsUser"].to_string(), self.variables()?);
+        let user = self.pod["spec"]["securityContext"]["runAsUser"].to_string();
+        let variables = self.variables()?;
         let mut entrance = Entrance { parent: 0, user, variables };
-        let (root, resolver) = (self.home().join("root"), self.home().join("resolv.conf"));
+        let root = self.home().join("root");
+        let resolver = self.home().join("resolv.conf");
         fs::create_dir_all(&root).expect("the folder can be created");
-        let (node, namespace, domain) = (self.kubernetes.network.node(), key(self.pod).0, dns::DOMAIN);
+        let node = self.kubernetes.network.node();
+        let namespace = key(self.pod).0;
+        let domain = dns::DOMAIN;
         let search = format!("search {namespace}.{domain} {domain} cluster.local");
         fs::write(&resolver, format!("nameserver {node}\n{search}\noptions ndots:5\n"))
             .expect("the file can be written");
@@ -228,7 +232,8 @@ impl Parts<'_> {
 
     /// A token that is valid while both the pod and its service account exist.
     fn token(&self) -> Option<Vec<u8>> {
-        let ((namespace, name), account) = (key(self.pod), text(&self.pod["spec"]["serviceAccountName"]));
+        let (namespace, name) = key(self.pod);
+        let account = text(&self.pod["spec"]["serviceAccountName"]);
         let pod = json!({ "apiVersion": "v1", "kind": "Pod", "name": name, "uid": self.pod["metadata"]["uid"] });
         let request = json!({ "spec": { "boundObjectRef": pod, "expirationSeconds": 86400 } });
         let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/{account}/token");

@@ -24,7 +24,8 @@ pub(super) struct ControlPlane {
 impl ControlPlane {
     /// Writes `kubeconfig` into `place`, and returns when the API server is ready.
     pub(super) fn start(network: &Network, place: &Path) -> (ControlPlane, Api) {
-        let (authority, node) = (Authority::new(), network.node());
+        let authority = Authority::new();
+        let node = network.node();
         let names = [node.to_string(), network.api_service().to_string(), "kubernetes.default.svc".to_owned()];
         authority.issue_for("api", names.into());
         for name in ["ca.crt", "api.crt", "api.key"] {

@@ -15,7 +15,8 @@ const HEADER: usize = 12;
 pub(super) fn serve(kubernetes: &Kubernetes) {
     let socket = UdpSocket::bind((kubernetes.network.node(), 53)).expect("the node is new");
     socket.set_read_timeout(Some(TICK)).expect("the time is not zero");
-    let (mut cache, mut query) = (HashMap::<String, (Instant, Vec<IpAddr>)>::new(), [0; 512]);
+    let mut cache = HashMap::<String, (Instant, Vec<IpAddr>)>::new();
+    let mut query = [0; 512];
     while !kubernetes.is_over() {
         let Ok((length, from)) = socket.recv_from(&mut query) else { continue };
         let cached = |name: &str| {
@@ -49,14 +50,16 @@ fn addresses(kubernetes: &Kubernetes, name: &str) -> Vec<IpAddr> {
 
 /// The answer to a query with one question. `None` if the query is malformed.
 fn answer(query: &[u8], addresses: impl FnOnce(&str) -> Vec<IpAddr>) -> Option<Vec<u8>> {
-    let (mut labels, mut end) = (Vec::new(), HEADER);
+    let mut labels = Vec::new();
+    let mut end = HEADER;
     while let Some(&length) = query.get(end)
         && length > 0
     {
         labels.push(String::from_utf8_lossy(query.get(end + 1..=end + usize::from(length))?).to_lowercase());
         end += 1 + usize::from(length);
     }
-    let (question, kind) = (query.get(HEADER..end + 5)?, *query.get(end + 2)?);
+    let question = query.get(HEADER..end + 5)?;
+    let kind = *query.get(end + 2)?;
     let known = addresses(&labels.join("."));
     // A name without addresses of the wanted type exists nevertheless.
     let status = if known.is_empty() { 3 } else { 0 };

@@ -43,7 +43,8 @@ fn register(kubernetes: &Kubernetes, zone: &str) {
 
 /// Offers a volume to one claim. Its folder is named by the UID of the claim, so a new claim gets an empty one.
 fn provision(kubernetes: &Kubernetes, claim: &Value) {
-    let ((namespace, name), uid) = (key(claim), text(&claim["metadata"]["uid"]));
+    let (namespace, name) = key(claim);
+    let uid = text(&claim["metadata"]["uid"]);
     let spec = json!({
         "capacity": claim["spec"]["resources"]["requests"],
         "accessModes": claim["spec"]["accessModes"],

@@ -40,15 +40,18 @@ pub struct Load {
 impl Load {
     /// The names of its keys begin with `prefix`.
     pub(super) fn start(directory: Directory, prefix: String) -> Load {
-        let (passwords, since) = (Shared::from(directory.login.clone()), Instant::now().into());
+        let passwords = Shared::from(directory.login.clone());
+        let since = Instant::now().into();
         let mut load = Load { crew: Crew::default(), ledger: Shared::default(), passwords: passwords.clone(), since };
         let router = move |login: &[String]| {
             Router::with(Directory { login: login.to_vec(), ..directory.clone() }.into(), LIMITS)
         };
         let mut writer = Writer { router: router(&passwords.lock()), ledger: load.ledger.clone(), insists: true };
-        let (mut acknowledged, mut index) = ([0; KEYS], 0);
+        let mut acknowledged = [0; KEYS];
+        let mut index = 0;
         load.crew.repeat(move |traffic| {
-            let (key, last) = (format!("{prefix}:{index}"), acknowledged[index]);
+            let key = format!("{prefix}:{index}");
+            let last = acknowledged[index];
             let requests = |number| vec![format!("SADD {key} {number}"), format!("SISMEMBER {key} {last}")];
             if let Some((number, is_there)) = writer.store(&key, requests) {
                 if is_there != Reply::Int(1) && last > 0 {
@@ -81,7 +84,8 @@ impl Load {
     pub fn report(&self) -> Report {
         self.crew.begin_round();
         await_data("the client has written all keys", || self.crew.laggard(KEYS).is_none());
-        let (mut ledger, since) = (self.ledger.lock(), self.since.replace(Instant::now()));
+        let mut ledger = self.ledger.lock();
+        let since = self.since.replace(Instant::now());
         Report {
             acknowledged: ledger.writes.iter().filter(|write| write.at > since).count(),
             lost: ledger.notices.remove(&Notice::StaleRead).unwrap_or(0),

@@ -83,7 +83,9 @@ impl Network {
 
     pub(super) fn add_pod(&self) -> Sandbox {
         let number = self.pods.fetch_add(1, Ordering::Relaxed) + 1;
-        let (address, cable, no_dad) = (self.address(PODS, number), format!("pod{number}"), self.no_dad());
+        let address = self.address(PODS, number);
+        let cable = format!("pod{number}");
+        let no_dad = self.no_dad();
         let gateway = if self.family == Family::V4 { "169.254.1.1" } else { "fe80::1" };
         let node = File::open("/proc/thread-self/ns/net").expect("a thread has a network namespace");
         let create = || {

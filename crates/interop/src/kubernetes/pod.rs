@@ -55,7 +55,9 @@ struct End {
 
 /// Returns when the pod is gone.
 pub(super) fn run(kubernetes: &Kubernetes, pod: Arc<Value>) {
-    let ((namespace, name), sandbox, due) = (key(&pod), kubernetes.network.add_pod(), Instant::now());
+    let (namespace, name) = key(&pod);
+    let sandbox = kubernetes.network.add_pod();
+    let due = Instant::now();
     let uid = pod["metadata"]["uid"].clone();
     let mut worker =
         Worker { kubernetes, pod, container: None, sandbox, phase: "Pending", starts: 0, due, reported: None };
@@ -132,7 +134,8 @@ impl Worker<'_> {
         };
         let probes = ["startupProbe", "livenessProbe", "readinessProbe"].map(probe);
         self.container = Some(Container { process, entrance, probes, end: None });
-        (self.phase, self.starts) = ("Running", self.starts + 1);
+        self.phase = "Running";
+        self.starts += 1;
     }
 
     /// Starts the hook if the pod is deleted, or if the probe `failed` has failed too often.

@@ -136,7 +136,8 @@ impl<'a> Release<'a> {
             || text(&self.kubernetes.api.get(SERVICES, &self.namespace, service)?["spec"]["clusterIP"]).parse().ok();
         await_that("the Service and the Secret exist", || ip().is_some() && !self.password().is_empty());
         let seeds = ip().map(|ip| SocketAddr::new(ip, 6379)).into_iter().collect();
-        let (login, tls) = (vec![self.password()], self.tls.clone());
+        let login = vec![self.password()];
+        let tls = self.tls.clone();
         Load::start(Directory { login, tls, ..Directory::new(discovery, seeds) }, service.to_owned())
     }
 
@@ -160,7 +161,8 @@ impl<'a> Release<'a> {
         }
         for kind in ["statefulsets", "deployments"] {
             for set in list(&self.send("GET", "apis/apps/v1", kind, None)?["items"]) {
-                let (status, wanted) = (&set["status"], set["spec"]["replicas"].as_u64().unwrap_or(0));
+                let status = &set["status"];
+                let wanted = set["spec"]["replicas"].as_u64().unwrap_or(0);
                 let counts =
                     ["replicas", "readyReplicas", "updatedReplicas"].map(|name| status[name].as_u64().unwrap_or(0));
                 if status["observedGeneration"] != set["metadata"]["generation"] || counts != [wanted; 3] {

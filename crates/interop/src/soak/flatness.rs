@@ -64,7 +64,8 @@ impl FlatnessReport {
         let quarter = (samples.len() / 4).max(1);
         let second = &samples[quarter.min(samples.len() - 1)..(2 * quarter).min(samples.len())];
         let last = &samples[samples.len() - quarter..];
-        let (mut lines, mut is_steady) = (String::new(), true);
+        let mut lines = String::new();
+        let mut is_steady = true;
         // Returns the figure of the last quarter.
         let mut compare = |name: &str, unit: &str, slack: f64, of: fn(&Sample) -> f64| {
             let [second, last] = [second, last].map(|samples| median(samples.iter().map(of).collect()));

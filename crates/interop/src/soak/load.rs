@@ -41,8 +41,10 @@ impl Load {
         let mut load = Load::default();
         let pause = Duration::from_secs_f64(BATCH as f64 * CONNECTIONS as f64 / options.pace.max(100) as f64);
         for number in 0..CONNECTIONS {
-            let (mut client, mut rng) = (server.connect(), Rng::new(options.seed.wrapping_add(number)));
-            let (mut due, longest) = (Instant::now(), options.longest);
+            let mut client = server.connect();
+            let mut rng = Rng::new(options.seed.wrapping_add(number));
+            let mut due = Instant::now();
+            let longest = options.longest;
             load.crew.repeat(move |traffic| {
                 let requests: [_; BATCH] = std::array::from_fn(|_| request(&mut rng, longest));
                 for reply in pipeline(&mut client, &requests).expect("the server answers") {
@@ -54,7 +56,9 @@ impl Load {
                 due.saturating_duration_since(Instant::now())
             });
         }
-        let (mut probe, mut turn, round_trips) = (server.connect(), 0_u64, load.round_trips.clone());
+        let mut probe = server.connect();
+        let mut turn = 0_u64;
+        let round_trips = load.round_trips.clone();
         load.crew.repeat(move |_| {
             turn += 1;
             let key = format!("probe:{}", turn % 100);

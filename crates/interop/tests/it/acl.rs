@@ -78,7 +78,8 @@ const RULES: &[&str] = &[
 fn users_are_told_as_redis_tells_them() {
     let Some(theirs) = Server::of(Make::Redis, &[]) else { return };
     let ours = Server::start(&[]);
-    let (mut ours, mut theirs) = (ours.connect(), theirs.connect());
+    let mut ours = ours.connect();
+    let mut theirs = theirs.connect();
     for rules in RULES {
         for client in [&mut ours, &mut theirs] {
             assert_eq!(client.ask("ACL SETUSER u reset; ACL DELUSER u"), "OK; 1");
@@ -95,7 +96,8 @@ fn users_are_told_as_redis_tells_them() {
 fn wrong_rules_are_refused_in_redis_words() {
     let Some(theirs) = Server::of(Make::Redis, &[]) else { return };
     let ours = Server::start(&[]);
-    let (mut ours, mut theirs) = (ours.connect(), theirs.connect());
+    let mut ours = ours.connect();
+    let mut theirs = theirs.connect();
     for request in [
         "ACL SETUSER u +nosuch",
         "ACL SETUSER u on +@nosuch",
@@ -171,7 +173,8 @@ fn categories_have_the_commands_that_they_have_in_redis() {
         let of = |name: &String| (name.clone(), BTreeSet::from_iter(list(server, &format!("ACL CAT {name}"))));
         categories.iter().map(of).collect()
     };
-    let (our, their) = (all(&ours), all(&theirs));
+    let our = all(&ours);
+    let their = all(&theirs);
     let known =
         |told: &BTreeMap<String, BTreeSet<String>>| -> BTreeSet<String> { told.values().flatten().cloned().collect() };
     let both: BTreeSet<String> = known(&our).intersection(&known(&their)).cloned().collect();

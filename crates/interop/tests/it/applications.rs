@@ -64,8 +64,10 @@ fn note(log: &Path, line: &str) {
 
 /// Runs `faults` while the clients of all libraries work. Each must do some steps before and afterwards.
 fn outlast(local: &Local, strategy: &str, ports: &[u16], faults: impl FnOnce(&Logs)) {
-    let (inside, log) = (&local.place().join("inside"), &local.place().join("rust.log"));
-    let (mut running, mut logs) = (Vec::new(), Logs(vec![log.clone()]));
+    let inside = &local.place().join("inside");
+    let log = &local.place().join("rust.log");
+    let mut running = Vec::new();
+    let mut logs = Logs(vec![log.clone()]);
     for (index, (module, headings)) in scripts(strategy).into_iter().enumerate() {
         let program =
             if module == "redis" { python(module, "applications.py") } else { node(module, "applications.js") };
@@ -85,7 +87,9 @@ fn outlast(local: &Local, strategy: &str, ports: &[u16], faults: impl FnOnce(&Lo
         faults(&logs);
         logs.await_progress();
     });
-    running.into_iter().for_each(BackgroundWriter::end);
+    for background_writer in running {
+        background_writer.end();
+    }
 }
 
 /// The log of each client.
@@ -201,13 +205,18 @@ fn chaos(local: &Local, fault: &str, port: u16) {
 #[test]
 fn behind_one_address_the_code_outlasts_refusals_and_a_promotion() {
     let local = Local::up("replication --durable");
-    let (primary, replicas) = (local.ports.base, [local.ports.base + 1, local.ports.base + 2]);
+    let primary = local.ports.base;
+    let replicas = [local.ports.base + 1, local.ports.base + 2];
     let target = Arc::new(AtomicU16::new(primary));
     outlast(&local, "primary", &[proxy(Arc::clone(&target))], |logs| {
         // Writes that are under way end with UNCOMMITTED, and later ones with NOREPLICAS.
-        replicas.iter().for_each(|port| chaos(&local, "pause", *port));
+        for port in &replicas {
+            chaos(&local, "pause", *port);
+        }
         await_that("each client is refused", || !logs.count("NOREPLICAS").contains(&0));
-        replicas.iter().for_each(|port| chaos(&local, "heal", *port));
+        for port in &replicas {
+            chaos(&local, "heal", *port);
+        }
         logs.await_progress();
         await_that("both replicas are members", || figure(primary, "sync_repl_members") == Some(3));
 

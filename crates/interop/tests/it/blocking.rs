@@ -20,7 +20,8 @@ fn await_blocked(watcher: &mut Client, count: usize) {
 
 /// Blocks a new client for each request, in this order.
 fn queue(server: &Server, requests: &[&str]) -> Vec<Client> {
-    let (mut watcher, mut clients) = (server.connect(), Vec::new());
+    let mut watcher = server.connect();
+    let mut clients = Vec::new();
     for request in requests {
         clients.push(server.begin(request));
         await_blocked(&mut watcher, clients.len());
@@ -49,7 +50,8 @@ fn clients_are_served_in_order_also_if_some_wait_in_several_slots() {
 #[test]
 fn only_a_key_that_has_become_a_list_wakes_who_waits_for_one() {
     let server = start();
-    let (mut watcher, mut client) = (server.connect(), server.connect());
+    let mut watcher = server.connect();
+    let mut client = server.connect();
     block(&mut client, "BRPOP k 0", &mut watcher);
     for line in ["SET k v", "DEL k", "ZADD k 1 m", "DEL k", "MULTI", "RPUSH k gone", "DEL k", "SET k v", "EXEC"] {
         watcher.ask(line);
@@ -71,7 +73,8 @@ fn an_element_goes_from_hand_to_hand_across_slots() {
 #[test]
 fn waiting_ends_with_the_time_or_when_somebody_says_so() {
     let server = start();
-    let (mut watcher, mut client) = (server.connect(), server.connect());
+    let mut watcher = server.connect();
+    let mut client = server.connect();
     let id = client.ask("CLIENT ID");
     assert_eq!(client.ask("BLPOP k 0.01"), "nil");
     assert_eq!(client.ask("BLMOVE k d LEFT LEFT 0.01"), "nil");
@@ -98,7 +101,8 @@ fn each_element_reaches_exactly_one_of_many() {
     let consume = |number: usize, traffic: &Traffic| {
         // Three consumers wait in the slots of all keys, and one in the slot of a single key.
         let line = if number < 3 { "BLPOP a b c stop 0" } else { "BLPOP b 0.5" };
-        let (mut consumer, mut taken) = (server.connect(), Vec::new());
+        let mut consumer = server.connect();
+        let mut taken = Vec::new();
         while let Some(("a" | "b" | "c", element)) = consumer.ask(line).trim_matches(['[', ']']).split_once(' ') {
             taken.push(element.to_owned());
         }
@@ -126,7 +130,8 @@ fn each_element_reaches_exactly_one_of_many() {
 #[test]
 fn who_is_served_hears_what_that_has_made_stale_behind_the_reply() {
     let server = start();
-    let (mut watcher, mut client) = (server.connect(), server.connect());
+    let mut watcher = server.connect();
+    let mut client = server.connect();
     client.ask("HELLO 3; CLIENT TRACKING ON");
     let ping = |_, traffic: &Traffic| {
         let mut other = server.connect();

@@ -83,9 +83,9 @@ impl Stream {
         let mut stream = Stream { seed, bytes: Vec::new(), cuts: Vec::new(), ending };
         for _ in 0..=rng.below(most_requests) {
             let blocks = matches!(stream.ending, Ending::ByServer(_)) && rng.below(20) == 0;
-            (if blocks { BLOCKING } else { pick(rng, REQUESTS) })
-                .split(';')
-                .for_each(|request| stream.add(rng, request, longest));
+            for request in (if blocks { BLOCKING } else { pick(rng, REQUESTS) }).split(';') {
+                stream.add(rng, request, longest);
+            }
         }
         stream.cuts = (0..pick(rng, &[0, 1, 3, 12])).map(|_| rng.below(stream.bytes.len() as u64) as usize).collect();
         stream.cuts.sort_unstable();
@@ -168,9 +168,11 @@ impl Stream {
 
 fn behaves_like_redis(address: SocketAddr) {
     let Some(redis) = Server::of(Make::Redis88, &[]) else { return };
-    let (mut reference, mut client) = (redis.connect(), Client::connect(address, TIMEOUT).unwrap());
+    let mut reference = redis.connect();
+    let mut client = Client::connect(address, TIMEOUT).unwrap();
     for stream in (setting("QUORATE_SEED", 0)..).take(setting("QUORATE_STREAMS", 100) as usize).map(Stream::draw) {
-        let (expected, given) = (stream.expected(redis.address()), stream.play(address, &stream.ending));
+        let expected = stream.expected(redis.address());
+        let given = stream.play(address, &stream.ending);
         let equal = expected.iter().zip(&given).take_while(|(expected, given)| expected == given).count();
         let near =
             |bytes: &[u8]| bytes[equal.saturating_sub(40)..bytes.len().min(equal + 120)].escape_ascii().to_string();

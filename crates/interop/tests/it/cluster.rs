@@ -22,14 +22,17 @@ pub(crate) fn redis_cli(line: &str) -> Ran {
 
 /// The words with which redis-cli moves so many slots.
 pub(crate) fn reshard(from: &Server, to: &Server, slots: usize) -> String {
-    let (entry, from, to) = (from.address(), from.id(), to.id());
+    let entry = from.address();
+    let from = from.id();
+    let to = to.id();
     format!("reshard {entry} --cluster-from {from} --cluster-to {to} --cluster-slots {slots} --cluster-yes")
 }
 
 /// Three primaries, and a replica of each if there are six makes.
 pub(crate) fn form(makes: &[Make], options: &[&str]) -> Option<Nodes> {
     let nodes = has_program("redis-cli").then(|| start_all(makes, options))??;
-    let (all, replicas) = (addresses(&nodes).join(" "), makes.len() / 3 - 1);
+    let all = addresses(&nodes).join(" ");
+    let replicas = makes.len() / 3 - 1;
     redis_cli(&format!("create {all} --cluster-replicas {replicas}")).require(0, "[OK] All 16384 slots covered.");
     let nodes = Nodes::of(nodes);
     nodes.await_all("the cluster works", |node| node.is_cluster_ok() && (node.is_primary() || node.is_linked()));
@@ -98,7 +101,8 @@ fn a_replica_whose_primary_dies_as_soon_as_it_has_its_data_takes_over() {
     nodes.nodes.push(Some(lone(&[])));
     nodes.node(3).meet(nodes.node(0));
     nodes.await_all("all know each other", |node| node.cluster_info("cluster_known_nodes") == "4");
-    let (mut replica, deadline) = (nodes.node(3).connect(), Instant::now() + TIMEOUT);
+    let mut replica = nodes.node(3).connect();
+    let deadline = Instant::now() + TIMEOUT;
     nodes.node(3).replicate(nodes.node(0));
     // With a pause, the link would be older when the primary dies.
     while replica.info("master_link_status") != "up" {

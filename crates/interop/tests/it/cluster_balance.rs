@@ -35,7 +35,9 @@ fn new_nodes_get_work_and_one_that_leaves_loses_it_without_an_error_at_a_client(
     let mut cluster = Nodes::form(3, 0, &OPTIONS);
     // A Redis node must not notice the balance, which leaves it alone.
     let redis = cluster::start(Make::Redis, &[]).map(|(node, _)| node);
-    redis.iter().for_each(|redis| redis.meet(cluster.node(0)));
+    if let Some(redis) = &redis {
+        redis.meet(cluster.node(0));
+    }
     let is_balanced = |node: &Server| node.cluster_info("cluster_balance_state") == "balanced";
     await_that("the balance has a coordinator", || cluster.running().any(is_balanced));
     let rate = size(2000, 20_000);

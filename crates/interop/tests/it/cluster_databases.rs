@@ -28,9 +28,11 @@ type Counters = BTreeMap<(u64, String), i64>;
 /// Changes counters in all databases, and moves and copies them between these. Follows the slot to the second node.
 fn work(nodes: &[Server], mut counters: Counters, traffic: &Traffic) -> Counters {
     let mut clients = [0, 1].map(|node| Vec::from_iter((0..DATABASES).map(|db| connect(&nodes[node], db))));
-    let (mut rng, mut owner) = (Rng::new(1), 0);
+    let mut rng = Rng::new(1);
+    let mut owner = 0;
     while traffic.goes_on() {
-        let (db, key) = (rng.below(DATABASES), format!("{{b}}{}", rng.below(1000)));
+        let db = rng.below(DATABASES);
+        let key = format!("{{b}}{}", rng.below(1000));
         let other = (db + 1 + rng.below(DATABASES - 1)) % DATABASES;
         let makes =
             [format!("INCR {key}"), format!("MOVE {key} {other}"), format!("COPY {key} {key} DB {other} REPLACE")];
@@ -41,7 +43,8 @@ fn work(nodes: &[Server], mut counters: Counters, traffic: &Traffic) -> Counters
             continue;
         }
         let number: i64 = reply.parse().unwrap_or_else(|_| panic!("{}: {reply}", makes[make]));
-        let (here, there) = ((db, key.clone()), (other, key));
+        let here = (db, key.clone());
+        let there = (other, key);
         let (changed, value) = match (make, number) {
             (0, _) => (here.clone(), counters.get(&here).map_or(1, |value| value + 1)),
             (_, 0) => continue,
@@ -135,7 +138,9 @@ fn a_replica_of_redis_is_refused_because_it_would_mix_the_databases() {
 fn an_import_or_a_migration_keeps_the_databases_or_changes_nothing() {
     let source = Server::start(&[]);
     let keys = || [0, 2].into_iter().flat_map(|db| ["a", "b"].map(|key| (db, key)));
-    keys().for_each(|(db, key)| assert_eq!(connect(&source, db).ask(&format!("SET {key} {db}")), "OK"));
+    for (db, key) in keys() {
+        assert_eq!(connect(&source, db).ask(&format!("SET {key} {db}")), "OK");
+    }
     let import = |databases: [&str; 2]| {
         let nodes = join(databases.map(|databases| start(Make::Ours, databases).unwrap()).into(), &shares(2));
         let said = tool(&format!("cluster import {} --from {} --yes", nodes[0].address(), source.address())).said();

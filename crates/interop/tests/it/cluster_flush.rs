@@ -5,7 +5,8 @@ use quorate_interop::{Make, Nodes, Server, Talk, cluster};
 #[test]
 fn a_flushed_slot_is_empty_here_and_at_replicas() {
     let cluster = Nodes::form(1, 1, &[]);
-    let (mut primary, mut replica) = (cluster.node(0).connect(), cluster.node(1).connect());
+    let mut primary = cluster.node(0).connect();
+    let mut replica = cluster.node(1).connect();
     for option in ["", " ASYNC", " SYNC"] {
         primary.ask("SET a 1; SADD {a}b x y; SET b 1");
         primary.order(&format!("CLUSTER FLUSHSLOT 15495{option}"));

@@ -7,7 +7,9 @@ use quorate_interop::{Nodes, Talk, await_that};
 #[test]
 fn writes_wait_only_if_the_other_primaries_are_as_silent_as_the_replica() {
     let cluster = Nodes::form(3, 1, &[]);
-    let (primary, replica, others) = (cluster.node(0), cluster.node(3), [cluster.node(1), cluster.node(2)]);
+    let primary = cluster.node(0);
+    let replica = cluster.node(3);
+    let others = [cluster.node(1), cluster.node(2)];
     let mut client = primary.connect();
     // So it does not count the others as failed, however long this test takes.
     client.order("CONFIG SET cluster-node-timeout 60000");
@@ -19,7 +21,9 @@ fn writes_wait_only_if_the_other_primaries_are_as_silent_as_the_replica() {
     await_that("the write is far older than the limit", is_old);
     primary.order("SET b three");
 
-    others.iter().for_each(|other| other.signal("-STOP"));
+    for other in &others {
+        other.signal("-STOP");
+    }
     primary.await_info("unreplicated_writes_held", "1");
     let mut writer = primary.begin("SET b four");
     primary.await_info("blocked_clients", "1");
@@ -37,7 +41,8 @@ fn writes_wait_only_if_the_other_primaries_are_as_silent_as_the_replica() {
 #[test]
 fn a_primary_that_stood_still_while_it_was_replaced_accepts_no_write() {
     let cluster = Nodes::form(3, 1, &["--cluster-node-timeout", "1000"]);
-    let (primary, replica) = (cluster.node(0), cluster.node(3));
+    let primary = cluster.node(0);
+    let replica = cluster.node(3);
     let mut client = primary.connect();
     assert_eq!(client.ask("SET b one; WAIT 1 0"), "OK; 1");
     primary.signal("-STOP");

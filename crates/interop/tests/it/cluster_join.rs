@@ -84,8 +84,12 @@ fn nodes_find_each_other_again_when_all_have_new_addresses() {
     await_data("each replica is linked", || nodes[..6].iter().all(|node| node.is_primary() || node.is_linked()));
 
     // No node may see another one end.
-    nodes.iter().for_each(|node| node.signal("-STOP"));
-    nodes.iter_mut().for_each(Server::kill);
+    for node in &nodes {
+        node.signal("-STOP");
+    }
+    for node in &mut nodes {
+        node.kill();
+    }
     let seeds = free_ports(7);
     for (node, ports) in nodes.iter_mut().zip(&seeds) {
         node.move_to(ports.0, &Vec::from_iter(options(*ports, &seeds).split(' ')));
@@ -97,7 +101,9 @@ fn nodes_find_each_other_again_when_all_have_new_addresses() {
 #[test]
 fn two_clusters_stay_apart_whoever_meets_whom() {
     let [one, other] = &[0; 2].map(|_| node(Make::Ours).unwrap().0);
-    [one, other].iter().for_each(|node| node.order("CLUSTER ADDSLOTSRANGE 0 16383"));
+    for node in &[one, other] {
+        node.order("CLUSTER ADDSLOTSRANGE 0 16383");
+    }
     await_that("both have an ID", || [one, other].iter().all(|node| !node.cluster_info("cluster_id").is_empty()));
     let ids = [one, other].map(|node| node.cluster_info("cluster_id"));
     assert_ne!(ids[0], ids[1]);
@@ -119,7 +125,8 @@ fn two_clusters_stay_apart_whoever_meets_whom() {
 #[test]
 fn a_replica_copies_nothing_from_another_node_at_the_address_of_its_primary() {
     let mut nodes = form(Make::Ours, ["0 16383"]).unwrap();
-    let (replica, primary) = (nodes.pop().unwrap(), nodes.pop().unwrap());
+    let replica = nodes.pop().unwrap();
+    let primary = nodes.pop().unwrap();
     replica.order("CONFIG SET replica-refuse-empty-primary no");
     primary.order("SET ours 1");
     let count_keys = || replica.ask("DBSIZE");
@@ -190,9 +197,12 @@ fn one_command_recovers_a_cluster_that_has_lost_its_majority() {
     recover("--yes").must();
 
     let of_first = (0..KEYS).map(|number| format!("key:{number}")).filter(|key| slot(key.as_bytes()) < 5461);
-    let (lost, mut router) = (nodes[0].lost_keys(KEYS), nodes[0].router());
+    let lost = nodes[0].lost_keys(KEYS);
+    let mut router = nodes[0].router();
     assert_eq!(lost, Vec::from_iter(of_first));
-    lost.iter().for_each(|key| assert_eq!(ask_owner(&mut router, &format!("GET {key}")), "nil"));
+    for key in &lost {
+        assert_eq!(ask_owner(&mut router, &format!("GET {key}")), "nil");
+    }
     nodes[0].write_keys(KEYS);
 }
 
@@ -229,7 +239,8 @@ fn two_nodes_and_a_witness_survive_the_loss_of_any_one() {
 #[test]
 fn a_witness_takes_no_data_and_does_not_vote_beside_redis() {
     let nodes = shard_with_witness();
-    let (witness, primary) = (&nodes[0], nodes[1].id());
+    let witness = &nodes[0];
+    let primary = nodes[1].id();
     for order in [format!("REPLICATE {primary}"), "ADDSLOTS 1".to_owned(), format!("SETSLOT 1 IMPORTING {primary}")] {
         assert!(witness.ask(&format!("CLUSTER {order}")).contains("This node is a witness"), "{order}");
     }

@@ -27,27 +27,33 @@ fn migrate(source: &Server, target: &Server, state: &str) {
 /// Moves the slot while a client sends drawn requests. A single server gets the same requests, and must give the same replies, also
 /// to `reads` in the end. Returns the longest wait for a reply.
 fn move_under_load(fill: &[String], draw: impl Fn(&mut Rng, u64) -> String + Sync, reads: &[&str]) -> Duration {
-    let ([source, target], model) = (source_and_target(""), Server::start(&[]));
+    let [source, target] = source_and_target("");
+    let model = Server::start(&[]);
     let mut model = model.connect();
     source.connect().fill(500, fill.iter().cloned());
     model.fill(500, fill.iter().cloned());
     let clients = Mutex::new((source.router(), model));
     let compare = |line: &str| {
         let (router, model) = &mut *clients.lock().unwrap();
-        let (words, begun) = (line.split(' ').map(str::as_bytes).collect::<Vec<_>>(), Instant::now());
-        let (reply, took) = (router.call(b"t", &words), begun.elapsed());
+        let words = line.split(' ').map(str::as_bytes).collect::<Vec<_>>();
+        let begun = Instant::now();
+        let reply = router.call(b"t", &words);
+        let took = begun.elapsed();
         assert!(reply == model.reply(line), "another reply to {line}");
         took
     };
     let client = |_, traffic: &Traffic| {
-        let (mut rng, begun) = (Rng::new(1), Instant::now());
+        let mut rng = Rng::new(1);
+        let begun = Instant::now();
         let numbers = (1_000_000..3_000_000).take_while(|_| traffic.goes_on());
         let waits: Vec<Duration> = numbers.map(|number| compare(&draw(&mut rng, number))).collect();
         println!("{:.0} requests a second during the move", waits.len() as f64 / begun.elapsed().as_secs_f64());
         waits.into_iter().max().unwrap_or_default()
     };
     let longest = Traffic::during(1, client, |_| migrate(&source, &target, "success"));
-    reads.iter().for_each(|line| _ = compare(line));
+    for line in reads {
+        let _ = compare(line);
+    }
     let deletions = target.info("cmdstat_del");
     let calls = deletions.split(['=', ',']).nth(1).map_or(0, |calls| calls.parse().unwrap());
     // Each copy in pieces begins with a DEL.
@@ -57,7 +63,8 @@ fn move_under_load(fill: &[String], draw: impl Fn(&mut Rng, u64) -> String + Syn
 
 #[test]
 fn a_large_queue_is_copied_once_while_clients_use_both_of_its_ends() {
-    let (count, text) = (size(8000, 300_000), "x".repeat(1000));
+    let count = size(8000, 300_000);
+    let text = "x".repeat(1000);
     let fill: Vec<String> = (0..count).map(|number| format!("RPUSH {{t}}queue {number}{text}")).collect();
     let draw = |rng: &mut Rng, number: u64| match rng.below(10) {
         0..3 => format!("RPUSH {{t}}queue {number}"),
@@ -143,7 +150,9 @@ fn a_full_cache_can_shrink_if_it_may_evict_for_slots() {
     for node in [&source, &target] {
         // Keys of the other node are refused.
         let mut client = node.connect();
-        (0..11_000).for_each(|number| drop(client.call(&["SET", &number.to_string(), &text]).unwrap()));
+        for number in 0..11_000 {
+            drop(client.call(&["SET", &number.to_string(), &text]).unwrap());
+        }
         assert!(node.figure("evicted_keys") > 0);
     }
     // The keys of one node don't fit into the other at once.

@@ -40,5 +40,7 @@ fn redis_py_and_ioredis_ride_through_slots_that_move_and_a_failover() {
         await_calls(&[cluster.node(5)], &commands, 10);
         migrate(&cluster, 0, 1);
     }
-    writers.into_iter().for_each(BackgroundWriter::end);
+    for writer in writers {
+        writer.end();
+    }
 }

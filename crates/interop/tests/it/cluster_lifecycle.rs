@@ -11,7 +11,8 @@ const THREE_VOTERS: &str = "--cluster-shards 1 --cluster-replicas 2 --cluster-vo
 #[test]
 fn an_empty_primary_waits_for_the_replica_that_has_its_keys() {
     let mut cluster = Joined::form(2, &format!("{PAIR} --appendonly yes --appendfsync always"));
-    let (primary, replica) = (cluster.roles().0[0], cluster.roles().1[0]);
+    let primary = cluster.roles().0[0];
+    let replica = cluster.roles().1[0];
     cluster.write(0..50);
     await_that("the primary knows of the copy", || cluster.running[&primary].read("nodes.conf").contains("savers"));
     cluster.kill(&[0, 1]);
@@ -34,12 +35,16 @@ fn the_newest_snapshot_leads_after_a_power_failure() {
     cluster.await_all_voting();
     let best = cluster.roles().1[1];
     cluster.write(0..50);
-    (0..3).for_each(|host| assert_eq!(cluster.ask(host, "SAVE"), "OK"));
+    for host in 0..3 {
+        assert_eq!(cluster.ask(host, "SAVE"), "OK");
+    }
     cluster.write(50..60);
     assert_eq!(cluster.ask(best, "SAVE"), "OK");
     cluster.kill(&[0, 1, 2]);
     // The best copy is there before the others can go on without it.
-    [best, (best + 1) % 3, (best + 2) % 3].into_iter().for_each(|host| cluster.start(host));
+    for host in [best, (best + 1) % 3, (best + 2) % 3] {
+        cluster.start(host);
+    }
     cluster.await_whole();
     assert_eq!((cluster.roles().0, cluster.count(0..60)), (vec![best], 60));
 }
@@ -93,7 +98,9 @@ fn recover_works_when_the_lost_majority_includes_replicas_and_they_join_again_la
         assert!(cluster.is_whole() && cluster.run(left, "cluster check @").is_ok(), "{said}");
         assert_eq!(cluster.count(0..20), 20);
         if is_primary {
-            lost.into_iter().for_each(|host| cluster.start(host));
+            for host in lost {
+                cluster.start(host);
+            }
             cluster.await_whole();
             cluster.await_all_voting();
         }
@@ -124,8 +131,12 @@ fn seeds_without_their_folders_join_the_cluster_that_lives() {
     cluster.await_whole();
     cluster.run(0, &format!("cluster failover @ {}", cluster.ask(2, "CLUSTER MYID"))).must();
     cluster.kill(&[0, 1]);
-    (0..2).for_each(|host| cluster.lose_folder(host));
-    (0..2).for_each(|host| cluster.start(host));
+    for host in 0..2 {
+        cluster.lose_folder(host);
+    }
+    for host in 0..2 {
+        cluster.start(host);
+    }
     await_that("the seeds have a cluster", || (0..2).all(|host| cluster.field(host, "cluster_state") == "ok"));
     assert_eq!(cluster.count(0..20), 20);
 }
@@ -134,7 +145,8 @@ fn seeds_without_their_folders_join_the_cluster_that_lives() {
 fn a_dead_node_can_be_deleted_and_joins_again_if_it_returns() {
     let mut cluster = Joined::form(3, THREE_VOTERS);
     cluster.await_all_voting();
-    let (primary, replica) = (cluster.roles().0[0], cluster.roles().1[0]);
+    let primary = cluster.roles().0[0];
+    let replica = cluster.roles().1[0];
     let id = cluster.ask(replica, "CLUSTER MYID");
     cluster.kill(&[replica]);
     await_that("both miss it", || {

@@ -49,7 +49,8 @@ fn what_slots_hold_goes_with_them_and_nothing_stays() {
     }
     let size = |index: usize| cluster.node(index).ask("DBSIZE");
     await_data("the replica has the keys", || size(1) == size(4) && size(1) != "0");
-    let (to, order) = (cluster.id(0), "CLUSTER MIGRATESLOTS SLOTSRANGE 0 100 200 200 202 2000 NODE");
+    let to = cluster.id(0);
+    let order = "CLUSTER MIGRATESLOTS SLOTSRANGE 0 100 200 200 202 2000 NODE";
     let order = format!("{order} {to} SLOTSRANGE 101 199 201 201 2001 5000 NODE {to}");
     cluster.node(1).order(&order);
     await_that("both migrations succeed", || states(cluster.node(1))[..2] == ["success"; 2]);
@@ -102,7 +103,10 @@ fn writers_go_on_while_slots_move_and_lose_nothing() {
 #[test]
 fn what_operators_must_not_ask_for_is_refused_in_valkeys_words() {
     let cluster = Nodes::form(3, 1, &[]);
-    let (zero, one, two, nobody) = (cluster.id(0), cluster.id(1), cluster.id(2), "a".repeat(40));
+    let zero = cluster.id(0);
+    let one = cluster.id(1);
+    let two = cluster.id(2);
+    let nobody = "a".repeat(40);
     for (node, ranges, target, error) in [
         (0, "0", "x", "No end slot for final slot range"),
         (0, "16385 16388", &one, "Invalid or out of range slot"),
@@ -193,7 +197,8 @@ fn slots_tell_what_they_hold_and_cost_and_links_what_waits_on_them() {
         ("CONFIG SET cluster-slot-stats-enabled yes", "OK"),
         ("SET {0}0 1234567890", "OK"),
     ]);
-    let (costs, sent) = (holder.ask(by_cost), "*3\r\n$3\r\nSET\r\n$4\r\n{0}0\r\n$10\r\n1234567890\r\n".len());
+    let costs = holder.ask(by_cost);
+    let sent = "*3\r\n$3\r\nSET\r\n$4\r\n{0}0\r\n$10\r\n1234567890\r\n".len();
     assert!(costs.starts_with("[[13907 [key-count 7 cpu-usec "), "{costs}");
     assert!(costs.ends_with(&format!(" network-bytes-in {sent} network-bytes-out 5]]]")), "{costs}");
     // A node sends through the links that it has opened, and each of these has a buffer.

@@ -61,8 +61,11 @@ fn write(places: [SocketAddr; 2], keys: &[String], seed: u64, rate: usize, traff
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
         let mut batch: Vec<usize> = (0..BATCH).map(|_| rng.below(keys.len() as u64) as usize).collect();
         while !batch.is_empty() {
-            let (client, other) = (&mut clients[seen.redirected % 2], places[1 - seen.redirected % 2]);
-            batch.iter().for_each(|&key| client.push(&["INCR", &keys[key]]));
+            let client = &mut clients[seen.redirected % 2];
+            let other = places[1 - seen.redirected % 2];
+            for &key in &batch {
+                client.push(&["INCR", &keys[key]]);
+            }
             client.flush().unwrap();
             for key in std::mem::take(&mut batch) {
                 match client.receive().unwrap() {
@@ -190,7 +193,8 @@ fn a_huge_value_moves_and_nobody_waits_for_it() {
 #[test]
 fn keys_that_expire_while_their_slot_changes_hands_do_not_fail_the_move() {
     let cluster = Nodes::form(2, 0, &["--network-threads", "1", "--enable-debug-command", "yes"]);
-    let (mut source, number) = (cluster.node(0).connect(), slot(b"b"));
+    let mut source = cluster.node(0).connect();
+    let number = slot(b"b");
     // The source must not hear of the target's claim.
     source.order("DEBUG SET-ACTIVE-EXPIRE 0; DEBUG DROP-CLUSTER-PACKET-FILTER -2");
     let fill = "for i = 0, 1999 do redis.call('SET', '{b}' .. i, 1, 'PX', 1) end return 0";
@@ -198,7 +202,9 @@ fn keys_that_expire_while_their_slot_changes_hands_do_not_fail_the_move() {
     cluster.node(0).migrate_slots(number, number, cluster.node(1));
     await_that("the target owns the slot", || cluster.node(1).ask("EXISTS {b}") == "0");
     // Each read removes a key.
-    (0..2000).for_each(|key| drop(source.ask(&format!("EXISTS {{b}}{key}"))));
+    for key in 0..2000 {
+        drop(source.ask(&format!("EXISTS {{b}}{key}")));
+    }
     await_that("the migration succeeds", || has_succeeded(cluster.node(0)));
     assert!(source.ask("SET {b} late").starts_with("MOVED"));
 }

@@ -85,13 +85,15 @@ fn what_slots_weigh_is_shared_out_as_their_number_is() {
     });
     assert_all_there(&nodes);
     run(&nodes, "rebalance @0 --by load --yes").require_refusal("cluster-slot-stats-enabled yes");
-    nodes.iter().for_each(|node| node.order("CONFIG SET cluster-slot-stats-enabled yes"));
+    for node in &nodes {
+        node.order("CONFIG SET cluster-slot-stats-enabled yes");
+    }
     let reader = |_, traffic: &Traffic| {
-        let (mut client, hot) = (nodes[0].connect(), std::iter::repeat_n(&keys[0], 100));
-        hot.chain(&keys)
-            .cycle()
-            .take_while(|_| traffic.goes_on())
-            .for_each(|key| drop(client.ask(&format!("GET {key}"))));
+        let mut client = nodes[0].connect();
+        let hot = std::iter::repeat_n(&keys[0], 100);
+        for key in hot.chain(&keys).cycle().take_while(|_| traffic.goes_on()) {
+            drop(client.ask(&format!("GET {key}")));
+        }
     };
     Traffic::during(1, reader, |_| {
         let told = run(&nodes, "rebalance @0 --by traffic --measure 1 --dry-run --json").must();
@@ -159,7 +161,9 @@ fn what_was_broken_off_is_finished_and_what_nobody_has_is_given_to_somebody(node
     // Slot 0 is moving, slot 1 is marked on one side only, and slot 2 has no owner.
     nodes[0].open_slot(0, &nodes[1]);
     nodes[0].order(&format!("CLUSTER SETSLOT 1 MIGRATING {}", nodes[1].id()));
-    nodes.iter().for_each(|node| node.order("CLUSTER DELSLOTS 2"));
+    for node in nodes {
+        node.order("CLUSTER DELSLOTS 2");
+    }
     assert!(!run(nodes, "check @0").is_ok());
     run(nodes, "fix @0 --yes").must();
     await_that("all nodes agree", || run(nodes, "check @0").is_ok());
@@ -171,7 +175,8 @@ fn every_node_is_restarted_in_its_turn_and_no_write_is_lost() {
     let mut nodes = form(&[Ours; 6], 1).unwrap();
     let places = addresses(&nodes);
     let mut upgrade = Process::start(quorate(&format!("cluster upgrade {} --yes", places[0])).stdout(Stdio::piped()));
-    let (mut restarted, mut awaited) = (Vec::new(), 0);
+    let mut restarted = Vec::new();
+    let mut awaited = 0;
     for line in std::io::BufRead::lines(BufReader::new(upgrade.stdout.take().unwrap())).map(Result::unwrap) {
         println!("{line}");
         awaited += usize::from(line.starts_with(">>> Waiting for "));
@@ -209,7 +214,8 @@ fn a_cluster_is_saved_repaired_filled_and_rebalanced() {
 
 #[test]
 fn the_server_that_gives_its_keys_does_not_get_the_password_of_the_cluster() {
-    let (node, source) = (lone(&[]), Server::start(&[]));
+    let node = lone(&[]);
+    let source = Server::start(&[]);
     node.order("CLUSTER ADDSLOTSRANGE 0 16383; CONFIG SET requirepass secret");
     let import = |password: Option<&str>| {
         let mut command = quorate(&format!("cluster import {} --from {} --dry-run", node.address(), source.address()));
@@ -225,7 +231,9 @@ fn the_server_that_gives_its_keys_does_not_get_the_password_of_the_cluster() {
 #[test]
 fn a_dead_replica_is_deleted_before_redis_suspects_it() {
     let Some(mut nodes) = form(&[Redis; 6], 1) else { return };
-    nodes.iter().for_each(|node| node.order("CONFIG SET cluster-node-timeout 600000"));
+    for node in &nodes {
+        node.order("CONFIG SET cluster-node-timeout 600000");
+    }
     let id = nodes.remove(nodes.iter().rposition(|node| !node.is_primary()).unwrap()).id();
     await_that("the node can be deleted", || run(&nodes, &format!("del-node @0 {id} --yes")).is_ok());
     assert!(nodes.iter().all(|node| !node.ask("CLUSTER NODES").contains(&id)));

@@ -29,10 +29,14 @@ fn kill_once() -> f64 {
         let before = count();
         await_data("the successor takes writes", || count() > before + 1000);
     });
-    written.iter().zip([0, 4, 2]).for_each(|(numbers, owner)| numbers.require_at(nodes.node(owner)));
+    for (numbers, owner) in written.iter().zip([0, 4, 2]) {
+        numbers.require_at(nodes.node(owner));
+    }
     println!("outage {:?}, elsewhere {:?}", written[1].stall, written[0].stall.max(written[2].stall));
     if written[1].stall > Duration::from_millis(500) {
-        nodes.running().for_each(|node| println!("{}", node.log()));
+        for node in nodes.running() {
+            println!("{}", node.log());
+        }
     }
     written[1].stall.as_secs_f64()
 }
@@ -53,7 +57,8 @@ fn a_replica_whose_primary_is_replaced_during_a_full_sync_loads_one_snapshot_at_
     assert_eq!(nodes.node(0).call(&["EVAL", fill, "1", "{a}"]), Some(Reply::Int(1)));
     await_data("each node has the keys", || nodes.running().all(|node| node.ask("DBSIZE") == "500"));
     nodes.restart(2);
-    let (successor, replica) = (nodes.node(1), nodes.node(2));
+    let successor = nodes.node(1);
+    let replica = nodes.node(2);
     let loads = || replica.log().matches("Loading DB in memory").count();
     await_that("the replica loads a snapshot", || loads() >= 2);
     successor.ask("CLUSTER FAILOVER TAKEOVER");

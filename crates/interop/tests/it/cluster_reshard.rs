@@ -20,10 +20,15 @@ fn migrate(source: &Server, key: &str, target: &Server) {
 
 /// Moves half of the keys from the first node to the second.
 fn begin_to_move(cluster: &Nodes) {
-    let (source, target) = (cluster.node(0), cluster.node(1));
-    KEYS.iter().for_each(|key| source.order(&format!("SET {key} {key}")));
+    let source = cluster.node(0);
+    let target = cluster.node(1);
+    for key in &KEYS {
+        source.order(&format!("SET {key} {key}"));
+    }
     source.open_slot(SLOT, target);
-    KEYS[..2].iter().for_each(|key| migrate(source, key, target));
+    for key in &KEYS[..2] {
+        migrate(source, key, target);
+    }
 }
 
 fn find_all(cluster: &Nodes) {
@@ -49,7 +54,8 @@ fn await_failover(cluster: &Nodes, replica: usize) {
 #[test]
 fn clients_find_keys_that_have_moved_after_a_failover_of_their_old_or_their_new_primary() {
     side_by_side([(0, true), (1, true), (1, false)], |(primary, dies)| {
-        let (mut cluster, replica) = (Nodes::form(3, 1, &["--cluster-node-timeout", "2000"]), primary + 3);
+        let mut cluster = Nodes::form(3, 1, &["--cluster-node-timeout", "2000"]);
+        let replica = primary + 3;
         begin_to_move(&cluster);
         await_data("the replica has half of the keys", || cluster.node(replica).key_count() == 2);
         match dies {
@@ -70,7 +76,9 @@ fn a_restart_keeps_keys_that_have_moved_although_their_move_was_called_off() {
     begin_to_move(&cluster);
     let has_migration = || cluster.node(1).read("nodes.conf").contains("-<-");
     await_that("nodes.conf has the migration", has_migration);
-    cluster.running().for_each(|node| node.order(&format!("CLUSTER SETSLOT {SLOT} STABLE")));
+    for node in cluster.running() {
+        node.order(&format!("CLUSTER SETSLOT {SLOT} STABLE"));
+    }
     await_that("nodes.conf has no migration", || !has_migration());
     cluster.restart(1);
     cluster.node(1).await_log("It keeps the keys");
@@ -82,7 +90,9 @@ fn a_restart_keeps_keys_that_have_moved_although_their_move_was_called_off() {
 fn a_slot_whose_old_owner_alone_was_told_is_served_by_the_new_one() {
     let cluster = Nodes::form(2, 0, &[]);
     begin_to_move(&cluster);
-    KEYS[2..].iter().for_each(|key| migrate(cluster.node(0), key, cluster.node(1)));
+    for key in &KEYS[2..] {
+        migrate(cluster.node(0), key, cluster.node(1));
+    }
     cluster.node(0).order(&format!("CLUSTER SETSLOT {SLOT} NODE {}", cluster.id(1)));
     find_all(&cluster);
 }
@@ -109,17 +119,22 @@ fn a_slot_goes_to_a_node_with_a_lower_epoch_when_both_are_told() {
 /// are greater, but they belong to other data.
 fn merge_and_fail(fail: impl Fn(&mut Server)) {
     let mut nodes = form(Make::Ours, ["0 5460", "5461 10922", "10923 16382", "16383 16383"]).unwrap();
-    let (few, many) = ("{b}few", keys_in(16383..16384).next().unwrap());
+    let few = "{b}few";
+    let many = keys_in(16383..16384).next().unwrap();
     nodes[0].order(&format!("SET {few} 1"));
     nodes[3].connect().fill(100, (0..2000).map(|number| format!("SET {many} {number}")));
-    nodes.iter().for_each(|node| node.order("CONFIG SET cluster-replica-validity-factor 0"));
+    for node in &nodes {
+        node.order("CONFIG SET cluster-replica-validity-factor 0");
+    }
     // No replica gets a full sync during the test.
     nodes[0].order("CONFIG SET repl-diskless-sync-delay 600");
     nodes[3].open_slot(16383, &nodes[0]);
     migrate(&nodes[3], &many, &nodes[0]);
     nodes[0].order(&format!("CLUSTER SETSLOT 16383 NODE {}", nodes[0].id()));
     // The last shard follows the first.
-    [3, 7].into_iter().for_each(|node| nodes[node].await_info("master_port", &nodes[0].port().to_string()));
+    for node in [3, 7] {
+        nodes[node].await_info("master_port", &nodes[0].port().to_string());
+    }
     await_data("the replica has the key", || nodes[4].ask("DBSIZE") == "2");
     fail(&mut nodes[0]);
     let known = Vec::from_iter(&nodes[1..]);

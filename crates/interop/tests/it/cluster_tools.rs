@@ -17,7 +17,9 @@ fn filled(replicas: usize) -> Option<Nodes> {
 
 fn join(cluster: &mut Nodes) -> usize {
     let new = lone(&[]);
-    cluster.running().for_each(|node| node.meet(&new));
+    for node in cluster.running() {
+        node.meet(&new);
+    }
     cluster.nodes.push(Some(new));
     let count = cluster.nodes.iter().flatten().count();
     cluster.await_all("all know the new node", |node| {
@@ -87,7 +89,9 @@ fn redis_cli_finishes_what_was_broken_off() {
     cluster.node(0).open_slot(*used.iter().find(|slot| **slot < 5000).unwrap(), cluster.node(1));
     let empty: Vec<u16> = (0..5000).filter(|slot| !used.contains(slot)).collect();
     cluster.node(0).order(&format!("CLUSTER SETSLOT {} MIGRATING {}", empty[0], cluster.id(1)));
-    cluster.running().for_each(|node| node.order(&format!("CLUSTER DELSLOTS {}", empty[1])));
+    for node in cluster.running() {
+        node.order(&format!("CLUSTER DELSLOTS {}", empty[1]));
+    }
     // As with Redis nodes, keys can't move before every slot is served again, so this takes more than one call.
     let entry = cluster.node(0).address();
     await_that("redis-cli finds nothing wrong", || {
@@ -105,7 +109,9 @@ fn errors_that_tools_compare_are_those_of_redis() {
         assert_eq!(source.ask("CLUSTER INFO"), "ERR This instance has cluster support disabled");
         assert!(source.ask("DEBUG DIGEST-VALUE k").starts_with("ERR DEBUG command not allowed."));
         for target in Server::each(&BOTH, &[]) {
-            [&source, &target].iter().for_each(|server| server.order("SET k v"));
+            for server in &[&source, &target] {
+                server.order("SET k v");
+            }
             let text =
                 source.ask_words(&["MIGRATE", "127.0.0.1", &target.port().to_string(), "", "0", "5000", "KEYS", "k"]);
             assert_eq!(text, "ERR Target instance replied with error: BUSYKEY Target key name already exists.");

@@ -81,7 +81,9 @@ fn suffer(cluster: &mut Joined, event: Event, rng: &mut Rng) {
         Event::LosePower => {
             cluster.kill(&hosts);
             std::fs::remove_dir_all(cluster.folder(any).join("appendonlydir")).unwrap();
-            hosts.into_iter().for_each(|host| cluster.start(host));
+            for host in hosts {
+                cluster.start(host);
+            }
         }
     }
 }
@@ -105,7 +107,9 @@ fn load(seed: SocketAddr, traffic: &Traffic) -> Vec<usize> {
     let limits = Limits { connect: Duration::from_secs(5), reply: Duration::from_secs(5) };
     let mut router = Router::with(Directory::new(Discovery::Nodes, vec![seed]).into(), limits);
     let is_acknowledged = |number: &usize| {
-        (0..5).for_each(|_| pause());
+        for _ in 0..5 {
+            pause();
+        }
         let key = format!("key:{number}");
         let replies = router.follow(key.as_bytes(), &[["SET", &key, "v"].map(str::to_owned).into()]);
         replies.is_ok_and(|replies| shown(&replies[0]) == "OK")
@@ -115,22 +119,27 @@ fn load(seed: SocketAddr, traffic: &Traffic) -> Vec<usize> {
 
 #[test]
 fn a_cluster_runs_itself_for_a_year() {
-    let (events, is_durable) = (setting("QUORATE_YEAR_EVENTS", 1) as usize, setting("QUORATE_YEAR_DURABLE", 0) > 0);
+    let events = setting("QUORATE_YEAR_EVENTS", 1) as usize;
+    let is_durable = setting("QUORATE_YEAR_DURABLE", 0) > 0;
     let mut calendar = Calendar { rng: Rng::new(setting("QUORATE_SEED", 1)), is_growing: true };
-    let (mut counts, mut sizes) = (BTreeMap::<Event, usize>::new(), BTreeSet::new());
+    let mut counts = BTreeMap::<Event, usize>::new();
+    let mut sizes = BTreeSet::new();
     let options = format!(
         "--cluster-shards 1 --cluster-replicas 1 --cluster-balance yes --cluster-vote always --appendonly yes \
          --appendfsync always --cluster-secret one-long-secret-for-all --sync-replication {}",
         if is_durable { "yes" } else { "no" }
     );
     let mut cluster = Joined::new(SEEDS, &options);
-    (0..FEWEST_NODES).for_each(|host| cluster.start(host));
+    for host in 0..FEWEST_NODES {
+        cluster.start(host);
+    }
     await_rest(&cluster);
     let seed = cluster.running[&0].address();
     let writer = |_, traffic: &Traffic| load(seed, traffic);
     let acknowledged = Traffic::during(1, writer, |_| {
         for number in 0..events {
-            let (event, written) = (calendar.draw(number, cluster.running.len()), (number + 1) * KEYS);
+            let event = calendar.draw(number, cluster.running.len());
+            let written = (number + 1) * KEYS;
             cluster.write(written - KEYS..written);
             println!("event {number} of {} nodes: {event:?}", cluster.running.len());
             suffer(&mut cluster, event, &mut calendar.rng);

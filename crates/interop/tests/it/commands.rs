@@ -86,10 +86,14 @@ fn told(client: &mut Client) -> Told {
             ("keys", line(&entry[8])),
         ]);
         told.insert(text(&entry[0]), known);
-        items(&entry[9]).iter().for_each(|subcommand| take(subcommand, told));
+        for subcommand in items(&entry[9]) {
+            take(subcommand, told);
+        }
     }
     let mut all = Told::new();
-    items(&client.call(&["COMMAND"]).unwrap()).iter().for_each(|entry| take(entry, &mut all));
+    for entry in items(&client.call(&["COMMAND"]).unwrap()) {
+        take(entry, &mut all);
+    }
     all
 }
 
@@ -208,7 +212,8 @@ const CALLS: &[&str] = &[
 #[test]
 fn the_keys_of_a_whole_command_are_found_as_newer_servers_find_them() {
     let Some((ours, others)) = start() else { return };
-    let (mut own, mut theirs) = (ours.connect(), others.each_ref().map(Server::connect));
+    let mut own = ours.connect();
+    let mut theirs = others.each_ref().map(Server::connect);
     for call in CALLS {
         for way in ["GETKEYS", "GETKEYSANDFLAGS"] {
             let request = format!("COMMAND {way} {call}");

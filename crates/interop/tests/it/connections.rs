@@ -11,7 +11,9 @@ fn all_connections_of_a_burst_are_served_also_after_the_listener_was_replaced() 
     let server = Server::start(&["--network-threads", "1", "--bind", "127.0.0.1"]);
     for addresses in ["127.0.0.1 127.0.0.2", "127.0.0.1"] {
         let mut clients = Vec::from_iter((0..200).map(|_| server.connect()));
-        clients.iter_mut().rev().for_each(|client| assert_eq!(client.ask("PING"), "PONG"));
+        for client in clients.iter_mut().rev() {
+            assert_eq!(client.ask("PING"), "PONG");
+        }
         assert_eq!(clients[0].ask_words(&["CONFIG", "SET", "bind", addresses]), "OK");
     }
     assert_eq!(server.ask("PING"), "PONG");
@@ -35,14 +37,16 @@ fn a_client_that_does_not_log_in_gets_few_refusals_at_once_and_not_for_ever() {
     let server = Server::start(&[]);
     server.order("CONFIG SET requirepass secret");
     // Enough requests to arrive together, but fewer than the sockets hold.
-    let (mut hasty, asked) = (server.wire(), 20_000);
+    let mut hasty = server.wire();
+    let asked = 20_000;
     // After the server has closed the connection, the write fails.
     let _ = hasty.0.write_all(&b"PING\r\n".repeat(asked));
     let refused = hasty.rest_or_reset().matches("-NOAUTH").count();
     assert!(refused < asked / 2, "{refused} of {asked} requests were refused one by one");
 
     // This client reads the refusals and continues anyway.
-    let (Wire(mut stubborn), requests) = (server.wire(), b"PING\r\n".repeat(100));
+    let Wire(mut stubborn) = server.wire();
+    let requests = b"PING\r\n".repeat(100);
     let mut is_refused =
         || stubborn.write_all(&requests).and_then(|()| stubborn.read_exact(&mut [0; 100 * REFUSAL.len()])).is_ok();
     let rounds = (0..10_000).take_while(|_| is_refused()).count();
@@ -76,7 +80,8 @@ fn the_largest_clients_go_when_all_hold_too_much_and_no_others() {
     observer.order("CLIENT NO-EVICT ON");
     // The server has to hold an incomplete request, so each of these clients takes that much memory.
     let begin = |megabytes: usize| {
-        let (mut wire, len) = (server.wire(), megabytes << 20);
+        let mut wire = server.wire();
+        let len = megabytes << 20;
         wire.send(format!("*2\r\n$4\r\nECHO\r\n${}\r\n{}", len + 1, "x".repeat(len)));
         wire
     };
@@ -89,5 +94,7 @@ fn the_largest_clients_go_when_all_hold_too_much_and_no_others() {
     assert_eq!(large.rest_or_reset(), "");
     assert_eq!([observer.figure("evicted_clients"), observer.figure("evicted_keys")], [1, 0]);
     // The others are still served.
-    small.iter_mut().for_each(|wire| wire.ask("x", "$"));
+    for wire in &mut small {
+        wire.ask("x", "$");
+    }
 }

@@ -85,7 +85,8 @@ fn the_health_check_tests_only_its_own_process() {
 fn a_sentinel_that_restarts_keeps_its_identity_and_its_vote() {
     let Some(all) = peers::manifests() else { return };
     let script = all["docker/compose.yml"][0]["services"]["sentinel-1"]["command"][0].as_str().unwrap();
-    let (server, port) = (Server::configured(Make::Ours, ""), free_port());
+    let server = Server::configured(Make::Ours, "");
+    let port = free_port();
     let script = script.replace("26379", &port.to_string()).replace("$$(hostname)", "127.0.0.1");
     // A new Sentinel votes only when it knows a quorum.
     let script = script.replace("primary 6379 2", &format!("127.0.0.1 {} 1", server.port()));

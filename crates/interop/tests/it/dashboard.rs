@@ -178,8 +178,10 @@ fn play_node(own: usize, ports: &[u16], words: &[String]) -> String {
         return "cluster_state:ok\r\ncluster_slots_assigned:16384\r\ncluster_current_epoch:7\r\n".to_owned();
     }
     let line = |(index, port): (usize, &u16)| {
-        let (myself, shard) = (if index == own { "myself," } else { "" }, index / 2);
-        let (first, last) = (shard * 16384 / 100, (shard + 1) * 16384 / 100 - 1);
+        let myself = if index == own { "myself," } else { "" };
+        let shard = index / 2;
+        let first = shard * 16384 / 100;
+        let last = (shard + 1) * 16384 / 100 - 1;
         match index % 2 {
             0 => format!("{index:040} 127.0.0.1:{port}@1 {myself}master - 0 0 {shard} connected {first}-{last}\n"),
             _ => format!("{index:040} 127.0.0.1:{port}@1 {myself}slave {:040} 0 0 {shard} connected\n", index - 1),
@@ -281,7 +283,8 @@ fn rebalance(nodes: &[SocketAddr], options: &[&str], how: &str) {
         is_complete(&state) && seen.len() == nodes.len() && seen.iter().all(|node| node["recent"].is_object())
     });
     let action = json!({ "action": "rebalance" });
-    let (mut status, mut plan) = (0, json!(null));
+    let mut status = 0;
+    let mut plan = json!(null);
     await_that("every node has reported its slots", || {
         (status, plan) = dashboard.order("/api/plan", &action);
         !plan["error"].as_str().is_some_and(|error| error.ends_with("slots have no owner that answers"))
@@ -349,8 +352,12 @@ fn a_deployment_that_vanishes_and_returns_is_followed() {
     let is = |verdict: &str| dashboard.state().is_some_and(|state| state["verdict"] == verdict);
     await_that("the deployment is healthy", || is("healthy"));
     await_that("the Sentinels are found", || dashboard.state().is_some_and(|state| state["groups"][0]["name"] == NAME));
-    all.servers.iter_mut().chain(&mut all.sentinels).for_each(Server::kill);
+    for server in all.servers.iter_mut().chain(&mut all.sentinels) {
+        server.kill();
+    }
     await_that("no node answers", || is("unreachable"));
-    all.servers.iter_mut().chain(&mut all.sentinels).for_each(Server::restart);
+    for server in all.servers.iter_mut().chain(&mut all.sentinels) {
+        server.restart();
+    }
     await_that("the deployment is healthy again", || is("healthy"));
 }

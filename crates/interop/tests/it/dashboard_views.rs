@@ -93,7 +93,9 @@ fn with_a_plain_port_the_views_show_the_whole_cluster_and_its_spanning_keys() {
 
     open_view(&browser, &dashboard, "keys");
     browser.submit("#token", TOKEN);
-    ["first", "second", "third"].iter().for_each(|key| browser.await_text("#key-list", key));
+    for key in &["first", "second", "third"] {
+        browser.await_text("#key-list", key);
+    }
     browser.run("location.hash = 'command'");
     browser.await_that("return document.querySelector('#command-node').options.length");
     browser.submit("#command-text", "EXISTS first{a} second{b}");
@@ -262,7 +264,8 @@ fn the_views_of_one_server_show_its_latency_its_keys_and_the_replies_to_commands
 fn work(primary: &Server, traffic: &Traffic) {
     let slots = primary.own_slots();
     let keys = Vec::from_iter(keys_in(slots[0]..slots[slots.len() - 1]).take(1000));
-    let (mut client, mut rng) = (primary.connect(), Rng::new(u64::from(slots[0])));
+    let mut client = primary.connect();
+    let mut rng = Rng::new(u64::from(slots[0]));
     while traffic.goes_on() {
         let key = &keys[rng.below(keys.len() as u64) as usize];
         client.must(&if rng.below(10) == 0 {

@@ -80,7 +80,8 @@ fn a_server_that_forgets_its_data_is_caught_and_leaves_a_script() {
         return;
     }
     let place = tempfile::tempdir().unwrap();
-    let (server, logs) = (place.path().join("forgetful"), place.path().join("logs"));
+    let server = place.path().join("forgetful");
+    let logs = place.path().join("logs");
     let script = format!(
         "#!/bin/sh\n[ $1 = server ] && rm -f \"${{2%/*}}\"/data*/dump.rdb\nexec {} \"$@\"\n",
         binary().display()
@@ -110,5 +111,7 @@ fn the_days_that_follow_from_the_commit_end_well() {
     let restrictions = Restrictions { topology, without, except, steps: 1, ..Restrictions::default() };
     // An unpacked archive has no commit.
     let first = seed_of_commit().unwrap_or(0);
-    (first..first + 3).for_each(|seed| ends_well(&draw(seed, &restrictions).unwrap().to_string()));
+    for seed in first..first + 3 {
+        ends_well(&draw(seed, &restrictions).unwrap().to_string());
+    }
 }

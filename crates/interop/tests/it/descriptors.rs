@@ -40,7 +40,8 @@ fn require_files(client: &mut Client) {
 
 #[test]
 fn the_reserve_follows_the_threads_and_the_features() {
-    let (bus, metrics) = (free_port(), free_port());
+    let bus = free_port();
+    let metrics = free_port();
     let features = format!("--network-threads 2 --cluster-enabled yes --cluster-port {bus} --metrics-port {metrics}");
     for options in ["--network-threads 8", "--network-threads 24", &features] {
         let server = limited(options);
@@ -68,7 +69,8 @@ fn clients_leave_descriptors_also_if_links_have_taken_more_than_their_reserve() 
 
 #[test]
 fn a_sentinel_with_all_its_clients_still_writes_its_file_and_watches_a_new_primary() {
-    let (primary, sentinel) = (Server::start(&[]), limit(Server::sentinel(Make::Ours, "")));
+    let primary = Server::start(&[]);
+    let sentinel = limit(Server::sentinel(Make::Ours, ""));
     let mut clients = fill(&sentinel);
     clients[0].order(&format!("SENTINEL MONITOR m 127.0.0.1 {} 1", primary.port()));
     clients[0].order("SENTINEL FLUSHCONFIG");

@@ -19,7 +19,9 @@ const KEY: &str = "b";
 fn servers(disks: &[SlowDisk], lines: &str) -> Vec<Server> {
     let primary = Server::configured(Ours, lines).under(disks[0].prefix());
     let replicas = Vec::from_iter(disks[1..].iter().map(|disk| primary.replica(lines).under(disk.prefix())));
-    replicas.iter().for_each(Server::await_link);
+    for replica in &replicas {
+        replica.await_link();
+    }
     [primary].into_iter().chain(replicas).collect()
 }
 
@@ -49,7 +51,9 @@ fn sentinels_replace_a_primary_whose_disk_hangs(make: Make, lines: &str) {
     await_that("the primary takes writes", || old.ask("SET kept 1") == "OK");
     await_that("all are members", || ["", "3"].contains(&&*old.info("sync_repl_members")));
 
-    disks[..hanging].iter().for_each(SlowDisk::hang);
+    for slow_disk in &disks[..hanging] {
+        slow_disk.hang();
+    }
     let _waiting = old.begin("SET late 1");
     old.await_info("disk_status", "blocks_writes");
     let status = tool(&format!("status --timeout 8000 {}", old.address()));
@@ -117,7 +121,8 @@ fn an_fsync_that_no_reply_waits_for_is_no_failure() {
 #[test]
 fn sentinels_renew_leases_while_their_disks_and_logs_hang_and_then_elect_with_slow_disks() {
     let pair = || Server::pair(Ours, &[]).unwrap();
-    let (healthy, mut doomed) = (pair(), [pair(), pair(), pair()]);
+    let healthy = pair();
+    let mut doomed = [pair(), pair(), pair()];
     let names = ["a", "b", "c"];
     let others: String = names.iter().zip(&doomed).map(|(name, pair)| monitor(name, &pair[0], 30_000)).collect();
     let lines = format!("logfile events\n{}{others}", monitor(NAME, &healthy[0], 30_000));
@@ -137,14 +142,18 @@ fn sentinels_renew_leases_while_their_disks_and_logs_hang_and_then_elect_with_sl
         std::fs::rename(&pipe, pipe.with_file_name("events")).unwrap();
         disk.hang();
     }
-    doomed.iter_mut().for_each(|pair| pair[0].kill());
+    for pair in &mut doomed {
+        pair[0].kill();
+    }
     await_that("the Sentinels find the others down", || all_say("status=odown", 3));
     let mut client = deployment.servers[0].connect();
     for count in 1..=5 {
         // Together these take longer than any lease.
         assert_eq!(client.ask("BLPOP empty 0.2; INCR key").rsplit(' ').next(), Some(&*count.to_string()));
     }
-    disks.iter().for_each(|disk| disk.delay(Duration::from_millis(150)));
+    for disk in &disks {
+        disk.delay(Duration::from_millis(150));
+    }
     await_that("all replicas are promoted", || doomed.iter().all(|pair| pair[1].is_primary()));
 }
 

@@ -35,8 +35,10 @@ fn write(mut client: Client, writer: usize, from: u64, traffic: &Traffic) -> Tol
 }
 
 fn nothing_is_lost_with(lines: &str) {
-    let (kills, mut rng) = (setting("QUORATE_KILLS", 4), Rng::new(setting("QUORATE_SEED", 11)));
-    let (mut server, mut counts) = (Server::configured(Make::Ours, lines), [0; WRITERS]);
+    let kills = setting("QUORATE_KILLS", 4);
+    let mut rng = Rng::new(setting("QUORATE_SEED", 11));
+    let mut server = Server::configured(Make::Ours, lines);
+    let mut counts = [0; WRITERS];
     for round in 0..kills {
         let clients = Mutex::new(Vec::from_iter((0..WRITERS).map(|_| server.connect())));
         let next_client = || clients.lock().unwrap().pop().unwrap();
@@ -80,7 +82,8 @@ fn replies_of_writes_leave_only_when_the_disk_has_them() {
     let server = Server::configured(Make::Ours, &format!("{ALWAYS}\nenable-debug-command yes"));
     let delay = Duration::from_millis(300);
     server.order(&format!("DEBUG AOF-FLUSH-SLEEP {}", delay.as_micros()));
-    let (mut client, began) = (server.connect(), Instant::now());
+    let mut client = server.connect();
+    let began = Instant::now();
     client.order("SET a 1");
     assert!(began.elapsed() >= delay, "the reply came after {:?}", began.elapsed());
     // A client that reads data which is not on disk must wait too. Its later requests are answered in order.
@@ -187,7 +190,8 @@ fn a_signal_to_stop_lets_a_script_finish() {
 #[test]
 fn a_script_that_a_shutdown_stops_leaves_none_of_its_writes() {
     let script = "redis.call('INCR', 'count'); redis.call('SET', 'half', 1); while true do end";
-    let (declared, undeclared) = (["EVAL", script, "2", "count", "half"], ["EVAL", script, "0"]);
+    let declared = ["EVAL", script, "2", "count", "half"];
+    let undeclared = ["EVAL", script, "0"];
     let transaction: [&[&str]; 4] = [&["MULTI"], &["INCR", "count"], &declared, &["EXEC"]];
     for requests in [&[&declared[..]][..], &[&undeclared[..]], &transaction] {
         for is_signal in [false, true] {
@@ -196,7 +200,9 @@ fn a_script_that_a_shutdown_stops_leaves_none_of_its_writes() {
             let replica = server.replica("");
             let mut client = server.connect();
             assert_eq!(client.ask("SET count 7; WAIT 1 0"), "OK; 1");
-            requests.iter().for_each(|request| client.push(request));
+            for request in requests {
+                client.push(request);
+            }
             client.flush().unwrap();
             server.await_log("Slow script detected");
             let refusal = server.call(&["SHUTDOWN", "NOSAVE", "PLEASE"]);

@@ -32,7 +32,9 @@ fn shard<const N: usize>(lines: &str) -> [Server; N] {
         servers.push(servers[0].replica(&format!("{DURABLE}\n{lines}")));
     }
     await_members(&servers[0], N);
-    servers[1..].iter().for_each(|replica| await_that("the replica is complete", || is_complete(replica)));
+    for replica in &servers[1..] {
+        await_that("the replica is complete", || is_complete(replica));
+    }
     servers.try_into().unwrap()
 }
 
@@ -83,10 +85,14 @@ fn cluster<const N: usize>(replicas: [usize; N], lines: &str) -> Vec<Server> {
         primary.order(&format!("CLUSTER ADDSLOTSRANGE {slots}"));
     }
     for (index, node) in nodes.iter().enumerate() {
-        nodes[..index].iter().for_each(|other| node.meet(other));
+        for other in &nodes[..index] {
+            node.meet(other);
+        }
     }
     let primaries = nodes.iter().zip(replicas).flat_map(|(primary, count)| std::iter::repeat_n(primary, count));
-    nodes[N..].iter().zip(primaries).for_each(|(node, primary)| node.replicate(primary));
+    for (node, primary) in nodes[N..].iter().zip(primaries) {
+        node.replicate(primary);
+    }
     for (primary, replicas) in nodes.iter().zip(replicas).filter(|(_, replicas)| *replicas > 0) {
         await_members(primary, replicas + 1);
         await_that("the cluster is up", || primary.is_cluster_ok());

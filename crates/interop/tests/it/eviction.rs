@@ -22,8 +22,12 @@ fn news_of_evicted_keys_is_no_reason_to_evict_more() {
         for number in 0..KEYS {
             let key = format!("{number:01000}");
             client.ask_words(&["SET", &key, "x"]);
-            readers.iter_mut().for_each(|reader| reader.send(&format!("GET {key}")));
-            readers.iter_mut().for_each(|reader| assert_eq!(reader.hear(), "x"));
+            for reader in &mut readers {
+                reader.send(&format!("GET {key}"));
+            }
+            for reader in &mut readers {
+                assert_eq!(reader.hear(), "x");
+            }
         }
         // The first INFO requests themselves need memory. A key with all its data takes more than 1 KB.
         let used = (0..5).map(|_| client.figure("used_memory")).max().expect("five answers");
@@ -48,7 +52,8 @@ fn start_with_one_thread() -> Server {
 /// invalidation. Each round uses a new key for the string. Otherwise, memory that was freed just before a sample might
 /// hide the excess for a moment.
 fn late_news(server: &Server, rounds: usize, mut grow: impl FnMut(&str)) -> usize {
-    let (mut holder, mut other) = (server.connect(), server.connect());
+    let mut holder = server.connect();
+    let mut other = server.connect();
     holder.ask("HELLO 3; CLIENT TRACKING ON");
     let late = (0..rounds).filter(|round| {
         other.ask("CONFIG SET maxmemory 0");
@@ -82,7 +87,9 @@ fn who_holds_a_copy_of_a_key_evicted_meanwhile_hears_so_before_the_next_reply() 
     const SPINS: &str = "for number = 1, 1000000 do end";
     let server = start_with_one_thread();
     let mut others = [server.connect(), server.connect()];
-    others.iter_mut().for_each(|other| other.push(&["CLIENT", "REPLY", "OFF"]));
+    for other in &mut others {
+        other.push(&["CLIENT", "REPLY", "OFF"]);
+    }
     let late = late_news(&server, 50, |key| {
         // While the first script runs, the other requests arrive, and they are read together.
         let scripts = [SPINS, &format!("redis.call('SETBIT', KEYS[1], 1600000, 0) {SPINS}")];
@@ -98,7 +105,8 @@ fn who_holds_a_copy_of_a_key_evicted_meanwhile_hears_so_before_the_next_reply() 
 fn a_pipeline_evicts_the_keys_that_expire_first_and_fails_when_none_is_left() {
     const KEYS: usize = 10_000;
     let server = Server::start(&["--network-threads", "1", "--maxmemory-policy", "volatile-ttl"]);
-    let (mut client, value) = (server.connect(), "x".repeat(500));
+    let mut client = server.connect();
+    let value = "x".repeat(500);
     let fill = format!("for i = 1, {KEYS} do redis.call('SETEX', 'old:' .. i, 10000 + i, ARGV[1]) end");
     client.ask_words(&["EVAL", &fill, "0", &value]);
     let used = client.figure("used_memory");

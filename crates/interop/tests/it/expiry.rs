@@ -14,13 +14,16 @@ fn set_clock(server: &Server, offset: i64) {
 fn the_log_gives_the_same_data_at_any_time() {
     let first = setting("QUORATE_SEED", 0);
     let seeds = first..first + setting("QUORATE_REPLAYS", 6);
-    seeds.for_each(|seed| quorate_interop::differential::compare_replays(12, seed));
+    for seed in seeds {
+        quorate_interop::differential::compare_replays(12, seed);
+    }
 }
 
 #[test]
 fn a_transaction_over_shards_counts_in_an_expired_field_from_zero() {
     let nodes = Nodes::cluster(2, 0, &["--enable-debug-command", "yes"]);
-    let (mut client, pairs) = (nodes.connect(0), (0..3000).map(|index| format!(" f{index} 5")).collect::<String>());
+    let mut client = nodes.connect(0);
+    let pairs = (0..3000).map(|index| format!(" f{index} 5")).collect::<String>();
     assert!(slot(b"h") >= 8192 && slot(b"b") < 8192);
     nodes.node(1).order("DEBUG SET-ACTIVE-EXPIRE 0");
     assert_eq!(client.ask(&format!("HSET h stays 1; HSETEX h PX 1 FIELDS 3000{pairs}")), "1; 1");
@@ -32,12 +35,15 @@ fn a_transaction_over_shards_counts_in_an_expired_field_from_zero() {
 #[test]
 fn the_target_of_a_slot_move_neither_expires_nor_evicts_nor_announces_its_keys() {
     let cluster = Nodes::form(2, 1, &["--notify-keyspace-events", "EA"]);
-    let (target, replica, moved) = (cluster.node(0), cluster.node(2), slot(b"h"));
+    let target = cluster.node(0);
+    let replica = cluster.node(2);
+    let moved = slot(b"h");
     let mut listeners = [target, replica].map(|node| node.connect());
     for listener in &mut listeners {
         listener.ask("PSUBSCRIBE __keyevent*");
     }
-    let (mut source, name) = (target.connect(), "1".repeat(40));
+    let mut source = target.connect();
+    let name = "1".repeat(40);
     let offer = format!("CLUSTER SYNCSLOTS ESTABLISH {name} {} SLOTSRANGE {moved} {moved}", cluster.id(1));
     source.order(&offer);
     source.send("SET {h}key v PXAT 1; HSETEX {h}hash PXAT 1 FIELDS 1 f v; CLUSTER SYNCSLOTS MARK");
@@ -118,8 +124,12 @@ fn a_primary_that_starts_with_a_wrong_clock_ends_no_key() {
 #[test]
 fn the_time_follows_when_most_clocks_are_set() {
     let servers = group(&[]);
-    servers.iter().for_each(|server| set_clock(server, DAY));
-    servers.iter().for_each(|server| server.await_info("clock_skew_ms", "0"));
+    for server in &servers {
+        set_clock(server, DAY);
+    }
+    for server in &servers {
+        server.await_info("clock_skew_ms", "0");
+    }
     assert_eq!(servers[0].ask("EXISTS {b}key"), "0");
 }
 
@@ -144,5 +154,7 @@ fn a_cluster_outvotes_the_clock_of_a_primary_without_replicas() {
     assert_eq!(nodes[0].ask(KEYS), "OK; 1");
     set_clock(&nodes[0], DAY);
     assert_true_time(&nodes[0]);
-    nodes[1..].iter().for_each(|node| node.await_info("clock_skew_ms", "0"));
+    for node in &nodes[1..] {
+        node.await_info("clock_skew_ms", "0");
+    }
 }

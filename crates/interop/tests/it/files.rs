@@ -82,7 +82,9 @@ fn a_sentinel_fails_over_with_a_mounted_file_and_on_a_full_disk() {
 /// A server that becomes a node of a cluster at its next start. Its files for users and nodes are empty.
 fn new_node(lines: &str) -> Server {
     let server = Server::configured(Ours, "");
-    ["users.conf", "nodes.conf"].iter().for_each(|name| fs::write(server.directory().join(name), "").unwrap());
+    for name in &["users.conf", "nodes.conf"] {
+        fs::write(server.directory().join(name), "").unwrap();
+    }
     server.configure(&format!("aclfile users.conf\ncluster-enabled yes\ncluster-port {}\n{lines}", free_port()));
     server
 }
@@ -184,7 +186,8 @@ fn a_start_removes_half_written_snapshots_of_killed_servers_only() {
     let start = |name: &str| {
         Server::start(&["--dir", place.to_str().unwrap(), "--dbfilename", name, "--enable-debug-command", "yes"])
     };
-    let (mut killed, living) = (start("a.rdb"), start("b.rdb"));
+    let mut killed = start("a.rdb");
+    let living = start("b.rdb");
     killed.order("SET key value; SAVE");
     save_slowly(&living, place, 1);
     let of_living = temporary(place);
@@ -222,7 +225,9 @@ fn a_start_removes_what_is_left_of_text_files_and_of_the_append_only_file() {
         "appendonlydir/temp-appendonly.aof.manifest",
         "appendonlydir/appendonly.aof.manifest.tmp-5",
     ];
-    kept.iter().chain(&left).for_each(|name| fs::write(place.join(name), "x").unwrap());
+    for name in kept.iter().chain(&left) {
+        fs::write(place.join(name), "x").unwrap();
+    }
     // A process that still writes to its file has it open, so the file must stay.
     let _open = fs::File::options().append(true).open(place.join("conf.tmp-12")).unwrap();
     server.restart();

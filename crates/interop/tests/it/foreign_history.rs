@@ -7,7 +7,8 @@ use quorate_interop::{Make, Server, Talk, await_data, await_that, free_port, ite
 
 #[test]
 fn a_replica_reports_an_offset_only_in_the_history_of_its_primary() {
-    let (mut primary, replica) = (Server::start(&[]), Server::start(&[]));
+    let mut primary = Server::start(&[]);
+    let replica = Server::start(&[]);
     replica.follow(&primary);
     primary.order("SET key value");
     await_data("the replica has the key", || replica.ask("GET key") == "value");

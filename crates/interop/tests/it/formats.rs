@@ -57,7 +57,8 @@ fn a_file_that_is_read_and_written_again_holds_the_same_for_redis() {
     dataset::fill(&mut original.connect());
     original.order("SAVE");
     let file = original.directory().join("dump.rdb");
-    let (theirs, digest) = (std::fs::read(&file).unwrap(), original.connect().must("DEBUG DIGEST"));
+    let theirs = std::fs::read(&file).unwrap();
+    let digest = original.connect().must("DEBUG DIGEST");
     for compress in [true, false] {
         std::fs::write(&file, rewritten(&theirs, WriteOptions { compress, ..WriteOptions::default() })).unwrap();
         Ran::of(Command::new("redis-check-rdb").arg(&file)).require(0, "RDB looks OK!");

@@ -14,8 +14,10 @@ fn takes_writes(server: &Server) -> bool {
 #[test]
 fn the_stream_stands_still_and_nothing_is_evicted_while_writes_are_held() {
     let cluster = Nodes::form(1, 1, &["--repl-ping-replica-period", "1"]);
-    let (primary, replica) = (cluster.node(0), cluster.node(1));
-    let (mut writer, value) = (primary.connect(), "x".repeat(10_000));
+    let primary = cluster.node(0);
+    let replica = cluster.node(1);
+    let mut writer = primary.connect();
+    let value = "x".repeat(10_000);
     writer.fill(100, (0..100).map(|key| format!("SET key:{key} {value}")));
     // A paused replica reads the stream but applies nothing, so it can't catch up.
     replica.order("CLIENT PAUSE 60000 WRITE");
@@ -59,7 +61,9 @@ fn pair() -> Option<[Server; 2]> {
 
 /// The large writes make the replica lag, so that WAIT has to wait.
 fn wait_on_and_on(node: &Server, key: usize, traffic: &Traffic) {
-    let (mut client, key, value) = (node.connect(), format!("key:{key}"), "x".repeat(200_000));
+    let mut client = node.connect();
+    let key = format!("key:{key}");
+    let value = "x".repeat(200_000);
     while traffic.goes_on()
         && client.call(&["SET", &key, &value]).and_then(|_| client.call(&["WAIT", "1", "20"])).is_ok()
     {}

@@ -128,7 +128,8 @@ fn clients_of_sentinels_reach_the_plain_port_unless_the_values_ask_for_haproxy()
     ] {
         let Some(documents) = manifests("db", &["--set", &format!("mode=sentinel{options}")]) else { return };
         let find = |kind, name| named(&documents, kind, name);
-        let (service, router) = (&find("Service", "db").unwrap()["spec"], find("Deployment", "db-router"));
+        let service = &find("Service", "db").unwrap()["spec"];
+        let router = find("Deployment", "db-router");
         assert_eq!(router.is_some(), has_router, "{options}");
         let pod = &router.or(find("StatefulSet", "db")).unwrap()["spec"]["template"];
         assert!(chooses(&service["selector"], pod), "{options}");
@@ -195,11 +196,15 @@ fn start_pod(documents: &[Value], name: &str, places: &[(&str, String)], secrets
 #[test]
 fn the_pods_of_a_backup_and_of_links_work_with_the_password_tls_and_secrets_of_their_release() {
     let Some(s3) = S3::start() else { return };
-    let (authority, place, links) = (Authority::new(), tempfile::tempdir().unwrap(), [free_port(), free_port()]);
+    let authority = Authority::new();
+    let place = tempfile::tempdir().unwrap();
+    let links = [free_port(), free_port()];
     authority.issue("tls");
     let keys = Value::from_iter(s3.environment());
     let secrets = json!({ "db": { "password": "word" }, "link": { "QUORATE_LINK_SECRET": "shared" }, "s3": keys });
-    let (mut servers, mut clients, mut running) = (Vec::new(), Vec::new(), Vec::new());
+    let mut servers = Vec::new();
+    let mut clients = Vec::new();
+    let mut running = Vec::new();
     let example = chart::folder().join("ci/standby.yaml");
     for (site, names) in [&["backup", "link"][..], &["link"]].into_iter().enumerate() {
         let values =

@@ -49,7 +49,8 @@ fn an_http_request_can_bring_no_password() {
 #[test]
 fn an_http_request_is_turned_away_while_a_script_is_busy() {
     let server = Server::start(&["--busy-reply-threshold", "50", "--network-threads", "1"]);
-    let (mut busy, mut other) = (server.connect(), server.connect());
+    let mut busy = server.connect();
+    let mut other = server.connect();
     begin_script(&mut busy, ENDLESS, &[]);
     await_busy(&mut other);
     assert_eq!(answer_until_closed(&server, "POST / HTTP/1.1\r\n\r\nSCRIPT KILL\r\n"), "");

@@ -18,7 +18,8 @@ fn sleeps(pid: u32) -> u64 {
 /// with less than ten times as much.
 pub(crate) fn require_idle(pids: &[u32], percent: f64) {
     let is_idle = || {
-        let (before, start) = (Vec::from_iter(pids.iter().map(|pid| (*pid, cpu(*pid), sleeps(*pid)))), Instant::now());
+        let before = Vec::from_iter(pids.iter().map(|pid| (*pid, cpu(*pid), sleeps(*pid))));
+        let start = Instant::now();
         std::thread::park_timeout(size(1, 20) * SECOND);
         before.into_iter().all(|(pid, time, slept)| {
             let share = 100.0 * cpu(pid).saturating_sub(time).div_duration_f64(start.elapsed());
@@ -54,7 +55,8 @@ fn an_empty_server_has_no_huge_page() {
 
 #[test]
 fn an_idle_server_is_small_and_an_idle_durable_node_takes_little_of_a_core() {
-    let (server, nodes) = (Server::start(&[]), Nodes::cluster(3, 1, &["--sync-replication", "yes"]));
+    let server = Server::start(&[]);
+    let nodes = Nodes::cluster(3, 1, &["--sync-replication", "yes"]);
     await_that("the shards take writes", || nodes.connect(0).ask("MSET k{a} 1 k{b} 1 k{c} 1") == "OK");
     require_idle(&Vec::from_iter(nodes.running().map(Server::pid)), 0.7);
     let megabytes = memory_of(server.pid(), "VmRSS") as f64 / 1e6;

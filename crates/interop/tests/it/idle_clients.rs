@@ -21,7 +21,9 @@ fn a_worker_that_has_been_blocked_for_longer_gets_its_job() {
     nodes.connect(1).order("SET ready 1");
     let connect = |number| if number % 2 == 0 { nodes.node(0).connect() } else { nodes.connect(1) };
     let mut workers: Vec<Client> = (0..6).map(connect).collect();
-    workers.iter_mut().enumerate().for_each(|(number, worker)| worker.send(&format!("BLPOP jobs{number} 0")));
+    for (number, worker) in workers.iter_mut().enumerate() {
+        worker.send(&format!("BLPOP jobs{number} 0"));
+    }
     await_that("all workers are blocked", || nodes.figure(0, "blocked_clients") == 6);
     outlast_the_timeout(nodes.node(0));
     for (number, worker) in workers.iter_mut().enumerate() {
@@ -40,7 +42,8 @@ fn a_client_that_reads_a_long_reply_slowly_is_not_idle() {
     const LEN: usize = 64 << 20;
     let server = Server::start(&ONE_SECOND);
     assert_eq!(server.connect().ask(&format!("SETRANGE long {} x", LEN - 1)), LEN.to_string());
-    let (mut reader, mut other) = (server.saying("GET long"), server.connect());
+    let mut reader = server.saying("GET long");
+    let mut other = server.connect();
     for _ in 0..16 {
         reader.0.read_exact(&mut vec![0; LEN / 16]).expect("the server keeps the client");
         assert_eq!(other.ask("BLPOP none 0.25"), "nil");

@@ -45,7 +45,8 @@ fn short_runs() -> Vec<Run> {
 
 /// Each mode with and without volumes and durable writes. The chart of 582cc95 allows only a cluster to have no volumes.
 fn all_runs() -> Vec<Run> {
-    let (mut runs, mut upgrades) = (Vec::new(), Vec::new());
+    let mut runs = Vec::new();
+    let mut upgrades = Vec::new();
     for mode in [Mode::Sentinel, Mode::Replication, Mode::Cluster] {
         for (has_volumes, is_durable) in [(true, false), (true, true), (false, false), (false, true)] {
             let [memory, durable] =
@@ -109,5 +110,7 @@ fn the_chart_loses_no_write_on_a_real_control_plane() {
         });
     });
     // The message of each panic is printed already.
-    results.into_iter().for_each(|result| result.unwrap_or_else(|panic| resume_unwind(panic)));
+    for result in results {
+        result.unwrap_or_else(|panic| resume_unwind(panic));
+    }
 }

@@ -21,7 +21,8 @@ fn no_message_takes_the_place_of_a_reply() {
 #[test]
 fn a_shard_channel_ends_behind_its_last_message() {
     let nodes = Nodes::cluster(1, 0, &["--network-threads", "1"]);
-    let [mut listener, mut other] = [(); 2].map(|()| nodes.node(0).connect());
+    let mut listener = nodes.node(0).connect();
+    let mut other = nodes.node(0).connect();
     assert_eq!(listener.ask("SSUBSCRIBE b"), "[ssubscribe b 1]");
     assert_eq!(other.ask("SPUBLISH b 1; CLUSTER DELSLOTS 3300"), "1; OK");
     assert_eq!([listener.hear(), listener.hear()], ["[smessage b 1]", "[sunsubscribe b 0]"]);

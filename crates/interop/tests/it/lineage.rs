@@ -18,7 +18,8 @@ fn follow(replica: &Server, command: &str, primary: &Server) {
 
 /// An old primary and its promoted replica. Both have the key `shared` in database 3.
 fn split(options: &[&str]) -> (Server, Server) {
-    let (old, new) = (Server::start(options), Server::start(options));
+    let old = Server::start(options);
+    let new = Server::start(options);
     follow(&new, "REPLICAOF", &old);
     assert_eq!(old.ask("SELECT 3; SET shared 1; WAIT 1 0"), "OK; OK; 1");
     assert_eq!(new.ask("REPLICAOF NO ONE; SET new 1"), "OK; OK");
@@ -36,13 +37,16 @@ fn the_tail_of_an_old_primary_is_set_aside_and_replayed_in_its_databases() {
         follow(&old, "REJOIN", &new);
         let [file] = &files(&old)[..] else { panic!("{}", old.log()) };
         assert_eq!([old.figure("set_aside_tails"), old.figure("set_aside_snapshots")], [1, 0]);
-        let (file, address) = (file.to_str().unwrap(), new.address());
+        let file = file.to_str().unwrap();
+        let address = new.address();
         tool(&format!("status {address}")).require(0, "has set aside 1 tail");
         tool(&format!("set-aside list {}", old.directory().display())).require(0, file);
         assert!(tool(&format!("set-aside show {file}")).said().starts_with("db3 \"INCR\" \"shared\"\ndb3 \"MULTI\""));
 
         let refused = tool(&format!("set-aside replay {file} {}", old.address()));
-        ["--skip 0", "READONLY"].iter().for_each(|text| refused.require(1, text));
+        for text in &["--skip 0", "READONLY"] {
+            refused.require(1, text);
+        }
         let said = tool(&format!("set-aside replay {file} {address}")).must();
         assert!(said.starts_with("Applied 3 writes; 1 left out, 0 failed"), "{said}");
         assert_eq!(new.ask("SELECT 3; MGET shared a; SELECT 4; GET b; SELECT 5; GET c"), "OK; [2 1]; OK; 2; OK; 3");
@@ -55,7 +59,8 @@ fn the_tail_of_an_old_primary_is_set_aside_and_replayed_in_its_databases() {
 
 #[test]
 fn nothing_is_set_aside_for_a_covered_copy_an_operator_or_a_cache() {
-    let (off, cache) = ([&AOF[..], &["--set-aside", "no"]].concat(), ["--save", ""]);
+    let off = [&AOF[..], &["--set-aside", "no"]].concat();
+    let cache = ["--save", ""];
     for (options, request, command) in [
         (&AOF[..], "PUBLISH news 1", "REJOIN"),
         (&AOF, "SET old 1", "REPLICAOF"),
@@ -71,11 +76,13 @@ fn nothing_is_set_aside_for_a_covered_copy_an_operator_or_a_cache() {
 
 #[test]
 fn a_foreign_dataset_is_set_aside_whole_and_its_replay_overwrites_nothing() {
-    let (ours, theirs) = (Server::start(&AOF), Server::start(&AOF));
+    let ours = Server::start(&AOF);
+    let theirs = Server::start(&AOF);
     ours.ask("SET both old; SELECT 2; RPUSH list a b; SET brief 1 EX 1000");
     theirs.ask("SET both new");
     follow(&ours, "REJOIN", &theirs);
-    let (file, address) = (files(&ours)[0].display().to_string(), theirs.address());
+    let file = files(&ours)[0].display().to_string();
+    let address = theirs.address();
     tool(&format!("status {address}")).require(1, "has set aside 1 snapshot");
     let said = tool(&format!("set-aside replay {file} {address}")).said();
     assert!(said.starts_with("Applied 2 writes; 1 left out"), "{said}");
@@ -116,7 +123,8 @@ fn the_lineage_survives_restarts_with_each_kind_of_file() {
             server.ask("INCR count; SAVE");
             let before = server.info("lineage");
             server.restart();
-            let (after, (branches, written)) = (server.info("lineage"), before.rsplit_once(',').unwrap());
+            let after = server.info("lineage");
+            let (branches, written) = before.rsplit_once(',').unwrap();
             assert!(after.starts_with(branches) && after.ends_with(written), "{options:?}: {before} became {after}");
         }
     }
@@ -124,7 +132,8 @@ fn the_lineage_survives_restarts_with_each_kind_of_file() {
 
 #[test]
 fn replicas_keep_their_keys_from_an_old_snapshot_and_status_names_the_way_out() {
-    let (options, plain) = (["--save", "3600 1"], free_port());
+    let options = ["--save", "3600 1"];
+    let plain = free_port();
     let mut primary = Server::start(&options);
     let replica =
         Server::start(&[&options[..], &["--plain-port", &plain.to_string(), "--plain-wait-limit", "100"]].concat());
@@ -135,7 +144,8 @@ fn replicas_keep_their_keys_from_an_old_snapshot_and_status_names_the_way_out() 
     let mut gateway = connect(plain);
     await_that("the plain port doesn't deny the key", || gateway.ask("GET a") != "nil");
 
-    let (at, to) = (primary.address(), replica.address());
+    let at = primary.address();
+    let to = replica.address();
     let steps = format!("(1) at {to}: REPLICAOF NO ONE (2) at {at}: REJOIN 127.0.0.1 {}", to.port());
     tool(&format!("status {to}")).require(2, &steps);
     replica.ask("REPLICAOF NO ONE");
@@ -154,7 +164,8 @@ fn a_replica_in_a_cluster_keeps_another_dataset_until_it_is_told_to_rejoin() {
     nodes.signal(1, "STOP");
     std::fs::copy(other.directory().join("dump.rdb"), file).unwrap();
     nodes.restart(1);
-    let (replica, at) = (nodes.node(1), nodes.node(1).address());
+    let replica = nodes.node(1);
+    let at = nodes.node(1).address();
     await_that("status names the way out", || {
         tool(&format!("status {at}")).out.contains(&format!("(1) at {at}: REJOIN"))
     });
@@ -166,7 +177,8 @@ fn a_replica_in_a_cluster_keeps_another_dataset_until_it_is_told_to_rejoin() {
 #[test]
 fn a_durable_server_that_stops_still_passes_on_the_job_of_a_relayed_worker() {
     let nodes = quorate_interop::Nodes::replicated(2, &["--sync-replication", "yes", "--save", "3600 1"]);
-    let (old, new) = (nodes.node(0), nodes.node(1));
+    let old = nodes.node(0);
+    let new = nodes.node(1);
     await_that("all are members", || old.figure("sync_repl_members") == 3 && new.figure("sync_repl_complete") == 1);
     let mut worker = old.begin("BLPOP jobs 0");
     await_that("the worker waits", || old.figure("blocked_clients") == 1);
@@ -181,7 +193,8 @@ fn a_durable_server_that_stops_still_passes_on_the_job_of_a_relayed_worker() {
 
 #[test]
 fn a_mistyped_target_of_a_failover_keeps_its_role_and_its_data() {
-    let (primary, stranger) = (Server::start(&[]), Server::start(&[]));
+    let primary = Server::start(&[]);
+    let stranger = Server::start(&[]);
     primary.ask("SET ours 1");
     stranger.ask("SET theirs 1");
     let sentinel = Server::sentinel(Make::Ours, &format!("sentinel monitor m 127.0.0.1 {} 1", primary.port()));
@@ -196,7 +209,8 @@ fn a_mistyped_target_of_a_failover_keeps_its_role_and_its_data() {
 #[test]
 fn hellos_do_not_raise_the_offset_of_a_closed_primary() {
     let options = ["--sync-replication", "yes"];
-    let (mut primary, mut replica) = (Server::start(&options), Server::start(&options));
+    let mut primary = Server::start(&options);
+    let mut replica = Server::start(&options);
     follow(&replica, "REPLICAOF", &primary);
     await_that("both are members", || primary.figure("sync_repl_members") == 2);
     assert_eq!(primary.ask("SET key 1; SAVE"), "OK; OK");

@@ -44,8 +44,10 @@ fn name(group: u64, key: u64) -> String {
 
 fn random_command(group: u64, rng: &mut Rng) -> Command {
     let [texts, lists] = [[0, 1], [2, 3]].map(|keys| keys.map(|key| name(group, key)));
-    let (text, side) = (&texts[rng.below(2) as usize], rng.below(2) as usize);
-    let (list, value) = (&lists[side], &rng.below(1_000).to_string());
+    let text = &texts[rng.below(2) as usize];
+    let side = rng.below(2) as usize;
+    let list = &lists[side];
+    let value = &rng.below(1_000).to_string();
     let words: &[&str] = match rng.below(16) {
         0 | 1 => &["GET", text],
         2 => &["SET", text, value],
@@ -115,7 +117,9 @@ impl State {
             ["GET", key] => or_null(self.get(key)),
             ["MGET", one, other] => pair(self.get(one), self.get(other)),
             ["SET" | "MSET", ref pairs @ ..] => {
-                pairs.chunks(2).for_each(|pair| _ = self.set(pair[0], pair[1]));
+                for pair in pairs.chunks(2) {
+                    let _ = self.set(pair[0], pair[1]);
+                }
                 Reply::Simple(b"OK".to_vec())
             }
             ["INCR", key] => self.incr(key).map_or_else(no_integer, Reply::Int),
@@ -171,7 +175,8 @@ fn operate(client: &mut Client, group: u64, rng: &mut Rng) -> std::io::Result<Op
             Ok(Operation::Transaction(commands, client.receive()?))
         }
         2 => {
-            let (key, new) = (name(group, rng.below(2)), rng.below(1_000).to_string());
+            let key = name(group, rng.below(2));
+            let new = rng.below(1_000).to_string();
             client.call(&["WATCH", &key])?;
             let read = client.call(&["GET", &key])?;
             client.call(&["MULTI"])?;
@@ -200,7 +205,11 @@ fn record(server: &Server, seed: u64) -> Vec<Vec<Record<Operation>>> {
             histories[group as usize].lock().unwrap().push(Record { called, returned, operation });
         }
     };
-    std::thread::scope(|scope| (0..CONNECTIONS).for_each(|number| _ = scope.spawn(move || connection(number))));
+    std::thread::scope(|scope| {
+        for number in 0..CONNECTIONS {
+            let _ = scope.spawn(move || connection(number));
+        }
+    });
     histories.into_iter().map(|history| history.into_inner().unwrap()).collect()
 }
 
@@ -223,9 +232,13 @@ fn explain(history: &[Record<Operation>], longest: &[usize]) {
     let show = |index: &usize| println!("  {:?}", history[*index]);
     println!("{} of {} operations have a valid order; then the state is {state:?}", longest.len(), history.len());
     println!("the last of them:");
-    longest[longest.len().saturating_sub(5)..].iter().for_each(show);
+    for index in &longest[longest.len().saturating_sub(5)..] {
+        show(index);
+    }
     let mut rest: Vec<usize> = (0..history.len()).filter(|index| !longest.contains(index)).collect();
     rest.sort_by_key(|&index| history[index].returned);
     println!("candidates for the next one:");
-    rest.iter().take(8).for_each(show);
+    for index in rest.iter().take(8) {
+        show(index);
+    }
 }

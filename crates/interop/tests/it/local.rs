@@ -33,7 +33,8 @@ fn await_healthy(port: u16, nodes: usize) {
 fn the_readme_s_one_command_leads_to_a_dashboard_and_an_address_that_outlives_the_primary() {
     let readme = std::fs::read_to_string(repository("README.md")).unwrap();
     assert!(readme.contains(" -- up --dashboard\n"), "README.md must show this command");
-    let (port, plain) = (free_port(), free_port());
+    let port = free_port();
+    let plain = free_port();
     let local = Local::up(&format!("--dashboard {port} --plain-port {plain}"));
     await_healthy(port, 3);
     connect(plain).order("SET hello world");
@@ -150,7 +151,8 @@ fn durable_writes_need_a_replica_for_each_primary() {
 #[test]
 fn a_taken_port_is_named_with_its_purpose_before_anything_starts() {
     let local = Local::empty();
-    let (base, dashboard) = (local.ports.base, free_port());
+    let base = local.ports.base;
+    let dashboard = free_port();
     for (taken, purpose) in [(base + 1, "a server"), (base + 10_002, "a cluster bus"), (dashboard, "the dashboard")] {
         let _taken = TcpListener::bind(("127.0.0.1", taken)).unwrap();
         let expected = format!("can't listen at port {taken}, which {purpose} needs");
@@ -183,7 +185,9 @@ fn nodes_that_do_not_become_healthy_in_time_are_stopped() {
     std::fs::write(&program, script).unwrap();
     std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
     let up = local.try_up(&format!("replication --nodes 2 --binary {} --within 2", program.display()));
-    ["is not healthy after 2 s", "All nodes were stopped"].iter().for_each(|reason| up.require_refusal(reason));
+    for reason in &["is not healthy after 2 s", "All nodes were stopped"] {
+        up.require_refusal(reason);
+    }
     require_all(&local, 2, "is down");
 }
 
@@ -214,6 +218,8 @@ fn the_commands_that_it_prints_work_as_they_are() {
     let run = |line: &str| Ran::of(Command::new("sh").args(["-c", line]).current_dir(local.place()));
     let commands = Vec::from_iter(said.lines().filter(|line| line.contains("  # ")).map(run));
     assert_eq!(commands.len(), 4, "{said}");
-    commands.iter().for_each(|ran| ran.require(0, ""));
+    for ran in &commands {
+        ran.require(0, "");
+    }
     assert!(!local.place().join("my nodes").exists());
 }

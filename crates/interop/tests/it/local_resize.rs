@@ -25,7 +25,9 @@ fn call(mut port: u16, line: &str) -> String {
 }
 
 fn fill(port: u16) {
-    (0..20).for_each(|key| await_that("the key is written", || call(port, &format!("SET key{key} {key}")) == "OK"));
+    for key in 0..20 {
+        await_that("the key is written", || call(port, &format!("SET key{key} {key}")) == "OK");
+    }
 }
 
 fn require_keys(port: u16) {
@@ -110,7 +112,9 @@ fn a_dead_server_is_removed_and_the_last_one_stays() {
 fn without_an_address_and_a_deployment_the_views_say_what_to_give() {
     let local = Local::empty();
     for view in ["status", "top", "dashboard"] {
-        ["no deployment in quorate-local", "HOST:PORT"].iter().for_each(|text| local.run(view).require(64, text));
+        for text in &["no deployment in quorate-local", "HOST:PORT"] {
+            local.run(view).require(64, text);
+        }
     }
     local.run("up sentinel --self-forming").require_refusal("only a cluster");
 }

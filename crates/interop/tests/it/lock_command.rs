@@ -29,7 +29,8 @@ fn require_own_error(ran: &Ran, text: &str) {
 
 #[test]
 fn the_command_runs_under_the_lock_with_its_token_and_ends_with_its_own_status() {
-    let (servers, mut last) = (three(), 0);
+    let servers = three();
+    let mut last = 0;
     for _ in 0..3 {
         let script = "echo $TOKEN; \"$0\" lock status r; exit 7";
         let ran = Ran::of(lock(&servers, "r --fence-env TOKEN -- sh -c").arg(script).arg(binary()));

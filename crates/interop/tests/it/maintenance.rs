@@ -111,7 +111,9 @@ impl Clients {
             assert!(report.latency(0.999) <= Duration::from_millis(50));
         }
         let outcomes: Vec<_> = self.libraries.into_iter().map(BackgroundWriter::outcome).collect();
-        outcomes.iter().for_each(|(Ok(output) | Err(output))| print!("{output}"));
+        for Ok(output) | Err(output) in &outcomes {
+            print!("{output}");
+        }
         assert!(outcomes.iter().all(Result::is_ok));
     }
 }
@@ -327,20 +329,28 @@ fn the_parsers_of_client_libraries_understand_every_message() {
     replica.signal("-CONT");
 
     hand_over(&primary, &replica);
-    ["FAILING_OVER", "FAILED_OVER", "MOVING"].into_iter().for_each(|name| listener.await_message(name));
+    for name in ["FAILING_OVER", "FAILED_OVER", "MOVING"] {
+        listener.await_message(name);
+    }
 
     let nodes = cluster(3);
     let mut listeners: Vec<Listener> = nodes.iter().map(Listener::connect).collect();
     move_slots(&nodes[0], &nodes[1], (1000, 1999));
     // Only the node that gives the slots away sends messages.
-    listeners.iter_mut().for_each(Listener::catch_up);
+    for listener in &mut listeners {
+        listener.catch_up();
+    }
     let source =
         listeners.iter_mut().find(|it| !it.messages.is_empty()).expect("the clients of the source get messages");
-    ["SMIGRATING", "SMIGRATED"].into_iter().for_each(|name| source.await_message(name));
+    for name in ["SMIGRATING", "SMIGRATED"] {
+        source.await_message(name);
+    }
     let messages = listener.messages + &source.messages;
 
     // redis-rs has no meaning for them, and passes them to the application.
-    let (mut parser, mut rest, mut names) = (redis::Parser::new(), messages.as_bytes(), BTreeSet::new());
+    let mut parser = redis::Parser::new();
+    let mut rest = messages.as_bytes();
+    let mut names = BTreeSet::new();
     while let Ok(value) = parser.parse_value(&mut rest) {
         let redis::Value::Push { kind: redis::PushKind::Other(name), data } = value else { panic!("{value:?}") };
         assert!(matches!(data[0], redis::Value::Int(1..)), "{name} has no sequence number: {data:?}");

@@ -43,7 +43,9 @@ fn what_deletions_have_left_sparse_becomes_dense_and_stays_the_same() {
                   for i = 0, 99999 do if i % 4 > 0 then redis.call('DEL', 'key:' .. i) end end";
     client.ask_words(&["EVAL", script, "0"]);
     let waste = || server.info("allocator_frag_ratio").parse::<f64>().unwrap() - 1.0;
-    let (sparse, digest, active) = (waste(), client.must("DEBUG DIGEST"), client.figure("allocator_active"));
+    let sparse = waste();
+    let digest = client.must("DEBUG DIGEST");
+    let active = client.figure("allocator_active");
     assert!(sparse > 0.5, "{sparse}");
     let write = |_, traffic: &Traffic| {
         let mut writer = server.connect();
@@ -70,7 +72,8 @@ fn what_deletions_have_left_sparse_becomes_dense_and_stays_the_same() {
             assert!(now < active + active / 8, "moving {active} bytes of data takes {now} bytes");
         }
     });
-    let (hits, dense) = (client.figure("active_defrag_hits"), waste());
+    let hits = client.figure("active_defrag_hits");
+    let dense = waste();
     assert!(hits >= 25_000 && dense < sparse / 2.0, "{hits} moved: {sparse}, then {dense}");
     assert_eq!(client.must("DEBUG DIGEST"), digest);
 }
@@ -128,7 +131,8 @@ fn huge_pages_are_allowed_only_while_the_kernel_could_fill_few_gaps_and_the_dire
 fn an_empty_server_has_begun_few_huge_pages() {
     let server = start();
     let smaps = std::fs::read_to_string(format!("/proc/{}/smaps", server.pid())).unwrap();
-    let (mut size, mut advised) = (0, 0);
+    let mut size = 0;
+    let mut advised = 0;
     for line in smaps.lines() {
         match Vec::from_iter(line.split_whitespace())[..] {
             ["Size:", kib, _] => size = kib.parse().unwrap(),

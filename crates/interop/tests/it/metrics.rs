@@ -71,7 +71,8 @@ fn a_sentinel_that_lets_only_named_users_in_tells_its_figures() {
 /// The released names include all that dashboards for redis_exporter read.
 #[test]
 fn prometheus_reads_all_released_names_in_both_formats() {
-    let (all, mut read) = (Deployment::start(), HashMap::new());
+    let all = Deployment::start();
+    let mut read = HashMap::new();
     // An error can contain any text.
     all.primary.ask_words(&["EVAL", "return redis.error_reply('\"}\\ 1')", "0"]);
     for (place, process) in all.places() {

@@ -10,12 +10,16 @@ fn migrate_keys(there: &Server, db: u8, keys: &str) -> String {
 #[test]
 fn no_write_is_lost_between_what_is_sent_and_what_is_removed() {
     const WRITES: usize = 4000;
-    let (here, there) = (Server::start(&["--network-threads", "2"]), Server::start(&[]));
+    let here = Server::start(&["--network-threads", "2"]);
+    let there = Server::start(&[]);
     let mut writer = here.connect();
     let writing = std::thread::spawn(move || writer.fill(1, (0..WRITES).map(|number| format!("RPUSH list {number}"))));
-    let (mut source, mut target) = (here.connect(), there.connect());
+    let mut source = here.connect();
+    let mut target = there.connect();
     let migrate = format!("MIGRATE 127.0.0.1 {} list 0 10000", there.port());
-    let (mut seen, mut moves, mut is_last) = (Vec::new(), 0, false);
+    let mut seen = Vec::new();
+    let mut moves = 0;
+    let mut is_last = false;
     while !is_last {
         is_last = writing.is_finished();
         match source.ask(&migrate).as_str() {
@@ -35,8 +39,10 @@ fn no_write_is_lost_between_what_is_sent_and_what_is_removed() {
 
 #[test]
 fn a_kept_connection_that_was_closed_is_made_anew() {
-    let (here, there) = (Server::start(&[]), Server::start(&[]));
-    let (mut client, migrate) = (here.connect(), migrate_keys(&there, 3, "a b"));
+    let here = Server::start(&[]);
+    let there = Server::start(&[]);
+    let mut client = here.connect();
+    let migrate = migrate_keys(&there, 3, "a b");
     client.order(&format!("MSET a 1 b 2; {migrate}"));
     let there = there.replace(&[]);
     client.order(&format!("SET b 3; {migrate}"));

@@ -11,7 +11,8 @@ fn eval(client: &mut Client, script: &str, rest: &[&str]) -> Reply {
 
 /// Follows the cursors of a scan to its end, and returns every `step`th element. `page` gets each cursor.
 pub(crate) fn scan(step: usize, mut page: impl FnMut(&str) -> Reply) -> BTreeSet<String> {
-    let (mut cursor, mut seen) = ("0".to_owned(), BTreeSet::new());
+    let mut cursor = "0".to_owned();
+    let mut seen = BTreeSet::new();
     for _ in 0..100_000 {
         let reply = page(&cursor);
         let [next, found] = items(&reply) else { panic!("{reply:?}") };
@@ -106,7 +107,8 @@ fn hotkeys_names_the_key_with_the_most_traffic() {
 #[test]
 fn an_import_source_sees_and_writes_expired_keys() {
     let server = Server::start(&["--import-mode", "yes"]);
-    let (mut source, mut other) = (server.connect(), server.connect());
+    let mut source = server.connect();
+    let mut other = server.connect();
     source.order("CLIENT IMPORT-SOURCE ON");
     source.ask("SET a 1; PEXPIREAT a 1; INCR a");
     assert_eq!([other.ask("EXISTS a"), source.ask("GET a")], ["0", "2"]);
@@ -129,7 +131,8 @@ fn a_snapshot_can_be_cancelled() {
 #[test]
 fn a_cluster_counts_transactions_lets_a_replica_publish_and_takes_the_orders_of_valkey() {
     let cluster = Nodes::form(1, 1, &["--cluster-slot-stats-enabled", "yes"]);
-    let (mut primary, mut replica) = (cluster.node(0).connect(), cluster.node(1).connect());
+    let mut primary = cluster.node(0).connect();
+    let mut replica = cluster.node(1).connect();
     primary.ask("MULTI; SET {b}1 value; EXEC");
     let stats = primary.ask("CLUSTER SLOT-STATS SLOTSRANGE 3300 3300");
     // The bytes of the three requests, as Valkey counts them.
@@ -180,7 +183,9 @@ fn a_scan_that_goes_on_in_another_process_misses_nothing() {
     let seen = [(); 2].map(|()| {
         let servers = [(); 2].map(|()| Server::start(&[]));
         let mut clients = servers.each_ref().map(Server::connect);
-        clients.iter_mut().for_each(|client| drop(eval(client, fill, &["1", "set"])));
+        for client in &mut clients {
+            drop(eval(client, fill, &["1", "set"]));
+        }
         scan(1, |cursor| clients[usize::from(cursor != "0")].reply(&format!("SSCAN set {cursor} COUNT 500"))).len()
     });
     assert!(seen.contains(&1000), "{seen:?}");

@@ -35,7 +35,9 @@ fn replicas_of_each_make_take_over_from_primaries_of_the_other() {
         let Some(mut nodes) = form(&[newer, Ours, newer, Ours, newer], &[]) else { return };
         // These keys belong to the first two nodes, which have a replica of the other make each.
         let keys = ["b", "c"];
-        nodes.iter().zip(keys).for_each(|(node, key)| node.order(&format!("SET {key} kept")));
+        for (node, key) in nodes.iter().zip(keys) {
+            node.order(&format!("SET {key} kept"));
+        }
         await_data("the replicas have the keys", || {
             nodes[3..].iter().all(|node| node.is_linked() && node.ask("DBSIZE") == "1")
         });

@@ -85,7 +85,8 @@ const FIELDS: Example = Example {
 
 /// Runs the writes on a primary that the replica follows, and compares the replies of both to the reads.
 fn compare(primary: &Server, replica: &Server, examples: [Example; 2]) {
-    let (mut above, mut below) = (primary.connect(), replica.connect());
+    let mut above = primary.connect();
+    let mut below = replica.connect();
     replica.follow(primary);
     above.fill(1, examples.iter().flat_map(|example| example.writes).map(ToString::to_string));
     above.order("SET last 1");
@@ -99,7 +100,8 @@ fn compare(primary: &Server, replica: &Server, examples: [Example; 2]) {
 fn replies_follow_the_newer_servers() {
     for theirs in Server::each(&[Make::Valkey, Make::Redis86], OPTIONS) {
         let ours = Server::start(OPTIONS);
-        let (mut theirs, mut own) = (theirs.connect(), ours.connect());
+        let mut theirs = theirs.connect();
+        let mut own = ours.connect();
         for line in AGREED {
             assert_eq!(own.reply(line), theirs.reply(line), "{line}");
         }

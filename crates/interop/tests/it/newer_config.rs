@@ -190,7 +190,9 @@ fn watched(server: &Server) -> [BTreeMap<String, String>; 2] {
 fn a_file_of_a_newer_sentinel_means_the_same_here() {
     for version in NEWER {
         let Some(mut theirs) = Server::of(version, &[]) else { continue };
-        let [primary, replica, sentinel] = [(); 3].map(|()| free_port());
+        let primary = free_port();
+        let replica = free_port();
+        let sentinel = free_port();
         let file = theirs.directory().join("sentinel.conf");
         let lines = format!(
             "sentinel deny-scripts-reconfig no\nsentinel resolve-hostnames yes\nsentinel announce-hostnames yes\n\

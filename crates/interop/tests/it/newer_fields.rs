@@ -222,7 +222,8 @@ fn the_event_loop_and_slow_readers_are_counted() {
 
 #[test]
 fn the_links_of_a_cluster_are_counted() {
-    let (node, other) = (lone(&[]), lone(&[]));
+    let node = lone(&[]);
+    let other = lone(&[]);
     let mut client = node.connect();
     assert_eq!(client.figure("cluster_connections"), 0);
     node.meet(&other);
@@ -250,8 +251,10 @@ fn a_key_counts_once_however_many_clients_use_it() {
 #[test]
 fn the_traffic_of_replication_is_counted() {
     let [primary, replica] = Server::pair(Make::Ours, &[]).unwrap();
-    let (mut of_primary, mut of_replica) = (primary.connect(), replica.connect());
-    let (sent, received) = ("total_net_repl_output_bytes", "total_net_repl_input_bytes");
+    let mut of_primary = primary.connect();
+    let mut of_replica = replica.connect();
+    let sent = "total_net_repl_output_bytes";
+    let received = "total_net_repl_input_bytes";
     let before = [of_primary.figure(sent), of_replica.figure(received)];
     assert!(before[0] > 0 && before[1] > 0, "{before:?}");
     of_primary.call(&["SET", "a", &"x".repeat(1 << 20)]).unwrap();
@@ -264,7 +267,8 @@ fn the_traffic_of_replication_is_counted() {
 #[test]
 fn a_client_that_sends_too_much_at_once_is_counted() {
     let server = Server::start(&["--client-query-buffer-limit", "1048576"]);
-    let (mut greedy, mut client) = (server.connect(), server.connect());
+    let mut greedy = server.connect();
+    let mut client = server.connect();
     assert!(greedy.call(&["SET", "a", &"x".repeat(1 << 20)]).is_err(), "the request exceeds the limit");
     assert_eq!(client.figure("client_query_buffer_limit_disconnections"), 1);
 }

@@ -18,10 +18,12 @@ fn names_of_hashes() -> impl Iterator<Item = String> {
 
 /// Adds fields to the hashes. Some of them expire many years from now.
 fn fill_hashes(client: &mut Client, seed: u64) {
-    let (mut rng, mut requests) = (Rng::new(seed), Vec::new());
+    let mut rng = Rng::new(seed);
+    let mut requests = Vec::new();
     for key in names_of_hashes() {
         for _ in 0..=rng.below(200) {
-            let (field, value) = (format!("field-{}", rng.below(1000)), rng.below(1000));
+            let field = format!("field-{}", rng.below(1000));
+            let value = rng.below(1000);
             requests.push(format!("HSET {key} {field} {value}"));
             if rng.below(2) == 0 {
                 let at = 4_000_000_000_000 + rng.below(1_000_000_000);
@@ -83,8 +85,12 @@ fn todays_replicas_follow_our_primary_side_by_side() {
     fill(&primary, 3);
     let replicas = Vec::from_iter([Server::start(OPTIONS)].into_iter().chain(Server::each(&NEWER, OPTIONS)));
     // They ask at the same time, and each needs another format.
-    replicas.iter().for_each(|replica| replica.order(&primary.replicaof()));
-    replicas.iter().for_each(Server::await_link);
+    for replica in &replicas {
+        replica.order(&primary.replicaof());
+    }
+    for replica in &replicas {
+        replica.await_link();
+    }
     for replica in &replicas {
         assert_same(&state(replica), &state(&primary), &replica.log());
     }
@@ -128,7 +134,8 @@ fn payloads_go_both_ways() {
         let Some(newer) = Server::of(version, OPTIONS) else { continue };
         let ours = Server::start(OPTIONS);
         fill(&newer, 6);
-        let (mut theirs, mut own) = (newer.connect(), ours.connect());
+        let mut theirs = newer.connect();
+        let mut own = ours.connect();
         for key in dataset::samples() {
             assert_eq!(copy(&mut theirs, &key, &mut own), "OK", "{version:?}: {key}");
             let before = digest(&mut theirs, &key);
@@ -142,7 +149,8 @@ fn payloads_go_both_ways() {
             assert_eq!(copy(&mut own, &key, &mut theirs) == "OK", version != Make::Valkey, "{key}");
         }
         let hashes = |server: &Server| state(server).into_iter().filter(|line| line.starts_with("expiring")).collect();
-        let (in_ours, in_theirs): (Vec<String>, Vec<String>) = (hashes(&ours), hashes(&newer));
+        let in_ours: Vec<String> = hashes(&ours);
+        let in_theirs: Vec<String> = hashes(&newer);
         assert!(in_ours == in_theirs, "{version:?}");
     }
 }
@@ -163,7 +171,8 @@ fn the_value_of_a_module_is_refused_with_the_names_of_key_and_module() {
 fn producers_released_entries_and_functions_of_redis_8_8_go_both_ways() {
     let Some(redis) = Server::of(Make::Redis88, OPTIONS) else { return };
     let ours = Server::start(OPTIONS);
-    let (mut theirs, mut own) = (redis.connect(), ours.connect());
+    let mut theirs = redis.connect();
+    let mut own = ours.connect();
     let repeated = ["XADD s IDMP shop order * a 1", "XADD s IDMPAUTO shop * b 2 c 3"];
     let ids = repeated.map(|line| theirs.must(line));
     theirs.must("XGROUP CREATE s readers 0");

@@ -136,7 +136,8 @@ fn the_check_lists_what_blocks_a_migration_and_changes_nothing() {
     check().must();
     ask_in(&server, 3, "ARSET slots 0 value");
     server.order("CONFIG SET notify-keyspace-events KEo");
-    let (before, checked) = (server.figure("rdb_changes_since_last_save"), check());
+    let before = server.figure("rdb_changes_since_last_save");
+    let checked = check();
     assert_eq!(server.figure("rdb_changes_since_last_save"), before);
     for part in ["type array, which 1 key of database 3", "'slots'", "lacks ARSET", "'notify-keyspace-events'"] {
         checked.require(1, part);
@@ -150,7 +151,9 @@ fn the_check_examines_every_node_of_a_cluster() {
     first.order("SELECT 1; SET {b} 1");
     first.open_slot(SLOT, &second);
     let checked = check();
-    ["slot 3300 is being moved", "'cluster-databases' above 1"].iter().for_each(|part| checked.require(0, part));
+    for part in &["slot 3300 is being moved", "'cluster-databases' above 1"] {
+        checked.require(0, part);
+    }
     first.order("ACL SETUSER tenant on nopass db=1 +@all");
     let report = check().json();
     assert_eq!(report["ready"], false);
@@ -162,7 +165,9 @@ fn the_check_examines_every_node_of_a_cluster() {
 fn the_check_predicts_whether_a_link_works_and_starts_no_sync() {
     let check = |server: &Server, options: &[&str], code, parts: &[&str]| {
         let checked = tool(&format!("migrate check {} {}", server.address(), options.join(" ")));
-        parts.iter().for_each(|part| checked.require(code, part));
+        for part in parts {
+            checked.require(code, part);
+        }
         assert_eq!(server.figure("sync_full"), 0);
     };
     let Some(server) = Server::of(Make::Redis88, &["--repl-backlog-size", "16kb"]) else { return };

@@ -74,7 +74,9 @@ fn assert_written(client: &mut Finder, rounds: &[u32]) {
 /// rounds of each writer.
 fn under_writes(known: &[SocketAddr], switch: Switch, work: impl FnOnce(&dyn Fn())) -> Vec<u32> {
     let writer = |writer: usize, traffic: &Traffic| {
-        let (mut client, tags, mut round) = (Finder::new(known), tags_of(writer as u32), 0);
+        let mut client = Finder::new(known);
+        let tags = tags_of(writer as u32);
+        let mut round = 0;
         client.reconnects = switch == Switch::Sentinel;
         while traffic.goes_on() {
             write(&mut client, &tags[(round % TAGS) as usize], round / TAGS);

@@ -55,7 +55,8 @@ fn what_can_not_run_is_refused_when_it_is_queued() {
 #[test]
 fn rejected_calls_include_those_of_blocked_clients_and_of_scripts() {
     for server in Server::each(&ALL, &[]) {
-        let (mut client, mut other) = (server.connect(), server.connect());
+        let mut client = server.connect();
+        let mut other = server.connect();
         other.order("ACL SETUSER limited on nopass ~* +@all");
         client.order("AUTH limited x");
         client.send("BLPOP list 0");
@@ -117,7 +118,8 @@ fn the_link_to_the_primary_is_a_client_of_type_master() {
 #[test]
 fn clients_are_selected_by_their_properties() {
     for server in Server::each(&LIKE_VALKEY, &[]) {
-        let (mut client, mut other) = (server.connect(), server.connect());
+        let mut client = server.connect();
+        let mut other = server.connect();
         client.order("CLIENT SETNAME me; CLIENT SETINFO LIB-NAME lib; CLIENT SETINFO LIB-VER 2");
         client.order("CLIENT CAPA redirect; SELECT 3");
         other.order("CLIENT SETNAME other");

@@ -141,8 +141,11 @@ fn requests(line: &str) -> Vec<Vec<String>> {
 
 /// Sends a line's requests at once. Returns the last reply; `None` if the server closes the connection.
 fn last_reply(address: SocketAddr, line: &str) -> Option<Reply> {
-    let (mut client, requests) = (Client::connect(address, TIMEOUT).unwrap(), requests(line));
-    requests.iter().for_each(|request| client.push(request));
+    let mut client = Client::connect(address, TIMEOUT).unwrap();
+    let requests = requests(line);
+    for request in &requests {
+        client.push(request);
+    }
     let last = client.flush().and_then(|()| requests.iter().try_fold(Reply::Null, |_, _| client.receive()));
     assert!(!last.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "{line}: no reply comes");
     last.ok()
@@ -220,7 +223,8 @@ fn the_limit_holds_for_a_pipeline_a_blocked_client_and_a_subscriber() {
         ),
     ];
     for (first, state, second) in waiting {
-        let (mut waiter, mut other) = (server.connect(), server.connect());
+        let mut waiter = server.connect();
+        let mut other = server.connect();
         waiter.push(&requests(&first)[0]);
         waiter.flush().unwrap();
         await_that("the client waits", || other.ask("INFO").contains(state));

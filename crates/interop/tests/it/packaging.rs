@@ -58,7 +58,8 @@ fn the_debian_package_is_built_installed_and_started() {
 
 /// Starts a server and a Sentinel with the sample configurations, at free ports of this machine.
 fn try_samples(program: &Path, examples: &Path, place: &Path) {
-    let [server, sentinel] = [(); 2].map(|()| free_port());
+    let server = free_port();
+    let sentinel = free_port();
     let start = |name: &str, port: u16| {
         let text = std::fs::read_to_string(examples.join(format!("{name}.conf"))).unwrap();
         let here = |line: &str| match line.split(' ').next() {

@@ -14,8 +14,8 @@ const ONE_THREAD: [&str; 2] = ["--network-threads", "1"];
 fn cost_of_get(nodes: &Nodes, port: u16, key: &str, pipeline: usize) -> f64 {
     let requests = size(800, if pipeline == 1 { 40_000 } else { 320_000 });
     let used = || (0..3).map(|node| cpu(nodes.node(node).pid()).as_secs_f64()).sum::<f64>();
-    let (before, options) =
-        (used(), format!("-c 1 redis-benchmark -p {port} -c 50 -P {pipeline} -n {requests} -r 100000 GET {key}"));
+    let before = used();
+    let options = format!("-c 1 redis-benchmark -p {port} -c 50 -P {pipeline} -n {requests} -r 100000 GET {key}");
     assert!(Command::new("taskset").args(options.split(' ')).stdout(Stdio::null()).status().unwrap().success());
     (used() - before) * 1e6 / f64::from(requests)
 }
@@ -28,7 +28,8 @@ fn a_get_costs_little_more_on_its_own_node_and_about_twice_as_much_from_another_
             Command::new("taskset").args(["-a", "-p", "-c", "0", &nodes.node(node).pid().to_string()]).output();
         assert!(pinned.unwrap().status.success());
     }
-    let (normal, plain) = (nodes.node(0).port(), nodes.plain_ports[0]);
+    let normal = nodes.node(0).port();
+    let plain = nodes.plain_ports[0];
     let [own, other, any] = ["{b}:__rand_int__", "{a}:__rand_int__", "key:__rand_int__"];
     for key in [own, other, any] {
         let options = format!("-p {plain} -P 64 -n {} -r 100000 SET {key} value", size(3200, 300_000));
@@ -49,7 +50,9 @@ fn a_get_costs_little_more_on_its_own_node_and_about_twice_as_much_from_another_
         let ratio = median(pairs.iter().map(|(normal, plain)| plain / normal).collect());
         let base = median(pairs.iter().map(|(normal, _)| *normal).collect());
         println!("{case}, pipeline {pipeline}: {ratio:.2} times the {base:.2} µs of the normal port");
-        missed.extend((is_measurement() && ratio > most).then_some((case, pipeline)));
+        if is_measurement() && ratio > most {
+            missed.push((case, pipeline));
+        }
     }
     assert_eq!(missed, []);
 }
@@ -86,7 +89,9 @@ fn after_the_balance_job_queues_reach_half_of_their_rate_on_one_server() {
         let spanning = || (0..2).map(|node| nodes.figure(node, "plain_spanning_requests")).sum::<u64>();
         await_that("hardly any request spans shards", || {
             let earlier = spanning();
-            (0..2).for_each(|_| _ = rounds.next_round().unwrap());
+            for _ in 0..2 {
+                let _ = rounds.next_round().unwrap();
+            }
             spanning() - earlier < jobs as u64 / 20
         });
         let after = rate(&mut rounds);

@@ -47,7 +47,9 @@ fn requests_follow_a_handover_and_blocked_clients_stay_blocked() {
 #[test]
 fn a_silent_primary_gives_loading_only_to_requests_that_were_not_done() {
     let mut nodes = Nodes::replicated(1, &[]);
-    let [mut writer, mut reader, mut late] = [(); 3].map(|()| nodes.connect(1));
+    let mut writer = nodes.connect(1);
+    let mut reader = nodes.connect(1);
+    let mut late = nodes.connect(1);
     assert_eq!(writer.ask("SET k 1; WAIT 1 0"), "OK; 1");
     // Both requests are at the primary when it dies.
     nodes.node(0).order("CLIENT PAUSE 60000");
@@ -114,7 +116,9 @@ fn slots_move_under_requests_and_a_dead_shard_delays_only_its_own() {
             nodes.node(1).order(&format!("MIGRATE 127.0.0.1 {} {key} 0 50000", nodes.node(0).port()));
             traffic.await_steps(10);
         }
-        (0..3).for_each(|node| nodes.node(node).order(&format!("CLUSTER SETSLOT 3300 NODE {}", id(0))));
+        for node in 0..3 {
+            nodes.node(node).order(&format!("CLUSTER SETSLOT 3300 NODE {}", id(0)));
+        }
     });
     assert_eq!((other.ask("RPUSH {b}list 1"), blocked.hear()), ("1".into(), "[{b}list 1]".into()));
 
@@ -159,7 +163,8 @@ fn a_new_password_that_would_lock_the_nodes_out_is_refused() {
 #[test]
 fn a_busy_script_of_the_primary_is_killed_through_a_replica() {
     let nodes = Nodes::replicated(1, &["--busy-reply-threshold", "20", "--network-threads", "1"]);
-    let [mut runner, mut other] = [(); 2].map(|()| nodes.connect(1));
+    let mut runner = nodes.connect(1);
+    let mut other = nodes.connect(1);
     runner.push(&["EVAL", "while true do end", "0"]);
     runner.flush().unwrap();
     await_that("the script is busy", || nodes.node(0).log().contains("Slow script detected"));

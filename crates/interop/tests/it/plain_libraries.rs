@@ -8,7 +8,7 @@ use quorate_interop::{Nodes, Talk, await_that};
 const JOBS: usize = 20;
 
 /// Calls `run` for the chosen libraries, or for `usual` if none are chosen. It returns the number of rounds.
-fn for_each(usual: &[&str], mut run: impl FnMut(&str) -> Option<Result<usize, String>>) {
+fn with_libraries(usual: &[&str], mut run: impl FnMut(&str) -> Option<Result<usize, String>>) {
     let chosen = std::env::var("QUORATE_LIBRARIES").unwrap_or_else(|_| usual.join(","));
     let mut failures = String::new();
     for library in ALL.into_iter().filter(|library| chosen == "all" || chosen.split(',').any(|name| name == *library)) {
@@ -29,20 +29,21 @@ fn run_once(nodes: &Nodes, gateways: [usize; 2], library: &str) -> Option<Result
 #[test]
 fn libraries_work_through_the_replicas_of_a_primary() {
     let nodes = Nodes::replicated(2, &[]);
-    for_each(&["huey"], |library| run_once(&nodes, [1, 2], library));
+    with_libraries(&["huey"], |library| run_once(&nodes, [1, 2], library));
 }
 
 #[test]
 fn libraries_work_through_the_nodes_of_a_cluster() {
     let nodes = Nodes::cluster(3, 0, &[]);
-    for_each(&["bullmq", "huey", "socket.io"], |library| run_once(&nodes, [0, 1], library));
+    with_libraries(&["bullmq", "huey", "socket.io"], |library| run_once(&nodes, [0, 1], library));
 }
 
 /// Moves half of each shard's slots to the next shard, and then kills each primary. Returns the number of rounds that it has awaited.
 fn disturb(nodes: &mut Nodes, rounds: &mut Rounds) -> Result<usize, String> {
     rounds.next_round()?;
     for (source, first) in [(0, 0), (1, 5461), (2, 10922)] {
-        let (target, last) = (nodes.node((source + 1) % 3), first + 2730);
+        let target = nodes.node((source + 1) % 3);
+        let last = first + 2730;
         let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {}", target.id());
         await_that("the slots have moved", || {
             nodes.node(source).ask(&order);
@@ -62,7 +63,7 @@ fn disturb(nodes: &mut Nodes, rounds: &mut Rounds) -> Result<usize, String> {
 /// A queue that pops a job before it records it loses the job if the reply is lost, as on one server. So CI runs a queue that can't.
 #[test]
 fn with_durable_writes_libraries_finish_every_job_while_slots_move_and_primaries_are_killed() {
-    for_each(&["bullmq"], |library| {
+    with_libraries(&["bullmq"], |library| {
         let mut nodes = Nodes::cluster(3, 1, &["--sync-replication", "yes", "--cluster-node-timeout", "1000"]);
         let mut rounds = Rounds::start(library, [nodes.plain_ports[3], nodes.plain_ports[4]], JOBS, true)?;
         Some(disturb(&mut nodes, &mut rounds).and_then(|awaited| Ok(awaited + rounds.finish()?)))

@@ -15,7 +15,8 @@ fn is_one_server(nodes: &Nodes, gateways: [usize; 2]) {
     for (check, [first, second]) in
         checks.iter().flat_map(|check| [(check, gateways), (check, [gateways[1], gateways[0]])])
     {
-        let (mut one, mut other) = (nodes.connect(first), nodes.connect(second));
+        let mut one = nodes.connect(first);
+        let mut other = nodes.connect(second);
         one.order("FLUSHALL");
         check(&mut one, &mut other);
         assert_eq!((other.ask("RESET"), one.ask("RESET")), ("RESET".into(), "RESET".into()));
@@ -74,7 +75,8 @@ fn walks(one: &mut Client, other: &mut Client) {
     );
     assert!(names.contains(&other.ask("RANDOMKEY")));
     await_that("INFO has all keys", || other.ask("INFO").contains("db0:keys=300,"));
-    let (mut cursor, mut found) = ("0".to_owned(), BTreeSet::new());
+    let mut cursor = "0".to_owned();
+    let mut found = BTreeSet::new();
     for round in 0..300 {
         // A cursor works at any gateway.
         let mut reply = words(&[&mut *one, &mut *other][round % 2].ask(&format!("SCAN {cursor}")));
@@ -214,7 +216,8 @@ fn a_cluster_is_one_server_and_logs_slot_by_slot() {
     is_one_server(&nodes, [0, 4]);
     assert!(nodes.node(0).ask("GET a").starts_with("MOVED") && nodes.node(0).ask("MGET b f").starts_with("CROSSSLOT"));
 
-    let (mut talk, mut log) = (nodes.connect(1), nodes.node(3).connect());
+    let mut talk = nodes.connect(1);
+    let mut log = nodes.node(3).connect();
     assert_eq!((talk.ask("FLUSHALL; WAIT 1 0"), log.ask("MONITOR")), ("OK; 1".into(), "OK".into()));
     let requests = "MSET b 1 f 2; DEL b f; RPUSH b x y; LMOVE b f LEFT RIGHT; RPOPLPUSH b f; RENAME f b; SADD {b}s 1 2; SMOVE {b}s {f}s 1; \
                     SUNIONSTORE {b}u {b}s {f}s; COPY b f DB 3; LMPOP 2 f b LEFT; ZADD {b}z 1 m 2 n; ZMPOP 2 {f}z {b}z MIN; SET b end";
@@ -230,7 +233,8 @@ fn a_cluster_is_one_server_and_logs_slot_by_slot() {
 
 #[test]
 fn clients_and_links_use_tls_and_passwords() {
-    let (authority, plain_port) = (Authority::with_both(), free_port());
+    let authority = Authority::with_both();
+    let plain_port = free_port();
     let start = |more: &[&str]| {
         let login = ["--tls-replication", "yes", "--masterauth", "secret", "--plain-wait-limit", "50000"];
         let (server, port) = authority.start(Make::Ours, &[&login, more].concat()).unwrap();

@@ -17,7 +17,8 @@ fn is_live(host: IpAddr, port: u16) -> bool {
 
 #[test]
 fn idle_connections_delay_no_probe() {
-    let (host, port) = (Ipv4Addr::LOCALHOST.into(), free_port());
+    let host = Ipv4Addr::LOCALHOST.into();
+    let port = free_port();
     let _server = Server::configured(Make::Ours, &format!("metrics-port {port}"));
     await_that("the port answers", || is_live(host, port));
     // If each had to time out before the next ones get their turn, the probe would wait for minutes.

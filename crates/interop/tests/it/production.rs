@@ -91,7 +91,9 @@ fn is_healthy(status: &Ran, wanted: &str) -> bool {
 fn three_hosts(test: u8) -> Shop {
     let mut shop = Shop::new(test);
     assert!(shop.init("--hosts #.1 #.2 #.3").contains(&format!("rediss://default:PASSWORD@{}.1:6379", shop.network)));
-    (1..=3).for_each(|host| shop.start(host));
+    for host in 1..=3 {
+        shop.start(host);
+    }
     shop.await_health("3 nodes");
     shop
 }
@@ -134,9 +136,13 @@ fn three_hosts_survive_a_new_password_the_loss_of_each_and_a_power_failure_that_
     }
 
     let primary = (1..=3).find(|host| shop.ask(*host, 6380, "role").starts_with("master")).unwrap();
-    (1..=3).for_each(|host| shop.kill(host));
+    for host in 1..=3 {
+        shop.kill(host);
+    }
     std::fs::remove_dir_all(shop.path(&format!("host{primary}/appendonlydir"))).unwrap();
-    (1..=3).for_each(|host| shop.start(host));
+    for host in 1..=3 {
+        shop.start(host);
+    }
     shop.await_health("3 nodes");
     assert_eq!([shop.ask(1, 6379, "exists key1 key2 key3"), shop.ask(2, 6379, "-n 15 get hello")], ["3", "world"]);
 }
@@ -172,7 +178,9 @@ fn a_backup_is_restored_further_hosts_become_a_shard_and_certificates_are_renewe
     restore_a_backup(&shop);
     assert_eq!(shop.ask(1, 6379, "mset a 1 b 2 c 3"), "OK");
     shop.init("--add #.4 #.5 #.6");
-    (4..=6).for_each(|host| shop.start(host));
+    for host in 4..=6 {
+        shop.start(host);
+    }
     shop.await_health("cluster of 2 shards");
     assert_eq!(shop.ask(6, 6379, "exists a b c"), "3");
 

@@ -15,7 +15,8 @@ use crate::dashboard_views::await_points;
 /// Reads and writes keys until the sender of `end` is dropped.
 fn work(ports: [u16; 3], end: &Receiver<()>) {
     let client = ClusterClient::new(ports.map(|port| ("127.0.0.1", port))).unwrap();
-    let (mut connection, mut rng) = (client.get_connection().unwrap(), Rng::new(1));
+    let mut connection = client.get_connection().unwrap();
+    let mut rng = Rng::new(1);
     while end.recv_timeout(Duration::from_micros(500)) == Err(RecvTimeoutError::Timeout) {
         let key = format!("user:{}", rng.below(3000));
         let request = if rng.below(10) == 0 { redis::Cmd::set(key, "a value") } else { redis::Cmd::get(key) };
@@ -29,7 +30,8 @@ fn work(ports: [u16; 3], end: &Receiver<()>) {
 #[test]
 fn the_dashboard_shows_the_failover_after_the_readme_s_kill() {
     let Some(browser) = Browser::start(1440, 1180) else { return };
-    let (port, updates) = (free_port(), std::env::var_os("UPDATE_DOCS").is_some());
+    let port = free_port();
+    let updates = std::env::var_os("UPDATE_DOCS").is_some();
     let local = Local::up(&format!("cluster --dashboard {port}"));
     browser.open(&format!("http://127.0.0.1:{port}/"));
     browser.await_that("return document.querySelector('#verdict').textContent === 'healthy'");

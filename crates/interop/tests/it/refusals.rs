@@ -4,7 +4,8 @@ use quorate_interop::{Ran, Server, Talk, fake, quorate};
 
 #[test]
 fn a_start_on_a_taken_port_ends_with_the_reason() {
-    let ((_taken, address), directory) = (fake::listen(), tempfile::tempdir().unwrap());
+    let (_taken, address) = fake::listen();
+    let directory = tempfile::tempdir().unwrap();
     let server =
         Ran::of(quorate(&format!("server --bind 127.0.0.1 --port {} --dir", address.port())).arg(directory.path()));
     let last = server.out.lines().last().unwrap_or_default();

@@ -129,7 +129,9 @@ impl Deployment {
         replica.await_link();
         let node = metrics::server(&format!("cluster-port {}\n{NODE}", free_port()));
         // INFO and the metrics count errors only after the first one.
-        [&primary, &replica, &node].iter().for_each(|server| drop(server.ask("CONFIG SET released 1")));
+        for server in &[&primary, &replica, &node] {
+            drop(server.ask("CONFIG SET released 1"));
+        }
         Deployment { sentinel: metrics::sentinel(&primary, 1, ""), primary, replica, node }
     }
 
@@ -205,7 +207,8 @@ fn every_released_name_still_works() {
     let watcher = Dashboard::watch(&all.places().map(|(_, process)| process.address()), &["--actions"]);
     await_that("the dashboard reaches all nodes", || watcher.state().is_some_and(|state| count_up(&state) == 4));
     let metrics = Shown::from(all.places().map(|(place, process)| (place, names(&process.metrics()))));
-    let (json, info) = (all.json(&watcher), all.info());
+    let json = all.json(&watcher);
+    let info = all.info();
     let commands = commands(&all.primary);
     let runs = |line: &str| line.split_once(' ').is_some_and(|(name, words)| run(name, words).is_ok());
     let is_known = |line: &str| !all.sentinel.ask_words(&Vec::from_iter(line.split(' '))).starts_with("ERR unknown");

@@ -95,7 +95,8 @@ const WRITES: &[&str] = &[
 /// Runs `test` while four clients write. Error replies do not end them, because their server may be changing its role.
 fn under_writes(server: &Server, seed: u64, test: impl FnOnce(&Traffic)) {
     let writer = |number: usize, traffic: &Traffic| {
-        let (mut client, mut rng) = (server.connect(), Rng::new(seed * 1000 + number as u64));
+        let mut client = server.connect();
+        let mut rng = Rng::new(seed * 1000 + number as u64);
         while traffic.goes_on() {
             let form = match rng.below(5000) {
                 0 => "SELECT 4; FLUSHDB ASYNC; SELECT 0",
@@ -121,7 +122,8 @@ fn write_for_a_while(server: &Server, seed: u64) {
 /// Cuts the links of a primary's replicas three times under writes. They must need no full sync.
 fn cut_links(primary: &Server, replicas: u64, seed: u64) {
     for cut in 0..3 {
-        let (partial, full) = (primary.figure("sync_partial_ok"), primary.figure("sync_full"));
+        let partial = primary.figure("sync_partial_ok");
+        let full = primary.figure("sync_full");
         under_writes(primary, seed + cut, |traffic| {
             await_data("the clients write", || traffic.steps() > 0);
             primary.ask("CLIENT KILL TYPE replica");
@@ -151,7 +153,8 @@ fn a_dataset_of_a_real_redis_goes_through_ours_and_back() {
     assert_eq!(digest(&back), digest(&redis), "Redis loaded other data from our file");
     assert_eq!([&ours, &back].map(|server| server.ask("FCALL twice 0 21")), ["42"; 2]);
 
-    let (mut from, mut to) = (redis.connect(), ours.connect());
+    let mut from = redis.connect();
+    let mut to = ours.connect();
     for key in dataset::samples() {
         let Reply::Bulk(theirs) = from.call(&["DUMP", &key]).unwrap() else { panic!("{key} is missing") };
         let Reply::Bulk(own) = to.call(&["DUMP", &key]).unwrap() else { panic!("{key} is missing") };
@@ -247,7 +250,8 @@ fn real_replicas_follow_ours_and_one_takes_its_place() {
 
 /// A primary with these options, and a replica that has copied its keys.
 fn filled_pair(options: &[&str]) -> [Server; 2] {
-    let (primary, replica) = (Server::start(options), Server::start(OPTIONS));
+    let primary = Server::start(options);
+    let replica = Server::start(OPTIONS);
     dataset::fill(&mut primary.connect(), 1000, 4).unwrap();
     follow(&replica, &primary);
     assert_same(&primary, &[&replica]);
@@ -273,7 +277,8 @@ fn a_primary_that_lost_its_folder_and_took_writes_wipes_no_replica_that_starts_l
     let options = [OPTIONS, &["--appendonly", "yes"]].concat();
     let [primary, mut replica] = filled_pair(&options);
     replica.order("SAVE");
-    let (held, primary) = (digest(&replica), primary.replace(&options));
+    let held = digest(&replica);
+    let primary = primary.replace(&options);
     primary.order("SET new 1");
 
     replica.restart_as(Make::Ours, &[OPTIONS, &["--replicaof", "127.0.0.1", &primary.port().to_string()]].concat());
@@ -309,7 +314,9 @@ fn a_killed_primary_has_passed_on_all_that_it_acknowledged() {
         drop(primary);
     });
     replica.order("REPLICAOF NO ONE");
-    written.iter().for_each(|numbers| numbers.require_at(&replica));
+    for numbers in &written {
+        numbers.require_at(&replica);
+    }
 }
 
 /// The primary had also acknowledged the writes that still wait in the replica's socket.
@@ -320,15 +327,24 @@ fn a_replica_that_was_held_up_applies_all_that_has_come_before_it_leads() {
     await_stream(&replica, &primary, "first");
     // With eight clients, some are on another network thread than the stream.
     let mut clients: Vec<_> = (0..8).map(|_| replica.connect()).collect();
-    clients.iter_mut().for_each(|client| drop(client.ask("PING")));
+    for client in &mut clients {
+        drop(client.ask("PING"));
+    }
     replica.signal("-STOP");
-    let (old, new) = (|number| format!("SET held:{number} v"), |number| format!("SET held:{number} {number}"));
+    let old = |number| format!("SET held:{number} v");
+    let new = |number| format!("SET held:{number} {number}");
     primary.connect().fill(2 * COUNT + 1, (0..COUNT).map(old).chain(["FLUSHDB".to_owned()]).chain((0..COUNT).map(new)));
     drop(primary);
-    clients.iter_mut().for_each(|client| client.send("REPLICAOF NO ONE"));
+    for client in &mut clients {
+        client.send("REPLICAOF NO ONE");
+    }
     replica.signal("-CONT");
-    clients.iter_mut().for_each(|client| assert_eq!(client.hear(), "OK"));
-    (0..COUNT).for_each(|number| assert_eq!(clients[0].ask(&format!("GET held:{number}")), number.to_string()));
+    for client in &mut clients {
+        assert_eq!(client.hear(), "OK");
+    }
+    for number in 0..COUNT {
+        assert_eq!(clients[0].ask(&format!("GET held:{number}")), number.to_string());
+    }
     assert_eq!(replica.info("role"), "master");
 }
 
@@ -338,7 +354,9 @@ fn a_busy_script_on_a_replica_delays_the_stream_and_loses_nothing() {
     let (replica, script) = busy_replica(&primary, "EVAL", "counter");
     primary.ask("MULTI; INCR counter; SET other x; EXEC; INCR counter");
     // The thread that has the stream waits for the script, but must answer meanwhile.
-    (0..16).for_each(|_| replica.connect().converse(&[("GET other", "BUSY *")]));
+    for _ in 0..16 {
+        replica.connect().converse(&[("GET other", "BUSY *")]);
+    }
     end_script(&replica, script);
     assert_same(&primary, &[&replica]);
     assert_eq!(replica.ask("GET counter"), "3");

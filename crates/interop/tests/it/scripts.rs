@@ -33,7 +33,8 @@ fn a_script_that_touches_keys_it_did_not_declare_does_all_of_it_once() {
     let source = "redis.call('INCR', KEYS[1]) redis.call('RPUSH', 'undeclared:' .. ARGV[1], KEYS[2]) \
                   return redis.call('INCR', 'undeclared')";
     let work = |worker: usize, _: &Traffic| {
-        let (mut client, own) = (server.connect(), format!("own:{worker}"));
+        let mut client = server.connect();
+        let own = format!("own:{worker}");
         for _ in 0..100 {
             let reply = client.reply_to(&["EVAL", source, "2", &own, "second", &worker.to_string()]);
             assert!(matches!(reply, Reply::Int(_)), "{reply:?}");
@@ -50,7 +51,8 @@ fn a_script_that_touches_keys_it_did_not_declare_does_all_of_it_once() {
 #[test]
 fn a_busy_script_keeps_everybody_waiting_until_it_is_killed() {
     let server = start(&[]);
-    let (mut caller, mut others) = (server.connect(), [server.connect(), server.connect(), server.connect()]);
+    let mut caller = server.connect();
+    let mut others = [server.connect(), server.connect(), server.connect()];
     assert!(others[0].ask("SCRIPT KILL").starts_with("NOTBUSY"));
     begin_script(&mut caller, ENDLESS, &["key"]);
     for other in &mut others {
@@ -69,7 +71,8 @@ fn a_busy_script_keeps_everybody_waiting_until_it_is_killed() {
 #[test]
 fn a_busy_script_can_be_killed_while_memory_is_short() {
     let server = Server::start(&["--busy-reply-threshold", "300", "--hz", "500", "--enable-debug-command", "yes"]);
-    let (mut caller, mut other) = (server.connect(), server.connect());
+    let mut caller = server.connect();
+    let mut other = server.connect();
     other.order("DEBUG POPULATE 20000; SET key 1");
     // All keys must be evicted, and hardly any is when the script begins.
     caller.push(&["CONFIG", "SET", "maxmemory-policy", "allkeys-random", "maxmemory", "1"]);
@@ -86,7 +89,8 @@ fn memory_that_a_script_holds_takes_no_room_from_keys() {
     for policy in ["allkeys-random", "noeviction"] {
         let arguments = ["--maxmemory-policy", policy, "--maxmemory", "12000000", "--busy-reply-threshold", "100"];
         let server = Server::start(&arguments);
-        let (mut caller, mut other) = (server.connect(), server.connect());
+        let mut caller = server.connect();
+        let mut other = server.connect();
         other.order("SET key 1");
         let takes = "local all = {} for at = 1, 40 do all[at] = string.rep('x', 1000000) .. at end while true do end";
         begin_script(&mut caller, takes, &["key"]);
@@ -158,7 +162,8 @@ fn nor_is_who_waits_for_the_disk() {
 #[test]
 fn a_script_that_has_written_is_not_killed() {
     let server = start(&[]);
-    let (mut caller, mut other) = (server.connect(), server.connect());
+    let mut caller = server.connect();
+    let mut other = server.connect();
     let source = "redis.call('SET', KEYS[1], 1) while redis.call('TIME')[1] do end";
     begin_script(&mut caller, source, &["key"]);
     await_busy(&mut other);
@@ -173,7 +178,8 @@ fn a_script_that_has_written_is_not_killed() {
 #[test]
 fn a_function_is_found_by_every_thread_and_killed_by_its_own_command() {
     let server = start(&[]);
-    let (mut caller, mut other) = (server.connect(), server.connect());
+    let mut caller = server.connect();
+    let mut other = server.connect();
     let library = "#!lua name=lib\nredis.register_function('store', function(keys, args) \
                    return redis.call('SET', keys[1], args[1]) end)\n\
                    redis.register_function('spin', function() while true do end end)";

@@ -14,7 +14,9 @@ use quorate_interop::{Make, Server, Talk, Traffic, await_data, await_that, free_
 
 /// Sentinels of Redis would take 10 s to make an old primary a replica.
 pub(crate) fn hurry(sentinels: &[Server]) {
-    sentinels.iter().for_each(|sentinel| sentinel.order("SENTINEL DEBUG INFO-PERIOD 1000 PUBLISH-PERIOD 500"));
+    for sentinel in sentinels {
+        sentinel.order("SENTINEL DEBUG INFO-PERIOD 1000 PUBLISH-PERIOD 500");
+    }
 }
 
 fn fail_over(servers: &[Make], sentinels: &[Make], lines: &str) {
@@ -71,7 +73,8 @@ fn a_failover_that_is_ordered_is_led_by_either_and_followed_by_all() {
 /// Runs a failover under writes, of which none may be lost. `change` returns the index of the new primary. Returns that index, and
 /// the longest time without an acknowledged write.
 fn under_writes(deployment: &mut Deployment, change: fn(&mut Deployment) -> usize) -> (usize, Duration) {
-    let (sentinels, mut next) = (Vec::from_iter(deployment.sentinels.iter().map(Server::address)), 0);
+    let sentinels = Vec::from_iter(deployment.sentinels.iter().map(Server::address));
+    let mut next = 0;
     let writer = |_, traffic: &Traffic| Numbers::write(Discovery::Sentinels, &sentinels, "written", traffic);
     let written = &Traffic::during(1, writer, |traffic| {
         traffic.await_steps(200);
@@ -157,7 +160,8 @@ fn hostile_words_are_refused_and_nothing_is_believed() {
         assert!(matches!(reply, Reply::Error(_)) && shown(&reply).contains(reason), "{words:?}: {}", shown(&reply));
     };
     let hello = |text: &str, reason| refuses(&["PUBLISH", "__sentinel__:hello", text], reason);
-    let (port, other) = (deployment.servers[0].port().to_string(), free_port());
+    let port = deployment.servers[0].port().to_string();
+    let other = free_port();
     hello("nonsense", "Invalid hello");
     hello(&format!("127.0.0.1,{other},{id},18446744073709551615,{NAME},127.0.0.1,{other},1"), "epoch");
     hello(&format!("127.0.0.1,{other},{id},1,{NAME}\nx,127.0.0.1,{other},1"), "name");
@@ -233,7 +237,8 @@ fn a_failover_to_a_server_with_two_addresses_ends() {
     let primary = Server::configured(Ours, "");
     let replica = primary.replica("bind 127.0.0.1 127.0.0.2");
     replica.await_link();
-    let (first, second) = (primary.port(), replica.port());
+    let first = primary.port();
+    let second = replica.port();
     let lines =
         format!("sentinel monitor {NAME} 127.0.0.1 {first} 1\nsentinel known-replica {NAME} 127.0.0.2 {second}");
     let sentinel = Server::sentinel(Ours, &lines);

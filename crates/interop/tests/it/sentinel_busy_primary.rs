@@ -107,9 +107,12 @@ fn a_data_plane_that_is_stuck_is_a_reason() {
 
 #[test]
 fn a_burst_of_connections_and_a_full_synchronisation_are_no_reasons() {
-    let (deployment, has_lasted) = (deploy("maxclients 3000"), for_a_while());
+    let deployment = deploy("maxclients 3000");
+    let has_lasted = for_a_while();
     let mut clients = Vec::from_iter((0..1000).map(|_| deployment.servers[0].connect()));
-    clients.iter_mut().for_each(|client| assert_eq!(client.ask("PING"), "PONG"));
+    for client in &mut clients {
+        assert_eq!(client.ask("PING"), "PONG");
+    }
 
     let size = setting("QUORATE_SYNC_MB", 64);
     let value = "x".repeat(1 << 20);

@@ -34,7 +34,9 @@ fn writes_wait_while_a_majority_is_silent_and_reads_do_not() {
 fn sentinels_that_end_are_missed_by_nobody() {
     let mut deployment = Deployment::start(&[Ours; 2], &[Ours; 3], "").unwrap();
     deployment.servers[0].await_info("tenure", "confirmed");
-    deployment.sentinels.iter_mut().for_each(Server::kill);
+    for sentinel in &mut deployment.sentinels {
+        sentinel.kill();
+    }
     deployment.servers[0].await_info("tenure", "unwatched");
     deployment.servers[0].order("SET key value");
 }

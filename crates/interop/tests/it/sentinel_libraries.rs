@@ -11,7 +11,9 @@ use redis::sentinel::Sentinel;
 
 /// Counts with redis-rs. Returns the last number that it has seen.
 fn count(urls: Vec<String>, traffic: &Traffic) -> u64 {
-    let (mut sentinel, mut last, mut failed) = (Sentinel::build(urls).unwrap(), 0, 0);
+    let mut sentinel = Sentinel::build(urls).unwrap();
+    let mut last = 0;
+    let mut failed = 0;
     while traffic.goes_on() {
         pause();
         let found = sentinel.master_for(NAME, None).and_then(|client| client.get_connection_with_timeout(TIMEOUT));
@@ -22,7 +24,8 @@ fn count(urls: Vec<String>, traffic: &Traffic) -> u64 {
         {
             // An INCR that has failed may have run all the same.
             assert!((last + 1..=last + 1 + failed).contains(&count), "{count} follows {last}");
-            (last, failed) = (count, 0);
+            last = count;
+            failed = 0;
             traffic.step();
         }
         failed += 1;
@@ -32,7 +35,8 @@ fn count(urls: Vec<String>, traffic: &Traffic) -> u64 {
 
 #[test]
 fn three_libraries_ride_through_a_failover() {
-    let (mut deployment, mut next) = (Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap(), 0);
+    let mut deployment = Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap();
+    let mut next = 0;
     let python = peers::python("redis", "sentinel_redis_py.py").zip(Some("redis-py"));
     let node = peers::node("ioredis", "sentinel_ioredis.js").zip(Some("ioredis"));
     let start = |(program, key)| (BackgroundWriter::start(program, deployment.sentinels.iter().map(Server::port)), key);
@@ -52,5 +56,7 @@ fn three_libraries_ride_through_a_failover() {
     }
     deployment.servers[0].restart();
     deployment.await_links();
-    writers.into_iter().for_each(|(writer, _)| writer.end());
+    for (writer, _) in writers {
+        writer.end();
+    }
 }

@@ -31,7 +31,9 @@ fn end_all(deployment: &mut Deployment) {
         sentinel.order("SENTINEL FLUSHCONFIG");
         sentinel.signal("-STOP");
     }
-    deployment.servers.iter_mut().chain(&mut deployment.sentinels).for_each(Server::kill);
+    for server in deployment.servers.iter_mut().chain(&mut deployment.sentinels) {
+        server.kill();
+    }
 }
 
 /// Starts a server that takes this long for its key.
@@ -52,9 +54,13 @@ fn await_the_saver_leads(deployment: &Deployment) {
 #[test]
 fn the_replica_with_the_data_replaces_an_empty_primary() {
     let mut deployment = after_outage("");
-    deployment.servers.iter_mut().for_each(Server::restart);
+    for server in &mut deployment.servers {
+        server.restart();
+    }
     await_that("the other replica has copied the empty primary", || deployment.servers[1].is_linked());
-    deployment.sentinels.iter_mut().for_each(Server::restart);
+    for sentinel in &mut deployment.sentinels {
+        sentinel.restart();
+    }
     await_the_saver_leads(&deployment);
 }
 
@@ -62,12 +68,16 @@ fn the_replica_with_the_data_replaces_an_empty_primary() {
 fn an_empty_primary_is_neither_named_nor_confirmed_while_a_replica_loads() {
     let mut deployment = after_outage("primary-lease-wait 3");
     deployment.servers[2].configure("key-load-delay 6000000");
-    deployment.servers.iter_mut().for_each(Server::spawn);
+    for server in &mut deployment.servers {
+        server.spawn();
+    }
     let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
     let is_loading = || saver.info("loading") == "1";
     await_that("the replica loads", is_loading);
     await_that("the primary answers", || !primary.info("tenure").is_empty());
-    deployment.sentinels.iter_mut().for_each(Server::restart);
+    for sentinel in &mut deployment.sentinels {
+        sentinel.restart();
+    }
     await_that("the replica has loaded", || {
         let named = deployment.sentinels[0].named_primary();
         let standing = primary.info("tenure");
@@ -101,7 +111,9 @@ fn an_empty_replica_is_not_promoted_while_another_one_loads() {
 fn an_absent_primary_is_not_named_while_a_replica_loads() {
     let mut deployment = after_outage("");
     begin_to_load(&mut deployment.servers[2], 600);
-    deployment.sentinels.iter_mut().for_each(Server::restart);
+    for sentinel in &mut deployment.sentinels {
+        sentinel.restart();
+    }
     let sentinel = &deployment.sentinels[0];
     sentinel.order(&format!("SENTINEL SET {NAME} down-after-milliseconds 5000"));
     // By then, the Sentinel no longer waits for the others to confirm its configuration.
@@ -112,11 +124,15 @@ fn an_absent_primary_is_not_named_while_a_replica_loads() {
 #[test]
 fn an_empty_replica_does_not_replace_an_empty_primary_while_the_one_with_the_data_restarts() {
     let mut deployment = after_outage("");
-    [0, 2].into_iter().for_each(|index| deployment.servers[index].restart());
+    for index in [0, 2] {
+        deployment.servers[index].restart();
+    }
     await_that("the replica refuses the primary", || {
         deployment.servers[2].info("master_link_error").contains("refused")
     });
-    deployment.sentinels.iter_mut().for_each(Server::restart);
+    for sentinel in &mut deployment.sentinels {
+        sentinel.restart();
+    }
     // They go on waiting for the other replica.
     let knows = |sentinel: &Server| sentinel.try_ask(&format!("SENTINEL INFO-CACHE {NAME}")).contains("refused");
     await_that("the Sentinels know that", || deployment.sentinels.iter().all(knows));
@@ -133,7 +149,9 @@ fn an_empty_replica_does_not_replace_an_empty_primary_while_the_one_with_the_dat
 #[test]
 fn a_replica_that_returns_late_replaces_a_primary_that_is_still_empty() {
     let mut deployment = after_outage("");
-    deployment.servers[..2].iter_mut().chain(&mut deployment.sentinels).for_each(Server::restart);
+    for server in deployment.servers[..2].iter_mut().chain(&mut deployment.sentinels) {
+        server.restart();
+    }
     let primary = &deployment.servers[0];
     await_that("the wait has ended", || primary.info("tenure_monitors") == "3");
     deployment.servers[2].restart();
@@ -143,13 +161,17 @@ fn a_replica_that_returns_late_replaces_a_primary_that_is_still_empty() {
 #[test]
 fn a_primary_that_has_taken_a_write_stays() {
     let mut deployment = after_outage("primary-lease-wait 0");
-    deployment.servers.iter_mut().for_each(Server::restart);
+    for server in &mut deployment.servers {
+        server.restart();
+    }
     let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
     await_that("the replica refuses the primary", || saver.info("master_link_error").contains("refused"));
     // The primary is empty again, but a failover would undo this deletion.
     primary.order("SET key new");
     assert_eq!(primary.call(&["DEL", "key"]), Some(Reply::Int(1)));
-    deployment.sentinels.iter_mut().for_each(Server::restart);
+    for sentinel in &mut deployment.sentinels {
+        sentinel.restart();
+    }
     await_that("all confirm the primary", || primary.info("tenure_monitors") == "3");
     primary.order("SET key new");
     assert!(deployment.sentinels.iter().all(|sentinel| !sentinel.log().contains("+sdown master")));
@@ -158,14 +180,18 @@ fn a_primary_that_has_taken_a_write_stays() {
 #[test]
 fn an_empty_primary_answers_no_read_before_it_is_confirmed() {
     let mut deployment = after_outage("primary-lease-wait 600");
-    deployment.servers.iter_mut().for_each(Server::restart);
+    for server in &mut deployment.servers {
+        server.restart();
+    }
     let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
     let mut reader = primary.connect();
     reader.send("GET key");
     await_that("the read waits", || primary.info("blocked_clients") == "1");
     // It answers LOADING while it looks at the primary's snapshot.
     await_data("the replica has kept the key", || has_key(saver));
-    deployment.sentinels.iter_mut().for_each(Server::restart);
+    for sentinel in &mut deployment.sentinels {
+        sentinel.restart();
+    }
     await_the_saver_leads(&deployment);
     let reply = reader.hear();
     assert!(reply == "closed" || reply == "old", "{reply}");
@@ -192,7 +218,9 @@ fn votes_of(sentinel: &Server) -> PathBuf {
 }
 
 fn assert_one_failover_restores(mut deployment: Deployment) {
-    deployment.servers.iter_mut().chain(&mut deployment.sentinels).for_each(Server::restart);
+    for server in deployment.servers.iter_mut().chain(&mut deployment.sentinels) {
+        server.restart();
+    }
     await_that("a replica leads", || deployment.servers[1..].iter().any(|it| it.try_ask("SET new 1") == "OK"));
     await_data("all servers have the key", || deployment.servers.iter().all(has_key));
     deployment.sentinels[0].await_log("+switch-master");

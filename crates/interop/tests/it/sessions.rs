@@ -56,7 +56,9 @@ fn it_also_gets_those_before_a_request_that_blocks() {
 #[test]
 fn what_clients_hold_is_weighed_behind_each_answer() {
     let server = Server::start(&["--network-threads", "1", "--maxmemory-clients", "100mb"]);
-    (0..10).for_each(|_| expect_alive(&server));
+    for _ in 0..10 {
+        expect_alive(&server);
+    }
     assert_eq!(server.saying("PING\r\nQUIT").rest(), "+PONG\r\n+OK\r\n");
     expect_alive(&server);
 }

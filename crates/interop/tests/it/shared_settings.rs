@@ -31,7 +31,9 @@ fn a_node_that_was_down_gets_the_changes_and_all_keep_them_through_a_power_failu
     let file = nodes.node(0).directory().join("shared-settings.conf");
     assert_eq!(file.metadata().unwrap().permissions().mode() & 0o077, 0);
 
-    nodes.nodes.iter_mut().flatten().for_each(Server::kill);
+    for node in nodes.nodes.iter_mut().flatten() {
+        node.kill();
+    }
     nodes.restart(1);
     assert!(has_changes(nodes.node(1)), "they are in force before the first request, without any other node");
     assert_eq!(nodes.node(1).ask("ACL LIST"), users);
@@ -48,7 +50,9 @@ fn a_change_without_a_majority_is_an_error_and_no_client_can_pose_as_a_node() {
             assert!(matches!(client.call(&request).unwrap(), quorate_client::Reply::Error(_)), "{request:?}");
         }
     }
-    (1..3).for_each(|node| nodes.kill(node));
+    for node in 1..3 {
+        nodes.kill(node);
+    }
     assert!(admin.ask("CONFIG SET hz 13").starts_with("ERR The command succeeded on 1 of 3 nodes"));
 }
 
@@ -76,7 +80,8 @@ fn the_later_change_counts_whether_it_is_on_the_plain_port_or_in_the_file() {
 
 #[test]
 fn outside_of_a_cluster_settings_go_to_new_replicas_and_never_to_another_primary() {
-    let (nodes, other) = (Nodes::replicated(1, &[]), Nodes::replicated(0, &[]));
+    let nodes = Nodes::replicated(1, &[]);
+    let other = Nodes::replicated(0, &[]);
     assert_eq!(nodes.connect(1).ask(CHANGES), "OK; OK; 0");
     let late = Server::start(&["--replicaof", "127.0.0.1", &nodes.node(0).port().to_string()]);
     await_that("a new replica has them", || has_changes(&late));

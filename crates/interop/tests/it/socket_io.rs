@@ -70,9 +70,13 @@ fn a_long_request_takes_one_read_if_the_one_before_was_long() {
     let mut reads_for = |len: usize| {
         let before = server.figure("total_reads_processed");
         server.signal("-STOP");
-        clients.iter_mut().for_each(|stream| stream.send(request(&[b"ECHO", &text(0, len)])));
+        for stream in &mut clients {
+            stream.send(request(&[b"ECHO", &text(0, len)]));
+        }
         server.signal("-CONT");
-        clients.iter_mut().for_each(|stream| stream.expect(bulk(&text(0, len))));
+        for stream in &mut clients {
+            stream.expect(bulk(&text(0, len)));
+        }
         server.figure("total_reads_processed") - before
     };
     let [short, _, long, short_again] = [10, 20_000, 20_000, 10].map(&mut reads_for);
@@ -84,7 +88,8 @@ fn a_long_string_keeps_its_place_among_the_replies_and_its_content() {
     let server = server("");
     // The first is never lent. A socket takes the second at once, and only the beginning of the third.
     for len in [16_000, 50_000, 20_000_000] {
-        let (value, mut reader) = (text(0, len), connect(&server));
+        let value = text(0, len);
+        let mut reader = connect(&server);
         set(&server, &value);
         let before = server.figure("total_net_output_bytes");
         let get = request(&[b"GET", b"key"]);
@@ -99,7 +104,9 @@ fn a_long_string_keeps_its_place_among_the_replies_and_its_content() {
 #[test]
 fn readers_of_one_turn_get_a_long_string_as_it_was_and_need_no_buffer_for_it() {
     for (lines, len) in [("", 40_000), ("io-uring no", 40_000), ("", 9_000_000), ("io-uring no", 9_000_000)] {
-        let (server, value, get) = (server(lines), text(0, len), request(&[b"GET", b"key"]));
+        let server = server(lines);
+        let value = text(0, len);
+        let get = request(&[b"GET", b"key"]);
         let mut clients = [(); 4].map(|()| connect(&server));
         set(&server, &value);
         let change = [get.clone(), request(&[b"SETRANGE", b"key", b"0", b"!"]), get.clone()].concat();
@@ -127,7 +134,9 @@ fn readers_of_one_turn_get_a_long_string_as_it_was_and_need_no_buffer_for_it() {
 #[test]
 fn a_long_string_is_whole_when_a_script_becomes_busy_in_its_turn() {
     let server = server("busy-reply-threshold 1");
-    let (value, [mut reader, mut scripter]) = (text(0, 40_000), [(); 2].map(|()| connect(&server)));
+    let value = text(0, 40_000);
+    let mut reader = connect(&server);
+    let mut scripter = connect(&server);
     set(&server, &value);
     server.signal("-STOP");
     reader.send(request(&[b"GET", b"key"]));
@@ -141,7 +150,9 @@ fn a_long_string_is_whole_when_a_script_becomes_busy_in_its_turn() {
 #[test]
 fn earlier_replies_go_on_flowing_while_a_script_is_busy() {
     let server = server("busy-reply-threshold 1");
-    let (value, [mut scripter, mut readers @ ..]) = (text(0, 20_000_000), [(); 4].map(|()| connect(&server)));
+    let value = text(0, 20_000_000);
+    let mut scripter = connect(&server);
+    let mut readers = [(); 3].map(|()| connect(&server));
     set(&server, &value);
     for (reader, behind) in readers.iter_mut().zip(["", "BLPOP none 0\r\n", "QUIT\r\n"]) {
         reader.send([&request(&[b"GET", b"key"]), behind.as_bytes()].concat());
@@ -149,13 +160,16 @@ fn earlier_replies_go_on_flowing_while_a_script_is_busy() {
     }
     scripter.send(request(&[b"EVAL", b"while true do end", b"0"]));
     await_that("the script is busy", || matches!(server.call(&["GET", "other"]), Some(Reply::Error(_))));
-    readers.iter_mut().for_each(|reader| reader.expect(bulk(&value)));
+    for reader in &mut readers {
+        reader.expect(bulk(&value));
+    }
 }
 
 #[test]
 fn a_long_string_comes_before_the_stream_of_a_new_replica() {
     let server = server("");
-    let (value, mut reader) = (text(0, 40_000), connect(&server));
+    let value = text(0, 40_000);
+    let mut reader = connect(&server);
     set(&server, &value);
     reader.send([&request(&[b"GET", b"key"])[..], b"PSYNC ? -1\r\n"].concat());
     reader.expect(bulk(&value));
@@ -173,7 +187,8 @@ fn a_long_string_above_the_limit_of_the_output_closes_its_client() {
 #[test]
 fn a_long_string_is_in_the_append_only_file_before_a_client_sees_it() {
     let server = server("appendonly yes");
-    let (value, mut reader) = (text(0, 20_000), connect(&server));
+    let value = text(0, 20_000);
+    let mut reader = connect(&server);
     set(&server, &value);
     let mut writer = connect(&server);
     assert!(server.call(&["DEBUG", "AOF-FLUSH-SLEEP", "300000"]).is_some());

@@ -117,12 +117,16 @@ fn pair(of_primary: &str, of_replica: &str) -> Vec<Server> {
 }
 
 fn killed(mut nodes: Vec<Server>, gone: &[usize]) -> Vec<Server> {
-    gone.iter().for_each(|index| nodes[*index].kill());
+    for index in gone {
+        nodes[*index].kill();
+    }
     nodes
 }
 
 fn stopped(nodes: Vec<Server>, hanging: &[usize]) -> Vec<Server> {
-    hanging.iter().for_each(|index| nodes[*index].signal("-STOP"));
+    for index in hanging {
+        nodes[*index].signal("-STOP");
+    }
     nodes
 }
 
@@ -278,7 +282,8 @@ fn disagreement(state: &State) -> Option<String> {
         let is_late = Instant::now() > deadline;
         let rest_agrees = (&ready[..], shown.as_str()) == (state.ready, state.verdict);
         if rest_agrees || is_late {
-            let (said, alerts) = (status(&nodes), check_alerts(state, &nodes));
+            let said = status(&nodes);
+            let alerts = check_alerts(state, &nodes);
             if rest_agrees && said == state.verdict && alerts.is_ok() {
                 return None;
             }

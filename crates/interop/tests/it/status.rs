@@ -98,7 +98,8 @@ fn tell_the_truth_about_a_cluster(make: Make) {
         });
     }
     let dead = nodes.remove(1);
-    let (address, id) = (dead.address().to_string(), dead.id());
+    let address = dead.address().to_string();
+    let id = dead.id();
     drop(dead);
     await_facts(&nodes[0], "the status names the dead primary", |code, seen| {
         (code == 2 || code == 1) && has_problem(seen, &address, "does not answer: connection refused")
@@ -199,7 +200,9 @@ fn a_server_hands_its_place_over_before_it_is_stopped() {
     let primary = Server::configured(Make::Ours, "");
     hand_over(primary.address()).require(1, "has no replica that could take its place");
     let mut replicas = [(); 2].map(|()| primary.replica(""));
-    replicas.iter().for_each(Server::await_link);
+    for replica in &replicas {
+        replica.await_link();
+    }
     hand_over(replicas[0].address()).require(0, "has nothing to hand over: it can be stopped");
     hand_over(primary.address()).require(0, "is no longer a primary: it can be stopped");
     drop(primary);

@@ -34,7 +34,8 @@ fn info_the_list_of_clients_and_the_log_escape_it() {
 #[test]
 fn the_tools_escape_it() {
     let output_of = |line: String| tool(&line).said();
-    let (node, server) = (lone(&[]), Server::start(&[]));
+    let node = lone(&[]);
+    let server = Server::start(&[]);
     require_harmless("cluster call", &output_of(format!("cluster call {} ECHO \u{1b}[2J", node.address())));
     server.ask_words(&["SET", "resource", HOSTILE]);
     require_harmless("lock status", &output_of(format!("lock status --nodes {} resource", server.address())));

@@ -16,7 +16,8 @@ fn shard(is_durable: bool, delay: Duration) -> [Server; 3] {
     // Members of a sync set follow the address that their primary announces.
     let (primary, port) = distant_server(delay, &lines);
     let lines = format!("{lines}\nreplicaof 127.0.0.1 {port}");
-    let [first, second] = [(); 2].map(|()| Server::configured(Make::Ours, &lines));
+    let first = Server::configured(Make::Ours, &lines);
+    let second = Server::configured(Make::Ours, &lines);
     let (field, count) = if is_durable { ("sync_repl_members", "3") } else { ("connected_slaves", "2") };
     await_that("both replicas follow", || primary.info(field) == count);
     [primary, first, second]
@@ -42,7 +43,8 @@ fn latencies<const N: usize>(requests: [(SocketAddr, &[&str]); N], rounds: usize
 fn a_durable_write_takes_one_round_trip_more() {
     const SET: &[&str] = &["SET", "key", "value"];
     for delay in [Duration::ZERO, Duration::from_millis(1)] {
-        let (plain, durable) = (shard(false, delay), shard(true, delay));
+        let plain = shard(false, delay);
+        let durable = shard(true, delay);
         let requests = [
             (distant(durable[1].address(), delay), &["PING"][..]),
             (plain[0].address(), SET),

@@ -126,7 +126,8 @@ fn check_reader([primary, reader, replica]: [&Server; 3], key: &str, await_write
 
 /// A long string is not in its reader's buffer at first. `reader` must be a client whose replies wait.
 fn check_long_string(primary: &Server, replica: &Server, mut reader: Wire) {
-    let (mut writer, value) = (primary.wire(), "x".repeat(20_000));
+    let mut writer = primary.wire();
+    let value = "x".repeat(20_000);
     replica.signal("-STOP");
     writer.say(&format!("SET long {value}"));
     primary.await_turns();
@@ -140,7 +141,8 @@ fn check_long_string(primary: &Server, replica: &Server, mut reader: Wire) {
 
 /// One client doesn't wait, and the others still do. INFO names the replica's silence as the reason.
 fn check_choice(primary: &Server, replica: &Server) {
-    let [mut cache, mut other] = [(); 2].map(|()| primary.wire());
+    let mut cache = primary.wire();
+    let mut other = primary.wire();
     cache.ask("CLIENT SYNC-REPLICATION OFF", "+OK\r\n");
     replica.signal("-STOP");
     cache.ask("SET cache 1", "+OK\r\n");
@@ -170,7 +172,9 @@ fn no_client_learns_of_a_write_before_all_replicas_have_it() {
     let status = tool(&format!("status {}", primary.address()));
     assert!(status.out.contains("sync set of 3"), "{status}");
 
-    CASES.iter().for_each(|case| check(case, &primary, &replica));
+    for case in CASES {
+        check(case, &primary, &replica);
+    }
     check_expiry(&primary, &replica);
     let by_stream = |reader: &Server| {
         let end = primary.info("master_repl_offset");
@@ -194,7 +198,9 @@ fn a_reply_whose_write_is_on_disk_goes_on_waiting_for_the_replica() {
     let _replica = primary.replica(&lines);
     await_that("writes are accepted", || matches!(primary.call(&["SET", "key", "value"]), Some(Reply::Simple(_))));
     let mut talk = primary.wire();
-    (1..=50).for_each(|number| talk.ask("INCR counter", &format!(":{number}\r\n")));
+    for number in 1..=50 {
+        talk.ask("INCR counter", &format!(":{number}\r\n"));
+    }
 }
 
 #[test]
@@ -203,7 +209,8 @@ fn without_the_directive_a_client_can_ask_for_replies_that_wait() {
     let primary = Server::configured(Make::Ours, ASYNCHRONOUS);
     let replica = primary.replica(ASYNCHRONOUS);
     replica.await_link();
-    let [mut careful, mut other] = [(); 2].map(|()| primary.wire());
+    let mut careful = primary.wire();
+    let mut other = primary.wire();
     careful.ask("CLIENT SYNC-REPLICATION ON", "+OK\r\n");
     careful.ask("SET key 1", "+OK\r\n");
     replica.signal("-STOP");
@@ -230,14 +237,16 @@ fn a_slot_changes_hands_only_with_its_copies_and_shows_no_old_value() {
     let node = |_| Server::configured(Make::Ours, &format!("{lines}\ncluster-port {}", free_port()));
     let nodes: Vec<Server> = (0..6).map(node).collect();
     cluster::create(&nodes, 1);
-    let (source, target) = (&nodes[0], &nodes[1]);
+    let source = &nodes[0];
+    let target = &nodes[1];
     let is_whole =
         |node: &Server| node.info("sync_repl_members") == "2" && node.info("sync_repl_wait_reason") == "none";
     await_that("both shards are whole", || is_whole(source) && is_whole(target));
     let replica = nodes.iter().find(|node| node.info("master_port") == target.port().to_string()).unwrap();
     let id = target.id();
     let has_slot = || target.ask("CLUSTER NODES").contains(" 3300 ");
-    let [mut operator, mut reader] = [(); 2].map(|()| source.wire());
+    let mut operator = source.wire();
+    let mut reader = source.wire();
     operator.ask("SET b old\r\nDEBUG DROP-CLUSTER-PACKET-FILTER -2", "+OK\r\n+OK\r\n");
 
     replica.signal("-STOP");

@@ -30,7 +30,8 @@ fn pair(witness: u16) -> [Server; 2] {
 fn kill_while_counting(primary: &mut Server) -> i64 {
     let port = primary.port();
     let counter = |_, traffic: &Traffic| {
-        let (mut client, mut seen) = (connect(port), 0);
+        let mut client = connect(port);
+        let mut seen = 0;
         while traffic.goes_on()
             && let Ok(Reply::Int(number)) = client.call(&["INCR", "counter"])
         {
@@ -91,7 +92,8 @@ fn a_server_without_sync_replication_votes_if_it_is_named_and_is_reported_while_
     let mut witness = Server::configured(Ours, "");
     let [mut primary, replica] = pair(witness.port());
     await_witness(&primary, &replica);
-    let (obstacle, name) = (|| primary.info("sync_repl_obstacle"), witness.address().to_string());
+    let obstacle = || primary.info("sync_repl_obstacle");
+    let name = witness.address().to_string();
     witness.kill();
     await_that("the primary names it", || obstacle().contains(&name));
     witness.restart();
@@ -172,7 +174,8 @@ fn a_sentinel_with_the_only_password_is_named_until_the_servers_have_it() {
 
 #[test]
 fn a_sentinel_that_knows_no_votes_is_left_alone() {
-    let ((listener, address), (connected, connections)) = (fake::listen(), std::sync::mpsc::channel());
+    let (listener, address) = fake::listen();
+    let (connected, connections) = std::sync::mpsc::channel();
     // Redis' Sentinel answers like this.
     fake::serve(listener, move |_, caller| {
         caller.send("-ERR unknown command 'SYNCSET'\r\n");
@@ -204,7 +207,9 @@ fn an_old_primary_follows_the_leader_only_after_it_has_loaded_its_dataset() {
     let witness = Server::configured(Ours, "");
     let [mut primary, replica] = pair(witness.port());
     await_witness(&primary, &replica);
-    (0..50).for_each(|number| primary.order(&format!("SET {number} {}", "x".repeat(2000))));
+    for number in 0..50 {
+        primary.order(&format!("SET {number} {}", "x".repeat(2000)));
+    }
     primary.order("CONFIG SET key-load-delay 10000 loading-process-events-interval-bytes 1024 rdbcompression no");
     primary.order("CONFIG REWRITE; SAVE");
     primary.kill();
@@ -276,7 +281,8 @@ fn a_replica_that_has_never_synced_takes_over_only_in_a_recovery() {
         let refusal = cluster.node(4).ask(&format!("CLUSTER FAILOVER {option}"));
         assert!(refusal.contains("none of the acknowledged writes"), "{refusal}");
     }
-    (cluster.nodes[3], cluster.nodes[0]) = (None, None);
+    cluster.nodes[3] = None;
+    cluster.nodes[0] = None;
     let has_failed = |line: &&str| line.contains(",fail ");
     cluster.await_all("both have failed", |node| node.ask("CLUSTER NODES").lines().filter(has_failed).count() == 2);
     tool(&format!("cluster recover --yes {}", cluster.node(4).address())).must();
@@ -285,7 +291,8 @@ fn a_replica_that_has_never_synced_takes_over_only_in_a_recovery() {
 
 fn take_over_without_all_writes(prepare: fn(&Server)) {
     let cluster = Nodes::form(3, 1, &["--sync-replication", "yes", "--cluster-node-timeout", "2000"]);
-    let (primary, replica) = (cluster.node(0), cluster.node(3));
+    let primary = cluster.node(0);
+    let replica = cluster.node(3);
     await_that("the shard accepts writes", || primary.ask("SET b old") == "OK");
     await_that("the replica has noted its sync", || !replica.read("nodes.conf").contains("other-shard"));
     primary.order("ACL SETUSER default -psync -sync");

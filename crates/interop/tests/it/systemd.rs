@@ -115,7 +115,9 @@ fn the_units_of_a_backup_and_of_links_resume_after_a_kill_and_stop_without_loss(
     container.run(CONFIGURE_SITES);
     container.within(|| {
         let [mut east, mut west, mut new] = [6379, 6380, 6381].map(connect);
-        [&mut east, &mut west, &mut new].into_iter().for_each(|client| client.order("AUTH a$b#c"));
+        for client in [&mut east, &mut west, &mut new] {
+            client.order("AUTH a$b#c");
+        }
         let units = "quorate-backup@east quorate-link@east quorate-link@west";
         let starts = || container.run("journalctl --unit quorate-backup@east").matches("Backing up").count();
         for round in 1..=2 {
@@ -152,7 +154,9 @@ fn a_last_save_and_a_load_ask_systemd_for_more_time() {
     let mut server = server.under(vec!["env".into(), format!("NOTIFY_SOCKET={}", path.display()).into()]);
     server.order("SET k v");
     assert_eq!(server.ask("SHUTDOWN SAVE"), "closed");
-    ["STATUS=Saving the final", "EXTEND_TIMEOUT_USEC="].into_iter().for_each(hears);
+    hears("STATUS=Saving the final");
+    hears("EXTEND_TIMEOUT_USEC=");
     server.restart();
-    ["STATUS=Redis is loading", "EXTEND_TIMEOUT_USEC="].into_iter().for_each(hears);
+    hears("STATUS=Redis is loading");
+    hears("EXTEND_TIMEOUT_USEC=");
 }

@@ -27,12 +27,14 @@ fn redis_cli_is_served_with_a_certificate_and_refused_without() {
     if !is_redis_installed() {
         return;
     }
-    let (authority, stranger) = (Authority::with_both(), Authority::with_both());
+    let authority = Authority::with_both();
+    let stranger = Authority::with_both();
     let (_server, port) = start(&authority, &[]);
     let cli = |flags: &str, request: &str| {
         Ran::of(Command::new("redis-cli").args(format!("-p {port} {flags} {request}").split(' '))).said()
     };
-    let (with, without) = (authority.flags(), format!("--tls --cacert {}", authority.path("ca.crt")));
+    let with = authority.flags();
+    let without = format!("--tls --cacert {}", authority.path("ca.crt"));
     assert_eq!([cli(&with, "SET key value"), cli(&with, "GET key")], ["OK\n", "value\n"]);
     assert_eq!(cli(&with, "CONFIG SET tls-protocols TLSv1.2 tls-session-caching no"), "OK\n");
     assert_eq!(cli(&with, "GET key"), "value\n");
@@ -89,7 +91,8 @@ fn a_port_for_tls_alone_can_be_opened_moved_and_closed() {
 
 #[test]
 fn certificates_are_exchanged_while_the_server_runs_and_bad_ones_are_refused() {
-    let (authority, next) = (Authority::with_both(), Authority::with_both());
+    let authority = Authority::with_both();
+    let next = Authority::with_both();
     let (_server, port) = start(&authority, &[]);
     let mut early = authority.connect(port).unwrap();
     assert_eq!(early.ask("PING"), "PONG");
@@ -146,16 +149,21 @@ fn who_does_not_get_through_the_handshake_is_let_go_and_keeps_nobody_waiting() {
     let mut idle = authority.connect(port).unwrap();
     assert_eq!(idle.ask("PING"), "PONG");
     let mut slow: Vec<Wire> = (0..60).map(|_| Wire::to(localhost(port))).collect();
-    slow.iter_mut().skip(30).for_each(|wire| wire.send([0x16, 3, 1, 0, 200, 1, 0]));
+    for wire in slow.iter_mut().skip(30) {
+        wire.send([0x16, 3, 1, 0, 200, 1, 0]);
+    }
     assert!(serves(port, &authority), "the server must serve other clients meanwhile");
     // The server may send an alert first.
-    slow.iter_mut().for_each(|wire| drop(wire.rest()));
+    for wire in &mut slow {
+        drop(wire.rest());
+    }
     server.await_info("connected_clients", "2");
     assert_eq!(idle.ask("PING"), "PONG", "an idle client must stay connected after its handshake");
 }
 
 fn follows(authority: &Authority, (primary, port): &(Server, u16), (replica, own_port): &(Server, u16)) {
-    let (mut writer, value) = (authority.connect(*port).unwrap(), "v".repeat(3000));
+    let mut writer = authority.connect(*port).unwrap();
+    let value = "v".repeat(3000);
     let mut write = |from: u32| {
         let requests = |number| [format!("SET key:{number} {value}"), format!("RPUSH list:{} {number}", number % 50)];
         writer.fill(4000, (from..from + 2000).flat_map(requests));
@@ -192,10 +200,12 @@ fn a_replica_of_ours_follows_ours_and_a_real_one_both_ways_over_tls() {
 #[test]
 fn a_link_that_is_to_be_encrypted_is_never_plain() {
     let authority = Authority::with_both();
-    let ((replica, _), (primary, address)) = (start(&authority, &FOLLOWS), fake::listen());
+    let (replica, _) = start(&authority, &FOLLOWS);
+    let (primary, address) = fake::listen();
     replica.order(&format!("REPLICAOF 127.0.0.1 {}", address.port()));
     for _ in 0..2 {
-        let (mut link, mut first) = (Wire::over(primary.accept().unwrap().0), [0; 6]);
+        let mut link = Wire::over(primary.accept().unwrap().0);
+        let mut first = [0; 6];
         link.0.read_exact(&mut first).unwrap();
         assert_eq!((first[0], first[1], first[5]), (0x16, 3, 1), "the replica must begin with a TLS handshake");
         link.send("+PONG\r\n");

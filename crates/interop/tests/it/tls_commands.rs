@@ -12,7 +12,8 @@ const UNKNOWN: i32 = 3;
 
 #[test]
 fn the_authorities_of_the_system_are_trusted_and_a_name_is_checked_if_there_is_one() {
-    let (authority, stranger) = (Authority::with_both(), Authority::new());
+    let authority = Authority::with_both();
+    let stranger = Authority::new();
     let (_server, port) = authority.start(Make::Ours, &["--tls-auth-clients", "no"]).unwrap();
     // A deployment's own CA vouches for all of its servers, whatever their names are.
     let own = format!("--cacert {} --sni other.example", authority.path("ca.crt"));

@@ -10,15 +10,19 @@ fn fail_over(last: Make) {
     if last == Redis && !is_redis_installed() {
         return;
     }
-    let (authority, makes) = (Authority::with_both(), [Ours, Ours, last]);
-    let (leader, ports) = (free_port(), makes.map(|_| free_port()));
+    let authority = Authority::with_both();
+    let makes = [Ours, Ours, last];
+    let leader = free_port();
+    let ports = makes.map(|_| free_port());
     let tls = |port: u16| format!("tls-replication yes\n{}", authority.lines("server", Some(port)));
     let server =
         |make, port, line: &str| Server::configured(make, &format!("repl-diskless-sync-delay 0\n{}{line}", tls(port)));
     let mut servers = vec![server(Ours, leader, "")];
     servers.extend([Ours, last].map(|make| server(make, free_port(), &format!("replicaof 127.0.0.1 {leader}"))));
     // A Sentinel finds a later replica only after 10 s.
-    servers[1..].iter().for_each(Server::await_link);
+    for server in &servers[1..] {
+        server.await_link();
+    }
     let watch = format!(
         "sentinel monitor {NAME} 127.0.0.1 {leader} 2\n\
          sentinel down-after-milliseconds {NAME} 2000\nsentinel failover-timeout {NAME} 10000"
@@ -76,7 +80,9 @@ pub(crate) fn form(authority: &Authority, makes: &[Make], slots: &[&str]) -> Vec
     let knows_all = |text: String| text.lines().count() == nodes.len() && !text.contains("handshake");
     await_that("all nodes know each other", || servers.iter().all(|node| knows_all(node.ask("CLUSTER NODES"))));
     let (primaries, replicas) = servers.split_at(slots.len());
-    replicas.iter().for_each(|replica| replica.replicate(primaries[slots.len() - 1]));
+    for replica in replicas {
+        replica.replicate(primaries[slots.len() - 1]);
+    }
     await_that("the cluster works, and the replicas follow", || {
         servers.iter().all(|node| node.is_cluster_ok()) && replicas.iter().all(|node| node.is_linked())
     });
@@ -88,10 +94,12 @@ fn a_cluster_whose_bus_is_encrypted_works_and_tells_each_client_the_ports_of_its
     let authority = Authority::with_both();
     let nodes = form(&authority, &[Ours, Ours, Ours, Redis], &["0 9999", "10000 16383"]);
     let [(first, entry), (second, tls), ..] = &nodes[..] else { unreachable!() };
-    let (plain, mut encrypted) = (second.port(), authority.connect(*entry).unwrap());
+    let plain = second.port();
+    let mut encrypted = authority.connect(*entry).unwrap();
     assert_eq!(first.ask("GET a"), format!("MOVED 15495 127.0.0.1:{plain}"));
     assert_eq!(encrypted.ask("GET a"), format!("MOVED 15495 127.0.0.1:{tls}"));
-    let (lines, over_tls) = (first.ask("CLUSTER NODES"), encrypted.ask("CLUSTER NODES"));
+    let lines = first.ask("CLUSTER NODES");
+    let over_tls = encrypted.ask("CLUSTER NODES");
     assert!(lines.contains(&format!("127.0.0.1:{plain}@")) && !lines.contains(&format!("127.0.0.1:{tls}@")), "{lines}");
     assert!(over_tls.contains(&format!("127.0.0.1:{tls}@")), "{over_tls}");
     let conf = first.read("nodes.conf");
@@ -100,7 +108,9 @@ fn a_cluster_whose_bus_is_encrypted_works_and_tells_each_client_the_ports_of_its
     run("cluster check").require(0, &format!("127.0.0.1:{tls}"));
     // One of the shards has no replica.
     let status = run("status");
-    [&format!("127.0.0.1:{tls}"), "degraded: 4 nodes"].iter().for_each(|text| status.require(1, text));
+    for text in &[&format!("127.0.0.1:{tls}"), "degraded: 4 nodes"] {
+        status.require(1, text);
+    }
     second.connect().fill(100, (0..500).map(|number| format!("SET {{a}}{number} {number}")));
     second.migrate_slots(15495, 15495, first);
     await_data("the slot has moved", || first.ask("CLUSTER COUNTKEYSINSLOT 15495") == "500");

@@ -38,14 +38,17 @@ fn next_reply(tracker: &mut Client, messages: &mut u32) -> String {
 /// Reads the counter `f` and the absent key `b` in turns. Each change must be announced before the next reply.
 fn follow_changes(tracker: &mut Client) {
     const PAIRS: usize = 50;
-    let (mut changes, mut messages, start) = (0, 0, Instant::now());
+    let mut changes = 0;
+    let mut messages = 0;
+    let start = Instant::now();
     tracker.send("GET f");
     let mut copy = next_reply(tracker, &mut messages);
     while changes < 500 {
         assert_in_time!(start.elapsed() < TIMEOUT, "only {changes} changes were seen");
         tracker.send(&["GET f; GET b"; PAIRS].join("; "));
         for _ in 0..PAIRS {
-            let [counter, absent] = [(); 2].map(|()| next_reply(tracker, &mut messages));
+            let counter = next_reply(tracker, &mut messages);
+            let absent = next_reply(tracker, &mut messages);
             changes += u32::from(counter != copy);
             copy = counter;
             assert_eq!(absent, "nil");
@@ -96,7 +99,9 @@ fn client_caching_ends_with_a_request_that_is_refused_or_spans_shards() {
         let mut messages = 0;
         tracker
             .send(&format!("HELLO 3; CLIENT TRACKING ON OPTOUT; CLIENT CACHING NO; {request}; GET f; INCR f; GET b"));
-        (0..7).for_each(|_| drop(next_reply(&mut tracker, &mut messages)));
+        for _ in 0..7 {
+            drop(next_reply(&mut tracker, &mut messages));
+        }
         assert_eq!(messages, 1, "{request}");
     }
 }

@@ -53,7 +53,9 @@ fn follow(text: &str, check: &str) -> (Local, Ran) {
     let ran = Ran::of(command.current_dir(local.place()));
     // The servers must end even if a command has failed.
     local.run("down --delete");
-    [base, base + 1000].into_iter().for_each(|port| drop(try_ask(localhost(port), "SHUTDOWN NOSAVE")));
+    for port in [base, base + 1000] {
+        drop(try_ask(localhost(port), "SHUTDOWN NOSAVE"));
+    }
     (local, ran)
 }
 

@@ -28,7 +28,8 @@ struct Primary {
 impl Primary {
     /// Answers each request for a sync with the next snapshot and stream, or with the last ones.
     fn play(answers: Vec<(&'static [u8], Vec<u8>)>) -> Primary {
-        let ((told, hears), asked) = (channel(), AtomicUsize::new(0));
+        let (told, hears) = channel();
+        let asked = AtomicUsize::new(0);
         let address = fake::primary(move |words, caller| {
             if words[0] != "PSYNC" {
                 let _ = told.send(Said::Acks(words[2].parse().unwrap()));
@@ -70,7 +71,9 @@ fn stream(requests: &[&str]) -> Vec<u8> {
     for line in requests {
         let words: Vec<&str> = line.split(' ').collect();
         write!(bytes, "*{}\r\n", words.len()).unwrap();
-        words.iter().for_each(|word| write!(bytes, "${}\r\n{word}\r\n", word.len()).unwrap());
+        for word in &words {
+            write!(bytes, "${}\r\n{word}\r\n", word.len()).unwrap();
+        }
     }
     bytes
 }

@@ -63,8 +63,11 @@ impl Cut {
         committed.extend(inside(streams, &ends).filter_map(|op| if let Op::Commit(id) = op { Some(id) } else { None }));
         let mut pulls = Vec::new();
         for (id, end) in ends.iter().filter(|_| !committed.is_empty() && !Mistake::CommitWithoutApplied.is_planted()) {
-            let (stream, mut there) = (&streams[id], streams[id].saved.clone());
-            stream.records(*end).for_each(|(_, op)| there.follow_ledger(op));
+            let stream = &streams[id];
+            let mut there = streams[id].saved.clone();
+            for (_, op) in stream.records(*end) {
+                there.follow_ledger(op);
+            }
             for txn in there.prepared.difference(&there.pulled).filter(|txn| committed.contains(txn)) {
                 // After an abort, the decider has lost its commit, and will be copied again.
                 let (at, _) = stream.records(ALL).find(|(_, op)| *op == Op::Applied(*txn))?;

@@ -82,7 +82,9 @@ pub(super) struct Marks(BTreeMap<ReplId, Slots>);
 impl Marks {
     pub(super) fn set(&mut self, transfer: ReplId, slots: Slots) {
         self.remove(&slots);
-        self.0.extend((!slots.is_empty()).then_some((transfer, slots)));
+        if !slots.is_empty() {
+            self.0.insert(transfer, slots);
+        }
     }
 
     pub(super) fn remove(&mut self, slots: &Slots) {
@@ -150,7 +152,9 @@ impl Saved {
             pulled: BTreeSet::new(),
             keys: snapshot.keys.unwrap_or(0),
         };
-        snapshot.ledger.iter().for_each(|op| saved.follow_ledger(op));
+        for op in &snapshot.ledger {
+            saved.follow_ledger(op);
+        }
         saved
     }
 
@@ -231,7 +235,8 @@ impl Stream {
         let events: VecDeque<Event> =
             self.events.drain(..self.events.partition_point(|event| event.end <= end)).collect();
         if let Some(last) = events.back() {
-            (self.saved.place.offset, self.saved.place.db) = (last.end, last.db);
+            self.saved.place.offset = last.end;
+            self.saved.place.db = last.db;
         }
         events
     }

@@ -23,7 +23,8 @@ pub(super) fn apply(accounts: &mut Accounts, slot: u16, request: &[u8]) {
     match <(Option<i64>, Option<(i64, u64)>)>::decode(request).unwrap() {
         (Some(amount), _) => {
             let (balance, writes) = accounts.entry(slot).or_default();
-            (*balance, *writes) = (*balance + amount, *writes + 1);
+            *balance += amount;
+            *writes += 1;
         }
         (_, Some(account)) => _ = accounts.insert(slot, account),
         _ => _ = accounts.remove(&slot),
@@ -118,9 +119,12 @@ impl Source {
     }
 
     pub(super) fn transfer(&mut self, rng: &mut Rng, now: Mono) -> Option<()> {
-        let ((from, decider), (to, voter)) = (self.free_slot(rng)?, self.free_slot(rng)?);
-        let (amount, id) = (1 + rng.below(1000) as i64, TxnId { process: 0, serial: rng.next_u64() });
-        let (take, put) = (write(from, Some(-amount), None), write(to, Some(amount), None));
+        let (from, decider) = self.free_slot(rng)?;
+        let (to, voter) = self.free_slot(rng)?;
+        let amount = 1 + rng.below(1000) as i64;
+        let id = TxnId { process: 0, serial: rng.next_u64() };
+        let take = write(from, Some(-amount), None);
+        let put = write(to, Some(amount), None);
         if decider == voter {
             self.shards[voter].append(vec![take, put], false);
             self.acknowledged.push((now, to, self.shards[voter].accounts[&to].1));
@@ -144,7 +148,8 @@ impl Source {
         let (slot, from) = self.free_slot(rng).filter(|(slot, _)| !self.pinned.contains(slot))?;
         let to = (from + 1 + rng.below(SHARDS as u64 - 1) as usize) % SHARDS;
         self.shards[from].replicated = self.shards[from].log.len();
-        let (transfer, slots) = (Box::new(ReplId::random(rng)), Slots::of_range(slot, slot));
+        let transfer = Box::new(ReplId::random(rng));
+        let slots = Slots::of_range(slot, slot);
         let copy = (to, Step::Log(vec![write(slot, None, Some(self.shards[from].accounts[&slot]))]));
         let drop = |shard| (shard, Step::Log(vec![write(slot, None, None)]));
         let mut steps = Vec::new();
@@ -211,12 +216,16 @@ impl Source {
         if loses_tail {
             let mut log = std::mem::take(&mut shard.log);
             log.truncate(shard.replicated);
-            (shard.accounts, shard.ledger) = (Accounts::new(), Vec::new());
-            log.into_iter().for_each(|event| shard.append(event.ops.into(), true));
+            shard.accounts = Accounts::new();
+            shard.ledger = Vec::new();
+            for event in log {
+                shard.append(event.ops.into(), true);
+            }
             let is_lost = |slot: u16, writes: u64| shard.service.serves.has(slot) && writes > shard.accounts[&slot].1;
             self.acknowledged.retain(|(_, slot, writes)| !is_lost(*slot, *writes));
         }
         shard.fork = Some((shard.history, now, shard.end()));
-        (shard.history, shard.is_up) = (ReplId::random(rng), true);
+        shard.history = ReplId::random(rng);
+        shard.is_up = true;
     }
 }

@@ -24,13 +24,15 @@ pub(super) struct RawString([u64; 2]);
 impl RawString {
     #[inline]
     fn of_parts(pointer: *const u8, len: usize, capacity: usize) -> RawString {
-        let (start, capacity) = (pointer.expose_provenance() as u64, capacity as u64);
+        let start = pointer.expose_provenance() as u64;
+        let capacity = capacity as u64;
         assert!(start >> (2 * HALF_BITS) == 0 && capacity <= SIZE, "the heap lies below 2^48, and no string has 1 TiB");
         RawString([start << SIZE_BITS | len as u64, start >> HALF_BITS << SIZE_BITS | capacity])
     }
 
     fn of_shared(bytes: Arc<Vec<u8>>) -> RawString {
-        let (len, capacity) = (bytes.len(), bytes.capacity());
+        let len = bytes.len();
+        let capacity = bytes.capacity();
         if len < SHARED {
             return Arc::unwrap_or_clone(bytes).into();
         }
@@ -39,7 +41,8 @@ impl RawString {
 
     #[inline]
     fn pointer(&self) -> *mut u8 {
-        let (low, high) = (self.0[0] >> SIZE_BITS, self.0[1] >> SIZE_BITS);
+        let low = self.0[0] >> SIZE_BITS;
+        let high = self.0[1] >> SIZE_BITS;
         std::ptr::with_exposed_provenance_mut((high << HALF_BITS | low) as usize)
     }
 

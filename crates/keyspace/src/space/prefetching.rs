@@ -25,7 +25,8 @@ impl Locker {
         assert!(self.participant.is_active(), "a quiet thread touches no keys");
         let space = &*self.space;
         for places in places.chunks(PREFETCHED) {
-            let (mut holds, mut lookups) = ([const { None }; PREFETCHED], [None; PREFETCHED]);
+            let mut holds = [const { None }; PREFETCHED];
+            let mut lookups = [None; PREFETCHED];
             for ((place, hold), lookup) in places.iter().zip(&mut holds).zip(&mut lookups) {
                 *hold = Hold::try_on(space, place.slot);
                 if hold.is_some() {
@@ -59,8 +60,10 @@ impl Held {
         self.visit(space, first, || {
             // SAFETY: it is called only for slots that stay held until this closure ends.
             let table_of = |slot| unsafe { space.data(slot) }.table(db);
-            let (mut holds, mut tables) = ([const { None }; PREFETCHED], [(first, table_of(first)); PREFETCHED]);
-            let (mut count, mut keys) = (1, tables[0].1.map_or(0, Table::len));
+            let mut holds = [const { None }; PREFETCHED];
+            let mut tables = [(first, table_of(first)); PREFETCHED];
+            let mut count = 1;
+            let mut keys = tables[0].1.map_or(0, Table::len);
             while count < PREFETCHED
                 && keys < wanted.min(SCANNED)
                 && let Some(slot) = space.next_occupied(db, tables[count - 1].0.index() + 1)
@@ -75,10 +78,13 @@ impl Held {
                     break;
                 }
                 table.inspect(|table| table.prefetch_first_cells());
-                (tables[count], count) = ((slot, table), count + 1);
+                tables[count] = (slot, table);
+                count += 1;
             }
             let tables = &tables[..count];
-            tables[1..].iter().filter_map(|(_, table)| *table).for_each(|table| table.prefetch_first_items());
+            for table in tables[1..].iter().filter_map(|(_, table)| *table) {
+                table.prefetch_first_items();
+            }
             tables.iter().all(|&(slot, table)| each(slot, table));
         });
     }

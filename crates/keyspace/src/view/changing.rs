@@ -52,7 +52,8 @@ impl Drop for EntryMut<'_> {
         }
         let change =
             |after: Option<UnixMs>, before: Option<UnixMs>| i64::from(after.is_some()) - i64::from(before.is_some());
-        let (volatile, fielded) = (change(after.0, self.before.0), change(after.1, self.before.1));
+        let volatile = change(after.0, self.before.0);
+        let fielded = change(after.1, self.before.1);
         if volatile != 0 {
             self.expiring.volatile.add(volatile);
             self.counters.expires[self.db.index()].add(volatile);

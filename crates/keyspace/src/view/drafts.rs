@@ -79,7 +79,9 @@ impl Draft {
             let at = hash_bytes(key);
             at >= from && (next == 0 || at < next)
         };
-        self.undo.old_entries(db).filter(|entry| is_passed(entry.key())).for_each(each);
+        for old_entry in self.undo.old_entries(db).filter(|entry| is_passed(entry.key())) {
+            each(old_entry);
+        }
         next
     }
 
@@ -192,10 +194,14 @@ impl KeyView<'_> {
         undo.resized.extend(added.iter().map(|(db, keys)| (*db, slot, *keys)));
         self.resume_undo(undo);
         end(self);
-        awaited.iter().for_each(|(db, key)| self.note_ready(*db, key));
+        for (db, key) in &awaited {
+            self.note_ready(*db, key);
+        }
 
         let drafts = self.space.drafts();
-        added.iter().for_each(|(db, keys)| _ = drafts.added[db.index()].fetch_sub(*keys, Ordering::Relaxed));
+        for (db, keys) in &added {
+            let _ = drafts.added[db.index()].fetch_sub(*keys, Ordering::Relaxed);
+        }
         drafts.bytes.fetch_sub(bytes, Ordering::Relaxed);
         drafts.slots.set(slot, false);
         true
@@ -225,7 +231,8 @@ mod tests {
     type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
     fn scanned(view: &mut KeyView<'_>, db: Db, budget: usize) -> Model {
-        let (mut found, mut cursor) = (Model::new(), 0);
+        let mut found = Model::new();
+        let mut cursor = 0;
         loop {
             cursor = view.scan(db, cursor, budget, |entry| {
                 let ValueRef::Str(text) = entry.value() else { panic!("all values are strings") };
@@ -240,17 +247,28 @@ mod tests {
     #[test]
     fn others_list_and_count_the_keys_from_before_a_draft_until_it_is_kept() {
         for seed in 0..200 {
-            let (space, mut rng) = (Arc::new(Keyspace::new(2)), Rng::new(seed));
-            let (mut member, scope) = (space.join(), Scope::for_test(0, Expiry::Remove));
-            let (db, slot, names) = (Db(seed as u16 % 2), Slot::of(b"t"), 1 << rng.below(8));
-            let (mut committed, mut drafted) = (Model::new(), Model::new());
+            let space = Arc::new(Keyspace::new(2));
+            let mut rng = Rng::new(seed);
+            let mut member = space.join();
+            let scope = Scope::for_test(0, Expiry::Remove);
+            let db = Db(seed as u16 % 2);
+            let slot = Slot::of(b"t");
+            let names = 1 << rng.below(8);
+            let mut committed = Model::new();
+            let mut drafted = Model::new();
             for step in 0..100 {
                 member.enter();
                 let mut view = member.view(SlotSet::One(slot), &scope);
                 let key = format!("{{t}}{}", rng.below(names)).into_bytes();
                 match rng.below(20) {
-                    0 => (_, committed) = (view.keep_draft(slot), drafted.clone()),
-                    1 => ((), drafted) = (view.drop_draft(slot), committed.clone()),
+                    0 => {
+                        _ = view.keep_draft(slot);
+                        committed = drafted.clone();
+                    }
+                    1 => {
+                        () = view.drop_draft(slot);
+                        drafted = committed.clone();
+                    }
                     choice => {
                         view.keep_undo();
                         if choice < 9 {

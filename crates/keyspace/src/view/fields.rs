@@ -46,7 +46,9 @@ impl KeyView<'_> {
         hidden.dedup();
         if !hidden.is_empty() {
             self.remove_fields(db, key, |hash| {
-                hidden.iter().for_each(|field| _ = hash.remove(field));
+                for field in &hidden {
+                    let _ = hash.remove(field);
+                }
                 hidden
             });
         }
@@ -68,7 +70,8 @@ impl KeyView<'_> {
         let slot = self.slot_of(key);
         let hash = self.hash_of(key);
         self.before_change(slot, db, hash, key);
-        let (space, counters) = (self.space, self.counters);
+        let space = self.space;
+        let counters = self.counters;
         // SAFETY: the slot is held, and no other reference into it is alive.
         let data = unsafe { space.data_mut(slot) };
         let Some(entry) = data.table_mut(db).get_mut(hash, key) else { return 0 };

@@ -11,7 +11,9 @@ impl Keyspace {
     /// Sets the slots whose keys this server neither expires nor evicts. The caller must have exclusive access.
     pub fn set_foreign(&self, is_foreign: impl Fn(Slot) -> bool) {
         let changed = Slot::all().filter(|slot| is_foreign(*slot) != self.foreign.has(*slot));
-        changed.for_each(|slot| self.foreign.set(slot, is_foreign(slot)));
+        for slot in changed {
+            self.foreign.set(slot, is_foreign(slot));
+        }
     }
 }
 
@@ -76,7 +78,8 @@ mod tests {
     #[test]
     fn a_foreign_slot_is_swept_and_evicted_once_it_is_ours() {
         let (space, mut member) = Member::for_test(1);
-        let (scope, slot) = (Scope::for_test(5, Expiry::Remove), Slot::of(b"t"));
+        let scope = Scope::for_test(5, Expiry::Remove);
+        let slot = Slot::of(b"t");
         let mut view = member.view(SlotSet::One(slot), &scope);
         view.set_str(Db(0), b"{t}expired", b"v", Some(UnixMs(5)));
         view.set_str(Db(0), b"{t}lasting", b"v", None);

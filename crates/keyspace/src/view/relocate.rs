@@ -121,11 +121,14 @@ mod tests {
 
     /// One of four kinds of collections, with `elements` elements.
     fn collection(kind: i64, elements: u32) -> Value {
-        let (limits, names) = (Limits::default(), (0..elements).map(|number| format!("element {number}")));
+        let limits = Limits::default();
+        let names = (0..elements).map(|number| format!("element {number}"));
         match kind % 4 {
             0 => {
                 let mut list = List::new();
-                names.for_each(|name| list.push_back(name.as_bytes(), &limits));
+                for name in names {
+                    list.push_back(name.as_bytes(), &limits);
+                }
                 Value::List(Box::new(list))
             }
             1 => Value::Set(Box::new(Set::from_members(names, &limits).unwrap())),
@@ -135,7 +138,9 @@ mod tests {
             }
             _ => {
                 let mut hash = Hash::new();
-                names.for_each(|name| _ = hash.insert(name.as_bytes(), name.as_bytes(), &limits));
+                for name in names {
+                    let _ = hash.insert(name.as_bytes(), name.as_bytes(), &limits);
+                }
                 Value::Hash(Box::new(hash))
             }
         }
@@ -185,8 +190,12 @@ mod tests {
         let shown = |entry: &Record| (content(entry), entry.encoding(), entry.expiry(), entry.access());
         let names: Vec<_> = entries.iter().map(|(db, entry)| (*db, entry.key().to_vec())).collect();
         let mut view = member.view(SlotSet::One(slot), &scope);
-        entries.into_iter().for_each(|(db, entry)| view.insert(db, entry));
-        names.iter().zip(1..).for_each(|((db, key), access)| view.peek_raw(*db, key).unwrap().set_access(access));
+        for (db, entry) in entries {
+            view.insert(db, entry);
+        }
+        for ((db, key), access) in names.iter().zip(1..) {
+            view.peek_raw(*db, key).unwrap().set_access(access);
+        }
         let all = |view: &KeyView<'_>| -> Vec<_> {
             names.iter().map(|(db, key)| shown(view.peek_raw(*db, key).unwrap())).collect()
         };
@@ -194,7 +203,9 @@ mod tests {
         let places = |view: &KeyView<'_>| -> Vec<*const Record> {
             names.iter().map(|(db, key)| &raw const *view.peek_raw(*db, key).unwrap()).collect()
         };
-        let (old, mut relocation, mut sum) = (places(&view), Relocation::new(slot), Moved::default());
+        let old = places(&view);
+        let mut relocation = Relocation::new(slot);
+        let mut sum = Moved::default();
         while !sum.finished {
             let moved = view.relocate(&mut relocation, 16, |_| ());
             assert!(moved.entries <= 20);

@@ -40,7 +40,8 @@ impl KeyView<'_> {
 
     /// Removes `key` for client `by`, expired or not, and frees it. An undo takes the entry without a copy.
     pub(super) fn dispose(&mut self, db: Db, key: &[u8], by: u64, lazily: bool) -> bool {
-        let (slot, hash) = (self.slot_of(key), self.hash_of(key));
+        let slot = self.slot_of(key);
+        let hash = self.hash_of(key);
         let is_wanted = self.undo_lacks(slot, db, key);
         self.save_for_walk(slot, db, hash, key);
         let Some(entry) = self.unlink(slot, db, hash, key, by) else { return false };
@@ -54,7 +55,9 @@ impl KeyView<'_> {
     /// Records that a key was created or removed.
     #[cold]
     pub(super) fn note_resized(&mut self, db: Db, slot: Slot, keys: i64) {
-        self.undo_mut().into_iter().for_each(|undo| undo.resized.push((db, slot, keys)));
+        if let Some(undo) = self.undo_mut() {
+            undo.resized.push((db, slot, keys));
+        }
     }
 
     /// Marks the slots as empty that have lost their last key under this undo.
@@ -112,7 +115,9 @@ impl KeyView<'_> {
             unsafe { self.space.data_mut(self.slot_of(&key)) }.touch(db, &key);
         }
         let old = undo.copies.into_values().flatten().filter_map(|(_, old)| old);
-        old.filter(|entry| entry.is_large()).for_each(|entry| self.discard(entry, true));
+        for entry in old.filter(|entry| entry.is_large()) {
+            self.discard(entry, true);
+        }
     }
 
     /// Undoes all changes since [`KeyView::keep_undo`], including the removal of expired keys.
@@ -126,7 +131,8 @@ impl KeyView<'_> {
     pub(super) fn undo_changes(&mut self) {
         let Some(undo) = self.undo_mut() else { return };
         undo.is_reverting = true;
-        let (copies, inverses) = (std::mem::take(&mut undo.copies), std::mem::take(&mut undo.inverses));
+        let copies = std::mem::take(&mut undo.copies);
+        let inverses = std::mem::take(&mut undo.inverses);
         for (key, copies) in copies {
             for (db, old) in copies {
                 match old {
@@ -136,7 +142,8 @@ impl KeyView<'_> {
             }
         }
         for (db, key, inverse) in inverses.into_iter().rev() {
-            let (slot, hash) = (self.slot_of(&key), self.hash_of(&key));
+            let slot = self.slot_of(&key);
+            let hash = self.hash_of(&key);
             self.before_change(slot, db, hash, &key);
             // SAFETY: the slot is held, and no other reference into it is alive.
             let entry = unsafe { self.space.data_mut(slot) }.table_mut(db).get_mut(hash, &key);

@@ -76,7 +76,9 @@ fn sample_table(table: &Table, volatile: bool, count: usize, start: u64, mut eac
     if table.is_empty() || (volatile && table.expiring.volatile.get() == 0) {
         return;
     }
-    let (mut seen, mut looked, mut wrapped) = (0, 0, false);
+    let mut seen = 0;
+    let mut looked = 0;
+    let mut wrapped = false;
     let most = table.len().min(LOOKS);
     let mut cursor = start;
     while seen < count && looked < most {

@@ -47,7 +47,8 @@ impl KeyView<'_> {
         let mut left = budget.max(1);
         while let Some(first) = self.space.next_occupied(db, slot_number) {
             if first.index() != slot_number {
-                (slot_number, inner) = (first.index(), 0);
+                slot_number = first.index();
+                inner = 0;
             }
             if left == 0 {
                 return join_cursor(slot_number, 0);
@@ -63,7 +64,8 @@ impl KeyView<'_> {
                     None => table.map_or(0, |table| table.scan(inner, left, visit)),
                     Some(draft) => draft.scan(db, table, inner, left, &mut visit as &mut dyn FnMut(&Record)),
                 };
-                (slot_number, left) = (slot.index() + usize::from(inner == 0), left.saturating_sub(seen));
+                slot_number = slot.index() + usize::from(inner == 0);
+                left = left.saturating_sub(seen);
                 inner == 0 && left > 0
             });
             if inner != 0 {
@@ -76,12 +78,14 @@ impl KeyView<'_> {
     /// Chooses a random key, each with nearly the same probability. Expired keys are left out. `None` if the database
     /// is empty, or if hardly any key is alive.
     pub fn random_key(&mut self, db: Db) -> Option<Box<[u8]>> {
-        let (space, scope) = (self.space, self.scope);
+        let space = self.space;
+        let scope = self.scope;
         let mut rng = scope.rng.borrow_mut();
         // Slots differ in their numbers of keys. By rejection, a slot is chosen with a probability that grows with its
         // keys. The number of tries is bounded, so that an uneven keyspace does not cost much.
         let mut largest = 1;
-        let (mut overdue, mut found) = (Vec::new(), None);
+        let mut overdue = Vec::new();
+        let mut found = None;
         for attempt in 0..64 {
             let from = rng.below(crate::slot::SLOTS as u64) as usize;
             let occupied = |from| {
@@ -149,20 +153,27 @@ mod tests {
 
     fn filled(scope: &Scope) -> Arc<Keyspace> {
         let space = Arc::new(Keyspace::new(1));
-        space.join().exclusively(|all| keys().iter().for_each(|key| all.view(scope).set_str(Db(0), key, b"v", None)));
+        space.join().exclusively(|all| {
+            for key in &keys() {
+                all.view(scope).set_str(Db(0), key, b"v", None);
+            }
+        });
         space
     }
 
     #[test]
     fn a_scan_sees_each_key_once_and_keeps_to_its_budget() {
         let scope = Scope::for_test(0, Expiry::Remove);
-        let (mut member, mut expected) = (filled(&scope).join(), keys());
+        let mut member = filled(&scope).join();
+        let mut expected = keys();
         member.enter();
         expected.sort();
         for budget in [1, 2, 10, 127, 128, 129, 1000, 5000] {
-            let (mut seen, mut cursor) = (Vec::new(), 0);
+            let mut seen = Vec::new();
+            let mut cursor = 0;
             for _ in 0..expected.len() {
-                let (before, mut view) = (seen.len(), member.view(SlotSet::None, &scope));
+                let before = seen.len();
+                let mut view = member.view(SlotSet::None, &scope);
                 cursor = view.scan(Db(0), cursor, budget, |entry| seen.push(entry.key().to_vec()));
                 // A scan never stops between keys with the same tag in their table.
                 assert!(seen.len() - before <= budget + 2, "budget {budget}");
@@ -179,11 +190,13 @@ mod tests {
     fn a_scan_stays_out_of_a_slot_that_another_thread_holds() {
         let scope = Scope::for_test(0, Expiry::Remove);
         let space = filled(&scope);
-        let (mut member, mut other) = (space.join(), space.join());
+        let mut member = space.join();
+        let mut other = space.join();
         member.enter();
         other.enter();
         let slots = Vec::from_iter(Slot::all().filter(|slot| space.next_occupied(Db(0), slot.index()) == Some(*slot)));
-        let (_held, mut visited) = (other.view(SlotSet::One(slots[3]), &scope), Vec::new());
+        let _held = other.view(SlotSet::One(slots[3]), &scope);
+        let mut visited = Vec::new();
         member.view(SlotSet::None, &scope).held.visit_tables(&space, Db(0), slots[0], 100, |slot, _| {
             visited.push(slot);
             true

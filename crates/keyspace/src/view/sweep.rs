@@ -61,7 +61,9 @@ impl KeyView<'_> {
     /// # Panics
     /// If the view does not cover the slot.
     pub fn sweep(&mut self, sweep: &mut Sweep, budget: usize) -> Bite {
-        let (space, now, slot) = (self.space, self.scope.now, sweep.slot);
+        let space = self.space;
+        let now = self.scope.now;
+        let slot = sweep.slot;
         self.require(slot);
         if !sweep.begun {
             if space.foreign.has(slot) {

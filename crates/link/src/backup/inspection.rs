@@ -30,7 +30,8 @@ fn ranges(journals: &[Journal]) -> Vec<(UnixMs, UnixMs)> {
 
 pub(super) fn list(archive: &Archive, as_json: bool) -> Result<()> {
     let journals = Journal::usable(archive)?;
-    let (ranges, bytes) = (ranges(&journals), journals.iter().map(|journal| journal.bytes).sum());
+    let ranges = ranges(&journals);
+    let bytes = journals.iter().map(|journal| journal.bytes).sum();
     let mut flushes = Vec::from_iter(journals.iter().flat_map(Journal::intact).filter_map(|part| Some(part.flush?.0)));
     flushes.sort_unstable();
     let missing = Vec::from_iter(journals.iter().flat_map(Journal::gaps).map(|(_, gap)| gap));
@@ -40,10 +41,16 @@ pub(super) fn list(archive: &Archive, as_json: bool) -> Result<()> {
         return Ok(());
     }
     println!("{archive}: {}", shown_size(bytes));
-    ranges.iter().for_each(|(from, to)| println!("  can restore  {} to {}", shown_time(*from), shown_time(*to)));
+    for (from, to) in &ranges {
+        println!("  can restore  {} to {}", shown_time(*from), shown_time(*to));
+    }
     let recent = &flushes[flushes.len().saturating_sub(FLUSHES)..];
-    recent.iter().for_each(|time| println!("  flush        {}", shown_time(UnixMs(*time))));
-    missing.iter().for_each(|gap| println!("  problem      {gap}"));
+    for time in recent {
+        println!("  flush        {}", shown_time(UnixMs(*time)));
+    }
+    for gap in &missing {
+        println!("  problem      {gap}");
+    }
     match ranges.last() {
         Some((_, newest)) => println!("The newest instant is {} s old.", age(*newest).as_secs()),
         None => println!("Nothing can be restored: no full copy is complete."),
@@ -53,11 +60,16 @@ pub(super) fn list(archive: &Archive, as_json: bool) -> Result<()> {
 
 /// Reads all objects of a journal.
 pub(super) fn problems(archive: &Archive, journal: &Journal) -> Vec<String> {
-    let (mut problems, mut end) = (Vec::from_iter(journal.gaps().map(|(_, gap)| gap)), None);
-    problems.extend(journal.has_damaged_head.then(|| format!("{} is damaged", path(journal.id, HEAD))));
+    let mut problems = Vec::from_iter(journal.gaps().map(|(_, gap)| gap));
+    let mut end = None;
+    if journal.has_damaged_head {
+        problems.push(format!("{} is damaged", path(journal.id, HEAD)));
+    }
     // The first upload may have ended before its head was written.
     let lacks_head = !journal.has(HEAD) && journal.parts.len() > 1;
-    problems.extend(lacks_head.then(|| format!("{} is missing", path(journal.id, HEAD))));
+    if lacks_head {
+        problems.push(format!("{} is missing", path(journal.id, HEAD)));
+    }
     let decode = |frame: &Frame| Entry::parse_all(&frame.entries()?).map(drop).context("an entry is malformed");
     let mut objects = Objects::of(archive, journal);
     for (index, part) in journal.parts.iter().enumerate() {
@@ -71,12 +83,15 @@ pub(super) fn problems(archive: &Archive, journal: &Journal) -> Vec<String> {
 }
 
 pub(super) fn check(archive: &Archive) -> Result<()> {
-    let (journals, mut is_intact) = (Journal::usable(archive)?, true);
+    let journals = Journal::usable(archive)?;
+    let mut is_intact = true;
     for journal in &journals {
         let found = problems(archive, journal);
         // Retention may have deleted the journal meanwhile.
         if !found.is_empty() && Journal::usable(archive)?.iter().any(|present| present.id == journal.id) {
-            found.iter().for_each(|problem| println!("{problem}"));
+            for problem in &found {
+                println!("{problem}");
+            }
             is_intact = false;
         }
     }

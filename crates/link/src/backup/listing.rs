@@ -65,7 +65,8 @@ impl Part {
 
 impl std::fmt::Display for Part {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let ((from, to), flush) = (self.whole.unwrap_or_default(), self.flush.unwrap_or_default());
+        let (from, to) = self.whole.unwrap_or_default();
+        let flush = self.flush.unwrap_or_default();
         write!(f, "{:012}-{:012}-{}-{}-{}.qj", self.first, self.last, from.0, to.0, flush.0)
     }
 }

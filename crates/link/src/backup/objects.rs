@@ -26,7 +26,8 @@ impl<'j> Objects<'j> {
 
     /// The batches of the part at `index` that follow the one with the number and checksum in `end`, which moves on.
     pub(super) fn read(&mut self, index: usize, end: &mut Option<(u64, u64)>) -> Result<Vec<Frame>> {
-        let (journal, part) = (self.journal.id, self.journal.parts[index]);
+        let journal = self.journal.id;
+        let part = self.journal.parts[index];
         let name = path(journal, part);
         let Some(object) = self.fetch(index)? else { bail!("{name} is missing") };
         let mut frames = Frame::parse_object(&object).with_context(|| format!("{name} is damaged"))?;
@@ -43,7 +44,8 @@ impl<'j> Objects<'j> {
 
     fn fetch(&mut self, index: usize) -> Result<Option<Vec<u8>>> {
         if self.ahead.front().is_none_or(|(next, _)| *next != index) {
-            let (archive, journal) = (self.archive, self.journal);
+            let archive = self.archive;
+            let journal = self.journal;
             self.ahead = std::thread::scope(|scope| {
                 let parts = journal.parts.iter().enumerate().skip(index).take(AT_ONCE);
                 let start = |(index, part)| scope.spawn(move || (index, archive.get(&path(journal.id, part))));

@@ -24,7 +24,8 @@ pub(super) fn choose(journals: &[Journal], at: Option<UnixMs>) -> Result<&Journa
     let spans = || journals.iter().filter_map(Journal::span);
     let newest = spans().map(|span| span.1).max().context("no full copy is complete yet")?;
     let at = at.unwrap_or(newest);
-    let (end, wanted) = (shown_time(newest), shown_time(at));
+    let end = shown_time(newest);
+    let wanted = shown_time(at);
     ensure!(at <= newest, "the backup ends at {end}, before {wanted}. Name an earlier time, or leave --at out");
     // A journal with a gap may have had the instant, and must not silently give way to an older one.
     let rank = |journal: &Journal| {
@@ -42,10 +43,14 @@ pub(super) fn choose(journals: &[Journal], at: Option<UnixMs>) -> Result<&Journa
 
 /// The plan for the last whole batch up to `at`, or for the one before the last flush up to then.
 pub(super) fn make(archive: &Archive, journal: &Journal, at: UnixMs, before_flush: bool) -> Result<Option<Plan>> {
-    let (mut read, mut whole, mut catalogs) = (Plan::default(), None::<Plan>, Vec::new());
+    let mut read = Plan::default();
+    let mut whole = None::<Plan>;
+    let mut catalogs = Vec::new();
     // A tool flushes a cluster shard by shard. The slots of such a series, its time, and the state before it.
     let mut flush = (Slots::none(), UnixMs(0), None);
-    let (gap, mut end, mut objects) = (journal.gaps().next(), Some((0, 0)), Objects::of(archive, journal));
+    let gap = journal.gaps().next();
+    let mut end = Some((0, 0));
+    let mut objects = Objects::of(archive, journal);
     let last_flush = journal.parts.iter().rposition(|part| part.flush.is_some()).filter(|_| before_flush);
     let start = shown_time(start_of(journal.id));
     for index in 0..last_flush.map_or(journal.parts.len(), |index| index + 1) {

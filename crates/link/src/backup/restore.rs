@@ -85,7 +85,9 @@ fn prepare<'j>(archive: &Archive, journals: &'j [Journal], options: &Restore) ->
             // A later flush may have been in an object that is lost.
             let later =
                 journals.iter().filter(|other| options.before_flush && options.at.is_none() && other.id >= journal.id);
-            later.flat_map(Journal::gaps).for_each(|(_, gap)| println!("A later flush may be unknown: {gap}."));
+            for (_, gap) in later.flat_map(Journal::gaps) {
+                println!("A later flush may be unknown: {gap}.");
+            }
             return Ok((journal, plan, pin));
         }
         let _ = archive.delete(&pin);
@@ -116,7 +118,8 @@ struct Replay<'r> {
 impl Replay<'_> {
     /// Plays some batches. Returns true if all slots had the last one already.
     fn step(&mut self, player: &mut Player) -> Result<bool> {
-        let (start, last) = (Position { journal: self.journal.id, batch: 0 }, self.plan.last);
+        let start = Position { journal: self.journal.id, batch: 0 };
+        let last = self.plan.last;
         player.claim(start)?;
         // Slots of a restore to another instant begin again. The first batch empties them.
         player
@@ -129,7 +132,8 @@ impl Replay<'_> {
             let index = self.journal.parts.iter().position(|part| part.last >= next).expect("the plan has read it");
             self.frames = self.objects.read(index, &mut None).map_err(|error| Lasting(format!("{error:#}")))?;
         }
-        let (frames, mut bytes) = (&self.frames[(next - self.frames[0].position.batch) as usize..], 0);
+        let frames = &self.frames[(next - self.frames[0].position.batch) as usize..];
+        let mut bytes = 0;
         let fits = |frame: &&Frame| {
             bytes += frame.length as usize;
             frame.position.batch <= last && (bytes <= Batch::USUAL || frame.position.batch == next)

@@ -29,12 +29,17 @@ fn expired(journals: &[Journal], keep: Duration, running: u64) -> Option<(&Journ
 
 pub(super) fn apply(archive: &Archive, keep: Duration, running: u64) -> Result<()> {
     let journals = Journal::list(archive, None)?;
-    journals.iter().filter(|journal| journal.has(EXPIRED)).try_for_each(|journal| delete(archive, journal.id))?;
+    for journal in journals.iter().filter(|journal| journal.has(EXPIRED)) {
+        delete(archive, journal.id)?;
+    }
     let Some((heir, old)) = expired(&journals, keep, running).filter(|(_, old)| !old.is_empty()) else { return Ok(()) };
     if let Some(problem) = problems(archive, heir).first() {
         bail!("{problem}");
     }
-    old.into_iter().try_for_each(|journal| delete(archive, journal.id))
+    for journal in old {
+        delete(archive, journal.id)?;
+    }
+    Ok(())
 }
 
 /// The mark comes first and goes last, so a journal that is half deleted doesn't look damaged.
@@ -44,7 +49,9 @@ fn delete(archive: &Archive, id: u64) -> Result<()> {
         return Ok(());
     };
     archive.put(&path(id, EXPIRED), b"")?;
-    journal.objects.iter().filter(|name| *name != EXPIRED).try_for_each(|name| archive.delete(&path(id, name)))?;
+    for name in journal.objects.iter().filter(|name| *name != EXPIRED) {
+        archive.delete(&path(id, name))?;
+    }
     archive.delete(&path(id, EXPIRED))?;
     log(format_args!("Deleted the journal that began at {}", shown_time(start_of(id))));
     Ok(())
@@ -61,15 +68,17 @@ mod tests {
 
     #[test]
     fn retention_changes_no_restore_within_the_kept_time_and_spares_a_running_one() {
-        let (start, mut deleted) = (now().unix, 0);
+        let start = now().unix;
+        let mut deleted = 0;
         let hours_ago = |hours: u64| start + -(hours as i64 * 3_600_000);
         for seed in seeds(500) {
             let mut rng = Rng::new(seed);
             let mut journals = Vec::from_iter((0..rng.below(8)).map(|index| {
-                let (to, length) = (rng.below(100), rng.below(3) * rng.below(20));
+                let to = rng.below(100);
+                let length = rng.below(3) * rng.below(20);
                 let whole = (rng.below(6) > 0).then(|| (hours_ago(to + length), hours_ago(to)));
-                let (part, pin) =
-                    (Part { first: 1, last: 9, whole, flush: None }, format!("{PIN}{}", hours_ago(rng.below(200)).0));
+                let part = Part { first: 1, last: 9, whole, flush: None };
+                let pin = format!("{PIN}{}", hours_ago(rng.below(200)).0);
                 let id = (hours_ago(to + length).0 as u64) << 20 | index;
                 Journal { id, parts: vec![part], objects: vec![part.to_string(), pin], ..Journal::default() }
             }));
@@ -78,8 +87,8 @@ mod tests {
                 let times = (0..=keep).map(|hours| Some(hours_ago(hours))).chain([None]);
                 Vec::from_iter(times.map(|at| Some(choose(journals, at).ok()?.span()?.1.min(at.unwrap_or(start)))))
             };
-            let (before, old) =
-                (restored(&journals), expired(&journals, Duration::from_secs(keep * 3600 + 1800), u64::MAX));
+            let before = restored(&journals);
+            let old = expired(&journals, Duration::from_secs(keep * 3600 + 1800), u64::MAX);
             let old = Vec::from_iter(
                 old.into_iter().flat_map(|(_, old)| old).inspect(|old| assert!(!is_pinned(old))).map(|old| old.id),
             );

@@ -49,8 +49,11 @@ pub(super) fn run(options: &Run) -> Result<()> {
     }
     let stop = stop_flag()?;
     log(format_args!("Backing up to {}", service.archive));
-    journals.into_iter().try_for_each(|journal| service.start(journal))?;
-    let (mut safe, mut reported) = (None, ProblemLog::default());
+    for journal in journals {
+        service.start(journal)?;
+    }
+    let mut safe = None;
+    let mut reported = ProblemLog::default();
     while !stop.load(Ordering::Relaxed) {
         let failure = service.step().err().map(|error| format!("{error:#}"));
         pause(if failure.is_some() { HEARTBEAT } else { RETRY.max(options.upload_every / 100).min(HEARTBEAT) });
@@ -132,14 +135,16 @@ pub(super) fn take(options: &Source, folder: Option<PathBuf>) -> Result<()> {
     create_folder(&folder)?;
     let upload = Upload::start(&source, &folder, new_journal(now().unix), TAKE_LIMIT);
     let taken = upload.and_then(|upload| await_instant(upload, &archive, &source));
-    let (removed, forgotten) = (std::fs::remove_dir_all(&folder), source.forget(&source.name));
+    let removed = std::fs::remove_dir_all(&folder);
+    let forgotten = source.forget(&source.name);
     println!("Saved the state of {} in {archive}.", shown_time(taken?));
     forgotten.context("the servers still expect this backup; run quorate backup forget")?;
     removed.with_context(|| format!("can't remove {}", folder.display()))
 }
 
 fn await_instant(mut upload: Upload, archive: &Archive, source: &Deployment) -> Result<UnixMs> {
-    let (stop, mut advanced) = (stop_flag()?, Instant::now());
+    let stop = stop_flag()?;
+    let mut advanced = Instant::now();
     loop {
         upload.step(archive, GRACE)?;
         source.report(now().unix, None);

@@ -62,18 +62,21 @@ impl Upload {
             Some(at) => at,
             None => self.find_end(archive)?,
         };
-        let (start, last) = (Instant::now(), self.spool.index().end().0);
+        let start = Instant::now();
+        let last = self.spool.index().end().0;
         while self.uploaded < last {
             self.upload_one(archive, last)?;
         }
         // After an error, the next attempt asks the archive what has arrived.
-        (self.uploaded_at, self.listed_at) = (start, Some(listed_at));
+        self.uploaded_at = start;
+        self.listed_at = Some(listed_at);
         Ok(())
     }
 
     fn find_end(&mut self, archive: &Archive) -> Result<Instant> {
         let journal = Journal::list(archive, Some(self.spool.journal))?.pop().unwrap_or_default();
-        let (last, mut end) = (journal.intact().iter().max_by_key(|part| part.last), None);
+        let last = journal.intact().iter().max_by_key(|part| part.last);
+        let mut end = None;
         self.uploaded = last.map_or(0, |part| part.last);
         self.newest = journal.intact().iter().filter_map(|part| Some(part.whole?.1)).max();
         // A spool from a snapshot of its disk has other batches under the same numbers.
@@ -87,7 +90,9 @@ impl Upload {
     }
 
     fn upload_one(&mut self, archive: &Archive, last: u64) -> Result<()> {
-        let (mut object, mut frames, mut whole) = (MAGIC.to_vec(), Vec::new(), None);
+        let mut object = MAGIC.to_vec();
+        let mut frames = Vec::new();
+        let mut whole = None;
         'filling: while self.uploaded + (frames.len() as u64) < last && (object.len() as u64) < OBJECT {
             for frame in self.spool.read(self.uploaded + frames.len() as u64, last, OBJECT as usize / 4)? {
                 let time = frame.header.time;
@@ -98,10 +103,12 @@ impl Upload {
                 frames.push(frame);
             }
         }
-        let (part, journal) = (Part::of(&frames).expect("the spool has the batch `last`"), self.spool.journal);
+        let part = Part::of(&frames).expect("the spool has the batch `last`");
+        let journal = self.spool.journal;
         archive.put(&path(journal, part), &object)?;
         archive.put(&path(journal, HEAD), format!("{part}\n").as_bytes())?;
-        (self.uploaded, self.newest) = (part.last, part.whole.map(|(_, to)| to).or(self.newest));
+        self.uploaded = part.last;
+        self.newest = part.whole.map(|(_, to)| to).or(self.newest);
         self.spool.trim(part.last)
     }
 }

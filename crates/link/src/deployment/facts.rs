@@ -60,7 +60,9 @@ pub(crate) fn own_slots(cluster: &Cluster) -> Slots {
     let ranges = cluster.myself().into_iter().flat_map(|member| &member.slots);
     let mut slots = ranges.fold(Slots::none(), |slots, range| slots.and(&Slots::of_range(range.first, range.last)));
     let open = cluster.moving.iter().filter(|open| open.slot < quorate_stdx::SLOTS);
-    open.for_each(|open| _ = slots.remove(open.slot));
+    for open in open {
+        let _ = slots.remove(open.slot);
+    }
     slots
 }
 
@@ -86,7 +88,8 @@ impl Observer {
 
     /// Also delivers the lag and the problem of `name`.
     pub(super) fn look(&mut self, access: &Access, name: &str, report: Option<(Duration, String)>) -> Result<Facts> {
-        let (connection, at) = (&mut self.connection, Instant::now());
+        let connection = &mut self.connection;
+        let at = Instant::now();
         let info = Info::read(&connection.call(&["INFO"])?);
         let entry = info.numbered("journal").find(|(_, value)| part(value, "name") == Some(name));
         let registration = entry.and_then(|(_, value)| {
@@ -95,7 +98,8 @@ impl Observer {
         if let Some((lag, problem)) = report.filter(|_| registration.is_some()) {
             connection.ask(&["JOURNAL", "REPORT", name, &lag.as_millis().to_string(), &problem])?;
         }
-        let (mut cluster, mut watched) = (None, None);
+        let mut cluster = None;
+        let mut watched = None;
         let others = if info.get("sentinel_masters").is_some() {
             let Watched { name, primary, .. } = watched.insert(watched_by(connection, access)?);
             let sentinels = Watched::list(&connection.ask(&["SENTINEL", "SENTINELS", name])?);

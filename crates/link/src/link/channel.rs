@@ -134,7 +134,9 @@ impl Channel {
     }
 
     fn read(&mut self, most: u32) -> Result<Vec<u8>> {
-        let (mut length, mut bytes, mut tag) = ([0; 4], Vec::new(), [0; TAG]);
+        let mut length = [0; 4];
+        let mut bytes = Vec::new();
+        let mut tag = [0; TAG];
         self.connection.read_exact(&mut length)?;
         ensure!(u32::from_le_bytes(length) <= most, "a message is too long");
         (&mut self.connection).take(u32::from_le_bytes(length).into()).read_to_end(&mut bytes)?;

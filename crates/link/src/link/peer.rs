@@ -29,10 +29,13 @@ pub(super) fn keep_sending(link: &Link) {
 
 fn send(link: &Link, mut channel: Channel) -> Result<()> {
     link.change(|state| state.problems.broken = None);
-    let (mut told, mut heard, mut sent) = (None::<(Standing, Instant)>, Instant::now(), None);
+    let mut told = None::<(Standing, Instant)>;
+    let mut heard = Instant::now();
+    let mut sent = None;
     loop {
         let spool = Arc::clone(&link.state().spool);
-        let (version, received) = (spool.version(), spool.sync()?);
+        let version = spool.version();
+        let received = spool.sync()?;
         let state = link.state();
         if !Arc::ptr_eq(&spool, &state.spool) {
             continue;
@@ -50,7 +53,8 @@ fn send(link: &Link, mut channel: Channel) -> Result<()> {
             heard = Instant::now();
         }
         ensure!(heard.elapsed() < SILENCE, "it doesn't answer. Check that it runs, its --peer, and the network");
-        let (standby, recording) = (state.standby().cloned(), state.recording.clone());
+        let standby = state.standby().cloned();
+        let recording = state.recording.clone();
         drop(state);
         if told.as_ref().is_none_or(|(before, at)| *before != standing || at.elapsed() >= HEARTBEAT / 2) {
             channel.send(&Message::Standing { standing: standing.clone() })?;
@@ -80,14 +84,18 @@ fn send(link: &Link, mut channel: Channel) -> Result<()> {
 
 /// The batch behind which the standby can go on; `None` if it needs a new base.
 fn resume_at(spool: &Spool, standby: &Standing) -> Option<u64> {
-    let (index, (number, checksum)) = (spool.index(), standby.received);
+    let index = spool.index();
+    let (number, checksum) = standby.received;
     let continues = index.continues(number) && index.get(number).map_or(0, |batch| batch.checksum) == checksum;
     continues.then_some(number).or_else(|| (index.base > number.max(index.start())).then(|| index.base - 1))
 }
 
 pub(super) fn receive(link: &Link, mut channel: Channel, first: Standing) -> Result<()> {
     ensure!(first.servers.1 != link.local.name, "--peer names this link itself");
-    link.change(|state| (state.connections, state.peer) = (state.connections + 1, Some(first)));
+    link.change(|state| {
+        state.connections += 1;
+        state.peer = Some(first);
+    });
     let mut next = || match channel.receive().and_then(|message| link.require_network().map(|()| message))? {
         Message::Standing { standing } => {
             link.change(|state| state.peer = Some(standing));
@@ -96,7 +104,11 @@ pub(super) fn receive(link: &Link, mut channel: Channel, first: Standing) -> Res
         Message::Batches { frames } => store(link, frames),
         _ => bail!("the other link has sent an order"),
     };
-    let ended = std::iter::repeat(()).try_for_each(|()| next());
+    let ended = loop {
+        if let Err(error) = next() {
+            break Err(error);
+        }
+    };
     link.change(|state| state.connections -= 1);
     ended
 }
@@ -105,7 +117,8 @@ pub(super) fn receive(link: &Link, mut channel: Channel, first: Standing) -> Res
 fn store(link: &Link, mut frames: Vec<Frame>) -> Result<()> {
     // The lock keeps the role, and keeps a second connection out.
     let mut state = link.state();
-    let (journal, last) = (state.spool.journal, state.spool.index().end().0);
+    let journal = state.spool.journal;
+    let last = state.spool.index().end().0;
     frames.retain(|frame| {
         state.site.role == Role::Standby && frame.position.journal == journal && frame.position.batch > last
     });

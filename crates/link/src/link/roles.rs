@@ -94,23 +94,33 @@ impl Worker {
 
     /// Stores the next state, and only then shows it to others.
     fn enter(&mut self, site: Site) -> Result<()> {
-        let (link, mut spool) = (Arc::clone(&self.link), self.spool());
+        let link = Arc::clone(&self.link);
+        let mut spool = self.spool();
         let journal = Saved { site, ..self.saved.clone() }.journal();
         let is_new = journal != spool.journal;
         if is_new {
             spool = Spool::open(&link.options.dir, journal, link.options.max_journal)?;
         }
-        self.save(|saved| (saved.site, saved.catalog) = (site, saved.catalog.take().filter(|_| !is_new)))?;
+        self.save(|saved| {
+            saved.site = site;
+            saved.catalog = saved.catalog.take().filter(|_| !is_new);
+        })?;
         log(format_args!("This site is now: {}, in term {}", site.role.name(), site.term));
         let mut ended = None;
         link.change(|state| {
-            (state.site, state.spool, state.progress) = (site, spool, Progress::default());
-            (state.problems.work, state.problems.unstored) = (None, None);
+            state.site = site;
+            state.spool = spool;
+            state.progress = Progress::default();
+            state.problems.work = None;
+            state.problems.unstored = None;
             ended = state.recording.take_if(|_| is_new || matches!(site.role, Role::Fencing { .. }));
             state.copies += ended.as_ref().map_or(0, |recording| recording.status().copies);
         });
-        ended.into_iter().for_each(|recording| recording.stop());
-        (self.standby, self.checked) = (Standby::default(), None);
+        if let Some(recording) = ended {
+            recording.stop();
+        }
+        self.standby = Standby::default();
+        self.checked = None;
         Ok(())
     }
 
@@ -148,7 +158,8 @@ impl Worker {
         if self.checked.is_some_and(|at| at.elapsed() < HEARTBEAT) {
             return Ok(());
         }
-        let (site, link) = (self.saved.site, Arc::clone(&self.link));
+        let site = self.saved.site;
+        let link = Arc::clone(&self.link);
         self.fence_other_site();
         match site.role {
             Role::Source if link.local.primaries().iter().any(|primary| primary.info.flag("journal_read_only")) => {
@@ -163,7 +174,9 @@ impl Worker {
         }
         link.local.register(&site.registration())?;
         let old = Spool::list(&link.options.dir)?.into_iter().filter(|journal| *journal != self.saved.journal());
-        old.into_iter().try_for_each(|journal| Spool::remove(&link.options.dir, journal))?;
+        for journal in old {
+            Spool::remove(&link.options.dir, journal)?;
+        }
         self.checked = Some(Instant::now());
         Ok(())
     }
@@ -182,7 +195,9 @@ impl Worker {
 
     /// After a promotion, it keeps calling the old servers until their link knows.
     fn fence_other_site(&mut self) {
-        let (site, link, others) = (self.saved.site, Arc::clone(&self.link), self.saved.others.clone());
+        let site = self.saved.site;
+        let link = Arc::clone(&self.link);
+        let others = self.saved.others.clone();
         let is_due = site.fences(link.state().peer.as_ref().map(|peer| &peer.site));
         if is_due && link.require_network().is_ok() && self.fence.as_ref().is_none_or(JoinHandle::is_finished) {
             self.fence = Some(spawn(move || fence::close_all(&link.local.access, &others, site.term)));
@@ -190,7 +205,8 @@ impl Worker {
     }
 
     fn record(&mut self) -> Arc<Recording> {
-        let (mut state, site) = (self.link.state(), self.saved.site);
+        let mut state = self.link.state();
+        let site = self.saved.site;
         let skips_copy = site.role == Role::Opening && site.origin == Origin::Switch;
         let is_limited = !matches!(site.role, Role::Fencing { .. });
         let options =
@@ -202,7 +218,8 @@ impl Worker {
 
     /// A journal begins only when there is a standby for it.
     fn lead(&mut self) -> Result<()> {
-        let (spool, standby) = (self.spool(), self.link.state().standby().cloned());
+        let spool = self.spool();
+        let standby = self.link.state().standby().cloned();
         if standby.is_some() || spool.index().end().0 > 0 {
             self.record();
         }
@@ -213,9 +230,12 @@ impl Worker {
     }
 
     fn close(&mut self) -> Result<()> {
-        let (site, recording, start) = (self.saved.site, self.record(), Instant::now());
+        let site = self.saved.site;
+        let recording = self.record();
+        let start = Instant::now();
         let closed = Some(Position { journal: site.journal(site.term + 1), batch: 0 });
-        let (player, spool) = (&mut self.player, Arc::clone(&self.link.state().spool));
+        let player = &mut self.player;
+        let spool = Arc::clone(&self.link.state().spool);
         let last = retry(CLOSING, || {
             player.refresh()?;
             player.shift(|position| position.or(closed))?;
@@ -249,7 +269,8 @@ impl Worker {
 
     fn set_aside(&mut self, after: u64) -> Result<()> {
         // Each primary is closed by itself, because other shards may be gone.
-        let (local, term) = (&self.link.local, self.saved.site.term);
+        let local = &self.link.local;
+        let term = self.saved.site.term;
         for primary in local.primaries() {
             let _ = fence::close(&local.access, &primary.address, &local.name, term);
         }

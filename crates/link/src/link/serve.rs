@@ -27,8 +27,12 @@ use crate::timing::{GRACE, HEARTBEAT, now, pause, retry};
 const STRANGERS: usize = 256;
 
 pub(super) fn run(options: Serve) -> Result<()> {
-    let (security, folder, listen) = (security(&options)?, options.dir.clone(), &options.listen);
-    let (_lock, stop, found) = (lock_folder(&folder)?, stop_flag()?, Saved::load(&folder)?);
+    let security = security(&options)?;
+    let folder = options.dir.clone();
+    let listen = &options.listen;
+    let _lock = lock_folder(&folder)?;
+    let stop = stop_flag()?;
+    let found = Saved::load(&folder)?;
     let saved = found.clone().unwrap_or_else(|| first_state(&options));
     let is_ours =
         saved.is_migration == options.migration.from.is_some() && (found.is_some() || Spool::list(&folder)?.is_empty());
@@ -48,36 +52,43 @@ pub(super) fn run(options: Serve) -> Result<()> {
         saved.store(&folder)?;
     }
     log(format_args!("Listening at {listen} as the {}, in term {}", saved.site.role.name(), saved.site.term));
-    let (site, spool) = (saved.site, Spool::open(&folder, saved.journal(), options.max_journal)?);
+    let site = saved.site;
+    let spool = Spool::open(&folder, saved.journal(), options.max_journal)?;
     let (progress, problems) = Default::default();
     let state = State { site, spool, recording: None, progress, problems, peer: None, connections: 0, copies: 0 };
     let link = Arc::new(Link { options, security, local, foreign, state: Mutex::new(state), changed: Condvar::new() });
-    let ((requests, receiver), [listening, sending]) =
-        (crossbeam_channel::unbounded(), [(); 2].map(|()| Arc::clone(&link)));
+    let (requests, receiver) = crossbeam_channel::unbounded();
+    let listening = Arc::clone(&link);
+    let sending = Arc::clone(&link);
     let worker = Worker::new(Arc::clone(&link), saved);
     let worker = spawn(move || worker.run(&receiver));
     spawn(move || accept(&listening, &listener, &requests));
     spawn(move || peer::keep_sending(&sending));
-    let (mut safe, mut reported) = (now().unix, ProblemLog::default());
+    let mut safe = now().unix;
+    let mut reported = ProblemLog::default();
     // All state is on disk before it counts, so the threads need no orderly end.
     while !stop.load(Ordering::Relaxed) && !worker.is_finished() {
         pause(HEARTBEAT / 5);
         let report = link.report();
         safe = report.time.unwrap_or(if report.problem.is_none() { now().unix } else { safe });
-        [&link.local, link.source()].iter().for_each(|servers| servers.report(safe, report.problem.as_deref()));
+        for servers in &[&link.local, link.source()] {
+            servers.report(safe, report.problem.as_deref());
+        }
         reported.note(report.problem);
     }
     Ok(())
 }
 
 fn first_state(options: &Serve) -> Saved {
-    let (source, is_migration) = (Site::new_source(rand::random()), options.migration.from.is_some());
+    let source = Site::new_source(rand::random());
+    let is_migration = options.migration.from.is_some();
     let site = match (is_migration, options.standby) {
         (true, _) => Site { role: Role::Standby, ..source },
         (false, true) => Site::NEW_STANDBY,
         (false, false) => source,
     };
-    let (name, (others, catalog, users)) = (format!("link-{:08x}", rand::random::<u32>()), Default::default());
+    let name = format!("link-{:08x}", rand::random::<u32>());
+    let (others, catalog, users) = Default::default();
     Saved { site, name, is_migration, is_ended: false, others, catalog, users }
 }
 
@@ -99,8 +110,9 @@ fn prepare(local: &Arc<Deployment>, foreign: Option<&Deployment>, role: Role) ->
 
 fn security(options: &Serve) -> Result<Security> {
     let text = |path: &Option<String>| path.as_ref().map(|path| Text::from(path.as_bytes()));
-    let (certificate, key, authorities) =
-        (text(&options.link_cert), text(&options.link_key), text(&options.link_cacert));
+    let certificate = text(&options.link_cert);
+    let key = text(&options.link_key);
+    let authorities = text(&options.link_cacert);
     // The secret proves who calls.
     let settings =
         Tls { certificate, key, authorities, client_authentication: ClientAuthentication::No, ..Tls::default() };
@@ -109,9 +121,12 @@ fn security(options: &Serve) -> Result<Security> {
 }
 
 fn foreign(options: &Serve, name: &str) -> Result<Option<Arc<Deployment>>> {
-    let (from, file) = (&options.migration, options.dir.join("from-servers"));
+    let from = &options.migration;
+    let file = options.dir.join("from-servers");
     let Some(seeds) = &from.from else { return Ok(None) };
-    let (cacert, cert, key) = (from.from_cacert.clone(), from.from_cert.clone(), from.from_key.clone());
+    let cacert = from.from_cacert.clone();
+    let cert = from.from_cert.clone();
+    let key = from.from_key.clone();
     let encryption = Encryption { tls: from.from_tls, cacert, cert, key, ..Encryption::default() };
     let master_name = from.from_master_name.clone().or(options.access.master_name.clone());
     let access = AccessOptions { user: from.from_user.clone(), master_name, encryption };
@@ -126,7 +141,9 @@ fn accept(link: &Arc<Link>, listener: &TcpListener, requests: &Sender<Request>) 
             pause(HEARTBEAT / 10);
             continue;
         };
-        let (link, requests, stranger) = (Arc::clone(link), requests.clone(), Arc::clone(&strangers));
+        let link = Arc::clone(link);
+        let requests = requests.clone();
+        let stranger = Arc::clone(&strangers);
         spawn(move || {
             let channel = link.security.accept(socket);
             drop(stranger);

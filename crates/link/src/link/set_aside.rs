@@ -49,7 +49,8 @@ struct Files {
 
 /// Saves the batches behind `after`, up to `last`. Returns the files.
 pub(super) fn write(spool: &Spool, mut after: u64, last: u64, parent: &Path) -> Result<Vec<PathBuf>> {
-    let (folder, start) = (parent.join(FOLDER), spool.index().start());
+    let folder = parent.join(FOLDER);
+    let start = spool.index().start();
     create_folder(&folder)?;
     if after < start {
         log(
@@ -74,7 +75,9 @@ pub(super) fn write(spool: &Spool, mut after: u64, last: u64, parent: &Path) -> 
         anyhow::Ok(quorate_stdx::file::sync_folder(&folder)?)
     };
     write_all().with_context(|| format!("can't set writes aside in {}", folder.display()))?;
-    files.paths.iter().for_each(|path| log(format_args!("Set aside {}", path.display())));
+    for path in &files.paths {
+        log(format_args!("Set aside {}", path.display()));
+    }
     Ok(files.paths)
 }
 

@@ -56,7 +56,9 @@ impl Saved {
     }
 
     pub(super) fn store(&self, folder: &Path) -> Result<()> {
-        let (mut bytes, path, next) = (MAGIC.to_vec(), folder.join(STATE), folder.join(STATE).with_extension("new"));
+        let mut bytes = MAGIC.to_vec();
+        let path = folder.join(STATE);
+        let next = folder.join(STATE).with_extension("new");
         seal(&self.encode(), &mut bytes);
         let store = || {
             let mut file = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&next)?;
@@ -157,7 +159,8 @@ impl Link {
 
     /// Waits until `look` finds something; `None` after `limit`.
     pub(super) fn await_state<T>(&self, limit: Duration, mut look: impl FnMut(&mut State) -> Option<T>) -> Option<T> {
-        let (mut state, deadline) = (self.state(), Instant::now() + limit);
+        let mut state = self.state();
+        let deadline = Instant::now() + limit;
         loop {
             let found = look(&mut state);
             if found.is_some() || self.changed.wait_until(&mut state, deadline).timed_out() {
@@ -203,7 +206,8 @@ impl Link {
 
 /// The problem that lies between the two sites.
 fn between(state: &State, peer: Option<&Standing>) -> Option<String> {
-    let (site, broken) = (state.site, state.problems.broken.as_deref());
+    let site = state.site;
+    let broken = state.problems.broken.as_deref();
     let text = match peer.map(|peer| peer.site) {
         None if matches!(site.role, Role::Closed { .. }) => {
             "a switch waits for the other link, and this site refuses writes. If the other site is lost, run quorate link promote here"

@@ -61,7 +61,8 @@ pub(super) fn run(link: &Link) -> Result<String> {
         Some(other) => Source::Remote(Box::new(link.dial(other)?)),
         None => Source::Local(Reader::new(link.source())),
     };
-    let (standby, lines) = (Reader::new(&link.local), String::new());
+    let standby = Reader::new(&link.local);
+    let lines = String::new();
     let mut comparison = Comparison { link, source, standby, equal: 0, changing: 0, differences: 0, lines };
     comparison.catch_up()?;
     while let Some(keys) = comparison.ask(Order::Scan)? {
@@ -98,8 +99,8 @@ impl Comparison<'_> {
     /// Of the standby's own keys, only those count that the source lacks. The others were compared before.
     fn compare(&mut self, mut keys: Vec<Key>, are_of_source: bool) -> Result<()> {
         for _ in 0..ATTEMPTS {
-            let (played, start) =
-                (self.link.state().progress.played.context("the standby is copied again")?, now().unix);
+            let played = self.link.state().progress.played.context("the standby is copied again")?;
+            let start = now().unix;
             let horizon = start + SILENCE.as_millis() as i64;
             let theirs: Vec<Option<u64>> = self.ask(Order::Digests { keys: keys.clone(), horizon })?;
             let (asked, theirs): (Vec<Key>, Vec<_>) =
@@ -133,7 +134,8 @@ impl Comparison<'_> {
 
     /// The names of the keys that were written behind this batch; `None` if any may have changed.
     fn written_since(&mut self, mut after: u64) -> Result<Option<BTreeSet<Vec<u8>>>> {
-        let (last, mut written) = (self.catch_up()?, BTreeSet::new());
+        let last = self.catch_up()?;
+        let mut written = BTreeSet::new();
         let spool = Arc::clone(&self.link.state().spool);
         while after < last {
             let Some(frames) = spool.read(after, last, Batch::USUAL).ok().filter(|frames| !frames.is_empty()) else {
@@ -156,7 +158,8 @@ impl Comparison<'_> {
     fn compare_catalogs(&mut self) -> Result<Vec<String>> {
         let theirs: Catalog = self.ask(Order::Catalog)?;
         self.catch_up()?;
-        let (ours, kept) = (self.standby.catalog()?, self.standby.kept_users(&self.link.options.users)?);
+        let ours = self.standby.catalog()?;
+        let kept = self.standby.kept_users(&self.link.options.users)?;
         if theirs.functions != ours.functions {
             self.note(format_args!("the function libraries differ"));
         }
@@ -167,7 +170,8 @@ impl Comparison<'_> {
             };
             BTreeSet::from_iter(rules.iter().filter(|rule| !is_default(rule)).map(|rule| rule.to_vec()))
         };
-        let (ours, theirs) = (users(&ours), users(&theirs));
+        let ours = users(&ours);
+        let theirs = users(&theirs);
         for (name, wanted) in theirs.iter().filter(|(name, _)| !kept.contains(**name)) {
             if ours.get(name).map(|present| rules(present)) != Some(rules(wanted)) {
                 self.note(format_args!("the user {} is missing, or has other rules", name.escape_ascii()));

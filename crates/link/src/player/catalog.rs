@@ -53,7 +53,9 @@ impl KeptUsers {
         }
         let lines = items(connection.call(&["ACL", "LIST"])?)?.into_iter().map(bytes).collect();
         let present = Catalog { users: lines, ..Catalog::default() };
-        let (wanted, present, kept) = (users(catalog), users(&present), self.at(target, &mut connection)?);
+        let wanted = users(catalog);
+        let present = users(&present);
+        let kept = self.at(target, &mut connection)?;
         let changed = wanted.iter().filter(|(name, rules)| present.get(*name) != Some(rules));
         let removed = present.keys().filter(|name| former.contains(**name) && !wanted.contains_key(*name));
         let mut requests = Vec::from_iter(
@@ -70,7 +72,8 @@ impl KeptUsers {
         }
         let mut result = Ok(());
         for request in requests {
-            let (reply, name) = (connection.ask(&request)?, request[2].escape_ascii());
+            let reply = connection.ask(&request)?;
+            let name = request[2].escape_ascii();
             let judged = connection.judge(reply).map(drop);
             result = result.and(judged.with_context(|| format!("can't set the user {name}; --keep-user skips it")));
         }

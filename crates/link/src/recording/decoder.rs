@@ -55,7 +55,8 @@ fn write(db: u16, words: &[&[u8]]) -> (Op, usize) {
 
 /// The write that creates a key of a snapshot, and its bytes.
 pub(super) fn write_of(entry: &rdb::Entry<'_>, db: u16) -> anyhow::Result<(Op, usize)> {
-    let (key, expiry) = (entry.key, entry.expire_at.map(|at| at.0.max(1).to_string()));
+    let key = entry.key;
+    let expiry = entry.expire_at.map(|at| at.0.max(1).to_string());
     let (op, length) = match (entry.value.as_ref(), expiry) {
         (ValueRef::Str(text), None) => write(db, &[b"SET", key, &text.to_cow()]),
         (ValueRef::Str(text), Some(at)) => write(db, &[b"SET", key, &text.to_cow(), b"PXAT", at.as_bytes()]),
@@ -78,8 +79,10 @@ impl Decoder {
 
     /// The events that these bytes complete. The error says what the primary has sent.
     pub(super) fn read(&mut self, bytes: &[u8]) -> Result<Vec<Event>, String> {
-        let (mut input, mut parser) = (std::mem::take(&mut self.input), std::mem::take(&mut self.parser));
-        let (mut events, mut at) = (Vec::new(), 0);
+        let mut input = std::mem::take(&mut self.input);
+        let mut parser = std::mem::take(&mut self.parser);
+        let mut events = Vec::new();
+        let mut at = 0;
         input.extend_from_slice(bytes);
         loop {
             let length = match parser.parse(&input[at..], &Limits::authenticated(LONGEST)) {
@@ -95,18 +98,21 @@ impl Decoder {
                 return Err(format!("the command {name}, which Quorate can't replay"));
             }
             parser.clear();
-            (at, self.place.offset) = (at + length, self.place.offset.advance(length));
+            at += length;
+            self.place.offset = self.place.offset.advance(length);
             if !self.is_in_transaction {
                 events.push(Event { end: self.place.offset, db: self.place.db, ops: std::mem::take(&mut self.ops) });
             }
         }
-        (self.input, self.parser) = (if at == 0 { input } else { input[at..].to_vec() }, parser);
+        self.input = if at == 0 { input } else { input[at..].to_vec() };
+        self.parser = parser;
         Ok(events)
     }
 
     fn follow(&mut self, words: &[&[u8]], request: &[u8]) -> Option<()> {
         let Some(spec) = spec_of(words) else { return self.follow_other(words) };
-        let (args, db) = (Args::new(words), self.place.db);
+        let args = Args::new(words);
+        let db = self.place.db;
         let mut slots = spec.keys_of(args).map(slot_of);
         let slot = slots.next()?;
         let spans_slots = slots.any(|other| other != slot)
@@ -156,7 +162,9 @@ mod tests {
 
     fn read(requests: &str, piece: usize) -> Result<Vec<Vec<Op>>, String> {
         let mut bytes = Vec::new();
-        requests.split("; ").for_each(|request| encode_request(&mut bytes, &Vec::from_iter(request.split(' '))));
+        for request in requests.split("; ") {
+            encode_request(&mut bytes, &Vec::from_iter(request.split(' ')));
+        }
         let mut decoder = Decoder::new(Place { history: ReplId::NONE, offset: Offset(5), db: 0 }, false);
         let events = bytes.chunks(piece).map(|piece| decoder.read(piece)).collect::<Result<Vec<_>, _>>()?.concat();
         assert_eq!(events.last().unwrap().end, Offset(5).advance(bytes.len()));

@@ -95,7 +95,8 @@ impl Driver {
 
     fn record(&mut self, inputs: &Receiver<Input>) -> Result<()> {
         self.await_room(self.job.spool.limit / 4 * 3, Duration::ZERO)?;
-        let (checkpoint, start) = (self.job.spool.index().checkpoint.clone(), now().mono);
+        let checkpoint = self.job.spool.index().checkpoint.clone();
+        let start = now().mono;
         self.recorder = Recorder::default();
         if !checkpoint.is_empty() {
             self.recorder =
@@ -126,7 +127,8 @@ impl Driver {
 
     /// Lets a copy go no faster than the spool empties. A longer wait would fill the memory of the primaries.
     fn await_room(&self, most: u64, limit: Duration) -> Result<()> {
-        let (start, size) = (Instant::now(), self.job.spool.limit);
+        let start = Instant::now();
+        let size = self.job.spool.limit;
         while self.job.options.is_limited && self.job.spool.index().surplus() > most {
             let is_waiting = start.elapsed() < limit;
             ensure!(is_waiting, "the journal has reached --max-journal ({}), so recording pauses", shown_size(size));
@@ -138,14 +140,16 @@ impl Driver {
     /// Asks all primaries if that is due. Returns the time until the next poll.
     fn poll(&mut self) -> Duration {
         let is_urged = self.recorder.whole_as_of() < Some(self.urged);
-        let (now, interval) =
-            (now(), if is_urged || self.recorder.wants_poll() || self.is_behind() { POLL } else { HEARTBEAT });
+        let now = now();
+        let interval = if is_urged || self.recorder.wants_poll() || self.is_behind() { POLL } else { HEARTBEAT };
         if now.mono.since(self.polled) >= interval {
             self.polled = now.mono;
             self.recorder.poll(now);
             let question = Question { asked: now.mono, urged: self.urged };
             // A poller that has ended has said so.
-            self.feeds.values().for_each(|feed| _ = feed.questions.send(question));
+            for feed in self.feeds.values() {
+                let _ = feed.questions.send(question);
+            }
         }
         (self.polled + interval).since(now.mono)
     }
@@ -175,7 +179,8 @@ impl Driver {
                     log(format_args!("Copying about {keys} keys from {}", feed.primary.address));
                     self.job.status.0.lock().copies += 1;
                 }
-                (feed.history, feed.has_copied) = (snapshot.place.history, true);
+                feed.history = snapshot.place.history;
+                feed.has_copied = true;
                 feed.stream = Some(self.recorder.on_snapshot(now(), *snapshot));
             }
             (_, None) => {}
@@ -202,7 +207,9 @@ impl Driver {
 
     fn end_feed(&mut self, number: u64, error: anyhow::Error) {
         let Some(feed) = self.feeds.remove(&number) else { return };
-        feed.stream.into_iter().for_each(|id| self.recorder.on_disconnected(id));
+        if let Some(id) = feed.stream {
+            self.recorder.on_disconnected(id);
+        }
         let before = self.failures.get(&feed.primary.process).map_or(Duration::ZERO, |failure| failure.pause);
         let (least, most) = match (feed.has_copied, error.is::<Lasting>()) {
             (true, true) => (GRACE, REPLAY),
@@ -231,7 +238,9 @@ impl Driver {
             }
         }
         self.failures.retain(|_, failure| failure.at.elapsed() < failure.pause + PATIENCE);
-        primaries.iter().for_each(|primary| self.start_feed(primary));
+        for primary in &primaries {
+            self.start_feed(primary);
+        }
         if self.is_behind() {
             self.job.source.hurry();
         }
@@ -250,9 +259,11 @@ impl Driver {
             return;
         }
         let (stream, place) = self.recorder.reconnect(&histories).unzip();
-        let ((questions, receiver), inputs) = (crossbeam_channel::unbounded(), self.job.inputs.clone());
+        let (questions, receiver) = crossbeam_channel::unbounded();
+        let inputs = self.job.inputs.clone();
         self.last_feed += 1;
-        let (number, primary) = (self.last_feed, Arc::clone(primary));
+        let number = self.last_feed;
+        let primary = Arc::clone(primary);
         let follower = Follower {
             source: Arc::clone(&self.job.source),
             primary: Arc::clone(&primary),
@@ -263,7 +274,8 @@ impl Driver {
             }),
         };
         follower::start(follower, place, receiver);
-        let (history, measured) = (histories[0], Some((primary.at, primary.info.number("master_repl_offset"))));
+        let history = histories[0];
+        let measured = Some((primary.at, primary.info.number("master_repl_offset")));
         let feed = Feed { primary, history, stream, questions, closers: Vec::new(), has_copied: false, measured };
         self.feeds.insert(number, feed);
     }
@@ -300,7 +312,9 @@ impl Driver {
     }
 
     fn store(&mut self) -> Result<()> {
-        let ((mut number, mut previous), mut frames, mut whole) = (self.job.spool.index().end(), Vec::new(), None);
+        let (mut number, mut previous) = self.job.spool.index().end();
+        let mut frames = Vec::new();
+        let mut whole = None;
         for batch in self.recorder.take_batches() {
             number = if batch.header.kind == Kind::Base { number.max(self.floor) } else { number } + 1;
             whole = if batch.header.kind == Kind::Whole { Some(number) } else { whole };
@@ -325,7 +339,8 @@ impl Feed {
     /// Warns once if the primary's backlog would not cover a restart of this process.
     fn check_backlog(&mut self, offset: u64) {
         let Some((_, start)) = self.measured.take_if(|(at, _)| at.elapsed() > PATIENCE) else { return };
-        let (written, address) = (offset.saturating_sub(start), &self.primary.address);
+        let written = offset.saturating_sub(start);
+        let address = &self.primary.address;
         if written > self.primary.info.number("repl_backlog_size") {
             let size = shown_size(written);
             log(format_args!(

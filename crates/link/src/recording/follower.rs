@@ -66,7 +66,8 @@ impl Follower {
         // A wrong role or a missing right must show before the primary takes a snapshot.
         let first = Poller::connect(&self.source, &self.primary, &self.tell)?.probe()?;
         let mut input = BufReader::with_capacity(PIECE, self.ask_for_stream(place)?);
-        let (address, answer) = (&self.primary.address, read_line(&mut input).context("PSYNC got no answer")?);
+        let address = &self.primary.address;
+        let answer = read_line(&mut input).context("PSYNC got no answer")?;
         let history = |word: &str| ReplId::parse(word.as_bytes()).context("PSYNC names an invalid replication ID");
         let place = match (&Vec::from_iter(answer.split(' '))[..], place) {
             (["+CONTINUE", id], Some(place)) => {
@@ -79,7 +80,9 @@ impl Follower {
             }
             _ => return Err(refusal(address, answer.trim_start_matches('-'), "QUORATE_AUTH")),
         };
-        let (source, primary, tell) = (Arc::clone(&self.source), Arc::clone(&self.primary), Arc::clone(&self.tell));
+        let source = Arc::clone(&self.source);
+        let primary = Arc::clone(&self.primary);
+        let tell = Arc::clone(&self.tell);
         start_thread(Arc::clone(&tell), move || {
             Poller::connect(&source, &primary, &tell)?.run(place.history, &questions, &tell)
         });
@@ -100,7 +103,8 @@ impl Follower {
         }
         let (id, next) =
             place.map_or(("?".to_owned(), -1), |place| (place.history.to_string(), place.offset.0 as i64 + 1));
-        let (mut request, mut connection) = (Vec::new(), connection.client.into_connection());
+        let mut request = Vec::new();
+        let mut connection = connection.client.into_connection();
         encode_request(&mut request, &["PSYNC", &id, &next.to_string()]);
         connection.write_all(&request)?;
         Ok(connection)
@@ -112,7 +116,8 @@ impl Follower {
         ensure!(framing.starts_with('$'), "it answers {framing}");
         let options = ReadOptions { sanitize: Sanitize::No, ..ReadOptions::default() };
         let mut reader = rdb::Reader::new(&mut *input, options).map_err(unreadable)?;
-        let (mut owns, mut ledger) = (if first.logs_slots { Slots::none() } else { first.service.serves }, Vec::new());
+        let mut owns = if first.logs_slots { Slots::none() } else { first.service.serves };
+        let mut ledger = Vec::new();
         let mut item = reader.next().map_err(unreadable)?;
         while let Item::Aux { key, value } = item {
             match Op::of_record(&value) {
@@ -122,9 +127,12 @@ impl Follower {
             }
             item = reader.next().map_err(unreadable)?;
         }
-        let (previous, keys) = (Some(self.primary.histories()[1]), (!self.skips_copy).then_some(first.keys));
+        let previous = Some(self.primary.histories()[1]);
+        let keys = (!self.skips_copy).then_some(first.keys);
         (self.tell)(News::Snapshot(Box::new(Snapshot { place, previous, owns, ledger, keys })))?;
-        let (mut db, mut writes, mut bytes) = (0, Vec::new(), 0);
+        let mut db = 0;
+        let mut writes = Vec::new();
+        let mut bytes = 0;
         loop {
             match item {
                 Item::SelectDb(number) => db = u16::try_from(number).context("it has more than 65,536 databases")?,
@@ -151,9 +159,12 @@ impl Follower {
     }
 
     fn follow(&self, input: BufReader<Connection>, place: Place) -> Result<()> {
-        let (mut piece, mut count) = (input.buffer().to_vec(), input.buffer().len());
-        let (mut connection, mut decoder) = (input.into_inner(), Decoder::new(place, self.primary.cluster.is_some()));
-        let (mut acknowledged, mut heard) = (None, Instant::now());
+        let mut piece = input.buffer().to_vec();
+        let mut count = input.buffer().len();
+        let mut connection = input.into_inner();
+        let mut decoder = Decoder::new(place, self.primary.cluster.is_some());
+        let mut acknowledged = None;
+        let mut heard = Instant::now();
         piece.resize(PIECE, 0);
         loop {
             if acknowledged.is_none_or(|at: Instant| at.elapsed() >= HEARTBEAT) {

@@ -51,7 +51,8 @@ impl Poller {
             ensure!(present == history, "{} has a new replication ID", self.connection.address);
             let is_old = |at: Mono| at < question.urged || question.asked.since(at) >= HEARTBEAT;
             if answer.service.serves.has(0) && catalog_at.is_none_or(is_old) {
-                (answer.catalog, catalog_at) = (Some(read_catalog(&mut self.connection)?), Some(question.asked));
+                answer.catalog = Some(read_catalog(&mut self.connection)?);
+                catalog_at = Some(question.asked);
             }
             tell(News::Answer(Box::new(answer)))?;
         }
@@ -67,7 +68,8 @@ impl Poller {
     }
 
     fn ask_ours(&mut self) -> Result<Polled> {
-        let (reply, address) = (self.connection.call(&["JOURNAL", "POLL"])?, &self.connection.address);
+        let reply = self.connection.call(&["JOURNAL", "POLL"])?;
+        let address = &self.connection.address;
         Polled::decode(&bytes(reply))
             .with_context(|| format!("{address} answers JOURNAL POLL in an unknown form. Upgrade this program"))
     }

@@ -53,7 +53,8 @@ impl Applicants {
     /// That replica may be the same server before it moved, whose link was never closed. Then the link falls silent. Otherwise
     /// the refusal lasts, or the copy would take the place of the original in its next pause.
     pub(crate) fn is_duplicate(&mut self, id: ReplId, addr: &Addr, other_lag: Option<Duration>, now: Mono) -> bool {
-        let (duplicates, key) = (&mut self.duplicates, (id, addr.clone()));
+        let duplicates = &mut self.duplicates;
+        let key = (id, addr.clone());
         match (duplicates.get(&key).copied(), other_lag.filter(|lag| *lag < LONGEST_ACK_GAP)) {
             (Some(None), _) => {}
             (_, None) => {
@@ -77,7 +78,8 @@ mod tests {
     #[test]
     fn a_server_that_has_moved_waits_for_its_old_link_and_a_copy_stays_refused() {
         let verdicts = |lags: [Option<u64>; 3]| {
-            let (mut applicants, addr) = (Applicants::default(), Addr { host: "new".into(), port: 1 });
+            let mut applicants = Applicants::default();
+            let addr = Addr { host: "new".into(), port: 1 };
             let mut seconds = (0..).step_by(2).map(|second| Mono(second * 1_000_000));
             lags.map(|lag| {
                 applicants.is_duplicate(ReplId::NONE, &addr, lag.map(Duration::from_secs), seconds.next().unwrap())

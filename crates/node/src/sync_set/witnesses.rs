@@ -39,7 +39,8 @@ impl Witnesses {
     pub(super) fn look(&mut self, host: &mut impl Host, now: Mono) -> Vec<Addr> {
         if now.since(self.looked_at) >= WITNESS_SEARCH_PERIOD || self.looked_at == Mono(0) {
             let Candidates { named, sentinels, uses_second_port } = host.candidates();
-            (self.looked_at, self.chosen) = (now, named);
+            self.looked_at = now;
+            self.chosen = named;
             for addr in host.cluster(|cluster| self.look_at(cluster, uses_second_port)).unwrap_or(sentinels) {
                 if self.chosen.len() < WITNESSES_MAX && !self.chosen.contains(&addr) {
                     self.chosen.push(addr);
@@ -62,7 +63,8 @@ impl Witnesses {
     /// Notes the nodes of the cluster, and returns those of other shards. Each node prefers those whose ids follow its own, so
     /// that not all shards choose the same ones.
     fn look_at(&mut self, cluster: &Cluster, uses_second_port: bool) -> Vec<Addr> {
-        let (own, id) = (cluster.shard_id(), cluster.id());
+        let own = cluster.shard_id();
+        let id = cluster.id();
         let mut others = cluster.views();
         let addr = |node: &quorate_cluster::View| {
             let host = node.address.ip.as_ref()?.to_string();

@@ -22,8 +22,11 @@ pub(super) struct Server {
 /// # Errors
 /// The first server does not answer.
 pub(super) fn find(first: SocketAddr, credentials: &Credentials) -> Result<(Vec<Server>, Vec<Finding>)> {
-    let (mut servers, mut findings) = (Vec::new(), Vec::new());
-    let (mut queue, mut named, mut processes) = (VecDeque::from([first.to_string()]), BTreeSet::new(), BTreeSet::new());
+    let mut servers = Vec::new();
+    let mut findings = Vec::new();
+    let mut queue = VecDeque::from([first.to_string()]);
+    let mut named = BTreeSet::new();
+    let mut processes = BTreeSet::new();
     while let Some(name) = queue.pop_front() {
         if !named.insert(name.clone()) {
             continue;
@@ -68,7 +71,8 @@ fn watched(sentinel: &mut Node) -> Result<Vec<String>> {
 fn members(nodes: &str) -> Vec<String> {
     let name = |line: &str| {
         let mut words = line.split(' ').skip(1);
-        let (address, flags) = (words.next()?.split('@').next()?, words.next()?);
+        let address = words.next()?.split('@').next()?;
+        let flags = words.next()?;
         let is_other = !flags.split(',').any(|flag| matches!(flag, "myself" | "noaddr" | "handshake"));
         is_other.then(|| address.to_owned())
     };

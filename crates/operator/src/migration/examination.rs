@@ -137,7 +137,9 @@ fn keys(node: &mut Node, is_cluster_node: bool, max_keys: u64) -> Found {
 fn types(node: &mut Node, db: u32, max_keys: u64) -> Found {
     // For each type, the number of its keys and one of them.
     let mut lacking: BTreeMap<String, (u64, Vec<u8>)> = BTreeMap::new();
-    let (mut cursor, mut seen, mut found) = ("0".to_owned(), 0, Vec::new());
+    let mut cursor = "0".to_owned();
+    let mut seen = 0;
+    let mut found = Vec::new();
     loop {
         let page = list(node, &["SCAN", &cursor, "COUNT", COUNT])?;
         let [next, Reply::Array(keys)] = &page[..] else { bail!("unexpected reply to SCAN") };
@@ -151,7 +153,8 @@ fn types(node: &mut Node, db: u32, max_keys: u64) -> Found {
                 kind => lacking.entry(text(&kind)).or_insert_with(|| (0, key.bytes().to_vec())).0 += 1,
             }
         }
-        (cursor, seen) = (text(next), seen + keys.len() as u64);
+        cursor = text(next);
+        seen += keys.len() as u64;
         if cursor == "0" {
             break;
         }

@@ -39,7 +39,8 @@ async fn the_model_answers_as_a_server_does() {
     let mut server = client.get_multiplexed_async_connection().await.unwrap();
     let mut model = Node::new(None);
     let mut dice = Rng::new(7);
-    let (mut done, mut not_ours) = (0, 0);
+    let mut done = 0;
+    let mut not_ours = 0;
     for step in 0..COMMANDS {
         let sets: [&[Resource]; 3] = [&[0], &[1], &[0, 1]];
         let mut resources = sets[dice.below(3) as usize];

@@ -214,7 +214,8 @@ impl Node {
             .set_response_timeout(Some(CONNECTION_TIMEOUT))
             .set_pipeline_buffer_size(1024);
         if gets_pushes {
-            let (release_listener, id) = (Arc::clone(&self.release_listener), self.id);
+            let release_listener = Arc::clone(&self.release_listener);
+            let id = self.id;
             config = config.set_push_sender(move |push: redis::PushInfo| {
                 release_listener.on_push(id, &push);
                 Ok::<(), redis::aio::SendError>(())

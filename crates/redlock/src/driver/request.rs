@@ -58,7 +58,8 @@ impl Request {
         let Defaults { drift, node_timeout, retry, wait, is_fenced, is_fair, .. } = self.settings;
         let usual = Terms::new(self.redlock.addresses.len(), self.ttl, rand::random());
         let node_timeout = node_timeout.unwrap_or(usual.node_timeout);
-        let (extend_for, arrival) = (self.extend_for, clock::wall_micros());
+        let extend_for = self.extend_for;
+        let arrival = clock::wall_micros();
         let terms = Terms { drift, node_timeout, retry, wait, is_fenced, is_fair, extend_for, arrival, ..usual };
         terms.check()?;
         Ok(terms)

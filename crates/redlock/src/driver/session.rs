@@ -43,7 +43,8 @@ struct Running {
 impl Session {
     pub(crate) fn begin(terms: Terms, nodes: Arc<Nodes>, keys: Keys) -> Session {
         let lock = Lock::new(terms);
-        let (asked, runtime) = (FuturesUnordered::new(), Handle::current());
+        let asked = FuturesUnordered::new();
+        let runtime = Handle::current();
         let mut session = Session(Some(Running { lock, nodes, keys, asked, listener: None, runtime }));
         session.tell(Input::Begin);
         session
@@ -75,7 +76,8 @@ impl Running {
             while let Some(output) = self.lock.poll_output() {
                 match output {
                     Output::Send { node, request, command } => {
-                        let (server, said) = (Arc::clone(&self.nodes.all[node.0]), wire::request(&command, &self.keys));
+                        let server = Arc::clone(&self.nodes.all[node.0]);
+                        let said = wire::request(&command, &self.keys);
                         // A second acquisition would find the lock that the first one has taken.
                         let may_repeat = !matches!(command, Command::Acquire { .. });
                         self.asked.push(Box::pin(async move {

@@ -103,6 +103,8 @@ fn await_ready(port: u16) {
 
 impl Drop for Servers {
     fn drop(&mut self) {
-        (0..self.0.len()).for_each(|index| self.kill(index));
+        for index in 0..self.0.len() {
+            self.kill(index);
+        }
     }
 }

@@ -80,7 +80,9 @@ impl Node {
                     return (Answer::NotOurs, effects);
                 }
                 self.set(resources, token, now + ttl.as_micros() as u64);
-                resources.iter().for_each(|resource| self.leave(*resource, place.as_ref()));
+                for resource in resources {
+                    self.leave(*resource, place.as_ref());
+                }
                 Answer::Done { fence: is_fenced.then(|| self.next_fence(resources, wall, &mut effects)) }
             }
             Command::Raise { token, fence } if self.holds(resources, token) => {

@@ -145,7 +145,9 @@ fn heal(world: &mut World, dice: &mut Rng, planted: Option<Planted>) {
         wish.terms.node_timeout = Duration::from_millis(40);
         wish.terms.extend_for = None;
         wish.terms.wait = Duration::from_secs(30);
-        (wish.work, wish.extensions, wish.is_demanded) = (MS, 0, true);
+        wish.work = MS;
+        wish.extensions = 0;
+        wish.is_demanded = true;
         world.clients[client].wishes.push(wish);
         world.begin(client, 0);
     }

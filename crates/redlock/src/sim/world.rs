@@ -226,7 +226,8 @@ impl World {
     }
 
     fn handle(&mut self, asker: Asker, input: Input) {
-        let (now, drift) = (self.clock(asker.client), self.clients[asker.client].drift);
+        let now = self.clock(asker.client);
+        let drift = self.clients[asker.client].drift;
         self.trace(|| format!("{asker:?} {input:?}"));
         let Some(session) = self.session(asker) else { return };
         let is_early = input == Input::Timeout && session.lock.poll_timeout().is_none_or(|(at, _)| at > now.mono);
@@ -321,7 +322,8 @@ impl World {
             let answer = Answer::Failed(Fault::Unreachable("connection refused".into()));
             return self.reply(asker, node, generation, replied(answer));
         }
-        let (local, wall) = (self.local(node), self.wall(node));
+        let local = self.local(node);
+        let wall = self.wall(node);
         let (answer, effects) = self.servers[node].node.perform(local, wall, resources, command);
         self.trace(|| format!("server {node} {command:?} of {asker:?} {resources:?}: {answer:?}"));
         // Resources that are locked together get the same token, so a wrong start of one counter affects the others.
@@ -357,7 +359,8 @@ impl World {
         let resources = session.wish.resources.clone();
         let granted = Granted { began: session.began, at: self.now, client, resources, fence };
         session.granted = Some(granted.clone());
-        let (work, extensions) = (session.wish.work, session.wish.extensions);
+        let work = session.wish.work;
+        let extensions = session.wish.extensions;
         self.fail(checks::check_in_time(&granted, now.0, valid_until.0));
         for other in (0..self.clients.len()).filter(|other| *other != client) {
             let Some(theirs) = self.valid_grant(other) else { continue };
@@ -387,10 +390,13 @@ impl World {
     fn on_work(&mut self, asker: Asker, left: u32) {
         let Some(session) = self.session(asker) else { return };
         let Some(granted) = session.granted.clone() else { return };
-        let (ttl, step) = (session.wish.terms.ttl, session.wish.work / u64::from(session.wish.extensions + 1));
+        let ttl = session.wish.terms.ttl;
+        let step = session.wish.work / u64::from(session.wish.extensions + 1);
         let is_checked = !granted.resources.iter().any(|resource| self.suspect.contains(resource));
         let written = self.store.write(&granted, is_checked);
-        self.seen.extend(self.store.has_refused.then_some("stale"));
+        if self.store.has_refused {
+            self.seen.insert("stale");
+        }
         self.fail(written);
         if left == 0 {
             return self.handle(asker, Input::Release);

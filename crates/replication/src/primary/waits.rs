@@ -83,7 +83,9 @@ impl Waits {
     pub(super) fn overdue(&mut self, now: Mono) -> Vec<(WaitId, Goal)> {
         let due = self.by_deadline.range(..=(now, WaitId(u64::MAX)));
         let overdue: Vec<_> = due.map(|(_, id)| (*id, self.by_id[id].0)).collect();
-        overdue.iter().for_each(|(id, _)| self.abandon(*id));
+        for (id, _) in &overdue {
+            self.abandon(*id);
+        }
         overdue
     }
 

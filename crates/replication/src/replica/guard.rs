@@ -136,7 +136,8 @@ mod tests {
 
     /// We save our 100 keys, nobody has ordered this primary, and it offers 99 keys.
     fn verdict(relation: Relation, change: impl FnOnce(&mut Replacement<'_>, &mut Config, &mut Origin)) -> Verdict {
-        let (saving, untold) = (Config { sets_aside: true, ..Config::default() }, Origin::default());
+        let saving = Config { sets_aside: true, ..Config::default() };
+        let untold = Origin::default();
         let mut case = Replacement {
             config: &saving,
             relation,
@@ -150,7 +151,8 @@ mod tests {
             followed: None,
             refused: None,
         };
-        let (mut config, mut origin) = (saving.clone(), untold.clone());
+        let mut config = saving.clone();
+        let mut origin = untold.clone();
         change(&mut case, &mut config, &mut origin);
         judge(&Replacement { config: &config, origin: &origin, ..case })
     }
@@ -177,7 +179,13 @@ mod tests {
         assert_eq!(verdict(Foreign, |case, _, _| case.ours = 0), SetAside);
         assert_eq!(verdict(Foreign, |_, config, _| config.refuse_empty_primary = false), SetAside);
         let id = Some(ReplId::NONE);
-        assert_eq!(verdict(Foreign, |case, _, origin| (case.followed, origin.run) = (id, id)), SetAside);
+        assert_eq!(
+            verdict(Foreign, |case, _, origin| {
+                case.followed = id;
+                origin.run = id;
+            }),
+            SetAside
+        );
     }
 
     #[test]
@@ -190,14 +198,31 @@ mod tests {
             assert_eq!(verdict(relation, |case, _, _| case.theirs = Some(50)), SetAside);
             assert_eq!(verdict(relation, |case, _, _| case.theirs = None), SetAside);
         }
-        assert_eq!(verdict(Ahead, |case, _, _| (case.theirs, case.is_clustered) = (Some(1), true)), SetAside);
+        assert_eq!(
+            verdict(Ahead, |case, _, _| {
+                case.theirs = Some(1);
+                case.is_clustered = true;
+            }),
+            SetAside
+        );
         let member = Some((ReplId::NONE, None));
-        assert_eq!(verdict(Ahead, |case, config, _| (case.theirs, config.member) = (Some(1), member)), SetAside);
+        assert_eq!(
+            verdict(Ahead, |case, config, _| {
+                case.theirs = Some(1);
+                config.member = member;
+            }),
+            SetAside
+        );
     }
 
     #[test]
     fn new_writes_do_not_make_a_refused_history_acceptable() {
-        let grown = |why| verdict(Diverged, |case, _, _| (case.theirs, case.refused) = (Some(200), Some(why)));
+        let grown = |why| {
+            verdict(Diverged, |case, _, _| {
+                case.theirs = Some(200);
+                case.refused = Some(why);
+            })
+        };
         assert_eq!(grown(RefusedOffer::Empty), Keep(RefusedOffer::StartedEmpty));
         assert_eq!(grown(RefusedOffer::Shrunk { theirs: 1 }), Keep(RefusedOffer::Shrunk { theirs: 1 }));
     }
@@ -206,14 +231,22 @@ mod tests {
     fn a_primary_without_a_lineage_is_judged_by_its_uptime() {
         let told = |theirs, uptime, started| {
             verdict(Unknown, |case, _, origin| {
-                (case.theirs, case.unheard) = (Some(theirs), Some(SECOND / 3));
-                (origin.uptime, origin.started) = (Some(SECOND * uptime), started);
+                case.theirs = Some(theirs);
+                case.unheard = Some(SECOND / 3);
+                origin.uptime = Some(SECOND * uptime);
+                origin.started = started;
             })
         };
         assert_eq!(told(0, 0, Started::Empty), Keep(RefusedOffer::Empty));
         assert_eq!(told(150, 1, Started::Empty), Keep(RefusedOffer::StartedEmpty), "INFO has cut its uptime");
         assert_eq!(told(0, 2, Started::Empty), SetAside, "its clients have flushed it");
         assert_eq!(told(1, 0, Started::WithData), SetAside);
-        assert_eq!(verdict(Unknown, |case, _, _| (case.theirs, case.behind) = (Some(1), false)), SetAside);
+        assert_eq!(
+            verdict(Unknown, |case, _, _| {
+                case.theirs = Some(1);
+                case.behind = false;
+            }),
+            SetAside
+        );
     }
 }

@@ -52,10 +52,12 @@ mod tests {
     fn a_member_continues_with_any_primary_but_loads_only_from_a_durable_one() {
         let id = ReplId::NONE;
         let is_refused = |member, info: &str, line: &str| {
-            let (config, reply) = (Config { member, ..Config::default() }, Reply::parse(line.as_bytes()));
+            let config = Config { member, ..Config::default() };
+            let reply = Reply::parse(line.as_bytes());
             obstacle(&config, &Origin::parse(info.as_bytes()), &reply, &PsyncReply::parse(&reply)).is_some()
         };
-        let (member, full) = (Some((id, Some(id))), format!("+FULLRESYNC {id} 7"));
+        let member = Some((id, Some(id)));
+        let full = format!("+FULLRESYNC {id} 7");
         assert!(is_refused(member, "role:master", &full));
         assert!(is_refused(member, "role:master", "-ERR unknown command 'PSYNC'"), "SYNC would follow");
         assert!(!is_refused(member, "role:master", "+CONTINUE"));

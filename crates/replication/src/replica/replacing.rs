@@ -38,7 +38,8 @@ impl Replica {
     ) -> Turn {
         let Some(Stage::Receiving { offer, .. }) = self.stage(cx.now, link) else { return Turn::Stay };
         let offer = offer.clone();
-        let (own, offered) = (cx.lineage().holding(ours > 0), offer.lineage(stored, theirs != Some(0)));
+        let own = cx.lineage().holding(ours > 0);
+        let offered = offer.lineage(stored, theirs != Some(0));
         let relation = own.compare(&offered);
         let upstream = self.upstream.as_ref();
         let replacement = Replacement {
@@ -58,7 +59,9 @@ impl Replica {
             Verdict::Keep(refused) if !cx.config.has(Planted::LoadsEmptiness) => {
                 cx.announce(LinkEvent::OfferRefused { refused, ours });
                 self.close_link(cx);
-                self.upstream.iter_mut().for_each(|upstream| upstream.on_refused(&offer, refused));
+                if let Some(upstream) = &mut self.upstream {
+                    upstream.on_refused(&offer, refused);
+                }
                 self.link = PrimaryLink::Waiting { until: cx.now + REFUSED_RETRY };
                 Turn::Stay
             }
@@ -103,7 +106,8 @@ impl Replica {
 
     pub(super) fn on_loaded(&mut self, cx: &mut Cx<'_>, link: LinkId, stored: Option<Lineage>, has_keys: bool) -> Turn {
         let Some(Stage::Loading { offer, .. }) = self.stage(cx.now, link) else { return Turn::Stay };
-        let (history, lineage) = (offer.history, offer.lineage(stored, has_keys));
+        let history = offer.history;
+        let lineage = offer.lineage(stored, has_keys);
         self.resumable = history.is_some();
         cx.announce(LinkEvent::Loaded);
         Turn::Loaded { history, lineage }

@@ -83,14 +83,19 @@ impl Trouble {
     /// Records a failure while our log ends at `offset`, and returns the pause before the next attempt.
     pub(super) fn add(&mut self, now: Mono, offset: Offset, error: String) -> Duration {
         match self.streams_since.take() {
-            Some(since) if now.since(since) >= STABLE_STREAM => (self.count, self.brief) = (0, 0),
+            Some(since) if now.since(since) >= STABLE_STREAM => {
+                self.count = 0;
+                self.brief = 0;
+            }
             Some(_) if self.count > 0 && offset > self.offset && self.brief < BRIEF_MAX => {
-                (self.count, self.brief) = (0, self.brief + 1);
+                self.count = 0;
+                self.brief += 1;
             }
             Some(_) | None => {}
         }
         self.count = self.count.saturating_add(1);
-        (self.error, self.offset) = (Some(error), offset);
+        self.error = Some(error);
+        self.offset = offset;
         trouble_pause(self.count)
     }
 
@@ -100,7 +105,8 @@ impl Trouble {
     }
 
     pub(super) fn on_stream(&mut self, now: Mono) {
-        (self.error, self.streams_since) = (None, Some(now));
+        self.error = None;
+        self.streams_since = Some(now);
     }
 }
 
@@ -120,7 +126,8 @@ impl Offer {
     /// The lineage of the snapshot, which states `stored`. That of Redis states none, but INFO may have shown one.
     pub(super) fn lineage(&self, stored: Option<Lineage>, has_keys: bool) -> Lineage {
         let told = || {
-            let (mut lineage, (_, at)) = (self.origin.lineage.clone()?, self.history?);
+            let mut lineage = self.origin.lineage.clone()?;
+            let (_, at) = self.history?;
             lineage.advance(at, at);
             Some(lineage)
         };
@@ -147,7 +154,9 @@ impl Upstream {
 
     /// Resets the failures, because an operator wants another attempt at once.
     pub(super) fn forgive(&mut self) {
-        (self.refused, self.failures, self.trouble) = (false, 0, Trouble::default());
+        self.refused = false;
+        self.failures = 0;
+        self.trouble = Trouble::default();
     }
 
     /// Records a snapshot that is promised. `ours` is the id of our history.
@@ -168,7 +177,8 @@ impl Upstream {
     }
 
     pub(super) fn on_refused(&mut self, offer: &Offer, refused: RefusedOffer) {
-        (self.refused, self.has_history) = (true, offer.had_history);
+        self.refused = true;
+        self.has_history = offer.had_history;
         self.refusal = offer.history.map(|(id, _)| (id, refused));
         self.trouble.error = Some(format!("full resync refused: {refused}"));
     }
@@ -182,7 +192,8 @@ impl Upstream {
     /// Records an order, which accepts these histories.
     pub(super) fn on_ordered(&mut self, by: OrderedBy, consent: Consent) {
         if by != OrderedBy::Nobody {
-            (self.ordered_by, self.consent) = (by, consent);
+            self.ordered_by = by;
+            self.consent = consent;
         }
     }
 

@@ -138,7 +138,8 @@ impl Decoder<'_, '_> {
                 }
                 Some(Container::Array(count)) => {
                     *count += 1;
-                    let (position, table) = (*count, self.frame.top() - 1);
+                    let position = *count;
+                    let table = self.frame.top() - 1;
                     self.frame.raw_set_index(table, position);
                     match self.token() {
                         (Token::ArrayEnd, _) => {}
@@ -343,7 +344,9 @@ fn hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
     if !matches!(text, [b'0', b'x' | b'X', ..]) {
         return None;
     }
-    let (mut mantissa, mut power, mut seen) = (0u64, 0i32, false);
+    let mut mantissa = 0u64;
+    let mut power = 0i32;
+    let mut seen = false;
     let mut end = 2;
     let mut behind_point = false;
     while let Some(&byte) = text.get(end) {

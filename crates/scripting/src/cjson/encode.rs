@@ -102,7 +102,8 @@ impl Encoder<'_, '_> {
 
     /// The length of the table as an array; `None` if it is an object. The empty table is an object, too.
     fn array_length(&mut self, table: i32) -> Result<Option<i32>, Raised> {
-        let (mut most, mut elements) = (0.0f64, 0.0f64);
+        let mut most = 0.0f64;
+        let mut elements = 0.0f64;
         let mut cursor = 0;
         while self.frame.step(table, &mut cursor) {
             let key = self.frame.top() - 1;

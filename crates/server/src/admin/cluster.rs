@@ -183,7 +183,8 @@ fn set_readonly(cx: &mut Cx<'_, '_>, on: bool) -> Outcome {
 
 /// DEBUG CLUSTERLINK KILL to|from|all node
 pub(super) fn debug_link(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let (to, from) = (args.is(3, "to"), args.is(3, "from"));
+    let to = args.is(3, "to");
+    let from = args.is(3, "from");
     let all = args.is(3, "all");
     if !args.is(2, "kill") || !(to || from || all) {
         return Err(CommandError::Syntax);

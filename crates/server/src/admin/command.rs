@@ -48,9 +48,12 @@ static SUBCOMMANDS: &[Declaration] = &[
 ];
 
 fn all(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let (commands, mut reply) = (table().commands(), cx.reply());
+    let commands = table().commands();
+    let mut reply = cx.reply();
     reply.array(commands.len());
-    commands.iter().for_each(|command| describe::info(&mut reply, command));
+    for command in commands {
+        describe::info(&mut reply, command);
+    }
     Ok(())
 }
 

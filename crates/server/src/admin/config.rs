@@ -60,7 +60,8 @@ fn set(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         .and_then(|change| apply::apply(cx.server(), &change))
         .map_err(|error| CommandError::Bytes(error.to_string().into_bytes()))?;
     if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"requirepass")) {
-        let (server, own) = (cx.server(), cx.client.id);
+        let server = cx.server();
+        let own = cx.client.id;
         user_changes::bring_up_to_date(server, &mut cx.everyone(), own);
     }
     let names = pairs.iter().filter_map(|(name, _)| directives::find(name)).map(|spec| spec.name.into());

@@ -32,7 +32,8 @@ pub(super) fn rewrite(server: &Arc<Server>, scope: Scope) -> Outcome {
     let Some(path) = server.config_file.clone() else {
         return Err(CommandError::text("ERR The server is running without a config file"));
     };
-    let (config, users) = (server.config.load_full(), server.published().users.clone());
+    let config = server.config.load_full();
+    let users = server.published().users.clone();
     let owner = Arc::clone(server);
     let rewrite = move || {
         write(&path, &config, scope, &KeptLines::of(&config, &users, users::terms(&config)))

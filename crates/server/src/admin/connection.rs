@@ -153,7 +153,9 @@ pub(crate) struct Greeting<'a> {
 
 impl<'a> Greeting<'a> {
     pub(crate) fn parse(args: Args<'a>) -> Result<Greeting<'a>, CommandError> {
-        let (mut credentials, mut name, mut at) = (None, None, 2);
+        let mut credentials = None;
+        let mut name = None;
+        let mut at = 2;
         while at < args.len() {
             if args.is(at, "AUTH") && at + 2 < args.len() {
                 credentials = Some((args.at(at + 1), args.at(at + 2)));

@@ -331,7 +331,8 @@ fn populate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let prefix = args.get(3).unwrap_or(b"key");
     let db = cx.session.db;
     let mut view = cx.access.exclusive().view(cx.scope);
-    let (mut key, mut value) = (Vec::new(), Vec::new());
+    let mut key = Vec::new();
+    let mut value = Vec::new();
     for number in 0..count {
         key.clear();
         key.extend_from_slice(prefix);

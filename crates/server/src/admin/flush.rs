@@ -54,7 +54,9 @@ pub(super) fn lazily(cx: &Cx<'_, '_>, args: Args<'_>, at: usize) -> Result<bool,
 fn end_imports(cx: &Cx<'_, '_>) {
     let published = &cx.local.published;
     if let Some(routing) = published.cluster.as_ref().filter(|_| published.role == Role::Primary) {
-        routing.map.imports().for_each(|id| cx.data.drivers().on_import_closed(id));
+        for id in routing.map.imports() {
+            cx.data.drivers().on_import_closed(id);
+        }
     }
 }
 

@@ -151,7 +151,8 @@ fn restore(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn list(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let (mut pattern, mut with_code) = (None, false);
+    let mut pattern = None;
+    let mut with_code = false;
     let mut at = 2;
     while at < args.len() {
         if !with_code && args.is(at, "WITHCODE") {

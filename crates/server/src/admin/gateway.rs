@@ -57,7 +57,8 @@ fn open(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let NodeLogin::Challenged(challenge) = std::mem::take(&mut cx.session.node_login) else {
         return Err(CommandError::text("ERR Send GATEWAY HELLO first"));
     };
-    let (secrets, challenges) = (Secrets::of(&cx.data.config.load()), [&challenge[..], args.at(3)]);
+    let secrets = Secrets::of(&cx.data.config.load());
+    let challenges = [&challenge[..], args.at(3)];
     if secrets.is_empty() && !is_trusted(cx) {
         return Err(CommandError::text(
             "NOPERM A link needs a user that may do everything, or the masteruser of a node with plain-port. Set masterauth",

@@ -110,7 +110,11 @@ fn start(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn stop(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     if cx.data.published().measures_keys {
-        cx.data.publish(|next| next.hot_keys.iter().for_each(|session| session.stop()));
+        cx.data.publish(|next| {
+            if let Some(session) = &next.hot_keys {
+                session.stop();
+            }
+        });
         cx.reply().ok();
     } else {
         cx.reply().null();
@@ -130,8 +134,10 @@ fn reset(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 fn figures(session: &HotKeys) -> Vec<(&'static str, u64)> {
     let micros = |total: &Total| total.nanos.load(Ordering::Relaxed) / 1000;
     let bytes = |total: &Total| total.bytes.load(Ordering::Relaxed);
-    let (plan, (duration, cpu)) = (&session.plan, session.spent());
-    let (selects, samples) = (!plan.slots.is_empty(), !plan.slots.is_empty() && plan.ratio > 1);
+    let plan = &session.plan;
+    let (duration, cpu) = session.spent();
+    let selects = !plan.slots.is_empty();
+    let samples = !plan.slots.is_empty() && plan.ratio > 1;
     let all = [
         (samples, "sampled-commands-selected-slots-us", micros(&session.sampled)),
         (selects, "all-commands-selected-slots-us", micros(&session.selected)),
@@ -155,7 +161,8 @@ fn get(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         reply.null();
         return Ok(());
     };
-    let (plan, figures) = (&session.plan, figures(session));
+    let plan = &session.plan;
+    let figures = figures(session);
     reply.array(1);
     reply.map(3 + figures.len() + usize::from(plan.by_cpu) + usize::from(plan.by_net));
     reply.field("tracking-active").int(session.is_active().into());
@@ -168,7 +175,9 @@ fn get(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     for (first, last) in selected.ranges() {
         let ends = &[first, last][..1 + usize::from(first != last)];
         reply.array(ends.len());
-        ends.iter().for_each(|slot| reply.int((*slot).into()));
+        for slot in ends {
+            reply.int((*slot).into());
+        }
     }
     for (name, figure) in figures {
         reply.field(name).int(figure as i64);

@@ -64,7 +64,9 @@ struct Subject<'a> {
 impl<'a> Subject<'a> {
     fn of(server: &'a Arc<Server>) -> Subject<'a> {
         let mut threads = SmallVec::new();
-        server.statistics().for_each(|stats| threads.push(stats));
+        for stats in server.statistics() {
+            threads.push(stats);
+        }
         Subject { server, config: server.config.load(), now: server.mono(), threads }
     }
 
@@ -170,7 +172,8 @@ fn keyspace(lines: &mut Lines, Subject { server, .. }: &Subject<'_>) {
     lines.section("Keyspace");
     for db in server.space.databases_in_use(false) {
         let [keys, volatile, fielded] = server.space.counts(db);
-        let (volatile, ttl) = (volatile.max(0), server.expiry.average_ttl(db));
+        let volatile = volatile.max(0);
+        let ttl = server.expiry.average_ttl(db);
         // This is the form of Redis 7.4.
         let fields = (fielded > 0).then_some((Own(",subexpiry="), fielded));
         if keys > 0 {

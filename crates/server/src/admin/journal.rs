@@ -72,7 +72,8 @@ fn require_lead(cx: &Cx<'_, '_>, writes: bool) -> Outcome {
 /// With `sync-replication`, the reply waits until the offset is committed. So a journal has no write that can be lost.
 fn poll(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     require_lead(cx, false)?;
-    let (data, history) = (cx.data, cx.server().history.load().id());
+    let data = cx.data;
+    let history = cx.server().history.load().id();
     let journal = data.journal.lock();
     let keys = data.keys();
     let promoted = journal.promoted.map(|(at, offset)| (data.mono().since(at).as_micros() as u64, offset));
@@ -83,8 +84,8 @@ fn poll(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 fn positions(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     require_lead(cx, false)?;
     let journal = cx.data.journal.lock();
-    let (databases, positions) =
-        (cx.data.space.databases() as u32, journal.logged.positions_of(&journal.service.serves));
+    let databases = cx.data.space.databases() as u32;
+    let positions = journal.logged.positions_of(&journal.service.serves);
     cx.bulk(&(databases, positions).encode())
 }
 
@@ -125,7 +126,8 @@ fn register(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// REPORT name lag-ms problem
 fn report(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let (name, lag) = (word(args.at(2))?, args.int_within(3, 0, 1 << 50, CommandError::NotInteger)?);
+    let name = word(args.at(2))?;
+    let lag = args.int_within(3, 0, 1 << 50, CommandError::NotInteger)?;
     let problem = String::from_utf8_lossy(args.at(4));
     let problem = problem.chars().take(LONGEST_TEXT).map(|c| if c.is_control() { ' ' } else { c }).collect();
     let journal = &mut *cx.data.journal.lock();

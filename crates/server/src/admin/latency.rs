@@ -85,7 +85,8 @@ fn draw(event: &str, series: &Series, now: i64) -> String {
     const ROWS: u64 = 4;
     const SHADES: [char; 3] = ['_', 'o', '#'];
     let most = |pick: fn(u64, u64) -> u64, start| series.samples.iter().fold(start, |best, s| pick(best, s.took));
-    let (high, low) = (most(u64::max, 0), most(u64::min, u64::MAX));
+    let high = most(u64::max, 0);
+    let low = most(u64::min, u64::MAX);
     let mut text = format!("{event} - high {high} ms, low {low} ms (all time high {} ms)\n", series.worst);
     let _ = writeln!(text, "{}", "-".repeat(80));
     let skip = series.samples.len().saturating_sub(80);

@@ -56,7 +56,8 @@ fn usage(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let db = cx.session.db;
     let view = cx.access.view(SlotSet::One(Slot::of(key)), cx.scope);
-    let (is_client, slots) = (cx.origin == Origin::Client, || view.held_slots());
+    let is_client = cx.origin == Origin::Client;
+    let slots = || view.held_slots();
     if is_client && intents::postpones(cx.data, &cx.local.published, cx.client, &mut cx.session, slots) {
         cx.local.after = After::Again;
         return Ok(());

@@ -79,7 +79,8 @@ impl<'a> Request<'a> {
     fn parse(args: Args<'a>, is_clustered: bool) -> Result<Request<'a>, CommandError> {
         const NOT_EMPTY: CommandError =
             CommandError::text("ERR When using MIGRATE KEYS option, the key argument must be set to the empty string");
-        let (mut keeps, mut replaces) = (false, false);
+        let mut keeps = false;
+        let mut replaces = false;
         let mut credentials: &[&[u8]] = &[];
         let mut keys = &args.words()[3..4];
         let mut at = FIRST_MIGRATE_OPTION;
@@ -106,15 +107,19 @@ impl<'a> Request<'a> {
         let timeout = u64::try_from(timeout).ok().filter(|millis| *millis > 0).unwrap_or(1000);
         let timeout = Duration::from_millis(timeout);
         let restore: &[u8] = if is_clustered { b"RESTORE-ASKING" } else { b"RESTORE" };
-        let (host, port, db) = (args.at(1), args.at(2), args.int(4)?);
+        let host = args.at(1);
+        let port = args.at(2);
+        let db = args.int(4)?;
         Ok(Request { host, port, db, timeout, keeps, replaces, restore, credentials, keys })
     }
 }
 
 fn migrate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let request = Request::parse(args, cx.data.is_clustered)?;
-    let (db, deadline) = (cx.session.db, cx.session.durability.export_deadline.take());
-    let (data, local) = (cx.data, &mut *cx.local);
+    let db = cx.session.db;
+    let deadline = cx.session.durability.export_deadline.take();
+    let data = cx.data;
+    let local = &mut *cx.local;
     let slots = || SlotSet::of_keys(request.keys.iter().copied());
     let gives_up = || cx.origin == Origin::Client && data.scripts.is_busy();
     let view = cx.access.view_unless(slots(), cx.scope, gives_up).ok_or_else(|| data.scripts.busy_error())?;
@@ -198,8 +203,9 @@ fn is_committed(
     if data.mono() >= deadline {
         return Err(UNCONFIRMED);
     }
-    (session.durability.export_deadline, session.blocked, local.after) =
-        (Some(deadline), Some(Blocked::OnPause), After::Again);
+    session.durability.export_deadline = Some(deadline);
+    session.blocked = Some(Blocked::OnPause);
+    local.after = After::Again;
     Ok(false)
 }
 

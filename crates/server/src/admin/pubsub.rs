@@ -61,7 +61,8 @@ static SUBCOMMANDS: &[Declaration] = &[
 
 /// Confirms a change to the client. The count is of channels and patterns together, or only of sharded channels.
 fn confirm_change(cx: &mut Cx<'_, '_>, kind: Kind, name: Option<&[u8]>) {
-    let (command, sharded) = (cx.command.spec.name, cx.session.subscriptions.of(Kind::Shard).len());
+    let command = cx.command.spec.name;
+    let sharded = cx.session.subscriptions.of(Kind::Shard).len();
     let count = if kind == Kind::Shard { sharded } else { cx.session.subscriptions.len() - sharded };
     confirm(&mut cx.reply(), command.as_bytes(), name, count);
 }

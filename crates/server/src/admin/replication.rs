@@ -137,7 +137,10 @@ fn failover(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if args.len() == 2 && args.is(1, "cancel") {
         return give(cx, Order::CancelFailover);
     }
-    let (mut target, mut force, mut timeout, mut hold) = (None, false, None, false);
+    let mut target = None;
+    let mut force = false;
+    let mut timeout = None;
+    let mut hold = false;
     let mut at = 1;
     while at < args.len() {
         let left = args.len() - at - 1;
@@ -170,7 +173,8 @@ fn failover(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 fn role(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let mut view = cx.server().control.view(cx.server());
     if cx.session.plain.is_some() {
-        (view.role, view.replicas) = (RoleView::Primary, Vec::new());
+        view.role = RoleView::Primary;
+        view.replicas = Vec::new();
     }
     write_role(&mut cx.reply(), &view);
     Ok(())

@@ -36,7 +36,9 @@ impl Compound for ReplyWriter<'_> {
 
     fn strings(&mut self, items: &[impl AsRef<[u8]>]) {
         self.array(items.len());
-        items.iter().for_each(|item| self.bulk(item.as_ref()));
+        for item in items {
+            self.bulk(item.as_ref());
+        }
     }
 
     fn pairs(&mut self, pairs: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]) {
@@ -96,7 +98,9 @@ impl Cx<'_, '_> {
         let mut reply = self.reply();
         reply.array(lines.len() + 3);
         reply.simple(&format!("{command} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"));
-        lines.iter().chain(&["HELP", "    Print this help."]).for_each(|line| reply.simple(line));
+        for line in lines.iter().chain(&["HELP", "    Print this help."]) {
+            reply.simple(line);
+        }
         Ok(())
     }
 }

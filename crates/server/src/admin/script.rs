@@ -168,14 +168,16 @@ pub(super) fn run(
     let declared = SlotSet::of_keys(keys.iter().copied());
     let rules = rules_of(flags, reads_only);
     // A script may change these for itself.
-    let (db, protocol) = (cx.session.db, cx.session.protocol);
+    let db = cx.session.db;
+    let protocol = cx.session.protocol;
     let call = Call { keys, argv, protocol, reply_limit: cx.limit.saturating_sub(cx.out.len()) };
     if cx.origin == Origin::Client {
         cx.local.total.clear();
     }
     let mut reply = std::mem::take(&mut cx.local.script_reply);
     interpreter.run.begin(program.kind());
-    let (command, origin) = (cx.command, cx.origin);
+    let command = cx.command;
+    let origin = cx.origin;
     let Some(mut host) = ScriptHost::new(cx, args, declared, rules, Arc::clone(&interpreter.run)) else {
         interpreter.end(&cx.data.memory, &mut cx.local.meter, &cx.data.trackers);
         cx.local.script_reply = reply;
@@ -185,7 +187,8 @@ pub(super) fn run(
         host.session.protocol = protocol;
         drop(host);
         interpreter.end(&cx.data.memory, &mut cx.local.meter, &cx.data.trackers);
-        (cx.local.script_reply, cx.local.after) = (reply, After::Again);
+        cx.local.script_reply = reply;
+        cx.local.after = After::Again;
         return Ok(());
     }
     host.show(command, args, origin);
@@ -194,7 +197,8 @@ pub(super) fn run(
     }
     let end = interpreter.execute(program, &call, &mut host, &mut reply);
     host.local.unmute();
-    (host.session.db, host.session.protocol) = (db, protocol);
+    host.session.db = db;
+    host.session.protocol = protocol;
     let outcome = finish(host, is_loner.then_some(&id), interpreter);
     interpreter.end(&cx.data.memory, &mut cx.local.meter, &cx.data.trackers);
     conclude(cx, interpreter, id, outcome, (end, &reply));

@@ -23,7 +23,8 @@ pub(super) fn enforce_limits(cx: &mut Cx<'_, '_>) {
     let published = cx.data.published();
     tracking::limit_exclusively(cx.server(), cx.access.exclusive(), cx.scope, published.tracked_keys_max);
     cx.with_output_in_place(|cx| {
-        let (server, now) = (cx.server(), cx.now);
+        let server = cx.server();
+        let now = cx.now;
         client_memory::make_room(server, &published, &mut cx.everyone(), now)
     });
 }
@@ -45,7 +46,8 @@ pub(super) fn adopt(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(NO_NODE);
     }
     let settings: Option<Vec<Setting>> = args.from(2).iter().map(|line| Setting::parse(line)).collect();
-    let (server, own) = (cx.server(), cx.client.id);
+    let server = cx.server();
+    let own = cx.client.id;
     let adopted = server.shared.adopt(server, &mut cx.everyone(), own, &settings.ok_or(CommandError::Syntax)?);
     enforce_limits(cx);
     adopted.map_err(|error| CommandError::Bytes(error.into_bytes()))?;

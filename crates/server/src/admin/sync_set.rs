@@ -47,14 +47,17 @@ static SUBCOMMANDS: &[Declaration] = &[
 /// that a snapshot would replace its data. A refused replica keeps its data, and asks again.
 pub(super) fn admit(server: &Server, replica: &Introduction, ip: &str, needs_all: bool) -> Outcome {
     let addr = Addr { host: replica.ip.as_deref().unwrap_or(ip).to_owned(), port: replica.port };
-    let (mut earlier_links, mut other_lag, mut view) = (Vec::new(), None, None);
+    let mut earlier_links = Vec::new();
+    let mut other_lag = None;
+    let mut view = None;
     if let (Some(set), Some(id)) = (&server.sync_set, replica.member) {
         earlier_links
             .extend(server.replicas.all().iter().filter(|link| link.member == Some(id)).map(|link| link.client));
         let mut peers = server.control.view(server).replicas;
         peers.retain(|peer| earlier_links.iter().any(|client| client.0 == peer.id.0));
         let elsewhere = peers.iter().filter(|peer| (&peer.addr.host, peer.addr.port) != (&addr.host, addr.port));
-        (other_lag, view) = (elsewhere.map(|peer| peer.lag).min(), set.view());
+        other_lag = elsewhere.map(|peer| peer.lag).min();
+        view = set.view();
     }
     let application = Application {
         introduction: replica,
@@ -67,7 +70,9 @@ pub(super) fn admit(server: &Server, replica: &Introduction, ip: &str, needs_all
     };
     server.commit_point.leadership().admit(&application, server.mono()).map_err(CommandError::text)?;
     // Only one link may acknowledge writes for a member.
-    earlier_links.into_iter().for_each(|client| server.condemn(client));
+    for client in earlier_links {
+        server.condemn(client);
+    }
     Ok(())
 }
 
@@ -99,7 +104,8 @@ fn vote(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn ask_witness(cx: &Cx<'_, '_>, request: Request) -> Outcome {
-    let (server, client) = (Arc::clone(cx.server()), cx.client.id);
+    let server = Arc::clone(cx.server());
+    let client = cx.client.id;
     let answer = move |answer: Result<String, String>| {
         let mut reply = Vec::new();
         // Texts and errors are the same in both protocols.
@@ -114,7 +120,8 @@ fn ask_witness(cx: &Cx<'_, '_>, request: Request) -> Outcome {
 }
 
 fn force(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let (thread, published) = (thread(cx)?, cx.data.published());
+    let thread = thread(cx)?;
+    let published = cx.data.published();
     // The gates let it pass during loading, because its flags are released.
     let order = forced_election(published.loading != Loading::No, published.role == Role::Primary);
     thread.order(order.map_err(CommandError::text)?);

@@ -175,14 +175,17 @@ fn nested(outer: Origin) -> Origin {
 /// Runs data commands under one view of all their slots.
 fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
     let watch = cx.session.watch.take();
-    let (data, local, session) = (cx.data, &mut *cx.local, &mut *cx.session);
+    let data = cx.data;
+    let local = &mut *cx.local;
+    let session = &mut *cx.session;
     let gives_up = || matches!(cx.origin, Origin::Client | Origin::Replication) && data.scripts.is_busy();
     let Some(mut view) = cx.access.view_unless(slots, cx.scope, gives_up) else {
         session.watch = watch;
         return give_way(data, local, cx.origin, cx.out);
     };
     if intents::postpones(data, &local.published, cx.client, session, || view.held_slots()) {
-        (session.watch, local.after) = (watch, After::Again);
+        session.watch = watch;
+        local.after = After::Again;
         return;
     }
     if let Some(watch) = &watch {
@@ -289,8 +292,10 @@ fn exec_exclusively(cx: &mut Cx<'_, '_>, queue: &[Queued]) {
     quorate_resp::push_multibulk(cx.out, queue.len());
     for queued in queue {
         let words = queued.words();
-        let (origin, args) = (nested(cx.origin), Args::new(&words));
-        let (spec, started) = (queued.command.spec, cx.local.ticker.now());
+        let origin = nested(cx.origin);
+        let args = Args::new(&words);
+        let spec = queued.command.spec;
+        let started = cx.local.ticker.now();
         match denied(cx.data, cx.client, &cx.session, queued.command, args) {
             Some(error) => write_error(cx.out, cx.out.len(), &error, &cx.local.stats),
             None => run_nested(cx, queued.command, args, origin, quorate_commands::Readers::All),

@@ -8,7 +8,6 @@ use quorate_replication::{Input, lease};
 use quorate_stdx::{Mono, Offset};
 
 use crate::control::server::Server;
-use crate::control::sync_set::SyncSetThread;
 use crate::control::{cluster, relay, replication, shutdown, txn};
 use crate::data::clients::client::ClientId;
 use crate::data::clients::handoff::Batch;
@@ -101,7 +100,9 @@ impl Drivers for Arc<Server> {
     }
 
     fn wake_sync_set(&self) {
-        self.sync_set.iter().for_each(SyncSetThread::wake);
+        if let Some(sync_set_thread) = &self.sync_set {
+            sync_set_thread.wake();
+        }
     }
 
     fn start_transactions(&self) -> crate::data::txn::Inbox {

@@ -167,7 +167,9 @@ impl Observers {
             match mail {
                 Mail::Observe(handoff) => self.admit(Connection::new(*handoff)),
                 Mail::Message { clients, message } => {
-                    clients.into_iter().for_each(|client| self.tell(client, &message));
+                    for client in clients {
+                        self.tell(client, &message);
+                    }
                 }
                 Mail::ResetStatistics => self.stats().reset(),
                 // Connections that are set aside get no other mail.
@@ -229,7 +231,9 @@ impl Observers {
 impl Connection {
     fn new(handoff: ObserverHandoff) -> Connection {
         let ObserverHandoff { client, socket, protocol, is_subscriber } = handoff;
-        let (input, out, parser) = (Vec::new(), Vec::new(), RequestParser::default());
+        let input = Vec::new();
+        let out = Vec::new();
+        let parser = RequestParser::default();
         Connection {
             client,
             socket,
@@ -282,7 +286,8 @@ impl Connection {
     /// Answers the requests that have arrived. Returns false if one can't be answered here; it remains in `input`.
     fn answer(&mut self, server: &Arc<Server>, stats: &Statistics, answer: Answer) -> bool {
         let input = std::mem::take(&mut self.input);
-        let (mut used, mut all_answered) = (0, true);
+        let mut used = 0;
+        let mut all_answered = true;
         while all_answered && used < input.len() {
             let len = match self.parser.parse(&input[used..], &Limits::unauthenticated()) {
                 Parsed::Request(len) => len,

@@ -136,20 +136,24 @@ impl RelayThread {
             }
             if self.server.relay.ending_since.get().is_some_and(|since| since.elapsed() >= BLOCKING_AT_END) {
                 let links = self.clients.values_mut().filter_map(|client| client.link.as_mut());
-                links.for_each(|(_, link)| link.end_writing());
+                for (_, link) in links {
+                    link.end_writing();
+                }
             }
             self.server.relay.clients.store(self.clients.len(), Ordering::Relaxed);
         }
     }
 
     fn begin(&mut self, batch: Box<Batch>) {
-        let (id, since) = (batch.client.id, Instant::now());
+        let id = batch.client.id;
+        let since = Instant::now();
         let client = self.clients.entry(id).or_insert_with(|| {
             self.server.relay.total.fetch_add(1, Ordering::Relaxed);
             Relayed { link: None, batch: None, since }
         });
         let stage = if batch.may_write { Stage::Held } else { Stage::Unconnected };
-        (client.batch, client.since) = (Some((batch, stage)), since);
+        client.batch = Some((batch, stage));
+        client.since = since;
         self.serve(id);
     }
 
@@ -174,7 +178,8 @@ impl RelayThread {
             reply(&self.server, batch, replies, end);
         }
         if end.is_some() {
-            (client.batch, client.since) = (None, Instant::now());
+            client.batch = None;
+            client.since = Instant::now();
         } else if *stage != Stage::Sent {
             self.timed.insert(id);
         }
@@ -193,7 +198,8 @@ impl Relayed {
             if server.lease.is_being_replaced(server.mono()) {
                 return Ok(false);
             }
-            (*stage, self.since) = (Stage::Unconnected, Instant::now());
+            *stage = Stage::Unconnected;
+            self.since = Instant::now();
         }
         let is_late = self.since.elapsed() > ACCEPT_TIMEOUT;
         if *stage == Stage::Unconnected {

@@ -78,7 +78,8 @@ pub fn begin(server: &Arc<Server>, left_out: &[(Db, Box<[u8]>)]) {
 /// How long the control thread may sleep: until the machine's next deadline, but at most [`OUTPUT_CHECK_INTERVAL`], or [`SNAPSHOT_RETRY`]
 /// while a snapshot waits for another walk.
 fn timeout(server: &Server) -> Duration {
-    let (now, rest) = (server.mono(), server.idle.period(OUTPUT_CHECK_INTERVAL));
+    let now = server.mono();
+    let rest = server.idle.period(OUTPUT_CHECK_INTERVAL);
     let mut inner = server.control.inner.lock();
     let tick = if inner.postponed.is_some() { SNAPSHOT_RETRY } else { rest };
     let tick = if inner.drain.is_some() { drain::CHECK_INTERVAL } else { tick };

@@ -81,7 +81,8 @@ impl Shared {
     /// Takes over the settings that the server has read at its start.
     pub fn restore(&self, stored: Stored) {
         let mut state = self.state.lock();
-        (state.settings, state.sources) = (stored.settings, stored.sources);
+        state.settings = stored.settings;
+        state.sources = stored.sources;
         state.is_outdated = !state.settings.is_empty();
     }
 
@@ -122,7 +123,9 @@ impl Shared {
 
     /// Records the present values of these subjects, and returns their lines for the other nodes. Needs exclusive access.
     pub fn record(&self, server: &Arc<Server>, subjects: impl IntoIterator<Item = Subject>) -> Vec<Vec<u8>> {
-        let (config, users, mut state) = (server.config.load(), &server.published().users, self.lock(server));
+        let config = server.config.load();
+        let users = &server.published().users;
+        let mut state = self.lock(server);
         let mut lines = Vec::new();
         for subject in subjects.into_iter().flat_map(|subject| [implied_by(&subject), Some(subject)]).flatten() {
             let value = value_of(&subject, &config, users);
@@ -151,7 +154,9 @@ impl Shared {
         settings: &[Setting],
     ) -> Result<(), String> {
         let mut state = self.lock(server);
-        settings.iter().for_each(|setting| _ = state.settings.merge(setting));
+        for setting in settings {
+            let _ = state.settings.merge(setting);
+        }
         let entries = || settings.iter().filter_map(|setting| state.settings.get(&setting.subject));
         let waiting = || entries().filter(|(_, effect)| *effect == Effect::Waiting).map(|(setting, _)| setting);
         let implied = waiting().filter_map(|setting| state.settings.get(&implied_by(&setting.subject)?));

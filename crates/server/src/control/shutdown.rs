@@ -204,7 +204,8 @@ fn save(server: &Arc<Server>) -> bool {
         let is_saved = server.persistence.save_now(server, exclusive).is_ok();
         if is_saved && let Some(shutdown) = &mut *server.shutdown.lock() {
             if !shutdown.paused {
-                (shutdown.paused, shutdown.pause_before) = (true, server.published().pause);
+                shutdown.paused = true;
+                shutdown.pause_before = server.published().pause;
             }
             server.publish(|published| published.pause = Some(Pause { until: UnixMs(i64::MAX), all: true }));
         }
@@ -250,7 +251,8 @@ fn tell_those_who_wait(server: &Server, shutdown: Shutdown) {
 /// Pauses writes until the shutdown ends, unless it has been aborted in the meantime. It does not wait for a busy script,
 /// because this thread must accept the client that stops the script. The next step tries again.
 fn pause_writes(server: &Server) {
-    let (mut member, gives_up) = (server.space.join(), || server.scripts.is_busy());
+    let mut member = server.space.join();
+    let gives_up = || server.scripts.is_busy();
     let entered = member.exclusively_and_stay_unless(gives_up, |_| {
         // No other thread is active, so none holds this lock.
         let mut slot = server.shutdown.lock();
@@ -259,7 +261,8 @@ fn pause_writes(server: &Server) {
         process::notify("STATUS=Waiting for replicas before shutting down");
         let before = server.published().pause;
         let all = before.is_some_and(|pause| pause.all && unix_now() < pause.until);
-        (shutdown.paused, shutdown.pause_before) = (true, before);
+        shutdown.paused = true;
+        shutdown.pause_before = before;
         server.publish(|published| published.pause = Some(Pause { until: UnixMs(i64::MAX), all }));
         server.maintenance.announce(server, Event::Migrating);
     });

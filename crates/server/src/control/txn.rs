@@ -76,7 +76,8 @@ pub fn start(server: &Arc<Storage>) -> Inbox {
     const RESERVE: &str = "the limits on open files and threads leave a reserve";
     let poll = Poll::new().expect(RESERVE);
     let (inbox, events) = Inbox::new(Waker::new(poll.registry(), Token(usize::MAX)).expect(RESERVE));
-    let (server, own) = (Arc::clone(server), inbox.clone());
+    let server = Arc::clone(server);
+    let own = inbox.clone();
     let run = move || {
         let (sender, results) = crossbeam_channel::unbounded();
         let node = Node::new(server, poll, Results { sender, inbox: own });
@@ -198,7 +199,8 @@ impl Driver {
 
     fn begin(&mut self, request: RequestId) {
         let job: &Job = &self.node.works[&request].job;
-        let (only_reads, context) = (work::only_reads(job), job.asker.encode());
+        let only_reads = work::only_reads(job);
+        let context = job.asker.encode();
         self.coordinator.begin(&mut self.node, request, only_reads, context);
     }
 
@@ -270,7 +272,9 @@ impl Driver {
         self.holds.retain(|(_, until)| now < *until);
         let server = &self.node.server;
         if !self.holds.is_empty() && !server.txn.delays_migration(server) {
-            self.holds.drain(..).for_each(|(id, _)| server.drivers().on_slots_unpinned(id));
+            for (id, _) in self.holds.drain(..) {
+                server.drivers().on_slots_unpinned(id);
+            }
         }
     }
 

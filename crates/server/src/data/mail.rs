@@ -213,7 +213,11 @@ mod tests {
         let mut taken = 0;
         std::thread::scope(|scope| {
             for _ in 0..2 {
-                scope.spawn(|| (0..MAILS).for_each(|_| mailbox.send(Mail::Durable)));
+                scope.spawn(|| {
+                    for _ in 0..MAILS {
+                        mailbox.send(Mail::Durable);
+                    }
+                });
             }
             let deadline = Instant::now() + Duration::from_secs(60);
             while taken < 2 * MAILS {

@@ -167,7 +167,8 @@ pub struct Following {
 impl Following {
     /// The state of a replica whose primary has not answered yet.
     pub fn new(config: &Config) -> Following {
-        let (read_only, serves_stale) = (config.replication.read_only, config.replication.serve_stale_data);
+        let read_only = config.replication.read_only;
+        let serves_stale = config.replication.serve_stale_data;
         Following { read_only, serves_stale, ..Following::default() }
     }
 }

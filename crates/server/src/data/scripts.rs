@@ -147,7 +147,9 @@ impl Scripts {
 
     /// Ends all running scripts, or all running functions, that have not written yet.
     pub fn kill(&self, kind: Kind) -> Kill {
-        let (mut killed, mut spared, mut others) = (false, false, false);
+        let mut killed = false;
+        let mut spared = false;
+        let mut others = false;
         for run in &*self.runs.lock() {
             if run.kind() != kind {
                 others |= run.state.load(Ordering::Acquire) != State::IDLE;
@@ -356,7 +358,8 @@ impl Interpreter {
         if epoch != self.epoch {
             self.epoch = epoch;
             self.engine.flush();
-            (self.compiled, self.loners) = (HashMap::default(), HashMap::new());
+            self.compiled = HashMap::default();
+            self.loners = HashMap::new();
         }
     }
 
@@ -491,8 +494,8 @@ mod tests {
     #[test]
     fn a_script_that_one_thread_loads_is_found_by_all_until_it_is_flushed() {
         let scripts = Scripts::default();
-        let (mut one, mut other) =
-            (Interpreter::new(&scripts, Options::default()), Interpreter::new(&scripts, Options::default()));
+        let mut one = Interpreter::new(&scripts, Options::default());
+        let mut other = Interpreter::new(&scripts, Options::default());
         let id = one.load(&scripts, b"return 1", Retention::Evictable).unwrap();
         assert!(scripts.exists(&id) && other.find(&scripts, &id));
         scripts.flush();

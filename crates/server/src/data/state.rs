@@ -383,7 +383,9 @@ impl Data {
         for worker in self.workers.get().into_iter().flatten() {
             worker.stats.reset();
         }
-        self.txn.statistics().for_each(Statistics::reset);
+        for statistics in self.txn.statistics() {
+            statistics.reset();
+        }
         if self.observers.get().is_some() {
             // The observers' thread isn't stopped now, so it resets its statistics itself.
             self.mail(OBSERVERS, Mail::ResetStatistics);

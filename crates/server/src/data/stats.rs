@@ -194,7 +194,9 @@ impl Traffic {
 
     /// Starts the counts again (CONFIG RESETSTAT).
     pub fn reset(&self) {
-        [&self.received, &self.sent].into_iter().for_each(|count| count.store(0, Ordering::Relaxed));
+        for count in [&self.received, &self.sent] {
+            count.store(0, Ordering::Relaxed);
+        }
     }
 }
 

@@ -136,7 +136,8 @@ impl Table {
     fn build(data: &[&'static Spec], server: &[&'static Spec], renames: &[(&'static str, String)]) -> Table {
         let mut count = 0;
         let mut commands: Vec<_> = data.iter().chain(server).map(|spec| join(spec, None, &mut count)).collect();
-        let (catalog, originals) = (catalog(&commands), commands.clone());
+        let catalog = catalog(&commands);
+        let originals = commands.clone();
         for command in &mut commands {
             if let Some((_, name)) = renames.iter().find(|(old, _)| *old == command.spec.name) {
                 // It is never freed, as the table lives as long as the process.
@@ -147,7 +148,8 @@ impl Table {
         commands.sort_by_key(|command| &command.name);
         let mut cells = vec![(Word::default(), None); CELLS];
         for command in &commands {
-            let (lower, upper) = (command.name.to_ascii_lowercase(), command.name.to_ascii_uppercase());
+            let lower = command.name.to_ascii_lowercase();
+            let upper = command.name.to_ascii_uppercase();
             let spellings = [lower, upper].map(|name| Word::of(name.as_bytes()));
             let differ = spellings[0] != spellings[1];
             for spelling in &spellings[..1 + usize::from(differ)] {
@@ -339,7 +341,8 @@ mod tests {
             assert!(pair[0].spec.name < pair[1].spec.name, "{} is there twice", pair[1].spec.name);
         }
         for command in table.commands() {
-            let (name, mut mixed) = (command.spec.name.to_owned(), command.spec.name.to_owned());
+            let name = command.spec.name.to_owned();
+            let mut mixed = command.spec.name.to_owned();
             mixed[..1].make_ascii_uppercase();
             for spelling in [name.to_uppercase(), name, mixed] {
                 assert_eq!(table.find(spelling.as_bytes()).map(|found| found.index), Some(command.index), "{spelling}");

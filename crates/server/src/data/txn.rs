@@ -167,9 +167,13 @@ impl Transactions {
         if !data.is_clustered {
             return;
         }
-        record.locked().for_each(|slot| data.space.intents().add(slot_of(slot)));
+        for slot in record.locked() {
+            data.space.intents().add(slot_of(slot));
+        }
         let closed = self.ledger.lock().follow(record);
-        closed.iter().flat_map(Record::locked).for_each(|slot| data.space.intents().remove(slot_of(slot)));
+        for slot in closed.iter().flat_map(Record::locked) {
+            data.space.intents().remove(slot_of(slot));
+        }
         if !self.is_polling.swap(true, Ordering::SeqCst) {
             self.send(data, Event::Wake);
         }
@@ -178,8 +182,12 @@ impl Transactions {
     /// Takes the open records of a snapshot that has replaced the data.
     pub fn replace(&self, data: &Data, records: &[Record]) {
         let old = std::mem::take(&mut *self.ledger.lock());
-        records.iter().for_each(|record| self.follow(data, record.clone()));
-        old.records().flat_map(Record::locked).for_each(|slot| data.space.intents().remove(slot_of(slot)));
+        for record in records {
+            self.follow(data, record.clone());
+        }
+        for slot in old.records().flat_map(Record::locked) {
+            data.space.intents().remove(slot_of(slot));
+        }
         self.replacements.fetch_add(1, Ordering::AcqRel);
     }
 

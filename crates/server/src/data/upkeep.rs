@@ -140,7 +140,8 @@ impl Upkeep {
             // Claiming is a write.
             let published = &this.local.published;
             if published.role == Role::Primary && !published.is_paused(true) && !this.data.scripts.is_busy() {
-                let (access, polling) = (Access::Active(&mut this.member), this.data.waiters.polling());
+                let access = Access::Active(&mut this.member);
+                let polling = this.data.waiters.polling();
                 blocked::serve_later(&this.data, &mut this.local, access, &this.scope, polling);
             }
         });
@@ -241,7 +242,8 @@ impl Upkeep {
             self.local.adopt(published);
         }
         // A primary that may have been replaced removes no keys.
-        let (data, now) = (&self.data, self.data.mono());
+        let data = &self.data;
+        let now = self.data.mono();
         if data.fence.holds(now, || data.drivers().renew_fence(now)) != self.local.published.held {
             self.local.hold_or_release(&mut self.scope);
         }
@@ -286,7 +288,8 @@ impl Upkeep {
     /// Samples the time to live of a few keys in each database.
     fn sample_ttls(&mut self) {
         for db in (0..self.data.space.databases()).map(|number| Db(number as u16)) {
-            let (mut sum, mut count) = (0, 0);
+            let mut sum = 0;
+            let mut count = 0;
             if self.data.space.volatile(db) > 0 {
                 self.active(|this| {
                     let now = this.scope.now;

@@ -271,7 +271,9 @@ pub fn release_all(data: &Data) {
     let waiters: Vec<_> = data.waiters.all.lock().by_ticket.values().cloned().collect();
     for waiter in waiters {
         if waiter.claim() {
-            let (client, ticket, worker) = (waiter.client, waiter.ticket, waiter.worker);
+            let client = waiter.client;
+            let ticket = waiter.ticket;
+            let worker = waiter.worker;
             let mail = match relays {
                 true => Mail::Again(waiter),
                 false => Mail::Served { client, ticket, reply: UNBLOCKED.to_vec() },
@@ -290,7 +292,8 @@ pub fn redirect(data: &Data, elsewhere: impl Fn(&SlotSet, bool) -> Option<Comman
         if waiter.claim() {
             let mut reply = Vec::new();
             ReplyWriter::new(&mut reply, waiter.protocol).error(&error.wire());
-            let (client, ticket) = (waiter.client, waiter.ticket);
+            let client = waiter.client;
+            let ticket = waiter.ticket;
             data.mail(waiter.worker, Mail::Served { client, ticket, reply });
         }
     }

@@ -185,7 +185,8 @@ pub fn order(name: &[u8]) -> bool {
         return false;
     }
     let Ok(name) = std::ffi::CString::new(name) else { return false };
-    let (nothing, no_length) = (std::ptr::null_mut(), std::ptr::null_mut());
+    let nothing = std::ptr::null_mut();
+    let no_length = std::ptr::null_mut();
     // SAFETY: the name ends in its only zero byte, nothing is read or written, and no memory in use is freed.
     unsafe { tikv_jemalloc_sys::mallctl(name.as_ptr(), nothing, no_length, nothing, 0) == 0 }
 }
@@ -223,8 +224,12 @@ mod tests {
                     let larger = [(); 4].map(|()| Jemalloc.alloc_zeroed(layout));
                     let larger = larger.map(|place| Jemalloc.realloc(place, layout, grown.size()));
                     assert!(places.iter().chain(&larger).all(is_aligned), "{layout:?}: {places:?} {larger:?}");
-                    places.iter().for_each(|&place| Jemalloc.dealloc(place, layout));
-                    larger.iter().for_each(|&place| Jemalloc.dealloc(place, grown));
+                    for &place in &places {
+                        Jemalloc.dealloc(place, layout);
+                    }
+                    for &place in &larger {
+                        Jemalloc.dealloc(place, grown);
+                    }
                 }
             }
         }

@@ -74,7 +74,9 @@ pub fn is_for_clients(connection: &impl AsRawFd) -> bool {
 
 /// Raises the limit on open files for `maxclients`. Returns the number of clients that fit.
 pub fn make_room_for_clients(config: &Config) -> u32 {
-    let (clients, reserve, before) = (config.clients.max, reserve(config), limit());
+    let clients = config.clients.max;
+    let reserve = reserve(config);
+    let before = limit();
     let needed = u64::from(clients) + reserve;
     // After a handover, the relay opens a connection for each client.
     let ample = needed + u64::from(clients) + OF_THE_LARGEST_CLUSTER;
@@ -104,7 +106,8 @@ pub fn fit_clients(config: &mut Config, process: Process) {
         Process::Sentinel => OF_A_SENTINEL,
     };
     AT_START.store(inherited + own, Ordering::Relaxed);
-    let (wanted, fitting) = (config.clients.max, make_room_for_clients(config).max(1));
+    let wanted = config.clients.max;
+    let fitting = make_room_for_clients(config).max(1);
     if fitting < wanted {
         let needed = u64::from(wanted) + reserve(config);
         log::warning(&format!(

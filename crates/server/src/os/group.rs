@@ -10,8 +10,10 @@ const ENTRY_MAX: usize = 1 << 20;
 /// # Errors
 /// There is no such group, or the system's list of groups can't be read.
 pub fn id_of(name: &[u8]) -> io::Result<u32> {
-    let (name, mut texts) = (CString::new(name)?, vec![0; ENTRY_MAX]);
-    let (mut entry, mut found) = (MaybeUninit::uninit(), std::ptr::null_mut());
+    let name = CString::new(name)?;
+    let mut texts = vec![0; ENTRY_MAX];
+    let mut entry = MaybeUninit::uninit();
+    let mut found = std::ptr::null_mut();
     // SAFETY: `name` ends with a zero. The other pointers are valid for writes, and `texts` has the stated length.
     let code =
         unsafe { libc::getgrnam_r(name.as_ptr(), entry.as_mut_ptr(), texts.as_mut_ptr(), texts.len(), &raw mut found) };

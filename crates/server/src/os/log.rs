@@ -101,7 +101,8 @@ pub fn write(level: Level, message: &str) {
         return;
     }
     let for_syslog = SYSLOG.get().map(|_| (level, printable::line(message).to_string()));
-    let (role, form) = (ROLE.load(Ordering::Relaxed), *FORM.read());
+    let role = ROLE.load(Ordering::Relaxed);
+    let form = *FORM.read();
     let text = line(form, &ZonedDateTime::now(), role, level, message);
     queue::add(Entry { text, for_syslog });
 }
@@ -159,7 +160,8 @@ impl Entry {
         if let Some((syslog, (level, message))) = SYSLOG.get().zip(self.for_syslog.as_ref()) {
             syslog.send(*level, message);
         }
-        let (path, text) = (FILE.read().clone(), self.text.as_bytes());
+        let path = FILE.read().clone();
+        let text = self.text.as_bytes();
         // Each line is one call, so lines of several threads don't mix.
         let _ = if path.is_empty() {
             std::io::stdout().lock().write_all(text)
@@ -183,7 +185,13 @@ pub fn notice(message: &str) {
 
 /// Writes the error that ends the process. In the format for people, each of its lines becomes a line of the log.
 pub fn fatal(error: &str) {
-    if is_for_programs() { warning(error) } else { error.lines().for_each(warning) }
+    if is_for_programs() {
+        warning(error)
+    } else {
+        for line in error.lines() {
+            warning(line);
+        }
+    }
 }
 
 /// Writes a line that needs an operator's attention.

@@ -19,7 +19,8 @@ pub fn shed_clean_pages() {
 
 /// The read-only mappings of this file in which the process has changed no page, as the loader does when it relocates.
 fn clean_ranges(smaps: impl BufRead, path: &str) -> Vec<Range<usize>> {
-    let (mut clean, mut candidate) = (Vec::new(), None);
+    let mut clean = Vec::new();
+    let mut candidate = None;
     for line in smaps.lines().map_while(Result::ok) {
         match Vec::from_iter(line.split_ascii_whitespace())[..] {
             ["Anonymous:", size, _] => clean.extend(candidate.take().filter(|_| size == "0")),

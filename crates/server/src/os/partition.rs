@@ -183,7 +183,9 @@ mod tests {
         let mut streams =
             [&one, &other].map(|listener| (TcpStream::connect(place(listener)).unwrap(), listener.accept().unwrap().0));
         drop_from(&[Peer::parse(place(&one).to_string().as_bytes()).unwrap()]).unwrap();
-        streams.iter_mut().for_each(|(_, accepted)| accepted.write_all(b"x").unwrap());
+        for (_, accepted) in &mut streams {
+            accepted.write_all(b"x").unwrap();
+        }
         assert!(hears(&mut streams[1].0, LONG) && !hears(&mut streams[0].0, SHORT));
         drop_from(&[]).unwrap();
         assert!(hears(&mut streams[0].0, LONG));

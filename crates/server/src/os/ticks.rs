@@ -81,11 +81,13 @@ fn measured_scale() -> Option<u64> {
     if source.trim() != "tsc" {
         return None;
     }
-    let (began, first) = (Instant::now(), count());
+    let began = Instant::now();
+    let first = count();
     while began.elapsed() < CALIBRATION {
         std::hint::spin_loop();
     }
-    let (elapsed, last) = (began.elapsed(), count());
+    let elapsed = began.elapsed();
+    let last = count();
     let ticks = u128::from(last.checked_sub(first)?);
     let scale = (elapsed.as_nanos() << 32).checked_div(ticks)?;
     u64::try_from(scale).ok()
@@ -104,13 +106,16 @@ mod tests {
     fn it_agrees_with_the_system() {
         let best = Ticker::new();
         for ticker in [best, Ticker { scale: 0, ..best }] {
-            let (outer, from) = (Instant::now(), ticker.now());
+            let outer = Instant::now();
+            let from = ticker.now();
             let inner = Instant::now();
             while inner.elapsed() < Duration::from_millis(5) {
                 std::hint::spin_loop();
             }
-            let (inner, to) = (inner.elapsed(), ticker.now());
-            let (measured, outer) = (Duration::from_nanos(ticker.between(from, to)), outer.elapsed());
+            let inner = inner.elapsed();
+            let to = ticker.now();
+            let measured = Duration::from_nanos(ticker.between(from, to));
+            let outer = outer.elapsed();
             // The measured time must lie between the two, with a tolerance of one percent, however busy the machine
             // was.
             assert!(measured >= inner * 99 / 100 && measured <= outer * 101 / 100, "{inner:?} {measured:?} {outer:?}");

@@ -313,7 +313,8 @@ impl Aof {
         // history.
         let is_counted = storage.replog.backlog().is_some() || storage.published().role != Role::Primary;
         state.phase = if is_counted { Phase::Begun } else { Phase::Awaited };
-        (state.wanted, state.nudged) = (true, true);
+        state.wanted = true;
+        state.nudged = true;
         state.scheduled = storage.persistence.is_walking();
         state.not_before = None;
         drop(state);
@@ -345,7 +346,8 @@ impl Aof {
                 }
                 let mut state = self.lock_phase();
                 state.phase = Phase::Off;
-                (state.wanted, state.scheduled) = (false, false);
+                state.wanted = false;
+                state.scheduled = false;
                 drop(state);
                 self.stop_following(storage);
                 self.recovered(storage);

@@ -128,7 +128,8 @@ fn finish_snapshot(storage: &Storage, file: File, bytes: u64, path: &Path) -> Re
         let _ = write!(made, ", {} seconds old", (unix_now().seconds() - created.seconds()).max(0));
     }
     log::notice(&made);
-    let (keys, expired) = (loaded.keys, loaded.expired);
+    let keys = loaded.keys;
+    let expired = loaded.expired;
     log::notice(&match loaded.empty {
         0 => format!("Done loading RDB, keys loaded: {keys}, keys expired: {expired}."),
         empty => {

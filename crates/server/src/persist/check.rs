@@ -85,7 +85,8 @@ fn read<R: io::BufRead>(
             }
             Item::EmptyKey { .. } => counts.keys += 1,
             Item::Aux { key, value } => {
-                let (key, value) = (String::from_utf8_lossy(&key), String::from_utf8_lossy(&value));
+                let key = String::from_utf8_lossy(&key);
+                let value = String::from_utf8_lossy(&value);
                 writeln!(out, "[offset {}] AUX FIELD {} = '{}'", reader.position(), line(&key), line(&value))?;
             }
             Item::SelectDb(number) => writeln!(out, "[offset {}] Selecting DB ID {number}", reader.position())?,

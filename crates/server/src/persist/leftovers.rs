@@ -91,7 +91,9 @@ pub fn clean_beside(path: &Path) {
         let number = rest.strip_prefix(b".tmp-").or_else(|| rest.strip_prefix(b".")?.strip_suffix(b".tmp"));
         number.is_some_and(|number| !number.is_empty() && number.iter().all(u8::is_ascii_digit))
     };
-    abandoned(super::file::folder(path), is_temporary).into_iter().for_each(Abandoned::remove);
+    for abandoned in abandoned(super::file::folder(path), is_temporary) {
+        abandoned.remove();
+    }
 }
 
 /// Removes the temporary files of failed rewrites of the append-only file. The manifest names every file that holds
@@ -99,7 +101,9 @@ pub fn clean_beside(path: &Path) {
 pub fn clean_append_only(folder: &Folder) {
     let own = [folder.first_increment(), folder.next_manifest()];
     let is_own = |name: &[u8]| own.iter().any(|own| own.file_name().is_some_and(|own| own.as_bytes() == name));
-    abandoned(folder.path(), |name| is_snapshot(name) || is_own(name)).into_iter().for_each(Abandoned::remove);
+    for abandoned in abandoned(folder.path(), |name| is_snapshot(name) || is_own(name)) {
+        abandoned.remove();
+    }
     clean_beside(&folder.manifest());
 }
 
@@ -113,14 +117,16 @@ pub fn clean_snapshots(storage: &Storage) {
     let files = files.map(|entry| entry.path()).chain([super::path(&config)]);
     let saved = files.filter_map(|path| fs::metadata(path).ok()?.modified().ok()).max();
     // The dataset was not replaced before such a file was complete.
-    abandoned(Path::new(quorate_console::set_aside::folder::FOLDER), is_snapshot)
-        .into_iter()
-        .for_each(Abandoned::remove);
+    for abandoned in abandoned(Path::new(quorate_console::set_aside::folder::FOLDER), is_snapshot) {
+        abandoned.remove();
+    }
     let mut left = abandoned(Path::new("."), is_snapshot);
     left.sort_by_key(Abandoned::modified);
     let is_needed = |file: &Abandoned| saved.is_none() || file.is_complete() && file.modified() > saved;
     let needed = left.iter().rposition(is_needed).map(|index| left.remove(index));
-    left.into_iter().for_each(Abandoned::remove);
+    for abandoned in left {
+        abandoned.remove();
+    }
     if let Some(file) = needed {
         let target = super::path(&config);
         log::warning(&format!(

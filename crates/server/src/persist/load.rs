@@ -265,7 +265,9 @@ impl<'a, 'b> Loader<'a, 'b> {
             _ if key == super::replication::LINEAGE.as_bytes() => loaded.lineage = Lineage::parse(value),
             b"quorate-txn" => loaded.records.extend(quorate_txn::Record::parse(value)),
             _ if key == quorate_journal::Record::FIELD.as_bytes() => {
-                quorate_journal::Record::parse(value).iter().for_each(|record| _ = loaded.journal.follow(record));
+                if let Some(record) = &quorate_journal::Record::parse(value) {
+                    let _ = loaded.journal.follow(record);
+                }
             }
             b"repl-stream-db" => loaded.stream_db = number().and_then(|n| u16::try_from(n).ok()).unwrap_or(0),
             _ => {}

@@ -37,7 +37,8 @@ fn read(input: impl BufRead, head: &mut Head) -> Result<(), rdb::Error> {
 
 /// As [`head`], for a snapshot that can be read only once. Also returns the bytes that it has taken from `input`.
 pub fn arriving_head(input: impl BufRead) -> Result<(Head, Vec<u8>), rdb::Error> {
-    let (mut recorded, mut head) = (Recorded { input: input.take(HEAD_MAX), bytes: Vec::new() }, Head::default());
+    let mut recorded = Recorded { input: input.take(HEAD_MAX), bytes: Vec::new() };
+    let mut head = Head::default();
     match read(&mut recorded, &mut head) {
         Err(rdb::Error::Truncated { .. }) if recorded.input.limit() == 0 => {}
         found => found?,

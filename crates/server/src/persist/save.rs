@@ -425,7 +425,8 @@ impl Sink for Collector {
         if collected.closed {
             return;
         }
-        let (mut added, was_empty) = (large.len(), collected.full.is_empty());
+        let mut added = large.len();
+        let was_empty = collected.full.is_empty();
         if large.is_empty() {
             let Collected { open: (bytes, selected), ready, .. } = &mut *collected;
             let before = bytes.len();
@@ -485,7 +486,9 @@ fn preamble(storage: &Storage, options: &WriteOptions, aof_base: bool) -> Vec<u8
     );
     rdb::write_aux(&mut head, replication::LINEAGE, storage.lineage().to_string().as_bytes());
     storage.txn.with_ledger(|ledger| {
-        ledger.records().for_each(|record| rdb::write_aux(&mut head, "quorate-txn", &record.to_text()))
+        for record in ledger.records() {
+            rdb::write_aux(&mut head, "quorate-txn", &record.to_text());
+        }
     });
     for record in storage.journal.lock().logged.records() {
         rdb::write_aux(&mut head, quorate_journal::Record::FIELD, &record.to_text());
@@ -711,9 +714,12 @@ pub(super) fn write_exclusively(
     let published = storage.published();
     let scope = published.scope(storage.now().unix, Rng::new(0));
     let form = Form::new(&published, options, scope.now, base);
-    let (mut bytes, batch) = (Vec::new(), entries_in_batch(storage, 1024));
+    let mut bytes = Vec::new();
+    let batch = entries_in_batch(storage, 1024);
     for number in 0..storage.space.databases() as u16 {
-        let (db, mut selected, mut cursor) = (Db(number), None, 0);
+        let db = Db(number);
+        let mut selected = None;
+        let mut cursor = 0;
         loop {
             cursor = exclusive.view(&scope).scan_raw(db, cursor, batch, |entry| {
                 form.append(&mut bytes, &mut selected, db, entry);

@@ -130,7 +130,8 @@ fn write_tail(stretch: &Stretch, db: Db, output: &mut impl Write) -> io::Result<
     let mut select = Vec::new();
     quorate_resp::encode_request(&mut select, &["SELECT", &db.0.to_string()]);
     output.write_all(&select)?;
-    let (mut input, mut count) = (BufReader::new(Pieces(&[], stretch.slices())), 0);
+    let mut input = BufReader::new(Pieces(&[], stretch.slices()));
+    let mut count = 0;
     // A stream may have blank lines between its requests.
     while let Some(&first) = input.fill_buf()?.first() {
         if first.is_ascii_whitespace() {

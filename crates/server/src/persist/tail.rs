@@ -74,7 +74,8 @@ impl Tail {
     }
 
     pub fn into_past(self) -> Past<impl Iterator<Item = Vec<u8>>> {
-        let (bytes, exact) = (self.bytes(), self.exact_bytes());
+        let bytes = self.bytes();
+        let exact = self.exact_bytes();
         Past { pieces: self.pieces.into_iter(), bytes, exact, databases: self.databases.into() }
     }
 }
@@ -88,14 +89,17 @@ mod tests {
     #[test]
     fn it_is_the_end_of_what_was_appended_and_at_most_a_piece_too_long() {
         for seed in 0..50 {
-            let (mut rng, mut tail, mut all) = (Rng::new(seed), Tail::default(), Vec::new());
+            let mut rng = Rng::new(seed);
+            let mut tail = Tail::default();
+            let mut all = Vec::new();
             let most = rng.below(4 * PIECE as u64) as usize;
             for _ in 0..10 {
                 let bytes: Vec<u8> = (0..rng.below(PIECE as u64 * 3 / 2)).map(|_| rng.below(256) as u8).collect();
                 tail.append(&bytes, most);
                 all.extend(bytes);
             }
-            let (bytes, kept) = (tail.bytes(), tail.into_past().pieces.flatten().collect::<Vec<u8>>());
+            let bytes = tail.bytes();
+            let kept = tail.into_past().pieces.flatten().collect::<Vec<u8>>();
             assert!(all.ends_with(&kept) && bytes == kept.len() as u64, "seed {seed}");
             assert!((most.min(all.len())..=most + PIECE).contains(&kept.len()), "seed {seed}");
         }

@@ -73,7 +73,8 @@ pub(super) fn written(server: &Server, base: Option<save::Base>) -> Vec<u8> {
 /// The numbers in a snapshot.
 fn dataset(bytes: &[u8]) -> Dataset {
     let mut reader = Reader::new(bytes, ReadOptions::default()).unwrap();
-    let (mut found, mut db) = (Dataset::new(), 0);
+    let mut found = Dataset::new();
+    let mut db = 0;
     loop {
         match reader.next().unwrap() {
             Item::SelectDb(number) => db = number,
@@ -141,7 +142,8 @@ fn a_snapshot_is_the_state_of_its_moment_whatever_is_written_meanwhile() {
     let steps: Vec<AtomicU64> = (0..3).map(|_| AtomicU64::new(0)).collect();
     std::thread::scope(|threads| {
         for (writer, done) in steps.iter().enumerate() {
-            let (server, stop) = (&server, &stop);
+            let server = &server;
+            let stop = &stop;
             threads.spawn(move || {
                 let mut member = server.space.join();
                 let scope = scope(server);
@@ -165,7 +167,9 @@ fn a_snapshot_is_the_state_of_its_moment_whatever_is_written_meanwhile() {
             let progress = Arc::clone(snapshot.progress());
             let bytes = taken(snapshot, &server, &mut member);
             let mut wanted = Dataset::new();
-            at.iter().enumerate().for_each(|(writer, steps)| expected(writer as u64, *steps, &mut wanted));
+            for (writer, steps) in at.iter().enumerate() {
+                expected(writer as u64, *steps, &mut wanted);
+            }
             assert_eq!(dataset(&bytes), wanted, "round {round}");
             assert_eq!(progress.keys(), progress.keys_total());
         }
@@ -280,7 +284,8 @@ impl Running {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("dump.rdb");
         let server = server(&file);
-        let (mut member, thread) = (server.space.join(), Some(saver::start(&server.storage).unwrap()));
+        let mut member = server.space.join();
+        let thread = Some(saver::start(&server.storage).unwrap());
         fill(&server, &mut member, count);
         Running { server, member, thread, folder, file }
     }
@@ -363,7 +368,9 @@ fn flushall_ends_a_background_save_and_flushdb_has_it_begun_again() {
     assert!(running.begin());
     assert!(!running.begin(), "one at a time");
     running.member.exclusively(|exclusive| {
-        (0..16).for_each(|db| drop(exclusive.flush(Db(db))));
+        for db in 0..16 {
+            drop(exclusive.flush(Db(db)));
+        }
         assert!(!running.server.persistence.flushed_all(&running.server, exclusive), "without rules nothing is saved");
     });
     assert_eq!(running.finished().runs.done, 0);

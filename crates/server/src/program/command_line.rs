@@ -168,7 +168,8 @@ fn os_words(words: &[Vec<u8>]) -> Vec<OsString> {
 }
 
 fn server(arguments: &[Vec<u8>]) -> Invocation {
-    let (exclusive, first) = (arguments.len() == 1, arguments.first().map(Vec::as_slice));
+    let exclusive = arguments.len() == 1;
+    let first = arguments.first().map(Vec::as_slice);
     if asks_for_version(arguments) {
         return Invocation::Say(version());
     }
@@ -203,7 +204,8 @@ fn server(arguments: &[Vec<u8>]) -> Invocation {
 
 /// The text of `--version`. Scripts read `v=`.
 fn version() -> String {
-    let (bits, profile) = (usize::BITS, crate::PROFILE);
+    let bits = usize::BITS;
+    let profile = crate::PROFILE;
     format!(
         "Quorate server v={REDIS_VERSION} quorate={VERSION} malloc=jemalloc bits={bits} commit={COMMIT} profile={profile}"
     )

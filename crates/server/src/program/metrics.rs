@@ -65,7 +65,9 @@ fn ask(address: SocketAddr, context: Option<&Outgoing>, password: &[u8]) -> io::
     let mut client = Client::connect_over(address, context, SENTINEL_TIMEOUT)?;
     client.call(&[b"AUTH".as_slice(), OWN_USER, password])?;
     let ask = |questions: &[Question]| -> Option<Vec<Reply>> {
-        questions.iter().for_each(|question| client.push(&question.words()));
+        for question in questions {
+            client.push(&question.words());
+        }
         client.flush().ok()?;
         questions.iter().map(|_| client.receive().ok()).collect()
     };

@@ -126,9 +126,13 @@ fn serve(options: &Options, mut config: Config, besides: Besides) -> anyhow::Res
         "Warning: no config file specified, using the default config. In order to specify a config file use quorate server \
          /path/to/redis.conf"
     });
-    besides.notes.iter().for_each(|text| log::warning(text));
+    for text in &besides.notes {
+        log::warning(text);
+    }
     clean_texts(options, &config);
-    config.idle_directives().iter().for_each(|text| log::warning(&format!("WARNING: {text}")));
+    for text in &config.idle_directives() {
+        log::warning(&format!("WARNING: {text}"));
+    }
     let supervisor = Supervisor::find(config.general.supervised);
     if config.general.daemonize && supervisor == Supervisor::None {
         process::daemonize().context("can't daemonize the process")?;
@@ -261,7 +265,8 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
     let is_open = server.published().loading == Loading::No;
     let (starting, started) = std::sync::mpsc::channel::<()>();
     let thread = std::thread::Builder::new().name("control".to_owned()).spawn(move || {
-        let (mut left_out, mut loaded) = (Vec::new(), None);
+        let mut left_out = Vec::new();
+        let mut loaded = None;
         if let Some(source) = source {
             process::notify("STATUS=Redis is loading...");
             match persist::boot::finish(&server.storage, source) {
@@ -313,7 +318,9 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
 /// Removes the remains of interrupted writes to the configuration file and to the ACL file.
 pub(crate) fn clean_texts(options: &Options, config: &Config) {
     let users = Some(config.security.acl_file.as_path()).filter(|_| users::have_file(config));
-    options.file.as_deref().into_iter().chain(users).for_each(persist::leftovers::clean_beside);
+    for path in [options.file.as_deref(), users].into_iter().flatten() {
+        persist::leftovers::clean_beside(path);
+    }
 }
 
 /// Logs the lines that scripts expect at the start: the pid, the port and the mode.

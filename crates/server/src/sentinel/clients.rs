@@ -152,7 +152,8 @@ impl Clients {
     pub(super) fn admit(&mut self, mut stream: Socket, remote: SocketAddr, default: &Arc<User>) -> io::Result<()> {
         let id = self.next;
         let tcp = stream.tcp().ok_or(io::ErrorKind::Unsupported)?;
-        let (now, local) = (Instant::now(), tcp.local_addr()?);
+        let now = Instant::now();
+        let local = tcp.local_addr()?;
         self.registry.register(stream.source(), token_of_client(id), Interest::READABLE | Interest::WRITABLE)?;
         let client = Client {
             id,
@@ -228,7 +229,9 @@ impl Clients {
     pub(super) fn drop_the_slow(&mut self, timeout: Duration) {
         let slow: Vec<u64> =
             self.shaking_hands().filter(|client| client.since.elapsed() >= timeout).map(|client| client.id).collect();
-        slow.into_iter().for_each(|id| self.close(id));
+        for id in slow {
+            self.close(id);
+        }
     }
 
     fn shaking_hands(&self) -> impl Iterator<Item = &Client> {
@@ -248,7 +251,9 @@ impl Clients {
             self.counts.writes += i64::from(count > 0);
             self.counts.output_overflows += i64::from(client.out.len() > OUTPUT_MAX);
         }
-        over.into_iter().for_each(|id| self.close(id));
+        for id in over {
+            self.close(id);
+        }
     }
 
     /// The longest input that was not run yet and the longest output that was not sent yet, bytes.
@@ -263,11 +268,15 @@ impl Clients {
             let mut reply = ReplyWriter::new(&mut client.out, client.protocol);
             if client.channels.contains(channel) {
                 reply.push(3);
-                [b"message".as_slice(), channel, text].iter().for_each(|part| reply.bulk(part));
+                for part in &[b"message".as_slice(), channel, text] {
+                    reply.bulk(part);
+                }
             }
             for pattern in client.patterns.iter().filter(|pattern| glob_matches(pattern, channel, Case::Sensitive)) {
                 reply.push(4);
-                [b"pmessage".as_slice(), pattern, channel, text].iter().for_each(|part| reply.bulk(part));
+                for part in &[b"pmessage".as_slice(), pattern, channel, text] {
+                    reply.bulk(part);
+                }
             }
         }
     }

@@ -192,8 +192,16 @@ pub(super) fn listed_for_rules() -> Vec<Listed> {
             list.push(Listed { name, container: Some(container), categories: of(spec) });
         };
         match own {
-            Some(own) => own.subcommands.iter().for_each(|sub| add(sub.spec.name, Some(sub.spec))),
-            None => sentinel::all_subcommands().for_each(|sub| add(sub, None)),
+            Some(own) => {
+                for sub in &own.subcommands {
+                    add(sub.spec.name, Some(sub.spec));
+                }
+            }
+            None => {
+                for sub in sentinel::all_subcommands() {
+                    add(sub, None);
+                }
+            }
         }
     }
     list

@@ -72,7 +72,9 @@ impl Links {
         let ready = self.open.iter_mut().filter(|(_, peer)| peer.link.unsent() > 0);
         let failed: Vec<(ConnId, LostReason)> =
             ready.filter_map(|(conn, peer)| peer.link.flush().err().map(|error| (*conn, reason(&error)))).collect();
-        failed.into_iter().for_each(|(conn, why)| self.lose(conn, why, inputs));
+        for (conn, why) in failed {
+            self.lose(conn, why, inputs);
+        }
     }
 
     fn lose(&mut self, conn: ConnId, why: LostReason, inputs: &mut VecDeque<Input>) {

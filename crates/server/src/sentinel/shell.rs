@@ -142,7 +142,9 @@ impl Shell {
             self.clients.counts.sample(self.context.started.now());
             if self.accept_at.is_some_and(|at| at <= Instant::now()) {
                 self.accept_at = None;
-                (0..self.listeners.len()).for_each(|index| self.accept(index));
+                for index in 0..self.listeners.len() {
+                    self.accept(index);
+                }
             }
             for event in &events {
                 self.on_event(event.token());
@@ -218,7 +220,8 @@ impl Shell {
         loop {
             match self.listeners[index].socket.accept() {
                 Ok((stream, remote)) => {
-                    let (tls, is_encrypted) = (self.context.tls.as_ref(), self.listeners[index].is_encrypted);
+                    let tls = self.context.tls.as_ref();
+                    let is_encrypted = self.listeners[index].is_encrypted;
                     let Ok(stream) = socket::incoming(tls, stream, is_encrypted) else { continue };
                     if self.clients.len() >= self.context.config.clients.max as usize
                         || !descriptors::is_for_clients(&stream)
@@ -311,7 +314,8 @@ impl Shell {
     fn perform(&mut self, output: Output) {
         match output {
             Output::Persist { number, saved } => {
-                let (config, users) = (self.context.config.clone(), self.context.doors.users.clone());
+                let config = self.context.config.clone();
+                let users = self.context.doors.users.clone();
                 self.file.write(Content { number, saved, config, users });
             }
             Output::Connect { conn, to, .. } => self.links.connect(conn, to, &mut self.inputs),
@@ -367,7 +371,8 @@ impl Shell {
 
     /// Resolves a host name on a thread of its own, because the resolver may take long.
     fn resolve(&mut self, host: String) {
-        let (mail, asked) = (self.mail.clone(), host.clone());
+        let mail = self.mail.clone();
+        let asked = host.clone();
         let done = move |found: io::Result<std::net::SocketAddr>| {
             mail.send(Input::Resolved { host: asked, ip: found.ok().map(|address| address.ip()) });
         };

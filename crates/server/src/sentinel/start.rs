@@ -98,7 +98,8 @@ fn serve_in_place(options: &Options, config: Config, lines: &[Kept], saved: Save
     anyhow::ensure!(!listeners.is_empty(), "Configured to not listen anywhere, exiting.");
     process::write_pid_file(&config);
     let own_password = config.security.password.as_ref().map(|secret| Secret(secret.reveal().to_vec()));
-    let (started, seed) = (Uptime::start(), rand::random());
+    let started = Uptime::start();
+    let seed = rand::random();
     let setup = Setup { port: announced, own_password, periods: Periods::default() };
     let machine = Sentinel::new(saved, setup, seed, now(started));
     log::notice(&format!("Running mode=sentinel, port={}.", config.network.port));

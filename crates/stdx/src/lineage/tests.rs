@@ -40,14 +40,16 @@ fn the_writes_after_the_fork_decide() {
         // This replica of Redis has the new id, but not the last write of the old one.
         ("d,a/0/60,b/60/60,0@58", "none,a/0/50,b/50/55,1@55", Ahead, Some(55)),
     ] {
-        let (own, other) = (of(ours), of(theirs));
+        let own = of(ours);
+        let other = of(theirs);
         assert_eq!((own.compare(&other), own.tail_start(&other)), (relation, tail.map(Offset)), "{ours} to {theirs}");
     }
 }
 
 #[test]
 fn a_replica_enters_a_branch_when_it_reaches_its_start() {
-    let (mut replica, primary) = (of("none,a/0/50,0@50"), of("d,a/0/60,b/60/70,c/70/80,2@80"));
+    let mut replica = of("none,a/0/50,0@50");
+    let primary = of("d,a/0/60,b/60/70,c/70/80,2@80");
     replica.continue_with(id('c'), Some(&primary));
     assert_eq!(replica, of("d,a/0/50,b/60,c/70,0@50"));
     replica.advance(Offset(65), Offset(60));
@@ -90,7 +92,8 @@ impl Copy {
 
 /// Promotes, writes to and replicates four copies. With `are_told`, replicas learn the lineage of their primary.
 fn play(seed: u64, are_told: bool, check: impl Fn(&Copy, &Copy)) {
-    let (mut rng, mut copies) = (Rng::new(seed), vec![Copy::default(); 4]);
+    let mut rng = Rng::new(seed);
+    let mut copies = vec![Copy::default(); 4];
     for number in 1..if are_told { 120 } else { 600 } {
         let other = copies[rng.below(4) as usize].clone();
         let copy = &mut copies[rng.below(4) as usize];
@@ -108,13 +111,19 @@ fn play(seed: u64, are_told: bool, check: impl Fn(&Copy, &Copy)) {
             (4 | 5, Some(id)) if continues => {
                 copy.lineage.continue_with(id, are_told.then_some(&other.lineage));
                 let missing = &other.stream[copy.stream.len()..];
-                missing.iter().take(rng.below(4) as usize).for_each(|request| copy.apply(*request));
+                for request in missing.iter().take(rng.below(4) as usize) {
+                    copy.apply(*request);
+                }
                 copy.leads = false;
             }
             (5, _) => *copy = Copy { leads: false, ..other },
             _ => {}
         }
-        copies.iter().for_each(|ours| copies.iter().for_each(|theirs| check(ours, theirs)));
+        for ours in &copies {
+            for theirs in &copies {
+                check(ours, theirs);
+            }
+        }
     }
 }
 
@@ -163,7 +172,8 @@ fn a_text_is_read_back_whole_or_not_at_all() {
 fn no_text_makes_a_comparison_panic() {
     let text = of("d,a/0/60,b/60/65,c/70,1@62").to_string();
     for seed in seeds(3000) {
-        let (mut rng, mut bytes) = (Rng::new(seed), text.clone().into_bytes());
+        let mut rng = Rng::new(seed);
+        let mut bytes = text.clone().into_bytes();
         for _ in 0..3 {
             let at = bytes.len() - 1 - rng.below(110) as usize;
             bytes[at] = b"0169/,@a"[rng.below(8) as usize];

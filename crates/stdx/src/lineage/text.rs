@@ -16,8 +16,12 @@ use crate::{Offset, ReplId};
 impl fmt::Display for Lineage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{},", self.dataset.as_ref().map_or("none", ReplId::as_str))?;
-        self.branches.iter().try_for_each(|Branch { id, start, end }| write!(f, "{id}/{start}/{end},"))?;
-        self.upcoming.iter().try_for_each(|(id, start)| write!(f, "{id}/{start},"))?;
+        for Branch { id, start, end } in &self.branches {
+            write!(f, "{id}/{start}/{end},")?;
+        }
+        for (id, start) in &self.upcoming {
+            write!(f, "{id}/{start},")?;
+        }
         f.write_str(if self.is_damaged { "damaged," } else { "" })?;
         match self.written {
             Written::Never => f.write_str("blank"),
@@ -39,7 +43,8 @@ impl Lineage {
     /// `None` for a text that is incomplete or contradicts itself.
     pub fn parse(text: &[u8]) -> Option<Lineage> {
         let mut words = std::str::from_utf8(text).ok()?.split(',');
-        let (first, last) = (words.next()?, words.next_back()?);
+        let first = words.next()?;
+        let last = words.next_back()?;
         let mut lineage =
             Lineage { dataset: if first == "none" { None } else { Some(id(first)?) }, ..Lineage::default() };
         for word in words {
@@ -77,8 +82,13 @@ impl Lineage {
     /// The lineage of a server, from the names and values of its INFO. For Redis, Valkey and releases without lineages, it is
     /// inferred from their replication ids. `None` while the server loads, or if it reports neither.
     pub fn of_info<'a>(fields: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Lineage> {
-        let (mut latest, mut previous, mut limit, mut end) = (None, None, None, None);
-        let (mut stated, mut has_keys, mut zeros) = (None, false, 0);
+        let mut latest = None;
+        let mut previous = None;
+        let mut limit = None;
+        let mut end = None;
+        let mut stated = None;
+        let mut has_keys = false;
+        let mut zeros = 0;
         for (name, value) in fields {
             match name {
                 "loading" if value == "1" => return None,

@@ -156,7 +156,8 @@ impl Leader {
     /// With one voter more or less, or with a new address.
     pub(super) fn with_other_voters(&self, core: &Core, now: Mono) -> Option<Membership> {
         let mut next = self.successor();
-        let (sync, voters) = (&self.membership.sync, &self.membership.voters);
+        let sync = &self.membership.sync;
+        let voters = &self.membership.voters;
         let spare = self.most_silent_spare(now);
         let reachable = self.reachable_witnesses(core, now);
         let present = voters.keys().filter(|id| self.is_present(**id, now)).count();
@@ -245,7 +246,8 @@ mod tests {
 
     /// `a` is elected with 100 bytes. Its member `b` is away, so nothing counts as committed. `c` has acknowledged `acked` bytes.
     fn joins(acked: u64, planted: Option<Planted>) -> bool {
-        let (now, base) = (Mono(1), Membership { shard: id('f'), ..membership((1, 1), 'a', "ab", "abc") });
+        let now = Mono(1);
+        let base = Membership { shard: id('f'), ..membership((1, 1), 'a', "ab", "abc") };
         let core =
             &mut Core::new(Config { id: id('a'), addr: addr('a'), min_replicas: 0, planted }, Saved::default(), 0, now);
         core.report.at = Some(Position { history: id('1'), end: Offset(100) });
@@ -257,7 +259,9 @@ mod tests {
         leader.on_saved(core, now);
         let verdict = Verdict::Accepted { stamp: now, stored: (2, 2), promise: PROMISE };
         leader.on_replied(core, now, &addr('c'), &Reply { by: id('c'), term: 2, verdict });
-        (0..2).for_each(|_| leader.on_report(core, now));
+        for _ in 0..2 {
+            leader.on_report(core, now);
+        }
         leader.membership.sync.contains(&id('c'))
     }
 

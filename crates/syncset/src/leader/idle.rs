@@ -29,7 +29,8 @@ impl Leader {
 
     /// Whether all voters answer, all replicas are members with all data, and the membership is the right one.
     fn is_settled(&self, core: &Core, now: Mono) -> bool {
-        let (report, Leader { membership, .. }) = (&core.report, self);
+        let report = &core.report;
+        let Leader { membership, .. } = self;
         let has_all = |id: &ReplId| core.replica(*id).is_some_and(|own| own.is_online && own.acked >= core.end());
         self.holds
             && core.closed().is_none()

@@ -76,7 +76,9 @@ mod tests {
     fn after(samples: &[(usize, u64)]) -> (u128, u128) {
         let mut trip = RoundTrip::default();
         let all = samples.iter().flat_map(|(count, ms)| std::iter::repeat_n(*ms, *count));
-        all.zip(0..).for_each(|(ms, beat)| trip.add(Mono(beat * 20_000), Duration::from_millis(ms)));
+        for (ms, beat) in all.zip(0..) {
+            trip.add(Mono(beat * 20_000), Duration::from_millis(ms));
+        }
         (trip.promise().as_millis(), trip.absence().as_millis())
     }
 

@@ -77,7 +77,9 @@ impl History {
     /// The clients of a dead process learn no outcome.
     pub(super) fn abandon(&mut self, peer: Peer) {
         let open = self.0.iter_mut().filter(|operation| operation.peer == peer && operation.end.is_none());
-        open.for_each(|operation| operation.end = Some((Outcome::Unknown, 0)));
+        for operation in open {
+            operation.end = Some((Outcome::Unknown, 0));
+        }
     }
 
     /// `lists` are the final values by slot. Requests that began at `calm` or later met no fault.
@@ -127,7 +129,8 @@ impl History {
             }
         }
         while !edges.is_empty() {
-            let (before, blocked) = (edges.len(), BTreeSet::from_iter(edges.iter().map(|(_, to)| *to)));
+            let before = edges.len();
+            let blocked = BTreeSet::from_iter(edges.iter().map(|(_, to)| *to));
             edges.retain(|(from, _)| blocked.contains(from));
             if edges.len() == before {
                 return Err(format!("isolation: the requests {blocked:?} have no serial order"));

@@ -64,7 +64,9 @@ pub(super) struct Node {
 impl Node {
     pub(super) fn new(peer: Peer, shard: usize, log: Vec<Entry>, replicated: usize, serves: [bool; SLOTS]) -> Node {
         let mut node = Node { skew: i64::from(peer.0 % 7), shard, replicated, serves, ..Node::default() };
-        log.into_iter().for_each(|entry| node.append(entry));
+        for entry in log {
+            node.append(entry);
+        }
         node.actions.clear();
         // The empty entry stands for the sync set's consent, without which a new primary confirms nothing.
         node.append(Entry::default());
@@ -72,7 +74,9 @@ impl Node {
     }
 
     fn append(&mut self, entry: Entry) {
-        entry.appends.iter().for_each(|(slot, number)| self.values[usize::from(slot.0)].push(*number));
+        for (slot, number) in &entry.appends {
+            self.values[usize::from(slot.0)].push(*number);
+        }
         if let Some(record) = &entry.record {
             self.ledger.follow(record.clone());
         }
@@ -91,7 +95,8 @@ impl Node {
 
     pub(super) fn import(&mut self, slot: Slot, value: Vec<u64>) {
         self.append(Entry { import: Some((slot, value)), ..Entry::default() });
-        (self.replicated, self.serves[usize::from(slot.0)]) = (self.log.len(), true);
+        self.replicated = self.log.len();
+        self.serves[usize::from(slot.0)] = true;
     }
 
     /// Runs an ordinary write, or redirects it. Returns false if an intent is in its way.
@@ -123,7 +128,9 @@ impl Node {
     /// Takes all changes back that are not committed.
     pub(super) fn drop_drafts(&mut self) {
         for draft in self.drafts.values_mut() {
-            std::mem::take(&mut draft.applied).iter().for_each(|slot| _ = self.values[usize::from(slot.0)].pop());
+            for slot in &std::mem::take(&mut draft.applied) {
+                let _ = self.values[usize::from(slot.0)].pop();
+            }
         }
     }
 }
@@ -164,9 +171,11 @@ impl Host for Node {
 
     /// A query reads its slot. With bytes, it then appends them.
     fn answer(&mut self, id: TxnId, terms: &Terms, queries: Vec<Query>) -> Result<Answers, Vec<u8>> {
-        let (draft, mut answers) = (self.drafts.entry(id).or_default(), Vec::new());
+        let draft = self.drafts.entry(id).or_default();
+        let mut answers = Vec::new();
         for Query { slots, bytes } in queries {
-            let (slot, list) = (slots[0], &mut self.values[usize::from(slots[0].0)]);
+            let slot = slots[0];
+            let list = &mut self.values[usize::from(slots[0].0)];
             assert_eq!(self.intents.contains(&slot), terms.takes_locks, "only a lock has an intent");
             answers.push(list.encode());
             draft.watched.push((slot, list.len()));
@@ -194,7 +203,9 @@ impl Host for Node {
 
     fn forget(&mut self, id: TxnId, _: bool) {
         let applied = self.drafts.remove(&id).into_iter().flat_map(|draft| draft.applied);
-        applied.for_each(|slot| _ = self.values[usize::from(slot.0)].pop());
+        for slot in applied {
+            let _ = self.values[usize::from(slot.0)].pop();
+        }
     }
 
     fn commit(&mut self, id: TxnId, writes: &[Piece], record: Option<Record>) {

@@ -164,7 +164,8 @@ impl Pool {
     }
 
     fn best_fit(&self, size: usize) -> Option<Block> {
-        let (mut word, mut bits) = (size / 64, self.filled[size / 64] & u64::MAX << (size % 64));
+        let mut word = size / 64;
+        let mut bits = self.filled[size / 64] & u64::MAX << (size % 64);
         while bits == 0 {
             word += 1;
             bits = *self.filled.get(word)?;
@@ -197,7 +198,8 @@ impl Pool {
         unsafe {
             let mut size = usize::from((*block.as_ptr()).size);
             self.add_spare(size.cast_signed());
-            let (left, right) = (block.sub((*block.as_ptr()).before.into()), block.add(size));
+            let left = block.sub((*block.as_ptr()).before.into());
+            let right = block.add(size);
             if (*right.as_ptr()).is_free {
                 size += self.unlist(right);
             }
@@ -242,7 +244,8 @@ impl Pool {
         unsafe {
             let size = usize::from((*block.as_ptr()).size);
             if size > *POOLED.start() {
-                let (list, Links { next, previous }) = (list_of(size), links(block).read());
+                let list = list_of(size);
+                let Links { next, previous } = links(block).read();
                 match previous {
                     Some(previous) => (*links(previous)).next = next,
                     None => self.lists[list] = next,
@@ -272,7 +275,9 @@ mod tests {
 
     #[test]
     fn tables_that_grow_together_leave_few_gaps_and_none_when_they_are_gone() {
-        let (mut pool, mut rng, added) = (Pool::EMPTY, Rng::new(1), spare_bytes_added());
+        let mut pool = Pool::EMPTY;
+        let mut rng = Rng::new(1);
+        let added = spare_bytes_added();
         let sizes = Vec::from_iter((0..400).map(|len| cells_for(len) + 2));
         let mut tables = Vec::from_iter((0..4000).map(|_| (20, pool.take(sizes[20]))));
         for _ in 0..1_000_000 {
@@ -286,8 +291,10 @@ mod tests {
             }
         }
         assert_eq!(pool.chunks * CHUNK - pool.spare, tables.iter().map(|table| sizes[table.0]).sum::<usize>());
-        // SAFETY: each block is given back once.
-        tables.into_iter().for_each(|(_, block)| unsafe { pool.give_back(block) });
+        for (_, block) in tables {
+            // SAFETY: each block is given back once.
+            unsafe { pool.give_back(block) };
+        }
         assert_eq!((pool.chunks, pool.spare, spare_bytes_added() - added), (1, CHUNK, 8 * CHUNK.cast_signed()));
     }
 
@@ -298,7 +305,8 @@ mod tests {
         unsafe impl Send for Filled {}
         let shared = Vec::from_iter((0..2000).map(|_| Mutex::new(None)));
         let exchange = |rng: &mut Rng| {
-            let (words, mark) = (1 + rng.below(530) as usize, rng.below(u64::MAX));
+            let words = 1 + rng.below(530) as usize;
+            let mark = rng.below(u64::MAX);
             let place = allocate(words);
             // SAFETY: the allocation has that many words.
             let content = unsafe { std::slice::from_raw_parts_mut(place.as_ptr(), words) };
@@ -313,7 +321,11 @@ mod tests {
         };
         std::thread::scope(|scope| {
             for mut rng in (0..4).map(Rng::new) {
-                scope.spawn(move || (0..50_000).for_each(|_| exchange(&mut rng)));
+                scope.spawn(move || {
+                    for _ in 0..50_000 {
+                        exchange(&mut rng);
+                    }
+                });
             }
         });
     }

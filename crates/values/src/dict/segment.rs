@@ -174,7 +174,8 @@ fn make_room(cells: &mut [u64], tag: u64) -> usize {
     let start = start_of(cells, tag);
     let index = start + cells[start..].iter().take_while(|&&cell| cell != 0 && tag_in(cell) <= tag).count();
     for distance in 0..cells.len() {
-        let (left, right) = (index.wrapping_sub(distance + 1), index + distance);
+        let left = index.wrapping_sub(distance + 1);
+        let right = index + distance;
         if cells.get(right) == Some(&0) {
             cells.copy_within(index..right, index + 1);
             return index;

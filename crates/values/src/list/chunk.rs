@@ -125,7 +125,9 @@ impl Chunk {
         let mut items = pack.iter().peekable();
         while items.peek().is_some() {
             let mut part = Listpack::new();
-            items.by_ref().take(SAFE_COUNT).for_each(|item| part.push_back(item));
+            for item in items.by_ref().take(SAFE_COUNT) {
+                part.push_back(item);
+            }
             Chunk::load(part, chunks);
         }
     }

@@ -16,7 +16,9 @@ fn texts(list: &List) -> Vec<Vec<u8>> {
 
 fn list(elements: &[&str], limits: &Limits) -> List {
     let mut list = List::new();
-    elements.iter().for_each(|element| list.push_back(element.as_bytes(), limits));
+    for element in elements {
+        list.push_back(element.as_bytes(), limits);
+    }
     list
 }
 
@@ -121,7 +123,8 @@ proptest! {
         changes in prop::collection::vec(change(), 1..200),
     ) {
         let limits = limits(size, threshold);
-        let (mut list, mut model) = (List::new(), VecDeque::new());
+        let mut list = List::new();
+        let mut model = VecDeque::new();
         for change in changes {
             apply(&mut list, &mut model, change, &limits);
             check(&list);
@@ -149,7 +152,8 @@ fn nodes_are_cut_where_the_limits_say() {
     let sizes = |list: &List| Vec::from_iter(list.nodes().map(size));
     assert_eq!(sizes(&list(&["a"; 7], &limits(3, 0))), [3, 3, 1]);
     assert_eq!(sizes(&list(&["a"; 3], &limits(0, 0))), [1, 1, 1]);
-    let (large, larger) = ("x".repeat(4000), "x".repeat(9000));
+    let large = "x".repeat(4000);
+    let larger = "x".repeat(9000);
     assert_eq!(sizes(&list(&["a", &large, "b", &large, "c"], &limits(-1, 0))), [3, 2]);
     assert_eq!(sizes(&list(&["a", &larger, "b"], &limits(-2, 0))), [1, 0, 1]);
     assert_eq!(sizes(&list(&["a", &larger, "b"], &limits(-3, 0))), [3]);
@@ -240,7 +244,9 @@ fn a_new_node_of_a_long_list_gets_all_its_room_at_once() {
 fn a_loaded_node_keeps_all_its_elements_however_many_they_are() {
     for count in [65_535, 65_536, 140_000] {
         let mut pack = Listpack::new();
-        (0..count).for_each(|number| pack.push_back(Item::Int(number)));
+        for number in 0..count {
+            pack.push_back(Item::Int(number));
+        }
         let list = List::from_nodes([Node::Packed(pack)]);
         assert_eq!(list.len() as i64, count);
         assert!(list.iter().eq((0..count).map(Item::Int)));

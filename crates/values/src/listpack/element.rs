@@ -132,16 +132,24 @@ impl<'a> Item<'a> {
     pub(super) fn write(self, room: &mut [u8]) {
         // Most elements are short, so each of their two lengths takes one byte.
         match (self, room) {
-            (Item::Int(number), [kind, backlen]) => (*kind, *backlen) = (number as u8, 1),
+            (Item::Int(number), [kind, backlen]) => {
+                *kind = number as u8;
+                *backlen = 1;
+            }
             (Item::Int(number), [high, low, backlen]) => {
-                (*high, *low, *backlen) = (0b1100_0000 | (number >> 8) as u8 & 0b0001_1111, number as u8, 2);
+                *high = 0b1100_0000 | (number >> 8) as u8 & 0b0001_1111;
+                *low = number as u8;
+                *backlen = 2;
             }
             (Item::Bytes(bytes), [kind, payload @ .., backlen]) if bytes.len() <= 63 => {
-                (*kind, *backlen) = (0b1000_0000 | bytes.len() as u8, bytes.len() as u8 + 1);
+                *kind = 0b1000_0000 | bytes.len() as u8;
+                *backlen = bytes.len() as u8 + 1;
                 payload.copy_from_slice(bytes);
             }
             (Item::Bytes(bytes), [high, low, payload @ .., backlen]) if bytes.len() <= 125 => {
-                (*high, *low, *backlen) = (0b1110_0000, bytes.len() as u8, bytes.len() as u8 + 2);
+                *high = 0b1110_0000;
+                *low = bytes.len() as u8;
+                *backlen = bytes.len() as u8 + 2;
                 payload.copy_from_slice(bytes);
             }
             (_, room) => self.write_long(room),
@@ -203,7 +211,8 @@ impl<'a> Item<'a> {
     }
 
     fn write_long(self, room: &mut [u8]) {
-        let (mut prefix, mut backlen) = ([0; PREFIX_MAX], [0; BACKLEN_MAX]);
+        let mut prefix = [0; PREFIX_MAX];
+        let mut backlen = [0; BACKLEN_MAX];
         let (prefix_len, payload): (usize, &[u8]) = match self {
             Item::Int(number) => (encode_int(&mut prefix, number), &[]),
             Item::Bytes(bytes) => (encode_length(&mut prefix, bytes.len()), bytes),

@@ -3,7 +3,8 @@
 /// The most digits behind the point. Their power of ten is exact as a double, and has at most 57 bits.
 const PLACES: usize = 17;
 const POWERS: [u64; PLACES + 1] = {
-    let (mut powers, mut at) = ([1; PLACES + 1], 1);
+    let mut powers = [1; PLACES + 1];
+    let mut at = 1;
     while at <= PLACES {
         powers[at] = powers[at - 1] * 10;
         at += 1;
@@ -29,7 +30,8 @@ impl Fraction {
             [] | [b'.', ..] => rest.get(1..).unwrap_or_default(),
             _ => return None,
         };
-        let (denominator, (part, rest)) = (*POWERS.get(places.len())?, leading_number(places));
+        let denominator = *POWERS.get(places.len())?;
+        let (part, rest) = leading_number(places);
         let numerator = u128::from(whole) * u128::from(denominator) + u128::from(part);
         let is_negative = digits.len() < text.len();
         (numerator > 0 && rest.is_empty()).then_some(Fraction { is_negative, numerator, denominator })
@@ -39,8 +41,9 @@ impl Fraction {
     /// remainder. So it rounds to 64 bits or fewer as the exact value does.
     pub(super) fn shifted(&self) -> (u128, u32) {
         let shift = self.numerator.leading_zeros();
-        let (numerator, denominator) = (self.numerator << shift, u128::from(self.denominator));
-        ((numerator / denominator) | u128::from(numerator % denominator != 0), shift)
+        let numerator = self.numerator << shift;
+        let denominator = u128::from(self.denominator);
+        ((numerator / denominator) | u128::from(!numerator.is_multiple_of(denominator)), shift)
     }
 
     /// The nearest double.

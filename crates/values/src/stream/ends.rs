@@ -41,9 +41,11 @@ impl Stream {
 
     pub fn restore_ends(&mut self, ends: Ends) {
         self.nodes.restore(ends.nodes);
-        (self.last_id, self.len) = (ends.last_id, ends.len);
+        self.last_id = ends.last_id;
+        self.len = ends.len;
         let rest = self.rest_mut();
-        (rest.removed, rest.first_id) = (ends.removed, ends.first_id);
+        rest.removed = ends.removed;
+        rest.first_id = ends.first_id;
     }
 
     pub fn save_groups(&self) -> SavedGroups {

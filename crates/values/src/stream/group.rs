@@ -145,7 +145,8 @@ impl Group {
         let consumer = self.consumers[number as usize].take()?;
         self.free.push(number);
         if self.by_name.is_empty() {
-            (self.consumers, self.free) = (Vec::new(), Vec::new());
+            self.consumers = Vec::new();
+            self.free = Vec::new();
         }
         for (id, ()) in consumer.pending.iter() {
             if let Some(pending) = self.pending.remove(id) {

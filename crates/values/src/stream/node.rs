@@ -55,7 +55,9 @@ impl Head {
     pub(super) fn of(pack: &Listpack) -> Head {
         let mut elements = pack.iter();
         let mut next = || next_number(&mut elements);
-        let (live, deleted, fields) = (next() as u64, next() as u64, next() as usize);
+        let live = next() as u64;
+        let deleted = next() as u64;
+        let fields = next() as usize;
         Head { live, deleted, fields, names: elements.pos() }
     }
 
@@ -159,7 +161,8 @@ fn following(pack: &Listpack, base: StreamId, head: Head, mut at: Pos) -> impl I
 /// The entries from the last to the first, including deleted ones.
 pub(super) fn entries_rev(pack: &Listpack, base: StreamId) -> impl Iterator<Item = EntryRef<'_>> {
     let head = Head::of(pack);
-    let (mut behind, first) = (pack.end(), head.entries(pack));
+    let mut behind = pack.end();
+    let first = head.entries(pack);
     std::iter::from_fn(move || {
         if behind == first {
             return None;
@@ -236,20 +239,29 @@ pub(super) fn check(pack: &Listpack, base: StreamId) -> Option<(StreamId, u64)> 
     let live = u64::try_from(int(next())?).ok()?;
     let deleted = u64::try_from(int(next())?).ok()?;
     let node_fields = u32::try_from(int(next())?).ok()?;
-    (0..node_fields).try_for_each(|_| next().map(drop))?;
+    for _ in 0..node_fields {
+        next().map(drop)?;
+    }
     if int(next())? != 0 {
         return None;
     }
-    let (mut last, mut seen_deleted, mut seen) = (None, 0, 0);
+    let mut last = None;
+    let mut seen_deleted = 0;
+    let mut seen = 0;
     while let Some(flags) = next() {
         let flags = int(Some(flags))?;
-        let (ms, seq) = (int(next())? as u64, int(next())? as u64);
+        let ms = int(next())? as u64;
+        let seq = int(next())? as u64;
         let before = if flags & SAME_FIELDS != 0 {
-            (0..node_fields).try_for_each(|_| next().map(drop))?;
+            for _ in 0..node_fields {
+                next().map(drop)?;
+            }
             i64::from(node_fields) + 3
         } else {
             let fields = u32::try_from(int(next())?).ok()?;
-            (0..u64::from(fields) * 2).try_for_each(|_| next().map(drop))?;
+            for _ in 0..u64::from(fields) * 2 {
+                next().map(drop)?;
+            }
             i64::from(fields) * 2 + 4
         };
         let id = StreamId { ms: base.ms.wrapping_add(ms), seq: base.seq.wrapping_add(seq) };

@@ -95,12 +95,16 @@ impl Nodes {
     /// Puts saved nodes back, of which the last was the newest. Nodes that were added since are removed.
     pub(super) fn restore(&mut self, saved: Vec<(StreamId, Listpack)>) {
         let older = &mut self.rest.get_or_insert_default().older;
-        self.newest.take().into_iter().for_each(|node| older.insert(node));
+        if let Some(node) = self.newest.take() {
+            older.insert(node);
+        }
         let newest = saved.last().map(|(base, _)| *base);
         while older.last_id() > newest {
             older.pop_last();
         }
-        saved.into_iter().for_each(|node| older.insert(node));
+        for node in saved {
+            older.insert(node);
+        }
         self.newest = older.pop_last();
     }
 

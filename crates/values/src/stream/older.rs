@@ -145,7 +145,9 @@ mod tests {
     #[test]
     fn nodes_that_arrive_in_order_fill_their_blocks() {
         let mut older = Older::new();
-        (0..64 * BLOCK as u64).for_each(|ms| older.insert((id(ms), Listpack::new())));
+        for ms in 0..64 * BLOCK as u64 {
+            older.insert((id(ms), Listpack::new()));
+        }
         assert!(older.heap_bytes() <= older.len() * (size_of::<Node>() + 1), "{}", older.heap_bytes());
     }
 
@@ -153,7 +155,8 @@ mod tests {
         /// Each step adds or removes a run of nodes, as appends, trims and their undoing do.
         #[test]
         fn it_behaves_like_a_sorted_set(steps in prop::collection::vec((any::<bool>(), 0..300u64, 1..150u64, 0..900u64), 1..30)) {
-            let (mut older, mut model) = (Older::new(), BTreeSet::new());
+            let mut older = Older::new();
+            let mut model = BTreeSet::new();
             for (adds, first, count, probe) in steps {
                 for ms in (first..first + count).map(|number| number * 2) {
                     if adds {

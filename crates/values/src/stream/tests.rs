@@ -22,7 +22,8 @@ fn check(stream: &Stream, model: &Model, rng: &mut Rng) {
     assert_eq!(stream.last_entry_id(), model.keys().next_back().copied());
     assert_eq!(stream.first_id(), model.keys().next().copied().unwrap_or(StreamId::MIN));
     let bound = |rng: &mut Rng| id(rng.below(60), rng.below(4));
-    let (start, end) = (bound(rng), bound(rng));
+    let start = bound(rng);
+    let end = bound(rng);
     let expected: Vec<_> =
         if start <= end { model.range(start..=end).map(|(id, texts)| (*id, texts.clone())).collect() } else { vec![] };
     let found: Vec<_> = stream.range(start, end).map(|entry| (entry.id, texts(entry))).collect();
@@ -45,7 +46,9 @@ fn a_stream_holds_what_a_plain_list_holds() {
             stream_node_max_bytes: rng.below(3) as usize * 60,
             ..Limits::default()
         };
-        let (mut stream, mut model, mut added) = (Stream::new(), Model::new(), 0);
+        let mut stream = Stream::new();
+        let mut model = Model::new();
+        let mut added = 0;
         for _ in 0..200 {
             match rng.below(10) {
                 0..6 => {
@@ -76,7 +79,9 @@ fn a_stream_holds_what_a_plain_list_holds() {
                     let len = rng.below(30);
                     let expected = (model.len() as u64).saturating_sub(len);
                     assert_eq!(stream.trim(Keep::Newest(len), Trim::Exactly), expected);
-                    (0..expected).for_each(|_| drop(model.pop_first()));
+                    for _ in 0..expected {
+                        drop(model.pop_first());
+                    }
                 }
                 _ => {
                     let from = id(stream.last_id.ms.saturating_sub(rng.below(5)), rng.below(9));
@@ -131,7 +136,8 @@ fn what_has_been_read_is_counted_as_long_as_nothing_is_deleted_in_between() {
 #[test]
 fn a_pending_entry_has_one_consumer() {
     let mut group = Group::new(StreamId::MIN, None);
-    let (alice, bob) = (group.add_consumer(b"alice", 1), group.add_consumer(b"bob", 1));
+    let alice = group.add_consumer(b"alice", 1);
+    let bob = group.add_consumer(b"bob", 1);
     for seq in 0..10 {
         group.set_pending(id(1, seq), Pending { delivered: 5, deliveries: 1, owner: Owner::Consumer(alice) });
     }
@@ -149,7 +155,9 @@ fn a_pending_entry_has_one_consumer() {
 /// A listpack of numbers and words.
 fn pack(elements: &str) -> Listpack {
     let mut pack = Listpack::new();
-    elements.split_whitespace().for_each(|element| pack.push_back(element.as_bytes()));
+    for element in elements.split_whitespace() {
+        pack.push_back(element.as_bytes());
+    }
     pack
 }
 

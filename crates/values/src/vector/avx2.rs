@@ -43,7 +43,8 @@ const fn twice(half: [u8; LANES / 2]) -> [u8; LANES] {
 #[target_feature(enable = "avx2")]
 fn ones_of(vector: __m256i) -> __m256i {
     const ONES: [u8; LANES] = twice([0, 1, 1, 2, 1, 2, 2, 3, 1, 2, 2, 3, 2, 3, 3, 4]);
-    let (table, nibble) = (load(&ONES), _mm256_set1_epi8(0xf));
+    let table = load(&ONES);
+    let nibble = _mm256_set1_epi8(0xf);
     let low = _mm256_shuffle_epi8(table, _mm256_and_si256(vector, nibble));
     let high = _mm256_shuffle_epi8(table, _mm256_and_si256(_mm256_srli_epi16::<4>(vector), nibble));
     _mm256_sad_epu8(_mm256_add_epi8(low, high), _mm256_setzero_si256())
@@ -66,9 +67,12 @@ pub(super) fn count_ones(bytes: &[u8]) -> (usize, usize) {
     let blocks = bytes.as_chunks::<LANES>().0.as_chunks::<8>().0;
     let [mut ones, mut twos, mut fours, mut eights] = [_mm256_setzero_si256(); 4];
     for [a, b, c, d, e, f, g, h] in blocks {
-        let (ab, cd) = (add_bits(&mut ones, load(a), load(b)), add_bits(&mut ones, load(c), load(d)));
-        let (ef, gh) = (add_bits(&mut ones, load(e), load(f)), add_bits(&mut ones, load(g), load(h)));
-        let (first, second) = (add_bits(&mut twos, ab, cd), add_bits(&mut twos, ef, gh));
+        let ab = add_bits(&mut ones, load(a), load(b));
+        let cd = add_bits(&mut ones, load(c), load(d));
+        let ef = add_bits(&mut ones, load(e), load(f));
+        let gh = add_bits(&mut ones, load(g), load(h));
+        let first = add_bits(&mut twos, ab, cd);
+        let second = add_bits(&mut twos, ef, gh);
         eights = _mm256_add_epi64(eights, ones_of(add_bits(&mut fours, first, second)));
     }
     let total = 8 * sum(eights) + 4 * sum(ones_of(fours)) + 2 * sum(ones_of(twos)) + sum(ones_of(ones));
@@ -78,7 +82,8 @@ pub(super) fn count_ones(bytes: &[u8]) -> (usize, usize) {
 /// Stops in front of the four vectors in which the run ends.
 #[target_feature(enable = "avx2")]
 pub(super) fn run_len(bytes: &[u8], byte: u8) -> usize {
-    let (wanted, mut done) = (_mm256_set1_epi8(byte.cast_signed()), 0);
+    let wanted = _mm256_set1_epi8(byte.cast_signed());
+    let mut done = 0;
     for [a, b, c, d] in bytes.as_chunks::<LANES>().0.as_chunks().0 {
         let first = _mm256_or_si256(_mm256_xor_si256(load(a), wanted), _mm256_xor_si256(load(b), wanted));
         let second = _mm256_or_si256(_mm256_xor_si256(load(c), wanted), _mm256_xor_si256(load(d), wanted));
@@ -117,7 +122,8 @@ pub(super) fn combine(own: &mut [u8], other: &[u8], operation: Bitwise) -> usize
 pub(super) fn unpack(mut packed: &[u8], values: &mut [u8]) -> usize {
     // Each half of a word gets the two bytes that hold two values.
     const SPREAD: [u8; LANES] = twice([0, 1, 1, 2, 3, 4, 4, 5, 6, 7, 7, 8, 9, 10, 10, 11]);
-    let (spread, mut done) = (load(&SPREAD), 0);
+    let spread = load(&SPREAD);
+    let mut done = 0;
     for values in values.as_chunks_mut::<LANES>().0 {
         let Some(next) = packed.first_chunk::<28>() else { break };
         // SAFETY: both halves lie within `next`. Two loads are quicker than a move of bytes between the halves.
@@ -128,7 +134,8 @@ pub(super) fn unpack(mut packed: &[u8], values: &mut [u8]) -> usize {
         let first = _mm256_and_si256(_mm256_srli_epi16::<4>(pairs), _mm256_set1_epi16(0x3f));
         let second = _mm256_and_si256(_mm256_srli_epi16::<2>(pairs), _mm256_set1_epi16(0x3f00));
         *values = bytes_of(_mm256_or_si256(first, second));
-        (packed, done) = (&packed[LANES / 4 * 3..], done + LANES);
+        packed = &packed[LANES / 4 * 3..];
+        done += LANES;
     }
     done
 }
@@ -148,7 +155,8 @@ pub(super) fn raise_packed(own: &mut [u8], other: &[u8]) -> usize {
 
 /// Three vectors that repeat the masks of three pairs of bytes.
 const fn repeated(masks: [u16; 3]) -> [[u8; LANES]; 3] {
-    let (mut vectors, mut at) = ([[0; LANES]; 3], 0);
+    let mut vectors = [[0; LANES]; 3];
+    let mut at = 0;
     while at < 3 * LANES {
         vectors[at / LANES][at % LANES] = masks[at / 2 % 3].to_le_bytes()[at % 2];
         at += 1;
@@ -163,7 +171,8 @@ fn raise_masked<const N: usize>(own: &mut [u8], other: &[u8], masks: &[[[u8; LAN
     let own = own.as_chunks_mut::<LANES>().0.as_chunks_mut::<3>().0;
     for (own, other) in own.iter_mut().zip(other.as_chunks::<LANES>().0.as_chunks::<3>().0) {
         for index in 0..3 {
-            let (mut raised, other) = (load(&own[index]), load(&other[index]));
+            let mut raised = load(&own[index]);
+            let other = load(&other[index]);
             for mask in masks {
                 let mask = load(&mask[index]);
                 // The subtraction stops at 0.
@@ -180,15 +189,19 @@ fn raise_masked<const N: usize>(own: &mut [u8], other: &[u8], masks: &[[[u8; LAN
 pub(super) fn histogram(values: &[u8], counts: &mut [u32; 64]) -> usize {
     // The vectors of a block fit into the processor's registers or its first cache.
     const BLOCK: usize = 32;
-    let (blocks, zero) = (values.as_chunks::<LANES>().0.as_chunks::<BLOCK>().0, _mm256_setzero_si256());
+    let blocks = values.as_chunks::<LANES>().0.as_chunks::<BLOCK>().0;
+    let zero = _mm256_setzero_si256();
     for block in blocks {
-        let (mut least, mut most) = (load(&block[0]), zero);
+        let mut least = load(&block[0]);
+        let mut most = zero;
         for vector in block {
-            (least, most) = (_mm256_min_epu8(least, load(vector)), _mm256_max_epu8(most, load(vector)));
+            least = _mm256_min_epu8(least, load(vector));
+            most = _mm256_max_epu8(most, load(vector));
         }
         let least = bytes_of(least).into_iter().fold(u8::MAX, u8::min);
         for value in least..=bytes_of(most).into_iter().fold(0, u8::max) {
-            let (wanted, mut equal) = (_mm256_set1_epi8(value.cast_signed()), zero);
+            let wanted = _mm256_set1_epi8(value.cast_signed());
+            let mut equal = zero;
             for vector in block {
                 // An equal lane is -1.
                 equal = _mm256_sub_epi8(equal, _mm256_cmpeq_epi8(load(vector), wanted));

@@ -106,7 +106,8 @@ impl Ranking {
         members: impl IntoIterator<Item = (M, f64)>,
         len: usize,
     ) -> Option<Ranking> {
-        let (mut table, mut ranked) = (Dict::with_capacity(len), Vec::with_capacity(len));
+        let mut table = Dict::with_capacity(len);
+        let mut ranked = Vec::with_capacity(len);
         for (member, score) in members {
             let member = member.as_ref();
             let hash = hash_bytes(member);

@@ -69,7 +69,8 @@ impl Day {
             self.world.env.ledger.end_promise();
         }
         self.world.pass_some(500 * MS)?;
-        let (how, gap) = (self.any_stop(), self.world.pick(&[1, 1, 700 * MS]));
+        let how = self.any_stop();
+        let gap = self.world.pick(&[1, 1, 700 * MS]);
         let hosts = self.processes();
         for host in self.world.shuffled(hosts.clone()) {
             self.world.stop(host, how);
@@ -132,7 +133,8 @@ impl Day {
             return Ok(None);
         }
         self.world.narrate(|| format!("a stranger gets the address of host {host}"));
-        let (replica, mut keys) = (self.world.free_host(&self.processes()), Keys::default());
+        let replica = self.world.free_host(&self.processes());
+        let mut keys = Keys::default();
         self.servers.pop();
         self.world.heal();
         self.world.env.ledger.attempts += 2;
@@ -142,7 +144,9 @@ impl Day {
             self.world.bystanders.push(at);
         }
         self.world.folder(host).save(Some(Image { writes: keys.clone(), keys, ..Image::default() }));
-        [host, replica].into_iter().for_each(|at| self.world.start(at));
+        for at in [host, replica] {
+            self.world.start(at);
+        }
         self.await_none(|day| day.world.server(replica)?.source().is_none().then_some("the stranger has no replica"))?;
         Ok(Some(host))
     }
@@ -157,8 +161,10 @@ impl Day {
 
     /// Draws something that happens shortly before the outage.
     fn precede(&mut self) -> Result<(), String> {
-        let (primary, replica) = (self.leader().unwrap_or(self.primary), self.any_replica());
-        let (event, is_by_hand) = (self.world.draw(9), !self.has_sentinels());
+        let primary = self.leader().unwrap_or(self.primary);
+        let replica = self.any_replica();
+        let event = self.world.draw(9);
+        let is_by_hand = !self.has_sentinels();
         self.world.narrate(|| format!("before the outage: event {event} with host {replica}"));
         match event {
             0 | 1 => {
@@ -226,7 +232,8 @@ impl Day {
 
     fn recover(&mut self) -> Result<(), String> {
         self.world.heal();
-        let (began, mut since) = (self.world.env.now, self.world.env.now);
+        let began = self.world.env.now;
+        let mut since = self.world.env.now;
         loop {
             let before = self.world.env.now;
             self.world.pass(LOOK)?;
@@ -234,7 +241,9 @@ impl Day {
             let Some(defect) = self.defect(before) else { return Ok(()) };
             let now = self.world.env.now;
             if now - began > PATIENCE {
-                self.servers.clone().into_iter().for_each(|host| self.world.folder(host).is_full = false);
+                for host in self.servers.clone() {
+                    self.world.folder(host).is_full = false;
+                }
             }
             let latest = self.status();
             if now - began > RECOVERY {
@@ -242,7 +251,9 @@ impl Day {
                 return Err(format!("no recovery: {defect}; status says {:?}", latest.first().map(Plan::to_string)));
             }
             if now - since >= PATIENCE && !latest.is_empty() {
-                latest.iter().flat_map(|plan| &plan.steps).try_for_each(|step| self.obey(step))?;
+                for step in latest.iter().flat_map(|plan| &plan.steps) {
+                    self.obey(step)?;
+                }
                 since = self.world.env.now;
             }
         }
@@ -291,7 +302,8 @@ impl Day {
         self.world.narrate(|| format!("the operator: {step}"));
         let (host, words) = words_of(step);
         if let ["SENTINEL", "FAILOVER", name, "TO", to, _] = words[..] {
-            let (name, replica) = (name.to_owned(), quorate_sentinel::Addr::new(to, PORT));
+            let name = name.to_owned();
+            let replica = quorate_sentinel::Addr::new(to, PORT);
             self.world.at_sentinel(host, quorate_sentinel::Order::FailoverTo { name, replica });
         } else {
             self.world.at_server(host, |server, env| server.obey(env, &words));

@@ -79,7 +79,9 @@ impl Day {
 
     /// Stops the replicas after the primary, so that none is removed from the sync set.
     fn stop_all(&mut self, how: Stop) {
-        [self.primary].into_iter().chain(self.replicas()).for_each(|host| self.world.stop(host, how));
+        for host in [self.primary].into_iter().chain(self.replicas()) {
+            self.world.stop(host, how);
+        }
     }
 
     /// Starts the servers in a random order.
@@ -110,13 +112,19 @@ impl Day {
 
     /// Cuts the primary off from the other servers, but not from witnesses and Sentinels.
     fn cut_off_replicas(&mut self) {
-        let (primary, replicas) = (self.primary, self.replicas());
-        self.world.partition(|paths| replicas.iter().for_each(|replica| paths.cut(primary, *replica)));
+        let primary = self.primary;
+        let replicas = self.replicas();
+        self.world.partition(|paths| {
+            for replica in &replicas {
+                paths.cut(primary, *replica);
+            }
+        });
     }
 }
 
 fn restart_replica(day: &mut Day) -> Result<(), String> {
-    let (replica, how) = (day.any_replica(), day.any_stop());
+    let replica = day.any_replica();
+    let how = day.any_stop();
     day.world.stop(replica, how);
     day.world.pass_some(400 * MS)?;
     day.world.start(replica);
@@ -124,7 +132,8 @@ fn restart_replica(day: &mut Day) -> Result<(), String> {
 }
 
 fn replace_disk(day: &mut Day) -> Result<(), String> {
-    let (replica, how) = (day.any_replica(), day.any_stop());
+    let replica = day.any_replica();
+    let how = day.any_stop();
     day.world.stop(replica, how);
     day.world.pass_some(400 * MS)?;
     day.add(replica);
@@ -133,14 +142,16 @@ fn replace_disk(day: &mut Day) -> Result<(), String> {
 
 /// No acknowledged write may be lost, also without durable writes.
 fn hand_over(day: &mut Day) -> Result<(), String> {
-    let (old, new) = (day.primary, day.any_replica());
+    let old = day.primary;
+    let new = day.any_replica();
     if day.has_sentinels() {
         let sentinel = day.world.pick(&day.sentinels);
         day.world
             .at_sentinel(sentinel, quorate_sentinel::Order::Failover { name: NAME.to_owned(), is_coordinated: true });
         return day.replace_primary();
     }
-    let (target, timeout) = (Some(primary_at(new)), Some(Duration::from_secs(5)));
+    let target = Some(primary_at(new));
+    let timeout = Some(Duration::from_secs(5));
     day.command(old, Order::Failover { target, force: false, timeout });
     day.await_none(|day| (day.leader() != Some(new)).then_some("the replica doesn't take over"))?;
     day.calm()?;
@@ -149,7 +160,8 @@ fn hand_over(day: &mut Day) -> Result<(), String> {
 
 fn lose_primary(day: &mut Day) -> Result<(), String> {
     day.before_accident()?;
-    let (old, how) = (day.primary, day.any_stop());
+    let old = day.primary;
+    let how = day.any_stop();
     day.world.stop(old, how);
     day.replace_primary()?;
     day.world.pass_some(400 * MS)?;
@@ -179,7 +191,8 @@ fn isolate_primary(day: &mut Day) -> Result<(), String> {
 }
 
 fn isolate_replica(day: &mut Day) -> Result<(), String> {
-    let (replica, time) = (day.any_replica(), day.world.draw(600) as u64 * MS);
+    let replica = day.any_replica();
+    let time = day.world.draw(600) as u64 * MS;
     let end = day.isolate(replica, time);
     day.heal_at(end)
 }
@@ -195,7 +208,8 @@ fn restart_primary(day: &mut Day) -> Result<(), String> {
 }
 
 fn restart_sentinel(day: &mut Day) -> Result<(), String> {
-    let (sentinel, how) = (day.world.pick(&day.sentinels), day.any_stop());
+    let sentinel = day.world.pick(&day.sentinels);
+    let how = day.any_stop();
     day.world.stop(sentinel, how);
     day.world.pass_some(2 * SECOND)?;
     day.world.start(sentinel);
@@ -212,7 +226,8 @@ fn return_with_less(day: &mut Day) -> Result<(), String> {
     day.restore_roles()?;
     day.await_whole()?;
     day.world.pass(200 * MS)?;
-    let (primary, old) = (day.primary, old.filter(|_| day.primary == primary));
+    let old = old.filter(|_| day.primary == primary);
+    let primary = day.primary;
     if day.world.draw(2) == 0 {
         // A primary that is alone has the only copy of its writes.
         day.world.env.ledger.is_promising = false;
@@ -223,7 +238,8 @@ fn return_with_less(day: &mut Day) -> Result<(), String> {
     day.world.stop(primary, Stop::Power);
     let folder = day.world.folder(primary);
     folder.save(old);
-    (folder.record, folder.settings.persistence) = (None, Persistence::Always);
+    folder.record = None;
+    folder.settings.persistence = Persistence::Always;
     day.world.start(primary);
     day.heal_at(day.world.env.now + 700 * MS)?;
     day.restore_roles()
@@ -231,8 +247,10 @@ fn return_with_less(day: &mut Day) -> Result<(), String> {
 
 /// A promoted replica doesn't know how much is committed until its last member has acknowledged.
 fn fail_during_catch_up(day: &mut Day) -> Result<(), String> {
-    let (old, replicas) = (day.primary, day.replicas());
-    let (behind, new) = (replicas[0], replicas[1]);
+    let old = day.primary;
+    let replicas = day.replicas();
+    let behind = replicas[0];
+    let new = replicas[1];
     day.world.stop(behind, Stop::Clean);
     day.world.pass(500 * MS)?;
     day.world.stop(old, Stop::Clean);
@@ -252,8 +270,12 @@ fn fail_during_catch_up(day: &mut Day) -> Result<(), String> {
 fn lose_power(day: &mut Day) -> Result<(), String> {
     day.stop_all(Stop::Power);
     let others = [day.sentinels.clone(), day.settings.witnesses.clone()].concat();
-    others.iter().for_each(|host| day.world.stop(*host, Stop::Power));
-    others.iter().for_each(|host| day.world.start(*host));
+    for host in &others {
+        day.world.stop(*host, Stop::Power);
+    }
+    for host in &others {
+        day.world.start(*host);
+    }
     day.start_all()
 }
 
@@ -311,7 +333,9 @@ fn move_and_lose(day: &mut Day) -> Result<(), String> {
     renumber(day);
     let best = day.any_replica();
     day.world.folder(best).record = None;
-    day.servers.clone().into_iter().filter(|host| *host != best).for_each(|host| day.world.folder(host).save(None));
+    for host in day.servers.clone().into_iter().filter(|host| *host != best) {
+        day.world.folder(host).save(None);
+    }
     day.start_all()?;
     day.world.pass(SECOND)?;
     day.command(best, Order::Lead);
@@ -333,7 +357,8 @@ fn renumber(day: &mut Day) {
 
 /// The members are told to follow a server that lacks their last writes. They keep their data until the operator corrects that.
 fn promote_plain_replica(day: &mut Day) -> Result<(), String> {
-    let (primary, plain) = (day.primary, day.free_host());
+    let primary = day.primary;
+    let plain = day.free_host();
     *day.world.folder(plain) = Folder::new(Settings { replica_of: Some(primary), ..Settings::default() });
     day.world.start(plain);
     day.await_none(|day| day.world.server(plain)?.source().is_none().then_some("the replica gets no stream"))?;
@@ -354,7 +379,8 @@ fn promote_plain_replica(day: &mut Day) -> Result<(), String> {
 /// By mistake, or because a promotion has failed. The replica may have been away for so long that the leader has retired it.
 fn follow_replica(day: &mut Day) -> Result<(), String> {
     let replicas = day.replicas();
-    let (replica, other) = (replicas[0], replicas[1]);
+    let replica = replicas[0];
+    let other = replicas[1];
     if day.world.draw(2) == 0 {
         day.command(replica, Order::Follow { to: primary_at(other), by: Authority::Operator });
         return Ok(());
@@ -369,7 +395,8 @@ fn follow_replica(day: &mut Day) -> Result<(), String> {
 
 /// The copy must not count as its original, which has gone on.
 fn copy_folder(day: &mut Day) -> Result<(), String> {
-    let (replica, copy) = (day.any_replica(), day.free_host());
+    let replica = day.any_replica();
+    let copy = day.free_host();
     *day.world.folder(copy) = Folder { record: None, ..day.world.folder(replica).clone() };
     day.world.start(copy);
     for _ in 0..10 {
@@ -384,7 +411,8 @@ fn copy_folder(day: &mut Day) -> Result<(), String> {
 
 /// A new replica starts at another address, and an old one is retired.
 fn replace_replica(day: &mut Day) -> Result<(), String> {
-    let (old, new) = (day.any_replica(), day.free_host());
+    let old = day.any_replica();
+    let new = day.free_host();
     day.add(new);
     day.await_whole()?;
     day.servers.retain(|host| *host != old);
@@ -404,7 +432,9 @@ fn restore_backup(day: &mut Day) -> Result<(), String> {
     day.world.pass(100 * MS)?;
     day.configure_roles(day.primary);
     day.stop_all(Stop::Clean);
-    day.replicas().into_iter().for_each(|host| day.world.folder(host).save(None));
+    for host in day.replicas() {
+        day.world.folder(host).save(None);
+    }
     day.world.wipe(day.primary);
     day.world.folder(day.primary).save(Some(Image { keys: keys.clone(), writes: keys.clone(), ..Image::default() }));
     day.world.env.ledger.promised = keys;

@@ -57,13 +57,17 @@ struct Offer {
 impl Audit {
     pub(super) fn on_applied(&mut self, host: usize, now: u64, digest: u64, key: Option<Key>) {
         self.pasts[host].states.insert(digest);
-        key.into_iter().for_each(|key| self.pasts[host].keys.set(key, true));
+        if let Some(key) = key {
+            self.pasts[host].keys.set(key, true);
+        }
         self.processes[host].heard = Some(now);
     }
 
     fn on_dataset(&mut self, host: usize, server: &Server) {
         self.pasts[host].states.insert(server.digest());
-        server.keys().iter().for_each(|key| self.pasts[host].keys.set(key, true));
+        for key in server.keys().iter() {
+            self.pasts[host].keys.set(key, true);
+        }
     }
 
     fn on_output(
@@ -83,7 +87,8 @@ impl Audit {
                 return Err("it moves its offset while writes are held".to_owned());
             }
             Output::Primary(primary::Output::SendSnapshot { id, replica, .. }) => {
-                let (history, keys) = (server.data.history.id(), server.links.snapshots[id].keys.len());
+                let history = server.data.history.id();
+                let keys = server.links.snapshots[id].keys.len();
                 self.offers.insert(replica.0, Offer { history, keys, started, started_empty: own.started_empty });
             }
             Output::Primary(primary::Output::WaitOver { id, replicas, .. }) => {
@@ -93,7 +98,10 @@ impl Audit {
                 }
             }
             Output::Replica(replica::Output::Load { .. }) => return self.check_replacement(host, server),
-            Output::Replica(replica::Output::Stream { .. }) => (own.has_consent, own.heard) = (false, Some(now)),
+            Output::Replica(replica::Output::Stream { .. }) => {
+                own.has_consent = false;
+                own.heard = Some(now);
+            }
             _ => {}
         }
         Ok(())
@@ -103,11 +111,14 @@ impl Audit {
         let own = &mut self.processes[host];
         match event {
             Event::Link(LinkEvent::Loaded) => {
-                (own.started_empty, own.has_consent, own.heard) = (false, false, Some(now));
+                own.started_empty = false;
+                own.has_consent = false;
+                own.heard = Some(now);
                 self.on_dataset(host, server);
             }
             Event::Peer(PeerEvent::Leading { .. }) => {
-                (own.has_consent, self.pasts[host].took_over_with) = (false, server.keys().clone());
+                own.has_consent = false;
+                self.pasts[host].took_over_with = server.keys().clone();
                 self.on_dataset(host, server);
             }
             Event::Failover(FailoverEvent::Requested { .. }) => own.is_forced = false,
@@ -130,7 +141,8 @@ impl Audit {
 
     /// A primary that is empty, or has started empty, replaces no other data unless an operator has ordered it.
     fn check_replacement(&self, host: usize, server: &Server) -> Result<(), String> {
-        let (own, ours) = (&self.processes[host], server.keys());
+        let own = &self.processes[host];
+        let ours = server.keys();
         let offer = &self.offers[&server.links.upstream_conn().expect("the snapshot has come on it")];
         let refuses = server.files().settings.replication.as_ref().is_none_or(|config| config.refuse_empty_primary);
         if ours.is_empty() || own.has_consent || !refuses || server.data.history.knows(offer.history) {
@@ -179,7 +191,9 @@ impl Server {
     }
 
     pub(super) fn audit_psync(&self, env: &mut Env, from: usize) {
-        env.audit.iter_mut().for_each(|audit| audit.processes[env.host].asked_by = from);
+        if let Some(audit) = &mut env.audit {
+            audit.processes[env.host].asked_by = from;
+        }
     }
 
     /// The output has not been performed yet.

@@ -44,7 +44,9 @@ impl ClusterNode {
         let config = Config { is_durable: folder.settings.is_durable, planted: planted!(env, Cluster), ..config };
         let mut part = ClusterPart::new(Cluster::new(config, folder.nodes.clone(), env.dice.next_u64(), env.clock()));
         part.planted = planted!(env, Node);
-        let (map, links, exports) = (part.take_first_map(), BTreeMap::new(), BTreeMap::new());
+        let map = part.take_first_map();
+        let links = BTreeMap::new();
+        let exports = BTreeMap::new();
         Some(ClusterNode {
             part,
             map,
@@ -89,7 +91,9 @@ impl Server {
         env.note(|| format!("is told {order:?}"));
         self.report_to_cluster(env);
         let (answer, for_sync_set) = self.node().part.order(env.clock(), order);
-        for_sync_set.into_iter().for_each(|input| self.data.tell_sync_set(input));
+        if let Some(input) = for_sync_set {
+            self.data.tell_sync_set(input);
+        }
         self.perform_tasks(env, u64::MAX);
         answer
     }
@@ -197,7 +201,9 @@ impl Server {
                 node.links.insert(link, env.dial(host_at(&ip), Purpose::Bus(link)));
             }
             Output::Disconnect { link } => {
-                node.end_of(link).into_iter().for_each(|(conn, end)| env.close(conn, end));
+                if let Some((conn, end)) = node.end_of(link) {
+                    env.close(conn, end);
+                }
                 node.links.remove(&link);
             }
             Output::Send { link, packet } => {
@@ -268,7 +274,10 @@ impl Server {
                 self.order(env, follow_order(node, replication::Addr::new(ip, port), consent));
             }
             Output::Lead { .. } => drop(self.order(env, replication::Order::Lead)),
-            Output::PauseWrites => (self.data.state.hands_over, self.links.is_draining) = (true, true),
+            Output::PauseWrites => {
+                self.data.state.hands_over = true;
+                self.links.is_draining = true;
+            }
             Output::ResumeWrites => self.data.state.hands_over = false,
             Output::ReleaseWrites => {
                 let node = self.node();

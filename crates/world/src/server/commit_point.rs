@@ -144,7 +144,8 @@ impl Server {
 
     /// Sends the replies that may leave, and drops those whose outcome is unknown. Returns whether any has ended.
     pub(super) fn release_replies(&mut self, env: &mut Env) -> bool {
-        let (commit_point, now) = (&mut self.data.commit_point, env.mono());
+        let commit_point = &mut self.data.commit_point;
+        let now = env.mono();
         let before = commit_point.held.len();
         while let Some((since, end, _)) = commit_point.held.front() {
             let may_leave = commit_point.lets(now, *end);

@@ -96,7 +96,8 @@ pub(super) struct Data {
 
 impl Data {
     pub(super) fn new(env: &mut Env, folder: Folder, identity: Option<(ReplId, Option<ReplId>)>) -> Data {
-        let (primary, is_clustered) = (folder.settings.replica_of, folder.settings.cluster.is_some());
+        let primary = folder.settings.replica_of;
+        let is_clustered = folder.settings.cluster.is_some();
         let role = if primary.is_none() { Role::Primary } else { Role::Replica(LinkState::default()) };
         let wait = (primary.is_none() && folder.was_confirmed).then_some(lease::HEARING);
         let mut lease = Lease::new(primary.is_none(), true, wait, Mono(0));
@@ -164,8 +165,12 @@ impl Data {
             _ => {}
         }
         if matches!(entry, Entry::Set(_) | Entry::Delete(_) | Entry::Remove { .. }) {
-            entry.number().into_iter().for_each(|number| self.writes.set(number, true));
-            (self.written, self.changed_at, self.changes) = (self.end().advance(1), now, self.changes + 1);
+            if let Some(number) = entry.number() {
+                self.writes.set(number, true);
+            }
+            self.written = self.end().advance(1);
+            self.changed_at = now;
+            self.changes += 1;
         }
         self.digest = entry.mix(self.digest, self.end().advance(1));
         if let Some(audit) = &mut env.audit {
@@ -223,7 +228,8 @@ impl Data {
     pub(super) fn load(&mut self) {
         Image { keys: self.keys, writes: self.writes, digest: self.digest, .. } =
             self.folder.data.read().clone().unwrap_or_default();
-        (self.loaded_keys, self.state.is_loading) = (self.keys.len(), false);
+        self.loaded_keys = self.keys.len();
+        self.state.is_loading = false;
         let is_intact = self.folder.is_intact();
         let stays = is_intact && self.waits_for_disk() && matches!(self.folder.record, Some(Record::Synced(_)));
         self.folder.record.take_if(|_| !stays);
@@ -234,7 +240,9 @@ impl Data {
     /// The files no longer follow the dataset.
     pub(super) fn close_log(&mut self, now: Mono) {
         self.write_file(now);
-        (self.log, self.folder.record, self.withholds_acks) = (None, None, self.waits_for_disk());
+        self.withholds_acks = self.waits_for_disk();
+        self.log = None;
+        self.folder.record = None;
     }
 
     /// Writes the record when it has become true.
@@ -310,7 +318,8 @@ impl Host for Moment<'_> {
     }
 
     fn tell_commit_point(&mut self, leads: bool) {
-        let (has_changed, end) = (self.0.state.leads() != leads, self.0.end());
+        let has_changed = self.0.state.leads() != leads;
+        let end = self.0.end();
         self.0.commit_point.on_role(leads, has_changed, end, self.1.mono);
     }
 }

@@ -75,7 +75,8 @@ impl Server {
 
     /// Sends the last keys of each export whose writes are held and committed.
     pub(super) fn drain_exports(&mut self, env: &mut Env) {
-        let (data, now) = (&self.data, env.mono());
+        let data = &self.data;
+        let now = env.mono();
         for (conn, export) in self.cluster.iter_mut().flat_map(|node| &mut node.exports) {
             if let Some(upto) = export.drains.take_if(|upto| data.commit_point.lets(now, Offset(*upto))) {
                 send(env, *conn, End::Client, Transfer::Keys(data.keys.in_slots(&export.slots), Some(upto)));
@@ -133,7 +134,9 @@ impl Server {
             },
             Transfer::News(_) => unreachable!("only the target sends news"),
         };
-        news.into_iter().for_each(|news| send(env, conn, End::Server, Transfer::News(news)));
+        if let Some(news) = news {
+            send(env, conn, End::Server, Transfer::News(news));
+        }
     }
 
     fn import(
@@ -144,12 +147,15 @@ impl Server {
         keys: Vec<Key>,
         upto: Option<u64>,
     ) -> Option<ExportNews> {
-        let (state, map) = (self.data.state, &self.node().map);
+        let state = self.data.state;
+        let map = &self.node().map;
         let may_import = map.has_import(id) && keys.iter().all(|key| map.may_import(id, slot_of(*key)));
         if !may_import || !state.leads() || state.hands_over {
             return Some(ExportNews::Refused("There is no such migration".to_owned()));
         }
-        keys.into_iter().for_each(|key| self.change(env, Entry::Set(key)));
+        for key in keys {
+            self.change(env, Entry::Set(key));
+        }
         self.data.commit_point.hold(env.mono(), self.data.end(), Reply::Import { conn, upto: upto? });
         None
     }

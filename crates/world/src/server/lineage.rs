@@ -32,7 +32,9 @@ impl Data {
         if tail.is_none() && has_fork {
             env.fail("a snapshot is set aside, although the log has the tail".to_owned());
         }
-        saved.into_iter().for_each(|number| self.folder.aside.set(number, true));
+        for number in saved {
+            self.folder.aside.set(number, true);
+        }
         Ok(())
     }
 
@@ -90,7 +92,11 @@ impl Server {
     pub(crate) fn obey(&mut self, env: &mut Env, words: &[&str]) {
         let follow = |host: &str, by| Order::Follow { to: Addr::new(host, PORT), by };
         match words {
-            [] => self.data.writes.clone().iter().for_each(|write| self.data.folder.aside.set(write, true)),
+            [] => {
+                for write in self.data.writes.clone().iter() {
+                    self.data.folder.aside.set(write, true);
+                }
+            }
             ["REPLICAOF", "NO", "ONE"] => drop(self.command(env, Order::Lead)),
             ["REPLICAOF", host, _] => drop(self.command(env, follow(host, Authority::Operator))),
             ["REJOIN", host, _] if env.bug == Some(Bug::AdvisesReplicaof) => {

@@ -57,7 +57,9 @@ impl Server {
             }
             Some(_) => {
                 self.observers.conns.insert(conn, None);
-                self.observers.listeners.extend(listens.then_some(conn));
+                if listens {
+                    self.observers.listeners.insert(conn);
+                }
             }
             None => self.forget_observer(env, conn),
         }
@@ -73,8 +75,10 @@ impl Server {
     fn on_command(&mut self, env: &mut Env, conn: u64, words: &[&[u8]]) -> Reply {
         let line = match *words {
             [b"TENURE", _, by, sentinels, term, timeout, stamp] => {
-                let (by, millis) = (ReplId::parse(by).expect("an id"), |word| Duration::from_millis(number(word)));
-                let (sentinels, stamp) = (number(sentinels) as u32, Mono(number(stamp)));
+                let by = ReplId::parse(by).expect("an id");
+                let millis = |word| Duration::from_millis(number(word));
+                let sentinels = number(sentinels) as u32;
+                let stamp = Mono(number(stamp));
                 let confirmation = Confirmation { by, sentinels, term: millis(term), timeout: millis(timeout), stamp };
                 self.observers.conns.insert(conn, Some(by));
                 let is_valid = self.data.primary.is_none() && Mono(0) < stamp && stamp <= env.mono();
@@ -125,7 +129,9 @@ impl Server {
         if self.data.state.leads() && !self.data.state.hands_over && !self.data.is_closed() {
             self.data.apply(env, Entry::Ping);
         }
-        self.observers.listeners.iter().for_each(|conn| env.send(*conn, End::Server, Message::Hello(text.to_vec())));
+        for conn in &self.observers.listeners {
+            env.send(*conn, End::Server, Message::Hello(text.to_vec()));
+        }
         Reply::Int(self.observers.listeners.len() as i64)
     }
 
@@ -154,7 +160,8 @@ impl Server {
 
     /// The fields that Sentinels, replicas and `quorate status` read.
     pub(crate) fn info(&self, env: &Env) -> String {
-        let (data, view) = (&self.data, self.replication.machine.view(env.clock()));
+        let data = &self.data;
+        let view = self.replication.machine.view(env.clock());
         let mut lines = vec![
             format!("run_id:{}\r\nuptime_in_seconds:{}", data.run_id, env.mono().since(Mono(0)).as_secs()),
             format!("loading:{}\r\nrdb_last_load_keys_loaded:{}", u8::from(data.state.is_loading), data.loaded_keys),
@@ -169,15 +176,25 @@ impl Server {
         );
         let settings = &data.folder.settings;
         let tenure = if data.is_unconfirmed { "held" } else { "confirmed" };
-        lines.extend((!settings.hides_lease).then(|| format!("tenure:{tenure}")));
+        if !settings.hides_lease {
+            lines.push(format!("tenure:{tenure}"));
+        }
         // The keys of its files count as changes, like the commands of an append-only file.
         let changes = data.changes + data.loaded_keys;
-        lines.extend(settings.mimics_redis.then(|| format!("rdb_changes_since_last_save:{changes}\r\nrdb_saves:0")));
+        if settings.mimics_redis {
+            lines.push(format!("rdb_changes_since_last_save:{changes}\r\nrdb_saves:0"));
+        }
         lines.extend(view.former_primary.map(|addr| format!("former_primary:{addr}")));
-        lines.extend((!settings.hides_lineage).then(|| format!("lineage:{}", data.lineage())));
+        if !settings.hides_lineage {
+            lines.push(format!("lineage:{}", data.lineage()));
+        }
         lines.push(format!("set_aside_enabled:{}", u8::from(data.sets_aside() && !settings.hides_lineage)));
-        lines.extend((!data.keys.is_empty()).then(|| format!("db0:keys={}", data.keys.len())));
-        lines.extend(data.commit_point.is_on().then(|| self.sync_set_info()));
+        if !data.keys.is_empty() {
+            lines.push(format!("db0:keys={}", data.keys.len()));
+        }
+        if data.commit_point.is_on() {
+            lines.push(self.sync_set_info());
+        }
         match view.role {
             RoleView::Primary => lines.push("role:master".to_owned()),
             RoleView::Replica(primary) => {
@@ -202,7 +219,8 @@ impl Server {
     }
 
     fn sync_set_info(&self) -> String {
-        let (commit_point, end) = (&self.data.commit_point, self.data.end());
+        let commit_point = &self.data.commit_point;
+        let end = self.data.end();
         let reason = commit_point.leadership.closed().map_or("none", Closed::word);
         let is_complete =
             self.sync_set().is_some_and(|(own, view)| view.is_complete && view.sync.iter().any(|it| it.0 == own));

@@ -107,7 +107,8 @@ impl Server {
 
     /// Begins or ends a hold of writes, as a cluster does for a handover. It may ask for acknowledgements at any time.
     pub(crate) fn hold_writes(&mut self, held: bool) {
-        (self.data.state.hands_over, self.links.is_held) = (held, held);
+        self.data.state.hands_over = held;
+        self.links.is_held = held;
         self.replication.inputs.push_back(Input::WritesHeld { held });
         self.tell_primary(primary::Input::AcksWanted);
     }
@@ -154,16 +155,24 @@ impl Server {
         let data = &mut self.data;
         match output {
             Output::OpenLog { at } => {
-                (data.log, data.written) = (Some(Log { start: at, entries: Vec::new() }), at);
+                data.log = Some(Log { start: at, entries: Vec::new() });
+                data.written = at;
                 data.commit_point.committed = data.commit_point.committed.map(|_| Offset(0));
             }
             Output::CloseLog => data.close_log(env.mono()),
-            Output::Role(quorate_replication::Role::Primary) => (data.state.role, data.primary) = (Role::Primary, None),
+            Output::Role(quorate_replication::Role::Primary) => {
+                data.state.role = Role::Primary;
+                data.primary = None;
+            }
             Output::Role(quorate_replication::Role::Replica { of }) => {
-                (data.state.role, data.primary) = (Role::Replica(LinkState::default()), Some(host_at(&of.host)));
+                data.state.role = Role::Replica(LinkState::default());
+                data.primary = Some(host_at(&of.host));
             }
             Output::Adopt(history) => data.history = history,
-            Output::PauseWrites => (data.state.hands_over, self.links.is_draining) = (true, true),
+            Output::PauseWrites => {
+                data.state.hands_over = true;
+                self.links.is_draining = true;
+            }
             Output::ResumeWrites => data.state.hands_over = false,
             Output::Answer { .. } => unreachable!("the node keeps the answers"),
             Output::Announce(event) => {
@@ -208,10 +217,9 @@ impl Server {
             P::PingReplicas => self.data.apply(env, Entry::Ping),
             P::AskAcks => {
                 self.data.apply(env, Entry::GetAck);
-                self.data
-                    .backlog()
-                    .into_iter()
-                    .for_each(|held| self.replication.inputs.push_front(Input::Fed { held }));
+                if let Some(held) = self.data.backlog() {
+                    self.replication.inputs.push_front(Input::Fed { held });
+                }
             }
             P::WaitOver { .. } | P::GoodReplicas(_) => {}
         }
@@ -265,7 +273,8 @@ impl Server {
             Some(Message::Request(Request::Ack { applied, fsynced })) => {
                 let Some(peer) = self.links.peers.get_mut(&socket.conn) else { return };
                 if applied > peer.acked || peer.heard.is_none() {
-                    (peer.acked, peer.heard) = (applied, Some(env.mono()));
+                    peer.acked = applied;
+                    peer.heard = Some(env.mono());
                 }
                 self.count_acks();
                 self.tell_primary(primary::Input::Acked { replica, applied, fsynced });
@@ -352,7 +361,8 @@ impl Server {
         let peer = Peer { host: socket.peer, member: introduction.member, sent: None, acked: Offset(0), heard: None };
         self.links.peers.insert(socket.conn, peer);
         self.audit_psync(env, socket.peer);
-        let (replica, ip) = (PeerId(socket.conn), ip_of(socket.peer));
+        let replica = PeerId(socket.conn);
+        let ip = ip_of(socket.peer);
         self.tell_primary(primary::Input::Asked { replica, ip, asks: Asks::Psync(psync), introduction });
         Ok(())
     }
@@ -377,7 +387,9 @@ impl Server {
         match (output, self.links.upstream.as_mut().filter(|upstream| upstream.link == link)) {
             (R::Connect { to, .. }, _) => {
                 let conn = env.dial(host_at(&to.host), Purpose::Replication(link));
-                let (noted_at, acked, unapplied) = (env.mono(), Offset(0), Vec::new());
+                let noted_at = env.mono();
+                let acked = Offset(0);
+                let unapplied = Vec::new();
                 self.links.upstream = Some(Upstream {
                     link,
                     conn,
@@ -398,7 +410,8 @@ impl Server {
                     let applied = replica::Input::Applied { link, upto: self.data.end() };
                     self.replication.inputs.push_front(Input::Replica(applied));
                 }
-                (self.links.upstream, self.data.state.is_loading) = (None, false);
+                self.links.upstream = None;
+                self.data.state.is_loading = false;
             }
             (R::Send { request, .. } | R::Acknowledge { request, .. }, Some(upstream)) => {
                 env.send(upstream.conn, End::Client, Message::Request(request));
@@ -411,15 +424,20 @@ impl Server {
             (R::Load { is_covered, .. }, Some(upstream)) => {
                 upstream.must_save = !is_covered;
                 self.data.check_replacement(env, upstream.snapshot.as_ref().expect("it was offered"));
-                (self.data.keys, self.data.writes, self.data.digest) = (Keys::default(), Keys::default(), DAMAGED);
+                self.data.keys = Keys::default();
+                self.data.writes = Keys::default();
+                self.data.digest = DAMAGED;
                 self.data.state.is_loading = true;
                 env.within(env.pace.load, Timer::SnapshotLoaded(link));
             }
             (R::AbortLoad { .. }, Some(upstream)) => {
-                (upstream.snapshot, upstream.receives, self.data.state.is_loading) = (None, false, false)
+                upstream.snapshot = None;
+                upstream.receives = false;
+                self.data.state.is_loading = false;
             }
             (R::Stream { .. }, Some(upstream)) => {
-                (upstream.streams, self.links.streamed_at) = (true, Some(env.mono()));
+                upstream.streams = true;
+                self.links.streamed_at = Some(env.mono());
                 self.data.is_given_up = false;
                 let longest = [MS, MS, MS, env.pace.catch_up][env.dice.below(4) as usize];
                 env.within(longest, Timer::Apply(link));
@@ -433,8 +451,11 @@ impl Server {
             Some(Message::Opened) => self.tell_replica(replica::Input::LinkUp { link }),
             Some(Message::Reply(reply)) => self.tell_replica(replica::Input::Replied { link, reply: *reply }),
             Some(Message::Snapshot(image)) if upstream.receives => {
-                let (theirs, ours, lineage) = (Some(image.keys.len()), self.data.keys.len(), image.lineage.clone());
-                (upstream.snapshot, upstream.receives) = (Some(*image), false);
+                let theirs = Some(image.keys.len());
+                let ours = self.data.keys.len();
+                let lineage = image.lineage.clone();
+                upstream.snapshot = Some(*image);
+                upstream.receives = false;
                 self.tell_replica(replica::Input::Offered { link, theirs, ours, lineage });
             }
             Some(Message::Snapshot(_)) => {}
@@ -449,8 +470,11 @@ impl Server {
     pub(super) fn on_snapshot_loaded(&mut self, env: &mut Env, link: LinkId) {
         let Some(upstream) = self.links.upstream(link) else { return };
         let (Some(image), must_save) = (upstream.snapshot.take(), upstream.must_save) else { return };
-        (self.data.writes, self.data.digest) = (image.writes, image.digest);
-        (self.data.loaded_keys, self.data.keys, self.data.state.is_loading) = (image.keys.len(), image.keys, false);
+        self.data.writes = image.writes;
+        self.data.digest = image.digest;
+        self.data.loaded_keys = image.keys.len();
+        self.data.keys = image.keys;
+        self.data.state.is_loading = false;
         self.tell_replica(replica::Input::Loaded {
             link,
             lineage: image.lineage,
@@ -467,13 +491,16 @@ impl Server {
     }
 
     pub(super) fn begin_to_apply(&mut self, env: &mut Env, link: LinkId) {
-        self.links.upstream(link).into_iter().for_each(|upstream| upstream.applies = true);
+        if let Some(upstream) = self.links.upstream(link) {
+            upstream.applies = true;
+        }
         self.apply_stream(env, link);
     }
 
     fn apply_stream(&mut self, env: &mut Env, link: LinkId) {
         let Some(upstream) = self.links.upstream(link).filter(|upstream| upstream.applies) else { return };
-        let (entries, is_news) = (std::mem::take(&mut upstream.unapplied), env.mono().since(upstream.noted_at) >= NEWS);
+        let entries = std::mem::take(&mut upstream.unapplied);
+        let is_news = env.mono().since(upstream.noted_at) >= NEWS;
         let applied = self.data.acknowledgeable(self.data.end().advance(entries.len()));
         if self.data.commit_point.is_on() && std::mem::replace(&mut upstream.acked, applied) != applied {
             env.send(upstream.conn, End::Client, Message::Request(Request::Ack { applied, fsynced: None }));
@@ -506,7 +533,9 @@ impl Server {
             // Neither the log nor the files get this part.
             self.data.close_log(env.mono());
             self.data.digest = DAMAGED;
-            entry.number().into_iter().for_each(|key| self.data.keys.set(key, true));
+            if let Some(key) = entry.number() {
+                self.data.keys.set(key, true);
+            }
         }
         self.tell_replica(replica::Input::Unapplied { link, why: "'new': ERR unknown command".to_owned(), partly });
     }

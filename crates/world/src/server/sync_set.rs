@@ -110,7 +110,9 @@ impl Server {
     /// The scheduler doesn't run the thread for this time.
     pub(crate) fn stall(&mut self, env: &Env, time: u64) {
         let until = env.mono() + Duration::from_micros(time);
-        self.sync_set.iter_mut().for_each(|thread| thread.runs_from = thread.runs_from.max(until));
+        if let Some(thread) = &mut self.sync_set {
+            thread.runs_from = thread.runs_from.max(until);
+        }
     }
 
     /// SYNCSET RETIRE. Returns whether it is accepted.
@@ -155,7 +157,8 @@ impl Server {
 
     /// Runs one turn of the thread's loop, if it has a reason to wake up.
     pub(super) fn run_sync_set(&mut self, env: &mut Env) -> bool {
-        let (now, orders) = (env.mono(), self.data.orders.len());
+        let now = env.mono();
+        let orders = self.data.orders.len();
         let is_used = self.data.commit_point.is_used.get();
         let wakes = |thread: &mut Box<Thread>| {
             if is_used && thread.part.is_idle_leader() {
@@ -220,7 +223,8 @@ impl Turn<'_> {
     }
 
     fn act(&mut self, action: Action) {
-        let (server, env) = (&mut *self.server, &mut *self.env);
+        let server = &mut *self.server;
+        let env = &mut *self.env;
         match action {
             Action::Send { to, request } => {
                 if !matches!(request, Request::Propose { .. }) {
@@ -260,7 +264,8 @@ impl Host for Turn<'_> {
     }
 
     fn data(&mut self) -> Data {
-        let (data, now) = (&self.server.data, self.env.mono());
+        let data = &self.server.data;
+        let now = self.env.mono();
         // A process that stood still has read nothing.
         let is_heard = now.since(std::mem::replace(&mut self.ports.reported_at, now)) < 2 * BEAT;
         let replicas = self.server.links.peers.values().filter_map(|peer| {
@@ -272,7 +277,9 @@ impl Host for Turn<'_> {
                 is_heard,
             })
         });
-        let (offset, has_log, committed) = (data.end(), data.log.is_some(), data.commit_point.committed);
+        let offset = data.end();
+        let has_log = data.log.is_some();
+        let committed = data.commit_point.committed;
         let is_used = data.commit_point.is_used.take();
         Data { history: data.history.clone(), offset, has_log, committed, replicas: replicas.collect(), is_used }
     }

@@ -24,7 +24,8 @@ struct Swarm {
 fn play(seed: u64, planted: Option<Planted>, is_traced: bool) -> Outcome {
     // The faults have all the writes.
     let mut world = World::new(Rng::new(seed), 100 * SECOND, planted.map(Bug::Replication), is_traced);
-    (world.quiet_until, world.env.audit) = (u64::MAX, Some(Audit::default()));
+    world.quiet_until = u64::MAX;
+    world.env.audit = Some(Audit::default());
     let mut swarm = Swarm { servers: 2 + world.draw(3), world };
     let result = swarm.deploy().and_then(|()| swarm.disturb()).and_then(|()| swarm.heal());
     swarm.world.end(result)
@@ -35,9 +36,14 @@ type Fault = fn(&mut Swarm, usize);
 
 /// The faults and orders, each with the maximum of its weight.
 const FAULTS: [(u64, Fault); 15] = [
-    (60, |swarm, host| (0..1 + swarm.world.draw(4)).for_each(|_| swarm.write(host, 0, 0))),
+    (60, |swarm, host| {
+        for _ in 0..1 + swarm.world.draw(4) {
+            swarm.write(host, 0, 0);
+        }
+    }),
     (20, |swarm, host| {
-        let (replicas, timeout) = (1 + swarm.world.draw(2), 100 * MS + swarm.world.draw_time(2 * SECOND));
+        let replicas = 1 + swarm.world.draw(2);
+        let timeout = 100 * MS + swarm.world.draw_time(2 * SECOND);
         swarm.write(host, replicas, timeout);
     }),
     (10, |swarm, host| {
@@ -61,8 +67,8 @@ const FAULTS: [(u64, Fault); 15] = [
     (2, |swarm, host| swarm.order(host, Order::AbortFailover)),
     (4, |swarm, host| swarm.order(host, Order::Lead)),
     (6, |swarm, host| {
-        let (to, by) =
-            (swarm.any(), swarm.world.pick(&[Authority::Operator, Authority::Standing, Authority::Standing]));
+        let to = swarm.any();
+        let by = swarm.world.pick(&[Authority::Operator, Authority::Standing, Authority::Standing]);
         if to != host {
             swarm.follow(host, to, by);
         }
@@ -76,8 +82,8 @@ impl Swarm {
         world.env.net.delay = Delay { least: 100 + world.draw_time(3 * MS), jitter: world.pick(&[0, MS, 30 * MS]) };
         let mut duration = || world.pick(&[MS, MS, 50 * MS, 50 * MS, 2 * SECOND, 2 * SECOND, 2 * SECOND, 8 * SECOND]);
         world.env.pace = Pace { snapshot: duration(), transfer: duration(), load: duration(), ..Pace::QUICK };
-        (world.env.odds.failed_snapshot, world.env.odds.unapplied) =
-            (world.pick(&[0, 0, 5]), world.pick(&[0, 0, 0, 30]));
+        world.env.odds.failed_snapshot = world.pick(&[0, 0, 5]);
+        world.env.odds.unapplied = world.pick(&[0, 0, 0, 30]);
         let config = Config {
             timeout: Duration::from_secs(world.pick(&[3, 4, 5, 6])),
             ping_period: Duration::from_secs(1),
@@ -116,7 +122,8 @@ impl Swarm {
             // A server that has just started must load its files first.
             self.world.pass(Pace::QUICK.start)?;
             self.world.pass_some(pause)?;
-            let ((_, fault), host) = (FAULTS[mix.pick(&mut self.world.env.dice)], self.any());
+            let (_, fault) = FAULTS[mix.pick(&mut self.world.env.dice)];
+            let host = self.any();
             fault(self, host);
         }
         Ok(())
@@ -186,7 +193,9 @@ impl Swarm {
         let damage = self.world.draw(3);
         for host in 0..self.servers {
             if let Some(mut image) = self.world.resting_folder(host).map(|folder| folder.data.read().clone()) {
-                image.iter_mut().for_each(|image| _ = image.position.take_if(|_| damage == 1));
+                if let Some(image) = &mut image {
+                    let _ = image.position.take_if(|_| damage == 1);
+                }
                 self.world.folder(host).save(image.filter(|_| damage != 2));
                 self.world.start(host);
             }
@@ -196,7 +205,8 @@ impl Swarm {
     /// Ends all faults, and chooses a primary as an operator would.
     fn heal(&mut self) -> Result<(), String> {
         self.world.heal();
-        (self.world.env.odds.unapplied, self.world.env.pace) = (0, Pace::QUICK);
+        self.world.env.odds.unapplied = 0;
+        self.world.env.pace = Pace::QUICK;
         self.start_all();
         self.world.pass(Pace::QUICK.start)?;
         for host in 0..self.servers {

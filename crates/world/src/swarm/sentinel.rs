@@ -94,11 +94,14 @@ impl Deployment {
         self.servers = 2 + self.draw(3);
         self.found(10)?;
         self.draw_settings();
-        let (quorum, majority) = (self.watch.quorum as usize, self.sentinels / 2 + 1);
+        let quorum = self.watch.quorum as usize;
+        let majority = self.sentinels / 2 + 1;
         // With a lower quorum, Sentinels that have not met could elect two leaders.
         if quorum >= majority && self.one_in(5) {
             // The first fault may come before they have met. A later newcomer is only safe if another Sentinel knows all of them.
-            self.sentinel_hosts().for_each(|host| self.start_newcomer(host));
+            for host in self.sentinel_hosts() {
+                self.start_newcomer(host);
+            }
             self.pass_some(3 * SECOND)?;
         } else {
             // If the quorum exceeds the majority, one lost disk could prevent all elections. With a quorum of 1, a newcomer
@@ -141,12 +144,19 @@ impl Deployment {
 
     fn disturb(&mut self, fault: Fault) -> Result<(), String> {
         let hosts = self.sentinel_hosts().end;
-        let (server, sentinel) = (self.world.draw(self.servers), self.any_sentinel());
-        let (host, other, is_rare) = (self.draw(hosts), self.draw(hosts), self.one_in(3));
+        let server = self.world.draw(self.servers);
+        let sentinel = self.any_sentinel();
+        let host = self.draw(hosts);
+        let other = self.draw(hosts);
+        let is_rare = self.one_in(3);
         match fault {
             Fault::StopPrimary(how) => _ = self.stop_primary(how),
             Fault::StopServer => self.stop(server, if is_rare { Stop::Power } else { Stop::Kill }),
-            Fault::StartServers => (0..self.servers).for_each(|host| self.start_server(host, !is_rare)),
+            Fault::StartServers => {
+                for host in 0..self.servers {
+                    self.start_server(host, !is_rare);
+                }
+            }
             Fault::RestartPrimary => {
                 if let Some(primary) = self.stop_primary(Stop::Kill) {
                     self.pass_some(400 * MS)?;
@@ -156,7 +166,11 @@ impl Deployment {
             }
             Fault::ForeignData => self.bring_foreign_data(server)?,
             Fault::StopSentinel => self.stop(sentinel, Stop::Kill),
-            Fault::StartSentinels => self.sentinel_hosts().for_each(|host| self.start(host)),
+            Fault::StartSentinels => {
+                for host in self.sentinel_hosts() {
+                    self.start(host);
+                }
+            }
             Fault::CrashVoters => self.crash_voters()?,
             // A lost disk costs a voter, because the other Sentinels still count the old id. So at most one disk is lost.
             Fault::LoseDisk if std::mem::take(&mut self.may_lose_disk) => self.start_newcomer(sentinel),

@@ -49,7 +49,8 @@ fn play_maintenance(seed: u64, bug: Option<Bug>, is_traced: bool) -> Outcome {
     let mut play = || {
         found(&mut shard, false)?;
         // The times that the steps allow assume a healthy network.
-        (shard.env.net.delay.jitter, shard.env.odds) = (shard.env.net.delay.jitter.min(5 * MS), Odds::default());
+        shard.env.net.delay.jitter = shard.env.net.delay.jitter.min(5 * MS);
+        shard.env.odds = Odds::default();
         shard.pass(500 * MS)?;
         let (old, new) = shard.pair().ok_or("no server leads")?;
         MAINTENANCE[seed as usize % MAINTENANCE.len()](&mut shard, old, new)?;
@@ -71,9 +72,11 @@ fn deploy(seed: u64, bug: Option<Bug>, is_traced: bool, is_split: bool) -> Shard
     };
     let mut shard = Shard::new(world, servers, witnesses, settings);
     shard.env.net.delay = Delay { least: 100 + shard.draw_time(MS), jitter: shard.pick(&[200, MS, 5 * MS, 20 * MS]) };
-    (shard.env.odds.lost_vote, shard.env.pace.catch_up) = (shard.pick(&[0, 0, 0, 40]), shard.pick(&[MS, 100 * MS]));
+    shard.env.odds.lost_vote = shard.pick(&[0, 0, 0, 40]);
+    shard.env.pace.catch_up = shard.pick(&[MS, 100 * MS]);
     shard.pause = shard.pick(&[8 * MS, 16 * MS]);
-    (shard.are_disks_slow, shard.disk) = (shard.one_in(4), shard.pick(&[0, 0, MS, 20 * MS]));
+    shard.are_disks_slow = shard.one_in(4);
+    shard.disk = shard.pick(&[0, 0, MS, 20 * MS]);
     shard.set_disks(shard.disk);
     for host in shard.hosts() {
         // No two clocks may differ by more than DRIFT, so each may be wrong by half of that.
@@ -85,7 +88,9 @@ fn deploy(seed: u64, bug: Option<Bug>, is_traced: bool, is_split: bool) -> Shard
 /// Starts all hosts, and waits until all servers are members. In a split, the last server starts later.
 fn found(shard: &mut Shard, is_split: bool) -> Result<(), String> {
     let hosts = 0..shard.hosts().len() - usize::from(is_split);
-    hosts.clone().try_for_each(|host| shard.boot(host))?;
+    for host in hosts.clone() {
+        shard.boot(host)?;
+    }
     for _ in 0..300 {
         shard.pass(10 * MS)?;
         let Some(holding) = shard.holding().filter(|holding| holding.voters.len() >= hosts.len().min(3)) else {
@@ -102,7 +107,9 @@ fn found(shard: &mut Shard, is_split: bool) -> Result<(), String> {
 
 /// One random fault or order.
 fn disturb(shard: &mut Shard) -> Result<(), String> {
-    let (server, other, host) = (shard.any_server(), shard.any_server(), shard.any_host());
+    let server = shard.any_server();
+    let other = shard.any_server();
+    let host = shard.any_host();
     let time = shard.draw_time(300 * MS);
     match shard.draw(15) {
         0 => shard.isolate(&[server]),
@@ -143,25 +150,36 @@ fn disturb(shard: &mut Shard) -> Result<(), String> {
 /// Ends all faults. A Sentinel, or an operator who reads INFO, promotes a server if none leads.
 fn heal(shard: &mut Shard) -> Result<(), String> {
     shard.heal();
-    (shard.env.net.delay.jitter, shard.env.odds, shard.env.net.lags) = (500, Odds::default(), Default::default());
+    shard.env.net.delay.jitter = 500;
+    shard.env.odds = Odds::default();
+    shard.env.net.lags = Default::default();
     let (bound, patience) = if shard.are_disks_slow { SLOW_RECOVERY } else { RECOVERY };
     if !shard.are_disks_slow {
         shard.set_disks(shard.disk);
     }
-    (shard.reads_only, shard.quiet_until) = (None, 0);
-    shard.hosts().into_iter().try_for_each(|host| shard.boot(host))?;
+    shard.reads_only = None;
+    shard.quiet_until = 0;
+    for host in shard.hosts() {
+        shard.boot(host)?;
+    }
     shard.count_anew();
-    let (end, mut next_order, mut orders) = (shard.env.now + bound, shard.env.now + 400 * MS, 0);
+    let end = shard.env.now + bound;
+    let mut next_order = shard.env.now + 400 * MS;
+    let mut orders = 0;
     while !shard.history().is_served() {
         shard.pass(20 * MS)?;
         let mut leader = shard.leader();
         if leader.is_none() && shard.env.now >= next_order {
             let heir = shard.heirs()[orders % shard.servers.len()];
             shard.promote(heir);
-            (leader, next_order, orders) = (Some(heir), shard.env.now + patience, orders + 1);
+            leader = Some(heir);
+            next_order = shard.env.now + patience;
+            orders += 1;
         }
         if let Some(leader) = leader {
-            shard.servers.clone().into_iter().for_each(|host| shard.follow(host, leader));
+            for host in shard.servers.clone() {
+                shard.follow(host, leader);
+            }
         }
         if shard.env.now > end {
             return Err("the shard never serves its clients again".to_owned());

@@ -23,14 +23,18 @@ impl Year {
     pub(super) fn suffer_outage(&mut self) -> Result<(), String> {
         let members = self.members.clone();
         let old = Vec::from_iter(members.iter().map(|host| self.world.copy_folder(*host)));
-        (0..16).for_each(|_| self.world.write());
+        for _ in 0..16 {
+            self.world.write();
+        }
         self.world.pass_some(200 * MS)?;
-        let (how, gap) = (self.world.pick(&[Stop::Clean, Stop::Kill, Stop::Power]), self.world.pick(&[1, 1, 700 * MS]));
+        let how = self.world.pick(&[Stop::Clean, Stop::Kill, Stop::Power]);
+        let gap = self.world.pick(&[1, 1, 700 * MS]);
         for host in self.world.shuffled(members.clone()) {
             self.world.stop(host, how);
             self.world.pass_some(gap)?;
         }
-        let (rate, mut wipes) = (self.world.pick(&[0, 2, 2, 4]), self.copies.min(members.len().div_ceil(2)) - 1);
+        let rate = self.world.pick(&[0, 2, 2, 4]);
+        let mut wipes = self.copies.min(members.len().div_ceil(2)) - 1;
         for (host, old) in members.iter().zip(old) {
             if self.world.draw(8) < rate {
                 self.damage(*host, old, &mut wipes);
@@ -42,9 +46,9 @@ impl Year {
         let mut survivors = Keys::default();
         for host in &members {
             let keys = self.world.folder(*host).data.read().clone().unwrap_or_default().keys;
-            keys.iter()
-                .filter(|key| self.world.env.ledger.acknowledged.has(*key))
-                .for_each(|key| survivors.set(key, true));
+            for key in keys.iter().filter(|key| self.world.env.ledger.acknowledged.has(*key)) {
+                survivors.set(key, true);
+            }
         }
         let gap = self.world.pick(&[10 * MS, 10 * MS, SECOND, 4 * SECOND, 14 * SECOND]);
         for host in self.world.shuffled(members) {
@@ -77,12 +81,15 @@ impl Year {
     }
 
     fn recover(&mut self) -> Result<(), String> {
-        let (begun, mut acted) = (self.world.env.now, self.world.env.now);
+        let begun = self.world.env.now;
+        let mut acted = self.world.env.now;
         while self.defect().is_some() && self.world.env.now - begun < RECOVERY {
             self.world.pass(500 * MS)?;
             if self.world.env.now - acted >= PATIENCE {
                 acted = self.world.env.now;
-                self.status().iter().for_each(|step| self.obey(step));
+                for step in &self.status() {
+                    self.obey(step);
+                }
                 self.replace_lost_primaries();
                 self.delete_awaited_nodes();
             }
@@ -120,7 +127,8 @@ impl Year {
     /// `quorate cluster recover`, which `status` names for a failed owner of slots that has no address.
     fn replace_lost_primaries(&mut self) {
         for host in self.members.clone() {
-            let (me, views) = (self.machine(host).id(), self.machine(host).views());
+            let me = self.machine(host).id();
+            let views = self.machine(host).views();
             let primary = views.iter().find(|view| view.id == me).and_then(|me| me.primary);
             let is_lost = |view: &View| {
                 matches!(view.health, Health::Failed { .. }) && view.address.ip.is_none() && !view.slots.is_empty()
@@ -142,14 +150,18 @@ impl Year {
         let lost = views.filter(|view| view.address.ip.is_none() && view.slots.is_empty() && is_named(view.id));
         for id in BTreeSet::from_iter(lost.map(|view| view.id)) {
             self.world.narrate(|| format!("the operator lets the cluster forget {id}"));
-            self.members.clone().into_iter().for_each(|host| self.order(host, Order::Forget(id)));
+            for host in self.members.clone() {
+                self.order(host, Order::Forget(id));
+            }
         }
     }
 
     fn check_survivors(&mut self, mut missing: Keys) -> Result<(), String> {
         for host in self.members.clone() {
             let aside = self.world.folder(host).aside.clone();
-            self.server(host).keys().iter().chain(aside.iter()).for_each(|key| missing.set(key, false));
+            for key in self.server(host).keys().iter().chain(aside.iter()) {
+                missing.set(key, false);
+            }
         }
         missing.iter().next().map_or(Ok(()), |key| Err(format!("the acknowledged key {key} has left its last copy")))
     }

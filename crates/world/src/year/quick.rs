@@ -38,7 +38,8 @@ impl Year {
     }
 
     fn silence(&mut self, primary: usize) -> Result<(), String> {
-        let (id, others) = (self.machine(primary).id(), self.members.clone());
+        let id = self.machine(primary).id();
+        let others = self.members.clone();
         let slots = self
             .machine(primary)
             .views()
@@ -58,10 +59,19 @@ impl Year {
             0 => self.world.stop(primary, Stop::Power),
             1 => self.world.freeze(primary, 3 * SECOND),
             2 => self.world.isolate(&[primary]),
-            3 => self.world.partition(|paths| others.iter().for_each(|other| paths.block(primary, *other))),
-            _ => self.world.partition(|paths| others.iter().for_each(|other| paths.block(*other, primary))),
+            3 => self.world.partition(|paths| {
+                for other in &others {
+                    paths.block(primary, *other);
+                }
+            }),
+            _ => self.world.partition(|paths| {
+                for other in &others {
+                    paths.block(*other, primary);
+                }
+            }),
         }
-        let (struck, first) = (self.world.env.now, self.world.env.ledger.attempts);
+        let struck = self.world.env.now;
+        let first = self.world.env.ledger.attempts;
         let has_written =
             |year: &Year| year.world.env.ledger.acknowledged.iter().any(|key| key > first && slots.has(slot_of(key)));
         while !has_written(self) && self.world.env.now - struck < 5 * PAUSE_MAX {
@@ -95,11 +105,9 @@ impl Year {
             let time = 300 * MS + self.world.draw(600) as u64 * MS;
             self.world.freeze(primary, time + 130 * MS);
             self.world.pass(100 * MS)?;
-            self.members
-                .clone()
-                .into_iter()
-                .filter(|host| *host != primary)
-                .for_each(|host| self.world.freeze(host, time));
+            for host in self.members.clone().into_iter().filter(|host| *host != primary) {
+                self.world.freeze(host, time);
+            }
             self.world.pass(time + 100 * MS)?;
         }
         Ok(())
@@ -107,7 +115,8 @@ impl Year {
 
     /// The primary of a shard stands still again and again, whichever node that is.
     fn stutter(&mut self, member: usize) -> Result<(), String> {
-        let (shard, mut failovers) = (self.machine(member).shard_id(), 0);
+        let shard = self.machine(member).shard_id();
+        let mut failovers = 0;
         for _ in 0..6 {
             let before = self.primaries();
             if let Some(primary) = before.iter().find(|host| self.machine(**host).shard_id() == shard) {
@@ -146,9 +155,10 @@ impl Year {
     }
 
     fn write_for(&mut self, time: u64) -> Result<(), String> {
-        (0..time / (50 * MS)).try_for_each(|_| {
+        for _ in 0..time / (50 * MS) {
             self.world.write();
-            self.world.pass(50 * MS)
-        })
+            self.world.pass(50 * MS)?;
+        }
+        Ok(())
     }
 }

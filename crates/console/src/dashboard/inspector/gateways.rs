@@ -24,11 +24,14 @@ pub(super) async fn answer(inquiry: Inquiry<'_>) -> Result<Value, String> {
     let nodes = nodes.map(|(address, _)| address.clone()).take(SERVERS).collect();
     let (replies, problems) =
         inquiry.survey(nodes, async |node| node.ask(&[b"INFO", b"gateway", b"cluster", b"spanning"]).await).await;
-    let (mut rows, mut requests) = (Vec::new(), BTreeMap::new());
+    let mut rows = Vec::new();
+    let mut requests = BTreeMap::new();
     for (address, reply) in replies {
         let info = Info::read(&reply);
         let mut row = json!({ "node": address.to_string() });
-        FIGURES.iter().for_each(|(name, field)| row[*name] = info.number(field).into());
+        for (name, field) in &FIGURES {
+            row[*name] = info.number(field).into();
+        }
         rows.push(row);
         for (_, value) in info.numbered("spanning_key") {
             let part = |name| quorate_topology::part(value, name);

@@ -18,7 +18,8 @@ pub(super) async fn answer(inquiry: Inquiry<'_>) -> Result<Value, String> {
     let mut cursor = inquiry.text("cursor").unwrap_or("0").to_owned();
     // The first page also shows which databases have keys.
     let databases = if cursor == "0" { databases(&mut node).await? } else { Value::Null };
-    let (mut options, mut keys) = (vec![b"COUNT", STEP], Vec::new());
+    let mut options = vec![b"COUNT", STEP];
+    let mut keys = Vec::new();
     for (field, word) in [("pattern", "MATCH"), ("type", "TYPE")] {
         if let Some(text) = inquiry.text(field).filter(|text| !text.is_empty()) {
             options.extend([word.as_bytes(), text.as_bytes()]);

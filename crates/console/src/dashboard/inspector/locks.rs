@@ -33,7 +33,9 @@ pub(super) async fn answer(inquiry: Inquiry<'_>) -> Result<Value, String> {
     };
     let begun = live.filter_map(|(address, servers)| Some((address, servers, begin(address)?))).take(SERVERS);
     let searches = begun.map(|(address, servers, cursor)| search(inquiry, address, servers, cursor));
-    let (mut locks, mut problems, mut next) = (Vec::new(), Vec::new(), serde_json::Map::new());
+    let mut locks = Vec::new();
+    let mut problems = Vec::new();
+    let mut next = serde_json::Map::new();
     for outcome in join_all(searches).await {
         match outcome {
             Ok(found) => {

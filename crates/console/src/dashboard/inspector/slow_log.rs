@@ -29,7 +29,8 @@ pub(super) async fn answer(inquiry: Inquiry<'_>) -> Result<Value, String> {
 /// None for a request of an observer, such as this dashboard.
 fn entry(address: &Address, entry: &Reply, is_trusted: bool) -> Option<Value> {
     let [number, at, duration, command, client @ ..] = entry.items() else { return None };
-    let (number, at) = (number.integer()?, at.integer()?);
+    let number = number.integer()?;
+    let at = at.integer()?;
     let text = |index: usize| client.get(index).map(|reply| escape(reply.bytes())).unwrap_or_default();
     if text(1) == crate::OBSERVER {
         return None;

@@ -30,7 +30,8 @@ pub(super) async fn answer(inquiry: Inquiry<'_>) -> Result<Value, String> {
         });
     };
     let length = node.ask(&[length.as_bytes(), &key]).await?;
-    let (length, memory) = (length.integer().unwrap_or(0), memory.integer());
+    let length = length.integer().unwrap_or(0);
+    let memory = memory.integer();
     let count = (BUDGET / (memory.unwrap_or(0) / length.max(1)).max(1)).clamp(1, ELEMENTS);
     let mut value = Source { node, key: &key, from, count };
     let (elements, next) = match kind.as_str() {
@@ -93,7 +94,8 @@ impl Source<'_> {
     async fn by_index(&mut self, command: &[u8], options: &[&[u8]], length: i64) -> Result<Piece, String> {
         let from = self.position();
         let next = from + self.count;
-        let (first, last) = (from.to_string(), (next - 1).to_string());
+        let first = from.to_string();
+        let last = (next - 1).to_string();
         let request = [&[command, self.key, first.as_bytes(), last.as_bytes()][..], options].concat();
         let reply = self.node.ask(&request).await?;
         let parts = rows(reply.items(), 1 + options.len());

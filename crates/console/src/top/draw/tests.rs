@@ -125,7 +125,8 @@ fn keys_sort_filter_and_drill_down() {
     let mut ui = ui();
     let place = |lines: &[String], text| lines.iter().position(|line| line.contains(text)).unwrap();
     let by = |ui: &mut UiState, sort, keys: &[KeyCode]| {
-        (ui.sort, ui.is_reversed) = (sort, false);
+        ui.sort = sort;
+        ui.is_reversed = false;
         let lines = world.seen(ui, STANDARD, keys);
         let list = &lines[..12];
         place(list, " p.x:1 ") < place(list, " r.x:2 ")

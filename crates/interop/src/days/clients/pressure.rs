@@ -44,7 +44,8 @@ impl Player {
 
     /// Writes new values. One in 20 of the first values stays in use, so their memory does not become free in one piece.
     pub(super) fn use_cache(&mut self, _: usize) -> Option<()> {
-        let (tag, size) = (self.turns % CACHE_TAGS, SIZES[self.turns / PHASE % SIZES.len()]);
+        let tag = self.turns % CACHE_TAGS;
+        let size = SIZES[self.turns / PHASE % SIZES.len()];
         let used: Vec<String> = (0..FIRST_VALUES.1).step_by(20).map(|n| key(tag, &format!("first{n}"))).collect();
         let writes = (0..PORTION / size).map(|n| cached(tag, &format!("later{}-{n}", self.turns), size));
         let lines = transaction(writes.chain([format!("TOUCH {}", used.join(" "))]));
@@ -85,14 +86,17 @@ impl Player {
     /// Asks for a reply of 500 MB. The server may refuse it or close the connection, so only its memory is judged.
     pub(super) fn ask_for_too_much(&mut self, tag: usize) -> Option<()> {
         const TIMES: usize = 2500;
-        let (text, hash) = (key(0, "wide"), key(0, "wide-hash"));
+        let text = key(0, "wide");
+        let hash = key(0, "wide-hash");
         let lines = match self.turns % 3 {
             0 => vec![format!("MGET{}", format!(" {text}").repeat(TIMES))],
             1 => vec![format!("HMGET {hash}{}", " f".repeat(TIMES))],
             _ => transaction(vec![format!("GET {text}"); TIMES]),
         };
         let mut client = self.entrance(tag % 2).and_then(|address| self.connect(address))?;
-        lines.iter().for_each(|line| client.push(&words(line)));
+        for line in &lines {
+            client.push(&words(line));
+        }
         let _ = client.flush().and_then(|()| lines.iter().try_for_each(|_| client.receive().map(drop)));
         Some(())
     }
@@ -101,7 +105,8 @@ impl Player {
     pub(super) fn write_to_expired_field(&mut self, tag: usize) -> Option<()> {
         const FIELDS: u64 = 1000;
         const BRIEF: Duration = Duration::from_millis(40);
-        let (hash, number) = (key(tag, "fields"), self.writer.next_number());
+        let hash = key(tag, "fields");
+        let number = self.writer.next_number();
         // The old value is no number of a write, and neither is its sum with one.
         let fields: String = (0..FIELDS).map(|field| format!(" {number}-{field} -1000000000")).collect();
         self.ask(tag, &[format!("HSETEX {hash} PX {} FIELDS {FIELDS}{fields}", BRIEF.as_millis())])?;
@@ -131,7 +136,8 @@ impl Player {
 
     /// Stores a number as `redis-cli --pipe` does, which follows no redirection.
     pub(super) fn pipe(&mut self, tag: usize) -> Option<()> {
-        let (directory, number) = (self.directory.get(), self.writer.next_number());
+        let directory = self.directory.get();
+        let number = self.writer.next_number();
         let socket = TcpStream::connect_timeout(&self.entrance(tag)?, LIMITS.connect).ok()?;
         let connection = Connection::over(socket, directory.tls.as_ref(), LIMITS.reply).ok()?;
         let login =

@@ -64,9 +64,13 @@ impl Graph {
 
     fn connect_lists(&mut self, history: &[Transaction], lists: &[List<'_>]) {
         for (key, list) in (0..).zip(lists) {
-            list.writers.windows(2).for_each(|pair| self.connect(pair[0], pair[1], Why::Appended(key)));
+            for pair in list.writers.windows(2) {
+                self.connect(pair[0], pair[1], Why::Appended(key));
+            }
             if let Some(last) = list.writers.last() {
-                list.unseen.iter().for_each(|later| self.connect(*last, *later, Why::Appended(key)));
+                for later in &list.unseen {
+                    self.connect(*last, *later, Why::Appended(key));
+                }
             }
         }
         for (index, transaction) in history.iter().enumerate().filter(|(_, one)| one.outcome == Outcome::Ok) {
@@ -78,7 +82,11 @@ impl Graph {
                 }
                 match list.writers.get(read.len()) {
                     Some(next) => self.connect(index, *next, Why::Missed(*key)),
-                    None => list.unseen.iter().for_each(|next| self.connect(index, *next, Why::Missed(*key))),
+                    None => {
+                        for next in &list.unseen {
+                            self.connect(index, *next, Why::Missed(*key));
+                        }
+                    }
                 }
             }
         }
@@ -89,14 +97,19 @@ impl Graph {
         // Of equal times, calls come first: such transactions count as concurrent.
         let mut events: Vec<(u64, bool, usize)> = Vec::new();
         for (index, transaction) in history.iter().enumerate() {
-            events.extend((transaction.outcome != Outcome::Fail).then_some((transaction.called, false, index)));
-            events.extend((transaction.outcome == Outcome::Ok).then_some((transaction.returned, true, index)));
+            if transaction.outcome != Outcome::Fail {
+                events.push((transaction.called, false, index));
+            }
+            if transaction.outcome == Outcome::Ok {
+                events.push((transaction.returned, true, index));
+            }
         }
         events.sort_unstable();
         // The first moment is the start of the run.
         self.edges.push(Vec::new());
         // Whether a transaction has begun since the last moment. Then the next end needs a new one.
-        let (mut moment, mut is_used) = (history.len(), false);
+        let mut moment = history.len();
+        let mut is_used = false;
         for (_, is_end, transaction) in events {
             if is_end && is_used {
                 self.edges.push(Vec::new());
@@ -170,7 +183,8 @@ impl Graph {
 
 fn explain(cycle: &[(usize, Why)]) -> String {
     let line = |(number, (_, why)): (usize, &(usize, Why))| {
-        let (one, other) = (number + 1, (number + 1) % cycle.len() + 1);
+        let one = number + 1;
+        let other = (number + 1) % cycle.len() + 1;
         let why = match why {
             Why::Appended(key) => format!("T{other} appended to list {key} after it"),
             Why::Seen(key) => format!("T{other} has read its append to list {key}"),

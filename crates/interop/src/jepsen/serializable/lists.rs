@@ -36,7 +36,8 @@ pub(super) fn infer<'h>(history: &'h [Transaction], report: &mut Report) -> Vec<
                     let known = &mut lists[*key as usize];
                     known.reads.push((index, list.len()));
                     if list.len() > known.order.len() {
-                        (known.order, known.reader) = (list, index);
+                        known.order = list;
+                        known.reader = index;
                     }
                 }
                 Step::Read { .. } => {}
@@ -134,7 +135,8 @@ fn judge_own_steps(index: usize, lists: &[List<'_>], history: &[Transaction], re
     for (at, step) in history[index].steps.iter().enumerate().skip(1) {
         let (Step::Append { key, .. } | Step::Read { key, .. }) = step;
         // The last read of this key before the step, and the own appends since then.
-        let (mut before, mut own) = (None, Vec::new());
+        let mut before = None;
+        let mut own = Vec::new();
         for earlier in &history[index].steps[..at] {
             match earlier {
                 Step::Append { key: other, element } if other == key => own.push(*element),

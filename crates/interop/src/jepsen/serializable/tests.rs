@@ -157,7 +157,8 @@ fn correct(rng: &mut Rng, count: u64, keys: u64, spread: u64) -> Vec<Transaction
 fn correct_histories_pass() {
     for seed in seeds(300) {
         let mut rng = Rng::new(seed);
-        let (keys, spread) = (1 + rng.below(5), 1 + rng.below(40));
+        let keys = 1 + rng.below(5);
+        let spread = 1 + rng.below(40);
         let history = correct(&mut rng, 400, keys, spread);
         let report = check(&history);
         assert!(report.is_clean(), "SIM_SEED={seed}: {report}\n{}", report.explanations().collect::<String>());
@@ -248,7 +249,8 @@ fn verdicts_agree_with_a_search_through_all_orders() {
                 }
             }
         }
-        let (report, expected) = (check(&history), is_explained(&history));
+        let report = check(&history);
+        let expected = is_explained(&history);
         assert_eq!(report.is_clean(), expected, "SIM_SEED={seed}: {report}\n{history:#?}");
         verdicts[usize::from(expected)] += 1;
     }

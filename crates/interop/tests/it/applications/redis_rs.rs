@@ -44,7 +44,8 @@ pub(crate) fn retry<C, T>(
     connect: impl Fn() -> RedisResult<C>,
     request: impl Fn(&mut C) -> RedisResult<T>,
 ) -> RedisResult<T> {
-    let (deadline, mut pause) = (Instant::now() + Duration::from_secs(60), Duration::from_millis(20));
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let mut pause = Duration::from_millis(20);
     loop {
         let attempt = kept.take().map_or_else(&connect, Ok).and_then(|mut connection| {
             let reply = request(&mut connection)?;

@@ -28,7 +28,8 @@ fn exempt() -> Vec<String> {
 fn no_command_of_the_table_answers_early_unless_the_manual_lists_it() {
     let [primary, member, _other] = shard(STUCK);
     let target = Server::configured(Make::Ours, "");
-    let (all, exempt) = (primary.ask("COMMAND LIST"), exempt());
+    let all = primary.ask("COMMAND LIST");
+    let exempt = exempt();
     let all: Vec<&str> = all.trim_matches(['[', ']']).split(' ').collect();
     assert!(exempt.iter().all(|name| all.contains(&name.as_str())), "the manual lists an unknown command: {exempt:?}");
     let is_container = |name: &str| all.iter().any(|other| other.starts_with(&format!("{name}|")));
@@ -80,7 +81,11 @@ fn migrate_moves_a_key_that_clients_keep_writing() {
     };
     set(&primary, "hot", "0");
     let migrate = format!("MIGRATE 127.0.0.1 {} hot 0 5000 COPY REPLACE", target.port());
-    Traffic::during(4, writer, |_| (0..20).for_each(|_| primary.order(&migrate)));
+    Traffic::during(4, writer, |_| {
+        for _ in 0..20 {
+            primary.order(&migrate);
+        }
+    });
 }
 
 #[test]
@@ -109,10 +114,14 @@ fn after_an_unknown_outcome_no_client_has_the_data_or_a_wrong_idea_of_its_connec
 
     reader.say("PING");
     assert_eq!(reader.until("\r\n"), "+PONG\r\n", "an earlier read is no reason to wait");
-    (0..4).for_each(|_| assert!(writer.until("\r\n").starts_with("-UNCOMMITTED")));
+    for _ in 0..4 {
+        assert!(writer.until("\r\n").starts_with("-UNCOMMITTED"));
+    }
     writer.say("PING");
     assert_eq!(writer.until("\r\n"), "+PONG\r\n", "its transaction has ended");
-    listeners.iter_mut().for_each(|listener| assert_eq!(listener.rest_or_reset(), ""));
+    for listener in &mut listeners {
+        assert_eq!(listener.rest_or_reset(), "");
+    }
     for (lines, wire) in &mut ending {
         let rest = wire.rest_or_reset();
         assert!(rest.lines().all(|line| line.starts_with("-UNCOMMITTED")), "{lines}: {rest}");

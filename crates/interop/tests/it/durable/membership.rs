@@ -9,7 +9,8 @@ use super::*;
 #[test]
 fn replicas_change_shards_and_leave_the_cluster_while_their_primaries_go_on() {
     let mut nodes = cluster([2, 1], "");
-    let (first, second) = (&nodes[0], &nodes[1]);
+    let first = &nodes[0];
+    let second = &nodes[1];
     set(first, "b", "1");
     set(second, "a", "2");
     let term = sync_set(first, "term");
@@ -39,8 +40,12 @@ fn a_cluster_elects_the_replica_that_has_more_data_after_a_crash_of_the_whole_sh
         nodes[saver].order("SAVE");
     }
     nodes[3].signal("-STOP");
-    [0, 3].into_iter().for_each(|index| nodes[index].kill());
-    [0, 3].into_iter().for_each(|index| nodes[index].restart());
+    for index in [0, 3] {
+        nodes[index].kill();
+    }
+    for index in [0, 3] {
+        nodes[index].restart();
+    }
     await_members(&nodes[3], 2);
     await_value(&nodes[3], "b", "new");
 }
@@ -73,7 +78,9 @@ fn a_primary_that_has_all_data_after_its_restart_leads_again() {
 fn all_servers_return_at_new_addresses() {
     let mut old: [Server; 3] = shard("appendonly yes");
     set(&old[0], "order", "paid");
-    old.iter_mut().for_each(Server::kill);
+    for server in &mut old {
+        server.kill();
+    }
     let start =
         |old: &Server, more: &str| durable(&format!("appendonly yes\ndir {}\n{more}", old.directory().display()));
     let primary = start(&old[0], "");
@@ -88,8 +95,12 @@ fn all_servers_return_with_the_roles_that_they_had_before_a_handover() {
     set(&servers[0], "order", "paid");
     servers[0].order(&format!("FAILOVER TO 127.0.0.1 {}", servers[1].port()));
     await_members(&servers[1], 3);
-    [1, 0, 2].into_iter().for_each(|index| _ = servers[index].shut_down());
-    [1, 2, 0].into_iter().for_each(|index| servers[index].restart());
+    for index in [1, 0, 2] {
+        let _ = servers[index].shut_down();
+    }
+    for index in [1, 2, 0] {
+        servers[index].restart();
+    }
     let leads = |server: &Server| server.info("sync_repl_members") == "3" && server.try_ask("GET order") == "paid";
     await_data("a server leads all", || servers.iter().any(leads));
 }

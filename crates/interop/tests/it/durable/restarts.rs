@@ -29,7 +29,8 @@ fn the_first_handshake_of_a_member_names_its_shard() {
         replica.spawn();
         let mut link = Wire::over(other.accept().unwrap().0);
         link.send("+PONG\r\n");
-        let (mut heard, mut bytes) = (String::new(), [0; 4096]);
+        let mut heard = String::new();
+        let mut bytes = [0; 4096];
         // The leader may have called the replica back meanwhile.
         while !heard.contains("sync-member")
             && let Ok(count @ 1..) = link.0.read(&mut bytes)

@@ -56,7 +56,8 @@ fn servers_that_stand_still_in_turns_only_delay_replies() {
     let turns = "for _ in $(seq 12); do echo; kill -STOP $0; kill -CONT $1; sleep 0.1; \
                  kill -STOP $1; kill -CONT $0; sleep 0.1; done; kill -CONT $1";
     let mut limit = Command::new("sh").args(["-c", turns, &first, &second]).stdout(Stdio::piped()).spawn().unwrap();
-    let (rounds, primary) = (BufReader::new(limit.stdout.take().unwrap()).lines(), &primary);
+    let rounds = BufReader::new(limit.stdout.take().unwrap()).lines();
+    let primary = &primary;
     // Each round has a new client, because one that waits is not refused any more.
     let replies: Vec<String> = std::thread::scope(|scope| {
         let writers: Vec<_> = rounds.map(|_| scope.spawn(move || primary.try_ask("SET order paid"))).collect();
@@ -104,7 +105,8 @@ fn await_idleness(replica: &Server) {
 fn an_idle_shard_renews_its_lease_seldom_and_answers_its_next_client_at_once() {
     let [primary, replica, _other] = shard("");
     set(&primary, "order", "open");
-    let (term, mut client) = (sync_set(&primary, "term"), primary.connect());
+    let term = sync_set(&primary, "term");
+    let mut client = primary.connect();
     // The lease has lapsed, and the next regular renewal is up to 280 ms away.
     await_that("a read is answered sooner", || {
         await_idleness(&replica);

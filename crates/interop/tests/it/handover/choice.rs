@@ -88,7 +88,9 @@ fn a_primary_of_redis_is_paused_until_it_follows() {
 fn a_primary_that_loads_its_data_is_not_taken_for_empty() {
     let [mut primary, mut replica] = pair("appendonly yes");
     let sentinel = sentinel_of(&primary, Make::Ours, "");
-    (0..20).for_each(|key| assert_eq!(primary.ask(&format!("SET {key} 1; WAIT 1 0")), "OK; 1"));
+    for key in 0..20 {
+        assert_eq!(primary.ask(&format!("SET {key} 1; WAIT 1 0")), "OK; 1");
+    }
     let has_offset = || !sentinel.ask("SENTINEL REPLICAS mymaster").contains("slave-repl-offset 0 ");
     await_that("the Sentinel knows that the replica has data", has_offset);
     replica.kill();

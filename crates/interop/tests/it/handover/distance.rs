@@ -9,7 +9,8 @@ use super::SERVER;
 
 /// The number of writes of one client in this time.
 fn writes(server: &Server, time: Duration) -> usize {
-    let (mut client, begun) = (server.connect(), Instant::now());
+    let mut client = server.connect();
+    let begun = Instant::now();
     let mut count = 0;
     while begun.elapsed() < time {
         client.order("SET key value");
@@ -46,7 +47,8 @@ fn play(millis: u64) {
     assert!((3 * millis..=3000).contains(&term), "a term of {term} ms");
 
     let holds = || primary.log().matches("Writes are held back").count();
-    let (before, watched) = (holds(), writes(&primary, time));
+    let before = holds();
+    let watched = writes(&primary, time);
     let held = holds() - before;
     println!(
         "round trip {millis} ms: term {term} ms, {watched} writes ({unwatched:?} without Sentinels), {held} holds"
@@ -63,7 +65,10 @@ fn play(millis: u64) {
 fn distant_sentinels_neither_stop_writes_nor_miss_a_failure() {
     let distances = [30, 150, 300];
     if is_measurement() {
-        return distances.into_iter().for_each(play);
+        for distance in distances {
+            play(distance);
+        }
+        return;
     }
     side_by_side(distances, play);
 }

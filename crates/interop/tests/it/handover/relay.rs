@@ -46,7 +46,8 @@ fn a_connection_keeps_its_scripts_in_both_directions() {
 #[test]
 fn a_connection_keeps_its_settings_and_its_transactions() {
     let [old, new] = pair(LONG);
-    let [mut client, mut watcher] = [(); 2].map(|()| old.connect());
+    let mut client = old.connect();
+    let mut watcher = old.connect();
     assert_eq!(client.ask("SELECT 3; MULTI; SET a 1"), "OK; OK; QUEUED");
     watcher.order("WATCH w");
     hand_over(&old);
@@ -74,7 +75,8 @@ fn wait_counts_the_replicas_that_have_the_writes_from_before() {
     let [old, _new] = pair(LONG);
     let stuck = replica_of(&old, "replica-priority 0");
     stuck.order("CLIENT PAUSE 600000 WRITE");
-    let [mut early, mut late] = [(); 2].map(|()| old.connect());
+    let mut early = old.connect();
+    let mut late = old.connect();
     late.order("SET lock mine");
     early.send("SET other mine; WAIT 2 0");
     await_that("the client waits", || old.info("blocked_clients") == "1");
@@ -88,7 +90,9 @@ fn wait_counts_the_replicas_that_have_the_writes_from_before() {
 fn a_scan_misses_no_key_across_a_handover() {
     let [old, _new] = pair(LONG);
     let mut client = old.connect();
-    (0..300).for_each(|key| assert_eq!(client.ask(&format!("SADD {{a}}set member{key}; SET {{a}}{key} 1")), "1; OK"));
+    for key in 0..300 {
+        assert_eq!(client.ask(&format!("SADD {{a}}set member{key}; SET {{a}}{key} 1")), "1; OK");
+    }
     let mut scans = ["SCAN", "SSCAN {a}set"].map(|command| (command, "0".to_owned(), BTreeSet::new()));
     let mut step = |(command, cursor, found): &mut (&str, String, BTreeSet<String>)| {
         let said = client.ask(&format!("{command} {cursor} COUNT 50")).replace(['[', ']'], "");
@@ -125,8 +129,10 @@ fn under_sentinels_a_client_has_time_to_leave_before_its_writes_run() {
     hellos.ask("SUBSCRIBE __sentinel__:hello");
     let _sentinel = sentinel_of(&old, Make::Ours, "");
     assert!(hellos.hear().starts_with("[message"));
-    let [mut leaves, mut stays] = [(); 2].map(|()| old.connect());
-    let (asked, time_to_leave) = (Instant::now(), Duration::from_secs(1));
+    let mut leaves = old.connect();
+    let mut stays = old.connect();
+    let asked = Instant::now();
+    let time_to_leave = Duration::from_secs(1);
     old.order(&format!("FAILOVER TO 127.0.0.1 {}", new.port()));
     await_that("the failover has ended", || {
         old.info("master_failover_state") == "no-failover" && old.info("role") == "slave"

@@ -72,7 +72,10 @@ impl std::fmt::Display for Cell {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{:?} {:?}", self.way, self.coordinator)?;
         let names = [(NAMES, "names"), (TLS, "tls"), (RIGHTS, "rights"), (DURABLE, "durable")];
-        names.iter().filter(|(setting, _)| self.has(*setting)).try_for_each(|(_, name)| write!(f, " {name}"))
+        for (_, name) in names.iter().filter(|(setting, _)| self.has(*setting)) {
+            write!(f, " {name}")?;
+        }
+        Ok(())
     }
 }
 
@@ -114,9 +117,15 @@ struct Node {
 }
 
 fn start_server(cell: Cell, authority: &Authority, primary: Option<&Node>) -> Node {
-    let (tls_port, bus, is_cluster) = (free_port(), free_port(), cell.coordinator == Coordinator::Cluster);
+    let tls_port = free_port();
+    let bus = free_port();
+    let is_cluster = cell.coordinator == Coordinator::Cluster;
     let mut lines = vec![SERVER.to_owned(), "shutdown-handover-timeout 60".to_owned()];
-    let mut add = |is_wanted: bool, text: String| lines.extend(is_wanted.then_some(text));
+    let mut add = |is_wanted: bool, text: String| {
+        if is_wanted {
+            lines.push(text);
+        }
+    };
     add(cell.coordinator == Coordinator::Nobody && cell.way == Way::Sigterm, "shutdown-on-sigterm failover".into());
     add(is_cluster, format!("cluster-enabled yes\ncluster-port {bus}"));
     add(cell.has(NAMES), "replica-announce-ip localhost\ncluster-announce-hostname localhost".into());
@@ -187,7 +196,8 @@ fn start_sentinels(cell: Cell, authority: &Authority, primary: &Node) -> Vec<Ser
 /// Adds members to a set, and reads in between. It stays with a server for as long as that answers without an error.
 /// Returns the acknowledged members, and the errors other than redirections.
 fn write(cell: Cell, name: usize, servers: &[Node], traffic: &Traffic) -> (Vec<String>, BTreeSet<String>) {
-    let (mut acknowledged, mut errors) = (Vec::new(), BTreeSet::new());
+    let mut acknowledged = Vec::new();
+    let mut errors = BTreeSet::new();
     let mut members = (0..).map(|number| format!("{name}:{number}"));
     for server in servers.iter().cycle().take_while(|_| traffic.goes_on()) {
         pause();

@@ -38,9 +38,12 @@ fn start(tools: &Tools, source: &Site, location: &str, options: &str) -> Service
 
 /// Restores drawn instants of a bank, into each of these numbers of shards. `disturb` runs between the source's faults.
 fn restore_instants(tools: &Tools, location: &str, mut disturb: impl FnMut()) {
-    let (mut rng, mut source) = (drawn(), Site::start(3, 1).filled());
+    let mut rng = drawn();
+    let mut source = Site::start(3, 1).filled();
     let mut backup = start(tools, &source, location, " --upload-every 500ms");
-    let (bank, first, phase) = (Bank::open(&source.directory(), Spread), now(), size(40, 400));
+    let bank = Bank::open(&source.directory(), Spread);
+    let first = now();
+    let phase = size(40, 400);
     for _ in 0..size(1, 2) {
         bank.go_on(phase);
         source.kill_primary(&mut rng);
@@ -49,7 +52,8 @@ fn restore_instants(tools: &Tools, location: &str, mut disturb: impl FnMut()) {
         source.move_slots(&mut rng);
     }
     bank.go_on(phase);
-    let (transfers, last) = (bank.close(), now());
+    let transfers = bank.close();
+    let last = now();
     backup.stop();
     tools.must(&format!("backup check {location}"));
     assert!(!backup.log().contains(SECRET_KEY));
@@ -81,7 +85,8 @@ fn any_instant_through_a_failover_and_a_slot_migration_is_restored_into_any_shap
 /// The restore is killed when the target has some keys.
 fn resume_restore(tools: &Tools, location: &str) {
     const KEYS: u64 = 100_000;
-    let (source, target) = (Site::start(1, 0), Site::start(1, 0));
+    let source = Site::start(1, 0);
+    let target = Site::start(1, 0);
     source.node(0).order(&format!("DEBUG POPULATE {KEYS} key 100"));
     tools.must(&format!("backup take {} {location}", source.address()));
     let slow = distant(target.node(0).address(), Duration::from_millis(100));
@@ -97,7 +102,8 @@ fn resume_restore(tools: &Tools, location: &str) {
 /// The recorder is killed while it takes full copies and deletes old ones.
 fn keep_recent(tools: &Tools, location: &str) {
     const KEEP: i64 = 3000;
-    let (source, target) = (Site::start(3, 0), Site::start(1, 0));
+    let source = Site::start(3, 0);
+    let target = Site::start(1, 0);
     let mut backup = start(tools, &source, location, &format!(" --upload-every 100ms --full-every 1s --keep {KEEP}ms"));
     let bank = Bank::open(&source.directory(), Spread);
     for deletions in 1..=size(2, 10) {
@@ -147,7 +153,9 @@ fn a_bucket_does_all_that_while_its_server_is_killed() {
 
 #[test]
 fn a_killed_backup_resumes_and_undoes_a_flush_and_a_damaged_one_is_refused() {
-    let (tools, source, target) = (Tools::new(), Site::start(3, 0), Server::start(&[]));
+    let tools = Tools::new();
+    let source = Site::start(3, 0);
+    let target = Server::start(&[]);
     let mut client = source.connect(0);
     assert_eq!(client.ask("MSET a 1 b 2 c 3; ACL SETUSER app on"), "OK; OK");
     let mut backup = start(&tools, &source, "archive", " --upload-every 100ms");
@@ -179,7 +187,9 @@ fn a_killed_backup_resumes_and_undoes_a_flush_and_a_damaged_one_is_refused() {
 
 #[test]
 fn a_running_backup_keeps_its_location_and_is_not_forgotten() {
-    let (tools, [first, second]) = (Tools::new(), [(); 2].map(|()| Site::start(1, 0)));
+    let tools = Tools::new();
+    let first = Site::start(1, 0);
+    let second = Site::start(1, 0);
     let mut backup = start(&tools, &first, "archive", " --upload-every 100ms");
     tools.must(&format!("backup take {} archive", first.address()));
     for line in ["take SERVER archive", "run SERVER archive --dir other"] {
@@ -204,7 +214,8 @@ fn a_running_backup_keeps_its_location_and_is_not_forgotten() {
 /// Backups are kept for years, so the files of this test must never be made anew.
 #[test]
 fn a_backup_of_the_first_format_is_restored() {
-    let (tools, target) = (Tools::new(), Server::start(&[]));
+    let tools = Tools::new();
+    let target = Server::start(&[]);
     let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/backup-0.2.0");
     assert!(Command::new("cp").args(["-r", stored]).arg(tools.path("archive")).status().unwrap().success());
     tools.must("backup check archive");

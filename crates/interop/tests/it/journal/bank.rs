@@ -50,7 +50,8 @@ impl Bank {
     pub(super) fn open(directory: &Directory, layout: Layout) -> Bank {
         let shared = Arc::new(Shared::default());
         let start = |_| {
-            let (shared, mut router) = (Arc::clone(&shared), router(directory));
+            let shared = Arc::clone(&shared);
+            let mut router = router(directory);
             std::thread::spawn(move || {
                 while !shared.is_closed.load(Relaxed) {
                     let transfer = work(&mut router, layout);
@@ -83,7 +84,9 @@ impl Bank {
 impl Drop for Bank {
     fn drop(&mut self) {
         self.shared.is_closed.store(true, Relaxed);
-        self.clients.drain(..).for_each(|client| client.join().unwrap());
+        for client in self.clients.drain(..) {
+            client.join().unwrap();
+        }
     }
 }
 
@@ -126,7 +129,9 @@ fn work(router: &mut Router, layout: Layout) -> Option<Transfer> {
         _ => (key(layout, branch, format!("session:{to}")), format!("SET KEY {id} PX {}", 1 + amount / 4)),
     };
     send(router, &other, &request.replace("KEY", &other));
-    let (from, to, list) = (key(layout, branch, from), key(layout, branch, to), key(layout, branch, "list"));
+    let from = key(layout, branch, from);
+    let to = key(layout, branch, to);
+    let list = key(layout, branch, "list");
     let requests = format!("MULTI; DECRBY {from} {amount}; INCRBY {to} {amount}; RPUSH {list} {}; EXEC", entry(id));
     let sent = now();
     matches!(send(router, &list, &requests)?, Reply::Array(_)).then(|| Transfer { id, sent, acknowledged: now() })
@@ -135,9 +140,11 @@ fn work(router: &mut Router, layout: Layout) -> Option<Transfer> {
 /// The transfers that a deployment has. It must have each once and whole, and take no writes meanwhile.
 #[track_caller]
 pub(super) fn audit(directory: &Directory, layout: Layout) -> BTreeSet<u64> {
-    let (mut router, mut ids) = (router(directory), BTreeSet::new());
+    let mut router = router(directory);
+    let mut ids = BTreeSet::new();
     for branch in 0..BRANCHES {
-        let (list, mut balances) = (key(layout, branch, "list"), BTreeMap::<u64, i64>::new());
+        let list = key(layout, branch, "list");
+        let mut balances = BTreeMap::<u64, i64>::new();
         for line in texts(send(&mut router, &list, &format!("LRANGE {list} 0 -1")).unwrap()) {
             let id = line.trim_matches(|letter: char| !letter.is_ascii_digit()).parse().unwrap();
             assert!(ids.insert(id), "transfer {id} is applied twice");

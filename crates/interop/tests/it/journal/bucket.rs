@@ -7,7 +7,8 @@ use quorate_interop::s3::{ACCESS_KEY, S3};
 use quorate_interop::{await_that, setting, side_by_side};
 
 pub(super) fn check_operations_and_refusals(s3: &S3) {
-    let (archive, large) = (s3.archive("a b+ü/shop"), vec![7; (setting("S3_MIB", 9) as usize) << 20]);
+    let archive = s3.archive("a b+ü/shop");
+    let large = vec![7; (setting("S3_MIB", 9) as usize) << 20];
     s3.archive("a b+ü/shop2").put("other", b"").unwrap();
     assert_eq!((archive.list("").unwrap(), archive.get("1/a").unwrap()), (vec![], None));
     for content in [&b""[..], &large, b"small"] {
@@ -17,8 +18,14 @@ pub(super) fn check_operations_and_refusals(s3: &S3) {
     }
     // A page has 1,000 names.
     let names: Vec<String> = (0..1001).map(|index| format!("10/{index:04}")).collect();
-    side_by_side(names.chunks(251), |names| names.iter().for_each(|name| archive.put(name, b"").unwrap()));
-    (0..2).for_each(|_| archive.delete("1/a").unwrap());
+    side_by_side(names.chunks(251), |names| {
+        for name in names {
+            archive.put(name, b"").unwrap();
+        }
+    });
+    for _ in 0..2 {
+        archive.delete("1/a").unwrap();
+    }
     assert_eq!(archive.list("1").unwrap(), []);
     assert_eq!(Vec::from_iter(archive.list("").unwrap().into_iter().map(|object| object.name)), names);
 
@@ -38,10 +45,12 @@ pub(super) fn check_operations_and_refusals(s3: &S3) {
 }
 
 pub(super) fn kill_during_uploads(s3: &mut S3) {
-    let (archive, next) = (s3.archive("shop"), AtomicUsize::new(0));
+    let archive = s3.archive("shop");
+    let next = AtomicUsize::new(0);
     let content = |index: usize| index.to_le_bytes().repeat(1 << (index % 18));
     for _ in 0..setting("S3_KILLS", 1) {
-        let (first, is_killed) = (next.load(Relaxed), AtomicBool::new(false));
+        let first = next.load(Relaxed);
+        let is_killed = AtomicBool::new(false);
         let upload = || {
             while !is_killed.load(Relaxed) && next.load(Relaxed) < first + 1000 {
                 let index = next.fetch_add(1, Relaxed);
@@ -49,7 +58,9 @@ pub(super) fn kill_during_uploads(s3: &mut S3) {
             }
         };
         std::thread::scope(|scope| {
-            (0..4).for_each(|_| drop(scope.spawn(upload)));
+            for _ in 0..4 {
+                drop(scope.spawn(upload));
+            }
             await_that("uploads are under way", || next.load(Relaxed) > first + 50);
             s3.kill();
             is_killed.store(true, Relaxed);

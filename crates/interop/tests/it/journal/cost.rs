@@ -15,17 +15,22 @@ use super::{now, size};
 
 #[test]
 fn the_loss_of_the_source_and_its_recorder_costs_at_most_the_time_between_uploads() {
-    let (tools, source, target) = (Tools::new(), Site::start(3, 0), Site::start(1, 0));
+    let tools = Tools::new();
+    let source = Site::start(3, 0);
+    let target = Site::start(1, 0);
     let (option, seconds) = size((" --upload-every 1s", 2), ("", 45));
     let mut backup = tools.start(&format!("backup run {} archive --dir spool{option}", source.address()));
     await_upload(&tools, "archive");
-    let (bank, start, mut oldest) = (Bank::open(&source.directory(), Spread), now(), 0);
+    let bank = Bank::open(&source.directory(), Spread);
+    let start = now();
+    let mut oldest = 0;
     while now() < start + seconds * 1000 {
         bank.go_on(20);
         oldest = oldest.max(now() - span(&tools, "archive").unwrap().1);
     }
     backup.kill();
-    let (end, transfers) = (now(), bank.close());
+    let end = now();
+    let transfers = bank.close();
     drop(source);
     tools.must(&format!("backup restore archive {}", target.address()));
     let present = audit(&target.directory(), Spread);
@@ -38,7 +43,8 @@ fn the_loss_of_the_source_and_its_recorder_costs_at_most_the_time_between_upload
 /// Sends small writes as fast as possible. Returns the writes a second, and the server's processor time for each in nanoseconds.
 fn write(server: &Server, count: u64) -> (f64, f64) {
     let line = format!("-p {} -n {count} -c 8 -P 32 -r 1000000 -d 32 -t set -q", server.port());
-    let (start, used) = (Instant::now(), cpu(server.pid()));
+    let start = Instant::now();
+    let used = cpu(server.pid());
     assert!(Command::new("redis-benchmark").args(line.split(' ')).output().unwrap().status.success());
     (count as f64 / start.elapsed().as_secs_f64(), (cpu(server.pid()) - used).as_nanos() as f64 / count as f64)
 }
@@ -49,13 +55,17 @@ fn a_recorder_keeps_up_in_bounded_memory_and_costs_its_source_what_a_replica_doe
         return;
     }
     let lines = "enable-debug-command yes\nnetwork-threads 1";
-    let (tools, [recorded, replicated]) = (Tools::new(), [(); 2].map(|()| Server::configured(Make::Ours, lines)));
+    let tools = Tools::new();
+    let recorded = Server::configured(Make::Ours, lines);
+    let replicated = Server::configured(Make::Ours, lines);
     let replica = replicated.replica(lines);
     let mut backup =
         tools.start(&format!("backup run {} archive --dir spool --upload-every 500ms", recorded.address()));
     replica.await_link();
     await_upload(&tools, "archive");
-    let (mut rates, mut ratios, count) = (Vec::new(), Vec::new(), size(50_000, 3_000_000));
+    let mut rates = Vec::new();
+    let mut ratios = Vec::new();
+    let count = size(50_000, 3_000_000);
     for _ in 0..size(1, 7) {
         let start = Instant::now();
         let (_, with_recorder) = write(&recorded, count);
@@ -69,7 +79,8 @@ fn a_recorder_keeps_up_in_bounded_memory_and_costs_its_source_what_a_replica_doe
     }
     let peak = memory_of(backup.pid(), "VmHWM") >> 20;
     backup.stop();
-    let (rate, ratio) = (median(rates), median(ratios));
+    let rate = median(rates);
+    let ratio = median(ratios);
     println!("{rate:.0} writes a second in {peak} MiB; the source needs {ratio:.2} times its time with a replica");
     assert!(peak < 256 && recorded.figure("sync_full") == 1);
     assert!(!is_measurement() || (rate >= 200_000.0 && ratio <= 1.03));
@@ -78,7 +89,9 @@ fn a_recorder_keeps_up_in_bounded_memory_and_costs_its_source_what_a_replica_doe
 #[test]
 fn a_restore_takes_time_in_proportion_to_its_keys() {
     let restore = |keys: u64| {
-        let (tools, source, target) = (Tools::new(), Site::start(1, 0), Site::start(1, 0));
+        let tools = Tools::new();
+        let source = Site::start(1, 0);
+        let target = Site::start(1, 0);
         source.node(0).order(&format!("DEBUG POPULATE {keys} key 64"));
         tools.must(&format!("backup take {} archive", source.address()));
         drop(source);

@@ -20,8 +20,11 @@ const PLANTS: [(&str, &str, &str); 4] = [
 
 /// The operator's five commands are `migrate check`, and `link serve`, `verify`, `switch` and `end`.
 fn migrate(servers: &mut [Server], clients: &Directory, layout: Layout, fail_over: impl FnOnce(&mut [Server])) {
-    let (tools, target, from) = (Tools::new(), Site::start(2, 0), clients.seeds[0]);
-    let (at, mut router) = (format!("127.0.0.1:{}", free_port()), router(clients));
+    let tools = Tools::new();
+    let target = Site::start(2, 0);
+    let from = clients.seeds[0];
+    let at = format!("127.0.0.1:{}", free_port());
+    let mut router = router(clients);
     let mut ask =
         |words: &[&str]| shown(&router.call(b"planted", &Vec::from_iter(words.iter().map(|it| it.as_bytes()))));
     assert_eq!(ask(&["SET", "planted", "value"]), "OK");
@@ -48,7 +51,8 @@ fn migrate(servers: &mut [Server], clients: &Directory, layout: Layout, fail_ove
     }
 
     // A failover of Redis may lose acknowledged writes, so the source says which ones count.
-    let (transfers, kept) = (bank.close(), audit(clients, layout));
+    let transfers = bank.close();
+    let kept = audit(clients, layout);
     tools.must(&format!("link switch {at}"));
     tools.must(&format!("link end {at}"));
     assert!(link.wait());

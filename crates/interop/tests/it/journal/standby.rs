@@ -26,10 +26,13 @@ struct Pair {
 
 impl Pair {
     fn start(sites: Vec<Site>, delay: Duration) -> Pair {
-        let (tools, network) = (Tools::new(), Network::with_delay(delay));
+        let tools = Tools::new();
+        let network = Network::with_delay(delay);
         let addresses = [(); 2].map(|()| SocketAddr::from(([127, 0, 0, 1], free_port())));
         let links = [(0, ""), (1, " --standby")].map(|(at, role)| {
-            let (servers, own, peer) = (sites[at].node(0).address(), addresses[at], network.relay(addresses[1 - at]));
+            let servers = sites[at].node(0).address();
+            let own = addresses[at];
+            let peer = network.relay(addresses[1 - at]);
             tools.start(&format!("link serve {servers} --dir site-{at} --listen {own} --peer {peer}{role}"))
         });
         let pair = Pair { links, sites, addresses, network, tools };
@@ -53,7 +56,8 @@ impl Pair {
     /// Waits until one site follows the other without a problem, and has all writes up to now. Returns the source.
     #[track_caller]
     fn await_source(&self) -> usize {
-        let (asked, mut source) = (now(), None);
+        let asked = now();
+        let mut source = None;
         await_that("one site follows the other", || {
             let both = [0, 1].map(|at| self.status(at));
             source = (0..2).find(|at| both[*at]["role"] == "source" && both[1 - at]["role"] == "standby");
@@ -75,8 +79,8 @@ impl Pair {
 }
 
 fn follow_through_faults(shards: usize) {
-    let (mut rng, mut pair) =
-        (drawn(), Pair::start(vec![Site::start(3, 1).filled(), Site::start(shards, 1)], Duration::ZERO));
+    let mut rng = drawn();
+    let mut pair = Pair::start(vec![Site::start(3, 1).filled(), Site::start(shards, 1)], Duration::ZERO);
     let bank = Bank::open(&pair.sites[0].directory(), Spread);
     let mut faults = Vec::from_iter((0..size(6, 36)).map(|fault| (rng.next_u64(), fault % 2, fault % 3)));
     faults.sort_unstable();
@@ -94,7 +98,8 @@ fn follow_through_faults(shards: usize) {
     pair.require_equal(0, &transfers);
     assert!(pair.tools.must(&pair.line("verify", 1)).contains("No differences"));
     assert_eq!(pair.sites[1].connect(0).ask("AUTH app password; GET app:1"), "OK; nil");
-    let (faults, copies) = (faults.len(), pair.copies());
+    let faults = faults.len();
+    let copies = pair.copies();
     println!(
         "{shards} shards equal the source after {} transfers, {faults} faults and {copies} copies",
         transfers.len()
@@ -103,15 +108,20 @@ fn follow_through_faults(shards: usize) {
 
 #[test]
 fn a_standby_of_any_shape_gets_each_write_once_through_faults_on_both_sides() {
-    size(&[2][..], &[5, 2, 1]).iter().copied().for_each(follow_through_faults);
+    for &shards in size(&[2][..], &[5, 2, 1]) {
+        follow_through_faults(shards);
+    }
 }
 
 #[test]
 fn a_promotion_leaves_no_half_transfer_and_the_old_site_sets_the_rest_aside() {
-    let (mut rng, mut pair) = (drawn(), Pair::of([3, 2], ONE_WAY / 10));
-    let (rounds, mut set_aside) = (size(2, 50), 0);
+    let mut rng = drawn();
+    let mut pair = Pair::of([3, 2], ONE_WAY / 10);
+    let rounds = size(2, 50);
+    let mut set_aside = 0;
     for round in 0..rounds {
-        let (old, new) = (round % 2, 1 - round % 2);
+        let old = round % 2;
+        let new = 1 - round % 2;
         let bank = Bank::open(&pair.sites[old].directory(), Spread);
         bank.go_on(20 + rng.below(100));
         // The old site loses its network, its link, or nothing. In the second round, a link returns that was promoted itself.
@@ -173,12 +183,16 @@ fn switch(pair: &mut Pair, old: usize, disturb: impl FnOnce(&mut Pair)) -> [Vec<
 
 #[test]
 fn a_switch_loses_nothing_and_never_opens_both_sites_whichever_link_dies_at_whichever_step() {
-    let (mut rng, mut pair) = (drawn(), Pair::of([3, 1], ONE_WAY));
+    let mut rng = drawn();
+    let mut pair = Pair::of([3, 1], ONE_WAY);
     let steps = [(0, "closing"), (0, "closed"), (1, "opening"), (1, "source"), (0, "standby")];
-    let (rounds, first) = (size(2, 20), rng.below(20) as usize);
+    let rounds = size(2, 20);
+    let first = rng.below(20) as usize;
     for round in 0..rounds {
         // The three cycles have the lengths 2, 4 and 5, so 20 rounds have each combination.
-        let (old, victim, (taker, step)) = (round % 2, (first + round) / 2 % 2, steps[(first + round) % 5]);
+        let old = round % 2;
+        let victim = (first + round) / 2 % 2;
+        let (taker, step) = steps[(first + round) % 5];
         let taken = |pair: &Pair| pair.links[old ^ taker].log().matches(&format!("is now: {step}")).count();
         let before = taken(&pair);
         switch(&mut pair, old, |pair| {
@@ -193,8 +207,8 @@ fn a_switch_loses_nothing_and_never_opens_both_sites_whichever_link_dies_at_whic
 #[test]
 fn a_distant_standby_is_close_behind_and_takes_over_quickly() {
     let mut pair = Pair::of([3, 2], ONE_WAY);
-    let (bank, [mut writer, mut reader]) =
-        (Bank::open(&pair.sites[0].directory(), Spread), [0, 1].map(|at| pair.sites[at].connect(0)));
+    let bank = Bank::open(&pair.sites[0].directory(), Spread);
+    let [mut writer, mut reader] = [0, 1].map(|at| pair.sites[at].connect(0));
     let mut lags = Vec::from_iter((0..size(10, 500)).map(|number| {
         writer.order(&format!("SET mark:{number} 1"));
         let acknowledged = Instant::now();
@@ -209,7 +223,8 @@ fn a_distant_standby_is_close_behind_and_takes_over_quickly() {
         after.min().unwrap() - before.max().unwrap()
     }));
     pauses.sort_unstable();
-    let (median, p99) = (lags[lags.len() / 2], lags[lags.len() * 99 / 100]);
+    let median = lags[lags.len() / 2];
+    let p99 = lags[lags.len() * 99 / 100];
     println!("lag: median {median:.0?}, p99 {p99:.0?}; the switches paused writes for {pauses:?} ms");
     assert!(!is_measurement() || (p99 <= Duration::from_millis(200) && pauses.iter().all(|pause| *pause < 1000)));
 }
@@ -217,7 +232,8 @@ fn a_distant_standby_is_close_behind_and_takes_over_quickly() {
 #[test]
 fn a_partition_shows_as_lag_and_needs_no_new_copy() {
     let pair = Pair::of([3, 2], Duration::ZERO);
-    let (bank, length) = (Bank::open(&pair.sites[0].directory(), Spread), Duration::from_secs(size(0, 600)));
+    let bank = Bank::open(&pair.sites[0].directory(), Spread);
+    let length = Duration::from_secs(size(0, 600));
     bank.go_on(20);
     pair.network.set_cut(true);
     let cut = Instant::now();
@@ -233,7 +249,8 @@ fn a_partition_shows_as_lag_and_needs_no_new_copy() {
     let status = pair.status(1);
     assert!(status["lag_ms"].as_u64() >= Some(length.as_millis() as u64), "{status}");
     pair.network.set_cut(false);
-    let (healed, transfers) = (Instant::now(), bank.close());
+    let healed = Instant::now();
+    let transfers = bank.close();
     pair.await_source();
     println!(
         "after {:.0?} and {} transfers, it has caught up in {:.1?}",
@@ -276,9 +293,13 @@ fn a_link_without_its_folder_replaces_only_keys_of_its_own_source() {
     pair.links[1].restart();
     pair.await_source();
 
-    (0..2).for_each(|at| lose_folder(&mut pair, at));
+    for at in 0..2 {
+        lose_folder(&mut pair, at);
+    }
     pair.sites[0].connect(0).order("FLUSHALL");
-    pair.links.iter_mut().for_each(Service::restart);
+    for link in &mut pair.links {
+        link.restart();
+    }
     await_that("the standby refuses", || pair.status(1)["problem"].to_string().contains("keys of another source"));
     assert!(pair.tools.must(&format!("{} --yes --partial", pair.line("promote", 1))).contains("can't fence it"));
     assert_eq!(pair.sites[1].connect(0).ask("GET last; SET next 1"), "copy; OK");

@@ -54,7 +54,8 @@ impl Tools {
     }
 
     pub(super) fn start(&self, line: &str) -> Service {
-        let (mut command, log) = (self.command(line), NamedTempFile::new().unwrap());
+        let mut command = self.command(line);
+        let log = NamedTempFile::new().unwrap();
         let open = || File::options().append(true).open(&log).unwrap();
         let child = command.stdout(open()).stderr(open()).spawn().unwrap();
         Service { line: line.to_owned(), command, child, log }

@@ -216,14 +216,16 @@ impl Operator<'_> {
             self.loads.push((PLAIN, self.release.load(PLAIN, Discovery::Pinned)));
         }
         let reports: Vec<String> = self.loads.iter().map(|(service, load)| self.judge(step, service, load)).collect();
-        let (name, warnings) = (&self.run.name, self.release.warnings());
+        let name = &self.run.name;
+        let warnings = self.release.warnings();
         // The pods of the old chart have its hooks.
         assert!(warnings.is_empty() || [Step::Upgrade, Step::Hang].contains(&step), "{name} {step:?}: {warnings:?}");
         reports.join("; ")
     }
 
     fn judge(&self, step: Step, service: &str, load: &Load) -> String {
-        let (name, report) = (format!("{} at {service}", self.run.name), load.report());
+        let name = format!("{} at {service}", self.run.name);
+        let report = load.report();
         assert!(report.lost == 0, "{name} {step:?} has lost acknowledged writes: {report:?}");
         let rough =
             [Step::Upgrade, Step::LoseVolume, Step::Hang, Step::PowerFailure, Step::SwitchDurable, Step::AddStandby];
@@ -281,7 +283,8 @@ impl Operator<'_> {
 
     /// A primary with keys, and one of its replicas.
     fn shard(&self) -> Vec<String> {
-        let (servers, mut shard) = (self.release.names("server"), Vec::new());
+        let servers = self.release.names("server");
+        let mut shard = Vec::new();
         let field = |pod: &String, name: &str| self.field(pod, &["INFO", "replication"], name);
         self.release.await_that("a primary has a replica", || {
             let has_replica = |pod: &&String| field(pod, "role") == "master" && field(pod, "slave0").contains("online");
@@ -357,7 +360,8 @@ impl Operator<'_> {
     }
 
     fn evict(&self) {
-        let (primary, before) = (self.shard().remove(0), self.uids("server"));
+        let primary = self.shard().remove(0);
+        let before = self.uids("server");
         let eviction = json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": primary } });
         let path = format!("pods/{primary}/eviction");
         let evict = || self.release.send("POST", "api/v1", &path, Some(eviction.clone())).map(drop);
@@ -379,7 +383,8 @@ impl Operator<'_> {
     }
 
     fn scale_down(&mut self) {
-        let (primary, last) = (self.shard().remove(0), format!("db-{}", self.servers - 1));
+        let primary = self.shard().remove(0);
+        let last = format!("db-{}", self.servers - 1);
         if self.run.mode == Mode::Sentinel && primary != last {
             // Otherwise the others may not find the last pod yet.
             let seconds = self.values["dnsCacheSeconds"].as_u64().unwrap() as usize + 3;
@@ -392,7 +397,8 @@ impl Operator<'_> {
     }
 
     fn delete(&self, pods: &[String], grace: Option<u64>) {
-        let (before, servers) = (self.uids("server"), self.release.names("server"));
+        let before = self.uids("server");
+        let servers = self.release.names("server");
         for pod in pods {
             self.release
                 .send("DELETE", "api/v1", &format!("pods/{pod}"), Some(json!({ "gracePeriodSeconds": grace })))
@@ -419,7 +425,9 @@ impl Operator<'_> {
 
     fn kill(&self, pods: &[String]) {
         // Our kubelet notices the deletion a moment later.
-        pods.iter().for_each(|pod| self.release.freeze(pod));
+        for pod in pods {
+            self.release.freeze(pod);
+        }
         self.delete(pods, Some(0));
     }
 
@@ -450,8 +458,11 @@ impl Operator<'_> {
 
     fn change_password(&self) {
         // The configuration has to quote these characters.
-        let (old, new) = (self.release.password(), "a \"new\" pass\\word");
-        self.loads.iter().for_each(|(_, load)| load.add_password(new));
+        let old = self.release.password();
+        let new = "a \"new\" pass\\word";
+        for (_, load) in &self.loads {
+            load.add_password(new);
+        }
         let patch = json!({ "stringData": { "password": new } }).to_string();
         self.release.kubectl(&["patch", "secret", NAME, "--patch", &patch]);
         let chosen = format!("app.kubernetes.io/part-of={NAME},app.kubernetes.io/component!=router");

@@ -30,7 +30,8 @@ impl Site {
         std::fs::write(place.path().join("hosts"), names).unwrap();
         std::os::unix::fs::symlink(binary(), place.path().join("quorate")).unwrap();
         build_package(place.path());
-        let (disks, lan) = ((0..3).map(|_| Disk::create().unwrap()).collect(), Lan::create(OPERATOR + 1).unwrap());
+        let disks = (0..3).map(|_| Disk::create().unwrap()).collect();
+        let lan = Lan::create(OPERATOR + 1).unwrap();
         let mut site = Site { hosts: Vec::new(), further: Vec::new(), disks, lan, place, exports: String::new() };
         site.boot().map(|()| site)
     }
@@ -47,8 +48,8 @@ impl Site {
     }
 
     fn shell(&self, line: &str) -> Command {
-        let (mut shell, script) =
-            (Command::new("unshare"), format!("mount --bind hosts /etc/hosts; PATH=$PWD:$PATH\n{line}"));
+        let mut shell = Command::new("unshare");
+        let script = format!("mount --bind hosts /etc/hosts; PATH=$PWD:$PATH\n{line}");
         shell
             .args(["--mount", "sh", "-ec", &script])
             .current_dir(self.place.path())
@@ -85,7 +86,9 @@ impl Site {
         );
         self.lan.cut(&cables).unwrap();
         self.hosts.clear();
-        self.disks.iter().for_each(|disk| disk.lose_power().unwrap());
+        for disk in &self.disks {
+            disk.lose_power().unwrap();
+        }
         self.lan.mend(&cables).unwrap();
     }
 }
@@ -107,7 +110,9 @@ fn lose_power_and_a_disk(site: &mut Site, installation: &[&str]) {
     std::fs::remove_dir_all(site.disks[primary].path().join("shop")).unwrap();
     site.boot().unwrap();
     site.hosts[primary].run(&format!("cp -r /media/shop/db{} /var/lib/quorate/shop", primary + 1));
-    installation.iter().skip(1).for_each(|line| site.on_hosts(line));
+    for line in installation.iter().skip(1) {
+        site.on_hosts(line);
+    }
     site.await_health("3 nodes");
     let ask = |line: &str| site.operate(&format!("{CLIENT} -h db{} {line}", primary + 1)).said().trim().to_owned();
     assert!(ask("get counter").parse().ok() >= counted(), "{} after {:?}", ask("get counter"), counted());
@@ -128,10 +133,12 @@ fn each_command_of_the_page_works_and_the_hosts_return_from_a_power_failure_with
             lose_power_and_a_disk(&mut site, &installation);
         }
         match line.split(' ').next().unwrap() {
-            "sudo" if line.contains(" restart ") => site.hosts.iter().for_each(|host| {
-                host.run(line.trim_start_matches("sudo "));
-                site.await_health("6 nodes");
-            }),
+            "sudo" if line.contains(" restart ") => {
+                for host in &site.hosts {
+                    host.run(line.trim_start_matches("sudo "));
+                    site.await_health("6 nodes");
+                }
+            }
             // The kernel would save the copied files within half a minute.
             "sudo" if line.contains(" cp ") => site.on_hosts(&format!("{line}; sync --file-system /var/lib/quorate")),
             "sudo" => site.on_hosts(line),

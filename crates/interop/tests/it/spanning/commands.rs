@@ -6,7 +6,8 @@ use super::{eval, form, say, sum};
 
 #[test]
 fn a_pop_that_lacks_arguments_gets_the_error_of_one_server_and_scripts_see_no_cluster() {
-    let (shards, single) = (form(0, ""), Server::start(&[]));
+    let shards = form(0, "");
+    let single = Server::start(&[]);
     for line in ["blmpop 0 2 k{a} k{b}", "zmpop 2 k{a} k{b}", "multi; cluster info; mget k{a} k{b}; exec"] {
         assert_eq!(say(&mut shards.connect(0), line), say(&mut single.connect(), line), "{line}");
     }
@@ -37,7 +38,8 @@ fn a_deep_queue_stays_with_its_owner() {
 #[test]
 fn a_request_that_one_shard_refuses_changes_none_and_publishes_nothing() {
     let shards = form(0, "--cluster-databases 2 --notify-keyspace-events K$");
-    let (mut client, mut listener) = (shards.connect(0), shards.node(0).connect());
+    let mut client = shards.connect(0);
+    let mut listener = shards.node(0).connect();
     say(&mut listener, "psubscribe *");
     let unsupported = say(&mut client, "multi; set k{a} 1; set k{b} 1; publish news 1; slowlog reset; exec");
     assert!(unsupported.starts_with("ERR SLOWLOG|RESET can't be part of a request on several shards"), "{unsupported}");
@@ -57,7 +59,9 @@ fn a_request_that_one_shard_refuses_changes_none_and_publishes_nothing() {
     let random =
         "local key = 'r' .. math.random(1000000) redis.call('mset', key, 5, KEYS[1], 6) return redis.call('get', key)";
     assert_eq!(eval(&mut client, random, "2 k{a} k{b}"), "5");
-    shards.running().for_each(|node| _ = say(&mut node.connect(), "acl setuser few on nopass ~k* +@all"));
+    for node in shards.running() {
+        let _ = say(&mut node.connect(), "acl setuser few on nopass ~k* +@all");
+    }
     let denied = (say(&mut client, "auth few any"), eval(&mut client, random, "2 k{a} k{b}"));
     assert!(denied.0 == "OK" && denied.1.to_lowercase().contains("no permissions"), "{denied:?}");
     assert_eq!(say(&mut shards.node(0).connect(), "txn 1 x"), "ERR Only the nodes of a cluster send TXN");

@@ -28,7 +28,9 @@ fn each(count: usize, form: &str) -> String {
 fn time(client: &mut Client, requests: &Requests, runs: usize) -> (f64, Vec<Reply>) {
     let mut replies = Vec::new();
     let run = |_| {
-        requests.iter().for_each(|request| client.push(request));
+        for request in requests {
+            client.push(request);
+        }
         let began = Instant::now();
         client.flush().unwrap();
         replies = requests.iter().map(|_| client.receive().unwrap()).collect();
@@ -66,7 +68,9 @@ fn requests_on_three_shards_keep_their_times() {
         assert!(timed.iter().all(|(_, replies)| *replies == timed[0].1), "{name}: Redis has other replies");
         let [redis, one, three] = timed.map(|(time, _)| time);
         println!("{name}: {redis:.2}, {one:.2}, {three:.2} ms");
-        missed.extend((three > most * get).then_some(name));
+        if three > most * get {
+            missed.push(name);
+        }
     }
     let share = share_with_a_common_key(clusters[1].plain_ports[0]);
     println!("With a shared key, 50 clients reach {:.0} % of their rate", share * 100.0);

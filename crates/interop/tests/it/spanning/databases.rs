@@ -61,12 +61,16 @@ fn wait_counts_the_writes_of_a_request_on_several_shards() {
 
 /// Plays the last shard as the source of a migration to the first one, so that the migration stays open.
 fn import(shards: &Nodes, name: char, tag: &str, keys: usize) -> Client {
-    let (target, slot) = (shards.node(0), quorate_interop::cluster::slot(tag.as_bytes()));
-    let (source, id) = (shards.node(2).id(), name.to_string().repeat(40));
+    let target = shards.node(0);
+    let slot = quorate_interop::cluster::slot(tag.as_bytes());
+    let source = shards.node(2).id();
+    let id = name.to_string().repeat(40);
     let mut importer = target.connect();
     let establish = format!("CLUSTER SYNCSLOTS ESTABLISH SOURCE {source} NAME {id} SLOTSRANGE {slot} {slot}");
     await_that("the target accepts the slot", || say(&mut importer, &establish) == "OK");
-    (0..keys).for_each(|number| importer.push(&["SET", &format!("{number}{{{tag}}}"), "1"]));
+    for number in 0..keys {
+        importer.push(&["SET", &format!("{number}{{{tag}}}"), "1"]);
+    }
     assert_eq!(say(&mut importer, "CLUSTER SYNCSLOTS MARK"), "OK");
     importer
 }
@@ -74,7 +78,8 @@ fn import(shards: &Nodes, name: char, tag: &str, keys: usize) -> Client {
 #[test]
 fn a_flush_of_the_target_ends_a_migration_instead_of_losing_its_keys() {
     let shards = form(0, "");
-    let (target, mut client) = (shards.node(0), shards.connect(2));
+    let target = shards.node(0);
+    let mut client = shards.connect(2);
     say(&mut client, "set 0{a} 1");
     let flushes = [('a', "FLUSHALL"), ('b', "CLUSTER FLUSHSLOT 15495"), ('c', "TRIMSLOTS RANGES 1 15495 15495")];
     for (count, (name, flush)) in (1..).zip(flushes) {

@@ -28,7 +28,9 @@ struct Pair {
 }
 
 fn exchange(client: &mut Client, requests: &[Words]) -> Vec<Reply> {
-    requests.iter().for_each(|request| client.push(request));
+    for request in requests {
+        client.push(request);
+    }
     client.flush().expect("the server takes requests");
     requests.iter().map(|_| client.receive().expect("the server answers")).collect()
 }
@@ -45,7 +47,8 @@ fn listed(requests: &[Words]) -> String {
 impl Pair {
     #[track_caller]
     fn compare(&mut self, requests: &[Words], place: &str) {
-        let (expected, given) = (exchange(&mut self.redis, requests), exchange(&mut self.ours, requests));
+        let expected = exchange(&mut self.redis, requests);
+        let given = exchange(&mut self.ours, requests);
         if let Some(at) = (0..requests.len()).find(|at| expected[*at] != given[*at]) {
             let [expected, given] = [&expected[at], &given[at]].map(|reply| short(&shown(reply)));
             panic!("{place}\n{}\nRedis: {expected}\nours:  {given}", listed(&requests[at.saturating_sub(20)..=at]));
@@ -95,11 +98,13 @@ impl Pair {
 
 /// Plays one seed, and returns the number of its requests.
 fn play(seed: u64, gateways: &mut [Pair], [subscribers, operator]: &mut [Pair; 2]) -> u64 {
-    let (mut rng, mut count) = (Rng::new(seed), 0);
+    let mut rng = Rng::new(seed);
+    let mut count = 0;
     operator.compare(&requests::filling(), "the filling");
     while count < SESSION {
         let index = rng.below(gateways.len() as u64) as usize;
-        let (gateway, place) = (&mut gateways[index], format!("seed {seed}, request {count}, gateway {index}"));
+        let gateway = &mut gateways[index];
+        let place = format!("seed {seed}, request {count}, gateway {index}");
         let requests = requests::draw(&mut rng);
         match rng.below(100) {
             // Gateways queue the commands of a transaction themselves, so a full shard shows at EXEC.
@@ -144,11 +149,11 @@ fn behaves_like_redis(primaries: usize) -> Option<Nodes> {
     skew(1);
     let pair = |node: usize| Pair { ours: shards.connect(node), redis: redis.connect() };
     let mut gateways = Vec::from_iter((0..4 * primaries).map(|index| pair(index / 2)));
-    gateways.iter_mut().skip(1).step_by(2).for_each(|gateway| {
+    for gateway in gateways.iter_mut().skip(1).step_by(2) {
         for client in [&mut gateway.ours, &mut gateway.redis] {
             client.call(&["hello", "3"]).unwrap();
         }
-    });
+    }
     let mut others = [pair(primaries), pair(0)];
     let subscriptions = ["psubscribe C*", "subscribe C{a}", "ssubscribe C{b}", "ssubscribe C{c}"];
     others[0].compare(&subscriptions.map(words), "the subscriptions");
@@ -158,7 +163,9 @@ fn behaves_like_redis(primaries: usize) -> Option<Nodes> {
         // A digest reads all keys, so it drops the drafts.
         for leader in leaders.iter().cycle().take_while(|_| traffic.goes_on()) {
             leader.ask("DEBUG DIGEST");
-            (0..15).for_each(|_| pause());
+            for _ in 0..15 {
+                pause();
+            }
         }
     };
     Traffic::during(1, digester, |_| {

@@ -30,7 +30,8 @@ fn total(reply: &Reply) -> Option<i64> {
 /// Makes one transfer, by a script or by WATCH, and checks the total.
 fn transfer(client: &mut Client, rng: &mut Rng, tally: &Tally) -> std::io::Result<()> {
     let from = rng.below(6) as usize;
-    let (from, to) = (ACCOUNTS[from], ACCOUNTS[(from + 1 + rng.below(5) as usize) % 6]);
+    let to = ACCOUNTS[(from + 1 + rng.below(5) as usize) % 6];
+    let from = ACCOUNTS[from];
     let all = client.call(&[&["MGET"][..], &ACCOUNTS].concat())?;
     assert!(total(&all).is_none_or(|total| total == 600), "{}", shown(&all));
     let last = if rng.below(2) == 0 {
@@ -41,7 +42,8 @@ fn transfer(client: &mut Client, rng: &mut Rng, tally: &Tally) -> std::io::Resul
         let (Reply::Simple(_), Some(source), Some(target)) = (watched, balance(from)?, balance(to)?) else {
             return client.call(&["UNWATCH"]).map(drop);
         };
-        let (source, target) = ((source - 1).to_string(), (target + 1).to_string());
+        let source = (source - 1).to_string();
+        let target = (target + 1).to_string();
         for words in [&["MULTI"][..], &["SET", from, &source], &["SET", to, &target], &["INCR", "count"]] {
             client.call(words)?;
         }
@@ -64,7 +66,8 @@ fn transfers_keep_their_total_while_primaries_are_killed_and_slots_move() {
     let mut shards = form(1, "--sync-replication yes --cluster-node-timeout 500");
     let opening = format!("mset count 0 {} 100", ACCOUNTS.join(" 100 "));
     await_that("the shards take writes", || say(&mut shards.connect(0), &opening) == "OK");
-    let (tally, ports) = (Tally::default(), shards.plain_ports.clone());
+    let tally = Tally::default();
+    let ports = shards.plain_ports.clone();
     let work = |number: usize, traffic: &Traffic| {
         let mut rng = Rng::new(number as u64 + 1);
         while traffic.goes_on() {
@@ -78,7 +81,8 @@ fn transfers_keep_their_total_while_primaries_are_killed_and_slots_move() {
     };
     Traffic::during(3, work, |_| {
         go_on();
-        let (moving, target) = (slot(b"a"), shards.node(1).id());
+        let moving = slot(b"a");
+        let target = shards.node(1).id();
         await_that("the slot has moved", || {
             shards.node(2).ask(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {moving} {moving} NODE {target}"));
             owner(&shards, "1{a}") == Some(1)
@@ -92,7 +96,8 @@ fn transfers_keep_their_total_while_primaries_are_killed_and_slots_move() {
     });
     let mut client = shards.connect(2);
     await_data("the total is kept", || total(&client.call(&[&["MGET"][..], &ACCOUNTS].concat()).unwrap()) == Some(600));
-    let (done, unknown) = (tally.done.load(Relaxed), tally.unknown.load(Relaxed));
+    let done = tally.done.load(Relaxed);
+    let unknown = tally.unknown.load(Relaxed);
     await_data("each transfer counts once", || {
         say(&mut client, "get count").parse().is_ok_and(|count: u64| (done..=done + unknown).contains(&count))
     });
@@ -120,7 +125,9 @@ fn vote(key: &str) -> Vec<u8> {
 #[test]
 fn a_vote_survives_restarts_and_rewrites_and_locks_its_slot_until_the_decider_answers() {
     let mut shards = form(0, "--appendonly yes --cluster-require-full-coverage no");
-    let (committed, aborted, free) = ("k{a}", "k{d}", "k{e}");
+    let committed = "k{a}";
+    let aborted = "k{d}";
+    let free = "k{e}";
     assert!([committed, aborted, free].iter().all(|key| slot(key.as_bytes()) > 11000));
     plant(&shards, 0, 2, 1, &[&slot(b"b").to_le_bytes()[..], &1u32.to_le_bytes(), &slot(b"a").to_le_bytes()].concat());
     plant(&shards, 2, 1, 1, &vote(committed));
@@ -148,12 +155,16 @@ fn a_vote_survives_restarts_and_rewrites_and_locks_its_slot_until_the_decider_an
 
 #[test]
 fn bgsave_on_the_plain_port_saves_one_instant_of_all_shards() {
-    let (shards, tally) = (form(0, ""), Tally::default());
-    let (mut client, mut rng) = (shards.connect(0), Rng::new(1));
+    let shards = form(0, "");
+    let tally = Tally::default();
+    let mut client = shards.connect(0);
+    let mut rng = Rng::new(1);
     say(&mut client, &format!("mset count 0 {} 100", ACCOUNTS.join(" 100 ")));
     std::thread::scope(|scope| {
         let mut saver = shards.connect(1);
-        (0..5).for_each(|_| transfer(&mut client, &mut rng, &tally).unwrap());
+        for _ in 0..5 {
+            transfer(&mut client, &mut rng, &tally).unwrap();
+        }
         let saving = scope.spawn(move || {
             // On a busy machine, an attempt may lose its locks after a shard has begun. The next one finds that save, and says so.
             await_that("the save begins", || match say(&mut saver, "bgsave").as_str() {

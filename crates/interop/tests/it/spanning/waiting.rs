@@ -6,7 +6,8 @@ use quorate_interop::{Nodes, Talk, await_that};
 use super::{form, say, sum};
 
 fn exec_fails_if_and_only_if_a_watched_key_of_any_shard_has_changed(shards: &Nodes) {
-    let (mut client, mut other) = (shards.connect(0), shards.connect(1));
+    let mut client = shards.connect(0);
+    let mut other = shards.connect(1);
     for (between, expected) in [
         ("mget k{a} k{c}", "[OK]"),
         ("mset x{a} 1 x{c} 1", "[OK]"),
@@ -55,7 +56,8 @@ fn clients_that_block_on_several_shards_get_each_element_once(shards: &Nodes) {
 }
 
 fn a_reader_of_groups_on_several_shards_hears_at_once_that_a_stream_is_gone(shards: &Nodes) {
-    let (mut reader, mut other) = (shards.connect(0), shards.connect(1));
+    let mut reader = shards.connect(0);
+    let mut other = shards.connect(1);
     for removal in ["del s{a}", "flushall"] {
         // Its wait is renewed after a second, which would show the loss too.
         await_that("the reader is woken within its timeout", || {
@@ -63,7 +65,9 @@ fn a_reader_of_groups_on_several_shards_hears_at_once_that_a_stream_is_gone(shar
             let runs = sum(shards, "txn_committed");
             reader.send("xreadgroup group g c block 900 streams s{a} s{b} > >");
             await_that("it has found nothing", || sum(shards, "txn_committed") > runs);
-            (0..25).for_each(|_| quorate_interop::pause());
+            for _ in 0..25 {
+                quorate_interop::pause();
+            }
             say(&mut other, removal);
             reader.hear().starts_with("NOGROUP")
         });

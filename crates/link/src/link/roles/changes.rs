@@ -42,7 +42,8 @@ impl Worker {
 
     /// Brings all slots to the last whole batch, or with `partial` as far as possible. Returns that batch.
     fn catch_up(&mut self, partial: bool) -> Result<u64> {
-        let (spool, mut last) = (self.spool(), None);
+        let spool = self.spool();
+        let mut last = None;
         retry(GRACE, || self.player.refresh())?;
         let mut step = || {
             let played = self.locate(&spool)?;
@@ -107,7 +108,8 @@ impl Worker {
     }
 
     fn end(&mut self, open: bool) -> Result<String> {
-        let (site, link) = (self.saved.site, std::sync::Arc::clone(&self.link));
+        let site = self.saved.site;
+        let link = std::sync::Arc::clone(&self.link);
         let is_settled = matches!(site.role, Role::Source | Role::Standby | Role::Fenced);
         ensure!(is_settled, "nothing was changed: this site is {}. Let that end first", site.role.name());
         let mut text = "The link has ended.".to_owned();
@@ -131,7 +133,9 @@ impl Worker {
                      quorate status shows.";
         }
         let recording = link.state().recording.take();
-        recording.into_iter().for_each(|recording| recording.stop());
+        if let Some(recording) = recording {
+            recording.stop();
+        }
         link.local.forget(&self.saved.name)?;
         if let Some(foreign) = link.foreign.as_ref().filter(|foreign| foreign.all_primaries().is_ok()) {
             foreign.forget(&self.saved.name)?;

@@ -36,8 +36,11 @@ pub(super) struct Standby {
 impl Worker {
     pub(super) fn follow(&mut self) -> Result<()> {
         if self.saved.is_migration {
-            let (recording, wanted) = (self.record(), self.link.state().progress.wants_base);
-            wanted.into_iter().for_each(|after| recording.want_base(after));
+            let recording = self.record();
+            let wanted = self.link.state().progress.wants_base;
+            if let Some(after) = wanted {
+                recording.want_base(after);
+            }
         }
         let spool = self.spool();
         let Some(played) = self.locate(&spool)? else { return Ok(()) };
@@ -81,7 +84,9 @@ impl Worker {
                 .map_err(|error| if error.is::<Lasting>() { error.context(HAS_WRITES) } else { error })?;
         }
         let index = spool.index();
-        let (known, base, last) = (index.start()..=index.end().0, index.base, index.end().0);
+        let known = index.start()..=index.end().0;
+        let base = index.base;
+        let last = index.end().0;
         drop(index);
         let is_usable = |position: &Position| position.journal == spool.journal && known.contains(&position.batch);
         // A base from which the slots have failed would fail again.
@@ -128,7 +133,8 @@ impl Worker {
     }
 
     fn give_catalog(&mut self) {
-        let (standby, local) = (&mut self.standby, &self.link.local);
+        let standby = &mut self.standby;
+        let local = &self.link.local;
         standby.refused.take_if(|(at, _)| at.elapsed() > GRACE);
         let Some(catalog) = self.saved.catalog.as_ref().filter(|_| standby.refused.is_none()) else { return };
         for server in local.servers() {

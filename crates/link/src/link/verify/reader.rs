@@ -84,7 +84,8 @@ impl Reader {
                     Scan { primary: Arc::clone(primary), dbs, cursor: b"0".to_vec() }
                 }
             };
-            let (wanted, mut keys) = (scan.primary.slots.without(&self.scanned), Vec::new());
+            let wanted = scan.primary.slots.without(&self.scanned);
+            let mut keys = Vec::new();
             while let Some(&db) = scan.dbs.last().filter(|_| keys.len() < PAGE) {
                 let reply = self.at(&scan.primary, |connection| {
                     connection.call(&["SELECT", &db.to_string()])?;
@@ -143,7 +144,8 @@ fn read(connection: &mut Connection, keys: &mut [(&Key, &mut Option<u64>)], hori
         }
         connection.client.flush()?;
         for ((_, name), found) in some {
-            let (value, expiry) = (connection.client.receive()?, connection.client.receive()?);
+            let value = connection.client.receive()?;
+            let expiry = connection.client.receive()?;
             if let (Reply::Bulk(payload), Reply::Int(expiry)) = (connection.judge(value)?, connection.judge(expiry)?) {
                 **found = digest(&payload, expiry, horizon)
                     .with_context(|| format!("can't read the key {}", name.escape_ascii()))?;

@@ -27,7 +27,8 @@ fn joined(parts: &[&[u8]]) -> CommandError {
 
 /// Puts other users in force; see [`user_changes::put_in_force`].
 fn put_in_force(cx: &mut Cx<'_, '_>, users: Users) {
-    let (data, own) = (cx.data, cx.client.id);
+    let data = cx.data;
+    let own = cx.client.id;
     user_changes::put_in_force(data, &mut cx.everyone(), own, users);
 }
 
@@ -51,7 +52,8 @@ pub(super) fn deluser(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// The users after ACL SETUSER with these arguments.
 pub(crate) fn with_user(users: &Users, args: Args<'_>, terms: Terms<'_>) -> Result<Users, CommandError> {
-    let (name, words) = (args.at(2), args.from(3));
+    let name = args.at(2);
+    let words = args.from(3);
     if !quorate_acl::is_valid_name(name) {
         return Err(CommandError::text("ERR Usernames can't contain spaces or null characters"));
     }
@@ -79,7 +81,8 @@ pub(crate) fn without_users(users: &Users, args: Args<'_>) -> Result<(Users, usi
 
 pub(super) fn load(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let config = cx.data.config.load_full();
-    let (before, users) = (Arc::clone(&cx.data.published().users), read_file(&config, users::terms(&config))?);
+    let before = Arc::clone(&cx.data.published().users);
+    let users = read_file(&config, users::terms(&config))?;
     let names = BTreeSet::from_iter(before.iter().chain(users.iter()).map(|user| user.name()));
     let changed =
         Vec::from_iter(names.into_iter().filter(|name| before.get(name) != users.get(name)).map(<[u8]>::to_vec));

@@ -13,7 +13,8 @@ use crate::data::stats::slot_load::request_bytes;
 /// Calls `work` for each connection to which `filter` applies, in the order of their IDs. The calling thread has
 /// exclusive access.
 fn each(cx: &mut Cx<'_, '_>, filter: &Filter<'_>, mut work: impl FnMut(&Arc<Client>, &mut Session)) {
-    let (now, is_plain) = (cx.now, cx.session.plain.is_some());
+    let now = cx.now;
+    let is_plain = cx.session.plain.is_some();
     // A Sentinel closes clients so that they look for the new primary. Those of the plain port need not.
     let sees_fronts = is_plain || !cx.session.observes;
     let clients = cx.data.clients.all();
@@ -30,7 +31,8 @@ fn each(cx: &mut Cx<'_, '_>, filter: &Filter<'_>, mut work: impl FnMut(&Arc<Clie
 
 pub(super) fn list(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let filter = Filter::parse(cx.data, args, &CommandError::text("ERR Invalid client ID"))?;
-    let (now, own) = (cx.now, cx.client.id);
+    let now = cx.now;
+    let own = cx.client.id;
     let mut text = String::new();
     let mut describe = |client: &Arc<Client>, session: &mut Session| {
         if client.id == own && filter.skips_me == Some(true) {

@@ -89,7 +89,8 @@ impl Options {
 /// The prefixes to add. Fails if one overlaps with another of the same client, because each change would be reported twice.
 fn additions(known: Option<&Prefixes>, new: &[Box<[u8]>]) -> Result<Prefixes, CommandError> {
     let text = |new: &[u8], other: &[u8], whose: &str| {
-        let (new, other) = (new.escape_ascii(), other.escape_ascii());
+        let new = new.escape_ascii();
+        let other = other.escape_ascii();
         error(format!(
             "Prefix '{new}' overlaps with {whose} prefix '{other}'. Prefixes for a single client must not overlap."
         ))
@@ -132,8 +133,11 @@ pub(super) fn tracking(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let caching = before.is_some_and(|tracking| tracking.caching);
     let mut prefixes = cx.session.tracking.take().map(|tracking| tracking.prefixes).unwrap_or_default();
-    added.iter().for_each(|prefix| prefixes.insert(prefix));
-    let (redirect, noloop) = (options.redirect, options.noloop);
+    for prefix in added.iter() {
+        prefixes.insert(prefix);
+    }
+    let redirect = options.redirect;
+    let noloop = options.noloop;
     let queue = cx.data.trackers.begin(cx.client.id, cx.client.worker, &added);
     cx.session.tracking = Some(Box::new(Tracking { mode, redirect, broken: false, noloop, caching, prefixes, queue }));
     cx.ok()
@@ -170,16 +174,24 @@ pub(super) fn trackinginfo(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
             Mode::Broadcast => (Some("bcast"), ""),
         };
         flags.extend(mode);
-        flags.extend(tracking.caching.then_some(caching));
-        flags.extend(tracking.noloop.then_some("noloop"));
-        flags.extend(tracking.broken.then_some("broken_redirect"));
+        if tracking.caching {
+            flags.push(caching);
+        }
+        if tracking.noloop {
+            flags.push("noloop");
+        }
+        if tracking.broken {
+            flags.push("broken_redirect");
+        }
         prefixes.extend(tracking.prefixes.iter().map(<[u8]>::to_vec));
     }
     let id = redirect(tracking);
     let mut reply = cx.reply();
     reply.map(3);
     reply.field("flags").set(flags.len());
-    flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
+    for flag in &flags {
+        reply.bulk(flag.as_bytes());
+    }
     reply.field("redirect").int(id);
     reply.field("prefixes").strings(&prefixes);
     Ok(())
@@ -194,7 +206,9 @@ mod tests {
         let boxed = |names: &[&str]| names.iter().map(|name| name.as_bytes().into()).collect::<Vec<Box<[u8]>>>();
         let text = |known: &[&str], new: &[&str]| {
             let mut prefixes = Prefixes::default();
-            known.iter().for_each(|prefix| prefixes.insert(prefix.as_bytes()));
+            for prefix in known {
+                prefixes.insert(prefix.as_bytes());
+            }
             additions(Some(&prefixes), &boxed(new)).err().map(|error| error.to_string())
         };
         assert_eq!(text(&["a", "b"], &["c", "d"]), None);

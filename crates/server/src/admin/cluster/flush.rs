@@ -34,7 +34,9 @@ pub(super) fn trim_slots(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     {
         return Err(error(format!("the slot {slot} is served by this node")));
     }
-    slots.iter().filter_map(|slot| Slot::new(slot.into())).for_each(|slot| remove_keys(cx, slot, databases(cx), true));
+    for slot in slots.iter().filter_map(|slot| Slot::new(slot.into())) {
+        remove_keys(cx, slot, databases(cx), true);
+    }
     cx.ok()
 }
 
@@ -61,7 +63,9 @@ pub(crate) fn remove_keys(cx: &mut Cx<'_, '_>, slot: Slot, dbs: impl Iterator<It
     // The source of an import would hand the slot over although its keys are gone here.
     if let Some(routing) = &cx.local.published.cluster {
         let imports = routing.map.imports().filter(|id| routing.map.may_import(*id, slot.index() as u16));
-        imports.for_each(|id| cx.data.drivers().on_import_closed(id));
+        for id in imports {
+            cx.data.drivers().on_import_closed(id);
+        }
     }
     let mut view = cx.access.exclusive().view(cx.scope);
     for db in dbs {

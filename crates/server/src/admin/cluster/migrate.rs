@@ -51,7 +51,9 @@ fn ranges(args: Args<'_>, mut at: usize) -> Result<(Slots, usize), CommandError>
             return Err(error(format!("Slot range {first}-{last} overlaps with previous range {from}-{to}")));
         }
         known.push((first, last));
-        (first..=last).for_each(|slot| _ = slots.insert(slot));
+        for slot in first..=last {
+            let _ = slots.insert(slot);
+        }
         at += 2;
     }
     match known.is_empty() {

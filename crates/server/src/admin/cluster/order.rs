@@ -58,7 +58,9 @@ pub(super) fn add_slots(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         }
         for index in (2..args.len()).step_by(2) {
             let (first, last) = range(args, index)?;
-            (first..=last).try_for_each(&mut add)?;
+            for slot in first..=last {
+                add(slot)?;
+            }
         }
     } else {
         for index in 2..args.len() {

@@ -50,7 +50,8 @@ pub(super) fn count_keys(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 pub(super) fn get_keys(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     node(cx.server())?;
-    let (number, most) = (args.int(2)?, args.int(3)?);
+    let number = args.int(2)?;
+    let most = args.int(3)?;
     let slot = usize::try_from(number).ok().and_then(Slot::new);
     let (Some(slot), Ok(most)) = (slot, usize::try_from(most)) else {
         return Err(error("Invalid slot or number of keys"));
@@ -267,7 +268,8 @@ fn write_member(reply: &mut ReplyWriter<'_>, routing: &Routing, view: &View, rea
         texts.push(("hostname", &view.hostname));
     }
     let (port, tls_port) = routing.ports(&view.address);
-    let (port, tls_port) = (view.client.port_or(port, false), view.client.port_or(tls_port, true));
+    let port = view.client.port_or(port, false);
+    let tls_port = view.client.port_or(tls_port, true);
     let ports = [("port", port), ("tls-port", tls_port)].into_iter().filter(|(_, port)| *port > 0);
     reply.map(texts.len() + 4 + ports.clone().count());
     reply.field("id").bulk(&view.id.digits());

@@ -73,7 +73,9 @@ struct Cursor {
 impl Cursor {
     fn parse(text: &[u8]) -> Option<Cursor> {
         let mut parts = text.split(|&byte| byte == b'-');
-        let (process, _tag, position) = (parts.next()?, parts.next()?, parse_u64(parts.next()?)?);
+        let process = parts.next()?;
+        let _tag = parts.next()?;
+        let position = parse_u64(parts.next()?)?;
         let is_ours = process == this_process().as_bytes();
         parts.next().is_none().then(|| Cursor { slot: Slot::of(text), position: if is_ours { position } else { 0 } })
     }
@@ -102,7 +104,8 @@ fn tag_of(slot: Slot) -> &'static str {
         // Three letters are enough for every slot.
         for len in 1..=3 {
             for number in 0..LETTERS.len().pow(len as u32) {
-                let (mut tag, mut rest) = ([0; 3], number);
+                let mut tag = [0; 3];
+                let mut rest = number;
                 for letter in tag[..len].iter_mut().rev() {
                     *letter = LETTERS[rest % LETTERS.len()];
                     rest /= LETTERS.len();
@@ -155,8 +158,11 @@ fn scan(cx: &mut Cx<'_, '_>, options: &Options<'_>, cursor: Cursor) -> Result<Pa
     let is_here = |slot: &usize| routing.map.is_held_here(*slot as u16);
     let behind = cursor.slot.index() + 1;
     let end = if is_single { behind } else { behind + (behind..SLOTS).take_while(is_here).count() };
-    let (db, now, expiry) = (cx.session.db, cx.scope.now, cx.scope.expiry);
-    let (mut keys, mut left) = (Vec::new(), options.count);
+    let db = cx.session.db;
+    let now = cx.scope.now;
+    let expiry = cx.scope.expiry;
+    let mut keys = Vec::new();
+    let mut left = options.count;
     let mut next = Some(cursor);
     while let Some(Cursor { slot, position }) = next.filter(|_| left > 0) {
         let busy = || cx.data.scripts.is_busy();

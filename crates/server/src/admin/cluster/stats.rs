@@ -19,7 +19,8 @@ pub(super) fn slot_stats(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     node(cx.server())?;
     let kept = if cx.local.published.slot_load.is_some() { METRICS.len() } else { 1 };
     let rows = if args.is(2, "slotsrange") && args.len() == 5 {
-        let (first, last) = (slot(args, 3)?, slot(args, 4)?);
+        let first = slot(args, 3)?;
+        let last = slot(args, 4)?;
         if first > last {
             return Err(error(format!("Start slot number {first} is greater than end slot number {last}")));
         }
@@ -61,7 +62,8 @@ fn ordered(cx: &mut Cx<'_, '_>, args: Args<'_>, kept: usize) -> Result<Vec<Row>,
     let Some(metric) = (0..kept).find(|metric| args.is(3, METRICS[*metric])) else {
         return Err(error("Unrecognized sort metric for ORDERBY."));
     };
-    let (mut limit, mut ascends) = (usize::from(quorate_cluster::SLOTS), false);
+    let mut limit = usize::from(quorate_cluster::SLOTS);
+    let mut ascends = false;
     let mut at = 4;
     while at < args.len() {
         if args.is(at, "limit") && at + 1 < args.len() {

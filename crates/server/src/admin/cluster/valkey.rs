@@ -57,7 +57,9 @@ impl Offer {
             let word = std::str::from_utf8(args.get(index)?).ok()?;
             word.parse().ok().filter(|slot: &u16| *slot < SLOTS)
         };
-        let (mut id, mut from, mut slots) = (None, None, Slots::none());
+        let mut id = None;
+        let mut from = None;
+        let mut slots = Slots::none();
         let mut at = 3;
         while at < args.len() {
             if args.is(at, "source") {
@@ -103,7 +105,8 @@ mod tests {
 
     #[test]
     fn an_offer_is_read_in_any_order_and_an_incomplete_one_is_refused() {
-        let (id, from) = ("1".repeat(40), "2".repeat(40));
+        let id = "1".repeat(40);
+        let from = "2".repeat(40);
         let parse = |line: String| {
             let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
             Offer::parse(Args::new(&words))

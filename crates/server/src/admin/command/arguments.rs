@@ -114,7 +114,9 @@ pub(super) fn are_known(name: &str) -> bool {
 pub(super) fn write(reply: &mut ReplyWriter<'_>, name: &str) {
     let arguments = all().get(name).map_or(&[][..], Vec::as_slice);
     reply.array(arguments.len());
-    arguments.iter().for_each(|argument| argument.write(reply));
+    for argument in arguments {
+        argument.write(reply);
+    }
 }
 
 /// The arguments of this command in the usual notation, such as `key [NX | XX]`.
@@ -169,7 +171,9 @@ impl Argument {
         }
         if !self.parts.is_empty() {
             reply.field("arguments").array(self.parts.len());
-            self.parts.iter().for_each(|part| part.write(reply));
+            for part in &self.parts {
+                part.write(reply);
+            }
         }
     }
 }

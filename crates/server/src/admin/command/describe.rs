@@ -247,7 +247,8 @@ mod tests {
 
     #[test]
     fn no_subcommands_are_an_empty_set_in_resp3() {
-        let (mut out, get) = (Vec::new(), table().find(b"get").unwrap().spec);
+        let mut out = Vec::new();
+        let get = table().find(b"get").unwrap().spec;
         entry(&mut ReplyWriter::new(&mut out, Protocol::Resp3), "get", get, &[]);
         assert!(out.ends_with(b"\r\n~0\r\n"), "{}", out.escape_ascii());
     }

@@ -20,7 +20,9 @@ impl Print {
     /// Adds a part whose order has no meaning.
     fn fold(&mut self, bytes: &[u8]) {
         let sum: [u8; 20] = Sha1::digest(bytes).into();
-        self.0.iter_mut().zip(sum).for_each(|(own, other)| *own ^= other);
+        for (own, other) in self.0.iter_mut().zip(sum) {
+            *own ^= other;
+        }
     }
 
     /// Adds a part whose order has a meaning.
@@ -32,7 +34,9 @@ impl Print {
     /// Adds an element of several parts. The order of the elements has no meaning.
     fn fold_parts<const N: usize>(&mut self, parts: [&[u8]; N]) {
         let mut element = Print::default();
-        parts.into_iter().for_each(|part| element.chain(part));
+        for part in parts {
+            element.chain(part);
+        }
         self.fold(&element.0);
     }
 
@@ -43,7 +47,11 @@ impl Print {
         let text = |item: Item<'_>| item.to_vec();
         match value {
             ValueRef::Str(string) => self.chain(&string.to_cow()),
-            ValueRef::Set(set) => set.iter().for_each(|member| self.fold(&text(member))),
+            ValueRef::Set(set) => {
+                for member in set.iter() {
+                    self.fold(&text(member));
+                }
+            }
             ValueRef::Hash(hash) => {
                 for (field, value) in hash.iter_all() {
                     let field = text(field);
@@ -53,7 +61,11 @@ impl Print {
                     }
                 }
             }
-            ValueRef::List(list) => list.iter().for_each(|item| self.chain(&text(item))),
+            ValueRef::List(list) => {
+                for item in list.iter() {
+                    self.chain(&text(item));
+                }
+            }
             ValueRef::ZSet(zset) => {
                 let mut score_text = Vec::new();
                 for (member, score) in zset.iter() {
@@ -136,6 +148,8 @@ pub(super) fn values(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     drop(view);
     let mut reply = cx.reply();
     reply.array(prints.len());
-    prints.iter().for_each(|print| reply.simple(&print.hex()));
+    for print in &prints {
+        reply.simple(&print.hex());
+    }
     Ok(())
 }

@@ -18,11 +18,15 @@ pub(super) fn sample(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         "null" => reply.null(),
         "array" => {
             reply.array(3);
-            (0..3).for_each(|number| reply.int(number));
+            for number in 0..3 {
+                reply.int(number);
+            }
         }
         "set" => {
             reply.set(3);
-            (0..3).for_each(|number| reply.int(number));
+            for number in 0..3 {
+                reply.int(number);
+            }
         }
         "map" => {
             reply.map(3);

@@ -11,7 +11,9 @@ use crate::persist::{aof, boot};
 
 /// DEBUG RELOAD [NOSAVE] [NOFLUSH] [MERGE]
 pub(super) fn reload(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let (mut save, mut flush, mut conflict) = (true, true, Conflict::Refuse);
+    let mut save = true;
+    let mut flush = true;
+    let mut conflict = Conflict::Refuse;
     for index in 2..args.len() {
         if args.is(index, "NOSAVE") {
             save = false;

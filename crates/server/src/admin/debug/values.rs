@@ -124,7 +124,8 @@ pub(super) fn quicklist(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 pub(super) fn string_sizes(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let text = look(cx, args.at(2), |entry| match entry.value() {
         ValueRef::Str(string) => {
-            let (key, value) = (entry.key().len(), string.text_len());
+            let key = entry.key().len();
+            let value = string.text_len();
             Ok(format!(
                 "key_sds_len:{key}, key_sds_avail:0, key_zmalloc: {}, val_sds_len:{value}, val_sds_avail:0, val_zmalloc: {}",
                 size_class(key),
@@ -142,7 +143,8 @@ pub(super) fn table_of_database(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome 
     let databases = cx.data.space.databases();
     let db = u16::try_from(number).ok().filter(|number| usize::from(*number) < databases).map(Db);
     let db = db.ok_or(CommandError::text("ERR Out of range database"))?;
-    let (keys, volatile) = (cx.data.space.len(db), cx.data.space.volatile(db));
+    let keys = cx.data.space.len(db);
+    let volatile = cx.data.space.volatile(db);
     cx.text(format!("[Dictionary HT]\n{}[Expires HT]\n{}", table_text(keys, None), table_text(volatile, None)))
 }
 

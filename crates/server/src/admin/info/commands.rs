@@ -11,8 +11,10 @@ pub(super) fn commandstats(lines: &mut Lines, subject: &Subject<'_>) {
     lines.section("Commandstats");
     for command in every() {
         let sum = |pick: fn(&CommandStats) -> i64| subject.sum(|stats| pick(stats.of(command)));
-        let (calls, nanos) = (sum(|stats| stats.calls.get()), sum(|stats| stats.nanos.get()));
-        let (rejected, failed) = (sum(|stats| stats.rejected.get()), sum(|stats| stats.failed.get()));
+        let calls = sum(|stats| stats.calls.get());
+        let nanos = sum(|stats| stats.nanos.get());
+        let rejected = sum(|stats| stats.rejected.get());
+        let failed = sum(|stats| stats.failed.get());
         if calls == 0 && rejected == 0 && failed == 0 {
             continue;
         }

@@ -36,7 +36,8 @@ impl Lines {
     /// Begins another reply. The memory of an unusually long one is freed.
     pub(super) fn restart(&mut self) {
         if self.text.capacity() != USUAL_LEN || self.entries.capacity() != USUAL_ENTRIES {
-            (self.text, self.entries) = (Vec::with_capacity(USUAL_LEN), Vec::with_capacity(USUAL_ENTRIES));
+            self.text = Vec::with_capacity(USUAL_LEN);
+            self.entries = Vec::with_capacity(USUAL_ENTRIES);
         }
         self.written = 0;
     }
@@ -110,7 +111,8 @@ impl Lines {
 
     #[inline(never)]
     fn write(&mut self, name: &'static str, number: Option<u64>, append: &dyn Fn(&mut Vec<u8>)) {
-        let (start, tail) = (self.len(), self.text.len());
+        let start = self.len();
+        let tail = self.text.len();
         append(&mut self.text);
         let entry = Entry { name, number, end: start + self.text.len() - tail };
         self.text.copy_within(tail.., start);
@@ -166,9 +168,12 @@ mod tests {
             6 => lines.word("fixed", &"a\nbc"[..value as usize]),
             _ => lines.named(value, "x"),
         };
-        let (mut rng, mut again, mut fields) = (Rng::new(1), Lines::default(), Vec::new());
+        let mut rng = Rng::new(1);
+        let mut again = Lines::default();
+        let mut fields = Vec::new();
         for _ in 0..20_000 {
-            let (at, drawn) = (rng.below(fields.len() as u64 + 1) as usize, (rng.below(8), rng.below(5)));
+            let at = rng.below(fields.len() as u64 + 1) as usize;
+            let drawn = (rng.below(8), rng.below(5));
             match (rng.below(8), fields.get_mut(at)) {
                 (0, _) => fields.truncate(at),
                 (1, Some(field)) => *field = drawn,

@@ -58,8 +58,10 @@ pub(super) fn memory(lines: &mut Lines, subject: &Subject<'_>) {
 }
 
 fn scripts(lines: &mut Lines, server: &Arc<Server>) {
-    let (sources, machines) = (server.scripts.cache.bytes(), server.scripts.vm_bytes());
-    let (library_set, function_machines) = (server.libraries.library_set(), server.scripts.function_vm_bytes());
+    let sources = server.scripts.cache.bytes();
+    let machines = server.scripts.vm_bytes();
+    let library_set = server.libraries.library_set();
+    let function_machines = server.scripts.function_vm_bytes();
     lines.field("used_memory_lua", machines);
     lines.field("used_memory_vm_eval", machines);
     lines.field("used_memory_lua_human", Human(machines));

@@ -86,7 +86,9 @@ impl<A: Part, B: Part> Part for (A, B) {
 
 impl<T: Part> Part for Option<T> {
     fn append_to(&self, text: &mut Vec<u8>) {
-        self.iter().for_each(|part| part.append_to(text));
+        if let Some(part) = self {
+            part.append_to(text);
+        }
     }
 }
 

@@ -68,7 +68,9 @@ pub(super) fn persistence(lines: &mut Lines, Subject { server, .. }: &Subject<'_
     }
     if loading != Loading::No {
         let LoadProgress { since, total, loaded } = &server.persistence.loading;
-        let (since, total, loaded) = (since.load(Relaxed), total.load(Relaxed), loaded.load(Relaxed));
+        let since = since.load(Relaxed);
+        let total = total.load(Relaxed);
+        let loaded = loaded.load(Relaxed);
         let elapsed = (unix_now().seconds() - since).max(0) as u64;
         let left = (elapsed * total.saturating_sub(loaded)).checked_div(loaded).unwrap_or(1);
         lines.field("loading_start_time", since);

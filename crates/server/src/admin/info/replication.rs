@@ -20,7 +20,8 @@ pub(super) fn section(lines: &mut Lines, &Subject { server, ref config, now, .. 
     if let RoleView::Replica(primary) = &mut view.role
         && server.sync_set.as_ref().is_some_and(SyncSetThread::is_member)
     {
-        (primary.offset, primary.read) = (view.offset, view.offset.max(primary.read));
+        primary.offset = view.offset;
+        primary.read = view.offset.max(primary.read);
     }
     replication(lines, &view, config);
     if let Some(addr) = &view.former_primary {
@@ -65,7 +66,8 @@ fn journal(lines: &mut Lines, server: &Server, now: Mono) {
         let report = journal.reports.get(name);
         let silent = now.since(report.map_or(Mono(0), |report| report.at));
         let lag = report.map_or(-1, |report| (report.lag + silent).as_millis() as i64);
-        let (silent, problem) = (silent.as_millis(), report.map_or("", |report| &report.problem));
+        let silent = silent.as_millis();
+        let problem = report.map_or("", |report| &report.problem);
         let value =
             format_args!("name={name},kind={kind},term={term},lag_ms={lag},silent_ms={silent},problem={problem}");
         lines.named(format_args!("journal{index}"), value);
@@ -74,7 +76,8 @@ fn journal(lines: &mut Lines, server: &Server, now: Mono) {
 
 /// Writes the fields of `sync-replication`. docs/durable.md explains them.
 fn sync_set(lines: &mut Lines, server: &Server, set: &SyncSetThread) {
-    let (commit_point, view) = (&server.commit_point, set.view());
+    let commit_point = &server.commit_point;
+    let view = set.view();
     let members = |view: &SyncSetView| (view.sync.len(), view.lagging.len());
     let (count, lagging) = view.as_deref().map_or((0, 0), members);
     let reason = match commit_point.closed() {
@@ -116,7 +119,10 @@ fn replication(lines: &mut Lines, view: &View, config: &Config) {
     }
     for (index, replica) in view.replicas.iter().enumerate() {
         let PeerView { addr, state, offset: Offset(offset), lag, .. } = replica;
-        let (host, port, state, lag) = (&addr.host, addr.port, state.word(), lag.as_secs());
+        let host = &addr.host;
+        let port = addr.port;
+        let state = state.word();
+        let lag = lag.as_secs();
         let value = format_args!("ip={host},port={port},state={state},offset={offset},lag={lag}");
         lines.named(format_args!("slave{index}"), value);
     }

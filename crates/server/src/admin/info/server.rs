@@ -34,7 +34,8 @@ pub(crate) fn identity(lines: &mut Lines, config: &Config, process: &Identity<'_
     static PROGRAM: LazyLock<String> =
         LazyLock::new(|| std::env::current_exe().unwrap_or_default().display().to_string());
     static PID: LazyLock<u32> = LazyLock::new(std::process::id);
-    let (uptime, now) = (process.uptime.since(Mono(0)).as_secs(), unix_now());
+    let uptime = process.uptime.since(Mono(0)).as_secs();
+    let now = unix_now();
     lines.word("redis_version", crate::REDIS_VERSION);
     lines.word("redis_git_sha1", "00000000");
     lines.flag("redis_git_dirty", false);

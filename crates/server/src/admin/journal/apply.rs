@@ -28,7 +28,9 @@ pub(super) fn apply(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         true => Ok(None),
         false => Position::parse(args.at(at)).map(Some).ok_or(CommandError::Syntax),
     };
-    let (from, to, bytes) = (position(3)?, position(4)?, args.from(5).concat());
+    let from = position(3)?;
+    let to = position(4)?;
+    let bytes = args.from(5).concat();
     let entries = Entry::parse_all(&bytes).ok_or(CommandError::Syntax)?;
     check(cx, &slots, from, &entries)?;
     let mut view = cx.access.exclusive().view(cx.scope);
@@ -58,7 +60,9 @@ pub(super) fn release(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 /// Closes the open slots, if the shard knows this link from an earlier term. The reply is their number.
 pub(super) fn fence(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     require_lead(cx, true)?;
-    let (name, term, journal) = (word(args.at(2))?, term(args, 3)?, cx.data.journal.lock());
+    let name = word(args.at(2))?;
+    let term = term(args, 3)?;
+    let journal = cx.data.journal.lock();
     let served = if journal.logged.yields_to(&name, term) { journal.service.serves.clone() } else { Slots::none() };
     let positions = journal.logged.positions_of(&served);
     drop(journal);
@@ -88,7 +92,8 @@ fn check(cx: &Cx<'_, '_>, slots: &Slots, from: Option<Position>, entries: &[Entr
     if let Some(error) = gates::refuse_any_write(cx.data, &cx.local.published, cx.command, !entries.is_empty()) {
         return Err(error);
     }
-    let (journal, most) = (cx.data.journal.lock(), cx.local.published.memory.max);
+    let journal = cx.data.journal.lock();
+    let most = cx.local.published.memory.max;
     let swaps = entries.iter().any(|entry| matches!(entry, Entry::Swap { .. }));
     let is_there = journal.logged.positions_of(slots).iter().all(|(position, _)| *position == from);
     if !slots.are_in(&journal.service.serves) || !is_there || (swaps && *slots != journal.shard) {
@@ -108,7 +113,8 @@ fn check(cx: &Cx<'_, '_>, slots: &Slots, from: Option<Position>, entries: &[Entr
 
 /// Logs the gathered effects with the new position.
 fn reach(cx: &mut Cx<'_, '_>, slots: Slots, position: Option<Position>) {
-    let (record, mut journal) = (Record::Reach { slots, position }, cx.data.journal.lock());
+    let record = Record::Reach { slots, position };
+    let mut journal = cx.data.journal.lock();
     if journal.logged.follow(&record) {
         let db = cx.local.total.recorded().last().map(|(db, _)| db).or(cx.data.replog.selected());
         cx.local.total.record_wire(db.unwrap_or_default(), &journal::request(&record));
@@ -130,14 +136,20 @@ fn play(cx: &mut Cx<'_, '_>, scope: &Scope, slots: &Slots, entry: &Entry<'_>) ->
         Entry::Write { db, request, .. } => write(cx, scope, slots, Db(*db), request),
         Entry::Swap { dbs } => run(cx, 0, &[b"SWAPDB", dbs.0.to_string().as_bytes(), dbs.1.to_string().as_bytes()]),
         Entry::Clear { slots: cleared, db } => {
-            let (cleared, space) = (cleared.common(slots), &cx.data.space);
+            let cleared = cleared.common(slots);
+            let space = &cx.data.space;
             let mut dbs = Vec::from_iter((0..space.databases()).map(|number| Db(number as u16)));
             dbs.retain(|other| db.is_none_or(|db| db == other.0) && space.len(*other) > 0);
             if cleared == cx.data.journal.lock().shard && dispatch::is_known(Args::new(&[b"FLUSHDB"])) {
-                return dbs.iter().try_for_each(|db| run(cx, db.0, &[b"FLUSHDB"]));
+                for db in dbs {
+                    run(cx, db.0, &[b"FLUSHDB"])?;
+                }
+                return Ok(());
             }
             cx.local.effects.clear();
-            each(&cleared).for_each(|slot| remove_keys(cx, slot, dbs.iter().copied(), true));
+            for slot in each(&cleared) {
+                remove_keys(cx, slot, dbs.iter().copied(), true);
+            }
             cx.local.stats.dirty.add(cx.local.effects.dirty() as i64);
             gather(cx.local, Db(0), Args::new(&[b"DEL"]));
             Ok(())
@@ -152,13 +164,15 @@ fn write(cx: &mut Cx<'_, '_>, scope: &Scope, slots: &Slots, db: Db, request: &[u
     let words = parsed.ok_or("An entry is no request")?.words;
     let args = Args::new(&words);
     let command = dispatch::resolve(args).map_err(|error| error.to_string())?;
-    let (spec, keys) = (command.spec, command.spec.key_indices(args));
+    let spec = command.spec;
+    let keys = command.spec.key_indices(args);
     let is_within = keys.iter().all(|at| slots.has(Slot::of(args.at(*at)).index() as u16));
     let (Runner::Data(run), true) = (command.runner, is_within) else {
         return Err(format!("{} needs more than the keys of these slots", command.full_name));
     };
     let job = Job { spec, run, args, db, protocol: Protocol::Resp2, origin: Origin::Replication, limit: usize::MAX };
-    let (start, mut view) = (cx.out.len(), cx.access.exclusive().view(scope));
+    let start = cx.out.len();
+    let mut view = cx.access.exclusive().view(scope);
     if matches!(run_data(&mut view, cx.local, &job, cx.out), End::Failed) {
         return Err(format!("{} fails: {}", command.full_name, String::from_utf8_lossy(&cx.out[start + 1..])));
     }
@@ -180,7 +194,8 @@ fn write(cx: &mut Cx<'_, '_>, scope: &Scope, slots: &Slots, db: Db, request: &[u
 /// Runs a command of the server as a replica would.
 fn run(cx: &mut Cx<'_, '_>, db: u16, words: &[&[u8]]) -> Result<(), String> {
     let command = dispatch::resolve(Args::new(words)).map_err(|error| error.to_string())?;
-    let (start, selected) = (cx.out.len(), std::mem::replace(&mut cx.session.db, Db(db)));
+    let start = cx.out.len();
+    let selected = std::mem::replace(&mut cx.session.db, Db(db));
     run_nested(cx, command, Args::new(words), Origin::Replication, Readers::All);
     cx.session.db = selected;
     cx.out.split_off(start).strip_prefix(b"-").map_or(Ok(()), |error| Err(String::from_utf8_lossy(error).into_owned()))

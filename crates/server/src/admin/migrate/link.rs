@@ -65,7 +65,8 @@ impl Link {
         for address in addresses {
             match Client::connect_over(address, tls, request.timeout) {
                 Ok(client) => {
-                    let (host, port) = (request.host.into(), request.port.into());
+                    let host = request.host.into();
+                    let port = request.port.into();
                     let to = Connection { client, host, port, db: Some(0) };
                     return Ok(Link { to, is_old: false, may_be_kept: request.credentials.is_empty() });
                 }

@@ -154,7 +154,9 @@ impl Bus {
                 |peer: &Peer| peer.link.socket.is_shaking_hands() && peer.since.elapsed() > tls.handshake_timeout;
             let slow: Vec<Token> =
                 self.links.iter().filter(|(_, link)| is_slow(link)).map(|(token, _)| *token).collect();
-            slow.into_iter().for_each(|token| self.close(token, CloseReason::Unreachable));
+            for token in slow {
+                self.close(token, CloseReason::Unreachable);
+            }
         }
     }
 
@@ -437,7 +439,8 @@ impl Bus {
 
 /// Writes nodes.conf, and lets the outputs go on that have waited for it.
 fn persist(server: &Server, number: u64, conf: &NodesConf) {
-    let (node, text) = (Bus::node(server), conf.to_text(server.config.load().tls.cluster));
+    let node = Bus::node(server);
+    let text = conf.to_text(server.config.load().tls.cluster);
     if let Err(error) = server.disk.watch.during(DiskCall::Save, || node.saved.lock().write(&text)) {
         // A vote must be on disk before it is given, so a node that can't write must stop.
         log::warning(&format!("Fatal: can't update cluster config file: {}", plain(&error)));

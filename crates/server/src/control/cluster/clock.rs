@@ -42,7 +42,8 @@ impl ClockExchange {
         for extension in extensions {
             if let Extension::Clocks { wall, time } = *extension {
                 let until = now + data.config.load().cluster.node_timeout.max(VALIDITY);
-                let (wall, time) = (Distance::of(wall, now), time.map(|time| Distance::of(time, now)));
+                let wall = Distance::of(wall, now);
+                let time = time.map(|time| Distance::of(time, now));
                 data.change_clock(|clock| {
                     clock.on_reading(now, header.sender.to_string(), Reading { wall, time, until })
                 });

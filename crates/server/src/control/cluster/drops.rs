@@ -39,7 +39,8 @@ impl Drops {
         if work.is_running {
             return;
         }
-        let (data, drops) = (Arc::clone(data), self.clone());
+        let data = Arc::clone(data);
+        let drops = self.clone();
         let spawned = std::thread::Builder::new().name("drop".to_owned()).spawn(move || run(&data, &drops));
         match spawned {
             Ok(_) => work.is_running = true,

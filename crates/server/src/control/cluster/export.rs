@@ -276,7 +276,8 @@ impl Pipe {
             };
             self.valkey = self.valkey.map(|stage| stage.after(&line));
             if let Some((bytes, offset)) = self.marks.pop_front() {
-                (self.confirmed, self.reached) = (bytes, offset);
+                self.confirmed = bytes;
+                self.reached = offset;
             }
         }
         Ok(())
@@ -585,7 +586,8 @@ impl Work<'_> {
                 break;
             }
         }
-        let (end, next_db) = (server.replog.end(), view.next_database(slot, db.index() + 1));
+        let end = server.replog.end();
+        let next_db = view.next_database(slot, db.index() + 1);
         drop(view);
         member.leave();
         self.follow_log(end)?;

@@ -16,7 +16,8 @@ pub(super) fn follow(fence: &WriteFence, machine: &Cluster) {
 
 /// How far our replicas are. Connections that never acknowledge anything (SYNC) don't count.
 pub(super) fn followers(data: &Data) -> Followers {
-    let (written, links) = (data.replog.written(), data.replicas.all());
+    let written = data.replog.written();
+    let links = data.replicas.all();
     let online = links.iter().filter(|link| link.counts());
     let reports = online.filter_map(|link| Some((link.acked(), link.heard()?)));
     quorate_node::cluster::followers(reports, written, data.idle.is_idle())

@@ -108,7 +108,9 @@ fn size_of(server: &Server, member: &mut Member, slot: u16) -> u64 {
     let Some(slot) = Slot::new(slot.into()) else { return 0 };
     let scope: Scope = server.published().scope(server.now().unix, Rng::new(0));
     member.enter();
-    let (mut view, mut heaviest, mut from) = (member.view(SlotSet::One(slot), &scope), 0, 0);
+    let mut view = member.view(SlotSet::One(slot), &scope);
+    let mut heaviest = 0;
+    let mut from = 0;
     while let Some(db) = view.next_database(slot, from) {
         view.scan_slot(db, slot, 0, WEIGHED, |entry| heaviest = heaviest.max(entry.weight()));
         from = db.index() + 1;

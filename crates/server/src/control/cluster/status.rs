@@ -13,7 +13,9 @@ use crate::data::replication::disk_watch::DiskState;
 
 /// Tells the machine the state of our data.
 pub(super) fn tell(server: &Server, inner: &mut Inner) {
-    let (now, config, counts) = (server.now(), server.config.load(), &server.control.counts);
+    let now = server.now();
+    let config = server.config.load();
+    let counts = &server.control.counts;
     let lacks_writes = server.commit_point.is_on() && server.commit_point.leadership().lacks_writes(now.mono);
     let rests_for = match config.cluster.quick_failover && config.replication.sync {
         true => server.progress().is_stuck_for(now.mono, crate::os::process::processor_time),

@@ -218,7 +218,9 @@ mod tests {
         assert_eq!(link.advance(&mut Vec::new()).unwrap(), ANSWERED);
         let session = Session::new(pair().0, Peer::Unix(String::new()), Mono(0));
         let mut batch = Batch::new(Private::new(session).split().0, ConnectionSettings::FRESH, false);
-        replies.iter().for_each(|reply| batch.push(&[b"X"], *reply));
+        for reply in replies {
+            batch.push(&[b"X"], *reply);
+        }
         (link, primary, batch)
     }
 

@@ -38,7 +38,8 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Answers REPLCONF CLOCK.
 pub fn answer(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let (data, clock) = (cx.data, &cx.data.ttl_clock);
+    let data = cx.data;
+    let clock = &cx.data.ttl_clock;
     match (args.len(), &cx.session.peer) {
         (2, _) => {}
         (6, Peer::Inet { remote, .. }) => {
@@ -58,7 +59,9 @@ pub fn answer(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let numbers: Vec<i64> = std::iter::once(now.0 as i64).chain(times).collect();
     let mut reply = cx.reply();
     reply.array(numbers.len());
-    numbers.into_iter().for_each(|number| reply.int(number));
+    for number in numbers {
+        reply.int(number);
+    }
     Ok(())
 }
 
@@ -82,7 +85,8 @@ pub(super) fn start(
 }
 
 fn compare(data: &Data, address: SocketAddr, streams: impl Fn() -> bool) -> io::Result<()> {
-    let (config, contexts) = (data.config.load_full(), data.tls.load_full());
+    let config = data.config.load_full();
+    let contexts = data.tls.load_full();
     let tls = contexts.as_ref().filter(|_| config.tls.replication).map(|contexts| contexts.outgoing());
     let stream = dial::connect(&config, &address.ip().to_string(), address.port(), EXCHANGE_TIMEOUT)?;
     let mut client = Client::over(stream, tls, EXCHANGE_TIMEOUT)?;

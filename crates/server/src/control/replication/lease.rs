@@ -24,7 +24,8 @@ impl LeaseDriver {
     /// Creates the machine. `leads` says whether the server starts as a primary. The working directory must be `dir`.
     pub fn new(data: &Data, leads: bool) -> LeaseDriver {
         let config = data.config.load();
-        let (enabled, wait) = (config.replication.lease, config.replication.lease_wait);
+        let enabled = config.replication.lease;
+        let wait = config.replication.lease_wait;
         let is_remembered = leads && enabled && std::path::Path::new(FILE).exists();
         let mut machine = Lease::new(leads, enabled, is_remembered.then_some(wait), Mono(0));
         let held = machine.poll_output() == Some(Output::Hold);

@@ -133,7 +133,9 @@ impl Inner {
         self.told_link = LinkState { up, has_history, is_stuck, refuses };
         server.publish(|next| {
             if let PublishedRole::Replica(following) = &mut next.role {
-                (following.link_up, following.has_history, following.is_stuck) = (up, has_history, is_stuck);
+                following.link_up = up;
+                following.has_history = has_history;
+                following.is_stuck = is_stuck;
                 following.refuses = refuses;
             }
         });
@@ -241,7 +243,11 @@ impl Inner {
     ) {
         use replica::Output as R;
         let ours = |link| self.upstream.as_ref().filter(|upstream| upstream.link == link);
-        let go = |link, order| ours(link).into_iter().for_each(|upstream| upstream.go(order));
+        let go = |link, order| {
+            if let Some(upstream) = ours(link) {
+                upstream.go(order);
+            }
+        };
         match output {
             R::Connect { link, to } => match upstream::connect(server, link, to) {
                 Ok(upstream) => self.upstream = Some(upstream),
@@ -312,7 +318,8 @@ fn announce(server: &Server, event: &Event) {
 
 /// Encodes a WAIT or WAITAOF for the time that is `left`; `None` waits forever.
 fn wait_request(goal: Goal, left: Option<std::time::Duration>) -> Vec<u8> {
-    let (replicas, millis) = (goal.replicas.to_string(), left.map_or(0, |left| left.as_millis().max(1)).to_string());
+    let replicas = goal.replicas.to_string();
+    let millis = left.map_or(0, |left| left.as_millis().max(1)).to_string();
     let start: &[&str] = if goal.durable { &["WAITAOF", if goal.local { "1" } else { "0" }] } else { &["WAIT"] };
     let mut request = Vec::new();
     quorate_resp::encode_request(&mut request, &[start, &[&replicas, &millis]].concat());

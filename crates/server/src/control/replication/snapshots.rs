@@ -96,8 +96,10 @@ impl Inner {
                 taking.live.push(link);
             }
             (Framing::Length(bytes), Some(file)) => {
-                let (file, cancelled) = (Arc::clone(file), Arc::clone(&taking.cancelled));
-                let (sender, client) = (Arc::clone(server), link.client);
+                let file = Arc::clone(file);
+                let cancelled = Arc::clone(&taking.cancelled);
+                let sender = Arc::clone(server);
+                let client = link.client;
                 let send = move |()| send_file(&sender, id, &link, &file, bytes, &cancelled);
                 if let Err(((), error)) = start(named("send-rdb"), (), send) {
                     report_refusal(&error);
@@ -143,7 +145,8 @@ impl Inner {
                     start(named("save-for-replicas"), snapshot, work)
                 }
                 None => {
-                    let (links, mark) = (std::mem::take(&mut taking.live), taking.mark);
+                    let links = std::mem::take(&mut taking.live);
+                    let mark = taking.mark;
                     let work = move |snapshot| send_live(&taker, id, snapshot, links, &mark, &cancelled);
                     start(named("send-rdb"), snapshot, work)
                 }

@@ -105,7 +105,8 @@ impl Control {
         assert!(inner.upstream.is_none() && inner.snapshots.is_empty(), "a server starts once");
         let config = storage.config.load();
         let lineage = Lineage::of_file(loaded.lineage.take(), loaded.replication, storage.keys() + loaded.expired > 0);
-        let (held, follow) = (loaded.tail.exact_bytes(), settings::primary(&config));
+        let held = loaded.tail.exact_bytes();
+        let follow = settings::primary(&config);
         let start = Start { saved: loaded.replication, lineage, held, follow };
         inner.tail = std::mem::take(&mut loaded.tail);
         inner.part.machine =

@@ -53,7 +53,8 @@ const PIECE: usize = 256 << 10;
 pub(super) fn connect(server: &Arc<Server>, link: LinkId, to: Addr) -> io::Result<Arc<Upstream>> {
     let (go, orders) = unbounded();
     let upstream = Arc::new(Upstream::new(link, go));
-    let (server, shared) = (Arc::clone(server), Arc::clone(&upstream));
+    let server = Arc::clone(server);
+    let shared = Arc::clone(&upstream);
     let work = move || {
         if let Err(error) = run(&server, &shared, &orders, &to)
             && !shared.has_ended()
@@ -123,7 +124,8 @@ fn run(server: &Arc<Server>, upstream: &Arc<Upstream>, orders: &Receiver<Go>, to
             Ok(Go::Receive(framing)) => match synchronise(&job, orders, &mut input, framing, related) {
                 Ok(true) if matches!(orders.recv(), Ok(Go::Stream)) => break,
                 Err(error) if !upstream.has_ended() => {
-                    let (why, lasting) = (error.to_string(), !is_of_link(&error));
+                    let why = error.to_string();
+                    let lasting = !is_of_link(&error);
                     tell(server, replica::Input::LoadFailed { link, why, lasting });
                     return Ok(());
                 }
@@ -225,7 +227,8 @@ fn synchronise(
     if job.upstream.has_ended() {
         return Ok(false);
     }
-    let (server, ours) = (job.server, job.server.keys());
+    let server = job.server;
+    let ours = job.server.keys();
     let loaded = match server.config.load().replication.diskless_load {
         DisklessLoad::SwapDb => beside(job, orders, input, framing, related)?,
         DisklessLoad::FlushBeforeLoad => directly(job, orders, input, framing)?,
@@ -244,7 +247,8 @@ fn synchronise(
 
 /// Describes a snapshot to the machine, and returns whether the machine wants it loaded.
 fn is_wanted(job: &Job<'_>, orders: &Receiver<Go>, Head { keys, lineage }: Head) -> bool {
-    let (server, link) = (job.server, job.upstream.link);
+    let server = job.server;
+    let link = job.upstream.link;
     tell(server, replica::Input::Offered { link, theirs: keys, ours: server.keys(), lineage });
     let mut order = orders.recv();
     if let Ok(Go::SetAside(tail)) = order {
@@ -438,7 +442,8 @@ fn flush_all(server: &Server, exclusive: &mut quorate_keyspace::Exclusive<'_>) -
 }
 
 fn receive(job: &Job<'_>, input: &mut impl BufRead, framing: Framing, output: &mut impl Write) -> io::Result<()> {
-    let (mut input, mut end) = (Watched::new(job, input), End::of(framing));
+    let mut input = Watched::new(job, input);
+    let mut end = End::of(framing);
     let mut finished = matches!(end, End::After(0));
     while !finished {
         let available = input.fill_buf()?;
@@ -565,7 +570,9 @@ mod tests {
 
     fn split(framing: Framing, pieces: &[&[u8]]) -> (Vec<u8>, Vec<u8>, bool) {
         let mut end = End::of(framing);
-        let (mut snapshot, mut rest, mut finished) = (Vec::new(), Vec::new(), false);
+        let mut snapshot = Vec::new();
+        let mut rest = Vec::new();
+        let mut finished = false;
         for piece in pieces {
             let mut piece = *piece;
             while !piece.is_empty() && !finished {

@@ -52,13 +52,14 @@ struct Contact {
 }
 
 pub(super) fn run(server: &Arc<Server>) {
-    let (mut contacts, mut retry_at) = (HashMap::<Peer, Contact>::new(), Mono(0));
+    let mut contacts = HashMap::<Peer, Contact>::new();
+    let mut retry_at = Mono(0);
     while !server.stopping.load(Ordering::Acquire) {
         let peers = peers(server);
         contacts.retain(|peer, _| peers.contains(peer));
         for peer in peers {
-            let (digest, contact) =
-                (server.shared.lock(server).settings.digest(), contacts.entry(peer.clone()).or_default());
+            let digest = server.shared.lock(server).settings.digest();
+            let contact = contacts.entry(peer.clone()).or_default();
             let delay = if contact.agreed.is_some() { CHECK_DELAY } else { Duration::ZERO };
             if contact.agreed == Some(digest) || *contact.due.get_or_insert(server.mono() + delay) > server.mono() {
                 continue;
@@ -115,8 +116,11 @@ fn exchange(server: &Arc<Server>, peer: &Peer, digest: u64) -> io::Result<()> {
         _ => return Ok(()),
     };
     let parse = |line: &Reply| if let Reply::Bulk(line) = line { Setting::parse(line) } else { None };
-    let (settings, mut theirs) = (Vec::from_iter(lines.iter().filter_map(parse)), SharedSettings::default());
-    settings.iter().for_each(|setting| _ = theirs.merge(setting));
+    let settings = Vec::from_iter(lines.iter().filter_map(parse));
+    let mut theirs = SharedSettings::default();
+    for setting in &settings {
+        let _ = theirs.merge(setting);
+    }
     let (wanted, missing) = {
         let ours = &server.shared.lock(server).settings;
         let missing =
@@ -144,7 +148,8 @@ fn is_unknown(error: &[u8]) -> bool {
 
 /// `None` if the peer has no plain port in its release.
 fn connect(server: &Server, to: &Address) -> io::Result<Option<Client>> {
-    let (config, contexts) = (server.config.load_full(), server.tls.load_full());
+    let config = server.config.load_full();
+    let contexts = server.tls.load_full();
     let is_encrypted = if server.is_clustered { config.tls.cluster } else { config.tls.replication };
     let tls = contexts.as_ref().filter(|_| is_encrypted).map(|contexts| contexts.outgoing());
     let mut client = Client::over(dial::connect(&config, &to.host, to.port, STEP_TIMEOUT)?, tls, STEP_TIMEOUT)?;

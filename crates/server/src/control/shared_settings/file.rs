@@ -87,7 +87,9 @@ impl Stored {
                 change.map(|change| *config = Arc::unwrap_or_clone(change.config)).map_err(|error| error.to_string())
             })
         });
-        notes.extend((count > 0).then(|| format!("{count} changes from the plain port are in force; see {FILE}")));
+        if count > 0 {
+            notes.push(format!("{count} changes from the plain port are in force; see {FILE}"));
+        }
         Ok((stored, notes))
     }
 
@@ -100,8 +102,11 @@ impl Stored {
     fn apply(&mut self, set: impl for<'s> FnOnce(&[&'s Setting]) -> Vec<(&'s Subject, String)>) -> usize {
         let due =
             Vec::from_iter(self.settings.iter().filter(|(_, effect)| effect.is_in_force()).map(|(setting, _)| setting));
-        let (count, refused) = (due.len(), Vec::from_iter(set(&due).into_iter().map(|(subject, _)| subject.clone())));
-        refused.iter().for_each(|subject| self.settings.set_effect(subject, Effect::Waiting));
+        let count = due.len();
+        let refused = Vec::from_iter(set(&due).into_iter().map(|(subject, _)| subject.clone()));
+        for subject in &refused {
+            self.settings.set_effect(subject, Effect::Waiting);
+        }
         count - refused.len()
     }
 }
@@ -110,7 +115,8 @@ impl Stored {
 pub(super) fn run(server: &Arc<Server>) {
     let shared = &server.shared;
     // The lines in the file; `None` if the next write must replace it.
-    let (mut own, mut lines) = (None, None::<usize>);
+    let mut own = None;
+    let mut lines = None::<usize>;
     let mut state = shared.state.lock();
     loop {
         state.is_saving = false;
@@ -140,7 +146,8 @@ pub(super) fn run(server: &Arc<Server>) {
                 "Can't write {FILE}, so a restart may undo changes from the plain port: {}",
                 plain(&error)
             ));
-            (state.is_saving, lines) = (false, None);
+            state.is_saving = false;
+            lines = None;
             shared.file_signal.notify_all();
             parking_lot::MutexGuard::unlocked(&mut state, || std::thread::sleep(WRITE_RETRY));
             state.is_outdated = true;
@@ -151,7 +158,8 @@ pub(super) fn run(server: &Arc<Server>) {
 /// Notes which values of the node's own files the settings replace. If the server has just written these files, a change that was
 /// made on this node alone is in them, and stays.
 fn compare(server: &Server, state: &mut State, own: &Own, has_new_sources: bool) {
-    let (config, published) = (server.config.load(), server.published());
+    let config = server.config.load();
+    let published = server.published();
     let subjects: BTreeSet<Subject> = match has_new_sources {
         true => state.settings.iter().map(|(setting, _)| setting.subject.clone()).collect(),
         false => state.unsaved.clone(),

@@ -86,7 +86,8 @@ fn begin(server: &Arc<Server>) -> Handover {
     log::notice("Handing over to a replica before shutting down.");
     process::notify("STATUS=Handing over to a replica before shutting down");
     let is_called_off = Arc::<AtomicBool>::default();
-    let (server, flag) = (Arc::clone(server), Arc::clone(&is_called_off));
+    let server = Arc::clone(server);
+    let flag = Arc::clone(&is_called_off);
     match std::thread::Builder::new().name("handover".to_owned()).spawn(move || run(&server, &config, &flag)) {
         Ok(thread) => Handover::UnderWay(Task { thread, is_called_off }),
         Err(error) => {

@@ -38,7 +38,9 @@ fn run(server: &Arc<Server>, thread: &SyncSetThread, store: Store, saved: Saved,
         let now = server.mono();
         let input = thread.inputs.recv_timeout(part.wakes_at(now).since(now));
         let orders = std::mem::take(&mut *thread.orders.lock());
-        orders.into_iter().for_each(|order| part.order(host, order));
+        for order in orders {
+            part.order(host, order);
+        }
         if let Ok(input) = input {
             part.take(host, input);
         }

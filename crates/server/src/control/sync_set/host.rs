@@ -79,7 +79,8 @@ impl Host for ServerHost<'_> {
         let replicas = server.replicas.all().iter().filter_map(replica).collect();
         self.steps = steps;
         let committed = server.commit_point.committed();
-        let (has_log, is_used) = (view.backlog.is_some(), server.commit_point.take_use());
+        let has_log = view.backlog.is_some();
+        let is_used = server.commit_point.take_use();
         Data { history: view.history, offset: view.offset, has_log, committed, replicas, is_used }
     }
 
@@ -97,7 +98,8 @@ impl Host for ServerHost<'_> {
     }
 
     fn candidates(&mut self) -> Candidates {
-        let (config, now) = (self.server.config.load(), self.server.mono());
+        let config = self.server.config.load();
+        let now = self.server.mono();
         let mut sentinels = self.thread.witnesses.lock();
         sentinels.retain(|_, heard| now.since(*heard) < WITNESS_FOR);
         Candidates {

@@ -105,7 +105,8 @@ impl Proof {
     /// Whether the record of the last process holds for the dataset that was loaded up to `loaded`. Call this before the
     /// first acknowledgement.
     pub(super) fn take(&self, storage: &Storage, loaded: Option<(ReplId, Offset)>) -> bool {
-        let (config, mut state) = (storage.config.load(), self.state.lock());
+        let config = storage.config.load();
+        let mut state = self.state.lock();
         let text = String::from_utf8_lossy(&replace::read(&self.path).unwrap_or_default()).into_owned();
         let reaches = |start: String| {
             let offset = text.strip_prefix(&start).and_then(|offset| offset.trim_end().parse().ok());

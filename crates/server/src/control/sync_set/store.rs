@@ -69,7 +69,8 @@ impl Shared {
             io::Result::Ok(())
         });
         let Err(error) = written else { return true };
-        let (name, error) = (self.file.lock().path().display().to_string(), plain(&error));
+        let name = self.file.lock().path().display().to_string();
+        let error = plain(&error);
         log::warning(&format!("Can't write {name}: {error}. This server can't vote or lead until that works"));
         std::thread::sleep(WRITE_RETRY);
         false

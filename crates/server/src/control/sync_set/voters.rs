@@ -77,7 +77,9 @@ impl Voters {
         let (link, requests) = bounded(QUEUE);
         // The channel is empty, so there is room.
         let _ = link.try_send(request);
-        let (server, replies, addr) = (Arc::clone(&self.server), self.replies.clone(), to.clone());
+        let server = Arc::clone(&self.server);
+        let replies = self.replies.clone();
+        let addr = to.clone();
         let run = move || talk(&server, &addr, &requests, &replies);
         match std::thread::Builder::new().name("voter".to_owned()).spawn(run) {
             Ok(_) => {
@@ -119,7 +121,9 @@ impl From<io::Error> for Failure {
 /// Sends the requests to one voter until there are none for a while.
 fn talk(server: &Server, to: &Addr, requests: &Receiver<Request>, replies: &Sender<Input>) {
     log::never_wait();
-    let (mut rests_until, mut told, mut login) = (Mono(0), String::new(), None);
+    let mut rests_until = Mono(0);
+    let mut told = String::new();
+    let mut login = None;
     while let Ok(request) = requests.recv_timeout(IDLE_LIFETIME) {
         if server.stopping.load(Ordering::Acquire) {
             return;
@@ -190,10 +194,11 @@ fn is_sentinel(server: &Server, addr: &Addr) -> bool {
 
 /// Tries each login that may fit. Returns the last error if none works.
 fn log_in(client: &mut Client, config: &Config, is_sentinel: bool) -> io::Result<Option<String>> {
-    let (credentials, shutdown) = (Credentials::of(config), &config.shutdown);
+    let credentials = Credentials::of(config);
+    let shutdown = &config.shutdown;
     let password = credentials.as_ref().map(|own| &*own.password);
-    let (own, as_server) =
-        ((credentials.as_ref().and_then(|own| own.user.as_deref()), password), (Some(SERVER_USER), password));
+    let own = (credentials.as_ref().and_then(|own| own.user.as_deref()), password);
+    let as_server = (Some(SERVER_USER), password);
     let at_sentinels = (
         shutdown.sentinel_user.as_ref().map(Text::as_bytes),
         shutdown.sentinel_password.as_ref().map(|own| own.reveal()),
@@ -249,11 +254,17 @@ impl Link {
             };
             let waited = server.mono().since(*sent);
             match self.client.receive_within(BEAT / 4)? {
-                Some(answer) => self.on_answer(server, answer)?.into_iter().for_each(&pass),
+                Some(answer) => {
+                    if let Some(input) = self.on_answer(server, answer)? {
+                        pass(input);
+                    }
+                }
                 None if waited >= REPLY_TIMEOUT => return Err(io::Error::from(io::ErrorKind::TimedOut).into()),
                 None => {}
             }
-            requests.try_iter().take(QUEUE).try_for_each(|request| self.send(server, request))?;
+            for request in requests.try_iter().take(QUEUE) {
+                self.send(server, request)?;
+            }
         }
         Ok(())
     }
@@ -316,7 +327,8 @@ mod tests {
             let hosts = [UNKNOWN_HOST, "127.0.0.2", "::1", "10.0.0.9", "db"].into_iter().zip(1..);
             let voters =
                 hosts.map(|(host, port)| (ReplId::random(&mut rng), Addr { host: host.into(), port })).collect();
-            let (shard, leader) = (ReplId::NONE, ReplId::NONE);
+            let shard = ReplId::NONE;
+            let leader = ReplId::NONE;
             let mut membership = Membership { shard, term: 1, version: 1, leader, sync: [].into(), voters };
             locate(&mut membership, sender.parse().unwrap());
             let by_port: BTreeMap<u16, String> =

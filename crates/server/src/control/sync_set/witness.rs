@@ -98,7 +98,11 @@ fn run(file: &Path, jobs: &Receiver<Job>) {
                 match (job, &mut ballot) {
                     (Job::Answer(request, asker), Ok(ballot)) => ballot.answer(&request, asker),
                     (Job::Answer(_, asker), Err(error)) => asker(Err(error.clone())),
-                    (Job::LeaveShard, ballot) => ballot.iter_mut().for_each(Ballot::leave_shard),
+                    (Job::LeaveShard, ballot) => {
+                        for ballot in ballot.iter_mut() {
+                        ballot.leave_shard();
+                    }
+                    }
                 }
             }
         }
@@ -124,10 +128,12 @@ impl Ballot {
         // If this server had data of a shard, it doesn't note any more what happens to them.
         saved.is_complete = false;
         let voter = Voter::new(file.member(), saved, Mono(0));
-        let ((report, results), mut disk) = (unbounded(), Disk { file, has_failed: false, has_left: false });
+        let (report, results) = unbounded();
+        let mut disk = Disk { file, has_failed: false, has_left: false };
         // Sending fails only after the end of the witness.
         let write = move |(number, saved)| drop(report.send((number, disk.write(saved))));
-        let (writer, held) = (Writer::start("witness-file", write).map_err(no_thread)?, HeldAnswers::default());
+        let writer = Writer::start("witness-file", write).map_err(no_thread)?;
+        let held = HeldAnswers::default();
         Ok(Ballot { voter, started: Uptime::start(), writer, results, states: 0, has_failed: false, held })
     }
 
@@ -152,15 +158,24 @@ impl Ballot {
     }
 
     fn save(&mut self) {
-        (self.states, self.has_failed) = (self.states + 1, false);
+        self.states += 1;
+        self.has_failed = false;
         self.writer.write((self.states, self.voter.saved().clone()));
     }
 
     fn on_written(&mut self, (number, result): Written) {
         self.has_failed = result.is_err() && number == self.states;
         match result {
-            Ok(()) => self.held.on_saved(number).into_iter().for_each(|(text, asker)| asker(Ok(text))),
-            Err(error) => self.held.on_failed(number).into_iter().for_each(|(_, asker)| asker(Err(error.clone()))),
+            Ok(()) => {
+                for (text, asker) in self.held.on_saved(number) {
+                    asker(Ok(text));
+                }
+            }
+            Err(error) => {
+                for (_, asker) in self.held.on_failed(number) {
+                    asker(Err(error.clone()));
+                }
+            }
         }
     }
 }
@@ -271,7 +286,9 @@ mod tests {
         drop(file);
         let mut ballot = Ballot::open(&path).unwrap();
         std::fs::remove_file(&path).unwrap();
-        (1..3).for_each(|term| ballot.answer(&elect(term, 1), Box::new(drop)));
+        for term in 1..3 {
+            ballot.answer(&elect(term, 1), Box::new(drop));
+        }
         drop(ballot);
         let (_, saved) = VotesFile::open(&path, 1).unwrap();
         assert_eq!((saved.shard, saved.votes[&id(0)].term), (None, 2));

@@ -52,7 +52,8 @@ impl Awaits {
 
     pub(super) fn add(&mut self, node: &mut Node, wait: Wait, origin: Origin) {
         self.serial += 1;
-        let (id, databases) = (wait.waiter, node.store.data.space.databases());
+        let id = wait.waiter;
+        let databases = node.store.data.space.databases();
         let place = self.end(node, id, false).unwrap_or(self.serial);
         let is_here = |key: &Key| usize::from(key.db) < databases && node.store.owns(key.slot().index() as u16);
         if !wait.keys.iter().all(|(key, _)| is_here(key)) {
@@ -68,7 +69,9 @@ impl Awaits {
         let keys = BTreeSet::from_iter(wait.keys.iter().map(|(key, _)| key.clone()));
         self.waiters.insert(id, Waiter { wait, place, renewed_at: node.store.now.mono, origin });
         node.store.data.waiters.has_remote.store(true, Ordering::Relaxed);
-        keys.into_iter().for_each(|key| self.look(node, key, 1));
+        for key in keys {
+            self.look(node, key, 1);
+        }
     }
 
     /// The key of `ticket` has changed, and the ticket has left its queue.
@@ -95,10 +98,12 @@ impl Awaits {
     /// Waits for a key again, and wakes those whom it may serve: `most` of a list or a sorted set, and all of a stream.
     fn look(&mut self, node: &mut Node, key: Key, most: usize) {
         let Some(queue) = self.queues.get(&key) else { return };
-        let (db, mut view) = (Db(key.db), node.store.view(key.slot()));
+        let db = Db(key.db);
+        let mut view = node.store.view(key.slot());
         view.wait(db, &key.name, queue.ticket);
         let value = view.peek(db, &key.name).map(|entry| entry.value());
-        let (kind, version) = (value.map(|value| value.type_name().as_bytes()), version_of(value));
+        let kind = value.map(|value| value.type_name().as_bytes());
+        let version = version_of(value);
         drop(view);
         let is_served = |(id, seen): &&((u64, u64), Version)| match &self.waiters[id].wait.kind[..] {
             b"stream" => *seen != version,

@@ -53,9 +53,11 @@ impl Blocked {
     }
 
     pub(super) fn finish(&mut self, node: &mut Node, request: RequestId, outcome: Outcome) {
-        let (server, earlier) = (&node.server, self.waiting.remove(&request));
+        let server = &node.server;
+        let earlier = self.waiting.remove(&request);
         let work = node.works.get_mut(&request).expect("a request doesn't end while it runs");
-        let (counters, is_here) = (&server.txn.counters, matches!(work.attempt, Attempt::Here(..)));
+        let counters = &server.txn.counters;
+        let is_here = matches!(work.attempt, Attempt::Here(..));
         let counter = match &outcome {
             Outcome::Refused(reply) if reply.starts_with(b"-") => &counters.refused,
             Outcome::Committed | Outcome::Refused(_) => &counters.committed,
@@ -110,7 +112,8 @@ impl Blocked {
 
     /// Asks the owners of the keys to wake a request, unless its timeout has passed or its client is gone.
     fn renew(&mut self, node: &mut Node, request: RequestId) {
-        let (now, round) = (node.store.now.unix, node.next_serial());
+        let now = node.store.now.unix;
+        let round = node.next_serial();
         let waiting = self.waiting.get_mut(&request).expect("a request with a timer waits");
         let work = node.works.get_mut(&request).expect("a waiting request doesn't run");
         if waiting.until.is_some_and(|until| until <= now) || work.job.is_abandoned() {
@@ -121,9 +124,11 @@ impl Blocked {
         }
         let renewal = UnixMs(now.0 + if waiting.polls { RERUN_INTERVAL } else { RENEWAL }.as_millis() as i64);
         let due = waiting.until.map_or(renewal, |until| until.min(renewal));
-        (waiting.round, waiting.due) = (round, Some(due));
+        waiting.round = round;
+        waiting.due = Some(due);
         self.timers.insert((due, request));
-        let (waiter, mut by_owner) = ((node.process, work.job.client.0), BTreeMap::<_, Vec<_>>::new());
+        let waiter = (node.process, work.job.client.0);
+        let mut by_owner = BTreeMap::<_, Vec<_>>::new();
         for (key, version) in &waiting.keys {
             by_owner.entry(node.owner(number_of(key.slot()))).or_default().push((key.clone(), *version));
         }
@@ -150,7 +155,8 @@ fn answer(node: &mut Node, request: RequestId, end: Option<Result<(), Vec<u8>>>)
 fn wait_of(work: &mut Work, now: UnixMs) -> Option<Waiting> {
     let call =
         work.job.calls.first().filter(|_| work.job.kind == JobKind::Command && split::is_null(&work.product.reply))?;
-    let (spec, block) = (call.command.spec, split::block(call.command.spec, Args::new(&borrowed(&call.words)), now)?);
+    let spec = call.command.spec;
+    let block = split::block(call.command.spec, Args::new(&borrowed(&call.words)), now)?;
     let versions = BTreeMap::from_iter(std::mem::take(&mut work.product.notes.versions));
     let keys = Vec::from_iter(
         block.keys.iter().map(|key| (Key::new(work.job.db, key), versions.get(&**key).copied().flatten())),

@@ -257,7 +257,11 @@ impl Host for Node {
             };
         }
         match (&work.attempt, answers) {
-            (Attempt::Thread(thread), answers) => answers.into_iter().for_each(|answers| _ = thread.send(answers)),
+            (Attempt::Thread(thread), answers) => {
+                if let Some(answers) = answers {
+                    let _ = thread.send(answers);
+                }
+            }
             (_, answers) => self.ran.push((request, work.run_here(answers))),
         }
     }

@@ -68,7 +68,8 @@ pub(super) struct Links {
 
 impl Links {
     pub(super) fn new(poll: Poll) -> Links {
-        let (events, connections) = (Events::with_capacity(64), BTreeMap::new());
+        let events = Events::with_capacity(64);
+        let connections = BTreeMap::new();
         Links { poll, events, peers: Vec::new(), connections, serial: 0, warned_at: None, received: Vec::new() }
     }
 
@@ -97,7 +98,8 @@ impl Links {
         }
         pending.extend(purpose.map(|purpose| (number, purpose)));
         let output = login.as_mut().map_or(&mut link.output, |(_, queued)| queued);
-        let (number, bytes) = (number.to_string(), message.encode());
+        let number = number.to_string();
+        let bytes = message.encode();
         encode_request(output, &Vec::from_iter([b"TXN", number.as_bytes()].into_iter().chain(bytes.chunks(CHUNK))));
     }
 

@@ -81,14 +81,19 @@ impl Runners {
         let has_thread =
             self.idle.fetch_update(Ordering::AcqRel, Ordering::Acquire, |idle| idle.checked_sub(1)).is_ok();
         if !has_thread && self.threads < RUNNERS {
-            let (data, tasks, results) = (Arc::clone(data), self.tasks.1.clone(), self.results.clone());
-            let (number, idle) = (self.threads + 1, Arc::clone(&self.idle));
+            let data = Arc::clone(data);
+            let tasks = self.tasks.1.clone();
+            let results = self.results.clone();
+            let number = self.threads + 1;
+            let idle = Arc::clone(&self.idle);
             let work = move || {
                 let mut runner = Runner::new(data, number, results);
                 for task in tasks {
                     let done = runner.run(task);
                     idle.fetch_add(1, Ordering::AcqRel);
-                    done.into_iter().for_each(|done| runner.results.send(done));
+                    if let Some(done) = done {
+                        runner.results.send(done);
+                    }
                 }
             };
             let is_started = std::thread::Builder::new().name("txn-runner".to_owned()).spawn(work).is_ok();
@@ -133,21 +138,31 @@ impl Runner {
         if std::mem::replace(generation, published) != published {
             local.adopt(Arc::new(without_gates(&data.published())));
         }
-        let (request, job) = (task.request, Arc::clone(&task.job));
+        let request = task.request;
+        let job = Arc::clone(&task.job);
         let exchange = Arc::new(Mutex::new(Exchange::new(task, results.clone())));
         let (client, mut session) = client.split();
         session.trust();
-        (session.db, session.protocol, session.peer) = (job.db, job.protocol, job.asker.peer());
-        (session.user, session.unrestricted) = (job.user.clone(), job.is_unrestricted);
+        session.db = job.db;
+        session.protocol = job.protocol;
+        session.peer = job.asker.peer();
+        session.user = job.user.clone();
+        session.unrestricted = job.is_unrestricted;
 
-        let (now, started, Product { mut reply, .. }) = (data.now(), local.ticker.now(), Product::of(&job));
+        let now = data.now();
+        let started = local.ticker.now();
+        let Product { mut reply, .. } = Product::of(&job);
         let scope = &local.published.scope(now.unix, Rng::new(rand::random()));
-        let (access, origin, command) = (Access::Withheld, Origin::Transaction, exec());
+        let access = Access::Withheld;
+        let origin = Origin::Transaction;
+        let command = exec();
         local.remote = Some(Arc::clone(&exchange) as _);
-        let (out, limit) = (&mut reply, job.limit);
+        let out = &mut reply;
+        let limit = job.limit;
         let mut cx = Cx { data, client, session, access, scope, local, net: None, out, limit, now, origin, command };
         run_calls(&mut cx, &job, &exchange);
-        let (db, nanos) = (cx.session.db, cx.local.ticker.since(started));
+        let db = cx.session.db;
+        let nanos = cx.local.ticker.since(started);
         local.remote = None;
         if job.kind == JobKind::Transaction {
             local.called(exec(), nanos, Verdict::Done);
@@ -169,7 +184,8 @@ pub(super) fn exec() -> &'static crate::data::table::Command {
 }
 
 fn run_calls(cx: &mut Cx<'_, '_>, job: &Job, exchange: &Mutex<Exchange>) {
-    let (mut rest, mut watched) = (&job.calls[..], job.watched.as_ref());
+    let mut rest = &job.calls[..];
+    let mut watched = job.watched.as_ref();
     while !exchange.lock().is_over() && (!rest.is_empty() || watched.is_some()) {
         let mut guard = exchange.lock();
         let is_taken = |call: &&crate::data::txn::Call| {

@@ -83,7 +83,8 @@ pub(super) fn is_together(map: &Map, slots: &SlotSet) -> bool {
 
 /// Whether a [`Sequence`] can run a command. The others need a thread of their own.
 pub(super) fn takes(map: &Map, command: &Command, args: Args<'_>) -> bool {
-    let (spec, slots) = (command.spec, SlotSet::of_keys(command.spec.keys_of(args)));
+    let spec = command.spec;
+    let slots = SlotSet::of_keys(command.spec.keys_of(args));
     let is_on_keys = matches!(command.runner, Runner::Data(_)) || (spec.only_reads() && !spec.flags.has(Flags::SCRIPT));
     matches!(spec.split, Split::Message { .. })
         || (is_on_keys
@@ -112,7 +113,8 @@ impl Setting<'_> {
 
     /// The action that runs a command. The output has `used` bytes.
     pub(super) fn action(&self, words: Vec<Vec<u8>>, used: usize) -> Action {
-        let (is_resp3, is_of_script) = (self.protocol == Protocol::Resp3, self.origin() == Origin::Script);
+        let is_resp3 = self.protocol == Protocol::Resp3;
+        let is_of_script = self.origin() == Origin::Script;
         Action::Command { db: self.db.0, words, is_resp3, is_of_script, room: self.limit.saturating_sub(used) as u64 }
     }
 }
@@ -159,8 +161,8 @@ impl Sequence {
             return Err(reply);
         }
         for begun in self.begun.iter_mut().filter(|begun| begun.reply.is_none()) {
-            let (mut replies, mut keys) =
-                (Vec::with_capacity(begun.asked), std::mem::take(&mut begun.keys).into_iter());
+            let mut replies = Vec::with_capacity(begun.asked);
+            let mut keys = std::mem::take(&mut begun.keys).into_iter();
             for answer in answers.by_ref().take(begun.asked) {
                 replies.push(match answer {
                     Answer::Reply { bytes, version, is_untracked, .. } => {
@@ -188,12 +190,15 @@ impl Sequence {
         notes: &mut Notes,
         out: &mut Vec<u8>,
     ) -> Result<Vec<Query>, Vec<u8>> {
-        let (mut queries, mut may_go_on) = (Vec::new(), true);
+        let mut queries = Vec::new();
+        let mut may_go_on = true;
         for begun in &mut self.begun {
             may_go_on = begun.advance(&calls[begun.index], setting, notes, (&mut queries, out.len()));
         }
         while let Some(call) = calls.get(self.next).filter(|_| may_go_on) {
-            let (rounds, keys, reply) = (Vec::new(), Vec::new(), call.refusal.clone());
+            let rounds = Vec::new();
+            let keys = Vec::new();
+            let reply = call.refusal.clone();
             let mut begun = Begun { index: self.next, rounds, asked: 0, keys, is_whole: false, reply };
             may_go_on = begun.advance(call, setting, notes, (&mut queries, out.len()));
             self.begun.push_back(begun);
@@ -219,8 +224,10 @@ impl Begun {
         if self.reply.is_some() {
             return true;
         }
-        let (spec, words) = (call.command.spec, borrowed(&call.words));
-        let (args, gate) = (Args::new(&words), setting.gate(spec.flags));
+        let spec = call.command.spec;
+        let words = borrowed(&call.words);
+        let args = Args::new(&words);
+        let gate = setting.gate(spec.flags);
         if self.rounds.is_empty() {
             notes.note(call.command, args);
             let (slots, action) = match spec.split {
@@ -254,7 +261,8 @@ impl Begun {
                 self.asked = steps.len();
                 let mut counts_as = if self.rounds.is_empty() { call.words[0].clone() } else { Vec::new() };
                 for split::Step { key, words } in steps {
-                    let (action, counts_as) = (setting.action(words, used), std::mem::take(&mut counts_as));
+                    let action = setting.action(words, used);
+                    let counts_as = std::mem::take(&mut counts_as);
                     queries.push(Step { action, gate, counts_as }.on([Slot::of(args.at(key))]));
                     if spec.split == Split::Streams && setting.source == Source::Client {
                         self.keys.push(call.words[key].clone());

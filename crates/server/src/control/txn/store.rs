@@ -55,7 +55,8 @@ pub(super) struct Store {
 impl Store {
     pub(super) fn new(storage: Arc<Storage>) -> Store {
         let data = Arc::clone(&storage.data);
-        let (published, now) = (data.published(), data.now());
+        let published = data.published();
+        let now = data.now();
         let scope = published.scope(now.unix, Rng::new(rand::random()));
         let mut local = Local::new(published, data.txn.statistics_of(0), DRIVER);
         local.by_slot = true;
@@ -108,7 +109,8 @@ impl Store {
     /// A message may tell of a write, so with durable writes it waits until that is committed.
     fn pass_messages_on(&mut self) {
         self.messages.truncate(if self.leads() { usize::MAX } else { 0 });
-        let (data, point) = (&self.data, &self.data.commit_point);
+        let data = &self.data;
+        let point = &self.data.commit_point;
         if point.is_on() && !self.messages.is_empty() {
             point.wait(DRIVER);
         }
@@ -179,9 +181,9 @@ impl Store {
             let written = SlotSet::of_slots(writes.iter().map(|(slot, _)| *slot));
             let mut view = self.member.view(written.clone(), &scope);
             let kept = BTreeSet::from_iter(written.iter().filter(|slot| view.keep_draft(*slot)));
-            writes
-                .iter()
-                .for_each(|(slot, write)| take_effect(&mut view, &mut self.local, *slot, write, kept.contains(slot)));
+            for (slot, write) in &writes {
+                take_effect(&mut view, &mut self.local, *slot, write, kept.contains(slot));
+            }
             append(&self.data, &mut self.local, record);
             self.ready.extend(view.take_ready());
             true
@@ -194,11 +196,14 @@ impl Store {
             None => self.local.stats.dirty.add(writes.len() as i64),
         }
         self.has_changed = true;
-        writes.into_iter().for_each(|(_, write)| self.publish(write));
+        for (_, write) in writes {
+            self.publish(write);
+        }
     }
 
     fn publish(&mut self, write: Write) {
-        let (data, mask) = (&self.data, self.local.events.mask);
+        let data = &self.data;
+        let mask = self.local.events.mask;
         match write {
             Write::Event { key, class, name } if mask.intersects(Class(class)) => {
                 pubsub::publish_event(data, mask, &String::from_utf8_lossy(&name), Db(key.db), &key.name);
@@ -227,7 +232,8 @@ impl Store {
             // A primary that steps down unblocks all clients.
             return self.ready.truncate(if self.leads() { usize::MAX } else { 0 });
         }
-        let (data, local) = (&self.data, &mut self.local);
+        let data = &self.data;
+        let local = &mut self.local;
         for (db, key) in self.ready.drain(..) {
             let mut view = self.member.view(SlotSet::One(Slot::of(&key)), &self.scope);
             view.signal(db, &key);

@@ -76,7 +76,8 @@ impl Work {
         let Work { job, attempt: Attempt::Here(sequence, map), product, .. } = self else {
             unreachable!("the caller has begun such an attempt")
         };
-        let (source, is_transaction) = (source_of(job), job.kind == JobKind::Transaction);
+        let source = source_of(job);
+        let is_transaction = job.kind == JobKind::Transaction;
         let setting = Setting { map, db: job.db, protocol: job.protocol, limit: job.limit, source, is_transaction };
         let run = || {
             let mut queries = Vec::new();

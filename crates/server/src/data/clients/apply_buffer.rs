@@ -64,7 +64,8 @@ impl ApplyBuffer {
     /// Starts a piece of `piece` bytes, and returns all bytes that were not applied yet. The piece also includes the
     /// rest of the request in which it ends.
     pub fn begin(&mut self, piece: usize) -> Due {
-        (self.due, self.stuck) = (piece, self.len());
+        self.stuck = self.len();
+        self.due = piece;
         Due { bytes: Arc::clone(&self.bytes), from: self.applied }
     }
 
@@ -77,9 +78,11 @@ impl ApplyBuffer {
     #[inline]
     pub fn advance(&mut self, count: usize) -> bool {
         debug_assert!(count <= self.len());
-        (self.applied, self.stuck) = (self.applied + count, 0);
+        self.applied += count;
+        self.stuck = 0;
         if self.is_empty() && self.heap_bytes() > KEPT {
-            (self.bytes, self.applied) = (Arc::default(), 0);
+            self.bytes = Arc::default();
+            self.applied = 0;
         }
         self.due = self.due.saturating_sub(count);
         self.due == 0
@@ -106,7 +109,9 @@ mod tests {
 
     #[test]
     fn bytes_leave_in_the_order_in_which_they_came_however_they_are_cut() {
-        let (mut buffer, mut next, mut expected) = (ApplyBuffer::new(vec![0, 1, 2]), 3u8, 0u8);
+        let mut buffer = ApplyBuffer::new(vec![0, 1, 2]);
+        let mut next = 3u8;
+        let mut expected = 0u8;
         for round in 0..10_000usize {
             let fresh: Vec<u8> = (0..round % 7).map(|index| next.wrapping_add(index as u8)).collect();
             next = next.wrapping_add(fresh.len() as u8);

@@ -62,7 +62,9 @@ pub struct Client {
 impl Client {
     /// `owner` is the owner of the thread that serves the client.
     pub fn new(id: ClientId, worker: usize, owner: Owner, session: Session) -> Arc<Client> {
-        let (condemned, aside, limits) = (AtomicBool::new(false), Mutex::default(), Mutex::default());
+        let condemned = AtomicBool::new(false);
+        let aside = Mutex::default();
+        let limits = Mutex::default();
         Arc::new(Client { id, worker, condemned, aside, limits, cell: SessionCell::new(owner, session) })
     }
 
@@ -490,7 +492,9 @@ impl Session {
 
     /// Makes it a connection of the server itself, which may do everything.
     pub fn trust(&mut self) {
-        (self.authenticated, self.unrestricted, self.user) = (true, true, None);
+        self.authenticated = true;
+        self.unrestricted = true;
+        self.user = None;
     }
 
     /// Updates `unrestricted` after a change of the user or of its rules.

@@ -21,7 +21,8 @@ const FIRST_BUFFER: usize = 16 << 10;
 /// if it is unknown.
 pub fn describe(client: &Client, session: &Session, now: Now, under_way: usize) -> String {
     let mut line = String::with_capacity(512);
-    let (address, local) = (session.peer.remote(), session.peer.local());
+    let address = session.peer.remote();
+    let local = session.peer.local();
     let name = String::from_utf8_lossy(&session.name);
     let multi = session.transaction.as_ref().map_or(-1, |transaction| transaction.queue.len() as i64);
     // While a connection was set aside, another thread has recorded its last command.

@@ -41,7 +41,10 @@ impl Durability {
     /// Records that the output up to `cleared` may be sent, and that there is no more.
     #[inline]
     pub fn clear(&mut self, cleared: u64) {
-        (self.cleared, self.shows_data, self.still_waits, self.has_changed) = (cleared, false, None, false);
+        self.cleared = cleared;
+        self.shows_data = false;
+        self.still_waits = None;
+        self.has_changed = false;
     }
 
     /// Whether its unsent replies wait for replicas. `by_default` is `sync-replication`.

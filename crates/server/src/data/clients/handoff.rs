@@ -29,7 +29,8 @@ impl ObserverHandoff {
     /// # Errors
     /// The process has no descriptor left.
     pub fn of(client: &Arc<Client>, session: &Session) -> io::Result<ObserverHandoff> {
-        let (protocol, is_subscriber) = (session.protocol, session.is_subscriber());
+        let protocol = session.protocol;
+        let is_subscriber = session.is_subscriber();
         Ok(ObserverHandoff { client: Arc::clone(client), socket: session.socket.try_clone()?, protocol, is_subscriber })
     }
 }

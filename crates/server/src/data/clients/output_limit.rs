@@ -59,7 +59,8 @@ pub fn on_cut(session: &mut Session, kept: usize) {
     session.lent = Lent::default();
     session.out.truncate(kept.max(session.sent));
     session.out.shrink_to_fit();
-    (session.closing, session.excess) = (Some(Closing::Now), Excess::Fatal);
+    session.closing = Some(Closing::Now);
+    session.excess = Excess::Fatal;
 }
 
 /// Counts and logs a client that is closed for its output.

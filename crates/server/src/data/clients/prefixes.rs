@@ -71,7 +71,8 @@ mod tests {
         let mut rng = Rng::new(3);
         let mut word = || (0..rng.below(6)).map(|_| rng.below(3) as u8).collect::<Box<[u8]>>();
         for _ in 0..300 {
-            let (mut all, mut own) = (BTreeMap::<Box<[u8]>, ()>::new(), Prefixes::default());
+            let mut all = BTreeMap::<Box<[u8]>, ()>::new();
+            let mut own = Prefixes::default();
             for _ in 0..20 {
                 let new = word();
                 let expected = all.keys().rev().filter(|known| new.starts_with(known)).map(|known| &**known);

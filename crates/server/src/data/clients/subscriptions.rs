@@ -51,7 +51,8 @@ impl Subscriptions {
     pub fn insert(&mut self, kind: Kind, name: &[u8]) -> bool {
         let is_new = self.names[kind as usize].insert(name.into());
         if is_new {
-            (self.len, self.name_bytes) = (self.len + 1, self.name_bytes + name.len());
+            self.len += 1;
+            self.name_bytes += name.len();
         }
         is_new
     }
@@ -60,7 +61,8 @@ impl Subscriptions {
     pub fn remove(&mut self, kind: Kind, name: &[u8]) -> bool {
         let was_there = self.names[kind as usize].remove(name);
         if was_there {
-            (self.len, self.name_bytes) = (self.len - 1, self.name_bytes - name.len());
+            self.len -= 1;
+            self.name_bytes -= name.len();
         }
         was_there
     }

@@ -36,7 +36,8 @@ impl Queued {
     /// Its arguments, beginning with its name.
     #[inline]
     pub fn words(&self) -> SmallVec<[&[u8]; 8]> {
-        let (mut words, mut rest) = (SmallVec::with_capacity(self.lengths.len()), &*self.text);
+        let mut words = SmallVec::with_capacity(self.lengths.len());
+        let mut rest = &*self.text;
         for &length in &self.lengths {
             let (word, behind) = rest.split_at(length);
             words.push(word);

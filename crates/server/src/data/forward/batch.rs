@@ -42,7 +42,8 @@ impl Gateway<'_> {
         if self.scatter() || self.bundle() {
             return;
         }
-        let (guest, input) = (self.guest_at(link), std::mem::take(&mut self.session.input));
+        let guest = self.guest_at(link);
+        let input = std::mem::take(&mut self.session.input);
         let (sent, sources) = self.collect(guest, &input);
         if sent.is_blocking && self.session.has_ended {
             // The client is gone, so a popped element would be lost.
@@ -51,7 +52,9 @@ impl Gateway<'_> {
         }
         let queue = self.session.transaction.as_ref().map(|transaction| {
             let mut queue = Vec::new();
-            transaction.queue.iter().for_each(|queued| encode_request(&mut queue, &queued.words()));
+            for queued in &transaction.queue {
+                encode_request(&mut queue, &queued.words());
+            }
             queue
         });
         let watch = self.session.watch.as_ref().filter(|_| sent.is_exec);
@@ -90,7 +93,8 @@ impl Gateway<'_> {
             has_replied: false,
             is_exec: false,
         };
-        let (mut requests, mut sources) = (Requests::new(input), Vec::new());
+        let mut requests = Requests::new(input);
+        let mut sources = Vec::new();
         let is_alone = self.is_alone();
         while sent.len < BATCH_MAX {
             if sent.count > 0 {
@@ -103,7 +107,9 @@ impl Gateway<'_> {
             if sent.count > 0 && !self.may_follow(guest, command, args) {
                 break;
             }
-            (sent.len, sent.count, self.session.last_command) = (sent.len + bytes.len(), sent.count + 1, Some(command));
+            sent.len += bytes.len();
+            sent.count += 1;
+            self.session.last_command = Some(command);
             sent.is_repeatable &= is_repeatable(command);
             sent.is_blocking = command.spec.flags.has(Flags::BLOCKING);
             self.front.note_sent(command.spec.flags, args);
@@ -163,9 +169,13 @@ impl Gateway<'_> {
             let count = if done == sent.len { sent.count } else { 1 };
             self.local.stats.gateway.forwarded.add(count as i64);
             if sent.is_exec {
-                (self.session.transaction, self.session.watch, self.session.db) = (None, None, Db(end.db));
+                self.session.transaction = None;
+                self.session.watch = None;
+                self.session.db = Db(end.db);
             }
-            end.span.into_iter().for_each(|span| self.after_span(span));
+            if let Some(span) = end.span {
+                self.after_span(span);
+            }
             self.count_answered(count);
         }
         let attempt = &mut self.front.attempt;

@@ -23,9 +23,12 @@ impl Gateway<'_> {
         if !self.may_reorder() || self.session.commands < self.front.unbundled_until {
             return false;
         }
-        let (mut input, mut calls) = (Requests::new(&self.session.input), Vec::new());
+        let mut input = Requests::new(&self.session.input);
+        let mut calls = Vec::new();
         input.limits = Limits::authenticated(self.local.published.settings.max_string);
-        let (mut len, mut changes, mut last) = (0, 0, None);
+        let mut len = 0;
+        let mut changes = 0;
+        let mut last = None;
         while len < BATCH_MAX
             && calls.len() < REQUESTS_MAX
             && let Some(Request { words, bytes }) = input.read()

@@ -24,7 +24,9 @@ impl Links {
             // The next turn meets an error again.
             let _ = link.wire.flush();
         }
-        self.incoming.values_mut().for_each(|link| link.wire.is_readable = true);
+        for link in self.incoming.values_mut() {
+            link.wire.is_readable = true;
+        }
         self.read_incoming(|| Message::Pong);
         self.arrived.retain(|(link, stream, message)| {
             let (Ok(Message::Run(batch)), Some(link)) = (Message::decode(message), self.incoming.get_mut(link)) else {
@@ -40,12 +42,17 @@ impl Links {
             };
             match refusal {
                 None => link.wire.send(*stream, &Message::Output { has_pushes: false, bytes: b"+OK\r\n" }),
-                Some(error) => (end.stop, end.rest) = (Some(Stop::Refused(error)), batch.requests.len() as u64),
+                Some(error) => {
+                    end.stop = Some(Stop::Refused(error));
+                    end.rest = batch.requests.len() as u64;
+                }
             }
             link.wire.send(*stream, &Message::End(end));
             false
         });
-        self.incoming.values_mut().for_each(|link| link.is_broken |= link.wire.flush().is_err());
+        for link in self.incoming.values_mut() {
+            link.is_broken |= link.wire.flush().is_err();
+        }
     }
 }
 

@@ -28,9 +28,15 @@ pub fn rewrite(view: &KeyView<'_>, effects: &mut Effects, spec: &Spec, db: Db, a
     effects.clear();
     effects.changed(dirty as usize);
     match spec.split {
-        Split::Sum => args.from(1).iter().for_each(|key| effects.record(db, &[spec.name.as_bytes(), key])),
+        Split::Sum => {
+            for key in args.from(1) {
+                effects.record(db, &[spec.name.as_bytes(), key]);
+            }
+        }
         _ if matches!(spec.keys, [(Keys::Span { step: 2, .. }, _)]) => {
-            args.from(1).chunks(2).for_each(|pair| effects.record(db, &[b"SET", pair[0], pair[1]]))
+            for pair in args.from(1).chunks(2) {
+                effects.record(db, &[b"SET", pair[0], pair[1]]);
+            }
         }
         Split::Member => {
             effects.record(db, &[b"SREM", args.at(1), args.at(3)]);
@@ -44,8 +50,12 @@ pub fn rewrite(view: &KeyView<'_>, effects: &mut Effects, spec: &Spec, db: Db, a
         }
         _ => {
             let mut written = Indices::new();
-            spec.keys.iter().filter(|(_, access)| access.writes()).for_each(|(keys, _)| keys.find(args, &mut written));
-            written.into_iter().for_each(|index| record_whole(view, effects, db, args.at(index)));
+            for (keys, _) in spec.keys.iter().filter(|(_, access)| access.writes()) {
+                keys.find(args, &mut written);
+            }
+            for index in written {
+                record_whole(view, effects, db, args.at(index));
+            }
         }
     }
 }
@@ -75,7 +85,8 @@ fn record_move(view: &KeyView<'_>, effects: &mut Effects, db: Db, args: Args<'_>
 /// Records a key as it is now.
 fn record_whole(view: &KeyView<'_>, effects: &mut Effects, db: Db, key: &[u8]) {
     let Some(entry) = view.peek_raw(db, key) else { return effects.record(db, &[b"DEL", key]) };
-    let (mut payload, expiry) = (Vec::new(), entry.expiry().map_or(0, |at| at.0).to_string());
+    let mut payload = Vec::new();
+    let expiry = entry.expiry().map_or(0, |at| at.0).to_string();
     dump::encode(&mut payload, entry.value(), &WriteOptions::default());
     effects.record(db, &[b"RESTORE", key, expiry.as_bytes(), &payload, b"REPLACE", b"ABSTTL"]);
 }

@@ -63,7 +63,9 @@ impl Worker {
             Some(Decision::RunAndStartOver) => {
                 let step = self.run_here(client, words, raw, place);
                 gateway::with(&mut self.thread, client, |gateway| {
-                    gateway.front.guests.clone().into_iter().for_each(|guest| gateway.dismiss(guest.number));
+                    for guest in gateway.front.guests.clone() {
+                        gateway.dismiss(guest.number);
+                    }
                     gateway.front.is_described = false;
                     gateway.keep_listening();
                 });
@@ -116,7 +118,8 @@ impl Worker {
     /// Runs a request here, and keeps its reply until the other nodes have answered too.
     fn run_first(&mut self, client: &Arc<Client>, words: &[&[u8]], policy: Policy) -> Step {
         let mut session = self.thread.presence.session(client);
-        let (start, mode) = (session.out.len(), std::mem::replace(&mut session.replies, ReplyMode::On));
+        let start = session.out.len();
+        let mode = std::mem::replace(&mut session.replies, ReplyMode::On);
         let step = self.run_here(client, words, None, None);
         let mut session = self.thread.presence.session(client);
         session.replies = mode;
@@ -191,7 +194,8 @@ impl Gateway<'_> {
 
     /// Whether the client may send this request. If not, the gates have the error.
     pub(super) fn is_admitted(&self, command: &Command, args: Args<'_>) -> bool {
-        let (session, flags) = (&*self.session, command.spec.flags);
+        let session = &*self.session;
+        let flags = command.spec.flags;
         let is_allowed = || match guard::judge(session, command, args) {
             _ if session.is_stranger(&self.local.published) => flags.has(Flags::NO_AUTH),
             // Queued commands are checked again when they run.
@@ -274,9 +278,11 @@ impl Gateway<'_> {
             transaction.queue.clear();
             return Decision::Run;
         }
-        let (mut uses_data, mut changes_session) = (self.session.watch.is_some(), false);
+        let mut uses_data = self.session.watch.is_some();
+        let mut changes_session = false;
         for queued in &transaction.queue {
-            let (command, words) = (queued.command, queued.words());
+            let command = queued.command;
+            let words = queued.words();
             match policy(self.data.is_clustered, command, Args::new(&words)) {
                 Policy::Here | Policy::Info | Policy::Listen { .. } | Policy::Tracking => {
                     changes_session |=

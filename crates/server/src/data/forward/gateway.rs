@@ -44,7 +44,8 @@ pub(super) fn with<R>(thread: &mut Thread, client: &Client, work: impl FnOnce(&m
     let mut plain = session.plain.take()?;
     let result = match &mut *plain {
         Plain::Front(front) => {
-            let (links, now) = (&mut *net.links, now.mono);
+            let links = &mut *net.links;
+            let now = now.mono;
             if !links.topology.is_of(basis(&local.published)) {
                 links.topology.follow(basis(&local.published), &data.config.load());
             }
@@ -90,7 +91,8 @@ impl Gateway<'_> {
 
     /// Routes the next request again after a delay, or refuses it if it has waited long enough. Nothing of it was done.
     pub(super) fn wait(&mut self) {
-        let (limit, attempt) = (self.wait_limit(), &mut self.front.attempt);
+        let limit = self.wait_limit();
+        let attempt = &mut self.front.attempt;
         if !std::mem::replace(&mut attempt.has_waited, true) {
             self.local.stats.gateway.waits.add(1);
         }
@@ -100,7 +102,8 @@ impl Gateway<'_> {
             return self.give_up();
         }
         let at = deadline.min(self.now + (BACKOFF.0 * (1 << attempt.repeats.min(8))).min(BACKOFF.1));
-        (attempt.repeats, attempt.asks) = (attempt.repeats + 1, None);
+        attempt.repeats += 1;
+        attempt.asks = None;
         self.links.timers.insert((at, self.client.id));
         self.begin(Task::Waiting);
     }
@@ -156,7 +159,8 @@ impl Gateway<'_> {
             self.links.outgoing[link].fronts.insert(number, self.client.id);
             self.front.guests.push(GuestHandle { link, number, profile: 0, has_written: false, watch: 0 });
         }
-        let (guest, (profile, version)) = (&mut self.front.guests[at], &self.front.profile);
+        let guest = &mut self.front.guests[at];
+        let (profile, version) = &self.front.profile;
         let wire = &mut self.links.outgoing[link].wire;
         if std::mem::replace(&mut guest.profile, *version) != *version {
             wire.outbox.send(guest.number, |out| out.extend_from_slice(profile));
@@ -179,11 +183,13 @@ impl Gateway<'_> {
 
     /// Brings the profile up to date.
     fn describe(&mut self) {
-        let (session, front) = (&*self.session, &mut *self.front);
+        let session = &*self.session;
+        let front = &mut *self.front;
         if front.is_described && front.user.as_ref().map(Arc::as_ptr) == session.user.as_ref().map(Arc::as_ptr) {
             return;
         }
-        (front.is_described, front.user) = (true, session.user.clone());
+        front.is_described = true;
+        front.user = session.user.clone();
         let rules = session.user.as_deref().map(|user| {
             let mut user = user.clone();
             user.set_password(None);
@@ -193,7 +199,8 @@ impl Gateway<'_> {
             noloop: tracking.noloop,
             prefixes: tracking.prefixes.iter().collect(),
         });
-        let (address, mut bytes) = (session.peer.remote(), Vec::new());
+        let address = session.peer.remote();
+        let mut bytes = Vec::new();
         let user = rules.as_deref().map(|rules| (session.user_name(), rules));
         Message::Profile(Profile {
             id: self.client.id.0,
@@ -253,7 +260,9 @@ impl Gateway<'_> {
     /// Tells a client that tracks keys that its copies of these are stale.
     pub(super) fn invalidate(&mut self, keys: &[&[u8]]) {
         self.front.invalidated.take_if(|known| known.len() + keys.len() > INVALIDATED_MAX);
-        self.front.invalidated.iter_mut().for_each(|known| known.extend(keys.iter().copied().map(Box::from)));
+        if let Some(known) = &mut self.front.invalidated {
+            known.extend(keys.iter().copied().map(Box::from));
+        }
         tracking::tell_keys(self.data, self.session, Some(keys));
     }
 

@@ -25,7 +25,8 @@ fn part(target: Target) -> Part {
 /// A part whose reply is known from the start.
 fn answered(reply: Vec<u8>) -> Part {
     let mut part = part(Target::Own);
-    (part.state, part.answer.reply) = (PartState::Answered, Some(reply));
+    part.state = PartState::Answered;
+    part.answer.reply = Some(reply);
     part
 }
 
@@ -45,14 +46,16 @@ impl Gateway<'_> {
         if !words.is_empty() {
             encode_request(&mut request, words);
         }
-        let (fallback, watched, parts) = (Vec::new(), Vec::new(), Vec::new());
+        let fallback = Vec::new();
+        let watched = Vec::new();
+        let parts = Vec::new();
         Gather { kind, merge, began: self.now, request, fallback, listen: None, watched, parts }
     }
 
     /// A request that has changed settings reaches the other nodes as their new values. A node that misses them gets them later.
     fn gather_at_nodes(&mut self, merge: Merge, words: &[&[u8]]) -> Gather {
-        let (settings, mut gather) =
-            (std::mem::take(&mut self.front.settings), self.new_gather(GatherKind::Nodes, merge, words));
+        let settings = std::mem::take(&mut self.front.settings);
+        let mut gather = self.new_gather(GatherKind::Nodes, merge, words);
         if !settings.is_empty() {
             self.data.drivers().await_saved_settings();
             gather.fallback = std::mem::take(&mut gather.request);
@@ -109,7 +112,8 @@ impl Gateway<'_> {
     fn gather_watch(&mut self, args: Args<'_>) -> Option<Gather> {
         let mut gather = self.new_gather(GatherKind::Read { covers: false }, Merge::First, &[]);
         gather.request = args.at(0).to_vec();
-        let (db, watched) = (self.session.db, self.session.watch.iter().flat_map(|watch| &watch.keys));
+        let db = self.session.db;
+        let watched = self.session.watch.iter().flat_map(|watch| &watch.keys);
         let mut known = HashSet::<&[u8]>::from_iter(watched.filter(|(at, _, _)| *at == db).map(|(_, key, _)| &**key));
         for key in args.from(1).iter().filter(|key| known.insert(key)) {
             gather.watched.push((self.links.topology.owner(Slot::of(key))?.clone(), (*key).into()));
@@ -119,9 +123,12 @@ impl Gateway<'_> {
             return None;
         }
         if self.session.watch.is_none() {
-            (self.session.watch, self.front.watch) = (Some(Box::default()), rand::random_range(1..u64::MAX));
+            self.session.watch = Some(Box::default());
+            self.front.watch = rand::random_range(1..u64::MAX);
         }
-        gather.parts.extend(gather.watched.is_empty().then(|| answered(b"+OK\r\n".to_vec())));
+        if gather.watched.is_empty() {
+            gather.parts.push(answered(b"+OK\r\n".to_vec()));
+        }
         Some(gather)
     }
 
@@ -148,7 +155,8 @@ impl Gateway<'_> {
 
     /// Goes on with a request that has run here, and got this reply.
     pub(super) fn spread(&mut self, policy: Policy, words: &[&[u8]], reply: Vec<u8>) {
-        let (primaries, has_failed) = (self.links.topology.primaries.clone(), reply.starts_with(b"-"));
+        let primaries = self.links.topology.primaries.clone();
+        let has_failed = reply.starts_with(b"-");
         let (mut gather, targets) = match policy {
             Policy::EachNode(merge) => {
                 let others = match self.data.is_clustered {
@@ -156,7 +164,9 @@ impl Gateway<'_> {
                     false => self.data.drivers().replica_addresses(),
                 };
                 let targets: Vec<_> = primaries.into_iter().chain(others.into_iter().map(Target::At)).collect();
-                targets.iter().for_each(|target| self.links.forgive(target));
+                for target in &targets {
+                    self.links.forgive(target);
+                }
                 (self.gather_at_nodes(merge, words), targets)
             }
             Policy::Info => {
@@ -218,7 +228,8 @@ impl Gateway<'_> {
         let number = self.guest_at(link).number;
         let covers_all = gather.kind == GatherKind::Wait && self.front.has_written_anywhere;
         let guest = self.front.guests.iter_mut().find(|guest| guest.number == number);
-        let (target, mut watch) = (&self.links.outgoing[link].target, Vec::new());
+        let target = &self.links.outgoing[link].target;
+        let mut watch = Vec::new();
         let keys = Vec::from_iter(gather.watched.iter().filter(|(owner, _)| owner == target).map(|(_, key)| &**key));
         if let Some(guest) = guest {
             guest.has_written |= gather.kind == GatherKind::Write || covers_all;
@@ -250,22 +261,26 @@ impl Gateway<'_> {
     pub(super) fn end_part(&mut self, mut gather: Box<Gather>, number: u64, end: Option<End>) {
         if let Some(part) = gather.parts.iter_mut().find(|part| part.state == PartState::Sent(number)) {
             let Some(End { stop, coverage, replicas, .. }) = end else {
-                (part.state, part.answer.reply) = (PartState::Unknown, None);
+                part.state = PartState::Unknown;
+                part.answer.reply = None;
                 return self.advance(gather);
             };
-            (part.state, part.coverage) =
-                (if stop.is_some() { PartState::NotDone } else { PartState::Answered }, coverage);
+            part.state = if stop.is_some() { PartState::NotDone } else { PartState::Answered };
+            part.coverage = coverage;
             match stop {
                 Some(Stop::Follows(primary)) => self.links.topology.on_follows(&part.target, primary),
                 Some(Stop::Refused(error)) => {
-                    (part.state, part.answer.reply) = (PartState::Answered, Some([b"-", &*error, b"\r\n"].concat()));
+                    part.state = PartState::Answered;
+                    part.answer.reply = Some([b"-", &*error, b"\r\n"].concat());
                 }
                 _ => {}
             }
             let is_unknown =
                 part.answer.reply.as_ref().is_some_and(|reply| reply.starts_with(b"-ERR unknown subcommand"));
             if is_unknown && !part.is_old && !gather.fallback.is_empty() {
-                (part.state, part.answer.reply, part.is_old) = (PartState::Unsent, None, true);
+                part.state = PartState::Unsent;
+                part.answer.reply = None;
+                part.is_old = true;
             }
             gather.add(replicas.into_iter().map(Target::At));
         }
@@ -296,7 +311,9 @@ impl Gateway<'_> {
             // These guests have missed a change, or are no longer at a primary.
             let is_behind = |link: usize| failed.contains(&&self.links.outgoing[link].target);
             let behind: Vec<_> = self.front.guests.iter().copied().filter(|guest| is_behind(guest.link)).collect();
-            behind.into_iter().for_each(|guest| self.dismiss(guest.number));
+            for guest in behind {
+                self.dismiss(guest.number);
+            }
         }
         if gather.kind == GatherKind::Wait {
             // From here on, the guests remember the offsets.
@@ -317,8 +334,8 @@ impl Gateway<'_> {
         gather.parts.retain(|part| {
             gather.kind != GatherKind::Nodes || part.target != Target::Own || part.state == PartState::Answered
         });
-        let (answers, mut reply): (Vec<Answer>, _) =
-            (gather.parts.into_iter().map(|part| part.answer).collect(), Vec::new());
+        let answers: Vec<Answer> = gather.parts.into_iter().map(|part| part.answer).collect();
+        let mut reply = Vec::new();
         self.front.attempt.outcome = Some(match gather.listen {
             Some(_) => Outcome::RunHere,
             None => {

@@ -114,7 +114,8 @@ impl Worker {
                 self.close(client);
                 return Ok(());
             };
-            (session.unrestricted, session.user) = (user.is_unrestricted(), Some(Arc::new(user)));
+            session.unrestricted = user.is_unrestricted();
+            session.user = Some(Arc::new(user));
         }
         session.name = profile.name.to_vec();
         let Some(wanted) = &profile.tracking else {
@@ -125,7 +126,9 @@ impl Worker {
             return Ok(());
         };
         let mut prefixes = Prefixes::default();
-        wanted.prefixes.iter().for_each(|prefix| prefixes.insert(prefix));
+        for prefix in &wanted.prefixes {
+            prefixes.insert(prefix);
+        }
         // Other threads change keys meanwhile, so a prefix that stays must never be missing.
         let queue = data.trackers.begin(client.id, client.worker, &prefixes);
         if let Some(before) = &session.tracking {
@@ -160,15 +163,20 @@ impl Worker {
         let Ok(command) = dispatch::resolve(args) else { return self.run_here(client, words, raw, place) };
         let Thread { data, presence, local, .. } = &mut self.thread;
         let mut session = presence.session(client);
-        let (start, stop) = (session.out.len(), obstacle(data, &local.published, &session, command, args));
+        let start = session.out.len();
+        let stop = obstacle(data, &local.published, &session, command, args);
         let caches = session.guest().is_some_and(|guest| guest.caches);
-        session.tracking.iter_mut().for_each(|tracking| tracking.caching = caches);
+        if let Some(tracking) = &mut session.tracking {
+            tracking.caching = caches;
+        }
         if stop.is_none() && spanning::is_needed(&local.published, &session, command, args) {
             return spanning::on_request(&mut self.thread, client, command, args);
         }
         let step = match (stop, command.spec.split) {
             (stop @ Some(_), _) => {
-                session.guest_mut().into_iter().for_each(|guest| guest.stop.clone_from(&stop));
+                if let Some(guest) = session.guest_mut() {
+                    guest.stop.clone_from(&stop);
+                }
                 Step::Postponed
             }
             (None, Split::Shards(Shards::Cursor)) => self.scan_for_guest(client, words),
@@ -231,7 +239,9 @@ impl Worker {
             return;
         }
         guest.is_running = false;
-        let (link, stream, is_new) = (guest.link, guest.stream, guest.has_new_request);
+        let link = guest.link;
+        let stream = guest.stream;
+        let is_new = guest.has_new_request;
         let replicas = match guest.is_for_any_node && !data.is_clustered {
             true => data.drivers().replica_addresses(),
             false => Vec::new(),
@@ -245,8 +255,10 @@ impl Worker {
             ..End::default()
         };
         let rest = std::mem::take(&mut session.input);
-        (end.rest, end.again) = (rest.len() as u64, if is_new { rest } else { Vec::new() });
-        (session.blocked, session.transaction) = (None, None);
+        end.rest = rest.len() as u64;
+        end.again = if is_new { rest } else { Vec::new() };
+        session.blocked = None;
+        session.transaction = None;
         if let Some(link) = net.links.incoming.get_mut(&link) {
             link.wire.send(stream, &Message::End(end));
         }
@@ -306,7 +318,8 @@ fn user_of(data: &Data, name: &[u8], rules: &[u8]) -> Option<User> {
 }
 
 fn listen(thread: &mut Thread, client: &Client, topic: Topic, is_on: bool, names: &[&[u8]]) {
-    let (data, mut session) = (&thread.data, thread.presence.session(client));
+    let data = &thread.data;
+    let mut session = thread.presence.session(client);
     let listener = Listener { client: client.id, worker: client.worker };
     let Some(guest) = session.guest_mut() else { return };
     guest.has_pushes = true;
@@ -335,9 +348,12 @@ fn begin(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Result<(), 
     let Thread { data, presence, local, scope, now, .. } = thread;
     let (mut session, locker) = presence.split(client);
     let guest = session.guest_mut().filter(|guest| !guest.is_running).ok_or(Malformed)?;
-    (guest.is_running, guest.has_new_request, guest.coverage) = (true, false, 0);
-    (guest.has_scripts, guest.is_for_any_node, guest.caches) =
-        (batch.scripts.is_some(), batch.is_for_any_node, batch.caches);
+    guest.is_running = true;
+    guest.has_new_request = false;
+    guest.coverage = 0;
+    guest.has_scripts = batch.scripts.is_some();
+    guest.is_for_any_node = batch.is_for_any_node;
+    guest.caches = batch.caches;
     guest.watched = batch.watched.iter().map(|(db, key)| (Db(*db), Box::from(*key))).collect();
     if std::mem::replace(&mut guest.watch, batch.watch) != batch.watch
         && let Some(watch) = session.watch.take()
@@ -352,7 +368,9 @@ fn begin(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Result<(), 
     }
     session.db = Db(batch.db);
     session.protocol = if batch.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-    (session.no_touch, session.routing.asking, session.active_at) = (batch.no_touch, batch.is_asking, now.mono);
+    session.no_touch = batch.no_touch;
+    session.routing.asking = batch.is_asking;
+    session.active_at = now.mono;
     let written = if batch.written == u64::MAX { data.replog.end() } else { Offset(batch.written) };
     session.written = session.written.max(written);
     if session.durability.waits != batch.waits {
@@ -360,7 +378,9 @@ fn begin(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Result<(), 
         // The next sweep counts exactly.
         local.stats.gauges.cautious.add(i64::from(batch.waits == Some(true)));
     }
-    batch.scripts.iter().flatten().for_each(|source| data.scripts.remember(source));
+    for source in batch.scripts.iter().flatten() {
+        data.scripts.remember(source);
+    }
     if let Some(queue) = batch.queue {
         session.transaction = Some(Box::new(transaction(queue)));
         // This guest must have watched each key that is here now. The coordinator asks the owners of the others.
@@ -382,7 +402,8 @@ fn begin(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Result<(), 
 
 /// The transaction with these requests. It is broken if this node doesn't know one of their commands.
 fn transaction(queue: &[u8]) -> Transaction {
-    let (mut transaction, mut requests) = (Transaction::default(), Requests::new(queue));
+    let mut transaction = Transaction::default();
+    let mut requests = Requests::new(queue);
     while let Some(Request { words, .. }) = requests.read() {
         match dispatch::resolve(Args::new(&words)) {
             Ok(command) => transaction.push(command, &words),

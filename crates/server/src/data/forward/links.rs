@@ -146,8 +146,12 @@ impl Outgoing {
             let write = if why.starts_with("the login") { log::warning } else { log::verbose };
             write(&format!("The link for the plain port to {address} is down: {why}"));
         }
-        (self.wire, self.state, self.since, self.health) = (Wire::default(), State::Down, now, Health::Fine);
-        (self.failures, self.failure) = (self.failures.saturating_add(1), why);
+        self.wire = Wire::default();
+        self.state = State::Down;
+        self.since = now;
+        self.health = Health::Fine;
+        self.failures = self.failures.saturating_add(1);
+        self.failure = why;
     }
 
     /// Reads the socket, and goes on with the login if it is under way.
@@ -169,8 +173,12 @@ impl Outgoing {
                 Next::Wait => {}
                 Next::Done => {
                     self.is_loop = login.run_id == data.run_id.as_bytes();
-                    (self.state, self.since, self.failures, self.failure) = (State::Open, now, 0, String::new());
-                    (self.liveness, self.health) = (Liveness::new(now), Health::Fine);
+                    self.state = State::Open;
+                    self.since = now;
+                    self.failures = 0;
+                    self.failure = String::new();
+                    self.liveness = Liveness::new(now);
+                    self.health = Health::Fine;
                 }
             }
         }
@@ -310,7 +318,10 @@ impl Dialer<'_> {
         if let Ok(ip) = address.host.parse::<IpAddr>() {
             return self.connect(index, link, Ok(SocketAddr::new(ip, address.port)));
         }
-        let (data, address, worker, failures) = (self.data.clone(), address.clone(), self.worker, link.failures);
+        let data = self.data.clone();
+        let address = address.clone();
+        let worker = self.worker;
+        let failures = link.failures;
         let look_up = move || {
             // A server may listen on only one of its name's addresses.
             let found = dial::resolve(&address.host, address.port).map(|found| found[failures as usize % found.len()]);
@@ -333,8 +344,9 @@ impl Dialer<'_> {
             Ok(mut connection) => {
                 let login = Login::new(&config, Purpose::Link);
                 connection.output.extend_from_slice(login.first());
-                (link.wire.link, link.state, link.since) =
-                    (Some(connection), State::Opening(Box::new(login)), self.now);
+                link.wire.link = Some(connection);
+                link.state = State::Opening(Box::new(login));
+                link.since = self.now;
             }
             Err(error) => link.fail(error.to_string(), self.now),
         }

@@ -139,14 +139,16 @@ pub struct Login {
 
 impl Login {
     pub fn new(config: &Config, purpose: Purpose) -> Login {
-        let (secrets, mut first) = (Secrets::of(config), Vec::new());
+        let secrets = Secrets::of(config);
+        let mut first = Vec::new();
         let password = config.replication.password.as_ref().filter(|_| secrets.is_empty());
         if let Some(password) = password {
             let user = config.replication.user.as_ref().map_or(quorate_acl::DEFAULT, |user| user.as_bytes());
             encode_request(&mut first, &[b"AUTH", user, password.reveal()]);
         }
         encode_request(&mut first, &[&b"GATEWAY"[..], b"HELLO", VERSION]);
-        let (awaits_auth, own_challenge) = (password.is_some(), rand::random());
+        let awaits_auth = password.is_some();
+        let own_challenge = rand::random();
         Login { purpose, secrets, first, awaits_auth, own_challenge, challenge: None, run_id: Vec::new() }
     }
 

@@ -112,7 +112,8 @@ pub(super) fn needs(session: &Session, command: &Command, args: Args<'_>) -> Nee
         return Needs { all_shards, primary: script, script };
     };
     transaction.queue.iter().fold(Needs::default(), |needs, queued| {
-        let (command, words) = (queued.command, queued.words());
+        let command = queued.command;
+        let words = queued.words();
         let all_shards = matches!(command.spec.split, Split::Shards(_))
             || matches!(policy(true, command, Args::new(&words)), Policy::ReadShards(_) | Policy::EachShard(_))
             || command.has_patterns(Args::new(&words));
@@ -138,7 +139,8 @@ pub fn is_repeatable(command: &Command) -> bool {
 
 impl Gateway<'_> {
     pub(super) fn place(&self, needs: Needs, slots: &SlotSet) -> Placement {
-        let (topology, primaries) = (&self.links.topology, &self.links.topology.primaries);
+        let topology = &self.links.topology;
+        let primaries = &self.links.topology.primaries;
         match destination(needs, slots.as_slice().iter().map(|slot| topology.number_of_owner(*slot)), primaries.len()) {
             Destination::Any => {
                 let is_usable =

@@ -44,7 +44,9 @@ impl Gateway<'_> {
             Task::Scatter(scatter) => {
                 let has_written = scatter.on_replies(guest, bytes);
                 let known = self.front.guests.iter_mut().find(|known| known.number == guest);
-                known.into_iter().for_each(|known| known.has_written |= has_written);
+                if let Some(known) = known {
+                    known.has_written |= has_written;
+                }
             }
             Task::Gather(gather) => {
                 if let Some(part) = gather.parts.iter_mut().find(|part| part.state == PartState::Sent(guest)) {
@@ -75,7 +77,9 @@ impl Gateway<'_> {
         if is_wanted {
             let mut writer = ReplyWriter::new(&mut session.out, session.protocol);
             writer.push(items.len());
-            texts(&items).iter().for_each(|text| writer.bulk(text));
+            for text in &texts(&items) {
+                writer.bulk(text);
+            }
         }
     }
 

@@ -24,7 +24,9 @@ impl Gateway<'_> {
         if !self.may_reorder() || self.data.config.load().plain.order != PipelineOrder::Key {
             return false;
         }
-        let (mut requests, mut input, mut at) = (Vec::new(), Requests::new(&self.session.input), 0);
+        let mut requests = Vec::new();
+        let mut input = Requests::new(&self.session.input);
+        let mut at = 0;
         input.limits = Limits::authenticated(self.local.published.settings.max_string);
         while at < BATCH_MAX
             && let Some(Request { words, bytes }) = input.read()
@@ -39,7 +41,8 @@ impl Gateway<'_> {
             return false;
         }
         let since = self.front.attempt.since.unwrap_or(self.now);
-        let (replies, shares) = (Vec::new(), Vec::new());
+        let replies = Vec::new();
+        let shares = Vec::new();
         self.send_round(Box::new(Scatter {
             requests,
             since,
@@ -91,10 +94,11 @@ impl Gateway<'_> {
             }
         }
         for (link, indices) in batches {
-            let (guest, mut requests) = (self.guest_at(link).number, Vec::new());
-            indices.iter().for_each(|index| {
-                requests.extend_from_slice(&self.session.input[scatter.requests[*index].bytes.clone()])
-            });
+            let guest = self.guest_at(link).number;
+            let mut requests = Vec::new();
+            for index in &indices {
+                requests.extend_from_slice(&self.session.input[scatter.requests[*index].bytes.clone()]);
+            }
             let batch = Batch { is_asking: asked.is_some(), requests: &requests, ..self.header() };
             self.links.outgoing[link].wire.send(guest, &Message::Run(batch));
             scatter.shares.push(Share { guest, link, waiting: indices.into() });
@@ -111,7 +115,11 @@ impl Gateway<'_> {
         match (end.map(|end| end.stop), waiting.front()) {
             (None, _) => scatter.is_unknown |= waiting.iter().any(|index| !scatter.requests[*index].is_repeatable),
             (Some(Some(Stop::Ask(address))), Some(first)) => scatter.asks = Some((*first, address)),
-            (Some(Some(Stop::Refused(error))), _) => waiting.iter().for_each(|index| scatter.refuse(*index, &error)),
+            (Some(Some(Stop::Refused(error))), _) => {
+                for index in &waiting {
+                    scatter.refuse(*index, &error);
+                }
+            }
             (Some(Some(_)), _) => scatter.must_wait = true,
             (Some(None), _) => {}
         }
@@ -165,7 +173,9 @@ impl Scatter {
     /// Takes whole replies of a guest. Returns whether one of them is for a write.
     pub(super) fn on_replies(&mut self, guest: u64, bytes: &[u8]) -> bool {
         let Some(share) = self.shares.iter_mut().find(|share| share.guest == guest) else { return false };
-        let (base, mut start, mut has_written) = (self.replies.len(), 0, false);
+        let base = self.replies.len();
+        let mut start = 0;
+        let mut has_written = false;
         self.replies.extend_from_slice(bytes);
         Framer::of_replies().feed(bytes, |frame| {
             let reply = base + std::mem::replace(&mut start, frame.end)..base + frame.end;

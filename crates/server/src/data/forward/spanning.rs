@@ -33,7 +33,8 @@ pub(super) fn is_needed(published: &Published, session: &Session, command: &Comm
     };
     let is_foreign = || {
         let watched = SlotSet::of_keys(guest.watched.iter().map(|(_, key)| &**key));
-        let (map, slots) = (&published.cluster.as_ref()?.map, placement::slots(session, command, args).union(watched));
+        let map = &published.cluster.as_ref()?.map;
+        let slots = placement::slots(session, command, args).union(watched);
         // With one slot, the gateway only has an old map.
         Some(slots.iter().nth(1).is_some() && slots.iter().any(|slot| !map.is_ours(slot.index() as u16)))
     };
@@ -48,8 +49,11 @@ pub fn on_request(thread: &mut Thread, client: &Arc<Client>, command: &'static C
     let Thread { data, presence, local, .. } = thread;
     let mut session = presence.session(client);
     local.stats.gateway.spanning.add(1);
-    (session.commands, session.last_command) = (session.commands + 1, Some(command));
-    session.front_mut().into_iter().for_each(|front| front.note_sent(command.spec.flags, args));
+    session.commands += 1;
+    session.last_command = Some(command);
+    if let Some(front) = session.front_mut() {
+        front.note_sent(command.spec.flags, args);
+    }
     let Some(transaction) = session.transaction.take() else {
         submit(data, client, &mut session, JobKind::Command, vec![Call::new(command, args)], None);
         session.blocked = Some(Blocked::OnAnswer);
@@ -62,7 +66,8 @@ pub fn on_request(thread: &mut Thread, client: &Arc<Client>, command: &'static C
         return Step::Done;
     };
     let call = |queued: &Queued| {
-        let (command, words) = (queued.command, queued.words());
+        let command = queued.command;
+        let words = queued.words();
         let args = Args::new(&words);
         // The user's rights may have changed since the command was queued.
         let denied = guard::judge(&session, command, args).filter(|_| !session.unrestricted);
@@ -148,10 +153,9 @@ impl Worker {
                 dispatch::append_committed_reply(&mut session, &reply);
                 session.db = db;
                 let span = Span { has_written, reads };
-                session
-                    .guest_mut()
-                    .into_iter()
-                    .for_each(|guest| guest.span = Some(guest.span.map_or(span, |all| all.and(span))));
+                if let Some(guest) = session.guest_mut() {
+                    guest.span = Some(guest.span.map_or(span, |all| all.and(span)));
+                }
                 gateway::with(&mut self.thread, &client, |gateway| gateway.after_span(span));
             }
             Spanned::NotDone { reply } => dispatch::append_committed_reply(&mut session, &reply),

@@ -76,7 +76,8 @@ impl Topology {
         if before.is_some_and(|before| Arc::ptr_eq(&before, map)) {
             return;
         }
-        let (mut primaries, mut owners) = (Vec::new(), Vec::with_capacity(SLOTS.into()));
+        let mut primaries = Vec::new();
+        let mut owners = Vec::with_capacity(SLOTS.into());
         let mut last: Option<(&NodeEndpoint, u16)> = None;
         for slot in 0..SLOTS {
             let Some(node) = map.owner(slot) else {
@@ -92,7 +93,8 @@ impl Topology {
             owners.push(index);
         }
         self.has_moved |= primaries != self.primaries || owners != self.owners;
-        (self.primaries, self.owners) = (primaries, owners);
+        self.primaries = primaries;
+        self.owners = owners;
     }
 
     /// A server of the chain is a replica itself, so requests go further up.
@@ -128,7 +130,8 @@ impl Topology {
 
     fn use_end_of_chain(&mut self) {
         if self.owners.is_empty() && self.primaries.first() != self.chain.last() {
-            (self.primaries, self.has_moved) = (self.chain.last().into_iter().cloned().collect(), true);
+            self.primaries = self.chain.last().into_iter().cloned().collect();
+            self.has_moved = true;
         }
     }
 

@@ -32,7 +32,8 @@ const BUSY_MARGIN: Duration = Duration::from_secs(1);
 impl Worker {
     /// Longest wait for events that the links allow.
     pub(crate) fn timeout_of_links(&self) -> Duration {
-        let (links, now) = (&self.thread.net.links, self.thread.data.mono());
+        let links = &self.thread.net.links;
+        let now = self.thread.data.mono();
         let timer = links.timers.first().map_or(Duration::MAX, |(at, _)| at.since(now));
         match links.has_work() {
             true => Duration::ZERO,
@@ -44,7 +45,8 @@ impl Worker {
     #[inline(never)]
     pub(crate) fn run_links(&mut self) {
         let Thread { data, local, net, now, .. } = &mut self.thread;
-        let (links, now) = (&mut *net.links, now.mono);
+        let links = &mut *net.links;
+        let now = now.mono;
         let is_due = links.swept_at.is_none_or(|at| now.since(at) >= SWEEP);
         if is_due || !links.topology.is_of(basis(&local.published)) {
             links.topology.follow(basis(&local.published), &data.config.load());
@@ -52,7 +54,9 @@ impl Worker {
         if let Some(own) = links.incoming.get_mut(&(OWN as u64)) {
             own.wire.pass_to(&mut links.outgoing[OWN].wire);
         }
-        (0..links.outgoing.len()).for_each(|index| self.read_outgoing(index));
+        for index in 0..links.outgoing.len() {
+            self.read_outgoing(index);
+        }
         let links = &mut *self.thread.net.links;
         if is_due || links.has_changed || links.topology.has_moved {
             self.sweep_links(is_due);
@@ -62,7 +66,8 @@ impl Worker {
     }
 
     fn run_fronts(&mut self) {
-        let (links, now) = (&mut *self.thread.net.links, self.thread.now.mono);
+        let links = &mut *self.thread.net.links;
+        let now = self.thread.now.mono;
         while let Some(&(_, id)) = links.timers.first().filter(|(at, _)| *at <= now) {
             links.timers.pop_first();
             links.resumed.push(id);
@@ -103,7 +108,8 @@ impl Worker {
         if let Some(own) = links.incoming.get_mut(&(OWN as u64)) {
             links.outgoing[OWN].wire.pass_to(&mut own.wire);
         }
-        let (data, published) = (&self.thread.data, &self.thread.local.published);
+        let data = &self.thread.data;
+        let published = &self.thread.local.published;
         links.read_incoming(|| Message::End(End { stop: guest::absence(data, published), ..End::default() }));
         while let Some((link, stream, message)) = self.thread.net.links.arrived.pop_front() {
             if self.on_gateway(link, stream, &message) == Err(Malformed) {
@@ -112,17 +118,24 @@ impl Worker {
             }
             self.thread.make_way();
         }
-        let (mut broken, mut stalled) = (Vec::new(), Vec::new());
+        let mut broken = Vec::new();
+        let mut stalled = Vec::new();
         for (number, link) in &mut self.thread.net.links.incoming {
-            broken.extend(link.is_broken.then_some(*number));
+            if link.is_broken {
+                broken.push(*number);
+            }
             if !link.wire.is_full() {
                 stalled.append(&mut link.stalled);
             }
         }
-        broken.into_iter().for_each(|number| self.close_incoming(number));
+        for number in broken {
+            self.close_incoming(number);
+        }
         for id in stalled {
             let Some(client) = self.thread.client(id) else { continue };
-            self.thread.presence.session(&client).guest_mut().into_iter().for_each(|guest| guest.is_stalled = false);
+            if let Some(guest) = self.thread.presence.session(&client).guest_mut() {
+                guest.is_stalled = false;
+            }
             self.queue_write(&client);
         }
     }
@@ -134,11 +147,15 @@ impl Worker {
             self.end_if_done(id);
         }
         let links = &mut *self.thread.net.links;
-        links.incoming.values_mut().for_each(|link| link.is_broken |= link.wire.flush().is_err());
+        for link in links.incoming.values_mut() {
+            link.is_broken |= link.wire.flush().is_err();
+        }
         for link in &mut links.outgoing {
             // The next turn first reads the replies that came before the error.
             if link.wire.flush().is_err() {
-                (link.wire.is_readable, link.wire.has_ended, link.health) = (true, true, Health::Dead);
+                link.wire.is_readable = true;
+                link.wire.has_ended = true;
+                link.health = Health::Dead;
             }
         }
     }
@@ -149,7 +166,8 @@ impl Worker {
         if !link.wire.is_readable && link.wire.inbox.bytes.is_empty() {
             return;
         }
-        let (was_usable, had) = (link.is_open() && link.health == Health::Fine, link.wire.inbox.bytes.len());
+        let was_usable = link.is_open() && link.health == Health::Fine;
+        let had = link.wire.inbox.bytes.len();
         let mut failure = link.read(data, now.mono).err();
         if link.health == Health::Dead {
             failure.get_or_insert_with(|| "a write has failed".to_owned());
@@ -210,19 +228,23 @@ impl Worker {
         let Some(link) = self.thread.net.links.incoming.remove(&number) else { return };
         assert!(number != OWN as u64, "a thread sends itself only valid messages");
         for id in link.guests.into_values() {
-            self.thread.client(id).into_iter().for_each(|client| self.close(&client));
+            if let Some(client) = self.thread.client(id) {
+                self.close(&client);
+            }
         }
     }
 
     /// Checks the links and all requests that wait. `is_regular` is false if a change is the reason.
     fn sweep_links(&mut self, is_regular: bool) {
-        let (links, now) = (&mut *self.thread.net.links, self.thread.now.mono);
+        let links = &mut *self.thread.net.links;
+        let now = self.thread.now.mono;
         let has_moved = std::mem::take(&mut links.topology.has_moved);
         if std::mem::take(&mut links.has_changed) || has_moved {
             links.resumed.extend(std::mem::take(&mut links.timers).into_iter().map(|(_, id)| id));
         }
         let last_sweep = if is_regular { links.swept_at.replace(now) } else { None };
-        let (mut is_busy, mut waiting) = (vec![false; links.outgoing.len()], 0);
+        let mut is_busy = vec![false; links.outgoing.len()];
+        let mut waiting = 0;
         links.is_restless = false;
         for client in self.thread.net.clients.values().cloned().collect::<Vec<_>>() {
             let awaited = gateway::with(&mut self.thread, &client, |gateway| {
@@ -240,7 +262,9 @@ impl Worker {
             });
             match awaited {
                 Some(link) => {
-                    link.and_then(|link| is_busy.get_mut(link)).into_iter().for_each(|is_busy| *is_busy = true)
+                    if let Some(is_busy) = link.and_then(|link| is_busy.get_mut(link)) {
+                        *is_busy = true;
+                    }
                 }
                 None if is_regular && self.sweep_guest(&client) => {}
                 None => continue,
@@ -277,10 +301,14 @@ impl Worker {
     /// `watched` is the time for which this thread has listened since the last check.
     fn check_links(&mut self, is_busy: &[bool], watched: Duration) {
         let Thread { data, net, now, .. } = &mut self.thread;
-        let (links, now, config) = (&mut *net.links, now.mono, data.config.load());
+        let links = &mut *net.links;
+        let now = now.mono;
+        let config = data.config.load();
         let primaries = if config.plain.is_on() { links.topology.primaries.clone() } else { Vec::new() };
         let dialer = Dialer { data, registry: net.poll.registry(), worker: net.index, now };
-        primaries.iter().for_each(|target| _ = links.reach(target, dialer));
+        for target in &primaries {
+            let _ = links.reach(target, dialer);
+        }
         let limits = (
             short_wait(config.plain.wait_limit),
             config.plain.wait_limit.max(config.busy_reply_threshold.0 + BUSY_MARGIN),
@@ -290,7 +318,8 @@ impl Worker {
             if link.takes_too_long(now) {
                 failed.push((index, "the other node doesn't accept it"));
             } else if link.is_open() && link.health != Health::Dead {
-                let (is_busy, is_replaced) = (is_busy.get(index) == Some(&true), !primaries.contains(&link.target));
+                let is_busy = is_busy.get(index) == Some(&true);
+                let is_replaced = !primaries.contains(&link.target);
                 if link.liveness.on_tick(now, is_busy) {
                     link.wire.send(0, &Message::Ping);
                 }
@@ -299,14 +328,18 @@ impl Worker {
                     true => Health::Dead,
                     false => link.liveness.health(now, limits, is_replaced),
                 };
-                failed.extend((link.health == Health::Dead).then_some((index, "the other node is silent")));
+                if link.health == Health::Dead {
+                    failed.push((index, "the other node is silent"));
+                }
             }
         }
         for link in links.incoming.values_mut().filter(|link| link.ends.is_some()) {
             link.silence += watched;
             link.is_broken |= link.silence > GATEWAY_SILENCE;
         }
-        failed.into_iter().for_each(|(index, why)| self.fail_outgoing(index, why.to_owned()));
+        for (index, why) in failed {
+            self.fail_outgoing(index, why.to_owned());
+        }
         let open = self.thread.net.links.outgoing.iter().skip(OWN + 1).filter(|link| link.is_open()).count();
         self.thread.local.stats.gateway.links.set(open as i64);
     }
@@ -339,7 +372,8 @@ impl Worker {
         if let (Ok(mut link), Peer::Inet { remote, local }) = (taken, &session.peer) {
             let mut incoming = Incoming { ends: Some((*local, *remote)), ..Incoming::default() };
             link.output.extend_from_slice(&session.out[session.sent..]);
-            (incoming.wire.link, incoming.wire.is_readable) = (Some(link), true);
+            incoming.wire.link = Some(link);
+            incoming.wire.is_readable = true;
             incoming.wire.inbox.bytes = std::mem::take(&mut session.input);
             net.links.incoming.insert(number, incoming);
         }
@@ -349,7 +383,8 @@ impl Worker {
     /// Tells the other ends that a front or a guest is closed.
     #[cold]
     pub(crate) fn forget_plain(&mut self, client: &Client, plain: &Plain, has_overflowed: bool) {
-        let (links, stats) = (&mut *self.thread.net.links, &self.thread.local.stats.gateway);
+        let links = &mut *self.thread.net.links;
+        let stats = &self.thread.local.stats.gateway;
         match plain {
             Plain::Front(front) => {
                 stats.clients.add(-1);

@@ -31,7 +31,9 @@ fn write_keys(reply: &mut ReplyWriter<'_>, keys: &[Reply], is_wanted: impl Fn(u1
     let keys = keys.iter().filter_map(|key| if let Reply::Bulk(key) = key { Some(key) } else { None });
     let keys: Vec<_> = keys.filter(|key| is_wanted(slot_of(key))).collect();
     reply.array(keys.len());
-    keys.iter().for_each(|key| reply.bulk(key));
+    for key in &keys {
+        reply.bulk(key);
+    }
 }
 
 /// Lets `write` replace the reply behind `start`, if that is an array.
@@ -73,7 +75,9 @@ impl Worker {
         let Some((first, own)) = own_cursor(words[1], process) else { return self.run_here(client, words, None, None) };
         let mut session = self.thread.presence.session(client);
         if !is_complete(&self.thread.local.published, first) {
-            session.guest_mut().into_iter().for_each(|guest| guest.stop = Some(Stop::Wait));
+            if let Some(guest) = session.guest_mut() {
+                guest.stop = Some(Stop::Wait);
+            }
             return Step::Postponed;
         }
         let start = session.out.len();
@@ -94,14 +98,17 @@ impl Worker {
             return step;
         }
         let (mut session, locker) = presence.split(client);
-        let (db, is_complete) = (session.db, |slot: u16| is_complete(&local.published, slot));
+        let db = session.db;
+        let is_complete = |slot: u16| is_complete(&local.published, slot);
         let occupied = || {
             std::iter::successors(data.space.next_occupied(db, 0), |slot| {
                 data.space.next_occupied(db, slot.index() + 1)
             })
         };
         let covered = Coverage::of((0..SLOTS as u16).filter(|slot| is_complete(*slot)));
-        session.guest_mut().into_iter().for_each(|guest| guest.coverage = covered);
+        if let Some(guest) = session.guest_mut() {
+            guest.coverage = covered;
+        }
         if kind == Shards::Names {
             restrict_keys(&mut session.out, start, is_complete);
         } else if session.out[start..].starts_with(b":") {

@@ -41,7 +41,8 @@ impl Wire {
 
     /// Reads into the inbox. After an error, the inbox has everything that came before it.
     pub fn read(&mut self) -> io::Result<()> {
-        let (bytes, mut count) = (&mut self.inbox.bytes, 0);
+        let bytes = &mut self.inbox.bytes;
+        let mut count = 0;
         let Some(link) = self.link.as_ref().filter(|link| link.is_open) else {
             self.is_readable = false;
             return Ok(());
@@ -51,7 +52,10 @@ impl Wire {
             let room = bytes.capacity() - bytes.len();
             match link.socket.read_behind(bytes) {
                 Ok(0) => return Err(io::Error::new(ErrorKind::UnexpectedEof, "the other node has closed it")),
-                Ok(read) => (count, self.is_readable) = (count + read, read == room || self.has_ended),
+                Ok(read) => {
+                    count += read;
+                    self.is_readable = read == room || self.has_ended;
+                }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => self.is_readable = false,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),

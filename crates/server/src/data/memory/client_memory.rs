@@ -68,7 +68,8 @@ fn evict(data: &Data, client: &Arc<Client>, session: &mut Session, now: Now) {
     log::notice(&format!("Evicting client: {}", describe(client, session, now, 0)));
     session.closing = Some(Closing::Now);
     session.discard_output();
-    (session.input, session.parser) = (Vec::new(), RequestParser::default());
+    session.input = Vec::new();
+    session.parser = RequestParser::default();
     weigh(data, client, session);
     client.condemn();
     session.socket.shut();

@@ -140,7 +140,8 @@ impl Defrag {
 /// Waits until the thread has done what `maxmemory` demands. The caller must be quiet. Returns how many bytes it may write until it
 /// calls again.
 pub fn settle(data: &Data) -> u64 {
-    let (maxmemory, defrag) = (data.config.load().memory.max, &data.defrag);
+    let maxmemory = data.config.load().memory.max;
+    let defrag = &data.defrag;
     if maxmemory == 0 {
         return u64::MAX;
     }
@@ -179,11 +180,13 @@ fn must_move(maxmemory: u64, allocator: &Allocator) -> bool {
 /// if there is nothing to do.
 fn effort(limits: &Limits, used: u64, wasted: u64) -> Option<u32> {
     let percent = wasted.saturating_mul(100) / used.max(1);
-    let (lower, upper) = (u64::from(limits.lower), u64::from(limits.upper));
+    let lower = u64::from(limits.lower);
+    let upper = u64::from(limits.upper);
     if !limits.active || wasted <= limits.ignore_bytes || percent < lower {
         return None;
     }
-    let (min, max) = (limits.cycle_min, limits.cycle_max.max(limits.cycle_min));
+    let min = limits.cycle_min;
+    let max = limits.cycle_max.max(limits.cycle_min);
     let along = (percent - lower).min(upper.saturating_sub(lower));
     Some(min + (u64::from(max - min) * along / upper.saturating_sub(lower).max(1)) as u32)
 }
@@ -217,11 +220,13 @@ fn keep_nothing_at_hand() {
 /// pages that are in use, and take no new ones.
 fn allocate_beside(entry: &Record, arena: &Cell<u32>) {
     let mut place: *const Record = entry;
-    let (mut found, mut size) = (0u32, size_of::<u32>());
+    let mut found = 0u32;
+    let mut size = size_of::<u32>();
     // SAFETY: the names end in zero bytes, and the values are of the controls' types.
     unsafe {
         let name = c"arenas.lookup".as_ptr();
-        let (found, place) = ((&raw mut found).cast(), (&raw mut place).cast());
+        let found = (&raw mut found).cast();
+        let place = (&raw mut place).cast();
         if tikv_jemalloc_sys::mallctl(name, found, &raw mut size, place, size_of::<*const Record>()) != 0 {
             return;
         }
@@ -304,7 +309,9 @@ impl Mover {
             while !self.bite(&mut relocation, &scope, &mut cycle).finished && goes_on() {}
             data.defrag.passed.fetch_add(1, Ordering::Relaxed);
         }
-        [&data.defrag.passed, &data.defrag.paced].iter().for_each(|count| count.store(0, Ordering::Relaxed));
+        for count in &[&data.defrag.passed, &data.defrag.paced] {
+            count.store(0, Ordering::Relaxed);
+        }
         data.scripts.cache.relocate(|took| cycle.add(took));
         data.memory.forget_survey();
         goes_on()
@@ -364,7 +371,9 @@ mod tests {
     #[test]
     fn free_pages_go_if_the_gaps_have_used_the_slack() {
         let purges = |allocated: u64, gaps: u64, free: u64| {
-            let (allocated, active, free) = (allocated << 20, (allocated + gaps) << 20, free << 20);
+            let active = (allocated + gaps) << 20;
+            let allocated = allocated << 20;
+            let free = free << 20;
             must_purge(640 << 20, &Allocator { allocated, active, free, ..Allocator::default() })
         };
         assert_eq!([purges(640, 0, 39), purges(640, 0, 41), purges(300, 0, 300)], [false, true, false]);

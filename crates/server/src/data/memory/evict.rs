@@ -163,7 +163,8 @@ pub fn make_room(data: &Data, locker: &mut Locker, caller: &mut Caller<'_>, scop
     let mut state = data.evictor.state.lock();
     let began = Instant::now();
     let time_limit = time_limit(published.memory.eviction_tenacity);
-    let (mut left, mut freed) = (u64::MAX, 0);
+    let mut left = u64::MAX;
+    let mut freed = 0;
     let room = loop {
         left = left.min(checked_excess(data, caller, &mut state));
         if left == 0 {
@@ -176,7 +177,8 @@ pub fn make_room(data: &Data, locker: &mut Locker, caller: &mut Caller<'_>, scop
         let mut evicted = false;
         for _ in 0..BATCH {
             let Some(bytes) = evict_one(data, locker, caller, scope, &mut state) else { break };
-            (evicted, freed) = (true, freed + bytes as u64);
+            evicted = true;
+            freed += bytes as u64;
             data.memory.evicted.fetch_add(bytes as u64, Ordering::Relaxed);
             left = left.saturating_sub(bytes as u64).min(excess(data, caller));
             if left == 0 {

@@ -110,7 +110,8 @@ impl Clock {
         change(&mut group);
         let now = Now { mono: uptime.now(), unix: unix_now() };
         group.on_tick(now, facts);
-        let (trust, time) = (group.trust(), group.time());
+        let trust = group.trust();
+        let time = group.time();
         self.prefers_wall.store(!facts.is_steady, Ordering::Relaxed);
         self.distance.store(if trust == Trust::Alone && !facts.is_steady { WALL } else { time.0 }, Ordering::Relaxed);
         match trust {

@@ -127,16 +127,24 @@ impl Listeners {
     /// Lets the only network thread accept while it is idle.
     pub fn share_with(&mut self, poll: Registry) -> io::Result<()> {
         for open in &self.open {
-            self.polls.iter().try_for_each(|poll| epoll::delete(poll, &open.listener))?;
+            for poll in &self.polls {
+                epoll::delete(poll, &open.listener)?;
+            }
         }
         self.polls.insert(0, poll);
-        self.open.iter().try_for_each(|open| self.watch(open))
+        for open in &self.open {
+            self.watch(open)?;
+        }
+        Ok(())
     }
 
     fn watch(&self, open: &Open) -> io::Result<()> {
         let flags = epoll::EventFlags::IN | epoll::EventFlags::ET | epoll::EventFlags::EXCLUSIVE;
         let token = epoll::EventData::new_u64(open.token.0 as u64);
-        Ok(self.polls.iter().try_for_each(|poll| epoll::add(poll, &open.listener, token, flags))?)
+        for poll in &self.polls {
+            epoll::add(poll, &open.listener, token, flags)?;
+        }
+        Ok(())
     }
 
     /// Whether connections may be left waiting because of an error, such as a lack of file descriptors.
@@ -490,7 +498,8 @@ mod tests {
     fn a_taken_port_is_an_error_until_it_is_given_up() {
         let port = free_port();
         let wanted = config(&format!("port {port}\nbind 127.0.0.1"));
-        let ((_first_poll, mut first), (_second_poll, mut second)) = (listeners(), listeners());
+        let (_first_poll, mut first) = listeners();
+        let (_second_poll, mut second) = listeners();
         first.open(&wanted, Which::All).unwrap();
         assert!(second.open(&wanted, Which::All).is_err());
         first.close_some(Which::All);
@@ -526,7 +535,8 @@ mod tests {
         let path = folder.path().join("s");
         let wanted = config(&format!("port 0\nunixsocket {}", path.display()));
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
-        let ((_first_poll, mut first), (_second_poll, mut second)) = (listeners(), listeners());
+        let (_first_poll, mut first) = listeners();
+        let (_second_poll, mut second) = listeners();
         first.open(&wanted, Which::All).unwrap();
         let (error, _) = second.open(&wanted, Which::All).unwrap_err();
         assert!(error.to_string().contains("another process listens on it"), "{error}");
@@ -542,7 +552,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("s");
         let wanted = config(&format!("port 0\nunixsocket {}", path.display()));
-        let ((_first_poll, mut first), (_second_poll, mut second)) = (listeners(), listeners());
+        let (_first_poll, mut first) = listeners();
+        let (_second_poll, mut second) = listeners();
         first.open(&wanted, Which::All).unwrap();
         std::fs::remove_file(&path).unwrap();
         second.open(&wanted, Which::All).unwrap();

@@ -100,7 +100,8 @@ impl Thread {
             published.update(&mut self.scope);
             self.local.adopt(published);
         }
-        let (data, now) = (&self.data, self.now.mono);
+        let data = &self.data;
+        let now = self.now.mono;
         let holds = data.fence.holds(now, || data.drivers().renew_fence(now));
         if holds != self.local.published.held {
             self.local.hold_or_release(&mut self.scope);
@@ -137,8 +138,12 @@ impl Thread {
     ) -> Option<R> {
         // The wait for the other threads does not count as the command's duration.
         self.local.ended = None;
-        let (data, local, scope, now) = (&self.data, &mut self.local, &mut self.scope, self.now);
-        let (generation, net) = (&mut self.generation, &mut self.net);
+        let data = &self.data;
+        let local = &mut self.local;
+        let scope = &mut self.scope;
+        let now = self.now;
+        let generation = &mut self.generation;
+        let net = &mut self.net;
         let gives_up = || may_give_up && data.scripts.is_busy();
         let result = self.presence.exclusively_unless(gives_up, |everyone| {
             // The command must see all that is published by now.

@@ -201,7 +201,7 @@ impl Worker {
         while let Some(mail) = self.thread.net.mail(&self.thread.data) {
             self.deliver(mail);
         }
-        for event in events.iter() {
+        for event in events {
             if event.token() >= FIRST_LISTENER {
                 continue;
             }
@@ -356,7 +356,9 @@ impl Worker {
     /// Sends the requests that wait for the end of a pause through the gates again.
     fn resume(&mut self) {
         let clients: Vec<_> = self.thread.net.clients.values().cloned().collect();
-        clients.iter().for_each(|client| self.end_pause(client));
+        for client in &clients {
+            self.end_pause(client);
+        }
     }
 
     /// Tries the postponed request of a client again, if it has one.

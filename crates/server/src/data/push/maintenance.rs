@@ -270,7 +270,9 @@ impl Maintenance {
         let primary =
             config.replication.primary.as_ref().filter(|_| config.replication.sends_moving && !data.is_clustered);
         if let Some(primary) = primary.filter(|_| data.published().role != Role::Primary) {
-            let (host, port, is_encrypted) = (primary.host.to_string(), primary.port, config.tls.replication);
+            let host = primary.host.to_string();
+            let port = primary.port;
+            let is_encrypted = config.tls.replication;
             self.announce(data, Event::Moving(Destination { host, port, is_encrypted }));
         }
     }
@@ -283,7 +285,9 @@ impl Maintenance {
         let fails_over = data.published().handover;
         let moved = if fails_over { Vec::new() } else { slots::moved(old, new) };
         let events = self.moves.lock().on_change(data.mono(), moved, slots::leaving(new));
-        events.into_iter().for_each(|event| self.announce(data, event));
+        for event in events {
+            self.announce(data, event);
+        }
     }
 
     /// Announces moves of slots that had to wait. The control thread calls this regularly.

@@ -143,7 +143,8 @@ impl PubSub {
     }
 
     fn publish_from(&self, source: Source, data: &Data, channel: &[u8], payload: &[u8]) -> usize {
-        let (mut count, payload) = (0, LazyCell::new(|| Arc::from(payload)));
+        let mut count = 0;
+        let payload = LazyCell::new(|| Arc::from(payload));
         if let Some(listeners) = self.table(Kind::Channel).read().get(channel) {
             count += send(data, listeners, None, channel, &payload, source);
         }
@@ -207,8 +208,10 @@ fn send(
     payload: &Arc<[u8]>,
     source: Source,
 ) -> usize {
-    let (pattern, channel, payload, written) =
-        (pattern.cloned(), channel.into(), Arc::clone(payload), Default::default());
+    let pattern = pattern.cloned();
+    let channel = channel.into();
+    let payload = Arc::clone(payload);
+    let written = Default::default();
     let message = Arc::new(Message { pattern, channel, payload, source, written });
     // There are few threads, but maybe many subscribers on each.
     let mut of_threads: SmallVec<[(usize, Vec<ClientId>); 4]> = SmallVec::new();

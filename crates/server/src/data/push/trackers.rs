@@ -94,9 +94,12 @@ impl Trackers {
             match stale {
                 Stale::Key { key, holders, by, changed: is_change } => {
                     if !holders.is_empty() {
-                        let (note, clients) = (Arc::new(Note::Read(key.clone(), by)), self.clients.lock());
+                        let note = Arc::new(Note::Read(key.clone(), by));
+                        let clients = self.clients.lock();
                         let queues = holders.iter().filter_map(|&Holder(client)| clients.get(&ClientId(client)));
-                        queues.for_each(|queue| post(queue, &note));
+                        for queue in queues {
+                            post(queue, &note);
+                        }
                     }
                     if is_change {
                         // A key that two clients have changed is no client's own change.
@@ -107,7 +110,9 @@ impl Trackers {
                 Stale::All => {
                     self.broadcast(std::mem::take(&mut changed), post);
                     let note = Arc::new(Note::All);
-                    self.clients.lock().values().for_each(|queue| post(queue, &note));
+                    for queue in self.clients.lock().values() {
+                        post(queue, &note);
+                    }
                 }
             }
         }
@@ -128,7 +133,9 @@ impl Trackers {
         }
         for (queues, keys) in by_prefix.into_values() {
             let note = Arc::new(Note::Changed(keys));
-            queues.values().for_each(|queue| post(queue, &note));
+            for queue in queues.values() {
+                post(queue, &note);
+            }
         }
     }
 }
@@ -161,7 +168,8 @@ mod tests {
 
     #[test]
     fn messages_outlast_new_options_and_end_with_the_tracking() {
-        let (trackers, mut all) = (Trackers::default(), Prefixes::default());
+        let trackers = Trackers::default();
+        let mut all = Prefixes::default();
         trackers.begin(ClientId(1), 0, &all);
         change(&trackers);
         all.insert(b"");

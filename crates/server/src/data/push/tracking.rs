@@ -76,7 +76,9 @@ fn write_to(out: &mut Vec<u8>, (protocol, subscribes): (Protocol, bool), is_redi
         None => reply.null(),
         Some(keys) => {
             reply.array(keys.len());
-            keys.iter().for_each(|key| reply.bulk(key));
+            for key in keys {
+                reply.bulk(key);
+            }
         }
     }
 }

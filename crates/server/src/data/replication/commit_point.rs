@@ -75,9 +75,11 @@ impl CommitPoint {
     /// `identity` is our id in the sync set and that of our shard; `None` if `sync-replication` is off. `leads` says whether
     /// the server starts as a primary.
     pub fn new(identity: Option<(ReplId, Option<ReplId>)>, leads: bool) -> CommitPoint {
-        let (member, leadership) = (identity.map(|(member, _)| member), Mutex::new(Leadership::new(identity, None)));
+        let member = identity.map(|(member, _)| member);
+        let leadership = Mutex::new(Leadership::new(identity, None));
         let lease = if leads { 0 } else { u64::MAX };
-        let (lease, leads) = (lease.into(), leads.into());
+        let lease = lease.into();
+        let leads = leads.into();
         CommitPoint { member, leadership, lease, leads, ..CommitPoint::default() }
     }
 

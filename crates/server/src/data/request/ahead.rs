@@ -96,7 +96,8 @@ impl Ahead {
         while !self.is_full() {
             let first = self.spans.len();
             let Some(len) = find_whole(&input[at..], &mut self.spans) else { return };
-            let (spans, raw) = (&self.spans[first..], &input[at..]);
+            let spans = &self.spans[first..];
+            let raw = &input[at..];
             let mut note = |key: &[u8]| {
                 let place = Place::of(db, key);
                 each(place);
@@ -108,13 +109,16 @@ impl Ahead {
                 Some(command) if command.has_one_key_first => spans.get(1).map(|&key| (command, note(word(key, raw)))),
                 Some(command) if !command.spec.keys.is_empty() => {
                     let words: Words<'_> = spans.iter().map(|&span| word(span, raw)).collect();
-                    command.spec.keys_of(Args::new(&words)).for_each(|key| _ = note(key));
+                    for key in command.spec.keys_of(Args::new(&words)) {
+                        let _ = note(key);
+                    }
                     None
                 }
                 _ => None,
             };
             // These numbers are small: there are few requests, of few words.
-            let (first, behind) = (first as u32, self.spans.len() as u32);
+            let first = first as u32;
+            let behind = self.spans.len() as u32;
             self.requests.push(Foreseen { at, len, first, behind, keyed });
             at += len;
         }
@@ -162,7 +166,8 @@ mod tests {
             .collect();
         let input = requests.concat();
         let mut ahead = Ahead::default();
-        let (mut at, mut taken) = (0, 0);
+        let mut at = 0;
+        let mut taken = 0;
         for expected in [16, 4, 0] {
             ahead.clear();
             ahead.find(Db(3), &input, at, |_| ());
@@ -177,7 +182,8 @@ mod tests {
                 assert_eq!(words[..3], [&b"SET"[..], &key, b"*1\r\n"]);
                 let keyed = next.keyed.map(|(command, place)| (command.spec.name, place));
                 assert_eq!((next.raw, keyed), (&requests[taken][..], Some(("set", Place::of(Db(3), &key)))));
-                (at, taken) = (at + next.raw.len(), taken + 1);
+                at += next.raw.len();
+                taken += 1;
             }
             assert!(ahead.is_at_end());
         }

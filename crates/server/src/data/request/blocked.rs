@@ -108,7 +108,8 @@ pub fn serve_noted(data: &Arc<Data>, local: &mut Local, exclusive: &mut Exclusiv
 pub fn serve_later(data: &Arc<Data>, local: &mut Local, mut access: Access<'_, '_>, scope: &Scope, later: Vec<Late>) {
     let mut queue: std::collections::VecDeque<Late> = later.into();
     while let Some(Late { ticket, key }) = queue.pop_front() {
-        let (waiter, name) = (data.waiters.get(ticket), key.as_ref().map(|(_, name)| &**name));
+        let waiter = data.waiters.get(ticket);
+        let name = key.as_ref().map(|(_, name)| &**name);
         // The request may have ended meanwhile, but those behind it still wait for the key.
         let slots = waiter.as_ref().map_or_else(|| SlotSet::of_keys(name.into_iter()), |waiter| waiter.slots.clone());
         let mut view = access.view(slots, scope);
@@ -130,10 +131,13 @@ fn turn_away(data: &Data, local: &Local, waiter: &Waiter, user: &Arc<User>, deni
         Denied::Channel(index) => (Reason::Channel, &*waiter.words[index]),
     };
     // The client's own thread adds the entry to ACL LOG, because it knows the client.
-    let (client, object, of) = (waiter.client, object.into(), Arc::clone(user));
+    let client = waiter.client;
+    let object = object.into();
+    let of = Arc::clone(user);
     data.mail(waiter.worker, Mail::Denied { client, reason, object, user: of });
     let sentence = guard::sentence(denied, user.name(), &waiter.command.full_name, None);
-    let (text, mut reply) = ([b"NOPERM ", &*sentence].concat(), Vec::new());
+    let text = [b"NOPERM ", &*sentence].concat();
+    let mut reply = Vec::new();
     local.stats.error(&text);
     ReplyWriter::new(&mut reply, waiter.protocol).error(&text);
     data.waiters.remove(waiter.ticket);
@@ -159,7 +163,8 @@ fn try_serve(data: &Arc<Data>, local: &mut Local, view: &mut KeyView<'_>, waiter
     }
     let Waiter { command, db, protocol, limit, .. } = **waiter;
     let job = Job { spec: command.spec, run, args, db, protocol, origin: Origin::Client, limit };
-    let (mut reply, began) = (Vec::new(), Instant::now());
+    let mut reply = Vec::new();
+    let began = Instant::now();
     // The changes of this request are not those of the client whose command made the key ready.
     let acting = view.scope().acting.replace(0);
     let by_slot = std::mem::replace(&mut local.by_slot, data.is_clustered);
@@ -167,7 +172,9 @@ fn try_serve(data: &Arc<Data>, local: &mut Local, view: &mut KeyView<'_>, waiter
     local.by_slot = by_slot;
     view.scope().acting.set(acting);
     if let Some(holder) = waiter.holder.filter(|_| waiter.command.spec.flags.has(Flags::READONLY)) {
-        waiter.command.spec.keys_of(args).for_each(|key| view.remember(key, holder));
+        for key in waiter.command.spec.keys_of(args) {
+            view.remember(key, holder);
+        }
     }
     // Even a request that waits on may have changed something (a consumer of a group).
     log_effects(data, view, local, waiter.db, args, None);
@@ -186,7 +193,8 @@ fn try_serve(data: &Arc<Data>, local: &mut Local, view: &mut KeyView<'_>, waiter
         local.stats.failed_at_last(waiter.command);
     }
     data.waiters.remove(waiter.ticket);
-    let (client, ticket) = (waiter.client, waiter.ticket);
+    let client = waiter.client;
+    let ticket = waiter.ticket;
     data.mail(
         waiter.worker,
         if reply.len() > limit { Mail::Cut(client) } else { Mail::Served { client, ticket, reply } },

@@ -112,7 +112,8 @@ impl Local {
         message: &[u8],
     ) {
         if data.is_clustered && data.commit_point.is_on() && waits != Some(false) {
-            let (channel, message) = (channel.to_vec(), message.to_vec());
+            let channel = channel.to_vec();
+            let message = message.to_vec();
             self.bus_messages.push(quorate_cluster::packet::Published { sharded, channel, message });
         } else {
             data.drivers().publish_to_cluster(sharded, channel, message);
@@ -506,7 +507,8 @@ impl Gone {
 /// Puts the events of expired and new keys before those of the command that ran. Returns the expired keys and fields.
 #[cold]
 fn tell_notices(view: &mut KeyView<'_>, local: &mut Local) -> Vec<Gone> {
-    let (mut told, mut gone) = (Vec::new(), Vec::new());
+    let mut told = Vec::new();
+    let mut gone = Vec::new();
     for notice in view.take_notices() {
         match notice {
             Notice::Expired(expired) => {
@@ -611,7 +613,10 @@ pub fn call_plain(
     let began = Began { started, appends: local.appender.appends };
     let Some(mut view) = locker.view_of(place.slot, scope, || data.scripts.is_busy()) else { return false };
     view.set_known_hash(args.at(1), place);
-    let (spec, db, protocol, origin) = (command.spec, session.db, session.protocol, Origin::Client);
+    let spec = command.spec;
+    let db = session.db;
+    let protocol = session.protocol;
+    let origin = Origin::Client;
     // A new log reader gets this change from its snapshot, which needs this slot's lock first.
     local.effects.set_heard(data.replog.is_on());
     let limit = output_limit::of_plain_client(&local.published, session);

@@ -243,7 +243,8 @@ fn run(
         return send_elsewhere(local, &mut session, command, &error);
     }
     let mut out = std::mem::take(&mut session.out);
-    let (start, mode) = (out.len(), session.replies);
+    let start = out.len();
+    let mode = session.replies;
     let imported;
     // The source of slots or of an import reports when one of its keys has expired.
     let scope = if session.kind == Kind::Importer || (local.published.imports && session.is_import_source) {
@@ -252,9 +253,12 @@ fn run(
     } else {
         scope
     };
-    let (origin, limit) = (Origin::Client, output_limit::of(&local.published, &session));
+    let origin = Origin::Client;
+    let limit = output_limit::of(&local.published, &session);
     {
-        let (session, local, out) = (session.reborrow(), &mut *local, &mut out);
+        let session = session.reborrow();
+        let local = &mut *local;
+        let out = &mut out;
         Cx { data, client, session, access, scope, local, net, out, limit, now, origin, command }
             .call_at(args, raw, place);
     }

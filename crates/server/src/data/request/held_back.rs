@@ -73,7 +73,9 @@ impl HeldBack {
     pub fn count(&mut self, local: &Local, command: &'static Command, nanos: u64, verdict: Verdict) {
         self.calls.push((command, nanos, verdict));
         if self.calls.len() >= MOST_CALLS {
-            self.calls.drain(..).for_each(|(command, nanos, verdict)| local.called(command, nanos, verdict));
+            for (command, nanos, verdict) in self.calls.drain(..) {
+                local.called(command, nanos, verdict);
+            }
         }
     }
 

@@ -57,7 +57,8 @@ fn run_on_keys(
     origin: Origin,
     readers: Readers,
 ) -> Verdict {
-    let (db, local) = (cx.session.db, &mut *cx.local);
+    let db = cx.session.db;
+    let local = &mut *cx.local;
     let job = Job { spec: command.spec, run, args, db, protocol: cx.session.protocol, origin, limit: cx.limit };
     let mut view = cx.access.view(SlotSet::None, cx.scope);
     if let Some(trial) = &mut local.trial {
@@ -89,7 +90,8 @@ fn run_on_server(
     origin: Origin,
     readers: Readers,
 ) -> Verdict {
-    let (start, db) = (cx.out.len(), cx.session.db);
+    let start = cx.out.len();
+    let db = cx.session.db;
     cx.local.effects.clear();
     let outer = (std::mem::replace(&mut cx.command, command), std::mem::replace(&mut cx.origin, origin));
     cx.session.durability.has_changed |= command.changes_session && origin != Origin::Script;

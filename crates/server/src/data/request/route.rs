@@ -59,7 +59,8 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
         moves_keys: spec.special == Special::Migrate,
     };
     let mut slot = None;
-    let (mut is_split, mut changes_database) = (false, false);
+    let mut is_split = false;
+    let mut changes_database = false;
     let mut note = |key: &[u8]| {
         let of = Slot::of(key);
         is_split |= *slot.get_or_insert(of) != of;
@@ -71,10 +72,14 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
             let words = queued.words();
             asked.writes |= writes(data, queued.command, Args::new(&words));
             changes_database |= uses_other_database(queued.command, Args::new(&words));
-            routed_keys(queued.command, Args::new(&words)).into_iter().for_each(|index| note(words[index]));
+            for index in routed_keys(queued.command, Args::new(&words)) {
+                note(words[index]);
+            }
         }
     } else {
-        routed_keys(command, args).into_iter().for_each(|index| note(args.at(index)));
+        for index in routed_keys(command, args) {
+            note(args.at(index));
+        }
     }
     let Some(slot) = slot else { return Verdict::Here };
     if is_split && session.plain.is_some() {
@@ -118,7 +123,8 @@ fn runs_script(session: &Session, command: &Command) -> bool {
 /// Routes a request of the plain port that the normal port would refuse. It may use several slots, and needs no other shard to work.
 #[cold]
 fn judge_plain(routing: &Routing, session: &Session, command: &Command, args: Args<'_>) -> Verdict {
-    let (map, slots) = (&routing.map, slots_of(session, command, args));
+    let map = &routing.map;
+    let slots = slots_of(session, command, args);
     let numbers = || slots.iter().map(|slot| slot.index() as u16);
     if session.front().is_some() {
         // The front has routed it by the same map.
@@ -253,7 +259,8 @@ fn decide(routing: &Routing, command: &Command, slot: Slot, asked: Asked, otherw
         return Verdict::Refused(routing.unserved(number, otherwise));
     }
     if !routing.map.is_ok {
-        let (may_read, may_publish) = (routing.reads_when_down, routing.pubsub_when_down);
+        let may_read = routing.reads_when_down;
+        let may_publish = routing.pubsub_when_down;
         if (is_pubsub && !may_publish) || (!is_pubsub && !may_read) {
             return Verdict::Refused(CommandError::text("CLUSTERDOWN The cluster is down"));
         }
@@ -281,7 +288,9 @@ pub fn absent<'k>(
     session: &Session,
     keys: impl Iterator<Item = &'k [u8]>,
 ) -> Option<CommandError> {
-    let (mut slot, mut count, mut present) = (0, 0, 0);
+    let mut slot = 0;
+    let mut count = 0;
+    let mut present = 0;
     for key in keys {
         slot = Slot::of(key).index() as u16;
         count += 1;

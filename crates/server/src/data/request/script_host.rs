@@ -355,7 +355,8 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
     fn run_held(&mut self, command: &'static Command, run: DataRun, args: Args<'_>, reply: &mut Vec<u8>) -> Verdict {
         let db = self.session.db;
         let Keys::Held(view) = &mut self.keys else { unreachable!("the caller has checked") };
-        let (protocol, limit) = (self.session.protocol, self.limit);
+        let protocol = self.session.protocol;
+        let limit = self.limit;
         let job = Job { spec: command.spec, run, args, db, protocol, origin: Origin::Script, limit };
         let end = run_data(view, self.local, &job, reply);
         view.end_inverses();

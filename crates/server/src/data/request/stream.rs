@@ -55,7 +55,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Applies one request of the stream; `raw` is the request as it came, including blank lines. CLIENT PAUSE also pauses
 /// the stream: it is still read, and applied afterwards.
 pub fn request(thread: &mut Thread, client: &Arc<Client>, words: &[&[u8]], raw: &[u8]) -> Step {
-    let (data, mut session) = (&thread.data, thread.presence.session(client));
+    let data = &thread.data;
+    let mut session = thread.presence.session(client);
     if words.is_empty() {
         append(data, &mut session, raw, Matter::Aside);
         return Step::Done;
@@ -105,7 +106,9 @@ pub fn drain(data: &Arc<Data>, everyone: &mut Everyone<'_, '_>, client: &Arc<Cli
     let scope = published.scope(data.now().unix, Rng::new(rand::random()));
     let stats = Arc::clone(&data.workers.get().expect("all threads are known")[client.worker].stats);
     let mut local = Local::new(published, stats, client.worker);
-    let (mut parser, mut at, mut applied) = (RequestParser::default(), 0, 0);
+    let mut parser = RequestParser::default();
+    let mut at = 0;
+    let mut applied = 0;
     let deadline = Instant::now() + DRAINS_FOR;
     loop {
         match parser.parse(&input[at..], &limits) {
@@ -118,7 +121,8 @@ pub fn drain(data: &Arc<Data>, everyone: &mut Everyone<'_, '_>, client: &Arc<Cli
                     break;
                 }
                 parser.clear();
-                (at, applied) = (at + len, applied + len);
+                at += len;
+                applied += len;
             }
             Parsed::Incomplete(_) => {
                 input.drain(..std::mem::take(&mut at));
@@ -148,7 +152,8 @@ fn apply_exclusively(
     words: &[&[u8]],
     raw: &[u8],
 ) {
-    let (data, (mut session, exclusive)) = (parts.data, everyone.split(client));
+    let data = parts.data;
+    let (mut session, exclusive) = everyone.split(client);
     if words.is_empty() {
         return append(data, &mut session, raw, Matter::Aside);
     }
@@ -193,8 +198,10 @@ pub fn give_up(data: &Arc<Data>, session: &mut Session, failure: Failure) {
     session.closing = Some(Closing::Now);
     let Some(upstream) = &mut session.upstream else { return };
     // The beginning of a transaction was not applied either.
-    (upstream.held, upstream.selects) = (Vec::new(), Vec::new());
-    let (link, Failure { why, partly }) = (upstream.link, failure);
+    upstream.held = Vec::new();
+    upstream.selects = Vec::new();
+    let link = upstream.link;
+    let Failure { why, partly } = failure;
     data.drivers().submit(Input::Replica(replica::Input::Unapplied { link, why, partly }));
 }
 
@@ -272,7 +279,9 @@ pub fn append(data: &Data, session: &mut Session, raw: &[u8], matter: Matter) {
     let in_transaction = session.transaction.is_some();
     let Some(upstream) = &mut session.upstream else { return };
     if in_transaction || !upstream.held.is_empty() {
-        upstream.selects.extend((matter == Matter::Select).then_some(upstream.held.len()));
+        if matter == Matter::Select {
+            upstream.selects.push(upstream.held.len());
+        }
         upstream.held.extend_from_slice(raw);
     }
     if in_transaction {
@@ -286,7 +295,8 @@ pub fn append(data: &Data, session: &mut Session, raw: &[u8], matter: Matter) {
         };
     } else {
         data.replog.append_selecting(&upstream.held, &upstream.selects, db);
-        (upstream.held, upstream.selects) = (Vec::new(), Vec::new());
+        upstream.held = Vec::new();
+        upstream.selects = Vec::new();
     }
     data.stream.select(db);
 }
@@ -308,7 +318,8 @@ pub fn read_ahead(
         0 => READ_AHEAD.1,
         max => (max / READ_AHEAD_PART).clamp(READ_AHEAD.0, READ_AHEAD.1),
     };
-    let (most, mut came) = (upstream.unapplied.room(most as usize), 0);
+    let most = upstream.unapplied.room(most as usize);
+    let mut came = 0;
     while !upstream.ended && upstream.unapplied.len() < most {
         match (&session.socket).read(room) {
             Ok(count @ 1..) => {

@@ -18,7 +18,9 @@ pub fn begin(cx: &mut Cx<'_, '_>) {
     let published = &cx.local.published;
     let meets_locks = cx.data.space.intents().any() && published.role == Role::Primary;
     if cx.origin == Origin::Client && (meets_locks || intents::may_span(published, &cx.session)) {
-        let (undo, slots, held_back) = (Some(Undo::default()), Vec::new(), HeldBack::default());
+        let undo = Some(Undo::default());
+        let slots = Vec::new();
+        let held_back = HeldBack::default();
         let start = (cx.out.len(), cx.session.db);
         cx.local.trial = Some(Box::new(Trial { undo, slots, obstacle: None, held_back, start }));
     }
@@ -44,7 +46,8 @@ fn conclude(cx: &mut Cx<'_, '_>, Trial { undo, slots, obstacle, mut held_back, s
     cx.local.discard_effects();
     cx.local.ready.clear();
     cx.out.truncate(start.0);
-    (cx.session.db, cx.local.after) = (start.1, After::Again);
+    cx.session.db = start.1;
+    cx.local.after = After::Again;
     match obstacle {
         _ if intents::may_span(&cx.local.published, &cx.session) => intents::coordinate(&mut cx.session),
         Obstacle::Locked => {
@@ -63,7 +66,8 @@ pub fn is_here(published: &Published, slot: Slot) -> bool {
 
 /// Whether a command of the request may run. If not, it has got a reply that nobody will see.
 pub fn admits(cx: &mut Cx<'_, '_>, command: &Command, args: Args<'_>) -> bool {
-    let (spec, may_span) = (command.spec, intents::may_span(&cx.local.published, &cx.session));
+    let spec = command.spec;
+    let may_span = intents::may_span(&cx.local.published, &cx.session);
     let Some(trial) = cx.local.trial.as_deref_mut() else { return true };
     let is_bounded = match command.runner {
         Runner::Data(_) => !matches!(spec.split, Split::Shards(_)) && !command.has_patterns(args),

@@ -100,7 +100,9 @@ impl Cache {
 
     pub fn clear(&self) {
         let entries = std::mem::take(&mut *self.entries.lock());
-        entries.all.values().for_each(|(_, usage)| usage.is_evicted.store(true, Ordering::Relaxed));
+        for (_, usage) in entries.all.values() {
+            usage.is_evicted.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Moves the sources to other memory, a few at a time (`activedefrag`). `pause` gets the time that took, and may

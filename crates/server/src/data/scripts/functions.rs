@@ -245,13 +245,15 @@ mod tests {
 
     #[test]
     fn a_change_copies_few_entries_of_a_large_set() {
-        let (mut before, model) = (LibrarySet::default(), library("a", &["f"]));
+        let mut before = LibrarySet::default();
+        let model = library("a", &["f"]);
         for name in (0..3000).map(|number| number.to_string().into_bytes()) {
             let functions = vec![Function { name: name.clone(), ..model.functions[0].clone() }];
             before.add(Library { name, functions, ..model.clone() }, false).unwrap();
         }
         let references = || before.libraries().map(Arc::strong_count).sum::<usize>();
-        let (alone, mut after) = (references(), before.clone());
+        let alone = references();
+        let mut after = before.clone();
         assert!(after.remove(b"17") && after.add(model, false).is_ok());
         assert!(references() - alone < 100, "{} entries were copied", references() - alone);
     }

@@ -124,7 +124,8 @@ mod tests {
 
     #[test]
     fn percentiles_and_steps_tell_what_was_recorded() {
-        let (one, other) = (Histogram::default(), Histogram::default());
+        let one = Histogram::default();
+        let other = Histogram::default();
         for micros in 1..=99 {
             one.record(micros * 1000);
         }

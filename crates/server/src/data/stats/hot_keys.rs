@@ -41,7 +41,8 @@ pub struct Ranking(Mutex<HashMap<Box<[u8]>, u64>>);
 
 impl Ranking {
     fn add(&self, key: &[u8], weight: u64) {
-        let (key, mut sums) = (&key[..key.len().min(KEY_MAX)], self.0.lock());
+        let key = &key[..key.len().min(KEY_MAX)];
+        let mut sums = self.0.lock();
         if let Some(sum) = sums.get_mut(key) {
             *sum += weight;
             return;
@@ -89,7 +90,8 @@ pub struct HotKeys {
 
 impl HotKeys {
     pub fn new(plan: Plan, started: UnixMs) -> HotKeys {
-        let (began, ended) = ((Instant::now(), process::cpu_time(false)), OnceLock::new());
+        let began = (Instant::now(), process::cpu_time(false));
+        let ended = OnceLock::new();
         let (all, selected, sampled, cpu, net) = Default::default();
         HotKeys { plan, started, began, ended, all, selected, sampled, cpu, net }
     }
@@ -110,8 +112,8 @@ impl HotKeys {
     /// The length of the session so far, and the CPU time of the process in it.
     pub fn spent(&self) -> (Duration, CpuTime) {
         let (now, cpu) = self.ended.get().copied().unwrap_or_else(|| (Instant::now(), process::cpu_time(false)));
-        let (user, system) =
-            (cpu.user.saturating_sub(self.began.1.user), cpu.system.saturating_sub(self.began.1.system));
+        let user = cpu.user.saturating_sub(self.began.1.user);
+        let system = cpu.system.saturating_sub(self.began.1.system);
         (now.duration_since(self.began.0), CpuTime { user, system })
     }
 
@@ -123,7 +125,8 @@ impl HotKeys {
             total.bytes.fetch_add(bytes, Ordering::Relaxed);
         };
         count(&self.all);
-        let (indices, plan) = (spec.key_indices(args), &self.plan);
+        let indices = spec.key_indices(args);
+        let plan = &self.plan;
         let is_selected =
             |key| plan.slots.is_empty() || plan.slots.binary_search(&(Slot::of(key).index() as u16)).is_ok();
         if !indices.first().is_some_and(|index| is_selected(args.at(*index))) {
@@ -136,7 +139,9 @@ impl HotKeys {
         count(&self.sampled);
         for (ranking, is_wanted, weight) in [(&self.cpu, plan.by_cpu, load.nanos), (&self.net, plan.by_net, bytes)] {
             let keys = indices.iter().filter(|_| is_wanted);
-            keys.for_each(|index| ranking.add(args.at(*index), weight / indices.len() as u64));
+            for index in keys {
+                ranking.add(args.at(*index), weight / indices.len() as u64);
+            }
         }
     }
 }

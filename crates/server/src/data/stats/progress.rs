@@ -115,7 +115,8 @@ mod tests {
     #[test]
     fn a_thread_that_computes_is_not_stuck_and_one_that_sleeps_is() {
         for (percent, expected) in [(30, false), (1, true)] {
-            let (mut progress, mut longest) = (Progress::default(), Duration::ZERO);
+            let mut progress = Progress::default();
+            let mut longest = Duration::ZERO;
             for tenth in 0..30 {
                 let now = Mono(tenth * 100_000);
                 progress.look(now, [Pace { steps: 1, idles: false }].into_iter());
@@ -164,7 +165,9 @@ mod tests {
         }
         progress.look(at(3000), steps([4]));
         assert_eq!(progress.timeout(), CHECK_AT_WORK);
-        (3100..=4000).step_by(100).for_each(|millis| progress.look(at(millis), steps([4])));
+        for millis in (3100..=4000).step_by(100) {
+            progress.look(at(millis), steps([4]));
+        }
         assert!(progress.hangs(at(4000)));
     }
 

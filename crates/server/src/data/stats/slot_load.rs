@@ -103,7 +103,8 @@ mod tests {
             let spec = table().find(words[0]).unwrap().spec;
             load.note(spec, Args::new(words), one);
         }
-        let (slot, other) = (Slot::of(b"a"), Slot::of(b"b"));
+        let slot = Slot::of(b"a");
+        let other = Slot::of(b"b");
         assert_eq!(load.of(slot), Load { nanos: 1400, bytes_in: 40, bytes_out: 10 });
         load.note(table().find(b"GET").unwrap().spec, Args::new(&[b"GET", b"b"]), one);
         load.forget(|slot| slot == other);

@@ -77,7 +77,8 @@ mod tests {
 
     #[test]
     fn a_hot_key_stands_out_among_many_cold_ones_until_its_requests_end() {
-        let (mut keys, start) = (HotKeys::default(), Mono(0));
+        let mut keys = HotKeys::default();
+        let start = Mono(0);
         for job in 0..10_000 {
             keys.count(start, [&b"queue"[..], format!("job:{job}").as_bytes()].into_iter());
         }

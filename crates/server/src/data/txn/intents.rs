@@ -92,7 +92,9 @@ pub fn postpone(data: &Data, client: &Client, session: &mut Session, slots: Opti
 #[cold]
 pub fn coordinate(session: &mut Session) {
     session.blocked = Some(Blocked::OnPause);
-    session.guest_mut().into_iter().for_each(|guest| guest.stop = Some(quorate_route::Stop::Spans));
+    if let Some(guest) = session.guest_mut() {
+        guest.stop = Some(quorate_route::Stop::Spans);
+    }
 }
 
 #[cold]

@@ -25,7 +25,9 @@ pub(in crate::persist) fn head(storage: &Storage) -> Vec<u8> {
         encode_request(&mut head, &[&b"FUNCTION"[..], b"LOAD", &library.source]);
     }
     storage.txn.with_ledger(|ledger| {
-        ledger.records().for_each(|record| encode_request(&mut head, &[b"PING", &record.to_text()[..]]))
+        for record in ledger.records() {
+            encode_request(&mut head, &[b"PING", &record.to_text()[..]]);
+        }
     });
     head.extend(storage.journal.lock().logged.records().iter().flat_map(crate::data::journal::request));
     head

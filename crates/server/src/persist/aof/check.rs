@@ -87,7 +87,8 @@ impl Check<'_> {
         let folder = Folder::of_manifest(path);
         let last = manifest.parts().count();
         for (index, part) in manifest.parts().enumerate() {
-            let (path, name) = (folder.part(part), String::from_utf8_lossy(&part.name).into_owned());
+            let path = folder.part(part);
+            let name = String::from_utf8_lossy(&part.name).into_owned();
             let is_base = index == 0 && manifest.base.is_some();
             if is_base {
                 let form = if begins_with_snapshot(&path) { "RDB" } else { "RESP" };
@@ -148,7 +149,9 @@ impl Check<'_> {
         if let Some(complaint) = &found.complaint {
             writeln!(self.out, "{}", complaint.replace("{name}", name))?;
         }
-        let (upto, line, diff) = (found.valid, found.lines + 1, size - found.valid);
+        let upto = found.valid;
+        let line = found.lines + 1;
+        let diff = size - found.valid;
         writeln!(
             self.out,
             "AOF analyzed: filename={name}, size={size}, ok_up_to={upto}, ok_up_to_line={line}, diff={diff}"
@@ -228,7 +231,8 @@ struct Found {
 fn look(input: impl BufRead, begin: u64, task: Task) -> Found {
     let mut reader = Reader::new(input, begin);
     let mut found = Found { valid: begin, lines: 0, complaint: None, behind_moment: None };
-    let (mut lines, mut transaction) = (0, None);
+    let mut lines = 0;
+    let mut transaction = None;
     loop {
         let at = reader.position();
         match reader.next() {
@@ -271,7 +275,8 @@ fn look(input: impl BufRead, begin: u64, task: Task) -> Found {
             }
         }
         if transaction.is_none() {
-            (found.valid, found.lines) = (reader.position(), lines);
+            found.valid = reader.position();
+            found.lines = lines;
         }
     }
 }
@@ -325,7 +330,8 @@ mod tests {
         }
 
         fn check(&self, name: &str, task: Task, answer: &str) -> (bool, String) {
-            let (mut answers, mut out) = (answer.as_bytes(), Vec::new());
+            let mut answers = answer.as_bytes();
+            let mut out = Vec::new();
             let mut check = Check { task, now: UnixMs(0), answers: &mut answers, out: &mut out };
             let is_fine = check.run(&self.folder.path().join(name)).unwrap();
             (is_fine, String::from_utf8(out).unwrap())

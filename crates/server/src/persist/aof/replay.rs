@@ -139,7 +139,9 @@ impl<'a, 'b> Player<'a, 'b> {
     pub(super) fn finish(mut self) -> Loaded {
         if let Some((_, end)) = self.loaded.replication {
             self.loaded.tail = self.tail;
-            self.loaded.lineage.iter_mut().for_each(|lineage| lineage.advance(end, self.written));
+            if let Some(lineage) = &mut self.loaded.lineage {
+                lineage.advance(end, self.written);
+            }
         }
         self.loaded
     }
@@ -158,11 +160,13 @@ impl<'a, 'b> Player<'a, 'b> {
             if !input.fill_buf().map_err(Trouble::Io)?.is_empty() {
                 log::notice("Reading the remaining AOF tail...");
                 // The offsets of these requests in the snapshot's history are unknown.
-                (self.loaded.replication, self.loaded.lineage) = (None, None);
+                self.loaded.replication = None;
+                self.loaded.lineage = None;
             }
         }
         let mut session = self.client.session();
-        (session.db, session.transaction) = (quorate_keyspace::Db(0), None);
+        session.db = quorate_keyspace::Db(0);
+        session.transaction = None;
         let length = input.get_ref().metadata().map_err(Trouble::Io)?.len();
         let filled = if is_base { length } else { filled_length(input.get_ref(), length).map_err(Trouble::Io)? };
         let result = self.play_requests(input.take(filled - at), at, is_base);
@@ -197,7 +201,8 @@ impl<'a, 'b> Player<'a, 'b> {
         let mut reader = Reader::new(BufReader::with_capacity(1 << 16, input), at);
         // End of the last complete request or transaction.
         let mut valid = at;
-        let (mut position, mut written) = (self.loaded.replication, self.written);
+        let mut position = self.loaded.replication;
+        let mut written = self.written;
         self.keep(position, &[], 0);
         let mut count = 0u64;
         // The requests since then.
@@ -265,7 +270,8 @@ impl<'a, 'b> Player<'a, 'b> {
     /// An earlier release states no lineage with a position. Then the last one no longer fits, and is discarded after the replay.
     fn adopt(&mut self, stated: Option<Lineage>, written: &mut Offset) {
         if stated.is_some() {
-            (self.loaded.lineage, *written) = (stated, Offset(0));
+            self.loaded.lineage = stated;
+            *written = Offset(0);
         }
     }
 
@@ -372,8 +378,13 @@ impl<'a, 'b> Player<'a, 'b> {
         let needs_exclusive = dispatch::needs_exclusive(&session, command, args);
         let key = words.get(1).filter(|_| command.has_one_key_first);
         let key_place = key.map(|key| quorate_keyspace::Place::of(session.db, key));
-        let (storage, scope, own, local) = (self.storage, &self.scope, &mut self.client, &mut self.local);
-        let (now, origin, reply) = (self.now, Origin::Replication, &mut self.reply);
+        let storage = self.storage;
+        let scope = &self.scope;
+        let own = &mut self.client;
+        let local = &mut self.local;
+        let now = self.now;
+        let origin = Origin::Replication;
+        let reply = &mut self.reply;
         let mut call = |access: Access<'_, '_>| {
             reply.clear();
             let (client, session) = own.split();

@@ -80,7 +80,8 @@ impl Aof {
         if state.is_rewriting() {
             return Asked::Already;
         }
-        (state.wanted, state.nudged) = (true, true);
+        state.wanted = true;
+        state.nudged = true;
         state.not_before = None;
         state.scheduled = is_walking || later;
         let asked = if state.scheduled { Asked::Scheduled } else { Asked::Started };
@@ -175,7 +176,8 @@ impl Rewriter {
             state.scheduled = true;
             return None;
         }
-        (state.wanted, state.scheduled) = (false, false);
+        state.wanted = false;
+        state.scheduled = false;
         let current =
             Arc::new(Current { since: Instant::now(), cancelled: AtomicBool::new(false), under_way: Mutex::default() });
         state.current = Some(Arc::clone(&current));
@@ -186,7 +188,8 @@ impl Rewriter {
     fn has_grown(&self, state: &State) -> bool {
         let aof = &self.storage.aof;
         let settings = self.storage.config.load();
-        let (percentage, least) = (settings.append_only.rewrite_percentage, settings.append_only.rewrite_min_size);
+        let percentage = settings.append_only.rewrite_percentage;
+        let least = settings.append_only.rewrite_min_size;
         let size = aof.size.load(Ordering::Relaxed);
         if state.phase != Phase::On || percentage == 0 || size <= least {
             return false;
@@ -216,7 +219,9 @@ impl Rewriter {
         match result {
             Ok(()) => {
                 state.runs.last_took = Some(current.since.elapsed());
-                (state.runs.last_failed, state.failures, state.not_before) = (false, 0, None);
+                state.runs.last_failed = false;
+                state.failures = 0;
+                state.not_before = None;
                 state.runs.done += 1;
                 log::notice("Background AOF rewrite finished successfully");
             }

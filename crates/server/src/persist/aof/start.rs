@@ -112,7 +112,8 @@ impl Files {
         for (index, part) in self.manifest.parts().enumerate() {
             let since = Instant::now();
             let is_base = index == 0 && self.manifest.base.is_some();
-            let (path, kind) = (self.folder.part(part), if is_base { "base" } else { "incr" });
+            let path = self.folder.part(part);
+            let kind = if is_base { "base" } else { "incr" };
             let name = String::from_utf8_lossy(&part.name);
             player.play(&path, is_base).or_else(|trouble| judge(storage, trouble, &path, &name, index + 1 == last))?;
             log::notice(&format!("DB loaded from {kind} file {name}: {:.3} seconds", since.elapsed().as_secs_f64()));

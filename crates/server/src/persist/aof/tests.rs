@@ -58,14 +58,16 @@ fn encoded(words: &[&str]) -> Vec<u8> {
 fn dataset(server: &Server) -> Vec<String> {
     let bytes = written(server, None);
     let mut reader = quorate_formats::rdb::Reader::new(&bytes[..], Default::default()).unwrap();
-    let (mut found, mut db) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut db = 0;
     loop {
         match reader.next().unwrap() {
             quorate_formats::rdb::Item::SelectDb(number) => db = number,
             quorate_formats::rdb::Item::Entry(entry) => {
                 let value = entry.value.as_ref();
                 let quorate_values::ValueRef::Str(text) = value else { panic!("all values are strings") };
-                let (key, text) = (entry.key.escape_ascii(), text.to_vec());
+                let key = entry.key.escape_ascii();
+                let text = text.to_vec();
                 found.push(format!("{db}/{key}={}", text.escape_ascii()));
             }
             quorate_formats::rdb::Item::End { .. } => break,
@@ -132,7 +134,9 @@ fn what_another_server_has_written_behind_the_log_is_loaded_and_is_not_of_the_hi
         let copied = copy(folder.path());
         let path = copied.path().join("appendonly.aof.1.incr.aof");
         let mut bytes = fs::read(&path).unwrap();
-        foreign.iter().for_each(|words| quorate_resp::encode_request(&mut bytes, words));
+        for words in foreign {
+            quorate_resp::encode_request(&mut bytes, words);
+        }
         fs::write(&path, bytes).unwrap();
         let server = started(copied.path());
         let continues = server.history.load().previous().is_some();

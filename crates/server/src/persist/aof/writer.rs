@@ -68,7 +68,9 @@ impl Writer {
         self.retired.push(before);
         self.size_before += std::mem::take(&mut self.size);
         self.head.clear();
-        (self.skipped, self.noted_second, self.torn) = (0, 0, false);
+        self.skipped = 0;
+        self.noted_second = 0;
+        self.torn = false;
     }
 
     /// Sets the length of the new base, which replaces all files before this one.
@@ -197,7 +199,8 @@ impl Writer {
         let mut at = range.start;
         for &word in &self.selects {
             // The stretch may end within the word.
-            let (from, to) = (word.max(at), word.advance(SELECT.len()).min(range.end));
+            let from = word.max(at);
+            let to = word.advance(SELECT.len()).min(range.end);
             if from < to {
                 slices.extend(stretch.slices_between(at..from));
                 slices.push(&SELECT[(from.0 - word.0) as usize..(to.0 - word.0) as usize]);

@@ -54,7 +54,9 @@ fn run(cx: &mut Cx<'_>, name: &str, args: Args<'_>) -> Result<(), CommandError> 
         "dryrun" => return dryrun(cx, args),
         _ => {
             reply.array(HELP.len());
-            HELP.iter().for_each(|line| reply.simple(line));
+            for line in HELP {
+                reply.simple(line);
+            }
         }
     }
     Ok(())

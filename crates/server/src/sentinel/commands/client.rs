@@ -105,7 +105,11 @@ fn kill(cx: &mut Cx<'_>) -> Outcome {
         found.ok_or_else(|| "ERR No such client".to_owned())?.is_closing = true;
         return cx.ok();
     }
-    let (mut id, mut addr, mut listens, mut user, mut skip_me) = (None, None, None, None, true);
+    let mut id = None;
+    let mut addr = None;
+    let mut listens = None;
+    let mut user = None;
+    let mut skip_me = true;
     for at in (2..cx.words.len()).step_by(2) {
         let value = cx.words.get(at + 1).map(|value| String::from_utf8_lossy(value).to_lowercase());
         match (cx.text(at).to_lowercase().as_str(), value.as_deref()) {
@@ -126,7 +130,8 @@ fn kill(cx: &mut Cx<'_>) -> Outcome {
             _ => return Err("ERR syntax error".to_owned()),
         }
     }
-    let (own, mut count) = (cx.id, 0);
+    let own = cx.id;
+    let mut count = 0;
     for client in cx.shell.clients.iter_mut() {
         let matches = id.is_none_or(|id| client.id == id)
             && addr.as_ref().is_none_or(|addr| client.remote.to_string() == *addr)

@@ -14,7 +14,8 @@ pub(super) fn ping(cx: &mut Cx<'_>) -> Outcome {
     if cx.words.len() > 2 {
         return Err(wrong_number("ping"));
     }
-    let (text, client) = (cx.words.get(1).copied(), cx.client());
+    let text = cx.words.get(1).copied();
+    let client = cx.client();
     let listens = client.subscriptions() > 0 && client.protocol == Protocol::Resp2;
     pong(&mut client.reply(), listens, text);
     Ok(())
@@ -44,7 +45,8 @@ fn let_in(cx: &mut Cx<'_>, name: &[u8], password: &[u8]) -> Outcome {
         return Err(WRONG_LOGIN.to_string());
     };
     let client = cx.client();
-    (client.is_authenticated, client.user) = (true, user);
+    client.is_authenticated = true;
+    client.user = user;
     Ok(())
 }
 
@@ -95,7 +97,8 @@ pub(super) fn reset(cx: &mut Cx<'_>) -> Outcome {
     client.patterns.clear();
     client.name.clear();
     client.protocol = Protocol::Resp2;
-    (client.is_authenticated, client.user) = (user.needs_no_login(), user);
+    client.is_authenticated = user.needs_no_login();
+    client.user = user;
     client.reply().simple("RESET");
     Ok(())
 }

@@ -79,7 +79,8 @@ pub(super) fn command(cx: &mut Cx<'_>) -> Outcome {
     };
     match (cx.text(1).to_lowercase().as_str(), names) {
         ("", []) | ("info", _) => {
-            let (asked, mut reply) = (asked(), cx.reply());
+            let asked = asked();
+            let mut reply = cx.reply();
             reply.array(asked.len());
             for command in asked {
                 match command {
@@ -89,7 +90,8 @@ pub(super) fn command(cx: &mut Cx<'_>) -> Outcome {
             }
         }
         ("docs", _) => {
-            let (asked, mut reply) = (asked(), cx.reply());
+            let asked = asked();
+            let mut reply = cx.reply();
             reply.map(asked.iter().flatten().count());
             for (name, spec, subcommands) in asked.into_iter().flatten() {
                 documentation(reply.field(&name), &name, spec, &subcommands);

@@ -39,7 +39,8 @@ pub(super) fn info(cx: &mut Cx<'_>) -> Outcome {
 fn server(lines: &mut Lines, cx: &Cx<'_>) {
     let context = &cx.shell.context;
     lines.section("Server");
-    let (uptime, config_file) = (context.started.now(), &context.file);
+    let uptime = context.started.now();
+    let config_file = &context.file;
     let process = Identity { mode: "sentinel", run_id: &context.run_id, uptime, config_file };
     identity(lines, &context.config, &process);
     lines.flag("io_threads_active", false);
@@ -48,7 +49,9 @@ fn server(lines: &mut Lines, cx: &Cx<'_>) {
 
 /// Writes fields about things that a Sentinel doesn't have, such as keys. They are 0 in Redis' Sentinel, too.
 fn zeros(lines: &mut Lines, names: &[&'static str]) {
-    names.iter().for_each(|name| lines.field(name, 0));
+    for name in names {
+        lines.field(name, 0);
+    }
 }
 
 fn clients(lines: &mut Lines, cx: &Cx<'_>) {
@@ -100,7 +103,8 @@ fn stats(lines: &mut Lines, cx: &Cx<'_>) {
     lines.field("eventloop_cycles", counts.turns);
     lines.field("eventloop_duration_sum", counts.busy.as_micros());
     lines.field("eventloop_duration_cmd_sum", counts.in_commands.as_micros());
-    let (turns, busy) = (counts.per_second.turns, counts.per_second.busy_micros);
+    let turns = counts.per_second.turns;
+    let busy = counts.per_second.busy_micros;
     lines.field("instantaneous_eventloop_cycles_per_sec", turns);
     lines.field("instantaneous_eventloop_duration_usec", busy.checked_div(turns).unwrap_or(0));
     denials(lines, &cx.shell.context.doors.log);
@@ -145,7 +149,9 @@ const OF_THREADS: [&str; 4] = [
 
 fn sentinel(lines: &mut Lines, cx: &Cx<'_>) {
     let machine = &cx.shell.machine;
-    let (summaries, tilt, scripts) = (machine.summaries(), machine.tilt(), machine.scripts());
+    let summaries = machine.summaries();
+    let tilt = machine.tilt();
+    let scripts = machine.scripts();
     let failpoints = machine.failpoints();
     lines.section("Sentinel");
     lines.field("sentinel_masters", summaries.len());

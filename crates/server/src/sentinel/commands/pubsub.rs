@@ -43,7 +43,8 @@ pub(super) fn end(cx: &mut Cx<'_>, kind: Kind) -> Outcome {
 
 fn confirm(cx: &mut Cx<'_>, name: Option<&[u8]>) {
     let client = cx.client();
-    let (command, count) = (client.command, client.subscriptions());
+    let command = client.command;
+    let count = client.subscriptions();
     pubsub::confirm(&mut client.reply(), command.as_bytes(), name, count);
 }
 

@@ -25,7 +25,8 @@ pub(super) static SENTINEL: Spec = Spec {
 };
 
 const fn sub(name: &'static str, arity: Arity, run: Handler, since: &'static str, summary: &'static str) -> Subcommand {
-    let (group, flags) = (Group::Sentinel, Flags::ADMIN);
+    let group = Group::Sentinel;
+    let flags = Flags::ADMIN;
     let spec = Spec { name, group, arity, flags, since, summary, run: Run::Server, ..Spec::BLANK };
     Subcommand { spec, words: None, run }
 }

@@ -22,13 +22,15 @@ pub(super) fn set(cx: &mut Cx<'_>) -> Outcome {
     let name = known(cx, 2)?;
     // Check all values before any is set.
     let mut trial = Watch::new(1, &Periods::default());
-    let (mut changes, mut at) = (Vec::new(), 3);
+    let mut changes = Vec::new();
+    let mut at = 3;
     while at < cx.words.len() {
         let option = cx.text(at).to_lowercase();
         let left = cx.words.len() - at - 1;
         let unknown = || format!("ERR Unknown option or number of arguments for SENTINEL SET '{}'", cx.text(at));
         if option == "rename-command" && left >= 2 {
-            let (from, to) = (cx.text(at + 1), cx.text(at + 2));
+            let from = cx.text(at + 1);
+            let to = cx.text(at + 2);
             if from.is_empty() || to.is_empty() || [&from, &to].iter().any(|word| word.chars().any(char::is_control)) {
                 return Err(format!("ERR Invalid argument '{from}' for SENTINEL SET '{option}'"));
             }
@@ -107,9 +109,11 @@ fn get(cx: &mut Cx<'_>) -> Outcome {
 
 fn set_globals(cx: &mut Cx<'_>) -> Outcome {
     let mut globals = cx.shell.machine.globals().clone();
-    let (mut level, mut seen) = (None, Vec::new());
+    let mut level = None;
+    let mut seen = Vec::new();
     for at in (3..cx.words.len()).step_by(2) {
-        let (name, value) = (cx.text(at).to_lowercase(), cx.text(at + 1));
+        let name = cx.text(at).to_lowercase();
+        let value = cx.text(at + 1);
         if seen.contains(&name) {
             return Err(format!("ERR Duplicate argument '{name}' to SENTINEL CONFIG SET"));
         }

@@ -74,13 +74,17 @@ pub(crate) const HELP: [&str; 61] = [
 pub(super) fn help(cx: &mut Cx<'_>) -> Outcome {
     let mut reply = cx.reply();
     reply.array(HELP.len());
-    HELP.iter().for_each(|line| reply.simple(line));
+    for line in &HELP {
+        reply.simple(line);
+    }
     Ok(())
 }
 
 fn all(cx: &mut Cx<'_>, list: &[Fields]) -> Outcome {
     cx.reply().array(list.len());
-    list.iter().for_each(|one| cx.reply().pairs(one));
+    for one in list {
+        cx.reply().pairs(one);
+    }
     Ok(())
 }
 

@@ -59,8 +59,10 @@ impl DerefMut for Deployment {
 impl Deployment {
     /// Draws a deployment on a fast network, in which all Sentinels and replicas can take part in a failover.
     pub(super) fn new(mut world: World) -> Deployment {
-        (world.env.net.delay, world.env.elections) = (FAST_NETWORK, Some(Elections::default()));
-        (world.env.pace, world.env.sentinel_disk) = (Pace::QUICK, Some(Delay { least: 1, jitter: 2 * MS }));
+        world.env.net.delay = FAST_NETWORK;
+        world.env.elections = Some(Elections::default());
+        world.env.pace = Pace::QUICK;
+        world.env.sentinel_disk = Some(Delay { least: 1, jitter: 2 * MS });
         let sentinels = world.pick(&[3, 3, 5]);
         let watch =
             Watch { down_after: Duration::from_secs(1), ..Watch::new(sentinels as u32 / 2 + 1, &Periods::default()) };
@@ -172,8 +174,11 @@ impl Deployment {
     /// Ends all faults. Then all must agree, and the agreement must last for a few seconds.
     pub(super) fn recover(&mut self) -> Result<(), String> {
         self.heal();
-        (self.env.net.delay, self.env.odds.failed_save) = (FAST_NETWORK, 0);
-        (0..self.sentinel_hosts().end).for_each(|host| self.start(host));
+        self.env.net.delay = FAST_NETWORK;
+        self.env.odds.failed_save = 0;
+        for host in 0..self.sentinel_hosts().end {
+            self.start(host);
+        }
         let mut agreed = 0;
         for _ in 0..RECOVERY / LOOK {
             self.pass(LOOK)?;

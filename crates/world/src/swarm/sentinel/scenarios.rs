@@ -31,7 +31,9 @@ impl Deployment {
     pub(super) fn fail_early(&mut self) -> Result<(), String> {
         self.found(4)?;
         // In some seeds, two Sentinels never reach each other. Then one of them is missing to the other, if it is new.
-        let (first, is_cut, is_spread) = (self.sentinel_hosts().start, self.one_in(4), self.one_in(3));
+        let first = self.sentinel_hosts().start;
+        let is_cut = self.one_in(4);
+        let is_spread = self.one_in(3);
         if is_cut {
             self.cut(first, first + 1);
         }
@@ -47,7 +49,8 @@ impl Deployment {
             _ => MET + self.draw_time(3 * SECOND),
         };
         self.pass(wait)?;
-        let (are_complete, have_met) = (wait >= MET && !is_cut, self.have_met());
+        let are_complete = wait >= MET && !is_cut;
+        let have_met = self.have_met();
         if are_complete && !self.files(0).settings.hides_lease && !self.is_confirmed(0) {
             return Err(format!("no majority renews the lease after {} ms", wait / MS));
         }
@@ -123,7 +126,9 @@ impl Deployment {
         if !self.one_in(4) {
             // Each half of the others gets a candidate for the next election.
             for (index, one) in others.iter().enumerate() {
-                others.iter().skip(index + 1).step_by(2).for_each(|other| self.cut(*one, *other));
+                for other in others.iter().skip(index + 1).step_by(2) {
+                    self.cut(*one, *other);
+                }
             }
             self.pass(3 * SECOND)?;
         }
@@ -132,7 +137,9 @@ impl Deployment {
         while self.elections().candidacies.is_empty() && self.step(limit)? {}
         if !self.one_in(4) {
             // The replicas answer late. So the leader can't end the election of another candidate by a promotion.
-            (1..self.servers).for_each(|host| self.freeze(host, 400 * MS));
+            for host in 1..self.servers {
+                self.freeze(host, 400 * MS);
+            }
         }
         for _ in 0..seed % STEPS {
             self.step(u64::MAX)?;
@@ -156,9 +163,13 @@ impl Deployment {
     /// for a write, and a server with the keys must lead in the end.
     pub(super) fn lose_data(&mut self) -> Result<(), String> {
         self.found(1)?;
-        self.sentinel_hosts().for_each(|host| self.start_newcomer(host));
+        for host in self.sentinel_hosts() {
+            self.start_newcomer(host);
+        }
         self.pass(3 * SECOND)?;
-        (0..self.sentinel_hosts().end).for_each(|host| self.stop(host, Stop::Kill));
+        for host in 0..self.sentinel_hosts().end {
+            self.stop(host, Stop::Kill);
+        }
         self.elections().end_leases(0);
         self.quiet_until = u64::MAX;
         // One of the replicas may have lost its data too.
@@ -222,7 +233,9 @@ impl Deployment {
         self.pass(4 * SECOND)?;
         self.at_server(1, |server, env| server.command(env, Order::Lead));
         // With new links, the Sentinels see its role at once.
-        self.sentinel_hosts().for_each(|host| self.reset_links(host, 1));
+        for host in self.sentinel_hosts() {
+            self.reset_links(host, 1);
+        }
         self.pass(SECOND)?;
         self.stop(0, Stop::Kill);
         *self.folder(0) = old;

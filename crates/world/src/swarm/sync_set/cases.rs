@@ -19,7 +19,9 @@ fn deploy(servers: usize, witnesses: usize, is_directed: bool) -> Shard {
 }
 
 fn start(mut shard: Shard) -> Result<Shard, String> {
-    shard.hosts().into_iter().try_for_each(|host| shard.boot(host))?;
+    for host in shard.hosts() {
+        shard.boot(host)?;
+    }
     shard.pass(500 * MS)?;
     Ok(shard)
 }
@@ -266,7 +268,9 @@ fn a_server_that_has_lost_the_majority_leads_after_it_is_forced() -> Checked {
 #[test]
 fn a_candidate_finds_a_voter_that_it_has_never_heard_of() -> Checked {
     let mut shard = deploy(2, 1, true);
-    (0..2).try_for_each(|host| shard.boot(host))?;
+    for host in 0..2 {
+        shard.boot(host)?;
+    }
     assert!(shard.watch(500 * MS, |shard| shard.leader() == Some(0) && shard.is_whole(1))?);
     shard.block(0, 1);
     shard.boot(2)?;
@@ -297,7 +301,9 @@ fn a_server_that_returns_without_its_folder_replaces_its_former_self() -> Checke
 #[test]
 fn a_founder_takes_another_replica_if_the_first_one_vanishes() -> Checked {
     let mut shard = deploy(2, 0, true);
-    (0..2).try_for_each(|host| shard.boot(host))?;
+    for host in 0..2 {
+        shard.boot(host)?;
+    }
     assert!(shard.watch(500 * MS, |shard| shard.stored(0).is_some())?);
     shard.restart(1, Loss::Folder)?;
     assert!(shard.watch(500 * MS, |shard| shard.leader() == Some(0))?, "it waits for the first replica");
@@ -308,7 +314,8 @@ fn a_founder_takes_another_replica_if_the_first_one_vanishes() -> Checked {
 /// A wake-up that comes early must change nothing, so that drivers may round their timers. Each message draws its delay.
 #[test]
 fn an_early_timeout_changes_nothing() -> Checked {
-    let (mut woken, mut other) = (directed(2, 1)?, directed(2, 1)?);
+    let mut woken = directed(2, 1)?;
+    let mut other = directed(2, 1)?;
     woken.at_server(0, |server, _| server.tell_sync_set(Input::Timeout));
     woken.pass(100 * MS)?;
     other.pass(100 * MS)?;

@@ -65,7 +65,9 @@ fn freeze(shard: &mut Shard, old: usize, new: usize) -> Result<(), String> {
     shard.freeze(old, time);
     shard.cut(old, new);
     shard.replace(old, new);
-    shard.hosts().into_iter().for_each(|host| shard.block(old, host));
+    for host in shard.hosts() {
+        shard.block(old, host);
+    }
     shard.pass(time + 100 * MS)
 }
 
@@ -92,7 +94,9 @@ fn rejoin(shard: &mut Shard, old: usize, new: usize) -> Result<(), String> {
         return Ok(());
     }
     shard.reset_links(old, new);
-    shard.hosts().into_iter().for_each(|host| shard.block(host, old));
+    for host in shard.hosts() {
+        shard.block(host, old);
+    }
     pause(shard, 5, 45)?;
     depose(shard, old, new, 50)
 }
@@ -132,7 +136,9 @@ fn strand(shard: &mut Shard, old: usize, new: usize) -> Result<(), String> {
     calm(shard, old)?;
     shard.cut(old, new);
     pause(shard, 105, 125)?;
-    shard.hosts_but(&[old, new]).into_iter().try_for_each(|host| shard.restart(host, Loss::Nothing))?;
+    for host in shard.hosts_but(&[old, new]) {
+        shard.restart(host, Loss::Nothing)?;
+    }
     depose(shard, old, new, 0)
 }
 
@@ -151,7 +157,9 @@ fn rebirth(shard: &mut Shard, old: usize, new: usize) -> Result<(), String> {
 fn blackout(shard: &mut Shard, _: usize, _: usize) -> Result<(), String> {
     shard.quiet_until = u64::MAX;
     shard.pass(100 * MS)?;
-    shard.hosts().into_iter().for_each(|host| shard.crash(host, Loss::Certainty));
+    for host in shard.hosts() {
+        shard.crash(host, Loss::Certainty);
+    }
     for host in shard.hosts() {
         pause(shard, 0, 10)?;
         shard.boot(host)?;
@@ -196,7 +204,11 @@ fn crawl(shard: &mut Shard, old: usize, new: usize) -> Result<(), String> {
 /// Two leaders change the voters, and neither change is known to a majority of the voters before. The last of five servers must
 /// not have started yet.
 pub(super) fn split(shard: &mut Shard) -> Result<(), String> {
-    let (old, new, loyal, missed, late) = (0, 1, 2, 3, 4);
+    let old = 0;
+    let new = 1;
+    let loyal = 2;
+    let missed = 3;
+    let late = 4;
     shard.boot(late)?;
     if !shard.watch(1000 * MS, |shard| shard.stored(old).is_some_and(|stored| stored.voters.len() == 5))? {
         return Ok(());
@@ -204,7 +216,9 @@ pub(super) fn split(shard: &mut Shard) -> Result<(), String> {
     // The old leader has added a voter. Nobody else hears of that.
     shard.isolate(&[old, late]);
     shard.promote(new);
-    [loyal, missed].into_iter().for_each(|host| shard.follow(host, new));
+    for host in [loyal, missed] {
+        shard.follow(host, new);
+    }
     if !shard.watch(500 * MS, |shard| shard.stored(new).is_some_and(|stored| stored.leader == shard.id(new)))? {
         return Ok(());
     }
@@ -213,7 +227,9 @@ pub(super) fn split(shard: &mut Shard) -> Result<(), String> {
     shard.isolate(&[new, loyal]);
     shard.pass(300 * MS)?;
     shard.promote(old);
-    [missed, late].into_iter().for_each(|host| shard.follow(host, old));
+    for host in [missed, late] {
+        shard.follow(host, old);
+    }
     shard.pass(500 * MS)
 }
 
@@ -294,7 +310,9 @@ fn restart_distant_voters(shard: &mut Shard, old: usize, new: usize) -> Result<(
     calm(shard, old)?;
     shard.pass(400 * MS)?;
     shard.isolate(&[old]);
-    shard.hosts_but(&[old]).into_iter().try_for_each(|host| shard.restart(host, Loss::Nothing))?;
+    for host in shard.hosts_but(&[old]) {
+        shard.restart(host, Loss::Nothing)?;
+    }
     shard.replace(old, new);
     shard.pass(800 * MS)
 }

@@ -61,15 +61,20 @@ impl DerefMut for Shard {
 impl Shard {
     /// No process runs yet. The first server will be the primary.
     pub(super) fn new(mut world: World, servers: usize, witnesses: usize, settings: Settings) -> Shard {
-        (world.env.pace, world.env.history, world.pause) = (Pace::QUICK, Some(History::default()), 8 * MS);
-        let (servers, witnesses) = (Vec::from_iter(0..servers), Vec::from_iter(servers..servers + witnesses));
+        world.env.pace = Pace::QUICK;
+        world.env.history = Some(History::default());
+        world.pause = 8 * MS;
+        let witnesses = Vec::from_iter(servers..servers + witnesses);
+        let servers = Vec::from_iter(0..servers);
         let settings = Settings { is_durable: true, persistence: Persistence::Always, ..settings };
         world.narrate(|| format!("servers {servers:?}, witnesses {witnesses:?}, {settings:?}"));
         for host in &servers {
             world.folder(*host).settings = Settings { replica_of: (*host > 0).then_some(0), ..settings.clone() };
         }
         let mut shard = Shard { world, servers, witnesses, disk: 0, are_disks_slow: false, backups: BTreeMap::new() };
-        shard.hosts().into_iter().for_each(|host| shard.renew_folder(host));
+        for host in shard.hosts() {
+            shard.renew_folder(host);
+        }
         shard.name_witnesses();
         shard
     }
@@ -80,7 +85,9 @@ impl Shard {
     }
 
     fn name_witnesses(&mut self) {
-        self.servers.iter().for_each(|host| self.world.folder(*host).settings.witnesses.clone_from(&self.witnesses));
+        for host in &self.servers {
+            self.world.folder(*host).settings.witnesses.clone_from(&self.witnesses);
+        }
         self.world.bystanders.clone_from(&self.witnesses);
     }
 
@@ -119,7 +126,9 @@ impl Shard {
     /// Only later requests count as served.
     pub(super) fn count_anew(&mut self) {
         let now = self.env.now;
-        self.env.history.iter_mut().for_each(|history| history.count_from(now));
+        if let Some(history) = &mut self.env.history {
+            history.count_from(now);
+        }
     }
 
     // ---- what the hosts know ----------------------------------------------------------------------------
@@ -253,13 +262,17 @@ impl Shard {
     /// Promotes a server, and lets all others follow it except the old leader, which hears nothing.
     pub(super) fn replace(&mut self, old: usize, new: usize) {
         self.promote(new);
-        self.servers.clone().into_iter().filter(|host| *host != old).for_each(|host| self.follow(host, new));
+        for host in self.servers.clone().into_iter().filter(|host| *host != old) {
+            self.follow(host, new);
+        }
     }
 
     // ---- faults -----------------------------------------------------------------------------------------
 
     pub(super) fn set_disks(&mut self, time: u64) {
-        self.env.hardware.iter_mut().for_each(|hardware| hardware.disk = time);
+        for hardware in &mut self.env.hardware {
+            hardware.disk = time;
+        }
     }
 
     /// Lets the thread of the sync set do nothing for a while. A witness has no other thread.
@@ -310,8 +323,11 @@ impl Shard {
         self.crash(old, Loss::Nothing);
         self.narrate(|| format!("host {old} moves to {new}"));
         let folder: Folder = std::mem::take(self.folder(old));
-        (*self.folder(new), self.env.hardware[new]) = (folder, self.env.hardware[old]);
-        self.servers.iter_mut().chain(&mut self.witnesses).filter(|host| **host == old).for_each(|host| *host = new);
+        self.env.hardware[new] = self.env.hardware[old];
+        *self.folder(new) = folder;
+        for host in self.servers.iter_mut().chain(&mut self.witnesses).filter(|host| **host == old) {
+            *host = new;
+        }
         self.name_witnesses();
         self.boot(new)?;
         for host in self.servers.clone() {

@@ -132,7 +132,8 @@ fn single(rng: &mut Rng) -> Words {
     match rng.below(400) {
         0 => eval(pick(rng, LONG_SCRIPTS), fill(rng, "0 N")),
         1 => {
-            let (name, first) = (pick(rng, &["mget", "exists", "del", "touch"]), rng.below(2000));
+            let name = pick(rng, &["mget", "exists", "del", "touch"]);
+            let first = rng.below(2000);
             [name.to_owned()].into_iter().chain((first..first + 1000).map(|n| format!("many:{n}"))).collect()
         }
         2..10 => any_of(rng, BLOCKING),

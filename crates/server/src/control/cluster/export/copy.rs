@@ -250,7 +250,8 @@ impl<'o> Words<'o> {
         if self.words.len() > 2 {
             encode_request(self.out, &self.words);
             self.words.truncate(2);
-            (self.bytes, self.has_sent) = (0, true);
+            self.bytes = 0;
+            self.has_sent = true;
         }
     }
 }

@@ -12,7 +12,8 @@ use crate::data::state::Data;
 pub(super) fn give(data: &Data, member: &mut Member, id: TransferId, slots: &Slots, out: &mut Vec<u8>) {
     let transfer = ReplId::parse(&id.digits()).expect("both IDs have 40 hexadecimal digits");
     member.enter();
-    let (published, mut journal) = (data.published(), data.journal.lock());
+    let published = data.published();
+    let mut journal = data.journal.lock();
     if published.leads() && !published.handover {
         journal.log(&data.replog, &Record::Give { transfer, slots: slots.clone() });
     }

@@ -55,7 +55,8 @@ impl ListCopy {
             "lpop" => self.pop(key, End::Front, count()?),
             "rpop" => self.pop(key, End::Back, count()?),
             "ltrim" => {
-                let (first, end) = (index(2)?.clamp(0, len), index(3)?.saturating_add(1).clamp(0, len));
+                let first = index(2)?.clamp(0, len);
+                let end = index(3)?.saturating_add(1).clamp(0, len);
                 self.keep(key, first as usize, end.max(first) as usize)
             }
             "lset" => match usize::try_from(index(2)?).ok()? {

@@ -71,8 +71,9 @@ impl StreamCopy {
             deletions.push(&[Item::Bytes(&id.text())]);
         }
         deletions.end();
-        let (last, added, deleted) =
-            (stream.last_id.text(), stream.entries_added().to_string(), stream.max_deleted_id().text());
+        let last = stream.last_id.text();
+        let added = stream.entries_added().to_string();
+        let deleted = stream.max_deleted_id().text();
         encode_request(
             out,
             &[b"XSETID".as_slice(), key, &last, b"ENTRIESADDED", added.as_bytes(), b"MAXDELETEDID", &deleted],
@@ -108,14 +109,17 @@ fn create_group(key: &[u8], name: &[u8], group: &Group, out: &mut Vec<u8>) {
     }
     for (id, pending) in group.pending_range(StreamId::MIN, StreamId::MAX) {
         let Owner::Consumer(consumer) = pending.owner else { continue };
-        let (time, count) = (pending.delivered.to_string(), pending.deliveries.to_string());
-        let (consumer, id) = (group.consumer(consumer).name(), id.text());
+        let time = pending.delivered.to_string();
+        let count = pending.deliveries.to_string();
+        let consumer = group.consumer(consumer).name();
+        let id = id.text();
         let claim: [&[u8]; 6] = [b"XCLAIM", key, name, consumer, b"0", &id];
         let options: [&[u8]; 6] = [b"TIME", time.as_bytes(), b"RETRYCOUNT", count.as_bytes(), b"FORCE", b"JUSTID"];
         encode_request(out, &[claim, options].concat());
     }
     for (id, pending) in group.by_time().take(group.released_len()) {
-        let (id, count) = (id.text(), pending.deliveries.to_string());
+        let id = id.text();
+        let count = pending.deliveries.to_string();
         let words: [&[u8]; 10] =
             [b"XNACK", key, name, b"FAIL", b"IDS", b"1", &id, b"RETRYCOUNT", count.as_bytes(), b"FORCE"];
         encode_request(out, &words);

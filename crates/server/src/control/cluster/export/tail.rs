@@ -59,7 +59,9 @@ impl Tail {
                 return Err(Unmovable("The replication log was discarded during the migration".to_owned()));
             }
             let bytes = &mut self.rest;
-            stretch.slices().for_each(|slice| bytes.extend_from_slice(slice));
+            for slice in stretch.slices() {
+                bytes.extend_from_slice(slice);
+            }
             self.position.set(self.position.get().advance(stretch.len()));
             let mut requests = Requests::new(bytes);
             while let Some(Request { words, bytes }) = requests.read() {
@@ -226,11 +228,15 @@ impl Progress {
     /// Follows the move of an element between two lists of which one is not in step. The workers of a queue do that all
     /// the time, so it must not cost a new copy of the queue. `None` if the general rules apply.
     fn split_move(&mut self, slot: Slot, args: Args<'_>, (from, to): (End, End)) -> Option<Forward> {
-        let (db, source, destination) = (self.log_db, args.at(1), args.at(2));
+        let db = self.log_db;
+        let source = args.at(1);
+        let destination = args.at(2);
         let [has_source, has_destination] = [source, destination].map(|key| self.is_in_step(slot, db, key));
         let mut partial = self.partial.as_mut().filter(|partial| partial.db == db);
         if let Some(copy) = partial.as_mut().and_then(|partial| partial.list(source)) {
-            self.behind.extend(has_destination.then(|| (db, Box::from(destination))));
+            if has_destination {
+                self.behind.insert((db, Box::from(destination)));
+            }
             return Some(copy.pop(source, from, 1));
         }
         let pop = || if has_source { list::pop_request(source, from) } else { Forward::No };

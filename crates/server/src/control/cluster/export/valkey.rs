@@ -105,7 +105,8 @@ mod tests {
     #[test]
     fn the_offer_has_the_words_of_valkey() {
         let words: Vec<String> = offer(&job()).into_iter().map(|word| String::from_utf8(word).unwrap()).collect();
-        let (id, me) = ("1".repeat(40), "2".repeat(40));
+        let id = "1".repeat(40);
+        let me = "2".repeat(40);
         let expected = format!("CLUSTER SYNCSLOTS ESTABLISH SOURCE {me} NAME {id} SLOTSRANGE 5 7 9 9");
         assert_eq!(words.join(" "), expected);
     }
@@ -134,7 +135,8 @@ mod tests {
             Reply::Array(vec![Reply::Array(["name", &id, "state", state].map(bulk).to_vec())])
         };
         let owning = |slots: &str| {
-            let (target, source) = ("3".repeat(40), "2".repeat(40));
+            let target = "3".repeat(40);
+            let source = "2".repeat(40);
             let lines = format!(
                 "{target} 127.0.0.1:2@3 myself,master - 0 0 2 connected {slots}\n\
                  {source} 127.0.0.1:1@2 master - 0 0 1 connected 0-9\n"

@@ -21,7 +21,8 @@ pub(super) fn check(job: &Job<'_>, input: impl BufRead) -> Result<u64, LoadError
     };
     let mut reader = Reader::new(input, options)?;
     let mut libraries = functions::Reader::new(functions::options(&job.server.config.load()));
-    let (mut told, mut keys) = (Instant::now(), 0);
+    let mut told = Instant::now();
+    let mut keys = 0;
     loop {
         let at = reader.position();
         match reader.next()? {

@@ -56,7 +56,8 @@ impl Exchange {
         call: Option<Call>,
     ) -> Result<(), Over> {
         let mut calls = self.batch.take().map(|batch| batch.calls).unwrap_or_default();
-        let (unread, start) = (calls.len(), out.len());
+        let unread = calls.len();
+        let start = out.len();
         calls.extend(call);
         match self.sequence(out, setting, None, &calls) {
             Err(Over::Failed(_)) if unread > 0 => return Err(Over::Again),

@@ -40,7 +40,8 @@ impl Exchange {
         args: Args<'_>,
     ) -> Result<(), Over> {
         self.notes.note(command, args);
-        let (mut keys, gate) = (keys_of(cx, command, args), setting.gate(command.spec.flags));
+        let mut keys = keys_of(cx, command, args);
+        let gate = setting.gate(command.spec.flags);
         if command.has_patterns(args) {
             keys.extend(self.reached_keys(setting, args)?.into_iter().map(|key| (key, true)));
         }
@@ -79,7 +80,8 @@ impl Exchange {
             let action = Action::Copy { key: key.clone(), is_whole: *is_whole };
             Step { action, gate, counts_as: std::mem::take(&mut name) }.on([key.slot()])
         };
-        let (mut copies, mut earliest) = (Copies::new(), None);
+        let mut copies = Copies::new();
+        let mut earliest = None;
         for (key, answer) in keys.keys().zip(self.demand(setting, keys.iter().map(query).collect())?) {
             let Answer::Copy { value, now, is_untracked } = answer else { return Err(error_reply(MALFORMED).into()) };
             self.notes.note_untracked(is_untracked);
@@ -95,7 +97,8 @@ impl Exchange {
 
 /// The keys that a command names, each with whether its value matters.
 fn keys_of(cx: &Cx<'_, '_>, command: &Command, args: Args<'_>) -> BTreeMap<Key, bool> {
-    let (spec, mut keys) = (command.spec, BTreeMap::new());
+    let spec = command.spec;
+    let mut keys = BTreeMap::new();
     // With two destinations, the command may leave one as it is, and its effects would repeat the value.
     let has_one_destination = spec.keys.iter().filter(|(_, access)| access.overwrites()).count() == 1;
     for (places, access) in spec.keys {
@@ -110,7 +113,9 @@ fn keys_of(cx: &Cx<'_, '_>, command: &Command, args: Args<'_>) -> BTreeMap<Key, 
         let db = quorate_values::parse_i64(db).and_then(|db| u16::try_from(db).ok())?;
         (usize::from(db) < cx.data.space.databases()).then(|| Key::new(Db(db), key))
     });
-    destination.into_iter().for_each(|key| _ = keys.entry(key).or_default());
+    if let Some(key) = destination {
+        let _ = keys.entry(key).or_default();
+    }
     keys
 }
 

@@ -46,7 +46,9 @@ fn reply_of(answer: &Answer) -> Result<Reply, Over> {
 fn write_names(cx: &mut Cx<'_, '_>, names: &[Reply]) {
     let mut reply = cx.reply();
     reply.array(names.len());
-    names.iter().for_each(|name| reply.bulk(if let Reply::Bulk(name) = name { name } else { b"" }));
+    for name in names {
+        reply.bulk(if let Reply::Bulk(name) = name { name } else { b"" });
+    }
 }
 
 impl Exchange {
@@ -73,7 +75,9 @@ impl Exchange {
             }
             Shards::Random => {
                 let counts = self.at_each_shard(setting, vec![b"DBSIZE".to_vec()], false)?;
-                let (names, mut chosen, mut total) = (self.at_each_shard(setting, words, true)?, None, 0);
+                let names = self.at_each_shard(setting, words, true)?;
+                let mut chosen = None;
+                let mut total = 0;
                 for (name, count) in
                     names.into_iter().zip(counts.iter().map(count)).filter(|(name, _)| *name != Reply::Null)
                 {
@@ -98,7 +102,9 @@ impl Exchange {
         let mut options = words[2..].chunks_exact(2).filter(|option| option[0].eq_ignore_ascii_case(b"COUNT"));
         let count =
             options.next_back().and_then(|option| parse_i64(&option[1])).map_or(SCAN_COUNT, |count| count as usize);
-        let (mut names, mut width, mut counts_as) = (Vec::new(), FIRST_SLOTS, words[0].clone());
+        let mut names = Vec::new();
+        let mut width = FIRST_SLOTS;
+        let mut counts_as = words[0].clone();
         loop {
             let first = usize::from(slot_of_cursor(parse_u64_leniently(&words[1]).unwrap_or(0)));
             let shard = Slot::new(first).and_then(|slot| owner(setting.map, slot));

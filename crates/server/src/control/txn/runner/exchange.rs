@@ -108,10 +108,12 @@ impl Exchange {
         cx: &mut Cx<'_, '_>,
         work: impl FnOnce(&mut Self, &mut Cx<'_, '_>, &Setting<'_>) -> Result<(), Over>,
     ) {
-        let (map, start) = (Arc::clone(&self.task.map), cx.out.len());
+        let map = Arc::clone(&self.task.map);
+        let start = cx.out.len();
         let setting = self.setting(&map, (cx.session.db, cx.session.protocol), cx.limit);
         if self.over.is_none() {
-            (self.refusal, self.has_changed) = (None, false);
+            self.refusal = None;
+            self.has_changed = false;
             self.over = work(self, cx, &setting).err();
             // As on one server, a script can catch the error of its first write.
             let is_first = matches!(self.source, Source::Script { has_written: false, .. }) && !self.has_changed;
@@ -176,7 +178,8 @@ impl Exchange {
         if !is_taken {
             self.send_batch();
         }
-        let (spec, had_written) = (command.spec, std::mem::take(&mut self.notes.has_written));
+        let spec = command.spec;
+        let had_written = std::mem::take(&mut self.notes.has_written);
         let has_keys = matches!(command.runner, Runner::Data(_));
         let is_ours = is_taken
             || has_keys
@@ -198,7 +201,8 @@ impl Exchange {
         if let Source::Script { gate, has_written } = &mut self.source
             && self.notes.has_written
         {
-            (*gate, *has_written) = (gate.or(Some(Gate::of(spec.flags))), true);
+            *gate = gate.or(Some(Gate::of(spec.flags)));
+            *has_written = true;
         }
         self.notes.has_written |= had_written;
         is_ours
@@ -277,7 +281,8 @@ impl Remote for Mutex<Exchange> {
 }
 
 fn run_here(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>, origin: Origin) {
-    let (start, started) = (cx.out.len(), cx.local.ticker.now());
+    let start = cx.out.len();
+    let started = cx.local.ticker.now();
     let outer = (std::mem::replace(&mut cx.command, command), std::mem::replace(&mut cx.origin, origin));
     let outcome = cx.run_function(args);
     (cx.command, cx.origin) = outer;

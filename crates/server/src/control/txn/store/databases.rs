@@ -55,7 +55,9 @@ impl Store {
                 let mut view = self.member.view(SlotSet::One(slot), &scopes.step);
                 draft.resume(&mut view, &mut self.local, scopes, &SlotSet::One(slot));
                 view.add_to_drafts();
-                drafted.extend(view.space().drafts().has(slot).then_some(slot));
+                if view.space().drafts().has(slot) {
+                    drafted.push(slot);
+                }
             }
             let reply = match (order.command.runner, order.command.spec.split) {
                 (Runner::Data(_), Split::Shards(kind)) => {
@@ -68,7 +70,8 @@ impl Store {
                     if order.command.spec.only_reads() && !order.command.spec.needs_exclusive(order.args) =>
                 {
                     let (client, mut session) = self.client.get_or_insert_with(|| private_client(&self.data)).split();
-                    (session.db, session.protocol) = (order.db, order.protocol);
+                    session.db = order.db;
+                    session.protocol = order.protocol;
                     let mut reply = Vec::new();
                     let mut cx = Cx {
                         data: &self.data,
@@ -135,8 +138,13 @@ impl Store {
                     continue;
                 };
                 session.db = Db(*db);
-                let (session, access, origin) = (session.reborrow(), Access::Exclusive(exclusive), Origin::Replication);
-                let (local, out, now, limit) = (&mut *local, &mut Vec::new(), *now, usize::MAX);
+                let session = session.reborrow();
+                let access = Access::Exclusive(exclusive);
+                let origin = Origin::Replication;
+                let local = &mut *local;
+                let out = &mut Vec::new();
+                let now = *now;
+                let limit = usize::MAX;
                 // Unlike an effect, a swap must see which keys have expired.
                 let scope = &local.published.scope(now.unix, Rng::new(0));
                 let mut cx =
@@ -149,7 +157,8 @@ impl Store {
         };
         let is_logged = member.exclusively_and_stay_unless(|| false, commit) == Some(true);
         if !is_logged {
-            (self.is_outdated, self.interruptions) = (true, self.interruptions + 1);
+            self.is_outdated = true;
+            self.interruptions += 1;
         }
         is_logged
     }
@@ -165,7 +174,8 @@ fn walk(
 ) -> Vec<u8> {
     let is_covered = |slot: u16| Slot::new(slot.into()).is_some_and(|slot| slots.contains(slot));
     let mut run = |args: Args<'_>| {
-        let (mut reply, job) = (Vec::new(), job(order.command, args, order.db, order.protocol, Origin::Transaction));
+        let mut reply = Vec::new();
+        let job = job(order.command, args, order.db, order.protocol, Origin::Transaction);
         run_data(view, local, &Job { limit: order.limit, ..job }, &mut reply);
         reply
     };

@@ -83,7 +83,9 @@ pub(super) struct Order<'o> {
 pub(in crate::control::txn) fn version_of(value: Option<ValueRef<'_>>) -> Version {
     let Some(ValueRef::Stream(stream)) = value else { return None };
     let mut hasher = foldhash::fast::FixedState::default().build_hasher();
-    stream.groups().for_each(|(name, group)| (name, group.last_id.ms, group.last_id.seq).hash(&mut hasher));
+    for (name, group) in stream.groups() {
+        (name, group.last_id.ms, group.last_id.seq).hash(&mut hasher);
+    }
     Some(((stream.last_id.ms, stream.last_id.seq), hasher.finish()))
 }
 
@@ -129,7 +131,9 @@ impl Draft {
                 for db in databases.filter(|db| flushed.is_none_or(|flushed| flushed == *db)) {
                     let mut keys = Vec::new();
                     view.scan_slot(db, slot, 0, usize::MAX, |entry| keys.push(entry.key().to_vec()));
-                    keys.iter().for_each(|key| _ = view.delete(db, key, true));
+                    for key in &keys {
+                        let _ = view.delete(db, key, true);
+                    }
                 }
             }
             if let Some(Write::Effect { db, request }) =
@@ -162,11 +166,12 @@ impl Store {
     ) -> Result<Answers, Vec<u8>> {
         let mut draft = self.drafts.remove(&id).or_else(|| self.begin(terms)).ok_or_else(|| error_reply(MALFORMED))?;
         let mut scope = self.local.published.scope(draft.now, Rng::new(rand::random()));
-        (scope.no_touch, scope.expiry) =
-            (draft.asker.no_touch, if terms.takes_locks { scope.expiry } else { Expiry::Defer });
+        scope.no_touch = draft.asker.no_touch;
+        scope.expiry = if terms.takes_locks { scope.expiry } else { Expiry::Defer };
         scope.acting.set(draft.guest.filter(|_| draft.asker.noloop).map_or(0, |guest| guest.0));
         let replay = Scope { expiry: Expiry::Ignore, rng: scope.rng.clone(), acting: scope.acting.clone(), ..scope };
-        let (scopes, mut bytes) = (Scopes { step: scope, replay }, 0);
+        let scopes = Scopes { step: scope, replay };
+        let mut bytes = 0;
         let answer = |Query { slots, bytes: step }| {
             let slots = SlotSet::of_slots(slots.into_iter().map(slot_of));
             let answer =
@@ -209,7 +214,8 @@ impl Store {
         let answer = match step.action {
             Action::Lock {} => Answer::reply(Vec::new(), false),
             Action::Command { db, words, is_resp3, is_of_script, room } => {
-                let (words, limit) = (borrowed(&words), room.min(ANSWERS_MAX).saturating_sub(sent) as usize);
+                let words = borrowed(&words);
+                let limit = room.min(ANSWERS_MAX).saturating_sub(sent) as usize;
                 let args = Some(Args::new(&words)).filter(|_| !words.is_empty()).ok_or(MALFORMED)?;
                 let command = dispatch::resolve(args).map_err(|_| MALFORMED)?;
                 if usize::from(db) >= self.data.space.databases()
@@ -228,7 +234,8 @@ impl Store {
             }
             Action::Write { write } if draft.watch.is_none() => self.write(draft, scopes, write, slots)?,
             Action::Watch { key, number } if is_here(&key) => {
-                let (db, view) = (Db(key.db), self.member.view(SlotSet::One(key.slot()), &scopes.step));
+                let db = Db(key.db);
+                let view = self.member.view(SlotSet::One(key.slot()), &scopes.step);
                 let flag = self.data.txn.guests.watch(draft.asker.front, number);
                 let is_expired = view.peek_raw(db, &key.name).is_some() && view.peek(db, &key.name).is_none();
                 let is_unchanged =
@@ -240,8 +247,8 @@ impl Store {
         };
         if let Some(command) = counted {
             let has_failed = matches!(&answer, Answer::Reply { bytes, .. } if bytes.starts_with(b"-"));
-            let (nanos, verdict) =
-                (self.local.ticker.since(started), if has_failed { Verdict::Failed } else { Verdict::Done });
+            let nanos = self.local.ticker.since(started);
+            let verdict = if has_failed { Verdict::Failed } else { Verdict::Done };
             draft.held_back.count(&self.local, command, nanos, verdict);
         }
         Ok(answer)
@@ -265,8 +272,12 @@ impl Store {
 
     fn run(&mut self, draft: &mut Draft, scopes: &Scopes, order: &Order<'_>, slots: &SlotSet) -> Stepped {
         let Order { command, args, db, origin, .. } = *order;
-        let (spec, started, mut bytes) = (command.spec, self.local.ticker.now(), Vec::new());
-        let (mut version, mut is_untracked, mut has_changed) = (None, false, false);
+        let spec = command.spec;
+        let started = self.local.ticker.now();
+        let mut bytes = Vec::new();
+        let mut version = None;
+        let mut is_untracked = false;
+        let mut has_changed = false;
         if (draft.watch.is_some() && !spec.only_reads()) || spec.flags.has(Flags::SCRIPT) {
             return Err(MALFORMED);
         }
@@ -281,14 +292,16 @@ impl Store {
             let (dirty, writes) =
                 run_for_writes(&mut view, &mut self.local, (command, args), place, (&mut bytes, order.limit));
             view.end_inverses();
-            spec.keys_of(args)
-                .for_each(|key| is_untracked |= draft.note_read(&mut view, db, key, spec.flags.has(Flags::READONLY)));
+            for key in spec.keys_of(args) {
+                is_untracked |= draft.note_read(&mut view, db, key, spec.flags.has(Flags::READONLY));
+            }
             if spec.split == Split::Streams {
                 version =
                     spec.keys_of(args).next().and_then(|key| version_of(view.peek(db, key).map(|entry| entry.value())));
             }
             view.add_to_drafts();
-            (draft.held_back.dirty, has_changed) = (draft.held_back.dirty + dirty, dirty > 0);
+            draft.held_back.dirty += dirty;
+            has_changed = dirty > 0;
             draft.add(writes.ok_or(MALFORMED)?);
         } else {
             bytes = self.look(draft, scopes, order, slots)?;
@@ -297,8 +310,8 @@ impl Store {
             return Err(REPLY_TOO_LONG);
         }
         self.data.txn.counters.tried_commands.fetch_add(1, Ordering::Relaxed);
-        let (nanos, address) =
-            (self.local.ticker.since(started), || String::from_utf8_lossy(&draft.asker.address).into_owned());
+        let nanos = self.local.ticker.since(started);
+        let address = || String::from_utf8_lossy(&draft.asker.address).into_owned();
         if nanos >= self.local.published.notable {
             slow::note_served(&self.data, &self.local, (command, args), nanos, &(address(), Vec::new()));
         }
@@ -315,7 +328,9 @@ impl Store {
             return;
         }
         let mut view = self.member.view(slots.clone(), &self.scope);
-        keys.for_each(|key| view.settle(db, key));
+        for key in keys {
+            view.settle(db, key);
+        }
         if view.has_notices() {
             self.local.events.begin();
             log_notices(&self.data, &mut view, &mut self.local);
@@ -332,7 +347,8 @@ impl Store {
         (is_whole, gate): (bool, Gate),
         sent: u64,
     ) -> Stepped {
-        let (db, slots) = (Db(key.db), SlotSet::One(key.slot()));
+        let db = Db(key.db);
+        let slots = SlotSet::One(key.slot());
         self.remove_expired(draft, db, &slots, [&*key.name].into_iter());
         let mut view = self.member.view(slots.clone(), &scopes.step);
         draft.resume(&mut view, &mut self.local, scopes, &slots);
@@ -354,7 +370,8 @@ impl Store {
     }
 
     fn write(&mut self, draft: &mut Draft, scopes: &Scopes, write: Write, slots: &SlotSet) -> Stepped {
-        let (slot, mut reply) = (slots.iter().next().ok_or(MALFORMED)?, Vec::new());
+        let slot = slots.iter().next().ok_or(MALFORMED)?;
+        let mut reply = Vec::new();
         match &write {
             Write::Effect { db, request } => {
                 let mut view = self.member.view(SlotSet::One(slot), &scopes.replay);
@@ -397,7 +414,8 @@ impl Store {
             return Err(error_reply(TOO_LARGE));
         }
         let unwritten = draft.slots.extract_if(.., |slot| !draft.effects.contains_key(slot)).collect();
-        let (writes, has_flushed) = (std::mem::take(&mut draft.writes), !draft.flushes.is_empty());
+        let writes = std::mem::take(&mut draft.writes);
+        let has_flushed = !draft.flushes.is_empty();
         // Without effects the keys are as before. But even an LTRIM that removes nothing ends a watch.
         self.end_drafts(unwritten, !has_flushed);
         Ok(writes)
@@ -408,7 +426,9 @@ impl Store {
         let Some(mut draft) = self.drafts.remove(&id) else { return };
         self.drop_drafts(draft.slots);
         if let Some((flag, keys)) = draft.watch {
-            keys.iter().for_each(|key| self.view(key.slot()).unwatch(Db(key.db), &key.name, &flag));
+            for key in &keys {
+                self.view(key.slot()).unwatch(Db(key.db), &key.name, &flag);
+            }
         }
         if is_confirmed {
             draft.held_back.reveal(&self.data, &mut self.local, None);

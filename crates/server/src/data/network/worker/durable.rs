@@ -56,7 +56,8 @@ impl Worker {
             }
         }
         let mark = data.disk.holds().then(|| data.disk.mark(&data.replog)).filter(|mark| !data.disk.has(*mark));
-        let (by_default, may_wait) = (data.commit_point.is_on(), self.may_await_replicas());
+        let by_default = data.commit_point.is_on();
+        let may_wait = self.may_await_replicas();
         // A turn without such replies must not count as a use of the lease.
         let end = LazyCell::new(|| Some(data.replog.end()).filter(|end| !data.commit_point.lets(&data, *end)));
         if self.writes.is_empty() || (mark.is_none() && !may_wait) {
@@ -66,7 +67,8 @@ impl Worker {
         // A replica in a cluster redirects clients. But replies of this turn may be from its time as the primary.
         let redirects = data.is_clustered && roles == data.commit_point.roles();
         let leads = self.thread.local.published.role == Role::Primary || redirects;
-        let (mut goes, mut asks) = (Vec::new(), false);
+        let mut goes = Vec::new();
+        let mut asks = false;
         for client in std::mem::take(&mut self.writes) {
             let mut session = self.thread.presence.session(&client);
             session.copy_lent();
@@ -121,7 +123,8 @@ impl Worker {
             return;
         }
         let data = Arc::clone(&self.thread.data);
-        let (worker, may_wait) = (self.thread.local.worker, self.may_await_replicas());
+        let worker = self.thread.local.worker;
+        let may_wait = self.may_await_replicas();
         if may_wait {
             data.commit_point.wait(worker);
         }
@@ -165,13 +168,16 @@ impl Worker {
     #[cold]
     pub(super) fn release(&mut self) {
         let data = Arc::clone(&self.thread.data);
-        let (now, mut latest) = (data.mono(), self.release_messages());
+        let now = data.mono();
+        let mut latest = self.release_messages();
         for client in std::mem::take(&mut self.held) {
             if !self.thread.net.clients.contains(client.id) {
                 continue;
             }
-            let (stats, mut session) = (&self.thread.local.stats, self.thread.presence.session(&client));
-            let (held, mut later) = (session.durability.held, Vec::new());
+            let stats = &self.thread.local.stats;
+            let mut session = self.thread.presence.session(&client);
+            let held = session.durability.held;
+            let mut later = Vec::new();
             match held.map(|held| data.commit_point.judge(&data, held)) {
                 Some(Fate::Wait) => {
                     latest = latest.max(held.and_then(|held| held.disk));
@@ -247,7 +253,8 @@ fn count_replies(mut output: &[u8]) -> Option<usize> {
     let mut count = 0;
     while !output.is_empty() {
         let (_, length) = parse_reply(output).ok()?.filter(|(reply, _)| !matches!(reply, Reply::Push(_)))?;
-        (output, count) = (&output[length..], count + 1);
+        output = &output[length..];
+        count += 1;
     }
     Some(count)
 }

@@ -28,8 +28,12 @@ impl Worker {
         let Thread { data, presence, local, now, .. } = &mut self.thread;
         let elapsed = now.mono.since(self.gauged_at);
         self.gauged_at = now.mono;
-        let (mut blocked, mut input, mut output) = (0, 0, 0);
-        let (mut subscribers, mut watchers, mut cautious) = (0, 0, 0);
+        let mut blocked = 0;
+        let mut input = 0;
+        let mut output = 0;
+        let mut subscribers = 0;
+        let mut watchers = 0;
+        let mut cautious = 0;
         for client in clients {
             let mut session = presence.session(client);
             blocked += i64::from(session.counts_as_blocked());
@@ -61,7 +65,8 @@ impl Worker {
 /// Counts the client by its present interest instead of its former one.
 #[cold]
 fn recount(gauges: &Gauges, session: &mut Session) {
-    let (before, after) = (session.counted, session.interest());
+    let before = session.counted;
+    let after = session.interest();
     gauges.subscribers.add(i64::from(after.listens) - i64::from(before.listens));
     gauges.watchers.add(i64::from(after.watches) - i64::from(before.watches));
     session.counted = after;

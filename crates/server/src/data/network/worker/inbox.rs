@@ -106,7 +106,8 @@ impl Worker {
         let received = received(&mut session, result, &local.stats, *now);
         session.arrived = matches!(received, Received::Bytes(_));
         let Some(count) = self.follow_up(&client, received) else { return };
-        let (to, more) = (from + count, count == room || ended);
+        let to = from + count;
+        let more = count == room || ended;
         let inbox = &mut self.thread.net.inbox;
         inbox.filled = to;
         inbox.arrivals.push_back(Arrival { client, from, to, foreseen: 0, more, ended });
@@ -322,7 +323,8 @@ enum Received {
 /// Logs that a client does not speak TLS, or that its certificate is not trusted.
 #[cold]
 fn refused(session: &Session, error: &io::Error) {
-    let (address, local) = (session.peer.remote(), session.peer.local());
+    let address = session.peer.remote();
+    let local = session.peer.local();
     if session.socket.is_shaking_hands() {
         log::warning(&format!("Error accepting a client connection: {error} (addr={address} laddr={local})"));
     } else {

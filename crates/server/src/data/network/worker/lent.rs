@@ -60,7 +60,9 @@ pub(super) fn send(local: &Local, session: &mut Session) {
 
 fn pieces<'a>(out: &'a [u8], lent: &'a Lent) -> Pieces<'a> {
     let mut pieces = Pieces::new();
-    lent.pieces(out).for_each(|piece| pieces.push(IoSlice::new(piece)));
+    for piece in lent.pieces(out) {
+        pieces.push(IoSlice::new(piece));
+    }
     pieces
 }
 

@@ -22,7 +22,8 @@ impl Worker {
             let Some(found) = self.thread.client(*client) else { continue };
             let mut session = self.thread.presence.session(&found);
             if session.aside {
-                let (clients, message) = (vec![*client], Arc::clone(message));
+                let clients = vec![*client];
+                let message = Arc::clone(message);
                 self.thread.data.mail(OBSERVERS, Mail::Message { clients, message });
                 continue;
             }

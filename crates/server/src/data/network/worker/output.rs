@@ -54,7 +54,9 @@ impl Worker {
             if group.len() > 1 {
                 self.send_by_ring(group);
             }
-            group.iter().for_each(|client| self.send(client));
+            for client in group {
+                self.send(client);
+            }
         }
         writes.clear();
         // Clients with more to write have queued again. The list keeps its memory.
@@ -80,7 +82,8 @@ impl Worker {
         let results = ring.send(taken.iter().map(|(_, socket, out)| (*socket, &out[..])));
         let mut sum = 0;
         for (index, (client, _, out)) in taken.iter_mut().enumerate() {
-            let (mut session, written) = (presence.session(client), results.get(index).unwrap_or(0));
+            let mut session = presence.session(client);
+            let written = results.get(index).unwrap_or(0);
             std::mem::swap(out, &mut session.out);
             session.sent = written;
             session.traffic.bytes_out += written as u64;

@@ -117,7 +117,8 @@ fn end_batch(session: &mut Session, last_replies: &[u8], end: BatchEnd) {
         session.replies = ReplyMode::On;
     }
     if done.is_transaction {
-        (session.transaction, session.watch) = (None, None);
+        session.transaction = None;
+        session.watch = None;
         let has_run = last_replies.starts_with(b"*") && !last_replies.starts_with(b"*-");
         session.db = done.selects.filter(|_| has_run).unwrap_or(session.db);
     }

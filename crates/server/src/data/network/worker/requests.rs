@@ -238,7 +238,8 @@ impl Worker {
         if words.is_empty() {
             return Step::Done;
         }
-        let (before, tracks) = (Deadline::of(&session), session.tracking.is_some());
+        let before = Deadline::of(&session);
+        let tracks = session.tracking.is_some();
         let is_special = tracks | session.plain.is_some();
         let raw = is_multibulk.then_some(bytes);
         let step = match is_special {

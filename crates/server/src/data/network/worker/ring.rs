@@ -79,7 +79,8 @@ impl Ring {
             // SAFETY: zeros are a message without an address, pieces and control data.
             let message = message.write(unsafe { std::mem::zeroed() });
             // An `IoSlice` has the layout of an `iovec`.
-            (message.msg_iov, message.msg_iovlen) = (pieces.as_ptr().cast_mut().cast(), pieces.len() as _);
+            message.msg_iov = pieces.as_ptr().cast_mut().cast();
+            message.msg_iovlen = pieces.len() as _;
             let write = opcode::SendMsg::new(Fd(socket), message).flags(SEND.cast_unsigned());
             // SAFETY: as above. The message lives until this function returns, too.
             unsafe { queue.push(&write.build().user_data(index)) }.expect("a batch fits into the queue");

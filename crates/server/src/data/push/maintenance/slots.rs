@@ -73,7 +73,8 @@ pub(super) fn moved(old: &Routing, new: &Routing) -> Vec<SlotMove> {
     let led = |id: NodeId| (0..SLOTS).any(|slot| old.map.owner(slot).is_some_and(|owner| owner.id == id));
     let announced = |(id, slots): (NodeId, Slots)| {
         let first = slots.iter().next()?;
-        let (source, target) = (old.map.owner(first)?, new.map.owner(first)?);
+        let source = old.map.owner(first)?;
+        let target = new.map.owner(first)?;
         let address = |tls| (old.address_for(source, tls), new.address_for(target, tls));
         let addresses = [false, true].map(address);
         let is_known = addresses.iter().all(|(source, target)| is_usable(source) && is_usable(target));
@@ -108,7 +109,8 @@ mod tests {
 
     #[test]
     fn moves_within_a_second_share_one_message() {
-        let (mut moves, second) = (Moves::default(), |number: u64| Mono(number * 1_000_000));
+        let mut moves = Moves::default();
+        let second = |number: u64| Mono(number * 1_000_000);
         let leaving = |slot| Slots::of_range(slot, slot);
         assert_eq!(moves.on_change(second(5), Vec::new(), leaving(1)), [Event::SlotsMigrating(leaving(1))]);
         assert!(moves.on_change(second(5), Vec::new(), leaving(1)).is_empty());

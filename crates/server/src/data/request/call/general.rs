@@ -130,7 +130,8 @@ impl Cx<'_, '_> {
         if verdict == Verdict::Again {
             return;
         }
-        let (began, called) = (Began { started, appends }, (self.command, args, self.origin));
+        let began = Began { started, appends };
+        let called = (self.command, args, self.origin);
         let nanos = account(self.data, &mut self.session, self.local, called, began, verdict);
         // The commands of a transaction have counted one by one.
         if self.local.published.measures_load && self.command.spec.special != Special::Exec {

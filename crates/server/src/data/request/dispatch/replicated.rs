@@ -58,7 +58,10 @@ pub fn apply(
     }
     let scope = &Scope { expiry: stream::EXPIRY, rng: scope.rng.clone(), acting: scope.acting.clone(), ..*scope };
     let mut replies = Vec::new();
-    let (own, out, net, origin) = (session.reborrow(), &mut replies, None, Origin::Replication);
+    let own = session.reborrow();
+    let out = &mut replies;
+    let net = None;
+    let origin = Origin::Replication;
     Cx {
         data,
         client,

@@ -54,7 +54,8 @@ pub fn divert(
 ) -> Option<Gate> {
     let Role::Replica(following @ Following { relays_until: Some(until), .. }) = &published.role else { return None };
     let state = session.relay.as_deref().filter(|state| state.handover == *until);
-    let (flags, is_relayed) = (command.spec.flags, is_relayed(data, session, *until));
+    let flags = command.spec.flags;
+    let is_relayed = is_relayed(data, session, *until);
     // Durable writes promise a client of the primary that no read is old.
     let is_misled = !is_relayed
         && !session.observes

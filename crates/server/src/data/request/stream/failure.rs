@@ -77,7 +77,8 @@ fn of_transaction(reply: &[u8], transaction: &[u8]) -> Option<Failure> {
 
 /// The commands that were queued since MULTI.
 fn queued(transaction: &[u8]) -> Vec<Option<&'static Command>> {
-    let (mut requests, mut commands) = (Requests::new(transaction), Vec::new());
+    let mut requests = Requests::new(transaction);
+    let mut commands = Vec::new();
     while let Some(Request { words, .. }) = requests.read() {
         let command = dispatch::resolve(Args::new(&words)).ok();
         commands.extend(command.filter(|command| command.spec.special != Special::Multi).map(Some));

@@ -34,7 +34,8 @@ pub(super) fn collect(
     let Role::Replica(Following { relays_until: Some(handover), .. }) = published.role else { return None };
     let mut batch = Batch::new(client, settings_of(data, session), is_watching(session));
     let input = std::mem::take(&mut session.input);
-    let (mut requests, mut done) = (Requests::new(&input), UnderWay::default());
+    let mut requests = Requests::new(&input);
+    let mut done = UnderWay::default();
     requests.limits = Limits::authenticated(published.settings.max_string);
     while done.len < BATCH_MAX.max(input.len() / 8)
         && let Some(Request { words, bytes }) = requests.read()
@@ -117,7 +118,9 @@ fn add_transaction(data: &Data, session: &Session, batch: &mut Batch, done: &mut
         }
     }
     batch.push(&[b"EXEC"], ReplyUse::Pass);
-    (batch.leaves_watch, batch.selects, done.is_transaction) = (false, done.selects.is_some(), true);
+    batch.leaves_watch = false;
+    batch.selects = done.selects.is_some();
+    done.is_transaction = true;
 }
 
 fn is_watching(session: &Session) -> bool {
