@@ -12,6 +12,7 @@ mod links;
 mod machines;
 mod manifests;
 mod paths;
+mod plain;
 mod simulations;
 mod size;
 mod source;
@@ -72,6 +73,7 @@ pub(crate) fn run() -> Result<Tally> {
     size::check(&tree, &sources, &mut found);
     text::check(&tree, &mut found);
     conventions::check(&sources, &mut found);
+    plain::check(&sources, &mut found);
     links::check(&tree, &mut found);
     paths::check(&tree, &mut found);
     manifests::check(&tree, &sources, &mut found);
