@@ -2,7 +2,7 @@
 
 use std::process::{Command, ExitCode};
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 
 use crate::ci::build;
 use crate::process::exit_code_of;
@@ -10,11 +10,9 @@ use crate::workspace;
 
 /// Passes the options on to the benchmark, which explains them.
 pub(crate) fn run(words: &[String]) -> Result<ExitCode> {
-    // Instructions are counted in the build of the tests, and don't depend on the benchmark's speed.
+    // Instructions are counted in the build of the outside tests, and don't depend on the benchmark's speed.
     let mut bench = if words.first().is_some_and(|word| word == "counts") {
-        let mut cargo = build::cargo();
-        cargo.envs(build::SETTINGS).args(["build", "--workspace"]).args(build::PROGRAMS);
-        ensure!(cargo.status()?.success(), "the build has failed");
+        workspace::succeed(build::programs().envs(build::SETTINGS))?;
         let mut counts = Command::new(build::program("quorate-bench")?);
         counts.envs(build::SETTINGS);
         counts

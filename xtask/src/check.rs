@@ -1,7 +1,7 @@
 //! `cargo xtask check`: the checks for every edit.
 //!
-//! It checks the format, the house rules and the lints. Then it runs the tests of the packages whose files have changed, and a few
-//! outside tests of each feature. The profile `check` in `.config/nextest.toml` selects these, and leaves out slow tests.
+//! It checks the format, the house rules and the lints. Then it runs a few outside tests of each feature, which the profile `check`
+//! in `.config/nextest.toml` selects, and the tests of the packages whose files have changed.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -12,7 +12,7 @@ use anyhow::Result;
 use crate::ci::runner::{Suite, has_nextest, run_libtest};
 use crate::ci::tally::Tally;
 use crate::ci::{build, steps};
-use crate::{git, simulations, tidy};
+use crate::{git, simulations, tidy, workspace};
 
 pub(crate) fn run() -> Result<ExitCode> {
     let start = Instant::now();
@@ -22,33 +22,40 @@ pub(crate) fn run() -> Result<ExitCode> {
             tally.add(Tally::of_step("tidy", tidy::run));
             tally
         });
-        let mut tally = Tally::of_step("clippy", steps::build_everything);
+        let mut tally = Tally::of_step("clippy", build::lint);
         tally.add(rules.join().expect("the checks of the sources don't panic"));
         tally
     });
+    all.add(Tally::of_step("build", steps::build_programs));
     if !all.is_broken {
-        all.add(Tally::of_step("test", run_tests));
+        // The unit tests come last, because their build can replace the optimized server.
+        all.add(Tally::of_step("outside", run_quick_outside_tests));
+        all.add(Tally::of_step("test", run_unit_tests));
     }
     println!("== check: {:.1} s", start.elapsed().as_secs_f64());
     Ok(all.conclude())
 }
 
-fn run_tests() -> Result<Tally> {
-    let packages = packages_of(&git::changed_files()?);
+fn run_quick_outside_tests() -> Result<Tally> {
     if !has_nextest() {
-        let of =
-            |package: &String| run_libtest(package, build::cargo().args(["test", "--tests", "--package", package]));
-        return packages.iter().filter(|package| *package != "quorate-interop").map(of).sum();
+        return Ok(Tally::skipped("outside", "cargo-nextest is not installed"));
     }
-    let filter: String = packages.iter().map(|package| format!(" | package(={package})")).collect();
-    Suite::named("all")?.run("check", &format!("{}{filter}", steps::OUTSIDE))
+    Suite::outside()?.run("check", "all()")
+}
+
+fn run_unit_tests() -> Result<Tally> {
+    let mut tally = Tally::default();
+    for package in packages_of(&git::changed_files()?) {
+        tally.add(run_libtest(&package, workspace::cargo().args(["test", "--tests", "--package", &package]))?);
+    }
+    Ok(tally)
 }
 
 /// The packages to which these files belong, if they still exist.
 fn packages_of(files: &[String]) -> BTreeSet<String> {
     let package = |file: &String| match file.split('/').collect::<Vec<_>>()[..] {
         ["crates", folder, _, ..] => {
-            let manifest = crate::workspace::root().join("crates").join(folder).join("Cargo.toml");
+            let manifest = workspace::root().join("crates").join(folder).join("Cargo.toml");
             manifest.is_file().then(|| simulations::package(folder))
         }
         ["bench", ..] => Some("quorate-bench".to_owned()),

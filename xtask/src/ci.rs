@@ -1,11 +1,11 @@
-//! `cargo xtask ci`: everything that must hold before a change is merged.
+//! `cargo xtask ci`: the checks that `cargo test` leaves out, because they need other programs. `.ci/run` runs both.
 //!
 //! Tests of whole deployments mostly wait, and compilers and simulations only compute. So the steps run in three lanes at the same
 //! time, and the lane that computes gets only the processor time that the others leave. Each step is a process of its own. A step
 //! runs even if another has failed, unless it needs that one's programs.
 //!
-//! The end of the report lists every skip, retry and failure (`tally.rs`). The last line counts the tests of the workspace, the tests
-//! of Redis' suite, and each other check as one.
+//! The end of the report lists every skip, retry and failure (`tally.rs`). The last line counts each test, also those of Redis' suite,
+//! and each other check as one.
 
 pub(crate) mod build;
 mod failure;
@@ -27,7 +27,7 @@ use self::steps::{Lane, STEPS, Step};
 use self::tally::Tally;
 use crate::workspace;
 
-/// Run all checks that a change must pass before it is merged
+/// Run the checks that cargo test leaves out; needs root, and installs other programs
 #[derive(clap::Args)]
 pub(crate) struct Options {
     /// Run only these steps, and those that they need

@@ -28,7 +28,7 @@ use crate::workspace::{self, output, root};
 pub(crate) struct Options {
     /// Source of the program
     way: Way,
-    /// With readme: also run the checks that README names (25 minutes more)
+    /// With readme: also run the tests that README names (12 minutes more)
     #[arg(long)]
     ci: bool,
     /// With debian: binary to package (default: a new build with the profile release)
@@ -46,8 +46,8 @@ enum Way {
     Debian,
 }
 
-/// README's command for the checks.
-const CHECKS: &str = "cargo xtask ci";
+/// README's command for the tests.
+const CHECKS: &str = "cargo test";
 /// The ways in which README calls the program of a clone.
 const IN_A_CLONE: [&str; 2] = ["cargo run --release -- ", "target/release/quorate "];
 /// The variables that a new user has, too. Everything else, such as cargo's own settings, is left out.

@@ -1,19 +1,18 @@
 //! `cargo xtask sim`: plays the simulations of `tests/simulations.toml`.
 //!
-//! A simulation is a unit test that takes its seeds from `quorate_stdx::seeds`. CI plays the fixed seeds of each, and some more that
-//! follow from the commit. So each commit tries new seeds, and a second run of it gives the same result.
+//! A simulation is a unit test that takes its seeds from `quorate_stdx::seeds`. `cargo test` plays the first seeds of each. CI plays
+//! the next ones, and some that follow from the commit. So each commit tries new seeds, and a second run of it gives the same result.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Range;
-use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 
-use crate::ci::build;
+use crate::ci::build::{self, UnitTests};
 use crate::ci::tally::Tally;
 use crate::git::git;
 use crate::workspace::{self, output};
@@ -43,9 +42,19 @@ pub(crate) struct Options {
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Seeds {
-    fixed: u64,
+    more: u64,
     fresh: u64,
     pub(crate) long: u64,
+}
+
+/// The seeds of one run of a simulation's test.
+#[derive(Debug)]
+enum Round {
+    /// Those that `cargo test` plays.
+    Default,
+    /// This many after those.
+    More(u64),
+    Range(Range<u64>),
 }
 
 pub(crate) struct Simulation {
@@ -73,12 +82,6 @@ pub(crate) fn package(folder: &str) -> String {
     if folder == "server" { "quorate".to_owned() } else { format!("quorate-{folder}") }
 }
 
-/// The tests of all simulations, as a filterset of nextest.
-pub(crate) fn filterset() -> Result<String> {
-    let one = |one: &Simulation| format!("(binary_id(={}) & test(/(^|::){}$/))", package(&one.folder), one.test);
-    Ok(format!("({})", all()?.iter().map(one).collect::<Vec<_>>().join(" | ")))
-}
-
 pub(crate) fn run(options: &Options) -> Result<ExitCode> {
     let mut chosen = all()?;
     let exists = chosen.iter().any(|one| one.name() == options.name);
@@ -87,7 +90,7 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
     let mut tally = Tally::default();
     let first = first_of_commit()?;
     for one in &chosen {
-        let built = build::build_of(&package(&one.folder))?;
+        let built = build::unit_tests(Some(&package(&one.folder)))?;
         if let Some(seed) = options.trace {
             tally.add(Tally::of(
                 &one.name(),
@@ -95,17 +98,20 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
             ));
             continue;
         }
-        let given = options.seeds.map(|count| options.first..options.first.saturating_add(count));
-        tally.add(one.play(&built, &given.map_or_else(|| one.ranges(first).to_vec(), |range| vec![range]))?);
+        let rounds = match options.seeds {
+            Some(count) => vec![Round::Range(options.first..options.first.saturating_add(count))],
+            None => vec![Round::Default, one.more(), one.fresh(first)],
+        };
+        tally.add(one.play(&built, &rounds)?);
     }
     Ok(tally.conclude())
 }
 
 /// The step of CI.
 pub(crate) fn play_for_commit() -> Result<Tally> {
-    let built = build::build(build::EVERYTHING)?.unit_tests;
+    let built = build::unit_tests(None)?;
     let first = first_of_commit()?;
-    all()?.iter().map(|one| one.play(&built, &one.ranges(first))).sum()
+    all()?.iter().map(|one| one.play(&built, &[one.more(), one.fresh(first)])).sum()
 }
 
 fn first_of_commit() -> Result<u64> {
@@ -117,14 +123,18 @@ impl Simulation {
         format!("{}::{}", self.folder, self.test)
     }
 
-    fn ranges(&self, first_of_commit: u64) -> [Range<u64>; 2] {
-        [0..self.seeds.fixed, first_of_commit..first_of_commit + self.seeds.fresh]
+    fn more(&self) -> Round {
+        Round::More(self.seeds.more)
+    }
+
+    fn fresh(&self, first_of_commit: u64) -> Round {
+        Round::Range(first_of_commit..first_of_commit + self.seeds.fresh)
     }
 
     /// The command that runs exactly its test.
-    fn command(&self, built: &[(PathBuf, PathBuf)]) -> Result<Command> {
-        let found = built.iter().find(|(folder, _)| folder.ends_with(&self.folder));
-        let (folder, program) = found.with_context(|| format!("{} has no unit tests", self.folder))?;
+    fn command(&self, built: &[UnitTests]) -> Result<Command> {
+        let found = built.iter().find(|tests| tests.folder.ends_with(&self.folder));
+        let UnitTests { folder, program } = found.with_context(|| format!("{} has no unit tests", self.folder))?;
         let listed = output(Command::new(program).args(["--list", &self.test]))?;
         let tests = listed.lines().filter_map(|line| line.strip_suffix(": test"));
         let tests: Vec<&str> = tests.filter(|test| test.rsplit("::").next() == Some(&self.test)).collect();
@@ -134,20 +144,32 @@ impl Simulation {
         Ok(command)
     }
 
-    fn play(&self, built: &[(PathBuf, PathBuf)], ranges: &[Range<u64>]) -> Result<Tally> {
+    fn play(&self, built: &[UnitTests], rounds: &[Round]) -> Result<Tally> {
         let name = self.name();
         let start = Instant::now();
-        for range in ranges.iter().filter(|range| !range.is_empty()) {
-            let first = range.start;
-            let count = range.end - range.start;
+        for round in rounds {
             let mut command = self.command(built)?;
-            let ended = command.env("SIM_SEED", first.to_string()).env("SIM_SEEDS", count.to_string()).output()?;
+            let replay = match round {
+                Round::More(0) => continue,
+                Round::Range(range) if range.is_empty() => continue,
+                Round::Default => String::new(),
+                Round::More(count) => {
+                    command.env("SIM_MORE", count.to_string());
+                    String::new()
+                }
+                Round::Range(range) => {
+                    let count = range.end - range.start;
+                    command.env("SIM_SEED", range.start.to_string()).env("SIM_SEEDS", count.to_string());
+                    format!(" --first {} --seeds {count}", range.start)
+                }
+            };
+            let ended = command.output()?;
             if !ended.status.success() {
                 print!("{}", String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()));
-                return Ok(Tally::of(&format!("cargo xtask sim {name} --first {first} --seeds {count}"), false));
+                return Ok(Tally::of(&format!("cargo xtask sim {name}{replay}"), false));
             }
         }
-        println!("{:>6.1} s  {name} {ranges:?}", start.elapsed().as_secs_f64());
+        println!("{:>6.1} s  {name} {rounds:?}", start.elapsed().as_secs_f64());
         Ok(Tally::of(&name, true))
     }
 }

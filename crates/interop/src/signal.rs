@@ -9,9 +9,10 @@ use crate::await_that;
 /// gets the signal is scheduled, and each could still read a request or acknowledge a write.
 ///
 /// # Panics
-/// If there is no such process, or no `kill`.
+/// If there is no such process.
 pub fn signal(pid: u32, name: &str) {
-    let sent = Command::new("kill").args([name, &pid.to_string()]).status();
+    // The shell has `kill` built in, and a minimal system lacks the program.
+    let sent = Command::new("sh").args(["-c", &format!("kill {name} {pid}")]).status();
     assert!(sent.is_ok_and(|status| status.success()), "kill {name} {pid}");
     let threads = || fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let is_stopped = |thread: fs::DirEntry| {

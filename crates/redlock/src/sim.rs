@@ -44,7 +44,7 @@ mod tests {
     #[test]
     fn nothing_breaks_under_faults_and_nobody_is_stuck_when_they_end() {
         quorate_stdx::print_trace(|seed| run(seed, None, true).trace.take());
-        let seen = quorate_sim::play_all(quorate_stdx::seeds(10_000), |seed| {
+        let seen = quorate_sim::play_all(quorate_stdx::seeds(1000), |seed| {
             let world = run(seed, None, false);
             world.violation.map_or(Ok(world.seen), Err)
         });

@@ -30,7 +30,7 @@ pub use persistent_map::PersistentMap;
 pub use port::free_port;
 pub use rng::Rng;
 pub use seeds::{print_trace, seeds};
-pub use skip::skip_without;
+pub use skip::{report_skip, skip_without};
 pub use slots::{SLOTS, Slots};
 pub use time::{Mono, Now, UnixMs};
 

@@ -9,8 +9,8 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use quick_junit::{Report, TestCase, TestCaseStatus};
 
+use super::failure;
 use super::tally::Tally;
-use super::{build, failure};
 use crate::workspace::{self, output};
 
 /// If more tests than these are late, it is no accident, and none is repeated.
@@ -32,9 +32,9 @@ pub(crate) struct Suite {
 }
 
 impl Suite {
-    /// The suite of the workspace that [`Suite::record`] writes under this name.
-    pub(crate) fn named(name: &str) -> Result<Suite> {
-        Ok(Suite::at(workspace::root(), &workspace::scratch("ci")?.join(name)))
+    /// The tests that see the binary from outside.
+    pub(crate) fn outside() -> Result<Suite> {
+        Ok(Suite::at(workspace::root(), &workspace::scratch("ci")?.join("outside")))
     }
 
     fn at(root: &Path, stem: &Path) -> Suite {
@@ -45,8 +45,9 @@ impl Suite {
     /// Lists the test programs among these targets.
     pub(crate) fn record(&self, targets: &[&str]) -> Result<()> {
         // A test under nextest inherits a profile that this workspace may not have.
-        let cargo =
-            |words: &[&str]| output(build::cargo().current_dir(&self.root).env_remove("NEXTEST_PROFILE").args(words));
+        let cargo = |words: &[&str]| {
+            output(workspace::cargo().current_dir(&self.root).env_remove("NEXTEST_PROFILE").args(words))
+        };
         let list = ["nextest", "list", "--workspace", "--list-type", "binaries-only", "--message-format", "json"];
         fs::write(&self.programs, cargo(&[&list, targets].concat())?)?;
         Ok(fs::write(&self.packages, cargo(&["metadata", "--format-version", "1", "--no-deps"])?)?)

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use super::build::{self, EVERYTHING, PROGRAMS};
+use super::build;
 use super::runner::{Suite, has_nextest, run_libtest};
 use super::tally::Tally;
 use crate::workspace::{self, cargo};
@@ -39,24 +39,15 @@ pub(crate) const STEPS: &[Step] = &[
     step("lint", Lane::Side, &["peers"], lint_scripts),
     step("deny", Lane::Side, &["peers"], check_licences),
     step("build", Lane::Main, &[], build_programs),
-    step("clippy", Lane::Idle, &["build"], build_everything),
-    step("simulations", Lane::Idle, &["clippy"], simulations::play_for_commit),
-    step("pure", Lane::Idle, &["clippy"], run_pure_tests),
     step("models", Lane::Idle, &[], check_models),
+    step("clippy", Lane::Idle, &["build"], build::lint),
+    step("simulations", Lane::Idle, &["build"], simulations::play_for_commit),
     step("outside", Lane::Main, &["peers", "build"], run_outside_tests),
     step("compat", Lane::Main, &["peers", "build"], || compat::run_quick(build::program("quorate")?)),
     step("instructions", Lane::Main, &["peers", "build"], compare_instructions),
-    step("unit", Lane::Main, &["peers", "clippy"], run_other_tests),
-    step("doc", Lane::Main, &["peers", "clippy"], || {
-        run_libtest("doc", build::cargo().args(["test", "--workspace", "--doc"]))
-    }),
+    step("redlock", Lane::Main, &["peers"], run_locks_on_redis),
+    step("tools", Lane::Main, &["peers"], run_tests_of_tools),
 ];
-
-/// The tests that see the binary from outside, as a filterset of nextest.
-pub(crate) const OUTSIDE: &str = "binary_id(quorate-interop::it)";
-/// The tests that use no clock and no other process, so that they can wait for the processor as long as it takes.
-const PURE: &str = "(kind(lib) & package(/^quorate-(cluster|commands|formats|journal|node|\
-                    replication|resp|sentinel|syncset|topology|txn|values|world)$/))";
 
 fn checked(name: &str, command: &mut Command) -> Result<Tally> {
     let status = command.current_dir(workspace::root()).status();
@@ -99,55 +90,39 @@ fn check_licences() -> Result<Tally> {
     checked_by_peer("tools/bin/cargo-deny", &["check", "--allow", "duplicate", "licenses", "bans", "sources"])
 }
 
-/// Builds only what the outside tests need, so that they can begin early. The step `clippy` counts the warnings.
-fn build_programs() -> Result<Tally> {
-    build::build(PROGRAMS)?;
+pub(crate) fn build_programs() -> Result<Tally> {
+    workspace::succeed(&mut build::programs())?;
     if has_nextest() {
-        Suite::named("outside")?.record(&["--test", "it"])?;
+        Suite::outside()?.record(&["--cargo-profile", "dev", "--test", "it"])?;
     }
     Ok(Tally::default())
 }
 
-pub(crate) fn build_everything() -> Result<Tally> {
-    let lints = build::build(EVERYTHING)?.lints;
-    if has_nextest() {
-        Suite::named("all")?.record(EVERYTHING)?;
-    }
-    Ok(lints)
-}
-
 fn run_outside_tests() -> Result<Tally> {
     if !has_nextest() {
-        return run_libtest("outside", build::cargo().args(["test", "--workspace", "--test", "it"]));
+        return run_libtest("outside", cargo().args(["test", "--workspace", "--profile", "dev", "--test", "it"]));
     }
-    Suite::named("outside")?.run("outside", OUTSIDE)
+    Suite::outside()?.run("outside", "all()")
 }
 
-fn run_pure_tests() -> Result<Tally> {
-    if !has_nextest() {
-        // The step `unit` runs them.
-        return Ok(Tally::default());
+/// Checks that the crate for locks works with Redis. `cargo test` checks it with our own server.
+fn run_locks_on_redis() -> Result<Tally> {
+    let mut tally = Tally::default();
+    for selection in [["--test", "driver"], ["--lib", "driver::conformance"]] {
+        tally.add(run_libtest("redlock", cargo().env("QUORATE_BINARY", "redis-server").arg("test").args(selection))?);
     }
-    Suite::named("all")?.run("pure", &format!("{PURE} - {}", simulations::filterset()?))
+    Ok(tally)
 }
 
-fn run_other_tests() -> Result<Tally> {
-    if !has_nextest() {
-        let mut tally = run_libtest(
-            "unit",
-            build::cargo().args(["test", "--workspace", "--exclude", "quorate-interop", "--tests"]),
-        )?;
-        tally.add(run_libtest("unit", build::cargo().args(["test", "--package", "quorate-interop", "--lib"]))?);
-        return Ok(tally);
-    }
-    Suite::named("all")?.run("unit", &format!("all() - {OUTSIDE} - {PURE} - {}", simulations::filterset()?))
+/// Runs the unit tests of xtask and of the benchmark. Some need git or cargo-nextest.
+fn run_tests_of_tools() -> Result<Tally> {
+    run_libtest("tools", cargo().args(["test", "--workspace", "--bin", "xtask", "--bin", "quorate-bench"]))
 }
 
 /// Checks the locks and the log with loom, in every order of their steps.
 fn check_models() -> Result<Tally> {
     let mut command = cargo();
-    // The models run for less time than it takes to optimize them.
-    command.env("CARGO_PROFILE_DEV_OPT_LEVEL", "0").env("RUSTFLAGS", "--cfg loom");
+    command.env("RUSTFLAGS", "--cfg loom");
     command.args(["test", "--package", "quorate-keyspace", "--package", "quorate-replog"]);
     run_libtest("models", command.arg("--target-dir").arg(workspace::scratch("loom")?).args(["--lib", "model"]))
 }

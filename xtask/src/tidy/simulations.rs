@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn a_simulation_without_a_line_and_a_line_without_a_simulation_are_found() {
-        let table = "[a]\nlisted = { fixed = 1, fresh = 1, long = 1 }\ngone = { fixed = 1, fresh = 1, long = 1 }\n";
+        let table = "[a]\nlisted = { more = 1, fresh = 1, long = 1 }\ngone = { more = 1, fresh = 1, long = 1 }\n";
         let code = "//! x\n#[cfg(test)]\nmod tests {\nfn listed() { play(seeds(1)); }\nfn other() { play(0..1); }\n\
                     fn forgotten() { for _ in quorate_stdx::seeds(1) {} }\n}\n";
         let tree = Tree::of(&[(TABLE, table), ("crates/a/src/sim.rs", code)]);

@@ -1,6 +1,7 @@
 //! Real servers on free ports, for examples and tests. They end when their handle is dropped. Not part of the API.
 
 use std::net::{Ipv4Addr, TcpStream};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -11,8 +12,8 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 pub struct Servers(Vec<(Option<Child>, u16)>);
 
 impl Servers {
-    /// Starts `count` servers. `QUORATE_BINARY` names the program; the default is `redis-server`. Returns `None` and prints a line
-    /// if it can't be started.
+    /// Starts `count` servers. `QUORATE_BINARY` names the program. The default is the `quorate` that cargo has built with the test,
+    /// or else `redis-server`. Returns `None` and prints a line if it can't be started.
     ///
     /// # Panics
     /// If a server doesn't answer.
@@ -29,7 +30,7 @@ impl Servers {
         for _ in 0..count {
             let port = quorate_stdx::free_port();
             let Some(child) = launch(port, options) else {
-                println!("SKIPPED redlock: redis-server is not installed (cargo xtask peers)");
+                quorate_stdx::report_skip("redlock: there is no server; run cargo build, or install redis-server");
                 return None;
             };
             servers.0.push((Some(child), port));
@@ -82,10 +83,19 @@ impl Servers {
     }
 }
 
+/// The program `quorate` in the build of the running test. An example runs in a temporary folder, so its own path says nothing.
+/// But cargo puts the build's folder `deps` on the search path for libraries.
+fn built_server() -> Option<PathBuf> {
+    let search_path = std::env::var_os("LD_LIBRARY_PATH")?;
+    let folders = std::env::split_paths(&search_path).filter(|folder| folder.ends_with("deps"));
+    folders.map(|folder| folder.with_file_name("quorate")).find(|program| program.is_file())
+}
+
 fn launch(port: u16, options: &[&str]) -> Option<Child> {
-    let binary = std::env::var_os("QUORATE_BINARY");
-    let mut command = Command::new(binary.clone().unwrap_or_else(|| "redis-server".into()));
-    if binary.is_some() {
+    let named = std::env::var_os("QUORATE_BINARY").map(PathBuf::from);
+    let program = named.or_else(built_server).unwrap_or_else(|| "redis-server".into());
+    let mut command = Command::new(&program);
+    if !program.to_string_lossy().ends_with("-server") {
         command.arg("server");
     }
     command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", "", "--appendonly", "no", "--dir"]);

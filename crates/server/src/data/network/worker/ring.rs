@@ -122,7 +122,7 @@ mod tests {
     /// Asks the kernel itself, so that a fault in `Ring::open` is no reason to skip a test.
     fn ring() -> Option<Ring> {
         if !IoUring::new(1).is_ok_and(|ring| ring.params().is_feature_fast_poll() && ring.submit().is_ok()) {
-            println!("SKIPPED io_uring: the kernel forbids it, or is too old");
+            quorate_stdx::report_skip("io_uring: the kernel forbids it, or is too old");
             return None;
         }
         Some(Ring::open().unwrap())
