@@ -30,8 +30,14 @@ pub(crate) struct Account {
     environment: Environment,
     /// The profile as it was at the start. Its keys are read again for each renewal.
     profile: Environment,
-    /// The credentials in use, and the Unix second of their renewal.
-    held: Mutex<Option<(Grant, i64)>>,
+    held: Mutex<Option<Held>>,
+}
+
+/// The credentials in use.
+struct Held {
+    grant: Grant,
+    /// The Unix second of their renewal.
+    renew_s: i64,
 }
 
 #[derive(Clone)]
@@ -78,20 +84,24 @@ impl Account {
     pub(crate) fn credentials_at(&self, now_s: i64) -> Result<Credentials> {
         let mut held = self.held.lock();
         let grant = match &*held {
-            Some((grant, renew_s)) if now_s < *renew_s => return Ok(grant.credentials.clone()),
+            Some(Held { grant, renew_s }) if now_s < *renew_s => return Ok(grant.credentials.clone()),
             // Valid credentials outlast a failure of their source.
-            Some((old, _)) if old.expires_s.is_some_and(|end| now_s < end) => self.find().unwrap_or(old.clone()),
+            Some(Held { grant: old, .. }) if old.expires_s.is_some_and(|end| now_s < end) => {
+                self.find().unwrap_or(old.clone())
+            }
             _ => self.find()?,
         };
         let soon_s = now_s + AGAIN_S;
         let renew_s = grant.expires_s.map_or(soon_s, |end| (end - MARGIN_S).max(soon_s).min(end));
-        Ok(held.insert((grant, renew_s)).0.credentials.clone())
+        let credentials = grant.credentials.clone();
+        *held = Some(Held { grant, renew_s });
+        Ok(credentials)
     }
 
     /// Makes the next request ask the source again.
     pub(crate) fn renew_soon(&self) {
-        if let Some((_, renew_s)) = &mut *self.held.lock() {
-            *renew_s = 0;
+        if let Some(held) = &mut *self.held.lock() {
+            held.renew_s = 0;
         }
     }
 
@@ -173,7 +183,8 @@ impl Account {
             let request = Request::builder().header("x-aws-ec2-metadata-token", &token);
             fetch(request, &format!("meta-data/iam/security-credentials/{role}"))
         };
-        from_json(&read(&read("")?)?)
+        let role = read("")?;
+        from_json(&read(&role)?)
     }
 
     fn fetch(&self, request: request::Builder, url: &str, timeout: Duration, server: &str) -> Result<String> {

@@ -63,7 +63,8 @@ impl Folder {
 
     fn objects(&self, folder: &str) -> io::Result<Vec<Object>> {
         let mut objects = Vec::new();
-        for entry in found(fs::read_dir(self.0.join(folder)))?.into_iter().flatten() {
+        let Some(entries) = found(fs::read_dir(self.0.join(folder)))? else { return Ok(objects) };
+        for entry in entries {
             let name = format!("{folder}{}", entry?.file_name().to_string_lossy());
             // At the top of a volume, only root may read lost+found.
             if name == "lost+found" || name.starts_with('.') {
@@ -103,7 +104,9 @@ impl Store for Folder {
         let folder = path.parent().unwrap_or(&self.0);
         let is_removed = folder != self.0 && fs::remove_dir(folder).is_ok();
         // Deletions must keep their order after a power failure.
-        found(sync(if is_removed { &self.0 } else { folder })).map(drop).map_err(with_remedy)
+        let changed = if is_removed { &self.0 } else { folder };
+        found(sync(changed)).map_err(with_remedy)?;
+        Ok(())
     }
 
     fn list(&self, folder: &str) -> Result<Vec<Object>> {
@@ -119,7 +122,10 @@ impl fmt::Display for Folder {
 
 /// Creates a folder and its parents durably.
 fn create(folder: &Path) -> io::Result<()> {
-    let Some(parent) = folder.parent().filter(|_| !folder.exists()) else { return Ok(()) };
+    if folder.exists() {
+        return Ok(());
+    }
+    let Some(parent) = folder.parent() else { return Ok(()) };
     create(parent)?;
     match DirBuilder::new().mode(0o700).create(folder) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),

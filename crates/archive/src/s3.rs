@@ -81,13 +81,16 @@ impl S3 {
                 _ => Err(reply.refusal(&server, remedy(&reply))),
             }
         };
-        let mut failed = None;
+        let mut first_failure = None;
         let mut pause = RETRY_PERIOD / 200;
         loop {
-            match attempt() {
-                Err(error)
-                    if error.is::<Transient>() && failed.get_or_insert_with(Instant::now).elapsed() < RETRY_PERIOD => {}
+            let error = match attempt() {
+                Err(error) if error.is::<Transient>() => error,
                 result => return result,
+            };
+            let failing_since = *first_failure.get_or_insert_with(Instant::now);
+            if failing_since.elapsed() >= RETRY_PERIOD {
+                return Err(error);
             }
             std::thread::sleep(pause.mul_f64(rand::random_range(0.5..1.0)));
             pause = (pause * 2).min(RETRY_PERIOD / 10);
@@ -154,7 +157,8 @@ impl Store for S3 {
             }
             token = page.next_continuation_token;
             let Some(next) = &token else { return Ok(objects) };
-            ensure!(seen.insert(next.clone()), NOT_S3);
+            let is_new_token = seen.insert(next.clone());
+            ensure!(is_new_token, NOT_S3);
         }
     }
 }
