@@ -60,34 +60,53 @@ pub enum Entry<'a> {
     Swap { dbs: (u16, u16) },
 }
 
+// The first byte of a stored entry.
+const WRITE: u8 = 1;
+const CLEAR: u8 = 2;
+const SWAP: u8 = 3;
+
 impl<'a> Entry<'a> {
     pub fn put(&self, out: &mut Vec<u8>) {
         match self {
             Entry::Write { slot, db, request } => {
                 let length = u32::try_from(request.len()).expect("the recorder refuses longer requests");
-                (1u8, ((*slot, *db), length)).put(out);
+                out.push(WRITE);
+                slot.put(out);
+                db.put(out);
+                length.put(out);
                 out.extend_from_slice(request);
             }
-            Entry::Clear { slots, db } => (2u8, (slots.clone(), *db)).put(out),
-            Entry::Swap { dbs } => (3u8, *dbs).put(out),
+            Entry::Clear { slots, db } => {
+                out.push(CLEAR);
+                slots.put(out);
+                db.put(out);
+            }
+            Entry::Swap { dbs } => {
+                out.push(SWAP);
+                dbs.put(out);
+            }
         }
     }
 
     /// All entries of a batch; `None` if one is malformed.
     pub fn parse_all(mut input: &'a [u8]) -> Option<Vec<Entry<'a>>> {
-        std::iter::from_fn(|| (!input.is_empty()).then(|| Entry::take(&mut input))).collect()
+        let mut entries = Vec::new();
+        while !input.is_empty() {
+            entries.push(Entry::take(&mut input)?);
+        }
+        Some(entries)
     }
 
     fn take(input: &mut &'a [u8]) -> Option<Entry<'a>> {
         Some(match u8::take(input)? {
-            1 => {
+            WRITE => {
                 let slot = u16::take(input).filter(|slot| *slot < SLOTS)?;
                 let db = u16::take(input)?;
                 let length = u32::take(input)? as usize;
                 Entry::Write { slot, db, request: input.split_off(..length)? }
             }
-            2 => Entry::Clear { slots: Wire::take(input)?, db: Wire::take(input)? },
-            3 => Entry::Swap { dbs: Wire::take(input)? },
+            CLEAR => Entry::Clear { slots: Wire::take(input)?, db: Wire::take(input)? },
+            SWAP => Entry::Swap { dbs: Wire::take(input)? },
             _ => return None,
         })
     }
@@ -97,7 +116,7 @@ impl<'a> Entry<'a> {
         match *self {
             Entry::Write { db, .. } => u32::from(db) + 1,
             Entry::Clear { .. } => 0,
-            Entry::Swap { dbs } => u32::from(dbs.0.max(dbs.1)) + 1,
+            Entry::Swap { dbs: (first, second) } => u32::from(first.max(second)) + 1,
         }
     }
 }

@@ -18,6 +18,6 @@ mod site;
 mod timers;
 
 pub use batch::{Catalog, Entry, Header, Kind};
-pub use record::{LogState, Position, Record, Registration, Service};
-pub use recorder::{Answer, Batch, Checkpoint, Event, Op, Place, Recorder, Snapshot, StreamId};
+pub use record::{LogState, PollReply, Position, PromotionAge, Record, Registration, Service};
+pub use recorder::{Answer, Batch, Checkpoint, Event, Op, Place, Promotion, Recorder, Snapshot, StreamId};
 pub use site::{Origin, Role, Site};

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use quorate_stdx::codec::Wire;
-use quorate_stdx::{ReplId, Slots, wire};
+use quorate_stdx::{Offset, ReplId, Slots, wire};
 
 /// Begins the text of a record. The number is the version of its form.
 const PREFIX: &[u8] = b"quorate-journal-1 ";
@@ -45,6 +45,28 @@ pub struct Service {
 }
 
 wire!(struct Service { serves, imports });
+
+/// A primary's reply to JOURNAL POLL.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PollReply {
+    pub history: ReplId,
+    pub offset: Offset,
+    /// `None` unless it has been a replica.
+    pub promoted: Option<PromotionAge>,
+    pub service: Service,
+    pub keys: u64,
+}
+
+wire!(struct PollReply { history, offset, promoted, service, keys });
+
+/// How long ago a replica became the primary, and its offset then.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PromotionAge {
+    pub micros: u64,
+    pub offset: Offset,
+}
+
+wire!(struct PromotionAge { micros, offset });
 
 /// A backup or a link that a shard expects.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,21 +132,27 @@ impl LogState {
     /// Follows the next record. Returns whether the log needs it.
     pub fn follow(&mut self, record: &Record) -> bool {
         match record {
-            Record::Owns { slots } => std::mem::replace(&mut self.owns, slots.clone()) != *slots,
+            Record::Owns { slots } => {
+                let has_changed = self.owns != *slots;
+                self.owns = slots.clone();
+                has_changed
+            }
             Record::Give { .. } | Record::Take { .. } => !self.registered.is_empty(),
             Record::Reach { slots, position } => {
                 if self.positions_of(slots).iter().all(|(present, _)| present == position) {
                     return false;
                 }
                 remove_from_all(&mut self.positions, slots);
-                if let Some(there) = position.map(|position| self.positions.entry(position).or_default()) {
-                    *there = there.and(slots);
+                if let Some(position) = position {
+                    let reached = self.positions.entry(*position).or_default();
+                    *reached = reached.and(slots);
                 }
                 true
             }
             Record::Register { name, registration: None } => self.registered.remove(name).is_some(),
             Record::Register { name, registration: Some(new) } => {
-                self.registered.insert(name.clone(), new.clone()).as_ref() != Some(new)
+                let old = self.registered.insert(name.clone(), new.clone());
+                old.as_ref() != Some(new)
             }
         }
     }
@@ -142,28 +170,37 @@ impl LogState {
 
     /// Divides `slots` by their positions.
     pub fn positions_of(&self, slots: &Slots) -> Vec<(Option<Position>, Slots)> {
-        let open = (None, slots.without(&self.positions.values().sum()));
-        let closed = self.positions.iter().map(|(position, there)| (Some(*position), there.common(slots)));
-        [open].into_iter().chain(closed).filter(|(_, slots)| !slots.is_empty()).collect()
+        let closed: Slots = self.positions.values().sum();
+        let mut groups = vec![(None, slots.without(&closed))];
+        for (position, reached) in &self.positions {
+            groups.push((Some(*position), reached.common(slots)));
+        }
+        groups.retain(|(_, slots)| !slots.is_empty());
+        groups
     }
 
     /// The records that make this state, for a snapshot.
     pub fn records(&self) -> Vec<Record> {
-        let owns = (!self.owns.is_empty()).then(|| Record::Owns { slots: self.owns.clone() });
-        let positions =
-            self.positions.clone().into_iter().map(|(at, slots)| Record::Reach { slots, position: Some(at) });
-        let names =
-            self.registered.clone().into_iter().map(|(name, it)| Record::Register { name, registration: Some(it) });
-        owns.into_iter().chain(positions).chain(names).collect()
+        let mut records = Vec::new();
+        if !self.owns.is_empty() {
+            records.push(Record::Owns { slots: self.owns.clone() });
+        }
+        for (position, slots) in &self.positions {
+            records.push(Record::Reach { slots: slots.clone(), position: Some(*position) });
+        }
+        for (name, registration) in &self.registered {
+            records.push(Record::Register { name: name.clone(), registration: Some(registration.clone()) });
+        }
+        records
     }
 }
 
 /// Also removes the sets that become empty.
 pub(crate) fn remove_from_all<K: Ord>(sets: &mut BTreeMap<K, Slots>, slots: &Slots) {
-    sets.retain(|_, set| {
+    for set in sets.values_mut() {
         *set = set.without(slots);
-        !set.is_empty()
-    });
+    }
+    sets.retain(|_, set| !set.is_empty());
 }
 
 #[cfg(test)]

@@ -37,11 +37,17 @@ pub struct Answer {
     pub offset: Offset,
     pub service: Service,
     pub keys: u64,
-    /// When it became the primary, at the earliest, and its offset then.
-    pub promoted: Option<(Mono, Offset)>,
+    pub promoted: Option<Promotion>,
     /// Whether its log says which slots it owns. That of Redis doesn't.
     pub logs_slots: bool,
     pub catalog: Option<Catalog>,
+}
+
+/// When a replica became the primary, at the earliest, and its offset then.
+#[derive(Debug, Clone, Copy)]
+pub struct Promotion {
+    pub at: Mono,
+    pub offset: Offset,
 }
 
 /// The beginning of a stream.
@@ -55,6 +61,16 @@ pub struct Snapshot {
     pub ledger: Vec<Op>,
     /// The number of its keys. `None` if the journal's readers have them already.
     pub keys: Option<u64>,
+}
+
+impl Snapshot {
+    /// Whether it replaces the stream `old` with another history and less than half of its keys.
+    fn shows_loss_of(&self, old: &Saved) -> bool {
+        let allowed = if self.previous == Some(old.place.history) { LOST_IN_FAILOVER } else { 0 };
+        let is_replaced = !old.follows.is_empty() && old.follows.are_in(&self.owns);
+        let has_shrunk = self.keys.is_some_and(|keys| keys * 2 + allowed < old.keys);
+        is_replaced && has_shrunk && old.place.history != self.place.history
+    }
 }
 
 /// The state from which a recorder resumes after a batch.
@@ -74,13 +90,39 @@ struct Poll {
     asked: Now,
     /// When the last answer came.
     until: Mono,
-    answers: BTreeMap<StreamId, (Offset, Service)>,
+    answers: BTreeMap<StreamId, ShardState>,
+}
+
+/// A shard at the time of a poll.
+#[derive(Clone)]
+struct ShardState {
+    offset: Offset,
+    service: Service,
 }
 
 impl Poll {
     fn ends(&self) -> Ends {
-        self.answers.iter().map(|(id, (offset, _))| (*id, *offset)).collect()
+        self.answers.iter().map(|(id, shard)| (*id, shard.offset)).collect()
     }
+
+    fn has_answer(&self, id: StreamId) -> bool {
+        self.answers.contains_key(&id)
+    }
+
+    fn services(&self) -> impl Iterator<Item = &Service> {
+        self.answers.values().map(|shard| &shard.service)
+    }
+
+    /// The slots that the answering shards serve.
+    fn served(&self) -> Slots {
+        self.services().map(|service| &service.serves).sum()
+    }
+}
+
+/// A catalog that waits for the poll of its time.
+struct PendingCatalog {
+    asked: Mono,
+    catalog: Catalog,
 }
 
 #[derive(Default)]
@@ -99,10 +141,11 @@ pub struct Recorder {
     whole_as_of: Option<Mono>,
     /// The next poll was asked after a flush, so it has all writes before that.
     has_seen_flush: bool,
-    /// The slots that need a copy, and since when.
-    orphans: (Slots, Mono),
-    /// The catalogs that wait for the poll of their time, and the newest one.
-    catalogs: (VecDeque<(Mono, Catalog)>, Option<Catalog>),
+    /// The slots that need a copy.
+    orphans: Slots,
+    orphans_since: Mono,
+    pending_catalogs: VecDeque<PendingCatalog>,
+    newest_catalog: Option<Catalog>,
     writer: Writer,
 }
 
@@ -112,7 +155,7 @@ impl Recorder {
         let Checkpoint { streams, given, unconfirmed, is_whole, time } = checkpoint;
         let mut recorder = Recorder { given, unconfirmed, is_whole, ..Recorder::default() };
         for saved in streams {
-            let _ = recorder.add(Stream::new(saved, Phase::Disconnected));
+            recorder.add(Stream::new(saved, Phase::Disconnected));
         }
         recorder.writer.set_time(time, Duration::ZERO);
         recorder
@@ -149,7 +192,8 @@ impl Recorder {
 
     /// The slots that no connected stream follows.
     pub fn missing(&self) -> Slots {
-        Slots::all().without(&self.followed_by(|_, stream| stream.phase != Phase::Disconnected))
+        let followed = self.followed_by(|_, stream| stream.phase != Phase::Disconnected);
+        Slots::all().without(&followed)
     }
 
     pub fn is_copying(&self) -> bool {
@@ -227,10 +271,13 @@ impl Recorder {
     pub fn on_continued(&mut self, id: StreamId, history: ReplId, fork: Offset) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         stream.phase = Phase::Connected;
-        if std::mem::replace(&mut stream.saved.place.history, history) != history {
-            let answers = self.polls.iter_mut().filter_map(|poll| poll.answers.get_mut(&id));
-            for (offset, _) in answers {
-                *offset = fork.min(*offset);
+        if stream.saved.place.history == history {
+            return;
+        }
+        stream.saved.place.history = history;
+        for poll in &mut self.polls {
+            if let Some(shard) = poll.answers.get_mut(&id) {
+                shard.offset = shard.offset.min(fork);
             }
         }
     }
@@ -249,38 +296,35 @@ impl Recorder {
         if !answer.logs_slots {
             saved.follows = saved.follows.common(&service.serves);
         }
-        let mut first = answer.asked;
-        let is_open = |poll: &&mut Poll| poll.asked.mono <= answer.asked && !poll.answers.contains_key(&id);
-        for poll in self.polls.iter_mut().filter(is_open) {
+        let mut first_asked = answer.asked;
+        for poll in &mut self.polls {
+            if poll.asked.mono > answer.asked || poll.has_answer(id) {
+                continue;
+            }
             let offset = match answer.promoted {
-                Some((at, offset)) if poll.asked.mono < at => offset,
+                Some(promotion) if poll.asked.mono < promotion.at => promotion.offset,
                 _ => answer.offset,
             };
             poll.until = now.mono;
-            poll.answers.insert(id, (offset, service.clone()));
-            first = first.min(poll.asked.mono);
+            poll.answers.insert(id, ShardState { offset, service: service.clone() });
+            first_asked = first_asked.min(poll.asked.mono);
         }
-        if let Some(catalog) = answer.catalog.filter(|catalog| self.catalogs.1.as_ref() != Some(catalog)) {
-            self.catalogs.0.push_back((first, catalog.clone()));
-            self.catalogs.1 = Some(catalog);
+        if let Some(catalog) = answer.catalog
+            && self.newest_catalog.as_ref() != Some(&catalog)
+        {
+            self.pending_catalogs.push_back(PendingCatalog { asked: first_asked, catalog: catalog.clone() });
+            self.newest_catalog = Some(catalog);
         }
     }
 
     /// Makes all batches that are due.
     pub fn advance(&mut self, now: Now) {
-        while self.cut_next(now).is_some() {}
-        let is_full = self.streams.values().map(Stream::buffered).sum::<u64>() > BUFFER;
-        // A poll that only waits for bytes on their way will succeed.
-        let is_stuck = |poll: &Poll| {
-            let is_arriving = |(id, (offset, _)): (&StreamId, &(Offset, Service))| {
-                self.streams[id].phase == Phase::Connected && self.streams[id].received() < *offset
-            };
-            now.mono.since(poll.asked.mono) > POLL_TIMEOUT
-                && !(self.is_complete(poll) && poll.answers.iter().any(is_arriving))
-        };
-        if is_full {
-            self.force(now, self.streams.iter().map(|(id, stream)| (*id, stream.received())).collect());
-        } else if self.polls.front().is_some_and(is_stuck) {
+        while self.cut_next(now) {}
+        let buffered: u64 = self.streams.values().map(Stream::buffered).sum();
+        if buffered > BUFFER {
+            let received = self.streams.iter().map(|(id, stream)| (*id, stream.received())).collect();
+            self.force(now, received);
+        } else if self.polls.front().is_some_and(|poll| self.is_stuck(now, poll)) {
             self.stop_waiting(now);
         }
         let is_spent = |stream: &Stream| stream.phase == Phase::Disconnected && stream.is_spent();
@@ -289,66 +333,102 @@ impl Recorder {
         }
     }
 
-    /// Ends the oldest poll. `None` if it has to wait.
-    fn cut_next(&mut self, now: Now) -> Option<()> {
+    fn is_stuck(&self, now: Now, poll: &Poll) -> bool {
+        if now.mono.since(poll.asked.mono) <= POLL_TIMEOUT {
+            return false;
+        }
+        // A poll that only waits for bytes on their way will succeed.
+        let is_arriving = poll.answers.iter().any(|(id, shard)| {
+            let stream = &self.streams[id];
+            stream.phase == Phase::Connected && stream.received() < shard.offset
+        });
+        !is_arriving || !self.is_complete(poll)
+    }
+
+    /// Ends the oldest poll. Returns false if it has to wait.
+    fn cut_next(&mut self, now: Now) -> bool {
         let is_new = |poll: &Poll| poll.asked.mono >= self.settled || Mistake::OldPoll.is_planted();
-        let first = self.polls.iter().position(|poll| is_new(poll) && self.is_complete(poll))?;
-        self.polls.drain(..first);
-        let poll = self.polls.front().filter(|poll| self.has_arrived(poll))?.clone();
-        let horizon = match cut::has_records(&self.streams, &poll.ends()) && !Mistake::NoHorizon.is_planted() {
-            true => self.polls.iter().find(|later| later.asked.mono > poll.until && self.is_complete(later))?,
-            false => &poll,
+        let Some(first) = self.polls.iter().position(|poll| is_new(poll) && self.is_complete(poll)) else {
+            return false;
         };
-        let horizon = self.has_arrived(horizon).then(|| horizon.ends())?;
-        let mut cut = Cut::consistent(&self.streams, poll.ends(), &horizon)?;
+        self.polls.drain(..first);
+        if !self.has_arrived(&self.polls[0]) {
+            return false;
+        }
+        let poll = self.polls[0].clone();
+        let Some(horizon) = self.horizon(&poll) else { return false };
+        let Some(mut cut) = Cut::consistent(&self.streams, poll.ends(), &horizon) else { return false };
         if self.is_whole && cut.has_flush(&self.streams) {
-            if !std::mem::replace(&mut self.has_seen_flush, true) {
+            if !self.has_seen_flush {
+                self.has_seen_flush = true;
                 self.settled = poll.until;
-                return self.polls.pop_front().map(drop);
+                self.polls.pop_front();
+                return true;
             }
-            let before = Cut::consistent(&self.streams, cut::before_flush(&self.streams, poll.ends()), &horizon)?;
-            self.journal(now, before, &poll);
-            cut = Cut::consistent(&self.streams, poll.ends(), &horizon)?;
+            // The writes before the flush get a batch of their own, so that a restore can end there.
+            let ends = cut::before_flush(&self.streams, poll.ends());
+            let Some(before_flush) = Cut::consistent(&self.streams, ends, &horizon) else { return false };
+            self.write_cut(now, before_flush, &poll);
+            let Some(rest) = Cut::consistent(&self.streams, poll.ends(), &horizon) else { return false };
+            cut = rest;
         }
         self.has_seen_flush = false;
-        self.journal(now, cut, &poll);
+        self.write_cut(now, cut, &poll);
         self.polls.pop_front();
         self.copy_orphans(now, &poll);
-        Some(())
+        true
+    }
+
+    /// The offsets before which all causes of the poll's records lie. `None` until the streams have arrived there.
+    fn horizon(&self, poll: &Poll) -> Option<Ends> {
+        let needs_later_poll = cut::has_records(&self.streams, &poll.ends()) && !Mistake::NoHorizon.is_planted();
+        let horizon = if needs_later_poll {
+            self.polls.iter().find(|later| later.asked.mono > poll.until && self.is_complete(later))?
+        } else {
+            poll
+        };
+        self.has_arrived(horizon).then(|| horizon.ends())
     }
 
     /// Whether every primary has answered that may have taken a write.
     fn is_complete(&self, poll: &Poll) -> bool {
-        let services = || poll.answers.values().map(|(_, service)| service);
         // Thousands of polls may wait for one shard, and counting spares them the work on sets.
-        if services().map(|service| service.serves.len() + service.imports.len()).sum::<usize>() < usize::from(SLOTS) {
+        let slot_count: usize = poll.services().map(|service| service.serves.len() + service.imports.len()).sum();
+        if slot_count < usize::from(SLOTS) {
             return false;
         }
-        let imported: Slots = services().map(|service| &service.imports).sum();
-        let moving = imported.without(&self.followed_by(|id, _| !poll.answers.contains_key(&id)));
         // A shard that has given its last slots away still has to deliver their `Give`.
-        let awaited =
-            self.followed_by(|id, stream| stream.phase == Phase::Connected && !poll.answers.contains_key(&id));
-        awaited.is_empty() && moving.and(&services().map(|service| &service.serves).sum()).len() == usize::from(SLOTS)
+        let awaited = self.followed_by(|id, stream| stream.phase == Phase::Connected && !poll.has_answer(id));
+        if !awaited.is_empty() {
+            return false;
+        }
+        let imported: Slots = poll.services().map(|service| &service.imports).sum();
+        let unanswered = self.followed_by(|id, _| !poll.has_answer(id));
+        let moving = imported.without(&unanswered);
+        moving.and(&poll.served()).len() == usize::from(SLOTS)
     }
 
     fn has_arrived(&self, poll: &Poll) -> bool {
-        poll.answers.iter().all(|(id, (offset, _))| self.streams[id].received() >= *offset)
+        poll.answers.iter().all(|(id, shard)| self.streams[id].received() >= shard.offset)
     }
 
-    fn journal(&mut self, now: Now, cut: Cut, poll: &Poll) {
-        for (id, (_, service)) in &poll.answers {
-            self.unconfirmed = self.unconfirmed.without(&service.serves.common(&self.streams[id].saved.follows));
+    /// Merges the events of a cut, and ends the batch. It is whole if the poll covers all slots.
+    fn write_cut(&mut self, now: Now, cut: Cut, poll: &Poll) {
+        for (id, shard) in &poll.answers {
+            let confirmed = shard.service.serves.common(&self.streams[id].saved.follows);
+            self.unconfirmed = self.unconfirmed.without(&confirmed);
         }
         self.writer.set_time(poll.asked.unix, poll.until.since(poll.asked.mono));
         self.merge(cut);
-        let moving = self.given.slots().without(&self.followed_by(|_, _| true));
-        let present = self.followed_by(|id, _| poll.answers.contains_key(&id)).and(&moving);
+        let followed = self.followed_by(|_, _| true);
+        let moving = self.given.slots().without(&followed);
+        let present = self.followed_by(|id, _| poll.has_answer(id)).and(&moving);
         if present.len() < usize::from(SLOTS) || !self.unconfirmed.is_empty() {
-            return self.seal_partial(now);
+            self.seal_partial(now);
+            return;
         }
-        while let Some((_, catalog)) = self.catalogs.0.pop_front_if(|(at, _)| *at <= poll.asked.mono) {
-            self.writer.header.catalog = Some(catalog);
+        while let Some(due) = self.pending_catalogs.pop_front_if(|pending| pending.asked <= poll.asked.mono) {
+            self.writer.header.catalog = Some(due.catalog);
         }
         self.whole_as_of = Some(poll.asked.mono);
         self.seal(Kind::Whole);
@@ -390,28 +470,24 @@ impl Recorder {
 
     /// Gives up the streams of the shards that serve slots which they can't continue.
     fn copy_orphans(&mut self, now: Now, poll: &Poll) {
-        let followed = self.followed_by(|id, _| poll.answers.contains_key(&id)).without(&self.unconfirmed);
-        let served: Slots = poll.answers.values().map(|(_, service)| &service.serves).sum();
-        let orphans = if self.is_whole { Slots::none() } else { served.without(&followed) };
-        if orphans != self.orphans.0 {
-            self.orphans = (orphans, now.mono);
-        } else if !orphans.is_empty() && now.mono.since(self.orphans.1) >= COPY_DELAY {
-            let owners = poll.answers.iter().filter(|(_, (_, service))| !service.serves.common(&orphans).is_empty());
-            for (id, _) in owners {
-                self.remove(*id);
+        let followed = self.followed_by(|id, _| poll.has_answer(id)).without(&self.unconfirmed);
+        let orphans = if self.is_whole { Slots::none() } else { poll.served().without(&followed) };
+        if orphans != self.orphans {
+            self.orphans = orphans;
+            self.orphans_since = now.mono;
+        } else if !orphans.is_empty() && now.mono.since(self.orphans_since) >= COPY_DELAY {
+            for (id, shard) in &poll.answers {
+                if !shard.service.serves.common(&orphans).is_empty() {
+                    self.remove(*id);
+                }
             }
-            self.orphans.0 = Slots::none();
+            self.orphans = Slots::none();
         }
     }
 
     fn has_lost_data(&self, snapshot: &Snapshot) -> bool {
-        let gone = self.streams.values().filter(|stream| stream.phase == Phase::Disconnected);
-        gone.map(|stream| &stream.saved).any(|old| {
-            let allowed = if snapshot.previous == Some(old.place.history) { LOST_IN_FAILOVER } else { 0 };
-            let is_replaced = !old.follows.is_empty() && old.follows.are_in(&snapshot.owns);
-            let has_shrunk = snapshot.keys.is_some_and(|keys| keys * 2 + allowed < old.keys);
-            is_replaced && has_shrunk && old.place.history != snapshot.place.history
-        })
+        let mut disconnected = self.streams.values().filter(|stream| stream.phase == Phase::Disconnected);
+        disconnected.any(|stream| snapshot.shows_loss_of(&stream.saved))
     }
 
     fn followed_by(&self, is_wanted: impl Fn(StreamId, &Stream) -> bool) -> Slots {
@@ -438,7 +514,7 @@ impl Recorder {
             self.given.remove(&stream.saved.follows);
         }
         for poll in &mut self.polls {
-            let _ = poll.answers.remove(&id);
+            poll.answers.remove(&id);
         }
     }
 }

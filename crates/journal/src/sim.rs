@@ -12,7 +12,7 @@ use quorate_sim::{Outcome, assert_all_pass, assert_caught, assert_reached, asser
 use quorate_stdx::codec::Wire;
 use quorate_stdx::{Mono, Now, Rng, UnixMs, seeds};
 
-use self::source::{ACCOUNTS, Accounts, SHARDS, Source, apply, write};
+use self::source::{ACCOUNTS, Accounts, Change, SHARDS, Source, apply, write};
 use crate::mistake::{Mistake, PLANTED};
 use crate::{Answer, Checkpoint, Entry, Kind, Op, Place, Recorder, Snapshot, StreamId};
 
@@ -66,19 +66,22 @@ impl World {
 
     fn connect(&mut self, at: usize, has_backlog: bool) {
         let shard = &self.source.shards[at];
-        let (previous, _, fork) = shard.fork.unwrap_or((shard.history, Mono(0), shard.end()));
+        let previous = shard.fork.map_or(shard.history, |fork| fork.previous);
+        let fork = shard.fork.map_or(shard.end(), |fork| fork.promotion.offset);
         let fits =
             |(_, place): &(StreamId, Place)| has_backlog && (place.history == shard.history || place.offset <= fork);
         if let Some((id, place)) = self.recorder.reconnect(&[shard.history, previous]).filter(fits) {
             self.recorder.on_continued(id, shard.history, fork);
             self.connections[at] =
                 Some(Connection { stream: Some(id), sent: place.offset.0 as usize, ..Connection::default() });
-            return self.note(format_args!("shard {at} continues"));
+            self.note(format_args!("shard {at} continues"));
+            return;
         }
         let place = Place { history: shard.history, offset: shard.end(), db: 0 };
         let snapshot =
             Snapshot { place, previous: None, owns: shard.owns.clone(), ledger: shard.ledger.clone(), keys: Some(0) };
-        let keys = shard.accounts.iter().map(|(slot, account)| write(*slot, None, Some(*account))).collect();
+        let keys =
+            shard.accounts.iter().map(|(slot, account)| write(*slot, Change::Set { account: *account })).collect();
         let sync = [Sync::Begin(snapshot.into()), Sync::Keys(keys), Sync::End].into();
         self.connections[at] = Some(Connection { sync, sent: shard.log.len(), ..Connection::default() });
         self.copies += 1;
@@ -108,7 +111,7 @@ impl World {
                     offset: shard.end(),
                     service: shard.service.clone(),
                     keys: 0,
-                    promoted: shard.fork.map(|(_, at, offset)| (at, offset)),
+                    promoted: shard.fork.map(|fork| fork.promotion),
                     logs_slots: true,
                     catalog: None,
                 });
@@ -177,13 +180,13 @@ impl World {
     }
 
     fn check(&mut self, time: UnixMs) -> Result<(), String> {
-        let sum: i64 = self.target.values().map(|(balance, _)| balance).sum();
+        let sum: i64 = self.target.values().map(|account| account.balance).sum();
         if sum != 100 * i64::from(ACCOUNTS) || self.target.len() != usize::from(ACCOUNTS) {
             return Err(format!("wrong data: the batch of {time:?} has the sum {sum}"));
         }
         self.last_whole = Some(time);
-        let mut due = self.source.acknowledged.iter().rev().filter(|(at, ..)| at.0 < time.0 as u64 * 1000).take(50);
-        match due.find(|(_, slot, writes)| self.target[slot].1 < *writes) {
+        let mut due = self.source.acknowledged.iter().rev().filter(|write| write.at.0 < time.0 as u64 * 1000).take(50);
+        match due.find(|write| self.target[&write.slot].writes < write.writes) {
             Some(write) => Err(format!("wrong data: the batch of {time:?} lacks {write:?}")),
             None => Ok(()),
         }

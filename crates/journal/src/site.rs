@@ -103,12 +103,14 @@ impl Site {
 
     /// Whether `peer` writes the journal that this site plays.
     pub fn follows(&self, peer: &Site) -> bool {
-        self.role == Role::Standby && peer.role.leads() && (self.pair, self.term) == (peer.pair, peer.term)
+        let is_same_term = self.pair == peer.pair && self.term == peer.term;
+        self.role == Role::Standby && peer.role.leads() && is_same_term
     }
 
     /// The entry that this site's servers keep for its link. It must be there before they accept writes in a new term.
     pub fn registration(&self) -> Registration {
-        Registration { kind: if self.role == Role::Standby { "standby" } else { "link" }.to_owned(), term: self.term }
+        let kind = if self.role == Role::Standby { "standby" } else { "link" };
+        Registration { kind: kind.to_owned(), term: self.term }
     }
 
     /// Whether this site must stop the other site's servers itself. `peer` is the last state that it has heard of.
@@ -119,32 +121,39 @@ impl Site {
 
     /// The next state, given a state that the other site has had. `played` is the last batch that all slots here have.
     pub fn meet(self, peer: &Site, played: Option<u64>) -> Site {
-        let is_newer = self.pair == peer.pair && peer.term > self.term;
-        match (self.role, peer.role, peer.origin) {
-            _ if !peer.role.leads() => self,
-            _ if self.pair == 0 => Site { role: Role::Standby, ..*peer },
-            (Role::Standby, Role::Closed { last }, _) if self.follows(peer) && played >= Some(last) => {
-                Site { term: self.term + 1, role: Role::Opening, origin: Origin::Switch, ..self }
-            }
-            _ if !is_newer => self,
-            (Role::Closed { .. }, _, Origin::Switch) => Site { role: Role::Standby, ..*peer },
-            (role, ..) if !role.leads() => Site { role, ..*peer },
-            (_, _, Origin::Promotion { term, batch }) if term == self.term => {
-                Site { role: Role::Fencing { term, batch }, ..*peer }
-            }
-            _ => Site { role: Role::Fencing { term: self.term, batch: 0 }, ..*peer },
+        if !peer.role.leads() {
+            return self;
         }
+        let is_new_standby = self.pair == 0;
+        if is_new_standby {
+            return Site { role: Role::Standby, ..*peer };
+        }
+        let has_played_all = matches!(peer.role, Role::Closed { last } if played >= Some(last));
+        if self.follows(peer) && has_played_all {
+            return Site { term: self.term + 1, role: Role::Opening, origin: Origin::Switch, ..self };
+        }
+        let is_peer_newer = self.pair == peer.pair && peer.term > self.term;
+        if !is_peer_newer {
+            return self;
+        }
+        let role = match (self.role, peer.origin) {
+            (Role::Closed { .. }, Origin::Switch) => Role::Standby,
+            (role, _) if !role.leads() => role,
+            (_, Origin::Promotion { term, batch }) if term == self.term => Role::Fencing { term, batch },
+            _ => Role::Fencing { term: self.term, batch: 0 },
+        };
+        Site { role, ..*peer }
     }
 
     /// The state after a forced promotion; `None` if the role allows none. A standby has played its journal up to `batch`.
     pub fn promote(self, batch: u64) -> Option<Site> {
-        let (step, origin) = match self.role {
-            Role::Standby if self.pair != 0 => (1, Origin::Promotion { term: self.term, batch }),
-            Role::Fenced => (1, NO_ORIGIN),
-            // The other site may have begun the next term already.
-            Role::Closed { .. } => (2, NO_ORIGIN),
+        let origin = match self.role {
+            Role::Standby if self.pair != 0 => Origin::Promotion { term: self.term, batch },
+            Role::Fenced | Role::Closed { .. } => NO_ORIGIN,
             _ => return None,
         };
+        // After a decided switch, the other site may have begun the next term already.
+        let step = if matches!(self.role, Role::Closed { .. }) { 2 } else { 1 };
         Some(Site { term: self.term + step, role: Role::Opening, origin, ..self })
     }
 }

@@ -129,11 +129,17 @@ impl Source {
     /// The servers know the backup by its location, in a form that fits into INFO.
     fn open(&self, suffix: &str, file: Option<&std::path::Path>) -> Result<(Arc<Archive>, Arc<Deployment>)> {
         let archive = Archive::open(&self.location)?;
-        let escaped = |byte: u8| {
-            if byte.is_ascii_graphic() && byte != b',' { char::from(byte).into() } else { format!("%{byte:02X}") }
-        };
-        let name = archive.to_string().bytes().map(escaped).collect::<String>() + suffix;
-        Ok((Arc::new(archive), Deployment::watch(&self.servers, self.access.access()?, &name, file)))
+        let mut name = String::new();
+        for byte in archive.to_string().bytes() {
+            if byte.is_ascii_graphic() && byte != b',' {
+                name.push(char::from(byte));
+            } else {
+                name += &format!("%{byte:02X}");
+            }
+        }
+        name += suffix;
+        let servers = Deployment::watch(&self.servers, self.access.access()?, &name, file);
+        Ok((Arc::new(archive), servers))
     }
 }
 
@@ -160,8 +166,12 @@ fn forget(source: &Source) -> Result<()> {
         ensure!(!is_running, "the backup to {archive} is running. Stop it first");
         Ok(())
     })?;
-    let was_known = servers.forget(&servers.name)? | servers.forget(&(servers.name.clone() + TAKING))?;
-    ensure!(was_known, "the servers know no backup to {archive}. quorate status shows those that they expect");
+    let knew_run = servers.forget(&servers.name)?;
+    let knew_take = servers.forget(&(servers.name.clone() + TAKING))?;
+    ensure!(
+        knew_run || knew_take,
+        "the servers know no backup to {archive}. quorate status shows those that they expect"
+    );
     println!("The servers no longer expect a backup to {archive}. Its files are unchanged.");
     Ok(())
 }

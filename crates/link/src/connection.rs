@@ -56,9 +56,14 @@ impl AccessOptions {
 }
 
 pub(crate) fn dial(address: &Address) -> Result<TcpStream> {
+    let candidates =
+        (&*address.host, address.port).to_socket_addrs().with_context(|| format!("can't resolve {address}"))?;
     let mut result = Err(std::io::ErrorKind::AddrNotAvailable.into());
-    for place in (&*address.host, address.port).to_socket_addrs().with_context(|| format!("can't resolve {address}"))? {
-        result = result.or_else(|_| TcpStream::connect_timeout(&place, SILENCE));
+    for candidate in candidates {
+        result = TcpStream::connect_timeout(&candidate, SILENCE);
+        if result.is_ok() {
+            break;
+        }
     }
     let socket = result.with_context(|| format!("can't connect to {address}"))?;
     socket.set_nodelay(true)?;
@@ -96,18 +101,28 @@ impl Access {
     }
 
     fn log_in(&self, connection: &mut Connection) -> Result<()> {
-        let user = self.user.as_deref();
-        let password = self.password.as_deref();
-        let login = ["AUTH", user.unwrap_or("default"), password.unwrap_or_default()];
-        if user.or(password).is_some() && connection.accepts(&login)? {
-            return Ok(());
+        let has_credentials = self.user.is_some() || self.password.is_some();
+        let user = self.user.as_deref().unwrap_or("default");
+        let login = ["AUTH", user, self.password.as_deref().unwrap_or_default()];
+        if has_credentials {
+            let is_logged_in = connection.accepts(&login)?;
+            if is_logged_in {
+                return Ok(());
+            }
         }
         // A Sentinel has users of its own, or none.
         if let Some(password) = &self.sentinel_password {
-            let _ = connection.accepts(&["AUTH", login[1], password])? || connection.accepts(&["AUTH", password])?;
+            let is_logged_in = connection.accepts(&["AUTH", user, password])?;
+            if !is_logged_in {
+                connection.ask(&["AUTH", password])?;
+            }
         }
-        if user.or(password).is_some() && !connection.accepts(&["SENTINEL", "MASTERS"])? {
-            connection.call(&login)?;
+        if has_credentials {
+            let is_usable_sentinel = connection.accepts(&["SENTINEL", "MASTERS"])?;
+            if !is_usable_sentinel {
+                // This turns the server's refusal into the error.
+                connection.call(&login)?;
+            }
         }
         Ok(())
     }

@@ -16,8 +16,8 @@ use quorate_journal::Registration;
 use quorate_stdx::{Slots, UnixMs};
 use quorate_topology::Address;
 
-use self::facts::Observer;
 pub(crate) use self::facts::{Facts, own_slots, read_cluster};
+use self::facts::{Observer, Report};
 use self::picture::Picture;
 use crate::connection::{Access, Connection};
 use crate::process::spawn;
@@ -32,13 +32,43 @@ pub(crate) struct Deployment {
     /// Remembers the addresses, for a start at which the seeds are gone.
     file: Option<PathBuf>,
     picture: Mutex<Picture>,
-    /// The first and the last of the present calls of [`Deployment::hurry`].
-    hurried: Arc<(Mutex<Option<Span>>, Condvar)>,
-    /// The newest instant that is safe, and why there is no newer one.
-    report: Mutex<Option<(UnixMs, String)>>,
+    hurry: Arc<Hurry>,
+    health: Mutex<Option<Health>>,
 }
 
-type Span = (Instant, Instant);
+/// Shortens the pauses of the threads after calls of [`Deployment::hurry`].
+#[derive(Default)]
+struct Hurry {
+    calls: Mutex<Option<Calls>>,
+    begun: Condvar,
+}
+
+/// A series of calls that are less than a heartbeat apart.
+#[derive(Clone, Copy)]
+struct Calls {
+    first: Instant,
+    last: Instant,
+}
+
+impl Hurry {
+    /// Waits until the next look at a server is due.
+    fn pause(&self) {
+        let mut calls = self.calls.lock();
+        let pause = match *calls {
+            Some(Calls { first, last }) if last.elapsed() < HEARTBEAT => (first.elapsed() / 50).clamp(RETRY, HEARTBEAT),
+            _ => HEARTBEAT,
+        };
+        self.begun.wait_for(&mut calls, pause);
+    }
+}
+
+#[derive(Clone)]
+struct Health {
+    /// The newest instant that is safe.
+    safe: UnixMs,
+    /// Why there is no newer one; may be empty.
+    problem: String,
+}
 
 impl Deployment {
     pub(crate) fn watch(seeds: &Seeds, access: Access, name: &str, file: Option<&Path>) -> Arc<Deployment> {
@@ -49,18 +79,26 @@ impl Deployment {
         let name = name.to_owned();
         let file = file.map(Path::to_owned);
         let deployment =
-            Arc::new(Deployment { access, name, file, picture, hurried: Arc::default(), report: Mutex::default() });
+            Arc::new(Deployment { access, name, file, picture, hurry: Arc::default(), health: Mutex::default() });
         for address in addresses {
             deployment.observe(address);
         }
         deployment
     }
 
+    /// For a command that neither registers at the servers nor remembers their addresses.
+    pub(crate) fn watch_anonymously(seeds: &Seeds, access: Access) -> Arc<Deployment> {
+        Deployment::watch(seeds, access, "", None)
+    }
+
     /// Waits until all slots have a primary. Fails at once if no server accepts us.
     pub(crate) fn await_primaries(&self) -> Result<Vec<Arc<Facts>>> {
         retry(GRACE, || {
             let refusal = self.picture.lock().refusal();
-            refusal.map_or_else(|| self.all_primaries(), |why| Err(Lasting(why).into()))
+            match refusal {
+                Some(why) => Err(Lasting(why).into()),
+                None => self.all_primaries(),
+            }
         })
     }
 
@@ -72,7 +110,8 @@ impl Deployment {
     /// The primaries with slots, if they have all.
     pub(crate) fn all_primaries(&self) -> Result<Vec<Arc<Facts>>> {
         let primaries = Vec::from_iter(self.primaries().into_iter().filter(|primary| !primary.slots.is_empty()));
-        self.require_all(&primaries.iter().map(|primary| &primary.slots).sum())?;
+        let served: Slots = primaries.iter().map(|primary| &primary.slots).sum();
+        self.require_all(&served)?;
         Ok(primaries)
     }
 
@@ -82,10 +121,10 @@ impl Deployment {
         let Some((first, last)) = missing.ranges().first().copied() else { return Ok(()) };
         self.hurry();
         let why = self.picture.lock().failure(&missing).map(|why| format!(": {why}")).unwrap_or_default();
-        match present.is_empty() {
-            true => bail!("no primary answers{why}"),
-            false => bail!("no primary serves the slots {first} to {last} alone{why}"),
+        if present.is_empty() {
+            bail!("no primary answers{why}");
         }
+        bail!("no primary serves the slots {first} to {last} alone{why}")
     }
 
     /// All servers with data that answer.
@@ -103,33 +142,37 @@ impl Deployment {
 
     /// Looks at the servers often for a moment, because a role may be changing.
     pub(crate) fn hurry(&self) {
-        let mut hurried = self.hurried.0.lock();
+        let mut calls = self.hurry.calls.lock();
         let now = Instant::now();
-        let first = hurried.filter(|(_, last)| now - *last < HEARTBEAT).map(|(first, _)| first);
-        *hurried = Some((first.unwrap_or(now), now));
-        if first.is_none() {
-            self.hurried.1.notify_all();
+        match &mut *calls {
+            Some(series) if now - series.last < HEARTBEAT => series.last = now,
+            _ => {
+                *calls = Some(Calls { first: now, last: now });
+                self.hurry.begun.notify_all();
+            }
         }
     }
 
     pub(crate) fn report(&self, safe: UnixMs, problem: Option<&str>) {
-        *self.report.lock() = Some((safe, problem.unwrap_or_default().to_owned()));
+        *self.health.lock() = Some(Health { safe, problem: problem.unwrap_or_default().to_owned() });
     }
 
     /// Makes the shards expect our reports, as far as they don't.
     pub(crate) fn register(&self, registration: &Registration) -> Result<()> {
-        let lacks = |primary: &&Arc<Facts>| {
-            primary.is_ours && !primary.slots.is_empty() && primary.registration.as_ref() != Some(registration)
-        };
-        for primary in self.primaries().iter().filter(lacks) {
-            self.register_at(&mut self.connect(primary, SILENCE)?, registration)?;
+        for primary in &self.primaries() {
+            let is_registered = primary.registration.as_ref() == Some(registration);
+            if primary.is_ours && !primary.slots.is_empty() && !is_registered {
+                let mut connection = self.connect(primary, SILENCE)?;
+                self.register_at(&mut connection, registration)?;
+            }
         }
         Ok(())
     }
 
     pub(crate) fn register_at(&self, primary: &mut Connection, registration: &Registration) -> Result<()> {
         let Registration { kind, term } = registration;
-        primary.call(&["JOURNAL", "REGISTER", &self.name, kind, &term.to_string()]).map(drop)
+        primary.call(&["JOURNAL", "REGISTER", &self.name, kind, &term.to_string()])?;
+        Ok(())
     }
 
     /// Returns whether a shard has known the name.
@@ -137,11 +180,13 @@ impl Deployment {
         let mut was_known = false;
         retry(GRACE, || {
             self.all_primaries()?;
-            let may_know = |primary: &&Arc<Facts>| {
-                primary.is_ours && (primary.registration.is_some() || !primary.slots.is_empty())
-            };
-            for primary in self.primaries().iter().filter(may_know) {
-                was_known |= self.connect(primary, SILENCE)?.call(&["JOURNAL", "FORGET", name])? == Reply::Int(1);
+            for primary in &self.primaries() {
+                let may_know = primary.registration.is_some() || !primary.slots.is_empty();
+                if !primary.is_ours || !may_know {
+                    continue;
+                }
+                let reply = self.connect(primary, SILENCE)?.call(&["JOURNAL", "FORGET", name])?;
+                was_known |= reply == Reply::Int(1);
             }
             Ok(was_known)
         })
@@ -149,33 +194,31 @@ impl Deployment {
 
     fn observe(self: &Arc<Self>, address: Address) {
         let deployment: Weak<Deployment> = Arc::downgrade(self);
-        let hurried = Arc::clone(&self.hurried);
+        let hurry = Arc::clone(&self.hurry);
         spawn(move || {
             let mut observer = None;
-            while deployment.upgrade().is_some_and(|deployment| deployment.look(&address, &mut observer)) {
-                let mut span = hurried.0.lock();
-                let hurry = span.filter(|(_, last)| last.elapsed() < HEARTBEAT);
-                let pause = hurry.map_or(HEARTBEAT, |(first, _)| (first.elapsed() / 50).clamp(RETRY, HEARTBEAT));
-                hurried.1.wait_for(&mut span, pause);
+            while let Some(deployment) = deployment.upgrade() {
+                let stays = deployment.look(&address, &mut observer);
+                // A sleeping thread must not keep the deployment alive.
+                drop(deployment);
+                if !stays {
+                    break;
+                }
+                hurry.pause();
             }
         });
     }
 
     /// Returns whether the address still belongs to the deployment.
     fn look(self: &Arc<Self>, address: &Address, observer: &mut Option<Observer>) -> bool {
-        let report = self.report.lock().clone().map(|(safe, problem)| (age(safe), problem));
-        let connected = observer.take().map_or_else(|| Observer::connect(&self.access, address), Ok);
-        let facts = connected.and_then(|mut connected| {
-            let facts = connected.look(&self.access, &self.name, report)?;
-            *observer = Some(connected);
-            Ok(facts)
-        });
+        let facts = self.ask(address, observer);
         let mut picture = self.picture.lock();
         let new = picture.note(address, facts.map_err(|error| format!("{error:#}")));
-        let stays = picture.keeps(address);
+        let stays = picture.retain_if_needed(address);
         let text = picture.to_text();
         drop(picture);
-        if let Some(file) = self.file.as_ref().filter(|_| !new.is_empty() || !stays) {
+        let has_changed = !new.is_empty() || !stays;
+        if has_changed && let Some(file) = &self.file {
             // Without the file, the next start has only the seeds.
             let _ = quorate_config::replace::write(file, text.as_bytes());
         }
@@ -183,5 +226,18 @@ impl Deployment {
             self.observe(address);
         }
         stays
+    }
+
+    /// Keeps the connection in `observer` unless it fails.
+    fn ask(&self, address: &Address, observer: &mut Option<Observer>) -> Result<Facts> {
+        let health = self.health.lock().clone();
+        let report = health.map(|health| Report { lag: age(health.safe), problem: health.problem });
+        let mut connected = match observer.take() {
+            Some(connected) => connected,
+            None => Observer::connect(&self.access, address)?,
+        };
+        let facts = connected.look(&self.access, &self.name, report)?;
+        *observer = Some(connected);
+        Ok(facts)
     }
 }

@@ -5,6 +5,7 @@ use std::io::Read as _;
 use anyhow::{Context as _, Result, ensure};
 use quorate_journal::{Header, Position};
 use quorate_stdx::codec::Wire;
+use quorate_stdx::wire;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Begins an object of a backup, and a file of a spool. The number is the version of the format.
@@ -23,6 +24,15 @@ pub struct Frame {
     pub(crate) length: u32,
     compressed: Vec<u8>,
 }
+
+/// Tells a batch from all others, even from one with the same number in a copy of the spool. Zeros stand for no batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct BatchId {
+    pub(crate) number: u64,
+    pub(crate) checksum: u64,
+}
+
+wire!(struct BatchId { number, checksum });
 
 /// Appends `payload` between its length and its checksum.
 pub fn seal(payload: &[u8], out: &mut Vec<u8>) {
@@ -50,8 +60,18 @@ impl Frame {
         Ok(frame)
     }
 
+    pub(crate) fn id(&self) -> BatchId {
+        BatchId { number: self.position.batch, checksum: self.checksum }
+    }
+
+    /// The batch that this one continues.
+    pub(crate) fn previous_id(&self) -> BatchId {
+        BatchId { number: self.position.batch - 1, checksum: self.previous }
+    }
+
     fn payload(&self) -> Vec<u8> {
-        let mut payload = (self.position, self.previous).encode();
+        let mut payload = self.position.encode();
+        self.previous.put(&mut payload);
         self.header.put(&mut payload);
         self.length.put(&mut payload);
         payload.extend_from_slice(&self.compressed);
@@ -64,9 +84,8 @@ impl Frame {
         // Memory grows only with the bytes that really come out.
         let mut entries = Vec::with_capacity((self.length as usize).min(2 * quorate_journal::Batch::USUAL));
         if !self.compressed.is_empty() {
-            zstd::Decoder::with_buffer(&self.compressed[..])?
-                .take(u64::from(self.length) + 1)
-                .read_to_end(&mut entries)?;
+            let decoder = zstd::Decoder::with_buffer(&self.compressed[..])?;
+            decoder.take(u64::from(self.length) + 1).read_to_end(&mut entries)?;
         }
         ensure!(entries.len() == self.length as usize, "batch {} has a wrong length", self.position.batch);
         Ok(entries)
@@ -81,8 +100,9 @@ impl Frame {
         let mut frames = Vec::new();
         while !rest.is_empty() {
             let at = object.len() - rest.len();
-            frames
-                .push(Frame::take(&mut rest).with_context(|| format!("the batch at byte {at} is cut off or changed"))?);
+            let frame =
+                Frame::take(&mut rest).with_context(|| format!("the batch at byte {at} is cut off or changed"))?;
+            frames.push(frame);
         }
         Ok(frames)
     }
@@ -100,7 +120,10 @@ impl Wire for Frame {
 
     fn take(input: &mut &[u8]) -> Option<Frame> {
         let (mut payload, checksum) = unseal(input)?;
-        let ((position, previous), (header, length)): ((Position, _), (_, u32)) = Wire::take(&mut payload)?;
+        let position = Position::take(&mut payload)?;
+        let previous = u64::take(&mut payload)?;
+        let header = Header::take(&mut payload)?;
+        let length = u32::take(&mut payload)?;
         let is_valid = length as usize <= LONGEST && (1..u64::MAX).contains(&position.batch);
         is_valid.then(|| Frame { position, previous, header, checksum, length, compressed: payload.to_vec() })
     }

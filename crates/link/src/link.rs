@@ -185,11 +185,14 @@ pub fn run(words: &[OsString]) -> ExitCode {
 
 impl Remote {
     fn ask(&self, order: Order) -> Result<Vec<u8>> {
-        Security::new(self.encryption.outgoing()?, None)?.dial(&self.address)?.order(order)
+        let incoming = None;
+        let security = Security::new(self.encryption.outgoing()?, incoming)?;
+        security.dial(&self.address)?.order(order)
     }
 
     fn tell(&self, order: Order) -> Result<()> {
-        println!("{}", String::from_utf8_lossy(&self.ask(order)?));
+        let reply = self.ask(order)?;
+        println!("{}", String::from_utf8_lossy(&reply));
         Ok(())
     }
 
@@ -210,13 +213,18 @@ fn status(report: &Report, as_json: bool) -> Result<()> {
         println!("{json}");
     } else {
         println!("role     {role}, in term {term}\nother    {other}");
-        if let Some((lag, time)) = lag_ms.zip(*time) {
+        if let Some(lag) = *lag_ms
+            && let Some(time) = *time
+        {
             println!("lag      {:.2} s: the standby has all writes before {}", lag as f64 / 1000.0, shown_time(time));
         }
         println!("journal  {} on disk", shown_size(*journal_bytes));
         println!("copies   {copies} (full copies of a shard since this link has started)");
     }
-    problem.clone().map_or(Ok(()), |problem| bail!(problem))
+    match problem {
+        Some(problem) => bail!("{problem}"),
+        None => Ok(()),
+    }
 }
 
 fn confirm(report: &Report) -> Result<()> {
@@ -230,6 +238,7 @@ fn confirm(report: &Report) -> Result<()> {
     eprint!("Promote this site? (yes/no) ");
     input.read_line(&mut answer)?;
     let hint = if input.is_terminal() { "" } else { ". --yes skips the question" };
-    ensure!(["y", "yes"].contains(&&*answer.trim().to_lowercase()), "nothing was changed{hint}");
+    let answer = answer.trim().to_lowercase();
+    ensure!(answer == "y" || answer == "yes", "nothing was changed{hint}");
     Ok(())
 }

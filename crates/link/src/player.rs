@@ -7,9 +7,10 @@ pub(crate) mod catalog;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use quorate_client::Reply;
 use quorate_journal::{Batch, Entry, Position};
 use quorate_stdx::Slots;
 use quorate_stdx::codec::Wire;
@@ -29,6 +30,10 @@ struct Shard {
     /// `None` for slots that clients may write to.
     positions: Vec<(Option<Position>, Slots)>,
 }
+
+/// The words of JOURNAL APPLY for slots without a position. The second one also requires that they have no keys.
+const OPEN: &str = "OPEN";
+const EMPTY: &str = "EMPTY";
 
 /// A JOURNAL APPLY for the slots of a shard that are at `from`.
 struct Step {
@@ -58,30 +63,43 @@ impl Player {
             let remedy = "It must run this release of Quorate";
             ensure!(primary.is_ours, Lasting(format!("{address} lacks the command JOURNAL. {remedy}")));
             let kept = before.extract_if(.., |shard| shard.primary.process == primary.process).next();
-            let mut connection =
-                kept.map_or_else(|| self.target.connect(&primary, PATIENCE), |shard| Ok(shard.connection))?;
+            let mut connection = match kept {
+                Some(shard) => shard.connection,
+                None => self.target.connect(&primary, PATIENCE)?,
+            };
             connection.send(&["JOURNAL", "POSITIONS"])?;
             let reply = receive(&self.target, &primary, &mut connection)?;
             let (databases, positions) = Wire::decode(&reply).context("JOURNAL POSITIONS has an unknown form")?;
             shards.push(Shard { primary, connection, databases, positions });
         }
-        self.target.require_all(&shards.iter().flat_map(|shard| &shard.positions).map(|(_, slots)| slots).sum())?;
+        let served: Slots = shards.iter().flat_map(|shard| &shard.positions).map(|(_, slots)| slots).sum();
+        self.target.require_all(&served)?;
         self.shards = shards;
+        Ok(())
+    }
+
+    fn refresh_if_needed(&mut self) -> Result<()> {
+        if self.shards.is_empty() {
+            self.refresh()?;
+        }
         Ok(())
     }
 
     /// The positions that slots have, in ascending order. There is at least one.
     pub(crate) fn positions(&mut self) -> Result<Vec<Option<Position>>> {
-        if self.shards.is_empty() {
-            self.refresh()?;
-        }
+        self.refresh_if_needed()?;
         let all = self.shards.iter().flat_map(|shard| &shard.positions).map(|(position, _)| *position);
         Ok(Vec::from_iter(BTreeSet::from_iter(all)))
     }
 
+    /// `None` if a slot is open.
+    pub(crate) fn lowest_position(&mut self) -> Result<Option<Position>> {
+        Ok(self.positions()?[0])
+    }
+
     /// Fails if the target can't take batches with these needs.
     pub(crate) fn require(&mut self, databases: u32, spans_slots: bool) -> Result<()> {
-        self.positions()?;
+        self.refresh_if_needed()?;
         ensure!(!spans_slots || self.shards.len() == 1, Lasting(SPANS_SLOTS.to_owned()));
         let Some(Shard { primary, .. }) = self.shards.iter().find(|shard| shard.databases < databases) else {
             return Ok(());
@@ -93,8 +111,8 @@ impl Player {
 
     /// Fails if a shard is open, and has keys.
     pub(crate) fn require_empty(&mut self) -> Result<()> {
-        self.positions()?;
-        let is_used = |shard: &&Shard| matches!(shard.positions[..], [(None, _)]) && shard.primary.info.keys() > 0;
+        self.refresh_if_needed()?;
+        let is_used = |shard: &&Shard| shard.is_open() && shard.primary.info.keys() > 0;
         if let Some(Shard { primary, .. }) = self.shards.iter().find(is_used) {
             let address = &primary.address;
             let keys = primary.info.keys();
@@ -106,14 +124,29 @@ impl Player {
 
     /// Closes the open slots at `position`, unless they have keys.
     pub(crate) fn claim(&mut self, position: Position) -> Result<()> {
-        self.positions()?;
-        self.apply(self.steps(|from| from.or(Some(position))), "EMPTY")
+        self.refresh_if_needed()?;
+        self.apply(self.steps(|from| from.or(Some(position))), EMPTY)
+    }
+
+    /// Closes the open slots at `position`, even if they have keys.
+    pub(crate) fn close_open_slots(&mut self, position: Position) -> Result<()> {
+        self.shift(|from| from.or(Some(position)))
+    }
+
+    /// Gives all closed slots this position. Open ones stay open.
+    pub(crate) fn move_closed_slots(&mut self, position: Position) -> Result<()> {
+        self.shift(|from| from.and(Some(position)))
+    }
+
+    /// Lets clients write to all slots.
+    pub(crate) fn open_all(&mut self) -> Result<()> {
+        self.shift(|_| None)
     }
 
     /// Gives slots another position without changing their keys.
     pub(crate) fn shift(&mut self, to: impl Fn(Option<Position>) -> Option<Position>) -> Result<()> {
-        self.positions()?;
-        self.apply(self.steps(to), "OPEN")
+        self.refresh_if_needed()?;
+        self.apply(self.steps(to), OPEN)
     }
 
     /// Applies consecutive batches to the slots that stand right before them. It stops where other slots stand, so that all go on together.
@@ -121,21 +154,27 @@ impl Player {
         let Some(first) = frames.first().map(|frame| frame.position) else { return Ok(()) };
         let from = Some(Position { batch: first.batch - 1, ..first });
         let positions = self.positions()?;
-        let last =
-            frames.iter().position(|frame| positions.contains(&Some(frame.position))).unwrap_or(frames.len() - 1);
-        let mut steps = self.steps(|position| if position == from { Some(frames[last].position) } else { position });
+        let first_reached = frames.iter().position(|frame| positions.contains(&Some(frame.position)));
+        let last = first_reached.unwrap_or(frames.len() - 1);
+        let to = Some(frames[last].position);
+        let mut steps = self.steps(|position| if position == from { to } else { position });
         let slots = Vec::from_iter(steps.iter().map(|step| self.shards[step.shard].slots_at(from)));
         for frame in &frames[..=last] {
             self.require(frame.header.databases, frame.header.spans_slots)?;
             let entries = frame.entries()?;
             for entry in Entry::parse_all(&entries).context(Lasting("a batch has an unknown entry".to_owned()))? {
-                let is_for = |slots: &Slots| !matches!(entry, Entry::Write { slot, .. } if !slots.has(slot));
-                for (step, _) in steps.iter_mut().zip(&slots).filter(|(_, slots)| is_for(slots)) {
-                    entry.put(&mut step.entries);
+                for (step, slots) in steps.iter_mut().zip(&slots) {
+                    let is_for_step = match entry {
+                        Entry::Write { slot, .. } => slots.has(slot),
+                        Entry::Clear { .. } | Entry::Swap { .. } => true,
+                    };
+                    if is_for_step {
+                        entry.put(&mut step.entries);
+                    }
                 }
             }
         }
-        self.apply(steps, "OPEN")
+        self.apply(steps, OPEN)
     }
 
     /// Gives the replicas a moment to get all that this player has applied.
@@ -143,31 +182,38 @@ impl Player {
         let mut shards = std::mem::take(&mut self.shards);
         let limit = (HEARTBEAT / 2).as_millis().to_string();
         for Shard { primary, connection, .. } in &mut shards {
-            let online = primary.info.numbered("slave").filter(|(_, replica)| replica.contains("state=online")).count();
+            let replicas = primary.info.numbered("slave");
+            let online = replicas.filter(|(_, replica)| replica.contains("state=online")).count();
             connection.send(&["WAIT", &online.to_string(), &limit])?;
         }
         for shard in &mut shards {
-            receive(&self.target, &shard.primary, &mut shard.connection).map(drop)?;
+            receive(&self.target, &shard.primary, &mut shard.connection)?;
         }
         self.shards = shards;
         Ok(())
     }
 
-    fn steps(&self, to: impl Fn(Option<Position>) -> Option<Position>) -> Vec<Step> {
+    /// A step without entries for each group of slots whose position changes.
+    fn steps(&self, new_position: impl Fn(Option<Position>) -> Option<Position>) -> Vec<Step> {
         let mut steps = Vec::new();
         for (shard, Shard { positions, .. }) in self.shards.iter().enumerate() {
-            steps.extend(positions.iter().map(|&(from, _)| Step { shard, from, to: to(from), entries: Vec::new() }));
+            for &(from, _) in positions {
+                let to = new_position(from);
+                if from != to {
+                    steps.push(Step { shard, from, to, entries: Vec::new() });
+                }
+            }
         }
-        steps.retain(|step| step.from != step.to);
         steps
     }
 
     /// The shards work at the same time. `open` is the word for slots without a position.
     fn apply(&mut self, steps: Vec<Step>, open: &str) -> Result<()> {
         let mut shards = std::mem::take(&mut self.shards);
+        let word_of = |position: Option<Position>| position.map_or(open.to_owned(), |position| position.to_string());
         for Step { shard, from, to, entries } in &steps {
-            let [from_word, to_word] =
-                [from, to].map(|position| position.map_or(open.to_owned(), |position| position.to_string()));
+            let from_word = word_of(*from);
+            let to_word = word_of(*to);
             let slots = shards[*shard].slots_at(*from).encode();
             let mut words = vec![b"JOURNAL".as_slice(), b"APPLY", &slots, from_word.as_bytes(), to_word.as_bytes()];
             // No server has a lower `proto-max-bulk-len`.
@@ -178,7 +224,7 @@ impl Player {
             let shard = &mut shards[step.shard];
             receive(&self.target, &shard.primary, &mut shard.connection)?;
             let slots = shard.slots_at(step.from).and(&shard.slots_at(step.to));
-            shard.positions.retain(|(position, _)| ![step.from, step.to].contains(position));
+            shard.positions.retain(|(position, _)| *position != step.from && *position != step.to);
             shard.positions.push((step.to, slots));
         }
         self.shards = shards;
@@ -187,8 +233,21 @@ impl Player {
 }
 
 impl Shard {
+    fn is_open(&self) -> bool {
+        matches!(self.positions[..], [(None, _)])
+    }
+
     fn slots_at(&self, position: Option<Position>) -> Slots {
         self.positions.iter().filter(|(at, _)| *at == position).map(|(_, slots)| slots).sum()
+    }
+}
+
+/// `None` if no reply has come within `limit`.
+fn receive_within(connection: &mut Connection, limit: Duration) -> Result<Option<Reply>> {
+    match connection.client.receive_within(limit) {
+        Ok(Some(reply)) => connection.judge(reply).map(Some),
+        Ok(None) => Ok(None),
+        Err(error) => Err(connection.broken(&error)),
     }
 }
 
@@ -196,14 +255,17 @@ impl Shard {
 fn receive(target: &Deployment, primary: &Facts, connection: &mut Connection) -> Result<Vec<u8>> {
     let start = Instant::now();
     loop {
-        let reply = connection.client.receive_within(HEARTBEAT / 4).map_err(|error| connection.broken(&error));
-        let judged = reply.and_then(|reply| reply.map(|reply| connection.judge(reply)).transpose());
-        if let Some(reply) = judged.inspect_err(|_| target.hurry())? {
-            return Ok(crate::connection::bytes(reply));
+        match receive_within(connection, HEARTBEAT / 4) {
+            Ok(Some(reply)) => return Ok(crate::connection::bytes(reply)),
+            // Both silence and an error may mean a failover.
+            Ok(None) => target.hurry(),
+            Err(error) => {
+                target.hurry();
+                return Err(error);
+            }
         }
-        target.hurry();
-        let is_replaced =
-            target.all_primaries().is_ok_and(|all| all.iter().all(|other| other.process != primary.process));
+        let is_among = |primaries: &[Arc<Facts>]| primaries.iter().any(|present| present.process == primary.process);
+        let is_replaced = target.all_primaries().is_ok_and(|primaries| !is_among(&primaries));
         ensure!(!is_replaced && start.elapsed() < PATIENCE, "{} doesn't answer", primary.address);
     }
 }

@@ -17,7 +17,9 @@ use crate::timing::{SILENCE, now};
 use crate::units::shown_time;
 
 pub(crate) fn run<L: clap::Parser>(name: &str, words: &[OsString], perform: fn(L) -> Result<()>) -> ExitCode {
-    let Err(error) = perform(L::parse_from([name.into()].iter().chain(words))) else { return ExitCode::SUCCESS };
+    let mut arguments = vec![OsString::from(name)];
+    arguments.extend_from_slice(words);
+    let Err(error) = perform(L::parse_from(arguments)) else { return ExitCode::SUCCESS };
     eprintln!("{name}: {error:#}");
     ExitCode::FAILURE
 }
@@ -30,18 +32,29 @@ pub(crate) fn log(text: impl std::fmt::Display) {
 
 /// Logs a problem when it begins, changes or ends.
 #[derive(Default)]
-pub(crate) struct ProblemLog(Option<(Option<String>, Instant)>);
+pub(crate) struct ProblemLog {
+    last: Option<Logged>,
+}
+
+struct Logged {
+    problem: Option<String>,
+    at: Instant,
+}
 
 impl ProblemLog {
     /// The text of a problem may change with each slot that moves, so such changes are logged only now and then.
     pub(crate) fn note(&mut self, problem: Option<String>) {
-        match (&self.0, &problem) {
-            (Some((before, _)), _) if *before == problem => return,
-            (Some((Some(_), at)), Some(_)) if at.elapsed() < SILENCE => return,
-            (_, Some(problem)) => log(format_args!("Behind: {problem}")),
-            (_, None) => log("Up to date"),
+        if let Some(last) = &self.last {
+            let is_still_behind = last.problem.is_some() && problem.is_some();
+            if last.problem == problem || (is_still_behind && last.at.elapsed() < SILENCE) {
+                return;
+            }
         }
-        self.0 = Some((problem, Instant::now()));
+        match &problem {
+            Some(problem) => log(format_args!("Behind: {problem}")),
+            None => log("Up to date"),
+        }
+        self.last = Some(Logged { problem, at: Instant::now() });
     }
 }
 

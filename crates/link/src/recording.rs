@@ -44,16 +44,26 @@ pub(crate) struct Status {
     pub(crate) is_copying: bool,
     /// The number of shards that it has copied.
     pub(crate) copies: u64,
-    /// The time of the last whole batch's poll, and its number.
-    whole: Option<(Mono, u64)>,
+    last_whole: Option<WholeBatch>,
 }
 
-type Shared = Arc<(Mutex<Status>, Condvar)>;
+#[derive(Clone, Copy)]
+struct WholeBatch {
+    /// The time of its poll.
+    asked: Mono,
+    number: u64,
+}
+
+#[derive(Default)]
+struct Shared {
+    status: Mutex<Status>,
+    changed: Condvar,
+}
 
 /// It ends when it is dropped.
 pub(crate) struct Recording {
     inputs: Sender<Input>,
-    status: Shared,
+    shared: Arc<Shared>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -61,15 +71,16 @@ impl Recording {
     /// Resumes at the end of the spool.
     pub(crate) fn start(source: &Arc<Deployment>, spool: &Arc<Spool>, options: Options) -> Recording {
         let (inputs, receiver) = crossbeam_channel::bounded(QUEUE);
-        let status = Shared::default();
+        let shared = Arc::new(Shared::default());
         let source = Arc::clone(source);
         let spool = Arc::clone(spool);
-        let driver = Driver::new(Job { source, spool, options, inputs: inputs.clone(), status: Arc::clone(&status) });
-        Recording { inputs, status, thread: Mutex::new(Some(spawn(move || driver.run(&receiver)))) }
+        let driver = Driver::new(Job { source, spool, options, inputs: inputs.clone(), shared: Arc::clone(&shared) });
+        let thread = spawn(move || driver.run(&receiver));
+        Recording { inputs, shared, thread: Mutex::new(Some(thread)) }
     }
 
     pub(crate) fn status(&self) -> Status {
-        self.status.0.lock().clone()
+        self.shared.status.lock().clone()
     }
 
     /// Copies all shards again, unless there is a base behind this batch.
@@ -82,23 +93,33 @@ impl Recording {
         let asked = now().mono;
         let deadline = Instant::now() + limit;
         self.send(Input::Cut);
-        let mut status = self.status.0.lock();
+        let mut status = self.shared.status.lock();
         loop {
-            match (status.whole, status.problem.clone()) {
-                (Some((at, number)), _) if at >= asked => return Ok(number),
-                (_, Some(problem)) if status.is_lasting => bail!(Lasting(problem)),
-                (_, problem) if Instant::now() > deadline => {
-                    bail!(problem.unwrap_or("a primary doesn't answer".to_owned()))
-                }
-                _ => _ = self.status.1.wait_until(&mut status, deadline),
+            if let Some(whole) = status.last_whole
+                && whole.asked >= asked
+            {
+                return Ok(whole.number);
             }
+            if status.is_lasting
+                && let Some(problem) = &status.problem
+            {
+                bail!(Lasting(problem.clone()));
+            }
+            if Instant::now() > deadline {
+                bail!(status.problem.clone().unwrap_or("a primary doesn't answer".to_owned()));
+            }
+            self.shared.changed.wait_until(&mut status, deadline);
         }
     }
 
     /// Returns when it no longer writes to the spool.
     pub(crate) fn stop(&self) {
         self.send(Input::Stop);
-        self.thread.lock().take().map(JoinHandle::join);
+        // The lock is held during the join, so a second caller waits too.
+        let mut thread = self.thread.lock();
+        if let Some(thread) = thread.take() {
+            let _ = thread.join();
+        }
     }
 
     fn send(&self, input: Input) {

@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use quorate_journal::Kind;
 use quorate_stdx::UnixMs;
 use quorate_stdx::codec::Wire;
 
-use crate::frame::{Frame, MAGIC, seal, strip_magic, unseal};
+use crate::frame::{BatchId, Frame, MAGIC, seal, strip_magic, unseal};
 use crate::process::create_folder;
 
 /// Bytes after which the next file begins, unless the spool is small.
@@ -61,14 +62,20 @@ impl Index {
         self.batches.front().map_or(0, |first| first.number - 1)
     }
 
-    /// The number and the checksum of the last batch; zeros if there is none.
-    pub(crate) fn end(&self) -> (u64, u64) {
-        self.batches.back().map_or((0, 0), |last| (last.number, last.checksum))
+    /// The number of the last batch; 0 if there is none.
+    pub(crate) fn last(&self) -> u64 {
+        self.end().number
+    }
+
+    /// The last batch; zeros if there is none.
+    pub(crate) fn end(&self) -> BatchId {
+        let Some(last) = self.batches.back() else { return BatchId::default() };
+        BatchId { number: last.number, checksum: last.checksum }
     }
 
     /// Whether it has all batches that follow this one.
     pub(crate) fn continues(&self, number: u64) -> bool {
-        (self.start()..=self.end().0).contains(&number)
+        (self.start()..=self.last()).contains(&number)
     }
 
     /// The bytes of all files but the last one, which can't be removed.
@@ -77,7 +84,8 @@ impl Index {
     }
 
     pub(crate) fn get(&self, number: u64) -> Option<&Stored> {
-        self.batches.get(number.checked_sub(self.start() + 1)? as usize)
+        let index = number.checked_sub(self.start() + 1)?;
+        self.batches.get(index as usize)
     }
 
     /// The last whole batch up to `number`.
@@ -91,22 +99,29 @@ impl Index {
         self.start() + self.batches.partition_point(|batch| batch.time < time) as u64
     }
 
-    fn add(&mut self, frame: &Frame, file: u64, (start, end): (u64, u64)) {
+    /// `place` is the range of its bytes in the file.
+    fn add(&mut self, frame: &Frame, file: u64, place: Range<u64>) {
         let number = frame.position.batch;
-        let header = &frame.header;
-        let time = header.time;
-        let kind = header.kind;
-        let checksum = frame.checksum;
-        let length = frame.length;
-        let stored = Stored { number, time, kind, checksum, file, start, end, length };
-        match kind {
+        let stored = Stored {
+            number,
+            time: frame.header.time,
+            kind: frame.header.kind,
+            checksum: frame.checksum,
+            file,
+            start: place.start,
+            end: place.end,
+            length: frame.length,
+        };
+        match stored.kind {
             Kind::Base => self.base = number,
             Kind::Whole => self.whole = Some(stored),
             Kind::Loss => self.losses.push(number),
             Kind::Partial | Kind::Copy => {}
         }
-        self.flush = if header.flushed.is_empty() { self.flush } else { number };
-        self.bytes += end - start;
+        if !frame.header.flushed.is_empty() {
+            self.flush = number;
+        }
+        self.bytes += place.end - place.start;
         self.batches.push_back(stored);
     }
 }
@@ -153,7 +168,8 @@ impl Spool {
         create_folder(&spool.folder)?;
         let files = numbered(&spool.folder, "batch-")?;
         for file in &files {
-            spool.load(*file, Some(file) == files.last()).with_context(|| {
+            let is_last = Some(file) == files.last();
+            spool.load(*file, is_last).with_context(|| {
                 format!("can't use {}. Remove its folder, and the data are copied again", spool.path(*file).display())
             })?;
         }
@@ -170,9 +186,11 @@ impl Spool {
         let mut kept = 0;
         while let Some((frame, checkpoint)) = take_stored(&mut rest) {
             let end = (bytes.len() - rest.len()) as u64;
-            group.push((frame, (std::mem::replace(&mut start, end), end)));
+            group.push((frame, start..end));
+            start = end;
             let Some(checkpoint) = checkpoint else { continue };
-            let continues = index.batches.is_empty() || group[0].0.position.batch == index.end().0 + 1;
+            let (first, _) = &group[0];
+            let continues = index.batches.is_empty() || first.position.batch == index.last() + 1;
             ensure!(continues, "a file before it is missing");
             for (frame, place) in group.drain(..) {
                 index.add(&frame, file, place);
@@ -182,7 +200,8 @@ impl Spool {
         }
         ensure!(is_last || kept == bytes.len() as u64, "it is damaged at byte {kept}");
         if kept == 0 {
-            return Ok(fs::remove_file(self.path(file))?);
+            fs::remove_file(self.path(file))?;
+            return Ok(());
         }
         let open = File::options().write(true).open(self.path(file))?;
         open.set_len(kept)?;
@@ -200,20 +219,26 @@ impl Spool {
 
     /// Appends a group, or nothing. It must continue the spool, or begin with a base; then it replaces what it doesn't continue.
     pub(crate) fn append(&self, frames: &[Frame], checkpoint: Vec<u8>) -> Result<()> {
-        let (Some(first), mut index) = (frames.first(), self.index()) else { return Ok(()) };
-        if (first.position.batch - 1, first.previous) != index.end() {
+        let mut index = self.index();
+        let Some(first) = frames.first() else { return Ok(()) };
+        if first.previous_id() != index.end() {
             ensure!(first.header.kind == Kind::Base, "batch {} doesn't continue the journal", first.position.batch);
             self.clear(&mut index)?;
         }
-        let last = index.batches.back().filter(|last| last.end < FILE.min(self.limit / 16));
-        let (file, at) = last.map_or((first.position.batch, 0), |last| (last.file, last.end));
+        let file_limit = FILE.min(self.limit / 16);
+        let (file, at) = match index.batches.back() {
+            Some(last) if last.end < file_limit => (last.file, last.end),
+            _ => (first.position.batch, 0),
+        };
         let mut bytes = if at == 0 { MAGIC.to_vec() } else { Vec::new() };
         let mut places = Vec::new();
-        for (count, frame) in (1..).zip(frames) {
+        for (number, frame) in frames.iter().enumerate() {
             let start = at + bytes.len() as u64;
             frame.put(&mut bytes);
-            seal(&(count == frames.len()).then(|| checkpoint.clone()).encode(), &mut bytes);
-            places.push((start, at + bytes.len() as u64));
+            let ends_group = number + 1 == frames.len();
+            let trailer = if ends_group { Some(checkpoint.clone()) } else { None };
+            seal(&trailer.encode(), &mut bytes);
+            places.push(start..at + bytes.len() as u64);
         }
         let written = self.write(index.open.clone(), file, at, &bytes);
         index.open = Some(written.with_context(|| format!("can't write to {}", self.folder.display()))?);
@@ -229,39 +254,48 @@ impl Spool {
         let open = match last {
             Some(last) if at > 0 => last,
             last => {
-                last.map_or(Ok(()), |last| last.sync_data())?;
+                if let Some(last) = last {
+                    last.sync_data()?;
+                }
                 let new = File::create(self.path(file))?;
                 quorate_stdx::file::sync_folder(&self.folder)?;
                 Arc::new(new)
             }
         };
-        open.write_all_at(bytes, at).or_else(|error| open.set_len(at).and(Err(error)))?;
+        if let Err(error) = open.write_all_at(bytes, at) {
+            open.set_len(at)?;
+            return Err(error);
+        }
         Ok(open)
     }
 
     /// Makes all batches durable. Returns [`Index::end`].
-    pub(crate) fn sync(&self) -> Result<(u64, u64)> {
+    pub(crate) fn sync(&self) -> Result<BatchId> {
         let mut index = self.index();
         let end = index.end();
-        if let Some(open) = index.open.clone().filter(|_| index.synced < end.0) {
+        if let Some(open) = index.open.clone()
+            && index.synced < end.number
+        {
             MutexGuard::unlocked(&mut index, || open.sync_data())
                 .with_context(|| format!("can't sync {}", self.folder.display()))?;
-            index.synced = index.synced.max(end.0);
+            index.synced = index.synced.max(end.number);
         }
         Ok(end)
     }
 
     /// The batches behind `after`, up to `last`. It stops when they have `enough` bytes, and at the end of a file.
     pub(crate) fn read(&self, after: u64, last: u64, enough: usize) -> Result<Vec<Frame>> {
-        let last = last.min(self.sync()?.0);
+        let synced = self.sync()?;
+        let last = last.min(synced.number);
         let index = self.index();
         ensure!(index.continues(after), "the batches after {after} are no longer in {}", self.folder.display());
         let Some(&first) = index.get(after + 1).filter(|first| first.number <= last) else { return Ok(Vec::new()) };
         let mut end = first;
         let mut length = first.length as usize;
-        while let Some(next) =
-            index.get(end.number + 1).filter(|next| next.file == first.file && next.number <= last && length < enough)
-        {
+        while let Some(next) = index.get(end.number + 1) {
+            if next.file != first.file || next.number > last || length >= enough {
+                break;
+            }
             end = *next;
             length += next.length as usize;
         }
@@ -272,8 +306,13 @@ impl Spool {
         file.and_then(|file| file.read_exact_at(&mut bytes, first.start))
             .with_context(|| format!("can't read {}", path.display()))?;
         let mut rest = &bytes[..];
-        let frames: Option<Vec<Frame>> = (first.number..=end.number).map(|_| Some(take_stored(&mut rest)?.0)).collect();
-        frames.with_context(|| format!("{} is damaged. Stop this process, and remove that folder", path.display()))
+        let damaged = || format!("{} is damaged. Stop this process, and remove that folder", path.display());
+        let mut frames = Vec::new();
+        for _ in first.number..=end.number {
+            let (frame, _) = take_stored(&mut rest).with_context(damaged)?;
+            frames.push(frame);
+        }
+        Ok(frames)
     }
 
     /// It rises with each append, and with [`Spool::wake`].
@@ -295,7 +334,9 @@ impl Spool {
     pub(crate) fn trim(&self, number: u64) -> Result<()> {
         let mut index = self.index();
         let Some(kept) = index.get(number.min(index.synced)).map(|batch| batch.file) else { return Ok(()) };
-        while let Some(file) = index.batches.front().map(|first| first.file).filter(|file| *file < kept) {
+        while let Some(&Stored { file, .. }) = index.batches.front()
+            && file < kept
+        {
             fs::remove_file(self.path(file)).with_context(|| format!("can't remove {}", self.path(file).display()))?;
             while let Some(batch) = index.batches.pop_front_if(|batch| batch.file == file) {
                 index.bytes -= batch.end - batch.start;
@@ -313,8 +354,11 @@ impl Spool {
     }
 }
 
+/// Reads a frame, and the checkpoint behind it if it ends a group.
 fn take_stored(input: &mut &[u8]) -> Option<(Frame, Option<Vec<u8>>)> {
-    Some((Frame::take(input)?, Wire::decode(unseal(input)?.0)?))
+    let frame = Frame::take(input)?;
+    let (trailer, _) = unseal(input)?;
+    Some((frame, Wire::decode(trailer)?))
 }
 
 #[cfg(test)]
@@ -324,7 +368,7 @@ mod tests {
     use super::*;
 
     fn append(spool: &Spool, count: u64, checkpoint: u8) {
-        let (last, mut previous) = spool.index().end();
+        let BatchId { number: last, checksum: mut previous } = spool.index().end();
         let frames = Vec::from_iter((last + 1..=last + count).map(|batch| {
             let frame = Frame::new(Position { journal: 1, batch }, previous, Header::default(), b"entries").unwrap();
             previous = frame.checksum;

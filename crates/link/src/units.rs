@@ -10,14 +10,16 @@ use quorate_topology::Address;
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let span = text.trim().to_lowercase().parse::<Span>();
     let signed = span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
-    let duration =
-        signed.ok().and_then(|signed| Duration::try_from(signed).ok()).filter(|duration| !duration.is_zero());
-    duration.ok_or_else(|| "expected a duration such as 500ms, 10s, 30m, 24h, 7d or 4w".to_owned())
+    match signed.map(Duration::try_from) {
+        Ok(Ok(duration)) if !duration.is_zero() => Ok(duration),
+        _ => Err("expected a duration such as 500ms, 10s, 30m, 24h, 7d or 4w".to_owned()),
+    }
 }
 
 /// A spool needs room for several of its files.
 pub(crate) fn spool_size(text: &str) -> Result<u64, String> {
-    let size = quorate_config::parse_memory(text.to_lowercase().replace(' ', "").replace("ib", "b").as_bytes());
+    let normalized = text.to_lowercase().replace(' ', "").replace("ib", "b");
+    let size = quorate_config::parse_memory(normalized.as_bytes());
     size.filter(|size| *size >= 1 << 20).ok_or_else(|| "expected a size of at least 1mb, such as 10gb".to_owned())
 }
 
@@ -54,8 +56,13 @@ pub(crate) fn shown_time(time: UnixMs) -> String {
 }
 
 pub(crate) fn shown_size(bytes: u64) -> String {
-    let (unit, name) =
-        [(1 << 30, "GiB"), (1 << 20, "MiB")].into_iter().find(|(unit, _)| bytes >= *unit).unwrap_or((1 << 10, "KiB"));
+    let (unit, name) = if bytes >= 1 << 30 {
+        (1 << 30, "GiB")
+    } else if bytes >= 1 << 20 {
+        (1 << 20, "MiB")
+    } else {
+        (1 << 10, "KiB")
+    };
     format!("{:.1} {name}", bytes as f64 / unit as f64)
 }
 

@@ -23,8 +23,14 @@ const ALL: Offset = Offset(u64::MAX);
 
 pub(super) struct Cut {
     pub(super) ends: Ends,
-    /// The events with an `Applied` to pull forward.
-    pub(super) pulls: Vec<(StreamId, Offset, TxnId)>,
+    pub(super) pulls: Vec<Pull>,
+}
+
+/// An event behind the cut whose `Applied` is pulled forward.
+pub(super) struct Pull {
+    pub(super) stream: StreamId,
+    pub(super) event_end: Offset,
+    pub(super) txn: TxnId,
 }
 
 /// A record that another one depends on.
@@ -36,7 +42,8 @@ enum Cause {
 }
 
 impl Cause {
-    fn that_is(op: &Op) -> Option<Cause> {
+    /// The cause that `op` is for other records.
+    fn provided_by(op: &Op) -> Option<Cause> {
         match op {
             Op::Commit(id) => Some(Cause::Commit(*id)),
             Op::Prepare(id) => Some(Cause::Prepare(*id)),
@@ -45,7 +52,8 @@ impl Cause {
         }
     }
 
-    fn of(op: &Op) -> Option<Cause> {
+    /// The cause that `op` depends on.
+    fn needed_by(op: &Op) -> Option<Cause> {
         match op {
             Op::Applied(id) if !Mistake::AppliedWithoutCommit.is_planted() => Some(Cause::Commit(*id)),
             Op::Commit(id) if !Mistake::CommitWithoutPrepare.is_planted() => Some(Cause::Prepare(*id)),
@@ -60,18 +68,28 @@ impl Cut {
     pub(super) fn consistent(streams: &Streams, ends: Ends, horizon: &Ends) -> Option<Cut> {
         let ends = extend(streams, ends, horizon);
         let mut committed: BTreeSet<&TxnId> = streams.values().flat_map(|stream| &stream.saved.committed).collect();
-        committed.extend(inside(streams, &ends).filter_map(|op| if let Op::Commit(id) = op { Some(id) } else { None }));
-        let mut pulls = Vec::new();
-        for (id, end) in ends.iter().filter(|_| !committed.is_empty() && !Mistake::CommitWithoutApplied.is_planted()) {
-            let stream = &streams[id];
-            let mut there = streams[id].saved.clone();
-            for (_, op) in stream.records(*end) {
-                there.follow_ledger(op);
+        for op in inside(streams, &ends) {
+            if let Op::Commit(txn) = op {
+                committed.insert(txn);
             }
-            for txn in there.prepared.difference(&there.pulled).filter(|txn| committed.contains(txn)) {
+        }
+        let mut pulls = Vec::new();
+        if committed.is_empty() || Mistake::CommitWithoutApplied.is_planted() {
+            return Some(Cut { ends, pulls });
+        }
+        for (id, end) in &ends {
+            let stream = &streams[id];
+            let mut at_cut = stream.saved.clone();
+            for (_, op) in stream.records(*end) {
+                at_cut.follow_ledger(op);
+            }
+            for txn in at_cut.prepared.difference(&at_cut.pulled) {
+                if !committed.contains(txn) {
+                    continue;
+                }
                 // After an abort, the decider has lost its commit, and will be copied again.
-                let (at, _) = stream.records(ALL).find(|(_, op)| *op == Op::Applied(*txn))?;
-                pulls.push((*id, *at, *txn));
+                let (event_end, _) = stream.records(ALL).find(|(_, op)| *op == Op::Applied(*txn))?;
+                pulls.push(Pull { stream: *id, event_end: *event_end, txn: *txn });
             }
         }
         Some(Cut { ends, pulls })
@@ -109,12 +127,15 @@ fn inside<'s>(streams: &'s Streams, ends: &Ends) -> impl Iterator<Item = &'s Op>
 /// Extends the streams until each record inside has its causes inside.
 fn extend(streams: &Streams, mut ends: Ends, horizon: &Ends) -> Ends {
     loop {
-        let needed: BTreeSet<Cause> = inside(streams, &ends).filter_map(Cause::of).collect();
+        let needed: BTreeSet<Cause> = inside(streams, &ends).filter_map(Cause::needed_by).collect();
+        let is_needed = |op: &Op| Cause::provided_by(op).is_some_and(|cause| needed.contains(&cause));
         let before = ends.clone();
         for (id, stream) in streams {
-            let records = stream.records(horizon.get(id).copied().unwrap_or(ALL));
-            let last = records.filter(|(_, op)| Cause::that_is(op).is_some_and(|cause| needed.contains(&cause))).last();
-            if let Some((at, _)) = last.filter(|(at, _)| ends.get(id) < Some(at)) {
+            let limit = horizon.get(id).copied().unwrap_or(ALL);
+            let last_needed = stream.records(limit).filter(|(_, op)| is_needed(op)).last();
+            if let Some((at, _)) = last_needed
+                && ends.get(id).is_none_or(|end| end < at)
+            {
                 ends.insert(*id, *at);
             }
         }

@@ -15,45 +15,62 @@ use crate::mistake::Mistake;
 
 type Work = BTreeMap<StreamId, VecDeque<Event>>;
 
-fn next(events: &VecDeque<Event>) -> Option<&Op> {
+fn next_op(events: &VecDeque<Event>) -> Option<&Op> {
     events.front()?.ops.front()
 }
 
 impl Recorder {
     pub(super) fn merge(&mut self, cut: Cut) {
-        let records = cut.ends.iter().flat_map(|(id, end)| self.streams[id].records(*end));
-        let mut gives: Vec<ReplId> = records
-            .filter_map(|(_, op)| if let Op::Give(transfer, _) = op { Some(**transfer) } else { None })
-            .collect();
+        let mut gives = self.gives_in(&cut);
         let mut work = self.take_events(cut);
         while !work.is_empty() {
             let mut has_advanced = false;
             for (id, events) in &mut work {
-                has_advanced |= self.merge_alone(*id, events, &mut gives);
+                if self.merge_alone(*id, events, &mut gives) {
+                    has_advanced = true;
+                }
             }
             work.retain(|_, events| !events.is_empty());
-            if !has_advanced && !self.merge_together(&mut work) {
+            if has_advanced {
+                continue;
+            }
+            if !self.merge_together(&mut work) {
                 // No real history has such a cycle. The slots then count as taken without proof.
                 gives.clear();
             }
         }
     }
 
+    /// The slot migrations whose `Give` is inside the cut.
+    fn gives_in(&self, cut: &Cut) -> Vec<ReplId> {
+        let mut gives = Vec::new();
+        for (id, end) in &cut.ends {
+            for (_, op) in self.streams[id].records(*end) {
+                if let Op::Give(transfer, _) = op {
+                    gives.push(**transfer);
+                }
+            }
+        }
+        gives
+    }
+
     fn take_events(&mut self, cut: Cut) -> Work {
         let mut work = Work::new();
         for (id, stream) in &mut self.streams {
-            let mut events = stream.take(cut.ends.get(id).copied().unwrap_or_default());
+            let end = cut.ends.get(id).copied().unwrap_or_default();
+            let mut events = stream.take(end);
             let is_pulled = |op: &Op| matches!(op, Op::Applied(txn) if stream.saved.pulled.contains(txn));
-            for event in events.iter_mut().filter(|_| !Mistake::AppliedTwice.is_planted()) {
-                if event.ops.iter().any(is_pulled) {
+            for event in &mut events {
+                // An earlier cut has the writes of this event, and has left only its `Applied`.
+                if event.ops.iter().any(is_pulled) && !Mistake::AppliedTwice.is_planted() {
                     event.ops.retain(is_pulled);
                 }
             }
-            for (_, end, txn) in cut.pulls.iter().filter(|(of, ..)| of == id) {
-                let mut event = stream.event(*end).clone();
-                event.ops.retain(|op| *op != Op::Applied(*txn));
+            for pull in cut.pulls.iter().filter(|pull| pull.stream == *id) {
+                let mut event = stream.event(pull.event_end).clone();
+                event.ops.retain(|op| *op != Op::Applied(pull.txn));
                 events.push_back(event);
-                stream.saved.pulled.insert(*txn);
+                stream.saved.pulled.insert(pull.txn);
             }
             work.insert(*id, events);
         }
@@ -66,8 +83,8 @@ impl Recorder {
         while let Some(event) = events.front_mut() {
             match event.ops.front() {
                 Some(Op::Flush(_) | Op::Swap(..)) => break,
-                Some(Op::Owns(_)) if gives.iter().any(|transfer| self.streams[&id].saved.taken.has(transfer)) => break,
-                Some(Op::Give(transfer, _)) => gives.retain(|other| *other != **transfer),
+                Some(Op::Owns(_)) if self.awaits_give(id, gives) => break,
+                Some(Op::Give(transfer, _)) => gives.retain(|pending| *pending != **transfer),
                 _ => {}
             }
             match event.ops.pop_front() {
@@ -82,21 +99,33 @@ impl Recorder {
         has_advanced
     }
 
+    /// Whether the stream has taken slots whose `Give` is still to come.
+    fn awaits_give(&self, id: StreamId, gives: &[ReplId]) -> bool {
+        let taken = &self.streams[&id].saved.taken;
+        gives.iter().any(|transfer| taken.has(transfer))
+    }
+
     /// Merges a flush or a swap for all streams that have come to it. Returns whether there was one.
     fn merge_together(&mut self, work: &mut Work) -> bool {
-        let waiting = || work.values().filter_map(next);
+        let waiting = || work.values().filter_map(next_op);
         let flush = waiting().find(|op| matches!(op, Op::Flush(_)));
-        let Some(op) = flush.or_else(|| waiting().find(|op| matches!(op, Op::Swap(..)))).cloned() else { return false };
+        let swap = waiting().find(|op| matches!(op, Op::Swap(..)));
+        let Some(op) = flush.or(swap).cloned() else { return false };
         let mut slots = Slots::none();
-        for (id, events) in work.iter_mut().filter(|(_, events)| next(events) == Some(&op)) {
+        for (id, events) in work {
+            if next_op(events) != Some(&op) {
+                continue;
+            }
             events[0].ops.pop_front();
             let saved = self.saved(*id);
             saved.taken = Default::default();
             slots = slots.and(&saved.follows);
         }
         self.given.remove(&slots);
+        if slots.is_empty() {
+            return true;
+        }
         match op {
-            _ if slots.is_empty() => {}
             Op::Flush(db) => {
                 self.writer.header.flushed = self.writer.header.flushed.and(&slots);
                 self.writer.push(&Entry::Clear { slots, db });
@@ -138,10 +167,8 @@ impl Recorder {
     fn change_owner(&mut self, id: StreamId, owns: Slots) {
         let saved = &self.streams[&id].saved;
         let gained = owns.without(&saved.owns);
-        let proven = match Mistake::BlindTake.is_planted() {
-            false => gained.common(&saved.taken.common(&self.given)),
-            true => gained.clone(),
-        };
+        let unchanged = saved.taken.common(&self.given);
+        let proven = if Mistake::BlindTake.is_planted() { gained.clone() } else { gained.common(&unchanged) };
         self.unfollow(&proven);
         self.unconfirmed = self.unconfirmed.and(&gained.without(&proven));
         let saved = self.saved(id);

@@ -92,7 +92,15 @@ impl Marks {
     }
 
     pub(super) fn remove_one(&mut self, slot: u16) {
-        self.0.retain(|_, slots| !(slots.remove(slot) && slots.is_empty()));
+        let mut has_emptied = false;
+        for slots in self.0.values_mut() {
+            if slots.remove(slot) {
+                has_emptied |= slots.is_empty();
+            }
+        }
+        if has_emptied {
+            self.0.retain(|_, slots| !slots.is_empty());
+        }
     }
 
     pub(super) fn has(&self, transfer: &ReplId) -> bool {
@@ -105,8 +113,13 @@ impl Marks {
 
     /// The slots that have the same mark in both, and so the same data.
     pub(super) fn common(&self, other: &Marks) -> Slots {
-        let shared = self.0.iter().filter_map(|(transfer, slots)| Some(slots.common(other.0.get(transfer)?)));
-        shared.fold(Slots::none(), |all, slots| all.and(&slots))
+        let mut shared = Slots::none();
+        for (transfer, slots) in &self.0 {
+            if let Some(other_slots) = other.0.get(transfer) {
+                shared = shared.and(&slots.common(other_slots));
+            }
+        }
+        shared
     }
 }
 
@@ -162,7 +175,10 @@ impl Saved {
         match op {
             Op::Prepare(id) => _ = self.prepared.insert(*id),
             Op::Commit(id) => _ = self.committed.insert(*id),
-            Op::Applied(id) | Op::Abort(id) => _ = (self.prepared.remove(id), self.pulled.remove(id)),
+            Op::Applied(id) | Op::Abort(id) => {
+                self.prepared.remove(id);
+                self.pulled.remove(id);
+            }
             Op::Done(id) => _ = self.committed.remove(id),
             _ => {}
         }
@@ -231,9 +247,10 @@ impl Stream {
 
     /// Takes the events that end at `end` or before it.
     pub(super) fn take(&mut self, end: Offset) -> VecDeque<Event> {
-        self.records.drain(..self.records.partition_point(|(at, _)| *at <= end));
-        let events: VecDeque<Event> =
-            self.events.drain(..self.events.partition_point(|event| event.end <= end)).collect();
+        let record_count = self.records.partition_point(|(at, _)| *at <= end);
+        self.records.drain(..record_count);
+        let event_count = self.events.partition_point(|event| event.end <= end);
+        let events: VecDeque<Event> = self.events.drain(..event_count).collect();
         if let Some(last) = events.back() {
             self.saved.place.offset = last.end;
             self.saved.place.db = last.db;

@@ -61,7 +61,9 @@ impl Writer {
 
     pub(super) fn seal(&mut self, kind: Kind, checkpoint: Option<Checkpoint>) {
         let next = Header { time: self.header.time, spread: self.header.spread, ..Header::default() };
-        let header = Header { kind, ..std::mem::replace(&mut self.header, next) };
-        self.batches.push(Batch { header, entries: std::mem::take(&mut self.entries), checkpoint });
+        let mut header = std::mem::replace(&mut self.header, next);
+        header.kind = kind;
+        let entries = std::mem::take(&mut self.entries);
+        self.batches.push(Batch { header, entries, checkpoint });
     }
 }

@@ -3,38 +3,66 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_stdx::codec::Wire;
-use quorate_stdx::{Mono, Offset, ReplId, Rng, Slots};
+use quorate_stdx::{Mono, Offset, ReplId, Rng, Slots, wire};
 use quorate_txn::TxnId;
 
-use crate::{Event, Op, Service};
+use crate::{Event, Op, Promotion, Service};
 
 pub(super) const ACCOUNTS: u16 = 9;
 pub(super) const SHARDS: usize = 3;
 
-/// The balance of each account, and the number of writes to it.
-pub(super) type Accounts = BTreeMap<u16, (i64, u64)>;
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct Account {
+    pub(super) balance: i64,
+    pub(super) writes: u64,
+}
 
-/// Adds an amount, sets an account, or with neither removes it.
-pub(super) fn write(slot: u16, add: Option<i64>, set: Option<(i64, u64)>) -> Op {
-    Op::Write { slot, db: 0, request: (add, set).encode(), spans_slots: false }
+wire!(struct Account { balance, writes });
+
+pub(super) type Accounts = BTreeMap<u16, Account>;
+
+/// A write to one account.
+pub(super) enum Change {
+    Add { amount: i64 },
+    Set { account: Account },
+    Remove,
+}
+
+wire!(enum Change { 1 => Add { amount }, 2 => Set { account }, 3 => Remove {} });
+
+pub(super) fn write(slot: u16, change: Change) -> Op {
+    Op::Write { slot, db: 0, request: change.encode(), spans_slots: false }
 }
 
 pub(super) fn apply(accounts: &mut Accounts, slot: u16, request: &[u8]) {
-    match <(Option<i64>, Option<(i64, u64)>)>::decode(request).unwrap() {
-        (Some(amount), _) => {
-            let (balance, writes) = accounts.entry(slot).or_default();
-            *balance += amount;
-            *writes += 1;
+    match Change::decode(request).unwrap() {
+        Change::Add { amount } => {
+            let account = accounts.entry(slot).or_default();
+            account.balance += amount;
+            account.writes += 1;
         }
-        (_, Some(account)) => _ = accounts.insert(slot, account),
-        _ => _ = accounts.remove(&slot),
+        Change::Set { account } => _ = accounts.insert(slot, account),
+        Change::Remove => _ = accounts.remove(&slot),
     }
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Fork {
+    pub(super) previous: ReplId,
+    pub(super) promotion: Promotion,
+}
+
+/// The number of writes that an account had when one was acknowledged.
+#[derive(Debug)]
+pub(super) struct Acknowledged {
+    pub(super) at: Mono,
+    pub(super) slot: u16,
+    pub(super) writes: u64,
 }
 
 pub(super) struct Shard {
     pub(super) history: ReplId,
-    /// The previous history, and the time and the offset of the promotion.
-    pub(super) fork: Option<(ReplId, Mono, Offset)>,
+    pub(super) fork: Option<Fork>,
     pub(super) log: Vec<Event>,
     /// The number of events that no failover loses.
     replicated: usize,
@@ -62,7 +90,9 @@ impl Shard {
             }
         }
         self.log.push(Event { end: self.end().advance(1), db: 0, ops: ops.into() });
-        self.replicated = if is_replicated { self.log.len() } else { self.replicated };
+        if is_replicated {
+            self.replicated = self.log.len();
+        }
     }
 }
 
@@ -83,8 +113,7 @@ pub(super) struct Source {
     pub(super) running: Vec<Running>,
     locked: BTreeSet<u16>,
     pinned: Vec<u16>,
-    /// When each account had which number of acknowledged writes.
-    pub(super) acknowledged: Vec<(Mono, u16, u64)>,
+    pub(super) acknowledged: Vec<Acknowledged>,
 }
 
 pub(super) struct Running(Vec<(usize, Step)>);
@@ -105,7 +134,8 @@ impl Source {
                 ledger: Vec::new(),
                 is_up: true,
             };
-            shard.append(slots.iter().map(|slot| write(slot, None, Some((100, 0)))).collect(), true);
+            let account = Account { balance: 100, writes: 0 };
+            shard.append(slots.iter().map(|slot| write(slot, Change::Set { account })).collect(), true);
             shard
         };
         let shards = (0..SHARDS).map(shard).collect();
@@ -114,8 +144,12 @@ impl Source {
 
     /// A slot that can take a write now, with its shard.
     fn free_slot(&self, rng: &mut Rng) -> Option<(u16, usize)> {
-        let slot = Some(rng.below(ACCOUNTS.into()) as u16).filter(|slot| !self.locked.contains(slot))?;
-        Some((slot, self.shards.iter().position(|shard| shard.is_up && shard.service.serves.has(slot))?))
+        let slot = rng.below(ACCOUNTS.into()) as u16;
+        if self.locked.contains(&slot) {
+            return None;
+        }
+        let owner = self.shards.iter().position(|shard| shard.is_up && shard.service.serves.has(slot))?;
+        Some((slot, owner))
     }
 
     pub(super) fn transfer(&mut self, rng: &mut Rng, now: Mono) -> Option<()> {
@@ -123,11 +157,11 @@ impl Source {
         let (to, voter) = self.free_slot(rng)?;
         let amount = 1 + rng.below(1000) as i64;
         let id = TxnId { process: 0, serial: rng.next_u64() };
-        let take = write(from, Some(-amount), None);
-        let put = write(to, Some(amount), None);
+        let take = write(from, Change::Add { amount: -amount });
+        let put = write(to, Change::Add { amount });
         if decider == voter {
             self.shards[voter].append(vec![take, put], false);
-            self.acknowledged.push((now, to, self.shards[voter].accounts[&to].1));
+            self.acknowledged.push(Acknowledged { at: now, slot: to, writes: self.shards[voter].accounts[&to].writes });
             return Some(());
         }
         let mut steps = vec![(voter, Step::Log(vec![Op::Prepare(id)]))];
@@ -150,12 +184,12 @@ impl Source {
         self.shards[from].replicated = self.shards[from].log.len();
         let transfer = Box::new(ReplId::random(rng));
         let slots = Slots::of_range(slot, slot);
-        let copy = (to, Step::Log(vec![write(slot, None, Some(self.shards[from].accounts[&slot]))]));
-        let drop = |shard| (shard, Step::Log(vec![write(slot, None, None)]));
+        let copy = (to, Step::Log(vec![write(slot, Change::Set { account: self.shards[from].accounts[&slot] })]));
+        let drop = |shard| (shard, Step::Log(vec![write(slot, Change::Remove)]));
         let mut steps = Vec::new();
         if by_keys {
             steps.extend([(from, Step::Own(slot, false)), copy, drop(from)]);
-            steps.push((to, Step::Log(vec![write(slot, Some(0), None)])));
+            steps.push((to, Step::Log(vec![write(slot, Change::Add { amount: 0 })])));
             steps.extend([(to, Step::Own(slot, true)), (to, Step::Unlock(slot))]);
         } else {
             steps.extend([(to, Step::Import(slot, true)), copy, (from, Step::Hold(slot))]);
@@ -193,7 +227,7 @@ impl Source {
             Step::Log(ops) => shard.append(ops, true),
             Step::Unlock(slot) => {
                 self.locked.remove(&slot);
-                self.acknowledged.push((now, slot, shard.accounts[&slot].1));
+                self.acknowledged.push(Acknowledged { at: now, slot, writes: shard.accounts[&slot].writes });
             }
             Step::Import(slot, is_on) => _ = set(&mut shard.service.imports, slot, is_on),
             Step::Hold(slot) => _ = shard.service.serves.remove(slot),
@@ -221,10 +255,11 @@ impl Source {
             for event in log {
                 shard.append(event.ops.into(), true);
             }
-            let is_lost = |slot: u16, writes: u64| shard.service.serves.has(slot) && writes > shard.accounts[&slot].1;
-            self.acknowledged.retain(|(_, slot, writes)| !is_lost(*slot, *writes));
+            let is_lost =
+                |slot: u16, writes: u64| shard.service.serves.has(slot) && writes > shard.accounts[&slot].writes;
+            self.acknowledged.retain(|write| !is_lost(write.slot, write.writes));
         }
-        shard.fork = Some((shard.history, now, shard.end()));
+        shard.fork = Some(Fork { previous: shard.history, promotion: Promotion { at: now, offset: shard.end() } });
         shard.history = ReplId::random(rng);
         shard.is_up = true;
     }

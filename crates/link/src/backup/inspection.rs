@@ -6,10 +6,10 @@ use quorate_journal::Entry;
 use quorate_stdx::UnixMs;
 use serde_json::json;
 
-use super::listing::{HEAD, Journal, path};
+use super::listing::{HEAD, Journal, Period, path};
 use super::objects::Objects;
 use super::upload::is_gap;
-use crate::frame::Frame;
+use crate::frame::{BatchId, Frame};
 use crate::timing::age;
 use crate::units::{shown_size, shown_time};
 
@@ -17,14 +17,16 @@ use crate::units::{shown_size, shown_time};
 const FLUSHES: usize = 10;
 
 /// The times that can be restored.
-fn ranges(journals: &[Journal]) -> Vec<(UnixMs, UnixMs)> {
-    let mut ranges = Vec::from_iter(journals.iter().flat_map(Journal::intact).filter_map(|part| part.whole));
-    ranges.sort();
-    ranges.dedup_by(|next, range| {
-        let continues = !is_gap(range.1, next.0);
-        range.1 = if continues { range.1.max(next.1) } else { range.1 };
-        continues
-    });
+fn ranges(journals: &[Journal]) -> Vec<Period> {
+    let mut periods = Vec::from_iter(journals.iter().flat_map(Journal::intact).filter_map(|part| part.whole));
+    periods.sort();
+    let mut ranges: Vec<Period> = Vec::new();
+    for period in periods {
+        match ranges.last_mut() {
+            Some(range) if !is_gap(range.to, period.from) => range.to = range.to.max(period.to),
+            _ => ranges.push(period),
+        }
+    }
     ranges
 }
 
@@ -32,16 +34,18 @@ pub(super) fn list(archive: &Archive, as_json: bool) -> Result<()> {
     let journals = Journal::usable(archive)?;
     let ranges = ranges(&journals);
     let bytes = journals.iter().map(|journal| journal.bytes).sum();
-    let mut flushes = Vec::from_iter(journals.iter().flat_map(Journal::intact).filter_map(|part| Some(part.flush?.0)));
+    let parts = journals.iter().flat_map(Journal::intact);
+    let mut flushes = Vec::from_iter(parts.filter_map(|part| part.flush).map(|time| time.0));
     flushes.sort_unstable();
-    let missing = Vec::from_iter(journals.iter().flat_map(Journal::gaps).map(|(_, gap)| gap));
+    let missing = Vec::from_iter(journals.iter().flat_map(Journal::gaps).map(|gap| gap.text));
     if as_json {
-        let ranges = Vec::from_iter(ranges.iter().map(|(from, to)| json!({ "from_ms": from.0, "to_ms": to.0 })));
+        let ranges =
+            Vec::from_iter(ranges.iter().map(|Period { from, to }| json!({ "from_ms": from.0, "to_ms": to.0 })));
         println!("{}", json!({ "ranges": ranges, "flushes_ms": flushes, "bytes": bytes, "missing": missing }));
         return Ok(());
     }
     println!("{archive}: {}", shown_size(bytes));
-    for (from, to) in &ranges {
+    for Period { from, to } in &ranges {
         println!("  can restore  {} to {}", shown_time(*from), shown_time(*to));
     }
     let recent = &flushes[flushes.len().saturating_sub(FLUSHES)..];
@@ -52,7 +56,7 @@ pub(super) fn list(archive: &Archive, as_json: bool) -> Result<()> {
         println!("  problem      {gap}");
     }
     match ranges.last() {
-        Some((_, newest)) => println!("The newest instant is {} s old.", age(*newest).as_secs()),
+        Some(newest) => println!("The newest instant is {} s old.", age(newest.to).as_secs()),
         None => println!("Nothing can be restored: no full copy is complete."),
     }
     Ok(())
@@ -60,8 +64,8 @@ pub(super) fn list(archive: &Archive, as_json: bool) -> Result<()> {
 
 /// Reads all objects of a journal.
 pub(super) fn problems(archive: &Archive, journal: &Journal) -> Vec<String> {
-    let mut problems = Vec::from_iter(journal.gaps().map(|(_, gap)| gap));
-    let mut end = None;
+    let mut problems = Vec::from_iter(journal.gaps().into_iter().map(|gap| gap.text));
+
     if journal.has_damaged_head {
         problems.push(format!("{} is damaged", path(journal.id, HEAD)));
     }
@@ -70,16 +74,29 @@ pub(super) fn problems(archive: &Archive, journal: &Journal) -> Vec<String> {
     if lacks_head {
         problems.push(format!("{} is missing", path(journal.id, HEAD)));
     }
-    let decode = |frame: &Frame| Entry::parse_all(&frame.entries()?).map(drop).context("an entry is malformed");
     let mut objects = Objects::of(archive, journal);
+    let mut end: Option<BatchId> = None;
     for (index, part) in journal.parts.iter().enumerate() {
-        end.take_if(|(number, _)| *number + 1 < part.first);
-        let read = objects.read(index, &mut end).and_then(|frames| {
-            frames.iter().try_for_each(decode).with_context(|| format!("{} is damaged", path(journal.id, part)))
-        });
-        problems.extend(read.err().map(|error| format!("{error:#}")).filter(|problem| !problems.contains(problem)));
+        let follows_gap = end.is_some_and(|end| end.number + 1 < part.first);
+        if follows_gap {
+            end = None;
+        }
+        let damaged = || format!("{} is damaged", path(journal.id, part));
+        let frames = objects.read(index, &mut end);
+        let Err(error) = frames.and_then(|frames| check_entries(&frames).with_context(damaged)) else { continue };
+        let problem = format!("{error:#}");
+        if !problems.contains(&problem) {
+            problems.push(problem);
+        }
     }
     problems
+}
+
+fn check_entries(frames: &[Frame]) -> Result<()> {
+    for frame in frames {
+        Entry::parse_all(&frame.entries()?).context("an entry is malformed")?;
+    }
+    Ok(())
 }
 
 pub(super) fn check(archive: &Archive) -> Result<()> {
@@ -97,9 +114,9 @@ pub(super) fn check(archive: &Archive) -> Result<()> {
     }
     let remedy = "For a new full copy, restart the backup with an empty --dir";
     ensure!(is_intact, "objects in {archive} are damaged or missing. {remedy}");
-    let (_, newest) = ranges(&journals).pop().context("nothing can be restored: no full copy is complete")?;
-    let (objects, bytes) =
-        journals.iter().fold((0, 0), |sum, journal| (sum.0 + journal.parts.len(), sum.1 + journal.bytes));
+    let newest = ranges(&journals).pop().context("nothing can be restored: no full copy is complete")?.to;
+    let objects: usize = journals.iter().map(|journal| journal.parts.len()).sum();
+    let bytes = journals.iter().map(|journal| journal.bytes).sum();
     println!("All {objects} objects are intact ({}). The newest instant is {}.", shown_size(bytes), shown_time(newest));
     Ok(())
 }

@@ -19,7 +19,8 @@ pub(super) const PIN: &str = "restore-";
 const RANDOM_BITS: u32 = 20;
 
 pub(super) fn new_journal(time: UnixMs) -> u64 {
-    (time.0 as u64) << RANDOM_BITS | rand::random::<u64>() >> (64 - RANDOM_BITS)
+    let random = rand::random::<u64>() >> (64 - RANDOM_BITS);
+    ((time.0 as u64) << RANDOM_BITS) | random
 }
 
 pub(super) fn start_of(journal: u64) -> UnixMs {
@@ -30,13 +31,33 @@ pub(super) fn path(journal: u64, name: impl std::fmt::Display) -> String {
     format!("{journal:016x}/{name}")
 }
 
+/// It includes both ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(super) struct Period {
+    pub(super) from: UnixMs,
+    pub(super) to: UnixMs,
+}
+
+impl Period {
+    fn between(from: Option<UnixMs>, to: Option<UnixMs>) -> Option<Period> {
+        Some(Period { from: from?, to: to? })
+    }
+}
+
+/// Batches that are missing from a journal.
+pub(super) struct Gap {
+    /// The index of the first part that it makes useless.
+    pub(super) part: usize,
+    pub(super) text: String,
+}
+
 /// An object with consecutive batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Part {
     pub(super) first: u64,
     pub(super) last: u64,
     /// The times of its first and its last whole batch.
-    pub(super) whole: Option<(UnixMs, UnixMs)>,
+    pub(super) whole: Option<Period>,
     /// The time of its last flush.
     pub(super) flush: Option<UnixMs>,
 }
@@ -48,7 +69,7 @@ impl Part {
         Some(Part {
             first: frames.first()?.position.batch,
             last: frames.last()?.position.batch,
-            whole: whole().next().zip(whole().next_back()),
+            whole: Period::between(whole().next(), whole().next_back()),
             flush: headers().rfind(|header| !header.flushed.is_empty()).map(|header| header.time),
         })
     }
@@ -56,16 +77,21 @@ impl Part {
     fn parse(name: &str) -> Option<Part> {
         let numbers: Option<Vec<i64>> =
             name.strip_suffix(".qj")?.split('-').map(|number| number.parse().ok()).collect();
-        let [first @ 1..=i64::MAX, last, from, to, flush] = numbers?[..] else { return None };
+        let [first, last, from, to, flush] = numbers?[..] else { return None };
+        if first < 1 || last < first {
+            return None;
+        }
         let time = |time| (time > 0).then_some(UnixMs(time));
-        let part = Part { first: first as u64, last: last as u64, whole: time(from).zip(time(to)), flush: time(flush) };
-        (first <= last && part.to_string() == name).then_some(part)
+        let whole = Period::between(time(from), time(to));
+        let part = Part { first: first as u64, last: last as u64, whole, flush: time(flush) };
+        // Another spelling of the same numbers is no object of ours.
+        (part.to_string() == name).then_some(part)
     }
 }
 
 impl std::fmt::Display for Part {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (from, to) = self.whole.unwrap_or_default();
+        let Period { from, to } = self.whole.unwrap_or_default();
         let flush = self.flush.unwrap_or_default();
         write!(f, "{:012}-{:012}-{}-{}-{}.qj", self.first, self.last, from.0, to.0, flush.0)
     }
@@ -83,17 +109,29 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    /// All journals, the oldest first, or only the one with this ID.
-    pub(super) fn list(archive: &Archive, only: Option<u64>) -> Result<Vec<Journal>> {
+    /// The oldest first.
+    pub(super) fn all(archive: &Archive) -> Result<Vec<Journal>> {
+        Journal::list(archive, "")
+    }
+
+    pub(super) fn find(archive: &Archive, id: u64) -> Result<Option<Journal>> {
+        Ok(Journal::list(archive, &format!("{id:016x}"))?.pop())
+    }
+
+    fn list(archive: &Archive, prefix: &str) -> Result<Vec<Journal>> {
         let mut journals = BTreeMap::<u64, Journal>::new();
-        for object in archive.list(&only.map(|id| format!("{id:016x}")).unwrap_or_default())? {
-            let Some((folder, name)) = object.name.split_once('/').filter(|(folder, _)| folder.len() == 16) else {
+        for object in archive.list(prefix)? {
+            let Some((folder, name)) = object.name.split_once('/') else { continue };
+            if folder.len() != 16 {
                 continue;
-            };
-            let (Ok(id), part) = (u64::from_str_radix(folder, 16), Part::parse(name)) else { continue };
+            }
+            let Ok(id) = u64::from_str_radix(folder, 16) else { continue };
+            let part = Part::parse(name);
             if part.is_some() || [HEAD, EXPIRED].contains(&name) || name.starts_with(PIN) {
                 let journal = journals.entry(id).or_insert_with(|| Journal { id, ..Journal::default() });
-                journal.parts.extend(part);
+                if let Some(part) = part {
+                    journal.parts.push(part);
+                }
                 journal.objects.push(name.to_owned());
                 journal.bytes += object.bytes;
             }
@@ -103,7 +141,7 @@ impl Journal {
 
     /// The journals that a restore can use.
     pub(super) fn usable(archive: &Archive) -> Result<Vec<Journal>> {
-        let mut journals = Journal::list(archive, None)?;
+        let mut journals = Journal::all(archive)?;
         journals.retain(|journal| !journal.has(EXPIRED) && !journal.parts.is_empty());
         ensure!(!journals.is_empty(), "there is no backup in {archive}");
         Ok(journals)
@@ -111,14 +149,21 @@ impl Journal {
 
     fn with_head(mut self, archive: &Archive) -> Result<Journal> {
         let Some(text) = archive.get(&path(self.id, HEAD))? else { return Ok(self) };
-        let head = Part::parse(String::from_utf8_lossy(&text).trim());
-        self.has_damaged_head = head.is_none();
-        if let Some(head) = head.filter(|head| !self.parts.contains(head) || self.gaps().next().is_some()) {
+        let Some(head) = Part::parse(String::from_utf8_lossy(&text).trim()) else {
+            self.has_damaged_head = true;
+            return Ok(self);
+        };
+        if !self.parts.contains(&head) || !self.gaps().is_empty() {
             // A running backup may have added objects since the list was made.
-            let again = archive.list(&format!("{:016x}", self.id))?;
-            self.objects = again.iter().filter_map(|object| Some(object.name.split_once('/')?.1.to_owned())).collect();
+            self.objects.clear();
+            for object in archive.list(&format!("{:016x}", self.id))? {
+                if let Some((_, name)) = object.name.split_once('/') {
+                    self.objects.push(name.to_owned());
+                }
+            }
             let parts = self.objects.iter().filter_map(|name| Part::parse(name));
-            self.parts = parts.filter(|part| *part < head).chain([head]).collect();
+            self.parts = parts.filter(|part| *part < head).collect();
+            self.parts.push(head);
         }
         Ok(self)
     }
@@ -127,28 +172,40 @@ impl Journal {
         self.objects.iter().any(|object| object == name)
     }
 
-    /// Each gap, with the index of the first part that it makes useless.
-    pub(super) fn gaps(&self) -> impl Iterator<Item = (usize, String)> {
+    pub(super) fn gaps(&self) -> Vec<Gap> {
+        let mut gaps = Vec::new();
         let mut reached = 0;
-        self.parts.iter().enumerate().filter_map(move |(index, part)| {
+        for (index, part) in self.parts.iter().enumerate() {
             let next = reached + 1;
-            reached = reached.max(part.last);
+            let is_last = index + 1 == self.parts.len();
             if part.first > next {
                 let name = path(self.id, format_args!("{next:012}-*"));
-                return Some((index, format!("{name} is missing, with the batches {next} to {}", part.first - 1)));
+                let text = format!("{name} is missing, with the batches {next} to {}", part.first - 1);
+                gaps.push(Gap { part: index, text });
+            } else if is_last && !self.has(&part.to_string()) {
+                gaps.push(Gap { part: index, text: format!("{} is missing", path(self.id, part)) });
             }
-            let is_lost = index + 1 == self.parts.len() && !self.has(&part.to_string());
-            is_lost.then(|| (index, format!("{} is missing", path(self.id, part))))
-        })
+            reached = reached.max(part.last);
+        }
+        gaps
     }
 
     /// The parts before the first gap.
     pub(super) fn intact(&self) -> &[Part] {
-        &self.parts[..self.gaps().next().map_or(self.parts.len(), |(index, _)| index)]
+        match self.gaps().first() {
+            Some(gap) => &self.parts[..gap.part],
+            None => &self.parts,
+        }
     }
 
     /// The first and the last time that it has recorded.
-    pub(super) fn span(&self) -> Option<(UnixMs, UnixMs)> {
-        self.parts.iter().filter_map(|part| part.whole).reduce(|all, part| (all.0, all.1.max(part.1)))
+    pub(super) fn span(&self) -> Option<Period> {
+        let periods = self.parts.iter().filter_map(|part| part.whole);
+        periods.reduce(|all, period| Period { from: all.from, to: all.to.max(period.to) })
+    }
+
+    /// The last time that it has recorded, or its start if it has no whole batch.
+    pub(super) fn end(&self) -> UnixMs {
+        self.span().map_or(start_of(self.id), |span| span.to)
     }
 }

@@ -4,10 +4,9 @@ use std::collections::VecDeque;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use quorate_archive::Archive;
-use quorate_journal::Position;
 
 use super::listing::{Journal, Part, path};
-use crate::frame::Frame;
+use crate::frame::{BatchId, Frame};
 
 /// Objects that are fetched at the same time. Most have at most 16 MiB.
 const AT_ONCE: usize = 8;
@@ -15,8 +14,14 @@ const AT_ONCE: usize = 8;
 pub(super) struct Objects<'j> {
     archive: &'j Archive,
     journal: &'j Journal,
-    /// Consecutive objects, each with the index of its part.
-    ahead: VecDeque<(usize, Result<Option<Vec<u8>>>)>,
+    /// Consecutive objects.
+    ahead: VecDeque<Fetched>,
+}
+
+struct Fetched {
+    /// The index of its part.
+    index: usize,
+    object: Result<Option<Vec<u8>>>,
 }
 
 impl<'j> Objects<'j> {
@@ -24,35 +29,42 @@ impl<'j> Objects<'j> {
         Objects { archive, journal, ahead: VecDeque::new() }
     }
 
-    /// The batches of the part at `index` that follow the one with the number and checksum in `end`, which moves on.
-    pub(super) fn read(&mut self, index: usize, end: &mut Option<(u64, u64)>) -> Result<Vec<Frame>> {
+    /// The batches of the part at `index` that follow `end`. Moves `end` to the last of them.
+    pub(super) fn read(&mut self, index: usize, end: &mut Option<BatchId>) -> Result<Vec<Frame>> {
         let journal = self.journal.id;
         let part = self.journal.parts[index];
         let name = path(journal, part);
         let Some(object) = self.fetch(index)? else { bail!("{name} is missing") };
         let mut frames = Frame::parse_object(&object).with_context(|| format!("{name} is damaged"))?;
         ensure!(Part::of(&frames) == Some(part), "{name} is damaged: it has other batches than its name says");
-        frames.retain(|frame| end.is_none_or(|(number, _)| frame.position.batch > number));
+        if let Some(end) = end {
+            frames.retain(|frame| frame.position.batch > end.number);
+        }
         for frame in &frames {
-            let (number, checksum) = end.unwrap_or((frame.position.batch - 1, frame.previous));
-            let fits = (frame.position, frame.previous) == (Position { journal, batch: number + 1 }, checksum);
+            let fits = frame.position.journal == journal && end.is_none_or(|end| frame.previous_id() == end);
             ensure!(fits, "{name} is damaged: batch {} doesn't continue the journal", frame.position.batch);
-            *end = Some((frame.position.batch, frame.checksum));
+            *end = Some(frame.id());
         }
         Ok(frames)
     }
 
     fn fetch(&mut self, index: usize) -> Result<Option<Vec<u8>>> {
-        if self.ahead.front().is_none_or(|(next, _)| *next != index) {
-            let archive = self.archive;
-            let journal = self.journal;
-            self.ahead = std::thread::scope(|scope| {
-                let parts = journal.parts.iter().enumerate().skip(index).take(AT_ONCE);
-                let start = |(index, part)| scope.spawn(move || (index, archive.get(&path(journal.id, part))));
-                let threads = Vec::from_iter(parts.map(start));
-                threads.into_iter().map(|thread| thread.join().expect("reading an object doesn't panic")).collect()
-            });
+        if self.ahead.front().is_none_or(|next| next.index != index) {
+            self.fetch_ahead(index);
         }
-        self.ahead.pop_front().expect("the journal has this part").1
+        self.ahead.pop_front().expect("the journal has this part").object
+    }
+
+    fn fetch_ahead(&mut self, first: usize) {
+        let archive = self.archive;
+        let journal = self.journal;
+        self.ahead = std::thread::scope(|scope| {
+            let mut threads = Vec::new();
+            for (index, part) in journal.parts.iter().enumerate().skip(first).take(AT_ONCE) {
+                let name = path(journal.id, part);
+                threads.push(scope.spawn(move || Fetched { index, object: archive.get(&name) }));
+            }
+            threads.into_iter().map(|thread| thread.join().expect("reading an object doesn't panic")).collect()
+        });
     }
 }

@@ -9,20 +9,27 @@ use anyhow::{Result, ensure};
 use quorate_archive::Archive;
 use quorate_stdx::UnixMs;
 
-use super::listing::{Journal, start_of};
+use super::listing::Journal;
 use crate::deployment::Deployment;
 use crate::process::log;
 use crate::timing::{ABANDONED, GRACE, HEARTBEAT, age, pause};
 
 /// Has the `run_id` of each server, one in a line.
 const OWNER: &str = "source";
+/// Lower than the ID of any journal.
+const NO_JOURNAL: u64 = 0;
 
 #[derive(Default)]
 pub(super) struct Owner {
     /// The servers that this process has last named in the object.
     noted: Vec<String>,
-    /// The time of the last check, and whether the location was ours.
-    checked: Option<(Instant, bool)>,
+    last_check: Option<Check>,
+}
+
+#[derive(Clone, Copy)]
+struct Check {
+    at: Instant,
+    is_ours: bool,
 }
 
 fn processes(source: &Deployment) -> Vec<String> {
@@ -36,12 +43,14 @@ fn refusal(archive: &Archive) -> String {
 impl Owner {
     /// Takes the location for a new backup. Also fails unless objects can be listed and written.
     pub(super) fn claim(&mut self, archive: &Archive, source: &Deployment) -> Result<()> {
+        // This only tests the right to list.
         archive.list("0")?;
-        if let Some(time) = self.rival(archive, source, 0)? {
+        if let Some(time) = self.rival(archive, source, NO_JOURNAL)? {
             log(format_args!("Other servers have just written to {archive}. Waiting to see whether they go on"));
             for _ in age(time).as_secs()..ABANDONED.as_secs() {
                 pause(HEARTBEAT);
-                ensure!(self.rival(archive, source, 0)?.is_none_or(|newest| newest == time), refusal(archive));
+                let newest = self.rival(archive, source, NO_JOURNAL)?;
+                ensure!(newest.is_none_or(|newest| newest == time), refusal(archive));
             }
         }
         archive.put("README", b"This is a backup of Quorate. `quorate backup list` shows what it can restore.\n")?;
@@ -50,15 +59,16 @@ impl Owner {
 
     /// Fails while another deployment has the location. `own` is the last journal that this backup has begun.
     pub(super) fn keep(&mut self, archive: &Archive, source: &Deployment, own: u64) -> Result<()> {
+        let is_due = self.last_check.is_none_or(|check| check.at.elapsed() > GRACE);
         // While no server answers, nothing new is recorded.
-        if self.checked.is_none_or(|(at, _)| at.elapsed() > GRACE) && !source.servers().is_empty() {
+        if is_due && !source.servers().is_empty() {
             let is_ours = self.rival(archive, source, own)?.is_none();
             if is_ours {
                 self.note(archive, processes(source))?;
             }
-            self.checked = Some((Instant::now(), is_ours));
+            self.last_check = Some(Check { at: Instant::now(), is_ours });
         }
-        ensure!(self.checked.is_none_or(|(_, is_ours)| is_ours), refusal(archive));
+        ensure!(self.last_check.is_none_or(|check| check.is_ours), refusal(archive));
         Ok(())
     }
 
@@ -70,9 +80,9 @@ impl Owner {
             return Ok(None);
         }
         self.noted.clear();
-        let end = |journal: &Journal| journal.span().map_or(start_of(journal.id), |(_, to)| to);
-        let others = Journal::list(archive, None)?.into_iter().filter(|journal| journal.id > own);
-        Ok(others.map(|journal| end(&journal)).max().filter(|newest| age(*newest) < ABANDONED))
+        let others = Journal::all(archive)?.into_iter().filter(|journal| journal.id > own);
+        let newest = others.map(|journal| journal.end()).max();
+        Ok(newest.filter(|newest| age(*newest) < ABANDONED))
     }
 
     fn note(&mut self, archive: &Archive, present: Vec<String>) -> Result<()> {

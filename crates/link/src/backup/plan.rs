@@ -1,12 +1,13 @@
 //! Finds the batch at which a restore ends. It reads every object up to there, so damage shows before the target changes.
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use quorate_archive::Archive;
-use quorate_journal::{Header, Kind};
+use quorate_journal::{Catalog, Header, Kind};
 use quorate_stdx::{Slots, UnixMs};
 
 use super::listing::{Journal, start_of};
 use super::objects::Objects;
+use crate::frame::{BatchId, Frame};
 use crate::timing::PATIENCE;
 use crate::units::shown_time;
 
@@ -22,72 +23,134 @@ pub(super) struct Plan {
 /// The journal with the newest instant up to `at`.
 pub(super) fn choose(journals: &[Journal], at: Option<UnixMs>) -> Result<&Journal> {
     let spans = || journals.iter().filter_map(Journal::span);
-    let newest = spans().map(|span| span.1).max().context("no full copy is complete yet")?;
+    let newest = spans().map(|span| span.to).max().context("no full copy is complete yet")?;
     let at = at.unwrap_or(newest);
     let end = shown_time(newest);
     let wanted = shown_time(at);
     ensure!(at <= newest, "the backup ends at {end}, before {wanted}. Name an earlier time, or leave --at out");
+    let ranked = journals.iter().filter_map(|journal| Some((rank(journal, at)?, journal)));
+    if let Some((_, best)) = ranked.max_by_key(|(rank, _)| *rank) {
+        return Ok(best);
+    }
+    let first = shown_time(spans().min().unwrap_or_default().from);
+    bail!("the backup begins at {first}, after {wanted}. Name a later time")
+}
+
+/// How well a journal serves a restore. The first field weighs most.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// Its newest time up to the wanted one.
+    reaches: UnixMs,
+    is_intact: bool,
+}
+
+/// `None` if the journal has nothing up to `at`.
+fn rank(journal: &Journal, at: UnixMs) -> Option<Rank> {
+    let intact = || journal.intact().iter().filter_map(|part| part.whole);
     // A journal with a gap may have had the instant, and must not silently give way to an older one.
-    let rank = |journal: &Journal| {
-        let intact = journal.intact().iter().filter_map(|part| part.whole);
-        let is_beyond_gap = journal.gaps().next().is_some() && intact.clone().all(|(_, to)| to < at);
-        match is_beyond_gap {
-            true => journal.span().filter(|_| start_of(journal.id) <= at).map(|(_, to)| (to.min(at), false)),
-            false => intact.filter(|(from, _)| *from <= at).map(|(_, to)| (to.min(at), true)).max(),
+    let is_beyond_gap = !journal.gaps().is_empty() && intact().all(|period| period.to < at);
+    if is_beyond_gap {
+        if start_of(journal.id) > at {
+            return None;
         }
-    };
-    let best = journals.iter().filter(|journal| rank(journal).is_some()).max_by_key(|journal| rank(journal));
-    let first = shown_time(spans().min().unwrap_or_default().0);
-    best.ok_or_else(|| anyhow!("the backup begins at {first}, after {wanted}. Name a later time"))
+        return Some(Rank { reaches: journal.span()?.to.min(at), is_intact: false });
+    }
+    let end = intact().filter(|period| period.from <= at).map(|period| period.to).max()?;
+    Some(Rank { reaches: end.min(at), is_intact: true })
+}
+
+/// A tool flushes a cluster shard by shard. Such a series counts as one flush.
+#[derive(Default)]
+struct Flush {
+    slots: Slots,
+    began: UnixMs,
+    /// The last whole batch before it.
+    before: Option<Plan>,
+}
+
+/// Follows the batches of a journal, and remembers those at which a restore may end.
+#[derive(Default)]
+struct Scan {
+    /// Ends with the last batch that was read.
+    read: Plan,
+    last_whole: Option<Plan>,
+    last_flush: Flush,
+    /// Each with the number of its batch.
+    catalogs: Vec<(u64, Catalog)>,
+}
+
+impl Scan {
+    fn add(&mut self, frame: Frame) {
+        let number = frame.position.batch;
+        let mut header = frame.header;
+        if !header.flushed.is_empty() {
+            self.add_flush(&header);
+        }
+        if let Some(catalog) = header.catalog.take() {
+            self.catalogs.push((number, catalog));
+        }
+        header.databases = header.databases.max(self.read.header.databases);
+        header.spans_slots |= self.read.header.spans_slots;
+        self.read = Plan { last: number, header, bytes: self.read.bytes + u64::from(frame.length) };
+        if self.read.header.kind == Kind::Whole {
+            self.last_whole = Some(self.read.clone());
+        }
+    }
+
+    fn add_flush(&mut self, header: &Header) {
+        let flush = &mut self.last_flush;
+        let repeats_slots = !flush.slots.common(&header.flushed).is_empty();
+        let is_much_later = header.time - flush.began > PATIENCE.as_millis() as i64;
+        if repeats_slots || is_much_later {
+            *flush = Flush { slots: Slots::none(), began: header.time, before: self.last_whole.clone() };
+        }
+        flush.slots = flush.slots.and(&header.flushed);
+    }
+
+    fn into_plan(self, before_flush: bool) -> Option<Plan> {
+        let mut plan = if before_flush { self.last_flush.before? } else { self.last_whole? };
+        let newest = self.catalogs.into_iter().rfind(|(batch, _)| *batch <= plan.last);
+        plan.header.catalog = newest.map(|(_, catalog)| catalog);
+        Some(plan)
+    }
 }
 
 /// The plan for the last whole batch up to `at`, or for the one before the last flush up to then.
 pub(super) fn make(archive: &Archive, journal: &Journal, at: UnixMs, before_flush: bool) -> Result<Option<Plan>> {
-    let mut read = Plan::default();
-    let mut whole = None::<Plan>;
-    let mut catalogs = Vec::new();
-    // A tool flushes a cluster shard by shard. The slots of such a series, its time, and the state before it.
-    let mut flush = (Slots::none(), UnixMs(0), None);
-    let gap = journal.gaps().next();
-    let mut end = Some((0, 0));
+    let part_count = match journal.parts.iter().rposition(|part| part.flush.is_some()) {
+        Some(last_flush) if before_flush => last_flush + 1,
+        _ => journal.parts.len(),
+    };
+    let gaps = journal.gaps();
+    let mut scan = Scan::default();
+    let mut end = Some(BatchId::default());
     let mut objects = Objects::of(archive, journal);
-    let last_flush = journal.parts.iter().rposition(|part| part.flush.is_some()).filter(|_| before_flush);
-    let start = shown_time(start_of(journal.id));
-    for index in 0..last_flush.map_or(journal.parts.len(), |index| index + 1) {
-        let advice = || match &whole {
-            Some(whole) => format!("only times up to {} can be restored, with --at", shown_time(whole.header.time)),
-            None => format!("the full copy of {start} can't be restored, but earlier ones may be"),
-        };
-        let frames = match &gap {
-            Some((first, gap)) if index == *first => Err(anyhow!("{gap}")),
+    for index in 0..part_count {
+        let frames = match gaps.first() {
+            Some(gap) if gap.part == index => Err(anyhow!("{}", gap.text)),
             _ => objects.read(index, &mut end),
         };
-        if frames.is_err() && whole.as_ref().is_some_and(|whole| whole.header.time == at) {
+        let reached = scan.last_whole.as_ref().map(|whole| whole.header.time);
+        if frames.is_err() && reached == Some(at) {
             break;
         }
-        let frames = frames.with_context(advice)?;
+        let frames = frames.with_context(|| advice(journal, reached))?;
         let is_last = frames.last().is_some_and(|frame| frame.header.time > at);
-        for mut frame in frames.into_iter().take_while(|frame| frame.header.time <= at) {
-            let header = &mut frame.header;
-            if !header.flushed.is_empty() {
-                if !flush.0.common(&header.flushed).is_empty() || header.time - flush.1 > PATIENCE.as_millis() as i64 {
-                    flush = (Slots::none(), header.time, whole.clone());
-                }
-                flush.0 = flush.0.and(&header.flushed);
-            }
-            catalogs.extend(header.catalog.take().map(|catalog| (frame.position.batch, catalog)));
-            header.databases = header.databases.max(read.header.databases);
-            header.spans_slots |= read.header.spans_slots;
-            read =
-                Plan { last: frame.position.batch, header: frame.header, bytes: read.bytes + u64::from(frame.length) };
-            whole = if read.header.kind == Kind::Whole { Some(read.clone()) } else { whole };
+        for frame in frames.into_iter().take_while(|frame| frame.header.time <= at) {
+            scan.add(frame);
         }
         if is_last {
             break;
         }
     }
-    Ok(if before_flush { flush.2 } else { whole }.map(|mut plan| {
-        plan.header.catalog = catalogs.into_iter().rfind(|(batch, _)| *batch <= plan.last).map(|(_, catalog)| catalog);
-        plan
-    }))
+    Ok(scan.into_plan(before_flush))
+}
+
+/// `reached` is the time of the last whole batch before the damage.
+fn advice(journal: &Journal, reached: Option<UnixMs>) -> String {
+    let start = shown_time(start_of(journal.id));
+    match reached {
+        Some(time) => format!("only times up to {} can be restored, with --at", shown_time(time)),
+        None => format!("the full copy of {start} can't be restored, but earlier ones may be"),
+    }
 }

@@ -1,5 +1,6 @@
 //! `quorate backup restore`. All its state is in the positions of the target, so the same command resumes it.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
@@ -24,11 +25,13 @@ const DONE: u64 = u64::MAX;
 pub(super) fn run(options: &Restore) -> Result<()> {
     let archive = Archive::open(&options.location)?;
     let journals = Journal::usable(&archive)?;
-    let target = Deployment::watch(&options.servers, options.access.access()?, "", None);
+    let target = Deployment::watch_anonymously(&options.servers, options.access.access()?);
     target.await_primaries()?;
     let mut player = Player::new(&target);
-    let positions = Vec::from_iter(retry(PATIENCE, || player.positions())?.into_iter().flatten());
-    if positions.iter().any(|position| journals.iter().all(|journal| journal.id != position.journal)) {
+    let positions = retry(PATIENCE, || player.positions())?;
+    let positions = Vec::from_iter(positions.into_iter().flatten());
+    let is_of_backup = |position: &Position| journals.iter().any(|journal| journal.id == position.journal);
+    if !positions.iter().all(is_of_backup) {
         bail!(
             "the target is a standby, or has a part of another backup. To reuse it, send JOURNAL RELEASE and FLUSHALL to each primary"
         );
@@ -39,10 +42,11 @@ pub(super) fn run(options: &Restore) -> Result<()> {
         return Ok(());
     }
     player.require_empty()?;
-    let (journal, plan, pin) = prepare(&archive, &journals, options)?;
+    let Prepared { journal, plan, pin } = prepare(&archive, &journals, options)?;
     retry(PATIENCE, || player.require(plan.header.databases, plan.header.spans_slots))?;
     let time = shown_time(plan.header.time);
-    if options.at.is_some_and(|at| !options.before_flush && is_gap(plan.header.time, at)) {
+    let is_in_gap = options.at.is_some_and(|at| is_gap(plan.header.time, at));
+    if is_in_gap && !options.before_flush {
         println!("The backup has nothing at the time that you named. The last instant before it is {time}.");
     }
     let verb = if positions.is_empty() { "Restoring" } else { "Resuming" };
@@ -52,14 +56,21 @@ pub(super) fn run(options: &Restore) -> Result<()> {
     let catalog = plan.header.catalog.clone().unwrap_or_default();
     let mut step = || {
         let is_done = replay.step(&mut player)?;
-        for server in if is_done { target.servers() } else { Vec::new() } {
-            options.users.give(&target, &server, &catalog, &Default::default())?;
+        if !is_done {
+            return Ok(false);
+        }
+        for server in target.servers() {
+            options.users.give(&target, &server, &catalog, &BTreeSet::new())?;
         }
         // A failover may have lost the last batches meanwhile.
-        Ok(is_done
-            && player.await_replicas().and_then(|()| player.refresh()).and_then(|()| replay.step(&mut player))?)
+        player.await_replicas()?;
+        player.refresh()?;
+        replay.step(&mut player)
     };
-    while !retry(PATIENCE, &mut step).context("the restore is not complete. The same command resumes it")? {}
+    let mut is_complete = false;
+    while !is_complete {
+        is_complete = retry(PATIENCE, &mut step).context("the restore is not complete. The same command resumes it")?;
+    }
     open(&mut player, journal.id)?;
     // A restore needs no right to write, and a mark that stays ends after a day.
     let _ = archive.delete(&pin);
@@ -67,14 +78,22 @@ pub(super) fn run(options: &Restore) -> Result<()> {
     Ok(())
 }
 
-/// Also returns the name of the mark that keeps retention away from the journal.
-fn prepare<'j>(archive: &Archive, journals: &'j [Journal], options: &Restore) -> Result<(&'j Journal, Plan, String)> {
+struct Prepared<'j> {
+    journal: &'j Journal,
+    plan: Plan,
+    /// The name of the mark that keeps retention away from the journal.
+    pin: String,
+}
+
+/// Finds the journal and the batch at which the restore ends.
+fn prepare<'j>(archive: &Archive, journals: &'j [Journal], options: &Restore) -> Result<Prepared<'j>> {
     let at = options.at.unwrap_or(UnixMs(i64::MAX));
     let has_flush =
         |journal: &&Journal| start_of(journal.id) <= at && journal.parts.iter().any(|part| part.flush.is_some());
-    let candidates = match options.before_flush {
-        true => journals.iter().rev().filter(has_flush).collect(),
-        false => vec![plan::choose(journals, options.at)?],
+    let candidates = if options.before_flush {
+        journals.iter().rev().filter(has_flush).collect()
+    } else {
+        vec![plan::choose(journals, options.at)?]
     };
     for journal in candidates {
         let pin = path(journal.id, format_args!("{PIN}{}", now().unix.0));
@@ -82,13 +101,14 @@ fn prepare<'j>(archive: &Archive, journals: &'j [Journal], options: &Restore) ->
         println!("Checking up to {} in {archive}", shown_size(journal.bytes));
         let made = plan::make(archive, journal, at, options.before_flush);
         if let Ok(Some(plan)) = made {
-            // A later flush may have been in an object that is lost.
-            let later =
-                journals.iter().filter(|other| options.before_flush && options.at.is_none() && other.id >= journal.id);
-            for (_, gap) in later.flat_map(Journal::gaps) {
-                println!("A later flush may be unknown: {gap}.");
+            if options.before_flush && options.at.is_none() {
+                // A later flush may have been in an object that is lost.
+                let later = journals.iter().filter(|later| later.id >= journal.id);
+                for gap in later.flat_map(Journal::gaps) {
+                    println!("A later flush may be unknown: {}.", gap.text);
+                }
             }
-            return Ok((journal, plan, pin));
+            return Ok(Prepared { journal, plan, pin });
         }
         let _ = archive.delete(&pin);
         made?;
@@ -100,8 +120,8 @@ fn prepare<'j>(archive: &Archive, journals: &'j [Journal], options: &Restore) ->
 
 fn open(player: &mut Player, journal: u64) -> Result<()> {
     retry(PATIENCE, || {
-        player.shift(|position| position.map(|_| Position { journal, batch: DONE }))?;
-        player.shift(|_| None)?;
+        player.move_closed_slots(Position { journal, batch: DONE })?;
+        player.open_all()?;
         player.await_replicas()
     })
 }
@@ -115,33 +135,46 @@ struct Replay<'r> {
     shown: Instant,
 }
 
+/// The first frames up to the batch `last` that have at most [`Batch::USUAL`] bytes together. The first one may have more.
+fn one_step(frames: &[Frame], last: u64) -> &[Frame] {
+    let mut bytes = 0;
+    for (index, frame) in frames.iter().enumerate() {
+        bytes += frame.length as usize;
+        let is_too_much = index > 0 && bytes > Batch::USUAL;
+        if frame.position.batch > last || is_too_much {
+            return &frames[..index];
+        }
+    }
+    frames
+}
+
 impl Replay<'_> {
     /// Plays some batches. Returns true if all slots had the last one already.
     fn step(&mut self, player: &mut Player) -> Result<bool> {
         let start = Position { journal: self.journal.id, batch: 0 };
         let last = self.plan.last;
         player.claim(start)?;
+        let is_usable = |position: &Position| position.journal == start.journal && position.batch <= last;
         // Slots of a restore to another instant begin again. The first batch empties them.
-        player
-            .shift(|position| position.filter(|at| at.journal == start.journal && at.batch <= last).or(Some(start)))?;
-        let next = player.positions()?[0].map_or(1, |position| position.batch + 1);
+        player.shift(|position| position.filter(is_usable).or(Some(start)))?;
+        let lowest = player.lowest_position()?;
+        let next = lowest.map_or(1, |position| position.batch + 1);
         if next > last {
             return Ok(true);
         }
         if !self.frames.iter().any(|frame| frame.position.batch == next) {
             let index = self.journal.parts.iter().position(|part| part.last >= next).expect("the plan has read it");
-            self.frames = self.objects.read(index, &mut None).map_err(|error| Lasting(format!("{error:#}")))?;
+            // The plan has checked that each object continues the one before it.
+            let mut end = None;
+            self.frames = self.objects.read(index, &mut end).map_err(|error| Lasting(format!("{error:#}")))?;
         }
-        let frames = &self.frames[(next - self.frames[0].position.batch) as usize..];
-        let mut bytes = 0;
-        let fits = |frame: &&Frame| {
-            bytes += frame.length as usize;
-            frame.position.batch <= last && (bytes <= Batch::USUAL || frame.position.batch == next)
-        };
-        player.play(&frames[..frames.iter().take_while(fits).count()])?;
+        let played_count = (next - self.frames[0].position.batch) as usize;
+        let frames = &self.frames[played_count..];
+        player.play(one_step(frames, last))?;
         if self.shown.elapsed() >= HEARTBEAT {
             self.shown = Instant::now();
-            println!("  {:3} %, batch {next} of {last}, at {}", next * 100 / last, shown_time(frames[0].header.time));
+            let percent = next * 100 / last;
+            println!("  {percent:3} %, batch {next} of {last}, at {}", shown_time(frames[0].header.time));
         }
         Ok(false)
     }

@@ -13,27 +13,33 @@ use crate::timing::{DAY, age};
 use crate::units::shown_time;
 
 fn is_pinned(journal: &Journal) -> bool {
-    journal.objects.iter().filter_map(|name| name.strip_prefix(PIN)?.parse().ok()).any(|time| age(UnixMs(time)) < DAY)
+    let mut pin_times = journal.objects.iter().filter_map(|name| name.strip_prefix(PIN)?.parse().ok());
+    pin_times.any(|time| age(UnixMs(time)) < DAY)
 }
 
 /// The journal that has the oldest instant to keep, and those that end before it does. Journals from `running` on may still grow.
 fn expired(journals: &[Journal], keep: Duration, running: u64) -> Option<(&Journal, Vec<&Journal>)> {
     let is_old = |time| age(time) > keep;
     let begins_early =
-        |journal: &&Journal| !journal.has(EXPIRED) && journal.span().is_some_and(|(from, _)| is_old(from));
-    let end = |journal: &Journal| journal.span().map_or(start_of(journal.id), |(_, to)| to);
-    let heir = journals.iter().filter(begins_early).max_by_key(|journal| end(journal))?;
-    let is_needless = |old: &&Journal| old.id < running && end(old) < end(heir) && is_old(end(old)) && !is_pinned(old);
-    Some((heir, journals.iter().filter(is_needless).collect()))
+        |journal: &&Journal| !journal.has(EXPIRED) && journal.span().is_some_and(|span| is_old(span.from));
+    let oldest_kept = journals.iter().filter(begins_early).max_by_key(|journal| journal.end())?;
+    let is_needless = |old: &&Journal| {
+        let end = old.end();
+        old.id < running && end < oldest_kept.end() && is_old(end) && !is_pinned(old)
+    };
+    Some((oldest_kept, journals.iter().filter(is_needless).collect()))
 }
 
 pub(super) fn apply(archive: &Archive, keep: Duration, running: u64) -> Result<()> {
-    let journals = Journal::list(archive, None)?;
+    let journals = Journal::all(archive)?;
     for journal in journals.iter().filter(|journal| journal.has(EXPIRED)) {
         delete(archive, journal.id)?;
     }
-    let Some((heir, old)) = expired(&journals, keep, running).filter(|(_, old)| !old.is_empty()) else { return Ok(()) };
-    if let Some(problem) = problems(archive, heir).first() {
+    let Some((oldest_kept, old)) = expired(&journals, keep, running) else { return Ok(()) };
+    if old.is_empty() {
+        return Ok(());
+    }
+    if let Some(problem) = problems(archive, oldest_kept).first() {
         bail!("{problem}");
     }
     for journal in old {
@@ -44,10 +50,10 @@ pub(super) fn apply(archive: &Archive, keep: Duration, running: u64) -> Result<(
 
 /// The mark comes first and goes last, so a journal that is half deleted doesn't look damaged.
 fn delete(archive: &Archive, id: u64) -> Result<()> {
-    let may_go = |journal: &Journal| journal.has(EXPIRED) || !is_pinned(journal);
-    let Some(journal) = Journal::list(archive, Some(id))?.pop().filter(may_go) else {
+    let Some(journal) = Journal::find(archive, id)? else { return Ok(()) };
+    if is_pinned(&journal) && !journal.has(EXPIRED) {
         return Ok(());
-    };
+    }
     archive.put(&path(id, EXPIRED), b"")?;
     for name in journal.objects.iter().filter(|name| *name != EXPIRED) {
         archive.delete(&path(id, name))?;
@@ -61,7 +67,7 @@ fn delete(archive: &Archive, id: u64) -> Result<()> {
 mod tests {
     use quorate_stdx::{Rng, seeds};
 
-    use super::super::listing::Part;
+    use super::super::listing::{Part, Period};
     use super::super::plan::choose;
     use super::*;
     use crate::timing::now;
@@ -76,7 +82,7 @@ mod tests {
             let mut journals = Vec::from_iter((0..rng.below(8)).map(|index| {
                 let to = rng.below(100);
                 let length = rng.below(3) * rng.below(20);
-                let whole = (rng.below(6) > 0).then(|| (hours_ago(to + length), hours_ago(to)));
+                let whole = (rng.below(6) > 0).then(|| Period { from: hours_ago(to + length), to: hours_ago(to) });
                 let part = Part { first: 1, last: 9, whole, flush: None };
                 let pin = format!("{PIN}{}", hours_ago(rng.below(200)).0);
                 let id = (hours_ago(to + length).0 as u64) << 20 | index;
@@ -85,7 +91,7 @@ mod tests {
             let keep = rng.below(80);
             let restored = |journals: &[Journal]| {
                 let times = (0..=keep).map(|hours| Some(hours_ago(hours))).chain([None]);
-                Vec::from_iter(times.map(|at| Some(choose(journals, at).ok()?.span()?.1.min(at.unwrap_or(start)))))
+                Vec::from_iter(times.map(|at| Some(choose(journals, at).ok()?.span()?.to.min(at.unwrap_or(start)))))
             };
             let before = restored(&journals);
             let old = expired(&journals, Duration::from_secs(keep * 3600 + 1800), u64::MAX);

@@ -30,8 +30,12 @@ struct Service<'s> {
     owner: Owner,
     /// The oldest first. A journal runs until the next one can be restored.
     uploads: Vec<Upload>,
-    /// The last run of retention.
-    retention: Option<(Instant, JoinHandle<()>)>,
+    last_retention: Option<RetentionRun>,
+}
+
+struct RetentionRun {
+    began: Instant,
+    thread: JoinHandle<()>,
 }
 
 pub(super) fn run(options: &Run) -> Result<()> {
@@ -40,7 +44,7 @@ pub(super) fn run(options: &Run) -> Result<()> {
     ensure!(!is_of_link, "{} belongs to a link. Choose another --dir", options.dir.display());
     let (archive, source) = options.source.open("", Some(&options.dir.join("servers")))?;
     let mut service =
-        Service { options, archive, source, owner: Owner::default(), uploads: Vec::new(), retention: None };
+        Service { options, archive, source, owner: Owner::default(), uploads: Vec::new(), last_retention: None };
     let journals = Spool::list(&options.dir)?;
     // A first start shows mistakes at once. A later one must outlast an outage.
     if journals.is_empty() {
@@ -52,15 +56,19 @@ pub(super) fn run(options: &Run) -> Result<()> {
     for journal in journals {
         service.start(journal)?;
     }
+    let interval = (options.upload_every / 100).clamp(RETRY, HEARTBEAT);
     let mut safe = None;
     let mut reported = ProblemLog::default();
     while !stop.load(Ordering::Relaxed) {
         let failure = service.step().err().map(|error| format!("{error:#}"));
-        pause(if failure.is_some() { HEARTBEAT } else { RETRY.max(options.upload_every / 100).min(HEARTBEAT) });
+        pause(if failure.is_some() { HEARTBEAT } else { interval });
         let oldest = service.uploads.first();
-        safe = safe.max(service.uploads.iter().filter_map(|upload| upload.newest).max());
-        let problem = failure.or_else(|| oldest?.recording.status().problem);
-        let problem = problem.or_else(|| safe.is_none().then(|| "the first copy is under way".to_owned()));
+        let newest = service.uploads.iter().filter_map(|upload| upload.newest).max();
+        safe = safe.max(newest);
+        let mut problem = failure.or_else(|| oldest?.recording.status().problem);
+        if problem.is_none() && safe.is_none() {
+            problem = Some("the first copy is under way".to_owned());
+        }
         let begun = oldest.map(|upload| start_of(upload.spool.journal));
         service.source.report(safe.or(begun).unwrap_or(now().unix), problem.as_deref());
         reported.note(problem);
@@ -68,7 +76,8 @@ pub(super) fn run(options: &Run) -> Result<()> {
     service.keep_location()?;
     let upload = service.uploads.first_mut().context("nothing was recorded")?;
     let cut = upload.recording.cut(GRACE);
-    upload.upload_all(&service.archive).and(cut).context("the last writes are not in the backup")?;
+    let uploaded = upload.upload_all(&service.archive);
+    uploaded.and(cut).context("the last writes are not in the backup")?;
     log(format_args!("Stopped. The backup ends at {}", shown_time(upload.newest.unwrap_or_default())));
     Ok(())
 }
@@ -93,7 +102,12 @@ impl Service<'_> {
         self.keep_location()?;
         let is_old =
             |upload: &Upload| upload.newest.is_some() && age(start_of(upload.spool.journal)) > self.options.full_every;
-        if self.uploads.len() < 2 && self.uploads.iter().all(is_old) {
+        let needs_new_journal = match &self.uploads[..] {
+            [] => true,
+            [only] => is_old(only),
+            _ => false,
+        };
+        if needs_new_journal {
             self.start(new_journal(now().unix))?;
         }
         for index in (0..self.uploads.len()).rev() {
@@ -105,7 +119,8 @@ impl Service<'_> {
                 result => result?,
             }
         }
-        if self.uploads.get(1).is_some_and(|next| next.newest.is_some()) {
+        let can_restore_next = self.uploads.get(1).is_some_and(|next| next.newest.is_some());
+        if can_restore_next {
             self.uploads[0].upload_all(&self.archive)?;
             self.end(0)?;
         }
@@ -118,12 +133,19 @@ impl Service<'_> {
         let Some(keep) = self.options.keep else { return };
         let Some(running) = self.uploads.first().map(|upload| upload.spool.journal) else { return };
         let interval = (keep / 10).min(REPLAY * 6);
-        if self.retention.as_ref().is_none_or(|(at, thread)| thread.is_finished() && at.elapsed() > interval) {
-            let archive = Arc::clone(&self.archive);
-            let failed = |error| log(format_args!("Old journals are not deleted: {error:#}"));
-            self.retention =
-                Some((Instant::now(), spawn(move || retention::apply(&archive, keep, running).unwrap_or_else(failed))));
+        if let Some(last) = &self.last_retention
+            && (!last.thread.is_finished() || last.began.elapsed() <= interval)
+        {
+            return;
         }
+        let archive = Arc::clone(&self.archive);
+        let began = Instant::now();
+        let thread = spawn(move || {
+            if let Err(error) = retention::apply(&archive, keep, running) {
+                log(format_args!("Old journals are not deleted: {error:#}"));
+            }
+        });
+        self.last_retention = Some(RetentionRun { began, thread });
     }
 }
 
@@ -131,13 +153,15 @@ pub(super) fn take(options: &Source, folder: Option<PathBuf>) -> Result<()> {
     let (archive, source) = options.open(TAKING, None)?;
     source.await_primaries()?;
     Owner::default().claim(&archive, &source)?;
-    let folder = folder.unwrap_or_else(std::env::temp_dir).join(format!("quorate-take-{:016x}", rand::random::<u64>()));
+    let parent = folder.unwrap_or_else(std::env::temp_dir);
+    let folder = parent.join(format!("quorate-take-{:016x}", rand::random::<u64>()));
     create_folder(&folder)?;
     let upload = Upload::start(&source, &folder, new_journal(now().unix), TAKE_LIMIT);
     let taken = upload.and_then(|upload| await_instant(upload, &archive, &source));
     let removed = std::fs::remove_dir_all(&folder);
     let forgotten = source.forget(&source.name);
-    println!("Saved the state of {} in {archive}.", shown_time(taken?));
+    let time = taken?;
+    println!("Saved the state of {} in {archive}.", shown_time(time));
     forgotten.context("the servers still expect this backup; run quorate backup forget")?;
     removed.with_context(|| format!("can't remove {}", folder.display()))
 }
@@ -149,12 +173,17 @@ fn await_instant(mut upload: Upload, archive: &Archive, source: &Deployment) -> 
         upload.step(archive, GRACE)?;
         source.report(now().unix, None);
         let status = upload.recording.status();
-        match (upload.newest, status.problem) {
-            (Some(time), _) => return Ok(time),
-            _ if stop.load(Ordering::Relaxed) => bail!("stopped before the copy was complete"),
-            (_, Some(problem)) if status.is_lasting || advanced.elapsed() > PATIENCE => bail!(problem),
-            _ if status.is_copying => advanced = Instant::now(),
-            _ => {}
+        if let Some(time) = upload.newest {
+            return Ok(time);
+        }
+        ensure!(!stop.load(Ordering::Relaxed), "stopped before the copy was complete");
+        if let Some(problem) = status.problem
+            && (status.is_lasting || advanced.elapsed() > PATIENCE)
+        {
+            bail!(problem);
+        }
+        if status.is_copying {
+            advanced = Instant::now();
         }
         pause(RETRY);
     }

@@ -12,7 +12,7 @@ use quorate_stdx::codec::Wire as _;
 
 use super::listing::{EXPIRED, HEAD, Journal, Part, path};
 use crate::deployment::Deployment;
-use crate::frame::MAGIC;
+use crate::frame::{Frame, MAGIC};
 use crate::recording::{Options, Recording};
 use crate::spool::Spool;
 use crate::timing::{HEARTBEAT, Lasting, REPLAY, SILENCE};
@@ -48,22 +48,22 @@ impl Upload {
     /// Uploads if that is due. The error is [`Lasting`] if the spool doesn't continue the archive's journal.
     pub(super) fn step(&mut self, archive: &Archive, interval: Duration) -> Result<()> {
         let index = self.spool.index();
+        let has_first_instant = self.newest.is_none() && index.whole.is_some();
         // After a flush, an operator will want to restore at once.
-        let is_awaited = (self.newest.is_none() && index.whole.is_some())
-            || (index.flush > self.uploaded && self.uploaded_at.elapsed() > HEARTBEAT);
-        let is_due =
-            is_awaited || self.uploaded_at.elapsed() >= interval || index.surplus() >= OBJECT.min(self.spool.limit / 4);
+        let has_new_flush = index.flush > self.uploaded && self.uploaded_at.elapsed() > HEARTBEAT;
+        let fills_object = index.surplus() >= OBJECT.min(self.spool.limit / 4);
+        let is_due = has_first_instant || has_new_flush || fills_object || self.uploaded_at.elapsed() >= interval;
         drop(index);
         if is_due || self.listed_at.is_none() { self.upload_all(archive) } else { Ok(()) }
     }
 
     pub(super) fn upload_all(&mut self, archive: &Archive) -> Result<()> {
-        let listed_at = match self.listed_at.take().filter(|at| at.elapsed() < REPLAY) {
-            Some(at) => at,
-            None => self.find_end(archive)?,
+        let listed_at = match self.listed_at.take() {
+            Some(at) if at.elapsed() < REPLAY => at,
+            _ => self.find_end(archive)?,
         };
         let start = Instant::now();
-        let last = self.spool.index().end().0;
+        let last = self.spool.index().last();
         while self.uploaded < last {
             self.upload_one(archive, last)?;
         }
@@ -73,18 +73,23 @@ impl Upload {
         Ok(())
     }
 
+    /// Asks the archive which batches it has. Returns the time of that.
     fn find_end(&mut self, archive: &Archive) -> Result<Instant> {
-        let journal = Journal::list(archive, Some(self.spool.journal))?.pop().unwrap_or_default();
+        let journal = Journal::find(archive, self.spool.journal)?.unwrap_or_default();
         let last = journal.intact().iter().max_by_key(|part| part.last);
-        let mut end = None;
         self.uploaded = last.map_or(0, |part| part.last);
-        self.newest = journal.intact().iter().filter_map(|part| Some(part.whole?.1)).max();
+        self.newest = journal.intact().iter().filter_map(|part| part.whole).map(|period| period.to).max();
         // A spool from a snapshot of its disk has other batches under the same numbers.
-        if let Some(object) = last.map(|part| archive.get(&path(journal.id, part))).transpose()?.flatten() {
-            end = crate::frame::Frame::parse_object(&object).ok().and_then(|frames| Some(frames.last()?.checksum));
+        let mut checksum = None;
+        if let Some(part) = last
+            && let Some(object) = archive.get(&path(journal.id, part))?
+        {
+            let frames = Frame::parse_object(&object).unwrap_or_default();
+            checksum = frames.last().map(|frame| frame.checksum);
         }
         let index = self.spool.index();
-        let fits = index.continues(self.uploaded) && index.get(self.uploaded).map(|batch| batch.checksum) == end;
+        let spooled_checksum = index.get(self.uploaded).map(|batch| batch.checksum);
+        let fits = index.continues(self.uploaded) && spooled_checksum == checksum;
         ensure!(fits && !journal.has(EXPIRED), Lasting(format!("{archive} lacks a part of the running journal")));
         Ok(Instant::now())
     }
@@ -92,12 +97,18 @@ impl Upload {
     fn upload_one(&mut self, archive: &Archive, last: u64) -> Result<()> {
         let mut object = MAGIC.to_vec();
         let mut frames = Vec::new();
-        let mut whole = None;
-        'filling: while self.uploaded + (frames.len() as u64) < last && (object.len() as u64) < OBJECT {
-            for frame in self.spool.read(self.uploaded + frames.len() as u64, last, OBJECT as usize / 4)? {
-                let time = frame.header.time;
-                if frame.header.kind == Kind::Whole && whole.replace(time).is_some_and(|before| is_gap(before, time)) {
-                    break 'filling;
+        let mut last_whole = None;
+        'filling: loop {
+            let after = self.uploaded + frames.len() as u64;
+            if after >= last || object.len() as u64 >= OBJECT {
+                break;
+            }
+            for frame in self.spool.read(after, last, OBJECT as usize / 4)? {
+                if frame.header.kind == Kind::Whole {
+                    if last_whole.is_some_and(|before| is_gap(before, frame.header.time)) {
+                        break 'filling;
+                    }
+                    last_whole = Some(frame.header.time);
                 }
                 frame.put(&mut object);
                 frames.push(frame);
@@ -108,7 +119,9 @@ impl Upload {
         archive.put(&path(journal, part), &object)?;
         archive.put(&path(journal, HEAD), format!("{part}\n").as_bytes())?;
         self.uploaded = part.last;
-        self.newest = part.whole.map(|(_, to)| to).or(self.newest);
+        if let Some(period) = part.whole {
+            self.newest = Some(period.to);
+        }
         self.spool.trim(part.last)
     }
 }

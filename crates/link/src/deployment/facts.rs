@@ -34,10 +34,17 @@ pub(crate) struct Facts {
 }
 
 impl Facts {
-    /// Its replication ID, and the previous one.
-    pub(crate) fn histories(&self) -> [ReplId; 2] {
-        let id = |field| self.info.get(field).and_then(|id| ReplId::parse(id.as_bytes())).unwrap_or(ReplId::NONE);
-        ["master_replid", "master_replid2"].map(id)
+    /// Its replication ID.
+    pub(crate) fn history(&self) -> ReplId {
+        self.replication_id("master_replid")
+    }
+
+    pub(crate) fn previous_history(&self) -> ReplId {
+        self.replication_id("master_replid2")
+    }
+
+    fn replication_id(&self, field: &str) -> ReplId {
+        self.info.get(field).and_then(|id| ReplId::parse(id.as_bytes())).unwrap_or(ReplId::NONE)
     }
 
     /// The end of the previous history.
@@ -47,23 +54,35 @@ impl Facts {
 
     /// Whether the backup or link with this name has just reported to it.
     pub(crate) fn hears_from(&self, name: &str) -> bool {
-        Journal::list(&self.info).iter().any(|it| it.name == name && it.lag.is_some() && it.silence < SILENCE)
+        let journals = Journal::list(&self.info);
+        journals.iter().any(|journal| journal.name == name && journal.lag.is_some() && journal.silence < SILENCE)
     }
 }
 
 pub(crate) fn read_cluster(connection: &mut Connection) -> Result<Cluster> {
-    Ok(Cluster::read(&connection.call(&["CLUSTER", "NODES"])?, &Reply::Null))
+    let nodes = connection.call(&["CLUSTER", "NODES"])?;
+    Ok(Cluster::read(&nodes, &Reply::Null))
 }
 
 /// The slots of which a node has all keys.
 pub(crate) fn own_slots(cluster: &Cluster) -> Slots {
-    let ranges = cluster.myself().into_iter().flat_map(|member| &member.slots);
-    let mut slots = ranges.fold(Slots::none(), |slots, range| slots.and(&Slots::of_range(range.first, range.last)));
-    let open = cluster.moving.iter().filter(|open| open.slot < quorate_stdx::SLOTS);
-    for open in open {
-        let _ = slots.remove(open.slot);
+    let mut slots = Slots::none();
+    let Some(myself) = cluster.myself() else { return slots };
+    for range in &myself.slots {
+        slots = slots.and(&Slots::of_range(range.first, range.last));
+    }
+    for moving in &cluster.moving {
+        if moving.slot < quorate_stdx::SLOTS {
+            slots.remove(moving.slot);
+        }
     }
     slots
+}
+
+/// The arguments of JOURNAL REPORT.
+pub(super) struct Report {
+    pub(super) lag: Duration,
+    pub(super) problem: String,
 }
 
 pub(super) struct Observer {
@@ -76,42 +95,55 @@ impl Observer {
     pub(super) fn connect(access: &Access, address: &Address) -> Result<Observer> {
         let mut connection = access.connect(address, SILENCE)?;
         let info = Info::read(&connection.call(&["INFO"])?);
-        let (plain, listener) = ports(access);
-        if info.get(plain).is_some() && info.get(plain) == info.get("tcp_port") {
-            let normal = info.get(listener).and_then(|listener| Address::of(&address.host, part(listener, "port")?));
+        let fields = PortFields::of(access);
+        let plain_port = info.get(fields.plain_port);
+        if plain_port.is_some() && plain_port == info.get("tcp_port") {
+            let normal_port = info.get(fields.normal_listener).and_then(|listener| part(listener, "port"));
+            let normal = normal_port.and_then(|port| Address::of(&address.host, port));
             let Some(normal) = normal else { bail!("{address} is a plain port. Name the server's normal port") };
             connection = access.connect(&normal, SILENCE)?;
         }
-        let may_have = info.get("quorate_version").is_some() && info.get("sentinel_masters").is_none();
-        Ok(Observer { is_ours: may_have && connection.call_if_known(&["JOURNAL", "HELP"])?.is_some(), connection })
+        let is_quorate_server = info.get("quorate_version").is_some() && info.get("sentinel_masters").is_none();
+        if !is_quorate_server {
+            return Ok(Observer { connection, is_ours: false });
+        }
+        let help = connection.call_if_known(&["JOURNAL", "HELP"])?;
+        Ok(Observer { connection, is_ours: help.is_some() })
     }
 
     /// Also delivers the lag and the problem of `name`.
-    pub(super) fn look(&mut self, access: &Access, name: &str, report: Option<(Duration, String)>) -> Result<Facts> {
+    pub(super) fn look(&mut self, access: &Access, name: &str, report: Option<Report>) -> Result<Facts> {
         let connection = &mut self.connection;
         let at = Instant::now();
         let info = Info::read(&connection.call(&["INFO"])?);
-        let entry = info.numbered("journal").find(|(_, value)| part(value, "name") == Some(name));
-        let registration = entry.and_then(|(_, value)| {
-            Some(Registration { kind: part(value, "kind")?.to_owned(), term: part(value, "term")?.parse().ok()? })
-        });
-        if let Some((lag, problem)) = report.filter(|_| registration.is_some()) {
+        let registration = registration_in(&info, name);
+        if registration.is_some()
+            && let Some(Report { lag, problem }) = report
+        {
             connection.ask(&["JOURNAL", "REPORT", name, &lag.as_millis().to_string(), &problem])?;
         }
         let mut cluster = None;
         let mut watched = None;
-        let others = if info.get("sentinel_masters").is_some() {
-            let Watched { name, primary, .. } = watched.insert(watched_by(connection, access)?);
-            let sentinels = Watched::list(&connection.ask(&["SENTINEL", "SENTINELS", name])?);
-            sentinels.into_iter().map(|sentinel| sentinel.primary).chain([primary.clone()]).collect()
+        let mut others = Vec::new();
+        if info.get("sentinel_masters").is_some() {
+            let group = watched_by(connection, access)?;
+            let sentinels = connection.ask(&["SENTINEL", "SENTINELS", &group.name])?;
+            others.extend(Watched::list(&sentinels).into_iter().map(|sentinel| sentinel.primary));
+            others.push(group.primary.clone());
+            watched = Some(group);
         } else if info.flag("cluster_enabled") {
-            let cluster = cluster.insert(read_cluster(connection)?);
-            let members = cluster.members.iter().filter(|member| !member.has("handshake"));
-            members.filter_map(|member| member.address.clone()).collect()
+            let nodes = read_cluster(connection)?;
+            let members = nodes.members.iter().filter(|member| !member.has("handshake"));
+            others.extend(members.filter_map(|member| member.address.clone()));
+            cluster = Some(nodes);
         } else {
-            let replicas = info.numbered("slave").filter_map(|(_, value)| part(value, "ip").zip(part(value, "port")));
-            replicas.filter_map(|(host, port)| Address::of(host, port)).chain(info.primary()).collect()
-        };
+            let address_of = |replica| Address::of(part(replica, "ip")?, part(replica, "port")?);
+            others.extend(info.numbered("slave").filter_map(|(_, replica)| address_of(replica)));
+            if let Some(primary) = info.primary() {
+                others.push(primary);
+            }
+        }
+        let plain_port = info.get(PortFields::of(access).plain_port);
         Ok(Facts {
             at,
             address: connection.address.clone(),
@@ -119,7 +151,7 @@ impl Observer {
             is_ours: self.is_ours,
             is_primary: info.is_primary() && !info.flag("loading"),
             slots: cluster.as_ref().map_or_else(Slots::all, own_slots),
-            plain: info.get(ports(access).0).and_then(|port| Address::of(&connection.address.host, port)),
+            plain: plain_port.and_then(|port| Address::of(&connection.address.host, port)),
             info,
             registration,
             cluster,
@@ -129,17 +161,36 @@ impl Observer {
     }
 }
 
-/// The fields of INFO with the plain port and the normal one.
-fn ports(access: &Access) -> (&'static str, &'static str) {
-    if access.tls.is_some() { ("plain_tls_port", "listener2") } else { ("plain_port", "listener0") }
+/// The server's entry for the backup or link with this name.
+fn registration_in(info: &Info, name: &str) -> Option<Registration> {
+    let (_, entry) = info.numbered("journal").find(|(_, entry)| part(entry, "name") == Some(name))?;
+    let kind = part(entry, "kind")?.to_owned();
+    let term = part(entry, "term")?.parse().ok()?;
+    Some(Registration { kind, term })
+}
+
+/// The names of two fields of INFO.
+struct PortFields {
+    plain_port: &'static str,
+    normal_listener: &'static str,
+}
+
+impl PortFields {
+    fn of(access: &Access) -> PortFields {
+        if access.tls.is_some() {
+            PortFields { plain_port: "plain_tls_port", normal_listener: "listener2" }
+        } else {
+            PortFields { plain_port: "plain_port", normal_listener: "listener0" }
+        }
+    }
 }
 
 fn watched_by(sentinel: &mut Connection, access: &Access) -> Result<Watched> {
     let mut all = Watched::list(&sentinel.call(&["SENTINEL", "MASTERS"])?);
     let names = Vec::from_iter(all.iter().map(|watched| &*watched.name)).join(", ");
     all.retain(|watched| access.master_name.as_ref().is_none_or(|name| *name == watched.name));
-    match all.pop().filter(|_| all.is_empty()) {
-        Some(watched) => Ok(watched),
-        None => bail!("the Sentinel {} watches [{names}]. Choose one with --master-name", sentinel.address),
+    if all.len() != 1 {
+        bail!("the Sentinel {} watches [{names}]. Choose one with --master-name", sentinel.address);
     }
+    Ok(all.remove(0))
 }

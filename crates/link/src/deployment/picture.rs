@@ -44,11 +44,21 @@ fn line<'a>(addresses: impl IntoIterator<Item = &'a Address>) -> String {
     Vec::from_iter(addresses.into_iter().map(Address::to_string)).join(" ")
 }
 
+/// Leaves out each node whose slots another one claims with a higher epoch.
+fn primaries_of_cluster(claimants: &[Arc<Facts>]) -> Vec<Arc<Facts>> {
+    let epoch = |facts: &Facts| facts.cluster.as_ref()?.myself().map(|myself| myself.epoch);
+    let replaces = |new: &Facts, old: &Facts| epoch(new) > epoch(old) && old.slots.are_in(&new.slots);
+    let is_replaced = |old: &Facts| !old.slots.is_empty() && claimants.iter().any(|new| replaces(new, old));
+    claimants.iter().filter(|facts| facts.cluster.is_some() && !is_replaced(facts)).cloned().collect()
+}
+
 impl Picture {
     /// `remembered` is an earlier [`Picture::to_text`]. It counts only for the same seeds.
     pub(super) fn new(seeds: &[Address], remembered: &str) -> Picture {
-        let others =
-            remembered.split_once('\n').filter(|(first, _)| *first == line(seeds)).map_or("", |(_, others)| others);
+        let others = match remembered.split_once('\n') {
+            Some((old_seeds, others)) if old_seeds == line(seeds) => others,
+            _ => "",
+        };
         let addresses = others.split_whitespace().filter_map(Address::parse).take(MOST).chain(seeds.to_vec());
         let nodes = addresses.map(|address| (address, Node::new())).collect();
         Picture { seeds: seeds.to_vec(), nodes, members: BTreeSet::new(), chosen: None }
@@ -64,22 +74,27 @@ impl Picture {
 
     /// Takes an answer. Returns the addresses that are new.
     pub(super) fn note(&mut self, address: &Address, answer: Result<Facts, String>) -> Vec<Address> {
-        let answer = answer.and_then(|facts| match self.seeds.contains(address) || self.is_member(&facts) {
-            true => Ok(Arc::new(facts)),
-            false => Err(format!("{address} belongs to another deployment")),
-        });
+        let answer = match answer {
+            Ok(facts) if self.seeds.contains(address) || self.is_member(&facts) => Ok(Arc::new(facts)),
+            Ok(_) => Err(format!("{address} belongs to another deployment")),
+            Err(failure) => Err(failure),
+        };
         let node = self.nodes.entry(address.clone()).or_insert_with(Node::new);
         node.failure = answer.as_ref().err().cloned();
         let Ok(facts) = answer else { return Vec::new() };
         node.facts = Some(Arc::clone(&facts));
-        self.members.extend(facts.cluster.iter().flat_map(|cluster| &cluster.members).map(|member| member.id.clone()));
+        if let Some(cluster) = &facts.cluster {
+            self.members.extend(cluster.members.iter().map(|member| member.id.clone()));
+        }
         let mut new = Vec::new();
         for other in facts.others.iter().filter(|other| *other != address) {
             if self.nodes.len() < MOST && !self.nodes.contains_key(other) {
                 self.nodes.insert(other.clone(), Node::new());
                 new.push(other.clone());
             }
-            self.nodes.entry(other.clone()).and_modify(|node| node.named = facts.at);
+            if let Some(node) = self.nodes.get_mut(other) {
+                node.named = facts.at;
+            }
         }
         new
     }
@@ -93,19 +108,23 @@ impl Picture {
     }
 
     /// Forgets an address that a working deployment has not named for a while. Returns whether it stays.
-    pub(super) fn keeps(&mut self, address: &Address) -> bool {
+    pub(super) fn retain_if_needed(&mut self, address: &Address) -> bool {
         if self.seeds.contains(address) || self.nodes[address].named.elapsed() < PATIENCE {
             return true;
         }
         let others = self.primaries().into_iter().filter(|primary| primary.address != *address);
-        let is_needless = others.fold(Slots::none(), |slots, primary| slots.and(&primary.slots)) == Slots::all();
-        !is_needless || self.nodes.remove(address).is_none()
+        let served_by_others = others.fold(Slots::none(), |slots, primary| slots.and(&primary.slots));
+        if served_by_others != Slots::all() {
+            return true;
+        }
+        self.nodes.remove(address);
+        false
     }
 
     pub(super) fn servers(&self) -> Vec<Arc<Facts>> {
         let mut servers = Vec::from_iter(self.present().filter(|facts| facts.watched.is_none()).cloned());
-        // A server may have several addresses.
-        servers.sort_by(|left, right| (&left.process, right.at).cmp(&(&right.process, left.at)));
+        // A server may have several addresses. Its newest answer counts.
+        servers.sort_by(|left, right| left.process.cmp(&right.process).then(right.at.cmp(&left.at)));
         servers.dedup_by(|left, right| left.process == right.process);
         servers
     }
@@ -114,13 +133,13 @@ impl Picture {
         let mut claimants = self.servers();
         claimants.retain(|facts| facts.is_primary);
         if !self.members.is_empty() {
-            let epoch = |facts: &Facts| facts.cluster.as_ref()?.myself().map(|myself| myself.epoch);
-            let is_replaced = |old: &Facts| {
-                !old.slots.is_empty()
-                    && claimants.iter().any(|new| epoch(new) > epoch(old) && old.slots.are_in(&new.slots))
-            };
-            return claimants.iter().filter(|facts| facts.cluster.is_some() && !is_replaced(facts)).cloned().collect();
+            return primaries_of_cluster(&claimants);
         }
+        self.choose_primary(claimants).into_iter().collect()
+    }
+
+    /// Outside of a cluster, only one of the servers that call themselves a primary counts.
+    fn choose_primary(&mut self, mut claimants: Vec<Arc<Facts>>) -> Option<Arc<Facts>> {
         let sentinels = self.present().filter_map(|facts| facts.watched.as_ref());
         if let Some(watched) = sentinels.max_by_key(|watched| watched.epoch) {
             let named = self.nodes.get(&watched.primary).and_then(Node::present);
@@ -130,16 +149,21 @@ impl Picture {
         claimants.retain(|facts| facts.info.get("tenure") != Some("held"));
         let best = claimants.into_iter().max_by_key(|facts| {
             let is_chosen = self.chosen.as_ref() == Some(&facts.process);
-            (facts.info.number("connected_slaves") > 0, is_chosen, facts.info.number("master_repl_offset"))
-        });
-        self.chosen = best.as_ref().map(|facts| facts.process.clone()).or(self.chosen.take());
-        best.into_iter().collect()
+            let has_replicas = facts.info.number("connected_slaves") > 0;
+            let offset = facts.info.number("master_repl_offset");
+            (has_replicas, is_chosen, offset)
+        })?;
+        self.chosen = Some(best.process.clone());
+        Some(best)
     }
 
     /// The error of the first seed, if every address has failed.
     pub(super) fn refusal(&self) -> Option<String> {
         let have_all_failed = self.nodes.values().all(|node| node.failure.is_some());
-        self.nodes[self.seeds.first()?].failure.clone().filter(|_| have_all_failed)
+        if !have_all_failed {
+            return None;
+        }
+        self.nodes[self.seeds.first()?].failure.clone()
     }
 
     /// The error of a server that may have these slots.

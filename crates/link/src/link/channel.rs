@@ -28,6 +28,13 @@ pub(super) struct Security {
     incoming: Option<Contexts>,
 }
 
+/// An end of a connection. Its number goes into the key of the messages that it sends.
+#[derive(Clone, Copy)]
+enum End {
+    Listener = 0,
+    Dialler = 1,
+}
+
 /// One direction of a channel.
 struct Signer {
     key: hmac::Key,
@@ -64,8 +71,9 @@ impl Security {
         let connection = Connection::over(dial(address)?, tls.as_ref(), SILENCE)
             .with_context(|| format!("TLS with {address} fails. Check its certificate and the CA"))?;
         let mut channel = self
-            .greet(connection, true)
+            .greet(connection, End::Dialler)
             .with_context(|| format!("{address} doesn't answer as a link. Check the port, and TLS"))?;
+        // An empty message with a valid signature proves the secret.
         let proven = channel.write(b"").and_then(|()| channel.read(0));
         proven.map_err(|_| anyhow!("the link at {address} has another {VARIABLE}"))?;
         channel.connection.set_timeout(GRACE)?;
@@ -79,24 +87,28 @@ impl Security {
             Some(contexts) => Connection::encrypted(socket, contexts.accept()?, SILENCE)?,
             None => Connection::over(socket, None, SILENCE)?,
         };
-        let mut channel = self.greet(connection, false)?;
+        let mut channel = self.greet(connection, End::Listener)?;
         channel.read(0)?;
         channel.write(b"")?;
         Ok(channel)
     }
 
-    fn greet(&self, mut connection: Connection, has_dialled: bool) -> Result<Channel> {
+    fn greet(&self, mut connection: Connection, own_end: End) -> Result<Channel> {
         let own = [GREETING, &rand::random::<[u8; TAG]>()].concat();
         let mut other = vec![0; own.len()];
         connection.write_all(&own)?;
         connection.read_exact(&mut other)?;
         ensure!(other.starts_with(GREETING), "its greeting is unknown");
-        let signer = |from: &[u8], to: &[u8], is_dialler: bool| {
-            let key = hmac::sign(&self.secret, &[from, to, &[is_dialler.into()]].concat());
+        let signer = |from: &[u8], to: &[u8], sender: End| {
+            let key = hmac::sign(&self.secret, &[from, to, &[sender as u8]].concat());
             Signer { key: hmac::Key::new(hmac::HMAC_SHA256, key.as_ref()), count: 0 }
         };
-        let sent = signer(&own, &other, has_dialled);
-        let received = signer(&other, &own, !has_dialled);
+        let other_end = match own_end {
+            End::Listener => End::Dialler,
+            End::Dialler => End::Listener,
+        };
+        let sent = signer(&own, &other, own_end);
+        let received = signer(&other, &own, other_end);
         Ok(Channel { connection, sent, received })
     }
 }
@@ -125,12 +137,15 @@ impl Channel {
     pub(super) fn reply(&mut self, result: Result<Vec<u8>>) -> Result<()> {
         self.connection.set_timeout(PATIENCE * 2)?;
         let is_done = result.is_ok();
-        self.send(&Message::Reply { is_done, bytes: result.unwrap_or_else(|error| format!("{error:#}").into()) })
+        let bytes = result.unwrap_or_else(|error| format!("{error:#}").into());
+        self.send(&Message::Reply { is_done, bytes })
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<()> {
         let length = u32::try_from(bytes.len())?.to_le_bytes();
-        Ok(self.connection.write_all(&[&length, bytes, self.sent.sign(bytes).as_ref()].concat())?)
+        let tag = self.sent.sign(bytes);
+        self.connection.write_all(&[&length, bytes, tag.as_ref()].concat())?;
+        Ok(())
     }
 
     fn read(&mut self, most: u32) -> Result<Vec<u8>> {
@@ -138,10 +153,13 @@ impl Channel {
         let mut bytes = Vec::new();
         let mut tag = [0; TAG];
         self.connection.read_exact(&mut length)?;
-        ensure!(u32::from_le_bytes(length) <= most, "a message is too long");
-        (&mut self.connection).take(u32::from_le_bytes(length).into()).read_to_end(&mut bytes)?;
+        let length = u32::from_le_bytes(length);
+        ensure!(length <= most, "a message is too long");
+        (&mut self.connection).take(length.into()).read_to_end(&mut bytes)?;
         self.connection.read_exact(&mut tag)?;
-        let verified = aws_lc_rs::constant_time::verify_slices_are_equal(self.received.sign(&bytes).as_ref(), &tag);
-        verified.map(|()| bytes).map_err(|_| anyhow!("a message has a wrong signature"))
+        let expected = self.received.sign(&bytes);
+        let is_signed = aws_lc_rs::constant_time::verify_slices_are_equal(expected.as_ref(), &tag).is_ok();
+        ensure!(is_signed, "a message has a wrong signature");
+        Ok(bytes)
     }
 }

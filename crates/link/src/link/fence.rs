@@ -11,17 +11,19 @@ use crate::timing::SILENCE;
 
 /// The server obeys only if it knows the link `name` from a term before `term`. So a stranger at its address is safe.
 pub(super) fn close(access: &Access, address: &Address, name: &str, term: u64) -> Result<()> {
-    if access.connect(address, SILENCE)?.call(&["JOURNAL", "FENCE", name, &term.to_string()])? != Reply::Int(0) {
+    let mut connection = access.connect(address, SILENCE)?;
+    let closed_slots = connection.call(&["JOURNAL", "FENCE", name, &term.to_string()])?;
+    if closed_slots != Reply::Int(0) {
         log(format_args!("Fenced {address}"));
     }
     Ok(())
 }
 
 /// Tries each server once. Most attempts fail while the site is lost, and the next round repeats them.
-pub(super) fn close_all(access: &Access, (addresses, name): &Servers, term: u64) {
+pub(super) fn close_all(access: &Access, servers: &Servers, term: u64) {
     std::thread::scope(|scope| {
-        for address in addresses.iter().filter_map(|address| Address::parse(address)) {
-            scope.spawn(move || close(access, &address, name, term));
+        for address in servers.addresses.iter().filter_map(|address| Address::parse(address)) {
+            scope.spawn(move || close(access, &address, &servers.link_name, term));
         }
     });
 }

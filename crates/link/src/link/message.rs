@@ -3,7 +3,7 @@
 use quorate_journal::Site;
 use quorate_stdx::{UnixMs, wire};
 
-use crate::frame::Frame;
+use crate::frame::{BatchId, Frame};
 
 pub(super) enum Message {
     Standing {
@@ -30,17 +30,25 @@ pub(super) struct Standing {
     pub(super) site: Site,
     /// Whether the other link is connected to it.
     pub(super) hears: bool,
-    /// The number and the checksum of the last batch on a standby's disk.
-    pub(super) received: (u64, u64),
+    /// The last batch on a standby's disk.
+    pub(super) received: BatchId,
     pub(super) progress: Progress,
     pub(super) problem: Option<String>,
-    /// Its servers, and the name under which they know it.
+
     pub(super) servers: Servers,
 }
 
-pub(super) type Servers = (Vec<String>, String);
-
 wire!(struct Standing { site, hears, received, progress, problem, servers });
+
+/// The servers of a site.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(super) struct Servers {
+    pub(super) addresses: Vec<String>,
+    /// The name under which they know their link.
+    pub(super) link_name: String,
+}
+
+wire!(struct Servers { addresses, link_name });
 
 /// How far a standby has played the journal of its term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -78,8 +86,13 @@ pub(super) enum Order {
     },
 }
 
-/// A database and a name.
-pub(super) type Key = (u16, Vec<u8>);
+#[derive(Debug, Clone)]
+pub(super) struct Key {
+    pub(super) db: u16,
+    pub(super) name: Vec<u8>,
+}
+
+wire!(struct Key { db, name });
 
 wire!(enum Order {
     1 => Status {},

@@ -36,42 +36,67 @@ pub(super) struct Worker {
     /// When the checks of each second were last done.
     checked: Option<Instant>,
     fence: Option<JoinHandle<()>>,
-    /// After a migration: the last batch that was searched for writes, and their number.
-    late: (u64, u64),
+    late_writes: LateWrites,
+}
+
+/// The writes that the old servers have taken after a migration.
+#[derive(Default)]
+struct LateWrites {
+    /// The last batch that was searched for them.
+    searched: u64,
+    count: u64,
 }
 
 impl Worker {
     pub(super) fn new(link: Arc<Link>, saved: Saved) -> Worker {
         let player = Player::new(&link.local);
-        Worker { player, link, saved, standby: Standby::default(), checked: None, fence: None, late: (0, 0) }
+        Worker {
+            player,
+            link,
+            saved,
+            standby: Standby::default(),
+            checked: None,
+            fence: None,
+            late_writes: LateWrites::default(),
+        }
     }
 
     pub(super) fn run(mut self, requests: &Receiver<Request>) {
-        let mut failing = None;
+        let mut failing_since = None;
         while !self.saved.is_ended {
             let spool = self.spool();
             let version = spool.version();
             if let Ok(Request { order, reply }) = requests.try_recv() {
+                let result = self.obey(&order);
                 // The operator may have stopped waiting.
-                let _ = reply.send(self.obey(&order));
+                let _ = reply.send(result);
                 continue;
             }
-            let error = self.step().err();
-            failing = error.is_some().then(|| failing.unwrap_or_else(Instant::now));
-            let time = failing.map(|since| since.elapsed());
-            let problem =
-                error.filter(|error| error.is::<Lasting>() || time > Some(SILENCE)).map(|error| format!("{error:#}"));
-            let problem = problem.or(self.standby.refused.clone().map(|(_, why)| why));
-            if self.link.state().problems.work != problem {
-                self.link.change(|state| state.problems.work = problem);
-            }
-            match time {
-                Some(time) => pause((time / 20).clamp(RETRY, HEARTBEAT / 2)),
-                None => spool.wait(version, HEARTBEAT),
+            match self.step() {
+                Ok(()) => {
+                    failing_since = None;
+                    self.publish_problem(None);
+                    spool.wait(version, HEARTBEAT);
+                }
+                Err(error) => {
+                    let failing_for = failing_since.get_or_insert_with(Instant::now).elapsed();
+                    let is_worth_telling = error.is::<Lasting>() || failing_for > SILENCE;
+                    self.publish_problem(is_worth_telling.then(|| format!("{error:#}")));
+                    pause((failing_for / 20).clamp(RETRY, HEARTBEAT / 2));
+                }
             }
         }
         // The process ends with this thread, and the operator still needs the reply.
         pause(HEARTBEAT / 5);
+    }
+
+    /// Without a failure of the role's work, a refused catalog is the problem.
+    fn publish_problem(&self, failure: Option<String>) {
+        let refused = self.standby.refused.as_ref().map(|refusal| refusal.why.clone());
+        let problem = failure.or(refused);
+        if self.link.state().problems.work != problem {
+            self.link.change(|state| state.problems.work = problem);
+        }
     }
 
     fn spool(&self) -> Arc<Spool> {
@@ -103,7 +128,9 @@ impl Worker {
         }
         self.save(|saved| {
             saved.site = site;
-            saved.catalog = saved.catalog.take().filter(|_| !is_new);
+            if is_new {
+                saved.catalog = None;
+            }
         })?;
         log(format_args!("This site is now: {}, in term {}", site.role.name(), site.term));
         let mut ended = None;
@@ -113,8 +140,11 @@ impl Worker {
             state.progress = Progress::default();
             state.problems.work = None;
             state.problems.unstored = None;
-            ended = state.recording.take_if(|_| is_new || matches!(site.role, Role::Fencing { .. }));
-            state.copies += ended.as_ref().map_or(0, |recording| recording.status().copies);
+            let ends_recording = is_new || matches!(site.role, Role::Fencing { .. });
+            if ends_recording && let Some(recording) = state.recording.take() {
+                state.copies += recording.status().copies;
+                ended = Some(recording);
+            }
         });
         if let Some(recording) = ended {
             recording.stop();
@@ -125,10 +155,10 @@ impl Worker {
     }
 
     fn step(&mut self) -> Result<()> {
-        let (peer, played) = {
-            let state = self.link.state();
-            (state.peer.clone(), state.progress.played)
-        };
+        let state = self.link.state();
+        let peer = state.peer.clone();
+        let played = state.progress.played;
+        drop(state);
         if let Some(peer) = peer {
             let next = self.saved.site.meet(&peer.site, played);
             if self.saved.site.pair == 0 && next.pair != 0 {
@@ -148,9 +178,10 @@ impl Worker {
             Role::Closing => return self.close(),
             Role::Opening => return self.open(),
             Role::Fencing { batch, .. } => return self.set_aside(batch),
-            Role::Fenced => Err(Lasting(self.fenced()).into()),
+            Role::Fenced => Err(Lasting(self.fenced_text()).into()),
         };
-        worked.and(self.check())
+        let checked = self.check();
+        worked.and(checked)
     }
 
     /// Repairs what a failover or a restart of a server may have undone.
@@ -162,20 +193,24 @@ impl Worker {
         let link = Arc::clone(&self.link);
         self.fence_other_site();
         match site.role {
-            Role::Source if link.local.primaries().iter().any(|primary| primary.info.flag("journal_read_only")) => {
-                self.release()?
+            Role::Source => {
+                let is_read_only = link.local.primaries().iter().any(|primary| primary.info.flag("journal_read_only"));
+                if is_read_only {
+                    self.release()?;
+                }
             }
             Role::Fenced | Role::Closed { .. } => {
                 self.player.refresh()?;
-                self.player.shift(|position| position.or(Some(Position::VOID)))?;
+                self.player.close_open_slots(Position::VOID)?;
             }
             Role::Standby => self.player.refresh()?,
             _ => {}
         }
         link.local.register(&site.registration())?;
-        let old = Spool::list(&link.options.dir)?.into_iter().filter(|journal| *journal != self.saved.journal());
-        for journal in old {
-            Spool::remove(&link.options.dir, journal)?;
+        for journal in Spool::list(&link.options.dir)? {
+            if journal != self.saved.journal() {
+                Spool::remove(&link.options.dir, journal)?;
+            }
         }
         self.checked = Some(Instant::now());
         Ok(())
@@ -184,7 +219,8 @@ impl Worker {
     /// Opens the slots that this link has closed. A fence of the other site stays, and so does a restore.
     fn release(&mut self) -> Result<()> {
         let site = self.saved.site;
-        let is_ours = |journal| (site.term.saturating_sub(1)..=site.term + 1).any(|term| site.journal(term) == journal);
+        let near_terms = site.term.saturating_sub(1)..=site.term + 1;
+        let is_ours = |journal| near_terms.clone().any(|term| site.journal(term) == journal);
         self.player.refresh()?;
         self.player.shift(|position| position.filter(|position| !is_ours(position.journal)))?;
         let is_fenced = self.player.positions()?.contains(&Some(Position::VOID));
@@ -199,18 +235,20 @@ impl Worker {
         let link = Arc::clone(&self.link);
         let others = self.saved.others.clone();
         let is_due = site.fences(link.state().peer.as_ref().map(|peer| &peer.site));
-        if is_due && link.require_network().is_ok() && self.fence.as_ref().is_none_or(JoinHandle::is_finished) {
+        let is_idle = self.fence.as_ref().is_none_or(JoinHandle::is_finished);
+        if is_due && is_idle && link.require_network().is_ok() {
             self.fence = Some(spawn(move || fence::close_all(&link.local.access, &others, site.term)));
         }
     }
 
+    /// Starts the recording, unless it runs already.
     fn record(&mut self) -> Arc<Recording> {
         let mut state = self.link.state();
         let site = self.saved.site;
         let skips_copy = site.role == Role::Opening && site.origin == Origin::Switch;
         let is_limited = !matches!(site.role, Role::Fencing { .. });
-        let options =
-            Options { registration: Registration { kind: "link".to_owned(), term: site.term }, skips_copy, is_limited };
+        let registration = Registration { kind: "link".to_owned(), term: site.term };
+        let options = Options { registration, skips_copy, is_limited };
         let spool = Arc::clone(&state.spool);
         let start = || Arc::new(Recording::start(self.link.source(), &spool, options));
         Arc::clone(state.recording.get_or_insert_with(start))
@@ -220,32 +258,36 @@ impl Worker {
     fn lead(&mut self) -> Result<()> {
         let spool = self.spool();
         let standby = self.link.state().standby().cloned();
-        if standby.is_some() || spool.index().end().0 > 0 {
+        if standby.is_some() || spool.index().last() > 0 {
             self.record();
         }
         let Some(standby) = standby else { return Ok(()) };
         // A promotion may leave batches unplayed, which must then be set aside here. But they must not block a large copy.
         let is_full = spool.index().bytes > spool.limit / 2;
-        spool.trim(if is_full { standby.received.0 } else { standby.progress.played.unwrap_or(0) })
+        let first_kept = if is_full { standby.received.number } else { standby.progress.played.unwrap_or(0) };
+        spool.trim(first_kept)
     }
 
     fn close(&mut self) -> Result<()> {
         let site = self.saved.site;
         let recording = self.record();
         let start = Instant::now();
-        let closed = Some(Position { journal: site.journal(site.term + 1), batch: 0 });
+        let closed = Position { journal: site.journal(site.term + 1), batch: 0 };
         let player = &mut self.player;
         let spool = Arc::clone(&self.link.state().spool);
         let last = retry(CLOSING, || {
             player.refresh()?;
-            player.shift(|position| position.or(closed))?;
+            player.close_open_slots(closed)?;
             player.await_replicas()?;
             let last = recording.cut(CLOSING.saturating_sub(start.elapsed()))?;
             player.refresh()?;
-            ensure!(player.positions()? == [closed], "a shard has failed over, or is being restored");
-            spool.sync().map(|_| last)
+            let positions = player.positions()?;
+            ensure!(positions == [Some(closed)], "a shard has failed over, or is being restored");
+            spool.sync()?;
+            Ok(last)
         });
-        let Err(error) = last.and_then(|last| self.take_role(Role::Closed { last })) else { return Ok(()) };
+        let decided = last.and_then(|last| self.take_role(Role::Closed { last }));
+        let Err(error) = decided else { return Ok(()) };
         self.take_role(Role::Source)?;
         let released = self.release();
         self.link.change(|state| state.problems.abandoned = Some(format!("{error:#}")));
@@ -257,13 +299,14 @@ impl Worker {
         // With this position in the replicas, a failover loses none of the played batches, and `release` repairs the rest.
         self.player.refresh()?;
         self.link.local.register(&site.registration())?;
-        self.player.shift(|position| position.and(Some(Position { journal: site.journal(site.term), batch: 0 })))?;
+        let start = Position { journal: site.journal(site.term), batch: 0 };
+        self.player.move_closed_slots(start)?;
         self.player.await_replicas()?;
         if site.origin == Origin::Switch {
             self.record().cut(GRACE)?;
             self.spool().sync()?;
         }
-        self.player.shift(|_| None)?;
+        self.player.open_all()?;
         self.take_role(Role::Source)
     }
 
@@ -281,7 +324,7 @@ impl Worker {
         self.take_role(Role::Fenced)
     }
 
-    fn fenced(&self) -> String {
+    fn fenced_text(&self) -> String {
         let folder = self.link.options.dir.join(set_aside::FOLDER);
         format!(
             "the servers are fenced, because their standby was promoted. Writes that it lacks are in {}. quorate link rejoin makes \
@@ -292,14 +335,17 @@ impl Worker {
 
     /// The source of a migration can't be fenced.
     fn watch_old_source(&mut self) -> Result<()> {
-        let (Origin::Promotion { batch, .. }, spool) = (self.saved.site.origin, self.spool()) else { return Ok(()) };
+        let Origin::Promotion { batch, .. } = self.saved.site.origin else { return Ok(()) };
+        let spool = self.spool();
         self.record();
-        for frame in spool.read(self.late.0.max(batch), u64::MAX, usize::MAX)? {
-            self.late = (frame.position.batch, self.late.1 + set_aside::count_writes(&frame)?);
+        let late = &mut self.late_writes;
+        for frame in spool.read(late.searched.max(batch), u64::MAX, usize::MAX)? {
+            late.count += set_aside::count_writes(&frame)?;
+            late.searched = frame.position.batch;
         }
 
         let remedy = "Stop their clients; quorate link end sets these writes aside";
-        ensure!(self.late.1 == 0, Lasting(format!("the old servers have taken writes since the switch. {remedy}")));
+        ensure!(late.count == 0, Lasting(format!("the old servers have taken writes since the switch. {remedy}")));
         Ok(())
     }
 }

@@ -1,8 +1,10 @@
 //! `quorate link serve`: the start of a link, and its threads.
 
+use std::collections::BTreeSet;
 use std::net::TcpListener;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
 
 use anyhow::{Context as _, Result, ensure};
 use crossbeam_channel::Sender;
@@ -12,9 +14,9 @@ use quorate_journal::{Position, Role, Site};
 use quorate_tls::{Contexts, Encryption};
 
 use super::channel::{Channel, Security};
-use super::message::Message;
+use super::message::{Message, Progress, Servers};
 use super::roles::{Request, Worker};
-use super::state::{Link, Saved, State};
+use super::state::{Link, Problems, Saved, State};
 use super::{Serve, orders, peer};
 use crate::connection::AccessOptions;
 use crate::deployment::Deployment;
@@ -34,8 +36,8 @@ pub(super) fn run(options: Serve) -> Result<()> {
     let stop = stop_flag()?;
     let found = Saved::load(&folder)?;
     let saved = found.clone().unwrap_or_else(|| first_state(&options));
-    let is_ours =
-        saved.is_migration == options.migration.from.is_some() && (found.is_some() || Spool::list(&folder)?.is_empty());
+    let is_same_task = saved.is_migration == options.migration.from.is_some();
+    let is_ours = is_same_task && (found.is_some() || Spool::list(&folder)?.is_empty());
     ensure!(
         is_ours && !saved.is_ended,
         "{} belongs to a link that has ended, or to another task. Use an empty --dir",
@@ -52,10 +54,17 @@ pub(super) fn run(options: Serve) -> Result<()> {
         saved.store(&folder)?;
     }
     log(format_args!("Listening at {listen} as the {}, in term {}", saved.site.role.name(), saved.site.term));
-    let site = saved.site;
     let spool = Spool::open(&folder, saved.journal(), options.max_journal)?;
-    let (progress, problems) = Default::default();
-    let state = State { site, spool, recording: None, progress, problems, peer: None, connections: 0, copies: 0 };
+    let state = State {
+        site: saved.site,
+        spool,
+        recording: None,
+        progress: Progress::default(),
+        problems: Problems::default(),
+        peer: None,
+        connections: 0,
+        copies: 0,
+    };
     let link = Arc::new(Link { options, security, local, foreign, state: Mutex::new(state), changed: Condvar::new() });
     let (requests, receiver) = crossbeam_channel::unbounded();
     let listening = Arc::clone(&link);
@@ -64,40 +73,59 @@ pub(super) fn run(options: Serve) -> Result<()> {
     let worker = spawn(move || worker.run(&receiver));
     spawn(move || accept(&listening, &listener, &requests));
     spawn(move || peer::keep_sending(&sending));
+    keep_reporting(&link, &stop, &worker);
+    Ok(())
+}
+
+/// Tells the servers and the log how far the standby is, until a signal comes or the role's thread ends.
+fn keep_reporting(link: &Link, stop: &AtomicBool, worker: &JoinHandle<()>) {
     let mut safe = now().unix;
     let mut reported = ProblemLog::default();
     // All state is on disk before it counts, so the threads need no orderly end.
     while !stop.load(Ordering::Relaxed) && !worker.is_finished() {
         pause(HEARTBEAT / 5);
         let report = link.report();
-        safe = report.time.unwrap_or(if report.problem.is_none() { now().unix } else { safe });
-        for servers in &[&link.local, link.source()] {
-            servers.report(safe, report.problem.as_deref());
+        if let Some(time) = report.time {
+            safe = time;
+        } else if report.problem.is_none() {
+            safe = now().unix;
         }
+        link.local.report(safe, report.problem.as_deref());
+        link.source().report(safe, report.problem.as_deref());
         reported.note(report.problem);
     }
-    Ok(())
 }
 
 fn first_state(options: &Serve) -> Saved {
     let source = Site::new_source(rand::random());
     let is_migration = options.migration.from.is_some();
-    let site = match (is_migration, options.standby) {
-        (true, _) => Site { role: Role::Standby, ..source },
-        (false, true) => Site::NEW_STANDBY,
-        (false, false) => source,
+    let site = if is_migration {
+        Site { role: Role::Standby, ..source }
+    } else if options.standby {
+        Site::NEW_STANDBY
+    } else {
+        source
     };
     let name = format!("link-{:08x}", rand::random::<u32>());
-    let (others, catalog, users) = Default::default();
-    Saved { site, name, is_migration, is_ended: false, others, catalog, users }
+    Saved {
+        site,
+        name,
+        is_migration,
+        is_ended: false,
+        others: Servers::default(),
+        catalog: None,
+        users: BTreeSet::new(),
+    }
 }
 
 /// Checks that the servers fit the role, and closes those of a standby.
 fn prepare(local: &Arc<Deployment>, foreign: Option<&Deployment>, role: Role) -> Result<()> {
     let primaries = local.await_primaries()?;
-    let sources = foreign.map(Deployment::await_primaries).transpose().context("can't use --from")?.unwrap_or_default();
-    let is_own = sources.iter().any(|source| primaries.iter().any(|primary| primary.process == source.process));
-    ensure!(!is_own, "--from names the target itself");
+    if let Some(foreign) = foreign {
+        let sources = foreign.await_primaries().context("can't use --from")?;
+        let is_own = sources.iter().any(|source| primaries.iter().any(|primary| primary.process == source.process));
+        ensure!(!is_own, "--from names the target itself");
+    }
     if role == Role::Source {
         let is_open = primaries.iter().all(|primary| !primary.info.flag("journal_read_only"));
         let remedy = "Add --standby, or open them with JOURNAL RELEASE at each primary";
@@ -105,7 +133,10 @@ fn prepare(local: &Arc<Deployment>, foreign: Option<&Deployment>, role: Role) ->
         return Ok(());
     }
     let mut player = Player::new(local);
-    retry(GRACE, || player.require_empty().and_then(|()| player.claim(Position::VOID)))
+    retry(GRACE, || {
+        player.require_empty()?;
+        player.claim(Position::VOID)
+    })
 }
 
 fn security(options: &Serve) -> Result<Security> {
@@ -116,7 +147,7 @@ fn security(options: &Serve) -> Result<Security> {
     // The secret proves who calls.
     let settings =
         Tls { certificate, key, authorities, client_authentication: ClientAuthentication::No, ..Tls::default() };
-    let contexts = options.link_cert.is_some().then(|| Contexts::load(&settings)).transpose()?;
+    let contexts = if options.link_cert.is_some() { Some(Contexts::load(&settings)?) } else { None };
     Security::new(contexts.as_ref().map(|contexts| contexts.outgoing().clone()), contexts)
 }
 
@@ -135,11 +166,16 @@ fn foreign(options: &Serve, name: &str) -> Result<Option<Arc<Deployment>>> {
 }
 
 fn accept(link: &Arc<Link>, listener: &TcpListener, requests: &Sender<Request>) {
+    // Each connection holds a clone until it has proven the secret.
     let strangers = Arc::new(());
     for socket in listener.incoming() {
-        let Some(socket) = socket.ok().filter(|_| Arc::strong_count(&strangers) <= STRANGERS) else {
-            pause(HEARTBEAT / 10);
-            continue;
+        let socket = match socket {
+            Ok(socket) if Arc::strong_count(&strangers) <= STRANGERS => socket,
+            refused => {
+                drop(refused);
+                pause(HEARTBEAT / 10);
+                continue;
+            }
         };
         let link = Arc::clone(link);
         let requests = requests.clone();
@@ -148,7 +184,9 @@ fn accept(link: &Arc<Link>, listener: &TcpListener, requests: &Sender<Request>) 
             let channel = link.security.accept(socket);
             drop(stranger);
             // The other end reports why its connection has failed.
-            let _ = channel.and_then(|channel| answer(&link, channel, &requests));
+            if let Ok(channel) = channel {
+                let _ = answer(&link, channel, &requests);
+            }
         });
     }
 }

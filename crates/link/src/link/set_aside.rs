@@ -22,14 +22,19 @@ pub(super) const FOLDER: &str = "set-aside";
 
 /// The writes of clients in a batch. Deletions don't count, because keys and fields go on expiring.
 pub(super) fn count_writes(frame: &Frame) -> Result<u64> {
-    let is_of_client = |entry: &&Entry<'_>| {
-        let Entry::Write { request, .. } = entry else { return true };
-        let is_deletion =
-            |name: &[u8]| ["del", "unlink", "hdel"].iter().any(|other| name.eq_ignore_ascii_case(other.as_bytes()));
-        !Requests::new(request).read().is_some_and(|request| is_deletion(request.words[0]))
-    };
-    let entries = if is_copy(frame) { Vec::new() } else { frame.entries()? };
-    Ok(Entry::parse_all(&entries).unwrap_or_default().iter().filter(is_of_client).count() as u64)
+    if is_copy(frame) {
+        return Ok(0);
+    }
+    let bytes = frame.entries()?;
+    let entries = Entry::parse_all(&bytes).unwrap_or_default();
+    Ok(entries.iter().filter(|entry| !is_deletion(entry)).count() as u64)
+}
+
+fn is_deletion(entry: &Entry<'_>) -> bool {
+    let Entry::Write { request, .. } = entry else { return false };
+    let mut requests = Requests::new(request);
+    let Some(request) = requests.read() else { return false };
+    ["del", "unlink", "hdel"].iter().any(|name| request.words[0].eq_ignore_ascii_case(name.as_bytes()))
 }
 
 fn is_copy(frame: &Frame) -> bool {
@@ -40,11 +45,16 @@ struct Files {
     /// The path of each file without its ending. It is the same in a second attempt.
     stem: String,
     paths: Vec<PathBuf>,
-    /// Each with its selected database.
-    tail: Option<(BufWriter<File>, Option<u16>)>,
-    snapshot: Option<(rdb::Writer<File>, Option<u16>)>,
+    /// The file of commands.
+    tail: Option<Output<BufWriter<File>>>,
+    snapshot: Option<Output<rdb::Writer<File>>>,
     /// The slots in that snapshot.
     copied: Slots,
+}
+
+struct Output<W> {
+    writer: W,
+    selected_db: Option<u16>,
 }
 
 /// Saves the batches behind `after`, up to `last`. Returns the files.
@@ -61,20 +71,9 @@ pub(super) fn write(spool: &Spool, mut after: u64, last: u64, parent: &Path) -> 
     let time = spool.index().get(after + 1).map_or(now().unix, |batch| batch.time);
     let stem = format!("{}/{}-link-{:x}", folder.display(), time.seconds(), spool.journal);
     let mut files = Files { stem, paths: Vec::new(), tail: None, snapshot: None, copied: Slots::none() };
-    let mut write_all = || {
-        while after < last {
-            for frame in spool.read(after, last, Batch::USUAL)? {
-                for entry in Entry::parse_all(&frame.entries()?).context("a batch has an unknown entry")? {
-                    if is_copy(&frame) { files.add_key(&entry)? } else { files.add_write(&entry)? }
-                }
-                after = frame.position.batch;
-            }
-        }
-        files.end_snapshot()?;
-        files.tail.take().map_or(Ok(()), |(tail, _)| tail.into_inner()?.sync_all())?;
-        anyhow::Ok(quorate_stdx::file::sync_folder(&folder)?)
-    };
-    write_all().with_context(|| format!("can't set writes aside in {}", folder.display()))?;
+    files
+        .fill(spool, after, last, &folder)
+        .with_context(|| format!("can't set writes aside in {}", folder.display()))?;
     for path in &files.paths {
         log(format_args!("Set aside {}", path.display()));
     }
@@ -82,6 +81,34 @@ pub(super) fn write(spool: &Spool, mut after: u64, last: u64, parent: &Path) -> 
 }
 
 impl Files {
+    /// Writes the batches behind `after`, up to `last`, and makes the files in `folder` durable.
+    fn fill(&mut self, spool: &Spool, mut after: u64, last: u64, folder: &Path) -> Result<()> {
+        while after < last {
+            for frame in spool.read(after, last, Batch::USUAL)? {
+                self.add_batch(&frame)?;
+                after = frame.position.batch;
+            }
+        }
+        self.end_snapshot()?;
+        if let Some(tail) = self.tail.take() {
+            tail.writer.into_inner()?.sync_all()?;
+        }
+        quorate_stdx::file::sync_folder(folder)?;
+        Ok(())
+    }
+
+    fn add_batch(&mut self, frame: &Frame) -> Result<()> {
+        let bytes = frame.entries()?;
+        for entry in Entry::parse_all(&bytes).context("a batch has an unknown entry")? {
+            if is_copy(frame) {
+                self.add_key(&entry)?;
+            } else {
+                self.add_write(&entry)?;
+            }
+        }
+        Ok(())
+    }
+
     fn create(&mut self, ending: &str) -> Result<File> {
         let path = PathBuf::from(format!("{}-{}.{ending}", self.stem, self.paths.len() + 1));
         self.paths.push(path.clone());
@@ -89,34 +116,42 @@ impl Files {
     }
 
     fn add_write(&mut self, entry: &Entry<'_>) -> Result<()> {
-        let (mut file, mut selected) =
-            self.tail.take().map_or_else(|| anyhow::Ok((BufWriter::new(self.create("aof")?), None)), Ok)?;
+        let mut tail = match self.tail.take() {
+            Some(tail) => tail,
+            None => Output { writer: BufWriter::new(self.create("aof")?), selected_db: None },
+        };
         let mut bytes = Vec::new();
         if let Entry::Write { db, .. } | Entry::Clear { db: Some(db), .. } = *entry
-            && selected.replace(db) != Some(db)
+            && tail.selected_db != Some(db)
         {
+            tail.selected_db = Some(db);
             encode_request(&mut bytes, &["SELECT", &db.to_string()]);
         }
         match entry {
             Entry::Write { request, .. } => bytes.extend_from_slice(request),
-            Entry::Swap { dbs } => encode_request(&mut bytes, &["SWAPDB", &dbs.0.to_string(), &dbs.1.to_string()]),
+            Entry::Swap { dbs: (first, second) } => {
+                encode_request(&mut bytes, &["SWAPDB", &first.to_string(), &second.to_string()])
+            }
             Entry::Clear { slots, db } if *slots == Slots::all() => {
-                encode_request(&mut bytes, &[db.map_or("FLUSHALL", |_| "FLUSHDB")])
+                let command = if db.is_some() { "FLUSHDB" } else { "FLUSHALL" };
+                encode_request(&mut bytes, &[command]);
             }
             // No command flushes only one shard's slots in a deployment of another shape.
             Entry::Clear { slots, .. } => write!(bytes, "#A shard with {} slots was flushed here\r\n", slots.len())?,
         }
-        file.write_all(&bytes)?;
-        self.tail = Some((file, selected));
+        tail.writer.write_all(&bytes)?;
+        self.tail = Some(tail);
         Ok(())
     }
 
     fn add_key(&mut self, entry: &Entry<'_>) -> Result<()> {
-        let (slot, db, mut requests) = match entry {
-            Entry::Write { slot, db, request } => (*slot, *db, Requests::new(request)),
-            Entry::Clear { slots, .. } if !slots.common(&self.copied).is_empty() => return self.end_snapshot(),
-            _ => return Ok(()),
-        };
+        if let Entry::Clear { slots, .. } = entry
+            && !slots.common(&self.copied).is_empty()
+        {
+            // These slots are copied again, and a snapshot can have each key only once.
+            self.end_snapshot()?;
+        }
+        let Entry::Write { slot, db, request } = *entry else { return Ok(()) };
         let preamble = rdb::Preamble {
             redis_version: "7.2.0",
             created: now().unix,
@@ -124,13 +159,19 @@ impl Files {
             replication: None,
             aof_base: false,
         };
-        let (mut writer, mut selected) = match self.snapshot.take() {
+        let mut snapshot = match self.snapshot.take() {
             Some(snapshot) => snapshot,
-            None => (rdb::Writer::new(self.create("rdb")?, Default::default(), &preamble), None),
+            None => {
+                let file = self.create("rdb")?;
+                Output { writer: rdb::Writer::new(file, Default::default(), &preamble), selected_db: None }
+            }
         };
-        if selected.replace(db) != Some(db) {
+        let writer = &mut snapshot.writer;
+        if snapshot.selected_db != Some(db) {
+            snapshot.selected_db = Some(db);
             writer.select_db(db.into(), 0, 0)?;
         }
+        let mut requests = Requests::new(request);
         let expiry = |word: &[u8]| String::from_utf8_lossy(word).parse().ok().filter(|at| *at > 0).map(UnixMs);
         match requests.read().map(|request| request.words).as_deref() {
             Some([b"SET", key, text, rest @ ..]) => {
@@ -143,12 +184,15 @@ impl Files {
             _ => bail!("a copy has an unknown entry"),
         }
         self.copied.insert(slot);
-        self.snapshot = Some((writer, selected));
+        self.snapshot = Some(snapshot);
         Ok(())
     }
 
     fn end_snapshot(&mut self) -> Result<()> {
         self.copied = Slots::none();
-        Ok(self.snapshot.take().map_or(Ok(()), |(writer, _)| writer.finish()?.sync_all())?)
+        if let Some(snapshot) = self.snapshot.take() {
+            snapshot.writer.finish()?.sync_all()?;
+        }
+        Ok(())
     }
 }

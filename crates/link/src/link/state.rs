@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use quorate_journal::{Catalog, Role, Site};
 use quorate_stdx::codec::Wire;
-use quorate_stdx::wire;
+use quorate_stdx::{UnixMs, wire};
 use quorate_topology::Address;
 
 use super::Serve;
@@ -19,9 +19,11 @@ use super::channel::{Channel, Security};
 use super::message::{Progress, Report, Servers, Standing};
 use crate::deployment::Deployment;
 use crate::frame::{MAGIC, seal, strip_magic, unseal};
+use crate::player::catalog::users;
 use crate::recording::Recording;
 use crate::spool::Spool;
 use crate::timing::{GRACE, age};
+use crate::units::Seeds;
 
 /// The file in `--dir`.
 pub(crate) const STATE: &str = "link-state";
@@ -49,35 +51,51 @@ impl Saved {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             bytes => bytes.with_context(|| format!("can't read {}", path.display()))?,
         };
-        let saved = strip_magic(&bytes).and_then(|mut rest| {
-            unseal(&mut rest).and_then(|(saved, _)| Saved::decode(saved)).context("it is damaged")
-        });
-        saved.map(Some).with_context(|| format!("can't use {}. Start with an empty --dir", path.display()))
+        Saved::parse(&bytes)
+            .map(Some)
+            .with_context(|| format!("can't use {}. Start with an empty --dir", path.display()))
+    }
+
+    fn parse(bytes: &[u8]) -> Result<Saved> {
+        let mut rest = strip_magic(bytes)?;
+        unseal(&mut rest).and_then(|(payload, _)| Saved::decode(payload)).context("it is damaged")
     }
 
     pub(super) fn store(&self, folder: &Path) -> Result<()> {
         let mut bytes = MAGIC.to_vec();
-        let path = folder.join(STATE);
-        let next = folder.join(STATE).with_extension("new");
         seal(&self.encode(), &mut bytes);
-        let store = || {
-            let mut file = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&next)?;
-            file.write_all(&bytes)?;
-            file.sync_all()?;
-            std::fs::rename(&next, &path)?;
-            quorate_stdx::file::sync_folder(folder)
-        };
-        store().with_context(|| format!("can't write {}", path.display()))
+        replace_file(folder, &bytes).with_context(|| format!("can't write {}", folder.join(STATE).display()))
+    }
+
+    /// Remembers that the source has had the users of this catalog.
+    pub(super) fn note_users(&mut self, catalog: &Catalog) {
+        for name in users(catalog).into_keys() {
+            self.users.insert(name.to_vec());
+        }
     }
 
     /// The journal that the site writes, plays or sets aside.
     pub(super) fn journal(&self) -> u64 {
-        self.site.journal(match self.site.role {
-            _ if self.is_migration => 1,
+        if self.is_migration {
+            return self.site.journal(1);
+        }
+        let term = match self.site.role {
             Role::Fencing { term, .. } => term,
             _ => self.site.term,
-        })
+        };
+        self.site.journal(term)
     }
+}
+
+/// Replaces the file [`STATE`] atomically and durably.
+fn replace_file(folder: &Path, bytes: &[u8]) -> std::io::Result<()> {
+    let path = folder.join(STATE);
+    let next = path.with_extension("new");
+    let mut file = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&next)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    std::fs::rename(&next, &path)?;
+    quorate_stdx::file::sync_folder(folder)
 }
 
 pub(super) struct State {
@@ -105,9 +123,13 @@ pub(super) struct Problems {
 }
 
 impl State {
+    fn connected_peer(&self) -> Option<&Standing> {
+        if self.connections > 0 { self.peer.as_ref() } else { None }
+    }
+
     /// The other link, if it is connected and plays our journal.
     pub(super) fn standby(&self) -> Option<&Standing> {
-        self.peer.as_ref().filter(|peer| self.connections > 0 && peer.site.follows(&self.site))
+        self.connected_peer().filter(|peer| peer.site.follows(&self.site))
     }
 
     /// The problem that begins at this site.
@@ -139,7 +161,8 @@ impl Link {
     }
 
     pub(super) fn dial(&self, other: &Address) -> Result<Channel> {
-        self.require_network().and_then(|()| self.security.dial(other))
+        self.require_network()?;
+        self.security.dial(other)
     }
 
     /// The deployment that is recorded here.
@@ -157,49 +180,86 @@ impl Link {
         spool.wake();
     }
 
+    /// Wakes all threads that wait for the state or for the spool.
+    pub(super) fn wake(&self) {
+        self.change(|_| {});
+    }
+
+    /// Waits until the condition holds. Returns false after `limit`.
+    pub(super) fn await_until(&self, limit: Duration, holds: impl Fn(&State) -> bool) -> bool {
+        self.await_state(limit, |state| holds(state).then_some(())).is_some()
+    }
+
     /// Waits until `look` finds something; `None` after `limit`.
     pub(super) fn await_state<T>(&self, limit: Duration, mut look: impl FnMut(&mut State) -> Option<T>) -> Option<T> {
         let mut state = self.state();
         let deadline = Instant::now() + limit;
         loop {
             let found = look(&mut state);
-            if found.is_some() || self.changed.wait_until(&mut state, deadline).timed_out() {
+            if found.is_some() {
                 return found;
+            }
+            let waited = self.changed.wait_until(&mut state, deadline);
+            if waited.timed_out() {
+                return None;
             }
         }
     }
 
     pub(super) fn report(&self) -> Report {
         let state = self.state();
-        let peer = state.peer.as_ref().filter(|_| state.connections > 0);
         let following = state.peer.as_ref().filter(|peer| peer.site.follows(&state.site));
         let time = following.map_or(state.progress.time, |peer| peer.progress.time);
-        let other = match (&self.options.peer, &self.options.migration.from) {
-            (Some(address), _) => format!("{address} ({})", peer.map_or("not connected", |peer| peer.site.role.name())),
-            (None, from) => from.iter().map(|seeds| format!("{} (source of a migration)", seeds.0[0])).collect(),
-        };
+        let problem = self.problem(&state).or_else(|| self.why_behind(&state, time).map(str::to_owned));
+        let recent_copies = state.recording.as_ref().map_or(0, |recording| recording.status().copies);
+        Report {
+            site: state.site,
+            other: self.describe_other(&state),
+            time,
+            lag_ms: time.map(|time| age(time).as_millis() as u64),
+            copies: state.copies + recent_copies,
+            journal_bytes: state.spool.index().bytes,
+            problem,
+        }
+    }
+
+    fn describe_other(&self, state: &State) -> String {
+        if let Some(address) = &self.options.peer {
+            let role = state.connected_peer().map_or("not connected", |peer| peer.site.role.name());
+            return format!("{address} ({role})");
+        }
+        match &self.options.migration.from {
+            Some(Seeds(seeds)) => format!("{} (source of a migration)", seeds[0]),
+            None => String::new(),
+        }
+    }
+
+    /// The most urgent problem of this site, of the way between the sites, or of the other site.
+    fn problem(&self, state: &State) -> Option<String> {
+        let peer = state.connected_peer();
+        let is_own_first = self.foreign.is_some() || state.problems.work.is_some() || state.problems.unstored.is_some();
+        if !is_own_first && let Some(problem) = between(state, peer) {
+            return Some(problem);
+        }
+        if let Some(problem) = state.own_problem() {
+            return Some(problem);
+        }
+        let problem = peer?.problem.as_ref()?;
+        Some(format!("at the other site, {problem}"))
+    }
+
+    /// `time` is that of the last whole batch that the standby has played.
+    fn why_behind(&self, state: &State, time: Option<UnixMs>) -> Option<&'static str> {
+        if matches!(state.site.role, Role::Fencing { .. }) {
+            return Some("the other site was promoted, and this one sets its further writes aside");
+        }
         let is_migrated = self.foreign.is_some() && state.site.role.leads();
-        let behind = match time.map(age) {
-            _ if matches!(state.site.role, Role::Fencing { .. }) => {
-                Some("the other site was promoted, and this one sets its further writes aside")
-            }
+        match time.map(age) {
             None if !is_migrated => Some("the standby has reported no complete state yet"),
             Some(lag) if lag > GRACE => {
                 Some("the standby catches up. If the lag grows, the network or the standby is too slow")
             }
             _ => None,
-        };
-        let is_own_first = self.foreign.is_some() || state.problems.work.is_some() || state.problems.unstored.is_some();
-        let problem = between(&state, peer).filter(|_| !is_own_first).or_else(|| state.own_problem());
-        let theirs = || Some(format!("at the other site, {}", peer?.problem.as_ref()?));
-        Report {
-            site: state.site,
-            other,
-            time,
-            lag_ms: time.map(|time| age(time).as_millis() as u64),
-            copies: state.copies + state.recording.as_ref().map_or(0, |recording| recording.status().copies),
-            journal_bytes: state.spool.index().bytes,
-            problem: problem.or_else(theirs).or(behind.map(str::to_owned)),
         }
     }
 }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, bail, ensure};
 use quorate_journal::{Batch, Catalog, Entry, Role};
 use quorate_resp::Requests;
+use quorate_stdx::UnixMs;
 use quorate_stdx::codec::Wire;
 
 pub(super) use self::reader::Reader;
@@ -33,6 +34,7 @@ pub(super) fn answer(link: &Link, reader: &mut Reader, order: Order) -> Result<V
         Order::Scan => reader.scan()?.encode(),
         Order::Digests { keys, horizon } => reader.digests(&keys, horizon)?.encode(),
         Order::Catalog => reader.catalog()?.encode(),
+        // Only `Order::Cut` is left.
         _ => {
             let recording = link.state().recording.clone();
             recording.context("the source is not recorded")?.cut(GRACE)?.encode()
@@ -43,6 +45,20 @@ pub(super) fn answer(link: &Link, reader: &mut Reader, order: Order) -> Result<V
 enum Source {
     Remote(Box<Channel>),
     Local(Reader),
+}
+
+/// The side whose scan has found a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Side {
+    Source,
+    Standby,
+}
+
+/// The digests of a key; `None` where it is missing or expires soon.
+struct Digests {
+    key: Key,
+    source: Option<u64>,
+    standby: Option<u64>,
 }
 
 struct Comparison<'l> {
@@ -66,18 +82,26 @@ pub(super) fn run(link: &Link) -> Result<String> {
     let mut comparison = Comparison { link, source, standby, equal: 0, changing: 0, differences: 0, lines };
     comparison.catch_up()?;
     while let Some(keys) = comparison.ask(Order::Scan)? {
-        comparison.compare(keys, true)?;
+        comparison.compare(keys, Side::Source)?;
     }
     while let Some(keys) = comparison.standby.scan()? {
-        comparison.compare(keys, false)?;
+        comparison.compare(keys, Side::Standby)?;
     }
     let own_users = comparison.compare_catalogs()?;
     let Comparison { equal, changing, differences, lines, .. } = comparison;
     let mut counts =
         format!("{equal} keys are equal, and {changing} changed too often or expire too soon to be compared.");
-    counts.extend(own_users.iter().map(|name| format!("\nOnly the standby has the user {name}, and keeps it.")));
+    for name in own_users {
+        counts += &format!("\nOnly the standby has the user {name}, and keeps it.");
+    }
     ensure!(differences == 0, "differences: {differences}\n{lines}{counts}");
     Ok(format!("No differences: {counts}"))
+}
+
+/// Leaves out the defaults, which servers of different makes name differently.
+fn comparable_rules<'r>(rules: &[&'r [u8]]) -> BTreeSet<&'r [u8]> {
+    let is_default = |rule: &[u8]| rule.ends_with(b"sanitize-payload") || rule == b"alldbs" || rule == b"resetchannels";
+    rules.iter().copied().filter(|rule| !is_default(rule)).collect()
 }
 
 impl Comparison<'_> {
@@ -92,44 +116,63 @@ impl Comparison<'_> {
     /// Waits until the standby has all writes up to now. Returns the batch that completes them.
     fn catch_up(&mut self) -> Result<u64> {
         let last = self.ask(Order::Cut)?;
-        let played = self.link.await_state(PATIENCE, |state| (state.progress.played >= Some(last)).then_some(last));
-        played.with_context(|| format!("the standby is behind: {}", self.link.report().problem.unwrap_or_default()))
+        let has_played = self.link.await_until(PATIENCE, |state| state.progress.played >= Some(last));
+        ensure!(has_played, "the standby is behind: {}", self.link.report().problem.unwrap_or_default());
+        Ok(last)
     }
 
-    /// Of the standby's own keys, only those count that the source lacks. The others were compared before.
-    fn compare(&mut self, mut keys: Vec<Key>, are_of_source: bool) -> Result<()> {
+    /// Compares keys, and repeats that for those that differ and were written meanwhile.
+    fn compare(&mut self, mut keys: Vec<Key>, found_at: Side) -> Result<()> {
         for _ in 0..ATTEMPTS {
             let played = self.link.state().progress.played.context("the standby is copied again")?;
-            let start = now().unix;
-            let horizon = start + SILENCE.as_millis() as i64;
-            let theirs: Vec<Option<u64>> = self.ask(Order::Digests { keys: keys.clone(), horizon })?;
-            let (asked, theirs): (Vec<Key>, Vec<_>) =
-                keys.into_iter().zip(theirs).filter(|(_, theirs)| are_of_source || theirs.is_none()).unzip();
-            let mut pairs = Vec::from_iter(theirs.into_iter().zip(self.standby.digests(&asked, horizon)?).zip(asked));
+            let horizon = now().unix + SILENCE.as_millis() as i64;
+            let all = self.read_digests(keys, found_at, horizon)?;
             let is_late = now().unix > horizon;
-            for ((digest, _), _) in pairs.extract_if(.., |((theirs, ours), _)| theirs == ours).filter(|_| are_of_source)
-            {
-                *if digest.is_some() { &mut self.equal } else { &mut self.changing } += 1;
+            let (same, different): (Vec<_>, Vec<_>) =
+                all.into_iter().partition(|digests| digests.source == digests.standby);
+            if found_at == Side::Source {
+                let present = same.iter().filter(|digests| digests.source.is_some()).count();
+                self.equal += present as u64;
+                self.changing += (same.len() - present) as u64;
             }
-            if pairs.is_empty() {
+            if different.is_empty() {
                 return Ok(());
             }
-            let written = self.written_since(played)?.filter(|_| !is_late);
+            let written = self.written_since(played)?;
             keys = Vec::new();
-            for (digests, (db, name)) in pairs {
-                let how = match digests {
+            for Digests { key, source, standby } in different {
+                let may_have_changed = is_late || written.as_ref().is_none_or(|written| written.contains(&key.name));
+                if may_have_changed {
+                    keys.push(key);
+                    continue;
+                }
+                let how = match (source, standby) {
                     (_, None) => "is missing",
                     (None, _) => "is not at the source",
                     _ => "has another value or expiry",
                 };
-                match written.as_ref().is_none_or(|written| written.contains(&name)) {
-                    true => keys.push((db, name)),
-                    false => self.note(format_args!("the key {} in database {db} {how}", name.escape_ascii())),
-                }
+                self.note(format_args!("the key {} in database {} {how}", key.name.escape_ascii(), key.db));
             }
         }
         self.changing += keys.len() as u64;
         Ok(())
+    }
+
+    /// Of the standby's own keys, only those count that the source lacks. The others were compared before.
+    fn read_digests(&mut self, keys: Vec<Key>, found_at: Side, horizon: UnixMs) -> Result<Vec<Digests>> {
+        let at_source: Vec<Option<u64>> = self.ask(Order::Digests { keys: keys.clone(), horizon })?;
+        let mut all = Vec::new();
+        for (key, source) in keys.into_iter().zip(at_source) {
+            if found_at == Side::Source || source.is_none() {
+                all.push(Digests { key, source, standby: None });
+            }
+        }
+        let asked = Vec::from_iter(all.iter().map(|digests| digests.key.clone()));
+        let at_standby = self.standby.digests(&asked, horizon)?;
+        for (digests, standby) in all.iter_mut().zip(at_standby) {
+            digests.standby = standby;
+        }
+        Ok(all)
     }
 
     /// The names of the keys that were written behind this batch; `None` if any may have changed.
@@ -138,9 +181,10 @@ impl Comparison<'_> {
         let mut written = BTreeSet::new();
         let spool = Arc::clone(&self.link.state().spool);
         while after < last {
-            let Some(frames) = spool.read(after, last, Batch::USUAL).ok().filter(|frames| !frames.is_empty()) else {
+            let frames = spool.read(after, last, Batch::USUAL).unwrap_or_default();
+            if frames.is_empty() {
                 return Ok(None);
-            };
+            }
             for frame in frames {
                 for entry in Entry::parse_all(&frame.entries()?).unwrap_or_default() {
                     let Entry::Write { request, .. } = entry else { return Ok(None) };
@@ -163,17 +207,11 @@ impl Comparison<'_> {
         if theirs.functions != ours.functions {
             self.note(format_args!("the function libraries differ"));
         }
-        // Servers of different makes name their defaults differently.
-        let rules = |rules: &[&[u8]]| {
-            let is_default = |rule: &[u8]| {
-                rule.ends_with(b"sanitize-payload") || [b"alldbs".as_slice(), b"resetchannels"].contains(&rule)
-            };
-            BTreeSet::from_iter(rules.iter().filter(|rule| !is_default(rule)).map(|rule| rule.to_vec()))
-        };
         let ours = users(&ours);
         let theirs = users(&theirs);
         for (name, wanted) in theirs.iter().filter(|(name, _)| !kept.contains(**name)) {
-            if ours.get(name).map(|present| rules(present)) != Some(rules(wanted)) {
+            let is_equal = ours.get(name).is_some_and(|present| comparable_rules(present) == comparable_rules(wanted));
+            if !is_equal {
                 self.note(format_args!("the user {} is missing, or has other rules", name.escape_ascii()));
             }
         }

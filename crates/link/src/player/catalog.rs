@@ -21,19 +21,62 @@ pub(crate) struct KeptUsers {
 
 /// The rules of each user in lines of ACL LIST.
 pub(crate) fn users(catalog: &Catalog) -> BTreeMap<&[u8], Vec<&[u8]>> {
-    let user = |line| {
-        let mut words = <[u8]>::split(line, |byte| *byte == b' ').filter(|word| !word.is_empty()).skip(1);
-        Some((words.next()?, words.collect()))
-    };
-    catalog.users.iter().map(Vec::as_slice).filter_map(user).collect()
+    let mut users = BTreeMap::new();
+    for line in &catalog.users {
+        // The first word is "user".
+        let mut words = line.split(|byte| *byte == b' ').filter(|word| !word.is_empty()).skip(1);
+        if let Some(name) = words.next() {
+            users.insert(name, words.collect());
+        }
+    }
+    users
+}
+
+/// The requests that turn the users `present` into the users `wanted`, by name. Only users in `former` are deleted.
+fn user_requests<'c>(
+    present: &'c Catalog,
+    wanted: &'c Catalog,
+    former: &BTreeSet<Vec<u8>>,
+) -> Vec<(&'c [u8], Vec<&'c [u8]>)> {
+    let present = users(present);
+    let wanted = users(wanted);
+    let mut requests = Vec::new();
+    for (&name, rules) in &wanted {
+        if present.get(name) != Some(rules) {
+            let mut request = vec![b"ACL".as_slice(), b"SETUSER", name, b"reset"];
+            request.extend(rules);
+            requests.push((name, request));
+        }
+    }
+    for &name in present.keys() {
+        if former.contains(name) && !wanted.contains_key(name) {
+            requests.push((name, vec![b"ACL".as_slice(), b"DELUSER", name]));
+        }
+    }
+    requests
+}
+
+/// Returns false if the server has no file for its users.
+fn save_users(connection: &mut Connection) -> Result<bool> {
+    if connection.accepts(&["ACL", "SAVE"])? {
+        return Ok(true);
+    }
+    connection.accepts(&["CONFIG", "REWRITE"])
 }
 
 impl KeptUsers {
-    /// A change of these users would lock out the target's own nodes, or us.
-    pub(crate) fn at(&self, target: &Deployment, connection: &mut Connection) -> Result<BTreeSet<Vec<u8>>> {
-        let for_nodes = connection.call_if_known(&["CONFIG", "GET", "masteruser"])?.map(items).transpose()?;
-        let named = self.keep_user.iter().chain(&target.access.user).map(|name| name.as_bytes().to_vec());
-        Ok(named.chain([b"default".to_vec()]).chain(for_nodes.into_iter().flatten().skip(1).map(bytes)).collect())
+    /// The users that stay as they are at a server. A change of them would lock out the target's own nodes, or us.
+    pub(crate) fn names_at(&self, target: &Deployment, connection: &mut Connection) -> Result<BTreeSet<Vec<u8>>> {
+        let mut kept = BTreeSet::from([b"default".to_vec()]);
+        kept.extend(self.keep_user.iter().map(|name| name.as_bytes().to_vec()));
+        if let Some(own) = &target.access.user {
+            kept.insert(own.as_bytes().to_vec());
+        }
+        if let Some(reply) = connection.call_if_known(&["CONFIG", "GET", "masteruser"])? {
+            // The first item is the name of the directive.
+            kept.extend(items(reply)?.into_iter().skip(1).map(bytes));
+        }
+        Ok(kept)
     }
 
     /// Gives one server the catalog. It also loses the users in `former` that the catalog doesn't have.
@@ -53,17 +96,11 @@ impl KeptUsers {
         }
         let lines = items(connection.call(&["ACL", "LIST"])?)?.into_iter().map(bytes).collect();
         let present = Catalog { users: lines, ..Catalog::default() };
-        let wanted = users(catalog);
-        let present = users(&present);
-        let kept = self.at(target, &mut connection)?;
-        let changed = wanted.iter().filter(|(name, rules)| present.get(*name) != Some(rules));
-        let removed = present.keys().filter(|name| former.contains(**name) && !wanted.contains_key(*name));
-        let mut requests = Vec::from_iter(
-            changed.map(|(name, rules)| [&[b"ACL".as_slice(), b"SETUSER", name, b"reset"], &rules[..]].concat()),
-        );
-        requests.extend(removed.map(|name| vec![b"ACL".as_slice(), b"DELUSER", name]));
-        requests.retain(|request| !kept.contains(request[2]));
-        if requests.is_empty() || (server.plain.is_some() && !has_slots) {
+        let kept = self.names_at(target, &mut connection)?;
+        let mut requests = user_requests(&present, catalog, former);
+        requests.retain(|(name, _)| !kept.contains(*name));
+        let gets_users_from_primaries = server.plain.is_some() && !has_slots;
+        if requests.is_empty() || gets_users_from_primaries {
             return Ok(());
         }
         // The plain port stores a change, and brings it to all nodes, also to later ones.
@@ -71,16 +108,20 @@ impl KeptUsers {
             connection = target.access.connect(plain, GRACE)?;
         }
         let mut result = Ok(());
-        for request in requests {
+        for (name, request) in requests {
             let reply = connection.ask(&request)?;
-            let name = request[2].escape_ascii();
-            let judged = connection.judge(reply).map(drop);
-            result = result.and(judged.with_context(|| format!("can't set the user {name}; --keep-user skips it")));
+            // The other users are still set, and the first error is returned.
+            if result.is_ok()
+                && let Err(error) = connection.judge(reply)
+            {
+                let name = name.escape_ascii();
+                result = Err(error.context(format!("can't set the user {name}; --keep-user skips it")));
+            }
         }
-        if server.plain.is_none()
-            && !connection.accepts(&["ACL", "SAVE"])?
-            && !connection.accepts(&["CONFIG", "REWRITE"])?
-        {
+        if server.plain.is_some() {
+            return result;
+        }
+        if !save_users(&mut connection)? {
             let address = &server.address;
             log(format_args!("{address} can't save its users, and loses them at a restart. Give it an aclfile"));
         }

@@ -31,7 +31,8 @@ pub(super) struct Decoder {
 fn spec_of(words: &[&[u8]]) -> Option<&'static Spec> {
     static SPECS: LazyLock<HashMap<&[u8], &Spec>> =
         LazyLock::new(|| TABLE.iter().map(|spec| (spec.name.as_bytes(), *spec)).collect());
-    let spec = *SPECS.get(&*words.first()?.to_ascii_lowercase())?;
+    let name = words.first()?.to_ascii_lowercase();
+    let spec = *SPECS.get(name.as_slice())?;
     let spec = if spec.subcommands.is_empty() { spec } else { spec.subcommand(words.get(1)?)? };
     spec.arity.accepts(words.len()).then_some(spec)
 }
@@ -73,8 +74,15 @@ pub(super) fn write_of(entry: &rdb::Entry<'_>, db: u16) -> anyhow::Result<(Op, u
 
 impl Decoder {
     pub(super) fn new(place: Place, is_clustered: bool) -> Decoder {
-        let (input, parser, ops) = Default::default();
-        Decoder { place, is_clustered, input, parser, ops, is_in_transaction: false, has_changed_functions: false }
+        Decoder {
+            place,
+            is_clustered,
+            input: Vec::new(),
+            parser: RequestParser::default(),
+            ops: VecDeque::new(),
+            is_in_transaction: false,
+            has_changed_functions: false,
+        }
     }
 
     /// The events that these bytes complete. The error says what the primary has sent.
@@ -93,15 +101,17 @@ impl Decoder {
             };
             let request = &input[at..at + length];
             let words = Vec::from_iter(parser.arguments(request));
-            if !words.is_empty() && self.follow(&words, request).is_none() {
-                let name = words[0][..words[0].len().min(64)].escape_ascii();
+            if self.follow(&words, request).is_none() {
+                let shown_length = words[0].len().min(64);
+                let name = words[0][..shown_length].escape_ascii();
                 return Err(format!("the command {name}, which Quorate can't replay"));
             }
             parser.clear();
             at += length;
             self.place.offset = self.place.offset.advance(length);
             if !self.is_in_transaction {
-                events.push(Event { end: self.place.offset, db: self.place.db, ops: std::mem::take(&mut self.ops) });
+                let ops = std::mem::take(&mut self.ops);
+                events.push(Event { end: self.place.offset, db: self.place.db, ops });
             }
         }
         self.input = if at == 0 { input } else { input[at..].to_vec() };
@@ -109,21 +119,35 @@ impl Decoder {
         Ok(events)
     }
 
+    /// `None` if the request can't be replayed.
     fn follow(&mut self, words: &[&[u8]], request: &[u8]) -> Option<()> {
+        if words.is_empty() {
+            return Some(());
+        }
         let Some(spec) = spec_of(words) else { return self.follow_other(words) };
         let args = Args::new(words);
         let db = self.place.db;
         let mut slots = spec.keys_of(args).map(slot_of);
         let slot = slots.next()?;
-        let spans_slots = slots.any(|other| other != slot)
-            || (!self.is_clustered && spec.reaches.is_some_and(|reaches| reaches(args)));
+        let has_other_slots = slots.any(|other| other != slot);
+        let reaches_unnamed_keys = !self.is_clustered && spec.reaches.is_some_and(|reaches| reaches(args));
+        let spans_slots = has_other_slots || reaches_unnamed_keys;
         if spans_slots && spec.split == Split::Sum {
-            self.ops.extend(words[1..].iter().map(|key| write(db, &[words[0], key]).0));
+            for key in &words[1..] {
+                let (op, _) = write(db, &[words[0], key]);
+                self.ops.push_back(op);
+            }
         } else if spans_slots && matches!(spec.keys, [(Keys::Span { step: 2, .. }, _)]) {
-            self.ops.extend(words[1..].chunks_exact(2).map(|pair| write(db, &[b"SET", pair[0], pair[1]]).0));
+            // The arguments are pairs of a key and a value, as those of MSET.
+            for pair in words[1..].chunks_exact(2) {
+                let (op, _) = write(db, &[b"SET", pair[0], pair[1]]);
+                self.ops.push_back(op);
+            }
         } else {
             // Most events have one write, and a first push would make room for four.
-            self.ops.reserve_exact(usize::from(self.ops.is_empty()));
+            if self.ops.is_empty() {
+                self.ops.reserve_exact(1);
+            }
             self.ops.push_back(Op::Write { slot, db, request: request.to_vec(), spans_slots });
         }
         Some(())
@@ -132,19 +156,28 @@ impl Decoder {
     /// Follows a command that names no keys.
     fn follow_other(&mut self, words: &[&[u8]]) -> Option<()> {
         let number = |at: usize| std::str::from_utf8(words.get(at)?).ok()?.parse::<u16>().ok();
-        let trim =
-            |first, last| Some(Op::Trim(Slots::of_range(number(first)?, number(last).filter(|last| *last < SLOTS)?)));
+        let trim = |first_at, last_at| {
+            let first = number(first_at)?;
+            let last = number(last_at).filter(|last| *last < SLOTS)?;
+            Some(Op::Trim(Slots::of_range(first, last)))
+        };
         match &words[0].to_ascii_lowercase()[..] {
             b"select" => self.place.db = number(1)?,
             b"multi" => self.is_in_transaction = true,
             b"exec" => self.is_in_transaction = false,
-            b"ping" => self.ops.extend(words.get(1).and_then(|text| Op::of_record(text))),
+            b"ping" => {
+                if let Some(record) = words.get(1).and_then(|text| Op::of_record(text)) {
+                    self.ops.push_back(record);
+                }
+            }
             b"flushall" => self.ops.push_back(Op::Flush(None)),
             b"flushdb" => self.ops.push_back(Op::Flush(Some(self.place.db))),
             b"swapdb" => self.ops.push_back(Op::Swap(number(1)?, number(2)?)),
             b"function" => self.has_changed_functions = true,
             b"trimslots" => {
-                self.ops.extend((3..words.len()).step_by(2).map(|at| trim(at, at + 1)).collect::<Option<Vec<_>>>()?)
+                for at in (3..words.len()).step_by(2) {
+                    self.ops.push_back(trim(at, at + 1)?);
+                }
             }
             b"cluster" if words.get(1)?.eq_ignore_ascii_case(b"flushslot") => self.ops.push_back(trim(2, 2)?),
             b"cluster" | b"publish" | b"spublish" | b"replconf" | b"script" => {}

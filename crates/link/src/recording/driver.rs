@@ -12,10 +12,10 @@ use quorate_stdx::{Mono, ReplId, Slots};
 
 use super::follower::{self, Follower, News};
 use super::poller::Question;
-use super::{Options, Shared};
+use super::{Options, Shared, WholeBatch};
 use crate::connection::Closer;
 use crate::deployment::{Deployment, Facts};
-use crate::frame::Frame;
+use crate::frame::{BatchId, Frame};
 use crate::process::log;
 use crate::spool::Spool;
 use crate::timing::{GRACE, HEARTBEAT, Lasting, PATIENCE, POLL, REPLAY, RETRY, SILENCE, now, pause};
@@ -40,8 +40,15 @@ struct Feed {
     closers: Vec<Closer>,
     /// Whether the primary has begun a snapshot for it.
     has_copied: bool,
-    /// The time and the offset from which the rate of writes is measured; `None` once that is done.
-    measured: Option<(Instant, u64)>,
+    /// `None` once the rate of writes is measured.
+    measurement: Option<Measurement>,
+}
+
+/// The time and the offset from which the rate of writes is measured.
+#[derive(Clone, Copy)]
+struct Measurement {
+    since: Instant,
+    offset: u64,
 }
 
 /// The last failure of a primary's feeds.
@@ -58,7 +65,7 @@ pub(super) struct Job {
     pub(super) spool: Arc<Spool>,
     pub(super) options: Options,
     pub(super) inputs: Sender<Input>,
-    pub(super) status: Shared,
+    pub(super) shared: Arc<Shared>,
 }
 
 pub(super) struct Driver {
@@ -77,8 +84,16 @@ pub(super) struct Driver {
 
 impl Driver {
     pub(super) fn new(job: Job) -> Driver {
-        let (recorder, feeds, failures, polled, urged) = Default::default();
-        Driver { job, recorder, feeds, last_feed: 0, failures, polled, urged, floor: 0 }
+        Driver {
+            job,
+            recorder: Recorder::default(),
+            feeds: BTreeMap::new(),
+            last_feed: 0,
+            failures: BTreeMap::new(),
+            polled: Mono::default(),
+            urged: Mono::default(),
+            floor: 0,
+        }
     }
 
     /// After an error of the disk, it resumes from the spool as a new process would.
@@ -87,31 +102,36 @@ impl Driver {
             self.feeds.clear();
             self.publish(Some(&error));
             let deadline = Instant::now() + SILENCE;
-            if std::iter::from_fn(|| inputs.recv_deadline(deadline).ok()).any(|input| matches!(input, Input::Stop)) {
-                return;
+            while let Ok(input) = inputs.recv_deadline(deadline) {
+                if matches!(input, Input::Stop) {
+                    return;
+                }
             }
         }
     }
 
     fn record(&mut self, inputs: &Receiver<Input>) -> Result<()> {
+        // A recording that has paused goes on only when a quarter of the spool is free.
         self.await_room(self.job.spool.limit / 4 * 3, Duration::ZERO)?;
         let checkpoint = self.job.spool.index().checkpoint.clone();
         let start = now().mono;
         self.recorder = Recorder::default();
         if !checkpoint.is_empty() {
-            self.recorder =
-                Recorder::resume(Checkpoint::decode(&checkpoint).context("the spool is of a later version")?);
+            let checkpoint = Checkpoint::decode(&checkpoint).context("the spool is of a later version")?;
+            self.recorder = Recorder::resume(checkpoint);
         } else if !self.job.options.skips_copy {
             self.recorder.start_over(now());
         }
-        let mut reviewed = None;
+        let mut reviewed: Option<Instant> = None;
         loop {
-            if reviewed.is_none_or(|at: Instant| at.elapsed() >= POLL) {
+            if reviewed.is_none_or(|at| at.elapsed() >= POLL) {
                 reviewed = Some(Instant::now());
                 self.review(start);
             }
             let wait = self.poll();
-            for input in inputs.recv_timeout(wait).into_iter().chain(inputs.try_iter().take(super::QUEUE)) {
+            let first = inputs.recv_timeout(wait).ok();
+            let queued = inputs.try_iter().take(super::QUEUE);
+            for input in first.into_iter().chain(queued) {
                 match input {
                     Input::Feed(number, news) => self.on_news(number, news),
                     Input::Cut => self.urged = now().mono,
@@ -139,9 +159,10 @@ impl Driver {
 
     /// Asks all primaries if that is due. Returns the time until the next poll.
     fn poll(&mut self) -> Duration {
-        let is_urged = self.recorder.whole_as_of() < Some(self.urged);
+        let is_urged = self.recorder.whole_as_of().is_none_or(|at| at < self.urged);
         let now = now();
-        let interval = if is_urged || self.recorder.wants_poll() || self.is_behind() { POLL } else { HEARTBEAT };
+        let is_busy = is_urged || self.recorder.wants_poll() || self.is_behind();
+        let interval = if is_busy { POLL } else { HEARTBEAT };
         if now.mono.since(self.polled) >= interval {
             self.polled = now.mono;
             self.recorder.poll(now);
@@ -155,8 +176,8 @@ impl Driver {
     }
 
     fn is_behind(&self) -> bool {
-        !self.recorder.missing().is_empty()
-            || self.recorder.oldest_poll().is_some_and(|at| now().mono.since(at) > HEARTBEAT / 4)
+        let has_old_poll = self.recorder.oldest_poll().is_some_and(|at| now().mono.since(at) > HEARTBEAT / 4);
+        has_old_poll || !self.recorder.missing().is_empty()
     }
 
     fn on_want_base(&mut self, after: u64) -> Result<()> {
@@ -177,7 +198,7 @@ impl Driver {
             (News::Snapshot(snapshot), _) => {
                 if let Some(keys) = snapshot.keys {
                     log(format_args!("Copying about {keys} keys from {}", feed.primary.address));
-                    self.job.status.0.lock().copies += 1;
+                    self.job.shared.status.lock().copies += 1;
                 }
                 feed.history = snapshot.place.history;
                 feed.has_copied = true;
@@ -211,10 +232,12 @@ impl Driver {
             self.recorder.on_disconnected(id);
         }
         let before = self.failures.get(&feed.primary.process).map_or(Duration::ZERO, |failure| failure.pause);
-        let (least, most) = match (feed.has_copied, error.is::<Lasting>()) {
-            (true, true) => (GRACE, REPLAY),
-            (true, false) => (POLL, PATIENCE),
-            (false, _) => (POLL, HEARTBEAT),
+        let (least, most) = if !feed.has_copied {
+            (POLL, HEARTBEAT)
+        } else if error.is::<Lasting>() {
+            (GRACE, REPLAY)
+        } else {
+            (POLL, PATIENCE)
         };
         let pause = (before * 2).clamp(least, most);
         self.failures.insert(feed.primary.process.clone(), Failure { at: Instant::now(), error, pause });
@@ -227,12 +250,15 @@ impl Driver {
         for number in Vec::from_iter(self.feeds.keys().copied()) {
             let feed = self.feeds.get_mut(&number).expect("it was just listed");
             let succeeds = |new: &Arc<Facts>| {
-                !new.slots.common(&feed.primary.slots).is_empty() || new.histories()[1] == feed.history
+                !new.slots.common(&feed.primary.slots).is_empty() || new.previous_history() == feed.history
             };
             let present = primaries.iter().find(|primary| primary.process == feed.primary.process);
             let is_replaced = present.is_none() && primaries.iter().any(succeeds);
-            feed.primary = Arc::clone(present.unwrap_or(&feed.primary));
-            if is_replaced || feed.stream.is_some_and(|id| !self.recorder.has(id)) {
+            if let Some(present) = present {
+                feed.primary = Arc::clone(present);
+            }
+            let is_given_up = feed.stream.is_some_and(|id| !self.recorder.has(id));
+            if is_replaced || is_given_up {
                 let error = anyhow!("{} has other slots now", feed.primary.address);
                 self.end_feed(number, error);
             }
@@ -244,21 +270,24 @@ impl Driver {
         if self.is_behind() {
             self.job.source.hurry();
         }
-        self.publish(self.judge(&primaries, start).as_ref().err());
+        let problem = self.require_recent_whole(&primaries, start).err();
+        self.publish(problem.as_ref());
     }
 
     fn start_feed(&mut self, primary: &Arc<Facts>) {
         // The target of a first slot migration is followed early, so that it needs no copy when it takes the slots.
         let is_needed = !primary.slots.is_empty() || (primary.is_ours && primary.info.keys() > 0);
         let is_due = self.failures.get(&primary.process).is_none_or(|failure| primary.at > failure.at + failure.pause);
-        if !is_needed || !is_due || self.feeds.values().any(|feed| feed.primary.process == primary.process) {
+        let has_feed = self.feeds.values().any(|feed| feed.primary.process == primary.process);
+        if !is_needed || !is_due || has_feed {
             return;
         }
-        let histories = primary.histories();
-        if primary.slots.is_empty() && self.feeds.values().any(|feed| feed.history == histories[1]) {
+        let history = primary.history();
+        let previous = primary.previous_history();
+        if primary.slots.is_empty() && self.feeds.values().any(|feed| feed.history == previous) {
             return;
         }
-        let (stream, place) = self.recorder.reconnect(&histories).unzip();
+        let (stream, place) = self.recorder.reconnect(&[history, previous]).unzip();
         let (questions, receiver) = crossbeam_channel::unbounded();
         let inputs = self.job.inputs.clone();
         self.last_feed += 1;
@@ -268,31 +297,35 @@ impl Driver {
             source: Arc::clone(&self.job.source),
             primary: Arc::clone(&primary),
             registration: self.job.options.registration.clone(),
-            skips_copy: self.job.options.skips_copy && self.job.spool.index().end().0 == 0,
+            skips_copy: self.job.options.skips_copy && self.job.spool.index().last() == 0,
             tell: Arc::new(move |news| {
                 inputs.send(Input::Feed(number, news)).map_err(|_| anyhow!("the recording has ended"))
             }),
         };
         follower::start(follower, place, receiver);
-        let history = histories[0];
-        let measured = Some((primary.at, primary.info.number("master_repl_offset")));
-        let feed = Feed { primary, history, stream, questions, closers: Vec::new(), has_copied: false, measured };
+        let measurement = Some(Measurement { since: primary.at, offset: primary.info.number("master_repl_offset") });
+        let feed = Feed { primary, history, stream, questions, closers: Vec::new(), has_copied: false, measurement };
         self.feeds.insert(number, feed);
     }
 
-    /// The reason why there is no recent whole batch.
-    fn judge(&self, primaries: &[Arc<Facts>], start: Mono) -> Result<()> {
+    /// The error says why there is no recent whole batch.
+    fn require_recent_whole(&self, primaries: &[Arc<Facts>], start: Mono) -> Result<()> {
         let missing = self.recorder.missing();
         let mut lacking = primaries.iter().filter(|primary| !primary.slots.common(&missing).is_empty());
         let failure = lacking.find_map(|primary| self.failures.get(&primary.process)).map(|failure| &failure.error);
-        match failure {
-            Some(error) if error.is::<Lasting>() => bail!(Lasting(format!("{error:#}"))),
-            _ if self.recorder.is_copying() && self.job.spool.index().whole.is_none() => {
-                bail!("the first copy is under way")
-            }
-            _ if now().mono.since(self.recorder.whole_as_of().unwrap_or(start)) < SILENCE => return Ok(()),
-            Some(error) => bail!("{error:#}"),
-            None => {}
+        if let Some(error) = failure
+            && error.is::<Lasting>()
+        {
+            bail!(Lasting(format!("{error:#}")));
+        }
+        let is_first_copy = self.recorder.is_copying() && self.job.spool.index().whole.is_none();
+        ensure!(!is_first_copy, "the first copy is under way");
+        let last_whole = self.recorder.whole_as_of().unwrap_or(start);
+        if now().mono.since(last_whole) < SILENCE {
+            return Ok(());
+        }
+        if let Some(error) = failure {
+            bail!("{error:#}");
         }
         if let Some(Feed { primary, .. }) = self.feeds.values().find(|feed| feed.stream.is_none()) {
             bail!("{} has not begun its snapshot yet", primary.address);
@@ -304,32 +337,40 @@ impl Driver {
     }
 
     fn publish(&self, problem: Option<&anyhow::Error>) {
-        let mut status = self.job.status.0.lock();
+        let mut status = self.job.shared.status.lock();
         status.problem = problem.map(|problem| format!("{problem:#}"));
         status.is_lasting = problem.is_some_and(anyhow::Error::is::<Lasting>);
         status.is_copying = self.recorder.is_copying();
-        self.job.status.1.notify_all();
+        self.job.shared.changed.notify_all();
     }
 
     fn store(&mut self) -> Result<()> {
-        let (mut number, mut previous) = self.job.spool.index().end();
+        let BatchId { mut number, checksum: mut previous } = self.job.spool.index().end();
         let mut frames = Vec::new();
         let mut whole = None;
         for batch in self.recorder.take_batches() {
-            number = if batch.header.kind == Kind::Base { number.max(self.floor) } else { number } + 1;
-            whole = if batch.header.kind == Kind::Whole { Some(number) } else { whole };
+            if batch.header.kind == Kind::Base {
+                number = number.max(self.floor);
+            }
+            number += 1;
+            if batch.header.kind == Kind::Whole {
+                whole = Some(number);
+            }
             let position = Position { journal: self.job.spool.journal, batch: number };
             let frame = Frame::new(position, previous, batch.header, &batch.entries)?;
             previous = frame.checksum;
             frames.push(frame);
             if let Some(checkpoint) = batch.checkpoint {
-                self.job.spool.append(&std::mem::take(&mut frames), checkpoint.encode())?;
+                self.job.spool.append(&frames, checkpoint.encode())?;
+                frames.clear();
             }
         }
-        if let Some(whole) = self.recorder.whole_as_of().zip(whole) {
+        if let Some(number) = whole
+            && let Some(asked) = self.recorder.whole_as_of()
+        {
             self.failures.retain(|_, failure| failure.error.is::<Lasting>() || failure.at.elapsed() < SILENCE);
-            self.job.status.0.lock().whole = Some(whole);
-            self.job.status.1.notify_all();
+            self.job.shared.status.lock().last_whole = Some(WholeBatch { asked, number });
+            self.job.shared.changed.notify_all();
         }
         Ok(())
     }
@@ -338,8 +379,12 @@ impl Driver {
 impl Feed {
     /// Warns once if the primary's backlog would not cover a restart of this process.
     fn check_backlog(&mut self, offset: u64) {
-        let Some((_, start)) = self.measured.take_if(|(at, _)| at.elapsed() > PATIENCE) else { return };
-        let written = offset.saturating_sub(start);
+        let Some(measurement) = self.measurement else { return };
+        if measurement.since.elapsed() <= PATIENCE {
+            return;
+        }
+        self.measurement = None;
+        let written = offset.saturating_sub(measurement.offset);
         let address = &self.primary.address;
         if written > self.primary.info.number("repl_backlog_size") {
             let size = shown_size(written);

@@ -53,8 +53,12 @@ pub(super) struct Follower {
 
 /// Runs `work` on a thread of its own, and tells its error.
 fn start_thread(tell: Tell, work: impl FnOnce() -> Result<()> + Send + 'static) {
-    // If the driver is gone, nobody needs the error.
-    spawn(move || _ = work().or_else(|error| tell(News::Failed(error))));
+    spawn(move || {
+        if let Err(error) = work() {
+            // If the driver is gone, nobody needs the error.
+            let _ = tell(News::Failed(error));
+        }
+    });
 }
 
 pub(super) fn start(follower: Follower, place: Option<Place>, questions: Receiver<Question>) {
@@ -64,19 +68,21 @@ pub(super) fn start(follower: Follower, place: Option<Place>, questions: Receive
 impl Follower {
     fn run(&self, place: Option<Place>, questions: Receiver<Question>) -> Result<()> {
         // A wrong role or a missing right must show before the primary takes a snapshot.
-        let first = Poller::connect(&self.source, &self.primary, &self.tell)?.probe()?;
-        let mut input = BufReader::with_capacity(PIECE, self.ask_for_stream(place)?);
+        let probe = Poller::connect(&self.source, &self.primary, &self.tell)?.probe()?;
+        let connection = self.ask_for_stream(place)?;
+        let mut input = BufReader::with_capacity(PIECE, connection);
         let address = &self.primary.address;
         let answer = read_line(&mut input).context("PSYNC got no answer")?;
         let history = |word: &str| ReplId::parse(word.as_bytes()).context("PSYNC names an invalid replication ID");
-        let place = match (&Vec::from_iter(answer.split(' '))[..], place) {
+        let words = Vec::from_iter(answer.split(' '));
+        let place = match (words.as_slice(), place) {
             (["+CONTINUE", id], Some(place)) => {
                 (self.tell)(News::Continued(history(id)?))?;
                 Place { history: history(id)?, ..place }
             }
             (["+FULLRESYNC", id, offset], _) => {
                 let place = Place { history: history(id)?, offset: Offset(offset.parse()?), db: 0 };
-                self.copy(&mut input, place, first).with_context(|| format!("can't copy {address}"))?
+                self.copy(&mut input, place, probe).with_context(|| format!("can't copy {address}"))?
             }
             _ => return Err(refusal(address, answer.trim_start_matches('-'), "QUORATE_AUTH")),
         };
@@ -101,8 +107,8 @@ impl Follower {
         if self.skips_copy {
             connection.call(&["REPLCONF", "rdb-filter-only", "functions"])?;
         }
-        let (id, next) =
-            place.map_or(("?".to_owned(), -1), |place| (place.history.to_string(), place.offset.0 as i64 + 1));
+        let id = place.map_or("?".to_owned(), |place| place.history.to_string());
+        let next = place.map_or(-1, |place| place.offset.0 as i64 + 1);
         let mut request = Vec::new();
         let mut connection = connection.client.into_connection();
         encode_request(&mut request, &["PSYNC", &id, &next.to_string()]);
@@ -111,24 +117,25 @@ impl Follower {
     }
 
     /// Reads the snapshot. Returns the place at which the stream begins.
-    fn copy(&self, input: &mut impl BufRead, mut place: Place, first: Answer) -> Result<Place> {
+    fn copy(&self, input: &mut impl BufRead, mut place: Place, probe: Answer) -> Result<Place> {
         let framing = read_line(input)?;
         ensure!(framing.starts_with('$'), "it answers {framing}");
         let options = ReadOptions { sanitize: Sanitize::No, ..ReadOptions::default() };
         let mut reader = rdb::Reader::new(&mut *input, options).map_err(unreadable)?;
-        let mut owns = if first.logs_slots { Slots::none() } else { first.service.serves };
+        let mut owns = if probe.logs_slots { Slots::none() } else { probe.service.serves };
         let mut ledger = Vec::new();
         let mut item = reader.next().map_err(unreadable)?;
         while let Item::Aux { key, value } = item {
             match Op::of_record(&value) {
                 Some(Op::Owns(slots)) => owns = slots,
                 None if key == b"repl-stream-db" => place.db = String::from_utf8_lossy(&value).parse().unwrap_or(0),
-                record => ledger.extend(record),
+                Some(record) => ledger.push(record),
+                None => {}
             }
             item = reader.next().map_err(unreadable)?;
         }
-        let previous = Some(self.primary.histories()[1]);
-        let keys = (!self.skips_copy).then_some(first.keys);
+        let previous = Some(self.primary.previous_history());
+        let keys = if self.skips_copy { None } else { Some(probe.keys) };
         (self.tell)(News::Snapshot(Box::new(Snapshot { place, previous, owns, ledger, keys })))?;
         let mut db = 0;
         let mut writes = Vec::new();
@@ -163,11 +170,11 @@ impl Follower {
         let mut count = input.buffer().len();
         let mut connection = input.into_inner();
         let mut decoder = Decoder::new(place, self.primary.cluster.is_some());
-        let mut acknowledged = None;
+        let mut acknowledged: Option<Instant> = None;
         let mut heard = Instant::now();
         piece.resize(PIECE, 0);
         loop {
-            if acknowledged.is_none_or(|at: Instant| at.elapsed() >= HEARTBEAT) {
+            if acknowledged.is_none_or(|at| at.elapsed() >= HEARTBEAT) {
                 connection.write_all(ACK)?;
                 acknowledged = Some(Instant::now());
             }
@@ -175,10 +182,12 @@ impl Follower {
                 Ok(events) => events,
                 Err(why) => {
                     let error = Lasting(format!("{} has sent {why}. {AFTER_UNREADABLE}", self.primary.address));
-                    return (self.tell)(News::Unreadable(error.into()));
+                    (self.tell)(News::Unreadable(error.into()))?;
+                    return Ok(());
                 }
             };
-            if std::mem::take(&mut decoder.has_changed_functions) {
+            if decoder.has_changed_functions {
+                decoder.has_changed_functions = false;
                 (self.tell)(News::Functions)?;
             }
             if !events.is_empty() {
@@ -191,7 +200,11 @@ impl Follower {
             count = match connection.read_within(&mut piece, HEARTBEAT)? {
                 Some(0) => bail!("the connection is closed"),
                 None if heard.elapsed() > PATIENCE => bail!("it is silent"),
-                count => count.inspect(|_| heard = Instant::now()).unwrap_or(0),
+                None => 0,
+                Some(count) => {
+                    heard = Instant::now();
+                    count
+                }
             };
         }
     }
@@ -210,7 +223,8 @@ fn read_line(input: &mut impl BufRead) -> Result<String> {
     let mut line = String::new();
     while line.trim().is_empty() {
         line.clear();
-        ensure!(input.take(1024).read_line(&mut line)? > 0, "the connection is closed");
+        let count = input.take(1024).read_line(&mut line)?;
+        ensure!(count > 0, "the connection is closed");
     }
     Ok(line.trim().to_owned())
 }

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use crossbeam_channel::Receiver;
 use quorate_formats::dump;
-use quorate_journal::{Answer, Catalog, Service};
+use quorate_journal::{Answer, Catalog, PollReply, Promotion, Service};
 use quorate_stdx::codec::Wire as _;
 use quorate_stdx::{Mono, Offset, ReplId, Slots};
 use quorate_topology::Info;
@@ -19,9 +19,6 @@ pub(super) struct Question {
     /// The catalog must be newer than this.
     pub(super) urged: Mono,
 }
-
-/// The reply to JOURNAL POLL. A promotion has its age in microseconds.
-type Polled = (((ReplId, Offset), Option<(u64, Offset)>), (Service, u64));
 
 pub(super) struct Poller {
     connection: Connection,
@@ -40,12 +37,14 @@ impl Poller {
     pub(super) fn probe(mut self) -> Result<Answer> {
         let _closer = self.connection.closer()?;
         read_catalog(&mut self.connection)?;
-        Ok(self.ask(now().mono)?.1)
+        let (_, answer) = self.ask(now().mono)?;
+        Ok(answer)
     }
 
     pub(super) fn run(mut self, history: ReplId, questions: &Receiver<Question>, tell: &Tell) -> Result<()> {
         let mut catalog_at = None;
         while let Ok(first) = questions.recv() {
+            // One answer counts for all earlier polls.
             let question = questions.try_iter().last().unwrap_or(first);
             let (present, mut answer) = self.ask(question.asked)?;
             ensure!(present == history, "{} has a new replication ID", self.connection.address);
@@ -61,29 +60,32 @@ impl Poller {
 
     fn ask(&mut self, asked: Mono) -> Result<(ReplId, Answer)> {
         let sent = now().mono;
-        let polled = if self.is_ours { self.ask_ours()? } else { self.ask_foreign()? };
-        let (((history, offset), promoted), (service, keys)): Polled = polled;
-        let promoted = promoted.map(|(age, offset)| (Mono(sent.0.saturating_sub(age)), offset));
+        let reply = if self.is_ours { self.ask_ours()? } else { self.ask_foreign()? };
+        let PollReply { history, offset, promoted, service, keys } = reply;
+        let promoted =
+            promoted.map(|age| Promotion { at: Mono(sent.0.saturating_sub(age.micros)), offset: age.offset });
         Ok((history, Answer { asked, offset, service, keys, promoted, logs_slots: self.is_ours, catalog: None }))
     }
 
-    fn ask_ours(&mut self) -> Result<Polled> {
+    fn ask_ours(&mut self) -> Result<PollReply> {
         let reply = self.connection.call(&["JOURNAL", "POLL"])?;
         let address = &self.connection.address;
-        Polled::decode(&bytes(reply))
+        PollReply::decode(&bytes(reply))
             .with_context(|| format!("{address} answers JOURNAL POLL in an unknown form. Upgrade this program"))
     }
 
     /// The slots are read last, so a slot that has left before the offset is not among them.
-    fn ask_foreign(&mut self) -> Result<Polled> {
+    fn ask_foreign(&mut self) -> Result<PollReply> {
         let connection = &mut self.connection;
         let info = Info::read(&connection.call(&["INFO", "replication"])?);
         ensure!(info.is_primary(), "{} is no primary now", connection.address);
         let history = info.get("master_replid").and_then(|id| ReplId::parse(id.as_bytes()));
-        let place = (history.context("INFO has no replication ID")?, Offset(info.offset()));
+        let history = history.context("INFO has no replication ID")?;
+        let offset = Offset(info.offset());
         let keys = Info::read(&connection.call(&["INFO", "keyspace"])?).keys();
         let serves = if self.is_clustered { own_slots(&read_cluster(connection)?) } else { Slots::all() };
-        Ok(((place, None), (Service { serves, imports: Slots::none() }, keys)))
+        let service = Service { serves, imports: Slots::none() };
+        Ok(PollReply { history, offset, promoted: None, service, keys })
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_commands::Arity::{AtLeast, Exactly};
 use quorate_commands::Group::Server;
 use quorate_commands::{Args, Arity, CommandError, Flags, Origin, Outcome};
-use quorate_journal::{Record, Registration};
+use quorate_journal::{PollReply, PromotionAge, Record, Registration};
 use quorate_stdx::codec::Wire as _;
 
 use crate::admin::declaration::{ANY_STATE, Declaration, command, container, help};
@@ -20,6 +20,8 @@ use crate::data::request::call::functions::ServerRun;
 const MOST_NAMES: usize = 64;
 /// Most bytes of a name, and most characters of a problem.
 const LONGEST_TEXT: usize = 1000;
+
+const NO_PRIMARY: CommandError = CommandError::text("TRYAGAIN This server is no primary now");
 
 const LOOKS: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::NO_MULTI);
 const LOGS: Flags = LOOKS.and(Flags::EXCLUSIVE).and(Flags::MAY_REPLICATE);
@@ -62,27 +64,31 @@ pub(super) fn on_ping(cx: &mut Cx<'_, '_>, text: &[u8]) {
 }
 
 /// A request may have waited for exclusive access since it passed the gates.
-fn require_lead(cx: &Cx<'_, '_>, writes: bool) -> Outcome {
-    match cx.local.published.leads() && !(writes && cx.local.published.is_paused(true)) {
-        true => Ok(()),
-        false => Err(CommandError::text("TRYAGAIN This server is no primary now")),
-    }
+fn require_lead(cx: &Cx<'_, '_>) -> Outcome {
+    if cx.local.published.leads() { Ok(()) } else { Err(NO_PRIMARY) }
+}
+
+/// As [`require_lead`], and writes must not be paused.
+fn require_writable(cx: &Cx<'_, '_>) -> Outcome {
+    require_lead(cx)?;
+    if cx.local.published.is_paused(true) { Err(NO_PRIMARY) } else { Ok(()) }
 }
 
 /// With `sync-replication`, the reply waits until the offset is committed. So a journal has no write that can be lost.
 fn poll(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    require_lead(cx, false)?;
+    require_lead(cx)?;
     let data = cx.data;
     let history = cx.server().history.load().id();
     let journal = data.journal.lock();
     let keys = data.keys();
-    let promoted = journal.promoted.map(|(at, offset)| (data.mono().since(at).as_micros() as u64, offset));
-    let place = (history, data.replog.end());
-    cx.bulk(&((place, promoted), (journal.service.clone(), keys)).encode())
+    let promoted =
+        journal.promoted.map(|(at, offset)| PromotionAge { micros: data.mono().since(at).as_micros() as u64, offset });
+    let reply = PollReply { history, offset: data.replog.end(), promoted, service: journal.service.clone(), keys };
+    cx.bulk(&reply.encode())
 }
 
 fn positions(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    require_lead(cx, false)?;
+    require_lead(cx)?;
     let journal = cx.data.journal.lock();
     let databases = cx.data.space.databases() as u32;
     let positions = journal.logged.positions_of(&journal.service.serves);
@@ -91,10 +97,12 @@ fn positions(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 
 /// A word that can stand in a line of INFO.
 fn word(bytes: &[u8]) -> Result<String, CommandError> {
-    let is_valid =
-        (1..=LONGEST_TEXT).contains(&bytes.len()) && bytes.iter().all(|byte| byte.is_ascii_graphic() && *byte != b',');
-    let error = CommandError::text("ERR A name has 1 to 1000 printable characters, without spaces and commas");
-    is_valid.then(|| String::from_utf8_lossy(bytes).into_owned()).ok_or(error)
+    let has_valid_length = (1..=LONGEST_TEXT).contains(&bytes.len());
+    let is_valid = has_valid_length && bytes.iter().all(|byte| byte.is_ascii_graphic() && *byte != b',');
+    if !is_valid {
+        return Err(CommandError::text("ERR A name has 1 to 1000 printable characters, without spaces and commas"));
+    }
+    Ok(String::from_utf8_lossy(bytes).into_owned())
 }
 
 fn term(args: Args<'_>, at: usize) -> Result<u64, CommandError> {
@@ -103,19 +111,21 @@ fn term(args: Args<'_>, at: usize) -> Result<u64, CommandError> {
 
 /// REGISTER name kind term, and FORGET name. The reply is 1 if the name was known.
 fn register(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    require_lead(cx, true)?;
-    let (name, registration) = match args.get(3) {
-        Some(kind) => (word(args.at(2))?, Some(Registration { kind: word(kind)?, term: term(args, 4)? })),
-        None => (word(args.at(2))?, None),
+    require_writable(cx)?;
+    let name = word(args.at(2))?;
+    let registration = match args.get(3) {
+        Some(kind) => Some(Registration { kind: word(kind)?, term: term(args, 4)? }),
+        None => None,
     };
     let mut journal = cx.data.journal.lock();
     let is_known = journal.logged.registered.contains_key(&name);
-    if registration.is_some() && !is_known && journal.logged.registered.len() >= MOST_NAMES {
+    let is_new = registration.is_some() && !is_known;
+    if is_new && journal.logged.registered.len() >= MOST_NAMES {
         return Err(CommandError::text(
             "ERR 64 backups and links are registered. Remove one with quorate backup forget",
         ));
     }
-    if registration.is_some() && !is_known {
+    if is_new {
         journal.reports.insert(name.clone(), Report { at: cx.now.mono, lag: Duration::ZERO, problem: String::new() });
     }
     journal.log(&cx.data.replog, &Record::Register { name, registration });

@@ -7,13 +7,20 @@ use super::Worker;
 use crate::link::message::Order;
 use crate::link::set_aside;
 use crate::link::verify::Reader;
-use crate::player::catalog::users;
 use crate::spool::Spool;
-use crate::timing::{GRACE, Lasting, retry};
+use crate::timing::{GRACE, Lasting, SILENCE, retry};
 use crate::units::shown_time;
 
 const NOT_WHOLE: &str =
     "the standby has no consistent state: its copy is not complete. --partial opens it with the keys that it has";
+
+/// How far a standby plays before it opens.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Until {
+    LastWhole,
+    /// All that has arrived, even if that is no consistent state.
+    LastReceived,
+}
 
 impl Worker {
     /// Returns the text for the operator.
@@ -22,42 +29,42 @@ impl Worker {
         match (order, role) {
             (Order::Switch, Role::Standby) if self.saved.is_migration => {
                 let last = self.record().cut(GRACE).context("nothing was changed")?;
-                let played = self.catch_up(false)?;
+                let played = self.catch_up(Until::LastWhole)?;
                 ensure!(played >= last, "nothing was changed; quorate link status shows why the target is behind");
-                self.promote(false)
+                self.promote(Until::LastWhole)
             }
             (Order::Switch, Role::Source) if !self.saved.is_migration => {
                 self.link.state().problems.abandoned = None;
-                self.take_role(Role::Closing).map(|()| String::new())
+                self.take_role(Role::Closing)?;
+                Ok(String::new())
             }
-            (Order::Promote { partial }, _) => self.promote(*partial),
+            (Order::Promote { partial: false }, _) => self.promote(Until::LastWhole),
+            (Order::Promote { partial: true }, _) => self.promote(Until::LastReceived),
             (Order::Rejoin, Role::Fenced | Role::Standby) => self.rejoin(),
             (Order::Rejoin, Role::Fencing { batch, .. }) => {
-                retry(GRACE, || self.set_aside(batch)).and_then(|()| self.rejoin())
+                retry(GRACE, || self.set_aside(batch))?;
+                self.rejoin()
             }
             (Order::End { open }, _) => self.end(*open),
             _ => bail!("nothing was changed: the role of this site is {}", role.name()),
         }
     }
 
-    /// Brings all slots to the last whole batch, or with `partial` as far as possible. Returns that batch.
-    fn catch_up(&mut self, partial: bool) -> Result<u64> {
+    /// Plays batches until all slots have the last one that `until` allows. Returns that batch.
+    fn catch_up(&mut self, until: Until) -> Result<u64> {
         let spool = self.spool();
-        let mut last = None;
+        // The first step fixes the goal, because batches may keep arriving.
+        let mut goal = None;
         retry(GRACE, || self.player.refresh())?;
         let mut step = || {
-            let played = self.locate(&spool)?;
-            // Right after a switch, the data are whole without any batch.
-            let is_start = played == Some(0) && self.saved.site.origin == Origin::Switch;
-            let whole = played.and_then(|played| self.last_whole(&spool, played).0).or(is_start.then_some(0));
-            match (played, if partial { Some(spool.index().end().0) } else { whole }) {
-                (Some(played), Some(end)) => {
-                    let last = *last.get_or_insert(end);
-                    Ok((self.play(&spool, played, last)? >= last).then_some(last))
-                }
-                _ if partial => Ok(Some(0)),
-                _ => bail!(Lasting(NOT_WHOLE.to_owned())),
-            }
+            let Some(played) = self.locate(&spool)? else {
+                ensure!(until == Until::LastReceived, Lasting(NOT_WHOLE.to_owned()));
+                return Ok(Some(0));
+            };
+            let end = self.last_to_play(&spool, played, until)?;
+            let last = *goal.get_or_insert(end);
+            let played = self.play(&spool, played, last)?;
+            Ok((played >= last).then_some(last))
         };
         loop {
             if let Some(last) = retry(GRACE, &mut step)? {
@@ -66,25 +73,40 @@ impl Worker {
         }
     }
 
-    fn promote(&mut self, partial: bool) -> Result<String> {
+    fn last_to_play(&self, spool: &Spool, played: u64, until: Until) -> Result<u64> {
+        if until == Until::LastReceived {
+            return Ok(spool.index().last());
+        }
+        if let Some(whole) = self.last_whole(spool, played) {
+            return Ok(whole.number);
+        }
+        // Right after a switch, the data are whole without any batch.
+        let is_start = played == 0 && self.saved.site.origin == Origin::Switch;
+        ensure!(is_start, Lasting(NOT_WHOLE.to_owned()));
+        Ok(0)
+    }
+
+    fn promote(&mut self, until: Until) -> Result<String> {
         let site = self.saved.site;
-        let batch =
-            if site.role == Role::Standby { self.catch_up(partial).context("nothing was changed")? } else { 0 };
+        let batch = if site.role == Role::Standby { self.catch_up(until).context("nothing was changed")? } else { 0 };
         let time = self.spool().index().whole_until(batch).map(|whole| shown_time(whole.time));
         // A standby that has never met its source begins a pair of its own.
         let is_alone = site.pair == 0;
         let site = if is_alone { Site { role: site.role, ..Site::new_source(rand::random()) } } else { site };
         let refusal = || format!("nothing was changed: the role of this site is {}", site.role.name());
-        self.enter(site.promote(batch).with_context(refusal)?)?;
-        let kept = match time {
-            _ if partial => " Keys and parts of transactions may be missing.".to_owned(),
-            Some(time) => format!(" Nothing is lost that was acknowledged before {time}."),
-            None => String::new(),
+        let promoted = site.promote(batch).with_context(refusal)?;
+        self.enter(promoted)?;
+        let kept = match (until, time) {
+            (Until::LastReceived, _) => " Keys and parts of transactions may be missing.".to_owned(),
+            (Until::LastWhole, Some(time)) => format!(" Nothing is lost that was acknowledged before {time}."),
+            (Until::LastWhole, None) => String::new(),
         };
-        let next = match self.saved.is_migration {
-            true => "The old servers still accept writes, and quorate link status reports any.",
-            false if is_alone => "This link has never met the other site, and can't fence it. Stop that site yourself.",
-            false => "The other site accepts writes until this link reaches it.",
+        let next = if self.saved.is_migration {
+            "The old servers still accept writes, and quorate link status reports any."
+        } else if is_alone {
+            "This link has never met the other site, and can't fence it. Stop that site yourself."
+        } else {
+            "The other site accepts writes until this link reaches it."
         };
         Ok(format!("This site accepts writes now.{kept}\n{next}"))
     }
@@ -92,17 +114,19 @@ impl Worker {
     fn rejoin(&mut self) -> Result<String> {
         let site = self.saved.site;
         let peer = self.link.state().peer.as_ref().map(|peer| peer.site);
-        let stranger = peer.filter(|peer| peer.pair != site.pair && peer.role.leads());
+        // A source that has begun anew has another pair, which this site joins.
+        let new_source = peer.filter(|peer| peer.pair != site.pair && peer.role.leads());
         retry(GRACE, || {
-            self.player.refresh().and_then(|()| self.player.shift(|position| position.or(Some(Position::VOID))))
+            self.player.refresh()?;
+            self.player.close_open_slots(Position::VOID)
         })?;
         // The users of a fenced site have come from its own time as the source, so the new source decides about them.
         if site.role == Role::Fenced {
             let catalog = Reader::new(&self.link.local).catalog()?;
-            self.save(|saved| saved.users.extend(users(&catalog).into_keys().map(<[u8]>::to_vec)))?;
+            self.save(|saved| saved.note_users(&catalog))?;
         }
-        self.enter(Site { role: Role::Standby, ..stranger.unwrap_or(site) })?;
-        self.standby.accepted = self.spool().index().end().0;
+        self.enter(Site { role: Role::Standby, ..new_source.unwrap_or(site) })?;
+        self.standby.accepted = self.spool().index().last();
         Ok("This site is the standby, and takes the data of the source. quorate link status shows when it has them."
             .to_owned())
     }
@@ -113,21 +137,25 @@ impl Worker {
         let is_settled = matches!(site.role, Role::Source | Role::Standby | Role::Fenced);
         ensure!(is_settled, "nothing was changed: this site is {}. Let that end first", site.role.name());
         let mut text = "The link has ended.".to_owned();
-        if let (true, Role::Source, Origin::Promotion { batch, .. }) = (self.saved.is_migration, site.role, site.origin)
-        {
+        let is_migrated = self.saved.is_migration && site.role == Role::Source;
+        if is_migrated && let Origin::Promotion { batch, .. } = site.origin {
             // The old servers may be gone already.
-            let last = self.record().cut(crate::timing::SILENCE).unwrap_or_else(|_| self.spool().index().end().0);
+            let cut = self.record().cut(SILENCE);
+            let last = cut.unwrap_or_else(|_| self.spool().index().last());
             let files = set_aside::write(&self.spool(), batch, last, &link.options.dir)?;
-            text.extend(
-                files.iter().map(|file| format!("\nLater changes at the old servers are in {}.", file.display())),
-            );
+            for file in files {
+                text += &format!("\nLater changes at the old servers are in {}.", file.display());
+            }
         }
         if open && !site.role.leads() {
             if site.role == Role::Standby {
-                self.catch_up(false)
-                    .or_else(|_| self.catch_up(true).inspect(|_| text += " The copy was not complete."))?;
+                let whole = self.catch_up(Until::LastWhole);
+                if whole.is_err() {
+                    self.catch_up(Until::LastReceived)?;
+                    text += " The copy was not complete.";
+                }
             }
-            retry(GRACE, || self.player.shift(|_| None))?;
+            retry(GRACE, || self.player.open_all())?;
         } else if !site.role.leads() {
             text += " The servers refuse writes. To open them, send JOURNAL RELEASE to each primary, at the port that \
                      quorate status shows.";
@@ -137,7 +165,9 @@ impl Worker {
             recording.stop();
         }
         link.local.forget(&self.saved.name)?;
-        if let Some(foreign) = link.foreign.as_ref().filter(|foreign| foreign.all_primaries().is_ok()) {
+        if let Some(foreign) = &link.foreign
+            && foreign.all_primaries().is_ok()
+        {
             foreign.forget(&self.saved.name)?;
         }
         self.save(|saved| saved.is_ended = true)?;

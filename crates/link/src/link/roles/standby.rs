@@ -10,7 +10,6 @@ use quorate_stdx::ReplId;
 
 use super::Worker;
 use crate::link::message::Progress;
-use crate::player::catalog::users;
 use crate::spool::Spool;
 use crate::timing::{GRACE, Lasting, REPLAY};
 
@@ -27,10 +26,31 @@ pub(super) struct Standby {
     pub(super) accepted: u64,
     /// The last batch whose commands have failed at the target.
     failed: u64,
-    /// The servers that have the catalog, by process, history and whether they have slots.
-    given: BTreeSet<(String, ReplId, bool)>,
+    /// The servers that have the catalog.
+    given: BTreeSet<Recipient>,
     /// The last failure to give it, which must not slow the batches.
-    pub(super) refused: Option<(Instant, String)>,
+    pub(super) refused: Option<Refusal>,
+}
+
+/// A server needs the catalog again when any of this changes.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Recipient {
+    process: String,
+    history: ReplId,
+    has_slots: bool,
+}
+
+pub(super) struct Refusal {
+    at: Instant,
+    pub(super) why: String,
+}
+
+/// A whole batch that may be played.
+#[derive(Clone, Copy)]
+pub(super) struct Whole {
+    pub(super) number: u64,
+    /// Whether a loss of data at the source lies behind it.
+    precedes_loss: bool,
 }
 
 impl Worker {
@@ -44,24 +64,31 @@ impl Worker {
         }
         let spool = self.spool();
         let Some(played) = self.locate(&spool)? else { return Ok(()) };
-        let (whole, is_stopped) = self.last_whole(&spool, played);
-        let last = whole.unwrap_or_else(|| spool.index().end().0);
+        let whole = self.last_whole(&spool, played);
+        let last = match whole {
+            Some(whole) => whole.number,
+            None => spool.index().last(),
+        };
         let played = self.play(&spool, played, last)?;
         let index = spool.index();
         let time = index.whole_until(played).map(|whole| whole.time);
-        let recent = time.map_or(0, |time| index.before(time + -(REPLAY.as_millis() as i64)));
-        let kept = if index.bytes > spool.limit / 2 { played } else { recent };
+        let replay_ms = REPLAY.as_millis() as i64;
+        let before_replay = time.map_or(0, |time| index.before(time + -replay_ms));
+        let is_full = index.bytes > spool.limit / 2;
+        let first_kept = if is_full { played } else { before_replay };
         drop(index);
         self.publish(Progress { played: Some(played), time, wants_base: None });
-        spool.trim(kept)?;
-        ensure!(!is_stopped || played < last, Lasting(SOURCE_HAS_LOST.to_owned()));
+        spool.trim(first_kept)?;
+        let has_reached_loss = whole.is_some_and(|whole| whole.precedes_loss) && played >= last;
+        ensure!(!has_reached_loss, Lasting(SOURCE_HAS_LOST.to_owned()));
         Ok(())
     }
 
     /// A link without its folder knows nothing of the keys that it finds. They may be the last copy, unless they are of this source.
     pub(super) fn require_nothing_to_lose(&mut self, site: &Site) -> Result<()> {
         self.player.refresh()?;
-        let is_of_source = self.player.positions()?.iter().flatten().any(|at| at.journal == site.journal(site.term));
+        let journal = site.journal(site.term);
+        let is_of_source = self.player.positions()?.iter().flatten().any(|position| position.journal == journal);
         let is_empty = self.link.local.all_primaries()?.iter().all(|primary| primary.info.keys() == 0);
         ensure!(is_of_source || is_empty, Lasting(HAS_OTHER_KEYS.to_owned()));
         Ok(())
@@ -79,44 +106,58 @@ impl Worker {
     pub(super) fn locate(&mut self, spool: &Spool) -> Result<Option<u64>> {
         if self.player.positions()?.contains(&None) {
             self.player.refresh()?;
-            self.player
-                .claim(Position::VOID)
-                .map_err(|error| if error.is::<Lasting>() { error.context(HAS_WRITES) } else { error })?;
+            match self.player.claim(Position::VOID) {
+                Err(error) if error.is::<Lasting>() => return Err(error.context(HAS_WRITES)),
+                result => result?,
+            }
         }
         let index = spool.index();
-        let known = index.start()..=index.end().0;
+        let known = index.start()..=index.last();
         let base = index.base;
-        let last = index.end().0;
+        let last = index.last();
         drop(index);
         let is_usable = |position: &Position| position.journal == spool.journal && known.contains(&position.batch);
         // A base from which the slots have failed would fail again.
-        let start = (base > *known.start() && base > self.standby.failed)
-            .then(|| Position { journal: spool.journal, batch: base - 1 });
-        self.player.shift(|position| position.filter(is_usable).or(start).or(position))?;
+        let has_usable_base = base > *known.start() && base > self.standby.failed;
+        if has_usable_base {
+            let before_base = Position { journal: spool.journal, batch: base - 1 };
+            self.player.shift(|position| position.filter(is_usable).or(Some(before_base)))?;
+        }
         let positions = self.player.positions()?;
         if positions.iter().flatten().all(is_usable) {
             return Ok(positions[0].map(|position| position.batch));
         }
-        let wants_base = self.link.state().progress.wants_base.filter(|after| *after >= base).or(Some(last));
+        let wanted_before = self.link.state().progress.wants_base;
+        let wants_base = match wanted_before {
+            Some(after) if after >= base => Some(after),
+            _ => Some(last),
+        };
         self.publish(Progress { wants_base, ..Progress::default() });
         Ok(None)
     }
 
-    /// The last whole batch that may be played, and whether a loss at the source lies behind it.
-    pub(super) fn last_whole(&self, spool: &Spool, played: u64) -> (Option<u64>, bool) {
+    /// The last whole batch from `played` on. It lies before any loss at the source that the operator has not accepted.
+    pub(super) fn last_whole(&self, spool: &Spool, played: u64) -> Option<Whole> {
         let index = spool.index();
-        let loss = index.losses.iter().find(|loss| **loss > played.max(self.standby.accepted));
-        let before = loss.and_then(|loss| index.whole_until(*loss)).filter(|whole| whole.number >= played);
-        (before.or(index.whole.filter(|whole| whole.number >= played)).map(|whole| whole.number), before.is_some())
+        let accepted = played.max(self.standby.accepted);
+        if let Some(loss) = index.losses.iter().find(|loss| **loss > accepted)
+            && let Some(whole) = index.whole_until(*loss)
+            && whole.number >= played
+        {
+            return Some(Whole { number: whole.number, precedes_loss: true });
+        }
+        let whole = index.whole.filter(|whole| whole.number >= played)?;
+        Some(Whole { number: whole.number, precedes_loss: false })
     }
 
     /// Plays some of the batches behind `played`, up to `last`. Returns the last one that all slots have then.
     pub(super) fn play(&mut self, spool: &Spool, played: u64, last: u64) -> Result<u64> {
         let frames = spool.read(played, last, Batch::USUAL)?;
         if let Some(catalog) = frames.iter().rev().find_map(|frame| frame.header.catalog.clone()) {
-            (self.standby.given, self.standby.refused) = Default::default();
+            self.standby.given.clear();
+            self.standby.refused = None;
             self.save(|saved| {
-                saved.users.extend(users(&catalog).into_keys().map(<[u8]>::to_vec));
+                saved.note_users(&catalog);
                 saved.catalog = Some(catalog);
             })?;
         }
@@ -129,22 +170,29 @@ impl Worker {
             self.standby.failed = played + 1;
         }
         applied?;
-        Ok(self.player.positions()?[0].context("a shard of the standby is open")?.batch)
+        let lowest = self.player.lowest_position()?;
+        Ok(lowest.context("a shard of the standby is open")?.batch)
     }
 
     fn give_catalog(&mut self) {
         let standby = &mut self.standby;
         let local = &self.link.local;
-        standby.refused.take_if(|(at, _)| at.elapsed() > GRACE);
-        let Some(catalog) = self.saved.catalog.as_ref().filter(|_| standby.refused.is_none()) else { return };
+        if standby.refused.as_ref().is_some_and(|refusal| refusal.at.elapsed() <= GRACE) {
+            return;
+        }
+        standby.refused = None;
+        let Some(catalog) = &self.saved.catalog else { return };
         for server in local.servers() {
-            let key = (server.process.clone(), server.histories()[0], server.is_primary && !server.slots.is_empty());
-            if standby.given.contains(&key) || server.info.flag("loading") {
+            let has_slots = server.is_primary && !server.slots.is_empty();
+            let recipient = Recipient { process: server.process.clone(), history: server.history(), has_slots };
+            if standby.given.contains(&recipient) || server.info.flag("loading") {
                 continue;
             }
             match self.link.options.users.give(local, &server, catalog, &self.saved.users) {
-                Ok(()) => _ = standby.given.insert(key),
-                Err(error) if error.is::<Lasting>() => standby.refused = Some((Instant::now(), format!("{error:#}"))),
+                Ok(()) => _ = standby.given.insert(recipient),
+                Err(error) if error.is::<Lasting>() => {
+                    standby.refused = Some(Refusal { at: Instant::now(), why: format!("{error:#}") })
+                }
                 Err(_) => local.hurry(),
             }
         }

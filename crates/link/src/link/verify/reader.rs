@@ -44,30 +44,36 @@ impl Reader {
     }
 
     /// A connection is kept only if `work` succeeds.
-    fn at<T>(&mut self, primary: &Facts, work: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
-        let mut connection =
-            self.connections.remove(&primary.process).map_or_else(|| self.servers.connect(primary, GRACE), Ok)?;
-        let result = work(&mut connection).inspect_err(|_| self.servers.hurry())?;
-        self.connections.insert(primary.process.clone(), connection);
-        Ok(result)
+    fn with_connection<T>(&mut self, primary: &Facts, work: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
+        let mut connection = match self.connections.remove(&primary.process) {
+            Some(connection) => connection,
+            None => self.servers.connect(primary, GRACE)?,
+        };
+        let result = work(&mut connection);
+        if result.is_ok() {
+            self.connections.insert(primary.process.clone(), connection);
+        } else {
+            self.servers.hurry();
+        }
+        result
     }
 
-    fn at_first<T>(&mut self, work: impl Fn(&Deployment, &mut Connection) -> Result<T>) -> Result<T> {
+    fn at_owner_of_slot_0<T>(&mut self, work: impl Fn(&Deployment, &mut Connection) -> Result<T>) -> Result<T> {
         let servers = Arc::clone(&self.servers);
         retry(PATIENCE, || {
             let primaries = servers.all_primaries()?;
             let primary =
                 primaries.into_iter().find(|primary| primary.slots.has(0)).context("slot 0 has no primary")?;
-            self.at(&primary, |connection| work(&servers, connection))
+            self.with_connection(&primary, |connection| work(&servers, connection))
         })
     }
 
     pub(in crate::link) fn catalog(&mut self) -> Result<Catalog> {
-        self.at_first(|_, connection| read_catalog(connection))
+        self.at_owner_of_slot_0(|_, connection| read_catalog(connection))
     }
 
     pub(super) fn kept_users(&mut self, users: &KeptUsers) -> Result<BTreeSet<Vec<u8>>> {
-        self.at_first(|servers, connection| users.at(servers, connection))
+        self.at_owner_of_slot_0(|servers, connection| users.names_at(servers, connection))
     }
 
     /// The next keys; `None` at the end. After a failover or a slot migration, the scan of these slots begins again.
@@ -79,36 +85,44 @@ impl Reader {
                 (Some(scan), _) => scan,
                 (None, None) => return Ok(None),
                 (None, Some(primary)) => {
-                    let info = Info::read(&self.at(primary, |connection| connection.call(&["INFO", "keyspace"]))?);
+                    let reply = self.with_connection(primary, |connection| connection.call(&["INFO", "keyspace"]))?;
+                    let info = Info::read(&reply);
                     let dbs = info.numbered("db").map(|(db, _)| db as u16).collect();
                     Scan { primary: Arc::clone(primary), dbs, cursor: b"0".to_vec() }
                 }
             };
             let wanted = scan.primary.slots.without(&self.scanned);
             let mut keys = Vec::new();
-            while let Some(&db) = scan.dbs.last().filter(|_| keys.len() < PAGE) {
-                let reply = self.at(&scan.primary, |connection| {
+            while keys.len() < PAGE
+                && let Some(&db) = scan.dbs.last()
+            {
+                let reply = self.with_connection(&scan.primary, |connection| {
                     connection.call(&["SELECT", &db.to_string()])?;
                     items(connection.call(&[b"SCAN".as_slice(), &scan.cursor, b"COUNT", b"1000"])?)
                 })?;
                 let Ok([cursor, names]) = <[Reply; 2]>::try_from(reply) else { bail!("SCAN has an unknown reply") };
                 let names = items(names)?.into_iter().map(bytes);
-                keys.extend(names.filter(|name| wanted.has(slot_of(name))).map(|name| (db, name)));
+                keys.extend(names.filter(|name| wanted.has(slot_of(name))).map(|name| Key { db, name }));
                 scan.cursor = bytes(cursor);
-                scan.dbs.pop_if(|_| scan.cursor == b"0");
+                if scan.cursor == b"0" {
+                    scan.dbs.pop();
+                }
             }
-            // The slots that we know may be a second old, and their keys may have left meanwhile.
-            let still = match scan.dbs.is_empty() && scan.primary.cluster.is_some() {
-                true => own_slots(&self.at(&scan.primary, read_cluster)?),
-                false => Slots::all(),
-            };
-            if wanted.common(&still).is_empty() {
+            let is_done = scan.dbs.is_empty();
+            let mut covered = wanted;
+            if is_done && scan.primary.cluster.is_some() {
+                // The slots that we know may be a second old, and their keys may have left meanwhile.
+                let cluster = self.with_connection(&scan.primary, read_cluster)?;
+                covered = covered.common(&own_slots(&cluster));
+            }
+            if covered.is_empty() {
                 self.servers.hurry();
                 bail!("{} has other slots now", scan.primary.address);
             }
-            match scan.dbs.is_empty() {
-                true => self.scanned = self.scanned.and(&wanted.common(&still)),
-                false => self.scan = Some(scan),
+            if is_done {
+                self.scanned = self.scanned.and(&covered);
+            } else {
+                self.scan = Some(scan);
             }
             Ok(Some(keys))
         })
@@ -119,10 +133,10 @@ impl Reader {
         retry(PATIENCE, || {
             let mut digests = vec![None; keys.len()];
             for primary in self.servers.all_primaries()? {
-                let mut own = Vec::from_iter(keys.iter().zip(&mut digests));
-                own.retain(|((_, name), _)| primary.slots.has(slot_of(name)));
-                for of_db in own.chunk_by_mut(|(left, _), (right, _)| left.0 == right.0) {
-                    self.at(&primary, |connection| read(connection, of_db, horizon))?;
+                let mut own = Vec::from_iter(keys.iter().zip(&mut digests).map(|(key, digest)| Lookup { key, digest }));
+                own.retain(|lookup| primary.slots.has(slot_of(&lookup.key.name)));
+                for of_db in own.chunk_by_mut(|left, right| left.key.db == right.key.db) {
+                    self.with_connection(&primary, |connection| read(connection, of_db, horizon))?;
                 }
             }
             Ok(digests)
@@ -130,25 +144,32 @@ impl Reader {
     }
 }
 
+/// A key, and the place for its digest.
+struct Lookup<'l> {
+    key: &'l Key,
+    digest: &'l mut Option<u64>,
+}
+
 /// Finds the digests of keys in one database.
-fn read(connection: &mut Connection, keys: &mut [(&Key, &mut Option<u64>)], horizon: UnixMs) -> Result<()> {
-    match connection.ask(&["SELECT", &keys[0].0.0.to_string()])? {
+fn read(connection: &mut Connection, lookups: &mut [Lookup<'_>], horizon: UnixMs) -> Result<()> {
+    match connection.ask(&["SELECT", &lookups[0].key.db.to_string()])? {
         // A database that doesn't exist has no keys.
         Reply::Error(error) if error.starts_with(b"ERR") => return Ok(()),
         reply => connection.judge(reply)?,
     };
-    for some in keys.chunks_mut(PIPELINE) {
-        for ((_, name), _) in &*some {
-            connection.client.push(&[b"DUMP".as_slice(), name]);
-            connection.client.push(&[b"PEXPIRETIME".as_slice(), name]);
+    for pipeline in lookups.chunks_mut(PIPELINE) {
+        for Lookup { key, .. } in &*pipeline {
+            connection.client.push(&[b"DUMP".as_slice(), &key.name]);
+            connection.client.push(&[b"PEXPIRETIME".as_slice(), &key.name]);
         }
         connection.client.flush()?;
-        for ((_, name), found) in some {
+        for lookup in pipeline {
             let value = connection.client.receive()?;
             let expiry = connection.client.receive()?;
             if let (Reply::Bulk(payload), Reply::Int(expiry)) = (connection.judge(value)?, connection.judge(expiry)?) {
-                **found = digest(&payload, expiry, horizon)
-                    .with_context(|| format!("can't read the key {}", name.escape_ascii()))?;
+                let name = lookup.key.name.escape_ascii();
+                *lookup.digest =
+                    digest(&payload, expiry, horizon).with_context(|| format!("can't read the key {name}"))?;
             }
         }
     }
