@@ -91,6 +91,6 @@ impl Declaration {
     pub(super) fn entry(&'static self) -> Entry {
         let subcommands = Vec::from_iter(self.subcommands.iter().map(|sub| &sub.spec)).leak();
         let runs = std::iter::once(self).chain(self.subcommands).map(|command| command.run).collect();
-        (Box::leak(Box::new(Spec { subcommands, ..self.spec })), runs)
+        Entry { spec: Box::leak(Box::new(Spec { subcommands, ..self.spec })), runs }
     }
 }

@@ -11,6 +11,7 @@ use quorate_sentinel::hello::{self, CHANNEL};
 use crate::admin::{connection, info, lease, replication, script};
 use crate::control::observers::{Asked, refuse};
 use crate::control::server::Server;
+use crate::data::clients::client::LastRequest;
 use crate::data::published::Loading;
 use crate::data::replication::disk_watch::DiskState;
 use crate::data::request::dispatch::resolve;
@@ -40,7 +41,7 @@ pub fn answer(asked: &Asked<'_>, args: Args<'_>, out: &mut Vec<u8>) -> bool {
     if let Err(error) = result {
         refuse(out, asked.protocol, asked.stats, &error.wire());
     }
-    *asked.client.aside.lock() = Some((asked.server.mono(), command));
+    *asked.client.aside.lock() = Some(LastRequest { at: asked.server.mono(), command });
     true
 }
 

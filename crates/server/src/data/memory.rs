@@ -144,7 +144,8 @@ impl Memory {
 
     fn besides_now(&self, trackers: &Trackers) -> (i64, Allocator) {
         let waited = trackers.unsent();
-        let mut least_doubtful = (i64::MAX, (0, Allocator::default()));
+        let mut least_doubt = i64::MAX;
+        let mut best_sample = (0, Allocator::default());
         for _ in 0..ATTEMPTS {
             let before = self.told.load(Ordering::Relaxed);
             // Without jemalloc (tests of the library) the allocator reports zero, and no memory counts as in use.
@@ -154,16 +155,19 @@ impl Memory {
             let told = self.told.load(Ordering::Relaxed);
             // The allocator's answer may or may not include this.
             let doubt = (told - before).abs();
-            if doubt < least_doubtful.0 {
-                least_doubtful = (doubt, (allocated as i64 - told, allocator));
+            if doubt < least_doubt {
+                least_doubt = doubt;
+                best_sample = (allocated as i64 - told, allocator);
             }
             if doubt < DOUBT {
                 break;
             }
         }
         let [last, before] = &self.waited;
-        before.store(last.swap(waited.max(trackers.unsent()) as u64, Ordering::Relaxed), Ordering::Relaxed);
-        least_doubtful.1
+        let most_waited = waited.max(trackers.unsent()) as u64;
+        let previous = last.swap(most_waited, Ordering::Relaxed);
+        before.store(previous, Ordering::Relaxed);
+        best_sample
     }
 
     /// Sets the peak to the present value (CONFIG RESETSTAT).
@@ -174,15 +178,29 @@ impl Memory {
 
 /// A thread's own count. It can't be sent to another thread.
 pub struct Meter {
-    counters: Option<(ThreadLocal<u64>, ThreadLocal<u64>)>,
+    counters: Option<Counters>,
     told: i64,
+}
+
+/// The allocator's counters for one thread, in bytes since it started.
+#[derive(Clone, Copy)]
+struct Counters {
+    allocated: ThreadLocal<u64>,
+    freed: ThreadLocal<u64>,
+}
+
+impl Counters {
+    fn of_this_thread() -> Option<Counters> {
+        let allocated = thread::allocatedp::read().ok()?;
+        let freed = thread::deallocatedp::read().ok()?;
+        Some(Counters { allocated, freed })
+    }
 }
 
 impl Meter {
     /// The meter of the calling thread. It reports only changes from now on.
     pub fn new() -> Meter {
-        let counters = thread::allocatedp::read().and_then(|taken| Ok((taken, thread::deallocatedp::read()?))).ok();
-        let mut meter = Meter { counters, told: 0 };
+        let mut meter = Meter { counters: Counters::of_this_thread(), told: 0 };
         meter.told = meter.net();
         meter
     }
@@ -191,7 +209,8 @@ impl Meter {
     #[inline]
     fn net(&self) -> i64 {
         let spare = quorate_values::dict::spare_bytes_added() as i64;
-        self.counters.map_or(0, |(taken, given)| taken.get().wrapping_sub(given.get()) as i64 - spare)
+        let Some(Counters { allocated, freed }) = self.counters else { return 0 };
+        allocated.get().wrapping_sub(freed.get()) as i64 - spare
     }
 
     /// Reports all changes, however small. Otherwise a sample taken now would count them twice.

@@ -18,9 +18,14 @@ pub struct Connection {
     pub db: Option<i64>,
 }
 
-/// The connections, each with the time of its last use.
+struct Kept {
+    connection: Connection,
+    used_at: Instant,
+}
+
+/// The connections that are kept for the next MIGRATE.
 #[derive(Default)]
-pub struct Migrations(Mutex<Vec<(Instant, Connection)>>);
+pub struct Migrations(Mutex<Vec<Kept>>);
 
 impl Migrations {
     /// Number of connections (`migrate_cached_sockets`).
@@ -30,20 +35,21 @@ impl Migrations {
 
     /// Closes connections that have not been used for 10 seconds.
     pub fn close_idle(&self) {
-        self.0.lock().retain(|(used, _)| used.elapsed() < KEPT_FOR);
+        self.0.lock().retain(|kept| kept.used_at.elapsed() < KEPT_FOR);
     }
 
     pub fn take(&self, host: &[u8], port: &[u8]) -> Option<Connection> {
         let mut kept = self.0.lock();
-        let at = kept.iter().position(|(_, link)| *link.host == *host && *link.port == *port)?;
-        Some(kept.swap_remove(at).1)
+        let at =
+            kept.iter().position(|Kept { connection, .. }| *connection.host == *host && *connection.port == *port)?;
+        Some(kept.swap_remove(at).connection)
     }
 
     /// Keeps a connection, unless there are too many.
     pub fn keep(&self, connection: Connection) {
         let mut kept = self.0.lock();
         if kept.len() < MOST_KEPT {
-            kept.push((Instant::now(), connection));
+            kept.push(Kept { connection, used_at: Instant::now() });
         }
     }
 }

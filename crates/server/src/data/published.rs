@@ -84,12 +84,10 @@ pub struct Published {
     pub query_limit: usize,
     /// Seconds without a request after which a client is closed; 0 for never.
     pub timeout: u64,
-    /// The limits for normal, replica and Pub/Sub clients.
-    pub output_limits: [OutputLimit; 3],
+    pub output_limits: OutputLimits,
     /// Maximum memory of all clients together in bytes (`maxmemory-clients`).
     pub client_memory: Option<u64>,
-    /// Most pending output of a normal client in bytes, without and with CLIENT NO-EVICT.
-    pub most_pending: [usize; 2],
+    pub most_pending: MostPending,
     /// Whether none of the above can refuse a command of an authenticated client, as long as memory has room.
     pub gates_open: bool,
     /// The slot map; `None` outside a cluster.
@@ -111,6 +109,30 @@ pub struct Published {
     /// Whether nothing at all can refuse a command of an authenticated client: `gates_open`, and outside a cluster.
     /// It is also false while HOTKEYS or `import-mode` needs a look at each request.
     pub fast_path: bool,
+}
+
+/// The limit of each class of clients.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct OutputLimits {
+    pub normal: OutputLimit,
+    pub replica: OutputLimit,
+    pub pubsub: OutputLimit,
+}
+
+/// Most pending output of a normal client, in bytes.
+#[derive(Debug, Clone, Copy)]
+pub struct MostPending {
+    evictable: usize,
+    /// With CLIENT NO-EVICT, `maxmemory-clients` doesn't apply.
+    protected: usize,
+}
+
+impl MostPending {
+    /// `no_evict` is the client's CLIENT NO-EVICT.
+    #[inline(always)]
+    pub fn of(&self, no_evict: bool) -> usize {
+        if no_evict { self.protected } else { self.evictable }
+    }
 }
 
 /// `client-output-buffer-limit`: when a client that doesn't read its replies is closed.
@@ -229,9 +251,9 @@ impl Published {
             clock: Trust::Alone,
             query_limit: 0,
             timeout: 0,
-            output_limits: [OutputLimit::default(); 3],
+            output_limits: OutputLimits::default(),
             client_memory: None,
-            most_pending: [usize::MAX; 2],
+            most_pending: MostPending { evictable: usize::MAX, protected: usize::MAX },
             gates_open: true,
             cluster: None,
             slot_load: None,
@@ -292,15 +314,7 @@ impl Published {
         self.track_latency = config.latency.tracking;
         self.query_limit = config.clients.query_buffer_max as usize;
         self.timeout = config.network.timeout.map_or(0, |timeout| timeout.as_secs());
-        let limits = &config.clients.output_buffer;
-        self.output_limits = [limits.normal, limits.replica, limits.pubsub].map(|limit| OutputLimit {
-            hard: limit.hard as usize,
-            soft: limit.soft as usize,
-            seconds: limit.soft_time.as_secs(),
-        });
-        self.client_memory =
-            config.clients.memory_max.bytes(config.memory.max).map(|limit| limit.max(CLIENT_MEMORY_MIN));
-        self.most_pending = [self.client_memory, None].map(|memory| self.output_limits[0].at_once(memory));
+        self.follow_client_limits(config);
         self.imports = config.replication.import_mode;
         let counts_load = config.cluster.enabled && config.cluster.slot_stats.counts_load();
         self.slot_load = counts_load.then(|| self.slot_load.take().unwrap_or_default());
@@ -308,6 +322,20 @@ impl Published {
             following.read_only = config.replication.read_only;
             following.serves_stale = config.replication.serve_stale_data;
         }
+    }
+
+    fn follow_client_limits(&mut self, config: &Config) {
+        let limits = &config.clients.output_buffer;
+        let [normal, replica, pubsub] = [limits.normal, limits.replica, limits.pubsub].map(|limit| OutputLimit {
+            hard: limit.hard as usize,
+            soft: limit.soft as usize,
+            seconds: limit.soft_time.as_secs(),
+        });
+        self.output_limits = OutputLimits { normal, replica, pubsub };
+        let client_memory = config.clients.memory_max.bytes(config.memory.max);
+        self.client_memory = client_memory.map(|limit| limit.max(CLIENT_MEMORY_MIN));
+        self.most_pending =
+            MostPending { evictable: normal.at_once(self.client_memory), protected: normal.at_once(None) };
     }
 
     /// Whether a command must wait now. `writes` says whether it is a write.
@@ -393,7 +421,7 @@ impl Published {
     /// `client-output-buffer-limit replica`, raised to the backlog's `size` in bytes. The backlog is kept anyway, so
     /// its bytes are no reason to close a replica.
     pub fn replica_output_limit(&self, size: u64) -> OutputLimit {
-        let limit = self.output_limits[1];
+        let limit = self.output_limits.replica;
         let size = usize::try_from(size).unwrap_or(usize::MAX);
         let raised = |bytes: usize| if bytes == 0 { 0 } else { bytes.max(size) };
         OutputLimit { hard: raised(limit.hard), soft: raised(limit.soft), ..limit }

@@ -23,8 +23,16 @@ pub struct Routing {
     pub is_balanced: bool,
     /// Nodes use TLS among themselves. The first port in each address is then the one for TLS.
     pub encrypted: bool,
-    /// After CLUSTER RESET: the last map of the cluster that this node has left, and until when it redirects by this map.
-    former: Option<(Arc<Map>, Instant)>,
+    /// Set after CLUSTER RESET.
+    former: Option<FormerMap>,
+}
+
+/// The last map of a cluster that this node has left.
+#[derive(Debug, Clone)]
+struct FormerMap {
+    map: Arc<Map>,
+    /// The node redirects by this map until then.
+    until: Instant,
 }
 
 pub const TRY_AGAIN: &str = "TRYAGAIN Multiple keys request during rehashing of slot";
@@ -34,8 +42,10 @@ const AFTER_RESET: Duration = Duration::from_secs(60);
 
 impl Routing {
     pub fn new(map: Arc<Map>, config: &Config) -> Routing {
+        let is_settled = !map.has_moving() && !map.holds_any();
+        let has_all = is_settled && (0..quorate_cluster::SLOTS).all(|slot| map.is_ours(slot));
         Routing {
-            has_all: !map.has_moving() && !map.holds_any() && (0..quorate_cluster::SLOTS).all(|slot| map.is_ours(slot)),
+            has_all,
             map,
             reads_when_down: config.cluster.reads_when_down,
             is_balanced: config.cluster.balance,
@@ -48,19 +58,24 @@ impl Routing {
 
     /// Makes this routing the successor of `before`.
     pub fn after(mut self, before: Option<&Routing>) -> Routing {
-        if let Some(before) = before.filter(|_| self.map.is_blank()) {
-            let left = before.map.is_ok.then(|| (Arc::clone(&before.map), Instant::now() + AFTER_RESET));
-            self.former = left.or_else(|| before.former.clone());
+        if let Some(before) = before
+            && self.map.is_blank()
+        {
+            self.former = if before.map.is_ok {
+                Some(FormerMap { map: Arc::clone(&before.map), until: Instant::now() + AFTER_RESET })
+            } else {
+                before.former.clone()
+            };
         }
         self
     }
 
-    /// The error for a slot without an owner.
+    /// The error for a slot without an owner. `other_port` is [`Routing::speaks_otherwise`].
     #[cold]
-    pub fn unserved(&self, slot: u16, otherwise: bool) -> CommandError {
-        let former = self.former.as_ref().filter(|(map, until)| !map.is_ours(slot) && Instant::now() < *until);
-        match former.and_then(|(map, _)| map.owner(slot)) {
-            Some(owner) => error(self, slot, Route::Moved(owner), otherwise),
+    pub fn unserved(&self, slot: u16, other_port: bool) -> CommandError {
+        let former = self.former.as_ref().filter(|former| !former.map.is_ours(slot) && Instant::now() < former.until);
+        match former.and_then(|former| former.map.owner(slot)) {
+            Some(owner) => error(self, slot, Route::Moved(owner), other_port),
             None => CommandError::text("CLUSTERDOWN Hash slot not served"),
         }
     }
@@ -97,15 +112,15 @@ impl Routing {
     }
 }
 
-/// The error for a request that may not run here. `otherwise` is [`Routing::speaks_otherwise`].
-pub fn error(routing: &Routing, slot: u16, route: Route<'_>, otherwise: bool) -> CommandError {
-    let told = |word: &str, node: &NodeEndpoint| {
-        let text = format!("{word} {slot} {}:{}", routing.endpoint(node), node.port_for(otherwise));
+/// The error for a request that may not run here. `other_port` is [`Routing::speaks_otherwise`].
+pub fn error(routing: &Routing, slot: u16, route: Route<'_>, other_port: bool) -> CommandError {
+    let redirection = |word: &str, node: &NodeEndpoint| {
+        let text = format!("{word} {slot} {}:{}", routing.endpoint(node), node.port_for(other_port));
         CommandError::Text(Cow::Owned(text))
     };
     match route {
-        Route::Moved(node) => told("MOVED", node),
-        Route::Ask(node) => told("ASK", node),
+        Route::Moved(node) => redirection("MOVED", node),
+        Route::Ask(node) => redirection("ASK", node),
         Route::TryAgain => CommandError::text(TRY_AGAIN),
         Route::Unserved => CommandError::text("CLUSTERDOWN Hash slot not served"),
         Route::Here | Route::HereIfPresent => unreachable!("a request that runs here needs no redirection"),

@@ -76,7 +76,7 @@ pub struct Scripts {
 
 impl Scripts {
     pub fn source(&self, id: &ScriptId) -> Option<Arc<[u8]>> {
-        self.cache.get(id).map(|(source, _)| source)
+        self.cache.get(id).map(|cached| cached.source)
     }
 
     pub fn exists(&self, id: &ScriptId) -> bool {
@@ -270,7 +270,10 @@ impl Run {
 }
 
 /// Marks a script as busy until it is dropped: see `net.rs`.
-pub struct Busy(Arc<Data>, Arc<Run>);
+pub struct Busy {
+    data: Arc<Data>,
+    run: Arc<Run>,
+}
 
 impl Busy {
     /// From now on, clients that have to wait for the script get -BUSY.
@@ -278,16 +281,16 @@ impl Busy {
         *run.busy.lock() = Some(what);
         *data.scripts.busy.write() += 1;
         data.scripts.any_busy.store(true, Ordering::Relaxed);
-        Busy(data, run)
+        Busy { data, run }
     }
 }
 
 impl Drop for Busy {
     fn drop(&mut self) {
-        *self.1.busy.lock() = None;
-        let mut busy = self.0.scripts.busy.write();
+        *self.run.busy.lock() = None;
+        let mut busy = self.data.scripts.busy.write();
         *busy -= 1;
-        self.0.scripts.any_busy.store(*busy > 0, Ordering::Relaxed);
+        self.data.scripts.any_busy.store(*busy > 0, Ordering::Relaxed);
     }
 }
 
@@ -380,9 +383,12 @@ impl Interpreter {
             return true;
         }
         // Another thread has already compiled it without an error.
-        let Some((_, usage)) = scripts.cache.get(id).filter(|(source, _)| self.engine.load(source).is_ok()) else {
+        let Some(cache::Cached { source, usage }) = scripts.cache.get(id) else {
             return false;
         };
+        if self.engine.load(&source).is_err() {
+            return false;
+        }
         scripts.cache.touch(&usage);
         self.note_compiled(*id, usage);
         true

@@ -25,7 +25,7 @@ fn server_commands() -> &'static [&'static Spec] {
 /// Unit tests begin in the middle of the program.
 #[cfg(test)]
 fn server_commands() -> &'static [&'static Spec] {
-    SERVER_COMMANDS.get_or_init(|| crate::admin::table().iter().map(|(spec, _)| *spec).collect())
+    SERVER_COMMANDS.get_or_init(|| crate::admin::table().iter().map(|entry| entry.spec).collect())
 }
 
 #[derive(Clone, Copy)]
@@ -80,11 +80,18 @@ pub struct Table {
     commands: Vec<&'static Command>,
     /// A hash table with open addressing. It has each name in lower and in upper case, because nearly all clients use
     /// one of these.
-    cells: Vec<(Word, Option<&'static Command>)>,
+    cells: Vec<Cell>,
     /// The top-level commands before any rename.
     originals: Vec<&'static Command>,
     count: usize,
     catalog: Catalog,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Cell {
+    spelling: Word,
+    /// `None` if the cell is free.
+    command: Option<&'static Command>,
 }
 
 const CELLS: usize = 2048;
@@ -95,13 +102,19 @@ pub fn table() -> &'static Table {
     TABLE.get_or_init(|| Table::build(quorate_commands::TABLE, server_commands(), RENAMES.get().unwrap_or(&Vec::new())))
 }
 
-/// The renames of `rename-command`: (old name, new name). The new name is empty for a disabled command.
-static RENAMES: OnceLock<Vec<(&'static str, String)>> = OnceLock::new();
+/// One `rename-command`.
+struct Rename {
+    old: &'static str,
+    /// Empty for a disabled command.
+    new: String,
+}
+
+static RENAMES: OnceLock<Vec<Rename>> = OnceLock::new();
 
 /// Collects the renames before the table is built.
 #[derive(Default)]
 pub struct Names {
-    renames: Vec<(&'static str, String)>,
+    renames: Vec<Rename>,
 }
 
 impl Names {
@@ -111,16 +124,16 @@ impl Names {
     /// In Redis' words: there is no such command, or the new name is taken.
     pub fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<(), &'static str> {
         let own = || quorate_commands::TABLE.iter().chain(server_commands()).copied();
-        let is_renamed = |spec: &Spec| self.renames.iter().any(|(old, _)| *old == spec.name);
+        let is_renamed = |spec: &Spec| self.renames.iter().any(|rename| rename.old == spec.name);
         let spec = own().find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(from) && !is_renamed(spec));
         let Some(spec) = spec else { return Err("No such command in rename-command") };
         let to = String::from_utf8_lossy(to).to_lowercase();
-        let is_taken =
-            own().any(|spec| spec.name == to && !is_renamed(spec)) || self.renames.iter().any(|(_, new)| *new == to);
+        let is_taken = own().any(|spec| spec.name == to && !is_renamed(spec))
+            || self.renames.iter().any(|rename| rename.new == to);
         if !to.is_empty() && is_taken {
             return Err("Target command name already exists");
         }
-        self.renames.push((spec.name, to));
+        self.renames.push(Rename { old: spec.name, new: to });
         Ok(())
     }
 
@@ -133,31 +146,33 @@ impl Names {
 }
 
 impl Table {
-    fn build(data: &[&'static Spec], server: &[&'static Spec], renames: &[(&'static str, String)]) -> Table {
+    fn build(data: &[&'static Spec], server: &[&'static Spec], renames: &[Rename]) -> Table {
         let mut count = 0;
         let mut commands: Vec<_> = data.iter().chain(server).map(|spec| join(spec, None, &mut count)).collect();
         let catalog = catalog(&commands);
         let originals = commands.clone();
         for command in &mut commands {
-            if let Some((_, name)) = renames.iter().find(|(old, _)| *old == command.spec.name) {
+            if let Some(rename) = renames.iter().find(|rename| rename.old == command.spec.name) {
                 // It is never freed, as the table lives as long as the process.
-                *command = Box::leak(Box::new(Command { name: name.clone(), ..Command::clone(command) }));
+                *command = Box::leak(Box::new(Command { name: rename.new.clone(), ..Command::clone(command) }));
             }
         }
         commands.retain(|command| !command.name.is_empty());
         commands.sort_by_key(|command| &command.name);
-        let mut cells = vec![(Word::default(), None); CELLS];
+        let mut cells = vec![Cell::default(); CELLS];
+        let mut insert = |spelling: Word, command: &'static Command| {
+            let mut at = spelling.cell();
+            while cells[at].command.is_some() {
+                at = (at + 1) % CELLS;
+            }
+            cells[at] = Cell { spelling, command: Some(command) };
+        };
         for command in &commands {
-            let lower = command.name.to_ascii_lowercase();
-            let upper = command.name.to_ascii_uppercase();
-            let spellings = [lower, upper].map(|name| Word::of(name.as_bytes()));
-            let differ = spellings[0] != spellings[1];
-            for spelling in &spellings[..1 + usize::from(differ)] {
-                let mut at = spelling.cell();
-                while cells[at].1.is_some() {
-                    at = (at + 1) % CELLS;
-                }
-                cells[at] = (*spelling, Some(*command));
+            let lower = Word::of(command.name.to_ascii_lowercase().as_bytes());
+            let upper = Word::of(command.name.to_ascii_uppercase().as_bytes());
+            insert(lower, command);
+            if upper != lower {
+                insert(upper, command);
             }
         }
         Table { commands, cells, originals, count, catalog }
@@ -179,8 +194,8 @@ impl Table {
     #[inline]
     fn at(&self, word: Word, name: &[u8]) -> Option<&'static Command> {
         let mut at = word.cell();
-        while let &(other, Some(command)) = &self.cells[at] {
-            if other == word && (word.is_whole() || command.name.as_bytes().eq_ignore_ascii_case(name)) {
+        while let Cell { spelling, command: Some(command) } = self.cells[at] {
+            if spelling == word && (word.is_whole() || command.name.as_bytes().eq_ignore_ascii_case(name)) {
                 return Some(command);
             }
             at = (at + 1) % CELLS;
@@ -359,7 +374,7 @@ mod tests {
 
     #[test]
     fn a_renamed_command_is_called_by_its_new_name_only_and_stays_the_same_command() {
-        let renames = [("exec", "fire".to_owned()), ("flushall", String::new())];
+        let renames = [Rename { old: "exec", new: "fire".to_owned() }, Rename { old: "flushall", new: String::new() }];
         let table = Table::build(quorate_commands::TABLE, server_commands(), &renames);
         let command = table.find(b"FIRE").expect("it has this name now");
         assert_eq!((command.spec.name, &*command.full_name), ("exec", "exec"));

@@ -19,6 +19,7 @@ use crate::data::clients::output_limit;
 use crate::data::mail::Mail;
 use crate::data::published::Role;
 use crate::data::state::Data;
+use crate::data::stats::slowlog::Sender;
 use crate::data::table::Command;
 
 pub struct Waiter {
@@ -42,8 +43,8 @@ pub struct Waiter {
     /// It may be served without a change of its keys, so the upkeep thread runs it again in each round.
     polls: bool,
     pub(super) over: AtomicBool,
-    /// The client's address and name, for the slow log.
-    pub(super) whose: (String, Vec<u8>),
+    /// For the slow log.
+    pub(super) sender: Sender,
     /// Set if the client tracks the keys that it reads (CLIENT TRACKING).
     pub(super) holder: Option<Holder>,
     /// The user whose rules apply when the request runs again; `None` for connections of the server itself.
@@ -236,7 +237,7 @@ pub fn begin(
         wakes_on_loss: block.wakes_on_loss,
         polls: block.polls,
         over: AtomicBool::new(false),
-        whose: (session.peer.remote(), session.name.clone()),
+        sender: Sender { address: session.peer.remote(), name: session.name.clone() },
         holder: session.tracking.as_ref().filter(|tracking| tracking.remembers()).map(|_| Holder(client.id.0)),
         user: Mutex::new(session.user.clone()),
     });

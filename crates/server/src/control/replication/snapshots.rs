@@ -234,7 +234,7 @@ fn send_live(
 ) {
     // Writers never wait for a replica. If more than the replicas' hard output limit waits to be sent, the snapshot
     // fails.
-    let limit = server.published().output_limits[1].hard;
+    let limit = server.published().output_limits.replica.hard;
     snapshot.bound(if limit == 0 { usize::MAX } else { limit }, Duration::ZERO);
     let told = Cell::new(Instant::now());
     let stop = || cancelled.load(Ordering::Acquire);

@@ -52,11 +52,17 @@ pub struct Client {
     pub worker: usize,
     /// The client is to be closed. The owning thread does that at its next check.
     pub condemned: AtomicBool,
-    /// When the observers' thread last heard from it, and the last command there.
-    pub aside: Mutex<Option<(Mono, &'static Command)>>,
+    /// Its last request that the observers' thread has answered.
+    pub aside: Mutex<Option<LastRequest>>,
     /// The user whose rules the observers' thread applies to it; `None` if that user may do everything.
     pub limits: Mutex<Option<Arc<User>>>,
     pub(super) cell: SessionCell,
+}
+
+#[derive(Clone, Copy)]
+pub struct LastRequest {
+    pub at: Mono,
+    pub command: &'static Command,
 }
 
 impl Client {

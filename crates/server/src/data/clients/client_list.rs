@@ -26,9 +26,9 @@ pub fn describe(client: &Client, session: &Session, now: Now, under_way: usize) 
     let name = String::from_utf8_lossy(&session.name);
     let multi = session.transaction.as_ref().map_or(-1, |transaction| transaction.queue.len() as i64);
     // While a connection was set aside, another thread has recorded its last command.
-    let aside = client.aside.lock().filter(|(at, _)| *at > session.active_at);
-    let active_at = aside.map_or(session.active_at, |(at, _)| at);
-    let last_command = aside.map(|(_, command)| command).or(session.last_command);
+    let aside = client.aside.lock().filter(|request| request.at > session.active_at);
+    let active_at = aside.map_or(session.active_at, |request| request.at);
+    let last_command = aside.map(|request| request.command).or(session.last_command);
     let command = last_command.map_or("NULL", |command| command.full_name.as_str());
     // A command counts when it has ended.
     let is_running = under_way > 0 || is_waiting(session);

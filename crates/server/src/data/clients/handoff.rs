@@ -71,7 +71,7 @@ impl UpstreamHandle {
 pub struct Batch {
     pub client: Arc<Client>,
     pub settings: ConnectionSettings,
-    /// Scripts of this server that the requests name.
+    /// The sources of this server's scripts that the requests name, by their IDs.
     pub scripts: Vec<(ScriptId, Arc<[u8]>)>,
     pub requests: Vec<u8>,
     /// One entry for each request.

@@ -26,7 +26,7 @@ pub fn of_class(published: &Published, session: &Session) -> OutputLimit {
     if session.is_peer() {
         return OutputLimit::default();
     }
-    published.output_limits[if session.is_subscriber() { 2 } else { 0 }]
+    if session.is_subscriber() { published.output_limits.pubsub } else { published.output_limits.normal }
 }
 
 /// Most bytes of output that may be pending for a client; `usize::MAX` without a limit.
@@ -37,7 +37,7 @@ pub fn most_pending(published: &Published, session: &Session) -> usize {
     } else if session.is_subscriber() {
         of_class(published, session).at_once(published.client_memory.filter(|_| !session.no_evict))
     } else {
-        published.most_pending[usize::from(session.no_evict)]
+        published.most_pending.of(session.no_evict)
     }
 }
 
@@ -50,7 +50,7 @@ pub fn of(published: &Published, session: &Session) -> usize {
 /// The same if [`Session::is_plain`] is known to hold.
 #[inline(always)]
 pub fn of_plain_client(published: &Published, session: &Session) -> usize {
-    published.most_pending[usize::from(session.no_evict)].saturating_add(session.sent)
+    published.most_pending.of(session.no_evict).saturating_add(session.sent)
 }
 
 /// Marks a client whose reply was cut for closing. Frees its output behind the first `kept` bytes, of which none is sent.

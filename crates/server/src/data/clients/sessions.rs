@@ -166,7 +166,8 @@ impl<'b> Everyone<'_, 'b> {
     }
 
     pub fn session<'s>(&'s mut self, client: &'s Client) -> SessionMut<'s> {
-        self.split(client).0
+        let (session, _) = self.split(client);
+        session
     }
 
     /// The session of a client, together with the keyspace.
@@ -344,7 +345,8 @@ impl Private {
     }
 
     pub fn session(&mut self) -> SessionMut<'_> {
-        self.split().1
+        let (_, session) = self.split();
+        session
     }
 
     pub fn split(&mut self) -> (&Arc<Client>, SessionMut<'_>) {

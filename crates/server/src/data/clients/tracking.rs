@@ -57,34 +57,44 @@ impl Tracking {
 
     /// The keys of a message that this client gets; `None` means all keys.
     pub fn keys_of<'n>(&self, note: &'n Note) -> Option<Vec<&'n [u8]>> {
-        let minds = |by: u64| !(self.noloop && by == self.queue.client.0);
-        match note {
+        let is_wanted = |stale: &StaleKey| !self.noloop || stale.changed_by != self.queue.client.0;
+        let is_broadcast = self.mode == Mode::Broadcast;
+        let keys = match note {
+            Note::All => return None,
             // The key may have been recorded before the client switched to broadcast mode.
-            Note::Read(..) if self.mode == Mode::Broadcast => Some(Vec::new()),
-            Note::Read(key, by) => Some(if minds(*by) { vec![key] } else { Vec::new() }),
-            Note::Changed(_) if self.mode != Mode::Broadcast => Some(Vec::new()),
-            Note::Changed(keys) => Some(keys.iter().filter(|(_, by)| minds(*by)).map(|(key, _)| &**key).collect()),
-            Note::All => None,
-        }
+            Note::Read(stale) if !is_broadcast && is_wanted(stale) => vec![&*stale.key],
+            Note::Changed(keys) if is_broadcast => {
+                keys.iter().filter(|stale| is_wanted(stale)).map(|stale| &*stale.key).collect()
+            }
+            Note::Read(_) | Note::Changed(_) => Vec::new(),
+        };
+        Some(keys)
     }
 }
 
 /// The ID of the client that gets the invalidation messages; 0 if they are not redirected, -1 without tracking.
 pub fn redirect(tracking: Option<&Tracking>) -> i64 {
-    tracking.map_or(-1, |tracking| tracking.redirect.map_or(0, |id| id.0 as i64))
+    let Some(tracking) = tracking else { return -1 };
+    tracking.redirect.map_or(0, |id| id.0 as i64)
 }
 
 /// Bytes that a queued message takes besides its keys, rounded up: its allocation and its place in the queue.
 const NOTE_BYTES: usize = 128;
 
-/// An invalidation message: stale keys, each with the ID of the client that changed it. The ID is 0 if that is unknown
-/// or there is none.
+#[derive(Debug)]
+pub struct StaleKey {
+    pub key: Box<[u8]>,
+    /// The ID of the client that changed it; 0 if that is unknown or there is none.
+    pub changed_by: u64,
+}
+
+/// An invalidation message.
 #[derive(Debug)]
 pub enum Note {
     /// A key that the client has read.
-    Read(Box<[u8]>, u64),
+    Read(StaleKey),
     /// Changed keys, for clients in broadcast mode.
-    Changed(Vec<(Box<[u8]>, u64)>),
+    Changed(Vec<StaleKey>),
     /// All keys.
     All,
 }
@@ -92,8 +102,8 @@ pub enum Note {
 impl Note {
     pub fn queued_bytes(&self) -> usize {
         let keys = match self {
-            Note::Read(key, _) => key.len(),
-            Note::Changed(keys) => keys.iter().map(|key| size_of_val(key) + key.0.len()).sum(),
+            Note::Read(stale) => stale.key.len(),
+            Note::Changed(keys) => keys.iter().map(|stale| size_of::<StaleKey>() + stale.key.len()).sum(),
             Note::All => 0,
         };
         NOTE_BYTES + keys

@@ -240,10 +240,18 @@ fn allocate_beside(entry: &Record, arena: &Cell<u32>) {
 struct Mover {
     data: Arc<Data>,
     member: Member,
-    /// Bytes that were still wasted after the last pass, and until when that counts as unavoidable.
-    settled: Option<(u64, Instant)>,
+    settled: Option<Settled>,
     /// Index of the arena that serves this thread.
     arena: Cell<u32>,
+}
+
+/// The result of the last complete pass.
+#[derive(Clone, Copy)]
+struct Settled {
+    /// Bytes that were still wasted.
+    wasted: u64,
+    /// They count as unavoidable until then.
+    until: Instant,
 }
 
 impl Mover {
@@ -254,8 +262,10 @@ impl Mover {
                 self.data.defrag.running.store(effort, Ordering::Relaxed);
                 let began = Instant::now();
                 let is_done = self.move_all(effort);
-                self.settled =
-                    is_done.then(|| (wasted(), Instant::now() + TRUST * began.elapsed().max(CHECK_INTERVAL)));
+                self.settled = is_done.then(|| Settled {
+                    wasted: wasted(),
+                    until: Instant::now() + TRUST * began.elapsed().max(CHECK_INTERVAL),
+                });
                 self.data.defrag.running.store(0, Ordering::Relaxed);
             }
             self.data.defrag.rounds.fetch_add(1, Ordering::Relaxed);
@@ -292,7 +302,7 @@ impl Mover {
         let is_loading = self.data.published().loading != Loading::No;
         let effort = effort(&config.defrag, allocator.allocated, wasted).filter(|_| !is_loading).max(urgent);
         self.data.defrag.note(effort.is_some());
-        let settled = self.settled.filter(|(_, until)| Instant::now() < *until).map_or(0, |(bytes, _)| bytes);
+        let settled = self.settled.filter(|settled| Instant::now() < settled.until).map_or(0, |settled| settled.wasted);
         effort.filter(|_| wasted > settled + settled / 10)
     }
 

@@ -100,11 +100,16 @@ pub struct Evictor {
 struct State {
     /// Sorted: the best candidate is the last.
     pool: Vec<Candidate>,
-    /// The time of the last draw, and the number of evictions at that time that need no other.
-    drawn: Option<(UnixMs, usize)>,
+    drawn: Option<LastDraw>,
     /// Since when memory has been over the limit.
     exceeded_since: Option<Instant>,
     rechecked_at: Option<Instant>,
+}
+
+struct LastDraw {
+    at: UnixMs,
+    /// Number of further evictions at that time that need no other draw.
+    evictions_left: usize,
 }
 
 struct Candidate {
@@ -253,12 +258,12 @@ fn evict_one(
     // For a random choice, one entry is as good as the best of many.
     let samples = if by == By::Random { 1 } else { caller.published.memory.samples.max(1) as usize };
     for _ in 0..DRAWS_MAX {
-        match drawn.as_mut().filter(|(at, _)| *at == scope.now) {
-            Some((_, left @ 1..)) if !pool.is_empty() => *left -= 1,
+        match drawn.as_mut().filter(|last| last.at == scope.now) {
+            Some(recent) if recent.evictions_left > 0 && !pool.is_empty() => recent.evictions_left -= 1,
             recent => {
                 let evictions = if recent.is_some() { SHARED_BY } else { 1 };
                 draw(data, locker, scope, samples * evictions, among, by, pool);
-                *drawn = Some((scope.now, evictions - 1));
+                *drawn = Some(LastDraw { at: scope.now, evictions_left: evictions - 1 });
             }
         }
         while let Some(candidate) = pool.pop() {

@@ -69,9 +69,22 @@ pub struct Destination {
 /// Slots that have moved from this node to another one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SlotMove {
-    /// The addresses of this node and of the new one, for clients without TLS and for those with TLS.
-    pub addresses: [(String, String); 2],
+    pub addresses: MoveAddresses,
     pub slots: Slots,
+}
+
+/// The addresses of a move, for each kind of client.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MoveAddresses {
+    pub without_tls: Ends,
+    pub with_tls: Ends,
+}
+
+/// The addresses of this node and of the new one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Ends {
+    pub source: String,
+    pub target: String,
 }
 
 /// An event with its sequence number.
@@ -157,7 +170,8 @@ impl Notice {
                 begin("SMIGRATED", 3);
                 reply.array(moves.len());
                 for SlotMove { addresses, slots } in moves {
-                    let (source, target) = &addresses[usize::from(to.is_encrypted)];
+                    let Ends { source, target } =
+                        if to.is_encrypted { &addresses.with_tls } else { &addresses.without_tls };
                     reply.array(3);
                     reply.bulk(source.as_bytes());
                     reply.bulk(target.as_bytes());
@@ -332,7 +346,8 @@ mod tests {
     #[test]
     fn each_event_has_the_form_that_all_clients_accept() {
         let slots: Slots = [3, 5, 6, 7].into_iter().collect();
-        let addresses = [("a:1", "b:2"), ("a:3", "b:4")].map(|(from, to)| (from.to_owned(), to.to_owned()));
+        let ends = |source: &str, target: &str| Ends { source: source.to_owned(), target: target.to_owned() };
+        let addresses = MoveAddresses { without_tls: ends("a:1", "b:2"), with_tls: ends("a:3", "b:4") };
         let moved = Event::SlotsMigrated(vec![SlotMove { addresses, slots: slots.clone() }]);
         let table = [
             (Event::Migrating, ">4 $9 MIGRATING :7 :10 $5 [\"a\"] "),

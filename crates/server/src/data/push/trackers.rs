@@ -9,7 +9,7 @@ use quorate_keyspace::{Holder, Stale};
 
 use crate::data::clients::id::ClientId;
 use crate::data::clients::prefixes::{self, Prefixes};
-use crate::data::clients::tracking::{Note, Queue};
+use crate::data::clients::tracking::{Note, Queue, StaleKey};
 
 type Queues = BTreeMap<ClientId, Arc<Queue>>;
 
@@ -94,7 +94,7 @@ impl Trackers {
             match stale {
                 Stale::Key { key, holders, by, changed: is_change } => {
                     if !holders.is_empty() {
-                        let note = Arc::new(Note::Read(key.clone(), by));
+                        let note = Arc::new(Note::Read(StaleKey { key: key.clone(), changed_by: by }));
                         let clients = self.clients.lock();
                         let queues = holders.iter().filter_map(|&Holder(client)| clients.get(&ClientId(client)));
                         for queue in queues {
@@ -128,7 +128,8 @@ impl Trackers {
         let mut by_prefix = BTreeMap::new();
         for (key, by) in &changed {
             for (prefix, queues) in prefixes::matching(&known, key) {
-                by_prefix.entry(prefix).or_insert_with(|| (queues, Vec::new())).1.push((key.clone(), *by));
+                let (_, keys) = by_prefix.entry(prefix).or_insert_with(|| (queues, Vec::new()));
+                keys.push(StaleKey { key: key.clone(), changed_by: *by });
             }
         }
         for (queues, keys) in by_prefix.into_values() {

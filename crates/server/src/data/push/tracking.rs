@@ -197,7 +197,7 @@ pub fn limit_exclusively(data: &Data, exclusive: &mut quorate_keyspace::Exclusiv
 mod tests {
     use super::*;
     use crate::data::clients::prefixes::Prefixes;
-    use crate::data::clients::tracking::{Mode, Tracking};
+    use crate::data::clients::tracking::{Mode, StaleKey, Tracking};
     use crate::data::push::trackers::Trackers;
 
     fn tracking(client: u64, mode: Mode, noloop: bool) -> Tracking {
@@ -208,8 +208,9 @@ mod tests {
 
     #[test]
     fn a_client_hears_of_what_its_mode_is_about_and_not_of_its_own_changes_unless_it_wants_to() {
-        let read = Note::Read(b"k"[..].into(), 1);
-        let changed = Note::Changed(vec![(b"a"[..].into(), 1), (b"b"[..].into(), 2), (b"c"[..].into(), 0)]);
+        let stale = |key: &[u8], changed_by| StaleKey { key: key.into(), changed_by };
+        let read = Note::Read(stale(b"k", 1));
+        let changed = Note::Changed(vec![stale(b"a", 1), stale(b"b", 2), stale(b"c", 0)]);
         let hears = |note: &Note, client, mode, noloop| -> Option<Vec<String>> {
             let keys = tracking(client, mode, noloop).keys_of(note);
             keys.map(|keys| keys.into_iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect())

@@ -46,9 +46,17 @@ pub struct DiskWatch {
 
 #[derive(Default)]
 struct Seen {
-    /// For each kind with a call under way: the number of ended calls, and since when it is the same.
-    pending: [Option<(u64, Mono)>; CALLS.len()],
+    /// By [`DiskCall`]; `None` if no call of that kind is under way.
+    pending: [Option<Pending>; CALLS.len()],
     looked_at: Mono,
+}
+
+#[derive(Clone, Copy)]
+struct Pending {
+    /// Number of calls that have ended.
+    ended: u64,
+    /// That number is the same since then.
+    since: Mono,
 }
 
 impl DiskWatch {
@@ -68,12 +76,22 @@ impl DiskWatch {
         let mut state = DiskState::Works;
         for (call, pending) in CALLS.into_iter().zip(&mut seen.pending) {
             let ended = self.ended[call as usize].load(Ordering::Relaxed);
-            let before = pending.filter(|(before, _)| *before == ended && !looked_away);
-            *pending =
-                (self.begun[call as usize].load(Ordering::Relaxed) > ended).then(|| before.unwrap_or((ended, now)));
-            if pending.is_some_and(|(_, since)| now.since(since) >= HUNG_AFTER) {
-                let blocks =
-                    matches!(call, DiskCall::Append | DiskCall::Store) || (call == DiskCall::Sync && syncs_each_write);
+            let begun = self.begun[call as usize].load(Ordering::Relaxed);
+            if begun <= ended {
+                *pending = None;
+                continue;
+            }
+            let since = match *pending {
+                Some(before) if before.ended == ended && !looked_away => before.since,
+                _ => now,
+            };
+            *pending = Some(Pending { ended, since });
+            if now.since(since) >= HUNG_AFTER {
+                let blocks = match call {
+                    DiskCall::Append | DiskCall::Store => true,
+                    DiskCall::Sync => syncs_each_write,
+                    DiskCall::Save => false,
+                };
                 state = state.max(if blocks { DiskState::BlocksWrites } else { DiskState::Hangs });
             }
         }

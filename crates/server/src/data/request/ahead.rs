@@ -37,7 +37,15 @@ struct Foreseen {
     /// Range of its words in `Ahead::spans`. Those spans are relative to `at`.
     first: u32,
     behind: u32,
-    keyed: Option<(&'static Command, Place)>,
+    keyed: Option<Keyed>,
+}
+
+/// The command of a request whose first argument is its only key, and the place of that key.
+#[derive(Clone, Copy)]
+pub(crate) struct Keyed {
+    pub(crate) command: &'static Command,
+    /// It is computed for the database that was selected during the look ahead.
+    pub(crate) place: Place,
 }
 
 /// The next request to run.
@@ -47,9 +55,8 @@ pub(crate) struct Next<'a> {
     pub(crate) raw: &'a [u8],
     /// Spans of its words in `raw`.
     spans: &'a [Span],
-    /// Its command and the place of its key, if its first argument is its only key and the number of arguments is right.
-    /// The place is computed for the database that was selected during the look ahead.
-    pub(crate) keyed: Option<(&'static Command, Place)>,
+    /// Set if its first argument is its only key, and the number of arguments is right.
+    pub(crate) keyed: Option<Keyed>,
 }
 
 impl<'a> Next<'a> {
@@ -90,27 +97,33 @@ impl Ahead {
         self.requests.len() == TOGETHER || self.places.len() >= MOST_KEYS
     }
 
-    /// Finds requests in `input` from `at` on until it is full. Calls `each` with the place of each of their keys.
-    pub(crate) fn find(&mut self, db: Db, input: &[u8], mut at: usize, each: impl Fn(Place)) {
+    /// Finds requests in `input` from `at` on until it is full. Calls `prefetch` with the place of each of their keys.
+    pub(crate) fn find(&mut self, db: Db, input: &[u8], mut at: usize, prefetch: impl Fn(Place)) {
         let table = table();
         while !self.is_full() {
             let first = self.spans.len();
             let Some(len) = find_whole(&input[at..], &mut self.spans) else { return };
             let spans = &self.spans[first..];
             let raw = &input[at..];
-            let mut note = |key: &[u8]| {
+            let mut note_key = |key: &[u8]| {
                 let place = Place::of(db, key);
-                each(place);
+                prefetch(place);
                 self.places.push(place);
                 place
             };
             let command = table.find(word(spans[0], raw)).filter(|command| command.spec.arity.accepts(spans.len()));
             let keyed = match command {
-                Some(command) if command.has_one_key_first => spans.get(1).map(|&key| (command, note(word(key, raw)))),
+                Some(command) if command.has_one_key_first => match spans.get(1) {
+                    Some(&key) => {
+                        let place = note_key(word(key, raw));
+                        Some(Keyed { command, place })
+                    }
+                    None => None,
+                },
                 Some(command) if !command.spec.keys.is_empty() => {
                     let words: Words<'_> = spans.iter().map(|&span| word(span, raw)).collect();
                     for key in command.spec.keys_of(Args::new(&words)) {
-                        let _ = note(key);
+                        note_key(key);
                     }
                     None
                 }
@@ -180,7 +193,7 @@ mod tests {
                 assert_eq!((words[3], next.len()), (&b""[..], 3));
                 assert_eq!(words[..3], next.words()[..]);
                 assert_eq!(words[..3], [&b"SET"[..], &key, b"*1\r\n"]);
-                let keyed = next.keyed.map(|(command, place)| (command.spec.name, place));
+                let keyed = next.keyed.map(|Keyed { command, place }| (command.spec.name, place));
                 assert_eq!((next.raw, keyed), (&requests[taken][..], Some(("set", Place::of(Db(3), &key)))));
                 at += next.raw.len();
                 taken += 1;

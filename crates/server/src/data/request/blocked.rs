@@ -183,7 +183,7 @@ fn try_serve(data: &Arc<Data>, local: &mut Local, view: &mut KeyView<'_>, waiter
         waiter.over.store(false, Ordering::Release);
         return;
     }
-    slow::note_served(data, local, (waiter.command, args), nanos(began.elapsed()), &waiter.whose);
+    slow::note_served(data, local, waiter.command, args, nanos(began.elapsed()), &waiter.sender);
     if local.published.measures_load {
         // The request has counted when it blocked.
         let load = Load { nanos: nanos(began.elapsed()), bytes_in: 0, bytes_out: reply.len() as u64 };

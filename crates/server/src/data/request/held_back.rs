@@ -17,11 +17,18 @@ const MOST_CALLS: usize = 4096;
 pub struct HeldBack {
     /// The number of changes.
     pub dirty: u64,
-    /// Commands that have run: each with its duration in nanoseconds and its outcome.
-    calls: SmallVec<[(&'static Command, u64, Verdict); 8]>,
+    calls: SmallVec<[Call; 8]>,
     messages: Vec<Message>,
     /// For MONITOR.
     pub lines: Vec<Vec<u8>>,
+}
+
+/// A command that has run.
+struct Call {
+    command: &'static Command,
+    /// Its duration.
+    nanos: u64,
+    verdict: Verdict,
 }
 
 struct Message {
@@ -37,8 +44,10 @@ pub struct Trial {
     pub(super) slots: Vec<Slot>,
     pub(super) obstacle: Option<Obstacle>,
     pub held_back: HeldBack,
-    /// The length of the output and the database at its start.
-    pub(super) start: (usize, Db),
+    /// The length of the output at its start, in bytes.
+    pub(super) output_before: usize,
+    /// The database that was selected at its start.
+    pub(super) db_before: Db,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,9 +80,9 @@ impl Trial {
 impl HeldBack {
     #[inline]
     pub fn count(&mut self, local: &Local, command: &'static Command, nanos: u64, verdict: Verdict) {
-        self.calls.push((command, nanos, verdict));
+        self.calls.push(Call { command, nanos, verdict });
         if self.calls.len() >= MOST_CALLS {
-            for (command, nanos, verdict) in self.calls.drain(..) {
+            for Call { command, nanos, verdict } in self.calls.drain(..) {
                 local.called(command, nanos, verdict);
             }
         }
@@ -88,8 +97,9 @@ impl HeldBack {
     /// `waits` is the client's choice of CLIENT SYNC-REPLICATION.
     #[inline]
     pub fn reveal(&mut self, data: &Data, local: &mut Local, waits: Option<bool>) {
-        local.stats.dirty.add(std::mem::take(&mut self.dirty) as i64);
-        for (command, nanos, verdict) in self.calls.drain(..) {
+        local.stats.dirty.add(self.dirty as i64);
+        self.dirty = 0;
+        for Call { command, nanos, verdict } in self.calls.drain(..) {
             local.called(command, nanos, verdict);
         }
         for line in std::mem::take(&mut self.lines) {

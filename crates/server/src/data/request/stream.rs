@@ -46,7 +46,8 @@ const DRAINED_AFTER: Duration = Duration::from_millis(50);
 /// Bytes to read at once from the rest of the stream.
 const PIECE: usize = 64 << 10;
 /// The least and the most bytes of the stream to read before they are applied.
-const READ_AHEAD: (u64, u64) = (1 << 20, 64 << 20);
+const READ_AHEAD_MIN: u64 = 1 << 20;
+const READ_AHEAD_MAX: u64 = 64 << 20;
 /// They may take this part of `maxmemory`. Their buffer can be four times as large while it grows.
 const READ_AHEAD_PART: u64 = 32;
 /// Interval at which the replication machine hears that the stream flows.
@@ -315,8 +316,8 @@ pub fn read_ahead(
 ) -> bool {
     let Some(upstream) = &mut session.upstream else { return false };
     let most = match local.published.memory.max {
-        0 => READ_AHEAD.1,
-        max => (max / READ_AHEAD_PART).clamp(READ_AHEAD.0, READ_AHEAD.1),
+        0 => READ_AHEAD_MAX,
+        max => (max / READ_AHEAD_PART).clamp(READ_AHEAD_MIN, READ_AHEAD_MAX),
     };
     let most = upstream.unapplied.room(most as usize);
     let mut came = 0;

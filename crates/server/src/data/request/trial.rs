@@ -18,22 +18,30 @@ pub fn begin(cx: &mut Cx<'_, '_>) {
     let published = &cx.local.published;
     let meets_locks = cx.data.space.intents().any() && published.role == Role::Primary;
     if cx.origin == Origin::Client && (meets_locks || intents::may_span(published, &cx.session)) {
-        let undo = Some(Undo::default());
-        let slots = Vec::new();
-        let held_back = HeldBack::default();
-        let start = (cx.out.len(), cx.session.db);
-        cx.local.trial = Some(Box::new(Trial { undo, slots, obstacle: None, held_back, start }));
+        let trial = Trial {
+            undo: Some(Undo::default()),
+            slots: Vec::new(),
+            obstacle: None,
+            held_back: HeldBack::default(),
+            output_before: cx.out.len(),
+            db_before: cx.session.db,
+        };
+        cx.local.trial = Some(Box::new(trial));
     }
 }
 
 /// Ends the trial, if there is one. Returns false if the request is taken back, and must run again.
 #[inline]
 pub fn end(cx: &mut Cx<'_, '_>) -> bool {
-    cx.local.trial.take().is_none_or(|trial| conclude(cx, *trial))
+    match cx.local.trial.take() {
+        Some(trial) => conclude(cx, *trial),
+        None => true,
+    }
 }
 
 #[cold]
-fn conclude(cx: &mut Cx<'_, '_>, Trial { undo, slots, obstacle, mut held_back, start }: Trial) -> bool {
+fn conclude(cx: &mut Cx<'_, '_>, trial: Trial) -> bool {
+    let Trial { undo, slots, obstacle, mut held_back, output_before, db_before } = trial;
     let mut view = cx.access.view(SlotSet::None, cx.scope);
     view.resume_undo(undo.expect("each command returns it"));
     let Some(obstacle) = obstacle else {
@@ -45,15 +53,17 @@ fn conclude(cx: &mut Cx<'_, '_>, Trial { undo, slots, obstacle, mut held_back, s
     drop(view);
     cx.local.discard_effects();
     cx.local.ready.clear();
-    cx.out.truncate(start.0);
-    cx.session.db = start.1;
+    cx.out.truncate(output_before);
+    cx.session.db = db_before;
     cx.local.after = After::Again;
-    match obstacle {
-        _ if intents::may_span(&cx.local.published, &cx.session) => intents::coordinate(&mut cx.session),
-        Obstacle::Locked => {
-            intents::postpone(cx.data, cx.client, &mut cx.session, Some(SlotSet::of_slots(slots.into_iter())))
-        }
-        Obstacle::Unbounded | Obstacle::Elsewhere => intents::postpone(cx.data, cx.client, &mut cx.session, None),
+    if intents::may_span(&cx.local.published, &cx.session) {
+        intents::coordinate(&mut cx.session);
+    } else {
+        let awaited_slots = match obstacle {
+            Obstacle::Locked => Some(SlotSet::of_slots(slots.into_iter())),
+            Obstacle::Unbounded | Obstacle::Elsewhere => None,
+        };
+        intents::postpone(cx.data, cx.client, &mut cx.session, awaited_slots);
     }
     false
 }

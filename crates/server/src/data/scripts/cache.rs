@@ -48,13 +48,24 @@ pub struct Cache {
 
 #[derive(Default)]
 struct Entries {
-    all: HashMap<ScriptId, (Arc<[u8]>, Arc<Usage>)>,
-    evictable: Vec<(ScriptId, Arc<Usage>)>,
+    all: HashMap<ScriptId, Cached>,
+    evictable: Vec<Evictable>,
     source_bytes: usize,
 }
 
+#[derive(Clone)]
+pub struct Cached {
+    pub source: Arc<[u8]>,
+    pub usage: Arc<Usage>,
+}
+
+struct Evictable {
+    id: ScriptId,
+    usage: Arc<Usage>,
+}
+
 impl Cache {
-    pub fn get(&self, id: &ScriptId) -> Option<(Arc<[u8]>, Arc<Usage>)> {
+    pub fn get(&self, id: &ScriptId) -> Option<Cached> {
         self.entries.lock().all.get(id).cloned()
     }
 
@@ -69,9 +80,9 @@ impl Cache {
     /// Adds a script unless the cache has it. A pinned script never becomes evictable again.
     pub fn add(&self, id: ScriptId, source: &[u8], retention: Retention) -> Arc<Usage> {
         let entries = &mut *self.entries.lock();
-        if let Some((_, usage)) = entries.all.get(&id) {
+        if let Some(Cached { usage, .. }) = entries.all.get(&id) {
             if retention == Retention::Pinned {
-                entries.evictable.retain(|(other, _)| *other != id);
+                entries.evictable.retain(|script| script.id != id);
             }
             return Arc::clone(usage);
         }
@@ -81,26 +92,28 @@ impl Cache {
             if entries.evictable.len() >= EVALUATED_MAX {
                 self.evict(entries);
             }
-            entries.evictable.push((id, Arc::clone(&usage)));
+            entries.evictable.push(Evictable { id, usage: Arc::clone(&usage) });
         }
         entries.source_bytes += source.len();
-        entries.all.insert(id, (source.into(), Arc::clone(&usage)));
+        entries.all.insert(id, Cached { source: source.into(), usage: Arc::clone(&usage) });
         usage
     }
 
     /// Removes the evictable script that was used least recently.
     fn evict(&self, entries: &mut Entries) {
-        let used = |at: &usize| entries.evictable[*at].1.used.load(Ordering::Relaxed);
+        let used = |at: &usize| entries.evictable[*at].usage.used.load(Ordering::Relaxed);
         let Some(oldest) = (0..entries.evictable.len()).min_by_key(used) else { return };
-        let (id, usage) = entries.evictable.swap_remove(oldest);
+        let Evictable { id, usage } = entries.evictable.swap_remove(oldest);
         usage.is_evicted.store(true, Ordering::Relaxed);
-        entries.source_bytes -= entries.all.remove(&id).map_or(0, |(source, _)| source.len());
+        if let Some(removed) = entries.all.remove(&id) {
+            entries.source_bytes -= removed.source.len();
+        }
         self.evicted.fetch_add(1, Ordering::Relaxed);
     }
 
     pub fn clear(&self) {
         let entries = std::mem::take(&mut *self.entries.lock());
-        for (_, usage) in entries.all.values() {
+        for Cached { usage, .. } in entries.all.values() {
             usage.is_evicted.store(true, Ordering::Relaxed);
         }
     }
@@ -113,7 +126,7 @@ impl Cache {
             let began = Instant::now();
             let mut entries = self.entries.lock();
             for id in ids {
-                if let Some((source, _)) = entries.all.get_mut(id) {
+                if let Some(Cached { source, .. }) = entries.all.get_mut(id) {
                     *source = Arc::from(&**source);
                 }
             }

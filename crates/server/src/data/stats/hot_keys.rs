@@ -58,7 +58,7 @@ impl Ranking {
     /// The heaviest keys with their sums, in descending order.
     pub fn top(&self, count: usize) -> Vec<(Box<[u8]>, u64)> {
         let mut all: Vec<_> = self.0.lock().iter().map(|(key, sum)| (key.clone(), *sum)).collect();
-        all.sort_unstable_by(|one, other| other.1.cmp(&one.1).then_with(|| one.0.cmp(&other.0)));
+        all.sort_unstable_by(|(key_a, sum_a), (key_b, sum_b)| sum_b.cmp(sum_a).then_with(|| key_a.cmp(key_b)));
         all.truncate(count);
         all
     }
@@ -71,12 +71,25 @@ pub struct Total {
     pub bytes: AtomicU64,
 }
 
+/// The clocks at the start or the end of a session.
+#[derive(Debug, Clone, Copy)]
+struct Reading {
+    at: Instant,
+    cpu: CpuTime,
+}
+
+impl Reading {
+    fn now() -> Reading {
+        Reading { at: Instant::now(), cpu: process::cpu_time(false) }
+    }
+}
+
 #[derive(Debug)]
 pub struct HotKeys {
     pub plan: Plan,
     pub started: UnixMs,
-    began: (Instant, CpuTime),
-    ended: OnceLock<(Instant, CpuTime)>,
+    began: Reading,
+    ended: OnceLock<Reading>,
     pub all: Total,
     /// The commands in the selected slots.
     pub selected: Total,
@@ -90,10 +103,17 @@ pub struct HotKeys {
 
 impl HotKeys {
     pub fn new(plan: Plan, started: UnixMs) -> HotKeys {
-        let began = (Instant::now(), process::cpu_time(false));
-        let ended = OnceLock::new();
-        let (all, selected, sampled, cpu, net) = Default::default();
-        HotKeys { plan, started, began, ended, all, selected, sampled, cpu, net }
+        HotKeys {
+            plan,
+            started,
+            began: Reading::now(),
+            ended: OnceLock::new(),
+            all: Total::default(),
+            selected: Total::default(),
+            sampled: Total::default(),
+            cpu: Ranking::default(),
+            net: Ranking::default(),
+        }
     }
 
     pub fn is_active(&self) -> bool {
@@ -102,19 +122,19 @@ impl HotKeys {
 
     /// Whether it is active although its duration has passed.
     pub fn is_overdue(&self) -> bool {
-        self.is_active() && self.plan.duration.is_some_and(|duration| self.began.0.elapsed() >= duration)
+        self.is_active() && self.plan.duration.is_some_and(|duration| self.began.at.elapsed() >= duration)
     }
 
     pub fn stop(&self) {
-        self.ended.get_or_init(|| (Instant::now(), process::cpu_time(false)));
+        self.ended.get_or_init(Reading::now);
     }
 
     /// The length of the session so far, and the CPU time of the process in it.
     pub fn spent(&self) -> (Duration, CpuTime) {
-        let (now, cpu) = self.ended.get().copied().unwrap_or_else(|| (Instant::now(), process::cpu_time(false)));
-        let user = cpu.user.saturating_sub(self.began.1.user);
-        let system = cpu.system.saturating_sub(self.began.1.system);
-        (now.duration_since(self.began.0), CpuTime { user, system })
+        let end = self.ended.get().copied().unwrap_or_else(Reading::now);
+        let user = end.cpu.user.saturating_sub(self.began.cpu.user);
+        let system = end.cpu.system.saturating_sub(self.began.cpu.system);
+        (end.at.duration_since(self.began.at), CpuTime { user, system })
     }
 
     /// Adds a command that has run. Its keys share its load equally.
@@ -137,11 +157,16 @@ impl HotKeys {
             return;
         }
         count(&self.sampled);
-        for (ranking, is_wanted, weight) in [(&self.cpu, plan.by_cpu, load.nanos), (&self.net, plan.by_net, bytes)] {
-            let keys = indices.iter().filter(|_| is_wanted);
-            for index in keys {
+        let share_among_keys = |ranking: &Ranking, weight: u64| {
+            for index in &indices {
                 ranking.add(args.at(*index), weight / indices.len() as u64);
             }
+        };
+        if plan.by_cpu {
+            share_among_keys(&self.cpu, load.nanos);
+        }
+        if plan.by_net {
+            share_among_keys(&self.net, bytes);
         }
     }
 }

@@ -50,7 +50,13 @@ pub struct Progress {
     threads: Vec<Thread>,
     looked_at: Mono,
     /// When the process was last seen to compute while no thread took a step, and its processor time then.
-    computed: Option<(Mono, Duration)>,
+    computed: Option<ProcessorUse>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct ProcessorUse {
+    at: Mono,
+    used: Duration,
 }
 
 impl Progress {
@@ -86,12 +92,13 @@ impl Progress {
             return rest;
         }
         let used = processor_time();
-        let (at, before) = *self.computed.get_or_insert((now, used));
-        if used.saturating_sub(before) >= now.since(at).max(CHECK_AT_WORK) / COMPUTING_SHARE {
-            self.computed = Some((now, used));
+        let before = *self.computed.get_or_insert(ProcessorUse { at: now, used });
+        let elapsed = now.since(before.at);
+        if used.saturating_sub(before.used) >= elapsed.max(CHECK_AT_WORK) / COMPUTING_SHARE {
+            self.computed = Some(ProcessorUse { at: now, used });
             return Duration::ZERO;
         }
-        now.since(at)
+        elapsed
     }
 
     pub fn hangs(&self, now: Mono) -> bool {

@@ -109,14 +109,21 @@ pub struct Entry {
     pub name: Vec<u8>,
 }
 
+/// A client, as an entry names it.
+#[derive(Clone)]
+pub struct Sender {
+    pub address: String,
+    pub name: Vec<u8>,
+}
+
 impl Entry {
-    /// The entry of a command, with its client's address and name; `None` if the log doesn't keep it.
+    /// The entry of a command; `None` if the log doesn't keep it.
     pub fn of(
         config: &Config,
         command: &Command,
         args: Args<'_>,
         elapsed: Duration,
-        (address, name): (String, Vec<u8>),
+        Sender { address, name }: Sender,
     ) -> Option<Entry> {
         let is_slow = config.slow_log.slower_than.is_some_and(|limit| elapsed >= limit);
         let is_routine =

@@ -33,6 +33,7 @@ use crate::data::request::held_back::HeldBack;
 use crate::data::request::slow;
 use crate::data::request::{dispatch, gates};
 use crate::data::stats::Verdict;
+use crate::data::stats::slowlog::Sender;
 use crate::data::table::{Command, Runner, table};
 use crate::data::txn::{Asker, slot_of};
 
@@ -313,7 +314,8 @@ impl Store {
         let nanos = self.local.ticker.since(started);
         let address = || String::from_utf8_lossy(&draft.asker.address).into_owned();
         if nanos >= self.local.published.notable {
-            slow::note_served(&self.data, &self.local, (command, args), nanos, &(address(), Vec::new()));
+            let sender = Sender { address: address(), name: Vec::new() };
+            slow::note_served(&self.data, &self.local, command, args, nanos, &sender);
         }
         if self.data.monitors.any() {
             let source = if origin == Origin::Script { "lua".to_owned() } else { address() };

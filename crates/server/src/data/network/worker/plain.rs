@@ -12,7 +12,7 @@ use quorate_keyspace::Locker;
 
 use crate::data::clients::client::Session;
 use crate::data::memory::evict::Room;
-use crate::data::request::ahead::Next;
+use crate::data::request::ahead::{Keyed, Next};
 use crate::data::request::call::{self, Parts, Request};
 
 /// Requests of more words take the long path. Its checks cost little compared with running them.
@@ -21,7 +21,10 @@ const MOST_WORDS: usize = 8;
 /// Runs a request on the short path. Returns false, without running it, if it must take the long one.
 #[inline(always)]
 pub(super) fn run_plain(parts: Parts<'_>, session: &mut Session, locker: &mut Locker, next: &Next<'_>) -> bool {
-    let Some((command, place)) = next.keyed.filter(|(_, place)| place.db == session.db) else { return false };
+    let Some(Keyed { command, place }) = next.keyed else { return false };
+    if place.db != session.db {
+        return false;
+    }
     let Some(run) = command.plain else { return false };
     if !parts.local.published.fast_path || parts.local.saw_busy || !session.is_plain() {
         return false;

@@ -139,7 +139,7 @@ impl Worker {
     fn run_any(&mut self, client: &Arc<Client>, input: &[u8], next: Option<Next<'_>>) -> Ran {
         let ran = match next {
             Some(next) => {
-                let step = self.request(client, &next.words(), next.raw, true, next.keyed.map(|(_, place)| place));
+                let step = self.request(client, &next.words(), next.raw, true, next.keyed.map(|keyed| keyed.place));
                 Some((step, next.raw.len()))
             }
             None => {

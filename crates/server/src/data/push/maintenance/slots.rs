@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorate_cluster::{NodeId, SLOTS, Slots};
 use quorate_stdx::Mono;
 
-use super::{Event, SlotMove};
+use super::{Ends, Event, MoveAddresses, SlotMove};
 use crate::data::routing::Routing;
 
 /// Shortest time between two SMIGRATED.
@@ -75,9 +75,11 @@ pub(super) fn moved(old: &Routing, new: &Routing) -> Vec<SlotMove> {
         let first = slots.iter().next()?;
         let source = old.map.owner(first)?;
         let target = new.map.owner(first)?;
-        let address = |tls| (old.address_for(source, tls), new.address_for(target, tls));
-        let addresses = [false, true].map(address);
-        let is_known = addresses.iter().all(|(source, target)| is_usable(source) && is_usable(target));
+        let ends =
+            |uses_tls| Ends { source: old.address_for(source, uses_tls), target: new.address_for(target, uses_tls) };
+        let addresses = MoveAddresses { without_tls: ends(false), with_tls: ends(true) };
+        let are_usable = |ends: &Ends| is_usable(&ends.source) && is_usable(&ends.target);
+        let is_known = are_usable(&addresses.without_tls) && are_usable(&addresses.with_tls);
         let has_taken_over = new.map.is_held_here(first) && !led(id);
         (is_known && !has_taken_over).then_some(SlotMove { addresses, slots })
     };
@@ -103,7 +105,8 @@ mod tests {
     use super::*;
 
     fn a_move(slot: u16) -> SlotMove {
-        let addresses = [("a:1", "b:1"), ("a:2", "b:2")].map(|(from, to)| (from.to_owned(), to.to_owned()));
+        let ends = |source: &str, target: &str| Ends { source: source.to_owned(), target: target.to_owned() };
+        let addresses = MoveAddresses { without_tls: ends("a:1", "b:1"), with_tls: ends("a:2", "b:2") };
         SlotMove { addresses, slots: Slots::of_range(slot, slot) }
     }
 

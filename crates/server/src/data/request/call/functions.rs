@@ -9,8 +9,12 @@ use crate::data::table::{self, table};
 
 pub type ServerRun = fn(&mut Cx<'_, '_>, Args<'_>) -> Outcome;
 
-/// A command that needs the server, with its own function and then those of its subcommands. A container has none.
-pub type Entry = (&'static Spec, Vec<Option<ServerRun>>);
+/// A command that needs the server.
+pub struct Entry {
+    pub spec: &'static Spec,
+    /// Its own function, and then those of its subcommands. A container has none.
+    pub runs: Vec<Option<ServerRun>>,
+}
 
 static ENTRIES: OnceLock<Vec<Entry>> = OnceLock::new();
 
@@ -18,9 +22,10 @@ static ENTRIES: OnceLock<Vec<Entry>> = OnceLock::new();
 static FUNCTIONS: LazyLock<Box<[ServerRun]>> = LazyLock::new(|| {
     let none: ServerRun = |cx, _| unreachable!("{} is no command of the server", cx.command.full_name);
     let mut functions = vec![none; table().count()];
-    for (spec, runs) in entries() {
-        for (index, run) in (table().by_own_name(spec.name).index..).zip(runs) {
-            functions[index] = run.unwrap_or(none);
+    for Entry { spec, runs } in entries() {
+        let first = table().by_own_name(spec.name).index;
+        for (offset, run) in runs.iter().enumerate() {
+            functions[first + offset] = run.unwrap_or(none);
         }
     }
     functions.into()
@@ -28,7 +33,7 @@ static FUNCTIONS: LazyLock<Box<[ServerRun]>> = LazyLock::new(|| {
 
 /// Sets the commands that need the server. They are defined in `admin/`, so the program passes them in, first of all.
 pub fn set_server_commands(entries: Vec<Entry>) {
-    table::set_server_specs(entries.iter().map(|(spec, _)| *spec).collect());
+    table::set_server_specs(entries.iter().map(|entry| entry.spec).collect());
     ENTRIES.get_or_init(|| entries);
 }
 
