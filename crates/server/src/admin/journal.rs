@@ -81,8 +81,10 @@ fn poll(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let history = cx.server().history.load().id();
     let journal = data.journal.lock();
     let keys = data.keys();
-    let promoted =
-        journal.promoted.map(|(at, offset)| PromotionAge { micros: data.mono().since(at).as_micros() as u64, offset });
+    let promoted = journal.promoted.map(|promotion| PromotionAge {
+        micros: data.mono().since(promotion.at).as_micros() as u64,
+        offset: promotion.offset,
+    });
     let reply = PollReply { history, offset: data.replog.end(), promoted, service: journal.service.clone(), keys };
     cx.bulk(&reply.encode())
 }

@@ -11,7 +11,7 @@ use quorate_keyspace::SlotSet;
 use smallvec::SmallVec;
 
 use crate::admin::declaration::{ANY_STATE, Declaration, command};
-use crate::data::clients::client::{Client, Session};
+use crate::data::clients::client::{Client, Session, WatchedKey};
 use crate::data::clients::transaction::{Queued, Transaction};
 use crate::data::push::monitors;
 use crate::data::push::tracking;
@@ -94,7 +94,7 @@ fn watch(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         // If an expired key remains, its removal does not count as a change either.
         let expired = view.peek_raw(db, key).is_some() && view.peek(db, key).is_none();
         view.watch(db, key, &watch.flag);
-        watch.keys.push((db, (*key).into(), expired));
+        watch.keys.push(WatchedKey { db, key: (*key).into(), was_expired: expired });
         watch.bytes += key.len();
     }
     if view.has_notices() {
@@ -159,7 +159,7 @@ fn slots_of(cx: &Cx<'_, '_>, queue: &[Queued]) -> SlotSet {
         }
     }
     if let Some(watch) = &cx.session.watch {
-        keys.extend(watch.keys.iter().map(|(_, key, _)| &**key));
+        keys.extend(watch.keys.iter().map(|watched| &*watched.key));
     }
     SlotSet::of_keys(keys.into_iter())
 }
@@ -190,7 +190,7 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
     }
     if let Some(watch) = &watch {
         let changed = has_changed(watch, &view);
-        for (db, key, _) in &watch.keys {
+        for WatchedKey { db, key, .. } in &watch.keys {
             view.unwatch(*db, key, &watch.flag);
         }
         if changed {
@@ -271,7 +271,7 @@ fn denied(data: &Data, client: &Client, session: &Session, command: &Command, ar
 /// Whether a watched key has changed, or expired since it was watched.
 fn has_changed(watch: &crate::data::clients::client::Watch, view: &quorate_keyspace::KeyView<'_>) -> bool {
     watch.flag.load(std::sync::atomic::Ordering::Acquire)
-        || watch.keys.iter().any(|(db, key, was_expired)| {
+        || watch.keys.iter().any(|WatchedKey { db, key, was_expired }| {
             !was_expired && view.peek_raw(*db, key).is_some() && view.peek(*db, key).is_none()
         })
 }

@@ -19,9 +19,16 @@ pub struct State {
     /// The slots of which this node has all keys. A migration may be handing some of them over.
     owned: Slots,
     pub service: Service,
-    /// When this server last turned from a replica into a primary, and its offset then.
-    pub promoted: Option<(Mono, Offset)>,
+    /// The last time that this server turned from a replica into a primary.
+    pub promoted: Option<Promotion>,
     pub reports: BTreeMap<String, Report>,
+}
+
+#[derive(Clone, Copy)]
+pub struct Promotion {
+    pub at: Mono,
+    /// The end of the replication log then.
+    pub offset: Offset,
 }
 
 /// The last JOURNAL REPORT of a backup or a link.

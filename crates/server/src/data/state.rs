@@ -18,7 +18,7 @@ use crate::data::clients::handoff::{OBSERVERS, UpstreamHandle};
 use crate::data::clients::registry::Registry;
 use crate::data::drivers::Drivers;
 use crate::data::idle::IdleBackoff;
-use crate::data::journal::Journal;
+use crate::data::journal::{Journal, Promotion};
 use crate::data::knobs::Knobs;
 use crate::data::lock_quarantine::Quarantine;
 use crate::data::mail::{Mail, Mailbox};
@@ -233,7 +233,7 @@ impl Data {
         let mut journal = self.journal.lock();
         let is_primary = next.role == Role::Primary;
         if is_primary && self.published.load().role != Role::Primary {
-            journal.promoted = Some((self.mono(), self.replog.end()));
+            journal.promoted = Some(Promotion { at: self.mono(), offset: self.replog.end() });
         }
         next.is_standby = is_primary && journal.is_standby();
         next.logs_by_slot = is_primary && !self.is_clustered && journal.is_recorded();

@@ -171,10 +171,16 @@ pub enum ReplyMode {
 pub struct Watch {
     /// Raised by the thread that changes one of them.
     pub flag: WatchFlag,
-    /// Each key with its database, and whether it had already expired at WATCH.
-    pub keys: Vec<(Db, Box<[u8]>, bool)>,
+    pub keys: Vec<WatchedKey>,
     /// Bytes of the keys' names.
     pub bytes: usize,
+}
+
+pub struct WatchedKey {
+    pub db: Db,
+    pub key: Box<[u8]>,
+    /// It had already expired at WATCH.
+    pub was_expired: bool,
 }
 
 /// The part of a client's state that the figures of INFO clients count.

@@ -36,8 +36,10 @@ pub struct Front {
     /// When a request last got LOADING. The requests that had arrived by then have waited as long.
     pub gave_up_at: Option<Mono>,
     pub guests: Vec<GuestHandle>,
-    /// The message that describes the client to its guests, and the number of its changes.
-    pub profile: (Vec<u8>, u32),
+    /// The message that describes the client to its guests.
+    pub profile: Vec<u8>,
+    /// Number of changes of `profile`.
+    pub profile_version: u32,
     /// No command has changed the session since `profile` was made.
     pub is_described: bool,
     /// The user that `profile` describes.
@@ -215,12 +217,19 @@ pub struct Scatter {
     pub replies: Vec<u8>,
     /// The batches that are under way.
     pub shares: Vec<Share>,
-    /// The next round has only this request, whose key has moved to this node ahead of its slot.
-    pub asks: Option<(usize, Address)>,
+    /// The next round has only this request.
+    pub asks: Option<MovedRequest>,
     /// An owner has handed requests back, so the next round must not follow at once.
     pub must_wait: bool,
     /// A guest was lost with a write.
     pub is_unknown: bool,
+}
+
+/// A request whose key has moved to another node ahead of its slot.
+pub struct MovedRequest {
+    /// Its place in [`Scatter::requests`].
+    pub index: usize,
+    pub address: Address,
 }
 
 pub struct Scattered {

@@ -58,7 +58,8 @@ impl Gateway<'_> {
             queue
         });
         let watch = self.session.watch.as_ref().filter(|_| sent.is_exec);
-        let watched = Vec::from_iter(watch.iter().flat_map(|watch| &watch.keys).map(|(db, key, _)| (db.0, &**key)));
+        let watched =
+            Vec::from_iter(watch.iter().flat_map(|watch| &watch.keys).map(|watched| (watched.db.0, &*watched.key)));
         // A guest of d44b77b checks only its own watch. It would miss a change from before a slot came to it.
         let is_owner = |key: &[u8]| self.links.topology.owner(Slot::of(key)) == Some(&self.links.outgoing[link].target);
         let has_moved = watched.iter().all(|(_, key)| is_owner(key))

@@ -300,7 +300,7 @@ impl Gateway<'_> {
             (false, true) => Decision::RunAndStartOver,
             (true, true) => self.refuse(command, CommandError::text(MIXED)),
             _ => {
-                let watched = self.session.watch.iter().flat_map(|watch| &watch.keys).map(|(_, key, _)| &**key);
+                let watched = self.session.watch.iter().flat_map(|watch| &watch.keys).map(|watched| &*watched.key);
                 let slots = placement::slots(self.session, command, args).union(SlotSet::of_keys(watched));
                 self.route(command, args, &slots)
             }

@@ -160,7 +160,8 @@ impl Gateway<'_> {
             self.front.guests.push(GuestHandle { link, number, profile: 0, has_written: false, watch: 0 });
         }
         let guest = &mut self.front.guests[at];
-        let (profile, version) = &self.front.profile;
+        let profile = &self.front.profile;
+        let version = &self.front.profile_version;
         let wire = &mut self.links.outgoing[link].wire;
         if std::mem::replace(&mut guest.profile, *version) != *version {
             wire.outbox.send(guest.number, |out| out.extend_from_slice(profile));
@@ -210,8 +211,9 @@ impl Gateway<'_> {
             tracking,
         })
         .encode(&mut bytes);
-        if bytes != front.profile.0 {
-            front.profile = (bytes, front.profile.1 + 1);
+        if bytes != front.profile {
+            front.profile = bytes;
+            front.profile_version += 1;
         }
     }
 

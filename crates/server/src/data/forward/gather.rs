@@ -8,6 +8,7 @@ use quorate_resp::encode_request;
 use quorate_route::{Answer, Batch, Coverage, End, Merge, Message, Needs, Policy, Stop};
 use quorate_stdx::Offset;
 
+use crate::data::clients::client::WatchedKey;
 use crate::data::clients::plain::{Gather, GatherKind, Listen, Outcome, Part, PartState, Target, Task};
 use crate::data::forward::gateway::Gateway;
 use crate::data::forward::links::{OWN, Reach};
@@ -114,7 +115,8 @@ impl Gateway<'_> {
         gather.request = args.at(0).to_vec();
         let db = self.session.db;
         let watched = self.session.watch.iter().flat_map(|watch| &watch.keys);
-        let mut known = HashSet::<&[u8]>::from_iter(watched.filter(|(at, _, _)| *at == db).map(|(_, key, _)| &**key));
+        let mut known =
+            HashSet::<&[u8]>::from_iter(watched.filter(|watched| watched.db == db).map(|watched| &*watched.key));
         for key in args.from(1).iter().filter(|key| known.insert(key)) {
             gather.watched.push((self.links.topology.owner(Slot::of(key))?.clone(), (*key).into()));
         }
@@ -303,7 +305,11 @@ impl Gateway<'_> {
         }
         if let Some(watch) = self.session.watch.as_mut().filter(|_| !has_error) {
             watch.bytes += gather.watched.iter().map(|(_, key)| key.len()).sum::<usize>();
-            watch.keys.extend(gather.watched.drain(..).map(|(_, key)| (self.session.db, key, false)));
+            watch.keys.extend(gather.watched.drain(..).map(|(_, key)| WatchedKey {
+                db: self.session.db,
+                key,
+                was_expired: false,
+            }));
         }
         let failed: Vec<&Target> =
             gather.parts.iter().filter(|part| part.state != PartState::Answered).map(|part| &part.target).collect();

@@ -292,7 +292,7 @@ fn obstacle(data: &Data, published: &Published, session: &Session, command: &Com
         // Another node may have changed a key whose slot is not safely here.
         let is_settled =
             |slot: u16| routing.map.is_ours(slot) && !routing.map.is_moving(slot) && !routing.map.is_held(slot);
-        let has_left = watch.keys.iter().any(|(_, key, _)| !is_settled(Slot::of(key).index() as u16));
+        let has_left = watch.keys.iter().any(|watched| !is_settled(Slot::of(&watched.key).index() as u16));
         watch.flag.fetch_or(has_left, Ordering::AcqRel);
     }
     let may_lack = !guest.has_scripts && matches!(command.runner, Runner::Server);
@@ -385,7 +385,7 @@ fn begin(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Result<(), 
         session.transaction = Some(Box::new(transaction(queue)));
         // This guest must have watched each key that is here now. The coordinator asks the owners of the others.
         let known = HashSet::<_>::from_iter(
-            session.watch.iter().flat_map(|watch| &watch.keys).map(|(db, key, _)| (db.0, &**key)),
+            session.watch.iter().flat_map(|watch| &watch.keys).map(|watched| (watched.db.0, &*watched.key)),
         );
         let is_missed =
             |watched: &(u16, &[u8])| is_here(&local.published, Slot::of(watched.1)) && !known.contains(watched);

@@ -10,7 +10,7 @@ use quorate_resp::{Framer, Limits, Request, Requests};
 use quorate_route::{Batch, End, Message, Policy, Stop};
 
 use crate::data::clients::client::Closing;
-use crate::data::clients::plain::{Scatter, Scattered, Share, Target, Task};
+use crate::data::clients::plain::{MovedRequest, Scatter, Scattered, Share, Target, Task};
 use crate::data::forward::batch::BATCH_MAX;
 use crate::data::forward::gateway::Gateway;
 use crate::data::forward::links::Reach;
@@ -84,7 +84,7 @@ impl Gateway<'_> {
         let mut batches: Vec<(usize, Vec<usize>)> = Vec::new();
         for (index, request) in scatter.requests.iter().enumerate().filter(|(_, request)| request.reply.is_none()) {
             let target = match &asked {
-                Some((first, address)) => (*first == index).then(|| Target::At(address.clone())),
+                Some(MovedRequest { index: first, address }) => (*first == index).then(|| Target::At(address.clone())),
                 None => self.links.topology.owner(request.slot).cloned(),
             };
             let Some(Reach::Usable(link)) = target.map(|target| self.reach(&target)) else { continue };
@@ -114,7 +114,9 @@ impl Gateway<'_> {
         let waiting = scatter.shares.swap_remove(at).waiting;
         match (end.map(|end| end.stop), waiting.front()) {
             (None, _) => scatter.is_unknown |= waiting.iter().any(|index| !scatter.requests[*index].is_repeatable),
-            (Some(Some(Stop::Ask(address))), Some(first)) => scatter.asks = Some((*first, address)),
+            (Some(Some(Stop::Ask(address))), Some(first)) => {
+                scatter.asks = Some(MovedRequest { index: *first, address })
+            }
             (Some(Some(Stop::Refused(error))), _) => {
                 for index in &waiting {
                     scatter.refuse(*index, &error);

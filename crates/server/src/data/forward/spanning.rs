@@ -91,7 +91,8 @@ fn take_watched(session: &mut Session) -> Option<Option<Watched>> {
     let has_changed = session.watch.as_ref().is_some_and(|watch| watch.flag.load(Ordering::Acquire));
     let (number, keys) = match session.plain.as_deref_mut()? {
         Plain::Front(front) => {
-            let keys = session.watch.take().into_iter().flat_map(|watch| watch.keys).map(|(db, key, _)| (db, key));
+            let keys =
+                session.watch.take().into_iter().flat_map(|watch| watch.keys).map(|watched| (watched.db, watched.key));
             (front.watch, keys.collect())
         }
         // A guest's own watch must last until the owners have checked it. Its next batch ends it.

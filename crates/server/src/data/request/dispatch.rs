@@ -7,7 +7,7 @@ use std::sync::Arc;
 use quorate_commands::{Args, CommandError, Flags, Origin, Special};
 use quorate_keyspace::{Place, Scope, SlotSet};
 
-use crate::data::clients::client::{Blocked, Client, Closing, Kind, ReplyMode, Session, Watch};
+use crate::data::clients::client::{Blocked, Client, Closing, Kind, ReplyMode, Session, Watch, WatchedKey};
 use crate::data::clients::output_limit;
 use crate::data::clients::sessions::SessionMut;
 use crate::data::clients::transaction::Queued;
@@ -515,9 +515,9 @@ pub(crate) fn needs_exclusive(session: &Session, command: &Command, args: Args<'
 
 /// Ends WATCH for all keys of `watch`.
 pub fn unwatch(watch: &Watch, access: &mut Access<'_, '_>, scope: &Scope) {
-    let slots = SlotSet::of_keys(watch.keys.iter().map(|(_, key, _)| &**key));
+    let slots = SlotSet::of_keys(watch.keys.iter().map(|watched| &*watched.key));
     let mut view = access.view(slots, scope);
-    for (db, key, _) in &watch.keys {
+    for WatchedKey { db, key, .. } in &watch.keys {
         view.unwatch(*db, key, &watch.flag);
     }
 }

@@ -57,7 +57,7 @@ pub fn postpones_exclusive(
     }
     let mut slots = slots_of(spec, args);
     if let Some(transaction) = session.transaction.as_ref().filter(|_| spec.special == Special::Exec) {
-        let watched = session.watch.iter().flat_map(|watch| &watch.keys).map(|(_, key, _)| &**key);
+        let watched = session.watch.iter().flat_map(|watch| &watch.keys).map(|watched| &*watched.key);
         let queued = transaction.queue.iter().map(|queued| {
             let words = queued.words();
             slots_of(queued.command.spec, Args::new(&words))
