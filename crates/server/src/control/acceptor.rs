@@ -16,7 +16,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::control::server::Server;
 use crate::control::shutdown;
-use crate::data::network::listen::{By, Listeners, Which};
+use crate::data::network::listen::{By, ListenError, Listeners, Which};
 use crate::os::log;
 
 const WAKE: Token = Token(0);
@@ -50,7 +50,7 @@ impl Acceptor {
         let registry = poll.registry().try_clone().context("can't duplicate the epoll instance")?;
         let mut listeners = Listeners::new(registry);
         let config = server.config.load();
-        if let Err((error, port)) = listeners.open(&config, Which::All) {
+        if let Err(ListenError { error, port }) = listeners.open(&config, Which::All) {
             let kind = if port == config.tls.port && port != config.network.port { "tls" } else { "tcp" };
             if port > 0 {
                 log::warning(&format!("Failed listening on port {port} ({kind}), aborting."));

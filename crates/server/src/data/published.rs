@@ -344,6 +344,12 @@ impl Published {
             || self.pause.is_some_and(|pause| (pause.all || writes) && unix_now() < pause.until)
     }
 
+    /// Whether writes must wait now.
+    pub fn pauses_writes(&self) -> bool {
+        let writes = true;
+        self.is_paused(writes)
+    }
+
     /// Whether this is a replica that has lost its primary, and must not serve its data meanwhile.
     #[inline]
     pub fn refuses_stale(&self) -> bool {
@@ -412,7 +418,7 @@ impl Published {
     pub fn expiry(&self) -> Expiry {
         match self.role {
             // While writes wait, nothing may change, so that a replica can catch up.
-            Role::Primary if !self.is_paused(true) && !self.keeps_keys() && !self.doubts_clock() => Expiry::Remove,
+            Role::Primary if !self.pauses_writes() && !self.keeps_keys() && !self.doubts_clock() => Expiry::Remove,
             Role::Primary => Expiry::Defer,
             Role::Replica(_) => Expiry::Hide,
         }

@@ -139,7 +139,7 @@ impl Upkeep {
         self.active(|this| {
             // Claiming is a write.
             let published = &this.local.published;
-            if published.role == Role::Primary && !published.is_paused(true) && !this.data.scripts.is_busy() {
+            if published.role == Role::Primary && !published.pauses_writes() && !this.data.scripts.is_busy() {
                 let access = Access::Active(&mut this.member);
                 let polling = this.data.waiters.polling();
                 blocked::serve_later(&this.data, &mut this.local, access, &this.scope, polling);
@@ -253,7 +253,7 @@ impl Upkeep {
     fn may_expire(&self) -> bool {
         self.scope.expiry == Expiry::Remove
             && self.local.published.loading == Loading::No
-            && !self.local.published.is_paused(true)
+            && !self.local.published.pauses_writes()
             && self.data.knobs.active_expire.load(Ordering::Relaxed)
     }
 

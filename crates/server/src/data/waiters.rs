@@ -67,7 +67,7 @@ impl Waiter {
     }
 
     /// The reply when the timeout has passed.
-    pub fn vain_reply(&self) -> Vec<u8> {
+    pub fn timeout_reply(&self) -> Vec<u8> {
         let mut reply = Vec::new();
         ReplyWriter::new(&mut reply, self.protocol).null_array();
         reply
@@ -198,7 +198,7 @@ impl Waiters {
             let Some(waiter) = waiter else { return false };
             if waiter.claim() {
                 self.remove(waiter.ticket);
-                let reply = error.map_or_else(|| waiter.vain_reply(), <[u8]>::to_vec);
+                let reply = error.map_or_else(|| waiter.timeout_reply(), <[u8]>::to_vec);
                 data.mail(waiter.worker, Mail::Served { client, ticket: waiter.ticket, reply });
                 return true;
             }

@@ -6,7 +6,7 @@ use mio::{Token, Waker};
 use parking_lot::Mutex;
 use quorate_config::{ChangeError, Config};
 
-use crate::data::network::listen::{By, Listeners, Which};
+use crate::data::network::listen::{By, ListenError, Listeners, Which};
 use crate::data::state::Data;
 use crate::os::log;
 
@@ -58,7 +58,7 @@ impl AcceptorHandle {
         if listeners.open(new, which).is_ok() {
             return Ok(());
         }
-        if let Err((error, _)) = listeners.open(old, which) {
+        if let Err(ListenError { error, .. }) = listeners.open(old, which) {
             log::warning(&format!("Can't listen on the previous addresses again: {error}"));
         }
         let what = if directive == "bind" {

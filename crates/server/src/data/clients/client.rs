@@ -12,7 +12,7 @@ use quorate_cluster::TransferId;
 use quorate_commands::Spec;
 use quorate_keyspace::{Db, SlotSet, Ticket, WatchFlag};
 use quorate_replication::Introduction;
-use quorate_resp::{Lent, Protocol, ReplyWriter, RequestParser};
+use quorate_resp::{Lent, Limits, Protocol, ReplyWriter, RequestParser};
 use quorate_stdx::{Mono, Offset};
 
 use crate::data::clients::durability::Durability;
@@ -145,6 +145,14 @@ pub enum Closing {
     AfterReplies,
     /// At once.
     Now,
+}
+
+/// Whether the other end of a connection has closed its side, as far as the poll has reported it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PeerSide {
+    Open,
+    /// No further event comes, so the socket must be read to its end.
+    Closed,
 }
 
 /// How a client's pending output compares with its limits.
@@ -550,6 +558,16 @@ impl Session {
             + self.tracking.as_ref().map_or(0, |tracking| tracking.heap_bytes())
             + self.subscriptions.name_bytes()
             + self.subscriptions.len() * entry
+    }
+
+    /// The limits for its requests. They are lower before a login.
+    #[inline]
+    pub fn parser_limits(&self, published: &Published) -> Limits {
+        if self.authenticated {
+            Limits::authenticated(published.settings.max_string)
+        } else {
+            Limits::unauthenticated()
+        }
     }
 
     /// Whether its requests may be found without the parser: the parser is not within a request, and the client is not

@@ -53,6 +53,11 @@ impl Durability {
         self.shows_data && (self.still_waits == Some(true) || self.waits.unwrap_or(by_default))
     }
 
+    /// Whether its unsent replies wait for the disk with `appendfsync always`.
+    pub fn awaits_disk(&self) -> bool {
+        self.shows_data || self.still_waits.is_some() || self.waits.is_some()
+    }
+
     /// Chooses whether its replies wait for replicas. Earlier requests of the same pipeline are answered as before.
     pub fn choose_waits(&mut self, waits: Option<bool>, by_default: bool) {
         if self.shows_data {

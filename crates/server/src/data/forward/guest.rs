@@ -27,7 +27,7 @@ use crate::data::forward::batch::scripts_of;
 use crate::data::forward::placement::leads;
 use crate::data::forward::spanning;
 use crate::data::forward::topology::{address_of, followed};
-use crate::data::network::thread::Thread;
+use crate::data::network::thread::{OnBusyScript, Thread};
 use crate::data::network::worker::Worker;
 use crate::data::published::{Published, Role};
 use crate::data::push::pubsub::{self, Listener};
@@ -142,8 +142,9 @@ impl Worker {
         session.guest_mut().ok_or(Malformed)?.has_pushes = true;
         announce(data, client, &session);
         if mode == Mode::Broadcast && !self.thread.local.published.broadcasts {
-            let has_begun =
-                self.thread.exclusively(true, |parts, _| parts.data.publish(|published| published.broadcasts = true));
+            let has_begun = self.thread.exclusively(OnBusyScript::GiveUp, |parts, _| {
+                parts.data.publish(|published| published.broadcasts = true)
+            });
             if has_begun.is_none() {
                 self.close(client);
             }

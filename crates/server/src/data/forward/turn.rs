@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quorate_route::{End, Health, Malformed, Message, Stop, short_wait};
 
-use crate::data::clients::client::{Blocked, Client, ClientId, Peer, Socket};
+use crate::data::clients::client::{Blocked, Client, ClientId, Peer, PeerSide, Socket};
 use crate::data::clients::plain::{Plain, Task};
 use crate::data::forward::links::{Dialer, Incoming, Links, OWN, State};
 use crate::data::forward::placement::basis;
@@ -99,7 +99,7 @@ impl Worker {
         session.parser = quorate_resp::RequestParser::default();
         self.go_on(&client);
         if has_unread && self.thread.net.clients.contains(id) {
-            self.read(&client, false);
+            self.read(&client, PeerSide::Open);
         }
     }
 

@@ -162,7 +162,7 @@ pub fn make_room(data: &Data, locker: &mut Locker, caller: &mut Caller<'_>, scop
         return Room::Enough;
     }
     // While writes wait, nothing may change: the next primary must catch up. Commands that need memory wait too.
-    if published.role == Role::Primary && published.is_paused(true) {
+    if published.role == Role::Primary && published.pauses_writes() {
         return Room::Enough;
     }
     let mut state = data.evictor.state.lock();

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::data::clients::client::Client;
+use crate::data::clients::client::{Client, PeerSide};
 use crate::data::clients::sessions::Neighbours;
 
 /// Size of the inbox, bytes.
@@ -25,9 +25,9 @@ pub(super) struct Arrival {
     pub(super) to: usize,
     /// Number of requests found ahead in the group, up to and including this client's.
     pub(super) foreseen: usize,
-    /// Whether the socket may hold more, and whether the client has closed its side.
+    /// The socket must be read again: it may hold more bytes, or the end of the connection.
     pub(super) more: bool,
-    pub(super) ended: bool,
+    pub(super) side: PeerSide,
 }
 
 impl Inbox {

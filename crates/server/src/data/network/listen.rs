@@ -76,8 +76,19 @@ struct Open {
     keepalive: Option<Duration>,
 }
 
-/// The device and the inode of a file.
-type FileId = (u64, u64);
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct FileId {
+    device: u64,
+    inode: u64,
+}
+
+/// A listener could not be opened.
+#[derive(Debug)]
+pub struct ListenError {
+    pub error: io::Error,
+    /// 0 for the Unix socket.
+    pub port: u16,
+}
 
 /// The TCP listeners that a call affects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -161,7 +172,7 @@ impl Listeners {
     ///
     /// # Errors
     /// An address that isn't optional can't be bound. The error contains the port, and the reason is in the log.
-    pub fn open(&mut self, config: &Config, which: Which) -> Result<(), (io::Error, u16)> {
+    pub fn open(&mut self, config: &Config, which: Which) -> Result<(), ListenError> {
         let mut opened = Vec::new();
         if which != Which::Tls {
             let bound = bind_all(config.network.port, config)?;
@@ -172,24 +183,26 @@ impl Listeners {
             opened.extend(bound.into_iter().map(Listener::Tls));
         }
         if which == Which::All {
-            for (port, is_encrypted) in [(config.plain.port, false), (config.plain.tls_port, true)] {
-                opened.extend(
-                    bind_all(port, config)?.into_iter().map(|listener| Listener::Gateway { listener, is_encrypted }),
-                );
-            }
+            let bound = bind_all(config.plain.port, config)?;
+            opened.extend(bound.into_iter().map(|listener| Listener::Gateway { listener, is_encrypted: false }));
+            let bound = bind_all(config.plain.tls_port, config)?;
+            opened.extend(bound.into_iter().map(|listener| Listener::Gateway { listener, is_encrypted: true }));
         }
         if let Some(path) = &config.network.unix_socket
             && !self.open.iter().any(|open| matches!(open.listener, Listener::Unix { .. }))
         {
-            let listener = bind_unix(path, config)
-                .inspect_err(|error| log::warning(&format!("Failed opening Unix socket: bind: {}", plain(error))))
-                .map_err(|error| (error, 0))?;
-            opened.push(listener);
+            match bind_unix(path, config) {
+                Ok(listener) => opened.push(listener),
+                Err(error) => {
+                    log::warning(&format!("Failed opening Unix socket: bind: {}", plain(&error)));
+                    return Err(ListenError { error, port: 0 });
+                }
+            }
         }
         for listener in opened {
             let open = Open { token: Token(self.next_token), listener, keepalive: config.network.keepalive };
             self.next_token += 1;
-            self.watch(&open).map_err(|error| (error, config.network.port))?;
+            self.watch(&open).map_err(|error| ListenError { error, port: config.network.port })?;
             self.open.push(open);
         }
         Ok(())
@@ -216,35 +229,34 @@ impl Listeners {
 
     /// Accepts all connections that wait at one listener, or at all listeners if `only` is `None`.
     pub fn accept(&mut self, data: &Data, only: Option<Token>, by: By) {
-        self.is_behind &= only.is_some();
+        if only.is_none() {
+            self.is_behind = false;
+        }
         for index in 0..self.open.len() {
             if only.is_none_or(|token| token == self.open[index].token) {
-                self.is_behind |= self.accept_all(data, index, by);
+                self.accept_all(data, index, by);
             }
         }
     }
 
-    /// Returns true after an error.
-    fn accept_all(&mut self, data: &Data, index: usize, by: By) -> bool {
-        let inet = |(stream, remote): (TcpStream, SocketAddr)| {
-            let local = stream.local_addr().unwrap_or(remote);
-            (Socket::Tcp(stream), Peer::Inet { remote, local })
-        };
+    /// Accepts all connections that wait at the listener with this index. An error sets `is_behind`.
+    fn accept_all(&mut self, data: &Data, index: usize, by: By) {
         loop {
             let accepted = match &self.open[index].listener {
                 Listener::Tcp(listener) | Listener::Gateway { listener, is_encrypted: false } => {
-                    listener.accept().map(inet)
+                    accept_tcp(listener).map(|(stream, peer)| (Socket::Tcp(stream), peer))
                 }
                 Listener::Tls(listener) | Listener::Gateway { listener, is_encrypted: true } => {
-                    match listener.accept().map(inet) {
-                        Ok((Socket::Tcp(stream), peer)) => match data.incoming(stream, true) {
+                    let is_encrypted = true;
+                    match accept_tcp(listener) {
+                        Ok((stream, peer)) => match data.incoming(stream, is_encrypted) {
                             Ok(socket) => Ok((socket, peer)),
                             Err(error) => {
                                 log::warning(&format!("Error accepting a client connection: {error}"));
                                 continue;
                             }
                         },
-                        other => other,
+                        Err(error) => Err(error),
                     }
                 }
                 Listener::Unix { listener, path, .. } => {
@@ -253,33 +265,35 @@ impl Listeners {
             };
             match accepted {
                 Ok((socket, peer)) => {
-                    self.admit(data, (socket, peer), index, by);
+                    self.admit(data, socket, peer, index, by);
                     if self.open[index].listener.is_drained() {
-                        return false;
+                        return;
                     }
                 }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return false,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 // This client has already disconnected, but the next one may be waiting.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
                     log::warning(&format!("Accepting client connection: {}", plain(&error)));
-                    return true;
+                    self.is_behind = true;
+                    return;
                 }
             }
         }
     }
 
     /// Passes a connection of the listener with this index to a network thread, or refuses it.
-    fn admit(&mut self, data: &Data, (socket, peer): (Socket, Peer), index: usize, by: By) {
+    fn admit(&mut self, data: &Data, socket: Socket, peer: Peer, index: usize, by: By) {
         let config = data.config.load();
         data.clients.accepted.fetch_add(1, Ordering::Relaxed);
         let permit = ConnectionPermit::take(&self.taken, config.clients.max as usize);
-        let Some(permit) = permit.filter(|_| descriptors::is_for_clients(&socket)) else {
+        if permit.is_none() || !descriptors::is_for_clients(&socket) {
+            drop(permit);
             data.clients.rejected.fetch_add(1, Ordering::Relaxed);
             refuse(&socket, "-ERR max number of clients reached\r\n");
             return;
-        };
+        }
         let is_denied = is_denied(&config, &data.published().users, &peer);
         if is_denied {
             data.clients.rejected.fetch_add(1, Ordering::Relaxed);
@@ -288,12 +302,14 @@ impl Listeners {
             }
         }
         let Open { listener, keepalive, .. } = &self.open[index];
-        if let Some(stream) = socket.tcp().filter(|_| *keepalive != config.network.keepalive) {
+        if *keepalive != config.network.keepalive
+            && let Some(stream) = socket.tcp()
+        {
             // If the connection is already closed, the first read shows it.
             let _ = keep_alive(&SockRef::from(stream), config.network.keepalive);
         }
         let is_plain = matches!(listener, Listener::Gateway { .. });
-        let mail = Mail::Adopt { socket, peer, permit: Some(permit), refusal: is_denied.then_some(DENIED), is_plain };
+        let mail = Mail::Adopt { socket, peer, permit, refusal: is_denied.then_some(DENIED), is_plain };
         let workers = data.workers.get().expect("all threads are known");
         if by == By::NetworkThread {
             return workers[0].mailbox.leave(mail);
@@ -306,7 +322,9 @@ impl Listeners {
 impl Listener {
     /// Whether no connection waits. An `accept` that finds none costs several times as much: it makes a socket first.
     fn is_drained(&self) -> bool {
-        rustix::event::poll(&mut [PollFd::new(self, PollFlags::IN)], Some(&Timespec::default())) == Ok(0)
+        let no_wait = Timespec::default();
+        let ready_count = rustix::event::poll(&mut [PollFd::new(self, PollFlags::IN)], Some(&no_wait));
+        ready_count == Ok(0)
     }
 }
 
@@ -317,6 +335,12 @@ impl AsFd for Listener {
             Listener::Unix { listener, .. } => listener.as_fd(),
         }
     }
+}
+
+fn accept_tcp(listener: &TcpListener) -> io::Result<(TcpStream, Peer)> {
+    let (stream, remote) = listener.accept()?;
+    let local = stream.local_addr().unwrap_or(remote);
+    Ok((stream, Peer::Inet { remote, local }))
 }
 
 /// Whether protected mode refuses a client.
@@ -337,11 +361,15 @@ fn keep_alive(socket: &RawSocket, interval: Option<Duration>) -> io::Result<()> 
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(interval).with_interval(probes).with_retries(3))
 }
 
-/// Binds a port at all addresses of `bind`; at none if the port is 0. The error contains the port.
-fn bind_all(port: u16, config: &Config) -> Result<Vec<TcpListener>, (io::Error, u16)> {
+/// Binds a port at all addresses of `bind`; at none if the port is 0.
+fn bind_all(port: u16, config: &Config) -> Result<Vec<TcpListener>, ListenError> {
     let mut listeners = Vec::new();
-    for name in config.network.bind.iter().filter(|_| port > 0) {
-        listeners.extend(bind_name(name, port, config).map_err(|error| (error, port))?);
+    if port == 0 {
+        return Ok(listeners);
+    }
+    for name in &config.network.bind {
+        let bound = bind_name(name, port, config).map_err(|error| ListenError { error, port })?;
+        listeners.extend(bound);
     }
     Ok(listeners)
 }
@@ -352,11 +380,9 @@ fn bind_all(port: u16, config: &Config) -> Result<Vec<TcpListener>, (io::Error, 
 /// An address that isn't optional can't be bound. The reason is in the log.
 pub fn bind_name(name: &Text, port: u16, config: &Config) -> io::Result<Vec<TcpListener>> {
     let shown = name.to_string();
-    let (name, optional) = match shown.strip_prefix('-') {
-        Some(name) => (name, true),
-        None => (shown.as_str(), false),
-    };
-    let failed = |what: &str, error: &io::Error| {
+    let is_optional = shown.starts_with('-');
+    let name = shown.strip_prefix('-').unwrap_or(&shown);
+    let warn = |what: &str, error: &io::Error| {
         log::warning(&format!(
             "Warning: Could not create server TCP listening socket {name}:{port}: {what}{}",
             plain(error)
@@ -365,15 +391,21 @@ pub fn bind_name(name: &Text, port: u16, config: &Config) -> io::Result<Vec<TcpL
     let addresses: Vec<SocketAddr> = match name {
         "*" => vec![(Ipv4Addr::UNSPECIFIED, port).into()],
         "::*" => vec![(Ipv6Addr::UNSPECIFIED, port).into()],
-        name => (name, port).to_socket_addrs().inspect_err(|error| failed("", error))?.collect(),
+        name => match (name, port).to_socket_addrs() {
+            Ok(addresses) => addresses.collect(),
+            Err(error) => {
+                warn("", &error);
+                return Err(error);
+            }
+        },
     };
     let mut listeners = Vec::new();
     for address in addresses {
         match bind_tcp(address, config) {
             Ok(listener) => listeners.push(listener),
-            Err(error) if optional && is_not_there(&error) => {}
+            Err(error) if is_optional && is_not_there(&error) => {}
             Err(error) => {
-                failed("bind: ", &error);
+                warn("bind: ", &error);
                 return Err(error);
             }
         }
@@ -424,11 +456,12 @@ fn bind_unix(path: &Text, config: &Config) -> io::Result<Listener> {
     let file = file_id(name)?;
     if let Some(group) = &config.network.unix_socket_group {
         let changed = group::id_of(group.as_bytes()).and_then(|id| std::os::unix::fs::chown(name, None, Some(id)));
-        changed.map_err(|error| {
+        if let Err(error) = changed {
             // No listener will remove the file.
             let _ = std::fs::remove_file(name);
-            io::Error::other(format!("can't give it to the group {group}: {}; check unixsocketgroup", plain(&error)))
-        })?;
+            let text = format!("can't give it to the group {group}: {}; check unixsocketgroup", plain(&error));
+            return Err(io::Error::other(text));
+        }
     }
     if config.network.unix_socket_mode != 0 {
         std::fs::set_permissions(name, std::fs::Permissions::from_mode(config.network.unix_socket_mode))?;
@@ -439,7 +472,8 @@ fn bind_unix(path: &Text, config: &Config) -> io::Result<Listener> {
 }
 
 fn file_id(path: &Path) -> io::Result<FileId> {
-    std::fs::symlink_metadata(path).map(|metadata| (metadata.dev(), metadata.ino()))
+    let metadata = std::fs::symlink_metadata(path)?;
+    Ok(FileId { device: metadata.dev(), inode: metadata.ino() })
 }
 
 /// Removes the socket of a process that has ended, because its file would prevent the bind.
@@ -538,7 +572,7 @@ mod tests {
         let (_first_poll, mut first) = listeners();
         let (_second_poll, mut second) = listeners();
         first.open(&wanted, Which::All).unwrap();
-        let (error, _) = second.open(&wanted, Which::All).unwrap_err();
+        let ListenError { error, .. } = second.open(&wanted, Which::All).unwrap_err();
         assert!(error.to_string().contains("another process listens on it"), "{error}");
         std::os::unix::net::UnixStream::connect(&path).unwrap();
         first.close();

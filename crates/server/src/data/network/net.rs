@@ -19,11 +19,13 @@ use std::sync::Arc;
 use mio::{Interest, Poll, Token};
 use quorate_commands::{Args, Flags, Group, Origin, Special};
 use quorate_keyspace::Scope;
-use quorate_resp::{Limits, Parsed};
+use quorate_resp::Parsed;
 use quorate_stdx::Now;
 use smallvec::SmallVec;
 
-use crate::data::clients::client::{Blocked, Client, ClientId, Closing, Kind, Peer, ReplyMode, Session, Socket};
+use crate::data::clients::client::{
+    Blocked, Client, ClientId, Closing, Kind, Peer, PeerSide, ReplyMode, Session, Socket,
+};
 use crate::data::clients::client_table::ClientTable;
 use crate::data::clients::handoff::UpstreamHandle;
 use crate::data::clients::sessions::{Neighbours, Owner, SessionMut};
@@ -96,7 +98,8 @@ impl Net {
     }
 
     fn fresh_mail(&self, data: &Data) -> Option<Mail> {
-        data.workers.get().expect("all threads are known")[self.index].mailbox.take()
+        let workers = data.workers.get().expect("all threads are known");
+        workers[self.index].mailbox.take()
     }
 
     /// Makes a client of a connection. Returns `None`, after a warning in the log, if the poll refuses its socket.
@@ -168,24 +171,7 @@ impl Net {
         scope: &Scope,
         now: Now,
     ) {
-        while let Some(mail) = self.fresh_mail(data) {
-            match mail {
-                Mail::Adopt { socket, peer, permit, refusal, is_plain } => {
-                    let mut session = Session::new(socket, peer, now.mono);
-                    session.permit = permit;
-                    session.refuse(refusal);
-                    if is_plain {
-                        self.make_front(&mut session, local);
-                    }
-                    self.register(data, session);
-                }
-                // Read its stream now: it must not stay in the connection's buffers until the script ends.
-                Mail::Follow { socket, peer, input, upstream } => {
-                    self.follows_on = self.follow(data, socket, peer, input, &upstream, now);
-                }
-                other => self.postponed.push_back(other),
-            }
-        }
+        self.adopt_while_busy(data, local, now);
         // Replies from before the script was busy are sent below. As always, the replicas and the disk get the writes
         // first.
         data.replicas.flush(&data.replog);
@@ -206,22 +192,49 @@ impl Net {
             release_if_free(data, &mut session);
             // The stream of our primary must not stay in the connection's buffers.
             if session.kind == Kind::Primary {
-                stream::read_ahead(data, &mut session, local, now, &mut vec![0; READ], false);
+                stream::read_ahead(data, &mut session, local, now, &mut vec![0; READ], PeerSide::Open);
                 self.follows_on = Some(Arc::clone(client));
             }
-            let is_current =
-                || session.durability.roles == data.commit_point.roles() || local.published.role == Role::Primary;
-            let may_flush =
-                is_on_disk && (!session.durability.awaits_replicas(by_default) || (is_committed && is_current()));
+            let has_same_role = session.durability.roles == data.commit_point.roles();
+            let is_current = has_same_role || local.published.role == Role::Primary;
+            let awaits_replicas = session.durability.awaits_replicas(by_default) && !(is_committed && is_current);
+            let may_flush = is_on_disk && !awaits_replicas;
             if session.kind != Kind::Normal || session.aside || session.closing == Some(Closing::Now) {
                 continue;
             }
             let takes_requests = session.blocked.is_none() && session.closing.is_none();
-            let goes_on = (!takes_requests || serve(data, client, &mut session, local, scope, now))
-                && (!may_flush || session.durability.held.is_some() || flush(&local.stats, &mut session));
-            if !goes_on {
+            let mut is_open = true;
+            if takes_requests {
+                is_open = serve(data, client, &mut session, local, scope, now);
+            }
+            if is_open && may_flush && session.durability.held.is_none() {
+                is_open = flush(&local.stats, &mut session);
+            }
+            if !is_open {
                 // The thread closes it after the script.
                 client.condemn();
+            }
+        }
+    }
+
+    /// Takes new connections from the mailbox, and postpones all other mail.
+    fn adopt_while_busy(&mut self, data: &Data, local: &Local, now: Now) {
+        while let Some(mail) = self.fresh_mail(data) {
+            match mail {
+                Mail::Adopt { socket, peer, permit, refusal, is_plain } => {
+                    let mut session = Session::new(socket, peer, now.mono);
+                    session.permit = permit;
+                    session.refuse(refusal);
+                    if is_plain {
+                        self.make_front(&mut session, local);
+                    }
+                    self.register(data, session);
+                }
+                // Read its stream now: it must not stay in the connection's buffers until the script ends.
+                Mail::Follow { socket, peer, input, upstream } => {
+                    self.follows_on = self.follow(data, socket, peer, input, &upstream, now);
+                }
+                other => self.postponed.push_back(other),
             }
         }
     }
@@ -234,7 +247,9 @@ fn release_if_free(data: &Data, session: &mut Session) {
     if session.durability.held.is_some_and(is_free) {
         session.durability.held = None;
         session.clear_output();
-        session.blocked.take_if(|blocked| matches!(blocked, Blocked::OnDisk));
+        if matches!(session.blocked, Some(Blocked::OnDisk)) {
+            session.blocked = None;
+        }
     }
 }
 
@@ -251,7 +266,8 @@ fn serve(
     session.input.resize(before + READ, 0);
     let Session { socket, input, .. } = &mut **session;
     let result = (&*socket).read(&mut input[before..]);
-    session.input.truncate(before + *result.as_ref().unwrap_or(&0));
+    let count = result.as_ref().copied().unwrap_or(0);
+    session.input.truncate(before + count);
     match result {
         Ok(0) => return false,
         Ok(_) => session.active_at = now.mono,
@@ -261,20 +277,15 @@ fn serve(
     let input = std::mem::take(&mut session.input);
     let mut used = 0;
     while used < input.len() && session.closing.is_none() && session.blocked.is_none() {
-        let limits = if session.authenticated {
-            Limits::authenticated(local.published.settings.max_string)
-        } else {
-            Limits::unauthenticated()
-        };
+        let limits = session.parser_limits(&local.published);
         let mut parser = std::mem::take(&mut session.parser);
         match parser.parse(&input[used..], &limits) {
             Parsed::Request(len) => {
-                {
-                    let words: SmallVec<[&[u8]; 8]> = parser.arguments(&input[used..]).collect();
-                    if !words.is_empty() {
-                        answer(data, client, session, local, scope, now, Args::new(&words));
-                    }
+                let words: SmallVec<[&[u8]; 8]> = parser.arguments(&input[used..]).collect();
+                if !words.is_empty() {
+                    answer(data, client, session, local, scope, now, Args::new(&words));
                 }
+                drop(words);
                 parser.clear();
                 used += len;
             }
@@ -331,7 +342,8 @@ fn answer(
     };
     session.commands += 1;
     session.last_command = Some(command);
-    if !matches!(command.runner, Runner::Server) || !is_possible(data, session, command, args) {
+    let needs_no_data = matches!(command.runner, Runner::Server) && is_possible(data, session, command, args);
+    if !needs_no_data {
         return refuse(local, session, Some(command), &data.scripts.busy_error());
     }
     if !session.unrestricted {
@@ -372,10 +384,10 @@ fn answer(
 
 /// Whether the command needs no data.
 fn is_possible(data: &Data, session: &Session, command: &Command, args: Args<'_>) -> bool {
+    if command.spec.group == Group::Scripting {
+        return command.spec.flags.has(Flags::ALLOW_BUSY) && session.transaction.is_none();
+    }
     match command.spec.special {
-        _ if command.spec.group == Group::Scripting => {
-            command.spec.flags.has(Flags::ALLOW_BUSY) && session.transaction.is_none()
-        }
         Special::Shutdown => session.transaction.is_none() && ends_scripts(data, command, args),
         Special::Login | Special::Quit | Special::Multi => true,
         // They end WATCH, which needs the keys' slots, and a script may hold those.

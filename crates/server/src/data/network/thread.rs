@@ -22,6 +22,13 @@ const TURN_WAIT: Duration = Duration::from_millis(50);
 /// The same for a thread that has to finish a client's request.
 const TURN_WAIT_IN_REQUEST: Duration = Duration::from_millis(1);
 
+/// What a thread does if a busy script keeps it from exclusive access.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OnBusyScript {
+    GiveUp,
+    Wait,
+}
+
 pub struct Thread {
     pub data: Arc<Data>,
     pub presence: Presence,
@@ -44,10 +51,11 @@ impl Thread {
         let generation = data.generation.load(Ordering::Acquire);
         let published = data.published();
         let now = data.now();
-        let stats = Arc::clone(&data.workers.get().expect("all threads are known")[index].stats);
+        let workers = data.workers.get().expect("all threads are known");
+        let stats = Arc::clone(&workers[index].stats);
         let presence = Presence::new(data.space.join());
         let mut local = Local::new(Arc::clone(&published), stats, index);
-        if data.workers.get().is_some_and(|workers| workers.len() > 1) {
+        if workers.len() > 1 {
             local.appender = Appender::buffering(index);
         }
         Thread {
@@ -128,12 +136,12 @@ impl Thread {
 
     /// Runs `work` with exclusive access to the keyspace and to all sessions. The thread is active before and after it.
     ///
-    /// Returns `None` without running `work` if `may_give_up` and a busy script is in the way. During a client's
+    /// Returns `None` without running `work` if it gives up because of a busy script. During a client's
     /// request the thread may then still be quiet. Until it is active again, it may use its sessions, but no keys. The
     /// client is interrupted behind that request.
     pub fn exclusively<R>(
         &mut self,
-        may_give_up: bool,
+        on_busy: OnBusyScript,
         work: impl FnOnce(Parts<'_>, &mut Everyone<'_, '_>) -> R,
     ) -> Option<R> {
         // The wait for the other threads does not count as the command's duration.
@@ -144,7 +152,7 @@ impl Thread {
         let now = self.now;
         let generation = &mut self.generation;
         let net = &mut self.net;
-        let gives_up = || may_give_up && data.scripts.is_busy();
+        let gives_up = || on_busy == OnBusyScript::GiveUp && data.scripts.is_busy();
         let result = self.presence.exclusively_unless(gives_up, |everyone| {
             // The command must see all that is published by now.
             *generation = data.generation.load(Ordering::Acquire);
@@ -154,8 +162,11 @@ impl Thread {
         });
         self.local.flushed.clear();
         self.local.ended = None;
-        if result.is_none() && !self.enter_again() {
-            return None;
+        if result.is_none() {
+            let is_active = self.enter_again();
+            if !is_active {
+                return None;
+            }
         }
         self.refresh();
         result

@@ -39,7 +39,7 @@ use mio::{Events as MioEvents, Poll, Token, Waker};
 use quorate_keyspace::{SlotSet, Ticket};
 use quorate_stdx::Mono;
 
-use crate::data::clients::client::{Blocked, Client, ClientId, Kind, Peer, Session, Socket};
+use crate::data::clients::client::{Blocked, Client, ClientId, Kind, Peer, PeerSide, Session, Socket};
 use crate::data::clients::output_limit;
 use crate::data::clients::permit::ConnectionPermit;
 use crate::data::mail::{Mail, Mailbox};
@@ -55,6 +55,8 @@ use crate::data::stats::Rate;
 use crate::data::waiters;
 use crate::os::log;
 
+use deadline::Timeout;
+use inbox::Readable;
 use ring::Ring;
 
 /// Token of the mailbox's waker. The token of a client is its ID.
@@ -70,13 +72,16 @@ const QUIET_SWEEP: Duration = Duration::from_secs(1);
 /// A thread with at most this many commands since the last sweep is almost idle: each replica reports once a second.
 const QUIET_COMMANDS: i64 = 2;
 
+/// Milliseconds after which to look again at a client that has timed out while another thread was serving it.
+const TIMEOUT_RETRY_MS: i64 = 5;
+
 /// A network thread with the state of its loop.
 pub struct Worker {
     pub(crate) thread: Thread,
     ring: Option<Ring>,
-    /// Clients whose sockets the ring will read together, and whether each has closed its side. No command runs while
-    /// there are any, so their sessions stay as they were.
-    batch: Vec<(Arc<Client>, bool)>,
+    /// Clients whose sockets the ring will read together. No command runs while there are any, so their sessions stay as
+    /// they were.
+    batch: Vec<Readable>,
     /// Clients with output to write at the end of the turn.
     writes: Vec<Arc<Client>>,
     /// Clients whose replies wait for an fsync or for replicas.
@@ -87,8 +92,8 @@ pub struct Worker {
     primary: Option<Arc<Client>>,
     /// Clients whose invalidation messages have come before the reply of their blocked request.
     early_notes: Vec<ClientId>,
-    /// When blocked clients time out: (Unix time in milliseconds, client).
-    deadlines: BTreeSet<(i64, ClientId)>,
+    /// When blocked clients time out, the earliest first.
+    deadlines: BTreeSet<Timeout>,
     scratch: Box<[u8]>,
     /// Requests found ahead in the input of one client. It is taken out for each client, and a box is cheap to move.
     ahead: Option<Box<Ahead>>,
@@ -122,16 +127,13 @@ impl Worker {
 
     /// `index` is the thread's place in `Data::workers`. `seed` is for its random numbers.
     pub fn new(data: Arc<Data>, index: usize, poll: Poll, seed: u64) -> Worker {
-        let ring = data.config.load().network.io_uring.then(Ring::open);
-        if let (0, Some(Err(error))) = (index, &ring) {
-            log::verbose(&format!("Can't use io_uring: {error}. Each read and write is a system call of its own"));
-        }
+        let ring = if data.config.load().network.io_uring { open_ring(index) } else { None };
         let mut thread = Thread::new(data, index, poll, seed);
         if thread.data.config.load().plain.is_on() {
             thread.net.links.begin(thread.now.mono);
         }
         Worker {
-            ring: ring.and_then(Result::ok),
+            ring,
             batch: Vec::with_capacity(TOGETHER),
             writes: Vec::new(),
             held: Vec::new(),
@@ -167,8 +169,11 @@ impl Worker {
                 continue;
             }
             // The acceptor has not been woken for these, so they must not wait until this thread may become active.
-            for event in events.iter().filter(|event| (FIRST_LISTENER..MAIL).contains(&event.token())) {
-                self.thread.data.drivers().accept(event.token());
+            for event in &events {
+                let is_listener = (FIRST_LISTENER..MAIL).contains(&event.token());
+                if is_listener {
+                    self.thread.data.drivers().accept(event.token());
+                }
             }
             self.turn(&events);
         }
@@ -179,18 +184,15 @@ impl Worker {
         if self.thread.net.follows_on.is_some() || self.thread.net.has_postponed() {
             return Duration::ZERO;
         }
-        let is_quiet =
-            !self.restless && self.thread.local.stats.processed.get() - self.swept_commands <= QUIET_COMMANDS;
+        let commands_since_sweep = self.thread.local.stats.processed.get() - self.swept_commands;
+        let is_quiet = !self.restless && commands_since_sweep <= QUIET_COMMANDS;
         let mut sweep = if is_quiet { QUIET_SWEEP } else { SWEEP };
         if self.thread.net.links.is_used {
             sweep = sweep.min(self.timeout_of_links());
         }
-        match self.deadlines.first() {
-            None => sweep,
-            Some((at, _)) => {
-                sweep.min(Duration::from_millis(u64::try_from(at - self.thread.data.now().unix.0).unwrap_or(0)))
-            }
-        }
+        let Some(first) = self.deadlines.first() else { return sweep };
+        let millis_left = first.at - self.thread.data.now().unix.0;
+        sweep.min(Duration::from_millis(u64::try_from(millis_left).unwrap_or(0)))
     }
 
     fn turn(&mut self, events: &MioEvents) {
@@ -201,30 +203,9 @@ impl Worker {
         while let Some(mail) = self.thread.net.mail(&self.thread.data) {
             self.deliver(mail);
         }
-        for event in events {
-            if event.token() >= FIRST_LISTENER {
-                continue;
-            }
-            let Some(client) = self.thread.client(ClientId(event.token().0 as u64)) else {
-                self.thread.net.links.on_event(event);
-                continue;
-            };
-            if event.is_readable() || event.is_error() {
-                if self.may_join_batch(&client) {
-                    self.join_batch(client, event.is_read_closed());
-                    continue;
-                }
-                self.receive_batch();
-                self.receive(&client, event.is_read_closed());
-            }
-            if event.is_writable() {
-                self.writable(&client);
-            }
-        }
-        self.receive_batch();
-        self.run_arrivals();
+        self.serve_sockets(events);
         if let Some(client) = self.thread.net.follows_on.take() {
-            self.follow_on(&client, false);
+            self.follow_on(&client, PeerSide::Open);
         }
         if self.thread.net.links.is_used {
             self.run_links();
@@ -233,7 +214,7 @@ impl Worker {
         if !self.thread.data.commit_point.is_on() {
             self.thread.make_way();
         }
-        self.give_up();
+        self.answer_timed_out();
         self.sweep();
         self.hand_log_on();
         let data = &self.thread.data;
@@ -254,9 +235,39 @@ impl Worker {
         self.report_memory();
         self.thread.presence.leave();
         let changes = self.thread.local.stats.dirty.get();
-        if std::mem::replace(&mut self.changes, changes) != changes {
+        if changes != self.changes {
+            self.changes = changes;
             self.thread.data.on_change();
         }
+    }
+
+    /// Reads the sockets that the poll has reported, and runs their requests.
+    #[inline]
+    fn serve_sockets(&mut self, events: &MioEvents) {
+        for event in events {
+            if event.token() >= FIRST_LISTENER {
+                continue;
+            }
+            let id = ClientId(event.token().0 as u64);
+            let Some(client) = self.thread.client(id) else {
+                self.thread.net.links.on_event(event);
+                continue;
+            };
+            if event.is_readable() || event.is_error() {
+                let side = if event.is_read_closed() { PeerSide::Closed } else { PeerSide::Open };
+                if self.may_join_batch(&client) {
+                    self.join_batch(client, side);
+                    continue;
+                }
+                self.receive_batch();
+                self.receive(&client, side);
+            }
+            if event.is_writable() {
+                self.writable(&client);
+            }
+        }
+        self.receive_batch();
+        self.run_arrivals();
     }
 
     /// Gives the log to the append-only file and the replicas, with all writes that the replies of this turn may show.
@@ -270,7 +281,9 @@ impl Worker {
         if local.appender.take_buffered() {
             for client in &self.writes {
                 let mut session = presence.session(client);
-                session.written = if session.written == BUFFERED { end } else { session.written };
+                if session.written == BUFFERED {
+                    session.written = end;
+                }
             }
         }
     }
@@ -295,40 +308,26 @@ impl Worker {
             Mail::Stale(client) => self.on_stale(client),
             Mail::Redirected { client, keys } => {
                 let data = Arc::clone(&self.thread.data);
-                self.with(client, |session| {
+                self.write_to(client, |session| {
                     session.durability.shows_data = true;
                     tracking::tell_redirected(&data, session, keys.as_deref());
                 });
             }
             Mail::ShardChannelMoved { client, name } => self.end_shard_channel(client, &name),
             Mail::Monitored { client, line } => self.pass_line(client, &line),
-            Mail::Output { client, bytes } => self.with(client, |session| session.out.extend_from_slice(&bytes)),
+            Mail::Output { client, bytes } => self.write_to(client, |session| session.out.extend_from_slice(&bytes)),
             Mail::Follow { socket, peer, input, upstream } => {
-                if let Some(client) =
-                    self.thread.net.follow(&self.thread.data, socket, peer, input, &upstream, self.thread.now)
-                {
-                    self.follow_on(&client, false);
+                let Thread { data, net, now, .. } = &mut self.thread;
+                let primary = net.follow(data, socket, peer, input, &upstream, *now);
+                if let Some(client) = primary {
+                    self.follow_on(&client, PeerSide::Open);
                 }
             }
-            Mail::NoReplica { client, line } => {
-                let Some(client) = self.thread.client(client) else { return };
-                let mut session = self.thread.presence.session(&client);
-                session.kind = Kind::Normal;
-                session.out.extend_from_slice(&line);
-                self.go_on(&client);
-            }
+            Mail::NoReplica { client, line } => self.refuse_replica(client, &line),
             Mail::Served { client, ticket, reply } => self.served(client, ticket, &reply),
-            Mail::Cut(client) => self.with(client, |session| output_limit::on_cut(session, 0)),
+            Mail::Cut(client) => self.write_to(client, |session| output_limit::on_cut(session, 0)),
             Mail::Denied { client, reason, object, user } => self.note_denied(client, reason, &object, &user),
-            Mail::Answer { client, reply } => {
-                let Some(client) = self.thread.client(client) else { return };
-                let mut session = self.thread.presence.session(&client);
-                if session.blocked.take().is_some() {
-                    self.thread.local.stats.gauges.blocked.add(-1);
-                    dispatch::append_reply(&mut session, &reply);
-                }
-                self.go_on(&client);
-            }
+            Mail::Answer { client, reply } => self.take_answer(client, &reply),
             Mail::Look(client) => {
                 let Some(client) = self.thread.client(client) else { return };
                 if client.condemned.load(Ordering::Acquire) {
@@ -353,6 +352,27 @@ impl Worker {
         }
     }
 
+    /// Makes a client that has asked to be a replica a normal one again. `line` is the refusal.
+    fn refuse_replica(&mut self, client: ClientId, line: &[u8]) {
+        let Some(client) = self.thread.client(client) else { return };
+        let mut session = self.thread.presence.session(&client);
+        session.kind = Kind::Normal;
+        session.out.extend_from_slice(line);
+        self.go_on(&client);
+    }
+
+    /// Gives a client the reply for which it has waited.
+    fn take_answer(&mut self, client: ClientId, reply: &[u8]) {
+        let Some(client) = self.thread.client(client) else { return };
+        let mut session = self.thread.presence.session(&client);
+        if session.blocked.is_some() {
+            session.blocked = None;
+            self.thread.local.stats.gauges.blocked.add(-1);
+            dispatch::append_reply(&mut session, reply);
+        }
+        self.go_on(&client);
+    }
+
     /// Sends the requests that wait for the end of a pause through the gates again.
     fn resume(&mut self) {
         let clients: Vec<_> = self.thread.net.clients.values().cloned().collect();
@@ -371,7 +391,8 @@ impl Worker {
         }
     }
 
-    fn with(&mut self, client: ClientId, change: impl FnOnce(&mut Session)) {
+    /// Lets `change` add to the output of a client. Does nothing if the client is gone or set aside.
+    fn write_to(&mut self, client: ClientId, change: impl FnOnce(&mut Session)) {
         let Some(client) = self.thread.client(client) else { return };
         let mut session = self.thread.presence.session(&client);
         if session.aside {
@@ -399,7 +420,7 @@ impl Worker {
         }
         if let Some(client) = self.thread.net.register(&self.thread.data, session) {
             self.queue_write(&client);
-            self.read(&client, false);
+            self.read(&client, PeerSide::Open);
         }
     }
 
@@ -407,14 +428,15 @@ impl Worker {
         let session = Session::new(socket, Peer::Unix(String::new()), self.thread.now.mono);
         if let Some(client) = self.thread.net.register(&self.thread.data, session) {
             self.thread.presence.session(&client).trust();
-            self.read(&client, false);
+            self.read(&client, PeerSide::Open);
         }
     }
 
     fn served(&mut self, client: ClientId, ticket: Ticket, reply: &[u8]) {
         let Some(client) = self.thread.client(client) else { return };
-        if self.thread.presence.session(&client).guest().is_some()
-            && [&b"-MOVED "[..], b"-CLUSTERDOWN ", waiters::UNBLOCKED].iter().any(|start| reply.starts_with(start))
+        let is_guest = self.thread.presence.session(&client).guest().is_some();
+        if is_guest
+            && tells_of_new_primary(reply)
             && let Some(waiter) = self.thread.data.waiters.get(ticket)
         {
             // Its keys have another primary now, so the request goes back to its gateway.
@@ -422,7 +444,7 @@ impl Worker {
         }
         let mut session = self.thread.presence.session(&client);
         match session.blocked.take() {
-            Some(Blocked::OnKeys { ticket: own, until, slots, keys }) if own == ticket => {
+            Some(Blocked::OnKeys { ticket: awaited, until, slots, keys }) if awaited == ticket => {
                 self.thread.local.stats.gauges.blocked.add(-1);
                 self.leave_queues(&client, ticket, until, slots, &keys);
             }
@@ -433,10 +455,9 @@ impl Worker {
         }
         let mut session = self.thread.presence.session(&client);
         session.durability.shows_data = true;
-        let redirection = (session.routing.redirect && reply == waiters::UNBLOCKED)
-            .then(|| route::to_primary(&self.thread.data))
-            .flatten()
-            .map(|error| [b"-", &*error.wire(), b"\r\n"].concat());
+        let is_redirected = session.routing.redirect && reply == waiters::UNBLOCKED;
+        let redirection = if is_redirected { route::to_primary(&self.thread.data) } else { None };
+        let redirection = redirection.map(|error| [b"-", &*error.wire(), b"\r\n"].concat());
         let reply = redirection.as_deref().unwrap_or(reply);
         let stats = &self.thread.local.stats;
         let is_released = redirection.is_some() || reply.starts_with(b"-UNBLOCKED");
@@ -462,7 +483,7 @@ impl Worker {
         keys: &[(quorate_keyspace::Db, Box<[u8]>)],
     ) {
         if let Some(at) = until {
-            self.deadlines.remove(&(at, client.id));
+            self.deadlines.remove(&Timeout { at, client: client.id });
         }
         let mut view = self.thread.presence.locker().view(slots, &self.thread.scope);
         for (db, key) in keys {
@@ -473,32 +494,49 @@ impl Worker {
     }
 
     /// Answers blocked clients that have timed out.
-    fn give_up(&mut self) {
-        while let Some(&(at, id)) = self.deadlines.first() {
-            if at > self.thread.now.unix.0 {
+    fn answer_timed_out(&mut self) {
+        while let Some(&timeout) = self.deadlines.first() {
+            let now = self.thread.now.unix.0;
+            if timeout.at > now {
                 return;
             }
-            self.deadlines.remove(&(at, id));
-            let Some(client) = self.thread.client(id) else { continue };
+            self.deadlines.remove(&timeout);
+            let Some(client) = self.thread.client(timeout.client) else { continue };
             let mut session = self.thread.presence.session(&client);
-            let reply = match &session.blocked {
-                Some(Blocked::OnKeys { ticket, .. }) => match self.thread.data.waiters.get(*ticket) {
-                    Some(waiter) if waiter.claim() => waiter.vain_reply(),
-                    // Another thread is serving it, or is about to find that it can't.
-                    Some(_) => {
-                        self.deadlines.insert((self.thread.now.unix.0 + 5, id));
-                        continue;
-                    }
-                    None => continue,
-                },
-                Some(Blocked::OnAnswer | Blocked::OnPause | Blocked::OnDisk | Blocked::OnLink) | None => continue,
-            };
-            if let Some(Blocked::OnKeys { ticket, slots, keys, .. }) = session.blocked.take() {
+            let Some(Blocked::OnKeys { ticket, .. }) = session.blocked else { continue };
+            let Some(waiter) = self.thread.data.waiters.get(ticket) else { continue };
+            let is_ours = waiter.claim();
+            if !is_ours {
+                // Another thread is serving it, or is about to find that it can't.
+                self.deadlines.insert(Timeout { at: now + TIMEOUT_RETRY_MS, client: client.id });
+                continue;
+            }
+            let reply = waiter.timeout_reply();
+            drop(waiter);
+            if let Some(Blocked::OnKeys { slots, keys, .. }) = session.blocked.take() {
+                // Its deadline has left the list above.
+                let until = None;
                 self.thread.local.stats.gauges.blocked.add(-1);
-                self.leave_queues(&client, ticket, None, slots, &keys);
+                self.leave_queues(&client, ticket, until, slots, &keys);
             }
             dispatch::append_reply(&mut self.thread.presence.session(&client), &reply);
             self.go_on(&client);
         }
     }
+}
+
+/// `None` if io_uring can't be used. Only the first thread logs that.
+fn open_ring(thread: usize) -> Option<Ring> {
+    let ring = Ring::open();
+    if thread == 0
+        && let Err(error) = &ring
+    {
+        log::verbose(&format!("Can't use io_uring: {error}. Each read and write is a system call of its own"));
+    }
+    ring.ok()
+}
+
+/// Whether the reply to a blocked request means that this node no longer serves its keys.
+fn tells_of_new_primary(reply: &[u8]) -> bool {
+    reply.starts_with(b"-MOVED ") || reply.starts_with(b"-CLUSTERDOWN ") || reply.starts_with(waiters::UNBLOCKED)
 }

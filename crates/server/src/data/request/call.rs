@@ -605,7 +605,8 @@ pub fn call_plain(
     session: &mut Session,
     locker: &mut Locker,
     run: DataRun,
-    (request, place): (Request<'_>, Place),
+    request: Request<'_>,
+    place: Place,
 ) -> bool {
     let Parts { data, local, scope, .. } = parts;
     let Request { command, args, raw, .. } = request;

@@ -13,7 +13,7 @@ use crate::data::clients::sessions::SessionMut;
 use crate::data::clients::transaction::Queued;
 use crate::data::mail::Mail;
 use crate::data::memory::evict::Room;
-use crate::data::network::thread::Thread;
+use crate::data::network::thread::{OnBusyScript, Thread};
 use crate::data::request::call::{Access, After, Cx, Local, Parts, Request};
 use crate::data::request::gates::{self, Asked, Gate};
 use crate::data::request::guard;
@@ -204,7 +204,8 @@ fn run_exclusively(thread: &mut Thread, client: &Arc<Client>, request: Request<'
     if ends_scripts {
         thread.data.scripts.end_all();
     }
-    let ran = thread.exclusively(!ends_scripts, |parts, everyone| {
+    let on_busy = if ends_scripts { OnBusyScript::Wait } else { OnBusyScript::GiveUp };
+    let ran = thread.exclusively(on_busy, |parts, everyone| {
         let (mut session, exclusive) = everyone.split(client);
         // The server may have become a standby since the request passed the gates.
         if parts.local.published.is_standby

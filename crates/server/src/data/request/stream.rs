@@ -24,7 +24,7 @@ use quorate_resp::{Limits, Parsed, RequestParser};
 use quorate_stdx::{Now, Rng};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use crate::data::clients::client::{Blocked, Client, Closing, Kind, Session, Socket};
+use crate::data::clients::client::{Blocked, Client, Closing, Kind, PeerSide, Session, Socket};
 use crate::data::clients::sessions::Everyone;
 use crate::data::clients::upstream::Upstream;
 use crate::data::network::thread::Thread;
@@ -302,8 +302,8 @@ pub fn append(data: &Data, session: &mut Session, raw: &[u8], matter: Matter) {
     data.stream.select(db);
 }
 
-/// Reads the stream from the socket until it is empty or enough is buffered; `ended` is true if the primary has closed
-/// its side. Only the thread that owns the client may call this. It provides `room`, a buffer to read into.
+/// Reads the stream from the socket until it is empty or enough is buffered. Only the thread that owns the client may call
+/// this. It provides `room`, a buffer to read into.
 ///
 /// Returns whether the buffer is full. Then the socket may have more bytes, for which no event comes.
 pub fn read_ahead(
@@ -312,7 +312,7 @@ pub fn read_ahead(
     local: &Local,
     now: Now,
     room: &mut [u8],
-    ended: bool,
+    side: PeerSide,
 ) -> bool {
     let Some(upstream) = &mut session.upstream else { return false };
     let most = match local.published.memory.max {
@@ -329,7 +329,7 @@ pub fn read_ahead(
                 local.stats.reads.add(1);
                 // A short read means that the socket is empty, and that the next bytes raise a new event. The end of
                 // the connection raises none if it came together with these bytes.
-                if count < room.len() && !ended {
+                if count < room.len() && side == PeerSide::Open {
                     break;
                 }
             }

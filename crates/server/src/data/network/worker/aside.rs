@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::data::clients::client::{Client, ClientId, Kind, ReplyMode, Session};
+use crate::data::clients::client::{Client, ClientId, Kind, PeerSide, ReplyMode, Session};
 use crate::data::clients::handoff::{OBSERVERS, ObserverHandoff, ReturnHandoff};
 use crate::data::mail::Mail;
 use crate::data::network::worker::Worker;
@@ -20,7 +20,7 @@ impl Worker {
             return;
         }
         let Ok(handoff) = ObserverHandoff::of(client, &session) else { return };
-        // The poll has known it since it connected.
+        // This succeeds: the poll has known the socket since it connected.
         let _ = session.socket.source().deregister(self.thread.net.poll.registry());
         session.aside = true;
         *client.limits.lock() = guard::limits_of(&session);
@@ -35,14 +35,20 @@ impl Worker {
         let mut session = self.thread.presence.session(&client);
         session.aside = false;
         self.thread.data.pubsub.relocate(&session, Listener { client: id, worker: client.worker });
-        if back.ended || self.thread.net.listen_to(id, &mut session).is_err() {
-            return self.close(&client);
+        if back.ended {
+            self.close(&client);
+            return;
+        }
+        let registered = self.thread.net.listen_to(id, &mut session);
+        if registered.is_err() {
+            self.close(&client);
+            return;
         }
         session.active_at = self.thread.now.mono;
         session.out.extend_from_slice(&back.out);
         session.input = back.input;
         self.go_on(&client);
-        self.read(&client, false);
+        self.read(&client, PeerSide::Open);
     }
 }
 

@@ -4,6 +4,14 @@ use std::collections::BTreeSet;
 
 use crate::data::clients::client::{Blocked, ClientId, Session};
 
+/// An entry in a thread's list of deadlines. The order is that of time.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Timeout {
+    /// Unix time in milliseconds.
+    pub(super) at: i64,
+    pub(super) client: ClientId,
+}
+
 /// Unix time in milliseconds at which a client times out; `None` if it is not blocked, or waits without a limit.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Deadline(Option<i64>);
@@ -17,16 +25,17 @@ impl Deadline {
         }
     }
 
+    /// Puts this deadline in the place of the client's earlier one.
     #[inline]
-    pub(super) fn moved_from(self, before: Deadline, id: ClientId, set: &mut BTreeSet<(i64, ClientId)>) {
+    pub(super) fn replace(self, before: Deadline, client: ClientId, timeouts: &mut BTreeSet<Timeout>) {
         if self == before {
             return;
         }
         if let Some(at) = before.0 {
-            set.remove(&(at, id));
+            timeouts.remove(&Timeout { at, client });
         }
         if let Some(at) = self.0 {
-            set.insert((at, id));
+            timeouts.insert(Timeout { at, client });
         }
     }
 }

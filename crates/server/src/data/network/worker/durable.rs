@@ -18,22 +18,31 @@ use std::sync::Arc;
 use quorate_cluster::packet::Published;
 use quorate_replication::{Input, primary};
 use quorate_resp::{Protocol, Reply, parse_reply};
+use quorate_stdx::Offset;
 
-use crate::data::clients::client::{Blocked, Closing, Excess, Session};
+use crate::data::clients::client::{Blocked, Closing, Excess, PeerSide, Session};
 use crate::data::clients::durability::Held;
 use crate::data::mail::Mail;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::data::published::Role;
 use crate::data::replication::commit_point::Fate;
+use crate::data::request::call::Local;
 use crate::data::request::route::relay;
+use crate::data::state::Data;
 use crate::data::stats::Statistics;
 
 /// The error for requests whose outcome is unknown.
 const UNCOMMITTED: &str = "UNCOMMITTED The outcome of this request is unknown, because the replicas did not confirm it";
 
-/// Messages for the cluster bus, with the hold of the turn that has published them.
-pub(super) type HeldMessages = VecDeque<(Held, Vec<Published>)>;
+/// The messages for the cluster bus that one turn has published.
+pub(super) struct TurnMessages {
+    held: Held,
+    messages: Vec<Published>,
+}
+
+/// The oldest turn comes first.
+pub(super) type HeldMessages = VecDeque<TurnMessages>;
 
 impl Worker {
     /// Whether a reply of this thread may have to wait for replicas.
@@ -47,55 +56,43 @@ impl Worker {
     pub(super) fn hold_replies(&mut self, roles: u64) {
         let data = Arc::clone(&self.thread.data);
         if !self.thread.local.bus_messages.is_empty() {
-            let mark = data.disk.holds().then(|| data.disk.mark(&data.replog));
-            let held = data.commit_point.hold(data.mono(), mark, Some(data.replog.end()), 0);
-            let messages = std::mem::take(&mut self.thread.local.bus_messages);
-            if roles == data.commit_point.roles() {
-                self.held_messages.push_back((held, messages));
-                self.await_release(mark);
-            }
+            self.hold_messages(&data, roles);
         }
-        let mark = data.disk.holds().then(|| data.disk.mark(&data.replog)).filter(|mark| !data.disk.has(*mark));
+        let unsynced_mark = mark_to_await(&data).filter(|mark| !data.disk.has(*mark));
         let by_default = data.commit_point.is_on();
         let may_wait = self.may_await_replicas();
         // A turn without such replies must not count as a use of the lease.
-        let end = LazyCell::new(|| Some(data.replog.end()).filter(|end| !data.commit_point.lets(&data, *end)));
-        if self.writes.is_empty() || (mark.is_none() && !may_wait) {
+        let uncommitted_end = LazyCell::new(|| end_to_await(&data));
+        if self.writes.is_empty() || (unsynced_mark.is_none() && !may_wait) {
             return;
         }
         let now = data.mono();
         // A replica in a cluster redirects clients. But replies of this turn may be from its time as the primary.
         let redirects = data.is_clustered && roles == data.commit_point.roles();
         let leads = self.thread.local.published.role == Role::Primary || redirects;
-        let mut goes = Vec::new();
-        let mut asks = false;
+        let mut ready_clients = Vec::new();
+        let mut needs_acks = false;
         for client in std::mem::take(&mut self.writes) {
             let mut session = self.thread.presence.session(&client);
             session.copy_lent();
-            if session.durability.awaits_replicas(by_default)
-                && !data.commit_point.may_serve(&mut session.durability.roles, leads)
-                && !relay::keeps(&data, &self.thread.local.published, &session)
-            {
-                disclaim(&self.thread.local.stats, &mut session);
-                session.closing.get_or_insert(Closing::AfterReplies);
+            if session.durability.awaits_replicas(by_default) {
+                close_if_role_lost(&data, &self.thread.local, &mut session, leads);
             }
             // A reply without data may be part of what the replicas need to come back.
-            let end = if may_wait && session.durability.awaits_replicas(by_default) { *end } else { None };
+            let awaits_replicas = may_wait && session.durability.awaits_replicas(by_default);
+            let end = if awaits_replicas { *uncommitted_end } else { None };
             // Nor does it wait for the disk: a late vote lets a lease expire, and operators must be able to ask about a hung disk.
-            let mark = mark.filter(|_| {
-                session.durability.shows_data
-                    || session.durability.still_waits.is_some()
-                    || session.durability.waits.is_some()
-            });
+            let mark = if session.durability.awaits_disk() { unsynced_mark } else { None };
             let must_wait = mark.is_some() || end.is_some();
-            if must_wait && session.closing == Some(Closing::Now) {
+            let closes_now = session.closing == Some(Closing::Now);
+            if must_wait && closes_now {
                 session.take_uncleared();
             }
-            if !must_wait || session.closing == Some(Closing::Now) {
+            if !must_wait || closes_now {
                 if session.durability.held.is_none() {
                     session.clear_output();
                 }
-                goes.push(client);
+                ready_clients.push(client);
                 continue;
             }
             session.queued_for_write = false;
@@ -104,16 +101,30 @@ impl Worker {
             if session.durability.held.is_none() {
                 session.durability.held = Some(data.commit_point.hold(now, mark, end, session.out.len()));
                 self.held.push(Arc::clone(&client));
-                asks |= end.is_some() && !by_default;
+                if end.is_some() && !by_default {
+                    needs_acks = true;
+                }
             }
-            self.keeps_limits(&client);
+            self.enforce_limits(&client);
         }
-        self.writes = goes;
-        if asks {
+        self.writes = ready_clients;
+        if needs_acks {
             // Without `sync-replication`, replicas acknowledge writes only once a second by themselves.
             data.drivers().submit(Input::Primary(primary::Input::AcksWanted));
         }
-        self.await_release(mark);
+        self.await_release(unsynced_mark);
+    }
+
+    /// Holds this turn's messages for the cluster bus back. Drops them if our role has changed during the turn.
+    fn hold_messages(&mut self, data: &Data, roles: u64) {
+        let mark = mark_to_await(data);
+        let output_len = 0;
+        let held = data.commit_point.hold(data.mono(), mark, Some(data.replog.end()), output_len);
+        let messages = std::mem::take(&mut self.thread.local.bus_messages);
+        if roles == data.commit_point.roles() {
+            self.held_messages.push_back(TurnMessages { held, messages });
+            self.await_release(mark);
+        }
     }
 
     /// Arranges that this thread hears when replies can be sent. `mark` is the last one that they wait for.
@@ -128,28 +139,31 @@ impl Worker {
         if may_wait {
             data.commit_point.wait(worker);
         }
-        let is_late = mark.is_some_and(|mark| !data.disk.await_durable(worker, mark));
+        let is_on_disk = match mark {
+            Some(mark) => !data.disk.await_durable(worker, mark),
+            None => false,
+        };
         // The disk or a replica may have caught up since the replies were held. No mail would tell us: it was sent
         // before this thread was on the list.
-        if (is_late || may_wait) && self.can_release() {
+        if (is_on_disk || may_wait) && self.can_release() {
             data.mail(worker, Mail::Durable);
         }
     }
 
     fn can_release(&mut self) -> bool {
         let Thread { data, presence, .. } = &mut self.thread;
-        self.held_messages.front().is_some_and(|(held, _)| data.commit_point.judge(data, *held) != Fate::Wait)
-            || self.held.iter().any(|client| {
-                let held = presence.session(client).durability.held;
-                held.is_none_or(|held| data.commit_point.judge(data, held) != Fate::Wait)
-            })
+        let is_decided = |held: Held| data.commit_point.judge(data, held) != Fate::Wait;
+        if self.held_messages.front().is_some_and(|turn| is_decided(turn.held)) {
+            return true;
+        }
+        self.held.iter().any(|client| presence.session(client).durability.held.is_none_or(is_decided))
     }
 
     /// Sends the messages for the cluster bus that need not wait any more, and drops those of an unknown outcome. Returns the
     /// last mark that the others wait for.
     fn release_messages(&mut self) -> Option<u64> {
         let data = &self.thread.data;
-        while let Some((held, messages)) = self.held_messages.front() {
+        while let Some(TurnMessages { held, messages }) = self.held_messages.front() {
             match data.commit_point.judge(data, *held) {
                 Fate::Wait => break,
                 Fate::Unknown => {}
@@ -161,7 +175,7 @@ impl Worker {
             }
             self.held_messages.pop_front();
         }
-        self.held_messages.back().and_then(|(held, _)| held.disk)
+        self.held_messages.back().and_then(|turn| turn.held.disk)
     }
 
     /// Sends the replies that need not wait any more.
@@ -169,7 +183,7 @@ impl Worker {
     pub(super) fn release(&mut self) {
         let data = Arc::clone(&self.thread.data);
         let now = data.mono();
-        let mut latest = self.release_messages();
+        let mut last_mark = self.release_messages();
         for client in std::mem::take(&mut self.held) {
             if !self.thread.net.clients.contains(client.id) {
                 continue;
@@ -180,8 +194,12 @@ impl Worker {
             let mut later = Vec::new();
             match held.map(|held| data.commit_point.judge(&data, held)) {
                 Some(Fate::Wait) => {
-                    latest = latest.max(held.and_then(|held| held.disk));
-                    if session.excess == Excess::None || self.keeps_limits(&client) {
+                    last_mark = last_mark.max(held.and_then(|held| held.disk));
+                    let is_open = match session.excess {
+                        Excess::None => true,
+                        Excess::Soft(_) | Excess::Fatal => self.enforce_limits(&client),
+                    };
+                    if is_open {
                         self.held.push(client);
                     }
                     continue;
@@ -191,7 +209,9 @@ impl Worker {
                 // It was released during a busy script. Its later output has not been judged yet.
                 None => later = session.take_uncleared(),
             }
-            if let Some(held) = held.filter(|held| held.committed.is_some()) {
+            if let Some(held) = held
+                && held.committed.is_some()
+            {
                 stats.replica_waits.add(1);
                 stats.replica_wait_micros.add(now.since(held.since).as_micros() as i64);
             }
@@ -204,19 +224,42 @@ impl Worker {
             // Send at once: at the end of the turn they would have to wait for later writes of other clients.
             if later.is_empty() {
                 self.send(&client);
-            } else if self.send_part(&client) {
-                let mut session = self.thread.presence.session(&client);
-                session.out.extend_from_slice(&later);
-                session.durability.shows_data = !session.hears_only_hellos();
+            } else {
+                let is_open = self.send_part(&client);
+                if is_open {
+                    let mut session = self.thread.presence.session(&client);
+                    session.out.extend_from_slice(&later);
+                    session.durability.shows_data = !session.hears_only_hellos();
+                }
             }
             if self.thread.net.clients.contains(client.id) {
                 self.go_on(&client);
                 if has_ended {
-                    self.read(&client, true);
+                    self.read(&client, PeerSide::Closed);
                 }
             }
         }
-        self.await_release(latest);
+        self.await_release(last_mark);
+    }
+}
+
+/// The mark of the log's end, if replies wait for the disk.
+fn mark_to_await(data: &Data) -> Option<u64> {
+    data.disk.holds().then(|| data.disk.mark(&data.replog))
+}
+
+/// The end of the log, if replies that show it must still wait for replicas or for the lease.
+fn end_to_await(data: &Data) -> Option<Offset> {
+    let end = data.replog.end();
+    if data.commit_point.lets(data, end) { None } else { Some(end) }
+}
+
+/// Ends the connection of a client that has asked a primary, if this server has become a replica and doesn't relay it.
+fn close_if_role_lost(data: &Data, local: &Local, session: &mut Session, leads: bool) {
+    let may_serve = data.commit_point.may_serve(&mut session.durability.roles, leads);
+    if !may_serve && !relay::keeps(data, &local.published, session) {
+        disclaim(&local.stats, session);
+        session.closing.get_or_insert(Closing::AfterReplies);
     }
 }
 
@@ -237,12 +280,13 @@ fn take_later(session: &mut Session) -> Vec<u8> {
 fn disclaim(stats: &Statistics, session: &mut Session) {
     let output = session.take_uncleared();
     let has_messages = session.is_subscriber() && session.protocol == Protocol::Resp2;
-    let count = count_replies(&output).filter(|_| !has_messages);
+    let count = if has_messages { None } else { count_replies(&output) };
     for _ in 0..count.unwrap_or(0) {
         stats.error(UNCOMMITTED.as_bytes());
         session.reply().error(UNCOMMITTED.as_bytes());
     }
-    if count.is_none() || session.durability.has_changed || session.transaction.is_some() || session.watch.is_some() {
+    let has_state = session.durability.has_changed || session.transaction.is_some() || session.watch.is_some();
+    if count.is_none() || has_state {
         session.closing.get_or_insert(Closing::AfterReplies);
     }
     session.clear_output();
@@ -252,7 +296,10 @@ fn disclaim(stats: &Statistics, session: &mut Session) {
 fn count_replies(mut output: &[u8]) -> Option<usize> {
     let mut count = 0;
     while !output.is_empty() {
-        let (_, length) = parse_reply(output).ok()?.filter(|(reply, _)| !matches!(reply, Reply::Push(_)))?;
+        let Ok(Some((reply, length))) = parse_reply(output) else { return None };
+        if matches!(reply, Reply::Push(_)) {
+            return None;
+        }
         output = &output[length..];
         count += 1;
     }

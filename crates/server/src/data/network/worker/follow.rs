@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::data::clients::client::Client;
+use crate::data::clients::client::{Client, PeerSide};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::inbox::is_condemned;
 use crate::data::network::worker::{READ, Worker};
@@ -16,8 +16,8 @@ const PIECE: usize = 64 << 10;
 const TURN: usize = 256 << 10;
 
 impl Worker {
-    /// Reads the stream of our primary and applies some of it. `ended` is true if the primary has closed its side.
-    pub(super) fn follow_on(&mut self, client: &Arc<Client>, ended: bool) {
+    /// Reads the stream of our primary and applies some of it.
+    pub(super) fn follow_on(&mut self, client: &Arc<Client>, side: PeerSide) {
         let mut applied = 0;
         loop {
             let Thread { data, presence, local, now, .. } = &mut self.thread;
@@ -25,7 +25,7 @@ impl Worker {
             if is_condemned(client, &session) {
                 return self.close(client);
             }
-            let is_full = stream::read_ahead(data, &mut session, local, *now, &mut self.scratch[..READ], ended);
+            let is_full = stream::read_ahead(data, &mut session, local, *now, &mut self.scratch[..READ], side);
             if session.blocked.is_some() {
                 return;
             }
@@ -38,8 +38,10 @@ impl Worker {
             let session = self.thread.presence.session(client);
             let Some(upstream) = &session.upstream else { return };
             let is_blocked = session.blocked.is_some();
-            let has_more = (is_full || used > 0 && !upstream.unapplied.is_empty()) && !is_blocked;
-            if session.closing.is_some() || (upstream.ended && !has_more && !is_blocked) {
+            let can_apply_more = used > 0 && !upstream.unapplied.is_empty();
+            let has_more = !is_blocked && (is_full || can_apply_more);
+            let is_finished = upstream.ended && !has_more && !is_blocked;
+            if session.closing.is_some() || is_finished {
                 return self.close(client);
             }
             if !has_more || applied >= TURN {
@@ -61,7 +63,8 @@ impl Worker {
             self.primary = Some(Arc::clone(client));
             data.drivers().write_log();
             let mark = data.disk.mark(&data.replog);
-            if !data.disk.await_durable(self.thread.local.worker, mark) {
+            let must_wait = data.disk.await_durable(self.thread.local.worker, mark);
+            if !must_wait {
                 self.acknowledge_durable();
             }
         }
@@ -69,13 +72,17 @@ impl Worker {
 
     /// Acknowledges the part of the stream that has come to disk.
     pub(super) fn acknowledge_durable(&mut self) {
-        let Some(client) = self.primary.take_if(|client| self.thread.net.clients.contains(client.id)) else {
+        let is_connected = |client: &mut Arc<Client>| self.thread.net.clients.contains(client.id);
+        let Some(client) = self.primary.take_if(is_connected) else {
             return;
         };
         let data = &self.thread.data;
         let mark = data.disk.mark(&data.replog);
-        if !data.disk.has(mark) && data.disk.await_durable(self.thread.local.worker, mark) {
-            self.primary = Some(Arc::clone(&client));
+        if !data.disk.has(mark) {
+            let must_wait = data.disk.await_durable(self.thread.local.worker, mark);
+            if must_wait {
+                self.primary = Some(Arc::clone(&client));
+            }
         }
         // This comes last. Otherwise no acknowledgement would follow an fsync that has ended in between.
         stream::acknowledge(data, &mut self.thread.presence.session(&client));

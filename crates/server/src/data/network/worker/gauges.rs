@@ -29,21 +29,21 @@ impl Worker {
         let elapsed = now.mono.since(self.gauged_at);
         self.gauged_at = now.mono;
         let mut blocked = 0;
-        let mut input = 0;
-        let mut output = 0;
+        let mut longest_input = 0;
+        let mut longest_output = 0;
         let mut subscribers = 0;
         let mut watchers = 0;
         let mut cautious = 0;
         for client in clients {
             let mut session = presence.session(client);
             blocked += i64::from(session.counts_as_blocked());
-            input = input.max(session.input.len());
-            output = output.max(session.pending());
+            longest_input = longest_input.max(session.input.len());
+            longest_output = longest_output.max(session.pending());
             let interest = session.interest();
             subscribers += i64::from(interest.listens);
             watchers += i64::from(interest.watches);
-            cautious +=
-                i64::from(session.durability.waits == Some(true) || session.durability.still_waits == Some(true));
+            let asks_to_wait = session.durability.waits == Some(true) || session.durability.still_waits == Some(true);
+            cautious += i64::from(asks_to_wait);
             session.counted = interest;
             client_memory::weigh(data, client, &mut session);
         }
@@ -53,8 +53,8 @@ impl Worker {
         stats.gauges.watchers.set(watchers);
         stats.gauges.cautious.set(cautious);
         stats.gauges.with_deadline.set(self.deadlines.len() as i64);
-        stats.gauges.longest_input.set(input as i64);
-        stats.gauges.longest_output.set(output as i64);
+        stats.gauges.longest_input.set(longest_input as i64);
+        stats.gauges.longest_output.set(longest_output as i64);
         stats.sample(&mut self.rates, elapsed);
         if local.worker == 0 {
             data.replicas.traffic.sample(elapsed);

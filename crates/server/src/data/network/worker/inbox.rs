@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 
 use quorate_stdx::Now;
 
-use crate::data::clients::client::{Blocked, Client, Closing, Kind, Session};
+use crate::data::clients::client::{Blocked, Client, Closing, Kind, PeerSide, Session};
 use crate::data::network::inbox::{Arrival, INBOX, Inbox};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::ring;
@@ -27,6 +27,12 @@ const _: () = assert!(TOGETHER <= ring::BATCH && TOGETHER * SHARE <= INBOX && 4 
 /// A client of the plain port whose request is at another node is not read while its input has this many bytes.
 const FORWARDED_MAX: usize = READ;
 
+/// A client whose socket the ring will read.
+pub(super) struct Readable {
+    client: Arc<Client>,
+    side: PeerSide,
+}
+
 impl Worker {
     /// Whether the ring can read a client's input. It needs the whole inbox, so earlier input runs first.
     #[inline]
@@ -41,11 +47,10 @@ impl Worker {
         suits_ring(client, &self.thread.presence.session(client))
     }
 
-    /// Lets the ring read a client's input together with that of the next clients; `ended` is true if the client has
-    /// closed its side.
+    /// Lets the ring read a client's input together with that of the next clients.
     #[inline]
-    pub(super) fn join_batch(&mut self, client: Arc<Client>, ended: bool) {
-        self.batch.push((client, ended));
+    pub(super) fn join_batch(&mut self, client: Arc<Client>, side: PeerSide) {
+        self.batch.push(Readable { client, side });
         if self.batch.len() == TOGETHER {
             self.receive_by_ring();
         }
@@ -56,43 +61,43 @@ impl Worker {
     pub(super) fn receive_batch(&mut self) {
         if self.batch.len() > 1 {
             self.receive_by_ring();
-        } else if let Some((client, ended)) = self.batch.pop() {
-            self.receive(&client, ended);
+        } else if let Some(Readable { client, side }) = self.batch.pop() {
+            self.receive(&client, side);
         }
     }
 
     /// Reads the batch into the empty inbox with one system call, and runs the input.
     fn receive_by_ring(&mut self) {
-        let (Some(ring), Thread { presence, local, net, .. }) = (&mut self.ring, &mut self.thread) else { return };
+        let Some(ring) = &mut self.ring else { return };
+        let Thread { presence, local, net, .. } = &mut self.thread;
         let mut batch = std::mem::take(&mut self.batch);
-        let sockets = batch.iter().map(|(client, _)| presence.session(client).socket.as_raw_fd());
+        let sockets = batch.iter().map(|readable| presence.session(&readable.client).socket.as_raw_fd());
         let buffer = Arc::get_mut(&mut net.inbox.buffer).expect("a group is run to its end before the next is read");
         let results = ring.receive(sockets.zip(buffer.chunks_exact_mut(SHARE)));
         local.stats.batches.add(1);
-        for (index, (client, ended)) in batch.drain(..).enumerate() {
-            self.note_arrival(client, results.get(index), index * SHARE, SHARE, ended);
+        for (index, Readable { client, side }) in batch.drain(..).enumerate() {
+            self.note_arrival(client, results.get(index), index * SHARE, SHARE, side);
         }
         self.batch = batch;
         self.run_arrivals();
     }
 
-    /// Reads a client's input into the inbox; `ended` is true if the client has closed its side. A client with an
-    /// incomplete or a long request is served at once. The stream of our primary goes to its own buffer, where other threads
-    /// find it.
-    pub(super) fn receive(&mut self, client: &Arc<Client>, ended: bool) {
+    /// Reads a client's input into the inbox. A client with an incomplete or a long request is served at once. The stream
+    /// of our primary goes to its own buffer, where other threads find it.
+    pub(super) fn receive(&mut self, client: &Arc<Client>, side: PeerSide) {
         let Thread { presence, net, .. } = &mut self.thread;
         let session = presence.session(client);
         if session.kind == Kind::Primary {
-            return self.follow_on(client, ended);
+            return self.follow_on(client, side);
         }
         if !session.input.is_empty() || session.sends_long || is_condemned(client, &session) {
-            return self.read(client, ended);
+            return self.read(client, side);
         }
         let inbox = &mut net.inbox;
         let from = inbox.filled;
         let buffer = Arc::get_mut(&mut inbox.buffer).expect("a group is run to its end before the next is read");
         let result = (&session.socket).read(&mut buffer[from..from + READ]);
-        self.note_arrival(Arc::clone(client), result, from, READ, ended);
+        self.note_arrival(Arc::clone(client), result, from, READ, side);
         if is_full(&self.thread.net.inbox) {
             self.run_arrivals();
         }
@@ -100,17 +105,24 @@ impl Worker {
 
     /// Handles the result of a read into the inbox, at `from`, for which `room` bytes were free.
     #[inline(always)]
-    fn note_arrival(&mut self, client: Arc<Client>, result: io::Result<usize>, from: usize, room: usize, ended: bool) {
+    fn note_arrival(
+        &mut self,
+        client: Arc<Client>,
+        result: io::Result<usize>,
+        from: usize,
+        room: usize,
+        side: PeerSide,
+    ) {
         let Thread { presence, local, now, .. } = &mut self.thread;
         let mut session = presence.session(&client);
-        let received = received(&mut session, result, &local.stats, *now);
+        let received = note_read(&mut session, result, &local.stats, *now);
         session.arrived = matches!(received, Received::Bytes(_));
         let Some(count) = self.follow_up(&client, received) else { return };
         let to = from + count;
-        let more = count == room || ended;
+        let more = count == room || side == PeerSide::Closed;
         let inbox = &mut self.thread.net.inbox;
         inbox.filled = to;
-        inbox.arrivals.push_back(Arrival { client, from, to, foreseen: 0, more, ended });
+        inbox.arrivals.push_back(Arrival { client, from, to, foreseen: 0, more, side });
     }
 
     /// Runs the input of all clients in the inbox.
@@ -155,46 +167,49 @@ impl Worker {
             // A script was busy meanwhile, and the input was moved to the client's own buffer.
             self.run_buffered(client);
         }
-        if self.has_run(client) && arrival.more {
-            self.read(client, arrival.ended);
+        let may_read = self.finish_run(client);
+        if may_read && arrival.more {
+            self.read(client, arrival.side);
         }
     }
 
-    /// Reads a client's input and runs it at once; `ended` is true if the client has closed its side.
-    pub(crate) fn read(&mut self, client: &Arc<Client>, ended: bool) {
+    /// Reads a client's input and runs it at once.
+    pub(crate) fn read(&mut self, client: &Arc<Client>, side: PeerSide) {
         loop {
             let Thread { presence, local, now, .. } = &mut self.thread;
             let mut session = presence.session(client);
             if is_condemned(client, &session) {
                 return self.close(client);
             }
-            let fresh = session.input.is_empty();
-            if !fresh
-                && matches!(session.blocked, Some(Blocked::OnLink))
-                && session.input.len() >= FORWARDED_MAX
-                && let Some(front) = session.front_mut()
-            {
+            let is_fresh = session.input.is_empty();
+            let is_backed_up =
+                !is_fresh && matches!(session.blocked, Some(Blocked::OnLink)) && session.input.len() >= FORWARDED_MAX;
+            if is_backed_up && let Some(front) = session.front_mut() {
                 front.has_unread = true;
-                session.has_ended |= ended;
-                // Close a blocked client that has gone, or its pop would lose an element.
-                return if ended && !is_forwarding(&session) { self.close(client) } else { self.queue_write(client) };
+                self.put_off_read(client, side);
+                return;
             }
-            let room = match fresh {
-                true if session.sends_long => LONG_READ,
-                true => READ,
-                false => room_behind(&mut session.input),
+            let room = if !is_fresh {
+                reserve_room(&mut session.input)
+            } else if session.sends_long {
+                LONG_READ
+            } else {
+                READ
             };
-            let result = if fresh {
+            let result = if is_fresh {
                 let result = (&session.socket).read(&mut self.scratch[..room]);
-                session.sends_long &= !result.as_ref().is_ok_and(|count| *count < SHARE);
+                let is_short = matches!(result, Ok(count) if count < SHARE);
+                if is_short {
+                    session.sends_long = false;
+                }
                 result
             } else {
                 let Session { socket, input, .. } = &mut *session;
                 socket.read_behind(input)
             };
-            let received = received(&mut session, result, &local.stats, *now);
+            let received = note_read(&mut session, result, &local.stats, *now);
             let Some(count) = self.follow_up(client, received) else { return };
-            if fresh {
+            if is_fresh {
                 // Run requests from the scratch buffer, and copy only an incomplete rest.
                 let scratch = std::mem::take(&mut self.scratch);
                 self.run_fresh(client, &scratch[..count], 0, &mut Ahead::default());
@@ -202,17 +217,34 @@ impl Worker {
             } else {
                 self.run_buffered(client);
             }
+            let may_read = self.finish_run(client);
             // A short read means that the socket is empty, and that the next bytes raise a new event. The end of the
             // connection raises none if it came together with these bytes.
-            if !self.has_run(client) || (count < room && !ended) {
+            let is_drained = count < room && side == PeerSide::Open;
+            if !may_read || is_drained {
                 return;
             }
         }
     }
 
+    /// Leaves the input of a client in its socket, because its request is at another node.
+    fn put_off_read(&mut self, client: &Arc<Client>, side: PeerSide) {
+        let mut session = self.thread.presence.session(client);
+        if side == PeerSide::Closed {
+            session.has_ended = true;
+            // Close a blocked client that has gone, or its pop would lose an element.
+            if !is_forwarding(&session) {
+                self.close(client);
+                return;
+            }
+        }
+        self.queue_write(client);
+    }
+
     /// Finishes a client whose requests have been run as far as possible. Returns whether more may be read from it now.
-    fn has_run(&mut self, client: &Arc<Client>) -> bool {
-        if self.weigh_input(client) {
+    fn finish_run(&mut self, client: &Arc<Client>) -> bool {
+        let is_evicted = self.weigh_input(client);
+        if is_evicted {
             return false;
         }
         self.queue_write(client);
@@ -252,7 +284,7 @@ pub(super) fn is_condemned(client: &Client, session: &Session) -> bool {
 
 /// Updates the session after a read from its socket. [`Worker::follow_up`] does the rest.
 #[inline(always)]
-fn received(session: &mut Session, result: io::Result<usize>, stats: &Statistics, now: Now) -> Received {
+fn note_read(session: &mut Session, result: io::Result<usize>, stats: &Statistics, now: Now) -> Received {
     match result {
         Ok(count @ 1..) => {
             session.traffic.bytes_in += count as u64;
@@ -270,7 +302,7 @@ fn received(session: &mut Session, result: io::Result<usize>, stats: &Statistics
             Received::Nothing
         }
         Err(error) if error.kind() == ErrorKind::InvalidData => {
-            refused(session, &error);
+            log_tls_error(session, &error);
             Received::End
         }
         Ok(0) => at_end(session),
@@ -300,12 +332,13 @@ fn at_end(session: &mut Session) -> Received {
 /// Whether a client of the plain port waits for a reply that will come soon. Its requests run even if it has closed its side.
 #[cold]
 fn is_forwarding(session: &Session) -> bool {
-    session.front().is_some_and(|front| match session.blocked {
+    let Some(front) = session.front() else { return false };
+    match session.blocked {
         Some(Blocked::OnLink) => !front.is_blocked(),
         // A transaction over shards may still hold the slot, also one of this client.
         Some(Blocked::OnPause) => true,
         _ => session.spanning.is_some() && session.awaited().is_empty(),
-    })
+    }
 }
 
 /// The result of a read from a client's socket.
@@ -322,7 +355,7 @@ enum Received {
 
 /// Logs that a client does not speak TLS, or that its certificate is not trusted.
 #[cold]
-fn refused(session: &Session, error: &io::Error) {
+fn log_tls_error(session: &Session, error: &io::Error) {
     let address = session.peer.remote();
     let local = session.peer.local();
     if session.socket.is_shaking_hands() {
@@ -334,7 +367,7 @@ fn refused(session: &Session, error: &io::Error) {
 
 /// Room behind the present input, bytes. If there is none, it reserves a quarter of the input's length, at least
 /// [`READ`] bytes. It reserves no more, because it counts as the client's memory.
-fn room_behind(input: &mut Vec<u8>) -> usize {
+fn reserve_room(input: &mut Vec<u8>) -> usize {
     if input.capacity() == input.len() {
         input.reserve_exact(READ.max(input.len() / 4));
     }

@@ -5,7 +5,7 @@
 //! on the long path, while a script is busy, and before replies are held back.
 
 use std::io::IoSlice;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 
 use quorate_resp::Lent;
@@ -21,28 +21,41 @@ use crate::data::request::call::Local;
 /// The pieces of one write. Most have one string, between its header and its end.
 type Pieces<'a> = SmallVec<[IoSlice<'a>; 3]>;
 
+/// The output of a client while it is outside of its session.
+struct TakenOutput<'a> {
+    client: &'a Client,
+    socket: RawFd,
+    out: Vec<u8>,
+    lent: Lent,
+}
+
 impl Worker {
     /// As [`send`], with one system call for all clients that can be written to.
     #[inline(never)]
     pub(super) fn send_lent_by_ring(&mut self, group: &[Arc<Client>]) {
-        let (Some(ring), Thread { presence, local, .. }) = (&mut self.ring, &mut self.thread) else { return };
+        let Some(ring) = &mut self.ring else { return };
+        let Thread { presence, local, .. } = &mut self.thread;
         // Only one session can be borrowed at a time, so the output leaves its session meanwhile.
         let mut taken = SmallVec::<[_; BATCH]>::new();
         for client in group {
             let session = &mut *presence.session(client);
             if !session.lent.is_empty() && may_write_whole(&local.published, session) {
-                let output = (std::mem::take(&mut session.out), std::mem::take(&mut session.lent));
-                taken.push((client, session.socket.as_raw_fd(), output));
+                let out = std::mem::take(&mut session.out);
+                let lent = std::mem::take(&mut session.lent);
+                taken.push(TakenOutput { client, socket: session.socket.as_raw_fd(), out, lent });
             }
         }
         let mut writes = SmallVec::<[(_, Pieces<'_>); BATCH]>::new();
-        writes.extend(taken.iter().map(|(_, socket, (out, lent))| (*socket, pieces(out, lent))));
+        writes.extend(taken.iter().map(|output| (output.socket, pieces(&output.out, &output.lent))));
         let results = ring.send_pieces(writes.iter().map(|(socket, pieces)| (*socket, &pieces[..])));
         drop(writes);
-        local.stats.batches.add(i64::from(!taken.is_empty()));
-        for (index, (client, _, output)) in taken.drain(..).enumerate() {
-            let session = &mut *presence.session(client);
-            (session.out, session.lent) = output;
+        if !taken.is_empty() {
+            local.stats.batches.add(1);
+        }
+        for (index, output) in taken.drain(..).enumerate() {
+            let session = &mut *presence.session(output.client);
+            session.out = output.out;
+            session.lent = output.lent;
             keep_rest(local, session, results.get(index).unwrap_or(0));
         }
     }

@@ -18,11 +18,11 @@ use crate::data::push::pubsub::{self, Message};
 impl Worker {
     /// Writes a message to subscribers. Some of them may have moved to the observers' thread while it was under way.
     pub(super) fn pass_message(&mut self, clients: &[ClientId], message: &Arc<Message>) {
-        for client in clients {
-            let Some(found) = self.thread.client(*client) else { continue };
-            let mut session = self.thread.presence.session(&found);
+        for &id in clients {
+            let Some(client) = self.thread.client(id) else { continue };
+            let mut session = self.thread.presence.session(&client);
             if session.aside {
-                let clients = vec![*client];
+                let clients = vec![id];
                 let message = Arc::clone(message);
                 self.thread.data.mail(OBSERVERS, Mail::Message { clients, message });
                 continue;
@@ -38,17 +38,20 @@ impl Worker {
                 session.durability.outlast_role(self.thread.data.commit_point.roles());
             }
             // The message may tell of a change.
-            session.durability.shows_data |= !session.hears_only_hellos();
+            if !session.hears_only_hellos() {
+                session.durability.shows_data = true;
+            }
             message.write(&mut session.out, protocol);
-            self.on_output(&found);
+            self.on_output(&client);
         }
     }
 
     #[cold]
     pub(super) fn end_shard_channel(&mut self, client: ClientId, name: &[u8]) {
         let data = Arc::clone(&self.thread.data);
-        self.with(client, |session| {
-            if pubsub::leave(&data, client, session, subscriptions::Kind::Shard, name) {
+        self.write_to(client, |session| {
+            let was_subscribed = pubsub::leave(&data, client, session, subscriptions::Kind::Shard, name);
+            if was_subscribed {
                 let mut push = ReplyWriter::new(&mut session.out, session.protocol);
                 push.push(3);
                 push.bulk(b"sunsubscribe");
@@ -61,7 +64,7 @@ impl Worker {
     /// Writes a line of MONITOR.
     pub(super) fn pass_line(&mut self, client: ClientId, bytes: &[u8]) {
         let leads = self.thread.local.published.role == Role::Primary;
-        self.with(client, |session| match session.plain.as_deref() {
+        self.write_to(client, |session| match session.plain.as_deref() {
             // A replica would show the writes of its primary a second time.
             Some(_) if !leads => {}
             Some(Plain::Guest(_)) => {
@@ -70,8 +73,11 @@ impl Worker {
                 push.bulk(b"monitor");
                 push.bulk(bytes);
             }
-            _ if session.kind != Kind::Monitor => {}
-            Some(Plain::Front(_)) | None => session.out.extend_from_slice(bytes),
+            Some(Plain::Front(_)) | None => {
+                if session.kind == Kind::Monitor {
+                    session.out.extend_from_slice(bytes);
+                }
+            }
         });
     }
 }

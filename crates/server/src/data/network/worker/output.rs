@@ -1,6 +1,6 @@
 //! Writes replies to the clients' sockets, and closes clients that don't read them.
 
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 
 use smallvec::SmallVec;
@@ -24,6 +24,13 @@ const STRANGERS_OUTPUT: usize = 1024;
 /// client's own buffer.
 const STRANGERS_REPLIES: usize = (16 << 10) + STRANGERS_OUTPUT;
 
+/// The output of a client while it is outside of its session.
+struct TakenOutput<'a> {
+    client: &'a Client,
+    socket: RawFd,
+    out: Vec<u8>,
+}
+
 impl Worker {
     #[inline]
     pub(crate) fn queue_write(&mut self, client: &Arc<Client>) {
@@ -39,7 +46,7 @@ impl Worker {
     pub(super) fn on_output(&mut self, client: &Arc<Client>) {
         let session = self.thread.presence.session(client);
         if session.pending() > STRANGERS_REPLIES && is_over_hard_limit(&self.thread.local.published, &session) {
-            self.keeps_limits(client);
+            self.enforce_limits(client);
             return;
         }
         self.weigh(client);
@@ -67,7 +74,8 @@ impl Worker {
     /// Writes the replies of ordinary clients with one system call, if there is a ring. [`Worker::send`] must follow for
     /// each client. It writes any rest, and meets any error again.
     fn send_by_ring(&mut self, group: &[Arc<Client>]) {
-        let (Some(ring), Thread { presence, local, .. }) = (&mut self.ring, &mut self.thread) else { return };
+        let Some(ring) = &mut self.ring else { return };
+        let Thread { presence, local, .. } = &mut self.thread;
         // Only one session can be borrowed at a time, so the buffers leave their sessions meanwhile.
         let mut taken = SmallVec::<[_; BATCH]>::new();
         let mut has_lent = false;
@@ -76,12 +84,13 @@ impl Worker {
             if !session.lent.is_empty() {
                 has_lent = true;
             } else if may_write_whole(&local.published, &session) {
-                taken.push((client, session.socket.as_raw_fd(), std::mem::take(&mut session.out)));
+                let out = std::mem::take(&mut session.out);
+                taken.push(TakenOutput { client, socket: session.socket.as_raw_fd(), out });
             }
         }
-        let results = ring.send(taken.iter().map(|(_, socket, out)| (*socket, &out[..])));
+        let results = ring.send(taken.iter().map(|output| (output.socket, &output.out[..])));
         let mut sum = 0;
-        for (index, (client, _, out)) in taken.iter_mut().enumerate() {
+        for (index, TakenOutput { client, out, .. }) in taken.iter_mut().enumerate() {
             let mut session = presence.session(client);
             let written = results.get(index).unwrap_or(0);
             std::mem::swap(out, &mut session.out);
@@ -90,7 +99,9 @@ impl Worker {
             sum += written;
         }
         local.stats.bytes_out.add(sum as i64);
-        local.stats.batches.add(i64::from(sum > 0));
+        if sum > 0 {
+            local.stats.batches.add(1);
+        }
         if has_lent {
             self.send_lent_by_ring(group);
         }
@@ -99,7 +110,8 @@ impl Worker {
     /// Writes a client's replies. If none is left, the client may be closed or set aside.
     #[inline]
     pub(super) fn send(&mut self, client: &Arc<Client>) {
-        if !self.send_part(client) {
+        let is_open = self.send_part(client);
+        if !is_open {
             return;
         }
         let session = self.thread.presence.session(client);
@@ -119,14 +131,17 @@ impl Worker {
         session.queued_for_write = false;
         if session.pending() > STRANGERS_REPLIES && is_over_hard_limit(&self.thread.local.published, &session) {
             // Check before writing: the socket might take some of it.
-            return self.keeps_limits(client);
+            return self.enforce_limits(client);
         }
         if !session.lent.is_empty() {
             lent::send(&self.thread.local, &mut session);
         }
-        if !session.write_blocked && session.durability.held.is_none() && !write(&mut self.thread, client) {
-            self.on_write_error(client);
-            return false;
+        if !session.write_blocked && session.durability.held.is_none() {
+            let is_intact = write(&mut self.thread, client);
+            if !is_intact {
+                self.on_write_error(client);
+                return false;
+            }
         }
         self.weigh(client);
         let session = self.thread.presence.session(client);
@@ -169,26 +184,30 @@ impl Worker {
 
     /// Closes a client whose pending output exceeds a limit.
     pub(crate) fn check_output(&mut self, client: &Arc<Client>) {
-        if self.keeps_limits(client) && !self.thread.presence.session(client).write_blocked {
+        let is_open = self.enforce_limits(client);
+        if is_open && !self.thread.presence.session(client).write_blocked {
             self.queue_write(client);
         }
     }
 
     /// Returns false after it has closed a client whose pending output exceeds a limit.
-    pub(super) fn keeps_limits(&mut self, client: &Arc<Client>) -> bool {
+    pub(super) fn enforce_limits(&mut self, client: &Arc<Client>) -> bool {
         let Thread { presence, local, now, .. } = &mut self.thread;
         let mut session = presence.session(client);
         let limit = output_limit::of_class(&local.published, &session);
         let pending = session.pending();
+        let is_over_soft = limit.soft > 0 && pending > limit.soft;
         session.excess = match session.excess {
             Excess::Fatal => Excess::Fatal,
-            _ if limit.soft == 0 || pending <= limit.soft => Excess::None,
+            _ if !is_over_soft => Excess::None,
             Excess::None => Excess::Soft(now.mono),
-            soft => soft,
+            Excess::Soft(since) => Excess::Soft(since),
         };
-        let soft = matches!(session.excess, Excess::Soft(since) if now.mono.since(since).as_secs() >= limit.seconds);
-        let is_stranger = session.is_stranger(&local.published);
-        if soft || (limit.hard > 0 && pending > limit.hard) || (is_stranger && pending > STRANGERS_OUTPUT) {
+        let is_soft_for_long =
+            matches!(session.excess, Excess::Soft(since) if now.mono.since(since).as_secs() >= limit.seconds);
+        let is_over_hard = limit.hard > 0 && pending > limit.hard;
+        let is_much_for_stranger = session.is_stranger(&local.published) && pending > STRANGERS_OUTPUT;
+        if is_soft_for_long || is_over_hard || is_much_for_stranger {
             session.excess = Excess::Fatal;
             self.close(client);
             return false;
@@ -208,7 +227,10 @@ pub(super) fn may_write_whole(published: &Published, session: &Session) -> bool 
 /// Whether a client's pending output exceeds its hard limit.
 pub(super) fn is_over_hard_limit(published: &Published, session: &Session) -> bool {
     let hard = output_limit::of_class(published, session).hard;
-    (hard > 0 && session.pending() > hard) || (session.pending() > STRANGERS_REPLIES && session.is_stranger(published))
+    if hard > 0 && session.pending() > hard {
+        return true;
+    }
+    session.pending() > STRANGERS_REPLIES && session.is_stranger(published)
 }
 
 /// Writes the output until the socket is full or the others have their turn. Returns false if the connection is broken.
@@ -216,7 +238,8 @@ fn write(thread: &mut Thread, client: &Client) -> bool {
     let Thread { data, presence, local, .. } = thread;
     let mut session = presence.session(client);
     let session = &mut *session;
-    let Some(written) = session.write_up_to(WRITE.max(session.out.len() / 8)) else { return false };
+    let enough = WRITE.max(session.out.len() / 8);
+    let Some(written) = session.write_up_to(enough) else { return false };
     local.stats.bytes_out.add(written as i64);
     local.stats.writes.add(1);
     if session.pending() == 0 {

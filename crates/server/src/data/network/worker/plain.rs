@@ -33,11 +33,13 @@ pub(super) fn run_plain(parts: Parts<'_>, session: &mut Session, locker: &mut Lo
     let Some(words) = words.get_mut(..next.len()) else { return false };
     next.write_to(words);
     let args = Args::new(words);
-    if parts.local.make_room(parts.data, locker, parts.scope) == Room::None {
+    let room = parts.local.make_room(parts.data, locker, parts.scope);
+    if room == Room::None {
         return false;
     }
     let request = Request { command, args, raw: Some(next.raw), place: Some(place) };
-    if !call::call_plain(parts, session, locker, run, (request, place)) {
+    let has_run = call::call_plain(parts, session, locker, run, request, place);
+    if !has_run {
         return false;
     }
     session.commands += 1;

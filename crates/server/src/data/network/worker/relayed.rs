@@ -73,7 +73,8 @@ impl Worker {
     #[cold]
     pub(super) fn repeat(&mut self, id: ClientId, request: Vec<u8>) {
         let Some(client) = self.thread.client(id) else { return };
-        if self.thread.presence.session(&client).blocked.take().is_some() {
+        let was_blocked = self.thread.presence.session(&client).blocked.take().is_some();
+        if was_blocked {
             self.thread.local.stats.gauges.blocked.add(-1);
             self.put_first(&client, request);
             self.go_on(&client);
@@ -120,9 +121,15 @@ fn end_batch(session: &mut Session, last_replies: &[u8], end: BatchEnd) {
         session.transaction = None;
         session.watch = None;
         let has_run = last_replies.starts_with(b"*") && !last_replies.starts_with(b"*-");
-        session.db = done.selects.filter(|_| has_run).unwrap_or(session.db);
+        if has_run && let Some(db) = done.selects {
+            session.db = db;
+        }
     }
-    let is_last = phase == RelayPhase::Draining || (phase == RelayPhase::Ending && session.input.is_empty());
+    let is_last = match phase {
+        RelayPhase::Running => false,
+        RelayPhase::Ending => session.input.is_empty(),
+        RelayPhase::Draining => true,
+    };
     if is_last && session.transaction.is_none() && session.watch.is_none() {
         // Without the cork, the end only follows in a packet of its own.
         let _ = session.socket.set_corked(true);

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use quorate_keyspace::{Locker, Place};
 use quorate_replication::{Input, primary};
-use quorate_resp::{Limits, Parsed, RequestParser};
+use quorate_resp::{Parsed, RequestParser};
 
-use crate::data::clients::client::{Client, Closing, Kind, Session};
+use crate::data::clients::client::{Client, Closing, Kind, PeerSide, Session};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::deadline::Deadline;
 use crate::data::network::worker::inbox::SHARE;
@@ -28,13 +28,13 @@ impl Worker {
     /// Runs the requests that a client has sent while it was blocked.
     pub(crate) fn go_on(&mut self, client: &Arc<Client>) {
         if self.thread.presence.session(client).kind == Kind::Primary {
-            return self.follow_on(client, false);
+            return self.follow_on(client, PeerSide::Open);
         }
         self.run_buffered(client);
         self.queue_write(client);
         // The end of the connection raises no second event.
         if self.thread.presence.session(client).has_ended && self.thread.net.clients.contains(client.id) {
-            self.read(client, true);
+            self.read(client, PeerSide::Closed);
         }
     }
 
@@ -63,8 +63,7 @@ impl Worker {
         input.drain(..used);
         if !input.is_empty() {
             input.reserve_exact(self.wanted.saturating_sub(input.len()));
-        }
-        if input.is_empty() && input.capacity() > READ {
+        } else if input.capacity() > READ {
             input = Vec::new();
         }
         self.thread.presence.session(client).input = input;
@@ -88,19 +87,21 @@ impl Worker {
         self.thread.net.is_serving = true;
         self.thread.net.answered_at = None;
         self.wanted = 0;
-        let end = self.run_parsed(client, input, at, [ahead, &mut own]);
+        let end = self.run_parsed(client, input, at, ahead, &mut own);
         self.thread.net.is_serving = false;
         own.clear();
         self.ahead = Some(own);
         end
     }
 
+    /// `given` has the requests that were found for a group of clients. `own` takes those that are found here.
     fn run_parsed(
         &mut self,
         client: &Arc<Client>,
         input: &[u8],
         mut at: usize,
-        [given, own]: [&mut Ahead; 2],
+        given: &mut Ahead,
+        own: &mut Ahead,
     ) -> usize {
         loop {
             let Thread { data, presence, local, scope, now, .. } = &mut self.thread;
@@ -109,17 +110,21 @@ impl Worker {
                 return at;
             }
             let next = match given.take(input, at) {
+                Some(next) => Some(next),
                 None => foresee(locker, &session, input, at, own),
-                next => next,
             };
             scope.no_touch = session.no_touch;
             let parts = Parts { data, local, scope, now: *now, net: None };
-            match next {
-                Some(next) if run_plain(parts, &mut session, locker, &next) => at += next.raw.len(),
-                _ => match self.run_any(client, &input[at..], next) {
+            // The short path either runs the request, or does nothing and returns false.
+            if let Some(next) = next
+                && run_plain(parts, &mut session, locker, &next)
+            {
+                at += next.raw.len();
+            } else {
+                match self.run_any(client, &input[at..], next) {
                     Ran::Done(len) => at += len,
                     Ran::Stopped(len) => return at + len,
-                },
+                }
             }
             // This thread may have to wait for another thread's script. If that script is busy, the client is answered
             // from its own buffer, so the rest of its requests must be there.
@@ -139,7 +144,8 @@ impl Worker {
     fn run_any(&mut self, client: &Arc<Client>, input: &[u8], next: Option<Next<'_>>) -> Ran {
         let ran = match next {
             Some(next) => {
-                let step = self.request(client, &next.words(), next.raw, true, next.keyed.map(|keyed| keyed.place));
+                let place = next.keyed.map(|keyed| keyed.place);
+                let step = self.request(client, &next.words(), next.raw, Form::Multibulk, place);
                 Some((step, next.raw.len()))
             }
             None => {
@@ -152,11 +158,12 @@ impl Worker {
         };
         let mut session = self.thread.presence.session(client);
         match ran {
-            // Another thread may have applied the rest of our primary's stream meanwhile.
-            Some((Step::Done, len)) if session.upstream.as_mut().is_some_and(|link| link.unapplied.advance(len)) => {
-                Ran::Stopped(len)
+            Some((Step::Done, len)) => {
+                let Some(upstream) = &mut session.upstream else { return Ran::Done(len) };
+                // Another thread may have applied the rest of our primary's stream meanwhile.
+                let is_piece_over = upstream.unapplied.advance(len);
+                if is_piece_over { Ran::Stopped(len) } else { Ran::Done(len) }
             }
-            Some((Step::Done, len)) => Ran::Done(len),
             Some((Step::Postponed, _)) => Ran::Stopped(0),
             // Invalid input ends the connection. An incomplete request is kept.
             None if session.closing.is_some() => Ran::Stopped(input.len()),
@@ -169,32 +176,32 @@ impl Worker {
     fn parse(&mut self, client: &Arc<Client>, parser: &mut RequestParser, input: &[u8]) -> Option<(Step, usize)> {
         let Thread { data, presence, local, .. } = &mut self.thread;
         let mut session = presence.session(client);
-        let limits = if session.authenticated {
-            Limits::authenticated(local.published.settings.max_string)
-        } else {
-            Limits::unauthenticated()
-        };
+        let limits = session.parser_limits(&local.published);
         match parser.parse(input, &limits) {
             Parsed::Request(len) => {
                 let words: Words<'_> = parser.arguments(input).collect();
-                let step = self.request(client, &words, &input[..len], !parser.is_inline(), None);
+                let form = if parser.is_inline() { Form::Inline } else { Form::Multibulk };
+                let place = None;
+                let step = self.request(client, &words, &input[..len], form, place);
                 drop(words);
                 parser.clear();
                 parser.shrink();
                 return Some((step, len));
             }
             Parsed::Incomplete(missing) => {
-                session.sends_long |= missing > 0 && input.len() + missing > SHARE;
-                if input.len() + missing > local.published.query_limit
-                    && session.kind != Kind::Primary
-                    && !session.is_peer()
-                {
+                let least_len = input.len() + missing;
+                if missing > 0 && least_len > SHARE {
+                    session.sends_long = true;
+                }
+                let is_limited = session.kind != Kind::Primary && !session.is_peer();
+                if least_len > local.published.query_limit && is_limited {
                     crate::os::log::warning("Closing client that reached max query buffer length");
                     local.stats.input_overflows.add(1);
                     session.closing = Some(Closing::Now);
                 } else if missing >= READ {
                     // Reserve memory step by step: it costs a client nothing to announce a long argument.
-                    self.wanted = input.len() + missing.min(input.len().max(AHEAD));
+                    let step = input.len().max(AHEAD);
+                    self.wanted = input.len() + missing.min(step);
                 }
             }
             Parsed::Error(error) if session.kind == Kind::Primary => {
@@ -216,7 +223,7 @@ impl Worker {
         client: &Arc<Client>,
         words: &[&[u8]],
         bytes: &[u8],
-        is_multibulk: bool,
+        form: Form,
         place: Option<Place>,
     ) -> Step {
         let mut session = self.thread.presence.session(client);
@@ -240,18 +247,28 @@ impl Worker {
         }
         let before = Deadline::of(&session);
         let tracks = session.tracking.is_some();
+        // Without a short circuit, an ordinary client takes one branch.
         let is_special = tracks | session.plain.is_some();
-        let raw = is_multibulk.then_some(bytes);
-        let step = match is_special {
-            false => dispatch::request(&mut self.thread, client, words, raw, place),
-            true if tracks => self.request_of_tracker(client, words, raw, place),
-            true => self.request_of_plain(client, words, raw, place),
+        let raw = (form == Form::Multibulk).then_some(bytes);
+        let step = if !is_special {
+            dispatch::request(&mut self.thread, client, words, raw, place)
+        } else if tracks {
+            self.request_of_tracker(client, words, raw, place)
+        } else {
+            self.request_of_plain(client, words, raw, place)
         };
         self.count_if_blocked(client);
         let after = Deadline::of(&self.thread.presence.session(client));
-        after.moved_from(before, client.id, &mut self.deadlines);
+        after.replace(before, client.id, &mut self.deadlines);
         step
     }
+}
+
+/// The form in which a request has come. The replication log takes only the first as it is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Multibulk,
+    Inline,
 }
 
 /// The result of a request in a client's input. The numbers are lengths in bytes.

@@ -38,7 +38,7 @@ impl Ring {
         let mut probe = Probe::new();
         ring.submitter().register_probe(&mut probe)?;
         // Kernels without fast poll pass operations on sockets to threads of their own.
-        let knows_sockets = [opcode::Recv::CODE, opcode::Send::CODE].iter().all(|&code| probe.is_supported(code));
+        let knows_sockets = probe.is_supported(opcode::Recv::CODE) && probe.is_supported(opcode::Send::CODE);
         if !knows_sockets || !ring.params().is_feature_fast_poll() {
             return Err(ErrorKind::Unsupported.into());
         }
@@ -75,15 +75,15 @@ impl Ring {
     pub(super) fn send_pieces<'a>(&mut self, writes: impl Iterator<Item = (RawFd, &'a [IoSlice<'a>])>) -> Results {
         let mut messages = [const { MaybeUninit::<libc::msghdr>::uninit() }; BATCH];
         let mut queue = self.0.submission();
-        for ((index, (socket, pieces)), message) in (0..).zip(writes).zip(&mut messages) {
+        for (index, (socket, pieces)) in writes.enumerate() {
             // SAFETY: zeros are a message without an address, pieces and control data.
-            let message = message.write(unsafe { std::mem::zeroed() });
+            let message = messages[index].write(unsafe { std::mem::zeroed() });
             // An `IoSlice` has the layout of an `iovec`.
             message.msg_iov = pieces.as_ptr().cast_mut().cast();
             message.msg_iovlen = pieces.len() as _;
             let write = opcode::SendMsg::new(Fd(socket), message).flags(SEND.cast_unsigned());
             // SAFETY: as above. The message lives until this function returns, too.
-            unsafe { queue.push(&write.build().user_data(index)) }.expect("a batch fits into the queue");
+            unsafe { queue.push(&write.build().user_data(index as u64)) }.expect("a batch fits into the queue");
         }
         drop(queue);
         self.complete()
@@ -95,8 +95,8 @@ impl Ring {
         let mut results = Results([0; BATCH]);
         while open > 0 {
             if let Err(error) = self.0.submit_and_wait(open) {
-                let passes = matches!(error.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock);
-                assert!(passes, "a ring that has worked fails for no other reason: {error}");
+                let is_transient = matches!(error.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock);
+                assert!(is_transient, "a ring that has worked fails for no other reason: {error}");
             }
             for completion in self.0.completion() {
                 results.0[completion.user_data() as usize] = completion.result();

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_replication::{Input, primary, replica};
-use quorate_stdx::{Mono, Now};
+use quorate_stdx::Mono;
 
 use crate::data::clients::client::{Blocked, Client, Closing, Excess, Kind, Session};
 use crate::data::clients::output_limit;
@@ -29,7 +29,7 @@ impl Worker {
         self.swept_commands = self.thread.local.stats.processed.get();
         self.restless = self.thread.local.published.client_memory.is_some();
         let timeout = self.thread.local.published.timeout;
-        let paused = self.thread.local.published.is_paused(true);
+        let is_paused = self.thread.local.published.pauses_writes();
         if !self.held.is_empty() || !self.held_messages.is_empty() {
             // If nothing more is acknowledged, no mail tells that replies have waited for too long.
             self.release();
@@ -41,31 +41,35 @@ impl Worker {
         }
         for client in clients {
             let mut session = self.thread.presence.session(&client);
-            let idle = idle_time(&mut session, last_sweep, now).as_secs();
+            note_service(&mut session, last_sweep, now);
+            let idle = idle_time(&session, now).as_secs();
             let may_time_out =
                 session.kind == Kind::Normal && !session.is_subscriber() && !session.aside && session.guest().is_none();
-            if client.condemned.load(Ordering::Acquire) || (timeout > 0 && may_time_out && idle > timeout) {
+            let has_timed_out = timeout > 0 && may_time_out && idle > timeout;
+            if client.condemned.load(Ordering::Acquire) || has_timed_out {
                 self.close(&client);
                 continue;
             }
-            if session.socket.is_shaking_hands()
-                && takes_long_to_shake_hands(&self.thread.data, &session, self.thread.now)
-            {
+            if is_handshake_overdue(&self.thread.data, &session, self.thread.now.mono) {
+                log::verbose(&format!(
+                    "Closing a client that exceeded 'tls-handshake-timeout': {}",
+                    session.peer.remote()
+                ));
                 self.close(&client);
                 continue;
             }
-            let node_timeout = || self.thread.data.config.load().cluster.node_timeout.as_secs().max(1);
-            if session.kind == Kind::Importer && now.since(session.active_at).as_secs() > node_timeout() {
-                // A node that sends slots is never silent for long.
+            if is_silent_importer(&self.thread.data, &session, now) {
                 self.close(&client);
                 continue;
             }
-            if !paused && matches!(session.blocked, Some(Blocked::OnPause)) {
+            let is_postponed = matches!(session.blocked, Some(Blocked::OnPause));
+            if is_postponed && !is_paused {
                 self.end_pause(&client);
                 continue;
             }
-            let waits = matches!(session.blocked, Some(Blocked::OnPause)) || session.socket.is_shaking_hands();
-            self.restless |= waits || session.pending() > 0;
+            if is_postponed || session.socket.is_shaking_hands() || session.pending() > 0 {
+                self.restless = true;
+            }
             if session.pending() > 0 && session.write_blocked {
                 self.check_output(&client);
             }
@@ -78,16 +82,10 @@ impl Worker {
         }
         self.thread.data.clients.remove(client.id);
         let Thread { data, presence, local, now, .. } = &mut self.thread;
-        let has_overflowed = presence.session(client).excess == Excess::Fatal;
+        let session = presence.session(client);
+        let has_overflowed = session.excess == Excess::Fatal;
         if has_overflowed {
-            output_limit::report(
-                &data.clients,
-                &local.published,
-                &local.stats,
-                client,
-                &presence.session(client),
-                *now,
-            );
+            output_limit::report(&data.clients, &local.published, &local.stats, client, &session, *now);
         }
         if let Some(blocked) = self.thread.presence.session(client).blocked.take() {
             self.unblock(client, blocked);
@@ -125,7 +123,8 @@ impl Worker {
         }
         // Closing the descriptor removes it from the poll anyway.
         let _ = session.socket.source().deregister(net.poll.registry());
-        local.stats.gauges.client_bytes.add(-(std::mem::take(&mut session.weight) as i64));
+        local.stats.gauges.client_bytes.add(-(session.weight as i64));
+        session.weight = 0;
         // Other threads may hold the client for another moment, but no longer need its buffers.
         session.input = Vec::new();
         session.discard_output();
@@ -154,23 +153,34 @@ impl Worker {
     }
 }
 
-/// The time in which a client has neither sent anything, nor waited for this server, nor taken a byte of its replies. Writes don't
-/// read the clock, so their time is that of the sweep before them.
-fn idle_time(session: &mut Session, last_sweep: Mono, now: Mono) -> Duration {
+/// Records whether a client waits for this server, or has taken a byte of its replies since the last sweep. Writes don't read
+/// the clock, so their time is that of the sweep before them.
+fn note_service(session: &mut Session, last_sweep: Mono, now: Mono) {
     let is_owed_a_reply = session.blocked.is_some() || (session.pending() > 0 && !session.write_blocked);
     let traffic = &mut session.traffic;
-    let has_read = std::mem::replace(&mut traffic.swept_bytes_out, traffic.bytes_out) != traffic.bytes_out;
-    if is_owed_a_reply || has_read {
-        traffic.served_at = if is_owed_a_reply { now } else { last_sweep };
+    let has_read = traffic.bytes_out != traffic.swept_bytes_out;
+    traffic.swept_bytes_out = traffic.bytes_out;
+    if is_owed_a_reply {
+        traffic.served_at = now;
+    } else if has_read {
+        traffic.served_at = last_sweep;
     }
+}
+
+/// The time in which a client has neither sent anything, nor waited for this server, nor taken a byte of its replies.
+fn idle_time(session: &Session, now: Mono) -> Duration {
     now.since(session.active_at.max(session.traffic.served_at))
 }
 
-fn takes_long_to_shake_hands(data: &Data, session: &Session, now: Now) -> bool {
-    let timeout = data.config.load().tls.handshake_timeout;
-    let takes_long = now.mono.since(session.since) > timeout;
-    if takes_long {
-        log::verbose(&format!("Closing a client that exceeded 'tls-handshake-timeout': {}", session.peer.remote()));
+fn is_handshake_overdue(data: &Data, session: &Session, now: Mono) -> bool {
+    session.socket.is_shaking_hands() && now.since(session.since) > data.config.load().tls.handshake_timeout
+}
+
+/// A node that sends slots is never silent for long.
+fn is_silent_importer(data: &Data, session: &Session, now: Mono) -> bool {
+    if session.kind != Kind::Importer {
+        return false;
     }
-    takes_long
+    let node_timeout = data.config.load().cluster.node_timeout.as_secs().max(1);
+    now.since(session.active_at).as_secs() > node_timeout
 }

@@ -28,7 +28,10 @@ impl Worker {
         let Some(tracking) = &session.tracking else { return };
         let is_early =
             || matches!(session.blocked, Some(Blocked::OnKeys { ticket, .. }) if data.waiters.is_being_served(ticket));
-        let Some(notes) = tracking.queue.take_unless(is_early) else { return self.early_notes.push(client.id) };
+        let Some(notes) = tracking.queue.take_unless(is_early) else {
+            self.early_notes.push(client.id);
+            return;
+        };
         write(data, local, &mut session, notes);
         self.weigh(&client);
         self.queue_write(&client);
@@ -60,9 +63,10 @@ impl Worker {
         }
         let mut session = presence.session(client);
         catch_up(data, local, &mut session);
-        let step = match session.plain.is_some() {
-            true => self.request_of_plain(client, words, raw, place),
-            false => self.dispatch_tracked(client, words, raw, place),
+        let step = if session.plain.is_some() {
+            self.request_of_plain(client, words, raw, place)
+        } else {
+            self.dispatch_tracked(client, words, raw, place)
         };
         let Thread { data, presence, local, .. } = &mut self.thread;
         let mut session = presence.session(client);
@@ -72,8 +76,8 @@ impl Worker {
             && tracking.caching
         {
             // CLIENT CACHING applies to the next other command, however that one ends.
-            tracking.caching =
-                dispatch::resolve(Args::new(words)).is_ok_and(|command| command.full_name.starts_with("client|"));
+            let command = dispatch::resolve(Args::new(words));
+            tracking.caching = command.is_ok_and(|command| command.full_name.starts_with("client|"));
         }
         catch_up(data, local, &mut session);
         step
@@ -104,8 +108,11 @@ impl Worker {
 /// Writes the messages about all changes up to now.
 #[inline]
 fn catch_up(data: &Data, local: &mut Local, session: &mut Session) {
+    let Some(tracking) = &session.tracking else { return };
     // A blocked client has no reply yet.
-    let (Some(tracking), None) = (&session.tracking, &session.blocked) else { return };
+    if session.blocked.is_some() {
+        return;
+    }
     if !matches!(tracking.mode, Mode::Broadcast) {
         tracking::pass_on_serving(data, Some(tracking.queue.client));
     }

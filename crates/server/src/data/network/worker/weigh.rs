@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use crate::data::clients::client::Client;
 use crate::data::memory::client_memory::{self, STEP};
-use crate::data::network::thread::Thread;
+use crate::data::network::thread::{OnBusyScript, Thread};
 use crate::data::network::worker::Worker;
 use crate::data::network::worker::output::is_over_hard_limit;
 
@@ -55,10 +55,13 @@ impl Worker {
         if is_futile || !client_memory::exceeds(&self.thread.data, &self.thread.local.published) {
             return;
         }
-        let done = self.thread.exclusively(true, |parts, everyone| {
+        let made_room = self.thread.exclusively(OnBusyScript::GiveUp, |parts, everyone| {
             client_memory::make_room(parts.data, &parts.local.published, everyone, parts.now)
         });
         // If all remaining clients are protected, try again after the next sweep.
-        self.evicted_in_vain_at = (done != Some(true)).then_some(self.swept_at);
+        self.evicted_in_vain_at = match made_room {
+            Some(true) => None,
+            Some(false) | None => Some(self.swept_at),
+        };
     }
 }

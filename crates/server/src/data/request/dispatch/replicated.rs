@@ -8,7 +8,7 @@ use quorate_keyspace::Scope;
 use super::{Step, is_queued, needs_exclusive, queue};
 use crate::data::clients::client::Client;
 use crate::data::clients::sessions::SessionMut;
-use crate::data::network::thread::Thread;
+use crate::data::network::thread::{OnBusyScript, Thread};
 use crate::data::request::call::{Access, After, Cx, Parts, Request};
 use crate::data::request::stream;
 
@@ -27,7 +27,7 @@ pub fn replicated(thread: &mut Thread, client: &Arc<Client>, request: Request<'_
         }
         // A busy script is in the way, or this is a script that uses keys which it has not declared.
     }
-    let step = thread.exclusively(true, |parts, everyone| {
+    let step = thread.exclusively(OnBusyScript::GiveUp, |parts, everyone| {
         let (session, exclusive) = everyone.split(client);
         // Another thread had exclusive access before. It may have ended the link, and have applied the rest of the
         // stream.

@@ -37,9 +37,9 @@ pub(super) fn collect(
     let mut requests = Requests::new(&input);
     let mut done = UnderWay::default();
     requests.limits = Limits::authenticated(published.settings.max_string);
-    while done.len < BATCH_MAX.max(input.len() / 8)
-        && let Some(Request { words, bytes }) = requests.read()
-    {
+    let most_bytes = BATCH_MAX.max(input.len() / 8);
+    while done.len < most_bytes {
+        let Some(Request { words, bytes }) = requests.read() else { break };
         let args = Args::new(&words);
         let Some(command) = relayed_command(data, published, session, args) else { break };
         match relay::destination(session, command, args) {
@@ -63,7 +63,9 @@ pub(super) fn collect(
             batch.leaves_watch = true;
         }
         // The gates have counted the first request.
-        session.commands += u64::from(done.len > 0);
+        if done.len > 0 {
+            session.commands += 1;
+        }
         session.last_command = Some(command);
         done.len += bytes.len();
         if done.is_transaction || session.replies == ReplyMode::Skip {
@@ -83,8 +85,13 @@ fn relayed_command(data: &Data, published: &Published, session: &Session, args: 
     let command = resolve(args).ok()?;
     let is_allowed =
         session.unrestricted || (!session.is_stranger(published) && guard::judge(session, command, args).is_none());
-    (is_allowed && matches!(relay::divert(data, published, session, command, args), Some(Gate::Relay)))
-        .then_some(command)
+    if !is_allowed {
+        return None;
+    }
+    match relay::divert(data, published, session, command, args) {
+        Some(Gate::Relay) => Some(command),
+        _ => None,
+    }
 }
 
 fn add(data: &Data, batch: &mut Batch, command: &Command, words: &[&[u8]], reply: ReplyUse) {
@@ -98,9 +105,16 @@ fn add(data: &Data, batch: &mut Batch, command: &Command, words: &[&[u8]], reply
         }
         _ => &[],
     };
-    let ids = names.iter().filter_map(|name| ScriptId::parse(name));
-    batch.scripts.extend(ids.filter_map(|id| Some((id, data.scripts.source(&id)?))));
-    batch.may_write |= !is_repeatable(command);
+    for name in names {
+        if let Some(id) = ScriptId::parse(name)
+            && let Some(source) = data.scripts.source(&id)
+        {
+            batch.scripts.push((id, source));
+        }
+    }
+    if !is_repeatable(command) {
+        batch.may_write = true;
+    }
     encode_request(&mut batch.requests, words);
     batch.replies.push(reply);
 }
@@ -111,10 +125,10 @@ fn add_transaction(data: &Data, session: &Session, batch: &mut Batch, done: &mut
     for queued in session.transaction.iter().flat_map(|transaction| &transaction.queue) {
         let words = queued.words();
         add(data, batch, queued.command, &words, ReplyUse::Drop);
-        if queued.command.spec.special == Special::Select {
-            let db = Args::new(&words).int(1).ok().and_then(|db| db.try_into().ok()).map(Db);
-            done.selects =
-                db.filter(|db| u64::from(db.0) < u64::from(data.config.load().general.databases)).or(done.selects);
+        if queued.command.spec.special == Special::Select
+            && let Some(db) = selected_database(data, Args::new(&words))
+        {
+            done.selects = Some(db);
         }
     }
     batch.push(&[b"EXEC"], ReplyUse::Pass);
@@ -123,6 +137,14 @@ fn add_transaction(data: &Data, session: &Session, batch: &mut Batch, done: &mut
     done.is_transaction = true;
 }
 
+/// The database that a SELECT names, if it exists.
+fn selected_database(data: &Data, args: Args<'_>) -> Option<Db> {
+    let number = u16::try_from(args.int(1).ok()?).ok()?;
+    let exists = u64::from(number) < u64::from(data.config.load().general.databases);
+    exists.then_some(Db(number))
+}
+
+/// Whether the client watches keys at the new primary.
 fn is_watching(session: &Session) -> bool {
     session.watch.as_ref().is_some_and(|watch| watch.keys.is_empty())
 }
