@@ -126,8 +126,8 @@ fn let_in(cx: &mut Cx<'_, '_>, word: &[u8], user: &[u8], password: &[u8]) -> Out
     // In a transaction that changes users, this thread's own copy is outdated.
     let published = cx.data.published();
     let Some(known) = published.users.get(user).filter(|known| known.lets_in(password)) else {
-        let what = (Reason::Auth, guard::context_of(&cx.session));
-        guard::note(cx.data, cx.client, &cx.session, what, word, user);
+        let context = guard::context_of(&cx.session);
+        guard::note(cx.data, cx.client, &cx.session, Reason::Auth, context, word, user);
         return Err(WRONG_LOGIN);
     };
     cx.session.let_in(known, &published);

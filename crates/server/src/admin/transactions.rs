@@ -265,7 +265,7 @@ fn denied(data: &Data, client: &Client, session: &Session, command: &Command, ar
         return None;
     }
     let refusal = guard::judge(session, command, args)?;
-    Some(guard::explain(data, client, session, command, args, (refusal, Context::Multi)))
+    Some(guard::explain(data, client, session, command, args, refusal, Context::Multi))
 }
 
 /// Whether a watched key has changed, or expired since it was watched.

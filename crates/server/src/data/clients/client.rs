@@ -23,7 +23,7 @@ use crate::data::clients::relay_state::RelayState;
 use crate::data::clients::sessions::{Owner, SessionCell};
 use crate::data::clients::subscriptions::{self, Subscriptions};
 use crate::data::clients::tracking::Tracking;
-use crate::data::clients::transaction::Transaction;
+use crate::data::clients::transaction::{Queued, Transaction};
 use crate::data::clients::upstream::Upstream;
 use crate::data::published::Published;
 use crate::data::table::Command;
@@ -41,7 +41,10 @@ fn allocated(bytes: usize) -> usize {
     match bytes {
         0 => 0,
         1..=128 => bytes.next_multiple_of(16),
-        _ => bytes.next_multiple_of(1 << ((bytes - 1).ilog2() - 2)),
+        _ => {
+            let lower_power_of_two: usize = 1 << (bytes - 1).ilog2();
+            bytes.next_multiple_of(lower_power_of_two / 4)
+        }
     }
 }
 
@@ -476,7 +479,10 @@ impl Session {
 
     /// The words of the blocking request with which a client of the plain port waits elsewhere; none if it doesn't.
     pub fn awaited(&self) -> &[Vec<u8>] {
-        self.front().filter(|front| front.is_blocked() || self.spanning.is_some()).map_or(&[], |front| &front.blocking)
+        match self.front() {
+            Some(front) if front.is_blocked() || self.spanning.is_some() => &front.blocking,
+            _ => &[],
+        }
     }
 
     pub fn counts_as_blocked(&self) -> bool {
@@ -533,6 +539,15 @@ impl Session {
         !self.subscriptions.is_empty()
     }
 
+    /// The commands of its open transaction; none if it has no transaction.
+    #[inline]
+    pub fn queued(&self) -> &[Queued] {
+        match &self.transaction {
+            Some(transaction) => &transaction.queue,
+            None => &[],
+        }
+    }
+
     /// Number of keys that it watches.
     #[inline]
     pub fn watched_keys(&self) -> usize {
@@ -547,7 +562,8 @@ impl Session {
     /// Bytes of memory that it takes (`tot-mem` of CLIENT LIST).
     pub fn heap_bytes(&self) -> usize {
         let entry = size_of::<Box<[u8]>>() + NAME_OVERHEAD;
-        let watched = self.watch.as_ref().map_or(0, |watch| watch.bytes + watch.keys.len() * (entry + size_of::<Db>()));
+        let watched_entry = entry + size_of::<Db>();
+        let watched = self.watch.as_ref().map_or(0, |watch| watch.bytes + watch.keys.len() * watched_entry);
         size_of::<Session>()
             + allocated(self.input.capacity())
             + self.upstream.as_ref().map_or(0, |upstream| upstream.unapplied.heap_bytes())
@@ -596,8 +612,9 @@ impl Session {
 
     /// Removes the output that has come since [`Session::clear_output`], and returns it.
     pub fn take_uncleared(&mut self) -> Vec<u8> {
-        let cleared = (self.durability.cleared.saturating_sub(self.traffic.bytes_out) as usize).min(self.pending());
-        self.out.split_off(self.sent + cleared)
+        let cleared_unsent = self.durability.cleared.saturating_sub(self.traffic.bytes_out) as usize;
+        let cleared_end = self.sent + cleared_unsent.min(self.pending());
+        self.out.split_off(cleared_end)
     }
 
     /// Whether it is a Sentinel's connection that gets no messages but hellos. These show no data.
@@ -645,7 +662,9 @@ impl Session {
 
     /// Frees the output of a client that is closed.
     pub fn discard_output(&mut self) {
-        (self.out, self.sent, self.lent) = Default::default();
+        self.out = Vec::new();
+        self.sent = 0;
+        self.lent = Lent::default();
     }
 
     /// Specification of the last command, for CLIENT LIST.

@@ -72,7 +72,7 @@ pub fn on_request(thread: &mut Thread, client: &Arc<Client>, command: &'static C
         // The user's rights may have changed since the command was queued.
         let denied = guard::judge(&session, command, args).filter(|_| !session.unrestricted);
         let denied =
-            denied.map(|refusal| guard::explain(data, client, &session, command, args, (refusal, Context::Multi)));
+            denied.map(|refusal| guard::explain(data, client, &session, command, args, refusal, Context::Multi));
         let refusal = denied.or_else(|| placement::refusal(command, args)).map(|error| {
             let mut reply = Vec::new();
             write_error(&mut reply, 0, &error, &local.stats);

@@ -352,7 +352,7 @@ fn answer(
         }
         if let Some(refusal) = guard::judge(session, command, args) {
             let context = guard::context_of(session);
-            let error = guard::explain(data, client, session, command, args, (refusal, context));
+            let error = guard::explain(data, client, session, command, args, refusal, context);
             return refuse(local, session, Some(command), &error);
         }
     }

@@ -50,7 +50,10 @@ fn serve_ready(
             if view.has_notices() {
                 log_notices(data, view, local);
             }
-            later.extend(serve_queue(data, local, view, (db, key), None));
+            let after = None;
+            if let Some(late) = serve_queue(data, local, view, db, key, after) {
+                later.push(late);
+            }
         }
         ready = view.take_ready();
     }
@@ -63,7 +66,8 @@ fn serve_queue(
     data: &Arc<Data>,
     local: &mut Local,
     view: &mut KeyView<'_>,
-    (db, key): (Db, Box<[u8]>),
+    db: Db,
+    key: Box<[u8]>,
     mut after: Option<Ticket>,
 ) -> Option<Late> {
     loop {
@@ -111,14 +115,22 @@ pub fn serve_later(data: &Arc<Data>, local: &mut Local, mut access: Access<'_, '
         let waiter = data.waiters.get(ticket);
         let name = key.as_ref().map(|(_, name)| &**name);
         // The request may have ended meanwhile, but those behind it still wait for the key.
-        let slots = waiter.as_ref().map_or_else(|| SlotSet::of_keys(name.into_iter()), |waiter| waiter.slots.clone());
+        let slots = match &waiter {
+            Some(waiter) => waiter.slots.clone(),
+            None => SlotSet::of_keys(name.into_iter()),
+        };
         let mut view = access.view(slots, scope);
         if let Some(waiter) = waiter {
             // A request with `polls` has `wakes_on_loss`, so any key serves it.
             try_serve(data, local, &mut view, &waiter, name.unwrap_or_default());
         }
-        queue.extend(key.and_then(|key| serve_queue(data, local, &mut view, key, Some(ticket))));
-        queue.extend(serve(data, local, &mut view));
+        if let Some((db, key)) = key
+            && let Some(late) = serve_queue(data, local, &mut view, db, key, Some(ticket))
+        {
+            queue.push_back(late);
+        }
+        let newly_late = serve(data, local, &mut view);
+        queue.extend(newly_late);
     }
 }
 
@@ -132,16 +144,15 @@ fn turn_away(data: &Data, local: &Local, waiter: &Waiter, user: &Arc<User>, deni
     };
     // The client's own thread adds the entry to ACL LOG, because it knows the client.
     let client = waiter.client;
-    let object = object.into();
-    let of = Arc::clone(user);
-    data.mail(waiter.worker, Mail::Denied { client, reason, object, user: of });
-    let sentence = guard::sentence(denied, user.name(), &waiter.command.full_name, None);
+    data.mail(waiter.worker, Mail::Denied { client, reason, object: object.into(), user: Arc::clone(user) });
+    let shown_object = None;
+    let sentence = guard::sentence(denied, user.name(), &waiter.command.full_name, shown_object);
     let text = [b"NOPERM ", &*sentence].concat();
     let mut reply = Vec::new();
     local.stats.error(&text);
     ReplyWriter::new(&mut reply, waiter.protocol).error(&text);
     data.waiters.remove(waiter.ticket);
-    data.mail(waiter.worker, Mail::Served { client: waiter.client, ticket: waiter.ticket, reply });
+    data.mail(waiter.worker, Mail::Served { client, ticket: waiter.ticket, reply });
 }
 
 /// Runs a blocked request again because of `key`. If that serves it, sends the reply to its client.
@@ -150,7 +161,11 @@ fn try_serve(data: &Arc<Data>, local: &mut Local, view: &mut KeyView<'_>, waiter
     if intents::are_locked(data, &local.published, || waiter.slots.clone()) {
         return intents::serve_later(data, waiter.db, key, waiter.slots.clone());
     }
-    if !waiter.is_served_by(view, key) || !waiter.claim() {
+    if !waiter.is_served_by(view, key) {
+        return;
+    }
+    let is_ours = waiter.claim();
+    if !is_ours {
         return;
     }
     let words: Vec<&[u8]> = waiter.words.iter().map(Vec::as_slice).collect();
@@ -171,13 +186,16 @@ fn try_serve(data: &Arc<Data>, local: &mut Local, view: &mut KeyView<'_>, waiter
     let end = run_data(view, local, &job, &mut reply);
     local.by_slot = by_slot;
     view.scope().acting.set(acting);
-    if let Some(holder) = waiter.holder.filter(|_| waiter.command.spec.flags.has(Flags::READONLY)) {
+    if let Some(holder) = waiter.holder
+        && command.spec.flags.has(Flags::READONLY)
+    {
         for key in waiter.command.spec.keys_of(args) {
             view.remember(key, holder);
         }
     }
     // Even a request that waits on may have changed something (a consumer of a group).
-    log_effects(data, view, local, waiter.db, args, None);
+    let raw = None;
+    log_effects(data, view, local, db, args, raw);
     if let End::Blocks(_) = end {
         // It could not be served now, and keeps its place in the queue.
         waiter.over.store(false, Ordering::Release);
@@ -195,8 +213,6 @@ fn try_serve(data: &Arc<Data>, local: &mut Local, view: &mut KeyView<'_>, waiter
     data.waiters.remove(waiter.ticket);
     let client = waiter.client;
     let ticket = waiter.ticket;
-    data.mail(
-        waiter.worker,
-        if reply.len() > limit { Mail::Cut(client) } else { Mail::Served { client, ticket, reply } },
-    );
+    let mail = if reply.len() > limit { Mail::Cut(client) } else { Mail::Served { client, ticket, reply } };
+    data.mail(waiter.worker, mail);
 }

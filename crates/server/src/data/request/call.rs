@@ -376,7 +376,9 @@ pub enum End {
 #[inline(always)]
 pub fn run_data(view: &mut KeyView<'_>, local: &mut Local, job: &Job<'_>, out: &mut Vec<u8>) -> End {
     view.set_writes(job.spec.flags.has(Flags::WRITE));
-    let end = run_lending(view, local, job, out, (None, local.by_slot));
+    let lent = None;
+    let is_plain_port = local.by_slot;
+    let end = run_lending(view, local, job, out, lent, is_plain_port);
     if local.by_slot || local.published.logs_by_slot {
         crate::data::forward::by_slot::rewrite(view, &mut local.effects, job.spec, job.db, job.args);
     }
@@ -390,7 +392,8 @@ fn run_lending(
     local: &mut Local,
     job: &Job<'_>,
     out: &mut Vec<u8>,
-    (lent, is_plain_port): (Option<&mut Lent>, bool),
+    lent: Option<&mut Lent>,
+    is_plain_port: bool,
 ) -> End {
     let start = out.len();
     local.effects.clear();
@@ -457,13 +460,13 @@ pub fn log_effects(data: &Data, view: &mut KeyView<'_>, local: &mut Local, db: D
     } else if local.effects.recorded().len() > 0 {
         local.appender.append_all(&data.replog, view, local.effects.recorded());
     } else if local.effects.is_told() {
-        tell(data, local, args, raw);
+        log_aside(data, local, args, raw);
     }
 }
 
 /// Appends a command that changes no data to the replication log.
 #[cold]
-fn tell(data: &Data, local: &mut Local, args: Args<'_>, raw: Option<&[u8]>) {
+fn log_aside(data: &Data, local: &mut Local, args: Args<'_>, raw: Option<&[u8]>) {
     let end = match raw {
         Some(raw) => data.replog.append_aside(raw),
         None => {
@@ -500,32 +503,36 @@ impl Gone {
     /// The request that removes the same at replicas. `name` is the command that removes a whole key.
     fn words<'g>(&'g self, name: &'g [u8]) -> Vec<&'g [u8]> {
         let name = if self.fields.is_empty() { name } else { b"HDEL" };
-        [name, &self.key].into_iter().chain(self.fields.iter().map(|field| &**field)).collect()
+        let mut words = Vec::with_capacity(2 + self.fields.len());
+        words.push(name);
+        words.push(&self.key);
+        words.extend(self.fields.iter().map(|field| &**field));
+        words
     }
 }
 
 /// Puts the events of expired and new keys before those of the command that ran. Returns the expired keys and fields.
 #[cold]
 fn tell_notices(view: &mut KeyView<'_>, local: &mut Local) -> Vec<Gone> {
-    let mut told = Vec::new();
+    let mut events = Vec::new();
     let mut gone = Vec::new();
     for notice in view.take_notices() {
         match notice {
             Notice::Expired(expired) => {
-                told.push((Class::EXPIRED, "expired", expired.db, expired.key.clone()));
+                events.push(Event { class: Class::EXPIRED, name: "expired", db: expired.db, key: expired.key.clone() });
                 gone.push(Gone { db: expired.db, key: expired.key, fields: Vec::new() });
             }
             Notice::Fields { db, key, fields, emptied } => {
-                told.push((Class::HASH, "hexpired", db, key.clone()));
+                events.push(Event { class: Class::HASH, name: "hexpired", db, key: key.clone() });
                 if emptied {
-                    told.push((Class::GENERIC, "del", db, key.clone()));
+                    events.push(Event { class: Class::GENERIC, name: "del", db, key: key.clone() });
                 }
                 gone.push(Gone { db, key, fields });
             }
-            Notice::New { db, key } => told.push((Class::NEW, "new", db, key)),
+            Notice::New { db, key } => events.push(Event { class: Class::NEW, name: "new", db, key }),
         }
     }
-    local.events.note_before(told.into_iter().map(|(class, name, db, key)| Event { class, name, db, key }));
+    local.events.note_before(events.into_iter());
     gone
 }
 
@@ -560,33 +567,32 @@ pub fn gather(local: &mut Local, db: Db, args: Args<'_>) {
 /// Appends the effects of a transaction or script to the replication log, as a whole.
 pub fn log_total(data: &Data, local: &mut Local) {
     if data.replog.is_on() && local.total.recorded().len() > 0 {
-        local.appender.note(data.replog.append_all(local.total.recorded()));
+        let end = data.replog.append_all(local.total.recorded());
+        local.appender.note(end);
     }
     local.total.clear();
 }
 
-/// The state when a command began.
-struct Began {
+/// A command that runs, with the state when it began.
+struct Began<'r> {
+    command: &'static Command,
+    args: Args<'r>,
+    origin: Origin,
     started: Tick,
+    /// [`Appender::appends`] at that time.
     appends: u64,
 }
 
 /// Updates the statistics, MONITOR, the slow log and keyspace events after a command. Returns its duration in
 /// nanoseconds.
 #[inline]
-fn account(
-    data: &Arc<Data>,
-    session: &mut Session,
-    local: &mut Local,
-    (command, args, origin): (&'static Command, Args<'_>, Origin),
-    began: Began,
-    verdict: Verdict,
-) -> u64 {
+fn account(data: &Arc<Data>, session: &mut Session, local: &mut Local, began: Began<'_>, verdict: Verdict) -> u64 {
+    let Began { command, args, origin, started, appends } = began;
     let ended = local.ticker.now();
     local.ended = Some(ended);
-    let nanos = local.ticker.between(began.started, ended);
+    let nanos = local.ticker.between(started, ended);
     local.called(command, nanos, verdict);
-    if local.appender.appends != began.appends {
+    if local.appender.appends != appends {
         session.written = local.appender.last;
     }
     monitors::show(data, session, command, args, origin);
@@ -611,7 +617,7 @@ pub fn call_plain(
     let Parts { data, local, scope, .. } = parts;
     let Request { command, args, raw, .. } = request;
     let started = local.ended.take().unwrap_or_else(|| local.ticker.now());
-    let began = Began { started, appends: local.appender.appends };
+    let appends = local.appender.appends;
     let Some(mut view) = locker.view_of(place.slot, scope, || data.scripts.is_busy()) else { return false };
     view.set_known_hash(args.at(1), place);
     let spec = command.spec;
@@ -623,8 +629,10 @@ pub fn call_plain(
     let limit = output_limit::of_plain_client(&local.published, session);
     let job = Job { spec, run, args, db, protocol, origin, limit };
     // The plain port reads and rewrites the replies in its buffers.
-    let lent = session.plain.is_none().then_some(&mut session.lent);
-    let end = run_lending(&mut view, local, &job, &mut session.out, (lent, false));
+    let lent = if session.plain.is_none() { Some(&mut session.lent) } else { None };
+    // The settings of the plain port differ only in a cluster, which has no short path.
+    let is_plain_port = false;
+    let end = run_lending(&mut view, local, &job, &mut session.out, lent, is_plain_port);
     local.effects.set_heard(true);
     let is_ordinary = view.is_ordinary();
     if !is_ordinary || !local.effects.is_none() {
@@ -641,7 +649,7 @@ pub fn call_plain(
         }
     }
     let verdict = if matches!(end, End::Failed) { Verdict::Failed } else { Verdict::Done };
-    account(data, session, local, (command, args, origin), began, verdict);
+    account(data, session, local, Began { command, args, origin, started, appends }, verdict);
     if session.out.len() > limit {
         output_limit::on_cut(session, 0);
     }

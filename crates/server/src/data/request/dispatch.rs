@@ -72,8 +72,8 @@ pub fn resolved(thread: &mut Thread, client: &Arc<Client>, request: Request<'_>)
     {
         return reject(local, &mut session, command, &error);
     }
-    let no_room = local.make_room(data, locker, scope) == Room::None;
-    local.no_room = no_room;
+    let room = local.make_room(data, locker, scope);
+    local.no_room = room == Room::None;
     let if_present = match admit(data, client, local, &mut session, command, args) {
         Ok(if_present) => if_present,
         Err(step) => {
@@ -98,11 +98,13 @@ pub fn resolved(thread: &mut Thread, client: &Arc<Client>, request: Request<'_>)
             return Step::Postponed;
         }
     }
-    if !run_exclusively(thread, client, request) {
+    let has_run = run_exclusively(thread, client, request);
+    if !has_run {
         let mut session = thread.presence.session(client);
         refuse(&mut thread.local, &mut session, Some(command), &thread.data.scripts.busy_error());
     }
-    if std::mem::take(&mut thread.local.after) == After::Again { Step::Postponed } else { Step::Done }
+    let after = std::mem::take(&mut thread.local.after);
+    if after == After::Again { Step::Postponed } else { Step::Done }
 }
 
 /// Sends a request through the gates. Returns whether it may run only if its keys are here. A request that may not run
@@ -133,8 +135,8 @@ fn admit(
         }
         Gate::Refused(error) => Err(reject(local, session, command, &error)),
         Gate::Denied(refusal) => {
-            let what = (refusal, guard::context_of(session));
-            let error = guard::explain(data, client, session, command, args, what);
+            let context = guard::context_of(session);
+            let error = guard::explain(data, client, session, command, args, refusal, context);
             Err(reject(local, session, command, &error))
         }
         Gate::Wait => {
@@ -194,8 +196,11 @@ pub(crate) fn refuse_unresolved(
 #[cold]
 fn kept_by_busy_script(data: &Data, command: &Command, args: Args<'_>) -> Option<CommandError> {
     let is_shutdown = command.spec.special == Special::Shutdown;
-    let is_free = ends_scripts(data, command, args) || (command.spec.flags.has(Flags::ALLOW_BUSY) && !is_shutdown);
-    (!is_free && data.scripts.is_busy()).then(|| data.scripts.busy_error())
+    let is_allowed = command.spec.flags.has(Flags::ALLOW_BUSY) && !is_shutdown;
+    if ends_scripts(data, command, args) || is_allowed || !data.scripts.is_busy() {
+        return None;
+    }
+    Some(data.scripts.busy_error())
 }
 
 /// Runs a command with exclusive access. Returns false if a busy script is in the way.
@@ -229,11 +234,13 @@ fn run(
 ) {
     let Parts { data, local, scope, now, net } = parts;
     let Request { command, args, raw, place } = request;
-    if matches!(access, Access::Exclusive(_))
-        && intents::postpones_exclusive(data, &local.published, client, &mut session, (command.spec, args))
-    {
-        local.after = After::Again;
-        return;
+    if matches!(access, Access::Exclusive(_)) {
+        let is_postponed =
+            intents::postpones_exclusive(data, &local.published, client, &mut session, (command.spec, args));
+        if is_postponed {
+            local.after = After::Again;
+            return;
+        }
     }
     if !local.published.fast_path
         && let Some(error) = route::absent_exclusively(&local.published, &mut access, scope, &session, command, args)
@@ -246,23 +253,31 @@ fn run(
     let mut out = std::mem::take(&mut session.out);
     let start = out.len();
     let mode = session.replies;
-    let imported;
+    let is_import = session.kind == Kind::Importer || (local.published.imports && session.is_import_source);
+    let import_scope;
     // The source of slots or of an import reports when one of its keys has expired.
-    let scope = if session.kind == Kind::Importer || (local.published.imports && session.is_import_source) {
-        imported = Scope { expiry: stream::EXPIRY, rng: scope.rng.clone(), acting: scope.acting.clone(), ..*scope };
-        &imported
+    let scope = if is_import {
+        import_scope = Scope { expiry: stream::EXPIRY, rng: scope.rng.clone(), acting: scope.acting.clone(), ..*scope };
+        &import_scope
     } else {
         scope
     };
-    let origin = Origin::Client;
     let limit = output_limit::of(&local.published, &session);
-    {
-        let session = session.reborrow();
-        let local = &mut *local;
-        let out = &mut out;
-        Cx { data, client, session, access, scope, local, net, out, limit, now, origin, command }
-            .call_at(args, raw, place);
-    }
+    let mut cx = Cx {
+        data,
+        client,
+        session: session.reborrow(),
+        access,
+        scope,
+        local,
+        net,
+        out: &mut out,
+        limit,
+        now,
+        origin: Origin::Client,
+        command,
+    };
+    cx.call_at(args, raw, place);
     if local.after != After::Again {
         drop_unwanted_reply(&mut session, command, mode, &mut out, start);
     }
@@ -282,18 +297,21 @@ fn drop_unwanted_reply(session: &mut Session, command: &Command, mode: ReplyMode
         }
         out.truncate(start.min(out.len()));
     }
-    let start = if session.kind == Kind::Importer { answered_importer(session, command, out, start) } else { start };
+    let mut kept = start;
+    if session.kind == Kind::Importer {
+        kept = answered_importer(session, command, out, start);
+    }
     // Subscription messages are no replies, and are always sent.
-    let start = if command.spec.name.ends_with("subscribe") { out.len() } else { start };
-    match (mode, session.replies) {
-        (ReplyMode::On, _) => {}
-        // CLIENT REPLY ON is answered even if this reply was to be skipped.
-        (ReplyMode::Skip | ReplyMode::Off, ReplyMode::On) => {}
-        (ReplyMode::Skip, _) => {
-            out.truncate(start);
-            session.replies = ReplyMode::On;
-        }
-        (ReplyMode::Off, _) => out.truncate(start),
+    if command.spec.name.ends_with("subscribe") {
+        kept = out.len();
+    }
+    // CLIENT REPLY ON is answered even if this reply was to be skipped.
+    if mode == ReplyMode::On || session.replies == ReplyMode::On {
+        return;
+    }
+    out.truncate(kept);
+    if mode == ReplyMode::Skip {
+        session.replies = ReplyMode::On;
     }
 }
 
@@ -336,7 +354,9 @@ fn answered_importer(session: &mut Session, command: &Command, out: &[u8], start
 
 /// Appends the reply of a client that was blocked, unless CLIENT REPLY forbids it.
 pub fn append_reply(session: &mut Session, reply: &[u8]) {
-    session.durability.shows_data |= session.last_command.is_some_and(|command| command.shows_data);
+    if session.last_command.is_some_and(|command| command.shows_data) {
+        session.durability.shows_data = true;
+    }
     append_committed_reply(session, reply);
 }
 
@@ -450,7 +470,8 @@ fn answer_error(local: &mut Local, session: &mut Session, command: Option<&Comma
     if let Some(transaction) = &mut session.transaction {
         transaction.broken = true;
     }
-    if wants_reply(session) || session.kind == Kind::Importer {
+    let is_wanted = take_reply_mode(session);
+    if is_wanted || session.kind == Kind::Importer {
         session.reply().error(text);
     }
     if session.kind == Kind::Importer {
@@ -467,7 +488,7 @@ fn answer_error(local: &mut Local, session: &mut Session, command: Option<&Comma
 }
 
 /// Whether the client gets this reply. Ends CLIENT REPLY SKIP.
-fn wants_reply(session: &mut Session) -> bool {
+fn take_reply_mode(session: &mut Session) -> bool {
     if session.replies == ReplyMode::Skip {
         session.replies = ReplyMode::On;
         return false;
@@ -492,8 +513,10 @@ pub(crate) fn queue(local: &mut Local, session: &mut Session, command: &'static 
         reject(local, session, command, &error);
         return;
     }
-    session.transaction.as_mut().expect("the caller has checked").push(command, args.words());
-    if wants_reply(session) {
+    let transaction = session.transaction.as_mut().expect("the caller has checked");
+    transaction.push(command, args.words());
+    let is_wanted = take_reply_mode(session);
+    if is_wanted {
         session.reply().simple("QUEUED");
     }
 }
@@ -504,14 +527,23 @@ pub(crate) fn needs_exclusive(session: &Session, command: &Command, args: Args<'
     if command.spec.needs_exclusive(args) {
         return true;
     }
-    let plain = |queued: &Queued| {
-        let spec = queued.command.spec;
-        let reaches = || spec.needs_exclusive(Args::new(&queued.words()));
-        let is_data = matches!(queued.command.runner, Runner::Data(_));
-        is_data && !spec.flags.any(Flags::EXCLUSIVE.and(Flags::WALKS)) && !(spec.reaches.is_some() && reaches())
-    };
-    command.spec.special == Special::Exec
-        && session.transaction.as_ref().is_some_and(|transaction| !transaction.queue.iter().all(plain))
+    if command.spec.special != Special::Exec {
+        return false;
+    }
+    let Some(transaction) = &session.transaction else { return false };
+    !transaction.queue.iter().all(stays_within_its_keys)
+}
+
+/// Whether a queued command needs nothing but the slots of its keys.
+#[inline]
+fn stays_within_its_keys(queued: &Queued) -> bool {
+    let spec = queued.command.spec;
+    let is_data = matches!(queued.command.runner, Runner::Data(_));
+    if !is_data || spec.flags.any(Flags::EXCLUSIVE.and(Flags::WALKS)) {
+        return false;
+    }
+    let reaches_further = spec.reaches.is_some() && spec.needs_exclusive(Args::new(&queued.words()));
+    !reaches_further
 }
 
 /// Ends WATCH for all keys of `watch`.

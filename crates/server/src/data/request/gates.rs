@@ -45,7 +45,7 @@ pub const VALKEY_IGNORES_SWAP: &str =
 #[cold]
 pub fn is_http(name: &[u8]) -> bool {
     let starts_with = |text: &[u8]| name.get(..text.len()).is_some_and(|start| start.eq_ignore_ascii_case(text));
-    name.len() == 4 && starts_with(b"post") || starts_with(b"host:")
+    name.eq_ignore_ascii_case(b"post") || starts_with(b"host:")
 }
 
 /// Warns that the connection from `address` is closed because of an HTTP request.
@@ -96,7 +96,7 @@ pub fn pass(data: &Data, published: &Published, session: &mut Session, command: 
         return refused;
     }
     // On a healthy primary there is usually nothing else to check.
-    if published.fast_path && !asked.no_room && !session.is_subscriber() && session.kind == Kind::Normal {
+    if published.fast_path && is_ordinary(session, asked) {
         return Gate::Open;
     }
     if let Some(routing) = &published.cluster
@@ -112,6 +112,12 @@ pub fn pass(data: &Data, published: &Published, session: &mut Session, command: 
         }
     }
     pass_slowly(data, published, session, command, asked)
+}
+
+/// Whether neither a lack of memory nor the kind of its client can keep a request from running.
+#[inline(always)]
+fn is_ordinary(session: &Session, asked: Asked<'_>) -> bool {
+    !asked.no_room && !session.is_subscriber() && session.kind == Kind::Normal
 }
 
 /// The error for a command that a directive forbids.
@@ -146,7 +152,7 @@ pub fn refuse_protected(
         }
         _ => return None,
     };
-    (!permission.allows(session.peer.is_local())).then(|| CommandError::text(text))
+    if permission.allows(session.peer.is_local()) { None } else { Some(CommandError::text(text)) }
 }
 
 /// The error for a client that must log in first. Also closes the connection if it has had too many of them.
@@ -191,7 +197,7 @@ fn pass_in_cluster(
         Verdict::Held => return Gate::Wait,
         Verdict::Refused(error) => return Gate::Elsewhere(error),
     };
-    if published.gates_open && !asked.no_room && !session.is_subscriber() && session.kind == Kind::Normal {
+    if published.gates_open && is_ordinary(session, asked) {
         return open;
     }
     match pass_slowly(data, published, session, command, asked) {
@@ -200,6 +206,7 @@ fn pass_in_cluster(
     }
 }
 
+/// Whether over 90 % of `maxmemory` are in use, and no keys are evicted to make room for slots.
 fn lacks_room(data: &Data, published: &Published) -> bool {
     let limit = published.memory.max;
     limit > 0 && data.memory.used() > limit / 10 * 9 && !data.config.load().evicts_for_slots()
@@ -214,16 +221,17 @@ fn pass_import(
     command: &Command,
     asked: Asked<'_>,
 ) -> Gate {
-    match route::refuse_import(routing, session, command, asked.args) {
-        Some(error) => Gate::Refused(error),
-        None if data.txn.awaits_flush(data) => Gate::Refused(CommandError::text(
-            "ERR The node is about to flush or swap a database, and takes no slots now",
-        )),
-        None if routing.is_balanced && command.spec.flags.has(Flags::DENY_OOM) && lacks_room(data, published) => {
-            Gate::Refused(CommandError::text("OOM The node uses 90 % of its maxmemory, and takes no more slots"))
-        }
-        None => pass_slowly(data, published, session, command, asked),
+    if let Some(error) = route::refuse_import(routing, session, command, asked.args) {
+        return Gate::Refused(error);
     }
+    if data.txn.awaits_flush(data) {
+        let text = "ERR The node is about to flush or swap a database, and takes no slots now";
+        return Gate::Refused(CommandError::text(text));
+    }
+    if routing.is_balanced && command.spec.flags.has(Flags::DENY_OOM) && lacks_room(data, published) {
+        return Gate::Refused(CommandError::text("OOM The node uses 90 % of its maxmemory, and takes no more slots"));
+    }
+    pass_slowly(data, published, session, command, asked)
 }
 
 #[cold]
@@ -232,14 +240,11 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
         return Gate::Open;
     }
     let Asked { args, no_room } = asked;
-    let declared = flags_of(data, command, args);
-    let flags = declared.unwrap_or(command.spec.flags);
-    let has = |flag| flags.has(flag) || sets_off(data, session, command, flag);
+    let flags = effective_flags(data, command, args);
+    let has = |flag| flags.has(flag) || exec_runs_any(data, session, command, flag);
     let writes = has(Flags::WRITE);
-    if matches!(session.kind, Kind::Monitor | Kind::Replica)
-        && !flags.any(Flags::ADMIN)
-        && flags.any(Flags::WRITE.and(Flags::READONLY))
-    {
+    let uses_keys = !flags.any(Flags::ADMIN) && flags.any(Flags::WRITE.and(Flags::READONLY));
+    if matches!(session.kind, Kind::Monitor | Kind::Replica) && uses_keys {
         return Gate::Refused(CommandError::text("ERR Replica can't interact with the keyspace"));
     }
     if published.is_standby && changes_standby(data, session, command, args) {
@@ -248,36 +253,50 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
     if no_room && has(Flags::DENY_OOM) && !runs_nothing(session, command) {
         return Gate::Refused(OUT_OF_MEMORY);
     }
-    let only_listens = || session.protocol == quorate_resp::Protocol::Resp2 && session.is_subscriber();
+    let only_listens = session.protocol == quorate_resp::Protocol::Resp2 && session.is_subscriber();
     // On a replica, and while loading, the plain port lets only requests without data get this far.
-    let is_beside = || session.plain.is_some() && (published.role != Role::Primary || published.loading != Loading::No);
+    let needs_no_data =
+        session.plain.is_some() && (published.role != Role::Primary || published.loading != Loading::No);
     if let Some(error) = refuse_any_write(data, published, command, writes)
-        && !(is_beside() && only_listens())
+        && !(needs_no_data && only_listens)
     {
         return relay::divert(data, published, session, command, args).unwrap_or(Gate::Refused(error));
     }
-    if only_listens() && !allowed_in_subscription(command) {
+    if only_listens && !allowed_in_subscription(command) {
         return Gate::Refused(not_in_subscription(command));
     }
     if let Role::Replica(replica) = &published.role
         && !replica.gates_open
-        && !is_beside()
+        && !needs_no_data
     {
         if let Some(diverted) = relay::divert(data, published, session, command, args) {
             return diverted;
         }
-        if !replica.link_up && !replica.serves_stale && !always_has(session, command, flags, Flags::STALE) {
+        if published.refuses_stale() && !always_has(session, command, flags, Flags::STALE) {
             return Gate::Refused(PRIMARY_DOWN);
         }
     }
-    if is_kept_by_loading(published, session, command, flags) && !is_beside() {
+    if is_kept_by_loading(published, session, command, flags) && !needs_no_data {
         return Gate::Refused(CommandError::text("LOADING Redis is loading the dataset in memory"));
     }
+    let may_write = writes || has(Flags::MAY_REPLICATE);
+    pass_pauses(data, published, session, command, may_write, || has(Flags::READONLY))
+}
+
+/// The last checks: whether the sync set, a failover, the clock or CLIENT PAUSE holds a request back.
+#[inline]
+fn pass_pauses(
+    data: &Data,
+    published: &Published,
+    session: &Session,
+    command: &Command,
+    may_write: bool,
+    is_read: impl Fn() -> bool,
+) -> Gate {
     // The hello message of a Sentinel may be what ends the pause.
     let is_hello = session.observes && command.spec.split == Split::Message { is_sharded: false };
-    let may_write = writes || has(Flags::MAY_REPLICATE);
     // Clients whose replies don't wait may read old data.
-    let reads = session.durability.waits != Some(false) && has(Flags::READONLY);
+    let reads = session.durability.waits != Some(false) && is_read();
     if published.held
         && let Some(gate) = pass_sync_set(data, may_write && !is_hello, reads)
     {
@@ -287,15 +306,19 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
     let may_be_held = published.handover && reads && session.durability.waits.unwrap_or(data.commit_point.is_on());
     // A primary that has returned empty would deny keys that its replicas have.
     let may_lack_data = published.held && reads && data.is_unconfirmed.load(Ordering::Relaxed) && data.space.is_empty();
-    let may_hide_keys = published.awaits_clock() && has(Flags::READONLY);
-    if published.is_paused(may_write || may_be_held || may_lack_data || may_hide_keys)
-        && session.kind != Kind::Replica
-        && !is_hello
-        && !is_awaited(data, published, session)
-    {
-        return Gate::Wait;
+    let may_hide_keys = published.awaits_clock() && is_read();
+    let waits_like_a_write = may_write || may_be_held || may_lack_data || may_hide_keys;
+    if !published.is_paused(waits_like_a_write) {
+        return Gate::Open;
     }
-    Gate::Open
+    let is_exempt = session.kind == Kind::Replica || is_hello || is_awaited(data, published, session);
+    if is_exempt { Gate::Open } else { Gate::Wait }
+}
+
+/// The flags that a script or function declares, or else those of the command.
+#[inline]
+fn effective_flags(data: &Data, command: &Command, args: Args<'_>) -> Flags {
+    flags_of(data, command, args).unwrap_or(command.spec.flags)
 }
 
 fn is_kept_by_loading(published: &Published, session: &Session, command: &Command, flags: Flags) -> bool {
@@ -311,7 +334,8 @@ fn pass_sync_set(data: &Data, writes: bool, reads: bool) -> Option<Gate> {
     match data.commit_point.refusal(data) {
         Some(error) if writes || reads => Some(Gate::Refused(error)),
         // The reply would wait anyway, and could no longer become a refusal.
-        _ => (reads && data.commit_point.closed().is_some()).then_some(Gate::Wait),
+        _ if reads && data.commit_point.closed().is_some() => Some(Gate::Wait),
+        _ => None,
     }
 }
 
@@ -329,21 +353,21 @@ fn is_awaited(data: &Data, published: &Published, session: &Session) -> bool {
 #[inline]
 pub fn holds_stream(data: &Data, published: &Published, session: &Session, command: &Command, args: Args<'_>) -> bool {
     let Some(pause) = published.pause else { return false };
-    let declared = flags_of(data, command, args);
-    let flags = declared.unwrap_or(command.spec.flags);
-    let has = |flag| flags.has(flag) || sets_off(data, session, command, flag);
+    let flags = effective_flags(data, command, args);
+    let has = |flag| flags.has(flag) || exec_runs_any(data, session, command, flag);
     unix_now() < pause.until && (pause.all || has(Flags::WRITE) || has(Flags::MAY_REPLICATE))
 }
 
 /// Whether EXEC would run a command with this flag. Scripts may declare that they don't write.
-fn sets_off(data: &Data, session: &Session, command: &Command, flag: Flags) -> bool {
-    let has = |queued: &Queued| {
-        let words = queued.words();
-        let declared = flags_of(data, queued.command, Args::new(&words));
-        declared.unwrap_or(queued.command.spec.flags).has(flag)
-    };
-    let transaction = session.transaction.as_ref().filter(|_| command.spec.special == Special::Exec);
-    transaction.is_some_and(|transaction| transaction.queue.iter().any(has))
+fn exec_runs_any(data: &Data, session: &Session, command: &Command, flag: Flags) -> bool {
+    let has_flag = |queued: &Queued| effective_flags(data, queued.command, Args::new(&queued.words())).has(flag);
+    run_by_exec(session, command).iter().any(has_flag)
+}
+
+/// The queued commands that this command would run: none unless it is EXEC.
+#[inline]
+fn run_by_exec<'s>(session: &'s Session, command: &Command) -> &'s [Queued] {
+    if command.spec.special == Special::Exec { session.queued() } else { &[] }
 }
 
 /// Whether it is an EXEC after the change of a watched key.
@@ -354,22 +378,19 @@ fn runs_nothing(session: &Session, command: &Command) -> bool {
 
 /// Whether a command has a flag. EXEC has it only if all queued commands do.
 fn always_has(session: &Session, command: &Command, flags: Flags, flag: Flags) -> bool {
-    let queued = session.transaction.as_ref().filter(|_| command.spec.special == Special::Exec);
-    flags.has(flag)
-        && queued.is_none_or(|transaction| transaction.queue.iter().all(|one| one.command.spec.flags.has(flag)))
+    flags.has(flag) && run_by_exec(session, command).iter().all(|queued| queued.command.spec.flags.has(flag))
 }
 
 /// Whether a standby must refuse a request. A slot that moved key by key would leave its position behind.
 #[cold]
 pub(crate) fn changes_standby(data: &Data, session: &Session, command: &Command, args: Args<'_>) -> bool {
-    match command.spec.special {
-        _ if matches!(session.kind, Kind::Importer | Kind::Primary) => false,
-        Special::SetSlot => args.is(3, "migrating") || args.is(3, "importing"),
-        _ => {
-            flags_of(data, command, args).unwrap_or(command.spec.flags).has(Flags::WRITE)
-                || sets_off(data, session, command, Flags::WRITE)
-        }
+    if matches!(session.kind, Kind::Importer | Kind::Primary) {
+        return false;
     }
+    if command.spec.special == Special::SetSlot {
+        return args.is(3, "migrating") || args.is(3, "importing");
+    }
+    effective_flags(data, command, args).has(Flags::WRITE) || exec_runs_any(data, session, command, Flags::WRITE)
 }
 
 /// The error if a client may not write now.
@@ -379,7 +400,10 @@ pub(crate) fn refuse_write(
     command: &Command,
     writes: bool,
 ) -> Option<CommandError> {
-    (writes && published.is_standby).then_some(STANDBY).or_else(|| refuse_any_write(data, published, command, writes))
+    if writes && published.is_standby {
+        return Some(STANDBY);
+    }
+    refuse_any_write(data, published, command, writes)
 }
 
 /// The same for a journal or a slot migration.
@@ -390,7 +414,8 @@ pub(crate) fn refuse_any_write(
     writes: bool,
 ) -> Option<CommandError> {
     let is_primary = matches!(published.role, Role::Primary);
-    if is_primary && (writes || command.spec.special == Special::Ping) && published.refuses_writes_after_failed_save() {
+    let reports_disk_errors = is_primary && (writes || command.spec.special == Special::Ping);
+    if reports_disk_errors && published.refuses_writes_after_failed_save() {
         return Some(CommandError::text(
             "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk. Commands \
              that may modify the data set are disabled, because this instance is configured to report errors during \
@@ -398,9 +423,7 @@ pub(crate) fn refuse_any_write(
              details about the RDB error.",
         ));
     }
-    if let Some(why) =
-        published.append_failure.as_ref().filter(|_| is_primary && (writes || command.spec.special == Special::Ping))
-    {
+    if reports_disk_errors && let Some(why) = &published.append_failure {
         return Some(CommandError::Text(Cow::Owned(format!("MISCONF Errors writing to the AOF file: {why}"))));
     }
     if is_primary && writes && published.min_replicas > 0 && data.replicas.good() < published.min_replicas {

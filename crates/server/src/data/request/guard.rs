@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use quorate_acl::{Channel, CommandId, Context, Denied, Key, Need, Reason, Request, User};
-use quorate_commands::{Access, Args, CommandError, Flags};
+use quorate_commands::{Access, Args, CommandError, Flags, Special};
 use smallvec::SmallVec;
 
 use crate::data::clients::client::{Client, Session};
@@ -44,11 +44,11 @@ pub fn check(user: &User, command: &Command, args: Args<'_>) -> Result<(), Denie
     }
     let keys = keys_of(command, args);
     let channels = channels_of(command, args);
+    // A gateway sends GATEWAY ADOPT in place of a command that it has checked. No client may send it.
+    let is_free = command.spec.flags.has(Flags::NO_AUTH) || command.spec.special == Special::GatewayAdopt;
     user.check(&Request {
         command: CommandId(command.index),
-        // A gateway sends GATEWAY ADOPT in place of a command that it has checked. No client may send it.
-        is_free: command.spec.flags.has(Flags::NO_AUTH)
-            || command.spec.special == quorate_commands::Special::GatewayAdopt,
+        is_free,
         first_argument: args.get(1),
         keys: &keys,
         channels: &channels,
@@ -61,7 +61,11 @@ fn keys_of<'a>(command: &Command, args: Args<'a>) -> SmallVec<[Key<'a>; 8]> {
     for (keys, access) in spec.keys {
         let mut indices = quorate_commands::Indices::new();
         keys.find(args, &mut indices);
-        let need = need(spec.precisely.map_or(*access, |precisely| precisely(args)));
+        let access = match spec.precisely {
+            Some(access_of) => access_of(args),
+            None => *access,
+        };
+        let need = need(access);
         all.extend(indices.into_iter().map(|index| Key { index, name: args.at(index), need }));
     }
     all
@@ -77,7 +81,11 @@ fn need(access: Access) -> Need {
 fn channels_of<'a>(command: &Command, args: Args<'a>) -> SmallVec<[Channel<'a>; 4]> {
     let is_pattern = match table().catalog().name(CommandId(command.index)) {
         "publish" | "spublish" => {
-            return args.get(1).map(|name| Channel { index: 1, name, is_pattern: false }).into_iter().collect();
+            let mut channels = SmallVec::new();
+            if let Some(name) = args.get(1) {
+                channels.push(Channel { index: 1, name, is_pattern: false });
+            }
+            return channels;
         }
         "subscribe" | "ssubscribe" => false,
         "psubscribe" => true,
@@ -89,15 +97,15 @@ fn channels_of<'a>(command: &Command, args: Args<'a>) -> SmallVec<[Channel<'a>; 
 
 /// Checks the BY and GET options of SORT: the keys that they read depend on the data.
 fn reaches_too_far(user: &User, command: &Command, args: Args<'_>) -> Option<&'static str> {
-    if !matches!(table().catalog().name(CommandId(command.index)), "sort" | "sort_ro")
-        || user.reads_all_keys_with(CommandId(command.index), args.get(1))
-    {
+    let id = CommandId(command.index);
+    let is_sort = matches!(table().catalog().name(id), "sort" | "sort_ro");
+    if !is_sort || user.reads_all_keys_with(id, args.get(1)) {
         return None;
     }
     let mut at = 2;
     while at < args.len() {
         let left = args.len() - at - 1;
-        at += if args.is(at, "LIMIT") && left >= 2 {
+        let option_words = if args.is(at, "LIMIT") && left >= 2 {
             3
         } else if args.is(at, "STORE") && left >= 1 {
             2
@@ -114,6 +122,7 @@ fn reaches_too_far(user: &User, command: &Command, args: Args<'_>) -> Option<&'s
             // A syntax error, which the command reports before it reads anything.
             return None;
         };
+        at += option_words;
     }
     None
 }
@@ -126,7 +135,8 @@ pub fn explain(
     session: &Session,
     command: &Command,
     args: Args<'_>,
-    (refusal, context): (Refusal, Context),
+    refusal: Refusal,
+    context: Context,
 ) -> CommandError {
     let denied = match refusal {
         Refusal::Denied(denied) => denied,
@@ -138,12 +148,14 @@ pub fn explain(
         Denied::Key(index) => (Reason::Key, args.at(index)),
         Denied::Channel(index) => (Reason::Channel, args.at(index)),
     };
-    note(data, client, session, (reason, context), object, session.user_name());
     let user = session.user_name();
+    note(data, client, session, reason, context, object, user);
+    let shown_object = None;
+    let sentence = sentence(denied, user, name, shown_object);
     CommandError::Bytes(match context {
-        Context::TopLevel => [b"NOPERM ", &*sentence(denied, user, name, None)].concat(),
-        Context::Lua => [b"ERR ACL failure in script: ", &*sentence(denied, user, name, None)].concat(),
-        Context::Multi if session.transaction.is_some() => [b"NOPERM ", &*sentence(denied, user, name, None)].concat(),
+        Context::TopLevel => [b"NOPERM ", &*sentence].concat(),
+        Context::Lua => [b"ERR ACL failure in script: ", &*sentence].concat(),
+        Context::Multi if session.transaction.is_some() => [b"NOPERM ", &*sentence].concat(),
         Context::Multi => {
             let why = match denied {
                 Denied::Command => "no permission to execute the command or subcommand",
@@ -178,11 +190,20 @@ pub fn sentence(denied: Denied, user: &[u8], command: &str, object: Option<&[u8]
 }
 
 /// Adds an entry to ACL LOG, and counts it.
-pub fn note(data: &Data, client: &Client, session: &Session, what: (Reason, Context), object: &[u8], user: &[u8]) {
-    let description = describe(client, session, data.now(), 0);
+pub fn note(
+    data: &Data,
+    client: &Client,
+    session: &Session,
+    reason: Reason,
+    context: Context,
+    object: &[u8],
+    user: &[u8],
+) {
+    let unknown_request_len = 0;
+    let description = describe(client, session, data.now(), unknown_request_len);
     let most = usize::try_from(data.config.load().security.acl_log_len_max).unwrap_or(usize::MAX);
     let now = u64::try_from(unix_now().0).unwrap_or(0);
-    data.acl_log.lock().note(what, object, user, description, now, most);
+    data.acl_log.lock().note((reason, context), object, user, description, now, most);
 }
 
 /// The ACL LOG context of this session.
@@ -192,7 +213,7 @@ pub fn context_of(session: &Session) -> Context {
 
 /// The user whose rules apply while the observers' thread serves the client; `None` if the user may do everything.
 pub fn limits_of(session: &Session) -> Option<Arc<User>> {
-    session.user.clone().filter(|_| !session.unrestricted)
+    if session.unrestricted { None } else { session.user.clone() }
 }
 
 #[cfg(test)]

@@ -22,19 +22,27 @@ pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>
     if let Some(remote) = cx.local.remote.clone() {
         return remote.run(cx, command, args, origin);
     }
-    if cx.local.trial.is_some() && !trial::admits(cx, command, args) {
-        return;
+    if cx.local.trial.is_some() {
+        let may_run = trial::admits(cx, command, args);
+        if !may_run {
+            return;
+        }
     }
     let started = cx.local.ticker.now();
-    let verdict = match (command.runner, command.spec.split, &mut cx.local.trial) {
-        (Runner::Data(run), ..) => run_on_keys(cx, (command, run), args, origin, readers),
-        (_, Split::Message { is_sharded }, Some(trial)) => {
-            let count = trial.held_back.publish(cx.data, args, is_sharded);
-            cx.reply().count(count);
-            Verdict::Done
+    let verdict = match command.runner {
+        Runner::Data(run) => run_on_keys(cx, command, run, args, origin, readers),
+        Runner::Server => {
+            if let Split::Message { is_sharded } = command.spec.split
+                && let Some(trial) = &mut cx.local.trial
+            {
+                let count = trial.held_back.publish(cx.data, args, is_sharded);
+                cx.reply().count(count);
+                Verdict::Done
+            } else {
+                run_on_server(cx, command, args, origin, readers)
+            }
         }
-        (Runner::Server, ..) => run_on_server(cx, command, args, origin, readers),
-        (Runner::Container, ..) => unreachable!("a container is resolved to its subcommand before it is queued"),
+        Runner::Container => unreachable!("a container is resolved to its subcommand before it is queued"),
     };
     let elapsed = cx.local.ticker.since(started);
     slow::note(cx.data, &cx.session, cx.local, command, args, elapsed);
@@ -52,7 +60,8 @@ pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>
 #[inline]
 fn run_on_keys(
     cx: &mut Cx<'_, '_>,
-    (command, run): (&Command, DataRun),
+    command: &Command,
+    run: DataRun,
     args: Args<'_>,
     origin: Origin,
     readers: Readers,
@@ -93,14 +102,19 @@ fn run_on_server(
     let start = cx.out.len();
     let db = cx.session.db;
     cx.local.effects.clear();
-    let outer = (std::mem::replace(&mut cx.command, command), std::mem::replace(&mut cx.origin, origin));
-    cx.session.durability.has_changed |= command.changes_session && origin != Origin::Script;
+    let outer_command = std::mem::replace(&mut cx.command, command);
+    let outer_origin = std::mem::replace(&mut cx.origin, origin);
+    if command.changes_session && origin != Origin::Script {
+        cx.session.durability.has_changed = true;
+    }
     let outcome = cx.run_function(args);
-    (cx.command, cx.origin) = outer;
+    cx.command = outer_command;
+    cx.origin = outer_origin;
     if let Err(error) = &outcome {
         write_error(cx.out, start, error, &cx.local.stats);
     }
-    let has_failed = std::mem::take(&mut cx.local.after) == After::Failed || outcome.is_err();
+    let after = std::mem::take(&mut cx.local.after);
+    let has_failed = after == After::Failed || outcome.is_err();
     cx.local.stats.dirty.add(cx.local.effects.dirty() as i64);
     cx.local.effects.restrict(readers, db, args.words());
     gather(cx.local, db, args);

@@ -49,7 +49,8 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
     let was_asking = session.routing.asking;
     let asking = was_asking || spec.flags.has(Flags::ASKING);
     let ends_transaction = spec.special.ends_transaction();
-    if session.transaction.is_none() && spec.special != Special::Multi || ends_transaction {
+    let is_outside_transaction = session.transaction.is_none() && spec.special != Special::Multi;
+    if is_outside_transaction || ends_transaction {
         session.routing.asking = false;
     }
     let mut asked = Asked {
@@ -58,54 +59,67 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
         asking,
         moves_keys: spec.special == Special::Migrate,
     };
-    let mut slot = None;
-    let mut is_split = false;
+    let mut key_slots = KeySlots::default();
     let mut changes_database = false;
-    let mut note = |key: &[u8]| {
-        let of = Slot::of(key);
-        is_split |= *slot.get_or_insert(of) != of;
-    };
     if spec.special == Special::Exec {
-        let queue = || session.transaction.iter().flat_map(|transaction| &transaction.queue);
-        asked.readonly |= queue().all(|queued| queued.command.spec.flags.has(Flags::PUBSUB));
-        for queued in queue() {
+        let is_only_pubsub = session.queued().iter().all(|queued| queued.command.spec.flags.has(Flags::PUBSUB));
+        asked.readonly |= is_only_pubsub;
+        for queued in session.queued() {
             let words = queued.words();
-            asked.writes |= writes(data, queued.command, Args::new(&words));
-            changes_database |= uses_other_database(queued.command, Args::new(&words));
-            for index in routed_keys(queued.command, Args::new(&words)) {
-                note(words[index]);
-            }
+            let queued_args = Args::new(&words);
+            asked.writes |= writes(data, queued.command, queued_args);
+            changes_database |= uses_other_database(queued.command, queued_args);
+            key_slots.add(queued.command, queued_args);
         }
     } else {
-        for index in routed_keys(command, args) {
-            note(args.at(index));
-        }
+        key_slots.add(command, args);
     }
-    let Some(slot) = slot else { return Verdict::Here };
-    if is_split && session.plain.is_some() {
+    let Some(slot) = key_slots.first else { return Verdict::Here };
+    if key_slots.is_split && session.plain.is_some() {
         return judge_plain(routing, session, command, args);
     }
-    if is_split {
+    if key_slots.is_split {
         return Verdict::Refused(CommandError::text(CROSS_SLOT));
     }
     let may_write = asked.writes || spec.flags.has(Flags::MAY_REPLICATE);
     // The target may have the slot already. Durable writes promise that no read is old.
     let may_wait = may_write || data.commit_point.is_on();
-    let verdict = match decide(routing, command, slot, asked, routing.speaks_otherwise(&session.socket)) {
+    let other_port = routing.speaks_otherwise(&session.socket);
+    let verdict = match decide(routing, command, slot, asked, other_port) {
         Verdict::Refused(_) if session.plain.is_some() => judge_plain(routing, session, command, args),
         // A node that has sent the client here may know the next map already. Both would redirect it to each other.
         Verdict::Refused(_) if data.drivers().await_newer_map() => Verdict::Held,
         Verdict::Here if may_wait && routing.map.is_held(slot.index() as u16) => Verdict::Held,
-        Verdict::IfPresent
-            if data.space.databases() > 1 && (changes_database || uses_other_database(command, args)) =>
-        {
-            Verdict::Refused(ONE_DATABASE)
+        Verdict::IfPresent if data.space.databases() > 1 => {
+            let uses_several = changes_database || uses_other_database(command, args);
+            if uses_several { Verdict::Refused(ONE_DATABASE) } else { Verdict::IfPresent }
         }
         verdict => verdict,
     };
     // A request that waits is routed again.
-    session.routing.asking |= was_asking && matches!(verdict, Verdict::Held);
+    if was_asking && matches!(verdict, Verdict::Held) {
+        session.routing.asking = true;
+    }
     verdict
+}
+
+/// The slots of a request's keys, as far as routing needs them.
+#[derive(Default)]
+struct KeySlots {
+    first: Option<Slot>,
+    /// A later key has another slot.
+    is_split: bool,
+}
+
+impl KeySlots {
+    #[inline(always)]
+    fn add(&mut self, command: &Command, args: Args<'_>) {
+        for index in routed_keys(command, args) {
+            let slot = Slot::of(args.at(index));
+            let first = *self.first.get_or_insert(slot);
+            self.is_split |= slot != first;
+        }
+    }
 }
 
 /// Whether a request is a script or a function, or an EXEC with one.
@@ -143,7 +157,7 @@ pub fn slots_of(session: &Session, command: &Command, args: Args<'_>) -> SlotSet
     if command.spec.special != Special::Exec {
         return SlotSet::of_keys(routed_keys(command, args).into_iter().map(|index| args.at(index)));
     }
-    let queue = session.transaction.iter().flat_map(|transaction| &transaction.queue);
+    let queue = session.queued().iter();
     SlotSet::of_keys(queue.flat_map(|queued| {
         let words = queued.words();
         routed_keys(queued.command, Args::new(&words)).into_iter().map(move |index| words[index])
@@ -158,8 +172,17 @@ fn uses_other_database(command: &Command, args: Args<'_>) -> bool {
 /// The database to which MOVE or COPY writes, as the request names it, and the key there.
 pub fn named_destination<'a>(spec: &Spec, args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
     match spec.special {
-        Special::Move => args.get(2).zip(args.get(1)),
-        Special::Copy => args.get((3..args.len()).rfind(|at| args.is(*at, "DB"))? + 1).zip(args.get(2)),
+        Special::Move => {
+            let key = args.get(1)?;
+            let database = args.get(2)?;
+            Some((database, key))
+        }
+        Special::Copy => {
+            let key = args.get(2)?;
+            let option = (3..args.len()).rfind(|at| args.is(*at, "DB"))?;
+            let database = args.get(option + 1)?;
+            Some((database, key))
+        }
         _ => None,
     }
 }
@@ -219,8 +242,8 @@ pub fn to_primary(data: &Data) -> Option<CommandError> {
 /// flags, writes unless it declares `no-writes`.
 fn writes(data: &Data, command: &Command, args: Args<'_>) -> bool {
     let flags = command.spec.flags;
-    let declared = flags.has(Flags::MAY_REPLICATE).then(|| flags_of(data, command, args));
-    declared.flatten().unwrap_or(flags).has(Flags::WRITE)
+    let declared = if flags.has(Flags::MAY_REPLICATE) { flags_of(data, command, args) } else { None };
+    declared.unwrap_or(flags).has(Flags::WRITE)
 }
 
 /// The error if a node that sends us slots may not send this request.
@@ -228,10 +251,17 @@ pub fn refuse_import(routing: &Routing, session: &Session, command: &Command, ar
     if command.spec.special == Special::SyncSlots {
         return None;
     }
-    let id = session.routing.import.filter(|id| routing.map.has_import(*id));
-    let takes = |key: &[u8]| id.is_some_and(|id| routing.map.may_import(id, Slot::of(key).index() as u16));
-    (id.is_none() || !command.spec.keys_of(args).all(takes))
-        .then(|| CommandError::text("ERR The slot migration has ended, or the key belongs to another slot"))
+    let map = &routing.map;
+    let is_expected = match session.routing.import {
+        Some(id) if map.has_import(id) => {
+            command.spec.keys_of(args).all(|key| map.may_import(id, Slot::of(key).index() as u16))
+        }
+        _ => false,
+    };
+    if is_expected {
+        return None;
+    }
+    Some(CommandError::text("ERR The slot migration has ended, or the key belongs to another slot"))
 }
 
 /// The indices of the arguments that decide where a request belongs.
@@ -252,16 +282,16 @@ pub fn routed_otherwise(spec: &Spec) -> Option<Keys> {
     }
 }
 
-fn decide(routing: &Routing, command: &Command, slot: Slot, asked: Asked, otherwise: bool) -> Verdict {
+/// `other_port` is [`Routing::speaks_otherwise`].
+fn decide(routing: &Routing, command: &Command, slot: Slot, asked: Asked, other_port: bool) -> Verdict {
     let number = slot.index() as u16;
     let is_pubsub = command.spec.flags.has(Flags::PUBSUB);
     if routing.map.owner(number).is_none() {
-        return Verdict::Refused(routing.unserved(number, otherwise));
+        return Verdict::Refused(routing.unserved(number, other_port));
     }
     if !routing.map.is_ok {
-        let may_read = routing.reads_when_down;
-        let may_publish = routing.pubsub_when_down;
-        if (is_pubsub && !may_publish) || (!is_pubsub && !may_read) {
+        let is_allowed = if is_pubsub { routing.pubsub_when_down } else { routing.reads_when_down };
+        if !is_allowed {
             return Verdict::Refused(CommandError::text("CLUSTERDOWN The cluster is down"));
         }
         if !is_pubsub && asked.writes {
@@ -276,7 +306,7 @@ fn decide(routing: &Routing, command: &Command, slot: Slot, asked: Asked, otherw
         Route::Here => Verdict::Here,
         Route::HereIfPresent if is_pubsub => Verdict::Here,
         Route::HereIfPresent => Verdict::IfPresent,
-        elsewhere => Verdict::Refused(error(routing, number, elsewhere, otherwise)),
+        elsewhere => Verdict::Refused(error(routing, number, elsewhere, other_port)),
     }
 }
 
@@ -294,7 +324,9 @@ pub fn absent<'k>(
     for key in keys {
         slot = Slot::of(key).index() as u16;
         count += 1;
-        present += usize::from(view.peek(session.db, key).is_some());
+        if view.peek(session.db, key).is_some() {
+            present += 1;
+        }
     }
     if count == 0 || !routing.map.is_moving(slot) {
         return None;
@@ -352,7 +384,7 @@ fn absent_of_any(
     if command.spec.special != Special::Exec {
         return absent(routing, view, session, command.spec.keys_of(args));
     }
-    let queue = session.transaction.iter().flat_map(|transaction| &transaction.queue);
+    let queue = session.queued().iter();
     let keys: Vec<&[u8]> = queue
         .flat_map(|queued| {
             let words = queued.words();
@@ -383,24 +415,28 @@ pub fn elsewhere_for_script(
 ) -> Option<CommandError> {
     const CROSS: CommandError =
         CommandError::text("ERR Script attempted to access keys that do not hash to the same slot");
-    let mut keys = routed_keys(command, args).into_iter().map(|index| Slot::of(args.at(index)));
-    let slot = keys.next()?;
+    let mut slots = routed_keys(command, args).into_iter().map(|index| Slot::of(args.at(index)));
+    let slot = slots.next()?;
     if session.plain.is_some() {
-        let is_here = |slot: u16| routing.map.is_ours(slot) || (routing.map.is_moving(slot) && routing.map.is_ok);
-        return (!keys.chain([slot]).all(|slot| is_here(slot.index() as u16))).then_some(NOT_LOCAL);
+        let is_here = |slot: Slot| {
+            let number = slot.index() as u16;
+            routing.map.is_ours(number) || (routing.map.is_moving(number) && routing.map.is_ok)
+        };
+        let are_all_here = is_here(slot) && slots.all(is_here);
+        return if are_all_here { None } else { Some(NOT_LOCAL) };
     }
-    if keys.any(|other| other != slot) {
+    if slots.any(|later| later != slot) {
         return Some(CROSS);
     }
     let writes = command.spec.flags.has(Flags::WRITE);
     let readonly = session.routing.readonly || command.spec.flags.has(Flags::PUBSUB);
     let asked = Asked { writes, readonly, asking: true, moves_keys: false };
     if !routing.map.is_ok {
-        let text = match routing.reads_when_down {
-            false => "ERR Script attempted to execute a command while the cluster is down",
-            true => "ERR Script attempted to execute a write command while the cluster is down and readonly",
-        };
-        if writes || !routing.reads_when_down {
+        if !routing.reads_when_down {
+            return Some(CommandError::text("ERR Script attempted to execute a command while the cluster is down"));
+        }
+        if writes {
+            let text = "ERR Script attempted to execute a write command while the cluster is down and readonly";
             return Some(CommandError::text(text));
         }
     }
@@ -409,8 +445,9 @@ pub fn elsewhere_for_script(
         Route::Here | Route::HereIfPresent => {}
         _ => return Some(NOT_LOCAL),
     }
-    let before = single?.get_or_insert(slot);
-    (*before != slot).then_some(CROSS)
+    let script_slot = single?;
+    let first = *script_slot.get_or_insert(slot);
+    if slot == first { None } else { Some(CROSS) }
 }
 
 /// Unblocks the clients that wait for keys which another node serves now, and all clients if the cluster is down.
@@ -428,9 +465,11 @@ pub fn after_change(data: &Arc<Data>) {
         }
         let moved = slots.iter().find(|slot| !stays(slot.index() as u16))?;
         let number = moved.index() as u16;
-        Some(match routing.map.owner(number) {
-            Some(node) => error(routing, number, Route::Moved(node), is_encrypted != routing.encrypted),
-            None => error(routing, number, Route::Unserved, false),
-        })
+        let route = match routing.map.owner(number) {
+            Some(node) => Route::Moved(node),
+            None => Route::Unserved,
+        };
+        let other_port = is_encrypted != routing.encrypted;
+        Some(error(routing, number, route, other_port))
     });
 }

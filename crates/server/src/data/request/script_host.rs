@@ -13,7 +13,7 @@ use quorate_resp::{Protocol, ReplyWriter};
 use quorate_scripting::{Host, LogLevel, Replicate, Stop};
 use quorate_stdx::{Mono, Now};
 
-use crate::data::clients::client::Client;
+use crate::data::clients::client::{self, Client};
 use crate::data::clients::sessions::SessionMut;
 use crate::data::network::net::Net;
 use crate::data::push::monitors;
@@ -138,6 +138,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         let slot = declared.iter().next();
         // As for every other request, memory that is about to be freed counts as room.
         let short_of_memory = cx.local.published.memory.max > 0 && cx.local.no_room;
+        let limit = cx.limit.saturating_add(BEYOND_LIMIT + cx.data.memory.used() as usize);
         cx.session.protocol = Protocol::Resp2;
         Some(ScriptHost {
             data: cx.data,
@@ -152,7 +153,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             rules,
             run,
             net: cx.net.as_deref_mut(),
-            limit: cx.limit.saturating_add(BEYOND_LIMIT + cx.data.memory.used() as usize),
+            limit,
             state: State {
                 started: Instant::now(),
                 began: cx.now.mono,
@@ -174,10 +175,11 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
 
     /// Postpones the script if a transaction over shards has locked one of the slots that it holds. Returns whether it did.
     pub fn meets_intent(&mut self) -> bool {
-        matches!(self.keys, Keys::Held(_))
-            && intents::postpones(self.data, &self.local.published, self.client, &mut self.session, || {
-                self.declared.clone()
-            })
+        if !matches!(self.keys, Keys::Held(_)) {
+            return false;
+        }
+        let held_slots = || self.declared.clone();
+        intents::postpones(self.data, &self.local.published, self.client, &mut self.session, held_slots)
     }
 
     /// Stops the script for a shutdown, so that no file, replica or client gets a part of its writes.
@@ -214,13 +216,13 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
                 self.state.started.elapsed().as_millis(),
                 if self.run.kind() == Kind::Function { "FUNCTION KILL" } else { "SCRIPT KILL" },
             ));
-            let what = BusyScript {
+            let script = BusyScript {
                 kind: self.run.kind(),
                 name: self.call.at(1).to_vec(),
                 words: self.call.words().iter().map(|word| word.to_vec()).collect(),
                 since: self.state.started,
             };
-            self.state.busy = Some(Busy::begin(Arc::clone(self.data), Arc::clone(&self.run), what));
+            self.state.busy = Some(Busy::begin(Arc::clone(self.data), Arc::clone(&self.run), script));
         }
         let is_time = self.state.looked_at.is_none_or(|at| at.elapsed() >= Duration::from_millis(20));
         if let Some(net) = &mut self.net
@@ -236,29 +238,36 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
     pub fn show(&mut self, command: &'static Command, args: Args<'_>, origin: Origin) {
         if self.data.monitors.any() {
             let line = monitors::line(&self.session, command, args, origin);
-            match (&self.keys, &mut self.local.trial) {
-                (Keys::Held(_), _) => self.state.held_back.lines.push(line),
-                (_, Some(trial)) => trial.held_back.lines.push(line),
-                (_, None) => self.data.monitors.send(self.data, &line),
+            if matches!(self.keys, Keys::Held(_)) {
+                self.state.held_back.lines.push(line);
+            } else if let Some(trial) = &mut self.local.trial {
+                trial.held_back.lines.push(line);
+            } else {
+                self.data.monitors.send(self.data, &line);
             }
         }
     }
 
     /// Finds the command that `args` name, and checks that the script may call it.
     fn permit(&mut self, args: Args<'_>) -> Result<&'static Command, CommandError> {
-        let command = resolve(args).map_err(|error| {
-            if let Some(command) = named(args) {
-                self.local.stats.rejected(command);
+        let command = match resolve(args) {
+            Ok(command) => command,
+            Err(error) => {
+                if let Some(command) = named(args) {
+                    self.local.stats.rejected(command);
+                }
+                let text = match error {
+                    CommandError::Arity(_) => "ERR Wrong number of args calling Redis command from script",
+                    _ => "ERR Unknown Redis command called from script",
+                };
+                return Err(CommandError::text(text));
             }
-            CommandError::text(match error {
-                CommandError::Arity(_) => "ERR Wrong number of args calling Redis command from script",
-                _ => "ERR Unknown Redis command called from script",
-            })
-        })?;
-        self.deny(command, args).or_else(|| self.refuse(command)).map_or(Ok(command), |error| {
+        };
+        if let Some(error) = self.deny(command, args).or_else(|| self.refuse(command)) {
             self.local.stats.rejected(command);
-            Err(error)
-        })
+            return Err(error);
+        }
+        Ok(command)
     }
 
     /// The error if the ACL rules of the script's client forbid the command.
@@ -267,7 +276,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             return None;
         }
         let refusal = guard::judge(&self.session, command, args)?;
-        Some(guard::explain(self.data, self.client, &self.session, command, args, (refusal, Context::Lua)))
+        Some(guard::explain(self.data, self.client, &self.session, command, args, refusal, Context::Lua))
     }
 
     fn refuse(&self, command: &'static Command) -> Option<CommandError> {
@@ -280,75 +289,87 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             return Some(CommandError::text("ERR Write commands are not allowed from read-only scripts."));
         }
         let published = &self.local.published;
+        let is_healthy = published.fast_path && !self.state.short_of_memory;
         // Commands from our primary or an append-only file have already passed these checks.
-        if (published.fast_path && !self.state.short_of_memory)
-            || self.session.kind == crate::data::clients::client::Kind::Primary
-        {
+        if is_healthy || self.session.kind == client::Kind::Primary {
             return None;
         }
         // A script that has begun to write may continue.
         if writes
             && !self.state.wrote
-            && let Some(error) = gates::refuse_write(self.data, published, command, true)
+            && let Some(error) = gates::refuse_write(self.data, published, command, writes)
         {
             return Some(error);
         }
-        if self.state.short_of_memory && !self.rules.allow_oom && !self.state.wrote && flags.has(Flags::DENY_OOM) {
+        let lacks_memory = self.state.short_of_memory && !self.rules.allow_oom;
+        if lacks_memory && !self.state.wrote && flags.has(Flags::DENY_OOM) {
             return Some(gates::OUT_OF_MEMORY);
         }
-        (published.refuses_stale() && !flags.has(Flags::STALE))
-            .then(|| CommandError::text("ERR Can not execute the command on a stale replica"))
+        if published.refuses_stale() && !flags.has(Flags::STALE) {
+            return Some(CommandError::text("ERR Can not execute the command on a stale replica"));
+        }
+        None
     }
 
     /// The error if another node of the cluster serves the command's keys.
     #[cold]
     fn elsewhere(&mut self, command: &'static Command, args: Args<'_>) -> Option<CommandError> {
         let routing = Arc::clone(self.local.published.cluster.as_ref()?);
-        if self.session.kind == crate::data::clients::client::Kind::Primary {
+        if self.session.kind == client::Kind::Primary {
             return None;
         }
-        let single = self.rules.single_slot.then_some(&mut self.state.slot);
+        let single = if self.rules.single_slot { Some(&mut self.state.slot) } else { None };
         if let Some(error) = route::elsewhere_for_script(&routing, &self.session, command, args, single) {
             return Some(error);
         }
         // A script has exclusive access if its slot is being migrated.
         let Keys::Exclusive(exclusive) = &mut self.keys else { return None };
         let keys = command.spec.keys_of(args);
-        route::absent(&routing, &exclusive.view(self.scope), &self.session, keys).map(|_| route::NOT_LOCAL)
+        let redirection = route::absent(&routing, &exclusive.view(self.scope), &self.session, keys);
+        if redirection.is_some() { Some(route::NOT_LOCAL) } else { None }
     }
 
     /// Whether the script could run a command while other threads run too.
     fn stays_within(&mut self, command: &'static Command, args: Args<'_>) -> bool {
         let spec = command.spec;
-        let db = self.session.db;
         match command.runner {
-            Runner::Data(_) => {
-                let reaches_far = spec.flags.has(Flags::WALKS) || spec.needs_exclusive(args);
-                let may_span =
-                    !self.local.published.fast_path && intents::may_span(&self.local.published, &self.session);
-                let slots = SlotSet::of_keys(spec.keys_of(args));
-                self.state.spans = may_span
-                    && (reaches_far
-                        || spec.keys.is_empty()
-                        || !slots.iter().all(|slot| trial::is_here(&self.local.published, slot)));
-                if reaches_far || self.state.spans || !self.declared.covers(&slots) {
-                    return false;
-                }
-                if !spec.flags.has(Flags::WRITE) {
-                    return true;
-                }
-                let Keys::Held(view) = &mut self.keys else { return true };
-                view.undo_weight(db, spec.keys_of(args)) <= MOST_UNDO / 8 || {
-                    add_inverses(view, db, spec, args, &self.local.published.settings.limits);
-                    view.undo_weight(db, spec.keys_of(args)) <= MOST_UNDO
-                }
-            }
+            Runner::Data(_) => self.stays_within_slots(command, args),
             Runner::Server => {
-                (spec.flags.has(Flags::NO_EFFECT) && spec.keys.is_empty())
-                    || matches!(spec.split, Split::Message { .. })
+                let is_inert = spec.flags.has(Flags::NO_EFFECT) && spec.keys.is_empty();
+                is_inert || matches!(spec.split, Split::Message { .. })
             }
             Runner::Container => true,
         }
+    }
+
+    /// The same for a data command: it needs only the declared slots, and can be taken back. Also sets `spans`.
+    #[inline]
+    fn stays_within_slots(&mut self, command: &'static Command, args: Args<'_>) -> bool {
+        let spec = command.spec;
+        let db = self.session.db;
+        let published = &self.local.published;
+        let reaches_far = spec.flags.has(Flags::WALKS) || spec.needs_exclusive(args);
+        let may_span = !published.fast_path && intents::may_span(published, &self.session);
+        let slots = SlotSet::of_keys(spec.keys_of(args));
+        self.state.spans = if may_span {
+            let has_known_keys = !reaches_far && !spec.keys.is_empty();
+            let is_local = has_known_keys && slots.iter().all(|slot| trial::is_here(published, slot));
+            !is_local
+        } else {
+            false
+        };
+        if reaches_far || self.state.spans || !self.declared.covers(&slots) {
+            return false;
+        }
+        if !spec.flags.has(Flags::WRITE) {
+            return true;
+        }
+        let Keys::Held(view) = &mut self.keys else { return true };
+        if view.undo_weight(db, spec.keys_of(args)) <= MOST_UNDO / 8 {
+            return true;
+        }
+        add_inverses(view, db, spec, args, &published.settings.limits);
+        view.undo_weight(db, spec.keys_of(args)) <= MOST_UNDO
     }
 
     /// Runs a data command on the slots that the script holds.
@@ -392,8 +413,8 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         verdict
     }
 
-    fn publish_later(&mut self, args: Args<'_>, shard: bool, reply: &mut Vec<u8>) {
-        let count = self.state.held_back.publish(self.data, args, shard);
+    fn publish_later(&mut self, args: Args<'_>, is_sharded: bool, reply: &mut Vec<u8>) {
+        let count = self.state.held_back.publish(self.data, args, is_sharded);
         if !self.data.is_clustered {
             self.local.effects.force();
         }
@@ -456,7 +477,10 @@ impl Host for ScriptHost<'_, '_> {
         let args = Args::new(argv);
         let command = match self.permit(args) {
             Ok(command) => command,
-            Err(error) => return write_error(reply, 0, &error, &self.local.stats),
+            Err(error) => {
+                write_error(reply, 0, &error, &self.local.stats);
+                return;
+            }
         };
         if !self.local.published.fast_path
             && !intents::may_span(&self.local.published, &self.session)
@@ -471,7 +495,10 @@ impl Host for ScriptHost<'_, '_> {
         }
         if command.spec.flags.has(Flags::WRITE) && !self.state.again && !matches!(self.keys, Keys::Remote) {
             // A script that was killed a moment ago ends at its next check.
-            self.state.wrote |= self.run.may_write();
+            let may_write = self.run.may_write();
+            if may_write {
+                self.state.wrote = true;
+            }
         }
         if self.state.again || self.run.is_killed() {
             reply.extend_from_slice(b"-ERR the script ends here\r\n");
@@ -544,6 +571,10 @@ impl Host for ScriptHost<'_, '_> {
         }
         // A shutdown waits for a script that is likely to end by itself.
         let is_overdue = self.state.busy.is_some() || elapsed >= SHUTDOWN_WAITS;
-        (is_overdue && (self.run.is_ended() || self.data.stopping.load(Ordering::Relaxed))).then(|| self.abort())
+        if !is_overdue {
+            return None;
+        }
+        let is_shutting_down = self.run.is_ended() || self.data.stopping.load(Ordering::Relaxed);
+        if is_shutting_down { Some(self.abort()) } else { None }
     }
 }

@@ -34,7 +34,10 @@ impl Order {
 
 /// Whether this is a SHUTDOWN NOSAVE that will not be refused. Stopping a script may end the process.
 pub fn ends_scripts(data: &Data, command: &Command, args: Args<'_>) -> bool {
-    command.spec.special == Special::Shutdown
-        && matches!(Order::parse(args), Ok(Order::Begin(ShutdownOptions { save: Saving::Never, safe, force, .. }))
-            if !safe || force || !data.is_clustered)
+    if command.spec.special != Special::Shutdown {
+        return false;
+    }
+    let Ok(Order::Begin(options)) = Order::parse(args) else { return false };
+    let may_be_refused = options.safe && !options.force && data.is_clustered;
+    options.save == Saving::Never && !may_be_refused
 }

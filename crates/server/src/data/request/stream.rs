@@ -62,17 +62,18 @@ pub fn request(thread: &mut Thread, client: &Arc<Client>, words: &[&[u8]], raw: 
         append(data, &mut session, raw, Matter::Aside);
         return Step::Done;
     }
-    if !is_of_a_primary(data, raw, &mut session) {
+    let may_apply = check_form(data, raw, &mut session);
+    if !may_apply {
         return Step::Done;
     }
     let args = Args::new(words);
     match dispatch::resolve(args) {
         Ok(command) => {
             let request = Request { command, args, raw: Some(raw), place: None };
+            let is_paused = gates::holds_stream(data, &thread.local.published, &session, command, args);
             // A busy script delays the stream as a pause does, but does not block the thread.
-            if gates::holds_stream(data, &thread.local.published, &session, command, args)
-                || dispatch::replicated(thread, client, request) == Step::Postponed
-            {
+            let step = if is_paused { Step::Postponed } else { dispatch::replicated(thread, client, request) };
+            if step == Step::Postponed {
                 thread.presence.session(client).blocked = Some(Blocked::OnPause);
                 return Step::Postponed;
             }
@@ -105,7 +106,8 @@ pub fn drain(data: &Arc<Data>, everyone: &mut Everyone<'_, '_>, client: &Arc<Cli
     let published = data.published();
     let limits = Limits::authenticated(published.settings.max_string);
     let scope = published.scope(data.now().unix, Rng::new(rand::random()));
-    let stats = Arc::clone(&data.workers.get().expect("all threads are known")[client.worker].stats);
+    let workers = data.workers.get().expect("all threads are known");
+    let stats = Arc::clone(&workers[client.worker].stats);
     let mut local = Local::new(published, stats, client.worker);
     let mut parser = RequestParser::default();
     let mut at = 0;
@@ -126,9 +128,13 @@ pub fn drain(data: &Arc<Data>, everyone: &mut Everyone<'_, '_>, client: &Arc<Cli
                 applied += len;
             }
             Parsed::Incomplete(_) => {
-                input.drain(..std::mem::take(&mut at));
-                let session = everyone.session(client);
-                if Instant::now() > deadline || !read_more(&session.socket, &mut input, timeout) {
+                input.drain(..at);
+                at = 0;
+                if Instant::now() > deadline {
+                    break;
+                }
+                let has_read = read_more(&everyone.session(client).socket, &mut input, timeout);
+                if !has_read {
                     break;
                 }
             }
@@ -158,7 +164,8 @@ fn apply_exclusively(
     if words.is_empty() {
         return append(data, &mut session, raw, Matter::Aside);
     }
-    if !is_of_a_primary(data, raw, &mut session) {
+    let may_apply = check_form(data, raw, &mut session);
+    if !may_apply {
         return;
     }
     let args = Args::new(words);
@@ -172,8 +179,9 @@ fn apply_exclusively(
     }
 }
 
-/// Reads from the socket, and waits up to `moment` if it is empty. Returns false if nothing more comes.
-fn read_more(socket: &Socket, input: &mut Vec<u8>, moment: Duration) -> bool {
+/// Reads from the socket, and waits up to `timeout` if it is empty. Returns false if nothing more comes.
+fn read_more(socket: &Socket, input: &mut Vec<u8>, timeout: Duration) -> bool {
+    // The second try follows the wait.
     for _ in 0..2 {
         input.reserve(PIECE);
         match socket.read_behind(input) {
@@ -182,8 +190,9 @@ fn read_more(socket: &Socket, input: &mut Vec<u8>, moment: Duration) -> bool {
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
                 let mut wanted = [PollFd::new(socket, PollFlags::IN)];
-                let moment = Timespec { tv_sec: 0, tv_nsec: moment.subsec_nanos().into() };
-                if !matches!(poll(&mut wanted, Some(&moment)), Ok(1..)) {
+                let timeout = Timespec { tv_sec: 0, tv_nsec: timeout.subsec_nanos().into() };
+                let ready_count = poll(&mut wanted, Some(&timeout)).unwrap_or(0);
+                if ready_count == 0 {
                     return false;
                 }
             }
@@ -262,15 +271,18 @@ fn is_getack(words: &[&[u8]]) -> bool {
     words.len() >= 2 && words[0].eq_ignore_ascii_case(b"replconf") && words[1].eq_ignore_ascii_case(b"getack")
 }
 
-/// Whether a request is an array, as every request of a primary is. Any other form ends the link before it has an
-/// effect. These very bytes go into our replication log, and so into the append-only file and to our replicas, which
-/// could not read another form there.
-fn is_of_a_primary(data: &Arc<Data>, raw: &[u8], session: &mut Session) -> bool {
+/// Ends the link unless a request is an array, as every request of a primary is. Returns whether the link is still open.
+/// These very bytes go into our replication log, and so into the append-only file and to our replicas, which could not
+/// read another form there.
+fn check_form(data: &Arc<Data>, raw: &[u8], session: &mut Session) -> bool {
+    if session.closing.is_some() {
+        return false;
+    }
     let is_array = raw.first() == Some(&b'*');
-    if !is_array && session.closing.is_none() {
+    if !is_array {
         give_up(data, session, Failure::new("(inline)", b"a primary never sends inline requests"));
     }
-    is_array && session.closing.is_none()
+    is_array
 }
 
 /// Appends a request that has been applied or queued to the replication log. No other thread may have had exclusive
@@ -357,12 +369,14 @@ pub fn acknowledge(data: &Data, session: &mut Session) {
     let Some(upstream) = &mut session.upstream else { return };
     let applied = data.commit_point.acknowledgeable(data, data.replog.end());
     let fsynced = if data.disk.follows() { data.drivers().durable_offset() } else { None };
-    if std::mem::replace(&mut upstream.acked, applied) == applied {
+    if applied == upstream.acked {
         return;
     }
+    upstream.acked = applied;
     let mut request = Vec::new();
     ToPrimary::Ack { applied, fsynced }.encode(&mut request);
-    if !matches!((&session.socket).write(&request), Ok(count) if count == request.len()) {
+    let written = (&session.socket).write(&request).unwrap_or(0);
+    if written != request.len() {
         // A part of a request must not stand in the stream.
         session.socket.shut();
     }

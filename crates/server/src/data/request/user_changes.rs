@@ -1,6 +1,6 @@
 //! Lets a change of the users take effect in all sessions.
 //!
-//! Users are published state ([`Published::users`](crate::data::published::Published)). Each session also has its user, and a
+//! Users are published state ([`Published::users`]). Each session also has its user, and a
 //! flag that says whether any check is necessary. So a request of an unrestricted user costs one look at the session.
 //! The thread that changes users has exclusive access, and updates every session before another thread continues.
 
@@ -12,6 +12,7 @@ use quorate_commands::Args;
 use crate::data::clients::client::{Client, ClientId, Closing, Session};
 use crate::data::clients::sessions::Everyone;
 use crate::data::clients::subscriptions::Kind;
+use crate::data::published::Published;
 use crate::data::request::guard;
 use crate::data::state::Data;
 use crate::data::table::table;
@@ -29,30 +30,12 @@ pub fn put_in_force(data: &Data, everyone: &mut Everyone<'_, '_>, own: ClientId,
 /// Updates every session to the users in force; see [`put_in_force`].
 pub fn bring_up_to_date(data: &Data, everyone: &mut Everyone<'_, '_>, own: ClientId) {
     let published = data.published();
-    let update = |client: &Client, session: &mut Session| {
-        // The gateway decides about the user of a guest.
-        let Some(before) = session.user.clone().filter(|_| session.guest().is_none()) else { return false };
-        let user = published.users.get(before.name());
-        if user.is_some_and(|user| Arc::ptr_eq(user, &before)) {
-            // Another user has changed. That may still decide whether clients must log in.
-            session.judge(published.needs_auth);
-            *client.limits.lock() = guard::limits_of(session);
-            return false;
-        }
-        if user.is_none_or(|user| listens_to_more(session, user) || awaits_more(session, user)) {
-            return true;
-        }
-        session.user = user.cloned();
-        session.judge(published.needs_auth);
-        *client.limits.lock() = guard::limits_of(session);
-        data.waiters.set_user(client.id, session.user.as_ref());
-        false
-    };
     let clients = data.clients.all();
     let mut victims = Vec::new();
     for client in &clients {
         let mut session = everyone.session(client);
-        if !update(client, &mut session) {
+        let may_stay = update_user(data, &published, client, &mut session);
+        if may_stay {
             continue;
         }
         if client.id == own {
@@ -65,6 +48,30 @@ pub fn bring_up_to_date(data: &Data, everyone: &mut Everyone<'_, '_>, own: Clien
         victims.push(client.id);
     }
     data.dismiss(victims);
+}
+
+/// Gives a session the present rules of its user. Returns false if the client must be closed.
+fn update_user(data: &Data, published: &Published, client: &Client, session: &mut Session) -> bool {
+    // The gateway decides about the user of a guest.
+    if session.guest().is_some() {
+        return true;
+    }
+    let Some(before) = &session.user else { return true };
+    let Some(user) = published.users.get(before.name()) else { return false };
+    let has_changed = !Arc::ptr_eq(user, before);
+    if has_changed {
+        if listens_to_more(session, user) || awaits_more(session, user) {
+            return false;
+        }
+        session.user = Some(Arc::clone(user));
+    }
+    // The change of another user may still decide whether clients must log in.
+    session.judge(published.needs_auth);
+    *client.limits.lock() = guard::limits_of(session);
+    if has_changed {
+        data.waiters.set_user(client.id, session.user.as_ref());
+    }
+    true
 }
 
 /// Whether a client of the plain port waits elsewhere with a request that this user may not send.

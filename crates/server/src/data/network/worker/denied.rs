@@ -12,6 +12,6 @@ impl Worker {
     pub(super) fn note_denied(&mut self, client: ClientId, reason: Reason, object: &[u8], user: &User) {
         let Some(client) = self.thread.client(client) else { return };
         let session = self.thread.presence.session(&client);
-        guard::note(&self.thread.data, &client, &session, (reason, Context::TopLevel), object, user.name());
+        guard::note(&self.thread.data, &client, &session, reason, Context::TopLevel, object, user.name());
     }
 }

@@ -33,15 +33,16 @@ impl Cx<'_, '_> {
             None => SlotSet::of_keys(spec.keys_of(args)),
         };
         let job = Job { spec, run, args, db, protocol: self.session.protocol, origin: self.origin, limit: self.limit };
-        let waits = !matches!(self.origin, Origin::Client | Origin::Replication);
-        let Some(mut view) = self.access.view_unless(slots, self.scope, || !waits && self.data.scripts.is_busy())
-        else {
+        let may_give_up = matches!(self.origin, Origin::Client | Origin::Replication);
+        let gives_up = || may_give_up && self.data.scripts.is_busy();
+        let Some(mut view) = self.access.view_unless(slots, self.scope, gives_up) else {
             return self.answer_busy();
         };
         if !self.local.published.fast_path {
-            if intents::postpones(self.data, &self.local.published, self.client, &mut self.session, || {
-                view.held_slots()
-            }) {
+            let held_slots = || view.held_slots();
+            let is_postponed =
+                intents::postpones(self.data, &self.local.published, self.client, &mut self.session, held_slots);
+            if is_postponed {
                 self.local.after = After::Again;
                 return End::Failed;
             }
@@ -106,15 +107,15 @@ impl Cx<'_, '_> {
 
     /// Runs the command, of whatever kind, and updates the statistics.
     pub fn call(&mut self, args: Args<'_>, raw: Option<&[u8]>) {
-        self.call_at(args, raw, None);
+        let place = None;
+        self.call_at(args, raw, place);
     }
 
     /// As [`Cx::call`]. `place` is the place of the first argument, if it is known already.
     #[inline]
     pub fn call_at(&mut self, args: Args<'_>, raw: Option<&[u8]>, place: Option<Place>) {
         // If two requests came together, the end of the first is the start of the second.
-        let ticker = self.local.ticker;
-        let started = self.local.ended.take().unwrap_or_else(|| ticker.now());
+        let started = self.local.ended.take().unwrap_or_else(|| self.local.ticker.now());
         let appends = self.local.appender.appends;
         let start = self.out.len();
         self.session.durability.shows_data |= self.command.shows_data;
@@ -130,12 +131,14 @@ impl Cx<'_, '_> {
         if verdict == Verdict::Again {
             return;
         }
-        let began = Began { started, appends };
-        let called = (self.command, args, self.origin);
-        let nanos = account(self.data, &mut self.session, self.local, called, began, verdict);
+        let began = Began { command: self.command, args, origin: self.origin, started, appends };
+        let nanos = account(self.data, &mut self.session, self.local, began, verdict);
         // The commands of a transaction have counted one by one.
         if self.local.published.measures_load && self.command.spec.special != Special::Exec {
-            let bytes_in = raw.map_or_else(|| slot_load::request_bytes(args), <[u8]>::len) as u64;
+            let bytes_in = match raw {
+                Some(raw) => raw.len() as u64,
+                None => slot_load::request_bytes(args) as u64,
+            };
             let bytes_out = self.out.len().saturating_sub(start) as u64;
             self.local.published.note_load(self.command.spec, args, Load { nanos, bytes_in, bytes_out });
         }
@@ -162,13 +165,14 @@ impl Cx<'_, '_> {
         self.session.durability.has_changed |= self.command.changes_session;
         let outcome = self.run_function(args);
         let verdict = match outcome {
-            Ok(()) => match std::mem::take(&mut self.local.after) {
+            Ok(()) => match self.local.after {
                 After::Nothing => Verdict::Done,
-                After::Failed => Verdict::Failed,
-                After::Again => {
-                    self.local.after = After::Again;
-                    return Verdict::Again;
+                After::Failed => {
+                    self.local.after = After::Nothing;
+                    Verdict::Failed
                 }
+                // The caller resets it.
+                After::Again => return Verdict::Again,
             },
             Err(error) => {
                 write_error(self.out, start, &error, &self.local.stats);

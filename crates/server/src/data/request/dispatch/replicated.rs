@@ -22,7 +22,8 @@ pub fn replicated(thread: &mut Thread, client: &Arc<Client>, request: Request<'_
     session.last_command = Some(command);
     if is_queued(&session, command) || !needs_exclusive(&session, command, args) {
         let parts = Parts { data, local, scope, now: *now, net: None };
-        if apply(parts, client, session, Access::Active(locker), request) == Step::Done {
+        let step = apply(parts, client, session, Access::Active(locker), request);
+        if step == Step::Done {
             return Step::Done;
         }
         // A busy script is in the way, or this is a script that uses keys which it has not declared.
@@ -58,31 +59,35 @@ pub fn apply(
     }
     let scope = &Scope { expiry: stream::EXPIRY, rng: scope.rng.clone(), acting: scope.acting.clone(), ..*scope };
     let mut replies = Vec::new();
-    let own = session.reborrow();
-    let out = &mut replies;
-    let net = None;
-    let origin = Origin::Replication;
-    Cx {
+    let mut cx = Cx {
         data,
         client,
-        session: own,
+        session: session.reborrow(),
         access,
         scope,
-        local: &mut *local,
-        net,
-        out,
+        local,
+        net: None,
+        out: &mut replies,
         limit: usize::MAX,
         now,
-        origin,
+        origin: Origin::Replication,
         command,
-    }
-    .call(args, None);
-    if std::mem::take(&mut local.after) == After::Again {
+    };
+    // The request goes into the log below, and not as the command's effect.
+    let raw_for_log = None;
+    cx.call(args, raw_for_log);
+    let after = std::mem::take(&mut local.after);
+    if after == After::Again {
         return Step::Postponed;
     }
-    let transaction = session.upstream.as_ref().map_or(&[][..], |upstream| &upstream.held);
+    let transaction = match &session.upstream {
+        Some(upstream) => upstream.held.as_slice(),
+        None => &[],
+    };
     if let Some(mut failure) = stream::of_reply(command, &replies, transaction) {
-        failure.partly |= !local.effects.is_none();
+        if !local.effects.is_none() {
+            failure.partly = true;
+        }
         stream::give_up(data, &mut session, failure);
         return Step::Done;
     }

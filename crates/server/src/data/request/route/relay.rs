@@ -52,10 +52,11 @@ pub fn divert(
     command: &Command,
     args: Args<'_>,
 ) -> Option<Gate> {
-    let Role::Replica(following @ Following { relays_until: Some(until), .. }) = &published.role else { return None };
-    let state = session.relay.as_deref().filter(|state| state.handover == *until);
+    let Role::Replica(following) = &published.role else { return None };
+    let until = following.relays_until?;
+    let state = session.relay.as_deref().filter(|state| state.handover == until);
     let flags = command.spec.flags;
-    let is_relayed = is_relayed(data, session, *until);
+    let is_relayed = is_relayed(data, session, until);
     // Durable writes promise a client of the primary that no read is old.
     let is_misled = !is_relayed
         && !session.observes
@@ -68,24 +69,27 @@ pub fn divert(
     }
     if published.handover {
         // The new primary has not confirmed its role. Until then, this server's data are the latest.
-        return (!following.serves_stale || !flags.has(Flags::READONLY)).then_some(Gate::Wait);
+        let may_read_here = following.serves_stale && flags.has(Flags::READONLY);
+        return if may_read_here { None } else { Some(Gate::Wait) };
     }
     if state.is_some_and(|state| state.runs_here == Some(session.commands)) {
         return None;
     }
     if !is_relayed {
-        let error =
-            CommandError::text("READONLY This server has handed over, and may have old data. Connect to the primary.");
         // Writes get the usual error of a replica.
-        return (is_misled && !flags.has(Flags::WRITE)).then_some(Gate::Refused(error));
+        if !is_misled || flags.has(Flags::WRITE) {
+            return None;
+        }
+        let text = "READONLY This server has handed over, and may have old data. Connect to the primary.";
+        return Some(Gate::Refused(CommandError::text(text)));
     }
     let Some(transaction) = &session.transaction else { return Some(Gate::Relay) };
-    let has_watched_here = session.watch.as_ref().filter(|watch| !watch.keys.is_empty());
-    if let Some(watch) = has_watched_here {
+    let local_watch = session.watch.as_ref().filter(|watch| !watch.keys.is_empty());
+    if let Some(watch) = local_watch {
         watch.flag.store(true, Ordering::Release);
     }
     // Other commands are queued, and an EXEC that must fail does so here.
-    let is_ready = command.spec.special == Special::Exec && !transaction.broken && has_watched_here.is_none();
+    let is_ready = command.spec.special == Special::Exec && !transaction.broken && local_watch.is_none();
     Some(if is_ready { Gate::Relay } else { Gate::Open })
 }
 
@@ -100,29 +104,46 @@ pub fn keeps(data: &Data, published: &Published, session: &Session) -> bool {
 /// Whether a client is relayed after the handover whose `failover-relay-time` lasts `until` then.
 fn is_relayed(data: &Data, session: &Session, until: Mono) -> bool {
     let state = session.relay.as_deref().filter(|state| state.handover == until);
-    state.map_or(data.mono() < until, |state| !state.is_refused) && may_leave(&data.config.load(), session)
+    let is_offered = match state {
+        Some(state) => !state.is_refused,
+        None => data.mono() < until,
+    };
+    is_offered && may_leave(&data.config.load(), session)
 }
 
 /// The server that runs a request of a client that is relayed.
 pub fn destination(session: &Session, command: &Command, args: Args<'_>) -> Destination {
     let flags = command.spec.flags;
-    let cursor = match command.full_name.as_str() {
-        "exec" => return session.transaction.as_ref().map_or(Destination::Here, |queued| of_exec(session, queued)),
+    let name = command.full_name.as_str();
+    match name {
+        "exec" => {
+            let Some(transaction) = &session.transaction else { return Destination::Here };
+            return of_exec(session, transaction);
+        }
         // An operator may want to empty this server. That must not empty the new primary.
         "flushall" | "flushdb" => return Destination::Here,
         "script|load" | "script|flush" => return Destination::Both,
         "watch" | "wait" | "waitaof" | "script|exists" | "function|list" | "function|dump" | "eval" | "evalsha"
         | "fcall" => return Destination::Primary,
-        _ if flags.has(Flags::ADMIN) => return Destination::Here,
-        _ if flags.any(Flags::WRITE.and(Flags::MAY_REPLICATE)) && !flags.has(Flags::READONLY) => {
-            return Destination::Primary;
-        }
-        _ if session.routing.readonly || !flags.has(Flags::READONLY) => return Destination::Here,
+        _ => {}
+    }
+    if flags.has(Flags::ADMIN) {
+        return Destination::Here;
+    }
+    if !flags.has(Flags::READONLY) {
+        let may_write = flags.any(Flags::WRITE.and(Flags::MAY_REPLICATE));
+        return if may_write { Destination::Primary } else { Destination::Here };
+    }
+    if session.routing.readonly {
+        return Destination::Here;
+    }
+    let cursor = match name {
         "scan" => args.at(1),
         "hscan" | "sscan" | "zscan" => args.at(2),
         _ => return Destination::Primary,
     };
-    if parse_u64_leniently(cursor) == Some(0) { Destination::HereCaughtUp } else { Destination::Here }
+    let begins_scan = parse_u64_leniently(cursor) == Some(0);
+    if begins_scan { Destination::HereCaughtUp } else { Destination::Here }
 }
 
 /// A transaction goes to the new primary if it concerns data, and nothing about this server. Otherwise it runs here, where
@@ -155,6 +176,8 @@ fn may_leave(config: &Config, session: &Session) -> bool {
 /// The user as which replication logs in.
 pub fn login(config: &Config) -> &[u8] {
     let replication = &config.replication;
-    let user = replication.user.as_ref().filter(|_| replication.password.is_some());
-    user.map_or(b"default", |user| user.as_bytes())
+    match &replication.user {
+        Some(user) if replication.password.is_some() => user.as_bytes(),
+        _ => b"default",
+    }
 }

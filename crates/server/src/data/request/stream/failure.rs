@@ -39,10 +39,9 @@ impl Failure {
 
 /// The failure of a request that names no command of ours or has the wrong form. `None` if it can't change data.
 pub(super) fn of_unresolved(args: Args<'_>, error: &CommandError) -> Option<Failure> {
-    let may_change = |command: &Command| {
-        let writes = |command: &Command| command.spec.flags.has(Flags::WRITE) || is_framing(command);
-        writes(command) || command.subcommands.iter().any(|command| writes(command))
-    };
+    let matters = |command: &Command| command.spec.flags.has(Flags::WRITE) || is_framing(command);
+    let may_change =
+        |command: &Command| matters(command) || command.subcommands.iter().any(|subcommand| matters(subcommand));
     let name = String::from_utf8_lossy(args.at(0)).to_lowercase();
     let is_lacking = table().find(args.at(0)).is_none_or(may_change);
     is_lacking.then(|| Failure::new(&name, &error.wire()))
@@ -54,10 +53,8 @@ pub fn of_reply(command: &Command, reply: &[u8], transaction: &[u8]) -> Option<F
     if reply.starts_with(b"-") {
         return is_lacking(command, reply).then(|| Failure::new(&command.full_name, reply));
     }
-    match command.spec.special == Special::Exec && memchr::memmem::find(reply, b"\r\n-").is_some() {
-        true => of_transaction(reply, transaction),
-        false => None,
-    }
+    let may_hold_error = command.spec.special == Special::Exec && memchr::memmem::find(reply, b"\r\n-").is_some();
+    if may_hold_error { of_transaction(reply, transaction) } else { None }
 }
 
 #[cold]
@@ -65,7 +62,7 @@ fn of_transaction(reply: &[u8], transaction: &[u8]) -> Option<Failure> {
     let Ok(Some((Reply::Array(replies), _))) = parse_reply(reply) else { return None };
     let mut commands = queued(transaction).into_iter();
     for reply in &replies {
-        let command = commands.next().flatten();
+        let command = commands.next();
         let Reply::Error(error) = reply else { continue };
         if command.is_none_or(|command| is_lacking(command, error)) {
             let name = command.map_or("exec", |command| &command.full_name);
@@ -76,12 +73,15 @@ fn of_transaction(reply: &[u8], transaction: &[u8]) -> Option<Failure> {
 }
 
 /// The commands that were queued since MULTI.
-fn queued(transaction: &[u8]) -> Vec<Option<&'static Command>> {
+fn queued(transaction: &[u8]) -> Vec<&'static Command> {
     let mut requests = Requests::new(transaction);
     let mut commands = Vec::new();
     while let Some(Request { words, .. }) = requests.read() {
-        let command = dispatch::resolve(Args::new(&words)).ok();
-        commands.extend(command.filter(|command| command.spec.special != Special::Multi).map(Some));
+        if let Ok(command) = dispatch::resolve(Args::new(&words))
+            && command.spec.special != Special::Multi
+        {
+            commands.push(command);
+        }
     }
     commands
 }
