@@ -152,7 +152,8 @@ impl Mailbox {
     /// Delivers `mail`, and wakes the thread unless that has been done already.
     pub fn send(&self, mail: Mail) {
         self.queue.push(mail);
-        if !self.woken.swap(true, Ordering::AcqRel) {
+        let was_woken = self.woken.swap(true, Ordering::AcqRel);
+        if !was_woken {
             // A waker fails only if its descriptor is gone, and it lives as long as the thread.
             let _ = self.waker.wake();
         }
@@ -165,12 +166,13 @@ impl Mailbox {
 
     /// Takes the next mail. The thread must take mail until there is none: only then does new mail wake it again.
     pub fn take(&self) -> Option<Mail> {
-        self.queue.pop().or_else(|| {
-            // A sender that found the flag set has added its mail before this swap, so the next line finds it. A later
-            // sender wakes the thread.
-            self.woken.swap(false, Ordering::AcqRel);
-            self.queue.pop()
-        })
+        if let Some(mail) = self.queue.pop() {
+            return Some(mail);
+        }
+        // A sender that found the flag set has added its mail before this swap, so the next line finds it. A later
+        // sender wakes the thread.
+        self.woken.swap(false, Ordering::AcqRel);
+        self.queue.pop()
     }
 }
 

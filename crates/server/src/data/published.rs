@@ -149,7 +149,8 @@ pub struct OutputLimit {
 impl OutputLimit {
     /// The bytes that output may not exceed even for a moment. `memory` is `maxmemory-clients`, if that applies.
     pub fn at_once(self, memory: Option<u64>) -> usize {
-        let limits = [self.hard, if self.seconds == 0 { self.soft } else { 0 }, memory.unwrap_or(0) as usize];
+        let soft_at_once = if self.seconds == 0 { self.soft } else { 0 };
+        let limits = [self.hard, soft_at_once, memory.unwrap_or(0) as usize];
         limits.into_iter().filter(|limit| *limit > 0).min().unwrap_or(usize::MAX)
     }
 }
@@ -317,7 +318,11 @@ impl Published {
         self.follow_client_limits(config);
         self.imports = config.replication.import_mode;
         let counts_load = config.cluster.enabled && config.cluster.slot_stats.counts_load();
-        self.slot_load = counts_load.then(|| self.slot_load.take().unwrap_or_default());
+        if counts_load {
+            self.slot_load.get_or_insert_default();
+        } else {
+            self.slot_load = None;
+        }
         if let Role::Replica(following) = &mut self.role {
             following.read_only = config.replication.read_only;
             following.serves_stale = config.replication.serve_stale_data;
@@ -340,8 +345,12 @@ impl Published {
 
     /// Whether a command must wait now. `writes` says whether it is a write.
     pub fn is_paused(&self, writes: bool) -> bool {
-        ((self.handover || self.held || self.awaits_clock()) && writes)
-            || self.pause.is_some_and(|pause| (pause.all || writes) && unix_now() < pause.until)
+        if writes && (self.handover || self.held || self.awaits_clock()) {
+            return true;
+        }
+        let Some(pause) = self.pause else { return false };
+        let applies = pause.all || writes;
+        applies && unix_now() < pause.until
     }
 
     /// Whether writes must wait now.
@@ -404,7 +413,9 @@ impl Published {
         if let Some(slots) = &self.slot_load {
             slots.note(spec, args, load);
         }
-        if let Some(session) = self.hot_keys.as_ref().filter(|_| self.measures_keys) {
+        if self.measures_keys
+            && let Some(session) = &self.hot_keys
+        {
             session.note(spec, args, load);
         }
     }

@@ -209,8 +209,9 @@ impl Data {
     pub fn publish(&self, change: impl FnOnce(&mut Published)) {
         let mut next = Published::clone(&self.published.load());
         change(&mut next);
-        let map_of = |published: &Published| published.cluster.as_ref().map(|routing| Arc::as_ptr(&routing.map));
-        if let Some(routing) = next.cluster.as_ref().filter(|_| map_of(&next) != map_of(&self.published.load())) {
+        if let Some(routing) = &next.cluster
+            && !self.has_published(&routing.map)
+        {
             // The target of a slot whose writes wait may have got our last changes already.
             let is_foreign = |slot| routing.map.is_foreign(slot) || routing.map.is_held(slot);
             self.space.set_foreign(|slot| is_foreign(slot.index() as u16));
@@ -226,6 +227,12 @@ impl Data {
         self.published.store(Arc::new(next));
         self.generation.fetch_add(1, Ordering::Release);
         self.on_change();
+    }
+
+    /// Whether this very map is in force already.
+    fn has_published(&self, map: &Arc<quorate_cluster::Map>) -> bool {
+        let published = self.published.load();
+        published.cluster.as_ref().is_some_and(|routing| Arc::ptr_eq(&routing.map, map))
     }
 
     /// A replica only follows the journal's records. They take effect here, when it becomes a primary.
@@ -270,13 +277,18 @@ impl Data {
     /// The ID for a client of the plain port. Its high bits tell the nodes apart, and a double can still hold it.
     pub fn next_plain_id(&self) -> ClientId {
         const TAGS: u64 = 1 << 19;
-        ClientId(((TAGS + self.process_tag() % TAGS) << 32) + self.clients.next_id().0)
+        let node_tag = TAGS + self.process_tag() % TAGS;
+        let ClientId(number) = self.clients.next_id();
+        ClientId((node_tag << 32) + number)
     }
 
     /// Sends mail to a network thread and wakes it.
     pub fn mail(&self, worker: usize, mail: Mail) {
         let handle = match worker {
-            txn::DRIVER => return self.txn.send(self, txn::Event::Wake),
+            txn::DRIVER => {
+                self.txn.send(self, txn::Event::Wake);
+                return;
+            }
             OBSERVERS => self.observers.get().expect("the observers' thread starts before any client is set aside"),
             worker => &self.workers.get().expect("threads run only after they are all known")[worker],
         };
@@ -308,19 +320,24 @@ impl Data {
 
     /// Sends mail to every network thread.
     pub fn mail_all(&self, mail: impl Fn() -> Mail) {
-        for worker in 0..self.workers.get().map_or(0, Vec::len) {
+        for worker in 0..self.network_threads().len() {
             self.mail(worker, mail());
+        }
+    }
+
+    /// Empty until the threads are known.
+    fn network_threads(&self) -> &[WorkerHandle] {
+        match self.workers.get() {
+            Some(workers) => workers,
+            None => &[],
         }
     }
 
     /// Checks the steps of all network threads, and returns the result.
     pub fn progress(&self) -> MutexGuard<'_, Progress> {
-        let threads = self
-            .workers
-            .get()
-            .into_iter()
-            .flatten()
-            .map(|worker| Pace { steps: worker.stats.steps.get(), idles: worker.stats.idles.get() != 0 });
+        let pace_of =
+            |worker: &WorkerHandle| Pace { steps: worker.stats.steps.get(), idles: worker.stats.idles.get() != 0 };
+        let threads = self.network_threads().iter().map(pace_of);
         let mut progress = self.progress.lock();
         progress.look(self.mono(), threads);
         progress
@@ -333,7 +350,7 @@ impl Data {
 
     /// All threads that answer clients.
     pub fn serving(&self) -> impl Iterator<Item = &WorkerHandle> {
-        self.workers.get().map_or(&[][..], Vec::as_slice).iter().chain(self.observers.get())
+        self.network_threads().iter().chain(self.observers.get())
     }
 
     /// The monotonic clock, and the clock by which keys expire.
@@ -351,7 +368,8 @@ impl Data {
             leads: is_loaded && published.role == Role::Primary,
             has_keys: !is_loaded || !self.space.is_empty(),
         };
-        if self.ttl_clock.tick(self.started, facts, change) != published.clock {
+        let trust = self.ttl_clock.tick(self.started, facts, change);
+        if trust != published.clock {
             self.wake_upkeep();
         }
     }
@@ -380,7 +398,7 @@ impl Data {
 
     /// Sets the statistics of INFO to zero. The calling thread must have exclusive access.
     pub fn reset_statistics(&self) {
-        for worker in self.workers.get().into_iter().flatten() {
+        for worker in self.network_threads() {
             worker.stats.reset();
         }
         for statistics in self.txn.statistics() {
@@ -391,9 +409,14 @@ impl Data {
             self.mail(OBSERVERS, Mail::ResetStatistics);
         }
         self.replicas.traffic.reset();
-        let of_clients =
-            [&self.clients.accepted, &self.clients.rejected, &self.clients.evicted, &self.scripts.cache.evicted];
-        for count in of_clients.into_iter().chain([&self.replicas.overflows]) {
+        let counts = [
+            &self.clients.accepted,
+            &self.clients.rejected,
+            &self.clients.evicted,
+            &self.scripts.cache.evicted,
+            &self.replicas.overflows,
+        ];
+        for count in counts {
             count.store(0, Ordering::Relaxed);
         }
         self.space.reset_counters();

@@ -75,13 +75,16 @@ impl Waiter {
 
     /// Whether to run the request again because of `key`.
     pub(super) fn is_served_by(&self, view: &KeyView<'_>, key: &[u8]) -> bool {
-        self.wakes_on_loss
-            || matches!(
-                (self.command.spec.group, view.peek(self.db, key).map(|entry| entry.value())),
-                (Group::List, Some(ValueRef::List(_)))
-                    | (Group::SortedSet, Some(ValueRef::ZSet(_)))
-                    | (Group::Stream, Some(ValueRef::Stream(_)))
-            )
+        if self.wakes_on_loss {
+            return true;
+        }
+        let Some(entry) = view.peek(self.db, key) else { return false };
+        match entry.value() {
+            ValueRef::List(_) => self.command.spec.group == Group::List,
+            ValueRef::ZSet(_) => self.command.spec.group == Group::SortedSet,
+            ValueRef::Stream(_) => self.command.spec.group == Group::Stream,
+            _ => false,
+        }
     }
 }
 
@@ -159,8 +162,12 @@ impl Waiters {
 
     /// The requests with `polls` in order of arrival, for `request/blocked.rs`.
     pub fn polling(&self) -> Vec<Late> {
-        let late = |waiter: &Arc<Waiter>| waiter.polls.then_some(Late { ticket: waiter.ticket, key: None });
-        let mut polling: Vec<Late> = self.all.lock().by_ticket.values().filter_map(late).collect();
+        let mut polling = Vec::new();
+        for waiter in self.all.lock().by_ticket.values() {
+            if waiter.polls {
+                polling.push(Late { ticket: waiter.ticket, key: None });
+            }
+        }
         polling.sort_unstable_by_key(|late| late.ticket.0);
         polling
     }
@@ -198,7 +205,10 @@ impl Waiters {
             let Some(waiter) = waiter else { return false };
             if waiter.claim() {
                 self.remove(waiter.ticket);
-                let reply = error.map_or_else(|| waiter.timeout_reply(), <[u8]>::to_vec);
+                let reply = match error {
+                    Some(error) => error.to_vec(),
+                    None => waiter.timeout_reply(),
+                };
                 data.mail(waiter.worker, Mail::Served { client, ticket: waiter.ticket, reply });
                 return true;
             }
@@ -222,6 +232,11 @@ pub fn begin(
 ) {
     let ticket = Ticket(data.waiters.next.fetch_add(1, Ordering::Relaxed));
     let slots = SlotSet::of_keys(command.spec.keys_of(args));
+    let words = match &block.again {
+        Some(words) => words.clone(),
+        None => args.words().iter().map(|word| word.to_vec()).collect(),
+    };
+    let tracks_reads = session.tracking.as_ref().is_some_and(|tracking| tracking.remembers());
     let waiter = Arc::new(Waiter {
         ticket,
         client: client.id,
@@ -230,7 +245,7 @@ pub fn begin(
         protocol: session.protocol,
         limit: output_limit::most_pending(&data.published(), session),
         command,
-        words: block.again.clone().unwrap_or_else(|| args.words().iter().map(|word| word.to_vec()).collect()),
+        words,
         slots,
         is_encrypted: session.socket.is_encrypted(),
         timeout: block.timeout,
@@ -238,7 +253,7 @@ pub fn begin(
         polls: block.polls,
         over: AtomicBool::new(false),
         sender: Sender { address: session.peer.remote(), name: session.name.clone() },
-        holder: session.tracking.as_ref().filter(|tracking| tracking.remembers()).map(|_| Holder(client.id.0)),
+        holder: tracks_reads.then_some(Holder(client.id.0)),
         user: Mutex::new(session.user.clone()),
     });
     data.waiters.all.lock().insert(waiter);
@@ -275,10 +290,8 @@ pub fn release_all(data: &Data) {
             let client = waiter.client;
             let ticket = waiter.ticket;
             let worker = waiter.worker;
-            let mail = match relays {
-                true => Mail::Again(waiter),
-                false => Mail::Served { client, ticket, reply: UNBLOCKED.to_vec() },
-            };
+            let mail =
+                if relays { Mail::Again(waiter) } else { Mail::Served { client, ticket, reply: UNBLOCKED.to_vec() } };
             data.mail(worker, mail);
         }
     }

@@ -89,9 +89,7 @@ impl Link {
     pub(super) fn prepare(&mut self, settings: &ConnectionSettings) {
         if self.settings != *settings {
             let before = std::mem::replace(&mut self.settings, settings.clone());
-            before.change_to(settings, |words, must| {
-                self.ask(words, if must { ReplyUse::Check } else { ReplyUse::Drop })
-            });
+            before.change_to(settings, |words, reply| self.ask(words, reply));
         }
     }
 

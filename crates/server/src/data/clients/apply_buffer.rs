@@ -56,7 +56,8 @@ impl ApplyBuffer {
         let all = Arc::make_mut(&mut self.bytes);
         // This never moves more bytes than were applied since the last move.
         if self.applied >= all.len() - self.applied {
-            all.drain(..std::mem::take(&mut self.applied));
+            all.drain(..self.applied);
+            self.applied = 0;
         }
         all.extend_from_slice(bytes);
     }

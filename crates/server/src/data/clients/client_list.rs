@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
 
+use quorate_resp::Protocol;
 use quorate_stdx::Now;
 
 use crate::data::clients::client::{Blocked, Client, Kind, Peer, Session};
@@ -33,47 +34,44 @@ pub fn describe(client: &Client, session: &Session, now: Now, under_way: usize) 
     // A command counts when it has ended.
     let is_running = under_way > 0 || is_waiting(session);
     // Operators look for slow readers by `omem`. As in Redis, it is 0 while the first buffer has room for the replies.
-    let (buffered, listed) = match session.pending() {
-        few @ 0..=FIRST_BUFFER => (few, 0),
-        many => (0, many),
+    let fits_first_buffer = session.pending() <= FIRST_BUFFER;
+    let buffered = if fits_first_buffer { session.pending() } else { 0 };
+    let listed = session.pending() - buffered;
+    let parsed = session.parser.parsed().min(session.input.len());
+    let protocol = match session.protocol {
+        Protocol::Resp2 => 2,
+        Protocol::Resp3 => 3,
     };
     let _ = write!(
         line,
-        "id={} addr={address} laddr={local} fd={} name={name} age={} idle={} flags={} db={} sub={} psub={} ssub={} \
-         multi={multi} watch={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs={} rbp={} obl={} oll={} omem={} \
-         tot-mem={} events=r cmd={command} user={} redir={} resp={} lib-name={} lib-ver={} tot-net-in={} \
-         tot-net-out={} tot-cmds={}",
-        client.id.0,
-        std::os::fd::AsRawFd::as_raw_fd(&session.socket),
-        now.mono.since(session.since).as_secs(),
-        now.mono.since(active_at).as_secs(),
-        flags(session),
-        session.db.0,
-        session.subscriptions.of(subscriptions::Kind::Channel).len(),
-        session.subscriptions.of(subscriptions::Kind::Pattern).len(),
-        session.subscriptions.of(subscriptions::Kind::Shard).len(),
-        session.watched_keys(),
-        (session.input.len() - session.parser.parsed().min(session.input.len())) + under_way,
-        session.input.capacity() - session.input.len(),
-        session.parser.parsed().min(session.input.len()),
-        session.transaction.as_ref().map_or(0, |transaction| transaction.bytes),
-        session.out.capacity(),
-        session.out.capacity(),
-        buffered,
-        u8::from(listed > 0),
-        listed,
-        session.heap_bytes(),
-        quorate_stdx::printable::line(&String::from_utf8_lossy(session.user_name())),
-        tracking::redirect(session.tracking.as_deref()),
-        match session.protocol {
-            quorate_resp::Protocol::Resp2 => 2,
-            quorate_resp::Protocol::Resp3 => 3,
-        },
-        String::from_utf8_lossy(&session.library.name),
-        String::from_utf8_lossy(&session.library.version),
-        session.traffic.bytes_in,
-        session.traffic.bytes_out,
-        session.commands.saturating_sub(u64::from(is_running)),
+        "id={id} addr={address} laddr={local} fd={fd} name={name} age={age} idle={idle} flags={flags} db={db} sub={sub} \
+         psub={psub} ssub={ssub} multi={multi} watch={watch} qbuf={qbuf} qbuf-free={qbuf_free} argv-mem={parsed} \
+         multi-mem={multi_mem} rbs={capacity} rbp={capacity} obl={buffered} oll={oll} omem={listed} tot-mem={tot_mem} \
+         events=r cmd={command} user={user} redir={redir} resp={protocol} lib-name={lib_name} lib-ver={lib_ver} \
+         tot-net-in={net_in} tot-net-out={net_out} tot-cmds={commands}",
+        id = client.id.0,
+        fd = std::os::fd::AsRawFd::as_raw_fd(&session.socket),
+        age = now.mono.since(session.since).as_secs(),
+        idle = now.mono.since(active_at).as_secs(),
+        flags = flags(session),
+        db = session.db.0,
+        sub = session.subscriptions.of(subscriptions::Kind::Channel).len(),
+        psub = session.subscriptions.of(subscriptions::Kind::Pattern).len(),
+        ssub = session.subscriptions.of(subscriptions::Kind::Shard).len(),
+        watch = session.watched_keys(),
+        qbuf = session.input.len() - parsed + under_way,
+        qbuf_free = session.input.capacity() - session.input.len(),
+        multi_mem = session.transaction.as_ref().map_or(0, |transaction| transaction.bytes),
+        capacity = session.out.capacity(),
+        oll = u8::from(listed > 0),
+        tot_mem = session.heap_bytes(),
+        user = quorate_stdx::printable::line(&String::from_utf8_lossy(session.user_name())),
+        redir = tracking::redirect(session.tracking.as_deref()),
+        lib_name = String::from_utf8_lossy(&session.library.name),
+        lib_ver = String::from_utf8_lossy(&session.library.version),
+        net_in = session.traffic.bytes_in,
+        net_out = session.traffic.bytes_out,
+        commands = session.commands.saturating_sub(u64::from(is_running)),
     );
     line
 }

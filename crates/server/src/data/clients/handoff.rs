@@ -11,6 +11,7 @@ use quorate_scripting::ScriptId;
 
 use crate::data::clients::client::{Client, Session, Socket};
 use crate::data::clients::relay_state::ConnectionSettings;
+pub use crate::data::clients::relay_state::ReplyUse;
 
 /// Identifies the observers' thread where the number of a network thread is expected.
 pub const OBSERVERS: usize = usize::MAX;
@@ -84,18 +85,6 @@ pub struct Batch {
     pub selects: bool,
     /// It would do harm to run the requests twice.
     pub may_write: bool,
-}
-
-/// What the relay does with a reply of the new primary.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReplyUse {
-    /// The client gets it.
-    Pass,
-    Drop,
-    /// Like `Drop`, but an error means that the client can't be relayed.
-    Check,
-    /// It is the reply to ROLE. The batch ends when this server has reached the offset in it.
-    CatchUp,
 }
 
 impl Batch {

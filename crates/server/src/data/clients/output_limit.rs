@@ -35,7 +35,8 @@ pub fn most_pending(published: &Published, session: &Session) -> usize {
     if !applies(session) {
         usize::MAX
     } else if session.is_subscriber() {
-        of_class(published, session).at_once(published.client_memory.filter(|_| !session.no_evict))
+        let memory = if session.no_evict { None } else { published.client_memory };
+        of_class(published, session).at_once(memory)
     } else {
         published.most_pending.of(session.no_evict)
     }
@@ -73,9 +74,12 @@ pub fn report(
     session: &Session,
     now: Now,
 ) {
-    let described = describe(client, session, now, 0);
+    let unknown_request_len = 0;
+    let described = describe(client, session, now, unknown_request_len);
     let was_cut = session.closing == Some(Closing::Now);
-    if was_cut && most_pending(published, session) < of_class(published, session).at_once(None) {
+    let class_limit = of_class(published, session).at_once(None);
+    let is_memory_stricter = most_pending(published, session) < class_limit;
+    if was_cut && is_memory_stricter {
         clients.evicted.fetch_add(1, Ordering::Relaxed);
         log::notice(&format!("Evicting client: {described}"));
     } else {

@@ -10,7 +10,13 @@ impl ConnectionPermit {
     /// Adds a client to the counter `taken`. Returns `None` if it has reached `max`.
     pub fn take(taken: &Arc<AtomicUsize>, max: usize) -> Option<ConnectionPermit> {
         let before = taken.fetch_add(1, Ordering::Relaxed);
-        Some(ConnectionPermit(Arc::clone(taken))).filter(|_| before < max)
+        let permit = ConnectionPermit(Arc::clone(taken));
+        if before >= max {
+            // This takes the client off the counter again.
+            drop(permit);
+            return None;
+        }
+        Some(permit)
     }
 }
 

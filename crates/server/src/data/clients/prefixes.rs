@@ -15,8 +15,9 @@ impl Prefixes {
     pub fn overlap(&self, new: &[u8]) -> Option<&[u8]> {
         let before = self.sorted.range::<[u8], _>((Unbounded, Included(new))).next_back();
         let after = self.sorted.range::<[u8], _>((Included(new), Unbounded)).next();
-        let found = before.filter(|known| new.starts_with(known)).or(after.filter(|known| known.starts_with(new)));
-        found.map(|known| &**known)
+        let shorter = before.filter(|known| new.starts_with(known));
+        let longer = after.filter(|known| known.starts_with(new));
+        shorter.or(longer).map(|known| &**known)
     }
 
     /// Adds a prefix that has no [`Prefixes::overlap`].
@@ -49,7 +50,8 @@ pub fn matching<'m, V>(map: &'m BTreeMap<Box<[u8]>, V>, key: &[u8]) -> impl Iter
     let mut longest = Some(key.len());
     std::iter::from_fn(move || {
         loop {
-            let (name, value) = map.range::<[u8], _>((Unbounded, Included(&key[..longest?]))).next_back()?;
+            let start_of_key = &key[..longest?];
+            let (name, value) = map.range::<[u8], _>((Unbounded, Included(start_of_key))).next_back()?;
             let common = name.iter().zip(key).take_while(|(a, b)| a == b).count();
             if common == name.len() {
                 longest = common.checked_sub(1);

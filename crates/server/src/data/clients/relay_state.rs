@@ -29,6 +29,18 @@ pub struct UnderWay {
     pub selects: Option<Db>,
 }
 
+/// What the relay does with a reply of the new primary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReplyUse {
+    /// The client gets it.
+    Pass,
+    Drop,
+    /// Like `Drop`, but an error means that the client can't be relayed.
+    Check,
+    /// It is the reply to ROLE. The batch ends when this server has reached the offset in it.
+    CatchUp,
+}
+
 /// The settings of a connection on which replies depend, or by which operators recognize it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConnectionSettings {
@@ -60,23 +72,31 @@ impl ConnectionSettings {
         self.as_replication == next.as_replication && (self.waits.is_none() || next.waits.is_some())
     }
 
-    /// Passes the requests that lead from these settings to `next`, each with whether it must succeed.
-    pub fn change_to(&self, next: &ConnectionSettings, mut ask: impl FnMut(&[&[u8]], bool)) {
+    /// Passes the requests that lead from these settings to `next`, each with the use of its reply.
+    pub fn change_to(&self, next: &ConnectionSettings, mut ask: impl FnMut(&[&[u8]], ReplyUse)) {
         if self.protocol != next.protocol {
-            ask(&[b"HELLO", if next.protocol == Protocol::Resp3 { b"3" } else { b"2" }], true);
+            let version = if next.protocol == Protocol::Resp3 { b"3" } else { b"2" };
+            ask(&[b"HELLO", version], ReplyUse::Check);
         }
         if self.db != next.db {
-            ask(&[b"SELECT", next.db.0.to_string().as_bytes()], true);
+            ask(&[b"SELECT", next.db.0.to_string().as_bytes()], ReplyUse::Check);
         }
         if self.no_touch != next.no_touch {
-            ask(&[b"CLIENT", b"NO-TOUCH", if next.no_touch { b"ON" } else { b"OFF" }], false);
+            ask(&[b"CLIENT", b"NO-TOUCH", on_or_off(next.no_touch)], ReplyUse::Drop);
         }
-        if let Some(waits) = next.waits.filter(|_| self.waits != next.waits) {
+        if self.waits != next.waits
+            && let Some(waits) = next.waits
+        {
             // A client that relies on durable replies must not lose them.
-            ask(&[b"CLIENT", b"SYNC-REPLICATION", if waits { b"ON" } else { b"OFF" }], waits);
+            let reply = if waits { ReplyUse::Check } else { ReplyUse::Drop };
+            ask(&[b"CLIENT", b"SYNC-REPLICATION", on_or_off(waits)], reply);
         }
         if self.name != next.name {
-            ask(&[b"CLIENT", b"SETNAME", &next.name], false);
+            ask(&[b"CLIENT", b"SETNAME", &next.name], ReplyUse::Drop);
         }
     }
+}
+
+fn on_or_off(is_on: bool) -> &'static [u8] {
+    if is_on { b"ON" } else { b"OFF" }
 }

@@ -200,10 +200,13 @@ impl Neighbours<'_> {
     pub fn session<'s>(&'s mut self, client: &'s Client) -> Option<SessionMut<'s>> {
         let cell = &client.cell;
         assert!(cell.owner == self.owner, "the client belongs to another thread");
+        if cell.is_lent.load(Ordering::Relaxed) {
+            return None;
+        }
         // SAFETY: this thread owns the client. `Presence::neighbours` and `SessionMut::neighbours` explain why no other
         // thread has exclusive access. This thread uses only sessions that were lent, and the one that borrows this
         // token.
-        (!cell.is_lent.load(Ordering::Relaxed)).then(|| unsafe { cell.get() })
+        Some(unsafe { cell.get() })
     }
 }
 
@@ -341,7 +344,9 @@ pub struct Private {
 
 impl Private {
     pub fn new(session: Session) -> Private {
-        Private { client: Client::new(ClientId(0), 0, Owner(Owner::new().0 | Owner::PRIVATE), session) }
+        let owner = Owner(Owner::new().0 | Owner::PRIVATE);
+        let worker = 0;
+        Private { client: Client::new(ClientId(0), worker, owner, session) }
     }
 
     pub fn session(&mut self) -> SessionMut<'_> {

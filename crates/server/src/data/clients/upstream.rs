@@ -26,9 +26,14 @@ pub struct Upstream {
 impl Upstream {
     /// `early` is the beginning of the stream, which has been read already.
     pub fn new(link: LinkId, now: Mono, early: Vec<u8>) -> Box<Upstream> {
-        let held = Vec::new();
-        let selects = Vec::new();
-        let unapplied = ApplyBuffer::new(early);
-        Box::new(Upstream { link, held, selects, noted_at: now, unapplied, ended: false, acked: Offset(0) })
+        Box::new(Upstream {
+            link,
+            held: Vec::new(),
+            selects: Vec::new(),
+            noted_at: now,
+            unapplied: ApplyBuffer::new(early),
+            ended: false,
+            acked: Offset(0),
+        })
     }
 }

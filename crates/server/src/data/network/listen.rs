@@ -298,7 +298,8 @@ impl Listeners {
         if is_denied {
             data.clients.rejected.fetch_add(1, Ordering::Relaxed);
             if !socket.is_shaking_hands() {
-                return refuse(&socket, DENIED);
+                refuse(&socket, DENIED);
+                return;
             }
         }
         let Open { listener, keepalive, .. } = &self.open[index];
@@ -312,7 +313,8 @@ impl Listeners {
         let mail = Mail::Adopt { socket, peer, permit, refusal: is_denied.then_some(DENIED), is_plain };
         let workers = data.workers.get().expect("all threads are known");
         if by == By::NetworkThread {
-            return workers[0].mailbox.leave(mail);
+            workers[0].mailbox.leave(mail);
+            return;
         }
         self.next_worker = data.progress().next_thread(self.next_worker, workers.len(), data.mono());
         data.mail(self.next_worker, mail);

@@ -344,16 +344,19 @@ fn answer(
     session.last_command = Some(command);
     let needs_no_data = matches!(command.runner, Runner::Server) && is_possible(data, session, command, args);
     if !needs_no_data {
-        return refuse(local, session, Some(command), &data.scripts.busy_error());
+        refuse(local, session, Some(command), &data.scripts.busy_error());
+        return;
     }
     if !session.unrestricted {
         if let Some(error) = gates::turn_away(&local.published, session, command) {
-            return refuse(local, session, Some(command), &error);
+            refuse(local, session, Some(command), &error);
+            return;
         }
         if let Some(refusal) = guard::judge(session, command, args) {
             let context = guard::context_of(session);
             let error = guard::explain(data, client, session, command, args, refusal, context);
-            return refuse(local, session, Some(command), &error);
+            refuse(local, session, Some(command), &error);
+            return;
         }
     }
     if command.spec.special == Special::Shutdown {

@@ -440,7 +440,8 @@ impl Worker {
             && let Some(waiter) = self.thread.data.waiters.get(ticket)
         {
             // Its keys have another primary now, so the request goes back to its gateway.
-            return self.ask_again(&waiter);
+            self.ask_again(&waiter);
+            return;
         }
         let mut session = self.thread.presence.session(&client);
         match session.blocked.take() {

@@ -27,9 +27,12 @@ impl Appender {
     /// `view` covers the slots that the request changes.
     #[inline]
     pub fn append(&mut self, log: &ReplicationLog, view: &KeyView<'_>, db: Db, request: &[u8]) {
-        let end = match self.buffer.and_then(|thread| Some((thread, view.only_slot()?))) {
-            Some((thread, slot)) => log.append_buffered(thread, slot, db, request),
-            None => Some(log.append(db, request)),
+        let end = if let Some(thread) = self.buffer
+            && let Some(slot) = view.only_slot()
+        {
+            log.append_buffered(thread, slot, db, request)
+        } else {
+            Some(log.append(db, request))
         };
         self.has_buffered |= end.is_none();
         self.note(end.unwrap_or(BUFFERED));
@@ -45,9 +48,11 @@ impl Appender {
         if requests.len() == 1
             && let Some((db, request)) = requests.next()
         {
-            return self.append(log, view, db, request);
+            self.append(log, view, db, request);
+            return;
         }
-        self.note(log.append_all(requests));
+        let end = log.append_all(requests);
+        self.note(end);
     }
 
     /// Records an append that has ended at this offset.

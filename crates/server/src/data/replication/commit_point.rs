@@ -15,6 +15,7 @@
 //! until any replica has everything that they show.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwapOption;
@@ -75,12 +76,14 @@ impl CommitPoint {
     /// `identity` is our id in the sync set and that of our shard; `None` if `sync-replication` is off. `leads` says whether
     /// the server starts as a primary.
     pub fn new(identity: Option<(ReplId, Option<ReplId>)>, leads: bool) -> CommitPoint {
-        let member = identity.map(|(member, _)| member);
-        let leadership = Mutex::new(Leadership::new(identity, None));
         let lease = if leads { 0 } else { u64::MAX };
-        let lease = lease.into();
-        let leads = leads.into();
-        CommitPoint { member, leadership, lease, leads, ..CommitPoint::default() }
+        CommitPoint {
+            member: identity.map(|(member, _)| member),
+            leadership: Mutex::new(Leadership::new(identity, None)),
+            lease: AtomicU64::new(lease),
+            leads: AtomicBool::new(leads),
+            ..CommitPoint::default()
+        }
     }
 
     #[inline]
@@ -123,7 +126,7 @@ impl CommitPoint {
     }
 
     fn end_idleness(&self, data: &Data) {
-        if self.is_idle.load(Ordering::SeqCst) && self.is_idle.swap(false, Ordering::SeqCst) {
+        if take_flag(&self.is_idle) {
             data.drivers().wake_sync_set();
         }
     }
@@ -131,13 +134,14 @@ impl CommitPoint {
     /// The part of the stream up to `applied` that this replica may acknowledge. With `appendfsync always`, its disk must have
     /// it, whatever the settings of its primary are.
     pub fn acknowledgeable(&self, data: &Data, applied: Offset) -> Offset {
-        match self.withholds_acks.load(Ordering::Acquire) {
-            true => Offset(0),
-            false if self.is_on() && data.disk.holds() => {
-                applied.min(data.drivers().durable_offset().unwrap_or_default())
-            }
-            false => applied,
+        if self.withholds_acks.load(Ordering::Acquire) {
+            return Offset(0);
         }
+        if self.is_on() && data.disk.holds() {
+            let on_disk = data.drivers().durable_offset().unwrap_or_default();
+            return applied.min(on_disk);
+        }
+        applied
     }
 
     pub fn withhold_acks(&self, withholds: bool) {
@@ -146,7 +150,10 @@ impl CommitPoint {
 
     /// Everything before this offset is committed; `None` if no replica is needed.
     pub fn committed(&self) -> Option<Offset> {
-        Some(self.committed.load(Ordering::Acquire)).filter(|upto| *upto != ALL).map(Offset)
+        match self.committed.load(Ordering::Acquire) {
+            ALL => None,
+            upto => Some(Offset(upto)),
+        }
     }
 
     /// Whether replies may be sent that show the log up to `end`.
@@ -187,7 +194,8 @@ impl CommitPoint {
         if let Some(end) = held.committed {
             // A promoted replica keeps its log, so its replies can wait until it has committed that.
             let changes = self.roles() - held.roles;
-            if changes > u64::from(self.leads.load(Ordering::Acquire)) {
+            let harmless_changes = if self.leads.load(Ordering::Acquire) { 1 } else { 0 };
+            if changes > harmless_changes {
                 return Fate::Unknown;
             }
             if !self.lets(data, end) {
@@ -214,7 +222,7 @@ impl CommitPoint {
         for worker in std::mem::take(&mut *self.waiting.lock()) {
             data.mail(worker, Mail::Durable);
         }
-        if self.has_postponed.load(Ordering::SeqCst) && self.has_postponed.swap(false, Ordering::SeqCst) {
+        if take_flag(&self.has_postponed) {
             data.mail_all(|| Mail::Resume);
         }
     }
@@ -226,16 +234,20 @@ impl CommitPoint {
     pub fn lets_export(&self, data: &Data, deadline: Mono) -> bool {
         self.has_postponed.store(true, Ordering::SeqCst);
         let lets = self.lets(data, data.replog.end());
-        match lets || data.mono() >= deadline {
-            true => self.end_export(data),
-            false => _ = data.fence.decide(HoldReason::Export, true, Some(deadline)),
+        let holds = !lets && data.mono() < deadline;
+        if holds {
+            _ = data.fence.decide(HoldReason::Export, holds, Some(deadline));
+        } else {
+            self.end_export(data);
         }
         lets
     }
 
     /// Releases the writes that [`CommitPoint::lets_export`] has held back.
     pub fn end_export(&self, data: &Data) {
-        if data.fence.decide(HoldReason::Export, false, None) {
+        let holds = false;
+        let was_held = data.fence.decide(HoldReason::Export, holds, None);
+        if was_held {
             data.mail_all(|| Mail::Resume);
         }
     }
@@ -255,12 +267,13 @@ impl CommitPoint {
         let Some(needed) = replicas.as_deref().filter(|needed| !needed.is_empty()) else { return };
         let links = data.replicas.all();
         let on_disk = data.disk.holds();
-        let has = |id: &ReplId| {
-            let own = links.iter().filter(|link| link.member == Some(*id) && link.is_online());
-            own.map(|link| link.confirmed(on_disk)).max().unwrap_or_default()
+        let confirmed_by = |id: &ReplId| {
+            let its_links = links.iter().filter(|link| link.member == Some(*id) && link.is_online());
+            its_links.map(|link| link.confirmed(on_disk)).max().unwrap_or_default()
         };
-        let upto = needed.iter().map(has).min().unwrap_or_default().0;
-        if self.committed.fetch_max(upto, Ordering::AcqRel) < upto {
+        let Offset(upto) = needed.iter().map(confirmed_by).min().unwrap_or_default();
+        let before = self.committed.fetch_max(upto, Ordering::AcqRel);
+        if before < upto {
             self.wake(data);
             self.end_idleness(data);
         }
@@ -271,23 +284,27 @@ impl CommitPoint {
         let before = self.committed.load(Ordering::Acquire);
         // While no replica was needed, replies may have shown everything.
         let shown = if before == ALL { data.replog.end().0 } else { before };
-        let (committed, replicas, closed) = match rule.clone() {
-            Rule::Open { replicas, .. } if replicas.is_empty() => (ALL, Some(replicas), None),
-            Rule::Open { replicas, .. } => (shown, Some(replicas), None),
-            Rule::Closed(why) => (shown, None, Some(why)),
+        let holds = match &rule {
+            Rule::Open { replicas, .. } => {
+                let committed = if replicas.is_empty() { ALL } else { shown };
+                self.committed.store(committed, Ordering::Release);
+                self.replicas.store(Some(Arc::new(replicas.clone())));
+                false
+            }
+            Rule::Closed(why) => {
+                self.committed.store(shown, Ordering::Release);
+                self.replicas.store(None);
+                let follows = *why == Closed::Follows;
+                let lease = if follows { u64::MAX } else { 0 };
+                self.lease.store(lease, Ordering::Release);
+                !follows
+            }
         };
-        self.committed.store(committed, Ordering::Release);
-        self.replicas.store(replicas.map(std::sync::Arc::new));
-        if closed.is_some() {
-            let follows = closed == Some(Closed::Follows);
-            self.lease.store(if follows { u64::MAX } else { 0 }, Ordering::Release);
-        }
-        let holds = closed.is_some_and(|why| why != Closed::Follows);
-        let held = data.fence.decide(HoldReason::SyncSet, holds, None);
+        let was_held = data.fence.decide(HoldReason::SyncSet, holds, None);
         self.leadership().on_rule(&rule, data.mono());
         self.count(data);
         self.wake(data);
-        if held && !holds {
+        if was_held && !holds {
             data.mail_all(|| Mail::Resume);
         }
     }
@@ -302,7 +319,8 @@ impl CommitPoint {
 
     /// Our primary reports that everything before `upto` is committed.
     pub fn follow(&self, data: &Data, upto: Offset) {
-        if self.committed.fetch_max(upto.0, Ordering::AcqRel) < upto.0 {
+        let before = self.committed.fetch_max(upto.0, Ordering::AcqRel);
+        if before < upto.0 {
             self.wake(data);
         }
     }
@@ -318,8 +336,11 @@ impl CommitPoint {
     /// Our role has changed. The calling thread has exclusive access.
     pub fn on_role(&self, data: &Data, leads: bool) {
         self.follows_plain.store(false, Ordering::Release);
-        let has_changed = self.leads.swap(leads, Ordering::AcqRel) != leads;
-        self.roles.fetch_add(u64::from(has_changed), Ordering::AcqRel);
+        let has_led = self.leads.swap(leads, Ordering::AcqRel);
+        let has_changed = leads != has_led;
+        if has_changed {
+            self.roles.fetch_add(1, Ordering::AcqRel);
+        }
         let rule = self.leadership().on_role(leads, has_changed);
         match rule {
             Some(rule) => self.apply(data, rule),
@@ -349,6 +370,15 @@ impl CommitPoint {
     pub fn refusal(&self, data: &Data) -> Option<CommandError> {
         self.leadership().refusal(data.mono()).map(error)
     }
+}
+
+/// Clears a flag, and returns whether it was set. A flag that is not set costs only a load.
+#[inline]
+fn take_flag(flag: &AtomicBool) -> bool {
+    if !flag.load(Ordering::SeqCst) {
+        return false;
+    }
+    flag.swap(false, Ordering::SeqCst)
 }
 
 fn error(text: String) -> CommandError {

@@ -24,6 +24,8 @@ use quorate_replog::{Position, ReplicationLog};
 
 /// Bytes to write to one replica before the next one has its turn.
 const TURN: usize = 1 << 20;
+/// Most pieces of the log in one write.
+const MOST_SLICES: usize = 64;
 
 pub struct Link {
     /// The client that is this replica.
@@ -121,7 +123,8 @@ impl Link {
         if let Some(position) = self.position.get() {
             return position.get() == from;
         }
-        replog.read_from(from).is_some_and(|position| self.position.set(position).is_ok())
+        let Some(position) = replog.read_from(from) else { return false };
+        self.position.set(position).is_ok()
     }
 
     /// Starts the stream at the position that [`Link::hold`] has set.
@@ -141,14 +144,20 @@ impl Link {
     fn write_lines(&self, lines: &mut Vec<u8>) {
         while !lines.is_empty() && !self.is_broken() {
             match (&self.socket).write(lines) {
-                Ok(0) => return self.breaks(),
+                Ok(0) => {
+                    self.mark_broken();
+                    return;
+                }
                 Ok(count) => {
                     lines.drain(..count);
                     self.count(count);
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(_) => return self.breaks(),
+                Err(_) => {
+                    self.mark_broken();
+                    return;
+                }
             }
         }
         self.has_lines.store(!lines.is_empty(), Ordering::Release);
@@ -169,7 +178,7 @@ impl Link {
             }
             match (&self.socket).write(bytes) {
                 Ok(0) => {
-                    self.breaks();
+                    self.mark_broken();
                     return Err(Gone);
                 }
                 Ok(count) => {
@@ -179,7 +188,7 @@ impl Link {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => self.wait_writable(stop)?,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(_) => {
-                    self.breaks();
+                    self.mark_broken();
                     return Err(Gone);
                 }
             }
@@ -199,7 +208,8 @@ impl Link {
 
     /// Records the offsets that the replica reports `now`.
     pub fn acknowledge(&self, applied: Offset, fsynced: Option<Offset>, now: Mono) {
-        let has_grown = self.acked.fetch_max(applied.0, Ordering::AcqRel) < applied.0;
+        let before = self.acked.fetch_max(applied.0, Ordering::AcqRel);
+        let has_grown = before < applied.0;
         if has_grown || self.heard().is_none() {
             self.heard.store(now.0.max(1), Ordering::Release);
         }
@@ -215,7 +225,10 @@ impl Link {
 
     /// When the replica last acknowledged something new; `None` if it never has.
     pub fn heard(&self) -> Option<Mono> {
-        Some(self.heard.load(Ordering::Acquire)).filter(|at| *at > 0).map(Mono)
+        match self.heard.load(Ordering::Acquire) {
+            0 => None,
+            micros => Some(Mono(micros)),
+        }
     }
 
     /// Offset up to which the replica has the stream on disk.
@@ -225,7 +238,8 @@ impl Link {
 
     /// Bytes of the log that its socket has not taken yet.
     pub fn backlog(&self, replog: &ReplicationLog) -> u64 {
-        self.position.get().map_or(0, |position| replog.end().0.saturating_sub(position.get().0))
+        let Some(position) = self.position.get() else { return 0 };
+        replog.end().0.saturating_sub(position.get().0)
     }
 
     /// Writes the log to the socket until that is full.
@@ -241,7 +255,7 @@ impl Link {
         }
     }
 
-    /// Whoever appends behind `end` sends that, too.
+    /// Writes the log up to `end`. A thread that appends more sends that itself.
     fn write_stream(&self, replog: &ReplicationLog, end: Offset) {
         let mut lines = self.lines.lock();
         self.write_lines(&mut lines);
@@ -256,9 +270,12 @@ impl Link {
                 return;
             }
             let mut slices = stretch.io_slices();
-            slices.truncate(64);
+            slices.truncate(MOST_SLICES);
             match self.socket.write_pieces(&slices) {
-                Ok(0) => return self.breaks(),
+                Ok(0) => {
+                    self.mark_broken();
+                    return;
+                }
                 Ok(count) => {
                     written += count;
                     self.count(count);
@@ -266,7 +283,10 @@ impl Link {
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(_) => return self.breaks(),
+                Err(_) => {
+                    self.mark_broken();
+                    return;
+                }
             }
         }
     }
@@ -276,7 +296,7 @@ impl Link {
     }
 
     /// Stops all writes. The thread that owns the client will notice that the socket is closed.
-    fn breaks(&self) {
+    fn mark_broken(&self) {
         self.broken.store(true, Ordering::Relaxed);
     }
 
@@ -341,8 +361,8 @@ impl Replicas {
     /// Gives up a link: nothing more is written to it, and the log is no longer kept for it.
     pub fn remove(&self, replog: &ReplicationLog, client: ClientId) {
         let Some(link) = self.get(client) else { return };
-        link.breaks();
-        self.links.rcu(|links| links.iter().filter(|other| other.client != client).cloned().collect::<Vec<_>>());
+        link.mark_broken();
+        self.links.rcu(|links| links.iter().filter(|link| link.client != client).cloned().collect::<Vec<_>>());
         if let Some(position) = link.position.get() {
             replog.forget(position);
         }

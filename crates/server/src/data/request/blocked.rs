@@ -159,7 +159,8 @@ fn turn_away(data: &Data, local: &Local, waiter: &Waiter, user: &Arc<User>, deni
 fn try_serve(data: &Arc<Data>, local: &mut Local, view: &mut KeyView<'_>, waiter: &Arc<Waiter>, key: &[u8]) {
     let Runner::Data(run) = waiter.command.runner else { unreachable!("only data commands wait for keys") };
     if intents::are_locked(data, &local.published, || waiter.slots.clone()) {
-        return intents::serve_later(data, waiter.db, key, waiter.slots.clone());
+        intents::serve_later(data, waiter.db, key, waiter.slots.clone());
+        return;
     }
     if !waiter.is_served_by(view, key) {
         return;
@@ -174,7 +175,8 @@ fn try_serve(data: &Arc<Data>, local: &mut Local, view: &mut KeyView<'_>, waiter
     if let Some(user) = user
         && let Err(denied) = guard::check(&user, waiter.command, args)
     {
-        return turn_away(data, local, waiter, &user, denied);
+        turn_away(data, local, waiter, &user, denied);
+        return;
     }
     let Waiter { command, db, protocol, limit, .. } = **waiter;
     let job = Job { spec: command.spec, run, args, db, protocol, origin: Origin::Client, limit };

@@ -216,7 +216,8 @@ fn run_exclusively(thread: &mut Thread, client: &Arc<Client>, request: Request<'
         if parts.local.published.is_standby
             && gates::changes_standby(parts.data, &session, request.command, request.args)
         {
-            return refuse(parts.local, &mut session, Some(request.command), &gates::STANDBY);
+            refuse(parts.local, &mut session, Some(request.command), &gates::STANDBY);
+            return;
         }
         run(parts, client, session, Access::Exclusive(exclusive), Request { place: None, ..request });
     });
@@ -248,7 +249,8 @@ fn run(
         if command.spec.special == Special::Exec {
             forget_watched(&mut session, &mut access, scope);
         }
-        return send_elsewhere(local, &mut session, command, &error);
+        send_elsewhere(local, &mut session, command, &error);
+        return;
     }
     let mut out = std::mem::take(&mut session.out);
     let start = out.len();
@@ -445,7 +447,8 @@ pub(crate) fn refuse(local: &mut Local, session: &mut Session, command: Option<&
         session.transaction = None;
         let why = text.strip_prefix(b"ERR ").unwrap_or(&text);
         let text = [b"EXECABORT Transaction discarded because of: ", why].concat();
-        return answer_error(local, session, command, &text);
+        answer_error(local, session, command, &text);
+        return;
     }
     answer_error(local, session, command, &text);
 }
@@ -465,7 +468,8 @@ pub(crate) fn send_elsewhere(local: &mut Local, session: &mut Session, command: 
 fn answer_error(local: &mut Local, session: &mut Session, command: Option<&Command>, text: &[u8]) {
     local.stats.error(text);
     if session.kind == Kind::Replica {
-        return answered_replica(session, command, &[b"-", text].concat());
+        answered_replica(session, command, &[b"-", text].concat());
+        return;
     }
     if let Some(transaction) = &mut session.transaction {
         transaction.broken = true;

@@ -17,10 +17,12 @@ pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>
     if cx.local.by_slot
         && let Some(error) = placement::refusal(command, args)
     {
-        return write_error(cx.out, cx.out.len(), &error, &cx.local.stats);
+        write_error(cx.out, cx.out.len(), &error, &cx.local.stats);
+        return;
     }
     if let Some(remote) = cx.local.remote.clone() {
-        return remote.run(cx, command, args, origin);
+        remote.run(cx, command, args, origin);
+        return;
     }
     if cx.local.trial.is_some() {
         let may_run = trial::admits(cx, command, args);
@@ -48,7 +50,8 @@ pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>
     slow::note(cx.data, &cx.session, cx.local, command, args, elapsed);
     let Some(mut trial) = cx.local.trial.take() else {
         cx.local.called(command, elapsed, verdict);
-        return monitors::show(cx.data, &cx.session, command, args, origin);
+        monitors::show(cx.data, &cx.session, command, args, origin);
+        return;
     };
     trial.held_back.count(cx.local, command, elapsed, verdict);
     if monitors::shows(cx.data, command) {

@@ -487,7 +487,8 @@ impl Host for ScriptHost<'_, '_> {
             && let Some(error) = self.elsewhere(command, args)
         {
             self.local.stats.rejected(command);
-            return write_error(reply, 0, &error, &self.local.stats);
+            write_error(reply, 0, &error, &self.local.stats);
+            return;
         }
         if self.state.harmless && !self.stays_within(command, args) {
             self.state.harmless = false;

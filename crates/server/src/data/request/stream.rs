@@ -162,7 +162,8 @@ fn apply_exclusively(
     let data = parts.data;
     let (mut session, exclusive) = everyone.split(client);
     if words.is_empty() {
-        return append(data, &mut session, raw, Matter::Aside);
+        append(data, &mut session, raw, Matter::Aside);
+        return;
     }
     let may_apply = check_form(data, raw, &mut session);
     if !may_apply {

@@ -23,7 +23,8 @@ impl Worker {
             let Thread { data, presence, local, now, .. } = &mut self.thread;
             let mut session = presence.session(client);
             if is_condemned(client, &session) {
-                return self.close(client);
+                self.close(client);
+                return;
             }
             let is_full = stream::read_ahead(data, &mut session, local, *now, &mut self.scratch[..READ], side);
             if session.blocked.is_some() {
@@ -42,14 +43,16 @@ impl Worker {
             let has_more = !is_blocked && (is_full || can_apply_more);
             let is_finished = upstream.ended && !has_more && !is_blocked;
             if session.closing.is_some() || is_finished {
-                return self.close(client);
+                self.close(client);
+                return;
             }
             if !has_more || applied >= TURN {
                 if self.thread.data.commit_point.is_on() {
                     self.acknowledge(client);
                 }
                 self.thread.net.follows_on = has_more.then(|| Arc::clone(client));
-                return self.queue_write(client);
+                self.queue_write(client);
+                return;
             }
         }
     }

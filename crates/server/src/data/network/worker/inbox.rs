@@ -88,10 +88,12 @@ impl Worker {
         let Thread { presence, net, .. } = &mut self.thread;
         let session = presence.session(client);
         if session.kind == Kind::Primary {
-            return self.follow_on(client, side);
+            self.follow_on(client, side);
+            return;
         }
         if !session.input.is_empty() || session.sends_long || is_condemned(client, &session) {
-            return self.read(client, side);
+            self.read(client, side);
+            return;
         }
         let inbox = &mut net.inbox;
         let from = inbox.filled;
@@ -159,7 +161,8 @@ impl Worker {
         let mut session = self.thread.presence.session(client);
         // The command of another client may have closed this one.
         if is_condemned(client, &session) {
-            return self.close(client);
+            self.close(client);
+            return;
         }
         if std::mem::take(&mut session.arrived) {
             self.run_fresh(client, &buffer[..arrival.to], arrival.from, ahead);
@@ -179,7 +182,8 @@ impl Worker {
             let Thread { presence, local, now, .. } = &mut self.thread;
             let mut session = presence.session(client);
             if is_condemned(client, &session) {
-                return self.close(client);
+                self.close(client);
+                return;
             }
             let is_fresh = session.input.is_empty();
             let is_backed_up =

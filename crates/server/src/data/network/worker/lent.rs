@@ -65,7 +65,8 @@ impl Worker {
 #[cold]
 pub(super) fn send(local: &Local, session: &mut Session) {
     if !may_write_whole(&local.published, session) {
-        return session.copy_lent();
+        session.copy_lent();
+        return;
     }
     let written = session.socket.write_pieces(&pieces(&session.out, &session.lent));
     keep_rest(local, session, written.unwrap_or(0));

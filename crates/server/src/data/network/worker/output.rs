@@ -160,7 +160,8 @@ impl Worker {
     fn on_write_error(&mut self, client: &Arc<Client>) {
         let mut session = self.thread.presence.session(client);
         if session.kind != Kind::Normal || session.closing.is_some() {
-            return self.close(client);
+            self.close(client);
+            return;
         }
         session.discard_output();
         // Reads return the bytes that have arrived, and then the end of the connection.
@@ -173,7 +174,8 @@ impl Worker {
         let mut session = self.thread.presence.session(client);
         session.write_blocked = false;
         if session.socket.advance().is_err() {
-            return self.close(client);
+            self.close(client);
+            return;
         }
         if session.kind == Kind::Replica {
             let data = &self.thread.data;

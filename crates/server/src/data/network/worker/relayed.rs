@@ -26,7 +26,8 @@ impl Worker {
         }
         if let Some(batch) = batch::collect(data, &local.published, &client, &mut session) {
             session.blocked = Some(Blocked::OnAnswer);
-            return data.drivers().relay(batch);
+            data.drivers().relay(batch);
+            return;
         }
         // The role has changed again since the request passed the gates.
         session.blocked = None;

@@ -28,7 +28,8 @@ impl Worker {
     /// Runs the requests that a client has sent while it was blocked.
     pub(crate) fn go_on(&mut self, client: &Arc<Client>) {
         if self.thread.presence.session(client).kind == Kind::Primary {
-            return self.follow_on(client, PeerSide::Open);
+            self.follow_on(client, PeerSide::Open);
+            return;
         }
         self.run_buffered(client);
         self.queue_write(client);
