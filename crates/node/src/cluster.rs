@@ -48,18 +48,18 @@ pub struct Facts {
 
 pub struct ClusterPart {
     machine: Cluster,
-    /// By the `Persist` that each waits for, and then in their order.
-    bus: BTreeMap<(u64, u64), Output>,
+    bus: BTreeMap<BusPlace, Output>,
     /// Number of outputs for the bus so far.
     sequence: u64,
-    /// Each with the `Persist` that it waits for.
-    tasks: VecDeque<(u64, Output)>,
+    tasks: VecDeque<Task>,
     /// Number of `Persist` outputs so far.
     barriers: u64,
     /// The last of these, until the driver takes it.
     unsaved: Option<Box<NodesConf>>,
-    /// This node's own state, with the first `Persist` that had it.
-    own: (u64, NodesConf),
+    /// The part of nodes.conf that is about this node.
+    own_state: NodesConf,
+    /// The first `Persist` that had `own_state`.
+    own_barrier: u64,
     /// The last `Persist` that is known to be on disk.
     persisted: u64,
     answers: BTreeMap<OrderId, Answer>,
@@ -71,25 +71,38 @@ pub struct ClusterPart {
     pub planted: Option<Planted>,
 }
 
+/// The place of an output in the bus queue: by the `Persist` that it waits for, and then in the machine's order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct BusPlace {
+    barrier: u64,
+    sequence: u64,
+}
+
+struct Task {
+    /// The `Persist` that it waits for.
+    barrier: u64,
+    output: Output,
+}
+
 impl ClusterPart {
     pub fn new(machine: Cluster) -> ClusterPart {
-        let (bus, tasks, answers) = Default::default();
         let mut part = ClusterPart {
             machine,
-            bus,
-            tasks,
+            bus: BTreeMap::new(),
+            tasks: VecDeque::new(),
             sequence: 0,
             barriers: 0,
             unsaved: None,
-            own: Default::default(),
+            own_state: NodesConf::default(),
+            own_barrier: 0,
             persisted: 0,
-            answers,
+            answers: BTreeMap::new(),
             orders: 0,
             has_data: false,
             turns: 0,
             planted: None,
         };
-        part.sort();
+        part.route_outputs();
         part
     }
 
@@ -104,7 +117,7 @@ impl ClusterPart {
 
     pub fn handle(&mut self, now: Now, input: Input) {
         self.machine.handle(now, input);
-        self.sort();
+        self.route_outputs();
     }
 
     /// Returns the answer, and an input that the sync set must get before the next task is performed.
@@ -124,7 +137,9 @@ impl ClusterPart {
         let Facts { state, memory, lacks_writes, rests_for, disk, syncs, followers, .. } = *facts;
         let link = state.link();
         let linked_at = if link.up { Some(now.mono) } else { facts.streamed_at };
-        self.has_data |= linked_at.is_some() || facts.has_keys;
+        if linked_at.is_some() || facts.has_keys {
+            self.has_data = true;
+        }
         let status = ReplicaStatus {
             // A replica's offset is about data that the snapshot being loaded replaces.
             offset: if state.is_loading && !state.leads() { 0 } else { facts.end.0 },
@@ -142,7 +157,7 @@ impl ClusterPart {
             memory,
             rests_for,
             disk,
-            is_saving: self.own.0 > self.persisted,
+            is_saving: self.own_barrier > self.persisted,
             lacks_writes,
             syncs,
             followers,
@@ -150,7 +165,7 @@ impl ClusterPart {
         self.handle(now, Input::Replication(status));
     }
 
-    fn sort(&mut self) {
+    fn route_outputs(&mut self) {
         while let Some(output) = self.machine.poll_output() {
             match output {
                 Output::Answer { by, answer } => {
@@ -167,25 +182,28 @@ impl ClusterPart {
                 | Output::ShareSlotStates(_)
                 | Output::DropEverything
                 | Output::ReleaseWrites => {
-                    self.turns += usize::from(is_turn(&output));
-                    self.tasks.push_back((self.own.0, output));
+                    if is_turn(&output) {
+                        self.turns += 1;
+                    }
+                    self.tasks.push_back(Task { barrier: self.own_barrier, output });
                 }
                 Output::Persist(conf) => {
                     self.barriers += 1;
-                    let own = conf.own_state();
-                    if own != self.own.1 {
-                        self.own = (self.barriers, own);
+                    let own_state = conf.own_state();
+                    if own_state != self.own_state {
+                        self.own_state = own_state;
+                        self.own_barrier = self.barriers;
                     }
                     self.unsaved = Some(conf);
                 }
                 Output::Deliver(_) => self.queue(0, output),
-                Output::Send { ref packet, .. } if !is_promise(&packet.body) => self.queue(self.own.0, output),
+                Output::Send { ref packet, .. } if !is_promise(&packet.body) => self.queue(self.own_barrier, output),
                 Output::Connect { .. }
                 | Output::Disconnect { .. }
                 | Output::FindSeeds
                 | Output::AskReplicas
                 | Output::MeasureLoad(..)
-                | Output::Announce(_) => self.queue(self.own.0, output),
+                | Output::Announce(_) => self.queue(self.own_barrier, output),
                 Output::Send { .. }
                 | Output::StartExport { .. }
                 | Output::Drain { .. }
@@ -199,13 +217,15 @@ impl ClusterPart {
     fn queue(&mut self, barrier: u64, output: Output) {
         self.sequence += 1;
         // Outputs that need not wait keep their order.
-        self.bus.insert((barrier.max(self.persisted), self.sequence), output);
+        let place = BusPlace { barrier: barrier.max(self.persisted), sequence: self.sequence };
+        self.bus.insert(place, output);
     }
 
     /// The next output for the bus that is due once the `Persist` with the number `persisted` is on disk.
     pub fn next_for_bus(&mut self, persisted: u64) -> Option<Output> {
         self.persisted = persisted;
-        self.bus.first_entry().filter(|first| first.key().0 <= persisted).map(|first| first.remove())
+        let first = self.bus.first_entry()?;
+        if first.key().barrier <= persisted { Some(first.remove()) } else { None }
     }
 
     /// Takes the last `Persist` with its number, unless it was taken before. It includes all earlier ones.
@@ -215,12 +235,12 @@ impl ClusterPart {
 
     /// The tasks that are due once `persisted` outputs of the kind `Persist` are on disk.
     pub fn due_tasks(&self, persisted: u64) -> impl Iterator<Item = &Output> {
-        self.tasks.iter().take_while(move |(barrier, _)| *barrier <= persisted).map(|(_, task)| task)
+        self.tasks.iter().take_while(move |task| task.barrier <= persisted).map(|task| &task.output)
     }
 
     /// Takes the first of these. After one for which [`is_turn`] holds, call [`ClusterPart::end_turn`].
     pub fn next_task(&mut self, persisted: u64) -> Option<Output> {
-        self.tasks.pop_front_if(|(barrier, _)| *barrier <= persisted).map(|(_, task)| task)
+        self.tasks.pop_front_if(|task| task.barrier <= persisted).map(|task| task.output)
     }
 
     pub fn end_turn(&mut self) {
@@ -229,9 +249,9 @@ impl ClusterPart {
 
     /// Takes the first map of a new machine. It needn't wait for its `Persist`, because it says that the cluster is down.
     pub fn take_first_map(&mut self) -> std::sync::Arc<quorate_cluster::Map> {
-        let at = self.tasks.iter().position(|(_, task)| matches!(task, Output::Publish(_)));
+        let at = self.tasks.iter().position(|task| matches!(task.output, Output::Publish(_)));
         match at.and_then(|at| self.tasks.remove(at)) {
-            Some((_, Output::Publish(map))) => map,
+            Some(Task { output: Output::Publish(map), .. }) => map,
             _ => unreachable!("a new machine publishes a map"),
         }
     }

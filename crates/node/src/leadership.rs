@@ -28,7 +28,7 @@ pub struct Leadership {
     /// The obstacle that an operator must remove before this primary can lead, with the remedy.
     obstacle: Option<String>,
     /// The role has changed since the start.
-    has_turned: bool,
+    has_changed_role: bool,
     /// This server has been promoted, and has not led since.
     is_promoted: bool,
     /// A server of our shard has asked to follow this one in its present role.
@@ -67,8 +67,14 @@ pub struct Application<'a> {
 impl Leadership {
     /// `identity` is our id in the sync set and that of our shard; `None` without `sync-replication`.
     pub fn new(identity: Option<(ReplId, Option<ReplId>)>, planted: Option<Planted>) -> Leadership {
-        let shard = identity.and_then(|(_, shard)| shard).filter(|_| !Planted::StartsWithoutShard.is(planted));
-        Leadership { member: identity.map(|(member, _)| member), shard, planted, ..Leadership::default() }
+        let mut leadership = Leadership { planted, ..Leadership::default() };
+        if let Some((member, shard)) = identity {
+            leadership.member = Some(member);
+            if !Planted::StartsWithoutShard.is(planted) {
+                leadership.shard = shard;
+            }
+        }
+        leadership
     }
 
     /// Our id in the sync set, and the id of our shard, for our primary.
@@ -78,26 +84,43 @@ impl Leadership {
 
     /// Returns whether the shard is another one than before.
     pub(crate) fn set_shard(&mut self, shard: Option<ReplId>) -> bool {
-        std::mem::replace(&mut self.shard, shard) != shard
+        let is_new = self.shard != shard;
+        self.shard = shard;
+        is_new
     }
 
     /// Replication has announced our role. Returns the rule that holds until the sync set has decided, if there is a sync set.
     pub fn on_role(&mut self, leads: bool, has_changed: bool) -> Option<Rule> {
-        self.has_turned |= has_changed;
+        if has_changed {
+            self.has_changed_role = true;
+            self.has_shard_replica = false;
+        }
         self.is_promoted = leads && (self.is_promoted || has_changed);
-        self.has_shard_replica &= !has_changed;
         self.applicants.forget_requests();
-        self.member.map(|_| Rule::Closed(if leads { Closed::NoMajority } else { Closed::Follows }))
+        let reason = if leads { Closed::NoMajority } else { Closed::Follows };
+        self.member.is_some().then_some(Rule::Closed(reason))
     }
 
     pub fn on_rule(&mut self, rule: &Rule, now: Mono) {
-        let (since, waited) = self.closure.map_or((now, Duration::ZERO), |before| (before.since, before.waited));
-        (self.replicas, self.closure) = match rule {
-            Rule::Open { replicas, .. } => (Some(replicas.clone()), None),
-            Rule::Closed(Closed::Follows) => (None, None),
-            Rule::Closed(why) => (None, Some(Closure { why: *why, since, waited })),
-        };
-        self.is_promoted &= self.replicas.is_none();
+        match rule {
+            Rule::Open { replicas, .. } => {
+                self.replicas = Some(replicas.clone());
+                self.closure = None;
+                self.is_promoted = false;
+            }
+            Rule::Closed(Closed::Follows) => {
+                self.replicas = None;
+                self.closure = None;
+            }
+            Rule::Closed(why) => {
+                self.replicas = None;
+                // A new reason doesn't restart the wait.
+                match &mut self.closure {
+                    Some(closure) => closure.why = *why,
+                    None => self.closure = Some(Closure { why: *why, since: now, waited: Duration::ZERO }),
+                }
+            }
+        }
         if self.closure.is_none() {
             self.obstacle = None;
         }
@@ -115,15 +138,17 @@ impl Leadership {
             let has_shard = replica.shard.is_some() && !Planted::OverwritesMembers.is(self.planted);
             return if needs_all && has_shard { Err(KEEP_YOUR_DATA) } else { Ok(()) };
         };
-        let is_duplicate = id == own || self.applicants.is_duplicate(id, addr, application.other_lag, now);
+        let mut is_duplicate = id == own;
+        if !is_duplicate {
+            is_duplicate = self.applicants.check_duplicate(id, addr, application.other_lag, now);
+        }
         if is_duplicate && !Planted::AdmitsDuplicates.is(self.planted) {
             return Err(DUPLICATE_MEMBER);
         }
         let is_foreign = |shard: Option<ReplId>| replica.shard.is_some() && replica.shard != shard;
+        let leads_other_shard = application.view.is_some_and(|view| view.closed.is_none() && is_foreign(view.shard));
         // A node of a cluster leaves its old shard by itself.
-        if !application.is_clustered
-            && application.view.is_some_and(|view| view.closed.is_none() && is_foreign(view.shard))
-        {
+        if leads_other_shard && !application.is_clustered {
             return Err(OTHER_SHARD);
         }
         if is_foreign(self.shard) {
@@ -134,10 +159,13 @@ impl Leadership {
             ));
             return Err(KEEP_YOUR_DATA);
         }
-        self.has_shard_replica |= replica.shard.is_some();
+        if replica.shard.is_some() {
+            self.has_shard_replica = true;
+        }
         let is_member = self.replicas.as_ref().is_some_and(|replicas| replicas.contains(&id));
         let leads = self.replicas.is_some() && now < application.lease;
-        self.applicants.add(id, addr, is_member && needs_all, now);
+        let is_outdated = is_member && needs_all;
+        self.applicants.add(id, addr, is_outdated, now);
         let may_replace = !is_member && (leads || replica.shard.is_none());
         if needs_all && !may_replace { Err(KEEP_YOUR_DATA) } else { Ok(()) }
     }
@@ -169,7 +197,8 @@ impl Leadership {
     /// The error for a Sentinel's PING. A server that has lost its folder must be replaced if replicas take it for their
     /// primary. Otherwise it must look healthy, or no Sentinel would tell it which primary to follow.
     pub fn complaint(&self, now: Mono) -> Option<String> {
-        self.refusal(now).filter(|_| self.closed() != Some(Closed::NeedsReplica) || self.refuses_replica(now))
+        let must_look_healthy = self.closed() == Some(Closed::NeedsReplica) && !self.refuses_replica(now);
+        if must_look_healthy { None } else { self.refusal(now) }
     }
 
     /// Whether a replica with the data of another shard keeps asking to follow this server.
@@ -194,7 +223,7 @@ impl Leadership {
     /// Whether this primary has not been able to accept a write for a while.
     pub fn refuses(&self, now: Mono) -> bool {
         let Some(Closure { why, since, waited }) = self.closure else { return false };
-        let expects_replicas = why == Closed::NeedsReplica && self.has_turned && waited < REDIRECTION_WAIT;
+        let expects_replicas = why == Closed::NeedsReplica && self.has_changed_role && waited < REDIRECTION_WAIT;
         let stands_for_election = self.is_promoted && matches!(why, Closed::NoMajority | Closed::AwaitsPromises);
         let limit = if stands_for_election { ELECTION_WAIT } else { REFUSED_AFTER };
         !expects_replicas && (waited >= limit || now.since(since) >= UNKNOWN_AFTER)
@@ -202,7 +231,10 @@ impl Leadership {
 
     /// The error for requests about data, if this primary refuses them.
     pub fn refusal(&self, now: Mono) -> Option<String> {
-        let text = match self.closed().filter(|_| self.refuses(now))? {
+        if !self.refuses(now) {
+            return None;
+        }
+        let text = match self.closed()? {
             Closed::Follows => return None,
             Closed::NeedsReplica if self.obstacle.is_some() => {
                 "NOREPLICAS This server can't form a sync set. Nothing was done"
@@ -222,7 +254,10 @@ impl Leadership {
                 "NOREPLICAS Another server leads this shard. Nothing was done. Ask that server"
             }
         };
-        Some(self.obstacle.as_ref().map_or_else(|| text.to_owned(), |obstacle| format!("{text}. {obstacle}")))
+        match &self.obstacle {
+            Some(obstacle) => Some(format!("{text}. {obstacle}")),
+            None => Some(text.to_owned()),
+        }
     }
 }
 

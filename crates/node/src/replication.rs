@@ -108,13 +108,16 @@ impl ReplicationPart {
     /// Hands the machine one input. Each queued input is preceded by the end of the log. Returns false if none is left.
     pub fn step(&mut self, host: &impl Host) -> bool {
         let held = host.state().is_log_held();
-        let input = if std::mem::replace(&mut self.told_held, held) != held {
+        let input = if self.told_held != held {
+            self.told_held = held;
             Input::WritesHeld { held }
         } else if self.inputs.is_empty() {
             return false;
-        } else if let Some(held) = (!self.is_fed).then(|| host.backlog()).flatten() {
+        } else if !self.is_fed
+            && let Some(backlog) = host.backlog()
+        {
             self.is_fed = true;
-            Input::Fed { held }
+            Input::Fed { held: backlog }
         } else if !self.knows_writes && self.inputs[0].needs_writes() {
             self.knows_writes = true;
             Input::Wrote(host.writes())
@@ -159,11 +162,14 @@ impl ReplicationPart {
 
     fn on_role(&mut self, host: &mut impl Host, leads: bool) {
         let before = host.state();
-        self.successor = match self.successor {
-            _ if leads => Successor::None,
-            _ if before.leads() && before.hands_over => Successor::First,
-            Successor::None => Successor::None,
-            Successor::First | Successor::Later => Successor::Later,
+        self.successor = if leads {
+            Successor::None
+        } else if before.leads() && before.hands_over {
+            Successor::First
+        } else if self.successor == Successor::None {
+            Successor::None
+        } else {
+            Successor::Later
         };
         host.tell_lease(lease::Input::Role { leads });
         host.tell_commit_point(leads);

@@ -97,9 +97,9 @@ pub struct SyncSetPart {
     /// Outputs that wait for the file.
     blocked: VecDeque<Output>,
     /// The number of the last state that the host has got.
-    states: u64,
-    /// The machine's last [`Output::Save`] until it is durable: the number of its state, and the machine's number for it.
-    saving: Option<(u64, u64)>,
+    last_state: u64,
+    /// The machine's last [`Output::Save`] until it is durable.
+    saving: Option<PendingSave>,
     /// The shard of each request that has no answer yet.
     asked: BTreeMap<RequestId, ReplId>,
     held: HeldAnswers<Output>,
@@ -122,12 +122,19 @@ pub struct SyncSetPart {
     pub planted: Option<Planted>,
 }
 
+struct PendingSave {
+    /// The number under which the host has got the state.
+    state: u64,
+    /// The machine's number for it.
+    number: u64,
+}
+
 impl SyncSetPart {
     pub fn new(machine: SyncSet) -> SyncSetPart {
         SyncSetPart {
             machine,
             blocked: VecDeque::new(),
-            states: 0,
+            last_state: 0,
             saving: None,
             asked: BTreeMap::new(),
             held: HeldAnswers::default(),
@@ -161,7 +168,10 @@ impl SyncSetPart {
     pub fn wakes_at(&self, now: Mono) -> Mono {
         let next_report = if self.owes_report { now } else { self.reported_at + self.pace() };
         let due = if self.blocked.is_empty() { next_report } else { now + BEAT };
-        self.machine.poll_timeout().map_or(due, |(at, _)| at.min(due))
+        match self.machine.poll_timeout() {
+            Some((timeout, _)) => timeout.min(due),
+            None => due,
+        }
     }
 
     fn pace(&self) -> Duration {
@@ -187,7 +197,9 @@ impl SyncSetPart {
         match &mut order {
             Input::Loaded { is_intact } => {
                 self.is_loaded = true;
-                *is_intact |= Planted::TrustsSettings.is(self.planted) && host.durable_end().is_some();
+                if Planted::TrustsSettings.is(self.planted) && host.durable_end().is_some() {
+                    *is_intact = true;
+                }
             }
             Input::Lead { .. } | Input::Follow | Input::Leave { .. } => self.leader = None,
             _ => {}
@@ -197,18 +209,21 @@ impl SyncSetPart {
 
     /// Hands in a timeout if one is due, or tries the file again.
     pub fn tick(&mut self, host: &mut impl Host) {
-        if self.machine.poll_timeout().is_some_and(|(at, _)| at <= host.now().mono) || !self.blocked.is_empty() {
+        let is_timeout_due = self.machine.poll_timeout().is_some_and(|(at, _)| at <= host.now().mono);
+        if is_timeout_due || !self.blocked.is_empty() {
             self.take(host, Input::Timeout);
         }
     }
 
     pub fn is_beat_due(&self, now: Mono) -> bool {
+        let is_report_due = self.owes_report || now.since(self.reported_at) >= self.pace();
         // A report must not seem to be about a rule that waits for the file.
-        (self.owes_report || now.since(self.reported_at) >= self.pace()) && self.blocked.is_empty()
+        is_report_due && self.blocked.is_empty()
     }
 
     pub fn beat(&mut self, host: &mut impl Host, now: Mono) {
-        let passed = now.since(std::mem::replace(&mut self.reported_at, now));
+        let passed = now.since(self.reported_at);
+        self.reported_at = now;
         self.report(host);
         self.follow_cluster(host);
         let now = host.now().mono;
@@ -217,7 +232,8 @@ impl SyncSetPart {
             leadership.count_wait(passed.min(2 * BEAT));
             leadership.refuses(now)
         });
-        if refuses && !std::mem::replace(&mut self.has_refused, true) {
+        if refuses && !self.has_refused {
+            self.has_refused = true;
             host.perform(Action::Refuse);
         }
     }
@@ -229,22 +245,28 @@ impl SyncSetPart {
         if is_used {
             self.used_at = now;
         }
-        let (applicants, outdated) =
-            host.leadership(|own| (own.applicants.recent(now), own.applicants.take_outdated()));
+        let (applicants, outdated) = host.leadership(|leadership| {
+            let recent = leadership.applicants.recent(now);
+            let outdated = leadership.applicants.take_outdated();
+            (recent, outdated)
+        });
         for (id, addr) in outdated {
             // After a power failure, its old link may still be open.
             replicas.retain(|replica| replica.id != id);
-            if self.machine.view().sync.iter().any(|member| member.0 == id) {
+            if self.machine.view().has_member(id) {
                 replicas.push(Replica { id, addr, is_online: false, acked: Offset(0), is_heard: true });
             }
         }
-        self.primary = host.primary().or(self.primary.take());
+        if let Some(primary) = host.primary() {
+            self.primary = Some(primary);
+        }
         let witnesses = self.witnesses.look(host, now);
         let state = host.state();
         // A server that has started without files has no log, and must still say that it has nothing.
         let is_known = self.is_loaded && (has_log || !state.is_loading);
+        let end = if has_log { offset } else { Offset(0) };
         let report = Report {
-            at: is_known.then(|| Position { history: history.id(), end: if has_log { offset } else { Offset(0) } }),
+            at: is_known.then(|| Position { history: history.id(), end }),
             previous: history.previous().map(|(id, _)| id),
             committed: committed.unwrap_or(offset),
             replicas,
@@ -261,8 +283,9 @@ impl SyncSetPart {
     /// Leaves the shard if the cluster has moved this node to another one, and retires voters that it has forgotten.
     fn follow_cluster(&mut self, host: &mut impl Host) {
         let has_other_data = matches!(host.state().role, Role::Replica(LinkState { has_history: false, .. }));
-        let has_shard = matches!(host.leadership(|own| own.identity()), Some((_, Some(_))));
-        if self.is_loaded && has_shard && has_other_data && host.cluster(Cluster::has_foreign_data) == Some(true) {
+        let has_shard = own_shard(host).is_some();
+        let may_have_moved = self.is_loaded && has_shard && has_other_data;
+        if may_have_moved && host.cluster(Cluster::has_foreign_data) == Some(true) {
             self.take(host, Input::Leave { leads: false });
         }
         for voter in self.witnesses.forgotten_voters(&self.machine) {
@@ -277,74 +300,85 @@ impl SyncSetPart {
                 self.committed.insert(*by, *committed);
                 // A replica looks at its data as often as its leader does.
                 let is_behind = host.now().mono.since(self.reported_at) >= BEAT && !host.state().leads();
-                self.owes_report |= is_behind && committed.history == host.history();
+                if is_behind && committed.history == host.history() {
+                    self.owes_report = true;
+                }
             }
             // The answer waits for a report, and the next requests of that server wait for the answer.
             Input::Asked { request, .. } if request.is_question() => {
                 self.owes_report = true;
                 // Only a leader with a lease says how much it has.
-                if host.leadership(|own| own.identity()).is_some_and(|(_, shard)| shard == Some(request.shard())) {
+                if own_shard(host) == Some(request.shard()) {
                     self.used_at = host.now().mono;
                 }
             }
             _ => {}
         }
-        let mut about = None;
+        let mut asked_shard = None;
         if let Input::Asked { by, request } = &input {
             self.asked.insert(*by, request.shard());
-            about = Some(request.shard());
+            asked_shard = Some(request.shard());
         }
         self.machine.handle(host.now(), input);
-        self.sort(host, about);
+        self.route_outputs(host, asked_shard);
         self.perform_all(host);
         self.collect_saved(host);
         // Like REPLICAOF, this has to wait until the dataset is loaded.
-        if let Some(to) = self.leader.take_if(|_| !host.state().is_loading) {
+        if let Some(leader) = &self.leader
+            && !host.state().is_loading
+        {
+            let to = leader.clone();
+            self.leader = None;
             host.perform(Action::Follow(replication::Order::Follow { to, by: replication::Authority::Standing }));
         }
     }
 
-    /// Takes the machine's outputs. `about` is the shard of the request that has caused them.
-    fn sort(&mut self, host: &mut impl Host, about: Option<ReplId>) {
+    /// Takes the machine's outputs. `asked_shard` is the shard of the request that has caused them.
+    fn route_outputs(&mut self, host: &mut impl Host, asked_shard: Option<ReplId>) {
         while let Some(output) = self.machine.poll_output() {
-            let output = match output {
-                Output::Store(saved) => match about.filter(|shard| self.is_only_witness(host, *shard, &saved)) {
-                    Some(shard) => {
+            match output {
+                Output::Store(saved) => {
+                    if let Some(shard) = asked_shard
+                        && self.is_only_witness(host, shard, &saved)
+                    {
                         let number = self.save(host, saved);
                         self.held.on_changed(shard, number);
-                        None
+                    } else {
+                        self.queue(host, Output::Store(saved));
                     }
-                    None => Some(Output::Store(saved)),
-                },
-                Output::Answer { by, .. } => match self.asked.remove(&by) {
-                    Some(shard) => self.held.pass(shard, output),
-                    None => Some(output),
-                },
-                _ => Some(output),
-            };
-            if let Some(output) = output {
-                self.queue(host, output);
+                }
+                Output::Answer { by, .. } => {
+                    let ready = match self.asked.remove(&by) {
+                        Some(shard) => self.held.pass(shard, output),
+                        None => Some(output),
+                    };
+                    if let Some(answer) = ready {
+                        self.queue(host, answer);
+                    }
+                }
+                _ => self.queue(host, output),
             }
         }
     }
 
     /// Whether a request about `shard` has left this server's own shard as it was.
     fn is_only_witness(&self, host: &mut impl Host, shard: ReplId, saved: &Saved) -> bool {
-        let own = host.leadership(|own| own.identity()).and_then(|(_, own)| own);
+        let own = own_shard(host);
         self.blocked.is_empty() && own != Some(shard) && saved.shard == own
     }
 
     fn save(&mut self, host: &mut impl Host, saved: Saved) -> u64 {
-        self.states += 1;
-        host.save(self.states, saved);
-        self.states
+        self.last_state += 1;
+        host.save(self.last_state, saved);
+        self.last_state
     }
 
     /// Goes on with everything that has waited for a state which is durable now.
     fn collect_saved(&mut self, host: &mut impl Host) {
-        while let Some((_, number)) = self.saving.take_if(|(state, _)| *state <= host.saved()) {
+        while let Some(PendingSave { number, .. }) = self.saving.take_if(|pending| pending.state <= host.saved()) {
             self.machine.handle(host.now(), Input::Saved { number });
-            self.sort(host, None);
+            let asked_shard = None;
+            self.route_outputs(host, asked_shard);
         }
         for answer in self.held.on_saved(host.saved()) {
             self.queue(host, answer);
@@ -363,9 +397,11 @@ impl SyncSetPart {
     fn perform_all(&mut self, host: &mut impl Host) {
         while let Some(output) = self.blocked.pop_front() {
             if let Output::Store(saved) = &output {
-                self.states += 1;
-                if !host.store(self.states, saved) {
-                    return self.blocked.push_front(output);
+                self.last_state += 1;
+                let is_durable = host.store(self.last_state, saved);
+                if !is_durable {
+                    self.blocked.push_front(output);
+                    return;
                 }
             }
             if let Some(action) = self.relay(host, output) {
@@ -374,23 +410,32 @@ impl SyncSetPart {
         }
     }
 
+    /// Applies an output to this part. Returns the action that the host must perform for it.
     fn relay(&mut self, host: &mut impl Host, output: Output) -> Option<Action> {
         match output {
-            Output::Store(saved) => host.leadership(|own| own.set_shard(saved.shard)).then_some(Action::Reconfigure),
+            Output::Store(saved) => {
+                let is_new_shard = host.leadership(|leadership| leadership.set_shard(saved.shard));
+                is_new_shard.then_some(Action::Reconfigure)
+            }
             Output::Save { number, saved } => {
-                self.saving = Some((self.save(host, saved), number));
+                let state = self.save(host, saved);
+                self.saving = Some(PendingSave { state, number });
                 None
             }
             Output::Send { to, mut request } => {
                 // Clients of replicas read what a proposal calls committed. If our own replies wait for the disk, these must, too.
-                if let (Request::Propose { committed, .. }, Some(end)) = (&mut request, host.durable_end()) {
-                    committed.end = committed.end.min(end);
+                if let Some(durable_end) = host.durable_end()
+                    && let Request::Propose { committed, .. } = &mut request
+                {
+                    committed.end = committed.end.min(durable_end);
                 }
                 Some(Action::Send { to, request })
             }
             Output::Answer { by, reply } => {
                 // If the other member leads, its report about committed data is for our clients, too.
-                if let (Some(committed), Verdict::Accepted { .. }) = (self.committed.remove(&by), &reply.verdict)
+                let committed = self.committed.remove(&by);
+                if let Some(committed) = committed
+                    && matches!(reply.verdict, Verdict::Accepted { .. })
                     && !host.state().leads()
                     && host.history() == committed.history
                 {
@@ -410,15 +455,22 @@ impl SyncSetPart {
                 self.leader = Some(at);
                 None
             }
-            Output::Resume => (!host.state().hands_over).then_some(Action::Resume),
+            Output::Resume if host.state().hands_over => None,
+            Output::Resume => Some(Action::Resume),
             Output::Announce(event) => Some(Action::Announce(event)),
         }
     }
 }
 
+/// The shard whose data this server has.
+fn own_shard(host: &mut impl Host) -> Option<ReplId> {
+    let (_, shard) = host.leadership(|leadership| leadership.identity())?;
+    shard
+}
+
 /// Whether the server with the id `own` has all acknowledged writes, as far as it knows, or at least more of them than its primary.
 pub fn has_all_writes(view: &View, own: ReplId) -> bool {
-    (view.is_complete && view.sync.iter().any(|(id, _)| *id == own)) || view.has_more_than_primary
+    (view.is_complete && view.has_member(own)) || view.has_more_than_primary
 }
 
 /// Decides about SYNCSET FORCE. Returns the input that begins the election.
@@ -446,16 +498,17 @@ pub fn retirement(
     min_replicas: usize,
     is_named: impl Fn(&Addr) -> bool,
 ) -> Result<Input, &'static str> {
-    let view = view
-        .filter(|view| view.lease.is_some())
-        .ok_or("ERR Only the leader of a shard can retire a voter. See SYNCSET INFO")?;
-    let voter = view.voters.iter().find(|voter| is_named(&voter.addr));
-    let voter = voter.ok_or("ERR No voter has this address. SYNCSET INFO lists them as HOST:PORT")?.id;
-    if voter == own {
+    let Some(view) = view.filter(|view| view.lease.is_some()) else {
+        return Err("ERR Only the leader of a shard can retire a voter. See SYNCSET INFO");
+    };
+    let Some(voter) = view.voters.iter().find(|voter| is_named(&voter.addr)) else {
+        return Err("ERR No voter has this address. SYNCSET INFO lists them as HOST:PORT");
+    };
+    if voter.id == own {
         return Err("ERR The leader can't retire itself. Hand over to a replica first");
     }
-    if view.sync.iter().any(|(id, _)| *id == voter) && view.sync.len() - 1 <= min_replicas {
+    if view.has_member(voter.id) && view.sync.len() - 1 <= min_replicas {
         return Err("ERR min-sync-replicas needs this member. Add another replica first");
     }
-    Ok(Input::Retire { voter, stays_out: RETIRED_FOR })
+    Ok(Input::Retire { voter: voter.id, stays_out: RETIRED_FOR })
 }

@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 
 use quorate_stdx::{Offset, ReplId};
 
-use crate::{Addr, Data, Membership, Replica, Report};
+use crate::{Addr, Data, Membership, MembershipNumber, Replica, Report};
 
 #[derive(Debug, Default)]
 pub(crate) struct Answers {
-    by: BTreeMap<ReplId, Answer>,
-    memberships: BTreeMap<(u64, u64), Membership>,
+    by_voter: BTreeMap<ReplId, Answer>,
+    memberships: BTreeMap<MembershipNumber, Membership>,
 }
 
 #[derive(Debug)]
@@ -26,7 +26,7 @@ struct Answer {
     /// The voter's term at the time of the answer.
     term: u64,
     /// The number of the newest membership that the voter has stored.
-    stored: (u64, u64),
+    stored: MembershipNumber,
     data: Option<Data>,
 }
 
@@ -41,24 +41,27 @@ impl Answers {
         membership: Option<&Membership>,
         data: Option<Data>,
     ) -> bool {
-        let stored = membership.map_or((0, 0), Membership::number);
-        self.by.insert(by, Answer { from: from.clone(), term, stored, data });
+        let stored = membership.map(Membership::number).unwrap_or_default();
+        self.by_voter.insert(by, Answer { from: from.clone(), term, stored, data });
         let Some(membership) = membership else { return false };
         let is_new = !self.memberships.contains_key(&stored);
-        self.memberships.entry(stored).or_insert_with(|| membership.clone());
+        if is_new {
+            self.memberships.insert(stored, membership.clone());
+        }
         is_new
     }
 
     /// Whether the leader of this membership has answered with a valid lease. Without one, it reports no complete data.
     pub(crate) fn leads(&self, membership: &Membership) -> bool {
-        self.by.get(&membership.leader).is_some_and(|answer| answer.data.is_some_and(|data| data.is_complete))
+        let data = self.by_voter.get(&membership.leader).and_then(|answer| answer.data);
+        data.is_some_and(|data| data.is_complete)
     }
 
     /// A membership with the current addresses of its voters.
     pub(crate) fn located(&self, membership: &Membership) -> Membership {
         let mut located = membership.clone();
         for (id, addr) in &mut located.voters {
-            if let Some(answer) = self.by.get(id) {
+            if let Some(answer) = self.by_voter.get(id) {
                 addr.clone_from(&answer.from);
             }
         }
@@ -67,21 +70,30 @@ impl Answers {
 
     /// The highest term of all answers.
     pub(crate) fn term(&self) -> u64 {
-        self.by.values().map(|answer| answer.term).max().unwrap_or(0)
+        self.by_voter.values().map(|answer| answer.term).max().unwrap_or(0)
     }
 
-    /// The voters of all memberships, at their current addresses. With `is_again`, this includes those that have answered.
-    pub(crate) fn voters(&self, is_again: bool) -> BTreeMap<ReplId, Addr> {
-        let all = self.memberships.values().flat_map(|membership| &membership.voters);
-        let wanted = all.filter(|(id, _)| is_again || !self.by.contains_key(*id));
-        wanted.map(|(id, addr)| (*id, self.by.get(id).map_or(addr, |answer| &answer.from).clone())).collect()
+    /// The voters of all memberships, at their current addresses.
+    pub(crate) fn voters(&self) -> BTreeMap<ReplId, Addr> {
+        let mut voters = BTreeMap::new();
+        for membership in self.memberships.values() {
+            voters.extend(self.located(membership).voters);
+        }
+        voters
+    }
+
+    /// The voters of all memberships that have not answered.
+    pub(crate) fn silent_voters(&self) -> BTreeMap<ReplId, Addr> {
+        let mut voters = self.voters();
+        voters.retain(|id, _| !self.by_voter.contains_key(id));
+        voters
     }
 
     /// The newest membership that a majority of its voters has stored; `None` if too few have answered.
     pub(crate) fn holding(&self) -> Option<&Membership> {
         self.memberships.values().rev().find(|membership| {
             let number = membership.number();
-            self.count(membership, |stored| stored >= number) >= membership.majority()
+            self.count_voters(membership, |stored| stored >= number) >= membership.majority()
         })
     }
 
@@ -90,39 +102,45 @@ impl Answers {
     pub(crate) fn standing(&self, may_lead: impl Fn(&Membership) -> bool) -> Option<&Membership> {
         self.memberships.values().rev().find(|membership| {
             let number = membership.number();
-            may_lead(membership) && self.count(membership, |stored| stored <= number) >= membership.majority()
+            may_lead(membership) && self.count_voters(membership, |stored| stored <= number) >= membership.majority()
         })
     }
 
-    fn count(&self, membership: &Membership, fits: impl Fn((u64, u64)) -> bool) -> usize {
-        let answers = membership.voters.keys().filter_map(|id| self.by.get(id));
+    /// The newest membership for which a majority would vote, whichever server stands with it.
+    pub(crate) fn newest_standing(&self) -> Option<&Membership> {
+        self.standing(|_| true)
+    }
+
+    /// The number of voters of `membership` that have answered, and whose stored membership `fits`.
+    fn count_voters(&self, membership: &Membership, fits: impl Fn(MembershipNumber) -> bool) -> usize {
+        let answers = membership.voters.keys().filter_map(|id| self.by_voter.get(id));
         answers.filter(|answer| fits(answer.stored)).count()
     }
 
     /// The data of a server, if its answer is of this term or a later one.
     fn data(&self, id: &ReplId, term: u64) -> Option<Data> {
-        self.by.get(id).filter(|answer| answer.term >= term)?.data
+        let answer = self.by_voter.get(id)?;
+        if answer.term >= term { answer.data } else { None }
     }
 
     /// Whether a complete member of `base` has a prefix of the data `own`, so that these have every committed write. Only
     /// answers of this term or a later one count.
-    pub(crate) fn contain_a_member(&self, base: &Membership, own: &Data, term: u64) -> bool {
+    pub(crate) fn has_member_with_prefix(&self, base: &Membership, own: &Data, term: u64) -> bool {
         let is_prefix = |data: Data| data.is_complete && data.at.history == own.at.history && data.at.end <= own.at.end;
         base.sync.iter().any(|member| self.data(member, term).is_some_and(is_prefix))
     }
 
-    /// Whether all members have lost data. The server `id` has the data `own`. Only answers of this term or a later one
-    /// count. A silent member has lost its folder if one of our replicas has its address and another id. Any other server there
-    /// proves nothing, because addresses are used again.
-    pub(crate) fn have_all_lost(&self, id: ReplId, own: &Data, term: u64, report: &Report) -> bool {
-        let data = |member: &ReplId| if *member == id { Some(*own) } else { self.data(member, term) };
+    /// Whether all members have lost data. The server `own_id` has the data `own`. Only answers of this term or a later one
+    /// count.
+    pub(crate) fn have_all_lost(&self, own_id: ReplId, own: &Data, term: u64, report: &Report) -> bool {
         let has_lost = |membership: &Membership, member: &ReplId| {
-            let is_successor = |new: &Replica| new.id != *member && membership.voters.get(member) == Some(&new.addr);
-            let is_replaced = !self.by.contains_key(member) && report.replicas.iter().any(is_successor);
-            is_replaced || data(member).is_some_and(|data| !data.is_complete)
+            let data = if *member == own_id { Some(*own) } else { self.data(member, term) };
+            data.is_some_and(|data| !data.is_complete) || self.has_lost_folder(membership, member, report)
         };
         if self.holding().is_some() {
-            return self.counting().all(|membership| membership.sync.iter().all(|member| has_lost(membership, member)));
+            let have_members_lost =
+                |membership: &Membership| membership.sync.iter().all(|member| has_lost(membership, member));
+            return self.counting().all(have_members_lost);
         }
         // A lost folder may have been part of the majority, so the answers may never show which membership holds. Then each
         // voter that can have data counts as a member.
@@ -132,7 +150,16 @@ impl Answers {
         let have_voters_lost = |membership: &Membership| {
             membership.voters.keys().all(|voter| is_witness(membership, voter) || has_lost(membership, voter))
         };
-        self.standing(|_| true).is_some() && self.memberships.values().all(have_voters_lost)
+        self.newest_standing().is_some() && self.memberships.values().all(have_voters_lost)
+    }
+
+    /// A silent member has lost its folder if one of our replicas has its address and another id. Any other server there
+    /// proves nothing, because addresses are used again.
+    fn has_lost_folder(&self, membership: &Membership, member: &ReplId, report: &Report) -> bool {
+        let is_silent = !self.by_voter.contains_key(member);
+        let addr = membership.voters.get(member);
+        let is_successor = |replica: &Replica| replica.id != *member && addr == Some(&replica.addr);
+        is_silent && report.replicas.iter().any(is_successor)
     }
 
     pub(crate) fn is_member(&self, id: ReplId) -> bool {
@@ -141,7 +168,7 @@ impl Answers {
 
     /// The end of a server's data that may have been acknowledged. Outside of the sync set, a server may have writes of a
     /// deposed leader, which don't count.
-    fn worth(&self, id: ReplId, data: &Data) -> Offset {
+    fn counted_end(&self, id: ReplId, data: &Data) -> Offset {
         let term = self.holding().map_or(0, |holding| holding.term);
         match data.provenance {
             Some(provenance) if provenance.term < term && !self.is_member(id) => provenance.committed,
@@ -149,37 +176,49 @@ impl Answers {
         }
     }
 
-    /// The server with the most data of those that pass `counts`, if it has more than the server `id` with the data `own`.
-    pub(crate) fn richer(&self, id: ReplId, own: &Data, counts: impl Fn(ReplId) -> bool) -> Option<&Addr> {
-        let others = self.by.iter().filter(|(other, _)| counts(**other));
-        let worths = others.filter_map(|(other, answer)| Some((self.worth(*other, &answer.data?), &answer.from)));
-        worths.max().filter(|(worth, _)| *worth > self.worth(id, own)).map(|(_, addr)| addr)
+    /// The server with the most data of those that pass `counts`, if it has more than the server `own_id` with the data `own`.
+    pub(crate) fn server_with_more(
+        &self,
+        own_id: ReplId,
+        own: &Data,
+        counts: impl Fn(ReplId) -> bool,
+    ) -> Option<&Addr> {
+        let servers = self.by_voter.iter().filter(|(id, _)| counts(**id));
+        let ends = servers.filter_map(|(id, answer)| {
+            let end = self.counted_end(*id, &answer.data?);
+            Some((end, &answer.from))
+        });
+        let (highest_end, addr) = ends.max()?;
+        (highest_end > self.counted_end(own_id, own)).then_some(addr)
     }
 
     /// Whether a server has data of the last leader that are committed beyond `end`.
     pub(crate) fn know_committed_beyond(&self, end: Offset) -> bool {
         let Some(holding) = self.holding() else { return false };
-        let mut provenances = self.by.values().filter_map(|answer| answer.data?.provenance);
+        let mut provenances = self.by_voter.values().filter_map(|answer| answer.data?.provenance);
         provenances.any(|provenance| provenance.term >= holding.term && provenance.committed > end)
     }
 
     /// The addresses of the voters that count and have not answered.
     pub(crate) fn missing(&self) -> impl Iterator<Item = &Addr> {
         let voters = self.counting().flat_map(|membership| &membership.voters);
-        let is_replaced = |addr: &Addr| self.by.values().any(|answer| answer.from == *addr);
-        voters.filter(move |(id, addr)| !self.by.contains_key(*id) && !is_replaced(addr)).map(|(_, addr)| addr)
+        let silent = voters.filter(|(id, _)| !self.by_voter.contains_key(*id));
+        let is_replaced = |addr: &Addr| self.by_voter.values().any(|answer| answer.from == *addr);
+        silent.map(|(_, addr)| addr).filter(move |addr| !is_replaced(addr))
     }
 
     /// The addresses of the voters that count, pass `may_load`, and have answered without data.
     pub(crate) fn without_data(&self, may_load: impl Fn(ReplId) -> bool) -> impl Iterator<Item = &Addr> {
-        let voters = self.counting().flat_map(|membership| membership.voters.keys()).filter(move |id| may_load(**id));
-        voters.filter_map(|id| self.by.get(id)).filter(|answer| answer.data.is_none()).map(|answer| &answer.from)
+        let voters = self.counting().flat_map(|membership| membership.voters.keys());
+        let answers = voters.filter(move |id| may_load(**id)).filter_map(|id| self.by_voter.get(id));
+        answers.filter(|answer| answer.data.is_none()).map(|answer| &answer.from)
     }
 
     /// The membership that holds, and all newer ones. Their members may have the only copy of a committed write.
     pub(crate) fn counting(&self) -> impl Iterator<Item = &Membership> {
-        let first = self.holding().map(Membership::number);
-        self.memberships.values().filter(move |membership| first.is_some_and(|first| membership.number() >= first))
+        let holding = self.holding().map(Membership::number);
+        let counts = move |membership: &&Membership| holding.is_some_and(|holding| membership.number() >= holding);
+        self.memberships.values().filter(counts)
     }
 }
 
@@ -196,11 +235,15 @@ pub(crate) mod tests {
         Addr { host: name.to_string(), port: 1 }
     }
 
-    pub(crate) fn membership(number: (u64, u64), leader: char, sync: &str, voters: &str) -> Membership {
+    pub(crate) fn number(term: u64, version: u64) -> MembershipNumber {
+        MembershipNumber { term, version }
+    }
+
+    pub(crate) fn membership((term, version): (u64, u64), leader: char, sync: &str, voters: &str) -> Membership {
         Membership {
             shard: ReplId::NONE,
-            term: number.0,
-            version: number.1,
+            term,
+            version,
             leader: id(leader),
             sync: sync.chars().map(id).collect(),
             voters: voters.chars().map(|name| (id(name), addr(name))).collect(),
@@ -223,16 +266,16 @@ pub(crate) mod tests {
     #[test]
     fn a_membership_that_never_held_excludes_no_candidate() {
         let answers = unheard_removal();
-        assert_eq!(answers.holding().unwrap().number(), (1, 5));
-        assert_eq!(answers.standing(|membership| membership.sync.contains(&id('b'))).unwrap().number(), (1, 5));
-        assert_eq!(answers.standing(|_| true).unwrap().number(), (1, 6));
+        assert_eq!(answers.holding().unwrap().number(), number(1, 5));
+        assert_eq!(answers.standing(|membership| membership.sync.contains(&id('b'))).unwrap().number(), number(1, 5));
+        assert_eq!(answers.newest_standing().unwrap().number(), number(1, 6));
     }
 
     #[test]
     fn a_membership_that_holds_excludes_the_removed_member() {
         let mut answers = unheard_removal();
         answers.add(id('c'), &addr('c'), 1, Some(&membership((1, 6), 'a', "a", "abc")), None);
-        assert_eq!(answers.holding().unwrap().number(), (1, 6));
+        assert_eq!(answers.holding().unwrap().number(), number(1, 6));
         assert!(answers.standing(|membership| membership.sync.contains(&id('b'))).is_none());
     }
 
@@ -240,8 +283,8 @@ pub(crate) mod tests {
     fn a_minority_decides_nothing() {
         let mut answers = Answers::default();
         answers.add(id('a'), &addr('a'), 1, Some(&membership((1, 5), 'a', "ab", "abc")), None);
-        assert!(answers.holding().is_none() && answers.standing(|_| true).is_none());
-        assert_eq!(answers.voters(false).into_keys().collect::<Vec<_>>(), [id('b'), id('c')]);
+        assert!(answers.holding().is_none() && answers.newest_standing().is_none());
+        assert_eq!(answers.silent_voters().into_keys().collect::<Vec<_>>(), [id('b'), id('c')]);
     }
 
     /// The member that a proposal would remove still has its data, so the proposer must not lead with less.
@@ -252,8 +295,8 @@ pub(crate) mod tests {
         assert!(!answers.have_all_lost(id('a'), &own, 0, &Report::default()));
         answers.add(id('b'), &addr('b'), 1, Some(&membership((1, 5), 'a', "ab", "abc")), lost(7));
         assert!(answers.have_all_lost(id('a'), &own, 0, &Report::default()));
-        assert_eq!(answers.richer(id('a'), &own, |_| true), None);
-        assert_eq!(answers.richer(id('a'), &lost(6).unwrap(), |_| true), Some(&addr('b')));
+        assert_eq!(answers.server_with_more(id('a'), &own, |_| true), None);
+        assert_eq!(answers.server_with_more(id('a'), &lost(6).unwrap(), |_| true), Some(&addr('b')));
         assert!(!answers.have_all_lost(id('a'), &own, 2, &Report::default()), "the answers are too old");
     }
 
@@ -281,7 +324,11 @@ pub(crate) mod tests {
             let provenance = Some(Provenance { term, committed: Offset(committed) });
             answers.add(id('a'), &addr('a'), 3, Some(&alone), None);
             answers.add(id('b'), &addr('b'), 3, Some(&alone), lost(100).map(|data| Data { provenance, ..data }));
-            assert_eq!(answers.richer(id('a'), &lost(7).unwrap(), |_| true).is_some(), is_richer, "{provenance:?}");
+            assert_eq!(
+                answers.server_with_more(id('a'), &lost(7).unwrap(), |_| true).is_some(),
+                is_richer,
+                "{provenance:?}"
+            );
         }
     }
 }

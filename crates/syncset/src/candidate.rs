@@ -31,6 +31,8 @@ use crate::{Addr, BEAT, Closed, Event, Membership, Reply, Request, Timer, Verdic
 
 /// Maximum number of possible voters that are asked in each round.
 const STRANGERS_MAX: usize = 8;
+/// As the lowest term of a comparison, it lets all answers count.
+const ANY_TERM: u64 = 0;
 
 #[derive(Debug, Default)]
 pub(crate) struct Candidate {
@@ -41,23 +43,23 @@ pub(crate) struct Candidate {
     /// When a server with more data has answered last. The next round may not have its answer yet.
     outdone_at: Option<Mono>,
     /// The term in which it has led before it was outvoted. No leader of an earlier one can lead any more.
-    led: u64,
+    led_term: u64,
     /// The last obstacle that the log file names.
-    told: Option<Event>,
+    announced: Option<Event>,
     /// When it first found that it may lack committed writes.
     incomplete_at: Option<Mono>,
     /// It leads with the data that it has. If no majority elects it before this time, it founds a shard of its own.
-    forced: Option<Mono>,
+    forced_deadline: Option<Mono>,
     answers: Answers,
     election: Option<Election>,
     /// The highest term of all replies.
-    heard: u64,
+    heard_term: u64,
     /// It sends nothing before the next round.
     is_resting: bool,
     /// The next repetition.
-    beat: Mono,
+    next_beat: Mono,
     /// The end of this round.
-    until: Mono,
+    round_end: Mono,
 }
 
 #[derive(Debug)]
@@ -67,12 +69,18 @@ struct Election {
     term: u64,
     /// The voters that have voted for us, with the end of their promises to the previous leader.
     votes: BTreeMap<ReplId, Mono>,
-    /// The promises had expired before this election began.
-    is_second: bool,
+    attempt: Attempt,
     /// A voter has refused, so this term is lost or `base` is too old.
     is_refused: bool,
     /// Votes that come until then count.
     until: Mono,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    First,
+    /// The promises had expired before this election began.
+    Second,
 }
 
 impl Election {
@@ -81,76 +89,92 @@ impl Election {
         let known = self.votes.entry(by).or_insert(end);
         *known = end.min(*known);
     }
+
+    /// When the promises to the previous leader have ended at a majority; `None` until a majority has voted for us.
+    fn promises_end(&self) -> Option<Mono> {
+        let mut ends: Vec<Mono> = self.base.voters.keys().filter_map(|id| self.votes.get(id).copied()).collect();
+        ends.sort_unstable();
+        ends.get(self.base.majority() - 1).copied()
+    }
+}
+
+/// Asks these voters, except our own, for their membership and their data.
+fn ask_to_compare(core: &mut Core, voters: BTreeMap<ReplId, Addr>) {
+    let Some(shard) = core.shard() else { return };
+    for (id, addr) in voters {
+        if id != core.id() {
+            core.send(addr, Request::Compare { shard });
+        }
+    }
 }
 
 impl Candidate {
     pub(crate) fn new(core: &mut Core, now: Mono, takes_over: bool) -> Candidate {
         let mut candidate = Candidate { takes_over, ..Candidate::idle(now) };
-        candidate.begin(core, now);
+        candidate.begin_round(core, now);
         candidate
     }
 
     pub(crate) fn forced(core: &mut Core, now: Mono) -> Candidate {
-        Candidate { forced: Some(now + FORCED_WAIT), ..Candidate::new(core, now, true) }
+        let takes_over = true;
+        let mut candidate = Candidate::new(core, now, takes_over);
+        candidate.forced_deadline = Some(now + FORCED_WAIT);
+        candidate
     }
 
-    /// The leader of the term `led` has met the higher one `heard`. Voters that know that one follow only a leader with an even
+    /// The leader of `led_term` has met the higher `heard_term`. Voters that know that term follow only a leader with an even
     /// higher one.
-    pub(crate) fn outvoted(core: &mut Core, now: Mono, led: u64, heard: u64) -> Candidate {
-        let mut candidate = Candidate { led, heard, ..Candidate::idle(now) };
-        candidate.rest(now, OUTVOTED_REST + core.jitter(CANDIDATE_ROUND));
+    pub(crate) fn outvoted(core: &mut Core, now: Mono, led_term: u64, heard_term: u64) -> Candidate {
+        let mut candidate = Candidate { led_term, heard_term, ..Candidate::idle(now) };
+        let pause = OUTVOTED_REST + core.jitter(CANDIDATE_ROUND);
+        candidate.rest(now, pause);
         candidate
     }
 
     fn idle(now: Mono) -> Candidate {
-        Candidate { since: now, beat: now, until: now, ..Candidate::default() }
+        Candidate { since: now, next_beat: now, round_end: now, ..Candidate::default() }
     }
 
     fn rest(&mut self, now: Mono, time: Duration) {
         self.answers = Answers::default();
         self.election = None;
         self.is_resting = true;
-        self.until = now + time;
-        self.beat = self.until;
+        self.round_end = now + time;
+        self.next_beat = self.round_end;
     }
 
-    fn begin(&mut self, core: &mut Core, now: Mono) {
+    fn begin_round(&mut self, core: &mut Core, now: Mono) {
         self.answers = Answers::default();
         self.election = None;
         self.is_resting = false;
-        self.go_on(core, now);
+        self.extend_round(core, now);
         self.ask_strangers(core);
     }
 
     /// Extends the round. A voter with a slow disk hasn't stored its vote yet, and a new term would be one more write.
-    fn go_on(&mut self, core: &mut Core, now: Mono) {
-        self.until = now + CANDIDATE_ROUND + core.jitter(CANDIDATE_ROUND);
+    fn extend_round(&mut self, core: &mut Core, now: Mono) {
+        self.round_end = now + CANDIDATE_ROUND + core.jitter(CANDIDATE_ROUND);
         self.repeat(core, now);
     }
 
     /// Repeats the requests that have no answer yet.
     fn repeat(&mut self, core: &mut Core, now: Mono) {
-        self.beat = now + BEAT;
-        self.answers.add(core.id(), &core.config.addr, core.term(), core.membership(), None);
+        self.next_beat = now + BEAT;
+        // Our own voter answers without data, because comparisons take these from `core`.
+        let data = None;
+        self.answers.add(core.id(), &core.config.addr, core.term(), core.membership(), data);
         match self.election {
             Some(_) => self.ask_for_votes(core, now),
-            None => self.ask(core, false),
-        }
-    }
-
-    fn ask(&self, core: &mut Core, is_again: bool) {
-        let Some(shard) = core.shard() else { return };
-        for (id, addr) in self.answers.voters(is_again) {
-            if id != core.id() {
-                core.send(addr, Request::Compare { shard });
-            }
+            None => ask_to_compare(core, self.answers.silent_voters()),
         }
     }
 
     /// Asks the silent voters for which an answer has another address than we know.
     fn ask_moved(&self, core: &mut Core, theirs: &Membership) {
-        for (id, known) in self.answers.voters(false) {
-            if let Some(addr) = theirs.voters.get(&id).filter(|addr| **addr != known) {
+        for (id, known) in self.answers.silent_voters() {
+            if let Some(addr) = theirs.voters.get(&id)
+                && *addr != known
+            {
                 core.send(addr.clone(), Request::Compare { shard: theirs.shard });
             }
         }
@@ -160,10 +184,10 @@ impl Candidate {
     /// it, this voter knows the membership that holds.
     fn ask_strangers(&self, core: &mut Core) {
         let Some(shard) = core.shard() else { return };
-        let known = self.answers.voters(true);
+        let voters = self.answers.voters();
         let replicas = core.report.replicas.iter().map(|replica| &replica.addr);
         let applicants = core.report.applicants.iter().map(|(_, addr)| addr);
-        let is_unknown = |addr: &&Addr| !known.values().any(|known| known == *addr);
+        let is_unknown = |addr: &&Addr| !voters.values().any(|known| known == *addr);
         // Servers that replicate with us may be voters with new addresses, so each round asks all of them.
         let partners = replicas.chain(applicants).chain(&core.report.primary).filter(is_unknown);
         let partners: BTreeSet<Addr> = partners.cloned().collect();
@@ -173,44 +197,55 @@ impl Candidate {
         }
         // In a large cluster, each round asks others.
         let first = core.index(strangers.len());
-        for to in strangers.iter().cycle().skip(first).take(strangers.len().min(STRANGERS_MAX)) {
+        let count = strangers.len().min(STRANGERS_MAX);
+        for to in strangers.iter().cycle().skip(first).take(count) {
             core.send(to.clone(), Request::Compare { shard });
         }
     }
 
     pub(crate) fn on_replied(&mut self, core: &mut Core, now: Mono, from: &Addr, reply: &Reply) -> Option<Box<Leader>> {
-        self.heard = self.heard.max(reply.term);
+        self.heard_term = self.heard_term.max(reply.term);
         if self.is_resting {
             return None;
         }
         match &reply.verdict {
             Verdict::Known { membership, data } if reply.by == core.id() => {
                 // Only a leader with a lease calls its own data complete, and this server has none.
-                let is_named = membership.as_ref().is_some_and(|membership| membership.leader == core.id());
-                if is_named && data.is_some_and(|data| data.is_complete) && self.forced.is_none() {
+                let names_us_as_leader = membership.as_ref().is_some_and(|membership| membership.leader == core.id());
+                let has_lease = data.is_some_and(|data| data.is_complete);
+                if names_us_as_leader && has_lease && self.forced_deadline.is_none() {
                     core.close(now, Closed::Deposed);
-                    self.tell(core, Event::Duplicate { of: from.clone() });
+                    self.announce_once(core, Event::Duplicate { of: from.clone() });
                     self.rest(now, DEPOSED_REST);
-                    self.since = self.until;
+                    self.since = self.round_end;
                 }
                 return None;
             }
             Verdict::Known { membership, data } => {
-                let ours = membership.as_ref().filter(|membership| Some(membership.shard) == core.shard());
-                self.look_for_original(core, ours);
-                if self.answers.add(reply.by, from, reply.term, ours, *data) {
-                    self.ask(core, false);
-                } else if let Some(theirs) = ours {
-                    self.ask_moved(core, theirs);
+                let membership = membership.as_ref().filter(|membership| Some(membership.shard) == core.shard());
+                if let Some(membership) = membership {
+                    self.look_for_original(core, membership);
+                }
+                let names_new_membership = self.answers.add(reply.by, from, reply.term, membership, *data);
+                if names_new_membership {
+                    ask_to_compare(core, self.answers.silent_voters());
+                } else if let Some(membership) = membership {
+                    self.ask_moved(core, membership);
                 }
             }
             Verdict::Granted { after } => {
-                let election = self.election.as_mut().filter(|election| election.term == reply.term)?;
+                let election = self.election.as_mut()?;
+                if election.term != reply.term {
+                    return None;
+                }
                 election.vote(reply.by, now + *after);
             }
             Verdict::Refused { .. } => {
-                let election = self.election.as_mut().filter(|election| election.term <= reply.term)?;
-                election.is_refused = true;
+                if let Some(election) = &mut self.election
+                    && election.term <= reply.term
+                {
+                    election.is_refused = true;
+                }
                 return None;
             }
             Verdict::Accepted { .. } => return None,
@@ -219,18 +254,21 @@ impl Candidate {
     }
 
     /// Asks the address at which other voters know us. If our folder is a copy, the original answers there.
-    fn look_for_original(&self, core: &mut Core, membership: Option<&Membership>) {
-        if let Some(membership) = membership.filter(|membership| membership.leader == core.id() && !core.is_complete())
-            && let Some(addr) = membership.voters.get(&core.id()).filter(|addr| **addr != core.config.addr)
+    fn look_for_original(&self, core: &mut Core, membership: &Membership) {
+        let may_be_copy = membership.leader == core.id() && !core.is_complete();
+        if may_be_copy
+            && let Some(addr) = membership.voters.get(&core.id())
+            && *addr != core.config.addr
         {
             core.send(addr.clone(), Request::Ask { shard: membership.shard });
         }
     }
 
     /// Names an obstacle in the log file, once.
-    fn tell(&mut self, core: &mut Core, event: Event) {
-        if self.told.as_ref() != Some(&event) {
-            core.announce(self.told.insert(event).clone());
+    fn announce_once(&mut self, core: &mut Core, event: Event) {
+        if self.announced.as_ref() != Some(&event) {
+            self.announced = Some(event.clone());
+            core.announce(event);
         }
     }
 
@@ -243,23 +281,12 @@ impl Candidate {
     }
 
     pub(crate) fn on_timeout(&mut self, core: &mut Core, now: Mono) -> Option<Box<Leader>> {
-        if self.forced.is_some_and(|at| at <= now) {
-            return Some(Leader::founded(core, now, None));
+        if self.forced_deadline.is_some_and(|deadline| deadline <= now) {
+            return Some(Leader::founded_alone(core, now));
         }
-        if self.until <= now {
-            if !self.is_resting {
-                if self.election.is_some() || self.answers.standing(|_| true).is_none() {
-                    core.close(now, Closed::NoMajority);
-                }
-                core.announce_wait();
-                self.name_awaited(core);
-            }
-            let is_open = self.election.as_ref().is_some_and(|election| !election.is_refused && now < election.until);
-            match is_open && !core.bugs.has(Planted::HurriesElections) {
-                true => self.go_on(core, now),
-                false => self.begin(core, now),
-            }
-        } else if self.beat <= now {
+        if self.round_end <= now {
+            self.on_round_end(core, now);
+        } else if self.next_beat <= now {
             self.repeat(core, now);
         } else {
             return None;
@@ -267,39 +294,64 @@ impl Candidate {
         self.decide(core, now)
     }
 
+    fn on_round_end(&mut self, core: &mut Core, now: Mono) {
+        if !self.is_resting {
+            let lacks_majority = self.election.is_some() || self.answers.newest_standing().is_none();
+            if lacks_majority {
+                core.close(now, Closed::NoMajority);
+            }
+            core.announce_wait();
+            self.name_awaited(core);
+        }
+        let may_still_win = self.election.as_ref().is_some_and(|election| !election.is_refused && now < election.until);
+        if may_still_win && !core.bugs.has(Planted::HurriesElections) {
+            self.extend_round(core, now);
+        } else {
+            self.begin_round(core, now);
+        }
+    }
+
     pub(crate) fn wakes_at(&self) -> (Mono, Timer) {
-        let round = self.forced.map_or(self.until, |forced| forced.min(self.until));
-        if self.beat < round { (self.beat, Timer::Beat) } else { (round, Timer::Round) }
+        let end = match self.forced_deadline {
+            Some(deadline) => deadline.min(self.round_end),
+            None => self.round_end,
+        };
+        if self.next_beat < end { (self.next_beat, Timer::Beat) } else { (end, Timer::Round) }
     }
 
     fn decide(&mut self, core: &mut Core, now: Mono) -> Option<Box<Leader>> {
         self.compare(core, now);
         // Our own voter has voted for another candidate. Both would disturb each other without this pause.
         if self.election.as_ref().is_some_and(|election| election.term < core.term()) {
-            self.rest(now, core.jitter(CANDIDATE_ROUND));
+            let pause = core.jitter(CANDIDATE_ROUND);
+            self.rest(now, pause);
             return None;
         }
         if self.election.is_none() {
-            let base = self.choose(core, now)?;
-            self.stand(core, now, base, false);
+            let base = self.choose_base(core, now)?;
+            self.stand(core, now, base, Attempt::First);
         }
-        self.count(core, now)
+        self.count_votes(core, now)
     }
 
     /// The membership with which this server may stand (rule 4). `None` if there is none, or if too few voters have
     /// answered.
-    fn choose(&mut self, core: &mut Core, now: Mono) -> Option<Membership> {
-        if self.forced.is_some() {
-            return self.answers.standing(|_| true).map(|base| self.answers.located(base));
+    fn choose_base(&mut self, core: &mut Core, now: Mono) -> Option<Membership> {
+        let newest = self.answers.newest_standing()?;
+        if self.forced_deadline.is_some() {
+            return Some(self.answers.located(newest));
         }
-        let id = core.id();
-        let newest = self.answers.standing(|_| true)?;
         // A newer one that doesn't hold was proposed by a leader that failed too early.
-        let current = self.answers.holding().filter(|holding| holding.term >= self.led).unwrap_or(newest);
+        let current = match self.answers.holding() {
+            Some(holding) if holding.term >= self.led_term => holding,
+            _ => newest,
+        };
         // Sentinels take a primary that refuses everything for down, and never tell it to follow.
-        let is_hopeless =
-            self.incomplete_at.is_some_and(|at| now.since(at) >= HOPELESS_AFTER) && self.answers.leads(current);
-        if (!self.takes_over || is_hopeless) && current.leader != id && current.term >= self.led {
+        let is_long_incomplete = self.incomplete_at.is_some_and(|at| now.since(at) >= HOPELESS_AFTER);
+        let is_hopeless = is_long_incomplete && self.answers.leads(current);
+        let gives_way = !self.takes_over || is_hopeless;
+        let has_other_leader = current.leader != core.id() && current.term >= self.led_term;
+        if gives_way && has_other_leader {
             let current = self.answers.located(current);
             core.depose(now, &current);
             self.rest(now, DEPOSED_REST);
@@ -309,24 +361,33 @@ impl Candidate {
         if !self.takes_over && core.report.hands_over {
             return None;
         }
-        let base = self.answers.standing(|base| fitness::is_complete_member(core, base));
-        let base = base.or_else(|| self.answers.standing(|base| self.wins_comparison(core, now, base, 0)));
-        let base = base.map(|base| self.answers.located(base));
-        if base.is_none() {
-            self.incomplete_at.get_or_insert(now);
+        let as_member = self.answers.standing(|base| fitness::is_complete_member(core, base));
+        let base = as_member.or_else(|| self.answers.standing(|base| self.wins_comparison(core, now, base, ANY_TERM)));
+        let Some(base) = base else {
+            if self.incomplete_at.is_none() {
+                self.incomplete_at = Some(now);
+            }
             core.close(now, Closed::Incomplete);
-        }
-        base
+            return None;
+        };
+        Some(self.answers.located(base))
     }
 
-    fn stand(&mut self, core: &mut Core, now: Mono, base: Membership, is_second: bool) {
-        let term = self.heard.max(self.answers.term()).max(core.term()) + 1;
+    fn stand(&mut self, core: &mut Core, now: Mono, base: Membership, attempt: Attempt) {
+        let term = self.heard_term.max(self.answers.term()).max(core.term()) + 1;
         let until = now + ELECTION_TIMEOUT;
-        self.election = Some(Election { base, term, votes: BTreeMap::new(), is_second, is_refused: false, until });
-        self.until = self.until.max(now + CANDIDATE_ROUND);
+        self.election = Some(Election { base, term, votes: BTreeMap::new(), attempt, is_refused: false, until });
+        self.round_end = self.round_end.max(now + CANDIDATE_ROUND);
         // A majority answers, but it may be distant.
-        self.forced = self.forced.map(|forced| forced.max(self.since + 2 * FORCED_WAIT));
+        self.postpone_forced_deadline(self.since + 2 * FORCED_WAIT);
         self.ask_for_votes(core, now);
+    }
+
+    /// A forced candidate founds no shard of its own before `earliest`.
+    fn postpone_forced_deadline(&mut self, earliest: Mono) {
+        if let Some(deadline) = &mut self.forced_deadline {
+            *deadline = earliest.max(*deadline);
+        }
     }
 
     fn ask_for_votes(&mut self, core: &mut Core, now: Mono) {
@@ -334,40 +395,40 @@ impl Candidate {
         let id = core.id();
         let base = &election.base;
         let request = Request::Elect { shard: base.shard, term: election.term, candidate: id, knows: base.number() };
-        let own = core.vote(now, &request);
-        for (_, addr) in base.voters.iter().filter(|(voter, _)| **voter != id) {
-            core.send(addr.clone(), request.clone());
+        let own_reply = core.vote(now, &request);
+        for (voter, addr) in &base.voters {
+            if *voter != id {
+                core.send(addr.clone(), request.clone());
+            }
         }
-        if let Verdict::Granted { after } = own.verdict {
+        if let Verdict::Granted { after } = own_reply.verdict {
             election.vote(id, now + after);
         }
-        if election.is_second {
-            self.ask(core, true);
+        if election.attempt == Attempt::Second {
+            ask_to_compare(core, self.answers.voters());
         }
     }
 
     /// Leads if a majority has voted for us, and if the previous leader can't answer any more (rule 6).
-    fn count(&mut self, core: &mut Core, now: Mono) -> Option<Box<Leader>> {
+    fn count_votes(&mut self, core: &mut Core, now: Mono) -> Option<Box<Leader>> {
         let election = self.election.as_ref()?;
-        let term = election.term;
-        let base = &election.base;
-        let mut ends: Vec<Mono> = base.voters.keys().filter_map(|id| election.votes.get(id).copied()).collect();
-        ends.sort_unstable();
-        let free = *ends.get(base.majority() - 1)?;
-        if free > now && !core.bugs.has(Planted::SkipsPromises) {
+        let promises_end = election.promises_end()?;
+        if promises_end > now && !core.bugs.has(Planted::SkipsPromises) {
             core.close(now, Closed::AwaitsPromises);
-            self.beat = self.beat.min(free);
-            self.until = self.until.max(free + CANDIDATE_ROUND);
-            self.forced = self.forced.map(|forced| forced.max(free + CANDIDATE_ROUND));
+            self.next_beat = self.next_beat.min(promises_end);
+            self.round_end = self.round_end.max(promises_end + CANDIDATE_ROUND);
+            self.postpone_forced_deadline(promises_end + CANDIDATE_ROUND);
             return None;
         }
-        let is_forced = self.forced.is_some();
-        let has_won = election.is_second && self.wins_comparison(core, now, base, term);
-        if fitness::is_complete_member(core, base) || is_forced || has_won {
+        let term = election.term;
+        let base = &election.base;
+        let is_forced = self.forced_deadline.is_some();
+        let wins_comparison = election.attempt == Attempt::Second && self.wins_comparison(core, now, base, term);
+        if fitness::is_complete_member(core, base) || is_forced || wins_comparison {
             return Some(Leader::elected(core, now, term, base, is_forced));
         }
-        if !election.is_second {
-            self.stand(core, now, base.clone(), true);
+        if election.attempt == Attempt::First {
+            self.stand(core, now, base.clone(), Attempt::Second);
         }
         None
     }

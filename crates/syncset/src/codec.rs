@@ -26,8 +26,8 @@ use quorate_stdx::{Mono, Offset, ReplId};
 
 use crate::membership::is_valid;
 use crate::{
-    Addr, Data, MEMBERS_MAX, Membership, PROMISE, PROMISE_MAX, Position, Provenance, Reply, Request, SHARDS_MAX, Saved,
-    Source, Verdict, Vote,
+    Addr, Data, MEMBERS_MAX, Membership, MembershipNumber, PROMISE, PROMISE_MAX, Position, Provenance, Reply, Request,
+    SHARDS_MAX, Saved, Source, Verdict, Vote,
 };
 
 const TITLE: &str = "quorate-sync-set";
@@ -72,7 +72,7 @@ impl Request {
             Request::Ask { shard } => line.word("ask").word(shard),
             Request::Compare { shard } => line.word("compare").word(shard),
             Request::Elect { shard, term, candidate, knows } => {
-                line.word("elect").word(shard).word(term).word(candidate).word(knows.0).word(knows.1)
+                line.word("elect").word(shard).word(term).word(candidate).word(knows.term).word(knows.version)
             }
             Request::Propose { membership, stamp, committed, promise } => {
                 line.word("propose").membership(membership).word(stamp.0).position(committed).promise(*promise)
@@ -91,9 +91,12 @@ impl Request {
             "compare" => Request::Compare { shard: words.id("shard")? },
             "elect" => Request::Elect {
                 shard: words.id("shard")?,
-                term: words.small("term")?,
+                term: words.bounded_number("term")?,
                 candidate: words.id("candidate")?,
-                knows: (words.small("known term")?, words.small("known version")?),
+                knows: MembershipNumber {
+                    term: words.bounded_number("known term")?,
+                    version: words.bounded_number("known version")?,
+                },
             },
             "propose" => Request::Propose {
                 membership: words.membership()?,
@@ -101,7 +104,7 @@ impl Request {
                 committed: words.position()?,
                 promise: words.promise()?,
             },
-            "resign" => Request::Resign { shard: words.id("shard")?, term: words.small("term")? },
+            "resign" => Request::Resign { shard: words.id("shard")?, term: words.bounded_number("term")? },
             _ => return Err(Unreadable::Wrong("request")),
         };
         words.end()?;
@@ -115,7 +118,7 @@ impl Reply {
         line.word(self.by).word(self.term);
         match &self.verdict {
             Verdict::Known { membership, data } => {
-                line.word("known").maybe(membership.as_ref());
+                line.word("known").maybe_membership(membership.as_ref());
                 match data {
                     Some(data) => line.data(data),
                     None => line.word("-"),
@@ -123,9 +126,9 @@ impl Reply {
             }
             Verdict::Granted { after } => line.word("granted").word(after.as_micros()),
             Verdict::Accepted { stamp, stored, promise } => {
-                line.word("accepted").word(stamp.0).word(stored.0).word(stored.1).promise(*promise)
+                line.word("accepted").word(stamp.0).word(stored.term).word(stored.version).promise(*promise)
             }
-            Verdict::Refused { membership } => line.word("refused").maybe(membership.as_ref()),
+            Verdict::Refused { membership } => line.word("refused").maybe_membership(membership.as_ref()),
         };
         line.0
     }
@@ -135,13 +138,16 @@ impl Reply {
     pub fn parse(text: &str) -> Result<Reply> {
         let mut words = Words::of(text);
         let by = words.id("voter")?;
-        let term = words.small("term")?;
+        let term = words.bounded_number("term")?;
         let verdict = match words.next("verdict")? {
             "known" => Verdict::Known { membership: words.maybe_membership()?, data: words.data()? },
             "granted" => Verdict::Granted { after: Duration::from_micros(words.number("time")?) },
             "accepted" => Verdict::Accepted {
                 stamp: Mono(words.number("stamp")?),
-                stored: (words.small("stored term")?, words.small("stored version")?),
+                stored: MembershipNumber {
+                    term: words.bounded_number("stored term")?,
+                    version: words.bounded_number("stored version")?,
+                },
                 promise: words.promise()?,
             },
             "refused" => Verdict::Refused { membership: words.maybe_membership()? },
@@ -155,21 +161,25 @@ impl Reply {
 impl Saved {
     pub fn to_text(&self) -> String {
         let has_promise = self.votes.values().any(|vote| vote.promise.is_some());
-        let needs_later = has_promise || self.shard.is_some() || self.source.is_some() || self.left.is_some();
-        let version = if needs_later { VERSION } else { 1 };
+        let needs_version_2 = has_promise || self.shard.is_some() || self.source.is_some() || self.left.is_some();
+        let version = if needs_version_2 { VERSION } else { 1 };
         let mut text = format!("{TITLE} {version}\n");
-        let mut push = |line: &mut Line| writeln!(text, "{}", line.0).expect("a string takes everything");
-        push(Line::default().word("data").maybe_id(self.shard).word(completeness(self.is_complete)));
+        let mut write_line = |line: &mut Line| writeln!(text, "{}", line.0).expect("a string takes everything");
+        write_line(Line::default().word("data").maybe_id(self.shard).word(completeness(self.is_complete)));
         if let Some(source) = &self.source {
-            push(Line::default().word("source").word(source.term).position(&source.committed));
+            write_line(Line::default().word("source").word(source.term).position(&source.committed));
         }
         if let Some(shard) = self.left {
-            push(Line::default().word("left").word(shard));
+            write_line(Line::default().word("left").word(shard));
         }
         for (shard, vote) in &self.votes {
             let mut line = Line::default();
-            line.word("vote").word(shard).word(vote.term).maybe_id(vote.candidate).maybe(vote.membership.as_ref());
-            push(line.promise(vote.promise.unwrap_or(PROMISE)));
+            line.word("vote")
+                .word(shard)
+                .word(vote.term)
+                .maybe_id(vote.candidate)
+                .maybe_membership(vote.membership.as_ref());
+            write_line(line.promise(vote.promise.unwrap_or(PROMISE)));
         }
         text + "end\n"
     }
@@ -178,8 +188,8 @@ impl Saved {
     /// The text is damaged, or a later release has written it.
     pub fn parse(text: &str) -> Result<Saved> {
         let mut lines = text.split_terminator('\n');
-        let mut next = |part| lines.next().map(Words::of).ok_or(Unreadable::Ends(part));
-        let mut title = next("title")?;
+        let mut next_line = |part| lines.next().map(Words::of).ok_or(Unreadable::Ends(part));
+        let mut title = next_line("title")?;
         if title.next("title")? != TITLE {
             return Err(Unreadable::Wrong("title"));
         }
@@ -188,19 +198,23 @@ impl Saved {
             return Err(Unreadable::Later { version });
         }
         title.end()?;
-        let mut data = next("data")?;
+        let mut data = next_line("data")?;
         if data.next("data")? != "data" {
             return Err(Unreadable::Wrong("data"));
         }
         let mut saved = Saved { shard: data.maybe_id("shard")?, is_complete: data.is_complete()?, ..Saved::default() };
         data.end()?;
         loop {
-            let mut line = next("end")?;
+            let mut line = next_line("end")?;
             match line.next("vote")? {
-                "source" => saved.source = Some(Source { term: line.small("term")?, committed: line.position()? }),
+                "source" => {
+                    saved.source = Some(Source { term: line.bounded_number("term")?, committed: line.position()? })
+                }
                 "left" => saved.left = Some(line.id("shard")?),
                 "vote" if saved.votes.len() < SHARDS_MAX => {
-                    if saved.votes.insert(line.id("shard")?, line.vote()?).is_some() {
+                    let shard = line.id("shard")?;
+                    let earlier_vote = saved.votes.insert(shard, line.vote()?);
+                    if earlier_vote.is_some() {
                         return Err(Unreadable::Wrong("shard"));
                     }
                 }
@@ -259,7 +273,7 @@ impl Line {
         }
     }
 
-    fn maybe(&mut self, membership: Option<&Membership>) -> &mut Line {
+    fn maybe_membership(&mut self, membership: Option<&Membership>) -> &mut Line {
         match membership {
             Some(membership) => self.word("+").membership(membership),
             None => self.word("-"),
@@ -312,12 +326,11 @@ impl<'a> Words<'a> {
     }
 
     fn vote(&mut self) -> Result<Vote> {
-        Ok(Vote {
-            term: self.small("term")?,
-            candidate: self.maybe_id("candidate")?,
-            membership: self.maybe_membership()?,
-            promise: Some(self.promise()?).filter(|promise| *promise > PROMISE),
-        })
+        let term = self.bounded_number("term")?;
+        let candidate = self.maybe_id("candidate")?;
+        let membership = self.maybe_membership()?;
+        let promise = self.promise()?;
+        Ok(Vote { term, candidate, membership, promise: (promise > PROMISE).then_some(promise) })
     }
 
     fn number(&mut self, part: &'static str) -> Result<u64> {
@@ -325,7 +338,7 @@ impl<'a> Words<'a> {
     }
 
     /// A term or a version.
-    fn small(&mut self, part: &'static str) -> Result<u64> {
+    fn bounded_number(&mut self, part: &'static str) -> Result<u64> {
         let number = self.number(part)?;
         if number < NUMBERS_END { Ok(number) } else { Err(Unreadable::Wrong(part)) }
     }
@@ -361,34 +374,43 @@ impl<'a> Words<'a> {
             _ => return Err(Unreadable::Wrong("data")),
         };
         let at = self.position()?;
-        let provenance = match self.has_more() {
-            true => Some(Provenance { term: self.small("term")?, committed: Offset(self.number("offset")?) }),
-            false => None,
-        };
+        let mut provenance = None;
+        if self.has_more() {
+            let term = self.bounded_number("term")?;
+            let committed = Offset(self.number("offset")?);
+            provenance = Some(Provenance { term, committed });
+        }
         Ok(Some(Data { at, is_complete, provenance }))
     }
 
     /// The number of members or voters.
     fn count(&mut self) -> Result<usize> {
         let count = self.number("number of members")?;
-        let count = usize::try_from(count).ok().filter(|count| *count <= MEMBERS_MAX);
-        count.ok_or(Unreadable::Wrong("number of members"))
+        match usize::try_from(count) {
+            Ok(count) if count <= MEMBERS_MAX => Ok(count),
+            _ => Err(Unreadable::Wrong("number of members")),
+        }
     }
 
     fn membership(&mut self) -> Result<Membership> {
         let shard = self.id("shard")?;
-        let term = self.small("term")?;
-        let version = self.small("version")?;
+        let term = self.bounded_number("term")?;
+        let version = self.bounded_number("version")?;
         let leader = self.id("leader")?;
         let mut sync = BTreeSet::new();
-        let mut voters = BTreeMap::new();
-        for _ in 0..self.count()? {
-            if !sync.insert(self.id("member")?) {
+        let member_count = self.count()?;
+        for _ in 0..member_count {
+            let is_new = sync.insert(self.id("member")?);
+            if !is_new {
                 return Err(Unreadable::Wrong("member"));
             }
         }
-        for _ in 0..self.count()? {
-            if voters.insert(self.id("voter")?, self.addr()?).is_some() {
+        let mut voters = BTreeMap::new();
+        let voter_count = self.count()?;
+        for _ in 0..voter_count {
+            let id = self.id("voter")?;
+            let earlier_addr = voters.insert(id, self.addr()?);
+            if earlier_addr.is_some() {
                 return Err(Unreadable::Wrong("voter"));
             }
         }
@@ -474,7 +496,12 @@ mod tests {
             match self.below(5) {
                 0 => Request::Ask { shard },
                 3 => Request::Compare { shard },
-                1 => Request::Elect { shard, term, candidate: self.id(), knows: (self.below(9), self.below(9)) },
+                1 => Request::Elect {
+                    shard,
+                    term,
+                    candidate: self.id(),
+                    knows: MembershipNumber { term: self.below(9), version: self.below(9) },
+                },
                 2 => Request::Resign { shard, term },
                 _ => {
                     let stamp = Mono(self.0.next_u64());
@@ -489,7 +516,7 @@ mod tests {
                 0 => Verdict::Granted { after: Duration::from_micros(self.below(1 << 40)) },
                 1 => Verdict::Accepted {
                     stamp: Mono(self.0.next_u64()),
-                    stored: (self.below(9), self.below(9)),
+                    stored: MembershipNumber { term: self.below(9), version: self.below(9) },
                     promise: self.promise(),
                 },
                 2 => Verdict::Refused { membership: self.maybe(Dice::membership) },

@@ -26,16 +26,23 @@ pub(crate) struct Core {
     lease: Mono,
     /// The leader that the driver knows.
     leader: Option<ReplId>,
-    /// The membership that our voter is storing, with the number of the write.
-    saving: Option<(u64, Membership)>,
+    /// The membership that our voter is storing.
+    saving: Option<PendingSave>,
     /// The number of the last such write.
     saves: u64,
     /// The reason for waiting that the log file names.
-    waits: Option<Closed>,
+    announced_wait: Option<Closed>,
     out: VecDeque<Output>,
 }
 
-/// The evidence for the saved word on whether our data are complete.
+#[derive(Debug)]
+struct PendingSave {
+    /// The number of its [`Output::Save`].
+    number: u64,
+    membership: Membership,
+}
+
+/// The evidence for [`Saved::is_complete`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Basis {
     /// None, because the dataset is still being loaded.
@@ -63,7 +70,7 @@ impl Core {
             leader: None,
             saving: None,
             saves: 0,
-            waits: None,
+            announced_wait: None,
             out: VecDeque::new(),
         }
     }
@@ -120,8 +127,13 @@ impl Core {
     /// Gives the voters that ask to follow us their present addresses. After all have moved, a candidate has no other way to
     /// find the other replicas of its former primary.
     pub(crate) fn locate(&self, membership: &mut Membership) {
-        for (id, addr) in self.report.applicants.iter().filter(|_| !self.bugs.has(Planted::HidesAddresses)) {
-            membership.voters.entry(*id).and_modify(|known| known.clone_from(addr));
+        if self.bugs.has(Planted::HidesAddresses) {
+            return;
+        }
+        for (id, addr) in &self.report.applicants {
+            if let Some(known) = membership.voters.get_mut(id) {
+                known.clone_from(addr);
+            }
         }
     }
 
@@ -151,15 +163,19 @@ impl Core {
     /// Other members learn from a leader what they lack. So a server that its own membership names as the leader, but
     /// that may have been replaced, says nothing.
     pub(crate) fn data(&self, leads: bool) -> Option<Data> {
-        self.report.at?;
-        (leads || !self.has_led() || !self.is_complete()).then(|| self.own_data())
+        let may_be_replaced_leader = !leads && self.has_led() && self.is_complete();
+        if self.report.at.is_none() || may_be_replaced_leader {
+            return None;
+        }
+        Some(self.own_data())
     }
 
     pub(crate) fn own_data(&self) -> Data {
         let at = self.report.at.unwrap_or(Position { history: ReplId::NONE, end: Offset(0) });
         let provenance = self.voter.saved().source.map(|Source { term, committed }| {
-            let is_its_log = at.history == committed.history || self.report.previous == Some(committed.history);
-            Provenance { term: if is_its_log { term } else { 0 }, committed: committed.end.min(at.end) }
+            let is_from_source = at.history == committed.history || self.report.previous == Some(committed.history);
+            let term = if is_from_source { term } else { 0 };
+            Provenance { term, committed: committed.end.min(at.end) }
         });
         Data { at, is_complete: self.is_complete(), provenance }
     }
@@ -183,8 +199,12 @@ impl Core {
         }
         let source = &mut self.voter.saved_mut().source;
         // A new leader knows of nothing committed before its members have acknowledged.
-        let end = source.map_or(committed.end, |source| source.committed.end.max(committed.end)).min(at.end);
-        *source = Some(Source { term, committed: Position { end, ..at } });
+        let known_committed = match source {
+            Some(earlier) => earlier.committed.end.max(committed.end),
+            None => committed.end,
+        };
+        let end = known_committed.min(at.end);
+        *source = Some(Source { term, committed: Position { history: at.history, end } });
     }
 
     /// This server has data of the shard's leader. Earlier acknowledgements may have counted, so the leader has to say
@@ -194,7 +214,9 @@ impl Core {
         saved.shard = Some(shard);
         saved.is_complete = false;
         saved.source = None;
-        saved.left.take_if(|left| *left == shard);
+        if saved.left == Some(shard) {
+            saved.left = None;
+        }
     }
 
     pub(crate) fn leave(&mut self) {
@@ -234,7 +256,7 @@ impl Core {
 
     /// Asks our own voter. Its state is durable before any later output is performed.
     pub(crate) fn vote(&mut self, now: Mono, request: &Request) -> Reply {
-        let (reply, must_store) = self.voter.handle(now, request, None);
+        let (reply, must_store) = self.voter.handle_without_data(now, request);
         if must_store {
             self.store();
         }
@@ -248,12 +270,12 @@ impl Core {
         if self.bugs.has(Planted::CountsUnsaved) {
             reply.verdict = Verdict::Accepted { stamp: now, stored: membership.number(), promise: PROMISE };
         }
-        let newest = self.saving.as_ref().map(|(_, membership)| membership).or(self.membership());
+        let newest = self.saving.as_ref().map(|pending| &pending.membership).or(self.membership());
         if newest.is_none_or(|newest| newest.number() < membership.number()) {
             let mut saved = self.voter.saved().clone();
             saved.accept(membership);
             self.saves += 1;
-            self.saving = Some((self.saves, membership.clone()));
+            self.saving = Some(PendingSave { number: self.saves, membership: membership.clone() });
             self.push(Output::Save { number: self.saves, saved });
         }
         reply
@@ -261,14 +283,14 @@ impl Core {
 
     /// Our voter has stored a membership. Returns false if something else was stored instead.
     pub(crate) fn on_saved(&mut self, number: u64) -> bool {
-        let Some((_, membership)) = self.saving.take_if(|(saving, _)| *saving == number) else { return false };
-        self.voter.saved_mut().accept(&membership);
+        let Some(pending) = self.saving.take_if(|pending| pending.number == number) else { return false };
+        self.voter.saved_mut().accept(&pending.membership);
         true
     }
 
     /// This server leads the shard from now on, so its data are the truth. The proposal of its first membership stores
     /// this.
-    pub(crate) fn takes_lead(&mut self, shard: ReplId) {
+    pub(crate) fn take_lead(&mut self, shard: ReplId) {
         let saved = self.voter.saved_mut();
         saved.shard = Some(shard);
         saved.is_complete = true;
@@ -280,11 +302,11 @@ impl Core {
         if self.rule.as_ref() != Some(&rule) {
             self.push(Output::Rule(rule.clone()));
             self.rule = Some(rule);
-            self.waits = None;
+            self.announced_wait = None;
         }
     }
 
-    pub(crate) fn extend(&mut self, until: Mono) {
+    pub(crate) fn extend_lease(&mut self, until: Mono) {
         if until > self.lease {
             self.lease = until;
             self.push(Output::Lease { until });
@@ -317,8 +339,9 @@ impl Core {
 
     /// Names the reason of a closed rule in the log file, once.
     pub(crate) fn announce_wait(&mut self) {
-        if let Some(reason) = self.closed().filter(|reason| self.waits != Some(*reason)) {
-            self.waits = Some(reason);
+        let Some(reason) = self.closed() else { return };
+        if self.announced_wait != Some(reason) {
+            self.announced_wait = Some(reason);
             self.announce(Event::Waits(reason));
         }
     }
@@ -348,11 +371,15 @@ impl Core {
     /// includes those that we have refused, because only the leader can give them a snapshot.
     pub(crate) fn pass_on(&mut self, request: &Request) {
         let online = self.report.replicas.iter().filter(|replica| replica.is_online);
-        // Voters hear the leader itself. They might also pass the proposal back.
-        let is_voter = |id: &ReplId| self.membership().is_some_and(|membership| membership.voters.contains_key(id));
-        let refused = self.report.applicants.iter().filter(|(id, _)| !is_voter(id)).map(|(_, addr)| addr);
-        let replicas: BTreeSet<Addr> = online.map(|replica| &replica.addr).chain(refused).cloned().collect();
-        for to in replicas {
+        let mut recipients: BTreeSet<Addr> = online.map(|replica| replica.addr.clone()).collect();
+        for (id, addr) in &self.report.applicants {
+            // Voters hear the leader itself. They might also pass the proposal back.
+            let is_voter = self.membership().is_some_and(|membership| membership.voters.contains_key(id));
+            if !is_voter {
+                recipients.insert(addr.clone());
+            }
+        }
+        for to in recipients {
             self.send(to, request.clone());
         }
     }

@@ -30,16 +30,21 @@ impl Part {
             return Part::Member;
         }
         let is_listed = membership.sync.contains(&core.id());
-        let has_its_history = core.report.at.map(|at| at.history == committed.history);
-        let has_its_data = match core.has_left(membership.shard) {
+        let has_shard_history = core.report.at.is_some_and(|at| at.history == committed.history);
+        let has_shard_data = if core.has_left(membership.shard) {
             // The data are still here for a while, so only a new link shows that this server returns.
-            true => follows && core.report.is_linked && has_its_history == Some(true),
-            false => has_its_history.unwrap_or(is_listed),
+            follows && core.report.is_linked && has_shard_history
+        } else if core.report.at.is_some() {
+            has_shard_history
+        } else {
+            is_listed
         };
-        match (has_its_data, is_listed) {
-            (true, _) => Part::Joins,
-            (false, true) => Part::Refuses,
-            (false, false) => Part::Witness,
+        if has_shard_data {
+            Part::Joins
+        } else if is_listed {
+            Part::Refuses
+        } else {
+            Part::Witness
         }
     }
 }
@@ -58,8 +63,15 @@ pub(crate) struct Follower {
     pub(crate) survey: Survey,
     /// It gets the leader's data, but perhaps through another replica.
     may_be_chained: bool,
-    /// Since when it has heard this leader and term, while it follows another voter.
-    detour: Option<((ReplId, u64), Mono)>,
+    detour: Option<Detour>,
+}
+
+/// A time in which a replica hears one leader in one term, while it follows another voter.
+#[derive(Debug, Clone, Copy)]
+struct Detour {
+    leader: ReplId,
+    term: u64,
+    since: Mono,
 }
 
 impl Follower {
@@ -77,44 +89,72 @@ impl Follower {
     /// Our voter has accepted a proposal. A direct link to the leader stays, because the address in the membership may be a
     /// worse one than that of the configuration.
     pub(crate) fn on_led(&mut self, core: &mut Core, now: Mono, membership: &Membership, committed: &Position) {
-        let has_stream = core.report.is_linked && core.report.at.is_some_and(|at| at.history == committed.history);
-        let listed = membership.voters.iter().find(|(_, addr)| Some(*addr) == core.report.primary.as_ref());
-        let primary = listed.map(|(id, _)| *id).or(self.survey.primary(core));
-        if self.is_stranded(now, membership, primary) && !core.bugs.has(Planted::StaysBehindReplica) {
-            core.forget_leader();
-        }
+        let has_leaders_history = core.report.at.is_some_and(|at| at.history == committed.history);
+        let has_stream = core.report.is_linked && has_leaders_history;
+        let primary = self.primary_id(core, membership);
+        self.watch_detour(core, now, membership, primary);
         self.may_be_chained = has_stream && primary.is_none() && !core.knows_leader(membership);
-        match (has_stream && primary == Some(membership.leader), self.may_be_chained) {
-            (true, _) => core.keep_leader(membership),
-            (false, true) => {}
-            (false, false) => core.name_leader(membership),
+        if has_stream && primary == Some(membership.leader) {
+            core.keep_leader(membership);
+        } else if !self.may_be_chained {
+            core.name_leader(membership);
         }
     }
 
-    /// Whether this replica has followed a voter for too long that doesn't lead. Behind that voter, it can't be a member.
-    fn is_stranded(&mut self, now: Mono, membership: &Membership, primary: Option<ReplId>) -> bool {
-        let is_other_voter = primary.is_some_and(|id| id != membership.leader && membership.voters.contains_key(&id));
-        let heard = (membership.leader, membership.term);
-        let since = self.detour.filter(|(known, _)| *known == heard).map_or(now, |(_, since)| since);
-        self.detour = is_other_voter.then_some((heard, since));
-        self.detour.take_if(|_| now.since(since) >= LONGEST_DETOUR).is_some()
+    /// The id of the server that we follow, by the membership or else by its own answer.
+    fn primary_id(&self, core: &Core, membership: &Membership) -> Option<ReplId> {
+        let primary = core.report.primary.as_ref()?;
+        match membership.voters.iter().find(|(_, addr)| *addr == primary) {
+            Some((id, _)) => Some(*id),
+            None => self.survey.primary(core),
+        }
+    }
+
+    /// Returns to the leader if this replica has followed another voter for too long. Behind that voter, it can't be a member.
+    fn watch_detour(&mut self, core: &mut Core, now: Mono, membership: &Membership, primary: Option<ReplId>) {
+        let Membership { leader, term, .. } = *membership;
+        let follows_other_voter = primary.is_some_and(|id| id != leader && membership.voters.contains_key(&id));
+        if !follows_other_voter {
+            self.detour = None;
+            return;
+        }
+        let since = match self.detour {
+            Some(detour) if detour.leader == leader && detour.term == term => detour.since,
+            _ => now,
+        };
+        if now.since(since) < LONGEST_DETOUR {
+            self.detour = Some(Detour { leader, term, since });
+            return;
+        }
+        self.detour = None;
+        if !core.bugs.has(Planted::StaysBehindReplica) {
+            core.forget_leader();
+        }
     }
 
     /// Sentinels may promote a replica that lacks writes. That one returns to its leader, while they tell the leader to
     /// follow it. Then no server leads, and Redis' Sentinels find none that they would promote. The same happens if all
     /// servers restart with the roles that they had before a handover.
     fn look_for_circle(&mut self, core: &mut Core, now: Mono) {
-        let report = &core.report;
-        let replicas = report.replicas.iter().filter(|replica| replica.is_online).map(|replica| replica.id);
-        // A replica without a link refuses its own replicas.
-        let is_blind = core.bugs.has(Planted::MissesCircles);
-        let applicants = report.applicants.iter().filter(|_| !report.is_linked && !is_blind).map(|(id, _)| *id);
-        let primary = self.survey.primary(core);
-        let circles = replicas.chain(applicants).any(|id| Some(id) == primary) && core.has_led();
-        self.circles_since = circles.then(|| self.circles_since.unwrap_or(now));
-        if self.circles_since.take_if(|since| now.since(*since) >= LONGEST_CIRCLE).is_some() {
+        let is_in_circle = core.has_led() && self.follows_own_replica(core);
+        if !is_in_circle {
+            self.circles_since = None;
+            return;
+        }
+        let since = *self.circles_since.get_or_insert(now);
+        if now.since(since) >= LONGEST_CIRCLE {
+            self.circles_since = None;
             core.push(Output::Resume);
         }
+    }
+
+    fn follows_own_replica(&self, core: &Core) -> bool {
+        let Some(primary) = self.survey.primary(core) else { return false };
+        let report = &core.report;
+        let is_online = report.replicas.iter().any(|replica| replica.id == primary && replica.is_online);
+        // A replica without a link refuses its own replicas.
+        let is_refused = !report.is_linked && report.applicants.iter().any(|(id, _)| *id == primary);
+        is_online || (is_refused && !core.bugs.has(Planted::MissesCircles))
     }
 
     pub(crate) fn on_report(&mut self, core: &mut Core, now: Mono) {
@@ -122,23 +162,36 @@ impl Follower {
         let Some(at) = core.report.at else { return };
         let is_empty = at.end == Offset(0) && !core.is_complete() && !core.report.is_linked;
         if is_empty && self.survey.is_abandoned(core) && !core.bugs.has(Planted::GuardsNothing) {
-            return core.leave();
+            core.leave();
+            return;
         }
-        self.survey.go_on(core, now, core.has_led() || !core.report.is_linked || self.may_be_chained);
+        let may_wait_in_vain = core.has_led() || !core.report.is_linked || self.may_be_chained;
+        if may_wait_in_vain {
+            self.survey.ask_if_due(core, now);
+        } else {
+            self.survey.stop();
+        }
         if core.is_complete() {
             return;
         }
-        match self.goal.filter(|goal| goal.history == at.history) {
-            Some(goal) if at.end >= goal.end => core.set_complete(true),
-            Some(_) => {}
-            None => {
-                if let Some(membership) = core.membership().filter(|_| !core.has_led())
-                    && let Some(to) = membership.voters.get(&membership.leader)
-                {
-                    core.send(to.clone(), Request::Ask { shard: membership.shard });
+        match self.goal {
+            Some(goal) if goal.history == at.history => {
+                if at.end >= goal.end {
+                    core.set_complete(true);
                 }
             }
+            _ => ask_leader(core),
         }
+    }
+}
+
+/// Asks the leader for the end of its data, unless the last known leader is this server.
+fn ask_leader(core: &mut Core) {
+    if !core.has_led()
+        && let Some(membership) = core.membership()
+        && let Some(to) = membership.voters.get(&membership.leader)
+    {
+        core.send(to.clone(), Request::Ask { shard: membership.shard });
     }
 }
 
@@ -160,31 +213,33 @@ impl Founder {
 
     pub(crate) fn on_replied(&mut self, core: &mut Core, now: Mono, reply: &Reply) -> Option<Box<Leader>> {
         let Verdict::Known { data: Some(data), .. } = &reply.verdict else { return None };
-        core.replica(reply.by)?;
-        self.replicas.insert(reply.by, data.at);
-        self.found(core, now)
+        let replica = core.replica(reply.by)?;
+        self.replicas.insert(replica.id, data.at);
+        self.found_if_ready(core, now)
     }
 
     pub(crate) fn on_report(&mut self, core: &mut Core, now: Mono) -> Option<Box<Leader>> {
         if core.bugs.has(Planted::FoundsAlone) {
-            return Some(Leader::founded(core, now, None));
+            return Some(Leader::founded_alone(core, now));
         }
         self.replicas.retain(|id, _| core.replica(*id).is_some());
-        let next = self.found(core, now);
-        if next.is_none() {
-            for replica in core.report.replicas.clone().into_iter().filter(|replica| replica.is_online) {
+        if let Some(leader) = self.found_if_ready(core, now) {
+            return Some(leader);
+        }
+        for replica in core.report.replicas.clone() {
+            if replica.is_online {
                 core.send(replica.addr, Request::Ask { shard: ReplId::NONE });
             }
         }
-        next
+        None
     }
 
-    fn found(&self, core: &mut Core, now: Mono) -> Option<Box<Leader>> {
+    fn found_if_ready(&self, core: &mut Core, now: Mono) -> Option<Box<Leader>> {
         let ours = core.report.at?;
         let has_all = |at: &Position| at.history == ours.history && at.end >= ours.end;
         let mut online = core.report.replicas.iter().filter(|replica| replica.is_online);
         let first = online.find(|replica| self.replicas.get(&replica.id).is_some_and(has_all))?;
-        let first = (first.id, first.addr.clone());
-        Some(Leader::founded(core, now, Some(first)))
+        let voters = BTreeMap::from([(first.id, first.addr.clone())]);
+        Some(Leader::founded(core, now, voters))
     }
 }

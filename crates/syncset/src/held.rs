@@ -13,7 +13,14 @@ const HELD_MAX: usize = 1024;
 pub struct HeldAnswers<T> {
     /// For each shard with votes that are not durable, the first state that has all of them.
     changed: BTreeMap<ReplId, u64>,
-    held: Vec<(u64, T)>,
+    held: Vec<Held<T>>,
+}
+
+#[derive(Debug)]
+struct Held<T> {
+    /// The number of the state that must be durable first.
+    waits_for: u64,
+    answer: T,
 }
 
 impl<T> Default for HeldAnswers<T> {
@@ -32,7 +39,7 @@ impl<T> HeldAnswers<T> {
     pub fn pass(&mut self, shard: ReplId, answer: T) -> Option<T> {
         let Some(number) = self.changed.get(&shard) else { return Some(answer) };
         if self.held.len() < HELD_MAX {
-            self.held.push((*number, answer));
+            self.held.push(Held { waits_for: *number, answer });
         }
         None
     }
@@ -40,12 +47,17 @@ impl<T> HeldAnswers<T> {
     /// The state with this number is durable. Returns the answers that may leave.
     pub fn on_saved(&mut self, number: u64) -> Vec<T> {
         self.changed.retain(|_, first| *first > number);
-        self.on_failed(number)
+        self.take_waiting_for(number)
     }
 
     /// The state with this number could not be written. Returns the answers that have waited for it, and must not leave.
     pub fn on_failed(&mut self, number: u64) -> Vec<T> {
-        self.held.extract_if(.., |(first, _)| *first <= number).map(|(_, answer)| answer).collect()
+        self.take_waiting_for(number)
+    }
+
+    /// Takes the answers that wait for the state with this number, or for an earlier one.
+    fn take_waiting_for(&mut self, number: u64) -> Vec<T> {
+        self.held.extract_if(.., |held| held.waits_for <= number).map(|held| held.answer).collect()
     }
 }
 

@@ -294,6 +294,13 @@ pub struct View {
     pub has_more_than_primary: bool,
 }
 
+impl View {
+    /// Whether the server with this id is in the sync set.
+    pub fn has_member(&self, id: ReplId) -> bool {
+        self.sync.iter().any(|(member, _)| *member == id)
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VoterView {
     pub id: ReplId,

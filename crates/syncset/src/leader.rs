@@ -16,7 +16,8 @@ use crate::core::Core;
 use crate::planted::Planted;
 use crate::timers::{ANSWER_VALIDITY, EXCLUSION, EXCLUSION_MAX, FORGIVEN_AFTER};
 use crate::{
-    Addr, BEAT, Closed, DRIFT, Event, IDLE_BEAT, Membership, PROMISE, Replica, Reply, Request, Rule, Timer, Verdict,
+    Addr, BEAT, Closed, DRIFT, Event, IDLE_BEAT, Membership, MembershipNumber, PROMISE, Replica, Reply, Request, Rule,
+    Timer, Verdict,
 };
 use round_trip::RoundTrip;
 
@@ -34,26 +35,25 @@ pub(crate) struct Leader {
     is_founder: bool,
     /// The end of our data at the election. An earlier leader may have committed all of them.
     inherited: Offset,
-    voters: BTreeMap<ReplId, Promise>,
+    voters: BTreeMap<ReplId, VoterState>,
     members: BTreeMap<ReplId, Progress>,
     /// Replicas whose acknowledgements count before they are members.
     joining: BTreeSet<ReplId>,
-    /// The server that has answered at each address, with the time of its last answer.
-    answered: BTreeMap<Addr, (ReplId, Mono)>,
-    /// The members that were removed because of their silence, with the number of times and the time of the last one.
-    removed: BTreeMap<ReplId, (u32, Mono)>,
+    /// The last answer from each address.
+    answered: BTreeMap<Addr, LastAnswer>,
+    /// The members that were removed because of their silence.
+    removed: BTreeMap<ReplId, Removals>,
     /// Of the voters and the replicas.
     round_trips: BTreeMap<ReplId, RoundTrip>,
-    /// For each replica whose acknowledgements don't count, the end of our data at some time.
-    goals: BTreeMap<ReplId, (Offset, Mono)>,
+    /// For each replica whose acknowledgements don't count.
+    goals: BTreeMap<ReplId, Goal>,
     /// The servers that must go, each with the time until which it stays out.
     retired: BTreeMap<ReplId, Mono>,
     /// The time of the last report.
-    reported: Mono,
+    reported_at: Mono,
     /// The next renewal.
-    beat: Mono,
-    /// The last one, and the end of the committed data that it has named.
-    renewed: (Mono, Offset),
+    next_beat: Mono,
+    last_renewal: Renewal,
     /// See `idle.rs`.
     pub(crate) is_idle: bool,
     /// The end of the promises of a majority.
@@ -62,13 +62,48 @@ pub(crate) struct Leader {
     expiry: Option<Mono>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
+struct LastAnswer {
+    by: ReplId,
+    at: Mono,
+}
+
+#[derive(Debug)]
+struct Removals {
+    count: u32,
+    last_at: Mono,
+}
+
+/// The end of our data at some time. The leader measures how long a replica needs to reach it.
+#[derive(Debug, Clone, Copy)]
+struct Goal {
+    end: Offset,
+    set_at: Mono,
+}
+
+#[derive(Debug)]
+struct Renewal {
+    at: Mono,
+    /// The end of the committed data that it has named.
+    committed: Offset,
+}
+
+/// Promises are ordered by their end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Promise {
+    /// By our clock.
+    end: Mono,
+    length: Duration,
+}
+
+/// The leader's record of a voter.
+#[derive(Debug, Default)]
+struct VoterState {
     /// The time of the newest request that the voter has accepted.
     stamp: Option<Mono>,
-    /// The end of its promise by our clock, and the length of the last one.
-    until: Option<(Mono, Duration)>,
-    stored: (u64, u64),
+    /// The promise that ends last.
+    promise: Option<Promise>,
+    stored: MembershipNumber,
     heard: Mono,
     /// It refuses to be a member, because it has left the shard.
     has_left: bool,
@@ -106,20 +141,28 @@ impl Leader {
         if let Some(addr) = membership.voters.get_mut(&id) {
             *addr = core.config.addr.clone();
         }
-        Leader::new(core, now, membership, false)
+        let is_founder = false;
+        Leader::new(core, now, membership, is_founder)
     }
 
-    /// Founds a shard with its first replica. Without one, nobody else has the data.
-    pub(crate) fn founded(core: &mut Core, now: Mono, replica: Option<(ReplId, Addr)>) -> Box<Leader> {
+    /// Founds a shard whose data nobody else has.
+    pub(crate) fn founded_alone(core: &mut Core, now: Mono) -> Box<Leader> {
+        Leader::founded(core, now, BTreeMap::new())
+    }
+
+    /// Founds a shard. `voters` has its first replica, and this server is added.
+    pub(crate) fn founded(core: &mut Core, now: Mono, mut voters: BTreeMap<ReplId, Addr>) -> Box<Leader> {
         let shard = core.new_id();
         let leader = core.id();
-        let voters: BTreeMap<_, _> = replica.into_iter().chain([(leader, core.config.addr.clone())]).collect();
+        voters.insert(leader, core.config.addr.clone());
         let sync = voters.keys().copied().collect();
-        Leader::new(core, now, Membership { shard, term: 1, version: 1, leader, sync, voters }, true)
+        let membership = Membership { shard, term: 1, version: 1, leader, sync, voters };
+        let is_founder = true;
+        Leader::new(core, now, membership, is_founder)
     }
 
     fn new(core: &mut Core, now: Mono, membership: Membership, is_founder: bool) -> Box<Leader> {
-        core.takes_lead(membership.shard);
+        core.take_lead(membership.shard);
         let mut leader = Box::new(Leader {
             membership,
             previous: None,
@@ -135,21 +178,21 @@ impl Leader {
             round_trips: BTreeMap::new(),
             goals: BTreeMap::new(),
             retired: BTreeMap::new(),
-            reported: now,
-            beat: now,
-            renewed: (now, Offset(0)),
+            reported_at: now,
+            next_beat: now,
+            last_renewal: Renewal { at: now, committed: Offset(0) },
             is_idle: false,
             lease: Mono::default(),
             expiry: Some(now + PROMISE),
         });
-        leader.begin(core, now);
+        leader.send_membership(core, now);
         leader
     }
 
     /// Sends a new membership to the voters.
-    fn begin(&mut self, core: &mut Core, now: Mono) {
+    fn send_membership(&mut self, core: &mut Core, now: Mono) {
         for id in self.membership.voters.keys() {
-            self.voters.entry(*id).or_insert(Promise { heard: now, ..Promise::default() });
+            self.voters.entry(*id).or_insert(VoterState { heard: now, ..VoterState::default() });
         }
         self.voters.retain(|id, _| is_voter(&self.membership, self.previous.as_ref(), *id));
         self.renew(core, now);
@@ -161,15 +204,21 @@ impl Leader {
         match &mut self.previous {
             // A proposal is withdrawn. It may hold all the same, so its members count until the next one does.
             Some(previous) => previous.sync.extend(current.sync),
-            None => self.previous = self.holds.then_some(current),
+            None if self.holds => self.previous = Some(current),
+            None => {}
         }
         self.holds = false;
-        self.begin(core, now);
+        self.send_membership(core, now);
     }
 
     /// Whether this server may answer (rule 6).
-    pub(crate) fn answers(&self, now: Mono) -> bool {
+    pub(crate) fn may_answer(&self, now: Mono) -> bool {
         self.is_open && now < self.lease
+    }
+
+    /// Whether the first membership of a new shard doesn't hold yet.
+    fn is_founding(&self) -> bool {
+        self.is_founder && !self.is_open
     }
 
     /// Whether the term of this server's replies counts.
@@ -179,22 +228,24 @@ impl Leader {
 
     /// The time since a voter was heard.
     pub(crate) fn silence(&self, voter: ReplId, now: Mono) -> Option<Duration> {
-        self.voters.get(&voter).map(|promise| now.since(promise.heard))
+        self.voters.get(&voter).map(|state| now.since(state.heard))
     }
 
     /// Whether a voter has missed its renewals; `None` for other servers.
     fn is_overdue(&self, voter: ReplId, now: Mono) -> Option<bool> {
-        Some(self.silence(voter, now)? >= self.by_round_trip(voter, RoundTrip::absence))
+        let silence = self.silence(voter, now)?;
+        Some(silence >= self.round_trip(voter).absence())
     }
 
-    fn by_round_trip(&self, id: ReplId, time: fn(&RoundTrip) -> Duration) -> Duration {
-        self.round_trips.get(&id).map_or_else(|| time(&RoundTrip::default()), time)
+    /// A server that has not answered yet counts as near.
+    fn round_trip(&self, id: ReplId) -> RoundTrip {
+        self.round_trips.get(&id).copied().unwrap_or_default()
     }
 
     /// The longest promise that a majority of the voters needs.
-    pub(crate) fn lease_term(&self) -> Duration {
-        let promised = self.membership.voters.keys().filter_map(|id| self.voters.get(id)?.until);
-        let mut lengths: Vec<Duration> = promised.map(|(_, length)| length).collect();
+    pub(crate) fn lease_length(&self) -> Duration {
+        let promises = self.membership.voters.keys().filter_map(|id| self.voters.get(id)?.promise);
+        let mut lengths: Vec<Duration> = promises.map(|promise| promise.length).collect();
         lengths.sort_unstable();
         lengths.get(self.membership.majority() - 1).copied().unwrap_or(PROMISE)
     }
@@ -208,11 +259,17 @@ impl Leader {
 
     /// The members for which writes have been waiting.
     pub(crate) fn lagging(&self) -> impl Iterator<Item = &ReplId> {
-        let waits_for = move |id: &&ReplId| {
-            self.previous.iter().chain([&self.membership]).any(|membership| membership.sync.contains(*id))
+        let is_member = move |id: &&ReplId| {
+            let was_member = self.previous.as_ref().is_some_and(|previous| previous.sync.contains(*id));
+            was_member || self.membership.sync.contains(*id)
         };
         let silent = self.members.iter().filter(|(_, progress)| progress.is_silent());
-        silent.map(|(id, _)| id).filter(waits_for)
+        silent.map(|(id, _)| id).filter(is_member)
+    }
+
+    /// Whether the acknowledgements of this replica count, and it has been silent for too long.
+    fn is_silent_member(&self, id: ReplId) -> bool {
+        self.members.get(&id).is_some_and(Progress::is_silent)
     }
 
     /// Gives up the lead, and frees the voters of their promises. The rule must be closed already.
@@ -234,8 +291,9 @@ impl Leader {
     fn renew(&mut self, core: &mut Core, now: Mono) {
         self.excuse_idle_voters(now);
         let committed = core.committed();
-        self.beat = now + if self.is_idle { IDLE_BEAT } else { BEAT };
-        self.renewed = (now, committed.end);
+        let pace = if self.is_idle { IDLE_BEAT } else { BEAT };
+        self.next_beat = now + pace;
+        self.last_renewal = Renewal { at: now, committed: committed.end };
         core.note_source(self.membership.term, committed);
         let request = |membership: &Membership, promise| Request::Propose {
             membership: membership.clone(),
@@ -244,13 +302,15 @@ impl Leader {
             promise,
         };
         // A founder must not forget its shard, because its replica doesn't.
-        let own = match self.is_founder && !self.is_open {
-            true => core.vote(now, &request(&self.membership, PROMISE)),
-            false => core.accept(now, &self.membership),
+        let own_reply = if self.is_founding() {
+            core.vote(now, &request(&self.membership, PROMISE))
+        } else {
+            core.accept(now, &self.membership)
         };
-        self.count(core, now, &own);
+        self.note_reply(core, now, &own_reply);
         for (id, to) in self.recipients(core) {
-            core.send(to, request(&self.membership, self.by_round_trip(id, RoundTrip::promise)));
+            let promise = self.round_trip(id).promise();
+            core.send(to, request(&self.membership, promise));
         }
     }
 
@@ -258,65 +318,71 @@ impl Leader {
     ///
     /// A voter that has moved is asked at its new address. A membership can name that only after its promise has renewed the lease.
     fn recipients(&self, core: &Core) -> BTreeMap<ReplId, Addr> {
-        let replicas = core.report.replicas.iter().map(|replica| (replica.id, &replica.addr));
-        let older = self.previous.iter().flat_map(|previous| &previous.voters);
-        let voters = older.chain(&self.membership.voters);
-        let voters = voters.map(|(id, addr)| (*id, self.new_address(core, id, addr).unwrap_or(addr)));
-        let mut all: BTreeMap<ReplId, &Addr> = replicas.chain(voters).collect();
-        all.remove(&core.id());
-        all.into_iter().map(|(id, addr)| (id, addr.clone())).collect()
+        let mut recipients = BTreeMap::new();
+        for replica in &core.report.replicas {
+            recipients.insert(replica.id, replica.addr.clone());
+        }
+        let previous_voters = self.previous.iter().flat_map(|previous| &previous.voters);
+        for (id, listed_addr) in previous_voters.chain(&self.membership.voters) {
+            let addr = self.new_address(core, id, listed_addr).unwrap_or(listed_addr);
+            recipients.insert(*id, addr.clone());
+        }
+        recipients.remove(&core.id());
+        recipients
     }
 
-    fn count(&mut self, core: &Core, now: Mono, reply: &Reply) {
+    fn note_reply(&mut self, core: &Core, now: Mono, reply: &Reply) {
         let Some(voter) = self.voters.get_mut(&reply.by) else { return };
         voter.heard = now;
         match &reply.verdict {
             Verdict::Accepted { stamp, stored, promise } if reply.term == self.membership.term => {
                 let stamp = if core.bugs.has(Planted::CountsFromArrival) { now } else { *stamp };
                 voter.stamp = voter.stamp.max(Some(stamp));
-                voter.until = voter.until.max(Some((stamp + promise.mul_f64(1.0 - DRIFT), *promise)));
+                let end = stamp + promise.mul_f64(1.0 - DRIFT);
+                voter.promise = voter.promise.max(Some(Promise { end, length: *promise }));
                 voter.stored = voter.stored.max(*stored);
                 voter.has_left = false;
             }
+            // A server that refuses to be a member names neither a membership nor a term.
             Verdict::Refused { membership: None } if reply.term == 0 => voter.has_left = true,
             _ => {}
         }
     }
 
     pub(crate) fn on_replied(&mut self, core: &mut Core, now: Mono, from: &Addr, reply: &Reply) {
-        self.answered.insert(from.clone(), (reply.by, now));
+        self.answered.insert(from.clone(), LastAnswer { by: reply.by, at: now });
         if let Verdict::Accepted { stamp, .. } = reply.verdict {
             self.round_trips.entry(reply.by).or_default().add(now, now.since(stamp));
         }
-        self.count(core, now, reply);
+        self.note_reply(core, now, reply);
         self.update(core, now);
     }
 
     /// Our own voter has stored a membership.
     pub(crate) fn on_saved(&mut self, core: &mut Core, now: Mono) {
         if let Some(own) = self.voters.get_mut(&core.id()) {
-            own.stored = core.membership().map_or((0, 0), Membership::number);
+            own.stored = core.membership().map(Membership::number).unwrap_or_default();
         }
         self.update(core, now);
     }
 
     pub(crate) fn on_timeout(&mut self, core: &mut Core, now: Mono) {
-        if self.beat <= now {
+        if self.next_beat <= now {
             self.renew(core, now);
             self.update(core, now);
         }
         if self.expiry.is_some_and(|at| at <= now) {
             self.expiry = None;
-            let is_founding = self.is_founder && !self.is_open;
-            core.close(now, if is_founding { Closed::NeedsReplica } else { Closed::NoMajority });
+            let reason = if self.is_founding() { Closed::NeedsReplica } else { Closed::NoMajority };
+            core.close(now, reason);
             core.announce_wait();
         }
     }
 
     pub(crate) fn wakes_at(&self) -> (Mono, Timer) {
         match self.expiry {
-            Some(at) if at < self.beat => (at, Timer::Lease),
-            _ => (self.beat, Timer::Beat),
+            Some(at) if at < self.next_beat => (at, Timer::Lease),
+            _ => (self.next_beat, Timer::Beat),
         }
     }
 
@@ -328,25 +394,31 @@ impl Leader {
         if !self.is_open {
             return;
         }
-        self.lease = self.lease_end().map_or(self.lease, |end| end.max(self.lease));
-        if self.answers(now) {
+        if let Some(end) = self.lease_end() {
+            self.lease = self.lease.max(end);
+        }
+        if self.may_answer(now) {
             // A thread that was delayed for a moment renews the lease soon. Until then, replies wait in any case.
-            self.expiry = Some(self.lease + if self.is_idle { IDLE_BEAT + PROMISE } else { PROMISE });
+            let grace = if self.is_idle { IDLE_BEAT + PROMISE } else { PROMISE };
+            self.expiry = Some(self.lease + grace);
             core.open(Rule::Open { term: self.membership.term, replicas: self.replicas(core) });
-            core.extend(self.lease);
+            core.extend_lease(self.lease);
         }
     }
 
     fn is_stored_by_majority(&self) -> bool {
         let number = self.membership.number();
-        let has_stored = |id: &&ReplId| self.voters.get(*id).is_some_and(|promise| promise.stored >= number);
+        let has_stored = |id: &&ReplId| self.voters.get(*id).is_some_and(|voter| voter.stored >= number);
         self.membership.voters.keys().filter(has_stored).count() >= self.membership.majority()
     }
 
     /// The end of the promises of a majority, in both memberships. Each promise counts from the request, by our clock.
     fn lease_end(&self) -> Option<Mono> {
-        let counting = self.previous.iter().chain([&self.membership]);
-        counting.map(|membership| self.of_majority(membership, |voter| Some(voter.until?.0))).min()?
+        let promise_end = |voter: &VoterState| voter.promise.map(|promise| promise.end);
+        let end = self.of_majority(&self.membership, promise_end)?;
+        let Some(previous) = &self.previous else { return Some(end) };
+        let previous_end = self.of_majority(previous, promise_end)?;
+        Some(end.min(previous_end))
     }
 
     /// The newest time since which a majority of these voters has accepted a request.
@@ -355,8 +427,9 @@ impl Leader {
     }
 
     /// The latest time that a majority of these voters reaches.
-    fn of_majority(&self, membership: &Membership, time: fn(&Promise) -> Option<Mono>) -> Option<Mono> {
-        let mut times: Vec<Mono> = membership.voters.keys().filter_map(|id| time(self.voters.get(id)?)).collect();
+    fn of_majority(&self, membership: &Membership, time: fn(&VoterState) -> Option<Mono>) -> Option<Mono> {
+        let voters = membership.voters.keys().filter_map(|id| self.voters.get(id));
+        let mut times: Vec<Mono> = voters.filter_map(time).collect();
         times.sort_unstable();
         let index = times.len().checked_sub(membership.majority())?;
         Some(times[index])
@@ -367,25 +440,32 @@ impl Leader {
         if !self.is_open {
             self.is_open = true;
             let Membership { shard, term, .. } = self.membership;
-            core.announce(if self.is_founder { Event::Founded { shard } } else { Event::Elected { term } });
+            let event = if self.is_founder { Event::Founded { shard } } else { Event::Elected { term } };
+            core.announce(event);
         }
         let Some(previous) = self.previous.take() else { return };
-        let votes = |id: &&ReplId| self.membership.voters.contains_key(*id);
-        for (_, voter) in previous.voters.iter().filter(|(id, _)| !votes(id)) {
-            core.announce(Event::Retired { voter: voter.clone() });
-        }
-        for id in previous.sync.difference(&self.membership.sync).filter(votes) {
-            if let Some(replica) = previous.voters.get(id).cloned() {
-                let silent_for = self.members.get(id).map_or(Duration::ZERO, |progress| progress.silent);
-                if self.members.get(id).is_some_and(Progress::is_silent) {
-                    let (times, _) = self.removed.get(id).copied().unwrap_or((0, now));
-                    self.removed.insert(*id, (times + 1, now));
-                }
-                core.announce(Event::Removed { replica, silent_for });
+        for (id, addr) in &previous.voters {
+            if !self.membership.voters.contains_key(id) {
+                core.announce(Event::Retired { voter: addr.clone() });
             }
         }
-        for replica in self.membership.sync.difference(&previous.sync).filter_map(|id| self.membership.voters.get(id)) {
-            core.announce(Event::Joined { replica: replica.clone() });
+        for id in previous.sync.difference(&self.membership.sync) {
+            if !self.membership.voters.contains_key(id) {
+                continue;
+            }
+            let Some(addr) = previous.voters.get(id) else { continue };
+            if self.is_silent_member(*id) {
+                let removals = self.removed.entry(*id).or_insert(Removals { count: 0, last_at: now });
+                removals.count += 1;
+                removals.last_at = now;
+            }
+            let silent_for = self.members.get(id).map_or(Duration::ZERO, |progress| progress.silent);
+            core.announce(Event::Removed { replica: addr.clone(), silent_for });
+        }
+        for id in self.membership.sync.difference(&previous.sync) {
+            if let Some(addr) = self.membership.voters.get(id) {
+                core.announce(Event::Joined { replica: addr.clone() });
+            }
         }
     }
 
@@ -395,41 +475,33 @@ impl Leader {
     pub(crate) fn replicas(&self, core: &Core) -> BTreeSet<ReplId> {
         let counts_old = !core.bugs.has(Planted::RemovesEarly);
         let counts_new = !core.bugs.has(Planted::JoinsUncounted);
-        let mut all = BTreeSet::new();
+        let mut replicas = BTreeSet::new();
         if counts_old && let Some(previous) = &self.previous {
-            all.extend(&previous.sync);
+            replicas.extend(&previous.sync);
         }
         if counts_new || self.previous.is_none() {
-            all.extend(&self.membership.sync);
+            replicas.extend(&self.membership.sync);
         }
         if counts_new {
-            all.extend(&self.joining);
+            replicas.extend(&self.joining);
         }
-        all.remove(&core.id());
+        replicas.remove(&core.id());
         if core.bugs.has(Planted::ForgetsMember) {
-            all.pop_first();
+            replicas.pop_first();
         }
-        all
+        replicas
     }
 
     pub(crate) fn on_report(&mut self, core: &mut Core, now: Mono) {
         // A report that comes late, after a pause of this server, says little about the silence of others.
-        let passed = now.since(self.reported).min(2 * BEAT);
-        self.reported = now;
+        let passed = now.since(self.reported_at).min(2 * BEAT);
+        self.reported_at = now;
         self.excuse_idle_voters(now);
-        self.answered.retain(|_, (_, heard)| now.since(*heard) < ANSWER_VALIDITY);
-        self.removed.retain(|_, (_, last)| now.since(*last) < FORGIVEN_AFTER);
+        self.answered.retain(|_, answer| now.since(answer.at) < ANSWER_VALIDITY);
+        self.removed.retain(|_, removals| now.since(removals.last_at) < FORGIVEN_AFTER);
         self.forget_absent(core, now);
-        self.watch(core, now, passed);
-        let is_early = !self.is_open && core.bugs.has(Planted::ChangesVotersEarly);
-        let next = match self.holds && self.answers(now) {
-            true => self.next_membership(core, now),
-            false if self.is_founder && !self.is_open => self.with_other_partner(core),
-            false if self.holds => self.without_lost(core, now),
-            false if is_early => self.with_other_voters(core, now),
-            false => self.without_departed_newcomer(core),
-        };
-        if let Some(next) = next {
+        self.watch_members(core, now, passed);
+        if let Some(next) = self.next_proposal(core, now) {
             self.propose(core, now, next);
         }
         if self.is_open {
@@ -440,32 +512,49 @@ impl Leader {
         self.update(core, now);
     }
 
+    /// The membership to propose now. A leader that may not answer can make only a few changes.
+    fn next_proposal(&self, core: &Core, now: Mono) -> Option<Membership> {
+        if self.holds && self.may_answer(now) {
+            self.next_membership(core, now)
+        } else if self.is_founding() {
+            self.with_other_partner(core)
+        } else if self.holds {
+            self.without_lost(core, now)
+        } else if !self.is_open && core.bugs.has(Planted::ChangesVotersEarly) {
+            self.with_other_voters(core, now)
+        } else {
+            self.without_departed_newcomer(core)
+        }
+    }
+
     /// Drops the records of servers that neither vote nor could.
     fn forget_absent(&mut self, core: &Core, now: Mono) {
-        let is_around =
+        let is_voter_or_replica =
             |id: &ReplId| is_voter(&self.membership, self.previous.as_ref(), *id) || core.replica(*id).is_some();
-        let is_offered = |id: &ReplId| {
-            core.report.witnesses.iter().any(|addr| self.answered.get(addr).is_some_and(|(by, _)| by == id))
+        let is_possible_witness = |id: &ReplId| {
+            let mut answers = core.report.witnesses.iter().filter_map(|addr| self.answered.get(addr));
+            answers.any(|answer| answer.by == *id)
         };
-        self.round_trips.retain(|id, _| is_around(id));
+        self.round_trips.retain(|id, _| is_voter_or_replica(id));
         self.goals.retain(|id, _| core.replica(*id).is_some());
-        self.retired.retain(|id, until| now < *until && (is_around(id) || is_offered(id)));
+        self.retired.retain(|id, until| now < *until && (is_voter_or_replica(id) || is_possible_witness(id)));
     }
 
     /// Notes how long each member has lacked something.
-    fn watch(&mut self, core: &Core, now: Mono, passed: Duration) {
+    fn watch_members(&mut self, core: &Core, now: Mono, passed: Duration) {
         let counting = self.replicas(core);
         self.members.retain(|id, _| counting.contains(id));
         for id in counting {
             let replica = core.replica(id);
             // A member that has just been promoted has no link either. It needs the time to stand for election.
             let is_away = self.is_overdue(id, now).unwrap_or(replica.is_none());
-            let limit = self.by_round_trip(id, if is_away { RoundTrip::absence } else { RoundTrip::silence });
+            let round_trip = self.round_trip(id);
+            let limit = if is_away { round_trip.absence() } else { round_trip.silence() };
             let progress = self.members.entry(id).or_insert(Progress { since: now, ..Progress::default() });
-            progress.acked = match replica.filter(|replica| replica.is_online) {
-                Some(replica) => replica.acked,
+            progress.acked = match replica {
+                Some(replica) if replica.is_online => replica.acked,
                 // Acknowledgements count only as long as their link lasts.
-                None => progress.acked.min(core.report.committed),
+                _ => progress.acked.min(core.report.committed),
             };
             progress.limit = limit;
             if progress.acked >= progress.goal {
@@ -482,25 +571,32 @@ impl Leader {
     /// Whether a replica must wait before it joins again. Writes have waited for it repeatedly, and should not do so all
     /// the time.
     fn is_excluded(&self, id: ReplId, now: Mono) -> bool {
-        let excluded = |(times, last): &(u32, Mono)| now.since(*last) < (EXCLUSION * (times - 1)).min(EXCLUSION_MAX);
-        self.removed.get(&id).is_some_and(excluded)
+        let Some(removals) = self.removed.get(&id) else { return false };
+        let exclusion = (EXCLUSION * (removals.count - 1)).min(EXCLUSION_MAX);
+        now.since(removals.last_at) < exclusion
     }
 
     /// The first step of joining: from now on, the acknowledgements of these replicas count.
     fn admit(&mut self, core: &Core, now: Mono) {
-        let live = self.members.values().filter(|progress| !progress.is_silent()).count();
-        let is_needed = live < core.config.min_replicas;
+        let live_count = self.members.values().filter(|progress| !progress.is_silent()).count();
+        let is_needed = live_count < core.config.min_replicas;
         for replica in core.report.replicas.iter().filter(|replica| replica.is_online) {
-            if (!is_needed && self.is_excluded(replica.id, now)) || self.retired.contains_key(&replica.id) {
+            let must_wait = !is_needed && self.is_excluded(replica.id, now);
+            if must_wait || self.retired.contains_key(&replica.id) {
                 continue;
             }
             let is_member = self.membership.sync.contains(&replica.id);
             // Nothing commits without a silent member, so it seems to have everything. Its removal is under way.
-            let is_silent = self.members.get(&replica.id).is_some_and(Progress::is_silent);
+            let is_silent = self.is_silent_member(replica.id);
             // The link of a dead host stays open. Without new writes, that replica seems to have everything, too.
             let is_overdue = self.is_overdue(replica.id, now) == Some(true);
-            let is_close = self.has_committed(core, replica) || self.keeps_up(core, now, replica);
-            if !is_member && !is_silent && (is_needed || !is_overdue) && is_close {
+            let mut is_close = self.has_committed(core, replica);
+            if !is_close {
+                let lag = self.measure_lag(core, now, replica);
+                is_close = lag.is_some_and(|lag| lag <= self.allowed_lag(replica.id));
+            }
+            let is_passed_over = is_overdue && !is_needed;
+            if is_close && !is_member && !is_silent && !is_passed_over {
                 self.joining.insert(replica.id);
             }
         }
@@ -508,16 +604,25 @@ impl Leader {
 
     /// Whether a replica has all that may be committed. A new leader's own count begins only when all members have acknowledged.
     fn has_committed(&self, core: &Core, replica: &Replica) -> bool {
-        replica.acked >= core.report.committed
-            && (replica.acked >= self.inherited || core.bugs.has(Planted::JoinsBehind))
+        let has_inherited = replica.acked >= self.inherited || core.bugs.has(Planted::JoinsBehind);
+        has_inherited && replica.acked >= core.report.committed
     }
 
-    /// Whether a replica is behind by no more than its distance. While clients write, it never has all that is committed.
-    fn keeps_up(&mut self, core: &Core, now: Mono, replica: &Replica) -> bool {
-        let allowed = 2 * (BEAT + self.by_round_trip(replica.id, RoundTrip::distance));
-        let next = (core.end(), now);
-        let goal = self.goals.entry(replica.id).or_insert(next);
-        replica.acked >= goal.0 && now.since(std::mem::replace(goal, next).1) <= allowed
+    /// If a replica has reached its goal, returns the time that it has needed, and gives it the next goal.
+    fn measure_lag(&mut self, core: &Core, now: Mono, replica: &Replica) -> Option<Duration> {
+        let next_goal = Goal { end: core.end(), set_at: now };
+        let goal = self.goals.entry(replica.id).or_insert(next_goal);
+        if replica.acked < goal.end {
+            return None;
+        }
+        let lag = now.since(goal.set_at);
+        *goal = next_goal;
+        Some(lag)
+    }
+
+    /// A joining replica may be behind by its distance. While clients write, it never has all that is committed.
+    fn allowed_lag(&self, id: ReplId) -> Duration {
+        2 * (BEAT + self.round_trip(id).distance())
     }
 }
 

@@ -103,7 +103,7 @@ pub use interface::{
     Closed, Config, Event, Input, Output, Replica, Report, RequestId, Rule, Saved, Source, Timer, View, Vote, VoterView,
 };
 pub use machine::SyncSet;
-pub use membership::{MEMBERS_MAX, Membership};
+pub use membership::{MEMBERS_MAX, Membership, MembershipNumber};
 pub use message::{Data, Position, Provenance, Reply, Request, Verdict};
 pub use planted::Planted;
 pub use quorate_stdx::Addr;

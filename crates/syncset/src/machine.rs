@@ -9,12 +9,14 @@ use crate::leader::Leader;
 use crate::membership::is_valid;
 use crate::planted::Planted;
 use crate::{
-    Addr, Closed, Config, Data, Input, Output, Position, Reply, Report, Request, RequestId, Saved, Timer, Verdict,
-    View, VoterView,
+    Addr, Closed, Config, Data, Input, Membership, Output, Position, Reply, Report, Request, RequestId, Saved, Timer,
+    Verdict, View, VoterView,
 };
 
 /// Later questions are answered without the state of our data.
 const QUESTIONS_MAX: usize = 1024;
+/// Terms begin at 1.
+const NO_TERM: u64 = 0;
 
 /// A server's part in the sync set.
 ///
@@ -25,9 +27,15 @@ pub struct SyncSet {
     core: Core,
     role: Role,
     /// Questions about our shard. They wait for the next report, because an older one could hide committed writes.
-    questions: Vec<(RequestId, Request)>,
+    questions: Vec<Question>,
     /// The time of the last input.
     now: Mono,
+}
+
+#[derive(Debug)]
+struct Question {
+    by: RequestId,
+    request: Request,
 }
 
 #[derive(Debug)]
@@ -50,25 +58,39 @@ impl SyncSet {
             Role::Leader(leader) => Some(leader),
             _ => None,
         };
-        let membership = leader.map(|leader| &leader.membership).or(self.core.membership());
-        let addr = |id: &ReplId| Some((*id, membership?.voters.get(id)?.clone()));
-        let silence = |id: ReplId| leader.and_then(|leader| leader.silence(id, self.now));
-        let voters = membership.into_iter().flat_map(|membership| &membership.voters);
-        View {
+        let membership = match leader {
+            Some(leader) => Some(&leader.membership),
+            None => self.core.membership(),
+        };
+        let has_more_than_primary = match &self.role {
+            Role::Follower(follower) => follower.survey.has_more_than_primary(&self.core),
+            _ => false,
+        };
+        let mut view = View {
             shard: self.core.shard(),
             term: self.core.term(),
-            version: membership.map_or(0, |membership| membership.version),
-            leader: membership.map(|membership| membership.leader),
-            sync: membership.into_iter().flat_map(|membership| &membership.sync).filter_map(addr).collect(),
-            lagging: leader.into_iter().flat_map(|leader| leader.lagging()).filter_map(addr).collect(),
-            voters: voters
-                .map(|(id, addr)| VoterView { id: *id, addr: addr.clone(), silent_for: silence(*id) })
-                .collect(),
-            lease: leader.map(|leader| leader.lease_term()),
+            version: 0,
+            leader: None,
+            sync: Vec::new(),
+            lagging: Vec::new(),
+            voters: Vec::new(),
+            lease: leader.map(|leader| leader.lease_length()),
             closed: self.core.closed(),
             is_complete: self.core.is_complete(),
-            has_more_than_primary: matches!(&self.role, Role::Follower(follower) if follower.survey.has_more_than_primary(&self.core)),
+            has_more_than_primary,
+        };
+        let Some(membership) = membership else { return view };
+        view.version = membership.version;
+        view.leader = Some(membership.leader);
+        view.sync = with_addresses(membership, &membership.sync);
+        if let Some(leader) = leader {
+            view.lagging = with_addresses(membership, leader.lagging());
         }
+        for (id, addr) in &membership.voters {
+            let silent_for = leader.and_then(|leader| leader.silence(*id, self.now));
+            view.voters.push(VoterView { id: *id, addr: addr.clone(), silent_for });
+        }
+        view
     }
 
     /// Whether this server has nothing to do but to keep in touch.
@@ -84,7 +106,9 @@ impl SyncSet {
 
     fn on_loaded(&mut self, is_intact: bool) {
         self.core.basis = Basis::Files;
-        self.core.voter.saved_mut().is_complete &= is_intact;
+        if !is_intact {
+            self.core.voter.saved_mut().is_complete = false;
+        }
         // This also replaces a file of the first release, which has no record beside it.
         if self.core.shard().is_some() {
             self.core.store();
@@ -98,7 +122,8 @@ impl SyncSet {
         self.on_follow(now);
         self.core.leave();
         if leads {
-            self.on_lead(now, false);
+            let takes_over = false;
+            self.on_lead(now, takes_over);
         }
     }
 
@@ -128,11 +153,18 @@ impl SyncSet {
     }
 
     fn on_force(&mut self, now: Mono) {
-        self.role = match (&self.role, self.core.shard()) {
-            (Role::Leader(leader), _) if leader.answers(now) => return,
-            (_, None) => Role::Leader(Leader::founded(&mut self.core, now, None)),
-            (_, Some(_)) => Role::Candidate(Box::new(Candidate::forced(&mut self.core, now))),
+        if self.leads(now) {
+            return;
+        }
+        self.role = match self.core.shard() {
+            None => Role::Leader(Leader::founded_alone(&mut self.core, now)),
+            Some(_) => Role::Candidate(Box::new(Candidate::forced(&mut self.core, now))),
         };
+    }
+
+    /// Whether this server is a leader that may answer (rule 6).
+    fn leads(&self, now: Mono) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.may_answer(now))
     }
 
     fn on_replaced(&mut self, now: Mono) {
@@ -140,17 +172,18 @@ impl SyncSet {
         self.core.report.at = None;
         match &mut self.role {
             Role::Follower(follower) => *follower = Follower::default(),
-            Role::Leader(_) => self.step_down(now, 0),
+            Role::Leader(_) => self.step_down(now, NO_TERM),
             Role::Founder(_) | Role::Candidate(_) => {}
         }
     }
 
     /// Another server may lead. If none does, this one stands again.
-    fn step_down(&mut self, now: Mono, term: u64) {
+    fn step_down(&mut self, now: Mono, heard_term: u64) {
         self.core.close(now, Closed::NoMajority);
         let Role::Leader(leader) = &self.role else { return };
         leader.resign(&mut self.core, now);
-        self.role = Role::Candidate(Box::new(Candidate::outvoted(&mut self.core, now, leader.membership.term, term)));
+        let candidate = Candidate::outvoted(&mut self.core, now, leader.membership.term, heard_term);
+        self.role = Role::Candidate(Box::new(candidate));
     }
 
     // ---- messages ---------------------------------------------------------------------------------------
@@ -159,16 +192,21 @@ impl SyncSet {
         // The founder of a shard asks for none.
         let is_ours = self.core.shard().unwrap_or(ReplId::NONE) == request.shard();
         if is_ours && request.is_question() && self.questions.len() < QUESTIONS_MAX {
-            return self.questions.push((by, request));
+            self.questions.push(Question { by, request });
+            return;
         }
-        let reply = match request {
-            Request::Propose { .. } => return self.on_proposed(now, by, &request),
+        if matches!(request, Request::Propose { .. }) {
+            self.on_proposed(now, by, &request);
+            return;
+        }
+        let reply = if request.is_question() && self.core.has_left(request.shard()) {
             // Without this answer, the others would wait for data that this server has given up.
-            _ if request.is_question() && self.core.has_left(request.shard()) => {
-                let at = Position { history: ReplId::NONE, end: Offset(0) };
-                self.core.voter.handle(now, &request, Some(Data { at, is_complete: false, provenance: None })).0
-            }
-            _ => self.core.vote(now, &request),
+            let at = Position { history: ReplId::NONE, end: Offset(0) };
+            let no_data = Data { at, is_complete: false, provenance: None };
+            let (reply, _) = self.core.voter.handle(now, &request, Some(no_data));
+            reply
+        } else {
+            self.core.vote(now, &request)
         };
         self.core.push(Output::Answer { by, reply });
         self.check_term(now);
@@ -176,12 +214,14 @@ impl SyncSet {
 
     fn on_proposed(&mut self, now: Mono, by: RequestId, request: &Request) {
         let Request::Propose { membership, committed, .. } = request else { return };
-        let part = Part::of(&self.core, membership, committed, matches!(self.role, Role::Follower(_)));
+        let follows = matches!(self.role, Role::Follower(_));
+        let part = Part::of(&self.core, membership, committed, follows);
         if part == Part::Refuses {
-            let reply = Reply { by: self.core.id(), term: 0, verdict: Verdict::Refused { membership: None } };
-            return self.core.push(Output::Answer { by, reply });
+            let reply = Reply { by: self.core.id(), term: NO_TERM, verdict: Verdict::Refused { membership: None } };
+            self.core.push(Output::Answer { by, reply });
+            return;
         }
-        let (reply, must_store) = self.core.voter.handle(now, request, None);
+        let (reply, must_store) = self.core.voter.handle_without_data(now, request);
         let is_accepted = matches!(reply.verdict, Verdict::Accepted { .. });
         let joins = is_accepted && part == Part::Joins;
         if joins {
@@ -206,7 +246,8 @@ impl SyncSet {
             Role::Candidate(candidate) => candidate.on_led(&mut self.core, now, membership),
             // A replica was promoted before it knew its shard.
             Role::Founder(_) if joins => {
-                self.role = Role::Candidate(Box::new(Candidate::outvoted(&mut self.core, now, 0, 0)))
+                let candidate = Candidate::outvoted(&mut self.core, now, NO_TERM, NO_TERM);
+                self.role = Role::Candidate(Box::new(candidate));
             }
             Role::Founder(_) | Role::Leader(_) => {}
         }
@@ -214,22 +255,33 @@ impl SyncSet {
 
     /// A leader that meets a higher term can't renew its promises any more.
     fn check_term(&mut self, now: Mono) {
-        if matches!(&self.role, Role::Leader(leader) if leader.membership.term < self.core.term()) {
+        if let Role::Leader(leader) = &self.role
+            && leader.membership.term < self.core.term()
+        {
             self.step_down(now, self.core.term());
         }
     }
 
     fn on_replied(&mut self, now: Mono, from: &Addr, reply: &Reply) {
-        let elected = match &mut self.role {
-            Role::Candidate(candidate) => candidate.on_replied(&mut self.core, now, from, reply),
-            Role::Follower(follower) => return follower.on_replied(&self.core, from, reply),
-            Role::Founder(founder) => founder.on_replied(&mut self.core, now, reply),
-            Role::Leader(leader) if leader.membership.term < reply.term && leader.has_voter(reply.by) => {
-                return self.step_down(now, reply.term);
+        match &mut self.role {
+            Role::Candidate(candidate) => {
+                let elected = candidate.on_replied(&mut self.core, now, from, reply);
+                self.lead_as(elected);
             }
-            Role::Leader(leader) => return leader.on_replied(&mut self.core, now, from, reply),
-        };
-        self.lead_as(elected);
+            Role::Follower(follower) => follower.on_replied(&self.core, from, reply),
+            Role::Founder(founder) => {
+                let founded = founder.on_replied(&mut self.core, now, reply);
+                self.lead_as(founded);
+            }
+            Role::Leader(leader) => {
+                let is_outvoted = leader.membership.term < reply.term && leader.has_voter(reply.by);
+                if is_outvoted {
+                    self.step_down(now, reply.term);
+                } else {
+                    leader.on_replied(&mut self.core, now, from, reply);
+                }
+            }
+        }
     }
 
     // ---- reports and timers -----------------------------------------------------------------------------
@@ -240,33 +292,33 @@ impl SyncSet {
         report.applicants.retain(|(_, addr)| is_valid(addr));
         self.core.report = report;
         self.answer_questions(now);
-        let elected = match &mut self.role {
-            Role::Founder(founder) => founder.on_report(&mut self.core, now),
-            Role::Follower(follower) => return follower.on_report(&mut self.core, now),
-            Role::Leader(leader) => return leader.on_report(&mut self.core, now),
-            Role::Candidate(_) => None,
-        };
-        self.lead_as(elected);
+        match &mut self.role {
+            Role::Founder(founder) => {
+                let founded = founder.on_report(&mut self.core, now);
+                self.lead_as(founded);
+            }
+            Role::Follower(follower) => follower.on_report(&mut self.core, now),
+            Role::Leader(leader) => leader.on_report(&mut self.core, now),
+            Role::Candidate(_) => {}
+        }
     }
 
     fn on_saved(&mut self, now: Mono, number: u64) {
-        if self.core.on_saved(number)
-            && let Role::Leader(leader) = &mut self.role
-        {
+        let has_stored_membership = self.core.on_saved(number);
+        if has_stored_membership && let Role::Leader(leader) = &mut self.role {
             leader.on_saved(&mut self.core, now);
         }
     }
 
     fn answer_questions(&mut self, now: Mono) {
         let shard = self.core.shard().unwrap_or(ReplId::NONE);
-        let leads = matches!(&self.role, Role::Leader(leader) if leader.answers(now));
-        let data = self.core.data(leads);
-        for (by, question) in std::mem::take(&mut self.questions) {
+        let own_data = self.core.data(self.leads(now));
+        for Question { by, request } in std::mem::take(&mut self.questions) {
             // This server may have changed its shard since the question came.
-            let data = data.filter(|_| question.shard() == shard);
-            let (mut reply, _) = self.core.voter.handle(now, &question, data);
-            if let (Request::Compare { .. }, Verdict::Known { membership: Some(known), .. }) =
-                (question, &mut reply.verdict)
+            let data = if request.shard() == shard { own_data } else { None };
+            let (mut reply, _) = self.core.voter.handle(now, &request, data);
+            if matches!(request, Request::Compare { .. })
+                && let Verdict::Known { membership: Some(known), .. } = &mut reply.verdict
             {
                 self.core.locate(known);
             }
@@ -275,12 +327,14 @@ impl SyncSet {
     }
 
     fn on_timeout(&mut self, now: Mono) {
-        let elected = match &mut self.role {
-            Role::Follower(_) | Role::Founder(_) => None,
-            Role::Candidate(candidate) => candidate.on_timeout(&mut self.core, now),
-            Role::Leader(leader) => return leader.on_timeout(&mut self.core, now),
-        };
-        self.lead_as(elected);
+        match &mut self.role {
+            Role::Follower(_) | Role::Founder(_) => {}
+            Role::Candidate(candidate) => {
+                let elected = candidate.on_timeout(&mut self.core, now);
+                self.lead_as(elected);
+            }
+            Role::Leader(leader) => leader.on_timeout(&mut self.core, now),
+        }
     }
 
     /// A candidate or a founder returns the leader that it has become.
@@ -289,6 +343,12 @@ impl SyncSet {
             self.role = Role::Leader(leader);
         }
     }
+}
+
+/// The voters among `ids`, each with its address.
+fn with_addresses<'a>(membership: &Membership, ids: impl IntoIterator<Item = &'a ReplId>) -> Vec<(ReplId, Addr)> {
+    let voters = ids.into_iter().filter_map(|id| membership.voters.get_key_value(id));
+    voters.map(|(id, addr)| (*id, addr.clone())).collect()
 }
 
 impl Machine for SyncSet {

@@ -31,10 +31,17 @@ pub struct Membership {
     pub voters: BTreeMap<ReplId, Addr>,
 }
 
+/// The place of a membership in the order of all: by term, then by version. The default is below that of each membership.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct MembershipNumber {
+    pub term: u64,
+    pub version: u64,
+}
+
 impl Membership {
-    /// Term and version. Later memberships have higher numbers.
-    pub fn number(&self) -> (u64, u64) {
-        (self.term, self.version)
+    /// Later memberships have higher numbers.
+    pub fn number(&self) -> MembershipNumber {
+        MembershipNumber { term: self.term, version: self.version }
     }
 
     /// The number of voters that decides.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_stdx::{Mono, Offset, ReplId};
 
-use crate::{Membership, PROMISE};
+use crate::{Membership, MembershipNumber, PROMISE};
 
 /// The end of a server's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,8 +45,8 @@ pub enum Request {
         shard: ReplId,
         term: u64,
         candidate: ReplId,
-        /// Term and version of the newest membership that the candidate knows.
-        knows: (u64, u64),
+        /// The newest membership that the candidate knows.
+        knows: MembershipNumber,
     },
     /// Stores a membership, or repeats the current one, and asks for a promise to elect no other leader for a while.
     Propose {
@@ -117,8 +117,8 @@ pub enum Verdict {
     Accepted {
         /// The stamp of the request.
         stamp: Mono,
-        /// Term and version of the stored membership.
-        stored: (u64, u64),
+        /// The stored membership.
+        stored: MembershipNumber,
         /// The length of the promise.
         promise: Duration,
     },

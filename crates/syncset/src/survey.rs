@@ -29,62 +29,81 @@ struct Answer {
 }
 
 impl Survey {
-    /// Begins the next round if it is due, or forgets all answers.
-    pub(crate) fn go_on(&mut self, core: &mut Core, now: Mono, is_needed: bool) {
-        let (Some(shard), Some(primary), true) = (core.shard(), core.report.primary.clone(), is_needed) else {
-            return *self = Survey::default();
+    /// Ends the questions, and forgets all answers.
+    pub(crate) fn stop(&mut self) {
+        *self = Survey::default();
+    }
+
+    /// Begins the next round if it is due. Stops if this server has no shard or no primary.
+    pub(crate) fn ask_if_due(&mut self, core: &mut Core, now: Mono) {
+        let (Some(shard), Some(primary)) = (core.shard(), core.report.primary.clone()) else {
+            self.stop();
+            return;
         };
         // Most replicas have their link and their leader before the first round.
-        if now.since(*self.asked_at.get_or_insert(now)) < SURVEY_PERIOD {
+        let asked_at = *self.asked_at.get_or_insert(now);
+        if now.since(asked_at) < SURVEY_PERIOD {
             return;
         }
         self.asked_at = Some(now);
         self.answers.retain(|_, answer| now.since(answer.round) < ANSWER_VALIDITY);
-        let voters = self.memberships(core).flat_map(|membership| &membership.voters);
-        let others = voters.filter(|(id, _)| **id != core.id()).map(|(_, addr)| addr.clone());
-        for to in others.chain([primary]).collect::<BTreeSet<Addr>>() {
+        let voters = self.memberships(core).into_iter().flat_map(|membership| &membership.voters);
+        let other_voters = voters.filter(|(id, _)| **id != core.id());
+        let mut recipients: BTreeSet<Addr> = other_voters.map(|(_, addr)| addr.clone()).collect();
+        recipients.insert(primary);
+        for to in recipients {
             core.send(to, Request::Ask { shard });
         }
     }
 
     pub(crate) fn add(&mut self, from: &Addr, reply: &Reply) {
-        if let (Some(round), Verdict::Known { membership, data }) = (self.asked_at, &reply.verdict) {
-            let answer = Answer { by: reply.by, round, membership: membership.clone(), data: *data };
-            self.answers.insert(from.clone(), answer);
-        }
+        let Some(round) = self.asked_at else { return };
+        let Verdict::Known { membership, data } = &reply.verdict else { return };
+        let answer = Answer { by: reply.by, round, membership: membership.clone(), data: *data };
+        self.answers.insert(from.clone(), answer);
+    }
+
+    fn answer_of_primary(&self, core: &Core) -> Option<&Answer> {
+        self.answers.get(core.report.primary.as_ref()?)
     }
 
     /// The id of the server that we follow.
     pub(crate) fn primary(&self, core: &Core) -> Option<ReplId> {
-        Some(self.answers.get(core.report.primary.as_ref()?)?.by)
+        self.answer_of_primary(core).map(|answer| answer.by)
     }
 
     /// Whether the server that we follow has lost data, and has less than we have.
     pub(crate) fn has_more_than_primary(&self, core: &Core) -> bool {
-        let data = core.report.primary.as_ref().and_then(|addr| self.answers.get(addr)?.data);
+        let data = self.answer_of_primary(core).and_then(|answer| answer.data);
         data.is_some_and(|data| !data.is_complete && data.at.end < core.end())
     }
 
     /// Our own membership, and the newer ones in the answers.
-    fn memberships<'a>(&'a self, core: &'a Core) -> impl Iterator<Item = &'a Membership> {
-        let own = core.membership();
-        let others = self.answers.values().filter_map(|answer| answer.membership.as_ref());
-        others.filter(move |other| own.is_some_and(|own| other.number() > own.number())).chain(own)
+    fn memberships<'a>(&'a self, core: &'a Core) -> Vec<&'a Membership> {
+        let Some(own) = core.membership() else { return Vec::new() };
+        let answered = self.answers.values().filter_map(|answer| answer.membership.as_ref());
+        let mut memberships: Vec<_> = answered.filter(|membership| membership.number() > own.number()).collect();
+        memberships.push(own);
+        memberships
     }
 
     /// Whether our primary is new to the shard, and each member is either empty or was replaced by that primary.
     pub(crate) fn is_abandoned(&self, core: &Core) -> bool {
-        let primary = core.report.primary.as_ref().and_then(|addr| self.answers.get(addr));
-        let Some(primary) = primary.filter(|primary| primary.membership.is_none()) else { return false };
-        let has_something = |data: Data| data.is_complete || data.at.end > Offset(0);
+        let Some(primary) = self.answer_of_primary(core) else { return false };
+        let is_primary_new = primary.membership.is_none();
+        let mut all_data = self.answers.values().filter_map(|answer| answer.data);
+        let are_data_left = all_data.any(|data| data.is_complete || data.at.end > Offset(0));
+        if !is_primary_new || are_data_left {
+            return false;
+        }
         let is_accounted_for = |membership: &Membership, member: &ReplId| {
-            let at_its_address = membership.voters.get(member).and_then(|addr| self.answers.get(addr));
-            *member == core.id()
-                || self.answers.values().any(|answer| answer.by == *member && answer.data.is_some())
-                || at_its_address.is_some_and(|answer| answer.by == primary.by)
+            let has_shown_data = self.answers.values().any(|answer| answer.by == *member && answer.data.is_some());
+            let answer_at_address = membership.voters.get(member).and_then(|addr| self.answers.get(addr));
+            let is_replaced_by_primary = answer_at_address.is_some_and(|answer| answer.by == primary.by);
+            *member == core.id() || has_shown_data || is_replaced_by_primary
         };
-        let is_known = |membership: &Membership| membership.sync.iter().all(|id| is_accounted_for(membership, id));
-        !self.answers.values().filter_map(|answer| answer.data).any(has_something)
-            && self.memberships(core).all(is_known)
+        let are_members_accounted_for =
+            |membership: &Membership| membership.sync.iter().all(|member| is_accounted_for(membership, member));
+        self.memberships(core).into_iter().all(are_members_accounted_for)
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use quorate_stdx::{Mono, ReplId};
 
 use crate::planted::{Bugs, Planted};
-use crate::{Data, Membership, PROMISE, Reply, Request, Saved, Verdict};
+use crate::{Data, Membership, MembershipNumber, PROMISE, Reply, Request, Saved, Verdict};
 
 /// The most shards that a voter votes in. It refuses the requests of others.
 pub const SHARDS_MAX: usize = 1024;
@@ -27,10 +27,25 @@ pub struct Voter {
     bugs: Bugs,
 }
 
+/// A verdict, with its effect on the saved state.
+struct Decision {
+    verdict: Verdict,
+    /// The saved state must be durable before the verdict leaves.
+    must_store: bool,
+}
+
+impl Decision {
+    fn without_change(verdict: Verdict) -> Decision {
+        Decision { verdict, must_store: false }
+    }
+}
+
 impl Voter {
     pub fn new(id: ReplId, saved: Saved, now: Mono) -> Voter {
-        let promises =
-            saved.votes.iter().map(|(shard, vote)| (*shard, now + vote.promise.unwrap_or(PROMISE))).collect();
+        let mut promises = BTreeMap::new();
+        for (shard, vote) in &saved.votes {
+            promises.insert(*shard, now + vote.promise.unwrap_or(PROMISE));
+        }
         Voter { id, saved, promises, bugs: Bugs::default() }
     }
 
@@ -42,7 +57,9 @@ impl Voter {
         if bugs.has(Planted::ForgetsLongPromises) {
             for (shard, vote) in &self.saved.votes {
                 let excess = vote.promise.unwrap_or(PROMISE) - PROMISE;
-                self.promises.entry(*shard).and_modify(|until| until.0 -= excess.as_micros() as u64);
+                if let Some(until) = self.promises.get_mut(shard) {
+                    until.0 -= excess.as_micros() as u64;
+                }
             }
         }
     }
@@ -81,14 +98,17 @@ impl Voter {
     /// If the second result is true, [`saved`](Voter::saved) must be durable before the reply leaves.
     pub fn handle(&mut self, now: Mono, request: &Request, data: Option<Data>) -> (Reply, bool) {
         let shard = request.shard();
-        let (verdict, must_store) = match request {
-            Request::Ask { .. } => (self.known(shard, data.map(|data| Data { provenance: None, ..data })), false),
-            Request::Compare { .. } => (self.known(shard, data), false),
+        let Decision { verdict, must_store } = match request {
+            Request::Ask { .. } => {
+                let without_provenance = data.map(|data| Data { provenance: None, ..data });
+                Decision::without_change(self.known(shard, without_provenance))
+            }
+            Request::Compare { .. } => Decision::without_change(self.known(shard, data)),
             Request::Elect { term, candidate, knows, .. } => self.on_elect(now, shard, *term, *candidate, *knows),
             Request::Propose { membership, stamp, promise, .. } => self.on_propose(now, membership, *stamp, *promise),
             Request::Resign { term, .. } => {
                 self.on_resign(shard, *term);
-                (self.known(shard, data), false)
+                Decision::without_change(self.known(shard, data))
             }
         };
         let term = match request {
@@ -98,20 +118,27 @@ impl Voter {
         (Reply { by: self.id, term, verdict }, must_store)
     }
 
+    /// Like [`handle`](Voter::handle), for a witness, and for requests whose reply shows no data.
+    pub fn handle_without_data(&mut self, now: Mono, request: &Request) -> (Reply, bool) {
+        self.handle(now, request, None)
+    }
+
     fn on_elect(
         &mut self,
         now: Mono,
         shard: ReplId,
         term: u64,
         candidate: ReplId,
-        knows: (u64, u64),
-    ) -> (Verdict, bool) {
-        let voted = self.saved.votes.get(&shard).and_then(|vote| vote.candidate);
+        knows: MembershipNumber,
+    ) -> Decision {
+        let voted_for = self.saved.votes.get(&shard).and_then(|vote| vote.candidate);
+        let is_same_candidate = voted_for == Some(candidate) || self.bugs.has(Planted::VotesTwice);
         let is_new = term > self.term(shard);
-        let is_repeated = term == self.term(shard) && (voted == Some(candidate) || self.bugs.has(Planted::VotesTwice));
-        let is_behind = self.membership(shard).is_some_and(|stored| stored.number() > knows);
-        if !(is_new || is_repeated) || is_behind || !self.has_room(shard) {
-            return (self.refused(shard), false);
+        let is_repeated = term == self.term(shard) && is_same_candidate;
+        let may_vote = is_new || is_repeated;
+        let is_candidate_behind = self.stored_number(shard) > knows;
+        if !may_vote || is_candidate_behind || !self.has_room(shard) {
+            return Decision::without_change(self.refused(shard));
         }
         if is_new {
             let vote = self.saved.votes.entry(shard).or_default();
@@ -119,32 +146,34 @@ impl Voter {
             vote.candidate = Some(candidate);
         }
         let after = self.promises.get(&shard).map_or(Duration::ZERO, |until| until.since(now));
-        (Verdict::Granted { after }, is_new)
+        Decision { verdict: Verdict::Granted { after }, must_store: is_new }
     }
 
-    fn on_propose(&mut self, now: Mono, membership: &Membership, stamp: Mono, promise: Duration) -> (Verdict, bool) {
+    fn on_propose(&mut self, now: Mono, membership: &Membership, stamp: Mono, promise: Duration) -> Decision {
         let shard = membership.shard;
         let is_old = membership.term < self.term(shard) && !self.bugs.has(Planted::AcceptsOldTerms);
         if is_old || !self.has_room(shard) {
-            return (self.refused(shard), false);
+            return Decision::without_change(self.refused(shard));
         }
-        let stored = self.membership(shard).map_or((0, 0), Membership::number);
+        let stored = self.stored_number(shard);
         let is_newer = stored < membership.number();
         if is_newer {
             self.saved.accept(membership);
         }
-        let until = self.extend(shard, now + promise);
+        let promise_end = now + promise;
+        let latest_end = self.extend_promise(shard, promise_end);
         let vote = self.saved.votes.entry(shard).or_default();
         let is_longer = promise > vote.promise.unwrap_or(PROMISE);
         // An earlier and longer promise must have ended before the record shrinks.
-        if is_longer || until == now + promise {
-            vote.promise = Some(promise).filter(|promise| *promise > PROMISE);
+        if is_longer || latest_end == promise_end {
+            vote.promise = (promise > PROMISE).then_some(promise);
         }
-        (Verdict::Accepted { stamp, stored: stored.max(membership.number()), promise }, is_newer || is_longer)
+        let verdict = Verdict::Accepted { stamp, stored: stored.max(membership.number()), promise };
+        Decision { verdict, must_store: is_newer || is_longer }
     }
 
     /// Promises until then, and returns the end of all promises.
-    fn extend(&mut self, shard: ReplId, until: Mono) -> Mono {
+    fn extend_promise(&mut self, shard: ReplId, until: Mono) -> Mono {
         let end = self.promises.entry(shard).or_insert(until);
         *end = until.max(*end);
         *end
@@ -152,8 +181,8 @@ impl Voter {
 
     /// Promises our own leader to elect no other one for a while. Returns its answer.
     pub(crate) fn promise(&mut self, now: Mono, shard: ReplId) -> Reply {
-        self.extend(shard, now + PROMISE);
-        let stored = self.membership(shard).map_or((0, 0), Membership::number);
+        self.extend_promise(shard, now + PROMISE);
+        let stored = self.stored_number(shard);
         let verdict = Verdict::Accepted { stamp: now, stored, promise: PROMISE };
         Reply { by: self.id, term: self.term(shard), verdict }
     }
@@ -164,6 +193,11 @@ impl Voter {
         if self.membership(shard).is_some_and(|stored| stored.term <= term) {
             self.promises.remove(&shard);
         }
+    }
+
+    /// The number of the newest stored membership of a shard; the lowest number if there is none.
+    fn stored_number(&self, shard: ReplId) -> MembershipNumber {
+        self.membership(shard).map(Membership::number).unwrap_or_default()
     }
 
     fn known(&self, shard: ReplId, data: Option<Data>) -> Verdict {
@@ -184,6 +218,7 @@ mod tests {
     use quorate_stdx::{Offset, Rng};
 
     use super::*;
+    use crate::answers::tests::number;
     use crate::{Addr, Position};
 
     const SHARD: ReplId = ReplId::NONE;
@@ -196,7 +231,7 @@ mod tests {
         Mono(1000 * ms)
     }
 
-    fn elect(term: u64, candidate: u64, knows: (u64, u64)) -> Request {
+    fn elect(term: u64, candidate: u64, knows: MembershipNumber) -> Request {
         Request::Elect { shard: SHARD, term, candidate: id(candidate), knows }
     }
 
@@ -225,10 +260,10 @@ mod tests {
     fn a_voter_votes_once_a_term_and_repeats_its_vote() {
         let mut voter = Voter::new(id(9), Saved::default(), ms(0));
         let free = Verdict::Granted { after: Duration::ZERO };
-        assert_eq!(ask(&mut voter, ms(0), &elect(1, 1, (0, 0))), (free.clone(), true));
-        assert_eq!(ask(&mut voter, ms(0), &elect(1, 1, (0, 0))), (free.clone(), false));
-        assert!(is_refused(&mut voter, &elect(1, 2, (0, 0))));
-        assert_eq!(ask(&mut voter, ms(0), &elect(2, 2, (0, 0))), (free, true));
+        assert_eq!(ask(&mut voter, ms(0), &elect(1, 1, number(0, 0))), (free.clone(), true));
+        assert_eq!(ask(&mut voter, ms(0), &elect(1, 1, number(0, 0))), (free.clone(), false));
+        assert!(is_refused(&mut voter, &elect(1, 2, number(0, 0))));
+        assert_eq!(ask(&mut voter, ms(0), &elect(2, 2, number(0, 0))), (free, true));
         assert!(is_refused(&mut voter, &propose(1, 1, ms(0))), "the leader of an earlier term");
     }
 
@@ -236,21 +271,21 @@ mod tests {
     fn a_candidate_that_knows_less_changes_nothing() {
         let mut voter = Voter::new(id(9), Saved::default(), ms(0));
         ask(&mut voter, ms(0), &propose(1, 5, ms(0)));
-        assert!(is_refused(&mut voter, &elect(7, 2, (1, 4))));
+        assert!(is_refused(&mut voter, &elect(7, 2, number(1, 4))));
         assert_eq!(voter.term(SHARD), 1);
     }
 
     #[test]
     fn a_renewal_stores_nothing_and_extends_the_promise() {
         let mut voter = Voter::new(id(9), Saved::default(), ms(0));
-        let accepted = |stamp| Verdict::Accepted { stamp, stored: (1, 1), promise: PROMISE };
+        let accepted = |stamp| Verdict::Accepted { stamp, stored: number(1, 1), promise: PROMISE };
         assert_eq!(ask(&mut voter, ms(10), &propose(1, 1, ms(3))), (accepted(ms(3)), true));
         assert_eq!(ask(&mut voter, ms(30), &propose(1, 1, ms(4))), (accepted(ms(4)), false));
         let rest = PROMISE - Duration::from_millis(20);
-        assert_eq!(ask(&mut voter, ms(50), &elect(2, 2, (1, 1))).0, Verdict::Granted { after: rest });
+        assert_eq!(ask(&mut voter, ms(50), &elect(2, 2, number(1, 1))).0, Verdict::Granted { after: rest });
         ask(&mut voter, ms(50), &Request::Resign { shard: SHARD, term: 1 });
         let free = Verdict::Granted { after: Duration::ZERO };
-        assert_eq!(ask(&mut voter, ms(50), &elect(2, 2, (1, 1))).0, free, "the leader has resigned");
+        assert_eq!(ask(&mut voter, ms(50), &elect(2, 2, number(1, 1))).0, free, "the leader has resigned");
     }
 
     #[test]
@@ -258,7 +293,7 @@ mod tests {
         let mut voter = Voter::new(id(9), Saved::default(), ms(0));
         ask(&mut voter, ms(0), &propose(2, 2, ms(0)));
         ask(&mut voter, ms(0), &Request::Resign { shard: SHARD, term: 1 });
-        assert_eq!(ask(&mut voter, ms(0), &elect(3, 3, (2, 2))).0, Verdict::Granted { after: PROMISE });
+        assert_eq!(ask(&mut voter, ms(0), &elect(3, 3, number(2, 2))).0, Verdict::Granted { after: PROMISE });
     }
 
     #[test]
@@ -267,7 +302,7 @@ mod tests {
         ask(&mut voter, ms(0), &propose(1, 1, ms(0)));
         let mut voter = Voter::new(id(9), voter.saved().clone(), ms(500));
         let rest = PROMISE - Duration::from_millis(40);
-        assert_eq!(ask(&mut voter, ms(540), &elect(2, 2, (1, 1))).0, Verdict::Granted { after: rest });
+        assert_eq!(ask(&mut voter, ms(540), &elect(2, 2, number(1, 1))).0, Verdict::Granted { after: rest });
     }
 
     #[test]
@@ -280,7 +315,7 @@ mod tests {
         ask(&mut voter, ms(0), &propose(1, 1, ms(0)));
         let restarted = Voter::new(id(9), voter.saved().clone(), ms(0));
         for mut voter in [voter, restarted] {
-            assert_eq!(ask(&mut voter, ms(0), &elect(2, 2, (1, 1))).0, Verdict::Granted { after: long });
+            assert_eq!(ask(&mut voter, ms(0), &elect(2, 2, number(1, 1))).0, Verdict::Granted { after: long });
         }
     }
 
@@ -288,9 +323,9 @@ mod tests {
     fn the_number_of_shards_is_limited() {
         let mut voter = Voter::new(id(9), Saved::default(), ms(0));
         for shard in 0..SHARDS_MAX as u64 {
-            let request = Request::Elect { shard: id(shard), term: 1, candidate: id(1), knows: (0, 0) };
+            let request = Request::Elect { shard: id(shard), term: 1, candidate: id(1), knows: number(0, 0) };
             assert!(ask(&mut voter, ms(0), &request).1);
         }
-        assert!(is_refused(&mut voter, &elect(1, 1, (0, 0))));
+        assert!(is_refused(&mut voter, &elect(1, 1, number(0, 0))));
     }
 }

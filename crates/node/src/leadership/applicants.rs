@@ -13,19 +13,32 @@ use crate::timers::{APPLICANT_VALIDITY, LONGEST_ACK_GAP, LONGEST_FLIGHT};
 
 #[derive(Debug, Default)]
 pub(crate) struct Applicants {
-    asked: BTreeMap<ReplId, (Addr, Mono)>,
+    asked: BTreeMap<ReplId, LastRequest>,
     /// Members that need a snapshot. They get it when they have left the sync set.
     outdated: BTreeMap<ReplId, Addr>,
-    /// Servers with the id of a replica at another address. `None` once both were seen alive, before that the time of the first
-    /// request.
-    duplicates: BTreeMap<(ReplId, Addr), Option<Mono>>,
+    /// Servers with the id of a replica at another address.
+    duplicates: BTreeMap<(ReplId, Addr), Duplicate>,
+}
+
+#[derive(Debug)]
+struct LastRequest {
+    from: Addr,
+    at: Mono,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Duplicate {
+    /// It may be the same server, which has moved.
+    Suspected { first_asked: Mono },
+    /// Both servers were seen alive.
+    Proven,
 }
 
 impl Applicants {
     /// A server of our shard asks to follow. `is_outdated` means that it is a member, and needs a snapshot.
     pub(crate) fn add(&mut self, id: ReplId, addr: &Addr, is_outdated: bool, now: Mono) {
         if self.asked.len() < MEMBERS_MAX || self.asked.contains_key(&id) {
-            self.asked.insert(id, (addr.clone(), now));
+            self.asked.insert(id, LastRequest { from: addr.clone(), at: now });
         }
         if is_outdated {
             self.outdated.insert(id, addr.clone());
@@ -33,8 +46,8 @@ impl Applicants {
     }
 
     pub(crate) fn recent(&mut self, now: Mono) -> Vec<(ReplId, Addr)> {
-        self.asked.retain(|_, (_, at)| now.since(*at) < APPLICANT_VALIDITY);
-        self.asked.iter().map(|(id, (addr, _))| (*id, addr.clone())).collect()
+        self.asked.retain(|_, request| now.since(request.at) < APPLICANT_VALIDITY);
+        self.asked.iter().map(|(id, request)| (*id, request.from.clone())).collect()
     }
 
     /// The members that were refused a snapshot since the last call.
@@ -52,20 +65,23 @@ impl Applicants {
     ///
     /// That replica may be the same server before it moved, whose link was never closed. Then the link falls silent. Otherwise
     /// the refusal lasts, or the copy would take the place of the original in its next pause.
-    pub(crate) fn is_duplicate(&mut self, id: ReplId, addr: &Addr, other_lag: Option<Duration>, now: Mono) -> bool {
-        let duplicates = &mut self.duplicates;
+    pub(crate) fn check_duplicate(&mut self, id: ReplId, addr: &Addr, other_lag: Option<Duration>, now: Mono) -> bool {
         let key = (id, addr.clone());
-        match (duplicates.get(&key).copied(), other_lag.filter(|lag| *lag < LONGEST_ACK_GAP)) {
-            (Some(None), _) => {}
-            (_, None) => {
-                duplicates.remove(&key);
-                return false;
+        let known = self.duplicates.get(&key).copied();
+        if known == Some(Duplicate::Proven) {
+            return true;
+        }
+        let Some(lag) = other_lag.filter(|lag| *lag < LONGEST_ACK_GAP) else {
+            self.duplicates.remove(&key);
+            return false;
+        };
+        if let Some(Duplicate::Suspected { first_asked }) = known {
+            let has_other_spoken_since = now.since(first_asked) > lag + LONGEST_FLIGHT;
+            if has_other_spoken_since {
+                self.duplicates.insert(key, Duplicate::Proven);
             }
-            (None, Some(_)) if duplicates.len() < MEMBERS_MAX => _ = duplicates.insert(key, Some(now)),
-            (Some(Some(first)), Some(lag)) if now.since(first) > lag + LONGEST_FLIGHT => {
-                _ = duplicates.insert(key, None)
-            }
-            (_, Some(_)) => {}
+        } else if self.duplicates.len() < MEMBERS_MAX {
+            self.duplicates.insert(key, Duplicate::Suspected { first_asked: now });
         }
         true
     }
@@ -82,7 +98,7 @@ mod tests {
             let addr = Addr { host: "new".into(), port: 1 };
             let mut seconds = (0..).step_by(2).map(|second| Mono(second * 1_000_000));
             lags.map(|lag| {
-                applicants.is_duplicate(ReplId::NONE, &addr, lag.map(Duration::from_secs), seconds.next().unwrap())
+                applicants.check_duplicate(ReplId::NONE, &addr, lag.map(Duration::from_secs), seconds.next().unwrap())
             })
         };
         assert_eq!(verdicts([None; 3]), [false; 3]);

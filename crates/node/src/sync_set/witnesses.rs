@@ -37,11 +37,13 @@ pub(super) struct Witnesses {
 impl Witnesses {
     /// Those of `sync-witnesses` come first, then the nodes of other shards, or the Sentinels.
     pub(super) fn look(&mut self, host: &mut impl Host, now: Mono) -> Vec<Addr> {
-        if now.since(self.looked_at) >= WITNESS_SEARCH_PERIOD || self.looked_at == Mono(0) {
+        let is_first_look = self.looked_at == Mono(0);
+        if is_first_look || now.since(self.looked_at) >= WITNESS_SEARCH_PERIOD {
             let Candidates { named, sentinels, uses_second_port } = host.candidates();
             self.looked_at = now;
             self.chosen = named;
-            for addr in host.cluster(|cluster| self.look_at(cluster, uses_second_port)).unwrap_or(sentinels) {
+            let nodes = host.cluster(|cluster| self.look_at(cluster, uses_second_port));
+            for addr in nodes.unwrap_or(sentinels) {
                 if self.chosen.len() < WITNESSES_MAX && !self.chosen.contains(&addr) {
                     self.chosen.push(addr);
                 }
@@ -63,23 +65,30 @@ impl Witnesses {
     /// Notes the nodes of the cluster, and returns those of other shards. Each node prefers those whose ids follow its own, so
     /// that not all shards choose the same ones.
     fn look_at(&mut self, cluster: &Cluster, uses_second_port: bool) -> Vec<Addr> {
-        let own = cluster.shard_id();
-        let id = cluster.id();
-        let mut others = cluster.views();
-        let addr = |node: &quorate_cluster::View| {
+        let own_shard = cluster.shard_id();
+        let own_id = cluster.id();
+        let mut views = cluster.views();
+        let addr_of = |node: &quorate_cluster::View| {
             let host = node.address.ip.as_ref()?.to_string();
             Some(Addr { host, port: node.address.port_for(uses_second_port) })
         };
-        let nodes = others.iter().filter_map(|node| Some((node.id, addr(node)?))).collect();
-        let before = std::mem::replace(&mut self.nodes, nodes);
-        // A node gets another id at the end of its handshake.
-        let is_gone = |(id, addr): &(NodeId, Addr)| {
-            others.iter().all(|node| node.id != *id) && self.nodes.values().all(|known| known != addr)
-        };
-        let unlisted = before.into_iter().filter(|(id, _)| !self.nodes.contains_key(id));
-        self.forgotten.extend(unlisted.filter(is_gone).map(|(_, addr)| addr));
-        others.retain(|node| node.shard != own && node.health == Health::Fine);
-        others.sort_by_key(|node| (node.id < id, node.id));
-        others.iter().filter_map(addr).collect()
+        let nodes = views.iter().filter_map(|node| addr_of(node).map(|addr| (node.id, addr))).collect();
+        let previous_nodes = std::mem::replace(&mut self.nodes, nodes);
+        for (id, addr) in previous_nodes {
+            let is_id_known = self.nodes.contains_key(&id) || views.iter().any(|node| node.id == id);
+            if is_id_known {
+                continue;
+            }
+            // A node gets another id at the end of its handshake.
+            let is_addr_known = self.nodes.values().any(|known| *known == addr);
+            if !is_addr_known {
+                self.forgotten.insert(addr);
+            }
+        }
+        views.retain(|node| node.shard != own_shard && node.health == Health::Fine);
+        views.sort_by_key(|node| node.id);
+        let lower_count = views.partition_point(|node| node.id < own_id);
+        views.rotate_left(lower_count);
+        views.iter().filter_map(addr_of).collect()
     }
 }

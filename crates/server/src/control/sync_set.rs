@@ -66,8 +66,15 @@ pub struct SyncSetThread {
     view: ArcSwapOption<View>,
     /// Sentinels, which can vote without having data, and when each was last heard.
     witnesses: Mutex<BTreeMap<Addr, Mono>>,
-    /// The last refusal of our login by a possible voter, with the remedy, and the time until which it is news.
-    refusal: Mutex<Option<(String, Mono)>>,
+    /// The last refusal of our login by a possible voter.
+    refusal: Mutex<Option<LoginRefusal>>,
+}
+
+struct LoginRefusal {
+    /// With the remedy.
+    text: String,
+    /// It is reported until then.
+    until: Mono,
 }
 
 impl SyncSetThread {
@@ -77,7 +84,8 @@ impl SyncSetThread {
     /// Another process uses the folder, or it can't be written. The text is for the operator.
     pub fn open(config: &Config, seed: u64) -> Result<Option<SyncSetThread>, String> {
         if !config.replication.sync {
-            return proof::discard().map(|()| None);
+            proof::discard()?;
+            return Ok(None);
         }
         let (file, saved) = VotesFile::open(Path::new(FILE), !seed)?;
         let (sender, inputs) = bounded(QUEUE_MAX);
@@ -115,12 +123,18 @@ impl SyncSetThread {
         let view = self.view()?;
         let is_silent = |voter: &&VoterView| voter.silent_for.is_some_and(|time| time >= MISSED_AFTER);
         let answering = view.voters.len() - view.voters.iter().filter(is_silent).count();
-        let silent = view.voters.iter().find(is_silent).filter(|_| answering <= view.voters.len() / 2 + 1);
-        let remedy = "Start it, or remove it with SYNCSET RETIRE";
-        let silent =
-            silent.map(|VoterView { addr, .. }| format!("its voter {}:{} is silent. {remedy}", addr.host, addr.port));
-        let refusal = self.refusal.lock().clone().filter(|(_, until)| now < *until && answering < 3);
-        refusal.map(|(text, _)| text).or(silent)
+        if let Some(refusal) = &*self.refusal.lock()
+            && now < refusal.until
+            && answering < 3
+        {
+            return Some(refusal.text.clone());
+        }
+        let majority = view.voters.len() / 2 + 1;
+        if answering > majority {
+            return None;
+        }
+        let Addr { host, port } = &view.voters.iter().find(is_silent)?.addr;
+        Some(format!("its voter {host}:{port} is silent. Start it, or remove it with SYNCSET RETIRE"))
     }
 
     /// Whether this server has all acknowledged writes, as far as it knows, or at least more of them than its primary.
@@ -130,7 +144,7 @@ impl SyncSetThread {
 
     /// Whether this server is in the sync set, and knows that it has lost no data.
     pub fn is_complete(&self) -> bool {
-        self.view().is_some_and(|view| view.is_complete && view.sync.iter().any(|(id, _)| *id == self.member))
+        self.view().is_some_and(|view| view.is_complete && view.has_member(self.member))
     }
 
     /// Hands in an input that must not get lost.
@@ -146,7 +160,8 @@ impl SyncSetThread {
 
     /// The dataset is loaded, up to this position. Call it before the first role.
     pub fn on_loaded(&self, storage: &Storage, loaded: Option<(ReplId, Offset)>) {
-        self.order(Input::Loaded { is_intact: self.proof.take(storage, loaded) });
+        let is_intact = self.proof.take(storage, loaded);
+        self.order(Input::Loaded { is_intact });
     }
 
     /// The settings have changed. Call it before the append-only file follows them.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use quorate_stdx::{Mono, ReplId};
 
-use super::{Leader, Progress};
+use super::Leader;
 use crate::core::Core;
 use crate::planted::Planted;
 use crate::timers::{ANSWER_VALIDITY, REPLACED_AFTER, REPLACED_URGENTLY_AFTER};
@@ -23,12 +23,21 @@ fn wanted_voters(members: usize, available: usize) -> usize {
     members.max(if available >= 5 { 5 } else { 3 })
 }
 
+/// A voter outside of the sync set.
+#[derive(Clone, Copy)]
+struct Spare {
+    id: ReplId,
+    silence: Duration,
+}
+
 impl Leader {
     /// `None` if the current membership is the right one.
     pub(super) fn next_membership(&self, core: &Core, now: Mono) -> Option<Membership> {
-        let next = self.without_departed(core).or_else(|| self.without_replaced(core));
-        let next = next.or_else(|| self.without_lagging(core, now));
-        next.or_else(|| self.with_joined(core, now)).or_else(|| self.with_other_voters(core, now))
+        self.without_departed(core)
+            .or_else(|| self.without_replaced(core))
+            .or_else(|| self.without_lagging(core, now))
+            .or_else(|| self.with_joined(core, now))
+            .or_else(|| self.with_other_voters(core, now))
     }
 
     /// The next membership of a leader without a lease. A membership needs only a majority of its own voters, so it can
@@ -40,19 +49,29 @@ impl Leader {
         if core.bugs.has(Planted::NeedsLeaseToRetire) {
             return None;
         }
-        let is_silent = |id: &&ReplId| self.silence(**id, now).is_some_and(|time| time >= REPLACED_URGENTLY_AFTER);
-        let is_new = |id: &&ReplId| !self.has_voter(**id) && core.replica(**id).is_some_and(|new| self.is_reached(new));
-        let for_newcomer = || {
-            let newcomer = self.joining.iter().find(is_new)?;
-            let next = self.without(core, self.membership.voters.keys().find(is_silent)?)?;
-            (self.majority_stamp(&next)? >= self.members.get(newcomer)?.since).then_some(next)
-        };
-        self.without_departed(core).or_else(for_newcomer)
+        self.without_departed(core).or_else(|| self.with_room_for_newcomer(core, now))
+    }
+
+    /// Without a silent voter, if a joining replica can take its place.
+    fn with_room_for_newcomer(&self, core: &Core, now: Mono) -> Option<Membership> {
+        let is_reached = |id: ReplId| core.replica(id).is_some_and(|replica| self.is_reached(replica));
+        let newcomer = self.joining.iter().copied().find(|id| !self.has_voter(*id) && is_reached(*id))?;
+        let is_silent = |id: ReplId| self.silence(id, now).is_some_and(|time| time >= REPLACED_URGENTLY_AFTER);
+        let silent_voter = self.membership.voters.keys().find(|id| is_silent(**id))?;
+        let next = self.without(core, silent_voter)?;
+        self.has_majority_since_arrival(&next, newcomer).then_some(next)
+    }
+
+    /// Whether a majority of the voters of `next` has accepted a request since the acknowledgements of `newcomer` count.
+    fn has_majority_since_arrival(&self, next: &Membership, newcomer: ReplId) -> bool {
+        let Some(progress) = self.members.get(&newcomer) else { return false };
+        self.majority_stamp(next).is_some_and(|stamp| stamp >= progress.since)
     }
 
     /// Without a voter that has left, or that an operator has retired.
     fn without_departed(&self, core: &Core) -> Option<Membership> {
-        self.membership.voters.keys().filter(|id| self.has_departed(id)).find_map(|id| self.without(core, id))
+        let mut departed = self.membership.voters.keys().filter(|id| self.has_departed(id));
+        departed.find_map(|id| self.without(core, id))
     }
 
     fn has_departed(&self, id: &ReplId) -> bool {
@@ -64,12 +83,15 @@ impl Leader {
     pub(super) fn without_departed_newcomer(&self, core: &Core) -> Option<Membership> {
         let previous = self.previous.as_ref()?;
         let newcomer = self.membership.voters.keys().find(|id| !previous.voters.contains_key(*id))?;
+        // A replica that has just loaded our data refuses until its next report. The old voters may have no majority without it.
+        let accepts_soon = core.is_online(*newcomer) && !self.retired.contains_key(newcomer);
+        if !self.has_departed(newcomer) || accepts_soon {
+            return None;
+        }
         let mut next = self.successor();
         next.voters.remove(newcomer);
         next.sync.remove(newcomer);
-        // A replica that has just loaded our data refuses until its next report. The old voters may have no majority without it.
-        let accepts_soon = core.is_online(*newcomer) && !self.retired.contains_key(newcomer);
-        (self.has_departed(newcomer) && !accepts_soon).then_some(next)
+        Some(next)
     }
 
     /// Without this voter, unless `min-sync-replicas` needs it.
@@ -78,14 +100,18 @@ impl Leader {
         next.voters.remove(voter);
         let was_member = next.sync.remove(voter);
         // The acknowledgements of joining replicas count already.
-        let replicas = next.sync.union(&self.joining).filter(|id| *id != voter).count() - 1;
-        (!was_member || replicas >= core.config.min_replicas).then_some(next)
+        let remaining = next.sync.union(&self.joining).filter(|id| *id != voter);
+        // The leader is no replica.
+        let replica_count = remaining.count() - 1;
+        let is_needed = was_member && replica_count < core.config.min_replicas;
+        if is_needed { None } else { Some(next) }
     }
 
     /// With another first replica, if the founder's first choice has gone before it accepted. Every majority of both
     /// memberships includes the founder, and nothing is committed yet. So it doesn't matter if the first one holds.
     pub(super) fn with_other_partner(&self, core: &Core) -> Option<Membership> {
-        if self.membership.sync.iter().any(|id| *id != core.id() && core.is_online(*id)) {
+        let has_partner = self.membership.sync.iter().any(|id| *id != core.id() && core.is_online(*id));
+        if has_partner {
             return None;
         }
         let partner = core.report.replicas.iter().find(|replica| replica.is_online && self.is_reached(replica))?;
@@ -97,7 +123,7 @@ impl Leader {
 
     /// Whether a replica has answered lately at its address.
     fn is_reached(&self, replica: &Replica) -> bool {
-        self.answered.get(&replica.addr).is_some_and(|(by, _)| *by == replica.id)
+        self.answered.get(&replica.addr).is_some_and(|answer| answer.by == replica.id)
     }
 
     fn successor(&self) -> Membership {
@@ -107,7 +133,7 @@ impl Leader {
     /// Without a voter at whose address another server answers. It has lost its folder, so it never returns.
     fn without_replaced(&self, core: &Core) -> Option<Membership> {
         let is_replaced = |(id, addr): &(&ReplId, &Addr)| {
-            let is_taken = self.answered.get(*addr).is_some_and(|(by, _)| by != *id);
+            let is_taken = self.answered.get(*addr).is_some_and(|answer| answer.by != **id);
             is_taken && self.new_address(core, id, addr).is_none()
         };
         let (id, _) = self.membership.voters.iter().find(is_replaced)?;
@@ -116,17 +142,18 @@ impl Leader {
 
     /// Without members that need a snapshot, and without silent ones, if enough others remain.
     fn without_lagging(&self, core: &Core, now: Mono) -> Option<Membership> {
-        let id = core.id();
         let needs_snapshot = |member: &ReplId| core.replica(*member).is_some_and(|replica| !replica.is_online);
         // To a leader that hears nothing, all seem silent. It must not remove those that could replace it.
-        let heard = self.majority_stamp(&self.membership)?;
-        let is_at_fault = |progress: &Progress| progress.is_silent() && now.since(heard) <= progress.silent / 2;
-        let is_silent = |member: &ReplId| self.members.get(member).is_some_and(is_at_fault);
+        let majority_silence = now.since(self.majority_stamp(&self.membership)?);
+        let is_silent = |member: &ReplId| {
+            let Some(progress) = self.members.get(member) else { return false };
+            progress.is_silent() && majority_silence <= progress.silent / 2
+        };
         let current = &self.membership.sync;
         let mut sync: BTreeSet<ReplId> = current.iter().copied().filter(|member| !needs_snapshot(member)).collect();
         for member in current {
-            let replicas = sync.len() - 1;
-            if *member != id && is_silent(member) && replicas > core.config.min_replicas {
+            let replica_count = sync.len() - 1;
+            if *member != core.id() && is_silent(member) && replica_count > core.config.min_replicas {
                 sync.remove(member);
             }
         }
@@ -138,15 +165,17 @@ impl Leader {
     fn with_joined(&self, core: &Core, now: Mono) -> Option<Membership> {
         let is_ready =
             |replica: &&Replica| replica.is_online && self.has_committed(core, replica) && self.is_reached(replica);
-        let new = self.joining.iter().filter(|id| !self.membership.sync.contains(*id));
-        let replica = new.filter_map(|id| core.replica(*id)).find(is_ready)?;
+        let newcomers = self.joining.iter().filter(|id| !self.membership.sync.contains(*id));
+        let replica = newcomers.filter_map(|id| core.replica(*id)).find(is_ready)?;
         let mut next = self.successor();
         let is_voter = next.voters.contains_key(&replica.id);
-        if !is_voter && let Some((silent, _)) = self.most_silent_spare(now).filter(|(_, time)| *time >= SILENCE) {
-            next.voters.remove(&silent);
+        if !is_voter
+            && let Some(spare) = self.most_silent_spare(now)
+            && spare.silence >= SILENCE
+        {
+            next.voters.remove(&spare.id);
             // The new replica may be one of the other voters, which has just lost its folder and will never answer.
-            let came = self.members.get(&replica.id)?.since;
-            return (self.majority_stamp(&next)? >= came).then_some(next);
+            return self.has_majority_since_arrival(&next, replica.id).then_some(next);
         }
         next.sync.insert(replica.id);
         next.voters.insert(replica.id, replica.addr.clone());
@@ -163,49 +192,68 @@ impl Leader {
         let present = voters.keys().filter(|id| self.is_present(**id, now)).count();
         let wanted = wanted_voters(sync.len(), present + reachable.len());
         let missing = wanted.saturating_sub(voters.len());
-        let moved = |(id, addr): (&ReplId, &Addr)| Some((*id, self.new_address(core, id, addr)?.clone()));
         if !voters.contains_key(&core.id()) {
             next.voters.insert(core.id(), core.config.addr.clone());
-        } else if let Some((id, addr)) = voters.iter().find_map(moved) {
-            next.voters.insert(id, addr);
-        } else if let Some((id, _)) = spare.filter(|_| voters.len() > wanted) {
-            next.voters.remove(&id);
-        } else if missing > 0 && reachable.len() >= missing {
-            next.voters.extend(reachable.into_iter().next());
-        } else if let Some((id, _)) =
-            spare.filter(|(_, silence)| *silence >= self.patience(now) && !reachable.is_empty())
+        } else if let Some((id, addr)) = self.moved_voter(core) {
+            next.voters.insert(id, addr.clone());
+        } else if voters.len() > wanted
+            && let Some(spare) = spare
         {
-            next.voters.remove(&id);
+            next.voters.remove(&spare.id);
+        } else if missing > 0 && reachable.len() >= missing {
+            let (id, addr) = &reachable[0];
+            next.voters.insert(*id, addr.clone());
+        } else if let Some(spare) = spare
+            && spare.silence >= self.patience(now)
+            && !reachable.is_empty()
+        {
+            next.voters.remove(&spare.id);
         } else {
             return None;
         }
         Some(next)
     }
 
+    /// The first voter that has moved, with its new address.
+    fn moved_voter<'a>(&'a self, core: &'a Core) -> Option<(ReplId, &'a Addr)> {
+        self.membership.voters.iter().find_map(|(id, addr)| {
+            let new_addr = self.new_address(core, id, addr)?;
+            Some((*id, new_addr))
+        })
+    }
+
     /// The address of a voter, if it is no longer `addr`.
     pub(super) fn new_address<'a>(&'a self, core: &'a Core, id: &ReplId, addr: &Addr) -> Option<&'a Addr> {
         if let Some(replica) = core.replica(*id) {
-            return Some(&replica.addr).filter(|new| *new != addr);
+            return (replica.addr != *addr).then_some(&replica.addr);
         }
-        let is_here = |(by, _): &(ReplId, Mono)| by == id;
-        let mut others = self.answered.iter().filter(|(_, answer)| is_here(answer)).map(|(new, _)| new);
-        if self.answered.get(addr).is_some_and(is_here) { None } else { others.next() }
+        let answers_at_old_address = self.answered.get(addr).is_some_and(|answer| answer.by == *id);
+        if answers_at_old_address {
+            return None;
+        }
+        let (new_addr, _) = self.answered.iter().find(|(_, answer)| answer.by == *id)?;
+        Some(new_addr)
     }
 
     /// The voter outside of the sync set that has been silent for the longest time.
-    fn most_silent_spare(&self, now: Mono) -> Option<(ReplId, Duration)> {
-        let spares = self.membership.voters.keys().filter(|id| !self.membership.sync.contains(*id));
-        spares.filter_map(|id| Some((*id, self.silence(*id, now)?))).max_by_key(|(_, silence)| *silence)
+    fn most_silent_spare(&self, now: Mono) -> Option<Spare> {
+        let ids = self.membership.voters.keys().copied().filter(|id| !self.membership.sync.contains(id));
+        let spares = ids.filter_map(|id| self.silence(id, now).map(|silence| Spare { id, silence }));
+        spares.max_by_key(|spare| spare.silence)
     }
 
     /// The witnesses that could vote, the preferred ones first.
     fn reachable_witnesses(&self, core: &Core, now: Mono) -> Vec<(ReplId, Addr)> {
-        let answered = |addr: &Addr| {
-            let (id, heard) = self.answered.get(addr)?;
-            (now.since(*heard) < ANSWER_VALIDITY).then(|| (*id, addr.clone()))
-        };
-        let reachable = core.report.witnesses.iter().filter_map(answered);
-        reachable.filter(|(id, _)| !self.membership.voters.contains_key(id) && !self.retired.contains_key(id)).collect()
+        let mut reachable = Vec::new();
+        for addr in &core.report.witnesses {
+            let Some(answer) = self.answered.get(addr) else { continue };
+            let is_recent = now.since(answer.at) < ANSWER_VALIDITY;
+            let is_voter = self.membership.voters.contains_key(&answer.by);
+            if is_recent && !is_voter && !self.retired.contains_key(&answer.by) {
+                reachable.push((answer.by, addr.clone()));
+            }
+        }
+        reachable
     }
 
     /// Whether a voter was heard so lately that it keeps its place.
@@ -225,11 +273,11 @@ impl Leader {
         let Membership { shard, sync, voters, .. } = &self.membership;
         // A witness that has lost its votes has a new id, but still its old address.
         let votes = |at: &Addr| voters.iter().any(|(id, addr)| addr == at && self.is_present(*id, now));
-        let others = core.report.witnesses.iter().filter(|at| !votes(at));
-        let is_short = voters.len() < wanted_voters(sync.len(), voters.len() + others.clone().count());
-        let is_silent = self.most_silent_spare(now).is_some_and(|(_, silence)| silence >= self.patience(now));
-        if is_short || is_silent {
-            for to in others.cloned().collect::<Vec<_>>() {
+        let unused: Vec<Addr> = core.report.witnesses.iter().filter(|at| !votes(at)).cloned().collect();
+        let wanted = wanted_voters(sync.len(), voters.len() + unused.len());
+        let has_silent_spare = self.most_silent_spare(now).is_some_and(|spare| spare.silence >= self.patience(now));
+        if voters.len() < wanted || has_silent_spare {
+            for to in unused {
                 core.send(to, Request::Ask { shard: *shard });
             }
         }
@@ -241,7 +289,7 @@ mod tests {
     use quorate_stdx::Offset;
 
     use super::*;
-    use crate::answers::tests::{addr, id, membership};
+    use crate::answers::tests::{addr, id, membership, number};
     use crate::{Config, PROMISE, Position, Reply, Saved, Verdict};
 
     /// `a` is elected with 100 bytes. Its member `b` is away, so nothing counts as committed. `c` has acknowledged `acked` bytes.
@@ -257,7 +305,7 @@ mod tests {
         let mut leader = Leader::elected(core, now, 2, &base, false);
         assert!(core.on_saved(1));
         leader.on_saved(core, now);
-        let verdict = Verdict::Accepted { stamp: now, stored: (2, 2), promise: PROMISE };
+        let verdict = Verdict::Accepted { stamp: now, stored: number(2, 2), promise: PROMISE };
         leader.on_replied(core, now, &addr('c'), &Reply { by: id('c'), term: 2, verdict });
         for _ in 0..2 {
             leader.on_report(core, now);

@@ -11,18 +11,25 @@ use crate::core::Core;
 impl Leader {
     /// A voter that has answered the last renewal of an idle leader has had no reason to speak since.
     pub(super) fn excuse_idle_voters(&mut self, now: Mono) {
-        let has_answered = Some(self.renewed.0).filter(|_| self.is_idle);
-        for voter in self.voters.values_mut().filter(|voter| has_answered.is_some() && voter.stamp == has_answered) {
-            voter.heard = now;
+        if !self.is_idle {
+            return;
+        }
+        for voter in self.voters.values_mut() {
+            if voter.stamp == Some(self.last_renewal.at) {
+                voter.heard = now;
+            }
         }
     }
 
     /// Becomes idle, or ends that. It is called after each report.
     pub(super) fn choose_pace(&mut self, core: &mut Core, now: Mono) {
         let was_idle = self.is_idle;
-        self.is_idle = (was_idle || self.answers(now)) && core.report.is_unused && self.is_settled(core, now);
+        let may_be_idle = was_idle || self.may_answer(now);
+        self.is_idle = may_be_idle && core.report.is_unused && self.is_settled(core, now);
+        let has_woken = was_idle && !self.is_idle;
         // Clients of replicas wait for the news that more is committed.
-        if was_idle && (!self.is_idle || core.report.committed != self.renewed.1) {
+        let has_news = was_idle && core.report.committed != self.last_renewal.committed;
+        if has_woken || has_news {
             self.renew(core, now);
         }
     }
@@ -30,15 +37,19 @@ impl Leader {
     /// Whether all voters answer, all replicas are members with all data, and the membership is the right one.
     fn is_settled(&self, core: &Core, now: Mono) -> bool {
         let report = &core.report;
-        let Leader { membership, .. } = self;
-        let has_all = |id: &ReplId| core.replica(*id).is_some_and(|own| own.is_online && own.acked >= core.end());
-        self.holds
-            && core.closed().is_none()
-            && report.applicants.is_empty()
-            && !report.hands_over
-            && report.replicas.iter().all(|replica| membership.sync.contains(&replica.id))
-            && membership.sync.iter().all(|id| *id == core.id() || has_all(id))
-            && membership.voters.keys().all(|id| self.is_overdue(*id, now) == Some(false))
+        let membership = &self.membership;
+        let has_all =
+            |id: &ReplId| core.replica(*id).is_some_and(|replica| replica.is_online && replica.acked >= core.end());
+        let is_in_force = self.holds && core.closed().is_none();
+        let is_undisturbed = report.applicants.is_empty() && !report.hands_over;
+        let are_replicas_members = report.replicas.iter().all(|replica| membership.sync.contains(&replica.id));
+        let have_members_all = membership.sync.iter().all(|id| *id == core.id() || has_all(id));
+        let do_voters_answer = membership.voters.keys().all(|id| self.is_overdue(*id, now) == Some(false));
+        is_in_force
+            && is_undisturbed
+            && are_replicas_members
+            && have_members_all
+            && do_voters_answer
             && self.next_membership(core, now).is_none()
     }
 }

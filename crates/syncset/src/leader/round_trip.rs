@@ -10,7 +10,7 @@ use quorate_stdx::Mono;
 use crate::timers::{DISTANCE_PERIOD, NEAR_DISTANCE, PAUSE_MAX, PAUSE_PERIOD};
 use crate::{ABSENCE, PROMISE, PROMISE_MAX, SILENCE};
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone, Copy)]
 pub(super) struct RoundTrip {
     shortest: Extreme,
     longest: Extreme,
@@ -18,30 +18,50 @@ pub(super) struct RoundTrip {
     promise: Option<Duration>,
 }
 
-/// The extreme samples of the current period and of the one before, with the start of the current one.
-#[derive(Debug, Default)]
-struct Extreme(Option<(Mono, [Duration; 2])>);
+/// The shortest or the longest of the recent samples; `None` before the first one.
+#[derive(Debug, Default, Clone, Copy)]
+struct Extreme(Option<Periods>);
+
+/// The extreme samples of the current period and of the one before.
+#[derive(Debug, Clone, Copy)]
+struct Periods {
+    previous: Duration,
+    current: Duration,
+    current_since: Mono,
+}
 
 impl Extreme {
     fn add(&mut self, now: Mono, sample: Duration, period: Duration, pick: fn(Duration, Duration) -> Duration) {
-        self.0 = Some(match self.0 {
-            None => (now, [sample; 2]),
-            Some((start, [_, current])) if now.since(start) >= period => (now, [current, sample]),
-            Some((start, [before, current])) => (start, [before, pick(current, sample)]),
-        });
+        let Some(periods) = &mut self.0 else {
+            self.0 = Some(Periods { previous: sample, current: sample, current_since: now });
+            return;
+        };
+        if now.since(periods.current_since) >= period {
+            *periods = Periods { previous: periods.current, current: sample, current_since: now };
+        } else {
+            periods.current = pick(periods.current, sample);
+        }
     }
 
     fn get(&self, pick: fn(Duration, Duration) -> Duration) -> Duration {
-        self.0.map_or(Duration::ZERO, |(_, [before, current])| pick(before, current))
+        self.0.map_or(Duration::ZERO, |periods| pick(periods.previous, periods.current))
     }
+}
+
+/// The promise for a voter at this distance: [`PROMISE`] and two round trips, rounded up to a multiple of [`PROMISE`].
+fn promise_for(distance: Duration) -> Duration {
+    if distance <= NEAR_DISTANCE {
+        return PROMISE;
+    }
+    let steps = (2 * distance).div_duration_f64(PROMISE).ceil() as u32;
+    (PROMISE * (steps + 1)).min(PROMISE_MAX)
 }
 
 impl RoundTrip {
     pub(super) fn add(&mut self, now: Mono, took: Duration) {
         self.shortest.add(now, took, DISTANCE_PERIOD, Duration::min);
         self.longest.add(now, took, PAUSE_PERIOD, Duration::max);
-        let steps = (2 * self.distance()).div_duration_f64(PROMISE).ceil() as u32;
-        let wanted = if self.distance() <= NEAR_DISTANCE { PROMISE } else { (PROMISE * (steps + 1)).min(PROMISE_MAX) };
+        let wanted = promise_for(self.distance());
         // The voter stores each longer promise, so the length must not waver.
         if wanted > self.promise() || wanted <= self.promise() / 2 {
             self.promise = Some(wanted);
@@ -59,7 +79,8 @@ impl RoundTrip {
 
     /// The time after which a server that answers nothing counts as absent.
     pub(super) fn absence(&self) -> Duration {
-        ABSENCE + self.distance().max(self.longest.get(Duration::max).min(PAUSE_MAX))
+        let pause = self.longest.get(Duration::max).min(PAUSE_MAX);
+        ABSENCE + self.distance().max(pause)
     }
 
     /// The time after which a member that answers, but acknowledges nothing, counts as silent.

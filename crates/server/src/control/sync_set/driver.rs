@@ -16,7 +16,8 @@ use crate::control::server::Server;
 
 /// Starts the thread; returns `None` if `sync-replication` is off.
 pub fn start(server: &Arc<Server>, seed: u64) -> Option<std::io::Result<JoinHandle<()>>> {
-    let (file, saved) = server.sync_set.as_ref()?.saved.lock().take().expect("the thread starts once");
+    let thread = server.sync_set.as_ref()?;
+    let (file, saved) = thread.saved.lock().take().expect("the thread starts once");
     let store = match Store::start(&server.data, file) {
         Ok(store) => store,
         Err(error) => return Some(Err(error)),
@@ -32,7 +33,8 @@ pub fn start(server: &Arc<Server>, seed: u64) -> Option<std::io::Result<JoinHand
 
 fn run(server: &Arc<Server>, thread: &SyncSetThread, store: Store, saved: Saved, seed: u64) {
     crate::os::log::never_wait();
-    let mut part = SyncSetPart::new(SyncSet::new(settings_of(server, thread.member), saved, seed, server.now()));
+    let machine = SyncSet::new(settings_of(server, thread.member), saved, seed, server.now());
+    let mut part = SyncSetPart::new(machine);
     let host = &mut ServerHost::new(server, thread, store);
     while !server.stopping.load(Ordering::Acquire) {
         let now = server.mono();
@@ -45,9 +47,7 @@ fn run(server: &Arc<Server>, thread: &SyncSetThread, store: Store, saved: Saved,
             part.take(host, input);
         }
         part.tick(host);
-        if part.is_idle_leader() && !server.commit_point.is_idle() {
-            part.wake();
-        }
+        wake_if_used(server, &mut part);
         let now = server.mono();
         if part.is_beat_due(now) {
             if part.is_loaded() {
@@ -57,12 +57,17 @@ fn run(server: &Arc<Server>, thread: &SyncSetThread, store: Store, saved: Saved,
             thread.view.store(Some(Arc::new(part.view())));
             server.commit_point.set_idle(part.is_idle_leader());
             // A use since the report has woken nobody.
-            if part.is_idle_leader() && !server.commit_point.is_idle() {
-                part.wake();
-            }
+            wake_if_used(server, &mut part);
         }
     }
     thread.is_stored.store(part.is_stored(), Ordering::Release);
+}
+
+/// Wakes an idle leader if something has needed its lease.
+fn wake_if_used(server: &Server, part: &mut SyncSetPart) {
+    if part.is_idle_leader() && !server.commit_point.is_idle() {
+        part.wake();
+    }
 }
 
 fn settings_of(server: &Server, id: ReplId) -> quorate_syncset::Config {

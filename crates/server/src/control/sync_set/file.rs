@@ -43,22 +43,28 @@ impl VotesFile {
                     path.display()
                 ));
             }
-            other => other.ok(),
+            Err(_) => None,
+            Ok(file) => Some(file),
         };
         crate::persist::leftovers::clean_beside(&path);
-        let text = locked.as_ref().map_or_else(|| replace::read(&path), replace::read_locked);
+        let text = match &locked {
+            Some(file) => replace::read_locked(file),
+            None => replace::read(&path),
+        };
         let is_inherited = text.as_ref().is_ok_and(|text| String::from_utf8_lossy(text).contains(FIRST_TITLE));
-        let known = match text {
+        let parsed = match text {
             Ok(text) => parse(&String::from_utf8_lossy(&text)),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(plain(&error)),
         };
-        let is_new = matches!(known, Ok(None));
-        let known = known.unwrap_or_else(|error| {
+        let is_new = matches!(parsed, Ok(None));
+        if let Err(error) = &parsed {
             log::warning(&format!("Can't read {}: {error}. This process votes as a new member", path.display()));
-            None
-        });
-        let (member, saved) = known.unwrap_or_else(|| (ReplId::random(&mut Rng::new(seed)), Saved::default()));
+        }
+        let (member, saved) = match parsed {
+            Ok(Some(content)) => content,
+            Ok(None) | Err(_) => (ReplId::random(&mut Rng::new(seed)), Saved::default()),
+        };
         let mut file = VotesFile { path, member, locked, is_inherited };
         if is_new {
             // If this fails, so does the first vote, which reports it.
@@ -85,16 +91,17 @@ impl VotesFile {
             Some(locked) => locked,
             None => self.locked.insert(lock(&self.path)?),
         };
-        replace::write_locked(&self.path, format!("{MEMBER}{}\n{}", self.member, saved.to_text()).as_bytes(), locked)
+        let text = format!("{MEMBER}{}\n{}", self.member, saved.to_text());
+        replace::write_locked(&self.path, text.as_bytes(), locked)
     }
 }
 
 fn lock(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
     // Some file systems have no locks.
-    let is_locked = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
+    let is_locked_by_other = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
     // The owner may have replaced the file between the two calls.
-    if is_locked || file.metadata()?.ino() != path.metadata()?.ino() {
+    if is_locked_by_other || file.metadata()?.ino() != path.metadata()?.ino() {
         return Err(ErrorKind::WouldBlock.into());
     }
     Ok(file)

@@ -64,19 +64,19 @@ impl Host for ServerHost<'_> {
         let threads = server.workers.get().into_iter().flatten();
         let steps: Vec<i64> = threads.clone().map(|thread| thread.stats.steps.get()).collect();
         let idles: Vec<bool> = threads.map(|thread| thread.stats.idles.get() != 0).collect();
-        let has_moved = |worker: usize| idles[worker] || self.steps.get(worker) != steps.get(worker);
+        let has_read = |worker: usize| idles[worker] || self.steps.get(worker) != steps.get(worker);
         let view = server.control.view(server);
-        let replica = |link: &Arc<Link>| {
+        let replica_of = |link: &Arc<Link>| {
             let peer = view.replicas.iter().find(|peer| peer.id.0 == link.client.0)?;
             Some(Replica {
                 id: link.member?,
                 addr: peer.addr.clone(),
                 is_online: link.is_online() && !link.is_broken(),
                 acked: link.confirmed(server.disk.holds()),
-                is_heard: has_moved(link.worker),
+                is_heard: has_read(link.worker),
             })
         };
-        let replicas = server.replicas.all().iter().filter_map(replica).collect();
+        let replicas = server.replicas.all().iter().filter_map(replica_of).collect();
         self.steps = steps;
         let committed = server.commit_point.committed();
         let has_log = view.backlog.is_some();
@@ -102,13 +102,9 @@ impl Host for ServerHost<'_> {
         let now = self.server.mono();
         let mut sentinels = self.thread.witnesses.lock();
         sentinels.retain(|_, heard| now.since(*heard) < WITNESS_FOR);
+        let named = config.replication.witnesses.iter().map(|at| Addr { host: at.host.clone(), port: at.port });
         Candidates {
-            named: config
-                .replication
-                .witnesses
-                .iter()
-                .map(|at| Addr { host: at.host.clone(), port: at.port })
-                .collect(),
+            named: named.collect(),
             sentinels: sentinels.keys().cloned().collect(),
             uses_second_port: config.tls.replication != config.tls.cluster,
         }

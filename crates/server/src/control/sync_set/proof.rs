@@ -60,9 +60,16 @@ fn waits_for_disk(config: &Config) -> bool {
 
 /// Tells a folder from its copies, and from a later one with the same name.
 fn identity(folder: &Path) -> String {
-    let Ok(about) = fs::metadata(folder) else { return "-".to_owned() };
-    let born = about.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
-    format!("{}.{}", about.ino(), born.as_nanos())
+    let Ok(metadata) = fs::metadata(folder) else { return "-".to_owned() };
+    let created = metadata.created().unwrap_or(UNIX_EPOCH);
+    let since_epoch = created.duration_since(UNIX_EPOCH).unwrap_or_default();
+    format!("{}.{}", metadata.ino(), since_epoch.as_nanos())
+}
+
+/// Whether `record` consists of `prefix` and an offset, and a dataset that ends at `end` reaches this offset.
+fn reaches_record(end: Offset, record: &str, prefix: &str) -> bool {
+    let Some(offset) = record.strip_prefix(prefix) else { return false };
+    offset.trim_end().parse().is_ok_and(|offset| end >= Offset(offset))
 }
 
 /// Removes the record of a server that starts without `sync-replication`, because nothing keeps it true.
@@ -74,7 +81,9 @@ fn remove(path: &Path) -> Result<(), String> {
     if !path.exists() {
         return Ok(());
     }
-    match fs::remove_file(path).and_then(|()| sync_folder(crate::persist::file::folder(path))) {
+    let folder = crate::persist::file::folder(path);
+    let removed = fs::remove_file(path).and_then(|()| sync_folder(folder));
+    match removed {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             Err(format!("Can't remove {}: {}. Make the folder writable", path.display(), plain(&error)))
         }
@@ -94,11 +103,11 @@ impl Proof {
         }
     }
 
-    fn synced(&self, config: &Config) -> String {
+    fn synced_prefix(&self, config: &Config) -> String {
         format!("{} synced {} ", self.owner, identity(Folder::of(config).path()))
     }
 
-    fn stopped(&self, history: ReplId) -> String {
+    fn stopped_prefix(&self, history: ReplId) -> String {
         format!("{} stopped {history} ", self.owner)
     }
 
@@ -107,19 +116,22 @@ impl Proof {
     pub(super) fn take(&self, storage: &Storage, loaded: Option<(ReplId, Offset)>) -> bool {
         let config = storage.config.load();
         let mut state = self.state.lock();
-        let text = String::from_utf8_lossy(&replace::read(&self.path).unwrap_or_default()).into_owned();
-        let reaches = |start: String| {
-            let offset = text.strip_prefix(&start).and_then(|offset| offset.trim_end().parse().ok());
-            offset.zip(loaded).is_some_and(|(offset, (_, end))| end >= Offset(offset))
-        };
-        let is_synced = config.append_only.enabled && reaches(self.synced(&config));
-        let is_stopped = loaded.is_some_and(|(history, _)| reaches(self.stopped(history)));
+        let bytes = replace::read(&self.path).unwrap_or_default();
+        let record = String::from_utf8_lossy(&bytes);
+        let mut is_synced = false;
+        let mut is_stopped = false;
+        if let Some((history, end)) = loaded {
+            is_synced = config.append_only.enabled && reaches_record(end, &record, &self.synced_prefix(&config));
+            is_stopped = reaches_record(end, &record, &self.stopped_prefix(history));
+        }
         *state = State::Written;
-        if !(is_synced && waits_for_disk(&config)) {
+        let stays_true = is_synced && waits_for_disk(&config);
+        if !stays_true {
             self.revoke(&mut state);
         }
         storage.commit_point.withhold_acks(waits_for_disk(&config));
-        is_synced || is_stopped || (self.is_inherited && waits_for_disk(&config) && loaded.is_some())
+        let is_inferred = self.is_inherited && waits_for_disk(&config) && loaded.is_some();
+        is_synced || is_stopped || is_inferred
     }
 
     /// Writes `synced` if it has become true. The machine must have stored any earlier loss.
@@ -127,7 +139,8 @@ impl Proof {
         let mut state = self.state.lock();
         let config = storage.config.load();
         if !waits_for_disk(&config) {
-            return storage.commit_point.withhold_acks(false);
+            storage.commit_point.withhold_acks(false);
+            return;
         }
         if !storage.disk.holds() {
             return;
@@ -140,7 +153,7 @@ impl Proof {
             && let Some(offset) = storage.aof.durable_offset()
         {
             *state = State::Written;
-            self.write(&format!("{}{offset}\n", self.synced(&config)));
+            self.write(&format!("{}{offset}\n", self.synced_prefix(&config)));
         }
         if *state == State::Written {
             storage.commit_point.withhold_acks(false);
@@ -165,8 +178,11 @@ impl Proof {
     pub(super) fn on_stopped(&self, storage: &Storage) {
         if let Some((history, end)) = storage.position() {
             let is_synced = *self.state.lock() == State::Written;
-            let end = storage.aof.durable_offset().filter(|_| is_synced).unwrap_or(end);
-            self.write(&format!("{}{end}\n", self.stopped(history)));
+            let end = match storage.aof.durable_offset() {
+                Some(durable_end) if is_synced => durable_end,
+                _ => end,
+            };
+            self.write(&format!("{}{end}\n", self.stopped_prefix(history)));
         }
     }
 
@@ -182,9 +198,9 @@ impl Proof {
 
     /// A record that stays would let the next process lead without the writes of this one. So the process ends.
     fn revoke(&self, state: &mut State) {
-        if std::mem::replace(state, State::Absent) == State::Written
-            && let Err(error) = remove(&self.path)
-        {
+        let may_be_on_disk = *state == State::Written;
+        *state = State::Absent;
+        if may_be_on_disk && let Err(error) = remove(&self.path) {
             log::warning(&format!("{error}. Exiting."));
             std::process::exit(1);
         }

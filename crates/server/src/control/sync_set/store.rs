@@ -18,9 +18,15 @@ use crate::os::writer::Writer;
 /// Time between two attempts to write the file.
 const WRITE_RETRY: Duration = Duration::from_millis(100);
 
+/// A state for the thread that writes the file. Later states have higher numbers.
+pub(super) struct NumberedState {
+    pub(super) number: u64,
+    pub(super) saved: Saved,
+}
+
 pub(super) struct Store {
     shared: Arc<Shared>,
-    writer: Writer<(u64, Saved)>,
+    writer: Writer<NumberedState>,
 }
 
 struct Shared {
@@ -35,11 +41,8 @@ impl Store {
     /// The operating system has no thread left.
     pub(super) fn start(data: &Arc<Data>, file: VotesFile) -> io::Result<Store> {
         let shared = Arc::new(Shared { data: Arc::clone(data), file: Mutex::new(file), saved: AtomicU64::new(0) });
-        let own = Arc::clone(&shared);
-        let writer = Writer::start("sync-set-conf", move |(number, saved)| {
-            while !own.write(DiskCall::Save, number, &saved) && !own.data.stopping.load(Ordering::Acquire) {}
-            own.data.drivers().wake_sync_set();
-        })?;
+        let for_writer = Arc::clone(&shared);
+        let writer = Writer::start("sync-set-conf", move |state| for_writer.save(&state))?;
         Ok(Store { shared, writer })
     }
 
@@ -50,7 +53,7 @@ impl Store {
 
     /// Returns at once. The sync set's thread is woken when the state is durable.
     pub(super) fn save(&self, number: u64, saved: Saved) {
-        self.writer.write((number, saved));
+        self.writer.write(NumberedState { number, saved });
     }
 
     pub(super) fn saved(&self) -> u64 {
@@ -59,6 +62,18 @@ impl Store {
 }
 
 impl Shared {
+    /// Tries until the state is durable or the server stops. Then wakes the sync set's thread.
+    fn save(&self, state: &NumberedState) {
+        loop {
+            let is_durable = self.write(DiskCall::Save, state.number, &state.saved);
+            if is_durable || self.data.stopping.load(Ordering::Acquire) {
+                break;
+            }
+        }
+        self.data.drivers().wake_sync_set();
+    }
+
+    /// Returns whether the state is durable. After a failure, it pauses before it returns.
     fn write(&self, call: DiskCall, number: u64, saved: &Saved) -> bool {
         let written = self.data.disk.watch.during(call, || {
             let mut file = self.file.lock();

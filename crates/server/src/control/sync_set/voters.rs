@@ -15,14 +15,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, bounded};
+use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 use quorate_client::Client;
 use quorate_config::{Config, Text};
 use quorate_resp::Reply as Answer;
 use quorate_stdx::Mono;
 use quorate_syncset::{Addr, BEAT, Input, Membership, Reply, Request, Verdict};
 
-use super::{SERVER_USER, UNKNOWN_HOST};
+use super::{LoginRefusal, SERVER_USER, UNKNOWN_HOST};
 use crate::control::server::Server;
 use crate::data::forward::login::Credentials;
 use crate::os::dial;
@@ -67,8 +67,8 @@ impl Voters {
         let request = match self.links.get(&to) {
             None => request,
             Some(link) => match link.try_send(request) {
-                Err(crossbeam_channel::TrySendError::Disconnected(request)) => request,
-                Ok(()) | Err(crossbeam_channel::TrySendError::Full(_)) => return,
+                Err(TrySendError::Disconnected(request)) => request,
+                Ok(()) | Err(TrySendError::Full(_)) => return,
             },
         };
         if self.links.len() >= VOTERS_MAX && !self.links.contains_key(&to) {
@@ -98,10 +98,21 @@ struct Link {
     peer: IpAddr,
     /// The error of the login, if it failed.
     refusal: Option<String>,
-    /// The requests that wait for their replies, each with the time when it was sent.
-    unanswered: VecDeque<(Request, Mono)>,
+    /// The requests that wait for their replies.
+    unanswered: VecDeque<Unanswered>,
     /// The voter is of the first release.
     is_basic: bool,
+}
+
+struct Unanswered {
+    request: Request,
+    sent_at: Mono,
+}
+
+/// The arguments of AUTH. A login without a password is not tried.
+struct Login<'a> {
+    user: Option<&'a [u8]>,
+    password: Option<&'a [u8]>,
 }
 
 /// The reason why a voter gives no reply.
@@ -123,22 +134,19 @@ fn talk(server: &Server, to: &Addr, requests: &Receiver<Request>, replies: &Send
     log::never_wait();
     let mut rests_until = Mono(0);
     let mut told = String::new();
-    let mut login = None;
+    let mut last_config = None;
     while let Ok(request) = requests.recv_timeout(IDLE_LIFETIME) {
         if server.stopping.load(Ordering::Acquire) {
             return;
         }
         // New settings may have the right password.
         let config = server.config.load_full();
-        let is_same = login.replace(Arc::clone(&config)).is_some_and(|before| Arc::ptr_eq(&before, &config));
-        if server.mono() < rests_until && is_same {
+        let is_same_config = last_config.as_ref().is_some_and(|last| Arc::ptr_eq(last, &config));
+        last_config = Some(config);
+        if server.mono() < rests_until && is_same_config {
             continue;
         }
-        let ended = connect(server, to).and_then(|mut link| {
-            link.send(server, request)?;
-            link.run(server, requests, |reply| _ = replies.try_send(Input::Replied { from: to.clone(), reply }))
-        });
-        let pause = match ended {
+        let pause = match use_connection(server, to, request, requests, replies) {
             Ok(()) => return,
             Err(Failure::Lost(error)) => {
                 log::verbose(&format!("Voter {}:{} doesn't answer: {error}", to.host, to.port));
@@ -150,16 +158,32 @@ fn talk(server: &Server, to: &Addr, requests: &Receiver<Request>, replies: &Send
     }
 }
 
+/// Connects, sends `first` and then all further requests, and hands the replies to the machine.
+fn use_connection(
+    server: &Server,
+    to: &Addr,
+    first: Request,
+    requests: &Receiver<Request>,
+    replies: &Sender<Input>,
+) -> Result<(), Failure> {
+    let mut link = connect(server, to)?;
+    link.send(server, first)?;
+    link.run(server, requests, |reply| {
+        // If the queue is full, the machine repeats its request.
+        let _ = replies.try_send(Input::Replied { from: to.clone(), reply });
+    })
+}
+
 /// Tells the operator of a refusal, unless it is `told` already. Returns the pause before the next attempt.
 fn on_refused(server: &Server, to: &Addr, error: String, told: &mut String) -> Duration {
     let is_about_login = NO_LOGIN.iter().any(|start| error.starts_with(start));
     let is_lasting = is_about_login || LASTING.iter().any(|start| error.starts_with(start));
-    let remedy = match is_about_login {
-        true if is_sentinel(server, to) => {
-            "Set masterauth or sentinel-login-pass on this server, for a user that may run SYNCSET VOTE there"
-        }
-        true => "Set masterauth on this server, for a user that may run SYNCSET VOTE there",
-        false => "Voters are servers and Sentinels of Quorate that let this server run SYNCSET VOTE",
+    let remedy = if !is_about_login {
+        "Voters are servers and Sentinels of Quorate that let this server run SYNCSET VOTE"
+    } else if is_sentinel(server, to) {
+        "Set masterauth or sentinel-login-pass on this server, for a user that may run SYNCSET VOTE there"
+    } else {
+        "Set masterauth on this server, for a user that may run SYNCSET VOTE there"
     };
     let text =
         format!("{}:{} doesn't vote for this shard: {}. {remedy}", to.host, to.port, error.trim_end_matches('.'));
@@ -167,9 +191,11 @@ fn on_refused(server: &Server, to: &Addr, error: String, told: &mut String) -> D
         log::notice(&text);
         *told = error;
     }
-    if let Some(set) = server.sync_set.as_ref().filter(|_| is_about_login) {
+    if is_about_login && let Some(thread) = &server.sync_set {
         // The text quotes another server, and becomes one line of INFO.
-        *set.refusal.lock() = Some((text.replace(char::is_control, " "), server.mono() + 2 * REFUSED_PAUSE));
+        let line = text.replace(char::is_control, " ");
+        let until = server.mono() + 2 * REFUSED_PAUSE;
+        *thread.refusal.lock() = Some(LoginRefusal { text: line, until });
         server.commit_point.leadership().explain(&text);
     }
     if is_lasting { REFUSED_PAUSE } else { RECONNECT_PAUSE }
@@ -179,7 +205,10 @@ fn on_refused(server: &Server, to: &Addr, error: String, told: &mut String) -> D
 fn connect(server: &Server, to: &Addr) -> Result<Link, Failure> {
     let config = server.config.load();
     let contexts = server.tls.load();
-    let tls = contexts.as_ref().filter(|_| config.tls.replication).map(|contexts| contexts.outgoing());
+    let tls = match contexts.as_ref() {
+        Some(contexts) if config.tls.replication => Some(contexts.outgoing()),
+        _ => None,
+    };
     let stream = dial::connect(&config, &to.host, to.port, LOGIN_TIMEOUT)?;
     let peer = stream.peer_addr()?;
     let mut client = Client::over(stream, tls, LOGIN_TIMEOUT)?;
@@ -189,27 +218,30 @@ fn connect(server: &Server, to: &Addr) -> Result<Link, Failure> {
 }
 
 fn is_sentinel(server: &Server, addr: &Addr) -> bool {
-    server.sync_set.as_ref().is_some_and(|set| set.is_sentinel(addr))
+    server.sync_set.as_ref().is_some_and(|thread| thread.is_sentinel(addr))
 }
 
 /// Tries each login that may fit. Returns the last error if none works.
 fn log_in(client: &mut Client, config: &Config, is_sentinel: bool) -> io::Result<Option<String>> {
     let credentials = Credentials::of(config);
     let shutdown = &config.shutdown;
-    let password = credentials.as_ref().map(|own| &*own.password);
-    let own = (credentials.as_ref().and_then(|own| own.user.as_deref()), password);
-    let as_server = (Some(SERVER_USER), password);
-    let at_sentinels = (
-        shutdown.sentinel_user.as_ref().map(Text::as_bytes),
-        shutdown.sentinel_password.as_ref().map(|own| own.reveal()),
-    );
+    let user = credentials.as_ref().and_then(|credentials| credentials.user.as_deref());
+    let password = credentials.as_ref().map(|credentials| &*credentials.password);
+    let own = Login { user, password };
+    let as_server = Login { user: Some(SERVER_USER), password };
+    let at_sentinels = Login {
+        user: shutdown.sentinel_user.as_ref().map(Text::as_bytes),
+        password: shutdown.sentinel_password.as_ref().map(|secret| secret.reveal()),
+    };
     // The likely user comes first, because the voter logs each failure.
     let logins = if is_sentinel { vec![as_server, own, at_sentinels] } else { vec![own, as_server] };
     let mut refusal = None;
-    for (user, password) in logins {
+    for Login { user, password } in logins {
         let Some(password) = password else { continue };
         let mut words: Vec<&[u8]> = vec![b"AUTH"];
-        words.extend(user);
+        if let Some(user) = user {
+            words.push(user);
+        }
         words.push(password);
         match client.call(&words)? {
             Answer::Error(error) if error.starts_with(b"WRONGPASS") => {
@@ -237,26 +269,32 @@ fn own_address(to: SocketAddr) -> io::Result<IpAddr> {
 fn locate(membership: &mut Membership, sender: IpAddr) {
     let is_loopback = |host: &str| host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     for addr in membership.voters.values_mut() {
-        if addr.host == UNKNOWN_HOST || (is_loopback(&addr.host) && !sender.is_loopback()) {
+        let is_foreign_loopback = is_loopback(&addr.host) && !sender.is_loopback();
+        if addr.host == UNKNOWN_HOST || is_foreign_loopback {
             addr.host = sender.to_string();
         }
     }
+}
+
+/// Whether a voter of the first release understands this request.
+fn is_basic(request: &Request) -> bool {
+    *request == request.clone().basic()
 }
 
 impl Link {
     /// Sends requests and passes the replies on, until there is no request for a while.
     fn run(&mut self, server: &Server, requests: &Receiver<Request>, pass: impl Fn(Reply)) -> Result<(), Failure> {
         while !server.stopping.load(Ordering::Acquire) {
-            let Some((_, sent)) = self.unanswered.front() else {
+            let Some(oldest) = self.unanswered.front() else {
                 let Ok(request) = requests.recv_timeout(IDLE_LIFETIME) else { break };
                 self.send(server, request)?;
                 continue;
             };
-            let waited = server.mono().since(*sent);
+            let waited = server.mono().since(oldest.sent_at);
             match self.client.receive_within(BEAT / 4)? {
                 Some(answer) => {
-                    if let Some(input) = self.on_answer(server, answer)? {
-                        pass(input);
+                    if let Some(reply) = self.on_answer(server, answer)? {
+                        pass(reply);
                     }
                 }
                 None if waited >= REPLY_TIMEOUT => return Err(io::Error::from(io::ErrorKind::TimedOut).into()),
@@ -278,36 +316,35 @@ impl Link {
         }
         let request = if self.is_basic { request.basic() } else { request };
         self.client.push(&["SYNCSET", "VOTE", &request.to_text()]);
-        self.unanswered.push_back((request, server.mono()));
+        self.unanswered.push_back(Unanswered { request, sent_at: server.mono() });
         self.client.flush()
     }
 
     /// `None` if the request is sent again.
     fn on_answer(&mut self, server: &Server, answer: Answer) -> Result<Option<Reply>, Failure> {
         let invalid = |reason: String| Failure::Lost(io::Error::new(io::ErrorKind::InvalidData, reason));
-        let (request, _) = self.unanswered.pop_front().expect("the thread has waited for this reply");
+        let Unanswered { request, .. } = self.unanswered.pop_front().expect("the thread has waited for this reply");
         match answer {
             Answer::Bulk(text) => {
-                let mut reply =
-                    Reply::parse(&String::from_utf8_lossy(&text)).map_err(|error| invalid(error.to_string()))?;
+                let text = String::from_utf8_lossy(&text);
+                let mut reply = Reply::parse(&text).map_err(|error| invalid(error.to_string()))?;
                 if let Verdict::Known { membership: Some(membership), .. } = &mut reply.verdict {
                     locate(membership, self.peer);
                 }
                 Ok(Some(reply))
             }
-            Answer::Error(error)
-                if error.starts_with(UNKNOWN_REQUEST.as_bytes()) && request != request.clone().basic() =>
-            {
+            Answer::Error(error) if error.starts_with(UNKNOWN_REQUEST.as_bytes()) && !is_basic(&request) => {
                 self.is_basic = true;
                 self.send(server, request)?;
                 Ok(None)
             }
             Answer::Error(error) => {
                 let error = String::from_utf8_lossy(&error).into_owned();
-                Err(Failure::Refused(match &self.refusal {
+                let text = match &self.refusal {
                     Some(refusal) => format!("{error} (after {refusal})"),
                     None => error,
-                }))
+                };
+                Err(Failure::Refused(text))
             }
             _ => Err(invalid("the reply has another form".to_owned())),
         }

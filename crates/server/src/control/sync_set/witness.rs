@@ -12,6 +12,7 @@ use quorate_syncset::{HeldAnswers, Request, Saved, Voter};
 
 use super::QUEUE_MAX;
 use super::file::VotesFile;
+use super::store::NumberedState;
 use crate::os::clock::Uptime;
 use crate::os::log;
 use crate::os::process::plain;
@@ -22,8 +23,19 @@ pub type Answer = Result<String, String>;
 
 /// The function that gets an answer.
 type Asker = Box<dyn FnOnce(Answer) + Send>;
-/// The number of a state, and the error for clients if it could not be written.
-type Written = (u64, Result<(), String>);
+
+/// The outcome of an attempt to write a state.
+struct Written {
+    number: u64,
+    /// The error is for clients.
+    result: Result<(), String>,
+}
+
+/// A reply that may have to wait for the disk.
+struct PendingReply {
+    text: String,
+    asker: Asker,
+}
 
 enum Job {
     Answer(Box<Request>, Asker),
@@ -62,11 +74,11 @@ impl Witness {
 
     fn submit(&self, job: Job) -> Result<(), String> {
         let mut requests = self.requests.lock();
-        if requests.is_none() {
-            *requests = Some(start(&self.file)?);
-        }
-        let sent = requests.as_ref().is_some_and(|requests| requests.try_send(job).is_ok());
-        if sent { Ok(()) } else { Err("ERR Too many requests for votes are waiting. Ask again later".to_owned()) }
+        let sender = match &mut *requests {
+            Some(sender) => sender,
+            None => requests.insert(start(&self.file)?),
+        };
+        sender.try_send(job).map_err(|_| "ERR Too many requests for votes are waiting. Ask again later".to_owned())
     }
 }
 
@@ -85,7 +97,10 @@ fn run(file: &Path, jobs: &Receiver<Job>) {
     log::never_wait();
     let mut ballot = Ballot::open(file);
     loop {
-        let results = ballot.as_ref().map_or_else(|_| never(), |ballot| ballot.results.clone());
+        let results = match &ballot {
+            Ok(ballot) => ballot.results.clone(),
+            Err(_) => never(),
+        };
         select! {
             recv(results) -> written => {
                 if let (Ok(ballot), Ok(written)) = (&mut ballot, written) {
@@ -94,15 +109,14 @@ fn run(file: &Path, jobs: &Receiver<Job>) {
             }
             recv(jobs) -> job => {
                 let Ok(job) = job else { return };
-                ballot = ballot.or_else(|_| Ballot::open(file));
+                if ballot.is_err() {
+                    ballot = Ballot::open(file);
+                }
                 match (job, &mut ballot) {
                     (Job::Answer(request, asker), Ok(ballot)) => ballot.answer(&request, asker),
                     (Job::Answer(_, asker), Err(error)) => asker(Err(error.clone())),
-                    (Job::LeaveShard, ballot) => {
-                        for ballot in ballot.iter_mut() {
-                        ballot.leave_shard();
-                    }
-                    }
+                    (Job::LeaveShard, Ok(ballot)) => ballot.leave_shard(),
+                    (Job::LeaveShard, Err(_)) => {}
                 }
             }
         }
@@ -113,13 +127,13 @@ fn run(file: &Path, jobs: &Receiver<Job>) {
 struct Ballot {
     voter: Voter,
     started: Uptime,
-    writer: Writer<(u64, Saved)>,
+    writer: Writer<NumberedState>,
     results: Receiver<Written>,
     /// The number of the last state that the writer has got.
-    states: u64,
+    last_state: u64,
     /// That state could not be written, so the next request tries again.
     has_failed: bool,
-    held: HeldAnswers<(String, Asker)>,
+    held: HeldAnswers<PendingReply>,
 }
 
 impl Ballot {
@@ -130,22 +144,26 @@ impl Ballot {
         let voter = Voter::new(file.member(), saved, Mono(0));
         let (report, results) = unbounded();
         let mut disk = Disk { file, has_failed: false, has_left: false };
-        // Sending fails only after the end of the witness.
-        let write = move |(number, saved)| drop(report.send((number, disk.write(saved))));
+        let write = move |NumberedState { number, saved }| {
+            let result = disk.write(saved);
+            // Sending fails only after the end of the witness.
+            let _ = report.send(Written { number, result });
+        };
         let writer = Writer::start("witness-file", write).map_err(no_thread)?;
         let held = HeldAnswers::default();
-        Ok(Ballot { voter, started: Uptime::start(), writer, results, states: 0, has_failed: false, held })
+        Ok(Ballot { voter, started: Uptime::start(), writer, results, last_state: 0, has_failed: false, held })
     }
 
     fn answer(&mut self, request: &Request, asker: Asker) {
-        let (reply, must_store) = self.voter.handle(self.started.now(), request, None);
+        let (reply, must_store) = self.voter.handle_without_data(self.started.now(), request);
         if must_store || self.has_failed {
             self.save();
         }
         if must_store {
-            self.held.on_changed(request.shard(), self.states);
+            self.held.on_changed(request.shard(), self.last_state);
         }
-        if let Some((text, asker)) = self.held.pass(request.shard(), (reply.to_text(), asker)) {
+        let pending = PendingReply { text: reply.to_text(), asker };
+        if let Some(PendingReply { text, asker }) = self.held.pass(request.shard(), pending) {
             asker(Ok(text));
         }
     }
@@ -153,26 +171,26 @@ impl Ballot {
     fn leave_shard(&mut self) {
         if let Some(shard) = self.voter.leave_shard() {
             self.save();
-            self.held.on_changed(shard, self.states);
+            self.held.on_changed(shard, self.last_state);
         }
     }
 
     fn save(&mut self) {
-        self.states += 1;
+        self.last_state += 1;
         self.has_failed = false;
-        self.writer.write((self.states, self.voter.saved().clone()));
+        self.writer.write(NumberedState { number: self.last_state, saved: self.voter.saved().clone() });
     }
 
-    fn on_written(&mut self, (number, result): Written) {
-        self.has_failed = result.is_err() && number == self.states;
+    fn on_written(&mut self, Written { number, result }: Written) {
+        self.has_failed = result.is_err() && number == self.last_state;
         match result {
             Ok(()) => {
-                for (text, asker) in self.held.on_saved(number) {
+                for PendingReply { text, asker } in self.held.on_saved(number) {
                     asker(Ok(text));
                 }
             }
             Err(error) => {
-                for (_, asker) in self.held.on_failed(number) {
+                for PendingReply { asker, .. } in self.held.on_failed(number) {
                     asker(Err(error.clone()));
                 }
             }
@@ -192,10 +210,13 @@ struct Disk {
 impl Disk {
     fn write(&mut self, saved: Saved) -> Result<(), String> {
         // An operator may have deleted the file. It must not come back with the old shard.
-        self.has_left |= !self.file.path().exists();
+        if !self.file.path().exists() {
+            self.has_left = true;
+        }
         let saved = if self.has_left { Saved { votes: saved.votes, ..Saved::default() } } else { saved };
         let written = self.file.write(&saved);
-        let had_failed = std::mem::replace(&mut self.has_failed, written.is_err());
+        let had_failed = self.has_failed;
+        self.has_failed = written.is_err();
         let Err(error) = written else { return Ok(()) };
         let text = format!("Can't write {}: {}", self.file.path().display(), plain(&error));
         if !had_failed {
@@ -210,7 +231,7 @@ mod tests {
     use std::time::Duration;
 
     use quorate_stdx::{ReplId, Rng};
-    use quorate_syncset::{Reply, Verdict};
+    use quorate_syncset::{MembershipNumber, Reply, Verdict};
 
     use super::*;
 
@@ -219,7 +240,7 @@ mod tests {
     }
 
     fn elect(term: u64, candidate: u64) -> Request {
-        Request::Elect { shard: id(0), term, candidate: id(candidate), knows: (0, 0) }
+        Request::Elect { shard: id(0), term, candidate: id(candidate), knows: MembershipNumber::default() }
     }
 
     /// The thread of an earlier witness may still hold the lock for a moment.
