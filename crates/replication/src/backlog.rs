@@ -68,8 +68,8 @@ impl Backlog {
     }
 
     pub(crate) fn left_alone(&mut self, now: Mono) {
-        if self.is_open() {
-            self.alone_since.get_or_insert(now);
+        if self.is_open() && self.alone_since.is_none() {
+            self.alone_since = Some(now);
         }
     }
 
@@ -79,8 +79,10 @@ impl Backlog {
 
     /// The time at which a primary releases the backlog. `None` if it has a replica or no backlog, or if `ttl` is zero.
     pub(crate) fn release_at(&self, ttl: Duration) -> Option<Mono> {
-        let since = self.alone_since.filter(|_| !ttl.is_zero() && self.is_open())?;
-        Some(since + ttl)
+        if ttl.is_zero() || !self.is_open() {
+            return None;
+        }
+        self.alone_since.map(|since| since + ttl)
     }
 }
 

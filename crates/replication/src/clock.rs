@@ -151,7 +151,8 @@ impl GroupClock {
     pub fn on_tick(&mut self, now: Now, facts: Facts) {
         let wall = Distance::of(now.unix, now.mono);
         let now = now.mono;
-        let elapsed = now.since(std::mem::replace(&mut self.ticked_at, now));
+        let elapsed = now.since(self.ticked_at);
+        self.ticked_at = now;
         self.readings.retain(|_, reading| now < reading.until);
         if !facts.leads {
             self.leads_since = now;
@@ -159,24 +160,27 @@ impl GroupClock {
         let walls = medians(self.readings.values().map(|reading| reading.wall).chain([wall]));
         let walls = walls.expect("our own clock is among them");
         match self.trust {
-            Trust::Waiting | Trust::Guessing => return self.doubt(now, walls),
+            Trust::Waiting | Trust::Guessing => {
+                self.doubt(now, walls);
+                return;
+            }
             Trust::Member if now.since(self.heard_at) > ALONE_AFTER => self.trust = Trust::Alone,
             Trust::Member if self.readings.is_empty() || now < self.follows_until => return,
             Trust::Member | Trust::Alone => {}
         }
-        self.agreed = self.agreed.clamp(walls.0, walls.1);
+        self.agreed = self.agreed.clamp(walls.early, walls.late);
         if !facts.is_steady {
             self.time = self.agreed;
             return;
         }
         // A new node of a cluster must have the time of the keys that it will get.
         if !facts.has_keys
-            && let Some((early, late)) = medians(self.times().chain([self.time]))
+            && let Some(Medians { early, late }) = medians(self.times().chain([self.time]))
         {
             self.time = self.time.clamp(early, late);
         }
-        let most = i64::try_from(elapsed.as_micros() / SLEW).unwrap_or(i64::MAX);
-        self.time.0 += self.agreed.0.saturating_sub(self.time.0).clamp(-most, most);
+        let max_step = i64::try_from(elapsed.as_micros() / SLEW).unwrap_or(i64::MAX);
+        self.time.0 += self.agreed.0.saturating_sub(self.time.0).clamp(-max_step, max_step);
     }
 
     fn times(&self) -> impl Iterator<Item = Distance> {
@@ -184,28 +188,37 @@ impl GroupClock {
     }
 
     /// Looks for a member that has kept the time, or for a majority. Until then the earlier median counts, because it ends no key early.
-    fn doubt(&mut self, now: Mono, (early, late): (Distance, Distance)) {
-        let kept = medians(self.times()).map(|(early, _)| early);
-        self.time = kept.unwrap_or(early);
+    fn doubt(&mut self, now: Mono, walls: Medians) {
+        let kept = medians(self.times()).map(|times| times.early);
+        self.time = kept.unwrap_or(walls.early);
         self.agreed = self.time;
         let has_others = !self.readings.is_empty();
+        let is_confirmed = kept.is_some() || walls.early.agrees_with(walls.late);
         let waited = now.since(self.leads_since);
-        self.trust = match () {
-            () if has_others && (kept.is_some() || early.agrees_with(late) || waited >= LONGEST_CLOCK_DOUBT) => {
-                Trust::Member
-            }
-            () if waited >= LONGEST_CLOCK_DOUBT => Trust::Alone,
-            () if waited >= LONGEST_CLOCK_WAIT => Trust::Guessing,
-            () => Trust::Waiting,
+        self.trust = if has_others && (is_confirmed || waited >= LONGEST_CLOCK_DOUBT) {
+            Trust::Member
+        } else if waited >= LONGEST_CLOCK_DOUBT {
+            Trust::Alone
+        } else if waited >= LONGEST_CLOCK_WAIT {
+            Trust::Guessing
+        } else {
+            Trust::Waiting
         };
     }
 }
 
 /// The two clocks in the middle; the same one twice if their number is odd.
-fn medians(clocks: impl Iterator<Item = Distance>) -> Option<(Distance, Distance)> {
+struct Medians {
+    early: Distance,
+    late: Distance,
+}
+
+/// `None` without any clock.
+fn medians(clocks: impl Iterator<Item = Distance>) -> Option<Medians> {
     let mut clocks: Vec<Distance> = clocks.collect();
     clocks.sort_unstable();
-    Some((clocks[clocks.len().checked_sub(1)? / 2], clocks[clocks.len() / 2]))
+    let last = clocks.len().checked_sub(1)?;
+    Some(Medians { early: clocks[last / 2], late: clocks[clocks.len() / 2] })
 }
 
 #[cfg(test)]

@@ -167,7 +167,8 @@ impl Handover {
     pub(crate) fn deadline(&self, is_asked: bool) -> Option<Mono> {
         match self {
             Handover::Pausing(plan) | Handover::CatchingUp { plan, .. } => plan.deadline,
-            Handover::HandingOver { deadline, .. } => deadline.filter(|_| !is_asked),
+            Handover::HandingOver { .. } if is_asked => None,
+            Handover::HandingOver { deadline, .. } => *deadline,
             Handover::None => None,
         }
     }

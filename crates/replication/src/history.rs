@@ -106,12 +106,13 @@ impl History {
     /// Begins a branch for our new id. Call it when the backlog is as that branch needs it.
     pub(crate) fn begin_branch(&mut self, backlog: &Backlog, writes: Writes) {
         self.lineage = self.lineage(backlog.end(), writes);
-        let (start, count) = match backlog.is_open() {
-            true => (backlog.end(), Count::Offsets),
-            false => (Offset(0), Count::Changes(writes.changes)),
-        };
-        self.lineage.begin(self.id, start);
-        self.count = count;
+        if backlog.is_open() {
+            self.lineage.begin(self.id, backlog.end());
+            self.count = Count::Offsets;
+        } else {
+            self.lineage.begin(self.id, Offset(0));
+            self.count = Count::Changes(writes.changes);
+        }
     }
 
     /// This server has become a primary. Its new id is random, so it can also name a dataset that has no id yet.

@@ -113,7 +113,7 @@ impl Introduction {
     /// The error line without the leading `-`.
     pub fn replconf(&mut self, args: &[&[u8]]) -> Result<Replconf, String> {
         let (pairs, []) = args.as_chunks::<2>() else { return Err("ERR syntax error".into()) };
-        let mut acked = None;
+        let mut kind = Replconf::Introduced;
         for [option, value] in pairs {
             match option.to_ascii_lowercase().as_slice() {
                 b"listening-port" => self.port = u16::try_from(number(value)?).unwrap_or(0),
@@ -123,7 +123,7 @@ impl Introduction {
                         "ERR REPLCONF ip-address provided by replica instance is too long: {bytes} bytes"
                     ));
                 }
-                b"ip-address" => self.ip = Some(text(value)).filter(|ip| !ip.is_empty()),
+                b"ip-address" => self.ip = if value.is_empty() { None } else { Some(text(value)) },
                 b"capa" if value.eq_ignore_ascii_case(b"eof") => self.eof = true,
                 b"capa" if value.eq_ignore_ascii_case(b"psync2") => self.psync2 = true,
                 b"capa" if value.eq_ignore_ascii_case(b"rdb-channel-repl") => self.rdb_channel = true,
@@ -141,12 +141,16 @@ impl Introduction {
                 b"rdb-channel" | b"set-rdb-client-id" | b"set-cluster-node-id" => {}
                 b"getack" => return Ok(Replconf::AckWanted),
                 // An invalid offset counts as 0, because the replica reads no reply to an acknowledgement.
-                b"ack" => acked = Some((offset(value).unwrap_or_default(), None)),
-                b"fack" => acked = acked.map(|(applied, _)| (applied, offset(value))),
+                b"ack" => kind = Replconf::Acked { applied: offset(value).unwrap_or_default(), fsynced: None },
+                b"fack" => {
+                    if let Replconf::Acked { fsynced, .. } = &mut kind {
+                        *fsynced = offset(value);
+                    }
+                }
                 _ => return Err(format!("ERR Unrecognized REPLCONF option: {}", text(option))),
             }
         }
-        Ok(acked.map_or(Replconf::Introduced, |(applied, fsynced)| Replconf::Acked { applied, fsynced }))
+        Ok(kind)
     }
 
     /// The snapshot that the replica needs if it can't continue.
@@ -171,8 +175,10 @@ impl Introduction {
 
 /// The first two numbers of a version.
 fn release(version: &str) -> Option<(u32, u32)> {
-    let mut numbers = version.split('.').map(|number| number.parse().ok());
-    Some((numbers.next()??, numbers.next()??))
+    let mut numbers = version.split('.');
+    let major = numbers.next()?.parse().ok()?;
+    let minor = numbers.next()?.parse().ok()?;
+    Some((major, minor))
 }
 
 fn text(bytes: &[u8]) -> String {

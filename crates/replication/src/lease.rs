@@ -121,6 +121,20 @@ struct Sentinel {
     timeout: Duration,
 }
 
+#[derive(Debug)]
+struct Hello {
+    at: Mono,
+    /// The primary that it named.
+    names: String,
+}
+
+/// The wait for Sentinels after a freeze or a restart.
+#[derive(Debug, Clone, Copy)]
+struct Hearing {
+    start: Mono,
+    end: Mono,
+}
+
 /// The lease of this server.
 #[derive(Debug, Default)]
 pub struct Lease {
@@ -129,14 +143,13 @@ pub struct Lease {
     sentinels: BTreeMap<ReplId, Sentinel>,
     /// The primary that the last hello named, except during a wait after a freeze.
     named: Option<String>,
-    /// The time of the last hello, in any role, and the primary that it named.
-    hello: Option<(Mono, String)>,
+    /// The last hello, in any role.
+    hello: Option<Hello>,
     /// When a hello last named another primary than the hello before it.
     announced_at: Option<Mono>,
     /// When this server last became a replica.
     demoted_at: Option<Mono>,
-    /// The start and the end of the wait for Sentinels after a freeze or a restart.
-    woken: Option<(Mono, Mono)>,
+    hearing: Option<Hearing>,
     held: bool,
     /// Whether the record of a majority's confirmation is on disk.
     is_remembered: bool,
@@ -147,9 +160,9 @@ pub struct Lease {
 impl Lease {
     /// `wait` is the longest wait for the first Sentinel; `None` if no record of a majority's confirmation is on disk.
     pub fn new(leads: bool, enabled: bool, wait: Option<Duration>, now: Mono) -> Lease {
-        let woken = wait.map(|wait| (now, now + wait));
+        let hearing = wait.map(|wait| Hearing { start: now, end: now + wait });
         let is_remembered = wait.is_some();
-        let mut lease = Lease { leads, enabled, woken, is_remembered, now, ..Lease::default() };
+        let mut lease = Lease { leads, enabled, hearing, is_remembered, now, ..Lease::default() };
         lease.settle();
         lease
     }
@@ -159,10 +172,12 @@ impl Lease {
     }
 
     pub fn standing(&self) -> Standing {
-        match (self.held, self.sentinels.is_empty()) {
-            (true, _) => Standing::Held,
-            (false, true) => Standing::Unwatched,
-            (false, false) => Standing::Confirmed,
+        if self.held {
+            Standing::Held
+        } else if self.sentinels.is_empty() {
+            Standing::Unwatched
+        } else {
+            Standing::Confirmed
         }
     }
 
@@ -173,16 +188,22 @@ impl Lease {
 
     /// Whether a Sentinel of any make has sent a hello within [`HEARING`].
     pub fn has_heard_sentinel(&self, now: Mono) -> bool {
-        self.hello.as_ref().is_some_and(|(at, _)| now.since(*at) < HEARING)
+        self.hello.as_ref().is_some_and(|hello| now.since(hello.at) < HEARING)
     }
 
     /// Whether the clients of this former primary may at any moment hear of the new one from a Sentinel.
     pub fn is_being_replaced(&self, now: Mono) -> bool {
-        let Some(demoted_at) = self.demoted_at.filter(|_| self.has_heard_sentinel(now)) else { return false };
-        // A Sentinel may also announce the new primary first, and demote this server afterwards.
-        let announced_at = self.announced_at.filter(|at| demoted_at.since(*at) < ANNOUNCEMENT_MAX);
-        now.since(demoted_at) < ANNOUNCEMENT_MAX
-            && announced_at.is_none_or(|at| now.since(at.max(demoted_at)) < ANNOUNCEMENT)
+        let Some(demoted_at) = self.demoted_at else { return false };
+        if !self.has_heard_sentinel(now) || now.since(demoted_at) >= ANNOUNCEMENT_MAX {
+            return false;
+        }
+        match self.announced_at {
+            // A Sentinel may also announce the new primary first, and demote this server afterwards.
+            Some(announced_at) if demoted_at.since(announced_at) < ANNOUNCEMENT_MAX => {
+                now.since(announced_at.max(demoted_at)) < ANNOUNCEMENT
+            }
+            _ => true,
+        }
     }
 
     /// The longest term that a Sentinel grants; zero if there is no Sentinel.
@@ -198,8 +219,8 @@ impl Lease {
         }
         let by_term = self.lapses_at();
         // After a freeze, the first thread that runs again must ask the machine.
-        let by_freeze = self.named.as_ref().map(|_| self.now + FREEZE);
-        by_term.into_iter().chain(by_freeze).min()
+        let by_freeze = self.named.is_some().then(|| self.now + FREEZE);
+        [by_term, by_freeze].into_iter().flatten().min()
     }
 
     /// Whether the silent Sentinels at that time could elect another primary. If the other Sentinels agree that they are
@@ -213,8 +234,8 @@ impl Lease {
     /// Whether a majority of the Sentinels confirms this primary at that time.
     fn is_confirmed(&self, at: Mono) -> bool {
         let heard = self.sentinels.values().filter(|sentinel| sentinel.until > at);
-        let (count, of) = heard.fold((0, 0), |(count, of), sentinel| (count + 1, sentinel.sentinels.max(of)));
-        count > of / 2
+        let all = heard.clone().map(|sentinel| sentinel.sentinels).max().unwrap_or(0);
+        heard.count() > all as usize / 2
     }
 
     /// The time at which too many Sentinels will be silent if none of them reports; in the past if they already are.
@@ -224,13 +245,13 @@ impl Lease {
     }
 
     fn must_hold(&self) -> bool {
-        let waits = self.woken.is_some_and(|(_, end)| end > self.now);
+        let waits = self.hearing.is_some_and(|hearing| hearing.end > self.now);
         self.leads && self.enabled && (self.is_lapsed(self.now) || waits)
     }
 
     fn settle(&mut self) {
-        if self.woken.is_some_and(|(_, end)| end <= self.now) {
-            self.woken = None;
+        if self.hearing.is_some_and(|hearing| hearing.end <= self.now) {
+            self.hearing = None;
             // No Sentinel is left that could confirm this primary after a restart.
             self.remember(false);
         }
@@ -250,7 +271,8 @@ impl Lease {
 
     fn on_confirmed(&mut self, confirmation: Confirmation) {
         let Confirmation { by, sentinels, term, timeout, stamp } = confirmation;
-        if !self.leads || (self.sentinels.len() >= MONITORS_MAX && !self.sentinels.contains_key(&by)) {
+        let has_room = self.sentinels.len() < MONITORS_MAX || self.sentinels.contains_key(&by);
+        if !self.leads || !has_room {
             return;
         }
         let term = term.clamp(*TERMS.start(), *TERMS.end());
@@ -266,11 +288,11 @@ impl Lease {
             self.sentinels.insert(by, Sentinel { until, term, sentinels, timeout });
         }
         if self.is_confirmed(self.now) {
-            self.woken = None;
+            self.hearing = None;
             self.remember(true);
-        } else if let Some((_, end)) = &mut self.woken {
+        } else if let Some(hearing) = &mut self.hearing {
             // A Sentinel is reachable, so wait for the others.
-            *end = (self.now + HEARING).max(*end);
+            hearing.end = hearing.end.max(self.now + HEARING);
         }
     }
 
@@ -282,23 +304,24 @@ impl Lease {
     }
 
     fn on_hello(&mut self, by: ReplId, names: String) {
-        if self.hello.replace((self.now, names.clone())).is_some_and(|(_, before)| before != names) {
+        if self.hello.as_ref().is_some_and(|last| last.names != names) {
             self.announced_at = Some(self.now);
         }
+        self.hello = Some(Hello { at: self.now, names: names.clone() });
         // The confirmations of this Sentinel say more than its hellos.
         if !self.leads || self.sentinels.contains_key(&by) {
             return;
         }
-        match (&self.woken, &self.named) {
-            (None, _) => self.named = Some(names),
-            (Some((at, _)), Some(named)) if *named == names => {
-                if self.now >= *at + STALE_HELLO {
-                    self.woken = None;
-                }
-            }
-            (Some((at, _)), Some(_)) => self.woken = Some((*at, self.now + HEARING)),
-            // This server has just started, and has no earlier name to compare with.
-            (Some(_), None) => {}
+        let Some(hearing) = &mut self.hearing else {
+            self.named = Some(names);
+            return;
+        };
+        // A server that has just started has no earlier name to compare with.
+        let Some(named) = &self.named else { return };
+        if *named != names {
+            hearing.end = self.now + HEARING;
+        } else if self.now >= hearing.start + STALE_HELLO {
+            self.hearing = None;
         }
     }
 }
@@ -312,7 +335,7 @@ impl Machine for Lease {
         let stood_still = now.mono.since(self.now) >= FREEZE;
         self.now = now.mono;
         if stood_still && self.leads && self.named.is_some() {
-            self.woken = Some((self.now, self.now + HEARING));
+            self.hearing = Some(Hearing { start: self.now, end: self.now + HEARING });
         }
         match input {
             Input::Confirmed(confirmation) => self.on_confirmed(confirmation),
@@ -327,7 +350,7 @@ impl Machine for Lease {
                 self.demoted_at = (!leads).then_some(self.now);
                 self.sentinels.clear();
                 self.named = None;
-                self.woken = None;
+                self.hearing = None;
                 self.remember(false);
             }
             Input::Enabled(enabled) => self.enabled = enabled,
@@ -344,10 +367,10 @@ impl Machine for Lease {
         if !self.leads || !self.enabled {
             return None;
         }
-        let term = self.lapses_at().filter(|_| !self.held).map(|at| (at, Timer::Term));
-        let hearing = self.woken.map(|(_, end)| (end, Timer::Hearing));
-        let awake = self.named.as_ref().map(|_| (self.now + FREEZE / 4, Timer::Awake));
-        term.into_iter().chain(hearing).chain(awake).min()
+        let term = if self.held { None } else { self.lapses_at().map(|at| (at, Timer::Term)) };
+        let hearing = self.hearing.map(|hearing| (hearing.end, Timer::Hearing));
+        let awake = self.named.is_some().then(|| (self.now + FREEZE / 4, Timer::Awake));
+        [term, hearing, awake].into_iter().flatten().min()
     }
 }
 

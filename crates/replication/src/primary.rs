@@ -45,8 +45,8 @@ use crate::wire::Framing;
 use crate::{Addr, Filter, Introduction, PeerId, PeerView, SnapshotId, Timer, WaitId, Wanted};
 
 use peer::{Peer, Stage};
-use waits::Waits;
 pub use waits::{Goal, WaitEnd};
+use waits::{Wait, Waits};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
@@ -253,6 +253,14 @@ struct Snapshot {
     written: bool,
 }
 
+/// The next snapshot.
+struct PlannedSnapshot {
+    /// When it may start.
+    due: Mono,
+    target: Target,
+    wanted: Wanted,
+}
+
 /// The part that serves replicas.
 #[derive(Debug, Default)]
 pub(crate) struct Primary {
@@ -294,7 +302,8 @@ impl Primary {
             return; // A second request on the same connection is ignored.
         }
         if cx.standing == Standing::Unlinked {
-            return cx.push(Output::Refuse { replica, why: Refusal::NoMasterLink });
+            cx.push(Output::Refuse { replica, why: Refusal::NoMasterLink });
+            return;
         }
         let verdict = match asks {
             Asks::Psync(psync) if !introduction.rdb_only => decide(cx, &psync),
@@ -324,7 +333,9 @@ impl Primary {
                     let id = cx.open_backlog();
                     cx.announce(PeerEvent::BacklogCreated { id });
                 }
-                self.keep_alive_due.get_or_insert(cx.now + KEEP_ALIVE_PERIOD);
+                if self.keep_alive_due.is_none() {
+                    self.keep_alive_due = Some(cx.now + KEEP_ALIVE_PERIOD);
+                }
                 self.attach(cx, replica);
                 self.start_snapshot(cx);
             }
@@ -335,7 +346,9 @@ impl Primary {
     fn attach(&mut self, cx: &mut Cx<'_>, replica: PeerId) {
         let Some(snapshot) = &self.snapshot else { return };
         let peer = self.peers.get_mut(&replica).expect("the caller has just inserted it");
-        if let (Target::Disk, false, Some(at)) = (snapshot.target, snapshot.written, snapshot.at)
+        let is_being_written = snapshot.target == Target::Disk && !snapshot.written;
+        if is_being_written
+            && let Some(at) = snapshot.at
             && peer.introduction.wanted() == snapshot.wanted
         {
             peer.stage = Stage::Preparing { at };
@@ -345,7 +358,7 @@ impl Primary {
 
     /// Starts the next snapshot if a replica waits for one and the delay is over.
     fn start_snapshot(&mut self, cx: &mut Cx<'_>) {
-        let Some((due, target, wanted)) = self.snapshot_due(cx.config) else { return };
+        let Some(PlannedSnapshot { due, target, wanted }) = self.next_snapshot(cx.config) else { return };
         if due > cx.now {
             return;
         }
@@ -356,23 +369,25 @@ impl Primary {
         cx.push(Output::TakeSnapshot { id, target, wanted });
     }
 
-    /// The start time, destination and kind of the next snapshot. `None` while one is taken, or if no replica waits.
-    fn snapshot_due(&self, config: &crate::Config) -> Option<(Mono, Target, Wanted)> {
+    /// `None` while a snapshot is taken, or if no replica waits.
+    fn next_snapshot(&self, config: &crate::Config) -> Option<PlannedSnapshot> {
         if self.snapshot.is_some() {
             return None;
         }
-        let waiting = || self.peers.values().filter_map(|peer| Some((peer.waiting_since()?, &peer.introduction)));
-        let (since, first) = waiting().min_by_key(|(since, _)| *since)?;
-        let wanted = first.wanted();
-        let group = || waiting().filter(move |(_, introduction)| introduction.wanted() == wanted);
-        let part = wanted.filter != Filter::ALL;
-        let target = match group().all(|(_, introduction)| introduction.eof) && (config.diskless || part) {
-            true => Target::Replicas,
-            false => Target::Disk,
+        let waiting = self.peers.values().filter(|peer| peer.waiting_since().is_some());
+        let first = waiting.min_by_key(|peer| peer.waiting_since())?;
+        let since = first.waiting_since()?;
+        let wanted = first.introduction.wanted();
+        let group = || self.peers.values().filter(|peer| peer.waits_for(wanted));
+        let all_read_marks = group().all(|peer| peer.introduction.eof);
+        let is_partial = wanted.filter != Filter::ALL;
+        let target = if all_read_marks && (config.diskless || is_partial) { Target::Replicas } else { Target::Disk };
+        let is_group_full = config.diskless_max_replicas > 0 && group().count() >= config.diskless_max_replicas;
+        let due = match config.diskless_delay {
+            Some(delay) if target == Target::Replicas && !is_group_full => since + delay,
+            _ => since,
         };
-        let enough = config.diskless_max_replicas > 0 && group().count() >= config.diskless_max_replicas;
-        let delay = config.diskless_delay.filter(|_| target == Target::Replicas && !enough).unwrap_or_default();
-        Some((since + delay, target, wanted))
+        Some(PlannedSnapshot { due, target, wanted })
     }
 
     fn on_snapshot_taken(&mut self, cx: &mut Cx<'_>, id: SnapshotId, at: Offset) {
@@ -381,8 +396,8 @@ impl Primary {
         snapshot.at = Some(at);
         let marked = snapshot.target == Target::Replicas;
         for (&replica, peer) in &mut self.peers {
-            let wanted = peer.waiting_since().is_some() && peer.introduction.wanted() == snapshot.wanted;
-            if !wanted || (marked && !peer.introduction.eof) {
+            let can_read = !marked || peer.introduction.eof;
+            if !peer.waits_for(snapshot.wanted) || !can_read {
                 continue;
             }
             cx.push(Output::FullResync { replica, id: cx.history.id(), at, line: !peer.legacy });
@@ -437,11 +452,8 @@ impl Primary {
         cx.announce(PeerEvent::SnapshotFailed);
         cx.push(Output::EndSnapshot { id });
         let begun = snapshot.at.is_some();
-        let members = |peer: &Peer| match begun {
-            true => peer.in_snapshot(),
-            false => peer.waiting_since().is_some() && peer.introduction.wanted() == snapshot.wanted,
-        };
-        let lost: Vec<PeerId> = self.peers.iter().filter(|(_, peer)| members(peer)).map(|(id, _)| *id).collect();
+        let is_affected = |peer: &Peer| if begun { peer.in_snapshot() } else { peer.waits_for(snapshot.wanted) };
+        let lost: Vec<PeerId> = self.peers.iter().filter(|(_, peer)| is_affected(peer)).map(|(id, _)| *id).collect();
         for replica in lost {
             if !begun {
                 cx.push(Output::Refuse { replica, why: Refusal::SnapshotFailed });
@@ -512,12 +524,14 @@ impl Primary {
     }
 
     fn on_wait(&mut self, cx: &mut Cx<'_>, id: WaitId, goal: Goal, deadline: Option<Mono>) {
-        let (local, replicas) = self.have(&goal, cx.fsynced);
+        let (local, replicas) = self.copies(&goal, cx.fsynced);
         if goal.met(local, replicas) {
-            return cx.push(Output::WaitOver { id, local, replicas, why: WaitEnd::Met });
+            cx.push(Output::WaitOver { id, local, replicas, why: WaitEnd::Met });
+            return;
         }
         if cx.standing != Standing::Primary {
-            return cx.push(Output::WaitOver { id, local, replicas, why: WaitEnd::RoleChanged });
+            cx.push(Output::WaitOver { id, local, replicas, why: WaitEnd::RoleChanged });
+            return;
         }
         // The reply to an earlier request also answers this one, if that request comes after the goal in the stream.
         if !cx.quiet && !self.peers.is_empty() && goal.offset > self.waits.asked {
@@ -543,11 +557,14 @@ impl Primary {
     }
 
     /// Whether our disk has the client's write, and the number of replicas that have it.
-    fn have(&self, goal: &Goal, fsynced: Offset) -> (bool, usize) {
-        let online = self.peers.values().filter(|peer| peer.is_online());
-        let replicas =
-            online.filter(|peer| if goal.durable { peer.fsynced } else { peer.applied } >= Some(goal.offset));
-        (fsynced >= goal.offset, replicas.count())
+    fn copies(&self, goal: &Goal, fsynced: Offset) -> (bool, usize) {
+        let has_write = |peer: &&Peer| {
+            let acked = if goal.durable { peer.fsynced } else { peer.applied };
+            acked.is_some_and(|acked| acked >= goal.offset)
+        };
+        let local = fsynced >= goal.offset;
+        let replicas = self.peers.values().filter(|peer| peer.is_online()).filter(has_write).count();
+        (local, replicas)
     }
 
     /// Answers the clients whose goal is met.
@@ -557,7 +574,7 @@ impl Primary {
         }
         let reported = self.peers.values().filter_map(|peer| peer.applied.max(peer.fsynced)).max().unwrap_or_default();
         for (id, goal) in self.waits.within(reported.max(cx.fsynced)) {
-            let (local, replicas) = self.have(&goal, cx.fsynced);
+            let (local, replicas) = self.copies(&goal, cx.fsynced);
             if goal.met(local, replicas) {
                 self.waits.abandon(id);
                 cx.push(Output::WaitOver { id, local, replicas, why: WaitEnd::Met });
@@ -567,17 +584,20 @@ impl Primary {
 
     /// Ends the waits for our append-only file, because it was switched off.
     pub(crate) fn end_local_waits(&mut self, cx: &mut Cx<'_>) {
-        for (id, goal) in self.waits.within(Offset(u64::MAX)).into_iter().filter(|(_, goal)| goal.local) {
+        for (id, goal) in self.waits.within(Offset(u64::MAX)) {
+            if !goal.local {
+                continue;
+            }
             self.waits.abandon(id);
-            let (local, replicas) = self.have(&goal, cx.fsynced);
+            let (local, replicas) = self.copies(&goal, cx.fsynced);
             cx.push(Output::WaitOver { id, local, replicas, why: WaitEnd::NoFile });
         }
     }
 
     /// Ends all waits, because this server becomes a replica.
     pub(crate) fn end_waits(&mut self, cx: &mut Cx<'_>) {
-        for (id, (goal, _)) in self.waits.take() {
-            let (local, replicas) = self.have(&goal, cx.fsynced);
+        for (id, Wait { goal, .. }) in self.waits.take() {
+            let (local, replicas) = self.copies(&goal, cx.fsynced);
             cx.push(Output::WaitOver { id, local, replicas, why: WaitEnd::RoleChanged });
         }
     }
@@ -586,26 +606,34 @@ impl Primary {
         self.drop_silent(cx);
         self.start_snapshot(cx);
         if self.keep_alive_due.is_some_and(|due| due <= cx.now) {
-            let waiting = || self.peers.iter().filter(|(_, peer)| peer.needs_keep_alive()).map(|(id, _)| *id);
-            for replica in waiting() {
-                cx.push(Output::KeepAlive { replica });
+            self.keep_alive_due = None;
+            for (&replica, peer) in &self.peers {
+                if peer.needs_keep_alive() {
+                    cx.push(Output::KeepAlive { replica });
+                    self.keep_alive_due = Some(cx.now + KEEP_ALIVE_PERIOD);
+                }
             }
-            self.keep_alive_due = waiting().next().map(|_| cx.now + KEEP_ALIVE_PERIOD);
         }
         if self.ping_due(cx.config, cx.standing, cx.quiet).is_some_and(|due| due <= cx.now) {
             self.pinged = cx.now;
             cx.push(Output::PingReplicas);
         }
         for (id, goal) in self.waits.overdue(cx.now) {
-            let (local, replicas) = self.have(&goal, cx.fsynced);
+            let (local, replicas) = self.copies(&goal, cx.fsynced);
             cx.push(Output::WaitOver { id, local, replicas, why: WaitEnd::TimedOut });
         }
         self.tell_good_replicas(cx);
     }
 
     fn drop_silent(&mut self, cx: &mut Cx<'_>) {
-        let overdue = |peer: &Peer| peer.drop_at(cx.config.timeout).filter(|(at, _)| *at <= cx.now).map(|(_, why)| why);
-        let lost: Vec<_> = self.peers.iter().filter_map(|(id, peer)| Some((*id, overdue(peer)?))).collect();
+        let mut lost = Vec::new();
+        for (&replica, peer) in &self.peers {
+            if let Some((at, why)) = peer.drop_at(cx.config.timeout)
+                && at <= cx.now
+            {
+                lost.push((replica, why));
+            }
+        }
         for (replica, why) in lost {
             cx.announce(PeerEvent::Dropped { addr: self.peers[&replica].addr(), why });
             self.drop_peer(cx, replica, why);
@@ -639,10 +667,11 @@ impl Primary {
                 earliest.at(at, if done { Timer::RdbOnlyDone } else { Timer::PeerSilent });
             }
             if peer.good {
-                earliest.at(Mono(peer.good_until(config.max_lag).0.saturating_add(1)), Timer::GoodReplicas);
+                let just_after = Mono(peer.good_until(config.max_lag).0.saturating_add(1));
+                earliest.at(just_after, Timer::GoodReplicas);
             }
         }
-        earliest.at(self.snapshot_due(config).map(|(due, ..)| due), Timer::SnapshotDelay);
+        earliest.at(self.next_snapshot(config).map(|snapshot| snapshot.due), Timer::SnapshotDelay);
         earliest.at(self.keep_alive_due, Timer::KeepAlive);
         earliest.at(self.ping_due(config, standing, quiet), Timer::Ping);
         earliest.at(self.waits.first_deadline(), Timer::Wait);
@@ -666,7 +695,8 @@ impl Primary {
     pub(crate) fn announced_as(&self, target: Addr) -> Addr {
         let has_name = |peer: &&Peer| peer.addr().host.parse::<std::net::IpAddr>().is_err();
         let is_meant = |peer: &&Peer| peer.ip == target.host && peer.introduction.port == target.port;
-        match self.peers.values().filter(has_name).filter(is_meant).collect::<Vec<_>>()[..] {
+        let meant: Vec<&Peer> = self.peers.values().filter(has_name).filter(is_meant).collect();
+        match meant[..] {
             [peer] if self.is_online(&target).is_none() => peer.addr(),
             _ => target,
         }

@@ -303,7 +303,9 @@ impl Replica {
         }
         cx.announce(LinkEvent::Following { to: to.clone() });
         let consent = Consent::First { until: cx.now + cx.config.timeout };
-        self.upstream.insert(Upstream::new(to, takeover)).on_ordered(by, consent);
+        let mut upstream = Upstream::new(to, takeover);
+        upstream.on_ordered(by, consent);
+        self.upstream = Some(upstream);
         self.connect(cx);
     }
 
@@ -321,7 +323,7 @@ impl Replica {
     /// Whether the primary must be another node of the cluster than `node`.
     pub(crate) fn expects_other_than(&self, node: Option<ReplId>) -> bool {
         let expected = self.upstream.as_ref().and_then(|upstream| upstream.node);
-        expected.zip(node).is_some_and(|(expected, node)| expected != node)
+        matches!((expected, node), (Some(expected), Some(node)) if expected != node)
     }
 
     /// Follows no primary any more.
@@ -336,8 +338,11 @@ impl Replica {
     /// Handles an order to follow the current primary again. It accepts a dataset that was refused, and skips the pause after a
     /// failed one. Returns false if neither is the case.
     pub(crate) fn on_order_repeated(&mut self, cx: &mut Cx<'_>, by: OrderedBy) -> bool {
+        if by == OrderedBy::Nobody {
+            return false;
+        }
         let phase = self.phase();
-        let Some(upstream) = self.upstream.as_mut().filter(|_| by != OrderedBy::Nobody) else { return false };
+        let Some(upstream) = &mut self.upstream else { return false };
         let is_between_attempts = matches!(phase, None | Some(Phase::Connecting | Phase::Handshake));
         let is_held_up = upstream.refused || (is_between_attempts && upstream.error().is_some());
         // Scripts repeat REPLICAOF without a look at the data, so that gives up nothing as long as all goes well.
@@ -363,7 +368,7 @@ impl Replica {
 
     /// Closes the link, and aborts a load. The caller decides the next step.
     fn close_link(&mut self, cx: &mut Cx<'_>) {
-        if let (PrimaryLink::Active { id, .. }, Some(Phase::Receiving | Phase::Loading)) = (&self.link, self.phase()) {
+        if let PrimaryLink::Active { id, stage: Stage::Receiving { .. } | Stage::Loading { .. }, .. } = &self.link {
             cx.push(Output::AbortLoad { link: *id });
         }
         self.hang_up(cx);
@@ -394,7 +399,7 @@ impl Replica {
     }
 
     fn has_asked(&self) -> bool {
-        matches!(&self.link, PrimaryLink::Active { stage: Stage::Handshaking(shake), .. } if shake.has_asked())
+        matches!(&self.link, PrimaryLink::Active { stage: Stage::Handshaking(handshake), .. } if handshake.has_asked())
     }
 
     /// Closes the link and tries again: at once if it was streaming, otherwise with growing delays.
@@ -404,9 +409,9 @@ impl Replica {
         self.retry(cx, streamed);
     }
 
-    fn retry(&mut self, cx: &mut Cx<'_>, streamed: bool) {
+    fn retry(&mut self, cx: &mut Cx<'_>, at_once: bool) {
         let Some(upstream) = &mut self.upstream else { return };
-        upstream.failures = if streamed { 0 } else { upstream.failures.saturating_add(1) };
+        upstream.failures = if at_once { 0 } else { upstream.failures.saturating_add(1) };
         if upstream.takeover == Takeover::Unanswered {
             cx.announce(crate::event::FailoverEvent::Unanswered { to: upstream.addr.clone() });
         }
@@ -452,14 +457,16 @@ impl Replica {
         }
         let streamed = phase == Phase::Streaming;
         self.note_departure(cx.now);
-        let upstream = self.upstream.as_mut();
-        let at_once = streamed && upstream.is_some_and(|upstream| upstream.was_fruitful(cx.backlog.end()));
+        let at_once = match &mut self.upstream {
+            Some(upstream) if streamed => upstream.on_stream_ended(cx.backlog.end()),
+            _ => false,
+        };
         self.retry(cx, at_once);
     }
 
     fn on_replied(&mut self, cx: &mut Cx<'_>, link: LinkId, reply: Reply) -> Turn {
         match self.stage(cx.now, link) {
-            Some(Stage::Handshaking(shake)) => match shake.advance(cx, link, reply) {
+            Some(Stage::Handshaking(handshake)) => match handshake.advance(cx, link, reply) {
                 Advance::Stay => {}
                 Advance::Ask => self.ask(cx, link),
                 Advance::Answered(reply) => return self.on_psync_answered(cx, link, reply),
@@ -480,13 +487,14 @@ impl Replica {
     }
 
     fn ask(&mut self, cx: &mut Cx<'_>, link: LinkId) {
-        if self.awaits_sentinels(cx, link) {
+        let has_given_up = self.give_way_to_sentinels(cx, link);
+        if has_given_up {
             return;
         }
         let from = self.held(cx);
         let failover = self.upstream.as_ref().is_some_and(|upstream| upstream.takeover == Takeover::Ask);
-        if let Some(Stage::Handshaking(shake)) = self.stage(cx.now, link) {
-            shake.ask(from);
+        if let Some(Stage::Handshaking(handshake)) = self.stage(cx.now, link) {
+            handshake.ask(from);
         }
         match from {
             Some((id, held)) => cx.announce(LinkEvent::AskingToContinue { id, held }),
@@ -496,9 +504,9 @@ impl Replica {
     }
 
     fn on_psync_answered(&mut self, cx: &mut Cx<'_>, link: LinkId, reply: Reply) -> Turn {
-        let Some(Stage::Handshaking(shake)) = self.stage(cx.now, link) else { return Turn::Stay };
-        let asked_from = shake.from;
-        let origin = shake.origin.clone();
+        let Some(Stage::Handshaking(handshake)) = self.stage(cx.now, link) else { return Turn::Stay };
+        let asked_from = handshake.from;
+        let origin = handshake.origin.clone();
         let answer = PsyncReply::parse(&reply);
         if let Some(upstream) = &mut self.upstream
             && let Some(outcome) = upstream.takeover.judge(cx.history.id(), &answer)
@@ -528,10 +536,11 @@ impl Replica {
             PsyncReply::Later => {
                 cx.announce(LinkEvent::NotNow { reply: text() });
                 // Sentinels take a replica whose link has been down for long as outdated, and would never promote it.
-                if let (Some(upstream), Reply::Error(error)) = (&mut self.upstream, &reply)
-                    && error == KEEP_YOUR_DATA
+                if matches!(&reply, Reply::Error(error) if error == KEEP_YOUR_DATA)
+                    && let Some(upstream) = &mut self.upstream
+                    && upstream.down_since.is_some()
                 {
-                    upstream.down_since = upstream.down_since.and(Some(cx.now));
+                    upstream.down_since = Some(cx.now);
                 }
             }
             PsyncReply::Unsupported => {
@@ -612,7 +621,7 @@ impl Replica {
         let broken = matches!(stage, Stage::Loading { broken: true, .. });
         let acks = self.resumable;
         let origin = match stage {
-            Stage::Handshaking(shake) => shake.origin.clone(),
+            Stage::Handshaking(handshake) => handshake.origin.clone(),
             Stage::Loading { offer, .. } => offer.origin.clone(),
             _ => Origin::default(),
         };
@@ -635,7 +644,9 @@ impl Replica {
         if broken {
             cx.announce(LinkEvent::Lost { phase: Phase::Loading, why: "closed by the master".into() });
             self.note_departure(cx.now);
-            return self.retry(cx, true);
+            let at_once = true;
+            self.retry(cx, at_once);
+            return;
         }
         cx.push(Output::Stream { link, from: cx.backlog.end() });
         if acks {
@@ -650,7 +661,11 @@ impl Replica {
         if let Some(held) = cx.backlog.held() {
             cx.backlog.fed(held.start..upto.max(held.end));
         }
-        let _ = self.stage(cx.now, link);
+        if let PrimaryLink::Active { id, heard, .. } = &mut self.link
+            && *id == link
+        {
+            *heard = cx.now;
+        }
     }
 
     fn on_ack_wanted(&mut self, cx: &mut Cx<'_>, link: LinkId) {
@@ -670,7 +685,8 @@ impl Replica {
         let silent = self.silent_at(cx.config.timeout).is_some_and(|at| at <= cx.now);
         if silent && let Some(phase) = self.phase() {
             cx.announce(LinkEvent::Silent { phase });
-            return self.give_up(cx);
+            self.give_up(cx);
+            return;
         }
         match &mut self.link {
             PrimaryLink::Waiting { until } if *until <= cx.now => self.connect(cx),

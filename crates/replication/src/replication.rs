@@ -251,7 +251,9 @@ impl Replication {
             out: VecDeque::new(),
         };
         machine.out.push_back(Output::Adopt(machine.history.clone()));
-        machine.out.extend(start.saved.map(|(_, at)| Output::OpenLog { at }));
+        if let Some((_, at)) = start.saved {
+            machine.out.push_back(Output::OpenLog { at });
+        }
         match start.follow {
             Some(to) => machine.follow(now.mono, to, OrderedBy::Nobody, Takeover::No),
             None => {
@@ -268,7 +270,7 @@ impl Replication {
         if !self.config.append_only || self.backlog.is_open() || self.standing() != Standing::Primary {
             return;
         }
-        self.rooms(now).0.open_backlog();
+        self.context(now).open_backlog();
         self.backlog.left_alone(now);
     }
 
@@ -333,7 +335,7 @@ impl Replication {
     }
 
     /// The parts of the machine, and the context in which they decide.
-    fn rooms(&mut self, now: Mono) -> (Cx<'_>, &mut Primary, &mut Replica) {
+    fn parts(&mut self, now: Mono) -> (Cx<'_>, &mut Primary, &mut Replica) {
         let cx = Cx {
             now,
             config: &self.config,
@@ -347,6 +349,11 @@ impl Replication {
             out: &mut self.out,
         };
         (cx, &mut self.primary, &mut self.replica)
+    }
+
+    fn context(&mut self, now: Mono) -> Cx<'_> {
+        let (cx, _, _) = self.parts(now);
+        cx
     }
 
     fn announce(&mut self, event: impl Into<Event>) {
@@ -376,12 +383,15 @@ impl Replication {
             }
             Order::Failover { target, force, timeout } => {
                 let target = target.map(|target| self.primary.announced_as(target));
-                return self.on_failover(now, by, Plan { target, force, deadline: None, only_holds: false }, timeout);
+                let plan = Plan { target, force, deadline: None, only_holds: false };
+                self.on_failover(now, by, plan, timeout);
+                return;
             }
             Order::Hold { timeout } => {
                 let Some(plan) = self.handover.hold() else {
                     let plan = Plan { target: None, force: false, deadline: None, only_holds: true };
-                    return self.on_failover(now, by, plan, Some(timeout));
+                    self.on_failover(now, by, plan, Some(timeout));
+                    return;
                 };
                 plan.deadline = Some(now + timeout);
                 Answer::Ok
@@ -397,12 +407,12 @@ impl Replication {
                 Answer::Ok
             }
             Order::Rename => {
-                self.rooms(now).0.rename();
+                self.context(now).rename();
                 Answer::Ok
             }
             Order::Forget => {
                 self.history.set_lineage(Lineage::default(), false);
-                self.rooms(now).0.adopt();
+                self.context(now).adopt();
                 Answer::Ok
             }
         };
@@ -416,24 +426,24 @@ impl Replication {
             Authority::Standing => (None, OrderedBy::Nobody),
             Authority::Cluster { node, by } => (Some(node), by),
         };
-        let is_there = self.replica.following().is_some_and(|primary| primary.same_place(&to));
-        let follows_it = is_there && !self.replica.expects_other_than(node);
-        let answer = if follows_it {
-            let (mut cx, _, replica) = self.rooms(now);
-            if replica.on_order_repeated(&mut cx, by) { Answer::Ok } else { Answer::AlreadyFollowing }
-        } else {
+        let has_same_address = self.replica.following().is_some_and(|primary| primary.same_place(&to));
+        let follows_already = has_same_address && !self.replica.expects_other_than(node);
+        if !follows_already {
             self.follow(now, to, by, Takeover::No);
-            Answer::Ok
-        };
-        self.replica.expect_node(node, if follows_it { OrderedBy::Nobody } else { by });
-        answer
+            self.replica.expect_node(node, by);
+            return Answer::Ok;
+        }
+        let (mut cx, _, replica) = self.parts(now);
+        let has_effect = replica.on_order_repeated(&mut cx, by);
+        replica.expect_node(node, OrderedBy::Nobody);
+        if has_effect { Answer::Ok } else { Answer::AlreadyFollowing }
     }
 
     /// Follows `to`. Our replicas stay connected: if the new primary lets us continue, they can continue too.
     fn follow(&mut self, now: Mono, to: Addr, by: OrderedBy, takeover: Takeover) {
         self.former_primary = None;
         self.out.push_back(Output::Role(Role::Replica { of: to.clone() }));
-        let (mut cx, primary, replica) = self.rooms(now);
+        let (mut cx, primary, replica) = self.parts(now);
         primary.end_waits(&mut cx);
         cx.backlog.has_company();
         replica.follow(&mut cx, to, by, takeover);
@@ -442,7 +452,7 @@ impl Replication {
     /// Becomes a primary. The new history shares all bytes up to now with the previous one.
     fn lead(&mut self, now: Mono) {
         self.former_primary = self.replica.following().cloned();
-        let (mut cx, primary, replica) = self.rooms(now);
+        let (mut cx, primary, replica) = self.parts(now);
         replica.lead(&mut cx);
         cx.standing = Standing::Primary;
         let previous = cx.history.id();
@@ -450,8 +460,8 @@ impl Replication {
         let id = ReplId::random(cx.rng);
         let id = if cx.config.has(Planted::KeepsIdOnPromotion) { previous } else { id };
         cx.history.shift(id, limit);
-        let forgets = cx.config.has(Planted::ForgetsWrites);
-        cx.history.begin_branch(cx.backlog, if forgets { Writes::default() } else { cx.writes });
+        let writes = if cx.config.has(Planted::ForgetsWrites) { Writes::default() } else { cx.writes };
+        cx.history.begin_branch(cx.backlog, writes);
         cx.history.name_dataset();
         cx.announce(PeerEvent::Leading { id, previous, limit });
         cx.backlog.has_company(); // The time without replicas starts now.
@@ -473,11 +483,14 @@ impl Replication {
             target_online: target.as_ref().and_then(|target| self.primary.is_online(target)),
         };
         if let Err(line) = may_hand_over(&situation, target.as_ref(), force, timeout) {
-            return self.out.push_back(Output::Answer { by, answer: Answer::Refused(line) });
+            self.out.push_back(Output::Answer { by, answer: Answer::Refused(line) });
+            return;
         }
         self.out.push_back(Output::Answer { by, answer: Answer::Ok });
-        self.announce(if plan.only_holds { FailoverEvent::Held } else { FailoverEvent::Requested { target } });
-        self.handover = Handover::Pausing(Plan { deadline: timeout.map(|timeout| now + timeout), ..plan });
+        let event = if plan.only_holds { FailoverEvent::Held } else { FailoverEvent::Requested { target } };
+        self.announce(event);
+        let deadline = timeout.map(|timeout| now + timeout);
+        self.handover = Handover::Pausing(Plan { deadline, ..plan });
         self.out.push_back(Output::PauseWrites);
     }
 
@@ -493,33 +506,31 @@ impl Replication {
     }
 
     fn hand_over_if_caught_up(&mut self, now: Mono) {
-        let Handover::CatchingUp { plan: plan @ Plan { only_holds: false, .. }, asked_at } = &self.handover else {
+        let Handover::CatchingUp { plan, asked_at } = &self.handover else { return };
+        if plan.only_holds {
             return;
-        };
+        }
         if asked_at.is_some_and(|asked_at| self.backlog.end() <= asked_at) {
             return; // The end of the log behind GETACK has not been reported yet.
         }
         if let Some(to) = self.primary.caught_up(plan.target.as_ref(), self.backlog.end()) {
+            let deadline = plan.deadline.map(|at| at.max(now + HANDOVER_HANDSHAKE));
             self.announce(FailoverEvent::Synced { to: to.clone() });
-            self.hand_over(now, to, false);
+            self.handover = Handover::HandingOver { to: to.clone(), forced: false, deadline };
+            self.follow(now, to, OrderedBy::Nobody, Takeover::Ask);
         }
     }
 
-    fn hand_over(&mut self, now: Mono, to: Addr, forced: bool) {
-        let deadline = self.handover.deadline(false).filter(|_| !forced).map(|at| at.max(now + HANDOVER_HANDSHAKE));
-        self.handover = Handover::HandingOver { to: to.clone(), forced, deadline };
-        self.follow(now, to, OrderedBy::Nobody, Takeover::Ask);
-    }
-
     fn abort_handover(&mut self, now: Mono, why: &'static str) {
-        let (target, following) = match std::mem::replace(&mut self.handover, Handover::None) {
+        match std::mem::replace(&mut self.handover, Handover::None) {
             Handover::None => return,
-            Handover::Pausing(plan) | Handover::CatchingUp { plan, .. } => (plan.target, false),
-            Handover::HandingOver { to, .. } => (Some(to), true),
-        };
-        self.announce(FailoverEvent::Aborted { target, why });
-        if following {
-            self.lead(now);
+            Handover::Pausing(plan) | Handover::CatchingUp { plan, .. } => {
+                self.announce(FailoverEvent::Aborted { target: plan.target, why });
+            }
+            Handover::HandingOver { to, .. } => {
+                self.announce(FailoverEvent::Aborted { target: Some(to), why });
+                self.lead(now);
+            }
         }
         self.out.push_back(Output::ResumeWrites);
     }
@@ -535,12 +546,15 @@ impl Replication {
     // ---- our replicas -----------------------------------------------------------------------------------
 
     fn on_primary(&mut self, now: Mono, input: primary::Input) {
-        if let primary::Input::Asked { replica, asks: Asks::Psync(psync @ Psync { failover: true, .. }), .. } = &input
-            && !self.takes_over(now, *replica, *psync)
+        if let primary::Input::Asked { replica, asks: Asks::Psync(psync), .. } = &input
+            && psync.failover
         {
-            return;
+            let has_taken_over = self.take_over(now, *replica, *psync);
+            if !has_taken_over {
+                return;
+            }
         }
-        let (mut cx, primary, _) = self.rooms(now);
+        let (mut cx, primary, _) = self.parts(now);
         primary.handle(&mut cx, input);
         self.hand_over_if_caught_up(now);
         self.abort_if_target_left(now);
@@ -558,14 +572,15 @@ impl Replication {
     }
 
     /// Handles the request of our primary to take over. Returns false if it is refused.
-    fn takes_over(&mut self, now: Mono, replica: PeerId, psync: Psync) -> bool {
+    fn take_over(&mut self, now: Mono, replica: PeerId, psync: Psync) -> bool {
         let refusal = match psync.id {
             _ if self.standing() == Standing::Primary => Some(Refusal::FailoverToPrimary),
             AskedId::Id(id) if id == self.history.id() => None,
             AskedId::Id(_) | AskedId::Unknown | AskedId::Strange => Some(Refusal::FailoverForeign),
         };
-        let refusal = refusal.filter(|_| !self.config.has(Planted::TakesOverForAnybody));
-        if let Some(why) = refusal {
+        if let Some(why) = refusal
+            && !self.config.has(Planted::TakesOverForAnybody)
+        {
             self.out.push_back(primary::Output::Refuse { replica, why }.into());
             return false;
         }
@@ -577,7 +592,7 @@ impl Replication {
     // ---- our primary ------------------------------------------------------------------------------------
 
     fn on_replica(&mut self, now: Mono, input: replica::Input) {
-        let (mut cx, primary, replica) = self.rooms(now);
+        let (mut cx, primary, replica) = self.parts(now);
         match replica.handle(&mut cx, input) {
             Turn::Stay => {}
             Turn::Continue { renamed, theirs } => {
@@ -636,10 +651,11 @@ impl Replication {
 
     fn on_timeout(&mut self, now: Mono) {
         // The end of a handover may start other timers, so it comes first.
-        if self.handover.deadline(self.replica.has_asked_takeover()).is_some_and(|deadline| deadline <= now) {
+        let deadline = self.handover.deadline(self.replica.has_asked_takeover());
+        if deadline.is_some_and(|deadline| deadline <= now) {
             self.on_handover_overdue(now);
         }
-        let (mut cx, primary, replica) = self.rooms(now);
+        let (mut cx, primary, replica) = self.parts(now);
         replica.on_timeout(&mut cx);
         primary.on_timeout(&mut cx);
         self.abort_if_target_left(now);
@@ -651,7 +667,8 @@ impl Replication {
             Handover::CatchingUp { plan: Plan { target: Some(to), force: true, .. }, .. } => {
                 let to = to.clone();
                 self.announce(FailoverEvent::Forced { to: to.clone() });
-                self.hand_over(now, to, true);
+                self.handover = Handover::HandingOver { to: to.clone(), forced: true, deadline: None };
+                self.follow(now, to, OrderedBy::Nobody, Takeover::Ask);
             }
             Handover::CatchingUp { plan: Plan { only_holds: true, .. }, .. } => {
                 self.abort_handover(now, "No replica was promoted before timeout");
@@ -667,7 +684,7 @@ impl Replication {
             return;
         }
         self.backlog.close();
-        let id = self.rooms(now).0.rename();
+        let id = self.context(now).rename();
         self.announce(PeerEvent::BacklogReleased { ttl, id });
         self.out.push_back(Output::CloseLog);
     }
@@ -681,7 +698,7 @@ impl Replication {
 
     fn on_configured(&mut self, now: Mono, config: Config) {
         self.config = config;
-        let (mut cx, primary, _) = self.rooms(now);
+        let (mut cx, primary, _) = self.parts(now);
         primary.tell_good_replicas(&mut cx);
         if !cx.config.append_only {
             primary.end_local_waits(&mut cx);
@@ -697,14 +714,14 @@ impl Replication {
     fn on_held(&mut self, now: Mono, held: bool) {
         self.held = held;
         if !self.is_quiet() {
-            let (mut cx, primary, _) = self.rooms(now);
+            let (mut cx, primary, _) = self.parts(now);
             primary.ask_for_waits(&mut cx);
         }
     }
 
     fn on_fsynced(&mut self, now: Mono, upto: Offset) {
         self.fsynced = upto;
-        let (mut cx, primary, _) = self.rooms(now);
+        let (mut cx, primary, _) = self.parts(now);
         primary.settle_waits(&mut cx);
     }
 
@@ -718,7 +735,9 @@ impl Replication {
         assert!(!waiting || primary, "only a primary waits for a replica to catch up");
         assert!(!handing_over || !primary, "a server that hands over is a replica");
         assert!(self.backlog.is_open() || self.primary.is_alone(), "a replica is served from no backlog");
-        if let (Some((_, limit)), true) = (self.history.previous(), self.backlog.is_open()) {
+        if self.backlog.is_open()
+            && let Some((_, limit)) = self.history.previous()
+        {
             assert!(limit <= self.backlog.end(), "the previous history ends within our log");
         }
     }

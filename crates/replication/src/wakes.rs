@@ -37,6 +37,10 @@ pub(crate) struct Earliest(pub(crate) Option<(Mono, Timer)>);
 impl Earliest {
     /// Adds a wake-up, unless `at` is `None`.
     pub(crate) fn at(&mut self, at: impl Into<Option<Mono>>, timer: Timer) {
-        self.0 = at.into().map(|at| (at, timer)).into_iter().chain(self.0).min();
+        let Some(at) = at.into() else { return };
+        let wake_up = (at, timer);
+        if self.0.is_none_or(|earliest| wake_up < earliest) {
+            self.0 = Some(wake_up);
+        }
     }
 }

@@ -82,9 +82,10 @@ impl Request {
                     Some((id, held)) => (id.to_string(), held.advance(1).to_string()),
                     None => ("?".into(), "-1".into()),
                 };
-                match failover {
-                    true => words(&["PSYNC", &id, &next, "FAILOVER"]),
-                    false => words(&["PSYNC", &id, &next]),
+                if *failover {
+                    words(&["PSYNC", &id, &next, "FAILOVER"]);
+                } else {
+                    words(&["PSYNC", &id, &next]);
                 }
             }
             Request::Sync => out.extend_from_slice(b"SYNC\r\n"),
@@ -174,7 +175,10 @@ impl Reply {
             [] => Reply::KeepAlive,
             [b'+', rest @ ..] => Reply::Status(text(rest)),
             [b'-', rest @ ..] => Reply::Error(text(rest)),
-            [b'$', rest @ ..] => framing(rest).map_or_else(|| Reply::Other(text(line)), Reply::Snapshot),
+            [b'$', rest @ ..] => match framing(rest) {
+                Some(framing) => Reply::Snapshot(framing),
+                None => Reply::Other(text(line)),
+            },
             _ => Reply::Other(text(line)),
         }
     }
@@ -226,14 +230,14 @@ impl PsyncReply {
             Reply::Status(text) => {
                 let mut words = text.split_ascii_whitespace();
                 let word = words.next().unwrap_or_default();
-                let id = words.next().map(|word| parse_id(word.as_bytes()));
-                match (word, id) {
-                    ("FULLRESYNC", Some(Some(id))) => match words.next().and_then(|at| at.parse().ok()) {
-                        Some(at) => PsyncReply::FullResync { id, at: Offset(at) },
-                        None => PsyncReply::Malformed,
-                    },
-                    ("FULLRESYNC", _) | ("CONTINUE", Some(None)) => PsyncReply::Malformed,
-                    ("CONTINUE", id) => PsyncReply::Continue { id: id.flatten() },
+                let id_word = words.next();
+                let id = id_word.and_then(|word| parse_id(word.as_bytes()));
+                let at = words.next().and_then(|word| word.parse().ok()).map(Offset);
+                match (word, id, at) {
+                    ("FULLRESYNC", Some(id), Some(at)) => PsyncReply::FullResync { id, at },
+                    ("FULLRESYNC", _, _) => PsyncReply::Malformed,
+                    ("CONTINUE", None, _) if id_word.is_some() => PsyncReply::Malformed,
+                    ("CONTINUE", id, _) => PsyncReply::Continue { id },
                     _ => PsyncReply::Unsupported,
                 }
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_stdx::{Mono, Offset};
 
 use crate::timers::RDB_ONLY_GRACE;
-use crate::{Addr, Introduction, PeerId, PeerState, PeerView};
+use crate::{Addr, Introduction, PeerId, PeerState, PeerView, Wanted};
 
 use super::DropReason;
 
@@ -61,6 +61,11 @@ impl Peer {
             Stage::Waiting { since } => Some(since),
             _ => None,
         }
+    }
+
+    /// Whether it waits for the start of such a snapshot.
+    pub(super) fn waits_for(&self, wanted: Wanted) -> bool {
+        self.waiting_since().is_some() && self.introduction.wanted() == wanted
     }
 
     /// Whether the current snapshot is for it.

@@ -38,10 +38,16 @@ pub enum WaitEnd {
     NoFile,
 }
 
+#[derive(Debug)]
+pub(super) struct Wait {
+    pub(super) goal: Goal,
+    /// `None` waits forever.
+    deadline: Option<Mono>,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Waits {
-    /// The goal and the deadline of each wait.
-    by_id: BTreeMap<WaitId, (Goal, Option<Mono>)>,
+    by_id: BTreeMap<WaitId, Wait>,
     by_goal: BTreeSet<(Offset, WaitId)>,
     by_deadline: BTreeSet<(Mono, WaitId)>,
     /// Acknowledgements up to this offset have already been requested.
@@ -57,12 +63,14 @@ impl Waits {
     pub(super) fn add(&mut self, id: WaitId, goal: Goal, deadline: Option<Mono>) {
         self.abandon(id);
         self.by_goal.insert((goal.offset, id));
-        self.by_deadline.extend(deadline.map(|deadline| (deadline, id)));
-        self.by_id.insert(id, (goal, deadline));
+        if let Some(deadline) = deadline {
+            self.by_deadline.insert((deadline, id));
+        }
+        self.by_id.insert(id, Wait { goal, deadline });
     }
 
     pub(super) fn abandon(&mut self, id: WaitId) {
-        if let Some((goal, deadline)) = self.by_id.remove(&id) {
+        if let Some(Wait { goal, deadline }) = self.by_id.remove(&id) {
             self.by_goal.remove(&(goal.offset, id));
             if let Some(deadline) = deadline {
                 self.by_deadline.remove(&(deadline, id));
@@ -72,7 +80,7 @@ impl Waits {
 
     /// The waits whose goal is at most `upto`.
     pub(super) fn within(&self, upto: Offset) -> Vec<(WaitId, Goal)> {
-        self.by_goal.range(..=(upto, WaitId(u64::MAX))).map(|(_, id)| (*id, self.by_id[id].0)).collect()
+        self.by_goal.range(..=(upto, WaitId(u64::MAX))).map(|(_, id)| (*id, self.by_id[id].goal)).collect()
     }
 
     pub(super) fn first_deadline(&self) -> Option<Mono> {
@@ -82,14 +90,14 @@ impl Waits {
     /// Removes and returns the waits whose deadline has passed.
     pub(super) fn overdue(&mut self, now: Mono) -> Vec<(WaitId, Goal)> {
         let due = self.by_deadline.range(..=(now, WaitId(u64::MAX)));
-        let overdue: Vec<_> = due.map(|(_, id)| (*id, self.by_id[id].0)).collect();
+        let overdue: Vec<_> = due.map(|(_, id)| (*id, self.by_id[id].goal)).collect();
         for (id, _) in &overdue {
             self.abandon(*id);
         }
         overdue
     }
 
-    pub(super) fn take(&mut self) -> BTreeMap<WaitId, (Goal, Option<Mono>)> {
+    pub(super) fn take(&mut self) -> BTreeMap<WaitId, Wait> {
         std::mem::take(self).by_id
     }
 }

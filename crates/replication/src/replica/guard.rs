@@ -88,11 +88,11 @@ pub fn judge(case: &Replacement<'_>) -> Verdict {
     }
     let was_followed = case.origin.run.is_some() && case.origin.run == case.followed;
     let is_ordered = case.ordered_by == OrderedBy::Automation || was_followed;
-    match refusal(case).filter(|_| case.config.refuse_empty_primary && case.ours > 0 && !is_ordered) {
-        Some(why) => Verdict::Keep(why),
-        None if case.config.sets_aside => Verdict::SetAside,
-        None => Verdict::Load,
+    let may_refuse = case.config.refuse_empty_primary && case.ours > 0 && !is_ordered;
+    if may_refuse && let Some(why) = refusal(case) {
+        return Verdict::Keep(why);
     }
+    if case.config.sets_aside { Verdict::SetAside } else { Verdict::Load }
 }
 
 /// The reason to keep our data if nobody has ordered this dataset.
@@ -107,15 +107,15 @@ fn refusal(case: &Replacement<'_>) -> Option<RefusedOffer> {
         (Some(why), _) => Some(why),
         (_, Relation::Covered) => None,
         // A cluster and a sync set have compared the copies before their primary sends a snapshot.
-        (_, Relation::Ahead | Relation::Diverged) => {
-            shrunk.filter(|_| !case.is_clustered && case.config.member.is_none())
-        }
+        (_, Relation::Ahead | Relation::Diverged) if case.is_clustered || case.config.member.is_some() => None,
+        (_, Relation::Ahead | Relation::Diverged) => shrunk,
         // It has run since before we lost it, so it only lacks keys that its clients have removed.
         (_, Relation::Unknown) if restarted == Some(false) => None,
         _ if case.theirs == Some(0) => Some(RefusedOffer::Empty),
         _ if has_started_empty => Some(RefusedOffer::StartedEmpty),
         (_, Relation::Foreign) => Some(RefusedOffer::Foreign),
-        (_, Relation::Unknown) => shrunk.filter(|_| case.behind && case.origin.started != Started::WithData),
+        (_, Relation::Unknown) if case.behind && case.origin.started != Started::WithData => shrunk,
+        (_, Relation::Unknown) => None,
     }
 }
 

@@ -100,7 +100,9 @@ impl Handshake {
                 Advance::Fail
             }
             (Step::Replconf(option), Reply::Error(error)) => {
-                self.origin.is_plain |= option == "sync-member" && !is_about_permission(&error);
+                if option == "sync-member" && !is_about_permission(&error) {
+                    self.origin.is_plain = true;
+                }
                 cx.announce(LinkEvent::ReplconfIgnored { option, error });
                 self.next(cx, link)
             }
@@ -142,7 +144,8 @@ impl Handshake {
         if !self.awaited.is_empty() {
             return Advance::Stay;
         }
-        if !cx.config.refuse_empty_primary && !cx.config.sets_aside && !cx.config.has_shard() {
+        let needs_info = cx.config.refuse_empty_primary || cx.config.sets_aside || cx.config.has_shard();
+        if !needs_info {
             return Advance::Ask;
         }
         self.awaited.push_back(Step::Info);

@@ -31,8 +31,11 @@ pub(super) fn obstacle(config: &Config, origin: &Origin, reply: &Reply, answer: 
 impl Replica {
     /// Ends the attempt, and shows the reason in INFO.
     pub(super) fn keep_data(&mut self, cx: &mut Cx<'_>, why: &'static str, answer: &PsyncReply) -> Turn {
-        if self.upstream.as_mut().is_some_and(|upstream| upstream.trouble.show(why)) {
-            cx.announce(LinkEvent::DataKept { why });
+        if let Some(upstream) = &mut self.upstream {
+            let is_new = upstream.trouble.show(why);
+            if is_new {
+                cx.announce(LinkEvent::DataKept { why });
+            }
         }
         self.give_up(cx);
         let PsyncReply::FullResync { at, .. } = answer else { return Turn::Stay };

@@ -12,16 +12,20 @@ use crate::{LinkId, Planted};
 const AWAITS_SENTINELS: &str = "it has writes that the master lacks, and waits for the Sentinels";
 
 impl Replica {
-    /// Ends the attempt before PSYNC if the Sentinels may still prefer our data to those of the primary.
-    pub(super) fn awaits_sentinels(&mut self, cx: &mut Cx<'_>, link: LinkId) -> bool {
-        let Some(Stage::Handshaking(shake)) = self.stage(cx.now, link) else { return false };
-        let theirs = shake.origin.lineage.as_ref().filter(|_| shake.origin.awaits_sentinels);
-        let has_more = |theirs| matches!(cx.lineage().compare(theirs), Relation::Ahead | Relation::Diverged);
-        let has_more = theirs.is_some_and(has_more);
-        let Some(upstream) = self.upstream.as_mut().filter(|it| has_more && !it.is_ordered(cx.now)) else {
+    /// Ends the attempt before PSYNC if the Sentinels may still prefer our data to those of the primary. Returns whether it did.
+    pub(super) fn give_way_to_sentinels(&mut self, cx: &mut Cx<'_>, link: LinkId) -> bool {
+        let Some(Stage::Handshaking(handshake)) = self.stage(cx.now, link) else { return false };
+        if !handshake.origin.awaits_sentinels {
             return false;
-        };
-        if upstream.trouble.show(AWAITS_SENTINELS) {
+        }
+        let Some(theirs) = &handshake.origin.lineage else { return false };
+        let has_more = matches!(cx.lineage().compare(theirs), Relation::Ahead | Relation::Diverged);
+        let Some(upstream) = &mut self.upstream else { return false };
+        if !has_more || upstream.is_ordered(cx.now) {
+            return false;
+        }
+        let is_new = upstream.trouble.show(AWAITS_SENTINELS);
+        if is_new {
             cx.announce(LinkEvent::AwaitsSentinels);
         }
         self.give_up(cx);
@@ -66,7 +70,7 @@ impl Replica {
                 Turn::Stay
             }
             Verdict::SetAside if !cx.config.has(Planted::SkipsSetAside) => {
-                let tail = own.tail_start(&offered).filter(|_| !cx.config.has(Planted::IgnoresTail));
+                let tail = if cx.config.has(Planted::IgnoresTail) { None } else { own.tail_start(&offered) };
                 cx.announce(LinkEvent::SettingAside);
                 cx.push(Output::SetAside { link, tail });
                 Turn::Stay
@@ -116,13 +120,20 @@ impl Replica {
     pub(super) fn on_load_failed(&mut self, cx: &mut Cx<'_>, link: LinkId, why: String, lasting: bool) {
         let Some(Stage::Receiving { .. } | Stage::Loading { .. }) = self.stage(cx.now, link) else { return };
         self.hang_up(cx);
-        let upstream = self.upstream.as_mut().filter(|_| lasting);
-        let pause = upstream.map(|upstream| upstream.trouble.add(cx.now, cx.backlog.end(), why.clone()));
-        self.is_stuck |= lasting;
+        let mut pause = None;
+        if lasting {
+            self.is_stuck = true;
+            if let Some(upstream) = &mut self.upstream {
+                pause = Some(upstream.trouble.add(cx.now, cx.backlog.end(), why.clone()));
+            }
+        }
         cx.announce(LinkEvent::LoadFailed { why, pause });
         match pause {
             Some(pause) => self.link = PrimaryLink::Waiting { until: cx.now + pause },
-            None => self.retry(cx, false),
+            None => {
+                let at_once = false;
+                self.retry(cx, at_once);
+            }
         }
     }
 }

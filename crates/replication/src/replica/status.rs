@@ -60,20 +60,18 @@ impl Replica {
 
     pub(crate) fn view(&self, now: Mono, offset: Offset, config: &crate::Config) -> Option<PrimaryView> {
         let upstream = self.upstream.as_ref()?;
-        let (link, last_io, sync) = match &self.link {
-            PrimaryLink::Idle | PrimaryLink::Waiting { .. } => (LinkView::Connect, None, None),
-            PrimaryLink::Active { heard, stage, .. } => {
-                let last_io = now.since(*heard);
-                let sync = |total, read| (LinkView::Sync, None, Some(SyncView { total, read, last_io }));
-                match stage {
-                    Stage::Connecting => (LinkView::Connecting, None, None),
-                    Stage::Handshaking(_) => (LinkView::Handshake, None, None),
-                    Stage::Awaiting(_) => sync(None, 0),
-                    Stage::Receiving { total, read, .. } | Stage::Loading { total, read, .. } => sync(*total, *read),
-                    Stage::Streaming { .. } => (LinkView::Connected, Some(last_io), None),
-                }
-            }
+        let link = match self.phase() {
+            None => LinkView::Connect,
+            Some(Phase::Connecting) => LinkView::Connecting,
+            Some(Phase::Handshake) => LinkView::Handshake,
+            Some(Phase::Awaiting | Phase::Receiving | Phase::Loading) => LinkView::Sync,
+            Some(Phase::Streaming) => LinkView::Connected,
         };
+        let last_io = match &self.link {
+            PrimaryLink::Active { heard, stage: Stage::Streaming { .. }, .. } => Some(now.since(*heard)),
+            _ => None,
+        };
+        let sync = self.sync_view(now);
         let has_history = self.has_history(config);
         let offset = if has_history { offset } else { Offset(0) };
         Some(PrimaryView {
@@ -91,6 +89,19 @@ impl Replica {
             priority: if self.is_stuck && config.priority > 0 { LAST_PRIORITY } else { config.priority },
             announced: config.announced,
         })
+    }
+
+    /// The progress of a full resync; `None` outside of one.
+    fn sync_view(&self, now: Mono) -> Option<SyncView> {
+        let PrimaryLink::Active { heard, stage, .. } = &self.link else { return None };
+        let last_io = now.since(*heard);
+        match *stage {
+            Stage::Awaiting(_) => Some(SyncView { total: None, read: 0, last_io }),
+            Stage::Receiving { total, read, .. } | Stage::Loading { total, read, .. } => {
+                Some(SyncView { total, read, last_io })
+            }
+            Stage::Connecting | Stage::Handshaking(_) | Stage::Streaming { .. } => None,
+        }
     }
 
     /// Checks the invariants between two inputs.

@@ -56,7 +56,7 @@ pub(super) struct Upstream {
     /// The offset at which the last stream began.
     pub(super) streams_from: Offset,
     /// Number of consecutive streams that ended where they began.
-    barren: u32,
+    empty_streams: u32,
 }
 
 /// Failures to apply the primary's stream or to load its snapshot. Each new attempt costs the primary a snapshot and
@@ -101,7 +101,9 @@ impl Trouble {
 
     /// Records an error that causes no pause. Returns whether it is a new one.
     pub(super) fn show(&mut self, error: &str) -> bool {
-        self.error.replace(error.to_owned()).is_none_or(|before| before != error)
+        let is_new = self.error.as_deref() != Some(error);
+        self.error = Some(error.to_owned());
+        is_new
     }
 
     pub(super) fn on_stream(&mut self, now: Mono) {
@@ -140,11 +142,11 @@ impl Upstream {
         Upstream { addr, takeover, ..Upstream::default() }
     }
 
-    /// Whether to reconnect at once after a stream that ended at `end`. False from the second consecutive stream on
+    /// Records a stream that ended at `end`. Returns whether to reconnect at once: not from the second consecutive stream on
     /// that ended where it began.
-    pub(super) fn was_fruitful(&mut self, end: Offset) -> bool {
-        self.barren = if end > self.streams_from { 0 } else { self.barren.saturating_add(1) };
-        self.barren <= 1
+    pub(super) fn on_stream_ended(&mut self, end: Offset) -> bool {
+        self.empty_streams = if end > self.streams_from { 0 } else { self.empty_streams.saturating_add(1) };
+        self.empty_streams <= 1
     }
 
     /// The reason why its stream or snapshot fails here.
@@ -167,12 +169,15 @@ impl Upstream {
         history: Option<(ReplId, Offset)>,
         origin: Origin,
     ) -> Offer {
-        let has_consent = self.has_consent(now, history.map(|(id, _)| id));
+        let has_consent = self.claim_consent(now, history.map(|(id, _)| id));
         let ordered_by = if has_consent { self.ordered_by } else { OrderedBy::Nobody };
         let had_history = self.has_history;
         // The primary has begun another history, which its other replicas may already hold. But if we refuse its
         // datasets, it has lost its data, and ours is the remainder.
-        self.has_history &= self.refused || history.is_some_and(|(id, _)| id == ours);
+        let is_our_history = history.is_some_and(|(id, _)| id == ours);
+        if !is_our_history && !self.refused {
+            self.has_history = false;
+        }
         Offer { history, ordered_by, origin, had_history }
     }
 
@@ -207,14 +212,14 @@ impl Upstream {
     }
 
     /// Whether an order accepts the offered history. It accepts only the first one that is offered.
-    fn has_consent(&mut self, now: Mono, offered: Option<ReplId>) -> bool {
+    fn claim_consent(&mut self, now: Mono, offered: Option<ReplId>) -> bool {
         let covered = match self.consent {
             Consent::None => false,
             Consent::Any => return true,
             Consent::First { until } => now < until,
             Consent::To(id) => offered == Some(id),
         };
-        if let (true, Some(id)) = (covered, offered) {
+        if covered && let Some(id) = offered {
             self.consent = Consent::To(id);
         }
         covered
@@ -252,7 +257,7 @@ mod tests {
     #[test]
     fn a_stream_that_ends_where_it_began_time_and_again_is_not_taken_up_at_once() {
         let mut upstream = Upstream::new(Addr::new("h", 1), Takeover::No);
-        let ends: Vec<bool> = [7, 0, 0, 0, 8, 0].map(|end| upstream.was_fruitful(Offset(end))).into();
+        let ends: Vec<bool> = [7, 0, 0, 0, 8, 0].map(|end| upstream.on_stream_ended(Offset(end))).into();
         assert_eq!(ends, [true, true, false, false, true, true]);
     }
 

@@ -42,7 +42,7 @@ use crate::data::clients::sessions::Everyone;
 use crate::data::mail::Mail;
 use crate::data::replication::replicas::Replicas;
 use host::ServerHost;
-use state::Inner;
+use state::{Inner, Wait};
 
 /// How often to check the output limits of replicas while keys change.
 const OUTPUT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -81,9 +81,17 @@ fn timeout(server: &Server) -> Duration {
     let now = server.mono();
     let rest = server.idle.period(OUTPUT_CHECK_INTERVAL);
     let mut inner = server.control.inner.lock();
-    let tick = if inner.postponed.is_some() { SNAPSHOT_RETRY } else { rest };
-    let tick = if inner.drain.is_some() { drain::CHECK_INTERVAL } else { tick };
-    let due = inner.part.machine.poll_timeout().map_or(tick, |(at, _)| at.since(now).min(tick));
+    let longest = if inner.drain.is_some() {
+        drain::CHECK_INTERVAL
+    } else if inner.postponed.is_some() {
+        SNAPSHOT_RETRY
+    } else {
+        rest
+    };
+    let due = match inner.part.machine.poll_timeout() {
+        Some((at, _)) => at.since(now).min(longest),
+        None => longest,
+    };
     inner.sleeps_until = now + due;
     due
 }
@@ -97,9 +105,12 @@ pub(super) fn turn(server: &Arc<Server>, member: &mut Member) -> bool {
         inner.part.inputs.push_back(Input::Timeout);
     }
     inner.retry_postponed(server);
-    let is_drained = inner.drain.take_if(|drain| drain.is_done(server)).is_some();
-    if is_drained && server.node().is_none() {
-        inner.part.inputs.push_back(Input::WritesPaused);
+    let is_drained = inner.drain.as_ref().is_some_and(|drain| drain.is_done(server));
+    if is_drained {
+        inner.drain = None;
+        if server.node().is_none() {
+            inner.part.inputs.push_back(Input::WritesPaused);
+        }
     }
     let left = inner.run(server, None);
     drop(inner);
@@ -120,9 +131,9 @@ pub fn submit(server: &Arc<Server>, input: Input) {
     let mut inner = server.control.inner.lock();
     inner.part.inputs.push_back(input);
     let left = inner.run(server, None);
-    let earlier = inner.part.machine.poll_timeout().is_some_and(|(at, _)| at < inner.sleeps_until);
+    let is_due_earlier = inner.part.machine.poll_timeout().is_some_and(|(at, _)| at < inner.sleeps_until);
     drop(inner);
-    if left == Left::NeedsExclusive || earlier {
+    if left == Left::NeedsExclusive || is_due_earlier {
         server.control.wake();
     }
 }
@@ -139,7 +150,8 @@ pub fn submit_exclusively(server: &Arc<Server>, everyone: &mut Everyone<'_, '_>,
 /// Gives the machine an order with exclusive access, and returns its answer.
 pub fn order(server: &Arc<Server>, everyone: &mut Everyone<'_, '_>, order: Order) -> Answer {
     if order == Order::Lead {
-        return lead(server, everyone, true);
+        let more_may_come = true;
+        return lead(server, everyone, more_may_come);
     }
     order_as_is(server, everyone, order)
 }
@@ -168,14 +180,15 @@ fn order_as_is(server: &Arc<Server>, everyone: &mut Everyone<'_, '_>, order: Ord
 /// Lets a client wait for acknowledgements. Its thread gets the reply by mail.
 pub fn wait(server: &Arc<Server>, client: ClientId, goal: Goal, deadline: Option<Mono>) {
     let id = WaitId(client.0);
-    server.control.inner.lock().waits.insert(id, (goal, deadline));
+    server.control.inner.lock().waits.insert(id, Wait { goal, deadline });
     submit(server, Input::Primary(primary::Input::Wait { id, goal, deadline }));
 }
 
 /// Ends the wait of a client that is gone or waits no longer. It gets no reply.
 pub fn abandon_wait(server: &Arc<Server>, client: ClientId) {
     let id = WaitId(client.0);
-    if server.control.inner.lock().waits.remove(&id).is_some() {
+    let wait = server.control.inner.lock().waits.remove(&id);
+    if wait.is_some() {
         submit(server, Input::Primary(primary::Input::WaitAbandoned { id }));
     }
 }
@@ -184,16 +197,16 @@ pub fn abandon_wait(server: &Arc<Server>, client: ClientId) {
 /// of a timeout. Returns whether the client was waiting here.
 pub fn end_wait(server: &Arc<Server>, client: ClientId, error: Option<&[u8]>) -> bool {
     let id = WaitId(client.0);
-    let Some((goal, _)) = server.control.inner.lock().waits.remove(&id) else { return false };
+    let Some(Wait { goal, .. }) = server.control.inner.lock().waits.remove(&id) else { return false };
     submit(server, Input::Primary(primary::Input::WaitAbandoned { id }));
-    let reply = error.map_or_else(
-        || {
+    let reply = match error {
+        Some(error) => error.to_vec(),
+        None => {
             let count = if goal.durable { Replicas::count_fsynced } else { Replicas::count_acked };
             let local = server.aof.durable_offset().is_some_and(|upto| upto >= goal.offset);
             perform::wait_reply(goal, local, count(&server.replicas, goal.offset))
-        },
-        <[u8]>::to_vec,
-    );
+        }
+    };
     server.mail_client(client, |client| Mail::Answer { client, reply });
     true
 }
@@ -215,7 +228,8 @@ fn configure(server: &Arc<Server>, config: &quorate_config::Config) {
     if server.replog.backlog().is_some() {
         server.replog.set_backlog(config.replication.backlog_size);
     }
-    submit(server, Input::Configure(Box::new(settings::of(config, server.commit_point.identity()))));
+    let settings = settings::of(config, server.commit_point.identity());
+    submit(server, Input::Configure(Box::new(settings)));
 }
 
 /// Subscribes the control plane to changes of the configuration.
@@ -255,7 +269,8 @@ impl Inner {
                 self.publish_link(server);
             }
             self.start_snapshots(server);
-            if !self.part.step(&ServerHost(server)) {
+            let has_taken_input = self.part.step(&ServerHost(server));
+            if !has_taken_input {
                 return Left::Nothing;
             }
         }

@@ -55,8 +55,11 @@ pub fn answer(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         _ => return Err(CommandError::Syntax),
     }
     let now = data.mono();
-    let times = clock.shared(now).into_iter().flat_map(|time| [time.0, clock.agreed(now).0]);
-    let numbers: Vec<i64> = std::iter::once(now.0 as i64).chain(times).collect();
+    let mut numbers = vec![now.0 as i64];
+    if let Some(time) = clock.shared(now) {
+        numbers.push(time.0);
+        numbers.push(clock.agreed(now).0);
+    }
     let mut reply = cx.reply();
     reply.array(numbers.len());
     for number in numbers {
@@ -65,17 +68,23 @@ pub fn answer(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Starts a thread that compares clocks. `link` returns the address of our primary and whether its stream flows, and `None` to end
-/// the thread. Unparking the thread causes a comparison.
-pub(super) fn start(
-    data: &Arc<Data>,
-    link: impl Fn() -> Option<(SocketAddr, bool)> + Send + 'static,
-) -> io::Result<Thread> {
+/// The state of the link to our primary.
+pub(super) struct PrimaryLink {
+    pub(super) address: SocketAddr,
+    pub(super) streams: bool,
+}
+
+/// Starts a thread that compares clocks. It ends when `link` returns `None`. Unparking the thread causes a comparison.
+pub(super) fn start(data: &Arc<Data>, link: impl Fn() -> Option<PrimaryLink> + Send + 'static) -> io::Result<Thread> {
     let data = Arc::clone(data);
     let work = move || {
-        let link = || link().filter(|_| data.published().role != Role::Primary);
-        while let Some((address, _)) = link() {
-            if let Err(error) = compare(&data, address, || link().is_some_and(|(_, streams)| streams)) {
+        let link_of_replica = || {
+            let link = link()?;
+            if data.published().role == Role::Primary { None } else { Some(link) }
+        };
+        let streams = || link_of_replica().is_some_and(|link| link.streams);
+        while let Some(link) = link_of_replica() {
+            if let Err(error) = compare(&data, link.address, streams) {
                 log::verbose(&format!("Can't compare clocks with the primary: {error}"));
             }
             std::thread::park_timeout(PERIOD);
@@ -87,35 +96,60 @@ pub(super) fn start(
 fn compare(data: &Data, address: SocketAddr, streams: impl Fn() -> bool) -> io::Result<()> {
     let config = data.config.load_full();
     let contexts = data.tls.load_full();
-    let tls = contexts.as_ref().filter(|_| config.tls.replication).map(|contexts| contexts.outgoing());
+    let tls = match contexts.as_ref() {
+        Some(contexts) if config.tls.replication => Some(contexts.outgoing()),
+        _ => None,
+    };
     let stream = dial::connect(&config, &address.ip().to_string(), address.port(), EXCHANGE_TIMEOUT)?;
     let mut client = Client::over(stream, tls, EXCHANGE_TIMEOUT)?;
     if let Some(credentials) = Credentials::of(&config) {
         client.call(&credentials.request())?;
     }
-    let (stamp, _, now) = ask(data, &mut client, &[])?;
-    let time = data.ttl_clock.shared(now).map_or("-".to_owned(), |time| time.0.to_string());
-    let port = settings::of(&config, None).port;
-    let (_, times, now) = ask(data, &mut client, &[&port.to_string(), &stamp, &unix_now().0.to_string(), &time])?;
+    let first = ask(data, &mut client, &[])?;
+    let own_time = match data.ttl_clock.shared(first.arrived_at) {
+        Some(time) => time.0.to_string(),
+        None => "-".to_owned(),
+    };
+    let port = settings::of(&config, None).port.to_string();
+    let wall = unix_now().0.to_string();
+    let second = ask(data, &mut client, &[&port, &first.stamp, &wall, &own_time])?;
     // A primary whose data we have refused has not set our expiries.
-    if let Some([time, agreed]) = times.filter(|_| streams()) {
+    if let Some(Times { time, agreed }) = second.times
+        && streams()
+    {
+        let now = second.arrived_at;
         data.change_clock(|clock| clock.on_primary(now, Distance::of(time, now), Distance::of(agreed, now)));
     }
     Ok(())
 }
 
-/// Returns the primary's stamp and times, and when they arrived.
-fn ask(data: &Data, client: &mut Client, words: &[&str]) -> io::Result<(String, Option<[UnixMs; 2]>, Mono)> {
-    let sent = data.mono();
+/// The primary's reply to REPLCONF CLOCK.
+struct ClockReply {
+    stamp: String,
+    /// `None` while the primary has no time to share.
+    times: Option<Times>,
+    arrived_at: Mono,
+}
+
+struct Times {
+    /// The time by which keys expire.
+    time: UnixMs,
+    /// The time that the wall clock should show.
+    agreed: UnixMs,
+}
+
+fn ask(data: &Data, client: &mut Client, words: &[&str]) -> io::Result<ClockReply> {
+    let sent_at = data.mono();
     let reply = client.call(&[&["REPLCONF", "clock"], words].concat())?;
-    let now = data.mono();
+    let arrived_at = data.mono();
     let Reply::Array(items) = &reply else { return Err(io::Error::other(format!("it answers {reply:?}"))) };
-    match items[..] {
-        _ if now.since(sent) > LONGEST_ROUND_TRIP => Err(io::ErrorKind::TimedOut.into()),
-        [Reply::Int(stamp), Reply::Int(time), Reply::Int(agreed), ..] => {
-            Ok((stamp.to_string(), Some([UnixMs(time), UnixMs(agreed)]), now))
-        }
-        [Reply::Int(stamp), ..] => Ok((stamp.to_string(), None, now)),
-        _ => Err(io::ErrorKind::InvalidData.into()),
+    if arrived_at.since(sent_at) > LONGEST_ROUND_TRIP {
+        return Err(io::ErrorKind::TimedOut.into());
     }
+    let [Reply::Int(stamp), rest @ ..] = &items[..] else { return Err(io::ErrorKind::InvalidData.into()) };
+    let times = match *rest {
+        [Reply::Int(time), Reply::Int(agreed), ..] => Some(Times { time: UnixMs(time), agreed: UnixMs(agreed) }),
+        _ => None,
+    };
+    Ok(ClockReply { stamp: stamp.to_string(), times, arrived_at })
 }

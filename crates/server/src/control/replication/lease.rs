@@ -47,13 +47,13 @@ impl LeaseDriver {
             match output {
                 Output::Hold => held = true,
                 Output::Release => held = false,
-                Output::Remember => note(std::fs::write(FILE, "").and_then(|()| sync_later())),
-                Output::Forget => note(std::fs::remove_file(FILE)),
+                Output::Remember => log_failure(std::fs::write(FILE, "").and_then(|()| sync_later())),
+                Output::Forget => log_failure(std::fs::remove_file(FILE)),
             }
         }
-        let before = data.fence.decide(HoldReason::Lease, held, machine.good_until());
+        let was_held = data.fence.decide(HoldReason::Lease, held, machine.good_until());
         drop(machine);
-        if held == before {
+        if held == was_held {
             return;
         }
         if held {
@@ -95,12 +95,12 @@ impl LeaseDriver {
 /// Makes the file survive a power loss. The disk may take seconds, so another thread does it: this one may be answering
 /// Sentinels.
 fn sync_later() -> std::io::Result<()> {
-    let sync = || note(quorate_stdx::file::sync_folder(".".as_ref()));
+    let sync = || log_failure(quorate_stdx::file::sync_folder(".".as_ref()));
     std::thread::Builder::new().name("lease-file".to_owned()).spawn(sync).map(drop)
 }
 
 /// Logs a failure. Without the file, writes are accepted at once after a restart, as they are without Sentinels.
-fn note(changed: std::io::Result<()>) {
+fn log_failure(changed: std::io::Result<()>) {
     if let Err(error) = changed
         && error.kind() != std::io::ErrorKind::NotFound
     {

@@ -75,7 +75,9 @@ impl Upstream {
     pub(super) fn go(&self, go: Go) {
         if let Go::Stream = go {
             self.streams.store(true, Ordering::Release);
-            self.clock.get().inspect(|thread| thread.unpark());
+            if let Some(thread) = self.clock.get() {
+                thread.unpark();
+            }
         }
         if let Some(sender) = &*self.go.lock() {
             // The thread may have ended with an error, which is on its way to the machine.
@@ -93,7 +95,9 @@ impl Upstream {
         let mut bytes = Vec::new();
         request.encode(&mut bytes);
         let mut to = socket;
-        if !matches!(to.write(&bytes), Ok(count) if count == bytes.len()) {
+        let written = to.write(&bytes);
+        let is_sent = written.is_ok_and(|count| count == bytes.len());
+        if !is_sent {
             // The thread that reads from the socket notices.
             socket.shut();
         }
@@ -111,7 +115,10 @@ impl Upstream {
 
     /// Applies the received and unread part of the stream, if it flows: see [`stream::drain`].
     pub(super) fn drain(&self, data: &Arc<Data>, everyone: &mut Everyone<'_, '_>, more_may_come: bool) {
-        if let Some(client) = self.handle.client.get().filter(|_| self.streams() && !self.has_ended()) {
+        if let Some(client) = self.handle.client.get()
+            && self.streams()
+            && !self.has_ended()
+        {
             stream::drain(data, everyone, client, more_may_come);
         }
     }

@@ -10,7 +10,7 @@ use quorate_replication::wire::{continue_line, full_resync_line};
 use quorate_replication::{Event, FullReason, Input, Output, PeerEvent, PeerId, Role, WaitId, replica};
 
 use super::link::Go;
-use super::state::Inner;
+use super::state::{Inner, Wait};
 use super::upstream;
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
@@ -157,10 +157,10 @@ impl Inner {
             }
             P::FullResync { replica, id, at, line } => {
                 let Some(link) = peer(replica) else { return };
-                if !link.hold(&server.replog, at) {
-                    return server.condemn(link.client);
-                }
-                if line {
+                let is_held = link.hold(&server.replog, at);
+                if !is_held {
+                    server.condemn(link.client);
+                } else if line {
                     link.write_line(format!("{}\r\n", full_resync_line(id, at)).as_bytes());
                 }
             }
@@ -178,9 +178,11 @@ impl Inner {
             P::StreamFrom { replica, from } => {
                 let Some(link) = peer(replica) else { return };
                 // The log may have moved on since the decision. Then the replica reconnects and asks again.
-                match link.hold(&server.replog, from) {
-                    true => link.go_online(&server.replog),
-                    false => server.condemn(link.client),
+                let is_held = link.hold(&server.replog, from);
+                if is_held {
+                    link.go_online(&server.replog);
+                } else {
+                    server.condemn(link.client);
                 }
             }
             P::KeepAlive { replica } => {
@@ -211,7 +213,7 @@ impl Inner {
 
     /// Sends the reply to a client that waited for acknowledgements.
     fn end_wait(&mut self, server: &Server, id: WaitId, local: bool, replicas: usize, why: WaitEnd) {
-        let Some((goal, deadline)) = self.waits.remove(&id) else { return };
+        let Some(Wait { goal, deadline }) = self.waits.remove(&id) else { return };
         let reply = match why {
             WaitEnd::RoleChanged if self.part.successor() == Successor::First => {
                 let request = wait_request(goal, deadline.map(|at| at.since(server.mono())));
@@ -267,7 +269,9 @@ impl Inner {
                 }
             }
             R::Acknowledge { link, request, sure } => {
-                if let Some(upstream) = ours(link).filter(|upstream| sure || !upstream.has_unread()) {
+                if let Some(upstream) = ours(link)
+                    && (sure || !upstream.has_unread())
+                {
                     upstream.send(&request);
                 }
             }
@@ -320,9 +324,11 @@ fn announce(server: &Server, event: &Event) {
 fn wait_request(goal: Goal, left: Option<std::time::Duration>) -> Vec<u8> {
     let replicas = goal.replicas.to_string();
     let millis = left.map_or(0, |left| left.as_millis().max(1)).to_string();
-    let start: &[&str] = if goal.durable { &["WAITAOF", if goal.local { "1" } else { "0" }] } else { &["WAIT"] };
+    let local = if goal.local { "1" } else { "0" };
+    let words: &[&str] =
+        if goal.durable { &["WAITAOF", local, &replicas, &millis] } else { &["WAIT", &replicas, &millis] };
     let mut request = Vec::new();
-    quorate_resp::encode_request(&mut request, &[start, &[&replicas, &millis]].concat());
+    quorate_resp::encode_request(&mut request, words);
     request
 }
 

@@ -19,15 +19,21 @@ pub fn of(config: &Config, member: Option<(ReplId, Option<ReplId>)>) -> Settings
     let replication = &config.replication;
     let credentials = Credentials::of(config);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let diskless_delay = replication.diskless_sync_delay;
+    let announce_ip = match &replication.announce_ip {
+        Some(ip) => Some(text(ip.as_bytes())),
+        None if member.is_some() => sole_address(config),
+        None => None,
+    };
     Settings {
         timeout: replication.timeout,
         ping_period: replication.ping_period,
         diskless: replication.diskless_sync,
-        diskless_delay: Some(replication.diskless_sync_delay).filter(|delay| !delay.is_zero()),
+        diskless_delay: if diskless_delay.is_zero() { None } else { Some(diskless_delay) },
         diskless_max_replicas: replication.diskless_sync_max_replicas as usize,
         backlog_size: replication.backlog_size,
         // The members of a sync set compare their offsets, so these must go on counting.
-        backlog_ttl: replication.backlog_ttl.filter(|_| member.is_none()).unwrap_or_default(),
+        backlog_ttl: if member.is_some() { Duration::ZERO } else { replication.backlog_ttl.unwrap_or_default() },
         min_replicas: replication.min_replicas as usize,
         max_lag: replication.max_lag.unwrap_or(Duration::ZERO),
         user: credentials.as_ref().and_then(|own| own.user.as_deref()).map(text),
@@ -37,11 +43,7 @@ pub fn of(config: &Config, member: Option<(ReplId, Option<ReplId>)>) -> Settings
             0 => config.network.port,
             port => port,
         },
-        announce_ip: replication
-            .announce_ip
-            .as_ref()
-            .map(|ip| text(ip.as_bytes()))
-            .or_else(|| member.and(sole_address(config))),
+        announce_ip,
         version: ANNOUNCED.to_owned(),
         member,
         priority: replication.priority,
@@ -55,7 +57,8 @@ pub fn of(config: &Config, member: Option<(ReplId, Option<ReplId>)>) -> Settings
 
 /// Whether this server saves the writes that its primary lacks. A cache doesn't.
 pub fn sets_aside(config: &Config, is_durable: bool) -> bool {
-    config.replication.set_aside && (is_durable || config.append_only.enabled || !config.snapshots.save.is_empty())
+    let is_cache = !is_durable && !config.append_only.enabled && config.snapshots.save.is_empty();
+    config.replication.set_aside && !is_cache
 }
 
 /// The only address that this server listens on, if there is just one. The members of a sync set must reach each other, and

@@ -61,9 +61,10 @@ impl Inner {
         // A replica that starts reading here knows no database yet, so a SELECT must come first.
         server.replog.force_select();
         let version = version(wanted.format);
-        let begun = match wanted.filter.keys {
-            true => Begun::Walk(Snapshot::begin_for_replicas(server, exclusive, version)),
-            false => Begun::WithoutKeys(without_keys(server, version)),
+        let begun = if wanted.filter.keys {
+            Begun::Walk(Snapshot::begin_for_replicas(server, exclusive, version))
+        } else {
+            Begun::WithoutKeys(without_keys(server, version))
         };
         let taking = Taking {
             walk: begun.walk(),
@@ -130,8 +131,11 @@ impl Inner {
         let ids: Vec<SnapshotId> =
             self.snapshots.iter().filter(|(_, taking)| taking.begun.is_some()).map(|(id, _)| *id).collect();
         for id in ids {
-            let untold = |input: &Input| matches!(input, Input::Primary(primary::Input::SnapshotTaken { id: of, .. }) if *of == id);
-            if self.part.inputs.iter().any(untold) {
+            let reports_start = |input: &Input| match input {
+                Input::Primary(primary::Input::SnapshotTaken { id: taken, .. }) => *taken == id,
+                _ => false,
+            };
+            if self.part.inputs.iter().any(reports_start) {
                 continue; // The machine has yet to name its replicas.
             }
             let Some(taking) = self.snapshots.get_mut(&id) else { continue };
@@ -167,7 +171,8 @@ impl Inner {
     fn give_up_snapshot(&mut self, id: SnapshotId, error: &io::Error) {
         let Some(taking) = self.snapshots.get(&id) else { return };
         // This is reported once. Later turns only try to end the walk.
-        if !taking.cancelled.swap(true, Ordering::AcqRel) {
+        let was_cancelled = taking.cancelled.swap(true, Ordering::AcqRel);
+        if !was_cancelled {
             report_refusal(error);
             if let Some(walk) = &taking.walk {
                 walk.cancel();
@@ -210,7 +215,10 @@ fn start<T: Send + 'static>(
     };
     match thread.spawn(run) {
         Ok(_) => Ok(()),
-        Err(error) => Err((subject.lock().take().expect("no thread has taken it"), error)),
+        Err(error) => {
+            let subject = subject.lock().take().expect("no thread has taken it");
+            Err((subject, error))
+        }
     }
 }
 
@@ -239,41 +247,42 @@ fn send_live(
     let told = Cell::new(Instant::now());
     let stop = || cancelled.load(Ordering::Acquire);
     // While the thread waits for one replica, the others count as making progress: only that one may be stuck.
-    let moved = |links: &[Arc<Link>], waits_for: Option<ClientId>| {
+    let report_progress = |links: &[Arc<Link>], waits_for: Option<ClientId>| {
         if told.get().elapsed() >= PROGRESS_INTERVAL {
             told.set(Instant::now());
             for link in links.iter().filter(|link| Some(link.client) != waits_for) {
-                news(server, primary::Input::SnapshotMoved { replica: PeerId(link.client.0) });
+                report(server, primary::Input::SnapshotMoved { replica: PeerId(link.client.0) });
             }
         }
     };
     let result = snapshot.run(server, &mut |bytes| {
-        let waiting = |link: &Link| {
-            moved(&links, Some(link.client));
-            stop()
-        };
-        let gone: Vec<ClientId> = links
-            .iter()
-            .filter(|link| link.write_all(bytes, &|| waiting(link)).is_err())
-            .map(|link| link.client)
-            .collect();
+        let mut gone = Vec::new();
+        for link in &links {
+            let while_waiting = || {
+                report_progress(&links, Some(link.client));
+                stop()
+            };
+            if link.write_all(bytes, &while_waiting).is_err() {
+                gone.push(link.client);
+            }
+        }
         links.retain(|link| !gone.contains(&link.client));
         if links.is_empty() {
             return Err(io::Error::other("no replica is left to receive it"));
         }
-        moved(&links, None);
+        report_progress(&links, None);
         Ok(())
     });
     if let Err(error) = result {
         if !stop() {
             log::warning(&format!("The snapshot for replicas ended early: {error}"));
-            news(server, primary::Input::SnapshotFailed { id });
+            report(server, primary::Input::SnapshotFailed { id });
         }
         return;
     }
     for link in &links {
         if link.write_all(mark, &stop).is_ok() {
-            news(server, primary::Input::SnapshotSent { id, replica: PeerId(link.client.0) });
+            report(server, primary::Input::SnapshotSent { id, replica: PeerId(link.client.0) });
         }
     }
 }
@@ -289,11 +298,11 @@ fn write_file(server: &Arc<Server>, id: SnapshotId, snapshot: Begun, file: &File
     let length = written.and_then(|()| output.flush()).and_then(|()| Ok(file.metadata()?.len()));
     drop(output);
     match length {
-        Ok(bytes) => news(server, primary::Input::SnapshotWritten { id, bytes }),
+        Ok(bytes) => report(server, primary::Input::SnapshotWritten { id, bytes }),
         Err(error) => {
             if !cancelled.load(Ordering::Acquire) {
                 log::warning(&format!("Writing a snapshot for replicas failed: {error}"));
-                news(server, primary::Input::SnapshotFailed { id });
+                report(server, primary::Input::SnapshotFailed { id });
             }
         }
     }
@@ -317,18 +326,19 @@ fn send_file(server: &Arc<Server>, id: SnapshotId, link: &Link, file: &File, byt
             }
             outcome => {
                 log::warning(&format!("Can't read a replica's snapshot from disk at byte {at}: {outcome:?}"));
-                return server.condemn(link.client);
+                server.condemn(link.client);
+                return;
             }
         }
         if told.elapsed() >= PROGRESS_INTERVAL {
             told = Instant::now();
-            news(server, primary::Input::SnapshotMoved { replica });
+            report(server, primary::Input::SnapshotMoved { replica });
         }
     }
-    news(server, primary::Input::SnapshotSent { id, replica });
+    report(server, primary::Input::SnapshotSent { id, replica });
 }
 
-fn news(server: &Arc<Server>, input: primary::Input) {
+fn report(server: &Arc<Server>, input: primary::Input) {
     super::submit(server, Input::Primary(input));
 }
 

@@ -54,8 +54,8 @@ impl Counts {
 /// The machine, and the work that its outputs have begun.
 pub(super) struct Inner {
     pub(super) part: ReplicationPart,
-    /// Clients in WAIT and WAITAOF, with the offset that they wait for and their deadline.
-    pub(super) waits: BTreeMap<WaitId, (Goal, Option<Mono>)>,
+    /// Clients in WAIT and WAITAOF.
+    pub(super) waits: BTreeMap<WaitId, Wait>,
     /// Writes are paused for a handover, but its machine has not been told yet.
     pub(super) drain: Option<Drain>,
     /// The link to our primary, if there is one.
@@ -70,6 +70,12 @@ pub(super) struct Inner {
     pub(super) sleeps_until: Mono,
     /// The end of the log that was loaded at the start. The first log that is opened begins with it.
     pub(super) tail: Tail,
+}
+
+pub(super) struct Wait {
+    pub(super) goal: Goal,
+    /// `None` waits forever.
+    pub(super) deadline: Option<Mono>,
 }
 
 impl Control {
@@ -104,13 +110,14 @@ impl Control {
         let mut inner = self.inner.lock();
         assert!(inner.upstream.is_none() && inner.snapshots.is_empty(), "a server starts once");
         let config = storage.config.load();
-        let lineage = Lineage::of_file(loaded.lineage.take(), loaded.replication, storage.keys() + loaded.expired > 0);
+        let has_keys = storage.keys() + loaded.expired > 0;
+        let lineage = Lineage::of_file(loaded.lineage.take(), loaded.replication, has_keys);
         let held = loaded.tail.exact_bytes();
         let follow = settings::primary(&config);
         let start = Start { saved: loaded.replication, lineage, held, follow };
         inner.tail = std::mem::take(&mut loaded.tail);
-        inner.part.machine =
-            Replication::new(settings::of(&config, storage.commit_point.identity()), start, seed, storage.now());
+        let settings = settings::of(&config, storage.commit_point.identity());
+        inner.part.machine = Replication::new(settings, start, seed, storage.now());
         storage.history.store(Arc::new(inner.part.machine.view(storage.now()).history));
     }
 
@@ -128,11 +135,9 @@ impl Control {
     /// The address to which the relay connects: the source of our replication stream, if that is a successor.
     pub fn relay_address(&self) -> Option<std::net::SocketAddr> {
         let inner = self.inner.lock();
-        inner
-            .upstream
-            .as_ref()
-            .filter(|upstream| upstream.streams() && inner.part.successor() != Successor::None)?
-            .address()
+        let upstream = inner.upstream.as_ref()?;
+        let is_successor = inner.part.successor() != Successor::None;
+        if upstream.streams() && is_successor { upstream.address() } else { None }
     }
 
     /// The lineage for INFO. The lock keeps the history and the log from changing one without the other.

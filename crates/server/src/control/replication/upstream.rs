@@ -93,7 +93,8 @@ fn run(server: &Arc<Server>, upstream: &Arc<Upstream>, orders: &Receiver<Go>, to
         return Ok(());
     }
     tell(server, replica::Input::LinkUp { link });
-    let mut input = BufReader::with_capacity(PIECE, Waiting(socket, Arc::clone(&server.replicas.traffic)));
+    let traffic = Arc::clone(&server.replicas.traffic);
+    let mut input = BufReader::with_capacity(PIECE, Waiting { socket, traffic });
     let job = Job { server, upstream, is_covered: Cell::new(true) };
     let mut related = false;
     loop {
@@ -101,35 +102,34 @@ fn run(server: &Arc<Server>, upstream: &Arc<Upstream>, orders: &Receiver<Go>, to
         if let PsyncReply::FullResync { id, .. } = PsyncReply::parse(&reply) {
             related = server.history.load().knows(id);
         }
-        if matches!(&reply, Reply::Status(text) if text == clock::OFFER) && upstream.clock.get().is_none() {
-            let weak = Arc::downgrade(upstream);
-            let state = move || {
-                let upstream = weak.upgrade().filter(|upstream| !upstream.has_ended())?;
-                Some((upstream.address()?, upstream.streams()))
-            };
-            let _ = upstream.clock.set(clock::start(&server.data, state)?);
+        let offers_clock = matches!(&reply, Reply::Status(text) if text == clock::OFFER);
+        if offers_clock && upstream.clock.get().is_none() {
+            start_clock(server, upstream)?;
         }
-        let decides = match &reply {
+        let needs_order = match &reply {
             Reply::Snapshot(_) => true,
             Reply::Status(text) => text.starts_with("CONTINUE"),
             _ => false,
         };
         tell(server, replica::Input::Replied { link, reply });
-        if !decides {
+        if !needs_order {
             continue;
         }
         // The sender is dropped when the link is ended.
         match orders.recv() {
             Ok(Go::Stream) => break,
             Ok(Go::Receive(framing)) => match synchronise(&job, orders, &mut input, framing, related) {
-                Ok(true) if matches!(orders.recv(), Ok(Go::Stream)) => break,
+                Ok(true) => match orders.recv() {
+                    Ok(Go::Stream) => break,
+                    _ => return Ok(()),
+                },
                 Err(error) if !upstream.has_ended() => {
                     let why = error.to_string();
                     let lasting = !is_of_link(&error);
                     tell(server, replica::Input::LoadFailed { link, why, lasting });
                     return Ok(());
                 }
-                Ok(_) | Err(_) => return Ok(()),
+                Ok(false) | Err(_) => return Ok(()),
             },
             Ok(Go::SetAside(_) | Go::Load { .. }) | Err(_) => return Ok(()),
         }
@@ -139,7 +139,20 @@ fn run(server: &Arc<Server>, upstream: &Arc<Upstream>, orders: &Receiver<Go>, to
         server.persistence.schedule();
     }
     let early = input.buffer().to_vec();
-    server.follow(input.into_inner().0, early, Arc::clone(&upstream.handle))
+    server.follow(input.into_inner().socket, early, Arc::clone(&upstream.handle))
+}
+
+/// Starts the thread that compares clocks with the primary while this link lasts.
+fn start_clock(server: &Server, upstream: &Arc<Upstream>) -> io::Result<()> {
+    let weak = Arc::downgrade(upstream);
+    let link = move || {
+        let upstream = weak.upgrade().filter(|upstream| !upstream.has_ended())?;
+        Some(clock::PrimaryLink { address: upstream.address()?, streams: upstream.streams() })
+    };
+    let thread = clock::start(&server.data, link)?;
+    // Only the link's thread sets it.
+    let _ = upstream.clock.set(thread);
+    Ok(())
 }
 
 /// Whether a snapshot failed because the connection was lost.
@@ -167,20 +180,23 @@ fn dial(server: &Server, to: &Addr) -> io::Result<Socket> {
 }
 
 /// A non-blocking socket whose reads block, and are counted.
-struct Waiting(Socket, Arc<Traffic>);
+struct Waiting {
+    socket: Socket,
+    traffic: Arc<Traffic>,
+}
 
 impl Read for Waiting {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
-            match (&self.0).read(buffer) {
+            match (&self.socket).read(buffer) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     // The result doesn't matter: the next read reports the socket's state.
-                    let _ = rustix::event::poll(&mut [PollFd::new(&self.0, PollFlags::IN)], None);
+                    let _ = rustix::event::poll(&mut [PollFd::new(&self.socket, PollFlags::IN)], None);
                 }
-                other => {
-                    let count = other.as_ref().map_or(0, |count| *count as u64);
-                    self.1.received.fetch_add(count, Ordering::Relaxed);
-                    return other;
+                Err(error) => return Err(error),
+                Ok(count) => {
+                    self.traffic.received.fetch_add(count as u64, Ordering::Relaxed);
+                    return Ok(count);
                 }
             }
         }
@@ -196,12 +212,15 @@ fn read_reply(input: &mut impl BufRead, upstream: &Upstream) -> io::Result<Reply
             _ => ErrorKind::UnexpectedEof.into(),
         });
     }
-    let is_blank = line.trim_ascii().is_empty();
-    if is_blank || !upstream.awaits_info.swap(false, Ordering::AcqRel) {
+    if line.trim_ascii().is_empty() {
         return Ok(Reply::parse(&line));
     }
-    let length: Option<usize> =
-        line.strip_prefix(b"$").and_then(|text| std::str::from_utf8(text.trim_ascii()).ok()?.parse().ok());
+    let awaits_info = upstream.awaits_info.swap(false, Ordering::AcqRel);
+    if !awaits_info {
+        return Ok(Reply::parse(&line));
+    }
+    let digits = line.strip_prefix(b"$").and_then(|digits| std::str::from_utf8(digits.trim_ascii()).ok());
+    let length: Option<usize> = digits.and_then(|digits| digits.parse().ok());
     match length {
         None => Ok(Reply::parse(&line)),
         Some(length) if length > INFO_MAX => {
@@ -230,10 +249,10 @@ fn synchronise(
     let server = job.server;
     let ours = job.server.keys();
     let loaded = match server.config.load().replication.diskless_load {
-        DisklessLoad::SwapDb => beside(job, orders, input, framing, related)?,
-        DisklessLoad::FlushBeforeLoad => directly(job, orders, input, framing)?,
-        DisklessLoad::OnEmptyDb if ours == 0 => directly(job, orders, input, framing)?,
-        DisklessLoad::OnEmptyDb | DisklessLoad::Disabled => from_file(job, orders, input, framing)?,
+        DisklessLoad::SwapDb => load_beside(job, orders, input, framing, related)?,
+        DisklessLoad::FlushBeforeLoad => load_directly(job, orders, input, framing)?,
+        DisklessLoad::OnEmptyDb if ours == 0 => load_directly(job, orders, input, framing)?,
+        DisklessLoad::OnEmptyDb | DisklessLoad::Disabled => load_from_file(job, orders, input, framing)?,
     };
     let Some(loaded) = loaded else { return Ok(false) };
     server.took_over(&loaded);
@@ -246,7 +265,7 @@ fn synchronise(
 }
 
 /// Describes a snapshot to the machine, and returns whether the machine wants it loaded.
-fn is_wanted(job: &Job<'_>, orders: &Receiver<Go>, Head { keys, lineage }: Head) -> bool {
+fn offer(job: &Job<'_>, orders: &Receiver<Go>, Head { keys, lineage }: Head) -> bool {
     let server = job.server;
     let link = job.upstream.link;
     tell(server, replica::Input::Offered { link, theirs: keys, ours: server.keys(), lineage });
@@ -269,7 +288,7 @@ fn is_wanted(job: &Job<'_>, orders: &Receiver<Go>, Head { keys, lineage }: Head)
 }
 
 /// Stores the snapshot in a file first, so that our data survive if the link breaks half-way.
-fn from_file(
+fn load_from_file(
     job: &Job<'_>,
     orders: &Receiver<Go>,
     input: &mut impl BufRead,
@@ -284,17 +303,19 @@ fn from_file(
         let source = Watched::new(job, BufReader::with_capacity(PIECE, &received.file));
         head.keys = Some(dry_run::check(job, source).map_err(unreadable)?);
     }
-    if !is_wanted(job, orders, head) {
+    let is_wanted = offer(job, orders, head);
+    if !is_wanted {
         return Ok(None);
     }
     received.file.rewind()?;
     let length = received.file.metadata()?.len();
     let mut source = Watched::new(job, BufReader::with_capacity(PIECE, &received.file));
-    replace(job.server, length, |member| load::load(job.server, member, &mut source, false)).map(Some).map_err(corrupt)
+    let loaded = replace(job.server, length, |member| load::load(job.server, member, &mut source, false));
+    loaded.map(Some).map_err(corrupt)
 }
 
 /// Replaces our dataset by the snapshot while that arrives.
-fn directly(
+fn load_directly(
     job: &Job<'_>,
     orders: &Receiver<Go>,
     input: &mut impl BufRead,
@@ -306,18 +327,19 @@ fn directly(
         0 => Default::default(),
         _ => peek::arriving_head(&mut source).map_err(unreadable)?,
     };
-    if !is_wanted(job, orders, head) {
+    let is_wanted = offer(job, orders, head);
+    if !is_wanted {
         return Ok(None);
     }
     let mut source = io::Cursor::new(taken).chain(source);
     let length = total(framing);
-    let loaded = replace(job.server, length, |member| arriving(job.server, member, &mut source, framing));
+    let loaded = replace(job.server, length, |member| load_arriving(job.server, member, &mut source, framing));
     loaded.map(Some).map_err(cut_off)
 }
 
 /// Loads the snapshot beside our dataset while it arrives, and exchanges the two when it is complete. Until then
 /// clients can read our dataset, if both belong to the same history.
-fn beside(
+fn load_beside(
     job: &Job<'_>,
     orders: &Receiver<Go>,
     input: &mut impl BufRead,
@@ -332,12 +354,13 @@ fn beside(
     let staging = Arc::new(Keyspace::new(server.space.databases()));
     let mut builder = staging.join();
     let mut source = Watched::new(job, input);
-    let result = arriving(server, &mut builder, &mut source, framing).map_err(cut_off);
+    let result = load_arriving(server, &mut builder, &mut source, framing).map_err(cut_off);
     let loaded = match result {
-        Ok(loaded) if is_wanted(job, orders, Head { keys: Some(loaded.keys), lineage: loaded.lineage.clone() }) => {
-            Ok(Some(loaded))
+        Ok(loaded) => {
+            let head = Head { keys: Some(loaded.keys), lineage: loaded.lineage.clone() };
+            let is_wanted = offer(job, orders, head);
+            Ok(is_wanted.then_some(loaded))
         }
-        Ok(_) => Ok(None),
         Err(error) => Err(error),
     };
     builder.exclusively(|fresh| {
@@ -345,14 +368,14 @@ fn beside(
             if let Ok(Some(_)) = loaded {
                 exclusive.exchange(fresh);
             }
-            end(server);
+            end_loading(server);
         });
     });
     loaded
 }
 
 /// Loads a snapshot while it arrives, and checks that it ends where it should.
-fn arriving(
+fn load_arriving(
     server: &Server,
     member: &mut Member,
     source: &mut impl BufRead,
@@ -423,8 +446,8 @@ fn replace(
     server.replace_records(&[], Default::default());
     let result = load(&mut member);
     let flushed = member.exclusively(|exclusive| {
-        let flushed = result.is_err().then(|| flush_all(server, exclusive));
-        end(server);
+        let flushed = if result.is_err() { flush_all(server, exclusive) } else { Vec::new() };
+        end_loading(server);
         flushed
     });
     drop(flushed);
@@ -432,7 +455,7 @@ fn replace(
 }
 
 /// Publishes that loading is over. The caller has exclusive access.
-fn end(server: &Server) {
+fn end_loading(server: &Server) {
     server.end_loading();
     server.own_expiries.clear();
 }
@@ -450,14 +473,14 @@ fn receive(job: &Job<'_>, input: &mut impl BufRead, framing: Framing, output: &m
         if available.is_empty() {
             return Err(ErrorKind::UnexpectedEof.into());
         }
-        let used;
-        (used, finished) = end.take(available, output).map_err(storage)?;
+        let (used, is_complete) = end.take(available, output).map_err(storage_error)?;
         input.consume(used);
+        finished = is_complete;
     }
     Ok(())
 }
 
-fn storage(error: io::Error) -> io::Error {
+fn storage_error(error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("can't store the snapshot: {error}"))
 }
 
@@ -465,15 +488,21 @@ fn storage(error: io::Error) -> io::Error {
 enum End {
     /// After this many more bytes.
     After(u64),
-    /// At a mark. The buffer holds bytes that may be its beginning.
-    Mark(Box<memchr::memmem::Finder<'static>>, Vec<u8>),
+    Mark {
+        finder: Box<memchr::memmem::Finder<'static>>,
+        /// Bytes that may be the beginning of the mark.
+        held: Vec<u8>,
+    },
 }
 
 impl End {
     fn of(framing: Framing) -> End {
         match framing {
             Framing::Length(bytes) => End::After(bytes),
-            Framing::Mark(mark) => End::Mark(Box::new(memchr::memmem::Finder::new(&mark).into_owned()), Vec::new()),
+            Framing::Mark(mark) => {
+                let finder = Box::new(memchr::memmem::Finder::new(&mark).into_owned());
+                End::Mark { finder, held: Vec::new() }
+            }
         }
     }
 
@@ -487,7 +516,7 @@ impl End {
                 *left -= used as u64;
                 Ok((used, *left == 0))
             }
-            End::Mark(finder, held) => {
+            End::Mark { finder, held } => {
                 let before = held.len();
                 held.extend_from_slice(available);
                 if let Some(at) = finder.find(held) {
@@ -512,7 +541,8 @@ struct Received {
 impl Received {
     fn create() -> io::Result<Received> {
         let path = PathBuf::from(format!("./temp-{}-{}.rdb", std::process::id(), rand::random::<u32>()));
-        let file = std::fs::File::options().read(true).write(true).create_new(true).open(&path).map_err(storage)?;
+        let file =
+            std::fs::File::options().read(true).write(true).create_new(true).open(&path).map_err(storage_error)?;
         Ok(Received { file, path })
     }
 }
