@@ -17,7 +17,7 @@ use quorate_resp::Requests;
 use quorate_server::data::request::call::functions;
 use quorate_server::data::request::dispatch;
 use quorate_server::os::allocator::Jemalloc;
-use quorate_server::program::command_line::Options;
+use quorate_server::program::options::Options;
 use quorate_server::program::start;
 use quorate_stdx::free_port;
 

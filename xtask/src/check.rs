@@ -71,8 +71,15 @@ mod tests {
 
     #[test]
     fn files_select_their_packages() {
-        let files =
-            ["README.md", "crates/server/src/a.rs", "crates/resp/Cargo.toml", "crates/gone/src/a.rs", "xtask/src/a.rs"];
-        assert_eq!(Vec::from_iter(packages_of(&files.map(str::to_owned))), ["quorate", "quorate-resp", "xtask"]);
+        let files = [
+            "README.md",
+            "crates/quorate/src/a.rs",
+            "crates/server/src/a.rs",
+            "crates/resp/Cargo.toml",
+            "crates/gone/src/a.rs",
+            "xtask/src/a.rs",
+        ];
+        let packages = Vec::from_iter(packages_of(&files.map(str::to_owned)));
+        assert_eq!(packages, ["quorate", "quorate-resp", "quorate-server", "xtask"]);
     }
 }

@@ -79,7 +79,7 @@ pub(crate) fn all() -> Result<Vec<Simulation>> {
 
 /// The name of the package in a folder of `crates/`.
 pub(crate) fn package(folder: &str) -> String {
-    if folder == "server" { "quorate".to_owned() } else { format!("quorate-{folder}") }
+    if folder == "quorate" { folder.to_owned() } else { format!("quorate-{folder}") }
 }
 
 pub(crate) fn run(options: &Options) -> Result<ExitCode> {

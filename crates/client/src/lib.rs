@@ -4,6 +4,8 @@
 //! neither reconnects nor retries. Only a caller that knows how often each request was sent can tell whether a write
 //! was lost.
 
+pub mod step_down;
+
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;

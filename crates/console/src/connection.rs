@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use quorate_resp::{Reply, ReplyReader, encode_request};
-use quorate_topology::{Address, Fault};
+use quorate_topology::{Address, Fault, OBSERVER};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -14,9 +14,6 @@ use crate::options::ConnectOptions;
 
 /// The maximum length of a reply, in bytes; the connection fails if a server sends more.
 const LONGEST: usize = 16 << 20;
-
-/// The name of connections that only observe. A Quorate server keeps their questions out of its slow log.
-pub const OBSERVER: &str = "quorate-observer";
 
 pub(crate) struct NodeConnection {
     stream: MaybeTlsStream,

@@ -81,7 +81,7 @@ pub(crate) struct Options {
 
 pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
     let (seeds, roster) = options.folder.locate(&options.watch)?;
-    let listener = crate::listener::bind(options.listen).and_then(TcpListener::from_std);
+    let listener = quorate_http::bind(options.listen).and_then(TcpListener::from_std);
     let listener = listener.with_context(|| format!("can't bind {}", options.listen))?;
     let place = listener.local_addr().context("can't read the address of the listener")?;
     let token = options.actions.then(|| match std::env::var(TOKEN) {
@@ -112,7 +112,7 @@ pub fn start(address: SocketAddr, node: SocketAddr, password: Option<String>) ->
     let seed = Address { host: node.ip().to_string(), port: node.port() };
     let connect_options =
         ConnectOptions { user: None, passwords: password.into_iter().collect(), limit: ANSWER_TIMEOUT, tls: None };
-    crate::listener::spawn("dashboard", address, async move |listener| {
+    quorate_http::spawn("dashboard", address, async move |listener| {
         serve(listener, Watch::new(&[seed], connect_options), gate::Gate::default()).await;
     })
 }

@@ -18,14 +18,12 @@ mod peer;
 mod replicas;
 mod sentinels;
 
-use std::io;
-use std::os::unix::net::UnixStream;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use futures_util::FutureExt as _;
-use quorate_tls::Outgoing;
+use quorate_client::step_down::{Login, StepDown};
 use quorate_topology::Address;
 use quorate_topology::handover::{FailoverState, ServerState};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -90,31 +88,6 @@ pub(crate) async fn replace(
         [connect_options.clone()].into_iter().chain(as_default).chain([anonymous]).collect();
     let routes = Routes { servers: &logins, sentinels: &logins, needs_coordinator: false };
     Handover::new(Peer::at(server.clone(), &logins), routes, within, tell).finish(interrupted).await
-}
-
-/// A login at another server or at a Sentinel.
-#[derive(Debug, Clone)]
-pub struct Login {
-    /// `None` for the default user.
-    pub user: Option<String>,
-    pub password: String,
-}
-
-/// The means of a server that hands over by itself.
-pub struct StepDown<'a> {
-    /// Opens a connection to this server that needs no login, and may run every command.
-    pub connect: &'a dyn Fn() -> io::Result<UnixStream>,
-    /// The logins to try at its replicas, in this order.
-    pub servers: Vec<Login>,
-    /// The same for Sentinels.
-    pub sentinels: Vec<Login>,
-    /// The TLS settings for both; `None` for connections without TLS.
-    pub tls: Option<Outgoing>,
-    pub within: Duration,
-    /// Whether it must be in a cluster, or a Sentinel must watch it.
-    pub needs_coordinator: bool,
-    /// Another thread sets this to call the handover off.
-    pub is_called_off: &'a AtomicBool,
 }
 
 /// Promotes another server in place of this process. Returns when that has happened. `tell` gets a line for each step.

@@ -16,22 +16,19 @@ mod handover;
 mod history;
 mod init;
 mod json;
-mod listener;
 mod local;
 mod maybe_tls;
-pub mod metrics;
 mod options;
 mod report;
-pub mod set_aside;
+mod set_aside;
 mod signals;
 mod status;
 mod text;
 mod top;
 mod watch;
 
-pub use connection::OBSERVER;
 pub use dashboard::start as serve_dashboard;
-pub use handover::{Login, StepDown, step_down};
+pub use handover::step_down;
 pub use local::{Deployment, Plan, Strategy};
 
 use std::ffi::OsString;

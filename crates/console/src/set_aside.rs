@@ -1,7 +1,6 @@
 //! `quorate set-aside`: lists, shows, replays and removes the writes that a replica saved before its dataset was replaced.
 
 mod content;
-pub mod folder;
 mod replay;
 
 use std::io::Write as _;
@@ -10,10 +9,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, bail};
 use clap::{Parser, Subcommand, ValueHint};
+use quorate_stdx::set_aside::{self, FOLDER, File, Kind};
 
 use crate::text;
 use content::Write;
-use folder::{FOLDER, File, Kind};
 
 /// List, show, replay or remove the writes that a server has set aside
 #[derive(Debug, Parser)]
@@ -71,7 +70,7 @@ pub(crate) async fn run(options: Options) -> Result<u8> {
 fn list(dir: &Path) -> Result<()> {
     let dir = std::fs::canonicalize(dir).with_context(|| format!("can't open the folder {}", dir.display()))?;
     let folder = if dir.ends_with(FOLDER) { dir } else { dir.join(FOLDER) };
-    let files = folder::list(&folder).with_context(|| format!("can't read {}", folder.display()))?;
+    let files = set_aside::list(&folder).with_context(|| format!("can't read {}", folder.display()))?;
     if files.is_empty() {
         println!("Nothing is set aside in {}", folder.display());
     }

@@ -2,6 +2,8 @@
 //!
 //! `data/` processes requests: read `data/network/worker.rs`, `data/request/dispatch.rs` and `data/request/call.rs` in this order. They
 //! append to the replication log, which is the crate `quorate-replog`. `admin/` contains the commands that need the server.
+//!
+//! The crate `quorate` has the entry point and the command line. It starts a server through `program/start.rs`.
 
 // Replaces `println!` and its relatives by macros that escape control characters.
 #[macro_use]
@@ -10,6 +12,8 @@ extern crate quorate_stdx;
 pub mod admin;
 pub mod control;
 pub mod data;
+pub mod executable;
+mod metrics;
 pub mod os;
 pub mod persist;
 pub mod program;
@@ -20,9 +24,3 @@ pub const REDIS_VERSION: &str = "7.2.4";
 
 /// The version of Quorate.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
-
-/// The commit from which this program was compiled, with `-modified` if the sources differed from it, or `unknown`. See `build.rs`.
-pub const COMMIT: &str = env!("QUORATE_COMMIT");
-
-/// The profile of the build. Only `dist` is tuned for production.
-pub const PROFILE: &str = env!("QUORATE_PROFILE");

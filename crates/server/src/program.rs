@@ -1,10 +1,5 @@
-//! The programs that the binary contains: the command line, the start of a server, and its HTTP endpoints.
+//! The start of a server: the sources of its configuration, the order of the steps, and its endpoint for metrics.
 
-pub mod command_line;
-pub mod dashboard;
-pub mod manual;
 pub mod metrics;
-pub mod migration;
-#[cfg(test)]
-mod reference;
+pub mod options;
 pub mod start;

@@ -21,6 +21,5 @@ mod users;
 mod votes;
 mod webhook;
 
-#[cfg(test)]
-pub(crate) use commands::{HELP, commands, subcommands};
+pub use commands::{HELP, commands, subcommands};
 pub use start::run;

@@ -1,6 +1,7 @@
 //! Basic types that std lacks and all crates of Quorate share: instants that are passed in, a seeded generator,
 //! addresses, ids, lineages, sets of slots, a binary codec, the trait of a state machine, and a persistent map. Also the one way in
 //! which text files are read, and in which foreign text is printed. Tests take their seeds and ports from here.
+//! A server and its tools find the writes that were set aside through [`set_aside`].
 //!
 //! This crate imports no other crate of Quorate. It reads no clock and no source of randomness: time and seeds are
 //! arguments. So everything that is built on it can be replayed.
@@ -18,6 +19,7 @@ mod port;
 pub mod printable;
 mod rng;
 mod seeds;
+pub mod set_aside;
 mod skip;
 mod slots;
 mod time;

@@ -52,6 +52,6 @@ pub use info::{Info, part};
 pub use journal::{Journal, JournalKind, ReadOnly};
 pub use node::{Fault, Node, State, Topology};
 pub use plan::{Action, Plan, PlanStep, SlotMoves};
-pub use question::{Channels, Question};
+pub use question::{Channels, OBSERVER, Question};
 pub use refusal::Refusal;
 pub use sentinel::{Watched, WatchedPeer};

@@ -1,5 +1,8 @@
 //! The questions to nodes, and the subscriptions.
 
+/// The name of connections that only observe. A Quorate server keeps their questions out of its slow log.
+pub const OBSERVER: &str = "quorate-observer";
+
 /// A read-only request.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Question {

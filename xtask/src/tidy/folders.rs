@@ -17,7 +17,8 @@ const LAYERS: &[&[&str]] = &[
     &["data"],
     &["data/clients"],
     &["data/published", "data/routing", "data/users", "data/stats", "data/table"],
-    &["os"],
+    &["os", "metrics"],
+    &["executable"],
 ];
 
 /// Most files in one import cycle.

@@ -24,10 +24,10 @@ pub(super) struct Driver {
 
 enum Imports {
     Only(&'static [&'static str]),
-    /// Everything except the crates in [`TOPS`].
-    All,
+    /// Everything except these and the crates in [`TOPS`].
+    Except(&'static [&'static str]),
 }
-use Imports::{All, Only};
+use Imports::{Except, Only};
 
 pub(super) const LAYERS: &[Layer] = &[
     layer(FEATURES, Only(&[])),
@@ -82,6 +82,7 @@ pub(super) const LAYERS: &[Layer] = &[
     // It creates connections from directives.
     layer("quorate-tls", Only(&["quorate-config", "quorate-stdx"])),
     layer("quorate-client", Only(&["quorate-resp", "quorate-tls"])),
+    layer("quorate-http", Only(&[])),
     layer("quorate-demo", Only(&["quorate-client", "quorate-console", "quorate-redlock", "quorate-topology"])),
     layer("quorate-lock", Only(&["quorate-redlock", "quorate-stdx"])),
     // It parses CLUSTER NODES in the same way as a node parses its own file.
@@ -99,6 +100,7 @@ pub(super) const LAYERS: &[Layer] = &[
         Only(&[
             "quorate-client",
             "quorate-formats",
+            "quorate-http",
             "quorate-operator",
             "quorate-topology",
             "quorate-resp",
@@ -129,9 +131,10 @@ pub(super) const LAYERS: &[Layer] = &[
     ),
     layer("quorate-archive", Only(&["quorate-config", "quorate-stdx", "quorate-tls"])),
     // It reads snapshots and streams as a replica does, and finds the slots of their commands.
-    layer("quorate-link", All),
+    layer("quorate-link", Except(&[SERVER])),
     layer("quorate-replog", Only(&["quorate-keyspace", "quorate-stdx"])),
-    layer("quorate", All),
+    layer(SERVER, Except(TOOLS)),
+    layer("quorate", Except(&[])),
     layer("quorate-bench", Only(&["quorate-client", "quorate-resp", "quorate-stdx"])),
     layer("xtask", Only(&[])),
 ];
@@ -141,6 +144,13 @@ pub(super) const FEATURES: &str = "quorate-features";
 
 /// The tests of every crate may import it, and no other code.
 const SIM: &str = "quorate-sim";
+
+/// Only the program, `quorate`, imports it.
+const SERVER: &str = "quorate-server";
+
+/// They see a server from outside. The program joins them with the server, which must not import them.
+const TOOLS: &[&str] =
+    &["quorate-console", "quorate-demo", "quorate-link", "quorate-lock", "quorate-operator", "quorate-pod"];
 
 /// No crate may import these.
 const TOPS: &[&str] = &["quorate", "quorate-bench", "quorate-interop", "xtask"];
@@ -194,7 +204,7 @@ fn refused(layer: &Layer, target: &str, is_ours: bool, is_dev: bool) -> Option<S
         }
         let allowed = match layer.imports {
             _ if target == SIM => is_dev,
-            All => true,
+            Except(refused) => !refused.contains(&target),
             Only(allowed) => allowed.contains(&target) || target == FEATURES,
         };
         return (!allowed).then(|| format!("{name} must not import {target} (xtask/src/tidy/layers.rs)"));
@@ -238,7 +248,23 @@ mod tests {
     }
 
     #[test]
-    fn nothing_imports_the_server() {
+    fn the_server_imports_no_tool() {
+        for tool in TOOLS {
+            assert_eq!(findings(SERVER, ours(tool)).len(), 1, "{tool}");
+            assert!(findings("quorate", ours(tool)).is_empty(), "{tool}");
+        }
+    }
+
+    #[test]
+    fn only_the_program_imports_the_server() {
+        for layer in LAYERS.iter().filter(|layer| layer.name != SERVER) {
+            let is_allowed = findings(layer.name, ours(SERVER)).is_empty();
+            assert_eq!(is_allowed, layer.name == "quorate", "{}", layer.name);
+        }
+    }
+
+    #[test]
+    fn nothing_imports_the_program() {
         let found = findings("xtask", ours("quorate"));
         assert_eq!(found, ["crates/x/Cargo.toml: xtask must not import quorate: no crate may"]);
     }

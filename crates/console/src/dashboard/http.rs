@@ -22,6 +22,7 @@ use http_body_util::{BodyExt, Full, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
+use quorate_http::{REQUEST_TIMEOUT, TEXT};
 use quorate_topology::{Action, Address};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -31,7 +32,6 @@ use super::assets;
 use super::board::{Board, RequestKind};
 use super::gate::{Gate, Headers, Refusal};
 use super::inspector::Inquiry;
-use crate::listener::{self, REQUEST_TIMEOUT, TEXT};
 use crate::options::ConnectOptions;
 
 type Body = UnsyncBoxBody<Bytes, Infallible>;
@@ -56,7 +56,8 @@ pub(super) struct Service {
 
 /// Accepts connections forever.
 pub(super) async fn accept(listener: TcpListener, parts: Service) {
-    listener::serve(listener, CONNECTIONS, 32 << 10, async move |request| sealed(answer(request, &parts).await)).await;
+    quorate_http::serve(listener, CONNECTIONS, 32 << 10, async move |request| sealed(answer(request, &parts).await))
+        .await;
 }
 
 async fn answer(request: Request<Incoming>, parts: &Service) -> Response<Body> {
@@ -174,7 +175,7 @@ fn stream(board: &Board) -> Response<Body> {
     let mut states = board.follow();
     states.mark_changed();
     let frames = futures_util::stream::unfold(states, next_event).map(|event| Ok(Frame::data(event)));
-    listener::response(StatusCode::OK, "text/event-stream", StreamBody::new(frames).boxed_unsync())
+    quorate_http::response(StatusCode::OK, "text/event-stream", StreamBody::new(frames).boxed_unsync())
 }
 
 /// Waits for a state that is new and not empty, and returns it as a server-sent event.
@@ -192,7 +193,7 @@ fn value_response(done: Result<Value, String>) -> Response<Body> {
 }
 
 fn response(status: StatusCode, kind: &'static str, text: impl Into<Bytes>) -> Response<Body> {
-    listener::response(status, kind, Full::new(text.into()).boxed_unsync())
+    quorate_http::response(status, kind, Full::new(text.into()).boxed_unsync())
 }
 
 /// Adds the security headers that every response has.

@@ -101,7 +101,7 @@ fn the_dashboard_and_the_alerts_ask_for_names_that_there_are() {
     expressions.extend(rules.iter().map(|rule| rule["expr"].as_str().unwrap().to_owned()));
     assert!(expressions.len() > 30, "{expressions:?}");
     // The source contains every name that the endpoint can report.
-    let source = repository("crates/console/src/metrics");
+    let source = repository("crates/server/src/metrics");
     let told = ["../metrics.rs", "table.rs"].map(|file| std::fs::read_to_string(source.join(file)).unwrap()).concat();
     for name in expressions.iter().flat_map(|expression| names(expression)) {
         assert!(told.contains(&format!("\"{name}\"")), "no metric {name}");

@@ -1,6 +1,6 @@
 //! COMMAND: describes commands, their arguments and their keys, all from the specifications. And MODULE.
 
-pub(crate) mod arguments;
+pub mod arguments;
 pub(crate) mod describe;
 pub(super) mod modules;
 

@@ -131,7 +131,7 @@ fn debug(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     }
 }
 
-pub(crate) static HELP: &[&str] = &[
+pub static HELP: &[&str] = &[
     "AOF-FLUSH-SLEEP <microseconds>",
     "    Delay each write to the append-only file by this time.",
     "ASSERT",
@@ -209,8 +209,7 @@ pub(crate) static HELP: &[&str] = &[
     "    Match a pattern against a string of <len> letters a.",
 ];
 
-#[cfg(test)]
-pub(crate) fn subcommands() -> impl Iterator<Item = &'static str> {
+pub fn subcommands() -> impl Iterator<Item = &'static str> {
     SUBCOMMANDS.iter().map(|(name, ..)| *name)
 }
 

@@ -39,11 +39,9 @@ pub fn greet() {
         usize::BITS,
         std::process::id()
     ));
-    if crate::PROFILE != "dist" {
-        log::notice(&format!(
-            "This build has the profile {}. For production and benchmarks, use one with dist",
-            crate::PROFILE
-        ));
+    let profile = crate::executable::get().profile;
+    if profile != "dist" {
+        log::notice(&format!("This build has the profile {profile}. For production and benchmarks, use one with dist"));
     }
 }
 

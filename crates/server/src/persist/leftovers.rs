@@ -117,7 +117,7 @@ pub fn clean_snapshots(storage: &Storage) {
     let files = files.map(|entry| entry.path()).chain([super::path(&config)]);
     let saved = files.filter_map(|path| fs::metadata(path).ok()?.modified().ok()).max();
     // The dataset was not replaced before such a file was complete.
-    for abandoned in abandoned(Path::new(quorate_console::set_aside::folder::FOLDER), is_snapshot) {
+    for abandoned in abandoned(Path::new(quorate_stdx::set_aside::FOLDER), is_snapshot) {
         abandoned.remove();
     }
     let mut left = abandoned(Path::new("."), is_snapshot);

@@ -14,12 +14,12 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use quorate_console::set_aside::folder::{FOLDER, Kind, list};
 use quorate_formats::aof::{Item, Reader};
 use quorate_keyspace::{Db, Exclusive};
 use quorate_replog::Stretch;
 use quorate_stdx::Offset;
 use quorate_stdx::file::sync_folder;
+use quorate_stdx::set_aside::{FOLDER, Kind, list};
 
 use super::file::Pending;
 use super::{Snapshot, Storage};

@@ -1,4 +1,4 @@
-//! The endpoint for Prometheus at `metrics-port`, in a server or a Sentinel. `quorate_console::metrics` defines the
+//! The endpoint for Prometheus at `metrics-port`, in a server or a Sentinel. `crate::metrics` defines the
 //! metrics.
 //!
 //! A server reads its own state directly, so neither a password nor `maxclients` prevents this. Only the loop of a
@@ -13,12 +13,12 @@ use std::time::Duration;
 use anyhow::Context as _;
 use quorate_client::{Client, Reply};
 use quorate_config::Config;
-use quorate_console::metrics::{Said, Told};
 use quorate_tls::{Contexts, Outgoing};
 use quorate_topology::{Facts, Info, Question};
 
 use crate::admin;
 use crate::control::server::Server;
+use crate::metrics::{self, Said, Told};
 use crate::os::dial::own_address;
 use crate::os::log;
 
@@ -56,7 +56,7 @@ pub fn of_sentinel(config: &Config, tls: Option<&Contexts>, password: [u8; 32]) 
 fn start(config: &Config, told: Arc<Told>) -> anyhow::Result<()> {
     let (Some(host), port @ 1..) = (config.metrics.address(), config.metrics.port) else { return Ok(()) };
     let address = SocketAddr::new(host, port);
-    quorate_console::metrics::start(address, told).with_context(|| format!("can't serve metrics at {address}"))?;
+    metrics::start(address, told).with_context(|| format!("can't serve metrics at {address}"))?;
     log::notice(&format!("Metrics are at http://{address}/metrics"));
     Ok(())
 }

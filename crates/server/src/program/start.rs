@@ -29,7 +29,7 @@ use crate::os::descriptors::{self, Process};
 use crate::os::log;
 use crate::os::process::{self, Supervisor, plain};
 use crate::persist;
-use crate::program::command_line::Options;
+use crate::program::options::Options;
 
 /// Runs a server until it shuts down.
 pub fn run(options: &Options) -> ExitCode {
@@ -200,7 +200,7 @@ fn serve_in_place(options: &Options, config: Config, mut besides: Besides) -> an
     server.memory.sample(&server.trackers);
     server.memory.at_start.store(server.memory.used(), Ordering::Relaxed);
     crate::program::metrics::of_server(&server)?;
-    crate::program::dashboard::start(&server.config.load())?;
+    (crate::executable::get().start_dashboard)(&server.config.load())?;
     say_hello(&server);
     log::warning("Server initialized");
     if let Some(bus) = bus {

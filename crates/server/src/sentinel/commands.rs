@@ -164,12 +164,10 @@ fn answer(cx: &mut Cx<'_>) -> Outcome {
     outcome
 }
 
-#[cfg(test)]
-pub(crate) use {sentinel::all_subcommands as subcommands, sentinel_show::HELP};
+pub use {sentinel::all_subcommands as subcommands, sentinel_show::HELP};
 
 /// The names of all commands.
-#[cfg(test)]
-pub(crate) fn commands() -> impl Iterator<Item = &'static str> {
+pub fn commands() -> impl Iterator<Item = &'static str> {
     COMMANDS.iter().map(|command| command.name)
 }
 

@@ -17,7 +17,7 @@ use crate::os::clock::Uptime;
 use crate::os::descriptors::{self, Process};
 use crate::os::log;
 use crate::os::process::{self, Supervisor};
-use crate::program::command_line::Options;
+use crate::program::options::Options;
 use crate::program::start::{conclude, enter_directory, open_log};
 
 /// Runs a Sentinel until it shuts down.
@@ -107,7 +107,7 @@ fn serve_in_place(options: &Options, config: Config, lines: &[Kept], saved: Save
     let run_id = RunId::random(&mut Rng::new(!seed)).to_string();
     let key: [u8; 32] = rand::random();
     crate::program::metrics::of_sentinel(&config, tls.as_ref(), key)?;
-    crate::program::dashboard::start(&config)?;
+    (crate::executable::get().start_dashboard)(&config)?;
     let doors = Doors::new(users, &key, users::terms(&config));
     let context = Context { config, tls, doors, file, started, run_id, is_ending: false };
     let mut shell = Shell::new(machine, context, listeners).context("can't start the event loop")?;

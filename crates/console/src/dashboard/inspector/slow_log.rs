@@ -32,7 +32,7 @@ fn entry(address: &Address, entry: &Reply, is_trusted: bool) -> Option<Value> {
     let number = number.integer()?;
     let at = at.integer()?;
     let text = |index: usize| client.get(index).map(|reply| escape(reply.bytes())).unwrap_or_default();
-    if text(1) == crate::OBSERVER {
+    if text(1) == quorate_topology::OBSERVER {
         return None;
     }
     Some(json!({

@@ -120,14 +120,12 @@ pub(super) fn write(reply: &mut ReplyWriter<'_>, name: &str) {
 }
 
 /// The arguments of this command in the usual notation, such as `key [NX | XX]`.
-#[cfg(test)]
-pub(crate) fn syntax(name: &str) -> String {
+pub fn syntax(name: &str) -> String {
     let arguments = all().get(name).map_or(&[][..], Vec::as_slice);
     arguments.iter().map(Argument::syntax).collect::<Vec<_>>().join(" ")
 }
 
 impl Argument {
-    #[cfg(test)]
     fn syntax(&self) -> String {
         let parts: Vec<String> = self.parts.iter().map(Argument::syntax).collect();
         let has = |flag| self.flags.contains(&flag);

@@ -42,7 +42,7 @@ pub(crate) fn identity(lines: &mut Lines, config: &Config, process: &Identity<'_
     lines.word("redis_build_id", "0000000000000000");
     lines.word("server_name", "quorate");
     lines.word("quorate_version", crate::VERSION);
-    lines.word("quorate_commit", crate::COMMIT);
+    lines.word("quorate_commit", crate::executable::get().commit);
     lines.word("redis_mode", process.mode);
     lines.word("os", &SYSTEM);
     lines.field("arch_bits", usize::BITS);

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
+use quorate_client::step_down::{Login, StepDown};
 use quorate_cluster::SLOTS;
 use quorate_config::{Config, Secret, ShutdownOptions, Text};
-use quorate_console::{Login, StepDown};
 use quorate_replication::lease::Standing;
 
 use super::state::{Handover, Task};
@@ -22,6 +22,7 @@ use crate::control::server::Server;
 use crate::data::forward::login::Credentials;
 use crate::data::mail::Mail;
 use crate::data::published::{Loading, Role};
+use crate::executable;
 use crate::os::log;
 use crate::os::process;
 use crate::os::socket::Socket;
@@ -113,7 +114,7 @@ fn run(server: &Server, config: &Config, is_called_off: &AtomicBool) {
         needs_coordinator: !config.shutdown.on_sigterm.failover && is_coordinated(server),
         is_called_off,
     };
-    match quorate_console::step_down(&means, &|line| log::notice(&format!("Handover: {line}"))) {
+    match (executable::get().step_down)(&means, &|line| log::notice(&format!("Handover: {line}"))) {
         Ok(()) => {}
         Err(error) if server.published().role != Role::Primary => log::warning(&format!("Handover: {error:#}")),
         Err(error) => log::warning(&format!("No replica has taken over before the shutdown: {error:#}")),

@@ -127,7 +127,7 @@ impl Entry {
     ) -> Option<Entry> {
         let is_slow = config.slow_log.slower_than.is_some_and(|limit| elapsed >= limit);
         let is_routine =
-            name == quorate_console::OBSERVER.as_bytes() && QUESTIONS.contains(&command.full_name.as_str());
+            name == quorate_topology::OBSERVER.as_bytes() && QUESTIONS.contains(&command.full_name.as_str());
         let is_kept =
             is_slow && !is_routine && !command.spec.flags.has(Flags::SKIP_SLOWLOG) && config.slow_log.len_max > 0;
         is_kept.then(|| Entry { id: 0, at: unix_now(), elapsed, words: cut(command, args), address, name })

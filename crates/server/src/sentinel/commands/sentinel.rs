@@ -75,7 +75,7 @@ pub(super) static SUBCOMMANDS: &[Subcommand] = &[
 ];
 
 /// The names of all subcommands.
-pub(crate) fn all_subcommands() -> impl Iterator<Item = &'static str> {
+pub fn all_subcommands() -> impl Iterator<Item = &'static str> {
     SUBCOMMANDS.iter().map(|sub| sub.spec.name)
 }
 

@@ -7,7 +7,7 @@ use super::sentinel::{NO_SUCH, known};
 use super::{Cx, Outcome};
 use crate::admin::reply::Compound;
 
-pub(crate) const HELP: [&str; 61] = [
+pub const HELP: [&str; 61] = [
     "SENTINEL <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "CKQUORUM <master-name>",
     "    Check whether enough Sentinels can be reached to detect a failure of the primary and to authorize a failover.",

@@ -6,15 +6,14 @@ use std::net::SocketAddr;
 
 use anyhow::{Context as _, ensure};
 use quorate_config::Config;
-
-use crate::os::dial::own_address;
-use crate::os::log;
+use quorate_server::os::dial::own_address;
+use quorate_server::os::log;
 
 /// Starts the page if it is configured.
 ///
 /// # Errors
 /// The page can't be served at this address.
-pub fn start(config: &Config) -> anyhow::Result<()> {
+pub(crate) fn start(config: &Config) -> anyhow::Result<()> {
     let (Some(host), port @ 1..) = (config.dashboard.address(), config.dashboard.port) else { return Ok(()) };
     let address = SocketAddr::new(host, port);
     ensure!(config.network.port > 0, "the dashboard needs a port without TLS: set port to a value above 0");

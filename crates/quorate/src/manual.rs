@@ -26,7 +26,7 @@ const SENTINEL: &str = "The file must exist and stay writable: the Sentinel stor
 /// The command line of `quorate`, with all subcommands.
 pub fn command() -> Command {
     let mut root = Command::new("quorate")
-        .version(crate::VERSION)
+        .version(quorate_server::VERSION)
         .about("Replication, Sentinel, Cluster and majority locks, compatible with Redis and Valkey")
         .after_help(
             "Under the name of one of these programs, quorate behaves like it: redis-server, redis-sentinel,\n\
@@ -165,7 +165,7 @@ pub fn write_pages(folder: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::command_line::{Invocation, read};
+    use crate::command_line::{Invocation, read};
 
     /// Visits each command with its full name, the root first.
     fn walk(command: &Command, names: &str, visit: &mut impl FnMut(&str, &Command)) {

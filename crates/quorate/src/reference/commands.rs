@@ -1,12 +1,12 @@
 //! docs/commands.md, from the texts of COMMAND DOCS, DEBUG HELP and SENTINEL HELP.
 
 use quorate_commands::{Group, Spec};
+use quorate_server::admin::command::arguments::syntax;
+use quorate_server::admin::debug;
+use quorate_server::data::table::table;
+use quorate_server::sentinel;
 
 use super::{head, row};
-use crate::admin::command::arguments::syntax;
-use crate::admin::debug;
-use crate::data::table::table;
-use crate::sentinel;
 
 const INTRODUCTION: &str = "# Every command
 

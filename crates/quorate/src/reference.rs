@@ -20,6 +20,7 @@ fn head(titles: &[&str]) -> String {
 
 #[test]
 fn the_generated_pages_say_what_the_program_says() {
+    crate::assemble_server();
     let pages = [
         ("command-line.md", command_line::page()),
         ("commands.md", commands::page()),

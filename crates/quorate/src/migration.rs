@@ -2,10 +2,9 @@
 
 use quorate_config::{Config, Meaning, directives};
 use quorate_operator::migration::Target;
-
-use crate::data::scripts::functions;
-use crate::data::table::table;
-use crate::data::users;
+use quorate_server::data::scripts::functions;
+use quorate_server::data::table::table;
+use quorate_server::data::users;
 
 /// This program as the target of a migration.
 pub struct ThisServer;

@@ -8,12 +8,11 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
-use quorate_config::Source;
-use quorate_stdx::file;
+use quorate_server::persist::aof;
+use quorate_server::program::options::Options;
+use quorate_server::{REDIS_VERSION, VERSION};
 
-use crate::persist::aof;
-use crate::program::manual;
-use crate::{COMMIT, REDIS_VERSION, VERSION};
+use crate::{COMMIT, PROFILE, manual};
 
 /// The task of this process.
 #[derive(Debug)]
@@ -48,35 +47,6 @@ pub enum Invocation {
     Say(String),
     /// Print this text to standard error and exit with an error.
     Refuse(String),
-}
-
-/// The sources of the configuration.
-#[derive(Debug, Default)]
-pub struct Options {
-    /// Absolute path of the configuration file.
-    pub file: Option<PathBuf>,
-    /// Whether to read more of the configuration from standard input.
-    pub from_stdin: bool,
-    /// The options of the command line, as lines of a configuration file.
-    pub lines: Vec<u8>,
-}
-
-impl Options {
-    /// Reads standard input if necessary, and returns the sources in order.
-    ///
-    /// # Errors
-    /// Standard input can't be read.
-    pub fn sources(&self) -> std::io::Result<Vec<Source>> {
-        let mut sources: Vec<Source> = self.file.iter().cloned().map(Source::File).collect();
-        if self.from_stdin {
-            let bytes = file::read_bytes(std::io::stdin().lock(), file::LONGEST_TEXT)?;
-            sources.push(Source::Text(file::text(&bytes)?));
-        }
-        if !self.lines.is_empty() {
-            sources.push(Source::Text(self.lines.clone()));
-        }
-        Ok(sources)
-    }
 }
 
 /// Parses the arguments. The first one is the program's name.
@@ -205,9 +175,8 @@ fn server(arguments: &[Vec<u8>]) -> Invocation {
 /// The text of `--version`. Scripts read `v=`.
 fn version() -> String {
     let bits = usize::BITS;
-    let profile = crate::PROFILE;
     format!(
-        "Quorate server v={REDIS_VERSION} quorate={VERSION} malloc=jemalloc bits={bits} commit={COMMIT} profile={profile}"
+        "Quorate server v={REDIS_VERSION} quorate={VERSION} malloc=jemalloc bits={bits} commit={COMMIT} profile={PROFILE}"
     )
 }
 
@@ -308,7 +277,7 @@ mod tests {
             assert_eq!((own, version), (name, REDIS_VERSION));
         }
         let released = format!("Quorate server v={REDIS_VERSION} quorate={VERSION} malloc=jemalloc bits=64");
-        assert_eq!(said("quorate"), format!("{released} commit={COMMIT} profile={}", crate::PROFILE));
+        assert_eq!(said("quorate"), format!("{released} commit={COMMIT} profile={PROFILE}"));
         assert!(!COMMIT.is_empty() && !COMMIT.contains(char::is_whitespace), "{COMMIT:?}");
     }
 

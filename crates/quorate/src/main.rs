@@ -7,13 +7,13 @@ extern crate quorate_stdx;
 use std::any::Any;
 use std::process::ExitCode;
 
+use quorate::command_line::{self, Invocation};
+use quorate::migration::ThisServer;
 use quorate_server::os::allocator;
 use quorate_server::os::allocator::Jemalloc;
 use quorate_server::os::clock::unix_now;
 use quorate_server::os::{huge_pages, log};
 use quorate_server::persist;
-use quorate_server::program::command_line::{self, Invocation};
-use quorate_server::program::migration::ThisServer;
 use quorate_server::program::start;
 use quorate_stdx::printable;
 
@@ -63,7 +63,7 @@ const OUTPUT_CLOSED: u8 = 141;
 
 fn main() -> ExitCode {
     quorate_values::set_page_size(allocator::page_size());
-    quorate_server::data::request::call::functions::set_server_commands(quorate_server::admin::table());
+    quorate::assemble_server();
     let arguments: Vec<Vec<u8>> = std::env::args_os().map(std::os::unix::ffi::OsStringExt::into_vec).collect();
     let invocation = command_line::read(&arguments);
     if !matches!(invocation, Invocation::Server(_)) {
@@ -103,7 +103,7 @@ fn run(invocation: Invocation) -> ExitCode {
         Invocation::Link(words) => quorate_link::link::run(&words),
         Invocation::Pod(words) => quorate_pod::run(&words),
         Invocation::View(command, words) => quorate_console::run(&command, &words),
-        Invocation::Manual(folder) => match quorate_server::program::manual::write_pages(&folder) {
+        Invocation::Manual(folder) => match quorate::manual::write_pages(&folder) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
                 eprintln!("quorate manual: can't write to {}: {error}", folder.display());

@@ -11,14 +11,14 @@ mod table;
 use quorate_topology::recovery::Copy;
 use quorate_topology::{Info, Journal, JournalKind, ReadOnly, Watched, part};
 
-pub use endpoint::{Told, start};
+pub(crate) use endpoint::{Told, start};
 
 use self::encoder::Encoder;
 use self::table::{FIELDS, Field};
 
 /// The format of the page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Format {
+enum Format {
     /// `application/openmetrics-text; version=1.0.0`
     Open,
     /// `text/plain; version=0.0.4`
@@ -27,17 +27,17 @@ pub enum Format {
 
 /// The replies from which the page is made.
 #[derive(Debug, Default)]
-pub struct Said {
+pub(crate) struct Said {
     /// The reply to INFO ALL.
-    pub info: Info,
+    pub(crate) info: Info,
     /// The reply to CLUSTER INFO. None if the server is no cluster node.
-    pub cluster: Option<Info>,
+    pub(crate) cluster: Option<Info>,
     /// The primaries that a Sentinel watches; empty for a server.
-    pub watched: Vec<Watched>,
+    pub(crate) watched: Vec<Watched>,
 }
 
 /// Writes all metrics.
-pub fn page(said: &Said, format: Format) -> String {
+fn page(said: &Said, format: Format) -> String {
     let mut page = Encoder::new(format);
     let info = &said.info;
     page.gauge("redis_up", "1 if the process reports its state.").sample(&[], 1.0);

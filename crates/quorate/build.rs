@@ -1,6 +1,6 @@
 //! Finds the commit and the profile that `quorate --version` names.
 //!
-//! Cargo recompiles the server after each run of this script. So the script watches the program's sources, and not git's files:
+//! Cargo recompiles this package after each run of this script. So the script watches the program's sources, and not git's files:
 //! a commit alone, or a change of the manual or the outside tests, rebuilds nothing. The program then keeps the name of the commit
 //! at which these sources were compiled.
 
@@ -17,7 +17,7 @@ fn main() {
     for source in &sources {
         println!("cargo::rerun-if-changed={}", source.display());
     }
-    // Cargo names only the profile from which this one inherits.
+    // Cargo names only the profile from which this one inherits. So this package must have level 3 in `dist`, and not in `release`.
     let profile = match (std::env::var("PROFILE").as_deref(), std::env::var("OPT_LEVEL").as_deref()) {
         (Ok("release"), Ok("3")) => "dist",
         (Ok("release"), _) => "release",

@@ -1,4 +1,6 @@
-//! Serves HTTP/1.1. Probes share these ports with everybody, so no other connection may make a new one wait.
+//! Serves HTTP/1.1, for the metrics of a server and for the dashboard.
+//!
+//! Probes share these ports with everybody, so no other connection may make a new one wait.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -19,12 +21,13 @@ use tokio::task::{JoinHandle, LocalSet};
 /// Connections that the kernel keeps until they are accepted.
 const BACKLOG: i32 = 1024;
 /// The time limit for the headers of a request, and for its body. A slower client would only hold its connection.
-pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
+/// The content type of plain text.
+pub const TEXT: &str = "text/plain; charset=utf-8";
 
 /// Listens without blocking. `::` stands for all addresses of both families, also on a system without IPv6.
-pub(crate) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let is_all = address.ip() == Ipv6Addr::UNSPECIFIED;
     let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
@@ -42,7 +45,7 @@ pub(crate) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Binds `address`, and runs `serve` on a thread of its own. Returns the address, because port 0 picks any free port.
-pub(crate) fn spawn(
+pub fn spawn(
     name: &str,
     address: SocketAddr,
     serve: impl AsyncFnOnce(tokio::net::TcpListener) + Send + 'static,
@@ -64,7 +67,7 @@ pub(crate) fn spawn(
 
 /// Accepts connections forever, and answers their requests. A connection beyond `limit` closes an older one. Each has a buffer of at
 /// most `buffer` bytes.
-pub(crate) async fn serve<B: Body<Error = Infallible> + 'static>(
+pub async fn serve<B: Body<Error = Infallible> + 'static>(
     listener: tokio::net::TcpListener,
     limit: usize,
     buffer: usize,
@@ -104,7 +107,7 @@ pub(crate) async fn serve<B: Body<Error = Infallible> + 'static>(
 }
 
 /// A response with this status and content type.
-pub(crate) fn response<B>(status: StatusCode, kind: &'static str, body: B) -> Response<B> {
+pub fn response<B>(status: StatusCode, kind: &'static str, body: B) -> Response<B> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));

@@ -11,13 +11,13 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::header::{self, HeaderMap, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
+use quorate_http::TEXT;
 use quorate_topology::{Info, Refusal};
 
 use super::{Format, Said, page};
-use crate::listener::{self, TEXT};
 
 /// Returns the current state, or None if it is unavailable. It is called for each request on the endpoint's thread, and blocks it.
-pub type Told = dyn Fn() -> Option<Said> + Send + Sync;
+pub(crate) type Told = dyn Fn() -> Option<Said> + Send + Sync;
 
 /// The number of simultaneous connections.
 const CONNECTIONS: usize = 16;
@@ -26,10 +26,10 @@ const CONNECTIONS: usize = 16;
 ///
 /// # Errors
 /// The address can't be bound, or the thread can't be started.
-pub fn start(address: SocketAddr, told: Arc<Told>) -> io::Result<SocketAddr> {
+pub(crate) fn start(address: SocketAddr, told: Arc<Told>) -> io::Result<SocketAddr> {
     let answer = async move |request| answer(&request, &*told);
-    listener::spawn("metrics", address, async move |socket| {
-        listener::serve(socket, CONNECTIONS, 16 << 10, answer).await
+    quorate_http::spawn("metrics", address, async move |socket| {
+        quorate_http::serve(socket, CONNECTIONS, 16 << 10, answer).await
     })
 }
 
@@ -52,7 +52,7 @@ fn answer<B>(request: &Request<B>, told: &Told) -> Response<Full<Bytes>> {
         _ => Ok((StatusCode::NOT_FOUND, TEXT, "Metrics are at /metrics.\n".to_owned())),
     };
     let (status, kind, text) = answer.unwrap_or_else(|why| (StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{why}\n")));
-    let mut response = listener::response(status, kind, Full::new(Bytes::from(text)));
+    let mut response = quorate_http::response(status, kind, Full::new(Bytes::from(text)));
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }

@@ -3,7 +3,7 @@
 use clap::{Arg, Command};
 
 use super::{head, row};
-use crate::program::manual;
+use crate::manual;
 
 const INTRODUCTION: &str = "# The command line
 
