@@ -129,3 +129,4 @@ mod tracking;
 mod tutorials;
 mod unapplied;
 mod unloaded_snapshot;
+mod valgrind;

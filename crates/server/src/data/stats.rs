@@ -203,8 +203,7 @@ impl Traffic {
 /// The most error codes to count separately, because a script can invent codes. All others count as one.
 const MOST_ERROR_CODES: usize = 128;
 
-/// CPU time of the calling thread, in nanoseconds. Rustix can't be used for it: valgrind hides the vDSO, and the search
-/// for that crashes then.
+/// CPU time of the calling thread, in nanoseconds.
 fn thread_cpu_nanos() -> i64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `time` is valid for writes. The clock exists on every Linux, so the call can't fail.
