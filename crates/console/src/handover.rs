@@ -166,13 +166,19 @@ impl<'a> Handover<'a> {
         }
     }
 
+    async fn has_slots(&mut self) -> Result<bool> {
+        let (_, slots) = self.shard().await?;
+        Ok(slots > 0)
+    }
+
     async fn run(&mut self) -> Result<()> {
         let mut state = self.look().await?;
         while state.failover != FailoverState::None {
             self.wait_for("the end of another failover", LOOK_PAUSE).await;
             state = self.look().await?;
         }
-        if state.follows.is_some() || (state.is_cluster_node && self.shard().await?.1 == 0) {
+        let is_replica = state.follows.is_some();
+        if is_replica || (state.is_cluster_node && !self.has_slots().await?) {
             (self.tell)(&format!("{} has nothing to hand over: it can be stopped", self.old));
             return Ok(());
         }

@@ -79,7 +79,7 @@ fn said(topology: &Topology, node: &Node, facts: &Facts) -> Value {
             (Some(topology.known_as(of).to_string()), Some(is_linked), Some(is_syncing))
         }
     };
-    let lag = topology.lag(&node.address);
+    let (lag_bytes, lag_seconds) = topology.lag(&node.address).unzip();
     let load = &facts.load;
     json!({
         "make": make(facts.make),
@@ -96,8 +96,8 @@ fn said(topology: &Topology, node: &Node, facts: &Facts) -> Value {
         "run_id": facts.run_id,
         "uptime": facts.uptime,
         "offset": facts.offset,
-        "lag_bytes": lag.map(|lag| lag.0),
-        "lag_seconds": lag.map(|lag| lag.1),
+        "lag_bytes": lag_bytes,
+        "lag_seconds": lag_seconds,
         "sync_members": facts.sync_members,
         "sync_lagging": facts.sync_lagging,
         "complaints": facts.complaints,

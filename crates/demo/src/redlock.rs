@@ -123,14 +123,21 @@ pub(crate) fn show(options: &RedlockOptions) -> Result<u64> {
     story.end()
 }
 
+/// A finished part of the story.
+struct Part {
+    name: String,
+    length: Duration,
+    /// The time that each acquisition took.
+    waits: Vec<Duration>,
+}
+
 struct Story {
     nodes: Vec<Node>,
     shared: Arc<Shared>,
     screen: Screen,
     runtime: tokio::runtime::Runtime,
     contenders: Vec<tokio::task::JoinHandle<Result<()>>>,
-    /// For each part: its name, its length, and the time that each acquisition took.
-    parts: Vec<(String, Duration, Vec<Duration>)>,
+    parts: Vec<Part>,
     /// Whether the servers are Quorate, which knows `--lock-quarantine`.
     is_ours: bool,
     _local: Local,
@@ -203,7 +210,7 @@ impl Story {
         })?;
         let waits = std::mem::take(&mut self.shared.tally.lock().waits);
         ensure!(!waits.is_empty(), "no contender got the lock while {part}");
-        self.parts.push((part.to_owned(), began.elapsed(), waits));
+        self.parts.push(Part { name: part.to_owned(), length: began.elapsed(), waits });
         Ok(())
     }
 
@@ -233,11 +240,11 @@ impl Story {
         self.screen.tell();
         println!("\nLock rate, and waiting time of the eight contenders (in order of arrival)\n");
         println!("  {:<32} {:>8} {:>10} {:>10} {:>10}", "while", "locks/s", "median", "p99", "longest");
-        for (part, time, waits) in &mut self.parts {
+        for Part { name, length, waits } in &mut self.parts {
             waits.sort_unstable();
             let at = |percent: usize| format!("{:.1} ms", waits[(waits.len() - 1) * percent / 100].as_secs_f64() * 1e3);
-            let rate = waits.len() as f64 / time.as_secs_f64();
-            println!("  {part:<32} {rate:>8.0} {:>10} {:>10} {:>10}", at(50), at(99), at(100));
+            let rate = waits.len() as f64 / length.as_secs_f64();
+            println!("  {name:<32} {rate:>8.0} {:>10} {:>10} {:>10}", at(50), at(99), at(100));
         }
         let lost = made.abs_diff(number);
         for violation in tally.violations.iter().take(10) {

@@ -47,8 +47,13 @@ struct Story {
     writer: Writer,
     screen: Screen,
     local: Local,
-    /// The time of the last display, and the number of acknowledged writes then.
-    pace: (Instant, u64),
+    last_display: WriteCount,
+}
+
+/// The number of acknowledged writes at an instant.
+struct WriteCount {
+    at: Instant,
+    acknowledged: u64,
 }
 
 impl Story {
@@ -63,7 +68,7 @@ impl Story {
         let mut nodes = local.nodes(local.plan.servers());
         let port = local.plan.port;
         screen.event(format!("a primary runs on port {port} of 127.0.0.1, and its two replicas are in sync"));
-        let pace = (Instant::now(), 0);
+        let last_display = WriteCount { at: Instant::now(), acknowledged: 0 };
         // Acknowledged writes are safe only once the replicas receive them.
         interrupt::until("both replicas hold a first write", || {
             nodes[0].order(&["SET", "demo:first", "0"])?;
@@ -72,7 +77,7 @@ impl Story {
         screen.event("a first write is on both replicas (WAIT 2)");
         let writer = Writer::start(nodes[0].address());
         screen.event("a client writes numbered values, and notes which are acknowledged");
-        Ok(Story { nodes, writer, screen, local, pace })
+        Ok(Story { nodes, writer, screen, local, last_display })
     }
 
     /// Repeats `ask` until it returns a value, and shows the state meanwhile.
@@ -194,8 +199,9 @@ impl Story {
         let mut lines: Vec<String> =
             (0..views.len()).map(|index| self.describe(index, views[index].as_ref(), head)).collect();
         let now = Instant::now();
-        let rate = (acknowledged - self.pace.1) as f64 / now.duration_since(self.pace.0).as_secs_f64().max(0.001);
-        self.pace = (now, acknowledged);
+        let seconds = now.duration_since(self.last_display.at).as_secs_f64().max(0.001);
+        let rate = (acknowledged - self.last_display.acknowledged) as f64 / seconds;
+        self.last_display = WriteCount { at: now, acknowledged };
         lines.push(format!("{acknowledged} writes acknowledged, {rate:.0} a second"));
         self.screen.state(&lines);
     }

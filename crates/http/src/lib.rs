@@ -65,6 +65,12 @@ pub fn spawn(
     Ok(place)
 }
 
+struct Connection {
+    task: JoinHandle<hyper::Result<()>>,
+    /// Whether a request has arrived.
+    has_asked: Rc<Cell<bool>>,
+}
+
 /// Accepts connections forever, and answers their requests. A connection beyond `limit` closes an older one. Each has a buffer of at
 /// most `buffer` bytes.
 pub async fn serve<B: Body<Error = Infallible> + 'static>(
@@ -76,7 +82,7 @@ pub async fn serve<B: Body<Error = Infallible> + 'static>(
     let answer = Rc::new(answer);
     let mut server = hyper::server::conn::http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT).max_buf_size(buffer);
-    let mut open: Vec<(JoinHandle<_>, Rc<Cell<bool>>)> = Vec::new();
+    let mut open: Vec<Connection> = Vec::new();
     let accept = async {
         loop {
             let Ok((stream, _)) = listener.accept().await else {
@@ -84,10 +90,10 @@ pub async fn serve<B: Body<Error = Infallible> + 'static>(
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             };
-            open.retain(|(task, _)| !task.is_finished());
+            open.retain(|connection| !connection.task.is_finished());
             if open.len() >= limit {
-                let have_asked: Vec<bool> = open.iter().map(|(_, has_asked)| has_asked.get()).collect();
-                open.remove(which_to_close(&have_asked)).0.abort();
+                let have_asked: Vec<bool> = open.iter().map(|connection| connection.has_asked.get()).collect();
+                open.remove(which_to_close(&have_asked)).task.abort();
             }
             let has_asked = Rc::<Cell<bool>>::default();
             let flag = Rc::clone(&has_asked);
@@ -98,7 +104,8 @@ pub async fn serve<B: Body<Error = Infallible> + 'static>(
                 async move { Ok::<_, Infallible>(answer(request).await) }
             });
             // Clients may disconnect at any time, so the outcome doesn't matter.
-            open.push((tokio::task::spawn_local(server.serve_connection(TokioIo::new(stream), service)), has_asked));
+            let task = tokio::task::spawn_local(server.serve_connection(TokioIo::new(stream), service));
+            open.push(Connection { task, has_asked });
             // A request that has arrived gets its answer before a burst of connections can close it.
             tokio::task::yield_now().await;
         }

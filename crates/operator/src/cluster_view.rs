@@ -37,13 +37,20 @@ pub(crate) struct Member {
     pub(crate) is_witness: bool,
 }
 
+/// A node that others know and we can't reach.
+pub(crate) struct Unreachable {
+    pub(crate) id: NodeId,
+    /// Its address, as text for messages.
+    pub(crate) place: String,
+    pub(crate) why: String,
+}
+
 pub(crate) struct ClusterView {
     /// The node that has named the others.
     pub(crate) entry: SocketAddr,
     /// The nodes that we reach, by address.
     pub(crate) members: Vec<Member>,
-    /// Nodes that others know and we can't reach: name, address and reason.
-    pub(crate) unreachable: Vec<(NodeId, String, String)>,
+    pub(crate) unreachable: Vec<Unreachable>,
     pub(crate) credentials: Credentials,
 }
 
@@ -85,17 +92,18 @@ impl Member {
     /// Connects to a node that another one describes.
     ///
     /// # Errors
-    /// It can't be reached. The error has its name, its address and the reason.
-    fn reach(line: &SavedNode, credentials: &Credentials) -> Result<Member, (NodeId, String, String)> {
+    /// It can't be reached.
+    fn reach(line: &SavedNode, credentials: &Credentials) -> Result<Member, Unreachable> {
+        let unreachable = |place: String, why: String| Unreachable { id: line.id, place, why };
         let Some(place) = place(line) else {
-            return Err((line.id, "an unknown address".into(), "no address in CLUSTER NODES".into()));
+            return Err(unreachable("an unknown address".into(), "no address in CLUSTER NODES".into()));
         };
         let reached = address(&place).and_then(|address| Member::connect(address, credentials));
         match reached {
             // The ID of a node in handshake is made up.
             Ok((member, _)) if member.id() == line.id || line.flags.any(NodeFlags::HANDSHAKE) => Ok(member),
-            Ok((member, _)) => Err((line.id, place, format!("node {} has its address now", member.id()))),
-            Err(error) => Err((line.id, place, format!("{error:#}"))),
+            Ok((member, _)) => Err(unreachable(place, format!("node {} has its address now", member.id()))),
+            Err(error) => Err(unreachable(place, format!("{error:#}"))),
         }
     }
 }
@@ -202,11 +210,10 @@ impl ClusterView {
     /// Finds a node that we can't reach by the beginning of its name, or by its address.
     pub(crate) fn named_unreachable(&self, name: &str) -> Option<NodeId> {
         let by_address = address(name).ok().map(|address| address.to_string());
-        let is_it = |(id, place, _): &&(NodeId, String, String)| {
-            id.to_string().starts_with(name) || Some(place) == by_address.as_ref()
-        };
-        match self.unreachable.iter().filter(is_it).collect::<Vec<_>>()[..] {
-            [(id, ..)] => Some(*id),
+        let is_named =
+            |node: &&Unreachable| node.id.to_string().starts_with(name) || Some(&node.place) == by_address.as_ref();
+        match self.unreachable.iter().filter(is_named).collect::<Vec<_>>()[..] {
+            [node] => Some(node.id),
             _ => None,
         }
     }

@@ -76,8 +76,8 @@ impl Inventory {
     fn of(cluster: &mut ClusterView) -> Result<Inventory> {
         let nodes = cluster.members.iter_mut().map(Survivor::of).collect::<Result<Vec<_>>>()?;
         let address = |id: NodeId| {
-            let found = cluster.unreachable.iter().find(|(gone, ..)| *gone == id);
-            found.map_or_else(|| "an unknown address".to_owned(), |(_, place, _)| place.clone())
+            let found = cluster.unreachable.iter().find(|node| node.id == id);
+            found.map_or_else(|| "an unknown address".to_owned(), |node| node.place.clone())
         };
         let describe = |(id, slots): (NodeId, Slots)| LostPrimary {
             id: id.to_string(),
@@ -224,7 +224,7 @@ pub(crate) fn run(entry: SocketAddr, credentials: &Credentials, options: &Option
     let has_majority = state.has_majority(&inventory, cluster.unreachable.len());
     // A takeover moves the vote of a primary to its replica, but no other vote. A primary may also wait for a lost replica.
     let forgets = !state.is_ok && (inventory.lost.is_empty() || (state.has_slotless_voters && !has_majority));
-    let gone: Vec<NodeId> = cluster.unreachable.iter().filter(|_| forgets).map(|(id, ..)| *id).collect();
+    let gone: Vec<NodeId> = cluster.unreachable.iter().filter(|_| forgets).map(|node| node.id).collect();
     for id in &gone {
         cluster.ensure_down(*id)?;
     }
@@ -257,14 +257,14 @@ pub(crate) fn run(entry: SocketAddr, credentials: &Credentials, options: &Option
     }
     await_work(&mut cluster)?;
     durable::force(&mut cluster)?;
-    cluster.unreachable.retain(|(id, ..)| !gone.contains(id));
+    cluster.unreachable.retain(|node| !gone.contains(&node.id));
     print!("[OK] The cluster works again.");
     match cluster.unreachable.is_empty() {
         true => println!(),
         false => println!(" Remove nodes that won't come back with quorate cluster forget:"),
     }
-    for (id, place, _) in &cluster.unreachable {
-        println!("{id} {place}");
+    for node in &cluster.unreachable {
+        println!("{} {}", node.id, node.place);
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use anyhow::Result;
 use quorate_cluster::{SLOTS, Slots};
 use serde::Serialize;
 
-use crate::cluster_view::{ClusterView, Member};
+use crate::cluster_view::{ClusterView, Member, Unreachable};
 
 /// The problems of the cluster, as texts for people.
 pub(crate) fn problems(cluster: &ClusterView) -> Vec<String> {
@@ -24,7 +24,7 @@ pub(crate) fn problems(cluster: &ClusterView) -> Vec<String> {
     if !uncovered.is_empty() {
         problems.push(format!("Not all {SLOTS} slots are covered by nodes: {}", ranges(&uncovered)));
     }
-    for (id, place, why) in &cluster.unreachable {
+    for Unreachable { id, place, why } in &cluster.unreachable {
         problems.push(format!("Node {id} at {place} can't be reached: {why}"));
     }
     problems

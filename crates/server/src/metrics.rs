@@ -113,9 +113,12 @@ fn fixed(info: &Info, fields: &[Field], labels: &[(&str, &str)], page: &mut Enco
     }
 }
 
+/// The name and the value of a label.
+type Label<'a> = (&'a str, &'a str);
+
 /// Writes a family for each part of values such as `calls=3,usec=6`. Each value comes with its labels.
 fn parts<'a, const N: usize>(
-    values: impl Iterator<Item = ([(&'a str, &'a str); N], &'a str)>,
+    values: impl Iterator<Item = ([Label<'a>; N], &'a str)>,
     fields: &[Field],
     page: &mut Encoder,
 ) {

@@ -29,9 +29,23 @@ const UNKNOWN: Sample = [f32::NAN; FIGURES.len()];
 /// The number of samples for which the last one may stand.
 const BRIDGED: usize = 3;
 
-/// The name of a range, the time of a sample in milliseconds, and the number of samples.
-const RANGES: [(&str, i64, usize); 5] =
-    [("5m", 1000, 300), ("1h", 10_000, 360), ("6h", 60_000, 360), ("24h", 240_000, 360), ("7d", 1_800_000, 336)];
+/// A range of time that the page offers.
+struct RangeSpec {
+    name: &'static str,
+    /// The time of a sample, in milliseconds.
+    period: i64,
+    /// The number of samples to keep.
+    samples: usize,
+}
+
+/// The shortest range comes first.
+const RANGES: [RangeSpec; 5] = [
+    RangeSpec { name: "5m", period: 1000, samples: 300 },
+    RangeSpec { name: "1h", period: 10_000, samples: 360 },
+    RangeSpec { name: "6h", period: 60_000, samples: 360 },
+    RangeSpec { name: "24h", period: 240_000, samples: 360 },
+    RangeSpec { name: "7d", period: 1_800_000, samples: 336 },
+];
 
 /// The figures of a node in one range.
 #[derive(Debug, Default)]
@@ -88,9 +102,9 @@ impl Figures {
     /// Takes the present figures of all nodes, once a second.
     pub(super) fn add(&mut self, now: UnixMs, topology: &Topology) {
         self.totals.retain(|address, _| topology.nodes.contains_key(address));
-        for (range, (_, period, most)) in self.ranges.iter_mut().zip(RANGES) {
+        for (range, spec) in self.ranges.iter_mut().zip(RANGES) {
             range.nodes.retain(|address, _| topology.nodes.contains_key(address));
-            range.turn(now.0.div_euclid(period), most);
+            range.turn(now.0.div_euclid(spec.period), spec.samples);
         }
         for (node, facts) in topology.live().filter(|(_, facts)| facts.holds_data()) {
             let last = self.totals.insert(node.address.clone(), facts.totals);
@@ -109,8 +123,8 @@ impl Figures {
 
     /// The figures of one node, or of all together. None if the range is unknown.
     pub(super) fn json(&self, range: &str, node: Option<&Address>) -> Option<Value> {
-        let index = RANGES.iter().position(|(name, ..)| *name == range)?;
-        let (_, period, most) = RANGES[index];
+        let index = RANGES.iter().position(|spec| spec.name == range)?;
+        let spec = &RANGES[index];
         let range = &self.ranges[index];
         let (past, open) = match node {
             None => (Some(&range.all), together(&range.nodes)),
@@ -120,10 +134,10 @@ impl Figures {
             }
         };
         // The open sample of the shortest range is too short for a rate.
-        let open = (period > RANGES[0].1).then_some(open);
+        let open = (spec.period > RANGES[0].period).then_some(open);
         let samples: Vec<&Sample> = past.into_iter().flatten().chain(&open).collect();
-        let end = (range.open + i64::from(open.is_some())) * period;
-        let mut answer = json!({ "period": period, "samples": most, "end": end });
+        let end = (range.open + i64::from(open.is_some())) * spec.period;
+        let mut answer = json!({ "period": spec.period, "samples": spec.samples, "end": end });
         for (index, name) in FIGURES.iter().enumerate() {
             answer[*name] = samples.iter().map(|sample| number(sample[index])).collect();
         }

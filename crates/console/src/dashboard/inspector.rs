@@ -83,12 +83,8 @@ impl<'a> Inquiry<'a> {
         Ok(session)
     }
 
-    /// Observes several nodes at once. Returns the replies that `ask` gets, and the problems of the other nodes.
-    async fn survey(
-        &self,
-        nodes: Vec<Address>,
-        ask: impl AsyncFn(&mut Session) -> Result<Reply, String>,
-    ) -> (Vec<(Address, Reply)>, Vec<String>) {
+    /// Observes several nodes at once, and lets `ask` question each.
+    async fn survey(&self, nodes: Vec<Address>, ask: impl AsyncFn(&mut Session) -> Result<Reply, String>) -> Survey {
         let visit = async |address: &Address| ask(&mut self.observe(address).await?).await;
         let answers = join_all(nodes.iter().map(visit)).await;
         let mut replies = Vec::new();
@@ -99,7 +95,7 @@ impl<'a> Inquiry<'a> {
                 Err(problem) => problems.push(problem),
             }
         }
-        (replies, problems)
+        Survey { replies, problems }
     }
 
     /// Connects to the node that the request names, and selects the database that it names. An empty name stands for a plain port.
@@ -149,6 +145,13 @@ impl<'a> Inquiry<'a> {
 /// Names the node in the text of an error.
 fn at<E: Display>(address: &Address) -> impl Fn(E) -> String {
     move |error| format!("{address}: {error}")
+}
+
+/// The result of one question to several nodes.
+struct Survey {
+    replies: Vec<(Address, Reply)>,
+    /// The reason for each node that gave no reply.
+    problems: Vec<String>,
 }
 
 /// A connection to a node. Its errors name the node.

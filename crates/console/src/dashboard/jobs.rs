@@ -54,11 +54,17 @@ struct Job {
     complete: CompletePlan,
     /// The number of steps that are done.
     done: usize,
-    /// The progress of the current step: parts done, and all parts.
-    part: (usize, usize),
+    progress: StepProgress,
     /// A note about the current step; may be empty.
     note: String,
     outcome: Option<Result<(), String>>,
+}
+
+/// The parts of the current step, such as slots or nodes. Both are 0 if the step has no parts.
+#[derive(Clone, Copy, Default)]
+struct StepProgress {
+    done: usize,
+    total: usize,
 }
 
 /// The jobs, oldest first. Only the last one can be running. Each change wakes the loop of the dashboard.
@@ -70,9 +76,9 @@ impl JobList {
         self.0.send_modify(|jobs| change(jobs.last_mut().expect("a job is listed before it runs")));
     }
 
-    fn report(&self, part: (usize, usize), note: &str) {
+    fn report(&self, progress: StepProgress, note: &str) {
         self.change_running(|job| {
-            job.part = part;
+            job.progress = progress;
             job.note = note.to_owned();
         });
     }
@@ -80,7 +86,7 @@ impl JobList {
     fn finish_step(&self) {
         self.change_running(|job| {
             job.done += 1;
-            job.part = (0, 0);
+            job.progress = StepProgress::default();
             job.note = String::new();
         });
     }
@@ -123,7 +129,13 @@ impl Jobs {
             return Err("another action is running; confirm again when it has ended".to_owned());
         }
         let complete = self.plans.borrow_mut().remove(index);
-        let job = Job { complete: complete.clone(), done: 0, part: (0, 0), note: String::new(), outcome: None };
+        let job = Job {
+            complete: complete.clone(),
+            done: 0,
+            progress: StepProgress::default(),
+            note: String::new(),
+            outcome: None,
+        };
         self.list.0.send_modify(|jobs| push_within(JOBS, jobs, job));
         let list = self.list.clone();
         let mut connect_options = self.connect_options.clone();
@@ -153,7 +165,7 @@ impl Jobs {
                 "title": job.complete.plan.title,
                 "steps": job.complete.texts(),
                 "done": job.done,
-                "part": [job.part.0, job.part.1],
+                "part": [job.progress.done, job.progress.total],
                 "note": job.note,
                 "state": match &job.outcome {
                     None => "running",
@@ -222,13 +234,13 @@ async fn perform(complete: CompletePlan, connect_options: &ConnectOptions, list:
     for step in complete.moves {
         let shared = list.clone();
         let slots = step.slots;
-        let mut on_progress = move |done, note: &str| shared.report((done, slots), note);
+        let mut on_progress = move |done, note: &str| shared.report(StepProgress { done, total: slots }, note);
         blocking(connect_options, move |credentials| step.carry_out(credentials, &mut on_progress)).await?;
         list.finish_step();
     }
     for step in &complete.plan.steps {
         if let Some(primary) = &complete.plan.hands_over {
-            let tell = |line: &str| list.report((0, 0), line);
+            let tell = |line: &str| list.report(StepProgress::default(), line);
             handover::replace(primary, connect_options, HANDOVER_LIMIT, &tell, std::future::pending()).await?;
         } else {
             send(step, connect_options).await?;
@@ -277,7 +289,7 @@ async fn await_effect(effect: &Effect, connect_options: &ConnectOptions, list: &
             bail!("the command was accepted, but not all nodes saw its effect within 60 s. {last}");
         }
         let all = effect.seen_by.len();
-        list.report((all - unaware.len(), all), "waiting until all nodes see it");
+        list.report(StepProgress { done: all - unaware.len(), total: all }, "waiting until all nodes see it");
         sleep(RETRY_PAUSE).await;
     }
 }

@@ -261,7 +261,8 @@ fn is_over(state: &str) -> bool {
 fn stat(pid: i32) -> Option<(String, u64)> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The fields before this are the PID and the name, which may contain any character.
-    let mut fields = text.rsplit_once(')')?.1.split_whitespace();
+    let (_, after_name) = text.rsplit_once(')')?;
+    let mut fields = after_name.split_whitespace();
     Some((fields.next()?.to_owned(), fields.nth(18)?.parse().ok()?))
 }
 

@@ -60,7 +60,7 @@ pub(super) async fn resize(order: Resize) -> Result<u8> {
     let (Resize::Add { common, .. } | Resize::Remove { common, .. }) = &order;
     let within = Duration::from_secs(common.within);
     let mut deployment = Deployment::open(&common.folder.dir)?;
-    let before = deployment.explore(within, Explorer::is_settled).await.1;
+    let (_, before) = deployment.explore(within, Explorer::is_settled).await;
     match &order {
         Resize::Add { nodes, .. } => add(&mut deployment, *nodes, &before, within).await?,
         Resize::Remove { node, .. } => remove(&mut deployment, node, &before, within).await?,

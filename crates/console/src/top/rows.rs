@@ -33,9 +33,8 @@ pub(super) fn rows(topology: &Topology, sort: Sort, is_reversed: bool, filter: &
     let fits = |address: &Address| filter.is_empty() || text(topology, address).contains(&filter.to_lowercase());
     if sort == Sort::Topology {
         let mut rows = Vec::new();
-        for (title, nodes) in groups(topology) {
-            let nodes = nodes.into_iter().filter(|(address, _)| fits(address));
-            let mut nodes: Vec<Row> = nodes.map(|(address, depth)| Row::Node { address, depth }).collect();
+        for Section { title, mut nodes } in sections(topology) {
+            nodes.retain(|row| row.address().is_some_and(fits));
             if !nodes.is_empty() {
                 rows.push(Row::Title(title));
                 rows.append(&mut nodes);
@@ -77,36 +76,45 @@ fn key(topology: &Topology, node: &Node, sort: Sort) -> (Reverse<u64>, Address) 
     (Reverse(figure), node.address.clone())
 }
 
-/// The title of each group, and its nodes with their depths.
-fn groups(topology: &Topology) -> Vec<(String, Vec<(Address, usize)>)> {
-    let mut groups: Vec<(String, Vec<_>)> = Vec::new();
+/// A group of nodes under its title.
+struct Section {
+    title: String,
+    nodes: Vec<Row>,
+}
+
+fn sections(topology: &Topology) -> Vec<Section> {
+    let outer = |address| Row::Node { address, depth: 0 };
+    let indented = |address| Row::Node { address, depth: 1 };
+    let mut sections = Vec::new();
     for group in topology.groups() {
         match group {
             Group::Tree { name, branches, sentinels } => {
-                let nodes = branches.into_iter().map(|branch| (branch.address, branch.depth));
-                let watchers = sentinels.into_iter().map(|address| (address, 0));
-                groups.push((name.unwrap_or_else(|| "replication".to_owned()), nodes.chain(watchers).collect()));
+                let title = name.unwrap_or_else(|| "replication".to_owned());
+                let servers =
+                    branches.into_iter().map(|branch| Row::Node { address: branch.address, depth: branch.depth });
+                let sentinels = sentinels.into_iter().map(outer);
+                sections.push(Section { title, nodes: servers.chain(sentinels).collect() });
             }
             Group::Independent { nodes } => {
                 let title = format!("independent, {} grant a lock", nodes.len() / 2 + 1);
-                groups.push((title, nodes.into_iter().map(|address| (address, 0)).collect()));
+                sections.push(Section { title, nodes: nodes.into_iter().map(outer).collect() });
             }
             Group::Cluster { shards } => {
                 for shard in shards {
-                    let primary = shard.primary.into_iter().map(|address| (address, 0));
-                    let nodes = primary.chain(shard.replicas.into_iter().map(|address| (address, 1))).collect();
-                    groups.push((ranges(&shard.slots), nodes));
+                    let primary = shard.primary.into_iter().map(outer);
+                    let replicas = shard.replicas.into_iter().map(indented);
+                    sections.push(Section { title: ranges(&shard.slots), nodes: primary.chain(replicas).collect() });
                 }
             }
         }
     }
-    let placed = BTreeSet::from_iter(groups.iter().flat_map(|(_, nodes)| nodes).map(|(address, _)| address));
+    let placed = BTreeSet::from_iter(sections.iter().flat_map(|section| &section.nodes).filter_map(Row::address));
     let unknown = topology.nodes.values().filter(|node| node.facts.is_none() && !placed.contains(&node.address));
-    let unknown: Vec<(Address, usize)> = unknown.map(|node| (node.address.clone(), 0)).collect();
+    let unknown: Vec<Row> = unknown.map(|node| outer(node.address.clone())).collect();
     if !unknown.is_empty() {
-        groups.push(("unknown".to_owned(), unknown));
+        sections.push(Section { title: "unknown".to_owned(), nodes: unknown });
     }
-    groups
+    sections
 }
 
 #[cfg(test)]

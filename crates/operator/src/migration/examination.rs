@@ -133,10 +133,15 @@ fn keys(node: &mut Node, is_cluster_node: bool, max_keys: u64) -> Found {
     Ok(found)
 }
 
+struct KeysOfType {
+    count: u64,
+    /// The name of the first key that was found.
+    example: Vec<u8>,
+}
+
 /// The keys of the selected database whose types Quorate lacks.
 fn types(node: &mut Node, db: u32, max_keys: u64) -> Found {
-    // For each type, the number of its keys and one of them.
-    let mut lacking: BTreeMap<String, (u64, Vec<u8>)> = BTreeMap::new();
+    let mut lacking: BTreeMap<String, KeysOfType> = BTreeMap::new();
     let mut cursor = "0".to_owned();
     let mut seen = 0;
     let mut found = Vec::new();
@@ -150,7 +155,10 @@ fn types(node: &mut Node, db: u32, max_keys: u64) -> Found {
                 Reply::Error(error) if error.starts_with(b"ASK ") || error.starts_with(b"MOVED ") => {}
                 Reply::Error(error) => bail!("TYPE fails with {}", String::from_utf8_lossy(&error)),
                 kind if TYPES.contains(&text(&kind).as_str()) => {}
-                kind => lacking.entry(text(&kind)).or_insert_with(|| (0, key.bytes().to_vec())).0 += 1,
+                kind => {
+                    let first = || KeysOfType { count: 0, example: key.bytes().to_vec() };
+                    lacking.entry(text(&kind)).or_insert_with(first).count += 1;
+                }
             }
         }
         cursor = text(next);
@@ -163,8 +171,8 @@ fn types(node: &mut Node, db: u32, max_keys: u64) -> Found {
             break;
         }
     }
-    for (kind, (count, key)) in lacking {
-        let key = key[..key.len().min(SHOWN)].escape_ascii();
+    for (kind, KeysOfType { count, example }) in lacking {
+        let key = example[..example.len().min(SHOWN)].escape_ascii();
         let (keys, have) = if count == 1 { ("key", "has") } else { ("keys", "have") };
         let text =
             format!("Quorate lacks the type {kind}, which {count} {keys} of database {db} {have}, such as '{key}'");

@@ -14,16 +14,26 @@ const ELECTION_WAIT: Duration = Duration::from_secs(3);
 /// The primaries with slots that may not lead their sync set. A primary is left out if one of its replicas has more data, because
 /// that replica takes over when the cluster works.
 fn waiting(cluster: &mut ClusterView) -> Result<Vec<NodeId>> {
+    struct State {
+        id: NodeId,
+        primary: Option<NodeId>,
+        offset: Option<u64>,
+        waits: bool,
+    }
+
     let mut states = Vec::new();
     for member in &mut cluster.members {
         let info = member.node.info("INFO replication")?;
         let offset = info.parsed::<u64>("master_repl_offset");
-        let waits = matches!(info.get("sync_repl_wait_reason"), Some("no_majority" | "incomplete" | "needs_replica"));
-        states.push((member.id(), member.reported.primary, offset, waits && !member.reported.slots.is_empty()));
+        let has_reason =
+            matches!(info.get("sync_repl_wait_reason"), Some("no_majority" | "incomplete" | "needs_replica"));
+        let waits = has_reason && !member.reported.slots.is_empty();
+        states.push(State { id: member.id(), primary: member.reported.primary, offset, waits });
     }
-    let is_outdone = |id, offset| states.iter().any(|(_, primary, other, _)| *primary == Some(id) && *other > offset);
-    let waiting = states.iter().filter(|(id, _, offset, waits)| *waits && !is_outdone(*id, *offset));
-    Ok(waiting.map(|state| state.0).collect())
+    let is_outdone =
+        |node: &State| states.iter().any(|replica| replica.primary == Some(node.id) && replica.offset > node.offset);
+    let waiting = states.iter().filter(|node| node.waits && !is_outdone(node));
+    Ok(waiting.map(|node| node.id).collect())
 }
 
 /// The primaries that still wait after the time of an election.

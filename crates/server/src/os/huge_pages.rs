@@ -38,27 +38,29 @@ pub fn allow(is_allowed: bool) {
 pub struct HugePages {
     /// Bytes of a huge page; `None` if the kernel does not tell.
     size: Option<u64>,
-    /// Bytes that the kernel could fill, and [`Allocator::retained`] when they were counted.
-    gaps: (u64, u64),
+    /// Bytes that the kernel could fill.
+    gaps: u64,
+    /// [`Allocator::retained`] when the gaps were counted.
+    retained: u64,
     is_allowed: bool,
 }
 
 impl HugePages {
     pub fn ask_kernel() -> HugePages {
         let text = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/hpage_pmd_size").unwrap_or_default();
-        HugePages { size: text.trim().parse().ok(), gaps: (0, 0), is_allowed: false }
+        HugePages { size: text.trim().parse().ok(), gaps: 0, retained: 0, is_allowed: false }
     }
 
     /// Decides by the latest sample. `is_wanted` is false if the configuration forbids huge pages.
     pub fn follow(&mut self, is_wanted: bool, allocator: &Allocator) {
         let size = self.size.filter(|_| is_wanted && allocator.allocated >= SMALL_HEAP);
         let is_allowed = size.is_some_and(|size| {
-            if self.gaps.1 != allocator.retained {
+            if self.retained != allocator.retained {
                 // Of a long range, only the ends share a huge page with data.
-                let gaps = allocator::unused_ranges().map(|(count, bytes)| bytes.min(count * size)).sum();
-                self.gaps = (gaps, allocator.retained);
+                self.gaps = allocator::unused_ranges().map(|(count, bytes)| bytes.min(count * size)).sum();
+                self.retained = allocator.retained;
             }
-            self.gaps.0 <= SMALL_GAPS.max(allocator.allocated / GAPS_PART)
+            self.gaps <= SMALL_GAPS.max(allocator.allocated / GAPS_PART)
         });
         if std::mem::replace(&mut self.is_allowed, is_allowed) != is_allowed {
             allow(is_allowed);

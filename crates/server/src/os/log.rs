@@ -23,18 +23,22 @@ static ROLE: AtomicU8 = AtomicU8::new(b'M');
 /// Empty for standard output. The file is opened for each line, so that log rotation works.
 static FILE: RwLock<String> = RwLock::new(String::new());
 
-type Form = (LogFormat, LogTime);
+#[derive(Clone, Copy)]
+struct Form {
+    format: LogFormat,
+    time: LogTime,
+}
 
-static FORM: RwLock<Form> = RwLock::new((LogFormat::Legacy, LogTime::Legacy));
+static FORM: RwLock<Form> = RwLock::new(Form { format: LogFormat::Legacy, time: LogTime::Legacy });
 
 /// Sets `log-format` and `log-timestamp-format`.
 pub fn set_form(format: LogFormat, time: LogTime) {
-    *FORM.write() = (format, time);
+    *FORM.write() = Form { format, time };
 }
 
 /// Whether the lines are for programs rather than for people.
 pub fn is_for_programs() -> bool {
-    FORM.read().0 != LogFormat::Legacy
+    FORM.read().format != LogFormat::Legacy
 }
 
 /// Sets `loglevel`.
@@ -108,7 +112,8 @@ pub fn write(level: Level, message: &str) {
 }
 
 /// Formats a line, including its line end.
-fn line((format, time_format): Form, now: &ZonedDateTime, role: u8, level: Level, message: &str) -> String {
+fn line(form: Form, now: &ZonedDateTime, role: u8, level: Level, message: &str) -> String {
+    let Form { format, time: time_format } = form;
     let pid = std::process::id();
     let time = if time_format == LogTime::Milliseconds {
         now.timestamp().as_millisecond().to_string()
@@ -217,7 +222,7 @@ mod tests {
                 (LogTime::Legacy, "2023-11-14T22:13:20.123+00:00".into()),
                 (LogTime::Milliseconds, serde_json::json!(1_700_000_000_123_u64)),
             ] {
-                let text = line((LogFormat::Json, time), &now(), b'S', Level::Warning, message);
+                let text = line(Form { format: LogFormat::Json, time }, &now(), b'S', Level::Warning, message);
                 assert_eq!((text.matches('\n').count(), text.ends_with('\n')), (1, true), "{text:?}");
                 let object: serde_json::Value = serde_json::from_str(&text).unwrap();
                 assert_eq!(object["message"], message);
@@ -231,7 +236,8 @@ mod tests {
     #[test]
     fn each_line_of_logfmt_is_one_line_and_its_message_ends_where_the_line_does() {
         for message in HOSTILE {
-            let text = line((LogFormat::Logfmt, LogTime::Iso8601), &now(), b'M', Level::Notice, message);
+            let text =
+                line(Form { format: LogFormat::Logfmt, time: LogTime::Iso8601 }, &now(), b'M', Level::Notice, message);
             let (head, said) = text.split_once(" message=\"").unwrap();
             assert!(
                 head.ends_with("role=primary timestamp=\"2023-11-14T22:13:20.123+00:00\" level=notice"),
@@ -243,7 +249,8 @@ mod tests {
 
     #[test]
     fn the_usual_line_is_that_of_redis() {
-        let text = line((LogFormat::Legacy, LogTime::Legacy), &now(), b'M', Level::Notice, "Ready");
+        let text =
+            line(Form { format: LogFormat::Legacy, time: LogTime::Legacy }, &now(), b'M', Level::Notice, "Ready");
         assert_eq!(text, format!("{}:M 14 Nov 2023 22:13:20.123 * Ready\n", std::process::id()));
     }
 }

@@ -244,10 +244,19 @@ pub const CPU_TIME_LASTS: Duration = Duration::from_millis(1);
 
 /// The CPU time of this process, read at most [`CPU_TIME_LASTS`] ago.
 pub fn recent_cpu_time() -> CpuTime {
-    static LAST: Mutex<Option<(Instant, CpuTime)>> = Mutex::new(None);
+    struct Reading {
+        at: Instant,
+        time: CpuTime,
+    }
+    static LAST: Mutex<Option<Reading>> = Mutex::new(None);
+
     let mut last = LAST.lock();
-    last.take_if(|(at, _)| at.elapsed() >= CPU_TIME_LASTS);
-    last.get_or_insert_with(|| (Instant::now(), cpu_time(false))).1
+    if let Some(reading) = &*last
+        && reading.at.elapsed() < CPU_TIME_LASTS
+    {
+        return reading.time;
+    }
+    last.insert(Reading { at: Instant::now(), time: cpu_time(false) }).time
 }
 
 /// The same, in and outside of the kernel together.

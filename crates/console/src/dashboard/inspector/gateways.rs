@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quorate_topology::Info;
 use serde_json::{Value, json};
 
-use super::{Inquiry, SERVERS};
+use super::{Inquiry, SERVERS, Survey};
 
 /// The name of each figure in the answer, and its field of INFO.
 const FIGURES: [(&str, &str); 5] = [
@@ -22,7 +22,7 @@ pub(super) async fn answer(inquiry: Inquiry<'_>) -> Result<Value, String> {
     // A primary has conflicts and waiting locks also without a plain port of its own.
     let nodes = inquiry.directory.nodes.iter().filter(|(_, known)| known.is_primary || known.plain_ports != [0, 0]);
     let nodes = nodes.map(|(address, _)| address.clone()).take(SERVERS).collect();
-    let (replies, problems) =
+    let Survey { replies, problems } =
         inquiry.survey(nodes, async |node| node.ask(&[b"INFO", b"gateway", b"cluster", b"spanning"]).await).await;
     let mut rows = Vec::new();
     let mut requests = BTreeMap::new();

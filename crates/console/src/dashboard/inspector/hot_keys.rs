@@ -8,7 +8,7 @@ use quorate_topology::Address;
 use serde_json::{Value, json};
 
 use super::escaped::escape;
-use super::{Inquiry, Session};
+use super::{Inquiry, Session, Survey};
 
 /// How long the servers measure.
 const MEASURING_TIME: Duration = Duration::from_secs(2);
@@ -16,7 +16,7 @@ const MEASURING_TIME: Duration = Duration::from_secs(2);
 const KEYS: usize = 20;
 
 pub(super) async fn answer(inquiry: Inquiry<'_>) -> Result<Value, String> {
-    let (reports, problems) = inquiry.survey(inquiry.servers()?, measure).await;
+    let Survey { replies: reports, problems } = inquiry.survey(inquiry.servers()?, measure).await;
     let mut keys = Vec::from_iter(reports.iter().flat_map(|(address, report)| rows(address, report)));
     keys.sort_by_key(|key| std::cmp::Reverse((key["time"].as_i64(), key["bytes"].as_i64())));
     keys.truncate(KEYS);

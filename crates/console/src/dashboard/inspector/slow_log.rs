@@ -4,8 +4,8 @@ use quorate_resp::Reply;
 use quorate_topology::Address;
 use serde_json::{Value, json};
 
-use super::Inquiry;
 use super::escaped::escape;
+use super::{Inquiry, Survey};
 
 /// The number of commands to read from each server, and to show together.
 const COMMANDS: usize = 128;
@@ -14,7 +14,7 @@ const LONGEST: usize = 1000;
 
 pub(super) async fn answer(inquiry: Inquiry<'_>) -> Result<Value, String> {
     let count = COMMANDS.to_string();
-    let (logs, problems) =
+    let Survey { replies: logs, problems } =
         inquiry.survey(inquiry.servers()?, async |node| node.ask(&[b"SLOWLOG", b"GET", count.as_bytes()]).await).await;
     let mut commands = Vec::new();
     for (address, log) in &logs {

@@ -13,8 +13,12 @@ const ELEMENTS: i64 = 100;
 /// The most bytes that a server should send for a piece of a collection. Large elements come in smaller numbers.
 const BUDGET: i64 = 1 << 20;
 
-/// The elements of a piece, and the beginning of the next one.
-type Piece = (Vec<Value>, Option<String>);
+/// The part of a value that one answer holds.
+struct Piece {
+    elements: Vec<Value>,
+    /// The beginning of the next piece; `None` after the last one.
+    next: Option<String>,
+}
 
 pub(super) async fn answer(inquiry: Inquiry<'_>) -> Result<Value, String> {
     let mut node = inquiry.open().await?;
@@ -34,7 +38,7 @@ pub(super) async fn answer(inquiry: Inquiry<'_>) -> Result<Value, String> {
     let memory = memory.integer();
     let count = (BUDGET / (memory.unwrap_or(0) / length.max(1)).max(1)).clamp(1, ELEMENTS);
     let mut value = Source { node, key: &key, from, count };
-    let (elements, next) = match kind.as_str() {
+    let Piece { elements, next } = match kind.as_str() {
         "string" => value.string(length).await?,
         "list" => value.by_index(b"LRANGE", &[], length).await?,
         "zset" => value.by_index(b"ZRANGE", &[b"WITHSCORES"], length).await?,
@@ -87,7 +91,8 @@ impl Source<'_> {
         let reply = self.node.ask(&[b"GETRANGE", self.key, from.to_string().as_bytes(), end.as_bytes()]).await?;
         let piece = whole_characters(reply.bytes());
         let next = from + piece.len() as i64;
-        Ok((vec![json!(escape(piece))], (next < length && !piece.is_empty()).then(|| next.to_string())))
+        let has_more = next < length && !piece.is_empty();
+        Ok(Piece { elements: vec![json!(escape(piece))], next: has_more.then(|| next.to_string()) })
     }
 
     /// Elements that have an order. With options, each element has a second part.
@@ -103,7 +108,7 @@ impl Source<'_> {
             row.insert(0, json!(index));
             Value::from(row)
         });
-        Ok((numbered.collect(), (next < length).then(|| next.to_string())))
+        Ok(Piece { elements: numbered.collect(), next: (next < length).then(|| next.to_string()) })
     }
 
     /// Elements without an order. Each consists of this number of parts.
@@ -114,7 +119,7 @@ impl Source<'_> {
         let [next, found] = reply.items() else { return Err(format!("{}: invalid answer", self.node.address)) };
         let next = next.text();
         let elements = rows(found.items(), parts).into_iter().map(Value::from).collect();
-        Ok((elements, (next != "0").then_some(next)))
+        Ok(Piece { elements, next: (next != "0").then_some(next) })
     }
 
     /// The entries of a stream, each with its ID and its fields.
@@ -131,7 +136,8 @@ impl Source<'_> {
             elements.push(Value::from([vec![json!(escape(id.bytes()))], fields].concat()));
         }
         let last = entries.last().and_then(|entry| entry.items().first()).map(|id| escape(id.bytes()));
-        Ok((elements, last.filter(|_| entries.len() as i64 == self.count)))
+        let is_full = entries.len() as i64 == self.count;
+        Ok(Piece { elements, next: if is_full { last } else { None } })
     }
 }
 
