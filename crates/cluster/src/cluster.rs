@@ -37,6 +37,14 @@ use crate::state::State;
 use crate::timers::{RANDOM_PING_PERIOD, TICK};
 use crate::{Address, DataOrigin, Epoch, NodeId, SavedNode, ShardId, Slots, text};
 
+/// A primary, with the address at which replication reaches it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Followed {
+    node: NodeId,
+    ip: Arc<str>,
+    port: u16,
+}
+
 /// The state machine of a node.
 pub struct Cluster {
     pub(crate) config: Config,
@@ -106,7 +114,7 @@ pub struct Cluster {
     /// Roles or health may have changed since replicas were last counted.
     pub(crate) has_turned: bool,
     /// The primary and its address that replication was told last.
-    following: Option<(NodeId, Arc<str>, u16)>,
+    following: Option<Followed>,
     /// Set by CLUSTER REPLICATE or REJOIN. The next order to follow our primary carries it to replication.
     pub(crate) consent: Option<Consent>,
     /// Other nodes had all data of this one when it left its shard.
@@ -515,14 +523,15 @@ impl Cluster {
     fn follow_or_lead(&mut self) {
         let wanted = self.own_primary().and_then(|primary| {
             let ip = primary.address.ip.clone()?;
-            Some((primary.id, ip, primary.address.port_for(self.config.follows_otherwise)))
+            let port = primary.address.port_for(self.config.follows_otherwise);
+            Some(Followed { node: primary.id, ip, port })
         });
         // While its primary's address is unknown, a replica continues to follow the last known one.
         let given = self.consent.take_if(|_| wanted.is_some());
         if (wanted != self.following || given.is_some()) && (wanted.is_some() || self.myself().is_primary()) {
             self.following.clone_from(&wanted);
             match wanted {
-                Some((node, ip, port)) => {
+                Some(Followed { node, ip, port }) => {
                     let consent = match (given, self.has_foreign_data()) {
                         _ if self.config.has(crate::config::Planted::MovesWithoutConsent) => Consent::None,
                         (Some(given), _) => given,
@@ -666,7 +675,7 @@ impl Cluster {
         let offset = if self.keeps_offset(&status) { self.status.offset } else { status.offset };
         self.status = ReplicaStatus { offset, ..status };
         // While the address of our primary is unknown, replication still follows an earlier one, perhaps of another shard.
-        let is_about_ours = self.following.as_ref().map(|(id, ..)| *id) == self.myself().primary();
+        let is_about_ours = self.following.as_ref().map(|followed| followed.node) == self.myself().primary();
         if ((status.has_history && is_about_ours) || self.myself().is_primary()) && self.data != DataOrigin::Primary {
             self.data = DataOrigin::Primary;
             self.is_conf_dirty = true;

@@ -69,6 +69,13 @@ pub enum Role {
     },
 }
 
+/// A vote that this node has given in an election.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Vote {
+    pub(crate) candidate: NodeId,
+    pub(crate) at: Mono,
+}
+
 impl Role {
     /// The role in a gossip entry, or in a line of nodes.conf.
     pub(crate) fn of(flags: NodeFlags, primary: Option<NodeId>) -> Role {
@@ -188,8 +195,8 @@ pub(crate) struct Node {
     /// Until when its last answer shows that it would not vote for a replica of ours; see `isolation`.
     pub(crate) backs_until: Mono,
     pub(crate) link: Option<Outgoing>,
-    /// When this node last voted for a replica of the node, and for which one.
-    pub(crate) voted: Option<(Mono, NodeId)>,
+    /// Our last vote for a replica of the node.
+    pub(crate) last_vote: Option<Vote>,
     /// Since when the node has had slots but no working replica, although it had one before.
     pub(crate) orphaned_since: Option<Mono>,
 }
@@ -293,7 +300,7 @@ impl Node {
             // The node was elected again, so our last vote to replace it must not delay the next one.
             self.config_epoch = epoch;
             self.claims_heard = false;
-            self.voted = None;
+            self.last_vote = None;
         }
     }
 

@@ -146,7 +146,7 @@ pub(crate) fn create(
     let mut nodes: Vec<Member> =
         addresses.iter().map(|address| empty_node(*address, credentials)).collect::<Result<_>>()?;
     let machines: Vec<String> = addresses.iter().map(|address| address.ip().to_string()).collect();
-    let (leading, following) = placement::roles(&machines, primaries);
+    let placement::Roles { leading, following } = placement::roles(&machines, primaries);
     println!(">>> Performing hash slots allocation on {} nodes...", addresses.len());
     let shares = placement::shares(primaries);
     for ((index, (first, last)), number) in leading.iter().zip(&shares).zip(0..) {

@@ -82,11 +82,13 @@ impl Cluster {
         let mut packets: Vec<(Vec<Extension>, Arc<Packet>)> = Vec::new();
         for id in self.linked(wanted) {
             let names = self.names(&self.nodes[id]);
-            let place = packets.iter().position(|(told, _)| *told == names).unwrap_or_else(|| {
-                packets.push((names.clone(), packet(names)));
-                packets.len() - 1
-            });
-            self.send_packet(id, &packets[place].1);
+            if let Some((_, built)) = packets.iter().find(|(told, _)| *told == names) {
+                self.send_packet(id, built);
+            } else {
+                let built = packet(names.clone());
+                self.send_packet(id, &built);
+                packets.push((names, built));
+            }
         }
     }
 

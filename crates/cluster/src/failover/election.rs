@@ -32,9 +32,9 @@ use quorate_stdx::Mono;
 
 use crate::bus::packet::{Body, Header};
 use crate::cluster::Cluster;
-use crate::config::Config;
+use crate::config::{Config, Planted};
 use crate::event::Event;
-use crate::node::{Node, Role};
+use crate::node::{Node, Role, Vote};
 use crate::timers::{ELECTION_TURN, FIRST_VOTE_WAIT, OFFSET_COMPARISON, OFFSET_WAIT, RANK_DELAY};
 use crate::{Epoch, LinkId, NodeId};
 
@@ -99,25 +99,30 @@ impl Election {
 impl Cluster {
     /// Continues this node's election, or starts one if it is needed.
     pub(crate) fn tend_election(&mut self) {
-        let wanted = self.is_election_wanted();
+        let is_wanted = self.is_election_wanted();
         let now = self.now.mono;
         match self.election.clone() {
             // If the primary is back, the wait ends. But votes that were asked for may still come.
-            Election::Comparing { .. } | Election::Waiting { .. } if !wanted => self.election = Election::default(),
-            Election::Idle { not_before } if wanted && now >= not_before => self.schedule_election(),
+            Election::Comparing { .. } | Election::Waiting { .. } if !is_wanted => self.election = Election::default(),
+            Election::Idle { not_before } if is_wanted && now >= not_before => self.schedule_election(),
             Election::Comparing { since, at, until } if now >= at => self.compare(since, until),
-            Election::Waiting { at, .. } if now >= at => self.ask_for_votes(FIRST_VOTE_WAIT, 0),
+            Election::Waiting { at, .. } if now >= at => self.begin_asking(FIRST_VOTE_WAIT),
             Election::Waiting { at, rank } => self.wait_longer(at, rank),
-            Election::Asking { retry_at: Some(at), timeout, retries, .. } if now >= at => match wanted {
-                true => self.ask_for_votes(timeout, retries + 1),
-                false => self.election = Election::default(),
-            },
-            Election::Asking { since, timeout, .. } if now.since(since) > timeout => {
-                if wanted && timeout * 2 <= self.config.election_timeout() {
-                    return self.ask_for_votes(timeout * 2, 0);
+            Election::Asking { retry_at: Some(at), timeout, retries, .. } if now >= at => {
+                if is_wanted {
+                    self.ask_for_votes(timeout, retries + 1);
+                } else {
+                    self.election = Election::default();
                 }
-                self.announce(Event::ElectionExpired);
-                self.election = Election::Idle { not_before: now + self.config.election_timeout() };
+            }
+            Election::Asking { since, timeout, .. } if now.since(since) > timeout => {
+                let longer_timeout = timeout * 2;
+                if is_wanted && longer_timeout <= self.config.election_timeout() {
+                    self.begin_asking(longer_timeout);
+                } else {
+                    self.announce(Event::ElectionExpired);
+                    self.election = Election::Idle { not_before: now + self.config.election_timeout() };
+                }
             }
             _ => {}
         }
@@ -125,19 +130,24 @@ impl Cluster {
 
     fn is_election_wanted(&self) -> bool {
         let Some(primary) = self.own_primary() else { return false };
-        let by_hand = self.may_start_by_hand();
-        let may = by_hand
-            || (primary.is_failed()
-                && !self.config.no_failover
-                && !self.must_be_patient(primary)
-                && !self.lacks_the_same(primary)
-                && (self.are_our_data_fresh() || self.has_best_copy_left(primary)));
-        may && !primary.slots.is_empty()
+        if primary.slots.is_empty() {
+            return false;
+        }
+        if self.may_start_by_hand() {
+            return true;
+        }
+        if !primary.is_failed() || self.config.no_failover {
+            return false;
+        }
+        if self.must_be_patient(primary) || self.lacks_same_writes(primary) {
+            return false;
+        }
+        self.are_our_data_fresh() || self.has_best_copy_left(primary)
     }
 
     /// Whether this node has only a copy of a primary that has resigned because it lacks acknowledged writes. Its offset may be
     /// the highest, but it could lead no more than that primary.
-    fn lacks_the_same(&self, primary: &Node) -> bool {
+    fn lacks_same_writes(&self, primary: &Node) -> bool {
         let is_copy = self.status.is_durable && self.status.is_linked && !self.has_all_writes();
         is_copy && self.has_resigned(primary) && !primary.has_bad_disk()
     }
@@ -151,14 +161,14 @@ impl Cluster {
         if !self.status.has_data || self.has_foreign_data() {
             return false;
         }
-        let Config { validity_factor: factor, node_timeout, replica_ping_period, .. } = &self.config;
-        if *factor == 0 || self.status.is_linked {
+        let Config { validity_factor, node_timeout, replica_ping_period, .. } = self.config;
+        if validity_factor == 0 || self.status.is_linked {
             return true;
         }
         let Some(linked_at) = self.status.linked_at else { return false };
         // The time that it took to detect the failure does not count.
-        let age = self.now.mono.since(linked_at).saturating_sub(*node_timeout);
-        age <= *replica_ping_period + *node_timeout * *factor
+        let age = self.now.mono.since(linked_at).saturating_sub(node_timeout);
+        age <= replica_ping_period + node_timeout * validity_factor
     }
 
     fn schedule_election(&mut self) {
@@ -171,24 +181,26 @@ impl Cluster {
         let has_reported = |rival: &Node| self.nodes[primary].reports.contains_key(&rival.id);
         let is_best = self.config.is_quick() && rank == 0 && self.rivals(primary).all(has_reported);
         let turn = if by_hand { Duration::ZERO } else { ELECTION_TURN * self.count_failed_before(primary) };
-        let delay = turn + if by_hand || is_alone || is_best { Duration::ZERO } else { OFFSET_COMPARISON };
-        let random = Duration::from_micros(self.rng.below(OFFSET_WAIT.as_micros() as u64));
+        let needs_comparison = !by_hand && !is_alone && !is_best;
+        let delay = if needs_comparison { turn + OFFSET_COMPARISON } else { turn };
+        let jitter = Duration::from_micros(self.rng.below(OFFSET_WAIT.as_micros() as u64));
         let offset = self.status.offset;
         self.announce(Event::ElectionDelayed { delay, rank, offset });
         // The stream has ended by then, so an offset that a rival reports later is final.
         let since = self.nodes[primary].missed_at.unwrap_or(now);
-        self.election = Election::Comparing { since, at: now + delay, until: now + turn + OFFSET_WAIT + random };
+        let until = now + turn + OFFSET_WAIT + jitter;
+        self.election = Election::Comparing { since, at: now + delay, until };
         // The rivals need this node's offset for their comparison.
         self.tell(|node| node.primary() == Some(primary));
         if delay.is_zero() {
-            self.ask_for_votes(FIRST_VOTE_WAIT, 0);
+            self.begin_asking(FIRST_VOTE_WAIT);
         }
     }
 
     /// Number of failed primaries whose IDs precede that of ours.
     fn count_failed_before(&self, primary: NodeId) -> u32 {
-        let have_failed = |node: &&Node| node.leads_shard() && node.is_failed();
-        self.nodes.iter().take_while(|node| node.id < primary).filter(have_failed).count() as u32
+        let earlier_nodes = self.nodes.iter().take_while(|node| node.id < primary);
+        earlier_nodes.filter(|node| node.leads_shard() && node.is_failed()).count() as u32
     }
 
     /// The other replicas that could replace our primary.
@@ -209,12 +221,14 @@ impl Cluster {
         // A rival that we suspect has most likely failed together with the primary.
         let have_all_told = self.rivals(primary).all(|node| node.heard >= since || !node.is_fine());
         if !have_all_told && now < until {
-            self.election = Election::Comparing { since, at: (now + OFFSET_COMPARISON).min(until), until };
+            let next_check = (now + OFFSET_COMPARISON).min(until);
+            self.election = Election::Comparing { since, at: next_check, until };
             return;
         }
         let rank = self.rank(primary);
         if rank == 0 {
-            return self.ask_for_votes(FIRST_VOTE_WAIT, 0);
+            self.begin_asking(FIRST_VOTE_WAIT);
+            return;
         }
         let delay = OFFSET_WAIT + RANK_DELAY * rank as u32;
         self.election = Election::Waiting { at: now + delay, rank };
@@ -225,24 +239,28 @@ impl Cluster {
     ///
     /// A stuck replica comes behind all others, because the offsets that they last reported may be old. So does one with a bad disk.
     fn rank(&self, primary: NodeId) -> usize {
-        let ours = (self.status.offset, std::cmp::Reverse(self.me));
-        let is_ahead = |node: &&Node| (node.offset, std::cmp::Reverse(node.id)) > ours && !node.has_bad_disk();
-        let ahead = self.rivals(primary).filter(is_ahead).count();
-        match self.rivals(primary).count() {
-            rivals @ 1.. if self.status.is_stuck || self.health_check.has_bad_disk => ahead + rivals + 1,
-            _ => ahead,
-        }
+        let our_offset = self.status.offset;
+        let is_ahead = |rival: &Node| rival.offset > our_offset || (rival.offset == our_offset && rival.id < self.me);
+        let rivals_ahead = self.rivals(primary).filter(|rival| is_ahead(rival) && !rival.has_bad_disk()).count();
+        let rivals = self.rivals(primary).count();
+        let comes_last = self.status.is_stuck || self.health_check.has_bad_disk;
+        if comes_last && rivals > 0 { rivals_ahead + rivals + 1 } else { rivals_ahead }
     }
 
     /// Other replicas may have reported more data meanwhile: then this node waits longer.
-    fn wait_longer(&mut self, at: Mono, rank: usize) {
+    fn wait_longer(&mut self, at: Mono, old_rank: usize) {
         let Some(primary) = self.myself().primary() else { return };
-        let new = self.rank(primary);
-        if new > rank {
-            let delay = RANK_DELAY * (new - rank) as u32;
-            self.election = Election::Waiting { at: at + delay, rank: new };
-            self.announce(Event::RankChanged { rank: new, delay });
+        let rank = self.rank(primary);
+        if rank > old_rank {
+            let delay = RANK_DELAY * (rank - old_rank) as u32;
+            self.election = Election::Waiting { at: at + delay, rank };
+            self.announce(Event::RankChanged { rank, delay });
         }
+    }
+
+    /// Asks for votes, with all [`RETRIES`] left.
+    fn begin_asking(&mut self, timeout: Duration) {
+        self.ask_for_votes(timeout, 0);
     }
 
     fn ask_for_votes(&mut self, timeout: Duration, retries: u32) {
@@ -250,7 +268,14 @@ impl Cluster {
         let epoch = self.current_epoch.next();
         self.current_epoch = epoch;
         self.announce(Event::ElectionStarted(epoch));
-        let votes = self.vote_for_itself().then_some(self.me).into_iter().collect();
+        let mut votes = BTreeSet::new();
+        // A candidate with a vote judges itself like any other.
+        if self.myself().has_vote
+            && let Ok(replaced) = self.may_vote(&self.candidate_header())
+        {
+            self.note_vote(self.me, replaced);
+            votes.insert(self.me);
+        }
         self.election = Election::Asking { epoch, votes, since: self.now.mono, timeout, retry_at: None, retries };
         // After a crash, this epoch must not be used again.
         self.persist();
@@ -267,26 +292,23 @@ impl Cluster {
         Header { force_ack: self.is_by_hand(), ..self.header() }
     }
 
-    /// A candidate with a vote judges itself like any other.
-    fn vote_for_itself(&mut self) -> bool {
-        let primary = self.may_vote(&self.candidate_header()).ok().filter(|_| self.myself().has_vote);
-        primary.inspect(|primary| self.note_vote(self.me, *primary)).is_some()
-    }
-
     /// Candidates with votes may need each other's votes, which they can't get in the same epoch. So they ask again
     /// soon, in the order of their primaries.
     fn note_contender(&mut self, header: &Header) {
         let me = self.myself();
-        let Some(primary) = me.primary().filter(|primary| me.has_vote && header.primary != Some(*primary)) else {
+        let Some(primary) = me.primary() else { return };
+        let is_of_our_shard = header.primary == Some(primary);
+        if !me.has_vote || is_of_our_shard {
             return;
-        };
+        }
         let now = self.now.mono;
         let turns = 1 + self.count_failed_before(primary);
         if let Election::Asking { epoch, retry_at, retries, .. } = &mut self.election
             && header.current_epoch >= *epoch
             && *retries < RETRIES
         {
-            retry_at.get_or_insert(now + ELECTION_TURN * turns * (2 << *retries));
+            let backoff = 2 << *retries;
+            retry_at.get_or_insert(now + ELECTION_TURN * turns * backoff);
         }
     }
 
@@ -306,7 +328,7 @@ impl Cluster {
         let epoch = *epoch;
         let count = votes.len();
 
-        let needed = if self.config.has(crate::config::Planted::WinsWithOneVote) { 1 } else { self.majority() };
+        let needed = if self.config.has(Planted::WinsWithOneVote) { 1 } else { self.majority() };
         if count >= needed {
             self.announce(Event::ElectionWon(epoch));
             let me = self.myself_mut();
@@ -349,7 +371,9 @@ impl Cluster {
         }
         // An old link may deliver the request after the sender has won with it.
         let has_won = header.current_epoch <= self.nodes[header.sender].config_epoch;
-        if header.primary.is_some() && header.current_epoch >= self.current_epoch && !has_won {
+        let is_from_replica = header.primary.is_some();
+        let is_current = header.current_epoch >= self.current_epoch;
+        if is_from_replica && is_current && !has_won {
             // A node that has just become a replica may ask before its heartbeats have told all nodes.
             self.note_role(header.sender, header);
         }
@@ -366,36 +390,39 @@ impl Cluster {
         if header.current_epoch < self.current_epoch {
             return Err("its epoch is outdated");
         }
-        let votes_twice = self.config.has(crate::config::Planted::VotesTwice);
+        let votes_twice = self.config.has(Planted::VotesTwice);
         if self.last_vote_epoch == self.current_epoch && !votes_twice {
             return Err("already voted in this epoch");
         }
-        let primary = self.nodes[header.sender].primary().ok_or("it is a master")?;
-        let node = self.nodes.get(primary).ok_or("I don't know its master")?;
+        let candidate = header.sender;
+        let primary_id = self.nodes[candidate].primary().ok_or("it is a master")?;
+        let primary = self.nodes.get(primary_id).ok_or("I don't know its master")?;
         // In a cluster of one or two shards, no majority can do without the primary's own vote.
-        let has_failed = node.is_failed() || (primary == self.me && self.resigns());
+        let has_failed = primary.is_failed() || (primary_id == self.me && self.resigns());
         if !has_failed && !header.force_ack {
             return Err("its master is up");
         }
-        let is_soon = |at: Mono| now.since(at) < self.config.vote_pause();
-        if node.voted.is_some_and(|(at, for_whom)| for_whom != header.sender && is_soon(at)) && !votes_twice {
+        let is_recent = |vote: Vote| now.since(vote.at) < self.config.vote_pause();
+        let has_voted_for_rival = primary.last_vote.is_some_and(|vote| vote.candidate != candidate && is_recent(vote));
+        if has_voted_for_rival && !votes_twice {
             return Err("can't vote about this master so soon again");
         }
-        let has_more = |node: &Node| node.id != header.sender && node.offset > 0;
-        if header.offset == 0 && !header.force_ack && self.able_replicas(primary).any(has_more) {
+        let is_rival_with_data = |replica: &Node| replica.id != candidate && replica.offset > 0;
+        if header.offset == 0 && !header.force_ack && self.able_replicas(primary_id).any(is_rival_with_data) {
             return Err("it has no data of its master, and another replica has");
         }
-        let owners = self.nodes.owners_of(&header.slots.without(&self.unclaimed));
+        let claimed = header.slots.without(&self.unclaimed);
+        let owners = self.nodes.owners_of(&claimed);
         if owners.into_iter().any(|owner| owner.config_epoch > header.config_epoch) {
             return Err("a slot that it claims has an owner with a greater epoch");
         }
-        Ok(primary)
+        Ok(primary_id)
     }
 
-    fn note_vote(&mut self, to: NodeId, primary: NodeId) {
-        self.node_mut(primary).voted = Some((self.now.mono, to));
+    fn note_vote(&mut self, candidate: NodeId, primary: NodeId) {
+        self.node_mut(primary).last_vote = Some(Vote { candidate, at: self.now.mono });
         self.last_vote_epoch = self.current_epoch;
-        self.announce(Event::VoteGranted { to, epoch: self.current_epoch });
+        self.announce(Event::VoteGranted { to: candidate, epoch: self.current_epoch });
     }
 
     fn vote(&mut self, link: LinkId, header: &Header, primary: NodeId) {

@@ -35,7 +35,9 @@ impl Cluster {
         let now = self.now.mono;
         let node = self.node_mut(id);
         if node.is_probe() {
-            return self.remove_node(id); // The search for seeds goes on without it.
+            // The search for seeds goes on without it.
+            self.remove_node(id);
+            return;
         }
         if node.is_in_handshake() || node.pong_received.is_none() || node.is_gone {
             return;
@@ -60,15 +62,15 @@ impl Cluster {
         }
         let suspected = self.nodes.iter().filter(|node| node.health == Health::Suspected);
         let collectors: BTreeSet<NodeId> = suspected.clone().flat_map(|node| self.collectors(node.id)).collect();
-        let suspected = suspected.map(|node| node.gossip(self.me)).collect();
-        self.tell_of(suspected, |node| collectors.contains(&node.id));
+        let reports = suspected.map(|node| node.gossip(self.me)).collect();
+        self.tell_of(reports, |node| collectors.contains(&node.id));
     }
 
     /// The primaries that collect the reports about a node, and tell all nodes when a majority agrees. Their IDs follow that of the
     /// node, so that all reporting nodes choose the same ones.
     fn collectors(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
-        let can_gather = |node: &&Node| node.is_voter() && node.is_fine();
-        self.nodes.iter_after(node).filter(can_gather).map(|node| node.id).take(COLLECTORS)
+        let can_collect = |voter: &&Node| voter.is_voter() && voter.is_fine();
+        self.nodes.iter_after(node).filter(can_collect).map(|voter| voter.id).take(COLLECTORS)
     }
 
     /// Runs at each tick. Marks nodes that have owed an answer for long. The first node to see this tells the primaries, so that
@@ -76,14 +78,14 @@ impl Cluster {
     pub(crate) fn look_for_late(&mut self, places: &[usize]) {
         let now = self.now.mono;
         let lateness = self.config.lateness();
-        let is_late = |node: &Node| node.ping_sent.is_some_and(|ping| now.since(ping.mono) >= lateness);
-        let late = places.iter().map(|place| self.nodes.at(*place)).filter(|node| !node.is_late && is_late(node));
-        let late: Vec<NodeId> = late.map(|node| node.id).collect();
+        let is_overdue = |node: &Node| node.ping_sent.is_some_and(|ping| now.since(ping.mono) >= lateness);
+        let nodes = places.iter().map(|place| self.nodes.at(*place));
+        let late: Vec<NodeId> = nodes.filter(|node| !node.is_late && is_overdue(node)).map(|node| node.id).collect();
         for id in &late {
             self.node_mut(*id).is_late = true;
         }
-        let news = late.iter().map(|id| &self.nodes[*id]).filter(|node| !node.is_doubted);
-        let news: Vec<_> = news.map(|node| node.gossip(self.me)).collect();
+        let not_yet_doubted = late.iter().map(|id| &self.nodes[*id]).filter(|node| !node.is_doubted);
+        let news: Vec<_> = not_yet_doubted.map(|node| node.gossip(self.me)).collect();
         if !news.is_empty() && self.nodes.count(Count::Late) <= SPREAD_AT_ONCE {
             self.tell_of(news, Node::is_voter);
         }
@@ -94,8 +96,8 @@ impl Cluster {
         let now = self.now.mono;
         let timeout = self.config.node_timeout;
         let is_silent = |node: &Node| node.is_fine() && !node.is_in_handshake() && node.silence(now) > timeout;
-        let silent = places.iter().map(|place| self.nodes.at(*place)).filter(|node| is_silent(node));
-        let silent: Vec<NodeId> = silent.map(|node| node.id).collect();
+        let nodes = places.iter().map(|place| self.nodes.at(*place));
+        let silent: Vec<NodeId> = nodes.filter(|node| is_silent(node)).map(|node| node.id).collect();
         self.suspect(&silent);
     }
 
@@ -122,7 +124,8 @@ impl Cluster {
         let node = self.node_mut(id);
         if is_down {
             node.reported = now;
-            if node.reports.insert(by, now).is_none() {
+            let is_new = node.reports.insert(by, now).is_none();
+            if is_new {
                 self.announce(Event::Reported { node: id, by });
             }
             self.fail_if_agreed(id);
@@ -136,7 +139,8 @@ impl Cluster {
         let now = self.now.mono;
         let validity = self.config.report_validity();
         self.node_mut(id).reports.retain(|_, at| now.since(*at) <= validity);
-        self.nodes[id].reports.keys().filter(|by| self.nodes.get(**by).is_some_and(Node::is_voter)).count()
+        let reporters = self.nodes[id].reports.keys().filter_map(|by| self.nodes.get(*by));
+        reporters.filter(|reporter| reporter.is_voter()).count()
     }
 
     /// Marks a suspected node as failed if a majority agrees.
@@ -144,10 +148,14 @@ impl Cluster {
         if self.nodes[id].health != Health::Suspected {
             return;
         }
-        let ours = usize::from(self.myself().is_voter());
-        // Most reports come long before there are enough: avoid the exact count.
+        let own_report = if self.myself().is_voter() { 1 } else { 0 };
         let needed = self.majority();
-        if self.nodes[id].reports.len() + ours < needed || self.count_reports(id) + ours < needed {
+        // Most reports come long before there are enough: avoid the exact count.
+        if self.nodes[id].reports.len() + own_report < needed {
+            return;
+        }
+        let valid_reports = self.count_reports(id);
+        if valid_reports + own_report < needed {
             return;
         }
         self.announce(Event::Failed(id));
@@ -179,13 +187,15 @@ impl Cluster {
     pub(crate) fn note_alive(&mut self, id: NodeId) {
         let now = self.now.mono;
         let node = &self.nodes[id];
-        let limit = self.config.failure_hold(self.has_resigned(node));
+        let hold = self.config.failure_hold(self.has_resigned(node));
         match node.health {
             Health::Fine => return,
             Health::Suspected => self.announce(Event::NoLongerSuspected(id)),
-            // It still has its slots: no replica has replaced it. A failure from nodes.conf may be of any age, and earns no wait.
+            // It still has its slots: no replica has replaced it.
             Health::Failed { since } if node.leads_shard() => {
-                if now.since(since) <= limit && since != self.state.started {
+                // A failure from nodes.conf may be of any age, and earns no wait.
+                let is_from_nodes_conf = since == self.state.started;
+                if now.since(since) <= hold && !is_from_nodes_conf {
                     return;
                 }
                 self.announce(Event::ClearedReturned(id));
@@ -197,8 +207,10 @@ impl Cluster {
         node.health = Health::Fine;
         node.missed_at = None;
         self.state.is_stale = true;
-        self.has_news |= was_failed;
-        self.is_map_dirty |= was_failed && self.config.is_quick();
+        if was_failed {
+            self.has_news = true;
+            self.is_map_dirty |= self.config.is_quick();
+        }
         self.withdraw_suspicion(id);
     }
 }

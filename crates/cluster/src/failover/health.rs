@@ -44,7 +44,7 @@ pub(crate) struct HealthCheck {
     /// This primary asks for its replacement because of its disk.
     pub(crate) gives_up: bool,
     /// When this node last reported itself as failed.
-    said: Option<Mono>,
+    resigned_at: Option<Mono>,
 }
 
 impl Cluster {
@@ -60,7 +60,8 @@ impl Cluster {
         }
         self.health_check.hangs = hangs;
         for link in std::mem::take(&mut self.health_check.owing) {
-            let asker = self.inbound.get(&link).and_then(|inbound| self.nodes.get(inbound.node?));
+            let asker_id = self.inbound.get(&link).and_then(|inbound| inbound.node);
+            let asker = asker_id.and_then(|id| self.nodes.get(id));
             let from = asker.map(|node| node.id);
             let knows_extensions = asker.is_some_and(Node::knows_extensions);
             self.answer_heartbeat(link, from, knows_extensions);
@@ -72,21 +73,31 @@ impl Cluster {
         let now = self.now.mono;
         let disk = self.status.disk;
         let is_bad = disk != DiskHealth::Works;
-        if std::mem::replace(&mut self.health_check.has_bad_disk, is_bad) != is_bad {
+        if self.health_check.has_bad_disk != is_bad {
+            self.health_check.has_bad_disk = is_bad;
             let primary = self.lead().id;
             self.tell(|node| node.id == primary || node.primary() == Some(primary));
         }
-        let since = (disk == DiskHealth::StopsWrites).then(|| self.health_check.stopped_since.unwrap_or(now));
-        self.health_check.stopped_since = since;
-        let is_successor = |node: &Node| node.is_fine() && node.offset > 0 && !node.has_bad_disk();
-        // A replica without a link may be too old to take over. But the one that takes over ends its link.
-        let gives_up = since.is_some_and(|since| now.since(since) >= self.config.own_patience())
-            && self.myself().leads_shard()
-            && (self.status.followers.count > 0 || self.health_check.gives_up)
-            && self.able_replicas(self.me).any(is_successor);
-        if !std::mem::replace(&mut self.health_check.gives_up, gives_up) && gives_up {
+        if disk == DiskHealth::StopsWrites {
+            self.health_check.stopped_since.get_or_insert(now);
+        } else {
+            self.health_check.stopped_since = None;
+        }
+        let had_given_up = self.health_check.gives_up;
+        self.health_check.gives_up = self.must_give_up();
+        if self.health_check.gives_up && !had_given_up {
             self.announce(Event::DiskStopsWrites);
         }
+    }
+
+    /// Whether the disk of this primary has stopped writes for too long, and a replica could do better.
+    fn must_give_up(&self) -> bool {
+        let Some(stopped_since) = self.health_check.stopped_since else { return false };
+        let has_waited = self.now.mono.since(stopped_since) >= self.config.own_patience();
+        // A replica without a link may be too old to take over. But the one that takes over ends its link.
+        let had_follower = self.status.followers.count > 0 || self.health_check.gives_up;
+        let is_successor = |node: &Node| node.is_fine() && node.offset > 0 && !node.has_bad_disk();
+        has_waited && self.myself().leads_shard() && had_follower && self.able_replicas(self.me).any(is_successor)
     }
 
     /// Answers a heartbeat, or postpones the answer while this node hangs: the other node does not ask twice.
@@ -97,25 +108,31 @@ impl Cluster {
         }
         let mut answer = self.heartbeat(Heartbeat::Pong, from);
         // A node that hears of our slots for the first time needs our hostname, too.
-        if let (None, true, Body::Heartbeat { extensions, .. }) = (from, knows_extensions, &mut answer) {
-            extensions.extend(self.hostname_extension());
+        if from.is_none()
+            && knows_extensions
+            && let Body::Heartbeat { extensions, .. } = &mut answer
+            && let Some(hostname) = self.hostname_extension()
+        {
+            extensions.push(hostname);
         }
         self.answer(link, answer);
     }
 
     /// Whether this primary wants to be replaced, because a replica has data that it lacks, or a disk that works.
     pub(crate) fn resigns(&self) -> bool {
-        let has_successor = || self.replicas(self.me).any(|node| node.is_fine());
-        (self.status.lacks_writes && self.myself().leads_shard() && has_successor())
-            || self.health_check.gives_up
-            || self.yields()
+        let leads_without_writes = self.status.lacks_writes && self.myself().leads_shard();
+        if leads_without_writes && self.replicas(self.me).any(Node::is_fine) {
+            return true;
+        }
+        self.health_check.gives_up || self.yields()
     }
 
     /// Runs at each tick.
     pub(crate) fn tend_health_check(&mut self) {
         let now = self.now.mono;
-        if self.health_check.said.is_none_or(|said| now.since(said) >= RESIGNATION_PERIOD) && self.resigns() {
-            self.health_check.said = Some(now);
+        let is_due = self.health_check.resigned_at.is_none_or(|at| now.since(at) >= RESIGNATION_PERIOD);
+        if is_due && self.resigns() {
+            self.health_check.resigned_at = Some(now);
             self.broadcast(self.header(), Body::Fail(self.me));
         }
     }

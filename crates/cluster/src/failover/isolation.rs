@@ -28,6 +28,7 @@
 //!
 //! This limits the loss in a partition. A replica that only the other nodes can reach stays behind like a slow one.
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -47,8 +48,8 @@ const PRECISION: u32 = 16;
 /// Whether this primary may be cut off.
 #[derive(Debug, Default)]
 pub(crate) struct Isolation {
-    /// Times with the offset at which the last write ended then, for all offsets that some replica lacks.
-    marks: VecDeque<(Mono, u64)>,
+    /// The ends of the writes that some replica lacks, oldest first.
+    marks: VecDeque<Mark>,
     /// Since when some replica has been gone, or has lacked a write and acknowledged nothing new; `None` if each has all
     /// writes.
     silent_since: Option<Mono>,
@@ -74,18 +75,27 @@ pub(crate) struct Isolation {
     asked_primaries_at: Mono,
 }
 
+/// The offset at which the last write ended at some time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Mark {
+    at: Mono,
+    offset: u64,
+}
+
 impl Isolation {
     /// Remembers where the last write ends now, and forgets the offsets that all replicas have.
     fn mark(&mut self, now: Mono, written: u64, acked: u64) {
-        while self.marks.pop_front_if(|(_, end)| *end <= acked).is_some() {}
+        while self.marks.front().is_some_and(|oldest| oldest.offset <= acked) {
+            self.marks.pop_front();
+        }
         let is_due = match (self.marks.front(), self.marks.back()) {
-            (Some((first, _)), Some((last, end))) => {
-                *end < written && now.since(*last) >= now.since(*first) / PRECISION
+            (Some(oldest), Some(newest)) => {
+                newest.offset < written && now.since(newest.at) >= now.since(oldest.at) / PRECISION
             }
             _ => acked < written,
         };
         if is_due {
-            self.marks.push_back((now, written));
+            self.marks.push_back(Mark { at: now, offset: written });
         }
     }
 }
@@ -107,14 +117,15 @@ impl Cluster {
         // The first thread that wakes up after a standstill must ask.
         let awake_until = now + self.config.standstill();
         let Some(since) = silent_since else { return Some(awake_until) };
-        let waits_until = since + self.silence_limit();
-        let until = if waits_until > now { waits_until } else { self.backed_until().max(now + HOLD_CHECK_PERIOD) };
+        let silence_limit_at = since + self.silence_limit();
+        let until =
+            if silence_limit_at > now { silence_limit_at } else { self.backed_until().max(now + HOLD_CHECK_PERIOD) };
         Some(until.min(awake_until))
     }
 
     /// Age of the oldest write that some replica lacks; zero if there is none.
     pub fn unreplicated_age(&self, now: Mono) -> Duration {
-        self.isolation.marks.front().map_or(Duration::ZERO, |(since, _)| now.since(*since))
+        self.isolation.marks.front().map_or(Duration::ZERO, |oldest| now.since(oldest.at))
     }
 
     /// For how long a replica may be silent. The acknowledgement of a distant one takes longer.
@@ -125,20 +136,26 @@ impl Cluster {
     /// Until when so many primaries back this node that the others are no majority.
     fn backed_until(&self) -> Mono {
         let needed = self.voters().saturating_sub(self.majority());
+        if needed == 0 {
+            return Mono(u64::MAX);
+        }
         let voters = self.nodes.iter().filter(|node| node.is_voter());
-        let mut backing: Vec<Mono> = voters.map(|node| node.backs_until).collect();
-        backing.sort_unstable_by(|one, other| other.cmp(one));
-        needed.checked_sub(1).map_or(Mono(u64::MAX), |last| backing.get(last).copied().unwrap_or_default())
+        let mut latest_first: Vec<Mono> = voters.map(|node| node.backs_until).collect();
+        latest_first.sort_unstable_by_key(|until| Reverse(*until));
+        latest_first.get(needed - 1).copied().unwrap_or_default()
     }
 
     fn must_hold(&self) -> bool {
         if self.config.has(crate::config::Planted::IgnoresSilence) {
             return false;
         }
+        if self.health_check.gives_up {
+            return true;
+        }
         let now = self.now.mono;
         let is_silent = self.isolation.silent_since.is_some_and(|since| now >= since + self.silence_limit());
         let is_doubtful = is_silent || self.isolation.unsure_at.is_some();
-        self.health_check.gives_up || (is_doubtful && self.state.is_ok && self.backed_until() <= now)
+        is_doubtful && self.state.is_ok && self.backed_until() <= now
     }
 
     // ---- inputs -----------------------------------------------------------------------------------------
@@ -165,22 +182,27 @@ impl Cluster {
         let followers = if is_limited { self.status.followers } else { Followers::default() };
         let Followers { count, written, acked, heard, is_idle } = followers;
         let isolation = &mut self.isolation;
-        if !is_limited || count >= isolation.expected || now.since(isolation.followed_at) >= node_timeout {
+        let has_missed_long_enough = now.since(isolation.followed_at) >= node_timeout;
+        if !is_limited || count >= isolation.expected || has_missed_long_enough {
             isolation.expected = count;
             isolation.followed_at = now;
         }
-        let is_one_gone = count < isolation.expected;
-        let lacks_some = count > 0 && acked < written;
-        if is_one_gone || lacks_some {
-            // This began after the last report. If that was long ago, the driver has reported it at once.
-            let first = Some(isolation.complete_at).filter(|at| now.since(*at) < period * 2).unwrap_or(now);
-            let heard = if is_one_gone { Mono(0) } else { heard };
-            isolation.silent_since = Some(isolation.silent_since.map_or(first, |since| since.max(heard)));
+        let is_replica_gone = count < isolation.expected;
+        let lacks_writes = count > 0 && acked < written;
+        if is_replica_gone || lacks_writes {
+            let silent_since = match isolation.silent_since {
+                Some(since) if is_replica_gone => since,
+                Some(since) => since.max(heard),
+                // This began after the last report. If that was long ago, the driver has reported it at once.
+                None if now.since(isolation.complete_at) < period * 2 => isolation.complete_at,
+                None => now,
+            };
+            isolation.silent_since = Some(silent_since);
         } else {
             isolation.silent_since = None;
             isolation.complete_at = now;
         }
-        isolation.is_restless = is_one_gone || lacks_some || (count > 0 && !is_idle);
+        isolation.is_restless = is_replica_gone || lacks_writes || (count > 0 && !is_idle);
         if count > 0 {
             isolation.mark(now, written, acked);
         } else if isolation.expected == 0 {
@@ -200,15 +222,15 @@ impl Cluster {
         let down = NodeFlags::FAILED.and(NodeFlags::SUSPECTED);
         let is_doubted = entries.iter().any(|entry| entry.node == self.me && entry.flags.any(down));
         // An older answer may have been in the socket while the others replaced this node.
-        let counts = !is_doubted && round_trip < self.config.standstill();
+        let backs_us = !is_doubted && round_trip < self.config.standstill();
         let limit = self.config.unreplicated_max;
         let farthest = self.config.farthest();
         let node = self.node_mut(sender);
         node.round_trips = [round_trip, node.round_trips[0]];
         // The next answer will take as long as this one.
-        node.backs_until = if counts { now + limit + node.round_trip().min(farthest) } else { Mono(0) };
-        if is_doubted {
-            self.isolation.unsure_at = self.isolation.unsure_at.map(|_| now);
+        node.backs_until = if backs_us { now + limit + node.round_trip().min(farthest) } else { Mono(0) };
+        if is_doubted && self.isolation.unsure_at.is_some() {
+            self.isolation.unsure_at = Some(now);
         }
         if self.holds_writes() {
             self.isolation.looked_at = Mono(0);
@@ -222,7 +244,8 @@ impl Cluster {
         if held_at.is_some() {
             return Some(looked_at + HOLD_CHECK_PERIOD);
         }
-        (is_restless || unsure_at.is_some()).then(|| looked_at + self.config.ack_request_period())
+        let needs_checks = is_restless || unsure_at.is_some();
+        needs_checks.then(|| looked_at + self.config.ack_request_period())
     }
 
     /// Asks the silent nodes, and accepts writes again once enough have answered. Writes are released only here: packets
@@ -243,7 +266,8 @@ impl Cluster {
         if !self.must_hold() {
             self.isolation.held_at = None;
             self.push(Output::ReleaseWrites);
-            if std::mem::take(&mut self.isolation.is_told) {
+            if self.isolation.is_told {
+                self.isolation.is_told = false;
                 self.announce(Event::WritesGoOn);
             }
         } else if !self.isolation.is_told && !self.health_check.gives_up && now.since(held_at) >= NOTABLE_HOLD {
@@ -257,7 +281,8 @@ impl Cluster {
         let now = self.now.mono;
         let silent_for = self.isolation.silent_since.map(|since| now.since(since));
         let is_silent_for = |time: Duration| silent_for.is_some_and(|silence| silence >= time);
-        if is_silent_for(self.config.standstill().max(self.silence_limit())) && self.backed_until() <= now {
+        let is_long_silent = is_silent_for(self.config.standstill().max(self.silence_limit()));
+        if is_long_silent && self.backed_until() <= now {
             self.isolation.unsure_at = Some(now);
         } else if let Some(at) = self.isolation.unsure_at
             && (now.since(at) >= self.config.rejoin_delay() || self.backed_until() > now)
@@ -276,14 +301,17 @@ impl Cluster {
             let isolation = &mut self.isolation;
             isolation.expected = 0;
             isolation.unsure_at = None;
-            isolation.silent_since = isolation.silent_since.map(|_| now);
+            if isolation.silent_since.is_some() {
+                isolation.silent_since = Some(now);
+            }
             return;
         };
         self.isolation.distance = distance.min(self.config.farthest());
         let period =
             if self.holds_writes() { self.config.ack_request_period() } else { self.config.unreplicated_max / 2 };
-        let needs_some = self.voters() > self.majority();
-        if !needs_some || self.health_check.hangs || now.since(self.isolation.asked_primaries_at) < period {
+        let needs_backing = self.voters() > self.majority();
+        let is_due = now.since(self.isolation.asked_primaries_at) >= period;
+        if !needs_backing || !is_due || self.health_check.hangs {
             return;
         }
         self.isolation.asked_primaries_at = now;
@@ -298,7 +326,8 @@ impl Cluster {
         let now = self.now.mono;
         let is_stuck = |node: &Node| {
             let has_old_link = node.link.is_some_and(|link| now.since(link.since) >= LINK_RENEWAL);
-            node.is_voter() && has_old_link && node.ping_sent.is_some_and(|ping| now.since(ping.mono) >= LINK_RENEWAL)
+            let has_old_ping = node.ping_sent.is_some_and(|ping| now.since(ping.mono) >= LINK_RENEWAL);
+            node.is_voter() && has_old_link && has_old_ping
         };
         for id in self.nodes.ids(is_stuck) {
             self.drop_link(id);
@@ -413,9 +442,9 @@ mod tests {
         for millis in 1..=10_000 {
             isolation.mark(at(millis), millis, 0);
         }
-        assert!(isolation.marks.len() < 150 && isolation.marks[0] == (at(1), 1));
+        assert!(isolation.marks.len() < 150 && isolation.marks[0] == Mark { at: at(1), offset: 1 });
         isolation.mark(at(10_000), 10_000, 5000);
-        let (since, end) = isolation.marks[0];
+        let Mark { at: since, offset: end } = isolation.marks[0];
         assert!(end > 5000 && end < 6000 && since == at(end));
         isolation.mark(at(10_000), 10_000, 10_000);
         assert!(isolation.marks.is_empty());

@@ -17,6 +17,7 @@ use crate::NodeId;
 use crate::bus::packet::{Body, Heartbeat};
 use crate::cluster::Cluster;
 use crate::event::Event;
+use crate::failover::election::Election;
 use crate::interface::Output;
 use crate::timers::{MANUAL_FAILOVER_TIME, MANUAL_PAUSE, STREAM_CHECK_PERIOD};
 
@@ -46,7 +47,10 @@ pub(crate) enum Manual {
 impl Manual {
     /// When to check the stream again, if it is still incomplete at `now`.
     pub(crate) fn wakes_at(&self, now: Mono) -> Option<Mono> {
-        matches!(self, Manual::Taking { goal: Some(_), may_start: false, .. }).then(|| now + STREAM_CHECK_PERIOD)
+        match self {
+            Manual::Taking { goal: Some(_), may_start: false, .. } => Some(now + STREAM_CHECK_PERIOD),
+            _ => None,
+        }
     }
 }
 
@@ -78,24 +82,30 @@ impl Cluster {
 
     /// Whether the primary holds its writes back for this node, which has the whole stream.
     pub(crate) fn has_reached_goal(&self) -> bool {
-        self.has_history()
-            && matches!(self.manual, Manual::Taking { goal: Some(goal), .. } if self.status.offset >= goal)
+        let Manual::Taking { goal: Some(goal), .. } = self.manual else { return false };
+        self.has_history() && self.status.offset >= goal
     }
 
-    /// CLUSTER FAILOVER [FORCE] at a replica whose primary is known.
-    pub(crate) fn begin_manual(&mut self, primary: NodeId, force: bool) {
+    /// CLUSTER FAILOVER at a replica whose primary is known.
+    pub(crate) fn begin_manual(&mut self, primary: NodeId) {
+        self.start_over(Manual::Taking { goal: None, may_start: false, until: self.now.mono + MANUAL_FAILOVER_TIME });
+        self.announce(Event::ManualAccepted("Manual failover user request accepted."));
+        self.send(primary, Body::ManualStart);
+    }
+
+    /// CLUSTER FAILOVER FORCE.
+    pub(crate) fn begin_forced(&mut self) {
+        self.start_over(Manual::Taking { goal: None, may_start: true, until: self.now.mono + MANUAL_FAILOVER_TIME });
+        self.announce(Event::ManualAccepted("Forced failover user request accepted."));
+        self.tend_election();
+    }
+
+    /// Replaces any earlier failover by this manual one.
+    fn start_over(&mut self, manual: Manual) {
         self.end_manual();
-        let until = self.now.mono + MANUAL_FAILOVER_TIME;
-        self.manual = Manual::Taking { goal: None, may_start: force, until };
+        self.manual = manual;
         // The operator's command does not wait for the delay after a failed election.
-        self.election = crate::failover::election::Election::default();
-        if force {
-            self.announce(Event::ManualAccepted("Forced failover user request accepted."));
-            self.tend_election();
-        } else {
-            self.announce(Event::ManualAccepted("Manual failover user request accepted."));
-            self.send(primary, Body::ManualStart);
-        }
+        self.election = Election::default();
     }
 
     /// A replica wants to replace this primary.
@@ -123,7 +133,9 @@ impl Cluster {
 
     /// The primary holds its writes back: its stream ends at `offset`.
     pub(crate) fn on_primary_paused(&mut self, offset: u64) {
-        if let Manual::Taking { goal: goal @ None, may_start: false, .. } = &mut self.manual {
+        if let Manual::Taking { goal, may_start: false, .. } = &mut self.manual
+            && goal.is_none()
+        {
             *goal = Some(offset);
             self.announce(Event::ManualOffset(offset));
             self.tend_manual();
@@ -139,7 +151,7 @@ impl Cluster {
                 self.announce(Event::ManualTimedOut);
                 self.end_manual();
             }
-            Manual::Taking { may_start: may_start @ false, .. } if has_reached_goal => {
+            Manual::Taking { may_start, .. } if has_reached_goal && !*may_start => {
                 *may_start = true;
                 self.announce(Event::ManualCanStart);
                 self.tend_election();
@@ -150,7 +162,9 @@ impl Cluster {
 
     /// Ends a manual failover, successful or not.
     pub(crate) fn end_manual(&mut self) {
-        if let Manual::Yielding { .. } = std::mem::replace(&mut self.manual, Manual::None) {
+        let was_yielding = self.is_yielding();
+        self.manual = Manual::None;
+        if was_yielding {
             // Writes must wait for the map with the new owners.
             self.resumes_writes = true;
             // The slot states for our replicas were held back meanwhile.
@@ -165,14 +179,19 @@ impl Cluster {
         self.replace_primary();
     }
 
-    /// Returns our primary, or the reason why CLUSTER FAILOVER is impossible here.
-    pub(crate) fn may_take_over(&self, needs_primary: bool) -> Result<NodeId, &'static str> {
+    /// Returns our primary, or the reason why no kind of CLUSTER FAILOVER is possible here.
+    pub(crate) fn may_replace_primary(&self) -> Result<NodeId, &'static str> {
         if !self.myself().is_replica() {
             return Err("You should send CLUSTER FAILOVER to a replica");
         }
         let primary = self.own_primary().ok_or("I'm a replica but my master is unknown to me")?;
-        let is_down = primary.is_failed() || !primary.is_linked();
-        if needs_primary && is_down {
+        Ok(primary.id)
+    }
+
+    /// The same for CLUSTER FAILOVER without an option, which needs the primary's help.
+    pub(crate) fn may_take_over(&self) -> Result<NodeId, &'static str> {
+        let primary = &self.nodes[self.may_replace_primary()?];
+        if primary.is_failed() || !primary.is_linked() {
             return Err("Master is down or failed, please use CLUSTER FAILOVER FORCE");
         }
         Ok(primary.id)
@@ -181,7 +200,7 @@ impl Cluster {
     /// The same for CLUSTER FAILOVER TAKEOVER. A replica that has never synced knows no sync set that could stop it. It would found
     /// another one with its first replica, and the members of the old one would take its snapshot.
     pub(crate) fn may_skip_election(&self) -> Result<NodeId, &'static str> {
-        let primary = self.may_take_over(false)?;
+        let primary = self.may_replace_primary()?;
         if self.status.is_durable && self.has_foreign_data() {
             return Err(
                 "This replica has not synced with its master yet, so it has none of the acknowledged writes. Promote \

@@ -32,9 +32,9 @@ use crate::{NodeId, ReplicaStatus};
 #[derive(Debug, Default)]
 pub(crate) struct Quick {
     watches: BTreeMap<NodeId, Watch>,
-    slowness: Fading,
+    slowness: FadingMaximum,
     /// The silence of primaries that were replaced without need.
-    penalty: Fading,
+    penalty: FadingMaximum,
 }
 
 /// A primary that owes this node an answer.
@@ -51,12 +51,12 @@ struct Watch {
 
 /// The greatest of the recent samples.
 #[derive(Debug, Default)]
-struct Fading {
+struct FadingMaximum {
     value: Duration,
     at: Mono,
 }
 
-impl Fading {
+impl FadingMaximum {
     fn get(&self, now: Mono, half_life: Duration) -> Duration {
         let halvings = now.since(self.at).as_secs() / half_life.as_secs();
         self.value / (1 << halvings.min(31))
@@ -64,14 +64,16 @@ impl Fading {
 
     fn add(&mut self, now: Mono, sample: Duration, half_life: Duration) {
         if sample > self.get(now, half_life) {
-            *self = Fading { value: sample, at: now };
+            *self = FadingMaximum { value: sample, at: now };
         }
     }
 }
 
 impl Watch {
-    fn observe(&mut self, now: Mono, counts: impl FnOnce(Duration) -> Duration) {
-        self.observed += counts(now.since(std::mem::replace(&mut self.looked_at, now)));
+    /// Counts the time since the last look, but at most `longest_step`.
+    fn observe(&mut self, now: Mono, longest_step: Duration) {
+        self.observed += now.since(self.looked_at).min(longest_step);
+        self.looked_at = now;
     }
 }
 
@@ -104,7 +106,8 @@ impl Cluster {
         let is_ours = me.primary() == Some(id);
         // Before its second answer, the distance of a node is unknown.
         let is_known = !node.round_trip().is_zero() && node.leads_shard() && node.is_fine();
-        if !self.config.is_quick() || !is_known || !(is_ours || me.is_voter()) || self.quick.watches.contains_key(&id) {
+        let is_concerned = is_ours || me.is_voter();
+        if !self.config.is_quick() || !is_known || !is_concerned || self.quick.watches.contains_key(&id) {
             return;
         }
         let watch = Watch { since: now, looked_at: now, observed: Duration::ZERO, is_ours, is_over: false };
@@ -116,38 +119,57 @@ impl Cluster {
 
     /// Runs at each tick.
     pub(crate) fn watch_primary(&mut self) {
-        if let Some(primary) = self.myself().primary().and_then(|primary| self.known(primary)) {
+        if let Some(primary) = self.myself().primary()
+            && let Some(primary) = self.known(primary)
+        {
             self.watch(primary);
         }
-        let wants_ping = self.config.is_quick() && self.lead().id != self.me && self.lead().round_trip().is_zero();
-        if wants_ping && self.lead().is_linked() && self.lead().ping_sent.is_none() {
-            self.send_heartbeat(self.lead().id, Heartbeat::Ping);
+        let primary = self.lead();
+        let lacks_distance = primary.id != self.me && primary.round_trip().is_zero();
+        let can_ping = primary.is_linked() && primary.ping_sent.is_none();
+        if self.config.is_quick() && lacks_distance && can_ping {
+            self.send_heartbeat(primary.id, Heartbeat::Ping);
         }
     }
 
     /// Runs at each timeout.
     pub(crate) fn tend_watches(&mut self) {
-        let now = self.now.mono;
-        let is_saving = self.status.is_saving;
-        let longest = if self.config.has(Planted::AccusesAfterPause) { Duration::MAX } else { LONGEST_WATCH_STEP };
+        let longest_step = if self.status.is_saving {
+            Duration::ZERO
+        } else if self.config.has(Planted::AccusesAfterPause) {
+            Duration::MAX
+        } else {
+            LONGEST_WATCH_STEP
+        };
         let Cluster { quick, nodes, config, .. } = self;
         quick.watches.retain(|id, _| config.is_quick() && nodes.get(*id).is_some_and(|node| !node.is_gone));
-        for id in Vec::from_iter(self.quick.watches.iter().filter(|(_, watch)| !watch.is_over).map(|(id, _)| *id)) {
-            let node = &self.nodes[id];
-            let patience = self.patience_with(&self.nodes[id], now);
-            let watch = self.quick.watches.get_mut(&id).expect("it was just listed");
-            watch.observe(now, |passed| if is_saving { Duration::ZERO } else { passed.min(longest) });
-            let doubts_at = node.round_trip() + QUICK_DOUBT;
-            let is_silent =
-                watch.observed >= if watch.is_ours { patience } else { patience.saturating_sub(QUICK_DOUBT) };
-            let is_open = node.is_fine() && node.leads_shard();
-            watch.is_over = is_silent || !is_open;
-            if is_open && is_silent {
-                self.suspect(&[id]);
-            } else if is_open && watch.is_ours && watch.observed >= doubts_at && !node.is_late {
-                self.node_mut(id).is_late = true;
-                self.tell_of(vec![self.nodes[id].gossip(self.me)], Node::is_voter);
-            }
+        let running = quick.watches.iter().filter(|(_, watch)| !watch.is_over);
+        let watched: Vec<NodeId> = running.map(|(id, _)| *id).collect();
+        for id in watched {
+            self.tend_watch(id, longest_step);
+        }
+    }
+
+    /// Counts more of a primary's silence. Then suspects the primary, or tells the voters of a doubt, if the time has come.
+    fn tend_watch(&mut self, id: NodeId, longest_step: Duration) {
+        let now = self.now.mono;
+        let node = &self.nodes[id];
+        let patience = self.patience_with(node, now);
+        let watch = self.quick.watches.get_mut(&id).expect("it was just listed");
+        watch.observe(now, longest_step);
+        if !node.is_fine() || !node.leads_shard() {
+            watch.is_over = true;
+            return;
+        }
+        let suspects_after = if watch.is_ours { patience } else { patience.saturating_sub(QUICK_DOUBT) };
+        let doubts_after = node.round_trip() + QUICK_DOUBT;
+        if watch.observed >= suspects_after {
+            watch.is_over = true;
+            self.suspect(&[id]);
+        } else if watch.is_ours && watch.observed >= doubts_after && !node.is_late {
+            self.node_mut(id).is_late = true;
+            let doubt = self.nodes[id].gossip(self.me);
+            self.tell_of(vec![doubt], Node::is_voter);
         }
     }
 
@@ -157,12 +179,12 @@ impl Cluster {
         let now = self.now.mono;
         let node = &self.nodes[id];
         let silence = now.since(watch.since);
+        let has_failed_needlessly = node.is_failed() && silence < self.config.node_timeout;
         if !watch.is_over {
-            watch.observe(now, |passed| passed.min(LONGEST_WATCH_STEP));
+            watch.observe(now, LONGEST_WATCH_STEP);
             let delay = watch.observed.saturating_sub(node.round_trip());
             self.quick.slowness.add(now, delay.min(SLOWNESS_MAX), SLOWNESS_HALF_LIFE);
-        } else if node.is_failed() && silence < self.config.node_timeout && !self.config.has(Planted::NeverWaitsLonger)
-        {
+        } else if has_failed_needlessly && !self.config.has(Planted::NeverWaitsLonger) {
             self.quick.penalty.add(now, silence, PENALTY_HALF_LIFE);
         }
     }
@@ -170,14 +192,15 @@ impl Cluster {
     /// Tells the voters at once that a suspected node has answered. An old report must not add up with a later one of another node.
     pub(crate) fn withdraw_suspicion(&mut self, id: NodeId) {
         if self.config.is_quick() && !self.config.has(Planted::KeepsOldReports) {
-            self.tell_of(vec![self.nodes[id].gossip(self.me)], |node| node.is_voter() && node.id != id);
+            let news = self.nodes[id].gossip(self.me);
+            self.tell_of(vec![news], |node| node.is_voter() && node.id != id);
         }
     }
 
     /// Whether this replica must give its failed primary the whole node timeout. It may lack writes, and then it could not lead.
     pub(crate) fn must_be_patient(&self, primary: &Node) -> bool {
-        let is_lost =
-            primary.is_gone || self.has_resigned(primary) || primary.silence(self.now.mono) >= self.config.node_timeout;
+        let has_timed_out = primary.silence(self.now.mono) >= self.config.node_timeout;
+        let is_lost = primary.is_gone || self.has_resigned(primary) || has_timed_out;
         self.config.is_quick() && !self.has_all_writes() && !is_lost
     }
 

@@ -64,6 +64,11 @@ impl Restart {
     }
 }
 
+/// Whether a replica has said how much data it has.
+fn has_told_offset(replica: &Node) -> bool {
+    replica.is_heard() && replica.is_fine() && !replica.is_preparing()
+}
+
 impl Cluster {
     /// This node has started with a nodes.conf.
     pub(crate) fn note_restart(&mut self) {
@@ -73,7 +78,8 @@ impl Cluster {
         if self.config.has(crate::config::Planted::LeadsAfterRestart) {
             return;
         }
-        self.restart.compares_until = self.myself().leads_shard().then(|| self.new_deadline());
+        let leads = self.myself().leads_shard();
+        self.restart.compares_until = if leads { Some(self.new_deadline()) } else { None };
     }
 
     fn new_deadline(&self) -> Mono {
@@ -85,43 +91,66 @@ impl Cluster {
             return; // The node doesn't know yet.
         }
         let has_saved_keys = header.identity.is_some_and(|identity| identity.has_saved_keys);
-        let has_changed =
-            std::mem::replace(&mut self.node_mut(sender).has_saved_keys, has_saved_keys) != has_saved_keys;
-        self.has_news |= has_changed && header.primary == Some(self.me);
+        let node = self.node_mut(sender);
+        let has_changed = node.has_saved_keys != has_saved_keys;
+        node.has_saved_keys = has_saved_keys;
+        if has_changed && header.primary == Some(self.me) {
+            self.has_news = true;
+        }
     }
 
     // ---- the primary ------------------------------------------------------------------------------------
 
     pub(crate) fn standing(&self) -> Standing {
-        let Some(until) = self.restart.compares_until.filter(|_| self.myself().leads_shard()) else {
+        let Some(until) = self.restart.compares_until else { return Standing::Leads };
+        if !self.myself().leads_shard() {
             return Standing::Leads;
-        };
+        }
         if self.status.is_loading && self.replicas(self.me).next().is_some() {
             return Standing::Awaits(self.me);
         }
-        let now = self.now.mono;
-        let started = self.state.started;
-        let ours = self.status.offset;
-        let is_empty = !self.status.has_data;
         // Data without an offset were put here by an operator, or written by another server.
-        if !is_empty && (self.config.is_durable || ours == 0) {
+        if self.status.has_data && (self.config.is_durable || self.status.offset == 0) {
             return Standing::Leads;
         }
-        let rivals = || self.replicas(self.me).filter(|node| is_empty || !node.told.any(crate::NodeFlags::NO_FAILOVER));
-        let is_last_copy = |node: &Node| is_empty && node.has_saved_keys;
-        let has_told = |node: &Node| node.is_heard() && node.is_fine() && !node.is_preparing();
-        let has_more = |node: &&Node| {
-            let is_ahead = node.offset > ours || (node.offset == 0 && is_last_copy(node));
-            has_told(node) && is_ahead && (now < until || node.has_saved_keys)
-        };
-        let is_awaited = |node: &&Node| {
-            let had_failed = node.health == Health::Failed { since: started };
-            let may_return = is_last_copy(node) || (node.has_saved_keys && !had_failed && now < until);
-            let may_answer = node.is_fine() && (node.is_heard() || now.since(started) < WRITABLE_DELAY);
-            !has_told(node) && (may_return || may_answer)
-        };
-        let better = rivals().find(has_more).map(|node| Standing::Yields(node.id));
-        better.or_else(|| rivals().find(is_awaited).map(|node| Standing::Awaits(node.id))).unwrap_or(Standing::Leads)
+        if let Some(replica) = self.compared_replicas().find(|replica| self.must_yield_to(replica, until)) {
+            return Standing::Yields(replica.id);
+        }
+        if let Some(replica) = self.compared_replicas().find(|replica| self.must_await(replica, until)) {
+            return Standing::Awaits(replica.id);
+        }
+        Standing::Leads
+    }
+
+    /// An empty primary also compares itself with replicas that never stand for election.
+    fn compared_replicas(&self) -> impl Iterator<Item = &Node> {
+        let is_empty = !self.status.has_data;
+        self.replicas(self.me).filter(move |replica| is_empty || !replica.told.any(crate::NodeFlags::NO_FAILOVER))
+    }
+
+    /// Whether a replica has keys on disk while this primary has none.
+    fn may_be_last_copy(&self, replica: &Node) -> bool {
+        !self.status.has_data && replica.has_saved_keys
+    }
+
+    /// `until` is the end of the limited waits.
+    fn must_yield_to(&self, replica: &Node, until: Mono) -> bool {
+        let is_ahead = replica.offset > self.status.offset || (replica.offset == 0 && self.may_be_last_copy(replica));
+        let is_worth_waiting = self.now.mono < until || replica.has_saved_keys;
+        has_told_offset(replica) && is_ahead && is_worth_waiting
+    }
+
+    /// `until` is the end of the limited waits.
+    fn must_await(&self, replica: &Node, until: Mono) -> bool {
+        if has_told_offset(replica) {
+            return false;
+        }
+        let now = self.now.mono;
+        let started = self.state.started;
+        let had_failed_before_start = replica.health == Health::Failed { since: started };
+        let may_return_in_time = replica.has_saved_keys && !had_failed_before_start && now < until;
+        let may_answer = replica.is_fine() && (replica.is_heard() || now.since(started) < WRITABLE_DELAY);
+        self.may_be_last_copy(replica) || may_return_in_time || may_answer
     }
 
     /// Whether this node may accept writes and send snapshots. A primary that has restarted may not, while one of its replicas may
@@ -143,7 +172,8 @@ impl Cluster {
     pub(crate) fn end_comparison(&mut self) {
         let Some(until) = self.restart.compares_until else { return };
         let leads = self.myself().leads_shard();
-        let serves = self.state.is_ok && (self.status.has_data || self.now.mono >= until) && self.may_lead();
+        let has_data_or_waited = self.status.has_data || self.now.mono >= until;
+        let serves = self.state.is_ok && has_data_or_waited && self.may_lead();
         if serves || !leads {
             self.restart.compares_until = None;
             if self.restart.has_yielded && leads {
@@ -155,16 +185,20 @@ impl Cluster {
     /// Runs at each tick.
     pub(crate) fn tend_restart(&mut self) {
         let is_missing = |node: &Node| node.leads_shard() && node.id != self.me && !node.is_heard();
-        self.restart.is_starting = self.restart.is_starting && self.nodes.iter().any(is_missing);
+        if self.restart.is_starting {
+            self.restart.is_starting = self.nodes.iter().any(is_missing);
+        }
         if self.restart.compares_until.is_none() {
             return;
         }
-        let begins_to_yield = self.yields() && !std::mem::replace(&mut self.restart.has_yielded, true);
+        let begins_to_yield = !self.restart.has_yielded && self.yields();
         if begins_to_yield {
+            self.restart.has_yielded = true;
             self.announce(if self.status.has_data { Event::CameBackBehind } else { Event::CameBackEmpty });
         }
-        let loads = self.status.is_loading || self.replicas(self.me).any(|node| node.is_fine() && node.is_preparing());
-        if begins_to_yield || loads || !self.has_majority() {
+        let is_replica_loading = self.replicas(self.me).any(|node| node.is_fine() && node.is_preparing());
+        let is_shard_loading = self.status.is_loading || is_replica_loading;
+        if begins_to_yield || is_shard_loading || !self.has_majority() {
             self.restart.compares_until = Some(self.new_deadline());
         }
         self.end_comparison();
@@ -180,9 +214,11 @@ impl Cluster {
         }
         let had_keys = self.restart.saved_keys_at.is_some_and(|at| now.since(at) < KEYS_LINGER);
         let has_saved_keys = had_keys && !self.has_foreign_data();
-        if std::mem::replace(&mut self.restart.has_saved_keys, has_saved_keys) != has_saved_keys
-            && let Some(primary) = self.myself().primary()
-        {
+        if self.restart.has_saved_keys == has_saved_keys {
+            return;
+        }
+        self.restart.has_saved_keys = has_saved_keys;
+        if let Some(primary) = self.myself().primary() {
             self.tell(|node| node.id == primary);
         }
     }
@@ -191,7 +227,8 @@ impl Cluster {
     pub(crate) fn recall_election(&mut self, claim: Claim<'_>) {
         let Some(primary) = self.own_primary() else { return };
         let is_newer = claim.config_epoch > primary.config_epoch.max(self.myself().config_epoch);
-        if !is_newer || primary.claims_heard || primary.slots != *claim.slots || self.has_foreign_data() {
+        let is_about_our_shard = primary.slots == *claim.slots;
+        if !is_newer || !is_about_our_shard || primary.claims_heard || self.has_foreign_data() {
             return;
         }
         self.announce(Event::ElectionRecalled);
@@ -207,23 +244,31 @@ impl Cluster {
             return false;
         }
         let now = self.now.mono;
-        let uptime = self.now.mono.since(self.state.started);
+        let uptime = now.since(self.state.started);
         let has_less = !primary.is_preparing() && (primary.offset == 0 || primary.offset < self.status.offset);
         let has_resigned = has_less && primary.resigned_at.is_some_and(|at| now.since(at) < RESIGNATION_VALIDITY);
         let stays_away = !primary.is_heard() && uptime >= self.config.restart_wait();
-        let may_have_more = |rival: &Node| match rival.is_heard() {
-            true => rival.is_fine() && rival.is_preparing(),
-            false => rival.id != self.me && uptime < self.config.node_timeout,
+        let needs_successor = has_resigned || (stays_away && self.have_most_restarted());
+        let may_have_more = |rival: &Node| {
+            if rival.is_heard() {
+                rival.is_fine() && rival.is_preparing()
+            } else {
+                rival.id != self.me && uptime < self.config.node_timeout
+            }
         };
-        (has_resigned || (stays_away && self.have_most_restarted())) && !self.replicas(primary.id).any(may_have_more)
+        needs_successor && !self.replicas(primary.id).any(may_have_more)
     }
 
     /// Whether a majority of the voters has not seen the whole cluster since its own start.
     fn have_most_restarted(&self) -> bool {
-        let is_starting = |node: &&Node| match node.id == self.me {
-            true => self.restart.is_starting,
-            false => node.is_fine() && node.identity.is_some_and(|identity| identity.is_starting),
+        let is_starting = |node: &Node| {
+            if node.id == self.me {
+                self.restart.is_starting
+            } else {
+                node.is_fine() && node.identity.is_some_and(|identity| identity.is_starting)
+            }
         };
-        self.nodes.iter().filter(|node| node.is_voter()).filter(is_starting).count() >= self.majority()
+        let starting_voters = self.nodes.iter().filter(|node| node.is_voter() && is_starting(node)).count();
+        starting_voters >= self.majority()
     }
 }

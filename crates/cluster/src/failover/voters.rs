@@ -20,7 +20,8 @@ use crate::{NodeId, Order, SlotOrder, VotePolicy};
 impl Cluster {
     /// A node that has slots or a primary already keeps its task.
     pub(crate) fn is_witness(&self) -> bool {
-        self.config.vote_policy == VotePolicy::Witness && self.myself().is_primary() && self.myself().slots.is_empty()
+        let me = self.myself();
+        self.config.vote_policy == VotePolicy::Witness && me.is_primary() && me.slots.is_empty()
     }
 
     /// Whether this node must refuse an order, because it would get data by it.
@@ -39,7 +40,8 @@ impl Cluster {
         let has_vote = header.identity.is_some_and(|identity| identity.has_vote);
         let node = self.node_mut(sender);
         node.counts_all_voters = Some(header.identity.is_some());
-        if std::mem::replace(&mut node.has_vote, has_vote) != has_vote {
+        if node.has_vote != has_vote {
+            node.has_vote = has_vote;
             self.state.is_stale = true;
             self.has_news = true;
         }
@@ -49,42 +51,60 @@ impl Cluster {
     pub(crate) fn tend_vote(&mut self) {
         // The vote of a node that has left would be missed until the others forget it.
         if self.config.vote_policy == VotePolicy::Primary || self.balance.balancer.is_released {
-            return self.set_vote(false);
+            self.leave_vote();
+            return;
         }
+        // A stranger counts only primaries with slots.
         let stranger = self.nodes.iter().find(|node| node.counts_all_voters == Some(false)).map(|node| node.id);
-        if std::mem::replace(&mut self.stranger, stranger).is_none()
-            && let Some(node) = stranger
-        {
-            self.announce(Event::Member(MemberEvent::CountsOnlyPrimaries(node)));
+        let knew_stranger = self.stranger.is_some();
+        self.stranger = stranger;
+        if let Some(stranger) = stranger {
+            if !knew_stranger {
+                self.announce(Event::Member(MemberEvent::CountsOnlyPrimaries(stranger)));
+            }
+            self.leave_vote();
+        } else if !self.myself().has_vote && self.may_take_vote() {
+            self.take_vote();
         }
-        self.set_vote(stranger.is_none() && (self.myself().has_vote || self.may_take_vote()));
     }
 
     fn may_take_vote(&self) -> bool {
         let me = self.myself();
         let has_task = self.is_witness() || me.leads_shard() || me.is_replica();
+        if self.config.has(crate::config::Planted::TakesVoteInMinority) {
+            return has_task;
+        }
         // A node that has never been heard may be one of Redis, or have a vote.
         let is_known = |node: &Node| {
             node.id == self.me || node.is_in_handshake() || node.is_failed() || node.counts_all_voters.is_some()
         };
-        if self.config.has(crate::config::Planted::TakesVoteInMinority) {
-            return has_task;
-        }
-        let answers = |node: &&Node| {
-            node.id == self.me
-                || (node.counts_all_voters.is_some() && node.is_fine() && !node.is_late && node.knows_us != Some(false))
-        };
-        let has_majority =
-            || self.nodes.iter().filter(|node| node.is_voter()).filter(answers).count() >= self.majority();
-        has_task && self.nodes.iter().all(is_known) && has_majority()
+        has_task && self.nodes.iter().all(is_known) && self.hears_most_voters()
     }
 
-    pub(crate) fn set_vote(&mut self, has_vote: bool) {
-        if self.myself().has_vote == has_vote {
+    fn hears_most_voters(&self) -> bool {
+        let answers = |node: &Node| {
+            let is_heard = node.counts_all_voters.is_some();
+            let may_know_us = node.knows_us != Some(false);
+            is_heard && node.is_fine() && !node.is_late && may_know_us
+        };
+        let voters = self.nodes.iter().filter(|node| node.is_voter());
+        let answering = voters.filter(|voter| voter.id == self.me || answers(voter)).count();
+        answering >= self.majority()
+    }
+
+    fn take_vote(&mut self) {
+        self.myself_mut().has_vote = true;
+        self.announce(Event::Member(MemberEvent::VoteTaken));
+        self.persist_and_tell();
+    }
+
+    /// Does nothing if this node has no vote.
+    pub(crate) fn leave_vote(&mut self) {
+        if !self.myself().has_vote {
             return;
         }
-        self.myself_mut().has_vote = has_vote;
-        self.announce(Event::Member(if has_vote { MemberEvent::VoteTaken } else { MemberEvent::VoteLeft }));
+        self.myself_mut().has_vote = false;
+        self.announce(Event::Member(MemberEvent::VoteLeft));
         self.persist_and_tell();
     }
 }

@@ -41,18 +41,25 @@ impl Plan {
     }
 }
 
+/// A plan, with the ballot in which it was proposed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Proposal {
+    pub(crate) ballot: Ballot,
+    pub(crate) plan: Plan,
+}
+
 /// What a node has promised and accepted. It must be on disk before another node hears of it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AcceptorState {
     /// The node accepts no plan of an earlier ballot.
     pub(crate) promised: Option<Ballot>,
-    /// The last accepted plan, with its ballot.
-    pub(crate) accepted: Option<(Ballot, Plan)>,
+    /// The last accepted proposal.
+    pub(crate) accepted: Option<Proposal>,
 }
 
 impl AcceptorState {
     fn accepted_ballot(&self) -> Option<Ballot> {
-        self.accepted.as_ref().map(|(ballot, _)| *ballot)
+        self.accepted.as_ref().map(|accepted| accepted.ballot)
     }
 
     /// Begins a new ballot.
@@ -90,8 +97,11 @@ impl AcceptorState {
             return false;
         }
         let earlier = promising.iter().filter_map(|node| acceptor_states[node].accepted.as_ref());
-        let plan = earlier.max_by_key(|(ballot, _)| *ballot).map_or_else(plan, |(_, plan)| plan.clone());
-        self.accepted = Some((ballot, plan));
+        let plan = match earlier.max_by_key(|proposal| proposal.ballot) {
+            Some(latest) => latest.plan.clone(),
+            None => plan(),
+        };
+        self.accepted = Some(Proposal { ballot, plan });
         true
     }
 
@@ -100,7 +110,7 @@ impl AcceptorState {
     pub(crate) fn to_word(&self) -> String {
         let Some(promised) = self.promised else { return String::new() };
         let mut word = format!("{}:{}", promised.round, promised.by);
-        if let Some((ballot, plan)) = &self.accepted {
+        if let Some(Proposal { ballot, plan }) = &self.accepted {
             let shards = plan.shards.iter().map(|nodes| NodeId::join(nodes)).collect::<Vec<_>>().join(";");
             word += &format!(":{}:{}:{}:{shards}", ballot.round, ballot.by, plan.cluster);
         }
@@ -121,11 +131,12 @@ impl AcceptorState {
                 let nodes = |names: &str| names.split(',').map(name).collect::<Option<Vec<NodeId>>>();
                 let shards = shards.split(';').map(nodes).collect::<Option<Vec<_>>>()?;
                 let plan = Plan { cluster: ClusterId::parse(cluster.as_bytes())?, shards };
-                (ballot(round, by)?, Some((ballot(accepted, of)?, plan)))
+                (ballot(round, by)?, Some(Proposal { ballot: ballot(accepted, of)?, plan }))
             }
             _ => return None,
         };
-        let has_slots_for_all = accepted.as_ref().is_none_or(|(_, plan)| plan.shards.len() <= usize::from(SLOTS));
+        let has_slots_for_all =
+            accepted.as_ref().is_none_or(|accepted| accepted.plan.shards.len() <= usize::from(SLOTS));
         has_slots_for_all.then_some(AcceptorState { promised: Some(promised), accepted })
     }
 }
@@ -138,9 +149,13 @@ fn holders(states: &BTreeMap<NodeId, AcceptorState>, is_so: impl Fn(&AcceptorSta
 pub(crate) fn chosen(
     acceptor_states: &BTreeMap<NodeId, AcceptorState>,
     is_quorum: impl Fn(&BTreeSet<NodeId>) -> bool,
-) -> Option<(Ballot, Plan)> {
+) -> Option<Proposal> {
     let has_won = |ballot| is_quorum(&holders(acceptor_states, |state| state.accepted_ballot() == Some(ballot)));
-    acceptor_states.values().filter_map(|state| state.accepted.as_ref()).find(|(ballot, _)| has_won(*ballot)).cloned()
+    acceptor_states
+        .values()
+        .filter_map(|state| state.accepted.as_ref())
+        .find(|proposal| has_won(proposal.ballot))
+        .cloned()
 }
 
 #[cfg(test)]
@@ -156,7 +171,7 @@ mod tests {
             let mut nodes = || (0..=rng.below(3)).map(|_| NodeId::random(rng)).collect::<Vec<_>>();
             let shards = vec![nodes(), nodes()];
             let ballot = acceptor_state.promised.expect("it has just begun");
-            acceptor_state.accepted = Some((ballot, Plan { cluster: ClusterId::random(rng), shards }));
+            acceptor_state.accepted = Some(Proposal { ballot, plan: Plan { cluster: ClusterId::random(rng), shards } });
         }
         acceptor_state
     }
@@ -209,7 +224,9 @@ mod tests {
             let cluster = ClusterId::random(rng);
             acceptor_state.propose(me, &heard[node], is_quorum, || Plan { cluster, shards: vec![vec![me]] });
             heard[node].insert(me, acceptor_state.clone());
-            founded.extend(chosen(&heard[node], is_quorum).map(|(_, plan)| plan.cluster));
+            if let Some(proposal) = chosen(&heard[node], is_quorum) {
+                founded.insert(proposal.plan.cluster);
+            }
             sent.push((me, acceptor_state.clone()));
         }
         founded
@@ -242,7 +259,7 @@ mod tests {
             if forgets {
                 helper = AcceptorState::default();
             }
-            chosen(&acceptor_states, is_quorum).expect("both have accepted it").1.cluster
+            chosen(&acceptor_states, is_quorum).expect("both have accepted it").plan.cluster
         })
     }
 

@@ -206,7 +206,7 @@ impl Cluster {
     pub(crate) fn join_cluster(&mut self, cluster: ClusterId) {
         self.membership.cluster = Some(cluster);
         // Whatever this node has agreed on with others, this cluster exists already.
-        if self.joining.acceptor_state.accepted.as_ref().is_none_or(|(_, plan)| plan.cluster != cluster) {
+        if self.joining.acceptor_state.accepted.as_ref().is_none_or(|accepted| accepted.plan.cluster != cluster) {
             self.joining.acceptor_state = AcceptorState::default();
         }
         self.is_conf_dirty = true;

@@ -188,12 +188,12 @@ impl Cluster {
 
     /// The node at an address: the one that has answered there, otherwise the one that is expected there.
     fn node_at(&self, address: &Address) -> Option<NodeId> {
-        let place = (address.ip.clone()?, address.bus_port);
+        let ip = address.ip.as_ref()?;
         let is_there = |id: &&NodeId| **id == self.me || self.nodes.get(**id).is_some_and(Node::is_linked);
         let has_place = |node: &&Node| {
-            !node.is_in_handshake() && node.address.bus_port == place.1 && node.address.ip.as_ref() == Some(&place.0)
+            !node.is_in_handshake() && node.address.bus_port == address.bus_port && node.address.ip.as_ref() == Some(ip)
         };
-        let answered = self.joining.found.get(&place).filter(is_there).copied();
+        let answered = self.joining.found.get(&(ip.clone(), address.bus_port)).filter(is_there).copied();
         answered.or_else(|| self.nodes.iter().find(has_place).map(|node| node.id))
     }
 
@@ -266,9 +266,9 @@ impl Cluster {
         let acceptor_states = self.acceptor_states();
         let nodes: BTreeSet<NodeId> = acceptor_states.keys().copied().collect();
         if let Some(chosen) = bootstrap::chosen(&acceptor_states, |nodes| self.is_quorum(nodes)) {
-            let cluster = chosen.1.cluster;
-            let shards = chosen.1.shards.len();
-            self.joining.acceptor_state = AcceptorState { promised: Some(chosen.0), accepted: Some(chosen) };
+            let cluster = chosen.plan.cluster;
+            let shards = chosen.plan.shards.len();
+            self.joining.acceptor_state = AcceptorState { promised: Some(chosen.ballot), accepted: Some(chosen) };
             self.announce(Event::Member(MemberEvent::Founded { cluster, shards }));
             self.join_cluster(cluster);
             return self.tell_proposers(&nodes);
@@ -328,7 +328,7 @@ impl Cluster {
     fn plan(&self, cluster: ClusterId, nodes: &BTreeSet<NodeId>) -> Plan {
         let nodes: Vec<NodeId> = self.with_data(nodes).take(MEMBERS_MAX).collect();
         let places: Vec<String> = nodes.iter().map(|node| self.nodes[*node].place().to_owned()).collect();
-        let (leading, following) = placement::roles(&places, self.config.shards);
+        let placement::Roles { leading, following } = placement::roles(&places, self.config.shards);
         let shard = |primary: &usize| {
             let replicas = following.iter().filter(|(_, of)| of == primary).take(self.config.replicas);
             let places = std::iter::once(*primary).chain(replicas.map(|(replica, _)| *replica));
@@ -365,12 +365,12 @@ impl Cluster {
     fn note_acceptor_state(&mut self, sender: NodeId, acceptor_state: &AcceptorState) {
         self.node_mut(sender).acceptor_state = Some(acceptor_state.clone());
         let ours = self.membership.cluster;
-        let founded = acceptor_state.accepted.as_ref().filter(|(_, plan)| Some(plan.cluster) == ours);
+        let founded = acceptor_state.accepted.as_ref().filter(|accepted| Some(accepted.plan.cluster) == ours);
         if let Some(founded) = founded {
             // The sender belongs to a cluster that this node has just joined, and this is its plan.
             if !self.joining.has_place {
                 self.joining.acceptor_state =
-                    AcceptorState { promised: Some(founded.0), accepted: Some(founded.clone()) };
+                    AcceptorState { promised: Some(founded.ballot), accepted: Some(founded.clone()) };
                 self.is_conf_dirty = true;
                 self.tend_plan();
             }
@@ -386,7 +386,7 @@ impl Cluster {
     /// Takes this node's place in a new cluster, and forgets the plan after a while.
     fn tend_plan(&mut self) {
         let now = self.now.mono;
-        let Some((_, plan)) = self.joining.acceptor_state.accepted.as_ref() else { return };
+        let Some(bootstrap::Proposal { plan, .. }) = self.joining.acceptor_state.accepted.as_ref() else { return };
         if self.membership.cluster != Some(plan.cluster) {
             return;
         }

@@ -2,7 +2,7 @@
 //!
 //! `quorate cluster create` and nodes that form a cluster by themselves use the same rules.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use crate::SLOTS;
 
@@ -12,9 +12,17 @@ pub fn shares(count: usize) -> Vec<(u16, u16)> {
     (0..count).map(|index| (bound(index), bound(index + 1) - 1)).collect()
 }
 
+/// The roles of new nodes, which are given by index.
+pub struct Roles {
+    /// The primaries.
+    pub leading: Vec<usize>,
+    /// Each replica, with its primary.
+    pub following: Vec<(usize, usize)>,
+}
+
 /// Chooses the primaries among new nodes, and a primary for each other node. Nodes are given by the machine they run
 /// on, and returned by index. A primary and its replicas are on different machines if there are enough.
-pub fn roles(machines: &[String], primaries: usize) -> (Vec<usize>, Vec<(usize, usize)>) {
+pub fn roles(machines: &[String], primaries: usize) -> Roles {
     let mut by_machine: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for (index, machine) in machines.iter().enumerate() {
         by_machine.entry(machine).or_default().push(index);
@@ -29,15 +37,24 @@ pub fn roles(machines: &[String], primaries: usize) -> (Vec<usize>, Vec<(usize, 
     let mut following = Vec::new();
     // Each primary gets one replica before any gets a second.
     let replicas: Vec<usize> = order.iter().skip(primaries).copied().collect();
-    for some in replicas.chunks(leading.len().max(1)) {
+    for round in replicas.chunks(leading.len().max(1)) {
         let mut chosen = vec![None; leading.len()];
-        let is_left = |node: &usize| !place(*node, machines, &leading, &mut chosen, &mut vec![false; leading.len()]);
-        let mut left = Vec::from_iter(some.iter().copied().filter(is_left)).into_iter();
-        for (node, primary) in chosen.into_iter().zip(&leading) {
-            following.extend(node.or_else(|| left.next()).map(|node| (node, *primary)));
+        let mut unplaced = VecDeque::new();
+        for &node in round {
+            let mut seen = vec![false; leading.len()];
+            if !place(node, machines, &leading, &mut chosen, &mut seen) {
+                unplaced.push_back(node);
+            }
+        }
+        for (replica, &primary) in chosen.into_iter().zip(&leading) {
+            if let Some(replica) = replica {
+                following.push((replica, primary));
+            } else if let Some(replica) = unplaced.pop_front() {
+                following.push((replica, primary));
+            }
         }
     }
-    (leading, following)
+    Roles { leading, following }
 }
 
 /// Finds a primary on another machine for `node`. Nodes placed earlier may change their primary for that: this is an
@@ -76,7 +93,7 @@ mod tests {
     #[test]
     fn replicas_are_on_other_machines_than_their_primaries() {
         let machines: Vec<String> = ["x", "x", "y", "y", "z", "z"].map(str::to_owned).to_vec();
-        let (leading, following) = roles(&machines, 3);
+        let Roles { leading, following } = roles(&machines, 3);
         assert_eq!(leading.len(), 3);
         let distinct: BTreeSet<&String> = leading.iter().map(|index| &machines[*index]).collect();
         assert_eq!(distinct.len(), 3);

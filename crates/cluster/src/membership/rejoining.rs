@@ -103,7 +103,7 @@ impl Cluster {
         if !std::mem::replace(&mut self.rejoining.is_forgotten, is_forgotten) && is_forgotten {
             let event = if self.manages_itself() { MemberEvent::Rejoins } else { MemberEvent::WasForgotten };
             self.announce(Event::Member(event));
-            self.set_vote(false);
+            self.leave_vote();
             self.end_departure();
         }
         if self.manages_itself() {

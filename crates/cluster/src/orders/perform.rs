@@ -43,8 +43,8 @@ impl Cluster {
                 self.persist();
                 Answer::Ok
             }
-            Order::Failover => self.may_take_over(true).map(|primary| self.begin_manual(primary, false)).into(),
-            Order::FailoverForce => self.may_force().map(|primary| self.begin_manual(primary, true)).into(),
+            Order::Failover => self.may_take_over().map(|primary| self.begin_manual(primary)).into(),
+            Order::FailoverForce => self.may_force().map(|_| self.begin_forced()).into(),
             Order::ExportSlots(offers) => self.start_exports(offers).into(),
             Order::CancelExports => self.cancel_exports().into(),
             Order::Steer(order) => self.steer(order).into(),
@@ -53,7 +53,7 @@ impl Cluster {
             Order::Verdict { id, from, slots } => self.verdict(id, from, &slots),
             Order::KillLinks { node, to, from } => self.kill_links(node, to, from).into(),
             Order::FailoverTakeover => self.may_skip_election().map(|_| self.take_over_by_force()).into(),
-            Order::FailoverUnclean => self.may_take_over(false).map(|_| self.take_over_by_force()).into(),
+            Order::FailoverUnclean => self.may_replace_primary().map(|_| self.take_over_by_force()).into(),
         }
     }
 

@@ -24,7 +24,19 @@ const LEAD: Duration = Duration::from_micros(100);
 const ACK_PERIOD: u64 = 1_000_000;
 
 /// A write: when it was accepted, and by which host.
-type Write = (Mono, usize);
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Write {
+    at: Mono,
+    host: usize,
+}
+
+/// The acknowledgements of one replica.
+#[derive(Clone, Copy)]
+struct Acks {
+    /// Number of acknowledged writes.
+    count: usize,
+    grown_at: Mono,
+}
 
 /// Single writes to one slot. Empty in other simulations.
 #[derive(Default)]
@@ -33,8 +45,8 @@ pub(super) struct Ledger {
     held: Vec<Vec<Write>>,
     /// All accepted writes.
     accepted: Vec<Write>,
-    /// By primary and replica: the number of acknowledged writes, and when it last grew.
-    acks: BTreeMap<(usize, usize), (usize, Mono)>,
+    /// By primary and replica.
+    acks: BTreeMap<(usize, usize), Acks>,
     /// The process of the first host stands still until this time.
     frozen_until: Mono,
 }
@@ -53,9 +65,9 @@ impl World {
             follows || !self.can_talk(host, replica)
         };
         let acks = self.ledger.acks.iter().filter(|((of, replica), _)| *of == host && is_connected(*replica));
-        let acks: Vec<(usize, Mono)> = acks.map(|(_, ack)| *ack).collect();
-        let acked = acks.iter().map(|(count, _)| *count).min().unwrap_or_default();
-        let heard = acks.iter().filter(|(count, _)| *count < written).map(|(_, at)| *at).min().unwrap_or_default();
+        let acks: Vec<Acks> = acks.map(|(_, acks)| *acks).collect();
+        let acked = acks.iter().map(|acks| acks.count).min().unwrap_or_default();
+        let heard = acks.iter().filter(|acks| acks.count < written).map(|acks| acks.grown_at).min().unwrap_or_default();
         Followers { count: acks.len(), written: written as u64, acked: acked as u64, heard, is_idle: false }
     }
 
@@ -72,11 +84,10 @@ impl World {
         if !self.can_talk(host, replica) {
             return;
         }
-        let now = self.now;
-        let (acked, heard) = self.ledger.acks.entry((host, replica)).or_insert((count, now));
-        if count > *acked {
-            *acked = count;
-            *heard = now;
+        let latest = Acks { count, grown_at: self.now };
+        let known = self.ledger.acks.entry((host, replica)).or_insert(latest);
+        if count > known.count {
+            *known = latest;
         }
     }
 
@@ -96,7 +107,7 @@ impl World {
     fn write_everywhere(&mut self) {
         for host in self.all() {
             if self.accepts(host) {
-                let write = (self.now, host);
+                let write = Write { at: self.now, host };
                 self.ledger.held[host].push(write);
                 self.ledger.accepted.push(write);
             }
@@ -116,10 +127,12 @@ impl World {
 
     /// Checks the times between the writes that the first host has accepted after `since`.
     fn check_pause(&self, since: Mono) -> Result<(), String> {
-        let times = self.ledger.accepted.iter().filter(|(at, by)| *by == 0 && *at >= since).map(|(at, _)| *at);
+        let writes = self.ledger.accepted.iter().filter(|write| write.host == 0 && write.at >= since);
+        let times = writes.map(|write| write.at);
         let mut last = since;
         for at in times.chain([self.now]) {
-            let pause = at.since(std::mem::replace(&mut last, at));
+            let pause = at.since(last);
+            last = at;
             ensure(pause <= PAUSE_MAX, || format!("writes waited for {pause:?} although no other node could lead"))?;
         }
         Ok(())

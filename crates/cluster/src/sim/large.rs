@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use super::world::{Fault, World};
+use super::world::{Fault, Traffic, World};
 use crate::node::Node;
 use crate::{Config, Epoch, NodeFlags, NodeId, NodesConf, SLOTS, SavedNode};
 
@@ -21,8 +21,14 @@ const WIDTH: usize = 50;
 const CANVAS: (f64, f64) = (720.0, 360.0);
 const MARGIN: f64 = 48.0;
 
-/// Points in time, with the number of nodes that knew of the failure by then.
-type Curve = Vec<(Duration, usize)>;
+type Curve = Vec<Point>;
+
+struct Point {
+    /// Since the fault.
+    time: Duration,
+    /// Number of nodes that knew of the failure by then.
+    known: usize,
+}
 
 /// Measures a cluster in which half of the nodes are replicas, at the default node timeout. Prints the results, and draws them
 /// into the file SIM_SVG: `cargo xtask cluster large`.
@@ -34,9 +40,9 @@ fn a_large_cluster_agrees_on_a_failure_and_settles_after_a_cut() -> Result<(), S
     world.lay_out(hosts / 2, 1, hosts % 2);
     world.is_large = true;
     start_formed(&mut world)?;
-    world.traffic = Some((0, 0));
+    world.traffic = Some(Traffic::default());
     world.pass(QUIET)?;
-    let (packets, bytes) = world.traffic.take().unwrap_or_default();
+    let Traffic { packets, bytes } = world.traffic.take().unwrap_or_default();
     let a_node = |sum: u64| sum as f64 / QUIET.as_secs_f64() / hosts as f64;
     let packets = a_node(packets);
     let bytes = a_node(bytes);
@@ -114,7 +120,7 @@ fn watch(world: &mut World, host: usize, fault: Fault, timeout: Duration) -> Res
     let mut curve = Curve::new();
     world.time_until("all to know of the failure", LOOK, timeout * 6, |world| {
         let known = world.running().filter(|machine| machine.nodes.get(victim).is_some_and(Node::is_failed)).count();
-        curve.push((world.now.since(begun), known));
+        curve.push(Point { time: world.now.since(begun), known });
         known + 1 >= world.hosts()
     })?;
     world.fault_now(Fault::Start { host, keeps_data: true });
@@ -132,16 +138,18 @@ fn watch_cut(world: &mut World, cut: BTreeSet<usize>, timeout: Duration) -> Resu
 }
 
 fn reached(curve: &Curve, count: usize) -> Duration {
-    let found = curve.iter().find(|(_, known)| *known >= count.min(curve.last().map_or(0, |(_, known)| *known)));
-    found.map_or(Duration::ZERO, |(time, _)| *time)
+    let known_at_end = curve.last().map_or(0, |point| point.known);
+    let found = curve.iter().find(|point| point.known >= count.min(known_at_end));
+    found.map_or(Duration::ZERO, |point| point.time)
 }
 
 /// Draws up to about twenty bars, one for each point in time.
 fn plot(name: &str, curve: &Curve, hosts: usize) {
     println!("\n{name}");
-    let first = curve.iter().position(|(_, known)| *known > 0).unwrap_or(0).saturating_sub(1);
+    let first = curve.iter().position(|point| point.known > 0).unwrap_or(0).saturating_sub(1);
     let shown = &curve[first..];
-    for (time, known) in shown.iter().step_by(shown.len().div_ceil(20).max(1)).chain(curve.last()) {
+    let step = shown.len().div_ceil(20).max(1);
+    for Point { time, known } in shown.iter().step_by(step).chain(curve.last()) {
         println!("{:>9.2} s |{:<WIDTH$}| {known}", time.as_secs_f64(), "#".repeat(known * WIDTH / hosts));
     }
 }
@@ -150,8 +158,8 @@ fn plot(name: &str, curve: &Curve, hosts: usize) {
 fn picture(hosts: usize, curves: &[(&str, &Curve)]) -> String {
     const COLOURS: [&str; 2] = ["#0b6", "#d50"];
     let (width, height) = CANVAS;
-    let longest =
-        curves.iter().filter_map(|(_, curve)| curve.last()).map(|(time, _)| time.as_secs_f64()).fold(0.1, f64::max);
+    let ends = curves.iter().filter_map(|(_, curve)| curve.last());
+    let longest = ends.map(|end| end.time.as_secs_f64()).fold(0.1, f64::max);
     let x = |time: f64| MARGIN + time / longest * (width - 2.0 * MARGIN);
     let y = |known: usize| height - MARGIN - known as f64 / hosts as f64 * (height - 2.0 * MARGIN);
     let mut svg = format!(
@@ -179,7 +187,7 @@ fn picture(hosts: usize, curves: &[(&str, &Curve)]) -> String {
     }
     for (place, ((name, curve), colour)) in curves.iter().zip(COLOURS).enumerate() {
         let points: Vec<String> =
-            curve.iter().map(|(time, known)| format!("{:.1},{:.1}", x(time.as_secs_f64()), y(*known))).collect();
+            curve.iter().map(|point| format!("{:.1},{:.1}", x(point.time.as_secs_f64()), y(point.known))).collect();
         let _ = write!(
             svg,
             "<polyline points=\"{}\" fill=\"none\" stroke=\"{colour}\" stroke-width=\"2\"/>\n\

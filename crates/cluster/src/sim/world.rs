@@ -143,6 +143,13 @@ impl Process {
     }
 }
 
+/// The packets that all nodes have sent.
+#[derive(Default)]
+pub(super) struct Traffic {
+    pub(super) packets: u64,
+    pub(super) bytes: u64,
+}
+
 #[derive(Default)]
 pub(super) struct World {
     pub(super) now: Mono,
@@ -178,8 +185,8 @@ pub(super) struct World {
     pub(super) sent: u64,
     /// The cluster is too large to read each file back and to watch the owners of slots.
     pub(super) is_large: bool,
-    /// Numbers of sent packets and bytes; `None` while they are not counted.
-    pub(super) traffic: Option<(u64, u64)>,
+    /// `None` while packets are not counted.
+    pub(super) traffic: Option<Traffic>,
     /// Number of writes that each host holds, by slot. They survive a crash if the data do.
     pub(super) data: Vec<BTreeMap<u16, u64>>,
     /// The single keys of each host. They survive a crash if the data do.
@@ -562,7 +569,7 @@ impl World {
 
     fn send(&mut self, host: usize, link: LinkId, packet: Arc<Packet>) {
         self.sent += 1;
-        if let Some((packets, sum)) = &mut self.traffic {
+        if let Some(Traffic { packets, bytes: sum }) = &mut self.traffic {
             let mut bytes = Vec::new();
             packet.encode(&mut bytes);
             *packets += 1;
