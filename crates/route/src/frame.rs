@@ -24,12 +24,20 @@ pub struct Malformed;
 pub struct Outbox {
     /// Whole frames.
     ready: Vec<u8>,
-    /// The streams with a large message: the bytes of it that are framed already, and all messages that wait.
-    queues: BTreeMap<u64, (usize, VecDeque<Vec<u8>>)>,
+    /// The streams with a large message.
+    queues: BTreeMap<u64, Queue>,
     /// Bytes in `queues` that are not framed yet.
     queued: usize,
     /// The stream whose piece was taken last.
     last: u64,
+}
+
+/// The messages of one stream that wait for their frames.
+#[derive(Debug, Default)]
+struct Queue {
+    messages: VecDeque<Vec<u8>>,
+    /// Bytes of the first message that are framed already.
+    framed: usize,
 }
 
 impl Outbox {
@@ -40,13 +48,14 @@ impl Outbox {
         encode(&mut self.ready);
         let len = self.ready.len() - start - HEADER;
         if len <= PIECE && !self.queues.contains_key(&stream) {
-            return self.ready[start..start + HEADER].copy_from_slice(&header(stream, len, false));
+            self.ready[start..start + HEADER].copy_from_slice(&header(stream, len, false));
+            return;
         }
         let message = self.ready.split_off(start + HEADER);
         self.ready.truncate(start);
         self.ready.shrink_to(KEPT);
         self.queued += len;
-        self.queues.entry(stream).or_default().1.push_back(message);
+        self.queues.entry(stream).or_default().messages.push_back(message);
     }
 
     /// Bytes that wait.
@@ -72,7 +81,7 @@ impl Outbox {
     fn frame_piece(&mut self) {
         let mut behind = self.queues.range(self.last.saturating_add(1)..).chain(&self.queues);
         let Some(stream) = behind.next().map(|(stream, _)| *stream) else { return };
-        let (framed, messages) = self.queues.get_mut(&stream).expect("it was just found");
+        let Queue { messages, framed } = self.queues.get_mut(&stream).expect("it was just found");
         let rest = &messages[0][*framed..];
         let len = rest.len().min(PIECE);
         let has_more = rest.len() > PIECE;

@@ -39,23 +39,28 @@ pub fn is_own(sections: &[&[u8]]) -> bool {
     !sections.is_empty() && sections.iter().all(|name| is_own(name) && !name.eq_ignore_ascii_case(b"clients"))
 }
 
-/// A title and its fields.
-type Section<'t> = (&'t str, Vec<(&'t str, String)>);
+struct Section<'t> {
+    title: &'t str,
+    /// Each name with its value.
+    fields: Vec<(&'t str, String)>,
+}
 
 fn parse(text: &str) -> Vec<Section<'_>> {
     let mut sections: Vec<Section<'_>> = Vec::new();
     for line in text.lines() {
         if let Some(title) = line.strip_prefix("# ") {
-            sections.push((title, Vec::new()));
-        } else if let (Some((name, value)), Some((_, fields))) = (line.split_once(':'), sections.last_mut()) {
-            fields.push((name, value.to_owned()));
+            sections.push(Section { title, fields: Vec::new() });
+        } else if let Some((name, value)) = line.split_once(':')
+            && let Some(section) = sections.last_mut()
+        {
+            section.fields.push((name, value.to_owned()));
         }
     }
     sections
 }
 
 fn print(sections: &[Section<'_>]) -> String {
-    let text = |(title, fields): &Section<'_>| {
+    let text = |Section { title, fields }: &Section<'_>| {
         fields.iter().fold(format!("# {title}\r\n"), |text, (name, value)| text + name + ":" + value + "\r\n")
     };
     sections.iter().map(text).collect::<Vec<_>>().join("\r\n")
@@ -64,7 +69,7 @@ fn print(sections: &[Section<'_>]) -> String {
 /// Hides the role of a node, and its cluster. `port` is the one to which the client has connected.
 pub fn as_standalone(text: &str, port: u16) -> String {
     let mut sections = parse(text);
-    for (title, fields) in &mut sections {
+    for Section { title, fields } in &mut sections {
         match *title {
             "Cluster" => *fields = vec![("cluster_enabled", "0".to_owned())],
             "Replication" => {
@@ -92,9 +97,9 @@ pub fn as_standalone(text: &str, port: u16) -> String {
 pub(crate) fn merge(own: &str, primaries: &[String]) -> String {
     let primaries: Vec<Vec<Section<'_>>> = primaries.iter().map(|text| parse(text)).collect();
     let mut sections = parse(own);
-    for (title, fields) in &mut sections {
-        let theirs: Vec<_> =
-            primaries.iter().flatten().filter(|(other, _)| other == title).map(|(_, fields)| fields).collect();
+    for Section { title, fields } in &mut sections {
+        let same_sections = primaries.iter().flatten().filter(|section| section.title == *title);
+        let theirs: Vec<_> = same_sections.map(|section| &section.fields).collect();
         let is_in = |names: &[&str]| names.iter().any(|name| name.eq_ignore_ascii_case(title));
         let Some(first) = theirs.first() else { continue };
         if is_in(&TABLES) {

@@ -15,9 +15,9 @@ mod policy;
 pub use cursor::{cursor_after, cursor_from, slot_of_cursor};
 pub use destination::{Destination, Needs, destination};
 pub use frame::{Inbox, Malformed, Outbox};
-pub use liveness::{Health, Liveness, short_wait};
+pub use liveness::{Health, Liveness, SilenceLimits, short_wait};
 pub use merge::{Answer, Coverage, Merge};
-pub use message::{Address, Batch, End, Message, Profile, Reads, Span, Stop, Topic, Tracking};
+pub use message::{AclUser, Address, Batch, End, Message, Profile, Reads, Span, Stop, Topic, Tracking};
 pub use policy::{Policy, is_about_one_node, policy_of};
 
 /// Number of slots in a cluster.

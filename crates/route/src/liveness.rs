@@ -25,6 +25,13 @@ pub enum Health {
     Dead,
 }
 
+/// For how long an owner may be silent; see [`Liveness::health`].
+#[derive(Debug, Clone, Copy)]
+pub struct SilenceLimits {
+    pub short: Duration,
+    pub long: Duration,
+}
+
 #[derive(Debug, Clone, Copy)]
 pub struct Liveness {
     heard_at: Mono,
@@ -63,7 +70,8 @@ impl Liveness {
 
     /// An owner is suspect after a `short` silence. A primary may be running a slow command, so it is dead only after a `long` one,
     /// unless it `is_replaced`.
-    pub fn health(&self, now: Mono, (short, long): (Duration, Duration), is_replaced: bool) -> Health {
+    pub fn health(&self, now: Mono, limits: SilenceLimits, is_replaced: bool) -> Health {
+        let SilenceLimits { short, long } = limits;
         match self.awaited_since.map(|since| now.since(since)) {
             _ if self.stranded_since.is_some_and(|since| now.since(since) >= long) => Health::Dead,
             Some(silence) if silence >= long || (is_replaced && silence >= short) => Health::Dead,
@@ -80,7 +88,7 @@ mod tests {
     #[test]
     fn silence_counts_from_the_first_ping_on() {
         let at = |millis: u64| Mono(millis * 1000);
-        let limit = (short_wait(Duration::from_secs(4)), Duration::from_secs(6));
+        let limit = SilenceLimits { short: short_wait(Duration::from_secs(4)), long: Duration::from_secs(6) };
         let mut liveness = Liveness::new(at(0));
         assert!(!liveness.on_tick(at(300), false));
         assert_eq!(liveness.health(at(60_000), limit, true), Health::Fine);

@@ -50,9 +50,17 @@ pub struct Profile<'a> {
     /// Its IP address and port.
     pub address: &'a [u8],
     pub name: &'a [u8],
-    /// The name and the rules of its user; `None` for a connection of the server itself.
-    pub user: Option<(&'a [u8], &'a [u8])>,
+    /// `None` for a connection of the server itself.
+    pub user: Option<AclUser<'a>>,
     pub tracking: Option<Tracking<'a>>,
+}
+
+/// The user as which a client has logged in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AclUser<'a> {
+    pub name: &'a [u8],
+    /// As in ACL SETUSER, separated by spaces.
+    pub rules: &'a [u8],
 }
 
 /// The options of CLIENT TRACKING that an owner must know.
@@ -200,7 +208,7 @@ impl Writer<'_> {
 
     fn profile(&mut self, profile: &Profile<'_>) -> &mut Self {
         self.number(profile.id).text(profile.address).text(profile.name);
-        self.option(profile.user, |writer, (name, rules)| writer.text(name).text(rules));
+        self.option(profile.user, |writer, user| writer.text(user.name).text(user.rules));
         self.option(profile.tracking.as_ref(), |writer, tracking| {
             writer.number(tracking.noloop).texts(&tracking.prefixes)
         })
@@ -286,7 +294,7 @@ impl<'a> Reader<'a> {
             id: self.number()?,
             address: self.text()?,
             name: self.text()?,
-            user: self.option(|reader| Ok((reader.text()?, reader.text()?)))?,
+            user: self.option(|reader| Ok(AclUser { name: reader.text()?, rules: reader.text()? }))?,
             tracking: self
                 .option(|reader| Ok(Tracking { noloop: reader.flag()?, prefixes: reader.list(Reader::text)? }))?,
         })
@@ -387,8 +395,13 @@ mod tests {
     fn samples() -> Vec<Message<'static>> {
         let address = Address { host: "::1".into(), port: 65535 };
         let tracking = Some(Tracking { noloop: true, prefixes: vec![b"", b"a:"] });
-        let profile =
-            Profile { id: u64::MAX, address: b"1.2.3.4:5", name: b"n", user: Some((b"u", b"+get")), tracking };
+        let profile = Profile {
+            id: u64::MAX,
+            address: b"1.2.3.4:5",
+            name: b"n",
+            user: Some(AclUser { name: b"u", rules: b"+get" }),
+            tracking,
+        };
         let scripts = Some(vec![&b"return 1"[..]]);
         let queue = Some(&b"PING\r\n"[..]);
         let batch =

@@ -17,6 +17,7 @@ use quorate_keyspace::{Db, Slot, SlotSet, Ticket};
 use quorate_txn::{Ledger, Record};
 
 use self::guests::Guests;
+pub use self::guests::{KnownGuest, KnownWatch};
 use self::hot_keys::HotKeys;
 pub use self::job::{Asker, Call, Job, JobKind, Spanned, Watched};
 use crate::data::clients::id::ClientId;
@@ -69,14 +70,20 @@ pub enum Event {
 #[derive(Clone)]
 pub struct Inbox {
     events: crossbeam_channel::Sender<Event>,
-    /// The driver's waker, and whether it has been used since the driver last looked for events.
-    waker: Arc<(Waker, AtomicBool)>,
+    driver: Arc<DriverWaker>,
+}
+
+struct DriverWaker {
+    waker: Waker,
+    /// `waker` has been used since the driver last looked for events.
+    is_woken: AtomicBool,
 }
 
 impl Inbox {
     pub fn new(waker: Waker) -> (Inbox, Receiver<Event>) {
         let (events, receiver) = crossbeam_channel::unbounded();
-        (Inbox { events, waker: Arc::new((waker, AtomicBool::new(false))) }, receiver)
+        let driver = Arc::new(DriverWaker { waker, is_woken: AtomicBool::new(false) });
+        (Inbox { events, driver }, receiver)
     }
 
     pub fn send(&self, event: Event) {
@@ -86,14 +93,15 @@ impl Inbox {
     }
 
     pub fn wake(&self) {
-        if !self.waker.1.swap(true, Ordering::AcqRel) {
-            let _ = self.waker.0.wake();
+        let was_woken = self.driver.is_woken.swap(true, Ordering::AcqRel);
+        if !was_woken {
+            let _ = self.driver.waker.wake();
         }
     }
 
     /// The driver calls this before it looks for events. Later ones wake it.
     pub fn listen(&self) {
-        self.waker.1.swap(false, Ordering::AcqRel);
+        self.driver.is_woken.swap(false, Ordering::AcqRel);
     }
 }
 
@@ -150,7 +158,8 @@ pub fn slot_of(slot: quorate_txn::Slot) -> Slot {
 impl Transactions {
     /// The first event starts the driver.
     pub fn send(&self, data: &Data, event: Event) {
-        self.inbox.get_or_init(|| data.drivers().start_transactions()).send(event);
+        let inbox = self.inbox.get_or_init(|| data.drivers().start_transactions());
+        inbox.send(event);
     }
 
     /// The statistics of the driver, which is thread 0, or of a runner.
@@ -159,7 +168,7 @@ impl Transactions {
     }
 
     pub fn statistics(&self) -> impl Iterator<Item = &Statistics> {
-        self.statistics.iter().filter_map(|statistics| statistics.get().map(|statistics| &**statistics))
+        self.statistics.iter().filter_map(OnceLock::get).map(Arc::as_ref)
     }
 
     /// Follows a record of the log. An open vote keeps its intents on a replica too, so they hold from the moment of a promotion.
@@ -174,7 +183,8 @@ impl Transactions {
         for slot in closed.iter().flat_map(Record::locked) {
             data.space.intents().remove(slot_of(slot));
         }
-        if !self.is_polling.swap(true, Ordering::SeqCst) {
+        let was_polling = self.is_polling.swap(true, Ordering::SeqCst);
+        if !was_polling {
             self.send(data, Event::Wake);
         }
     }
@@ -207,18 +217,21 @@ impl Transactions {
     /// Whether this shard has voted for a write on whole databases, and has not applied it yet.
     pub fn awaits_flush(&self, data: &Data) -> bool {
         // Only such a vote has pieces that do nothing but lock their slot.
-        let is_one = |record: &Record| match record {
+        let is_flush = |record: &Record| match record {
             Record::Prepare { writes, .. } => writes.iter().any(|write| write.bytes.is_empty()),
             _ => false,
         };
-        data.space.intents().any() && self.ledger.lock().records().any(is_one)
+        data.space.intents().any() && self.ledger.lock().records().any(is_flush)
     }
 
     /// Counts a request that uses these slots. A sample is enough, so no thread waits for another one.
     pub fn note_together(&self, published: &Published, slots: &SlotSet) {
-        let is_wanted =
-            published.cluster.as_ref().is_some_and(|routing| routing.is_balanced) && slots.iter().nth(1).is_some();
-        if is_wanted && let Some(mut pairs) = self.pairs.try_lock() {
+        let is_balanced = published.cluster.as_ref().is_some_and(|routing| routing.is_balanced);
+        let has_several = slots.iter().nth(1).is_some();
+        if is_balanced
+            && has_several
+            && let Some(mut pairs) = self.pairs.try_lock()
+        {
             pairs.count(slots.iter().map(|slot| slot.index() as u16));
         }
     }
@@ -231,6 +244,8 @@ impl Transactions {
 
     /// Whether an open record pins a slot that a migration is about to hand over.
     pub fn delays_migration(&self, data: &Data) -> bool {
-        data.published().cluster.as_ref().is_some_and(|routing| self.pins(|slot| routing.map.is_held(slot)))
+        let published = data.published();
+        let Some(routing) = &published.cluster else { return false };
+        self.pins(|slot| routing.map.is_held(slot))
     }
 }

@@ -11,6 +11,7 @@ use quorate_scripting::ScriptId;
 
 use crate::data::clients::client::{Closing, ReplyMode, Session};
 use crate::data::clients::plain::{GuestHandle, Outcome, SentBatch, Task};
+use crate::data::clients::transaction::Transaction;
 use crate::data::forward::gateway::Gateway;
 use crate::data::forward::placement::{self, Placement, is_repeatable, policy};
 use crate::data::request::dispatch::resolve;
@@ -23,67 +24,87 @@ const HINTS_AT_ONCE: u32 = 3;
 
 /// The scripts that a request names, or the transaction that it runs.
 pub(super) fn scripts_of(session: &Session, command: &Command, args: Args<'_>) -> Vec<ScriptId> {
-    let names_one = |command: &Command| command.spec.special == Special::EvalSha;
-    let queue = session
-        .transaction
-        .iter()
-        .filter(|_| command.spec.special == Special::Exec)
-        .flat_map(|transaction| &transaction.queue);
-    let queued = queue.filter(|queued| names_one(queued.command)).map(|queued| queued.words()[1]);
-    queued.chain(args.get(1).filter(|_| names_one(command))).filter_map(ScriptId::parse).collect()
+    match command.spec.special {
+        Special::EvalSha => args.get(1).and_then(ScriptId::parse).into_iter().collect(),
+        Special::Exec => {
+            let Some(transaction) = &session.transaction else { return Vec::new() };
+            let calls = transaction.queue.iter().filter(|queued| queued.command.spec.special == Special::EvalSha);
+            calls.filter_map(|queued| ScriptId::parse(queued.words()[1])).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// The queued requests of a transaction, in RESP.
+fn encode_queue(transaction: &Transaction) -> Vec<u8> {
+    let mut queue = Vec::new();
+    for queued in &transaction.queue {
+        encode_request(&mut queue, &queued.words());
+    }
+    queue
 }
 
 impl Gateway<'_> {
     /// Sends the batch of a front that is [`Task::Ready`].
     pub(super) fn send_batch(&mut self, link: usize) {
         if !self.links.outgoing[link].is_open() {
-            return self.wait();
+            self.wait();
+            return;
         }
-        if self.scatter() || self.bundle() {
+        if self.try_scatter() {
+            return;
+        }
+        if self.try_bundle() {
             return;
         }
         let guest = self.guest_at(link);
         let input = std::mem::take(&mut self.session.input);
-        let (sent, sources) = self.collect(guest, &input);
+        let (sent, sources) = self.collect_batch(guest, &input);
         if sent.is_blocking && self.session.has_ended {
             // The client is gone, so a popped element would be lost.
             self.session.closing = Some(Closing::AfterReplies);
-            return self.resume();
+            self.resume();
+            return;
         }
-        let queue = self.session.transaction.as_ref().map(|transaction| {
-            let mut queue = Vec::new();
-            for queued in &transaction.queue {
-                encode_request(&mut queue, &queued.words());
-            }
-            queue
-        });
-        let watch = self.session.watch.as_ref().filter(|_| sent.is_exec);
-        let watched =
-            Vec::from_iter(watch.iter().flat_map(|watch| &watch.keys).map(|watched| (watched.db.0, &*watched.key)));
-        // A guest of d44b77b checks only its own watch. It would miss a change from before a slot came to it.
-        let is_owner = |key: &[u8]| self.links.topology.owner(Slot::of(key)) == Some(&self.links.outgoing[link].target);
-        let has_moved = watched.iter().all(|(_, key)| is_owner(key))
-            && self
-                .front
-                .guests
-                .iter()
-                .any(|other| (other.watch == self.front.watch) != (other.number == guest.number));
+        let queue = self.session.transaction.as_deref().map(encode_queue);
+        let mut watched = Vec::new();
+        let mut is_watch_broken = false;
+        if sent.is_exec
+            && let Some(watch) = &self.session.watch
+        {
+            watched = watch.keys.iter().map(|watched| (watched.db.0, &*watched.key)).collect();
+            is_watch_broken = self.has_watch_moved(guest, &watched) || watch.flag.load(Ordering::Acquire);
+        }
+        let sends_scripts = self.front.attempt.sends_scripts;
+        let scripts = sends_scripts.then(|| sources.iter().map(|source| &**source).collect());
         let batch = Batch {
             is_asking: self.front.attempt.asks.is_some(),
-            is_watch_broken: watch.is_some_and(|watch| has_moved || watch.flag.load(Ordering::Acquire)),
-            scripts: self.front.attempt.sends_scripts.then(|| sources.iter().map(|source| &**source).collect()),
+            is_watch_broken,
+            scripts,
             queue: queue.as_deref(),
             requests: &input[..sent.len],
             watched,
-            ..self.header()
+            ..self.empty_batch()
         };
         self.links.outgoing[link].wire.send(guest.number, &Message::Run(batch));
         self.session.input = input;
         self.begin(Task::Batch(sent));
     }
 
+    /// Whether all watched keys are at the node of `guest` now, although it is not the only guest that has watched them. A guest of
+    /// d44b77b checks only its own watch. It would miss a change from before a slot came to it.
+    fn has_watch_moved(&self, guest: GuestHandle, watched: &[(u16, &[u8])]) -> bool {
+        let target = &self.links.outgoing[guest.link].target;
+        let owns_all = watched.iter().all(|(_, key)| self.links.topology.owner(Slot::of(key)) == Some(target));
+        let is_unexpected = |known: &GuestHandle| {
+            let has_watched = known.watch == self.front.watch;
+            if known.number == guest.number { !has_watched } else { has_watched }
+        };
+        owns_all && self.front.guests.iter().any(is_unexpected)
+    }
+
     /// Finds the requests that go to the guest together, and the sources that its owner has asked for.
-    fn collect(&mut self, guest: GuestHandle, input: &[u8]) -> (SentBatch, Vec<Arc<[u8]>>) {
+    fn collect_batch(&mut self, guest: GuestHandle, input: &[u8]) -> (SentBatch, Vec<Arc<[u8]>>) {
         let mut sent = SentBatch {
             guest,
             sent_at: self.now,
@@ -96,7 +117,7 @@ impl Gateway<'_> {
         };
         let mut requests = Requests::new(input);
         let mut sources = Vec::new();
-        let is_alone = self.is_alone();
+        let must_go_alone = self.must_go_alone();
         while sent.len < BATCH_MAX {
             if sent.count > 0 {
                 // The first request has passed the limits already, which may have changed since.
@@ -115,26 +136,24 @@ impl Gateway<'_> {
             sent.is_blocking = command.spec.flags.has(Flags::BLOCKING);
             self.front.note_sent(command.spec.flags, args);
             if self.front.attempt.sends_scripts {
-                sources = scripts_of(self.session, command, args)
-                    .iter()
-                    .filter_map(|id| self.data.scripts.source(id))
-                    .collect();
+                let scripts = scripts_of(self.session, command, args);
+                sources = scripts.iter().filter_map(|id| self.data.scripts.source(id)).collect();
             }
             match command.spec.special {
                 // The client may use the script's name for keys of another node.
-                Special::Eval if counts_keys(args) => self.data.scripts.remember(args.at(1)),
+                Special::Eval if has_valid_key_count(args) => self.data.scripts.remember(args.at(1)),
                 Special::Exec => sent.is_exec = true,
                 _ => {}
             }
-            if is_alone || sent.is_blocking || sent.is_exec {
+            if must_go_alone || sent.is_blocking || sent.is_exec {
                 break;
             }
         }
         (sent, sources)
     }
 
-    /// Whether a state applies only to the next request.
-    pub(super) fn is_alone(&self) -> bool {
+    /// Whether a state applies only to the next request, so that no other one may join its batch.
+    pub(super) fn must_go_alone(&self) -> bool {
         self.session.replies != ReplyMode::On
             || self.session.tracking.as_ref().is_some_and(|tracking| tracking.caching)
             || self.front.attempt.asks.is_some()
@@ -143,31 +162,36 @@ impl Gateway<'_> {
 
     /// Whether a request may join the batch for a guest.
     fn may_follow(&self, guest: GuestHandle, command: &Command, args: Args<'_>) -> bool {
-        let is_there = || match self
-            .place(placement::needs(self.session, command, args), &placement::slots(self.session, command, args))
-        {
+        let is_simple =
+            policy(self.data.is_clustered, command, args) == Policy::Keys && !command.spec.flags.has(Flags::BLOCKING);
+        if !is_simple || !self.is_admitted(command, args) {
+            return false;
+        }
+        if !self.data.is_clustered {
+            return true;
+        }
+        let needs = placement::needs(self.session, command, args);
+        let slots = placement::slots(self.session, command, args);
+        match self.place(needs, &slots) {
             Placement::At(target) => target == self.links.outgoing[guest.link].target,
             Placement::Home(_) | Placement::Gateway | Placement::Nowhere => false,
-        };
-        policy(self.data.is_clustered, command, args) == Policy::Keys
-            && !command.spec.flags.has(Flags::BLOCKING)
-            && self.is_admitted(command, args)
-            && (!self.data.is_clustered || is_there())
+        }
     }
 
     /// The owner has answered all requests of the batch that it has run.
     pub(super) fn end_batch(&mut self, sent: SentBatch, end: End) {
-        let is_replaced = !end.again.is_empty();
-        let done = if is_replaced { 0 } else { sent.len.saturating_sub(end.rest as usize) };
-        if is_replaced {
+        let mut done_len = 0;
+        if end.again.is_empty() {
+            done_len = sent.len.saturating_sub(end.rest as usize);
+        } else {
             self.session.input.splice(..sent.len, end.again);
         }
-        if done > 0 {
-            self.session.input.drain(..done);
+        if done_len > 0 {
+            self.session.input.drain(..done_len);
             if let Some(guest) = self.front.guests.iter_mut().find(|guest| guest.number == sent.guest.number) {
                 guest.has_written |= !sent.is_repeatable;
             }
-            let count = if done == sent.len { sent.count } else { 1 };
+            let count = if done_len == sent.len { sent.count } else { 1 };
             self.local.stats.gateway.forwarded.add(count as i64);
             if sent.is_exec {
                 self.session.transaction = None;
@@ -179,20 +203,30 @@ impl Gateway<'_> {
             }
             self.count_answered(count);
         }
-        let attempt = &mut self.front.attempt;
         match end.stop {
-            None => return self.resume(),
-            Some(Stop::Wait | Stop::Spans) => return self.wait(),
-            Some(Stop::Ask(_) | Stop::Follows(_)) if attempt.repeats >= HINTS_AT_ONCE && attempt.repeats % 2 == 1 => {
-                return self.wait();
+            Some(stop) => self.on_handed_back(sent.guest.link, stop),
+            None => self.resume(),
+        }
+    }
+
+    /// The owner at the end of a link has not run the next request.
+    fn on_handed_back(&mut self, link: usize, stop: Stop) {
+        let attempt = &mut self.front.attempt;
+        let is_hint = matches!(stop, Stop::Ask(_) | Stop::Follows(_));
+        // After the first few hints, every second one has a delay.
+        if is_hint && attempt.repeats >= HINTS_AT_ONCE && attempt.repeats % 2 == 1 {
+            self.wait();
+            return;
+        }
+        match stop {
+            Stop::Wait | Stop::Spans => {
+                self.wait();
+                return;
             }
-            Some(Stop::Ask(address)) => attempt.asks = Some(address),
-            Some(Stop::Follows(primary)) => {
-                let links = &mut *self.links;
-                links.topology.on_follows(&links.outgoing[sent.guest.link].target, primary);
-            }
-            Some(Stop::NoScript) => attempt.sends_scripts = true,
-            Some(Stop::Refused(error)) => attempt.outcome = Some(Outcome::Refused(error)),
+            Stop::Ask(address) => attempt.asks = Some(address),
+            Stop::Follows(primary) => self.links.topology.on_follows(&self.links.outgoing[link].target, primary),
+            Stop::NoScript => attempt.sends_scripts = true,
+            Stop::Refused(error) => attempt.outcome = Some(Outcome::Refused(error)),
         }
         attempt.repeats += 1;
         self.resume();
@@ -201,9 +235,9 @@ impl Gateway<'_> {
     /// The guest of the batch is gone, and has not reported its end.
     pub(super) fn lose_batch(&mut self, sent: &SentBatch) {
         if sent.is_repeatable && !sent.has_replied {
-            let attempt = &mut self.front.attempt;
-            attempt.since = attempt.since.or(Some(sent.sent_at));
-            return self.wait();
+            self.front.attempt.since.get_or_insert(sent.sent_at);
+            self.wait();
+            return;
         }
         self.local.stats.gateway.unknown.add(1);
         self.session.closing = Some(Closing::AfterReplies);
@@ -212,6 +246,7 @@ impl Gateway<'_> {
 }
 
 /// Whether EVAL has a valid number of keys. Otherwise a server would not keep its script.
-fn counts_keys(args: Args<'_>) -> bool {
-    args.int(2).is_ok_and(|count| (0..=args.len() as i64 - 3).contains(&count))
+fn has_valid_key_count(args: Args<'_>) -> bool {
+    let most_keys = args.len() as i64 - 3;
+    args.int(2).is_ok_and(|count| (0..=most_keys).contains(&count))
 }

@@ -19,7 +19,7 @@ const CHANGES_MIN: usize = 5;
 
 impl Gateway<'_> {
     /// Begins with the requests at the start of the input. Returns false, with nothing done, unless that is worth it.
-    pub(super) fn bundle(&mut self) -> bool {
+    pub(super) fn try_bundle(&mut self) -> bool {
         if !self.may_reorder() || self.session.commands < self.front.unbundled_until {
             return false;
         }
@@ -28,15 +28,18 @@ impl Gateway<'_> {
         input.limits = Limits::authenticated(self.local.published.settings.max_string);
         let mut len = 0;
         let mut changes = 0;
-        let mut last = None;
+        let mut last_link = None;
         while len < BATCH_MAX
             && calls.len() < REQUESTS_MAX
             && let Some(Request { words, bytes }) = input.read()
-            && let Some((command, slot)) = self.one_slot(Args::new(&words))
+            && let Some((command, slot)) = self.simple_request(Args::new(&words))
             && let Some(link) = self.links.topology.owner(slot).and_then(|owner| self.links.find(owner))
             && self.links.is_usable(link)
         {
-            changes += usize::from(last.replace(link).is_some_and(|last| last != link));
+            if last_link.is_some_and(|last| last != link) {
+                changes += 1;
+            }
+            last_link = Some(link);
             len += bytes.len();
             calls.push(Call::new(command, Args::new(&words)));
         }
@@ -49,7 +52,8 @@ impl Gateway<'_> {
         self.local.stats.gateway.spanning.add(1);
         self.front.blocking = Box::default();
         self.begin(Task::Bundle { len, count: calls.len() as u64 });
-        spanning::submit(self.data, self.client, self.session, JobKind::Pipeline, calls, None);
+        let watched = None;
+        spanning::submit(self.data, self.client, self.session, JobKind::Pipeline, calls, watched);
         true
     }
 

@@ -3,10 +3,11 @@
 //! Both ends must hear that the other lives, or they would close the link. New batches get BUSY, and SCRIPT KILL works.
 
 use quorate_resp::Requests;
-use quorate_route::{End, Message, Stop};
+use quorate_route::{Batch, End, Message, Stop};
 use quorate_stdx::Mono;
 
 use crate::data::forward::links::{Links, OWN};
+use crate::data::forward::wire::Wire;
 use crate::data::scripts::{Kill, Kind};
 use crate::data::state::Data;
 
@@ -18,9 +19,8 @@ impl Links {
         for link in self.outgoing.iter_mut().skip(OWN + 1).filter(|link| link.is_open()) {
             // The answers are read after the script, so this silence is not the owner's.
             link.liveness.on_heard(now);
-            if link.liveness.on_tick(now, false) {
-                link.wire.send(0, &Message::Ping);
-            }
+            let is_busy = false;
+            link.ping_if_due(now, is_busy);
             // The next turn meets an error again.
             let _ = link.wire.flush();
         }
@@ -28,38 +28,51 @@ impl Links {
             link.wire.is_readable = true;
         }
         self.read_incoming(|| Message::Pong);
-        self.arrived.retain(|(link, stream, message)| {
-            let (Ok(Message::Run(batch)), Some(link)) = (Message::decode(message), self.incoming.get_mut(link)) else {
-                return true;
-            };
-            let mut end = End { db: batch.db, ..End::default() };
-            let refusal = match killed_kind(batch.requests).map(|kind| data.scripts.kill(kind)) {
-                Some(Kill::Done) => None,
-                Some(Kill::Unkillable) => {
-                    Some(b"UNKILLABLE The script has written data already. Wait for its end".to_vec())
-                }
-                _ => Some(data.scripts.busy_error().wire().to_vec()),
-            };
-            match refusal {
-                None => link.wire.send(*stream, &Message::Output { has_pushes: false, bytes: b"+OK\r\n" }),
-                Some(error) => {
-                    end.stop = Some(Stop::Refused(error));
-                    end.rest = batch.requests.len() as u64;
-                }
+        for arrived in std::mem::take(&mut self.arrived) {
+            if let Ok(Message::Run(batch)) = Message::decode(&arrived.message)
+                && let Some(link) = self.incoming.get_mut(&arrived.link)
+            {
+                answer_busy(data, &mut link.wire, arrived.stream, &batch);
+            } else {
+                self.arrived.push_back(arrived);
             }
-            link.wire.send(*stream, &Message::End(end));
-            false
-        });
-        for link in self.incoming.values_mut() {
-            link.is_broken |= link.wire.flush().is_err();
         }
+        for link in self.incoming.values_mut() {
+            link.flush();
+        }
+    }
+}
+
+/// Refuses a batch, unless it kills the busy script.
+fn answer_busy(data: &Data, wire: &mut Wire, stream: u64, batch: &Batch<'_>) {
+    let mut end = End { db: batch.db, ..End::default() };
+    match kill_script(data, batch.requests) {
+        Ok(()) => wire.send(stream, &Message::Output { has_pushes: false, bytes: b"+OK\r\n" }),
+        Err(error) => {
+            end.stop = Some(Stop::Refused(error));
+            end.rest = batch.requests.len() as u64;
+        }
+    }
+    wire.send(stream, &Message::End(end));
+}
+
+/// # Errors
+/// The error for the client, if the requests don't kill the script.
+fn kill_script(data: &Data, requests: &[u8]) -> Result<(), Vec<u8>> {
+    let busy = || data.scripts.busy_error().wire().to_vec();
+    let kind = killed_kind(requests).ok_or_else(busy)?;
+    match data.scripts.kill(kind) {
+        Kill::Done => Ok(()),
+        Kill::Unkillable => Err(b"UNKILLABLE The script has written data already. Wait for its end".to_vec()),
+        _ => Err(busy()),
     }
 }
 
 /// The kind of scripts that a batch kills, if it is SCRIPT KILL or FUNCTION KILL. The gateway has checked the user's right.
 fn killed_kind(requests: &[u8]) -> Option<Kind> {
     let mut requests = Requests::new(requests);
-    let words: Vec<Vec<u8>> = requests.read()?.words.iter().take(3).map(|word| word.to_ascii_lowercase()).collect();
+    let request = requests.read()?;
+    let words: Vec<Vec<u8>> = request.words.iter().take(3).map(|word| word.to_ascii_lowercase()).collect();
     match words.join(&b' ').as_slice() {
         b"script kill" => Some(Kind::Script),
         b"function kill" => Some(Kind::Function),

@@ -13,27 +13,20 @@ use quorate_values::list::End;
 /// Call it right after the command, under its locks.
 #[cold]
 pub fn rewrite(view: &KeyView<'_>, effects: &mut Effects, spec: &Spec, db: Db, args: Args<'_>) {
-    let needs_it = match effects.is_verbatim() {
-        true => names_several_slots(spec, args) || spec.reaches.is_some_and(|reaches| reaches(args)),
-        false => {
-            effects.recorded().len() > 0
-                && names_several_slots(spec, args)
-                && effects.recorded().any(is_on_several_slots)
-        }
-    };
-    if !needs_it {
+    if !needs_rewrite(effects, spec, args) {
         return;
     }
     let dirty = effects.dirty();
     effects.clear();
     effects.changed(dirty as usize);
+    let takes_pairs = matches!(spec.keys, [(Keys::Span { step: 2, .. }, _)]);
     match spec.split {
         Split::Sum => {
             for key in args.from(1) {
                 effects.record(db, &[spec.name.as_bytes(), key]);
             }
         }
-        _ if matches!(spec.keys, [(Keys::Span { step: 2, .. }, _)]) => {
+        _ if takes_pairs => {
             for pair in args.from(1).chunks(2) {
                 effects.record(db, &[b"SET", pair[0], pair[1]]);
             }
@@ -42,11 +35,12 @@ pub fn rewrite(view: &KeyView<'_>, effects: &mut Effects, spec: &Spec, db: Db, a
             effects.record(db, &[b"SREM", args.at(1), args.at(3)]);
             effects.record(db, &[b"SADD", args.at(2), args.at(3)]);
         }
-        Split::Element if args.len() <= 4 => record_move(view, effects, db, args, (false, true)),
-        Split::Element => record_move(view, effects, db, args, (args.is(3, "LEFT"), args.is(4, "LEFT"))),
+        Split::Element => record_move(view, effects, db, args),
         _ if spec.special == Special::Copy => {
-            let named = (3..args.len()).rfind(|at| args.is(*at, "DB")).and_then(|at| args.int(at + 1).ok());
-            record_whole(view, effects, named.map_or(db, |number| Db(number as u16)), args.at(2));
+            let option_at = (3..args.len()).rfind(|at| args.is(*at, "DB"));
+            let named_db = option_at.and_then(|at| args.int(at + 1).ok());
+            let destination_db = named_db.map_or(db, |number| Db(number as u16));
+            record_whole(view, effects, destination_db, args.at(2));
         }
         _ => {
             let mut written = Indices::new();
@@ -60,13 +54,26 @@ pub fn rewrite(view: &KeyView<'_>, effects: &mut Effects, spec: &Spec, db: Db, a
     }
 }
 
-fn names_several_slots(spec: &Spec, args: Args<'_>) -> bool {
-    let mut keys = spec.keys_of(args).peekable();
-    let Some(first) = keys.next().filter(|_| keys.peek().is_some()).map(Slot::of) else { return false };
-    keys.any(|key| Slot::of(key) != first)
+fn needs_rewrite(effects: &Effects, spec: &Spec, args: Args<'_>) -> bool {
+    if effects.is_verbatim() {
+        return names_several_slots(spec, args) || spec.reaches.is_some_and(|reaches| reaches(args));
+    }
+    effects.recorded().len() > 0
+        && names_several_slots(spec, args)
+        && effects.recorded().any(|(_, request)| is_on_several_slots(request))
 }
 
-fn is_on_several_slots((_, request): (Db, &[u8])) -> bool {
+fn names_several_slots(spec: &Spec, args: Args<'_>) -> bool {
+    let mut keys = spec.keys_of(args).peekable();
+    let Some(first_key) = keys.next() else { return false };
+    if keys.peek().is_none() {
+        return false; // A single key needs no hash.
+    }
+    let first_slot = Slot::of(first_key);
+    keys.any(|key| Slot::of(key) != first_slot)
+}
+
+fn is_on_several_slots(request: &[u8]) -> bool {
     let mut requests = Requests::new(request);
     let Some(Request { words, .. }) = requests.read() else { return false };
     let spec = TABLE.iter().find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(words[0]));
@@ -74,17 +81,25 @@ fn is_on_several_slots((_, request): (Db, &[u8])) -> bool {
 }
 
 /// Records the move of an element between two lists as a pop and a push.
-fn record_move(view: &KeyView<'_>, effects: &mut Effects, db: Db, args: Args<'_>, (from_left, to_left): (bool, bool)) {
+fn record_move(view: &KeyView<'_>, effects: &mut Effects, db: Db, args: Args<'_>) {
+    // RPOPLPUSH and BRPOPLPUSH don't name the ends.
+    let names_ends = args.len() > 4;
+    let from_left = names_ends && args.is(3, "LEFT");
+    let to_left = !names_ends || args.is(4, "LEFT");
     let Some(ValueRef::List(list)) = view.peek_raw(db, args.at(2)).map(|entry| entry.value()) else { return };
     let Some(element) = list.peek(if to_left { End::Front } else { End::Back }) else { return };
-    effects.record(db, &[if from_left { b"LPOP" } else { b"RPOP" }, args.at(1)]);
-    effects
-        .record(db, &[if to_left { b"LPUSH" } else { b"RPUSH" }, args.at(2), element.text(&mut itoa::Buffer::new())]);
+    let pop = if from_left { b"LPOP" } else { b"RPOP" };
+    let push = if to_left { b"LPUSH" } else { b"RPUSH" };
+    effects.record(db, &[pop, args.at(1)]);
+    effects.record(db, &[push, args.at(2), element.text(&mut itoa::Buffer::new())]);
 }
 
 /// Records a key as it is now.
 fn record_whole(view: &KeyView<'_>, effects: &mut Effects, db: Db, key: &[u8]) {
-    let Some(entry) = view.peek_raw(db, key) else { return effects.record(db, &[b"DEL", key]) };
+    let Some(entry) = view.peek_raw(db, key) else {
+        effects.record(db, &[b"DEL", key]);
+        return;
+    };
     let mut payload = Vec::new();
     let expiry = entry.expiry().map_or(0, |at| at.0).to_string();
     dump::encode(&mut payload, entry.value(), &WriteOptions::default());

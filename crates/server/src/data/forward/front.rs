@@ -8,7 +8,7 @@ use quorate_resp::Protocol;
 use quorate_route::{Needs, Policy, is_about_one_node};
 use quorate_scripting::ScriptId;
 
-use crate::data::clients::client::{Client, Excess, Kind, ReplyMode};
+use crate::data::clients::client::{Client, Closing, Excess, Kind, ReplyMode};
 use crate::data::clients::plain::{Outcome, Target, Task};
 use crate::data::forward::gateway::{self, Gateway};
 use crate::data::forward::links::Reach;
@@ -53,7 +53,9 @@ impl Worker {
         place: Option<Place>,
     ) -> Step {
         let args = Args::new(words);
-        if let Some(command) = place.and_then(|place| self.simply_here(client, args, place)) {
+        if let Some(key_place) = place
+            && let Some(command) = self.simply_here(client, args, key_place)
+        {
             return dispatch::resolved(&mut self.thread, client, Request { command, args, raw, place });
         }
         match gateway::with(&mut self.thread, client, |gateway| gateway.decide(args, place)) {
@@ -62,13 +64,7 @@ impl Worker {
             Some(Decision::Run) => self.run_here(client, words, raw, place),
             Some(Decision::RunAndStartOver) => {
                 let step = self.run_here(client, words, raw, place);
-                gateway::with(&mut self.thread, client, |gateway| {
-                    for guest in gateway.front.guests.clone() {
-                        gateway.dismiss(guest.number);
-                    }
-                    gateway.front.is_described = false;
-                    gateway.keep_listening();
-                });
+                gateway::with(&mut self.thread, client, |gateway| gateway.renew_guests());
                 step
             }
             Some(Decision::RunFirst(policy)) => self.run_first(client, words, policy),
@@ -82,18 +78,20 @@ impl Worker {
     fn simply_here(&mut self, client: &Client, args: Args<'_>, place: Place) -> Option<&'static Command> {
         let Thread { data, presence, local, .. } = &mut self.thread;
         let mut session = presence.session(client);
-        let is_here = placement::is_settled_here(&local.published, [place.slot].into_iter())
+        let is_here = placement::is_settled_here(&local.published, std::iter::once(place.slot))
             && session.front().is_some_and(|front| front.attempt.outcome.is_none() && front.attempt.asks.is_none())
             && session.transaction.is_none()
             && session.tracking.is_none();
         if !is_here {
             return None;
         }
-        let command = table().find(args.at(0)).filter(|command| {
-            command.plain.is_some()
-                && command.spec.arity.accepts(args.len())
-                && policy(data.is_clustered, command, args) == Policy::Keys
-        })?;
+        let command = table().find(args.at(0))?;
+        let is_simple = command.plain.is_some()
+            && command.spec.arity.accepts(args.len())
+            && policy(data.is_clustered, command, args) == Policy::Keys;
+        if !is_simple {
+            return None;
+        }
         session.durability.outlast_role(data.commit_point.roles());
         Some(command)
     }
@@ -107,12 +105,21 @@ impl Worker {
         place: Option<Place>,
     ) -> Step {
         self.thread.local.by_slot = self.thread.data.is_clustered;
-        let step = match self.thread.presence.session(client).tracking.is_some() {
-            false => dispatch::request(&mut self.thread, client, words, raw, place),
-            true => self.dispatch_tracked(client, words, raw, place),
+        let is_tracking = self.thread.presence.session(client).tracking.is_some();
+        let step = if is_tracking {
+            self.dispatch_tracked(client, words, raw, place)
+        } else {
+            dispatch::request(&mut self.thread, client, words, raw, place)
         };
         self.thread.local.by_slot = false;
         step
+    }
+
+    /// The same for a request of which only the words are known.
+    pub(super) fn run_words_here(&mut self, client: &Arc<Client>, words: &[&[u8]]) -> Step {
+        let raw = None;
+        let place = None;
+        self.run_here(client, words, raw, place)
     }
 
     /// Runs a request here, and keeps its reply until the other nodes have answered too.
@@ -120,7 +127,7 @@ impl Worker {
         let mut session = self.thread.presence.session(client);
         let start = session.out.len();
         let mode = std::mem::replace(&mut session.replies, ReplyMode::On);
-        let step = self.run_here(client, words, None, None);
+        let step = self.run_words_here(client, words);
         let mut session = self.thread.presence.session(client);
         session.replies = mode;
         if step == Step::Postponed || session.excess == Excess::Fatal {
@@ -141,6 +148,15 @@ impl Worker {
 }
 
 impl Gateway<'_> {
+    /// Closes all guests, and makes those anew that the client needs to listen.
+    fn renew_guests(&mut self) {
+        for guest in self.front.guests.clone() {
+            self.dismiss(guest.number);
+        }
+        self.front.is_described = false;
+        self.keep_listening();
+    }
+
     fn decide(&mut self, args: Args<'_>, place: Option<Place>) -> Decision {
         let Ok(command) = dispatch::resolve(args) else { return Decision::Run };
         if let Some(outcome) = self.front.attempt.outcome.take() {
@@ -150,7 +166,9 @@ impl Gateway<'_> {
             return Decision::Run;
         }
         self.session.last_command = Some(command);
-        self.front.is_described &= !command.changes_session;
+        if command.changes_session {
+            self.front.is_described = false;
+        }
         let policy = policy(self.data.is_clustered, command, args);
         if let Some(error) = self.refusal(command, policy, args) {
             return self.refuse(command, error);
@@ -179,9 +197,9 @@ impl Gateway<'_> {
             Policy::Snapshot => self.refuse(command, CommandError::text(SEVERAL_SNAPSHOTS)),
             Policy::Exec => self.decide_exec(command, args),
             Policy::Keys | Policy::Scan | Policy::AllShards => {
-                let slots = match place.filter(|_| command.has_one_key_first) {
-                    Some(place) => SlotSet::One(place.slot),
-                    None => placement::slots(self.session, command, args),
+                let slots = match place {
+                    Some(place) if command.has_one_key_first => SlotSet::One(place.slot),
+                    _ => placement::slots(self.session, command, args),
                 };
                 self.route(command, args, &slots)
             }
@@ -196,49 +214,67 @@ impl Gateway<'_> {
     pub(super) fn is_admitted(&self, command: &Command, args: Args<'_>) -> bool {
         let session = &*self.session;
         let flags = command.spec.flags;
-        let is_allowed = || match guard::judge(session, command, args) {
-            _ if session.is_stranger(&self.local.published) => flags.has(Flags::NO_AUTH),
+        if !session.unrestricted && !self.is_allowed(command, args) {
+            return false;
+        }
+        let only_listens = session.protocol == Protocol::Resp2 && session.is_subscriber();
+        if only_listens && !gates::allowed_in_subscription(command) {
+            return false;
+        }
+        if flags.has(Flags::ADMIN) {
+            return gates::refuse_protected(self.data, &self.local.published, session, command).is_none();
+        }
+        let uses_keys = flags.any(Flags::WRITE.and(Flags::READONLY));
+        session.kind != Kind::Monitor || !uses_keys
+    }
+
+    /// Whether the client's login and the rules of its user allow this request.
+    fn is_allowed(&self, command: &Command, args: Args<'_>) -> bool {
+        let session = &*self.session;
+        if session.is_stranger(&self.local.published) {
+            return command.spec.flags.has(Flags::NO_AUTH);
+        }
+        match guard::judge(session, command, args) {
+            None => true,
             // Queued commands are checked again when they run.
             Some(Refusal::Reaches(_)) => session.transaction.is_some(),
-            refusal => refusal.is_none(),
-        };
-        let only_listens = session.protocol == Protocol::Resp2 && session.is_subscriber();
-        let uses_keys = !flags.has(Flags::ADMIN) && flags.any(Flags::WRITE.and(Flags::READONLY));
-        (session.unrestricted || is_allowed())
-            && (!only_listens || gates::allowed_in_subscription(command))
-            && !(session.kind == Kind::Monitor && uses_keys)
-            && (!flags.has(Flags::ADMIN)
-                || gates::refuse_protected(self.data, &self.local.published, session, command).is_none())
+            Some(_) => false,
+        }
     }
 
     /// The error if the plain port doesn't take this request.
     fn refusal(&self, command: &Command, policy: Policy, args: Args<'_>) -> Option<CommandError> {
         let is_queued = self.session.transaction.is_some();
+        if is_queued && (policy == Policy::NO_CLUSTER || command.spec.flags.has(Flags::NO_MULTI)) {
+            return None;
+        }
+        let special = command.spec.special;
         match policy {
-            _ if is_queued && (policy == Policy::NO_CLUSTER || command.spec.flags.has(Flags::NO_MULTI)) => None,
             Policy::Refused(text) => Some(CommandError::text(text)),
-            Policy::EachNode(_) if is_queued && command.spec.special != Special::ScriptLoad => {
+            Policy::EachNode(_) if is_queued && special != Special::ScriptLoad => {
                 Some(CommandError::text(NOT_IN_MULTI))
             }
-            Policy::EachNode(_) if command.spec.special == Special::ConfigSet => {
-                let mut names = args.from(2).iter().step_by(2);
-                let sets_password = names.clone().any(|name| name.eq_ignore_ascii_case(b"requirepass"));
-                if sets_password && self.data.config.load().cluster.secret.is_none() {
-                    return Some(CommandError::text(PASSWORD));
-                }
-                let name = names.find(|name| is_about_one_node(name))?;
-                let why = b"' is about one node, so the plain port refuses it. Set it on that node's normal port";
-                Some(CommandError::Bytes([b"ERR The directive '", *name, why].concat()))
-            }
-            Policy::Here
-                if command.spec.special == Special::Select
-                    && self.data.is_clustered
-                    && self.data.space.databases() == 1 =>
-            {
-                args.int(1).is_ok_and(|db| db > 0).then_some(CommandError::text(ONE_DATABASE))
-            }
+            Policy::EachNode(_) if special == Special::ConfigSet => self.refusal_of_config_set(args),
+            Policy::Here if special == Special::Select => self.refusal_of_select(args),
             _ => None,
         }
+    }
+
+    fn refusal_of_config_set(&self, args: Args<'_>) -> Option<CommandError> {
+        let mut names = args.from(2).iter().step_by(2);
+        let sets_password = names.clone().any(|name| name.eq_ignore_ascii_case(b"requirepass"));
+        if sets_password && self.data.config.load().cluster.secret.is_none() {
+            return Some(CommandError::text(PASSWORD));
+        }
+        let name = names.find(|name| is_about_one_node(name))?;
+        let why = b"' is about one node, so the plain port refuses it. Set it on that node's normal port";
+        Some(CommandError::Bytes([b"ERR The directive '", *name, why].concat()))
+    }
+
+    fn refusal_of_select(&self, args: Args<'_>) -> Option<CommandError> {
+        let has_one_database = self.data.is_clustered && self.data.space.databases() == 1;
+        let is_refused = has_one_database && args.int(1).is_ok_and(|db| db > 0);
+        is_refused.then_some(CommandError::text(ONE_DATABASE))
     }
 
     fn refuse(&mut self, command: &'static Command, error: CommandError) -> Decision {
@@ -247,18 +283,20 @@ impl Gateway<'_> {
         if command.spec.special == Special::Exec {
             self.session.watch = None;
         }
-        match error.wire().starts_with(b"LOADING") {
+        if error.wire().starts_with(b"LOADING") {
             // Clients would not look for this word behind EXECABORT.
-            true => dispatch::send_elsewhere(self.local, self.session, command, &error),
-            false => dispatch::refuse(self.local, self.session, Some(command), &error),
+            dispatch::send_elsewhere(self.local, self.session, command, &error);
+        } else {
+            dispatch::refuse(self.local, self.session, Some(command), &error);
         }
         Decision::Made(Step::Done)
     }
 
     /// Ends a request that has been at other nodes.
     fn conclude(&mut self, command: &'static Command, outcome: Outcome) -> Decision {
-        if std::mem::take(&mut self.front.closes) {
-            self.session.closing = Some(crate::data::clients::client::Closing::AfterReplies);
+        if self.front.closes {
+            self.front.closes = false;
+            self.session.closing = Some(Closing::AfterReplies);
         }
         match outcome {
             Outcome::Reply(reply) => {
@@ -285,45 +323,47 @@ impl Gateway<'_> {
             let words = queued.words();
             match policy(self.data.is_clustered, command, Args::new(&words)) {
                 Policy::Here | Policy::Info | Policy::Listen { .. } | Policy::Tracking => {
-                    changes_session |=
-                        command.changes_session && !matches!(command.spec.special, Special::Select | Special::ReadMode);
+                    let is_harmless = matches!(command.spec.special, Special::Select | Special::ReadMode);
+                    changes_session |= command.changes_session && !is_harmless;
                 }
                 // Only SCRIPT LOAD is queued. Other nodes get the source when they need it.
                 Policy::EachNode(_) => {
-                    _ = self.data.scripts.cache.add(ScriptId::of(words[2]), words[2], Retention::Pinned)
+                    let source = words[2];
+                    let _ = self.data.scripts.cache.add(ScriptId::of(source), source, Retention::Pinned);
                 }
                 _ => uses_data = true,
             }
         }
-        match (uses_data, changes_session) {
-            (false, false) => Decision::Run,
-            (false, true) => Decision::RunAndStartOver,
-            (true, true) => self.refuse(command, CommandError::text(MIXED)),
-            _ => {
-                let watched = self.session.watch.iter().flat_map(|watch| &watch.keys).map(|watched| &*watched.key);
-                let slots = placement::slots(self.session, command, args).union(SlotSet::of_keys(watched));
-                self.route(command, args, &slots)
-            }
+        if !uses_data {
+            return if changes_session { Decision::RunAndStartOver } else { Decision::Run };
         }
+        if changes_session {
+            return self.refuse(command, CommandError::text(MIXED));
+        }
+        let watched = self.session.watch.iter().flat_map(|watch| &watch.keys).map(|watched| &*watched.key);
+        let slots = placement::slots(self.session, command, args).union(SlotSet::of_keys(watched));
+        self.route(command, args, &slots)
     }
 
     /// Sends a request to the owner of its slots.
     fn route(&mut self, command: &'static Command, args: Args<'_>, slots: &SlotSet) -> Decision {
         let needs =
             if command.plain.is_some() { Needs::default() } else { placement::needs(self.session, command, args) };
-        let asked = self.front.attempt.asks.clone().map(|address| Placement::At(Target::At(address)));
-        let placement = asked.unwrap_or_else(|| self.place(needs, slots));
+        let placement = match &self.front.attempt.asks {
+            Some(address) => Placement::At(Target::At(address.clone())),
+            None => self.place(needs, slots),
+        };
         if !matches!(slots, SlotSet::One(_)) && matches!(placement, Placement::At(_)) {
             // The balance must keep these slots together.
             self.data.txn.note_together(&self.local.published, slots);
         }
-        let link = match placement {
+        let reach = match placement {
             Placement::At(Target::Own) if self.may_run_here(command, needs, slots) => return Decision::Run,
             Placement::At(target) | Placement::Home(target) => self.reach(&target),
             Placement::Gateway => return Decision::Spans(command),
             Placement::Nowhere => Reach::No,
         };
-        match link {
+        match reach {
             Reach::Usable(link) => {
                 self.links.ready.push(self.client.id);
                 self.begin(Task::Ready(link));

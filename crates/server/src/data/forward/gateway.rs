@@ -5,21 +5,23 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_resp::Protocol;
-use quorate_route::{Batch, Message, Profile, Reads, Span, Topic};
+use quorate_route::{AclUser, Batch, Message, Profile, Reads, Span, Topic};
 use quorate_stdx::Mono;
 
 use crate::data::clients::client::{Blocked, Client, Kind, ReplyMode, Session};
 use crate::data::clients::plain::{Attempt, Front, GuestHandle, Outcome, Plain, Target, Task};
 use crate::data::clients::subscriptions;
-use crate::data::forward::links::{Dialer, Links, OWN, Reach};
+use crate::data::forward::links::{Dialer, Links, OWN, Reach, Timer};
 use crate::data::forward::placement::basis;
+use crate::data::forward::wire::Wire;
 use crate::data::network::thread::Thread;
 use crate::data::push::tracking;
 use crate::data::request::call::Local;
 use crate::data::state::Data;
 
 /// The delay before a request is routed again doubles each time, between these bounds. A new map or link ends it early.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
+const BACKOFF_MIN: Duration = Duration::from_millis(1);
+const BACKOFF_MAX: Duration = Duration::from_millis(100);
 
 /// Most invalidated keys that a front remembers while its request is away.
 const INVALIDATED_MAX: usize = 256;
@@ -54,12 +56,31 @@ pub(super) fn with<R>(thread: &mut Thread, client: &Client, work: impl FnOnce(&m
             }
             session.durability.outlast_role(data.commit_point.roles());
             let dialer = Dialer { data, registry: net.poll.registry(), worker: net.index, now };
-            Some(work(&mut Gateway { data, links, dialer, local, now, client, session: &mut session, front }))
+            let mut gateway = Gateway { data, links, dialer, local, now, client, session: &mut session, front };
+            Some(work(&mut gateway))
         }
         Plain::Guest(_) => None,
     };
     session.plain = Some(plain);
     result
+}
+
+/// Lets a new guest listen to everything that its client listens to.
+fn send_subscriptions(session: &Session, wire: &mut Wire, guest: u64) {
+    for kind in subscriptions::Kind::ALL {
+        let topic = match kind {
+            subscriptions::Kind::Channel => Topic::Channel,
+            subscriptions::Kind::Pattern => Topic::Pattern,
+            subscriptions::Kind::Shard => Topic::ShardChannel,
+        };
+        let names: Vec<&[u8]> = session.subscriptions.of(kind).iter().map(|name| &**name).collect();
+        if !names.is_empty() {
+            wire.send(guest, &Message::Listen { topic, is_on: true, names });
+        }
+    }
+    if session.kind == Kind::Monitor {
+        wire.send(guest, &Message::Listen { topic: Topic::Commands, is_on: true, names: Vec::new() });
+    }
 }
 
 impl Gateway<'_> {
@@ -93,36 +114,42 @@ impl Gateway<'_> {
     pub(super) fn wait(&mut self) {
         let limit = self.wait_limit();
         let attempt = &mut self.front.attempt;
-        if !std::mem::replace(&mut attempt.has_waited, true) {
+        if !attempt.has_waited {
+            attempt.has_waited = true;
             self.local.stats.gateway.waits.add(1);
         }
-        let deadline = *attempt.since.get_or_insert(self.now) + limit;
-        let has_waited = self.front.gave_up_at.is_some_and(|at| self.session.active_at < at);
-        if self.now >= deadline || has_waited {
-            return self.give_up();
+        let since = *attempt.since.get_or_insert(self.now);
+        let deadline = since + limit;
+        let has_waited_behind_another = self.front.gave_up_at.is_some_and(|at| self.session.active_at < at);
+        if self.now >= deadline || has_waited_behind_another {
+            self.give_up();
+            return;
         }
-        let at = deadline.min(self.now + (BACKOFF.0 * (1 << attempt.repeats.min(8))).min(BACKOFF.1));
+        let doublings = attempt.repeats.min(8);
+        let delay = (BACKOFF_MIN * (1 << doublings)).min(BACKOFF_MAX);
+        let at = deadline.min(self.now + delay);
         attempt.repeats += 1;
         attempt.asks = None;
-        self.links.timers.insert((at, self.client.id));
+        self.links.timers.insert(Timer { at, front: self.client.id });
         self.begin(Task::Waiting);
     }
 
     /// Answers the next request with LOADING. Nothing of it was done.
     pub(super) fn give_up(&mut self) {
-        self.front.attempt.outcome = Some(Outcome::Refused(self.time_out()));
+        let error = self.time_out();
+        self.front.attempt.outcome = Some(Outcome::Refused(error));
         self.begin(Task::None);
         self.resume();
     }
 
     /// Counts a request that has waited in vain, and returns its error.
     pub(super) fn time_out(&mut self) -> Vec<u8> {
-        let primaries = self.links.topology.primaries.iter().filter_map(|target| self.links.find(target));
-        let refused =
-            primaries.map(|index| &self.links.outgoing[index]).find(|link| link.failure.starts_with("the login"));
-        let why = match refused {
-            Some(_) => "a node refuses the link of this one. See the log",
-            None => "its keys have no working primary, or are being moved. Try again",
+        let mut primary_links = self.links.topology.primaries.iter().filter_map(|target| self.links.find(target));
+        let is_refused = primary_links.any(|link| self.links.outgoing[link].failure.starts_with("the login"));
+        let why = if is_refused {
+            "a node refuses the link of this one. See the log"
+        } else {
+            "its keys have no working primary, or are being moved. Try again"
         };
 
         self.front.gave_up_at = Some(self.now);
@@ -144,49 +171,50 @@ impl Gateway<'_> {
         if self.session.replies == ReplyMode::Skip {
             self.session.replies = ReplyMode::On;
         }
-        if let Some(tracking) = self.session.tracking.as_mut().filter(|_| self.session.transaction.is_none()) {
+        if self.session.transaction.is_none()
+            && let Some(tracking) = &mut self.session.tracking
+        {
             tracking.caching = false;
         }
     }
 
     /// The client's guest at the other end of an open link, with the present profile.
     pub(super) fn guest_at(&mut self, link: usize) -> GuestHandle {
-        self.describe();
+        self.update_profile();
         let known = self.front.guests.iter().position(|guest| guest.link == link);
-        let at = known.unwrap_or(self.front.guests.len());
-        if known.is_none() {
-            let number = self.links.next_number();
-            self.links.outgoing[link].fronts.insert(number, self.client.id);
-            self.front.guests.push(GuestHandle { link, number, profile: 0, has_written: false, watch: 0 });
-        }
+        let at = match known {
+            Some(at) => at,
+            None => self.add_guest(link),
+        };
         let guest = &mut self.front.guests[at];
         let profile = &self.front.profile;
-        let version = &self.front.profile_version;
+        let version = self.front.profile_version;
         let wire = &mut self.links.outgoing[link].wire;
-        if std::mem::replace(&mut guest.profile, *version) != *version {
+        if guest.profile != version {
+            guest.profile = version;
             wire.outbox.send(guest.number, |out| out.extend_from_slice(profile));
         }
         // The front itself is the listener on this node.
         if known.is_none() && link != OWN {
-            let Session { subscriptions, kind, .. } = &*self.session;
-            let names = subscriptions::Kind::ALL.map(|kind| subscriptions.of(kind));
-            let topics = [Topic::Channel, Topic::Pattern, Topic::ShardChannel].into_iter().zip(names);
-            for (topic, names) in topics.filter(|(_, names)| !names.is_empty()) {
-                let names = names.iter().map(|name| &**name).collect();
-                wire.send(guest.number, &Message::Listen { topic, is_on: true, names });
-            }
-            if *kind == Kind::Monitor {
-                wire.send(guest.number, &Message::Listen { topic: Topic::Commands, is_on: true, names: Vec::new() });
-            }
+            send_subscriptions(self.session, wire, guest.number);
         }
         *guest
     }
 
+    /// Returns the index of the new guest in the front's list.
+    fn add_guest(&mut self, link: usize) -> usize {
+        let number = self.links.next_number();
+        self.links.outgoing[link].fronts.insert(number, self.client.id);
+        self.front.guests.push(GuestHandle { link, number, profile: 0, has_written: false, watch: 0 });
+        self.front.guests.len() - 1
+    }
+
     /// Brings the profile up to date.
-    fn describe(&mut self) {
+    fn update_profile(&mut self) {
         let session = &*self.session;
         let front = &mut *self.front;
-        if front.is_described && front.user.as_ref().map(Arc::as_ptr) == session.user.as_ref().map(Arc::as_ptr) {
+        let has_same_user = front.user.as_ref().map(Arc::as_ptr) == session.user.as_ref().map(Arc::as_ptr);
+        if front.is_described && has_same_user {
             return;
         }
         front.is_described = true;
@@ -201,16 +229,11 @@ impl Gateway<'_> {
             prefixes: tracking.prefixes.iter().collect(),
         });
         let address = session.peer.remote();
+        let user = rules.as_deref().map(|rules| AclUser { name: session.user_name(), rules });
+        let profile =
+            Profile { id: self.client.id.0, address: address.as_bytes(), name: &session.name, user, tracking };
         let mut bytes = Vec::new();
-        let user = rules.as_deref().map(|rules| (session.user_name(), rules));
-        Message::Profile(Profile {
-            id: self.client.id.0,
-            address: address.as_bytes(),
-            name: &session.name,
-            user,
-            tracking,
-        })
-        .encode(&mut bytes);
+        Message::Profile(profile).encode(&mut bytes);
         if bytes != front.profile {
             front.profile = bytes;
             front.profile_version += 1;
@@ -218,7 +241,7 @@ impl Gateway<'_> {
     }
 
     /// An empty batch with the state of the connection.
-    pub(super) fn header(&self) -> Batch<'static> {
+    pub(super) fn empty_batch(&self) -> Batch<'static> {
         let session = &*self.session;
         Batch {
             db: session.db.0,
@@ -235,12 +258,11 @@ impl Gateway<'_> {
     pub(super) fn dismiss(&mut self, number: u64) {
         let Some(at) = self.front.guests.iter().position(|guest| guest.number == number) else { return };
         let guest = self.front.guests.swap_remove(at);
-        let link = &mut self.links.outgoing[guest.link];
-        if link.fronts.remove(&number).is_some() {
-            link.wire.send(number, &Message::Close);
-        }
+        self.links.outgoing[guest.link].close_guest(number);
         self.front.has_lost_writer |= guest.has_written;
-        if let Some(watch) = self.session.watch.as_ref().filter(|_| guest.watch == self.front.watch) {
+        if guest.watch == self.front.watch
+            && let Some(watch) = &self.session.watch
+        {
             watch.flag.store(true, Ordering::Release);
         }
         self.links.is_restless = true;
@@ -251,19 +273,26 @@ impl Gateway<'_> {
     pub(super) fn after_span(&mut self, span: Span) {
         self.front.has_written_anywhere |= span.has_written;
         // The owners send invalidations on other links than their answers, so they can overtake the reply.
-        match (span.reads, self.front.invalidated.take()) {
+        let invalidated = self.front.invalidated.take();
+        match (span.reads, invalidated) {
             (Reads::None, _) => {}
             (Reads::Tracked, Some(keys)) if keys.is_empty() => {}
-            (Reads::Tracked, Some(keys)) => self.invalidate(&Vec::from_iter(keys.iter().map(|key| &**key))),
+            (Reads::Tracked, Some(keys)) => {
+                let keys: Vec<&[u8]> = keys.iter().map(|key| &**key).collect();
+                self.invalidate(&keys);
+            }
             _ => self.invalidate_all(),
         }
     }
 
     /// Tells a client that tracks keys that its copies of these are stale.
     pub(super) fn invalidate(&mut self, keys: &[&[u8]]) {
-        self.front.invalidated.take_if(|known| known.len() + keys.len() > INVALIDATED_MAX);
         if let Some(known) = &mut self.front.invalidated {
-            known.extend(keys.iter().copied().map(Box::from));
+            if known.len() + keys.len() > INVALIDATED_MAX {
+                self.front.invalidated = None;
+            } else {
+                known.extend(keys.iter().copied().map(Box::from));
+            }
         }
         tracking::tell_keys(self.data, self.session, Some(keys));
     }
@@ -284,8 +313,9 @@ impl Gateway<'_> {
             return;
         }
         for at in 0..self.links.topology.primaries.len() {
-            let link = self.links.find(&self.links.topology.primaries[at]);
-            if let Some(link) = link.filter(|link| self.links.is_usable(*link) && (*link != OWN || tracks)) {
+            let Some(link) = self.links.find(&self.links.topology.primaries[at]) else { continue };
+            let needs_guest = link != OWN || tracks;
+            if needs_guest && self.links.is_usable(link) {
                 self.guest_at(link);
             }
         }

@@ -9,13 +9,13 @@ use quorate_route::{Answer, Batch, Coverage, End, Merge, Message, Needs, Policy,
 use quorate_stdx::Offset;
 
 use crate::data::clients::client::WatchedKey;
-use crate::data::clients::plain::{Gather, GatherKind, Listen, Outcome, Part, PartState, Target, Task};
+use crate::data::clients::plain::{Gather, GatherKind, GuestHandle, Listen, Outcome, Part, PartState, Target, Task};
 use crate::data::forward::gateway::Gateway;
 use crate::data::forward::links::{OWN, Reach};
 use crate::data::forward::placement::{Placement, leads};
 use crate::data::table::Command;
 
-fn part(target: Target) -> Part {
+fn unsent_part(target: Target) -> Part {
     let node = match &target {
         Target::Own => "this node".to_owned(),
         Target::At(address) => address.to_string(),
@@ -24,18 +24,55 @@ fn part(target: Target) -> Part {
 }
 
 /// A part whose reply is known from the start.
-fn answered(reply: Vec<u8>) -> Part {
-    let mut part = part(Target::Own);
+fn answered_part(reply: Vec<u8>) -> Part {
+    let mut part = unsent_part(Target::Own);
     part.state = PartState::Answered;
     part.answer.reply = Some(reply);
     part
 }
 
+/// Whether the node of a part has replied with a text that begins so.
+fn reply_starts_with(part: &Part, start: &[u8]) -> bool {
+    part.answer.reply.as_ref().is_some_and(|reply| reply.starts_with(start))
+}
+
+fn is_error(part: &Part) -> bool {
+    reply_starts_with(part, b"-")
+}
+
 impl Gather {
+    fn has_error(&self) -> bool {
+        self.parts.iter().any(is_error)
+    }
+
+    /// Whether the request must be routed again, after all parts have ended.
+    fn must_begin_again(&self) -> bool {
+        let all_are = |state| self.parts.iter().all(|part| part.state == state);
+        match self.kind {
+            GatherKind::Read { .. } if !all_are(PartState::Answered) => true,
+            GatherKind::Read { covers: true } => {
+                !self.has_error() && !Coverage::is_complete(self.parts.iter().map(|part| part.coverage))
+            }
+            GatherKind::Write => all_are(PartState::NotDone),
+            GatherKind::Read { covers: false } | GatherKind::Nodes | GatherKind::Quick | GatherKind::Wait => false,
+        }
+    }
+
+    /// Whether a node has a part that it has not answered.
+    fn has_failed_at(&self, target: &Target) -> bool {
+        self.parts.iter().any(|part| part.target == *target && part.state != PartState::Answered)
+    }
+
+    /// The part that this guest runs.
+    fn part_at(&self, guest: u64) -> Option<usize> {
+        self.parts.iter().position(|part| part.state == PartState::Sent(guest))
+    }
+
+    /// Adds a part for each node that has none yet.
     fn add(&mut self, targets: impl IntoIterator<Item = Target>) {
         for target in targets {
             if self.parts.iter().all(|part| part.target != target) {
-                self.parts.push(part(target));
+                self.parts.push(unsent_part(target));
             }
         }
     }
@@ -47,10 +84,16 @@ impl Gateway<'_> {
         if !words.is_empty() {
             encode_request(&mut request, words);
         }
-        let fallback = Vec::new();
-        let watched = Vec::new();
-        let parts = Vec::new();
-        Gather { kind, merge, began: self.now, request, fallback, listen: None, watched, parts }
+        Gather {
+            kind,
+            merge,
+            began: self.now,
+            request,
+            fallback: Vec::new(),
+            listen: None,
+            watched: Vec::new(),
+            parts: Vec::new(),
+        }
     }
 
     /// A request that has changed settings reaches the other nodes as their new values. A node that misses them gets them later.
@@ -60,10 +103,9 @@ impl Gateway<'_> {
         if !settings.is_empty() {
             self.data.drivers().await_saved_settings();
             gather.fallback = std::mem::take(&mut gather.request);
-            encode_request(
-                &mut gather.request,
-                &[vec![b"GATEWAY".to_vec(), b"ADOPT".to_vec()], settings.into()].concat(),
-            );
+            let mut adopt = vec![b"GATEWAY".to_vec(), b"ADOPT".to_vec()];
+            adopt.extend(settings);
+            encode_request(&mut gather.request, &adopt);
             // Outside of a cluster, a primary that misses them never gets them.
             gather.merge = if self.data.is_clustered { Merge::Majority } else { merge };
         }
@@ -71,42 +113,55 @@ impl Gateway<'_> {
     }
 
     /// The nodes at which the client has a guest.
-    fn hosts(&self) -> Vec<Target> {
+    fn nodes_with_guests(&self) -> Vec<Target> {
         self.front.guests.iter().map(|guest| self.links.outgoing[guest.link].target.clone()).collect()
     }
 
     /// Begins a request that has not run here.
     pub(super) fn gather(&mut self, policy: Policy, command: &Command, args: Args<'_>) {
-        let primaries = self.links.topology.primaries.clone();
         let gather = match policy {
-            Policy::ReadShards(merge) | Policy::EachShard(merge) => {
-                let usable = primaries.iter().filter(|target| matches!(self.reach(target), Reach::Usable(_))).count();
-                if usable < primaries.len() || !self.links.topology.is_complete() {
-                    return self.wait();
-                }
-                let read = GatherKind::Read { covers: matches!(merge, Merge::Sum | Merge::Join) };
-                let kind = if matches!(policy, Policy::ReadShards(_)) { read } else { GatherKind::Write };
-                let mut gather = self.new_gather(kind, merge, args.words());
-                gather.add(primaries);
-                gather
+            Policy::ReadShards(merge) => {
+                let covers = matches!(merge, Merge::Sum | Merge::Join);
+                self.gather_at_shards(GatherKind::Read { covers }, merge, args)
             }
-            Policy::Watch => {
-                let Some(gather) = self.gather_watch(args) else { return self.wait() };
-                gather
-            }
+            Policy::EachShard(merge) => self.gather_at_shards(GatherKind::Write, merge, args),
+            Policy::Watch => self.gather_watch(args),
             Policy::Listen { topic, is_on } => {
-                let mut gather = self.new_gather(GatherKind::Quick, Merge::First, &[]);
-                gather.listen =
-                    Some(Listen { topic, is_on, names: args.from(1).iter().map(|name| (*name).into()).collect() });
-                gather.add(primaries.into_iter().chain(self.hosts()).filter(|target| *target != Target::Own));
-                gather
+                let names = args.from(1).iter().map(|name| (*name).into()).collect();
+                Some(self.gather_listen(Listen { topic, is_on, names }))
             }
-            _ => {
-                let Some(gather) = self.gather_wait(command, args) else { return self.wait() };
-                gather
-            }
+            _ => self.gather_wait(command, args),
         };
-        self.advance(Box::new(gather));
+        match gather {
+            Some(gather) => self.advance(Box::new(gather)),
+            None => self.wait(),
+        }
+    }
+
+    /// `None` unless each slot has a primary that works.
+    fn gather_at_shards(&mut self, kind: GatherKind, merge: Merge, args: Args<'_>) -> Option<Gather> {
+        let primaries = self.links.topology.primaries.clone();
+        let mut are_all_usable = true;
+        // The loop goes on after a failure, so that all missing links begin to open.
+        for primary in &primaries {
+            let reach = self.reach(primary);
+            are_all_usable &= matches!(reach, Reach::Usable(_));
+        }
+        if !are_all_usable || !self.links.topology.is_complete() {
+            return None;
+        }
+        let mut gather = self.new_gather(kind, merge, args.words());
+        gather.add(primaries);
+        Some(gather)
+    }
+
+    /// A change of subscriptions goes to the other primaries, and to the other nodes at which the client has a guest.
+    fn gather_listen(&self, listen: Listen) -> Gather {
+        let mut gather = self.new_gather(GatherKind::Quick, Merge::First, &[]);
+        gather.listen = Some(listen);
+        let targets = self.links.topology.primaries.iter().cloned().chain(self.nodes_with_guests());
+        gather.add(targets.filter(|target| *target != Target::Own));
+        gather
     }
 
     /// WATCH goes to the owners of its new keys. A key that is watched again must keep its first watch, also if that is lost.
@@ -115,21 +170,25 @@ impl Gateway<'_> {
         gather.request = args.at(0).to_vec();
         let db = self.session.db;
         let watched = self.session.watch.iter().flat_map(|watch| &watch.keys);
-        let mut known =
-            HashSet::<&[u8]>::from_iter(watched.filter(|watched| watched.db == db).map(|watched| &*watched.key));
-        for key in args.from(1).iter().filter(|key| known.insert(key)) {
-            gather.watched.push((self.links.topology.owner(Slot::of(key))?.clone(), (*key).into()));
+        let watched_in_db = watched.filter(|watched| watched.db == db);
+        let mut known: HashSet<&[u8]> = watched_in_db.map(|watched| &*watched.key).collect();
+        for &key in args.from(1) {
+            let is_new = known.insert(key);
+            if is_new {
+                let owner = self.links.topology.owner(Slot::of(key))?;
+                gather.add([owner.clone()]);
+                gather.watched.push((owner.clone(), key.into()));
+            }
         }
-        gather.add(Vec::from_iter(gather.watched.iter().map(|(owner, _)| owner.clone())));
-        if !gather.parts.iter().all(|part| matches!(self.reach(&part.target), Reach::Usable(_))) {
-            return None;
+        for part in &gather.parts {
+            let Reach::Usable(_) = self.reach(&part.target) else { return None };
         }
         if self.session.watch.is_none() {
             self.session.watch = Some(Box::default());
             self.front.watch = rand::random_range(1..u64::MAX);
         }
         if gather.watched.is_empty() {
-            gather.parts.push(answered(b"+OK\r\n".to_vec()));
+            gather.parts.push(answered_part(b"+OK\r\n".to_vec()));
         }
         Some(gather)
     }
@@ -139,7 +198,9 @@ impl Gateway<'_> {
         let mut gather = self.new_gather(GatherKind::Wait, Merge::Min, args.words());
         let writers = self.front.guests.iter().filter(|guest| guest.has_written);
         gather.add(writers.map(|guest| self.links.outgoing[guest.link].target.clone()));
-        gather.add((self.session.written > Offset(0)).then_some(Target::Own));
+        if self.session.written > Offset(0) {
+            gather.add([Target::Own]);
+        }
         if self.front.has_written_anywhere {
             gather.add(self.links.topology.primaries.clone());
         }
@@ -147,42 +208,48 @@ impl Gateway<'_> {
             let Placement::At(target) = self.place(Needs::default(), &SlotSet::None) else {
                 return None;
             };
-            matches!(self.reach(&target), Reach::Usable(_)).then(|| gather.add([target]))?;
+            let Reach::Usable(_) = self.reach(&target) else { return None };
+            gather.add([target]);
         }
         // The last part stands for the writes that nobody can confirm any more.
-        let nothing: &[u8] = if command.spec.special == Special::Wait { b":0\r\n" } else { b"*2\r\n:0\r\n:0\r\n" };
-        gather.parts.push(answered(nothing.to_vec()));
+        let zero_reply: &[u8] = if command.spec.special == Special::Wait { b":0\r\n" } else { b"*2\r\n:0\r\n:0\r\n" };
+        gather.parts.push(answered_part(zero_reply.to_vec()));
         Some(gather)
     }
 
     /// Goes on with a request that has run here, and got this reply.
     pub(super) fn spread(&mut self, policy: Policy, words: &[&[u8]], reply: Vec<u8>) {
-        let primaries = self.links.topology.primaries.clone();
         let has_failed = reply.starts_with(b"-");
-        let (mut gather, targets) = match policy {
+        let mut targets = self.links.topology.primaries.clone();
+        let mut gather = match policy {
             Policy::EachNode(merge) => {
-                let others = match self.data.is_clustered {
-                    true => self.links.topology.other_nodes(),
-                    false => self.data.drivers().replica_addresses(),
+                let other_nodes = if self.data.is_clustered {
+                    self.links.topology.other_nodes()
+                } else {
+                    self.data.drivers().replica_addresses()
                 };
-                let targets: Vec<_> = primaries.into_iter().chain(others.into_iter().map(Target::At)).collect();
+                targets.extend(other_nodes.into_iter().map(Target::At));
                 for target in &targets {
-                    self.links.forgive(target);
+                    self.links.reset_failures(target);
                 }
-                (self.gather_at_nodes(merge, words), targets)
+                self.gather_at_nodes(merge, words)
             }
             Policy::Info => {
-                let own_counts = primaries.contains(&Target::Own) && leads(&self.local.published);
-                (self.new_gather(GatherKind::Quick, Merge::Info { own_counts }, words), primaries)
+                let own_counts = targets.contains(&Target::Own) && leads(&self.local.published);
+                self.new_gather(GatherKind::Quick, Merge::Info { own_counts }, words)
             }
-            _ => (self.new_gather(GatherKind::Quick, Merge::Any, &[]), [primaries, self.hosts()].concat()),
+            _ => {
+                targets.extend(self.nodes_with_guests());
+                self.new_gather(GatherKind::Quick, Merge::Any, &[])
+            }
         };
-        let is_final = has_failed && !matches!(policy, Policy::EachNode(Merge::Any | Merge::Kills));
+        let others_may_succeed = matches!(policy, Policy::EachNode(Merge::Any | Merge::Kills));
+        let is_final = has_failed && !others_may_succeed;
         if policy == Policy::Tracking && !is_final {
             // This node's own keys are tracked by a guest too.
             gather.add(targets.iter().cloned());
         }
-        gather.parts.insert(0, answered(reply));
+        gather.parts.insert(0, answered_part(reply));
         if !is_final {
             gather.add(targets);
         }
@@ -200,7 +267,10 @@ impl Gateway<'_> {
                         gather.parts[at].target = Target::Own;
                         PartState::NotDone
                     }
-                    Reach::Usable(link) => PartState::Sent(self.send_part(&gather, link, gather.parts[at].is_old)),
+                    Reach::Usable(link) => {
+                        let guest = self.send_part(&gather, &gather.parts[at], link);
+                        PartState::Sent(guest)
+                    }
                     Reach::Soon if !is_late && waited < self.wait_limit() => PartState::Unsent,
                     Reach::Soon | Reach::No => PartState::NotDone,
                 },
@@ -212,61 +282,72 @@ impl Gateway<'_> {
             };
             gather.parts[at].state = state;
         }
-        if gather.parts.iter().any(|part| matches!(part.state, PartState::Unsent | PartState::Sent(_))) {
-            return self.begin(Task::Gather(gather));
+        let is_under_way = gather.parts.iter().any(|part| matches!(part.state, PartState::Unsent | PartState::Sent(_)));
+        if is_under_way {
+            self.begin(Task::Gather(gather));
+        } else {
+            self.finish(*gather);
         }
-        self.finish(*gather);
     }
 
     /// Whether a part that only reads has waited long enough for a silent node.
     fn is_overdue(&self, gather: &Gather, number: u64) -> bool {
-        let is_silent =
-            self.front.guests.iter().any(|guest| guest.number == number && !self.links.is_usable(guest.link));
-        matches!(gather.kind, GatherKind::Read { .. }) && is_silent && self.now.since(gather.began) >= self.wait_limit()
+        let only_reads = matches!(gather.kind, GatherKind::Read { .. });
+        let guest = self.front.guests.iter().find(|guest| guest.number == number);
+        let is_silent = guest.is_some_and(|guest| !self.links.is_usable(guest.link));
+        only_reads && is_silent && self.now.since(gather.began) >= self.wait_limit()
     }
 
     /// Returns the number of the guest.
-    fn send_part(&mut self, gather: &Gather, link: usize, is_old: bool) -> u64 {
+    fn send_part(&mut self, gather: &Gather, part: &Part, link: usize) -> u64 {
         let number = self.guest_at(link).number;
         let covers_all = gather.kind == GatherKind::Wait && self.front.has_written_anywhere;
         let guest = self.front.guests.iter_mut().find(|guest| guest.number == number);
         let target = &self.links.outgoing[link].target;
+        let watched_there = gather.watched.iter().filter(|(owner, _)| owner == target);
+        let keys: Vec<&[u8]> = watched_there.map(|(_, key)| &**key).collect();
         let mut watch = Vec::new();
-        let keys = Vec::from_iter(gather.watched.iter().filter(|(owner, _)| owner == target).map(|(_, key)| &**key));
         if let Some(guest) = guest {
             guest.has_written |= gather.kind == GatherKind::Write || covers_all;
             if !keys.is_empty() {
                 guest.watch = self.front.watch;
-                encode_request(&mut watch, &[&[&gather.request[..]], &keys[..]].concat());
+                let command_name: &[u8] = &gather.request;
+                let words = [&[command_name], keys.as_slice()].concat();
+                encode_request(&mut watch, &words);
             }
         }
-        let own = if link == OWN { self.session.written.0 } else { 0 };
-        let request = if is_old { &gather.fallback } else { &gather.request };
+        let written_here = if link == OWN { self.session.written.0 } else { 0 };
+        let request = if part.is_old { &gather.fallback } else { &gather.request };
         let batch = Batch {
             is_for_any_node: gather.kind == GatherKind::Nodes,
-            written: if covers_all { u64::MAX } else { own },
+            written: if covers_all { u64::MAX } else { written_here },
             requests: if watch.is_empty() { request } else { &watch },
-            ..self.header()
+            ..self.empty_batch()
         };
         let wire = &mut self.links.outgoing[link].wire;
         if let Some(Listen { topic, is_on, names }) = &gather.listen {
-            wire.send(
-                number,
-                &Message::Listen { topic: *topic, is_on: *is_on, names: names.iter().map(|name| &**name).collect() },
-            );
+            let names = names.iter().map(|name| &**name).collect();
+            wire.send(number, &Message::Listen { topic: *topic, is_on: *is_on, names });
         }
         wire.send(number, &Message::Run(batch));
         number
     }
 
-    /// A guest has ended its part. `None` means that the guest is gone.
-    pub(super) fn end_part(&mut self, mut gather: Box<Gather>, number: u64, end: Option<End>) {
-        if let Some(part) = gather.parts.iter_mut().find(|part| part.state == PartState::Sent(number)) {
-            let Some(End { stop, coverage, replicas, .. }) = end else {
-                part.state = PartState::Unknown;
-                part.answer.reply = None;
-                return self.advance(gather);
-            };
+    /// A guest is gone, and has not reported the end of its part.
+    pub(super) fn lose_part(&mut self, mut gather: Box<Gather>, guest: u64) {
+        if let Some(at) = gather.part_at(guest) {
+            let part = &mut gather.parts[at];
+            part.state = PartState::Unknown;
+            part.answer.reply = None;
+        }
+        self.advance(gather);
+    }
+
+    /// A guest has ended its part.
+    pub(super) fn end_part(&mut self, mut gather: Box<Gather>, guest: u64, end: End) {
+        if let Some(at) = gather.part_at(guest) {
+            let End { stop, coverage, replicas, .. } = end;
+            let part = &mut gather.parts[at];
             part.state = if stop.is_some() { PartState::NotDone } else { PartState::Answered };
             part.coverage = coverage;
             match stop {
@@ -277,9 +358,8 @@ impl Gateway<'_> {
                 }
                 _ => {}
             }
-            let is_unknown =
-                part.answer.reply.as_ref().is_some_and(|reply| reply.starts_with(b"-ERR unknown subcommand"));
-            if is_unknown && !part.is_old && !gather.fallback.is_empty() {
+            let is_unknown_command = reply_starts_with(part, b"-ERR unknown subcommand");
+            if is_unknown_command && !part.is_old && !gather.fallback.is_empty() {
                 part.state = PartState::Unsent;
                 part.answer.reply = None;
                 part.is_old = true;
@@ -290,67 +370,75 @@ impl Gateway<'_> {
     }
 
     fn finish(&mut self, mut gather: Gather) {
-        let all_are = |state| gather.parts.iter().all(|part| part.state == state);
-        let has_error =
-            gather.parts.iter().any(|part| part.answer.reply.as_ref().is_some_and(|reply| reply.starts_with(b"-")));
-        let is_covered = || has_error || Coverage::is_complete(gather.parts.iter().map(|part| part.coverage));
-        let begins_again = match gather.kind {
-            GatherKind::Read { covers } => !all_are(PartState::Answered) || (covers && !is_covered()),
-            GatherKind::Write => all_are(PartState::NotDone),
-            GatherKind::Nodes | GatherKind::Quick | GatherKind::Wait => false,
-        };
-        if begins_again {
+        if gather.must_begin_again() {
             self.front.attempt.since.get_or_insert(gather.began);
-            return self.wait();
+            self.wait();
+            return;
         }
-        if let Some(watch) = self.session.watch.as_mut().filter(|_| !has_error) {
-            watch.bytes += gather.watched.iter().map(|(_, key)| key.len()).sum::<usize>();
-            watch.keys.extend(gather.watched.drain(..).map(|(_, key)| WatchedKey {
-                db: self.session.db,
-                key,
-                was_expired: false,
-            }));
+        if let Some(watch) = &mut self.session.watch
+            && !gather.has_error()
+        {
+            for (_, key) in gather.watched.drain(..) {
+                watch.bytes += key.len();
+                watch.keys.push(WatchedKey { db: self.session.db, key, was_expired: false });
+            }
         }
-        let failed: Vec<&Target> =
-            gather.parts.iter().filter(|part| part.state != PartState::Answered).map(|part| &part.target).collect();
         if gather.request.is_empty() || gather.kind == GatherKind::Wait {
-            // These guests have missed a change, or are no longer at a primary.
-            let is_behind = |link: usize| failed.contains(&&self.links.outgoing[link].target);
-            let behind: Vec<_> = self.front.guests.iter().copied().filter(|guest| is_behind(guest.link)).collect();
-            for guest in behind {
-                self.dismiss(guest.number);
-            }
+            self.dismiss_failed(&gather);
         }
-        if gather.kind == GatherKind::Wait {
-            // From here on, the guests remember the offsets.
-            self.front.has_written_anywhere &= !failed.is_empty();
-            if failed.contains(&&Target::Own) {
-                self.session.written = Offset(0);
+        match gather.kind {
+            GatherKind::Wait => self.finish_wait(&mut gather),
+            // This node has answered under its own name already.
+            GatherKind::Nodes => {
+                gather.parts.retain(|part| part.target != Target::Own || part.state == PartState::Answered)
             }
-            if !std::mem::take(&mut self.front.has_lost_writer) && failed.is_empty() {
-                gather.parts.pop();
-            }
-            gather.parts.retain(|part| part.state == PartState::Answered);
-            gather.merge = if has_error { Merge::First } else { Merge::Min };
-            gather
-                .parts
-                .retain(|part| !has_error || part.answer.reply.as_ref().is_some_and(|reply| reply.starts_with(b"-")));
+            GatherKind::Read { .. } | GatherKind::Write | GatherKind::Quick => {}
         }
-        // This node has answered under its own name already.
-        gather.parts.retain(|part| {
-            gather.kind != GatherKind::Nodes || part.target != Target::Own || part.state == PartState::Answered
-        });
-        let answers: Vec<Answer> = gather.parts.into_iter().map(|part| part.answer).collect();
-        let mut reply = Vec::new();
-        self.front.attempt.outcome = Some(match gather.listen {
-            Some(_) => Outcome::RunHere,
-            None => {
-                gather.merge.write(&answers, self.session.protocol, rand::random(), &mut reply);
-                Outcome::Reply(reply)
-            }
-        });
+        let outcome = if gather.listen.is_some() {
+            Outcome::RunHere
+        } else {
+            let answers: Vec<Answer> = gather.parts.into_iter().map(|part| part.answer).collect();
+            let mut reply = Vec::new();
+            gather.merge.write(&answers, self.session.protocol, rand::random(), &mut reply);
+            Outcome::Reply(reply)
+        };
+        self.front.attempt.outcome = Some(outcome);
         self.local.stats.gateway.forwarded.add(1);
         self.begin(Task::None);
         self.resume();
+    }
+
+    /// Closes the guests that have not answered. They have missed a change, or are no longer at a primary.
+    fn dismiss_failed(&mut self, gather: &Gather) {
+        let has_failed = |guest: &GuestHandle| gather.has_failed_at(&self.links.outgoing[guest.link].target);
+        let failed: Vec<GuestHandle> = self.front.guests.iter().copied().filter(has_failed).collect();
+        for guest in failed {
+            self.dismiss(guest.number);
+        }
+    }
+
+    /// Forgets the writes that a WAIT has dealt with, and keeps only the parts that decide its reply.
+    fn finish_wait(&mut self, gather: &mut Gather) {
+        let has_error = gather.has_error();
+        let have_all_answered = gather.parts.iter().all(|part| part.state == PartState::Answered);
+        if have_all_answered {
+            // From here on, the guests remember the offsets.
+            self.front.has_written_anywhere = false;
+        }
+        if gather.has_failed_at(&Target::Own) {
+            self.session.written = Offset(0);
+        }
+        let has_lost_writer = std::mem::take(&mut self.front.has_lost_writer);
+        if have_all_answered && !has_lost_writer {
+            // The last part stands for the writes that nobody can confirm, and there are none.
+            gather.parts.pop();
+        }
+        gather.parts.retain(|part| part.state == PartState::Answered);
+        if has_error {
+            gather.merge = Merge::First;
+            gather.parts.retain(is_error);
+        } else {
+            gather.merge = Merge::Min;
+        }
     }
 }

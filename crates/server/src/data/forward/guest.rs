@@ -14,7 +14,7 @@ use quorate_commands::split::Shards;
 use quorate_commands::{Args, Group, Special, Split};
 use quorate_keyspace::{Db, Place, Slot};
 use quorate_resp::{Protocol, Request, Requests};
-use quorate_route::{Batch, End, Malformed, Message, Profile, Stop, Topic};
+use quorate_route::{AclUser, Batch, End, Malformed, Message, Profile, Stop, Topic};
 use quorate_stdx::Offset;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Peer, Session, Socket};
@@ -24,7 +24,7 @@ use crate::data::clients::subscriptions;
 use crate::data::clients::tracking::{Mode, Tracking};
 use crate::data::clients::transaction::Transaction;
 use crate::data::forward::batch::scripts_of;
-use crate::data::forward::placement::leads;
+use crate::data::forward::placement::{is_settled, leads};
 use crate::data::forward::spanning;
 use crate::data::forward::topology::{address_of, followed};
 use crate::data::network::thread::{OnBusyScript, Thread};
@@ -37,6 +37,7 @@ use crate::data::request::dispatch::{self, Step};
 use crate::data::request::trial::is_here;
 use crate::data::state::Data;
 use crate::data::table::{Command, Runner};
+use crate::data::txn::{KnownGuest, KnownWatch};
 use crate::data::users;
 
 /// An empty output buffer of a guest keeps at most this much memory, in bytes. A client may have a guest on each shard.
@@ -45,8 +46,9 @@ const KEPT: usize = 4 << 10;
 /// Lets the steps of requests on several shards find what a guest watches and tracks now.
 fn announce(data: &Data, client: &Client, session: &Session) {
     let Some(guest) = session.guest() else { return };
-    let watch = session.watch.as_ref().map(|watch| (guest.watch, &watch.flag));
-    data.txn.guests.note(client.id, guest.front, session.tracking.is_some(), watch);
+    let watch = session.watch.as_ref().map(|watch| KnownWatch::new(guest.watch, &watch.flag));
+    let known = KnownGuest { client: client.id, tracks: session.tracking.is_some(), watch };
+    data.txn.guests.note(guest.front, known);
 }
 
 impl Worker {
@@ -58,15 +60,17 @@ impl Worker {
         let Some(incoming) = self.thread.net.links.incoming.get(&link) else { return Ok(()) };
         let guest = incoming.guests.get(&stream).and_then(|id| self.thread.client(*id));
         match (Message::decode(message)?, guest) {
-            (Message::Profile(profile), guest) => {
-                let Some(guest) = guest.or_else(|| self.welcome(link, stream, &profile)) else { return Ok(()) };
-                self.describe_guest(&guest, &profile)?;
+            (Message::Profile(profile), Some(guest)) => self.describe_guest(&guest, &profile)?,
+            (Message::Profile(profile), None) => {
+                if let Some(guest) = self.make_guest(link, stream, &profile) {
+                    self.describe_guest(&guest, &profile)?;
+                }
             }
             (Message::Listen { topic, is_on, names }, Some(guest)) => {
                 listen(&mut self.thread, &guest, topic, is_on, &names)
             }
             (Message::Run(batch), Some(guest)) => {
-                begin(&mut self.thread, &guest, &batch)?;
+                begin_batch(&mut self.thread, &guest, &batch)?;
                 self.thread.net.links.touched.push(guest.id);
                 self.go_on(&guest);
             }
@@ -79,7 +83,7 @@ impl Worker {
     }
 
     /// Makes a guest; `None` if the process lacks a descriptor.
-    fn welcome(&mut self, link: u64, stream: u64, profile: &Profile<'_>) -> Option<Arc<Client>> {
+    fn make_guest(&mut self, link: u64, stream: u64, profile: &Profile<'_>) -> Option<Arc<Client>> {
         let Thread { data, local, net, now, .. } = &mut self.thread;
         let incoming = net.links.incoming.get_mut(&link)?;
         let Ok(socket) = Socket::absent() else {
@@ -88,11 +92,13 @@ impl Worker {
         };
         let named = std::str::from_utf8(profile.address).ok().and_then(|address| address.parse::<SocketAddr>().ok());
         let mut remote = named.unwrap_or_else(|| ([0, 0, 0, 0], 0).into());
-        if let Some((_, gateway)) = incoming.ends.filter(|_| remote.ip().to_canonical().is_loopback()) {
+        if let Some(ends) = incoming.ends
+            && remote.ip().to_canonical().is_loopback()
+        {
             // A client on the gateway's machine is no local client of this one.
-            remote.set_ip(gateway.ip());
+            remote.set_ip(ends.gateway.ip());
         }
-        let peer = Peer::Inet { remote, local: incoming.ends.map_or(remote, |(own, _)| own) };
+        let peer = Peer::Inet { remote, local: incoming.ends.map_or(remote, |ends| ends.own) };
         let mut session = Session::new(socket, peer, now.mono);
         session.write_blocked = true;
         session.plain = Some(Box::new(Plain::Guest(Guest { link, stream, front: profile.id, ..Guest::default() })));
@@ -106,8 +112,8 @@ impl Worker {
         let Thread { data, presence, .. } = &mut self.thread;
         let mut session = presence.session(client);
         session.trust();
-        if let Some((name, rules)) = profile.user {
-            let Some(user) = user_of(data, name, rules) else {
+        if let Some(described) = profile.user {
+            let Some(user) = user_of(data, described) else {
                 crate::os::log::warning(
                     "Closing a client of the plain port: this node doesn't understand its user's ACL rules",
                 );
@@ -142,10 +148,10 @@ impl Worker {
         session.guest_mut().ok_or(Malformed)?.has_pushes = true;
         announce(data, client, &session);
         if mode == Mode::Broadcast && !self.thread.local.published.broadcasts {
-            let has_begun = self.thread.exclusively(OnBusyScript::GiveUp, |parts, _| {
-                parts.data.publish(|published| published.broadcasts = true)
+            let outcome = self.thread.exclusively(OnBusyScript::GiveUp, |parts, _| {
+                parts.data.publish(|published| published.broadcasts = true);
             });
-            if has_begun.is_none() {
+            if outcome.is_none() {
                 self.close(client);
             }
         }
@@ -165,7 +171,7 @@ impl Worker {
         let Thread { data, presence, local, .. } = &mut self.thread;
         let mut session = presence.session(client);
         let start = session.out.len();
-        let stop = obstacle(data, &local.published, &session, command, args);
+        let stop = stop_before_gates(data, &local.published, &session, command, args);
         let caches = session.guest().is_some_and(|guest| guest.caches);
         if let Some(tracking) = &mut session.tracking {
             tracking.caching = caches;
@@ -173,23 +179,26 @@ impl Worker {
         if stop.is_none() && spanning::is_needed(&local.published, &session, command, args) {
             return spanning::on_request(&mut self.thread, client, command, args);
         }
-        let step = match (stop, command.spec.split) {
-            (stop @ Some(_), _) => {
+        let step = match command.spec.split {
+            _ if stop.is_some() => {
                 if let Some(guest) = session.guest_mut() {
-                    guest.stop.clone_from(&stop);
+                    guest.stop = stop;
                 }
                 Step::Postponed
             }
-            (None, Split::Shards(Shards::Cursor)) => self.scan_for_guest(client, words),
-            (None, Split::Shards(kind @ (Shards::Names | Shards::Count))) if data.is_clustered => {
+            Split::Shards(Shards::Cursor) => self.scan_for_guest(client, words),
+            Split::Shards(kind @ (Shards::Names | Shards::Count)) if data.is_clustered => {
                 self.walk_for_guest(client, words, kind)
             }
-            (None, _) => self.run_here(client, words, raw, place),
+            _ => self.run_here(client, words, raw, place),
         };
         let Thread { data, presence, local, net, .. } = &mut self.thread;
         let mut session = presence.session(client);
-        let given = session.guest_mut().and_then(|guest| guest.stop.take());
-        if given == Some(Stop::Spans) {
+        let stop = match session.guest_mut() {
+            Some(guest) => guest.stop.take(),
+            None => None,
+        };
+        if stop == Some(Stop::Spans) {
             session.blocked = None;
             return spanning::on_request(&mut self.thread, client, command, args);
         }
@@ -197,9 +206,9 @@ impl Worker {
             announce(data, client, &session);
         }
         // A script can return any error, but a command on keys has these only from the routing.
-        let is_routed = given.is_some() || matches!(command.runner, Runner::Data(_));
-        let moving = is_routed.then(|| moving(&local.published, &session.out[start..])).flatten();
-        let Some(stop) = moving.or(given) else { return step };
+        let is_routed = stop.is_some() || matches!(command.runner, Runner::Data(_));
+        let redirection = if is_routed { stop_for_moving_slot(&local.published, &session.out[start..]) } else { None };
+        let Some(stop) = redirection.or(stop) else { return step };
         session.out.truncate(start);
         hand_back(&mut session, stop);
         net.links.touched.push(client.id);
@@ -214,7 +223,8 @@ impl Worker {
         let Some(Plain::Guest(guest)) = plain.as_deref_mut() else { return };
         let Some(link) = net.links.incoming.get_mut(&guest.link) else { return };
         if link.wire.is_full() {
-            if !std::mem::replace(&mut guest.is_stalled, true) {
+            if !guest.is_stalled {
+                guest.is_stalled = true;
                 link.stalled.push(client.id);
             }
             return;
@@ -236,17 +246,16 @@ impl Worker {
         let is_flushed = session.pending() == 0 && session.durability.held.is_none() && session.closing.is_none();
         let db = session.db.0;
         let Some(guest) = session.guest_mut() else { return };
-        if !guest.is_running || !is_flushed || !(has_run || guest.stop.is_some()) {
+        let has_ended = has_run || guest.stop.is_some();
+        if !guest.is_running || !has_ended || !is_flushed {
             return;
         }
         guest.is_running = false;
         let link = guest.link;
         let stream = guest.stream;
-        let is_new = guest.has_new_request;
-        let replicas = match guest.is_for_any_node && !data.is_clustered {
-            true => data.drivers().replica_addresses(),
-            false => Vec::new(),
-        };
+        let has_new_request = guest.has_new_request;
+        let names_replicas = guest.is_for_any_node && !data.is_clustered;
+        let replicas = if names_replicas { data.drivers().replica_addresses() } else { Vec::new() };
         let mut end = End {
             stop: guest.stop.take(),
             span: guest.span.take(),
@@ -257,7 +266,9 @@ impl Worker {
         };
         let rest = std::mem::take(&mut session.input);
         end.rest = rest.len() as u64;
-        end.again = if is_new { rest } else { Vec::new() };
+        if has_new_request {
+            end.again = rest;
+        }
         session.blocked = None;
         session.transaction = None;
         if let Some(link) = net.links.incoming.get_mut(&link) {
@@ -275,47 +286,72 @@ pub(super) fn hand_back(session: &mut Session, stop: Stop) {
 }
 
 /// The reason why this node runs no request about data now.
-pub(super) fn absence(data: &Data, published: &Published) -> Option<Stop> {
-    let follows = || followed(&data.config.load()).filter(|_| published.role != Role::Primary && !data.is_clustered);
-    (!leads(published)).then(|| follows().map_or(Stop::Wait, Stop::Follows))
+pub(super) fn stop_unless_leading(data: &Data, published: &Published) -> Option<Stop> {
+    if leads(published) {
+        return None;
+    }
+    let is_plain_replica = published.role != Role::Primary && !data.is_clustered;
+    if is_plain_replica && let Some(primary) = followed(&data.config.load()) {
+        return Some(Stop::Follows(primary));
+    }
+    Some(Stop::Wait)
 }
 
 /// The reason why a request must go back before it reaches the gates.
-fn obstacle(data: &Data, published: &Published, session: &Session, command: &Command, args: Args<'_>) -> Option<Stop> {
-    let guest = session.guest().filter(|guest| !guest.is_for_any_node)?;
-    if let Some(stop) = absence(data, published) {
+fn stop_before_gates(
+    data: &Data,
+    published: &Published,
+    session: &Session,
+    command: &Command,
+    args: Args<'_>,
+) -> Option<Stop> {
+    let guest = session.guest()?;
+    if guest.is_for_any_node {
+        return None;
+    }
+    if let Some(stop) = stop_unless_leading(data, published) {
         return Some(stop);
     }
     if published.held && command.spec.special != Special::Info && data.commit_point.refusal(data).is_some() {
         return Some(Stop::Wait);
     }
-    if let (Some(watch), Some(routing), true) = (&session.watch, &published.cluster, session.transaction.is_some()) {
+    if session.transaction.is_some()
+        && let Some(watch) = &session.watch
+        && let Some(routing) = &published.cluster
+    {
         // Another node may have changed a key whose slot is not safely here.
-        let is_settled =
-            |slot: u16| routing.map.is_ours(slot) && !routing.map.is_moving(slot) && !routing.map.is_held(slot);
-        let has_left = watch.keys.iter().any(|watched| !is_settled(Slot::of(&watched.key).index() as u16));
+        let has_left = watch.keys.iter().any(|watched| !is_settled(&routing.map, Slot::of(&watched.key)));
         watch.flag.fetch_or(has_left, Ordering::AcqRel);
     }
-    let may_lack = !guest.has_scripts && matches!(command.runner, Runner::Server);
-    (may_lack && !scripts_of(session, command, args).iter().all(|id| data.scripts.exists(id))).then_some(Stop::NoScript)
+    let may_lack_script = !guest.has_scripts && matches!(command.runner, Runner::Server);
+    if may_lack_script && scripts_of(session, command, args).iter().any(|id| !data.scripts.exists(id)) {
+        return Some(Stop::NoScript);
+    }
+    None
 }
 
 /// The stop for a reply that the routing has given because the slot moves key by key.
-fn moving(published: &Published, reply: &[u8]) -> Option<Stop> {
-    let Some(text) = reply.strip_prefix(b"-ASK ") else {
-        return reply.starts_with(b"-TRYAGAIN ").then_some(Stop::Wait);
-    };
-    let slot = std::str::from_utf8(text).ok()?.split(' ').next()?.parse().ok()?;
-    Some(match published.cluster.as_ref()?.map.route_moving(slot, 1, 0) {
-        Route::Ask(node) => address_of(node).map_or(Stop::Wait, Stop::Ask),
-        _ => Stop::Wait,
-    })
+fn stop_for_moving_slot(published: &Published, reply: &[u8]) -> Option<Stop> {
+    if reply.starts_with(b"-TRYAGAIN ") {
+        return Some(Stop::Wait);
+    }
+    let text = std::str::from_utf8(reply.strip_prefix(b"-ASK ")?).ok()?;
+    let slot = text.split(' ').next()?.parse().ok()?;
+    let map = &published.cluster.as_ref()?.map;
+    // Ask for the route of a request whose only key has left.
+    let keys = 1;
+    let present = 0;
+    match map.route_moving(slot, keys, present) {
+        Route::Ask(node) => Some(address_of(node).map_or(Stop::Wait, Stop::Ask)),
+        _ => Some(Stop::Wait),
+    }
 }
 
-fn user_of(data: &Data, name: &[u8], rules: &[u8]) -> Option<User> {
+fn user_of(data: &Data, described: AclUser<'_>) -> Option<User> {
     let terms = users::terms(&data.config.load());
-    let words: Vec<&[u8]> = rules.split(|byte| *byte == b' ').filter(|word| !word.is_empty()).collect();
-    User::new(name, terms).with(&quorate_acl::merge(&words).ok()?, terms).ok()
+    let words: Vec<&[u8]> = described.rules.split(|byte| *byte == b' ').filter(|word| !word.is_empty()).collect();
+    let rules = quorate_acl::merge(&words).ok()?;
+    User::new(described.name, terms).with(&rules, terms).ok()
 }
 
 fn listen(thread: &mut Thread, client: &Client, topic: Topic, is_on: bool, names: &[&[u8]]) {
@@ -328,8 +364,13 @@ fn listen(thread: &mut Thread, client: &Client, topic: Topic, is_on: bool, names
         Topic::Channel => subscriptions::Kind::Channel,
         Topic::Pattern => subscriptions::Kind::Pattern,
         Topic::ShardChannel => subscriptions::Kind::Shard,
-        Topic::Commands if std::mem::replace(&mut guest.is_monitor, true) => return,
-        Topic::Commands => return data.monitors.add(listener),
+        Topic::Commands => {
+            if !guest.is_monitor {
+                guest.is_monitor = true;
+                data.monitors.add(listener);
+            }
+            return;
+        }
     };
     let mut names: Vec<Box<[u8]>> = names.iter().map(|name| Box::from(*name)).collect();
     if names.is_empty() {
@@ -345,10 +386,13 @@ fn listen(thread: &mut Thread, client: &Client, topic: Topic, is_on: bool, names
 }
 
 /// Gives a guest its next batch.
-fn begin(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Result<(), Malformed> {
+fn begin_batch(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Result<(), Malformed> {
     let Thread { data, presence, local, scope, now, .. } = thread;
     let (mut session, locker) = presence.split(client);
-    let guest = session.guest_mut().filter(|guest| !guest.is_running).ok_or(Malformed)?;
+    let guest = session.guest_mut().ok_or(Malformed)?;
+    if guest.is_running {
+        return Err(Malformed);
+    }
     guest.is_running = true;
     guest.has_new_request = false;
     guest.coverage = 0;
@@ -356,10 +400,11 @@ fn begin(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Result<(), 
     guest.is_for_any_node = batch.is_for_any_node;
     guest.caches = batch.caches;
     guest.watched = batch.watched.iter().map(|(db, key)| (Db(*db), Box::from(*key))).collect();
-    if std::mem::replace(&mut guest.watch, batch.watch) != batch.watch
-        && let Some(watch) = session.watch.take()
-    {
-        dispatch::unwatch(&watch, &mut Access::Active(locker), scope);
+    if guest.watch != batch.watch {
+        guest.watch = batch.watch;
+        if let Some(watch) = session.watch.take() {
+            dispatch::unwatch(&watch, &mut Access::Active(locker), scope);
+        }
     }
     session.input.extend_from_slice(batch.requests);
     if usize::from(batch.db) >= data.space.databases() {
@@ -376,33 +421,40 @@ fn begin(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Result<(), 
     session.written = session.written.max(written);
     if session.durability.waits != batch.waits {
         session.durability.choose_waits(batch.waits, data.commit_point.is_on());
-        // The next sweep counts exactly.
-        local.stats.gauges.cautious.add(i64::from(batch.waits == Some(true)));
+        if batch.waits == Some(true) {
+            // The next sweep counts exactly.
+            local.stats.gauges.cautious.add(1);
+        }
     }
     for source in batch.scripts.iter().flatten() {
         data.scripts.remember(source);
     }
     if let Some(queue) = batch.queue {
-        session.transaction = Some(Box::new(transaction(queue)));
-        // This guest must have watched each key that is here now. The coordinator asks the owners of the others.
-        let known = HashSet::<_>::from_iter(
-            session.watch.iter().flat_map(|watch| &watch.keys).map(|watched| (watched.db.0, &*watched.key)),
-        );
-        let is_missed =
-            |watched: &(u16, &[u8])| is_here(&local.published, Slot::of(watched.1)) && !known.contains(watched);
-        let is_lost = batch.watched.iter().any(is_missed) || (batch.watched.is_empty() && known.is_empty());
-        if batch.watch != 0 && (batch.is_watch_broken || is_lost) {
+        session.transaction = Some(Box::new(decode_transaction(queue)));
+        if batch.watch != 0 && (batch.is_watch_broken || has_lost_watch(&local.published, &session, batch)) {
             session.watch.get_or_insert_default().flag.store(true, Ordering::Release);
         }
     }
-    if let Some(stop @ Stop::Follows(_)) = absence(data, &local.published).filter(|_| batch.requests.is_empty()) {
+    if batch.requests.is_empty()
+        && let Some(stop @ Stop::Follows(_)) = stop_unless_leading(data, &local.published)
+    {
         hand_back(&mut session, stop);
     }
     Ok(())
 }
 
+/// A guest must have watched each of its client's keys that is here now. The coordinator asks the owners of the others.
+fn has_lost_watch(published: &Published, session: &Session, batch: &Batch<'_>) -> bool {
+    let own_keys = session.watch.iter().flat_map(|watch| &watch.keys);
+    let known: HashSet<(u16, &[u8])> = own_keys.map(|watched| (watched.db.0, &*watched.key)).collect();
+    if batch.watched.is_empty() {
+        return known.is_empty();
+    }
+    batch.watched.iter().any(|&(db, key)| is_here(published, Slot::of(key)) && !known.contains(&(db, key)))
+}
+
 /// The transaction with these requests. It is broken if this node doesn't know one of their commands.
-fn transaction(queue: &[u8]) -> Transaction {
+fn decode_transaction(queue: &[u8]) -> Transaction {
     let mut transaction = Transaction::default();
     let mut requests = Requests::new(queue);
     while let Some(Request { words, .. }) = requests.read() {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use foldhash::HashMap;
 use mio::event::Event;
 use mio::{Registry, Token};
+use quorate_config::Config;
 use quorate_resp::parse_reply;
 use quorate_route::{Address, Health, Liveness, Malformed, Message};
 use quorate_stdx::Mono;
@@ -24,13 +25,16 @@ use crate::os::{dial, log};
 
 /// The number of a thread's link to itself, at both ends.
 pub const OWN: usize = 0;
+/// The stream of pings and their answers. No guest has this number.
+pub const PING_STREAM: u64 = 0;
 /// The tokens of links begin here, far above the IDs of clients.
 const OUTGOING: usize = 1 << 62;
 const INCOMING: usize = 1 << 61;
 /// Longest time for the connection and the login.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay before the next try doubles with each failure, between these bounds.
-const RETRY: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
+const RETRY_MIN: Duration = Duration::from_millis(10);
+const RETRY_MAX: Duration = Duration::from_millis(500);
 /// The place of a link that nobody has wanted for this long is used again.
 const REUSED_AFTER: Duration = Duration::from_secs(60);
 /// No reply of a login is longer, in bytes.
@@ -67,8 +71,8 @@ pub struct Outgoing {
 #[derive(Default)]
 pub struct Incoming {
     pub wire: Wire,
-    /// Our address and the gateway's; `None` for the link in memory.
-    pub ends: Option<(SocketAddr, SocketAddr)>,
+    /// `None` for the link in memory.
+    pub ends: Option<Ends>,
     /// The time for which this thread has listened in vain.
     pub silence: Duration,
     pub is_broken: bool,
@@ -76,6 +80,28 @@ pub struct Incoming {
     pub guests: HashMap<u64, ClientId>,
     /// Guests whose output waits for room.
     pub stalled: Vec<ClientId>,
+}
+
+/// The addresses of an incoming link.
+#[derive(Clone, Copy)]
+pub struct Ends {
+    pub own: SocketAddr,
+    pub gateway: SocketAddr,
+}
+
+/// A message from a gateway.
+pub struct Arrived {
+    /// Number of the incoming link.
+    pub link: u64,
+    pub stream: u64,
+    pub message: Vec<u8>,
+}
+
+/// The time at which a waiting front goes on. The earliest sorts first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Timer {
+    pub at: Mono,
+    pub front: ClientId,
 }
 
 /// Whether a link can take a request.
@@ -95,16 +121,15 @@ pub struct Links {
     pub outgoing: Vec<Outgoing>,
     places: HashMap<Target, usize>,
     pub incoming: HashMap<u64, Incoming>,
-    /// Messages from gateways that were read and not handled yet, each with its link and its stream.
-    pub arrived: VecDeque<(u64, u64, Vec<u8>)>,
+    /// Messages from gateways that were read and not handled yet.
+    pub arrived: VecDeque<Arrived>,
     /// Fronts whose next requests go to a link.
     pub ready: Vec<ClientId>,
     /// Fronts that go on with their input.
     pub resumed: Vec<ClientId>,
     /// Guests whose batch may have ended.
     pub touched: Vec<ClientId>,
-    /// When waiting fronts go on.
-    pub timers: BTreeSet<(Mono, ClientId)>,
+    pub timers: BTreeSet<Timer>,
     /// A link has opened or failed, so waiting requests may go on.
     pub has_changed: bool,
     /// A request may need a timeout, so the thread sweeps often.
@@ -137,6 +162,30 @@ impl Outgoing {
         matches!(self.state, State::Opening(_)) && now.since(self.since) > LOGIN_TIMEOUT
     }
 
+    /// `is_busy` says whether a request waits for the owner.
+    pub fn ping_if_due(&mut self, now: Mono, is_busy: bool) {
+        let is_due = self.liveness.on_tick(now, is_busy);
+        if is_due {
+            self.wire.send(PING_STREAM, &Message::Ping);
+        }
+    }
+
+    /// Tells the owner to close a guest, unless the link has failed since the guest was made.
+    pub fn close_guest(&mut self, number: u64) {
+        if self.fronts.remove(&number).is_some() {
+            self.wire.send(number, &Message::Close);
+        }
+    }
+
+    /// How long the link stays down before the next try.
+    fn retry_delay(&self) -> Duration {
+        if self.failures == 0 {
+            return Duration::ZERO;
+        }
+        let doublings = self.failures.min(8);
+        (RETRY_MIN * (1 << doublings)).min(RETRY_MAX)
+    }
+
     /// Closes the link. The caller tells the fronts of its guests.
     pub fn fail(&mut self, why: String, now: Mono) {
         if let Target::At(address) = &self.target
@@ -159,8 +208,11 @@ impl Outgoing {
         if let Some(link) = &mut self.wire.link {
             link.try_open().map_err(|error| error.to_string())?;
         }
-        let read = self.wire.read().map_err(|error| error.to_string());
-        while let (State::Opening(login), Some(link)) = (&mut self.state, &mut self.wire.link) {
+        // Replies that came before an error still count.
+        let result = self.wire.read().map_err(|error| error.to_string());
+        while let State::Opening(login) = &mut self.state
+            && let Some(link) = &mut self.wire.link
+        {
             let bytes = &mut self.wire.inbox.bytes;
             let (reply, len) = match parse_reply(bytes) {
                 Ok(Some(parsed)) => parsed,
@@ -168,7 +220,8 @@ impl Outgoing {
                 _ => return Err("the login has failed: the other end doesn't speak RESP".to_owned()),
             };
             bytes.drain(..len);
-            match login.on_reply(&reply).map_err(|why| format!("the login has failed: {why}"))? {
+            let next = login.on_reply(&reply).map_err(|why| format!("the login has failed: {why}"))?;
+            match next {
                 Next::Send(request) => link.output.extend_from_slice(&request),
                 Next::Wait => {}
                 Next::Done => {
@@ -182,14 +235,24 @@ impl Outgoing {
                 }
             }
         }
-        read
+        result
+    }
+}
+
+impl Incoming {
+    /// Writes as much as the socket takes. An error marks the link as broken.
+    pub fn flush(&mut self) {
+        if self.wire.flush().is_err() {
+            self.is_broken = true;
+        }
     }
 }
 
 impl Links {
     /// Prepares the thread for fronts and guests.
     pub fn begin(&mut self, now: Mono) {
-        if !std::mem::replace(&mut self.is_used, true) {
+        if !self.is_used {
+            self.is_used = true;
             self.outgoing.push(Outgoing::new(Target::Own, now));
             self.incoming.insert(OWN as u64, Incoming::default());
         }
@@ -213,8 +276,10 @@ impl Links {
             token @ INCOMING.. => self.incoming.get_mut(&((token - INCOMING) as u64)).map(|link| &mut link.wire),
             _ => None,
         };
-        if let Some(wire) = wire.filter(|wire| wire.link.is_some()) {
-            let is_connecting = wire.link.as_ref().is_some_and(|link| !link.is_open);
+        if let Some(wire) = wire
+            && let Some(link) = &wire.link
+        {
+            let is_connecting = !link.is_open;
             wire.is_readable |= event.is_readable() || event.is_error() || is_connecting;
             wire.has_ended |= event.is_read_closed();
         }
@@ -231,15 +296,17 @@ impl Links {
 
     /// Finds the link to a node, and begins to open it if it is down.
     pub fn reach(&mut self, target: &Target, dialer: Dialer<'_>) -> Reach {
-        let index = self.find(target).unwrap_or_else(|| self.add(target, dialer.now));
+        let index = match self.find(target) {
+            Some(index) => index,
+            None => self.add(target, dialer.now),
+        };
         if self.is_usable(index) {
             return Reach::Usable(index);
         }
         let link = &mut self.outgoing[index];
-        let delay =
-            if link.failures == 0 { Duration::ZERO } else { (RETRY.0 * (1 << link.failures.min(8))).min(RETRY.1) };
-        if let (State::Down, Target::At(address)) = (&link.state, target)
-            && dialer.now.since(link.since) >= delay
+        if let Target::At(address) = target
+            && matches!(link.state, State::Down)
+            && dialer.now.since(link.since) >= link.retry_delay()
         {
             dialer.dial(index, link, address);
             self.is_restless = true;
@@ -251,7 +318,7 @@ impl Links {
     }
 
     /// Lets the next [`Links::reach`] try at once, and count as the first try.
-    pub fn forgive(&mut self, target: &Target) {
+    pub fn reset_failures(&mut self, target: &Target) {
         if let Some(index) = self.find(target) {
             self.outgoing[index].failures = 0;
         }
@@ -262,7 +329,10 @@ impl Links {
         let link = Outgoing::new(target.clone(), now);
         let index = self.outgoing.iter().position(is_forgotten).unwrap_or(self.outgoing.len());
         match self.outgoing.get_mut(index) {
-            Some(place) => _ = self.places.remove(&std::mem::replace(place, link).target),
+            Some(place) => {
+                let forgotten = std::mem::replace(place, link);
+                self.places.remove(&forgotten.target);
+            }
             None => self.outgoing.push(link),
         }
         self.places.insert(target.clone(), index);
@@ -272,19 +342,21 @@ impl Links {
     /// Reads the links from gateways, answers their pings, and queues their other messages in `arrived`.
     pub fn read_incoming(&mut self, answer: impl Fn() -> Message<'static>) {
         for (number, link) in &mut self.incoming {
-            let had = link.wire.inbox.bytes.len();
-            link.is_broken |= link.wire.read().is_err();
+            let len_before = link.wire.inbox.bytes.len();
+            if link.wire.read().is_err() {
+                link.is_broken = true;
+            }
             let Wire { inbox, outbox, .. } = &mut link.wire;
             if inbox.bytes.is_empty() {
                 continue;
             }
-            if inbox.bytes.len() > had {
+            if inbox.bytes.len() > len_before {
                 link.silence = Duration::ZERO;
             }
             let drained = inbox.drain(|stream, message| {
                 match stream {
-                    0 => outbox.send(0, |out| answer().encode(out)),
-                    _ => self.arrived.push_back((*number, stream, message.to_vec())),
+                    PING_STREAM => outbox.send(PING_STREAM, |out| answer().encode(out)),
+                    _ => self.arrived.push_back(Arrived { link: *number, stream, message: message.to_vec() }),
                 }
                 Ok(())
             });
@@ -295,7 +367,9 @@ impl Links {
     /// Whether the next turn must follow at once.
     pub fn has_work(&self) -> bool {
         let has_room = |link: &Incoming| !link.stalled.is_empty() && !link.wire.is_full();
-        !(self.arrived.is_empty() && self.ready.is_empty() && self.resumed.is_empty())
+        !self.arrived.is_empty()
+            || !self.ready.is_empty()
+            || !self.resumed.is_empty()
             || self.has_changed
             || self.topology.has_moved
             || self.outgoing.iter().any(|link| link.wire.has_work())
@@ -316,7 +390,8 @@ pub struct Dialer<'a> {
 impl Dialer<'_> {
     fn dial(self, index: usize, link: &mut Outgoing, address: &Address) {
         if let Ok(ip) = address.host.parse::<IpAddr>() {
-            return self.connect(index, link, Ok(SocketAddr::new(ip, address.port)));
+            self.connect(index, link, Ok(SocketAddr::new(ip, address.port)));
+            return;
         }
         let data = self.data.clone();
         let address = address.clone();
@@ -324,7 +399,8 @@ impl Dialer<'_> {
         let failures = link.failures;
         let look_up = move || {
             // A server may listen on only one of its name's addresses.
-            let found = dial::resolve(&address.host, address.port).map(|found| found[failures as usize % found.len()]);
+            let addresses = dial::resolve(&address.host, address.port);
+            let found = addresses.map(|addresses| addresses[failures as usize % addresses.len()]);
             data.mail(worker, Mail::Resolved { link: index, found });
         };
         match std::thread::Builder::new().name("resolver".to_owned()).spawn(look_up) {
@@ -335,12 +411,7 @@ impl Dialer<'_> {
 
     pub fn connect(self, index: usize, link: &mut Outgoing, address: io::Result<SocketAddr>) {
         let config = self.data.config.load();
-        let is_encrypted = if self.data.is_clustered { config.tls.cluster } else { config.tls.replication };
-        let connected = address
-            .and_then(|address| dial::begin_to_connect(address, config.network.source_address.as_ref()))
-            .and_then(|stream| self.data.outgoing(stream, is_encrypted))
-            .and_then(|socket| Link::new(socket, false, self.registry, Token(OUTGOING + index)));
-        match connected {
+        match self.open(index, address, &config) {
             Ok(mut connection) => {
                 let login = Login::new(&config, Purpose::Link);
                 connection.output.extend_from_slice(login.first());
@@ -350,5 +421,14 @@ impl Dialer<'_> {
             }
             Err(error) => link.fail(error.to_string(), self.now),
         }
+    }
+
+    /// Begins to connect the socket of the link with this index.
+    fn open(self, index: usize, address: io::Result<SocketAddr>, config: &Config) -> io::Result<Link> {
+        let stream = dial::begin_to_connect(address?, config.network.source_address.as_ref())?;
+        let is_encrypted = if self.data.is_clustered { config.tls.cluster } else { config.tls.replication };
+        let socket = self.data.outgoing(stream, is_encrypted)?;
+        let is_open = false;
+        Link::new(socket, is_open, self.registry, Token(OUTGOING + index))
     }
 }

@@ -30,20 +30,30 @@ impl Credentials {
         }
         // Nodes of earlier releases don't know this user, but may need no login.
         let is_needed = config.security.password.is_some() || config.general.profile != Profile::None;
-        let password = Secrets::of(config).passwords().next().filter(|_| is_needed && config.cluster.enabled)?;
+        if !is_needed || !config.cluster.enabled {
+            return None;
+        }
+        let password = Secrets::of(config).passwords().next()?;
         Some(Credentials { user: Some(NODE_USER.to_vec()), password })
     }
 
     pub fn request(&self) -> Vec<&[u8]> {
-        [&b"AUTH"[..]].into_iter().chain(self.user.as_deref()).chain([&*self.password]).collect()
+        match &self.user {
+            Some(user) => vec![b"AUTH", user, &self.password],
+            None => vec![b"AUTH", &self.password],
+        }
     }
 }
 
 /// Whether a node with these users would refuse this node's `masterauth`.
 pub fn is_outdated(config: &Config, users: &Users) -> bool {
-    let name = config.replication.user.as_ref().map_or(quorate_acl::DEFAULT, |user| user.as_bytes());
-    let password = config.replication.password.as_ref();
-    password.is_some_and(|password| users.get(name).is_some_and(|user| !user.lets_in(password.reveal())))
+    let Some(password) = &config.replication.password else { return false };
+    users.get(user_name(config)).is_some_and(|user| !user.lets_in(password.reveal()))
+}
+
+/// `masteruser`, or the default user.
+fn user_name(config: &Config) -> &[u8] {
+    config.replication.user.as_ref().map_or(quorate_acl::DEFAULT, |user| user.as_bytes())
 }
 
 /// The kind of traffic on a connection after the login.
@@ -78,16 +88,20 @@ impl Secrets {
 
     /// The passwords of [`NODE_USER`]. They don't show the secret, which also guards the bus.
     fn passwords(&self) -> impl Iterator<Item = Vec<u8>> {
-        let hex = |key| String::from_iter(sign(key, b"quorate node").as_ref().iter().map(|byte| format!("{byte:02x}")));
-        self.0.iter().map(hex).map(String::into_bytes)
+        self.0.iter().map(|key| {
+            let signature = sign(key, b"quorate node");
+            let hex: String = signature.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+            hex.into_bytes()
+        })
     }
 
     pub fn accept_password(&self, password: &[u8]) -> bool {
         self.passwords().any(|valid| verify_slices_are_equal(&valid, password).is_ok())
     }
 
-    fn proofs(&self, prover: Prover, [owners, gateways]: [&[u8]; 2]) -> impl Iterator<Item = Vec<u8>> {
-        let text = [b"quorate link ", &[prover as u8][..], owners, gateways].concat();
+    fn proofs(&self, prover: Prover, challenges: [&[u8]; 2]) -> impl Iterator<Item = Vec<u8>> {
+        let [of_owner, of_gateway] = challenges;
+        let text = [b"quorate link ", &[prover as u8][..], of_owner, of_gateway].concat();
         self.0.iter().map(move |key| sign(key, &text).as_ref().to_vec())
     }
 
@@ -107,13 +121,14 @@ impl Secrets {
 /// The text names the remedy.
 pub fn check(config: &Config, users: &Users) -> Result<(), &'static str> {
     let is_open = users.default_user().needs_no_login() && users.default_user().is_unrestricted();
-    match !config.plain.is_on() || is_open || !Secrets::of(config).is_empty() || config.replication.password.is_some() {
-        true => Ok(()),
-        false => Err(
+    let has_login = !Secrets::of(config).is_empty() || config.replication.password.is_some();
+    if config.plain.is_on() && !is_open && !has_login {
+        return Err(
             "plain-port needs a login for the links between the nodes, because the user 'default' has a password or \
                       limits. Set masterauth (and masteruser) on all nodes, or cluster-secret in a cluster",
-        ),
+        );
     }
+    Ok(())
 }
 
 /// The next step of a [`Login`].
@@ -141,10 +156,9 @@ impl Login {
     pub fn new(config: &Config, purpose: Purpose) -> Login {
         let secrets = Secrets::of(config);
         let mut first = Vec::new();
-        let password = config.replication.password.as_ref().filter(|_| secrets.is_empty());
+        let password = if secrets.is_empty() { config.replication.password.as_ref() } else { None };
         if let Some(password) = password {
-            let user = config.replication.user.as_ref().map_or(quorate_acl::DEFAULT, |user| user.as_bytes());
-            encode_request(&mut first, &[b"AUTH", user, password.reveal()]);
+            encode_request(&mut first, &[b"AUTH", user_name(config), password.reveal()]);
         }
         encode_request(&mut first, &[&b"GATEWAY"[..], b"HELLO", VERSION]);
         let awaits_auth = password.is_some();
@@ -162,7 +176,10 @@ impl Login {
     pub fn on_reply(&mut self, reply: &Reply) -> Result<Next, String> {
         match (reply, &self.challenge) {
             (Reply::Error(text), _) => Err(String::from_utf8_lossy(text).into_owned()),
-            _ if std::mem::take(&mut self.awaits_auth) => Ok(Next::Wait),
+            _ if self.awaits_auth => {
+                self.awaits_auth = false;
+                Ok(Next::Wait)
+            }
             (Reply::Bulk(challenge), None) => {
                 let proof = self.secrets.prove(Prover::Gateway, [challenge, &self.own_challenge]);
                 let purpose: &[u8] = if self.purpose == Purpose::Link { b"LINK" } else { b"COMMANDS" };
@@ -172,9 +189,8 @@ impl Login {
                 Ok(Next::Send(request))
             }
             (Reply::Array(items), Some(challenge)) if let [Reply::Bulk(run_id), Reply::Bulk(proof)] = &items[..] => {
-                if !self.secrets.is_empty()
-                    && !self.secrets.accept(Prover::Owner, [challenge, &self.own_challenge], proof)
-                {
+                let is_proved = self.secrets.accept(Prover::Owner, [challenge, &self.own_challenge], proof);
+                if !self.secrets.is_empty() && !is_proved {
                     return Err("that node has not proved our cluster-secret".to_owned());
                 }
                 self.run_id.clone_from(run_id);

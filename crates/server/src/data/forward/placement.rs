@@ -12,7 +12,7 @@ use quorate_values::parse_u64_leniently;
 use crate::data::clients::client::Session;
 use crate::data::clients::plain::Target;
 use crate::data::forward::gateway::Gateway;
-use crate::data::forward::topology::Basis;
+use crate::data::forward::topology::{Basis, Standing};
 use crate::data::published::{Loading, Published, Role};
 use crate::data::request::route;
 use crate::data::table::{Command, Runner, table};
@@ -42,37 +42,35 @@ pub(super) fn leads(published: &Published) -> bool {
 /// Whether this node leads these slots, and neither its role nor one of them is changing.
 #[inline]
 pub(super) fn is_settled_here(published: &Published, mut slots: impl Iterator<Item = Slot>) -> bool {
-    let is_settled = |map: &Map, slot: u16| map.is_ours(slot) && !map.is_moving(slot) && !map.is_held(slot);
-    leads(published)
-        && !published.held
-        && !published.handover
-        && published
-            .cluster
-            .as_ref()
-            .is_none_or(|routing| slots.all(|slot| is_settled(&routing.map, slot.index() as u16)))
+    if !leads(published) || published.held || published.handover {
+        return false;
+    }
+    let Some(routing) = &published.cluster else { return true };
+    slots.all(|slot| is_settled(&routing.map, slot))
+}
+
+/// Whether a slot belongs to this node, and is not about to leave it.
+#[inline]
+pub(super) fn is_settled(map: &Map, slot: Slot) -> bool {
+    let slot = slot.index() as u16;
+    map.is_ours(slot) && !map.is_moving(slot) && !map.is_held(slot)
 }
 
 #[inline]
 pub(super) fn basis(published: &Published) -> Basis<'_> {
     let standing = match &published.role {
-        Role::Primary => super::topology::Standing::Primary,
-        Role::Replica(following) if following.refuses => super::topology::Standing::Refusing,
-        Role::Replica(_) => super::topology::Standing::Replica,
+        Role::Primary => Standing::Primary,
+        Role::Replica(following) if following.refuses => Standing::Refusing,
+        Role::Replica(_) => Standing::Replica,
     };
-    (published.cluster.as_ref().map(|routing| &routing.map), standing)
+    Basis { map: published.cluster.as_ref().map(|routing| &routing.map), standing }
 }
 
 /// The policy for a request. Outside of a cluster, all shards are one.
 #[inline]
 pub(super) fn policy(is_clustered: bool, command: &Command, args: Args<'_>) -> Policy {
     static POLICIES: OnceLock<Vec<Policy>> = OnceLock::new();
-    let policies = POLICIES.get_or_init(|| {
-        let mut policies = vec![Policy::Here; table().count()];
-        for command in table().commands().iter().flat_map(|command| command.subcommands.iter().chain([command])) {
-            policies[command.index] = policy_of(&command.full_name, matches!(command.runner, Runner::Data(_)));
-        }
-        policies
-    });
+    let policies = POLICIES.get_or_init(all_policies);
     match policies[command.index] {
         Policy::ReadShards(_) | Policy::EachShard(_) | Policy::AllShards if !is_clustered => Policy::Keys,
         Policy::EachShard(_) if debugged_key(command, args).is_some() => Policy::Keys,
@@ -80,13 +78,41 @@ pub(super) fn policy(is_clustered: bool, command: &Command, args: Args<'_>) -> P
     }
 }
 
+/// The policy for a request in a cluster.
+#[inline]
+pub(super) fn cluster_policy(command: &Command, args: Args<'_>) -> Policy {
+    let is_clustered = true;
+    policy(is_clustered, command, args)
+}
+
+/// The policy of each command and subcommand, by its index.
+fn all_policies() -> Vec<Policy> {
+    let mut policies = vec![Policy::Here; table().count()];
+    let mut add = |command: &Command| {
+        let is_data = matches!(command.runner, Runner::Data(_));
+        policies[command.index] = policy_of(&command.full_name, is_data);
+    };
+    for command in table().commands() {
+        for subcommand in &command.subcommands {
+            add(subcommand);
+        }
+        add(command);
+    }
+    policies
+}
+
 /// The error if the plain port of a cluster refuses a command within a transaction or a script.
 pub fn refusal(command: &Command, args: Args<'_>) -> Option<CommandError> {
-    if let Policy::Refused(text) = policy(true, command, args) { Some(CommandError::text(text)) } else { None }
+    match cluster_policy(command, args) {
+        Policy::Refused(text) => Some(CommandError::text(text)),
+        _ => None,
+    }
 }
 
 fn debugged_key<'a>(command: &Command, args: Args<'a>) -> Option<&'a [u8]> {
-    args.get(2).filter(|_| command.spec.special == Special::Debug && DEBUG_ON_KEY.iter().any(|name| args.is(1, name)))
+    let names_key =
+        command.spec.special == Special::Debug && args.len() > 2 && DEBUG_ON_KEY.iter().any(|name| args.is(1, name));
+    if names_key { args.get(2) } else { None }
 }
 
 /// The slots that decide where a request runs.
@@ -95,8 +121,10 @@ pub(super) fn slots(session: &Session, command: &Command, args: Args<'_>) -> Slo
         let slot = slot_of_cursor(parse_u64_leniently(args.at(1)).unwrap_or(0));
         return Slot::new(slot.into()).map_or(SlotSet::None, SlotSet::One);
     }
-    debugged_key(command, args)
-        .map_or_else(|| route::slots_of(session, command, args), |key| SlotSet::One(Slot::of(key)))
+    match debugged_key(command, args) {
+        Some(key) => SlotSet::One(Slot::of(key)),
+        None => route::slots_of(session, command, args),
+    }
 }
 
 /// Whether a request is the BGSAVE for which all shards save one instant.
@@ -107,23 +135,22 @@ pub fn saves_all(command: &Command, args: Args<'_>) -> bool {
 /// The needs of a request, besides its [`slots`].
 pub(super) fn needs(session: &Session, command: &Command, args: Args<'_>) -> Needs {
     let Some(transaction) = &session.transaction else {
-        let all_shards = command.has_patterns(args) || policy(true, command, args) == Policy::AllShards;
+        let all_shards = command.has_patterns(args) || cluster_policy(command, args) == Policy::AllShards;
         let script = command.spec.flags.has(Flags::SCRIPT);
         return Needs { all_shards, primary: script, script };
     };
-    transaction.queue.iter().fold(Needs::default(), |needs, queued| {
+    let mut needs = Needs::default();
+    for queued in &transaction.queue {
         let command = queued.command;
         let words = queued.words();
-        let all_shards = matches!(command.spec.split, Split::Shards(_))
-            || matches!(policy(true, command, Args::new(&words)), Policy::ReadShards(_) | Policy::EachShard(_))
-            || command.has_patterns(Args::new(&words));
-        let primary = matches!((command.runner, command.spec.split), (Runner::Server, Split::None));
-        Needs {
-            all_shards: needs.all_shards || all_shards,
-            primary: needs.primary || primary,
-            script: needs.script || command.spec.flags.has(Flags::SCRIPT),
-        }
-    })
+        let args = Args::new(&words);
+        let uses_databases = matches!(command.spec.split, Split::Shards(_))
+            || matches!(cluster_policy(command, args), Policy::ReadShards(_) | Policy::EachShard(_));
+        needs.all_shards |= uses_databases || command.has_patterns(args);
+        needs.primary |= matches!(command.runner, Runner::Server) && command.spec.split == Split::None;
+        needs.script |= command.spec.flags.has(Flags::SCRIPT);
+    }
+    needs
 }
 
 /// Whether it is harmless to run a request again whose reply was lost.
@@ -134,21 +161,17 @@ pub fn is_repeatable(command: &Command) -> bool {
         && !flags.has(Flags::MAY_REPLICATE)
         && !flags.has(Flags::ADMIN);
     // A second XREAD with `$` would skip entries.
-    (flags.has(Flags::READONLY) || only_looks) && !flags.any(Flags::BLOCKING.and(Flags::WRITE))
+    let blocks_or_writes = flags.has(Flags::BLOCKING) || flags.has(Flags::WRITE);
+    (flags.has(Flags::READONLY) || only_looks) && !blocks_or_writes
 }
 
 impl Gateway<'_> {
     pub(super) fn place(&self, needs: Needs, slots: &SlotSet) -> Placement {
         let topology = &self.links.topology;
         let primaries = &self.links.topology.primaries;
-        match destination(needs, slots.as_slice().iter().map(|slot| topology.number_of_owner(*slot)), primaries.len()) {
-            Destination::Any => {
-                let is_usable =
-                    |target: &&Target| self.links.find(target).is_some_and(|link| self.links.is_usable(link));
-                let own = primaries.iter().find(|target| **target == Target::Own);
-                let any = own.or_else(|| primaries.iter().find(is_usable)).or(primaries.first());
-                any.cloned().map_or(Placement::Nowhere, Placement::At)
-            }
+        let owners = slots.as_slice().iter().map(|slot| topology.number_of_owner(*slot));
+        match destination(needs, owners, primaries.len()) {
+            Destination::Any => self.nearest_primary().cloned().map_or(Placement::Nowhere, Placement::At),
             Destination::Owner(number) => Placement::At(primaries[number].clone()),
             Destination::Home(number) => Placement::Home(primaries[number].clone()),
             Destination::Gateway => Placement::Gateway,
@@ -156,18 +179,30 @@ impl Gateway<'_> {
         }
     }
 
+    /// This node if it is a primary, otherwise one with a usable link, otherwise any.
+    fn nearest_primary(&self) -> Option<&Target> {
+        let primaries = &self.links.topology.primaries;
+        if let Some(own) = primaries.iter().find(|target| **target == Target::Own) {
+            return Some(own);
+        }
+        let is_usable = |target: &&Target| self.links.find(target).is_some_and(|link| self.links.is_usable(link));
+        primaries.iter().find(is_usable).or(primaries.first())
+    }
+
     /// Whether the front itself may run a request for this node. It may if the request can't end up at another node, and needs
     /// no state that guests keep.
     pub(super) fn may_run_here(&self, command: &Command, needs: Needs, slots: &SlotSet) -> bool {
         let may_span = (needs.all_shards || needs.script) && has_other_shards(&self.local.published);
-        let needs_guest = may_span
-            || match command.runner {
-                Runner::Data(_) => {
-                    command.spec.flags.has(Flags::BLOCKING) || command.spec.split == Split::Shards(Shards::Cursor)
-                }
-                _ if self.session.transaction.is_some() => self.session.watch.is_some(),
-                _ => command.spec.special == Special::Migrate,
-            };
-        !needs_guest && self.session.tracking.is_none() && is_settled_here(&self.local.published, slots.iter())
+        if may_span || self.session.tracking.is_some() {
+            return false;
+        }
+        let needs_guest = match command.runner {
+            Runner::Data(_) => {
+                command.spec.flags.has(Flags::BLOCKING) || command.spec.split == Split::Shards(Shards::Cursor)
+            }
+            _ if self.session.transaction.is_some() => self.session.watch.is_some(),
+            _ => command.spec.special == Special::Migrate,
+        };
+        !needs_guest && is_settled_here(&self.local.published, slots.iter())
     }
 }

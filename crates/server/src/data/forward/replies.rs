@@ -4,7 +4,7 @@ use quorate_resp::{Framer, Reply, ReplyWriter, parse_reply};
 use quorate_route::{Malformed, Message};
 
 use crate::data::clients::client::{Closing, Kind};
-use crate::data::clients::plain::{PartState, Task};
+use crate::data::clients::plain::{PartState, SentBatch, Task};
 use crate::data::clients::subscriptions;
 use crate::data::forward::gateway::Gateway;
 
@@ -16,23 +16,31 @@ impl Gateway<'_> {
             // Another try would meet the same limit.
             Message::OVERFLOW => self.session.closing = Some(Closing::Now),
             Message::Output { has_pushes: false, bytes } => self.on_replies(guest, bytes),
-            Message::Output { has_pushes: true, bytes } => {
-                let mut start = 0;
-                Framer::of_replies().feed(bytes, |frame| {
-                    let bytes = &bytes[std::mem::replace(&mut start, frame.end)..frame.end];
-                    if frame.kind == b'>' { self.on_push(bytes) } else { self.on_replies(guest, bytes) }
-                });
-            }
+            Message::Output { has_pushes: true, bytes } => self.on_mixed_output(guest, bytes),
             Message::End(end) => match std::mem::take(&mut self.front.task) {
                 Task::Batch(sent) if sent.guest.number == guest => self.end_batch(sent, end),
-                Task::Gather(gather) => self.end_part(gather, guest, Some(end)),
-                Task::Scatter(scatter) => self.end_share(scatter, guest, Some(end)),
-                other => self.front.task = other,
+                Task::Gather(gather) => self.end_part(gather, guest, end),
+                Task::Scatter(scatter) => self.end_share(scatter, guest, end.stop),
+                task => self.front.task = task,
             },
             Message::Close => self.on_lost(guest),
             _ => return Err(Malformed),
         }
         Ok(())
+    }
+
+    /// Separates the pushes in a guest's output from its replies.
+    fn on_mixed_output(&mut self, guest: u64, output: &[u8]) {
+        let mut start = 0;
+        Framer::of_replies().feed(output, |frame| {
+            let bytes = &output[start..frame.end];
+            start = frame.end;
+            if frame.kind == b'>' {
+                self.on_push(bytes);
+            } else {
+                self.on_replies(guest, bytes);
+            }
+        });
     }
 
     fn on_replies(&mut self, guest: u64, bytes: &[u8]) {
@@ -60,26 +68,32 @@ impl Gateway<'_> {
     /// Passes a push on in the client's protocol, if the client still wants it.
     fn on_push(&mut self, bytes: &[u8]) {
         let Ok(Some((Reply::Push(items), _))) = parse_reply(bytes) else { return };
-        let session = &mut *self.session;
-        let is_wanted = match (&*texts(&items), items.last()) {
-            ([b"invalidate"], Some(Reply::Array(keys))) => {
-                return self.invalidate(&texts(keys));
+        let texts = texts_of(&items);
+        match texts[..] {
+            [b"invalidate"] => match items.last() {
+                Some(Reply::Array(keys)) => self.invalidate(&texts_of(keys)),
+                _ => self.invalidate_all(),
+            },
+            [b"monitor", line] if self.session.kind == Kind::Monitor => self.session.out.extend_from_slice(line),
+            _ if self.is_subscribed_to(&texts) => {
+                let mut writer = ReplyWriter::new(&mut self.session.out, self.session.protocol);
+                writer.push(items.len());
+                for text in texts {
+                    writer.bulk(text);
+                }
             }
-            ([b"invalidate"], _) => return self.invalidate_all(),
-            ([b"monitor", line], _) if session.kind == Kind::Monitor => return session.out.extend_from_slice(line),
-            ([b"message", channel, _], _) => session.subscriptions.of(subscriptions::Kind::Channel).contains(*channel),
-            ([b"pmessage", pattern, _, _], _) => {
-                session.subscriptions.of(subscriptions::Kind::Pattern).contains(*pattern)
-            }
-            ([b"smessage", channel, _], _) => session.subscriptions.of(subscriptions::Kind::Shard).contains(*channel),
+            _ => {}
+        }
+    }
+
+    /// Whether a push is a message for one of the client's subscriptions.
+    fn is_subscribed_to(&self, push: &[&[u8]]) -> bool {
+        let subscribed = &self.session.subscriptions;
+        match *push {
+            [b"message", channel, _] => subscribed.of(subscriptions::Kind::Channel).contains(channel),
+            [b"pmessage", pattern, _, _] => subscribed.of(subscriptions::Kind::Pattern).contains(pattern),
+            [b"smessage", channel, _] => subscribed.of(subscriptions::Kind::Shard).contains(channel),
             _ => false,
-        };
-        if is_wanted {
-            let mut writer = ReplyWriter::new(&mut session.out, session.protocol);
-            writer.push(items.len());
-            for text in &texts(&items) {
-                writer.bulk(text);
-            }
         }
     }
 
@@ -89,32 +103,40 @@ impl Gateway<'_> {
         self.dismiss(guest);
         match std::mem::take(&mut self.front.task) {
             Task::Batch(sent) if sent.guest.number == guest => self.lose_batch(&sent),
-            Task::Gather(gather) => self.end_part(gather, guest, None),
-            Task::Scatter(scatter) => self.end_share(scatter, guest, None),
-            other => self.front.task = other,
+            Task::Gather(gather) => self.lose_part(gather, guest),
+            Task::Scatter(scatter) => self.lose_share(scatter, guest),
+            task => self.front.task = task,
         }
     }
 
-    /// Runs at each sweep, and when a link or the topology has changed.
-    pub(super) fn on_tick(&mut self) {
+    /// Runs at each sweep, and when a link or the topology has changed. `has_moved` says that some keys have a new primary.
+    pub(super) fn sweep(&mut self, has_moved: bool) {
+        if has_moved {
+            self.invalidate_all();
+        }
         match std::mem::take(&mut self.front.task) {
             Task::Gather(gather) => self.advance(gather),
-            Task::Scatter(scatter) => self.go_on_scattered(scatter, true),
-            Task::Batch(sent)
-                if sent.is_repeatable
-                    && !sent.has_replied
-                    && !self.links.is_usable(sent.guest.link)
-                    && self.now.since(self.front.attempt.since.unwrap_or(sent.sent_at)) >= self.wait_limit() =>
-            {
+            Task::Scatter(scatter) => self.sweep_scattered(scatter),
+            Task::Batch(sent) if self.is_batch_overdue(&sent) => {
                 self.dismiss(sent.guest.number);
                 self.give_up();
             }
-            other => self.front.task = other,
+            task => self.front.task = task,
         }
         self.keep_listening();
+        let needs_timeout = !matches!(self.front.task, Task::None) && !self.front.is_blocked();
+        self.links.is_restless |= needs_timeout;
+    }
+
+    /// Whether a batch that may run twice has waited long enough for a silent node.
+    fn is_batch_overdue(&self, sent: &SentBatch) -> bool {
+        let may_give_up = sent.is_repeatable && !sent.has_replied;
+        let since = self.front.attempt.since.unwrap_or(sent.sent_at);
+        may_give_up && !self.links.is_usable(sent.guest.link) && self.now.since(since) >= self.wait_limit()
     }
 }
 
-fn texts(items: &[Reply]) -> Vec<&[u8]> {
+/// The bulk strings among `items`.
+pub(super) fn texts_of(items: &[Reply]) -> Vec<&[u8]> {
     items.iter().filter_map(|item| if let Reply::Bulk(text) = item { Some(&**text) } else { None }).collect()
 }

@@ -7,20 +7,20 @@ use quorate_commands::{Args, Flags};
 use quorate_config::PipelineOrder;
 use quorate_keyspace::{Slot, SlotSet};
 use quorate_resp::{Framer, Limits, Request, Requests};
-use quorate_route::{Batch, End, Message, Policy, Stop};
+use quorate_route::{Batch, Message, Policy, Stop};
 
 use crate::data::clients::client::Closing;
 use crate::data::clients::plain::{MovedRequest, Scatter, Scattered, Share, Target, Task};
 use crate::data::forward::batch::BATCH_MAX;
 use crate::data::forward::gateway::Gateway;
 use crate::data::forward::links::Reach;
-use crate::data::forward::placement::{self, is_repeatable, policy};
+use crate::data::forward::placement::{self, cluster_policy, is_repeatable};
 use crate::data::request::dispatch::resolve;
 use crate::data::table::{Command, Runner};
 
 impl Gateway<'_> {
     /// Begins with the requests at the start of the input. Returns false, with nothing done, unless they are for several shards.
-    pub(super) fn scatter(&mut self) -> bool {
+    pub(super) fn try_scatter(&mut self) -> bool {
         if !self.may_reorder() || self.data.config.load().plain.order != PipelineOrder::Key {
             return false;
         }
@@ -30,28 +30,28 @@ impl Gateway<'_> {
         input.limits = Limits::authenticated(self.local.published.settings.max_string);
         while at < BATCH_MAX
             && let Some(Request { words, bytes }) = input.read()
-            && let Some((command, slot)) = self.one_slot(Args::new(&words))
+            && let Some((command, slot)) = self.simple_request(Args::new(&words))
         {
             let start = at;
             at += bytes.len();
             requests.push(Scattered { bytes: start..at, slot, is_repeatable: is_repeatable(command), reply: None });
         }
-        let owner = |request: &Scattered| self.links.topology.owner(request.slot);
-        if requests.iter().all(|request| owner(request) == owner(&requests[0])) {
+        let Some(first) = requests.first() else { return false };
+        let first_owner = self.links.topology.owner(first.slot);
+        if requests.iter().all(|request| self.links.topology.owner(request.slot) == first_owner) {
             return false;
         }
         let since = self.front.attempt.since.unwrap_or(self.now);
-        let replies = Vec::new();
-        let shares = Vec::new();
-        self.send_round(Box::new(Scatter {
+        let scatter = Scatter {
             requests,
             since,
-            replies,
-            shares,
+            replies: Vec::new(),
+            shares: Vec::new(),
             asks: None,
             must_wait: false,
             is_unknown: false,
-        }));
+        };
+        self.send_round(Box::new(scatter));
         true
     }
 
@@ -59,17 +59,17 @@ impl Gateway<'_> {
     pub(super) fn may_reorder(&self) -> bool {
         let session = &*self.session;
         self.links.topology.primaries.len() > 1
-            && !self.is_alone()
+            && !self.must_go_alone()
             && session.tracking.is_none()
             && session.transaction.is_none()
     }
 
     /// The command and the slot of a request that may take part.
-    pub(super) fn one_slot(&self, args: Args<'_>) -> Option<(&'static Command, Slot)> {
+    pub(super) fn simple_request(&self, args: Args<'_>) -> Option<(&'static Command, Slot)> {
         let command = resolve(args).ok()?;
         let is_simple = matches!(command.runner, Runner::Data(_))
             && !command.spec.flags.has(Flags::BLOCKING)
-            && policy(true, command, args) == Policy::Keys
+            && cluster_policy(command, args) == Policy::Keys
             && self.is_admitted(command, args)
             && !command.has_patterns(args);
         match placement::slots(self.session, command, args) {
@@ -81,13 +81,19 @@ impl Gateway<'_> {
     /// Sends the requests that have no reply yet to those of their owners that work.
     fn send_round(&mut self, mut scatter: Box<Scatter>) {
         let asked = scatter.asks.take();
+        // Each link with the indices of its requests.
         let mut batches: Vec<(usize, Vec<usize>)> = Vec::new();
-        for (index, request) in scatter.requests.iter().enumerate().filter(|(_, request)| request.reply.is_none()) {
+        for (index, request) in scatter.requests.iter().enumerate() {
+            if request.reply.is_some() {
+                continue;
+            }
             let target = match &asked {
-                Some(MovedRequest { index: first, address }) => (*first == index).then(|| Target::At(address.clone())),
+                Some(moved) if moved.index == index => Some(Target::At(moved.address.clone())),
+                Some(_) => None,
                 None => self.links.topology.owner(request.slot).cloned(),
             };
-            let Some(Reach::Usable(link)) = target.map(|target| self.reach(&target)) else { continue };
+            let Some(target) = target else { continue };
+            let Reach::Usable(link) = self.reach(&target) else { continue };
             match batches.iter_mut().find(|(known, _)| *known == link) {
                 Some((_, indices)) => indices.push(index),
                 None => batches.push((link, vec![index])),
@@ -96,75 +102,106 @@ impl Gateway<'_> {
         for (link, indices) in batches {
             let guest = self.guest_at(link).number;
             let mut requests = Vec::new();
-            for index in &indices {
-                requests.extend_from_slice(&self.session.input[scatter.requests[*index].bytes.clone()]);
+            for &index in &indices {
+                let range = scatter.requests[index].bytes.clone();
+                requests.extend_from_slice(&self.session.input[range]);
             }
-            let batch = Batch { is_asking: asked.is_some(), requests: &requests, ..self.header() };
+            let batch = Batch { is_asking: asked.is_some(), requests: &requests, ..self.empty_batch() };
             self.links.outgoing[link].wire.send(guest, &Message::Run(batch));
             scatter.shares.push(Share { guest, link, waiting: indices.into() });
         }
         self.begin(Task::Scatter(scatter));
     }
 
-    /// A guest has ended its share. `None` means that the guest is gone.
-    pub(super) fn end_share(&mut self, mut scatter: Box<Scatter>, guest: u64, end: Option<End>) {
-        let Some(at) = scatter.shares.iter().position(|share| share.guest == guest) else {
-            return self.begin(Task::Scatter(scatter));
+    /// A guest has ended its share. With a `stop`, it has handed back the requests that have no reply.
+    pub(super) fn end_share(&mut self, mut scatter: Box<Scatter>, guest: u64, stop: Option<Stop>) {
+        let Some(share) = scatter.take_share(guest) else {
+            self.begin(Task::Scatter(scatter));
+            return;
         };
-        let waiting = scatter.shares.swap_remove(at).waiting;
-        match (end.map(|end| end.stop), waiting.front()) {
-            (None, _) => scatter.is_unknown |= waiting.iter().any(|index| !scatter.requests[*index].is_repeatable),
-            (Some(Some(Stop::Ask(address))), Some(first)) => {
-                scatter.asks = Some(MovedRequest { index: *first, address })
+        match stop {
+            Some(Stop::Ask(address)) if let Some(&first) = share.waiting.front() => {
+                scatter.asks = Some(MovedRequest { index: first, address });
             }
-            (Some(Some(Stop::Refused(error))), _) => {
-                for index in &waiting {
-                    scatter.refuse(*index, &error);
+            Some(Stop::Refused(error)) => {
+                for &index in &share.waiting {
+                    scatter.refuse(index, &error);
                 }
             }
-            (Some(Some(_)), _) => scatter.must_wait = true,
-            (Some(None), _) => {}
+            Some(_) => scatter.must_wait = true,
+            None => {}
         }
-        self.go_on_scattered(scatter, false);
+        self.go_on_scattered(scatter);
     }
 
-    /// Ends the requests or begins the next round, unless a share is under way. After a refusal, a round needs a tick.
-    pub(super) fn go_on_scattered(&mut self, mut scatter: Box<Scatter>, is_tick: bool) {
-        let is_late = self.now.since(scatter.since) >= self.wait_limit();
-        let only_reads = |share: &Share| share.waiting.iter().all(|index| scatter.requests[*index].is_repeatable);
-        let overdue = scatter
-            .shares
-            .iter()
-            .find(|share| is_tick && !self.links.is_usable(share.link) && only_reads(share) && is_late);
-        if let Some(guest) = overdue.map(|share| share.guest) {
+    /// A guest is gone, and has not reported the end of its share.
+    pub(super) fn lose_share(&mut self, mut scatter: Box<Scatter>, guest: u64) {
+        let Some(share) = scatter.take_share(guest) else {
+            self.begin(Task::Scatter(scatter));
+            return;
+        };
+        if !scatter.is_repeatable(&share) {
+            scatter.is_unknown = true;
+        }
+        self.go_on_scattered(scatter);
+    }
+
+    /// Gives up a share of reads that has waited long enough for a silent node, or ends the pause after a refusal.
+    pub(super) fn sweep_scattered(&mut self, mut scatter: Box<Scatter>) {
+        let is_lost = |share: &&Share| !self.links.is_usable(share.link) && scatter.is_repeatable(share);
+        if self.is_late(&scatter)
+            && let Some(&Share { guest, .. }) = scatter.shares.iter().find(is_lost)
+        {
             self.dismiss(guest);
-            return self.end_share(scatter, guest, None);
+            self.lose_share(scatter, guest);
+            return;
         }
-        let is_open = scatter.requests.iter().any(|request| request.reply.is_none()) && !scatter.is_unknown;
-        if !scatter.shares.is_empty() || (is_open && scatter.must_wait && !is_tick) {
-            return self.begin(Task::Scatter(scatter));
-        }
-        if is_open && !is_late {
+        if scatter.shares.is_empty() {
             scatter.must_wait = false;
-            return self.send_round(scatter);
         }
+        self.go_on_scattered(scatter);
+    }
+
+    fn is_late(&self, scatter: &Scatter) -> bool {
+        self.now.since(scatter.since) >= self.wait_limit()
+    }
+
+    /// Ends the requests or begins the next round, unless a share is under way. After a refusal, a round needs a sweep.
+    fn go_on_scattered(&mut self, mut scatter: Box<Scatter>) {
+        let needs_round = !scatter.is_unknown && scatter.requests.iter().any(|request| request.reply.is_none());
+        if !scatter.shares.is_empty() || (needs_round && scatter.must_wait) {
+            self.begin(Task::Scatter(scatter));
+        } else if !needs_round {
+            self.finish_scattered(&scatter);
+        } else if self.is_late(&scatter) {
+            self.time_out_scattered(&mut scatter);
+            self.finish_scattered(&scatter);
+        } else {
+            self.send_round(scatter);
+        }
+    }
+
+    /// Answers the requests that have no reply yet with LOADING.
+    fn time_out_scattered(&mut self, scatter: &mut Scatter) {
         for index in 0..scatter.requests.len() {
-            if is_open && scatter.requests[index].reply.is_none() {
-                scatter.refuse(index, &self.time_out());
+            if scatter.requests[index].reply.is_none() {
+                let error = self.time_out();
+                scatter.refuse(index, &error);
             }
         }
-        self.finish_scattered(&scatter);
     }
 
     fn finish_scattered(&mut self, scatter: &Scatter) {
-        for reply in scatter.requests.iter().map_while(|request| request.reply.clone()) {
+        for request in &scatter.requests {
+            let Some(reply) = request.reply.clone() else { break };
             self.write(&scatter.replies[reply]);
         }
         if scatter.is_unknown {
             self.local.stats.gateway.unknown.add(1);
             self.session.closing = Some(Closing::AfterReplies);
         }
-        self.session.input.drain(..scatter.requests.last().map_or(0, |last| last.bytes.end));
+        let len = scatter.requests.last().map_or(0, |last| last.bytes.end);
+        self.session.input.drain(..len);
         self.local.stats.gateway.forwarded.add(scatter.requests.len() as i64);
         self.count_answered(scatter.requests.len() as u64);
         self.resume();
@@ -172,15 +209,26 @@ impl Gateway<'_> {
 }
 
 impl Scatter {
+    fn take_share(&mut self, guest: u64) -> Option<Share> {
+        let at = self.shares.iter().position(|share| share.guest == guest)?;
+        Some(self.shares.swap_remove(at))
+    }
+
+    /// Whether it is harmless to send the unanswered requests of a share again.
+    fn is_repeatable(&self, share: &Share) -> bool {
+        share.waiting.iter().all(|index| self.requests[*index].is_repeatable)
+    }
+
     /// Takes whole replies of a guest. Returns whether one of them is for a write.
     pub(super) fn on_replies(&mut self, guest: u64, bytes: &[u8]) -> bool {
         let Some(share) = self.shares.iter_mut().find(|share| share.guest == guest) else { return false };
         let base = self.replies.len();
-        let mut start = 0;
+        let mut start = base;
         let mut has_written = false;
         self.replies.extend_from_slice(bytes);
         Framer::of_replies().feed(bytes, |frame| {
-            let reply = base + std::mem::replace(&mut start, frame.end)..base + frame.end;
+            let reply = start..base + frame.end;
+            start = reply.end;
             if let Some(index) = share.waiting.pop_front() {
                 self.requests[index].reply = Some(reply);
                 has_written |= !self.requests[index].is_repeatable;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_acl::Context;
-use quorate_commands::Args;
+use quorate_commands::{Args, CommandError};
 use quorate_keyspace::{Slot, SlotSet};
 use quorate_resp::ReplyWriter;
 use quorate_route::Span;
@@ -12,7 +12,6 @@ use quorate_route::Span;
 use crate::data::clients::client::{Blocked, Client, ClientId, Closing, Session};
 use crate::data::clients::output_limit;
 use crate::data::clients::plain::{Plain, Task};
-use crate::data::clients::transaction::Queued;
 use crate::data::forward::{gateway, placement};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
@@ -28,20 +27,24 @@ use crate::data::txn::{Asker, Call, Event, Job, JobKind, Spanned, Watched};
 
 /// Whether a guest must coordinate a request, as far as that is known before it runs.
 pub(super) fn is_needed(published: &Published, session: &Session, command: &Command, args: Args<'_>) -> bool {
-    let Some(guest) = session.guest().filter(|_| !command.has_one_key_first && has_other_shards(published)) else {
+    let Some(guest) = session.guest() else { return false };
+    if command.has_one_key_first || !has_other_shards(published) {
         return false;
-    };
-    let is_foreign = || {
-        let watched = SlotSet::of_keys(guest.watched.iter().map(|(_, key)| &**key));
-        let map = &published.cluster.as_ref()?.map;
-        let slots = placement::slots(session, command, args).union(watched);
-        // With one slot, the gateway only has an old map.
-        Some(slots.iter().nth(1).is_some() && slots.iter().any(|slot| !map.is_ours(slot.index() as u16)))
-    };
+    }
+    let is_broken = session.transaction.as_ref().is_some_and(|transaction| transaction.broken);
+    if is_broken || !placement::cluster_policy(command, args).may_span() {
+        return false;
+    }
     let watches_elsewhere = guest.watched.iter().any(|(_, key)| !is_here(published, Slot::of(key)));
-    !session.transaction.as_ref().is_some_and(|transaction| transaction.broken)
-        && placement::policy(true, command, args).may_span()
-        && (placement::needs(session, command, args).all_shards || watches_elsewhere || is_foreign() == Some(true))
+    if watches_elsewhere || placement::needs(session, command, args).all_shards {
+        return true;
+    }
+    let Some(routing) = &published.cluster else { return false };
+    let watched = SlotSet::of_keys(guest.watched.iter().map(|(_, key)| &**key));
+    let slots = placement::slots(session, command, args).union(watched);
+    // With one slot, the gateway only has an old map.
+    let has_several = slots.iter().nth(1).is_some();
+    has_several && slots.iter().any(|slot| !routing.map.is_ours(slot.index() as u16))
 }
 
 /// Coordinates a request of a front or a guest. The client's earlier requests are answered, and its user may send this one.
@@ -55,50 +58,72 @@ pub fn on_request(thread: &mut Thread, client: &Arc<Client>, command: &'static C
         front.note_sent(command.spec.flags, args);
     }
     let Some(transaction) = session.transaction.take() else {
-        submit(data, client, &mut session, JobKind::Command, vec![Call::new(command, args)], None);
+        let calls = vec![Call::new(command, args)];
+        let watched = None;
+        submit(data, client, &mut session, JobKind::Command, calls, watched);
         session.blocked = Some(Blocked::OnAnswer);
         return Step::Done;
     };
-    let Some(watched) = take_watched(&mut session) else {
+    let Ok(watched) = take_watched(&mut session) else {
         let mut reply = Vec::new();
         ReplyWriter::new(&mut reply, session.protocol).null_array();
         dispatch::append_committed_reply(&mut session, &reply);
         return Step::Done;
     };
-    let call = |queued: &Queued| {
-        let command = queued.command;
+    let mut calls = Vec::with_capacity(transaction.queue.len());
+    for queued in &transaction.queue {
         let words = queued.words();
         let args = Args::new(&words);
-        // The user's rights may have changed since the command was queued.
-        let denied = guard::judge(&session, command, args).filter(|_| !session.unrestricted);
-        let denied =
-            denied.map(|refusal| guard::explain(data, client, &session, command, args, refusal, Context::Multi));
-        let refusal = denied.or_else(|| placement::refusal(command, args)).map(|error| {
+        let mut call = Call::new(queued.command, args);
+        if let Some(error) = refuse_queued(data, client, &session, queued.command, args) {
             let mut reply = Vec::new();
             write_error(&mut reply, 0, &error, &local.stats);
-            reply
-        });
-        Call { refusal, ..Call::new(command, args) }
-    };
-    let calls = transaction.queue.iter().map(call).collect();
+            call.refusal = Some(reply);
+        }
+        calls.push(call);
+    }
     submit(data, client, &mut session, JobKind::Transaction, calls, watched);
     session.blocked = Some(Blocked::OnAnswer);
     Step::Done
 }
 
-/// The keys that the client watches, if there are any. `None` if one of them is known to have changed.
-fn take_watched(session: &mut Session) -> Option<Option<Watched>> {
+/// The error for a queued command that may not run. The user's rights may have changed since it was queued.
+fn refuse_queued(
+    data: &Data,
+    client: &Client,
+    session: &Session,
+    command: &'static Command,
+    args: Args<'_>,
+) -> Option<CommandError> {
+    if !session.unrestricted
+        && let Some(refusal) = guard::judge(session, command, args)
+    {
+        return Some(guard::explain(data, client, session, command, args, refusal, Context::Multi));
+    }
+    placement::refusal(command, args)
+}
+
+/// A watched key is known to have changed.
+struct WatchBroken;
+
+/// The keys that the client watches, if there are any.
+fn take_watched(session: &mut Session) -> Result<Option<Watched>, WatchBroken> {
     let has_changed = session.watch.as_ref().is_some_and(|watch| watch.flag.load(Ordering::Acquire));
-    let (number, keys) = match session.plain.as_deref_mut()? {
+    let watched = match session.plain.as_deref_mut().ok_or(WatchBroken)? {
         Plain::Front(front) => {
-            let keys =
-                session.watch.take().into_iter().flat_map(|watch| watch.keys).map(|watched| (watched.db, watched.key));
-            (front.watch, keys.collect())
+            let keys = match session.watch.take() {
+                Some(watch) => watch.keys.into_iter().map(|watched| (watched.db, watched.key)).collect(),
+                None => Vec::new(),
+            };
+            Watched { number: front.watch, keys }
         }
         // A guest's own watch must last until the owners have checked it. Its next batch ends it.
-        Plain::Guest(guest) => (guest.watch, std::mem::take(&mut guest.watched)),
+        Plain::Guest(guest) => Watched { number: guest.watch, keys: std::mem::take(&mut guest.watched) },
     };
-    (!has_changed).then(|| (!keys.is_empty()).then_some(Watched { number, keys }))
+    if has_changed {
+        return Err(WatchBroken);
+    }
+    Ok(if watched.keys.is_empty() { None } else { Some(watched) })
 }
 
 pub(super) fn submit(
@@ -110,9 +135,10 @@ pub(super) fn submit(
     watched: Option<Watched>,
 ) {
     let alive = Arc::new(());
-    let (front, caches) = match session.guest() {
-        Some(guest) => (guest.front, guest.caches),
-        None => (client.id.0, session.tracking.as_ref().is_some_and(|tracking| tracking.remembers())),
+    let front = session.guest().map_or(client.id.0, |guest| guest.front);
+    let caches = match session.guest() {
+        Some(guest) => guest.caches,
+        None => session.tracking.as_ref().is_some_and(|tracking| tracking.remembers()),
     };
     let noloop = session.tracking.as_ref().is_some_and(|tracking| tracking.noloop);
     let job = Job {
@@ -139,12 +165,14 @@ impl Worker {
     pub(crate) fn on_spanned(&mut self, client: ClientId, spanned: Spanned) {
         let Some(client) = self.thread.client(client) else { return };
         let mut session = self.thread.presence.session(&client);
-        if session.spanning.take().is_none() {
+        if session.spanning.is_none() {
             return;
         }
+        session.spanning = None;
         if let Some(&Task::Bundle { len, count }) = session.front().map(|front| &front.task) {
             gateway::with(&mut self.thread, &client, |gateway| gateway.end_bundle(len, count, spanned));
-            return self.queue_write(&client);
+            self.queue_write(&client);
+            return;
         }
         session.blocked = None;
         self.thread.local.stats.gauges.blocked.add(-1);
@@ -155,7 +183,7 @@ impl Worker {
                 session.db = db;
                 let span = Span { has_written, reads };
                 if let Some(guest) = session.guest_mut() {
-                    guest.span = Some(guest.span.map_or(span, |all| all.and(span)));
+                    guest.span = Some(guest.span.map_or(span, |earlier| earlier.and(span)));
                 }
                 gateway::with(&mut self.thread, &client, |gateway| gateway.after_span(span));
             }

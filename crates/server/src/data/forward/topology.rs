@@ -12,8 +12,13 @@ use crate::data::clients::plain::Target;
 /// The entry of a slot without an owner.
 const NOBODY: u16 = u16::MAX;
 
-/// The slot map, if there is one, and whether this node is a primary.
-pub type Basis<'a> = (Option<&'a Arc<Map>>, Standing);
+/// The facts from which a [`Topology`] is made.
+#[derive(Clone, Copy)]
+pub struct Basis<'a> {
+    /// `None` outside of a cluster.
+    pub map: Option<&'a Arc<Map>>,
+    pub standing: Standing,
+}
 
 /// The role of this server, as far as it decides where requests go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -42,54 +47,71 @@ pub struct Topology {
 
 /// The address at which other nodes reach a node of a cluster; `None` if it is unknown.
 pub fn address_of(node: &NodeEndpoint) -> Option<Address> {
-    (!node.ip.is_empty() && node.port > 0).then(|| Address { host: Arc::clone(&node.ip), port: node.port })
+    let is_known = !node.ip.is_empty() && node.port > 0;
+    is_known.then(|| Address { host: Arc::clone(&node.ip), port: node.port })
 }
 
 /// The server that this one follows, outside of a cluster.
 pub fn followed(config: &Config) -> Option<Address> {
-    config
-        .replication
-        .primary
-        .as_ref()
-        .map(|primary| Address { host: primary.host.to_string().into(), port: primary.port })
+    let primary = config.replication.primary.as_ref()?;
+    Some(Address { host: primary.host.to_string().into(), port: primary.port })
 }
 
 impl Topology {
     #[inline]
-    pub fn is_of(&self, (map, standing): Basis<'_>) -> bool {
-        self.map.as_ref().map(Arc::as_ptr) == map.map(Arc::as_ptr) && self.standing == standing
+    pub fn is_of(&self, basis: Basis<'_>) -> bool {
+        self.has_map(basis.map) && self.standing == basis.standing
     }
 
-    pub fn follow(&mut self, (map, standing): Basis<'_>, config: &Config) {
-        let before = std::mem::replace(&mut self.map, map.cloned());
-        self.standing = standing;
-        let Some(map) = map else {
-            let own = (standing == Standing::Primary && !config.cluster.enabled).then_some(Target::Own);
-            let configured =
-                own.or_else(|| followed(config).filter(|_| standing != Standing::Refusing).map(Target::At));
-            if configured.as_ref() != self.chain.first() {
-                self.chain = configured.into_iter().collect();
-                self.use_end_of_chain();
-            }
-            return;
-        };
-        if before.is_some_and(|before| Arc::ptr_eq(&before, map)) {
-            return;
+    #[inline]
+    fn has_map(&self, map: Option<&Arc<Map>>) -> bool {
+        self.map.as_ref().map(Arc::as_ptr) == map.map(Arc::as_ptr)
+    }
+
+    pub fn follow(&mut self, basis: Basis<'_>, config: &Config) {
+        let has_new_map = !self.has_map(basis.map);
+        self.map = basis.map.cloned();
+        self.standing = basis.standing;
+        match basis.map {
+            Some(map) if has_new_map => self.follow_map(map),
+            Some(_) => {}
+            None => self.follow_config(config),
         }
+    }
+
+    /// Without a slot map, the chain begins with this server or with the one that it follows.
+    fn follow_config(&mut self, config: &Config) {
+        let first = match self.standing {
+            Standing::Primary if !config.cluster.enabled => Some(Target::Own),
+            Standing::Primary | Standing::Replica => followed(config).map(Target::At),
+            Standing::Refusing => None,
+        };
+        if first.as_ref() != self.chain.first() {
+            self.chain = first.into_iter().collect();
+            self.use_end_of_chain();
+        }
+    }
+
+    fn follow_map(&mut self, map: &Map) {
         let mut primaries = Vec::new();
         let mut owners = Vec::with_capacity(SLOTS.into());
-        let mut last: Option<(&NodeEndpoint, u16)> = None;
+        // Neighbouring slots mostly have the same owner.
+        let mut last_node: Option<&NodeEndpoint> = None;
+        let mut index = NOBODY;
         for slot in 0..SLOTS {
             let Some(node) = map.owner(slot) else {
                 owners.push(NOBODY);
                 continue;
             };
-            let known = last.filter(|(known, _)| std::ptr::eq(*known, node)).map(|(_, index)| index);
-            let index = known.unwrap_or_else(|| {
+            let is_same_node = last_node.is_some_and(|last| std::ptr::eq(last, node));
+            if !is_same_node {
                 let target = if map.is_ours(slot) { Some(Target::Own) } else { address_of(node).map(Target::At) };
-                target.map_or(NOBODY, |target| index_of(&mut primaries, target))
-            });
-            last = Some((node, index));
+                index = match target {
+                    Some(target) => find_or_add(&mut primaries, target),
+                    None => NOBODY,
+                };
+                last_node = Some(node);
+            }
             owners.push(index);
         }
         self.has_moved |= primaries != self.primaries || owners != self.owners;
@@ -99,12 +121,17 @@ impl Topology {
 
     /// A server of the chain is a replica itself, so requests go further up.
     pub fn on_follows(&mut self, replica: &Target, primary: Address) {
-        let Some(at) = self.place_in_chain(replica).filter(|_| *replica != Target::Own) else { return };
+        if *replica == Target::Own {
+            return;
+        }
+        let Some(at) = self.place_in_chain(replica) else { return };
         let primary = Target::At(primary);
         if self.chain.get(at + 1) != Some(&primary) {
             self.chain.truncate(at + 1);
             // Two servers follow each other for a moment while they exchange their roles.
-            self.chain.truncate(self.place_in_chain(&primary).unwrap_or(at + 1));
+            if let Some(loop_start) = self.place_in_chain(&primary) {
+                self.chain.truncate(loop_start);
+            }
             self.chain.push(primary);
             self.use_end_of_chain();
         }
@@ -143,8 +170,9 @@ impl Topology {
     /// The index of a slot's owner in `primaries`.
     #[inline]
     pub fn number_of_owner(&self, slot: Slot) -> Option<usize> {
-        Some(self.owners.get(slot.index()).map_or(0, |index| usize::from(*index)))
-            .filter(|number| *number < self.primaries.len())
+        // Outside of a cluster, the only primary has all slots.
+        let number = self.owners.get(slot.index()).map_or(0, |index| usize::from(*index));
+        (number < self.primaries.len()).then_some(number)
     }
 
     /// Whether each slot has an owner.
@@ -154,20 +182,19 @@ impl Topology {
 
     /// Whether the cluster has found a node failed.
     pub fn has_failed(&self, node: &Target) -> bool {
-        self.map
-            .iter()
-            .flat_map(|map| map.failed_nodes())
-            .filter_map(address_of)
-            .any(|failed| *node == Target::At(failed))
+        let Some(map) = &self.map else { return false };
+        map.failed_nodes().filter_map(address_of).any(|failed| *node == Target::At(failed))
     }
 
     /// All nodes of the cluster but this one.
     pub fn other_nodes(&self) -> Vec<Address> {
-        self.map.iter().flat_map(|map| map.other_nodes()).filter_map(address_of).collect()
+        let Some(map) = &self.map else { return Vec::new() };
+        map.other_nodes().filter_map(address_of).collect()
     }
 }
 
-fn index_of(targets: &mut Vec<Target>, target: Target) -> u16 {
+/// Returns the index of `target`.
+fn find_or_add(targets: &mut Vec<Target>, target: Target) -> u16 {
     let index = targets.iter().position(|known| *known == target).unwrap_or(targets.len());
     if index == targets.len() {
         targets.push(target);

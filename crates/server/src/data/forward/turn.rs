@@ -3,16 +3,18 @@
 //! [`Worker::run_links`] comes before the log is handed on, because it runs commands. [`Worker::flush_links`] comes behind the replies
 //! to other clients, and runs none.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_route::{End, Health, Malformed, Message, Stop, short_wait};
+use mio::{Registry, Token};
+use quorate_route::{End, Health, Malformed, Message, SilenceLimits, Stop, short_wait};
 
-use crate::data::clients::client::{Blocked, Client, ClientId, Peer, PeerSide, Socket};
+use crate::data::clients::client::{Blocked, Client, ClientId, Peer, PeerSide, Session, Socket};
 use crate::data::clients::plain::{Plain, Task};
-use crate::data::forward::links::{Dialer, Incoming, Links, OWN, State};
+use crate::data::forward::links::{Arrived, Dialer, Ends, Incoming, Links, OWN, PING_STREAM, State, Timer};
 use crate::data::forward::placement::basis;
 use crate::data::forward::{gateway, guest};
 use crate::data::network::thread::Thread;
@@ -29,16 +31,25 @@ const STALL: Duration = Duration::from_secs(2);
 /// A script that has become busy answers pings within this time.
 const BUSY_MARGIN: Duration = Duration::from_secs(1);
 
+/// Moves the socket of a session into a link with this token.
+fn take_socket(session: &mut Session, registry: &Registry, token: Token) -> io::Result<Link> {
+    let absent = Socket::absent()?;
+    session.socket.source().deregister(registry)?;
+    let socket = std::mem::replace(&mut session.socket, absent);
+    let is_open = true;
+    Link::new(socket, is_open, registry, token)
+}
+
 impl Worker {
     /// Longest wait for events that the links allow.
     pub(crate) fn timeout_of_links(&self) -> Duration {
         let links = &self.thread.net.links;
         let now = self.thread.data.mono();
-        let timer = links.timers.first().map_or(Duration::MAX, |(at, _)| at.since(now));
-        match links.has_work() {
-            true => Duration::ZERO,
-            false => timer.min(if links.is_restless { SWEEP } else { Duration::MAX }),
+        if links.has_work() {
+            return Duration::ZERO;
         }
+        let until_timer = links.timers.first().map_or(Duration::MAX, |timer| timer.at.since(now));
+        if links.is_restless { until_timer.min(SWEEP) } else { until_timer }
     }
 
     /// Handles the messages that have arrived, and sends the next batches.
@@ -68,9 +79,11 @@ impl Worker {
     fn run_fronts(&mut self) {
         let links = &mut *self.thread.net.links;
         let now = self.thread.now.mono;
-        while let Some(&(_, id)) = links.timers.first().filter(|(at, _)| *at <= now) {
+        while let Some(&Timer { at, front }) = links.timers.first()
+            && at <= now
+        {
             links.timers.pop_first();
-            links.resumed.push(id);
+            links.resumed.push(front);
         }
         for id in std::mem::take(&mut links.resumed) {
             self.resume_front(id);
@@ -89,12 +102,15 @@ impl Worker {
     fn resume_front(&mut self, id: ClientId) {
         let Some(client) = self.thread.client(id) else { return };
         let mut session = self.thread.presence.session(&client);
-        let Some(front) = session.front_mut().filter(|front| matches!(front.task, Task::None | Task::Waiting)) else {
+        let Some(front) = session.front_mut() else { return };
+        if !matches!(front.task, Task::None | Task::Waiting) {
             return;
-        };
+        }
         front.task = Task::None;
         let has_unread = std::mem::take(&mut front.has_unread);
-        session.blocked.take_if(|blocked| matches!(blocked, Blocked::OnLink));
+        if matches!(session.blocked, Some(Blocked::OnLink)) {
+            session.blocked = None;
+        }
         // The parser may have begun with a request that has left the input since.
         session.parser = quorate_resp::RequestParser::default();
         self.go_on(&client);
@@ -110,8 +126,10 @@ impl Worker {
         }
         let data = &self.thread.data;
         let published = &self.thread.local.published;
-        links.read_incoming(|| Message::End(End { stop: guest::absence(data, published), ..End::default() }));
-        while let Some((link, stream, message)) = self.thread.net.links.arrived.pop_front() {
+        let answer_to_ping =
+            || Message::End(End { stop: guest::stop_unless_leading(data, published), ..End::default() });
+        links.read_incoming(answer_to_ping);
+        while let Some(Arrived { link, stream, message }) = self.thread.net.links.arrived.pop_front() {
             if self.on_gateway(link, stream, &message) == Err(Malformed) {
                 log::warning("Closing a link for the plain port: the gateway has sent an invalid message");
                 self.close_incoming(link);
@@ -148,7 +166,7 @@ impl Worker {
         }
         let links = &mut *self.thread.net.links;
         for link in links.incoming.values_mut() {
-            link.is_broken |= link.wire.flush().is_err();
+            link.flush();
         }
         for link in &mut links.outgoing {
             // The next turn first reads the replies that came before the error.
@@ -167,19 +185,22 @@ impl Worker {
             return;
         }
         let was_usable = link.is_open() && link.health == Health::Fine;
-        let had = link.wire.inbox.bytes.len();
+        let len_before = link.wire.inbox.bytes.len();
         let mut failure = link.read(data, now.mono).err();
         if link.health == Health::Dead {
             failure.get_or_insert_with(|| "a write has failed".to_owned());
         }
-        if link.is_open() && (link.wire.inbox.bytes.len() > had || index == OWN) {
-            link.liveness.on_heard(now.mono);
-            link.health = Health::Fine;
-        }
         if link.is_open() {
+            let is_heard = link.wire.inbox.bytes.len() > len_before || index == OWN;
+            if is_heard {
+                link.liveness.on_heard(now.mono);
+                link.health = Health::Fine;
+            }
+            let has_become_usable = !was_usable && link.health == Health::Fine;
             let mut inbox = std::mem::take(&mut link.wire.inbox);
-            net.links.has_changed |= !was_usable && net.links.outgoing[index].health == Health::Fine;
-            if inbox.drain(|stream, message| self.on_owner(index, stream, message)).is_err() {
+            net.links.has_changed |= has_become_usable;
+            let drained = inbox.drain(|stream, message| self.on_owner(index, stream, message));
+            if drained.is_err() {
                 failure = Some("the other node has sent an invalid message".to_owned());
             }
             self.thread.net.links.outgoing[index].wire.inbox = inbox;
@@ -192,7 +213,9 @@ impl Worker {
     fn on_owner(&mut self, link: usize, stream: u64, message: &[u8]) -> Result<(), Malformed> {
         let message = Message::decode(message)?;
         let Links { topology, outgoing, .. } = &mut *self.thread.net.links;
-        if let (0, Message::End(end)) = (stream, &message) {
+        if stream == PING_STREAM
+            && let Message::End(end) = &message
+        {
             match &end.stop {
                 None => topology.on_leads(&outgoing[link].target),
                 Some(Stop::Follows(primary)) => topology.on_follows(&outgoing[link].target, primary.clone()),
@@ -209,7 +232,9 @@ impl Worker {
     fn fail_outgoing(&mut self, index: usize, why: String) {
         let links = &mut *self.thread.net.links;
         let link = &mut links.outgoing[index];
-        self.thread.local.stats.gateway.broken_links.add(i64::from(link.is_open()));
+        if link.is_open() {
+            self.thread.local.stats.gateway.broken_links.add(1);
+        }
         // Only requests that wait for the first try care about a further failure.
         links.has_changed |= link.failures == 0;
         link.fail(why, self.thread.now.mono);
@@ -239,67 +264,66 @@ impl Worker {
         let links = &mut *self.thread.net.links;
         let now = self.thread.now.mono;
         let has_moved = std::mem::take(&mut links.topology.has_moved);
-        if std::mem::take(&mut links.has_changed) || has_moved {
-            links.resumed.extend(std::mem::take(&mut links.timers).into_iter().map(|(_, id)| id));
+        let has_changed = std::mem::take(&mut links.has_changed);
+        if has_changed || has_moved {
+            let timers = std::mem::take(&mut links.timers);
+            links.resumed.extend(timers.into_iter().map(|timer| timer.front));
         }
-        let last_sweep = if is_regular { links.swept_at.replace(now) } else { None };
-        let mut is_busy = vec![false; links.outgoing.len()];
-        let mut waiting = 0;
+        let mut listened_for = Duration::ZERO;
+        if is_regular {
+            if let Some(last_sweep) = links.swept_at {
+                listened_for = now.since(last_sweep).min(STALL);
+            }
+            links.swept_at = Some(now);
+        }
         links.is_restless = false;
-        for client in self.thread.net.clients.values().cloned().collect::<Vec<_>>() {
-            let awaited = gateway::with(&mut self.thread, &client, |gateway| {
-                if has_moved {
-                    gateway.invalidate_all();
-                }
-                gateway.on_tick();
-                waiting += i64::from(matches!(gateway.front.task, Task::Waiting));
-                gateway.links.is_restless |= !matches!(gateway.front.task, Task::None) && !gateway.front.is_blocked();
-                if let Task::Batch(sent) = &gateway.front.task {
-                    Some(sent.guest.link).filter(|_| !sent.is_blocking)
-                } else {
-                    None
+        let mut busy_links = BTreeSet::new();
+        let mut waiting = 0;
+        let clients: Vec<_> = self.thread.net.clients.values().cloned().collect();
+        for client in clients {
+            let swept_front = gateway::with(&mut self.thread, &client, |gateway| {
+                gateway.sweep(has_moved);
+                match &gateway.front.task {
+                    Task::Waiting => waiting += 1,
+                    Task::Batch(sent) if !sent.is_blocking => {
+                        busy_links.insert(sent.guest.link);
+                    }
+                    _ => {}
                 }
             });
-            match awaited {
-                Some(link) => {
-                    if let Some(is_busy) = link.and_then(|link| is_busy.get_mut(link)) {
-                        *is_busy = true;
-                    }
-                }
-                None if is_regular && self.sweep_guest(&client) => {}
-                None => continue,
+            if swept_front.is_some() {
+                self.queue_write(&client);
+            } else if is_regular {
+                self.sweep_guest(&client);
             }
-            self.queue_write(&client);
         }
         self.thread.local.stats.gateway.waiting.set(waiting);
-        self.check_links(&is_busy, last_sweep.map_or(Duration::ZERO, |at| now.since(at).min(STALL)));
+        self.check_links(&busy_links, listened_for);
     }
 
-    /// Hands a request back that waits for a failover or a slot, so that its gateway keeps the time. Returns whether the client is a
-    /// guest with a batch.
-    fn sweep_guest(&mut self, client: &Arc<Client>) -> bool {
+    /// Hands a request back that waits for a failover or a slot, so that its gateway keeps the time. Does nothing unless the
+    /// client is a guest with a batch.
+    fn sweep_guest(&mut self, client: &Arc<Client>) {
         let Thread { presence, local, net, .. } = &mut self.thread;
         let mut session = presence.session(client);
         if !session.guest().is_some_and(|guest| guest.is_running) {
-            return false;
+            return;
         }
-        let is_wanted = local.published.pause.is_some_and(|pause| unix_now() < pause.until);
+        let is_paused_by_operator = local.published.pause.is_some_and(|pause| unix_now() < pause.until);
         // MIGRATE holds other writes back while it waits, and has a limit of its own.
-        if matches!(session.blocked, Some(Blocked::OnPause))
-            && !is_wanted
-            && session.durability.export_deadline.is_none()
-        {
+        let is_migrating = session.durability.export_deadline.is_some();
+        if matches!(session.blocked, Some(Blocked::OnPause)) && !is_paused_by_operator && !is_migrating {
             local.stats.gauges.blocked.add(-1);
             guest::hand_back(&mut session, Stop::Wait);
         }
         // A busy script may have answered it meanwhile.
         net.links.touched.push(client.id);
-        true
+        self.queue_write(client);
     }
 
-    /// Opens the links to the primaries, pings, and closes links that are silent. `is_busy` says for each whether a request waits for it.
-    /// `watched` is the time for which this thread has listened since the last check.
-    fn check_links(&mut self, is_busy: &[bool], watched: Duration) {
+    /// Opens the links to the primaries, pings, and closes links that are silent. A request waits for each of `busy_links`.
+    /// This thread has `listened_for` that long since the last check.
+    fn check_links(&mut self, busy_links: &BTreeSet<usize>, listened_for: Duration) {
         let Thread { data, net, now, .. } = &mut self.thread;
         let links = &mut *net.links;
         let now = now.mono;
@@ -309,24 +333,24 @@ impl Worker {
         for target in &primaries {
             let _ = links.reach(target, dialer);
         }
-        let limits = (
-            short_wait(config.plain.wait_limit),
-            config.plain.wait_limit.max(config.busy_reply_threshold.0 + BUSY_MARGIN),
-        );
+        let limits = SilenceLimits {
+            short: short_wait(config.plain.wait_limit),
+            long: config.plain.wait_limit.max(config.busy_reply_threshold.0 + BUSY_MARGIN),
+        };
         let mut failed = Vec::new();
         for (index, link) in links.outgoing.iter_mut().enumerate().skip(OWN + 1) {
             if link.takes_too_long(now) {
                 failed.push((index, "the other node doesn't accept it"));
             } else if link.is_open() && link.health != Health::Dead {
-                let is_busy = is_busy.get(index) == Some(&true);
+                let is_busy = busy_links.contains(&index);
                 let is_replaced = !primaries.contains(&link.target);
-                if link.liveness.on_tick(now, is_busy) {
-                    link.wire.send(0, &Message::Ping);
-                }
-                link.liveness.set_stranded(now, is_busy && is_replaced);
-                link.health = match is_busy && is_replaced && links.topology.has_failed(&link.target) {
-                    true => Health::Dead,
-                    false => link.liveness.health(now, limits, is_replaced),
+                let is_stranded = is_busy && is_replaced;
+                link.ping_if_due(now, is_busy);
+                link.liveness.set_stranded(now, is_stranded);
+                link.health = if is_stranded && links.topology.has_failed(&link.target) {
+                    Health::Dead
+                } else {
+                    link.liveness.health(now, limits, is_replaced)
                 };
                 if link.health == Health::Dead {
                     failed.push((index, "the other node is silent"));
@@ -334,13 +358,14 @@ impl Worker {
             }
         }
         for link in links.incoming.values_mut().filter(|link| link.ends.is_some()) {
-            link.silence += watched;
+            link.silence += listened_for;
             link.is_broken |= link.silence > GATEWAY_SILENCE;
         }
         for (index, why) in failed {
             self.fail_outgoing(index, why.to_owned());
         }
-        let open = self.thread.net.links.outgoing.iter().skip(OWN + 1).filter(|link| link.is_open()).count();
+        let outgoing = &self.thread.net.links.outgoing;
+        let open = outgoing.iter().skip(OWN + 1).filter(|link| link.is_open()).count();
         self.thread.local.stats.gateway.links.set(open as i64);
     }
 
@@ -348,7 +373,9 @@ impl Worker {
     pub(crate) fn on_resolved(&mut self, index: usize, found: io::Result<SocketAddr>) {
         let Thread { data, net, now, .. } = &mut self.thread;
         let dialer = Dialer { data, registry: net.poll.registry(), worker: net.index, now: now.mono };
-        if let Some(link) = net.links.outgoing.get_mut(index).filter(|link| matches!(link.state, State::Resolving)) {
+        if let Some(link) = net.links.outgoing.get_mut(index)
+            && matches!(link.state, State::Resolving)
+        {
             dialer.connect(index, link, found);
         }
     }
@@ -360,17 +387,11 @@ impl Worker {
         let mut session = presence.session(&client);
         net.links.begin(now.mono);
         let number = net.links.next_number();
-        let taken = Socket::absent().and_then(|absent| {
-            session.socket.source().deregister(net.poll.registry())?;
-            Link::new(
-                std::mem::replace(&mut session.socket, absent),
-                true,
-                net.poll.registry(),
-                Links::token_of_incoming(number),
-            )
-        });
-        if let (Ok(mut link), Peer::Inet { remote, local }) = (taken, &session.peer) {
-            let mut incoming = Incoming { ends: Some((*local, *remote)), ..Incoming::default() };
+        let taken = take_socket(&mut session, net.poll.registry(), Links::token_of_incoming(number));
+        if let Ok(mut link) = taken
+            && let Peer::Inet { remote, local } = session.peer
+        {
+            let mut incoming = Incoming { ends: Some(Ends { own: local, gateway: remote }), ..Incoming::default() };
             link.output.extend_from_slice(&session.out[session.sent..]);
             incoming.wire.link = Some(link);
             incoming.wire.is_readable = true;
@@ -389,10 +410,7 @@ impl Worker {
             Plain::Front(front) => {
                 stats.clients.add(-1);
                 for guest in &front.guests {
-                    let link = &mut links.outgoing[guest.link];
-                    if link.fronts.remove(&guest.number).is_some() {
-                        link.wire.send(guest.number, &Message::Close);
-                    }
+                    links.outgoing[guest.link].close_guest(guest.number);
                 }
             }
             Plain::Guest(guest) => {

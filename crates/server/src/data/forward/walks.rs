@@ -12,6 +12,7 @@ use quorate_route::{Coverage, Stop, cursor_after, cursor_from, slot_of_cursor};
 use quorate_values::parse_u64_leniently;
 
 use crate::data::clients::client::Client;
+use crate::data::forward::replies::texts_of;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::data::published::Published;
@@ -28,8 +29,8 @@ fn slot_of(key: &[u8]) -> u16 {
 
 /// Writes the keys that `is_wanted` by their slot.
 fn write_keys(reply: &mut ReplyWriter<'_>, keys: &[Reply], is_wanted: impl Fn(u16) -> bool) {
-    let keys = keys.iter().filter_map(|key| if let Reply::Bulk(key) = key { Some(key) } else { None });
-    let keys: Vec<_> = keys.filter(|key| is_wanted(slot_of(key))).collect();
+    let mut keys = texts_of(keys);
+    keys.retain(|key| is_wanted(slot_of(key)));
     reply.array(keys.len());
     for key in &keys {
         reply.bulk(key);
@@ -52,11 +53,12 @@ pub fn restrict_keys(out: &mut Vec<u8>, start: usize, is_covered: impl Fn(u16) -
 
 /// The slot of a client's cursor, and the cursor with which this process goes on; `None` if it is invalid.
 pub fn own_cursor(text: &[u8], process: u64) -> Option<(u16, String)> {
-    parse_u64_leniently(text).map(|cursor| (slot_of_cursor(cursor), cursor_from(cursor, process).to_string()))
+    let cursor = parse_u64_leniently(text)?;
+    Some((slot_of_cursor(cursor), cursor_from(cursor, process).to_string()))
 }
 
 /// Lets the reply to SCAN behind `start` end before the first slot from `first` on that is not covered.
-pub fn restrict_scan(out: &mut Vec<u8>, start: usize, (first, process): (u16, u64), is_covered: impl Fn(u16) -> bool) {
+pub fn restrict_scan(out: &mut Vec<u8>, start: usize, first: u16, process: u64, is_covered: impl Fn(u16) -> bool) {
     replace_array(out, start, |reply, page| {
         let [Reply::Bulk(next), Reply::Array(keys)] = page else { unreachable!("SCAN replies with a cursor and keys") };
         let next = parse_u64_leniently(next).unwrap_or(0);
@@ -72,7 +74,7 @@ impl Worker {
     /// Scans up to the first slot that this node doesn't have.
     pub(super) fn scan_for_guest(&mut self, client: &Arc<Client>, words: &[&[u8]]) -> Step {
         let process = self.thread.data.process_tag();
-        let Some((first, own)) = own_cursor(words[1], process) else { return self.run_here(client, words, None, None) };
+        let Some((first, cursor)) = own_cursor(words[1], process) else { return self.run_words_here(client, words) };
         let mut session = self.thread.presence.session(client);
         if !is_complete(&self.thread.local.published, first) {
             if let Some(guest) = session.guest_mut() {
@@ -81,18 +83,19 @@ impl Worker {
             return Step::Postponed;
         }
         let start = session.out.len();
-        let step = self.run_here(client, &[&[words[0], own.as_bytes()], &words[2..]].concat(), None, None);
+        let mut own_words = words.to_vec();
+        own_words[1] = cursor.as_bytes();
+        let step = self.run_words_here(client, &own_words);
         let mut session = self.thread.presence.session(client);
-        restrict_scan(&mut session.out, start, (first, process), |slot| {
-            is_complete(&self.thread.local.published, slot)
-        });
+        let published = &self.thread.local.published;
+        restrict_scan(&mut session.out, start, first, process, |slot| is_complete(published, slot));
         step
     }
 
     /// Runs KEYS or DBSIZE in a cluster, and records the slots that the reply covers.
     pub(super) fn walk_for_guest(&mut self, client: &Arc<Client>, words: &[&[u8]], kind: Shards) -> Step {
         let start = self.thread.presence.session(client).out.len();
-        let step = self.run_here(client, words, None, None);
+        let step = self.run_words_here(client, words);
         let Thread { data, presence, local, scope, interrupted, .. } = &mut self.thread;
         if *interrupted {
             return step;
@@ -100,11 +103,7 @@ impl Worker {
         let (mut session, locker) = presence.split(client);
         let db = session.db;
         let is_complete = |slot: u16| is_complete(&local.published, slot);
-        let occupied = || {
-            std::iter::successors(data.space.next_occupied(db, 0), |slot| {
-                data.space.next_occupied(db, slot.index() + 1)
-            })
-        };
+
         let covered = Coverage::of((0..SLOTS as u16).filter(|slot| is_complete(*slot)));
         if let Some(guest) = session.guest_mut() {
             guest.coverage = covered;
@@ -114,9 +113,16 @@ impl Worker {
         } else if session.out[start..].starts_with(b":") {
             // Other threads may be deleting foreign keys, so the sum of all slots is of no use.
             let mut view = locker.view(SlotSet::None, scope);
-            let count =
-                occupied().filter(|slot| is_complete(slot.index() as u16)).map(|slot| view.count_in(db, slot)).sum();
-            let end = session.out[start..].iter().position(|byte| *byte == b'\n').map_or(start, |at| start + at + 1);
+            let mut count = 0;
+            let mut next_index = 0;
+            while let Some(slot) = data.space.next_occupied(db, next_index) {
+                if is_complete(slot.index() as u16) {
+                    count += view.count_in(db, slot);
+                }
+                next_index = slot.index() + 1;
+            }
+            let newline = session.out[start..].iter().position(|byte| *byte == b'\n');
+            let end = newline.map_or(start, |at| start + at + 1);
             let mut reply = Vec::new();
             ReplyWriter::new(&mut reply, session.protocol).count(count);
             session.out.splice(start..end, reply);

@@ -36,7 +36,12 @@ impl Wire {
 
     /// Whether there is something to read or to write that no event will announce.
     pub fn has_work(&self) -> bool {
-        self.is_readable || (!self.outbox.is_empty() && self.link.as_ref().is_none_or(|link| link.unsent() == 0))
+        self.is_readable || (!self.outbox.is_empty() && !self.waits_for_socket())
+    }
+
+    /// Whether the socket has not taken all bytes that it was offered.
+    fn waits_for_socket(&self) -> bool {
+        self.link.as_ref().is_some_and(|link| link.unsent() > 0)
     }
 
     /// Reads into the inbox. After an error, the inbox has everything that came before it.
@@ -78,10 +83,10 @@ impl Wire {
     }
 
     /// Passes the frames to the other end of a link in memory.
-    pub fn pass_to(&mut self, other: &mut Wire) {
-        if other.inbox.bytes.is_empty() && !self.outbox.is_empty() {
+    pub fn pass_to(&mut self, far_end: &mut Wire) {
+        if far_end.inbox.bytes.is_empty() && !self.outbox.is_empty() {
             // These are whole frames, so the other end empties its inbox.
-            self.outbox.take(&mut other.inbox.bytes);
+            self.outbox.take(&mut far_end.inbox.bytes);
         }
     }
 }

@@ -24,35 +24,42 @@ pub struct HotKey {
     pub requests: u64,
 }
 
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct CountedKey {
+    slot: Slot,
+    /// At most [`NAME_MAX`] bytes.
+    name: Vec<u8>,
+}
+
 #[derive(Default)]
 pub struct HotKeys {
-    /// By slot and name.
-    counts: BTreeMap<(usize, Vec<u8>), u64>,
+    counts: BTreeMap<CountedKey, u64>,
     since: Mono,
     last: Vec<HotKey>,
 }
 
 impl HotKeys {
     pub fn count<'k>(&mut self, now: Mono, keys: impl Iterator<Item = &'k [u8]>) {
-        self.turn(now);
+        self.end_period_if_due(now);
         for key in keys.take(KEYS_OF_REQUEST) {
-            *self.counts.entry((Slot::of(key).index(), key[..key.len().min(NAME_MAX)].to_vec())).or_default() += 1;
+            let name = key[..key.len().min(NAME_MAX)].to_vec();
+            *self.counts.entry(CountedKey { slot: Slot::of(key), name }).or_default() += 1;
             if self.counts.len() > COUNTED {
-                self.counts.retain(|_, count| {
+                for count in self.counts.values_mut() {
                     *count -= 1;
-                    *count > 0
-                });
+                }
+                self.counts.retain(|_, count| *count > 0);
             }
         }
     }
 
     /// The keys of the last whole interval, or of the present one if that had none. The hottest comes first.
     pub fn hottest(&mut self, now: Mono) -> Vec<HotKey> {
-        self.turn(now);
+        self.end_period_if_due(now);
         if self.last.is_empty() { self.ranking() } else { self.last.clone() }
     }
 
-    fn turn(&mut self, now: Mono) {
+    fn end_period_if_due(&mut self, now: Mono) {
         let age = now.since(self.since);
         if age >= COUNTING_PERIOD {
             self.last = if age < 2 * COUNTING_PERIOD { self.ranking() } else { Vec::new() };
@@ -62,10 +69,10 @@ impl HotKeys {
     }
 
     fn ranking(&self) -> Vec<HotKey> {
-        let hot = |((slot, name), requests): (&(usize, Vec<u8>), &u64)| {
-            Some(HotKey { slot: Slot::new(*slot)?, name: name.clone(), requests: *requests })
-        };
-        let mut keys = Vec::from_iter(self.counts.iter().filter_map(hot));
+        let mut keys = Vec::new();
+        for (key, &requests) in &self.counts {
+            keys.push(HotKey { slot: key.slot, name: key.name.clone(), requests });
+        }
         keys.sort_by_key(|key| std::cmp::Reverse(key.requests));
         keys
     }

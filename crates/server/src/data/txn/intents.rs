@@ -7,6 +7,7 @@ use quorate_commands::{Args, Flags, Spec, Special};
 use quorate_keyspace::{Db, SlotSet};
 
 use crate::data::clients::client::{Blocked, Client, Kind, Session};
+use crate::data::clients::transaction::Transaction;
 use crate::data::published::{Published, Role};
 use crate::data::state::Data;
 use crate::data::txn::{Event, Postponed};
@@ -47,7 +48,8 @@ pub fn postpones_exclusive(
         return false;
     }
     if spec.special == Special::SetSlot
-        && args.int(2).is_ok_and(|wanted| data.txn.pins(|slot| i64::from(slot) == wanted))
+        && let Ok(moved) = args.int(2)
+        && data.txn.pins(|slot| i64::from(slot) == moved)
     {
         block(data, client, session, Event::Pinned);
         return true;
@@ -55,21 +57,15 @@ pub fn postpones_exclusive(
     if !data.space.intents().any() {
         return false;
     }
-    let mut slots = slots_of(spec, args);
-    if let Some(transaction) = session.transaction.as_ref().filter(|_| spec.special == Special::Exec) {
-        let watched = session.watch.iter().flat_map(|watch| &watch.keys).map(|watched| &*watched.key);
-        let queued = transaction.queue.iter().map(|queued| {
-            let words = queued.words();
-            slots_of(queued.command.spec, Args::new(&words))
-        });
-        slots = queued
-            .collect::<Option<Vec<_>>>()
-            .map(|all| all.into_iter().fold(SlotSet::of_keys(watched), SlotSet::union));
-    }
+    let slots = match &session.transaction {
+        Some(transaction) if spec.special == Special::Exec => slots_of_exec(session, transaction),
+        _ => slots_of(spec, args),
+    };
     match slots {
         Some(slots) => postpones(data, published, client, session, || slots.clone()),
         None => {
-            postpone(data, client, session, None);
+            let all_slots = None;
+            postpone(data, client, session, all_slots);
             true
         }
     }
@@ -77,9 +73,23 @@ pub fn postpones_exclusive(
 
 /// The slots that a command uses; `None` if they can be any.
 fn slots_of(spec: &Spec, args: Args<'_>) -> Option<SlotSet> {
-    let is_unbounded =
-        (spec.flags.has(Flags::WRITE) && spec.keys.is_empty()) || spec.reaches.is_some_and(|reaches| reaches(args));
-    (!is_unbounded).then(|| SlotSet::of_keys(spec.keys_of(args)))
+    let writes_databases = spec.flags.has(Flags::WRITE) && spec.keys.is_empty();
+    let reaches_other_keys = spec.reaches.is_some_and(|reaches| reaches(args));
+    if writes_databases || reaches_other_keys {
+        return None;
+    }
+    Some(SlotSet::of_keys(spec.keys_of(args)))
+}
+
+/// The same for the queued commands and the watched keys of a client.
+fn slots_of_exec(session: &Session, transaction: &Transaction) -> Option<SlotSet> {
+    let watched = session.watch.iter().flat_map(|watch| &watch.keys).map(|watched| &*watched.key);
+    let mut slots = SlotSet::of_keys(watched);
+    for queued in &transaction.queue {
+        let words = queued.words();
+        slots = slots.union(slots_of(queued.command.spec, Args::new(&words))?);
+    }
+    Some(slots)
 }
 
 /// Lets a client try again when these slots are free. `None` stands for all.

@@ -88,9 +88,8 @@ pub enum Spanned {
 impl Job {
     /// Whether it is a blocking command whose client is gone. Other requests run even then, as on one server.
     pub fn is_abandoned(&self) -> bool {
-        self.alive.strong_count() == 0
-            && self.kind == JobKind::Command
-            && self.calls[0].command.spec.flags.has(Flags::BLOCKING)
+        let is_client_gone = self.alive.strong_count() == 0;
+        is_client_gone && self.kind == JobKind::Command && self.calls[0].command.spec.flags.has(Flags::BLOCKING)
     }
 }
 
@@ -103,6 +102,9 @@ impl Call {
 impl Asker {
     pub fn peer(&self) -> Peer {
         let address = std::str::from_utf8(&self.address).ok().and_then(|address| address.parse::<SocketAddr>().ok());
-        address.map_or(Peer::Unix(String::new()), |address| Peer::Inet { remote: address, local: address })
+        match address {
+            Some(address) => Peer::Inet { remote: address, local: address },
+            None => Peer::Unix(String::new()),
+        }
     }
 }

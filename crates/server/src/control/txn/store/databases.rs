@@ -188,7 +188,7 @@ fn walk(
         Shards::Cursor => match walks::own_cursor(order.args.at(1), process) {
             Some((first, cursor)) => {
                 reply = run(Args::new(&[&[order.args.at(0), cursor.as_bytes()], order.args.from(2)].concat()));
-                walks::restrict_scan(&mut reply, 0, (first, process), is_covered);
+                walks::restrict_scan(&mut reply, 0, first, process, is_covered);
             }
             None => reply = run(order.args),
         },
