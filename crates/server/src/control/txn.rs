@@ -34,7 +34,7 @@ use quorate_txn::{Call, Coordinator, Host as _, Participant, Ran, RequestId, Res
 
 use self::awaits::Awaits;
 use self::blocking::Blocked;
-use self::host::{Node, Origin};
+use self::host::{Node, Origin, OwnMessage};
 use self::links::{Purpose, Received};
 use self::query::Message;
 use self::runner::Results;
@@ -51,8 +51,28 @@ const BATCH: usize = 64;
 /// A migration's wait for open records ends after this time, well before the cluster's machine gives up its hold.
 const LONGEST_HOLD: Duration = Duration::from_secs(1);
 
-/// How far an attempt on a runner's thread has come, and its result if it is complete.
-type Done = (RequestId, Ran, Option<Product>);
+/// How far an attempt on a runner's thread has come.
+struct Done {
+    request: RequestId,
+    ran: Ran,
+    /// Set if the attempt is complete.
+    product: Option<Product>,
+}
+
+/// Counts that stay the same while this node leads without a break.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Term {
+    role_changes: u64,
+    ledger_replacements: u64,
+    interrupted_batches: u64,
+}
+
+/// A migration that waits for open records.
+struct Hold {
+    transfer: TransferId,
+    /// When it stops waiting.
+    until: Mono,
+}
 
 struct Driver {
     node: Node,
@@ -60,12 +80,10 @@ struct Driver {
     participant: Participant,
     awaits: Awaits,
     blocked: Blocked,
-    /// The changes of role, the replacements of the ledger and the interrupted batches when this node began to lead; `None` if it
-    /// doesn't.
-    term: Option<(u64, u64, u64)>,
+    /// The counts when this node began to lead; `None` if it doesn't.
+    term: Option<Term>,
     map: Option<Arc<Map>>,
-    /// Migrations that wait for open records, each with the time at which it stops waiting.
-    holds: Vec<(TransferId, Mono)>,
+    holds: Vec<Hold>,
     pinned: Vec<Postponed>,
     ticked_at: Mono,
     swept_at: Mono,
@@ -114,7 +132,7 @@ impl Driver {
                 self.on_event(event);
                 self.participant.advance(&mut self.node);
             }
-            for (request, ran, product) in results.try_iter() {
+            for Done { request, ran, product } in results.try_iter() {
                 match (self.node.works.get_mut(&request), product) {
                     (Some(work), Some(product)) => work.product = product,
                     (Some(work), None) => work.may_batch &= ran != Ran::Again,
@@ -128,7 +146,7 @@ impl Driver {
             while let Some((request, ran)) = self.node.ran.pop() {
                 self.coordinator.on_ran(&mut self.node, request, ran);
             }
-            for (message, purpose) in std::mem::take(&mut self.node.loopback) {
+            for OwnMessage { message, purpose } in std::mem::take(&mut self.node.loopback) {
                 self.on_message(message, Origin::Here(purpose));
             }
             self.tick();
@@ -151,14 +169,23 @@ impl Driver {
             return Some(TIMER_RESOLUTION);
         }
         let sweeps = !self.awaits.is_empty() || txn.is_polling.load(Ordering::SeqCst);
-        self.blocked.time_left(self.node.store.now.unix).into_iter().chain(sweeps.then_some(SWEEP_INTERVAL)).min()
+        match self.blocked.time_left(self.node.store.now.unix) {
+            Some(time_left) if sweeps => Some(time_left.min(SWEEP_INTERVAL)),
+            None if sweeps => Some(SWEEP_INTERVAL),
+            time_left => time_left,
+        }
     }
 
     fn follow_role(&mut self) {
         let server = Arc::clone(&self.node.server);
         let store = &self.node.store;
-        let term = store.leads().then(|| (server.commit_point.roles(), server.txn.replacements(), store.interruptions));
-        if std::mem::replace(&mut self.term, term) != term {
+        let term = store.leads().then(|| Term {
+            role_changes: server.commit_point.roles(),
+            ledger_replacements: server.txn.replacements(),
+            interrupted_batches: store.interruptions,
+        });
+        if self.term != term {
+            self.term = term;
             self.participant.resign(&mut self.node);
             if term.is_some() {
                 let records = server.txn.with_ledger(|ledger| Vec::from_iter(ledger.records().cloned()));
@@ -192,7 +219,7 @@ impl Driver {
             Event::Pinned(work) => self.pinned.push(work),
             Event::Resumed(ticket) => self.participant.on_resumed(ticket),
             Event::Ready(ticket) => self.awaits.on_ready(&mut self.node, ticket),
-            Event::Hold(id) => self.holds.push((id, self.node.store.now.mono + LONGEST_HOLD)),
+            Event::Hold(transfer) => self.holds.push(Hold { transfer, until: self.node.store.now.mono + LONGEST_HOLD }),
             Event::Wake => {}
         }
     }
@@ -269,11 +296,11 @@ impl Driver {
             self.begin(request);
         }
         self.node.store.serve_blocked();
-        self.holds.retain(|(_, until)| now < *until);
+        self.holds.retain(|hold| now < hold.until);
         let server = &self.node.server;
         if !self.holds.is_empty() && !server.txn.delays_migration(server) {
-            for (id, _) in self.holds.drain(..) {
-                server.drivers().on_slots_unpinned(id);
+            for hold in self.holds.drain(..) {
+                server.drivers().on_slots_unpinned(hold.transfer);
             }
         }
     }

@@ -48,7 +48,8 @@ pub struct Bus {
     next_token: usize,
     next_inbound: u64,
     /// Results of name lookups, which run on threads of their own.
-    resolved: (Sender<Resolved>, Receiver<Resolved>),
+    resolved: Receiver<Resolved>,
+    resolved_sender: Sender<Resolved>,
     /// Writes nodes.conf. Each content has the number of its `Persist`.
     file: Writer<(u64, Box<NodesConf>)>,
     /// Slots that are being sent to other nodes.
@@ -56,7 +57,11 @@ pub struct Bus {
     rates: load::Rates,
 }
 
-type Resolved = (LinkId, io::Result<SocketAddr>);
+/// The result of the name lookup for a link.
+struct Resolved {
+    link: LinkId,
+    address: io::Result<SocketAddr>,
+}
 
 struct Peer {
     id: LinkId,
@@ -99,6 +104,7 @@ impl Bus {
         let waker = Waker::new(poll.registry(), WAKE)?;
         assert!(Bus::node(server).waker.set(waker).is_ok(), "a node has one bus");
         let writing = Arc::clone(server);
+        let (resolved_sender, resolved) = unbounded();
         Ok(Bus {
             file: Writer::start("nodes-conf", move |(number, conf): (u64, Box<_>)| persist(&writing, number, &conf))?,
             server: Arc::clone(server),
@@ -108,7 +114,8 @@ impl Bus {
             tokens: BTreeMap::new(),
             next_token: FIRST_LINK,
             next_inbound: 0,
-            resolved: unbounded(),
+            resolved,
+            resolved_sender,
             exports: BTreeMap::new(),
             rates: load::Rates::default(),
         })
@@ -136,7 +143,7 @@ impl Bus {
                     token => self.serve(token),
                 }
             }
-            while let Ok((link, address)) = self.resolved.1.try_recv() {
+            while let Ok(Resolved { link, address }) = self.resolved.try_recv() {
                 self.connect(link, address);
             }
             self.tick();
@@ -262,11 +269,11 @@ impl Bus {
         if let Ok(ip) = host.parse::<std::net::IpAddr>() {
             return self.connect(link, Ok(SocketAddr::new(ip, port)));
         }
-        let answers = self.resolved.0.clone();
+        let answers = self.resolved_sender.clone();
         let server = Arc::clone(&self.server);
         let done = move |address| {
             // The bus may have ended meanwhile.
-            let _ = answers.send((link, address));
+            let _ = answers.send(Resolved { link, address });
             Bus::node(&server).wake();
         };
         if let Err(error) = dial::resolve_in_background(host, port, done) {

@@ -175,6 +175,14 @@ impl Job {
 
 // ---- the connection -------------------------------------------------------------------------------------------
 
+/// A point in the stream that the target must confirm.
+struct Mark {
+    /// Bytes sent up to it.
+    bytes: u64,
+    /// The offset in the log that it stands for.
+    offset: Offset,
+}
+
 /// The connection to the target.
 struct Pipe {
     socket: Connection,
@@ -183,8 +191,8 @@ struct Pipe {
     /// Total bytes sent, and how many of them the target has confirmed.
     sent: u64,
     confirmed: u64,
-    /// Unconfirmed marks: the bytes sent up to each, and the offset in the log that it stands for.
-    marks: VecDeque<(u64, Offset)>,
+    /// Unconfirmed marks.
+    marks: VecDeque<Mark>,
     /// Offset in the log up to which the target has confirmed.
     reached: Offset,
     /// The newer epoch that the target knows; set if the target has refused the granted epoch.
@@ -246,7 +254,7 @@ impl Pipe {
     /// Asks the target to confirm everything sent so far, which covers the log up to `offset`.
     fn mark(&mut self, offset: Offset) {
         self.say("MARK");
-        self.marks.push_back((self.sent + self.out.len() as u64, offset));
+        self.marks.push_back(Mark { bytes: self.sent + self.out.len() as u64, offset });
     }
 
     /// Adds a CLUSTER SYNCSLOTS without further arguments.
@@ -275,7 +283,7 @@ impl Pipe {
                 Err(news) => return Err(End::Failed(news)),
             };
             self.valkey = self.valkey.map(|stage| stage.after(&line));
-            if let Some((bytes, offset)) = self.marks.pop_front() {
+            if let Some(Mark { bytes, offset }) = self.marks.pop_front() {
                 self.confirmed = bytes;
                 self.reached = offset;
             }
@@ -478,7 +486,7 @@ impl Work<'_> {
             return self.say_if_due(stage);
         }
         let pipe = &mut self.pipe;
-        let marked = pipe.marks.back().map_or(pipe.confirmed, |(bytes, _)| *bytes);
+        let marked = pipe.marks.back().map_or(pipe.confirmed, |mark| mark.bytes);
         let unmarked = pipe.sent + pipe.out.len() as u64 - marked;
         let here = self.tail.position.get();
         // Progress in the log without new requests for the target is confirmed only every `REPORT_INTERVAL`, or at once during a

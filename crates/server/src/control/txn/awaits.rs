@@ -12,7 +12,7 @@ use quorate_stdx::codec::Wire as _;
 
 use super::blocking::RENEWAL;
 use super::host::{Node, Origin};
-use super::query::{Key, Version, Wait};
+use super::query::{Key, Version, Wait, WaiterId};
 use super::store::version_of;
 use crate::data::txn::REMOTE_TICKET;
 
@@ -26,13 +26,20 @@ struct Waiter {
 
 struct Queue {
     ticket: Ticket,
-    /// By place: each waiter, with the version of the key that it has seen.
-    waiters: BTreeMap<u64, ((u64, u64), Version)>,
+    /// By place.
+    waiters: BTreeMap<u64, Queued>,
+}
+
+/// A waiter in the queue of a key.
+struct Queued {
+    id: WaiterId,
+    /// The version of the key that it has seen.
+    seen: Version,
 }
 
 #[derive(Default)]
 pub(super) struct Awaits {
-    waiters: BTreeMap<(u64, u64), Waiter>,
+    waiters: BTreeMap<WaiterId, Waiter>,
     queues: BTreeMap<Key, Queue>,
     keys: BTreeMap<Ticket, Key>,
     /// Keys that had elements at the last look, each with the number of waiters to wake at the next.
@@ -57,13 +64,15 @@ impl Awaits {
         let place = self.end(node, id, false).unwrap_or(self.serial);
         let is_here = |key: &Key| usize::from(key.db) < databases && node.store.owns(key.slot().index() as u16);
         if !wait.keys.iter().all(|(key, _)| is_here(key)) {
-            return node.reply(origin, false.encode());
+            let is_woken = false;
+            node.reply(origin, is_woken.encode());
+            return;
         }
         for (key, version) in &wait.keys {
             self.serial += 1;
             let ticket = Ticket(REMOTE_TICKET | self.serial);
             let queue = self.queues.entry(key.clone()).or_insert(Queue { ticket, waiters: BTreeMap::new() });
-            queue.waiters.insert(place, (id, *version));
+            queue.waiters.insert(place, Queued { id, seen: *version });
             self.keys.insert(queue.ticket, key.clone());
         }
         let keys = BTreeSet::from_iter(wait.keys.iter().map(|(key, _)| key.clone()));
@@ -105,12 +114,12 @@ impl Awaits {
         let kind = value.map(|value| value.type_name().as_bytes());
         let version = version_of(value);
         drop(view);
-        let is_served = |(id, seen): &&((u64, u64), Version)| match &self.waiters[id].wait.kind[..] {
-            b"stream" => *seen != version,
+        let is_served = |queued: &&Queued| match &self.waiters[&queued.id].wait.kind[..] {
+            b"stream" => queued.seen != version,
             wanted => kind == Some(wanted),
         };
         let most = if matches!(kind, Some(b"list" | b"zset")) { most } else { usize::MAX };
-        let woken = Vec::from_iter(queue.waiters.values().filter(is_served).take(most).map(|(id, _)| *id));
+        let woken = Vec::from_iter(queue.waiters.values().filter(is_served).take(most).map(|queued| queued.id));
         if woken.len() == most {
             self.waking.insert(key, most * 2);
         }
@@ -120,7 +129,7 @@ impl Awaits {
     }
 
     /// Answers a waiter, and returns its place.
-    fn end(&mut self, node: &mut Node, id: (u64, u64), is_woken: bool) -> Option<u64> {
+    fn end(&mut self, node: &mut Node, id: WaiterId, is_woken: bool) -> Option<u64> {
         let Waiter { wait, place, origin, .. } = self.waiters.remove(&id)?;
         for (key, _) in &wait.keys {
             let Some(queue) = self.queues.get_mut(key) else { continue };

@@ -15,7 +15,7 @@ use quorate_txn::{Host as _, Outcome, RequestId};
 
 use super::host::Node;
 use super::links::Purpose;
-use super::query::{Key, Message, Version, Wait, borrowed, error_reply, number_of};
+use super::query::{Key, Message, StreamVersion, Version, Wait, WaiterId, borrowed, error_reply, number_of};
 use super::runner::exec;
 use super::work::{Attempt, Product, Work};
 use crate::data::mail::Mail;
@@ -43,13 +43,22 @@ struct Waiting {
 #[derive(Default)]
 pub(super) struct Blocked {
     waiting: BTreeMap<RequestId, Waiting>,
-    timers: BTreeSet<(UnixMs, RequestId)>,
+    timers: BTreeSet<Timer>,
+}
+
+/// The earliest sorts first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Timer {
+    due: UnixMs,
+    request: RequestId,
 }
 
 impl Blocked {
     /// The time until [`Blocked::tick`] has work.
     pub(super) fn time_left(&self, now: UnixMs) -> Option<Duration> {
-        self.timers.first().map(|(at, _)| Duration::from_millis(u64::try_from(at.0 - now.0).unwrap_or(0)))
+        let timer = self.timers.first()?;
+        let millis = u64::try_from(timer.due.0 - now.0).unwrap_or(0);
+        Some(Duration::from_millis(millis))
     }
 
     pub(super) fn finish(&mut self, node: &mut Node, request: RequestId, outcome: Outcome) {
@@ -90,13 +99,15 @@ impl Blocked {
         else {
             return false;
         };
-        self.timers.remove(&(due, request))
+        self.timers.remove(&Timer { due, request })
     }
 
     /// Returns the requests that must run again.
     pub(super) fn tick(&mut self, node: &mut Node) -> Vec<RequestId> {
         let mut again = Vec::new();
-        while let Some(&(_, request)) = self.timers.first().filter(|(at, _)| *at <= node.store.now.unix) {
+        while let Some(&Timer { due, request }) = self.timers.first()
+            && due <= node.store.now.unix
+        {
             self.timers.pop_first();
             let is_in_time = |waiting: &&mut Waiting| waiting.until.is_none_or(|until| node.store.now.unix < until);
             match self.waiting.get_mut(&request).filter(|waiting| waiting.polls).filter(is_in_time) {
@@ -126,8 +137,8 @@ impl Blocked {
         let due = waiting.until.map_or(renewal, |until| until.min(renewal));
         waiting.round = round;
         waiting.due = Some(due);
-        self.timers.insert((due, request));
-        let waiter = (node.process, work.job.client.0);
+        self.timers.insert(Timer { due, request });
+        let waiter = WaiterId { process: node.process, client: work.job.client.0 };
         let mut by_owner = BTreeMap::<_, Vec<_>>::new();
         for (key, version) in &waiting.keys {
             by_owner.entry(node.owner(number_of(key.slot()))).or_default().push((key.clone(), *version));
@@ -165,7 +176,7 @@ fn wait_of(work: &mut Work, now: UnixMs) -> Option<Waiting> {
         let words = &mut Arc::make_mut(&mut work.job).calls[0].words;
         let ids = words.len() - keys.len();
         for (id, (_, version)) in words[ids..].iter_mut().zip(&keys).filter(|(id, _)| matches!(&id[..], b"$" | b"+")) {
-            let ((ms, seq), _) = version.unwrap_or_default();
+            let StreamVersion { ms, seq, .. } = version.unwrap_or_default();
             *id = format!("{ms}-{seq}").into_bytes();
         }
     }

@@ -35,14 +35,20 @@ pub(super) enum Origin {
     Peer(txn::Sender),
 }
 
+/// A message of this node to itself.
+pub(super) struct OwnMessage {
+    pub(super) message: Message,
+    /// `None` if it wants no response.
+    pub(super) purpose: Option<Purpose>,
+}
+
 pub(super) struct Node {
     pub(super) server: Arc<Storage>,
     /// A random number that tells this process from all others.
     pub(super) process: u64,
     pub(super) store: Store,
     pub(super) links: Links,
-    /// The messages of this node to itself.
-    pub(super) loopback: Vec<(Message, Option<Purpose>)>,
+    pub(super) loopback: Vec<OwnMessage>,
     pub(super) inbox: Inbox,
     runners: Runners,
     /// The requests that this node coordinates.
@@ -54,8 +60,10 @@ pub(super) struct Node {
     postponed: BTreeMap<Ticket, Postponed>,
     /// Responses that wait for the end of the batch.
     responses: Vec<(Origin, Vec<u8>)>,
-    /// The end of the log when the replicas were last asked for acknowledgements, and whether they must be asked again.
-    acks: (Offset, bool),
+    /// The end of the log when the replicas were last asked for acknowledgements.
+    acks_asked_at: Offset,
+    /// They must be asked again.
+    wants_acks: bool,
     serial: u64,
 }
 
@@ -75,7 +83,8 @@ impl Node {
             callers: BTreeMap::new(),
             postponed: BTreeMap::new(),
             responses: Vec::new(),
-            acks: (Offset(0), false),
+            acks_asked_at: Offset(0),
+            wants_acks: false,
             serial: 0,
         }
     }
@@ -89,7 +98,7 @@ impl Node {
 
     pub(super) fn send(&mut self, to: Peer, message: Message, purpose: Option<Purpose>) {
         match to {
-            HERE => self.loopback.push((message, purpose)),
+            HERE => self.loopback.push(OwnMessage { message, purpose }),
             _ => self.links.send(&self.server, to, &message, purpose),
         }
     }
@@ -117,16 +126,16 @@ impl Node {
 
     /// Ends a batch: hands the log on, and then sends the responses.
     pub(super) fn flush(&mut self) {
-        if std::mem::take(&mut self.acks.1) {
-            self.acks.0 = self.server.replog.end();
+        if self.wants_acks {
+            self.wants_acks = false;
+            self.acks_asked_at = self.server.replog.end();
             self.server.drivers().submit(Input::Primary(primary::Input::AcksWanted));
         }
         self.store.leave();
         for (origin, response) in self.responses.drain(..) {
             match origin {
-                Origin::Here(purpose) => {
-                    self.links.received.extend(purpose.map(|purpose| (purpose, Received::Response(response))))
-                }
+                Origin::Here(Some(purpose)) => self.links.received.push((purpose, Received::Response(response))),
+                Origin::Here(None) => {}
                 Origin::Peer(txn::Sender { number: 0, .. }) => {}
                 Origin::Peer(txn::Sender { worker, client, number }) => {
                     let mut bytes = Vec::new();
@@ -228,7 +237,9 @@ impl Host for Node {
         if self.is_committed(mark) {
             return !awaits_disk;
         }
-        self.acks.1 |= !server.commit_point.is_on() && mark.offset > self.acks.0;
+        if !server.commit_point.is_on() && mark.offset > self.acks_asked_at {
+            self.wants_acks = true;
+        }
         // An acknowledgement may have come before this thread was on the list.
         server.commit_point.wait(DRIVER);
         self.is_committed(mark) && !awaits_disk

@@ -46,10 +46,22 @@ pub(super) enum Received {
     Lost,
 }
 
+struct PendingLogin {
+    login: Login,
+    /// The messages that wait for its end.
+    queued: Vec<u8>,
+}
+
+#[derive(PartialEq, Eq)]
+struct PeerNode {
+    id: NodeId,
+    address: SocketAddr,
+}
+
 struct Connection {
     link: Link,
-    /// Set until the login is complete, with the messages that wait for that.
-    login: Option<(Login, Vec<u8>)>,
+    /// Set until the login is complete.
+    login: Option<PendingLogin>,
     input: Vec<u8>,
     pending: BTreeMap<u64, Purpose>,
     heard_at: Mono,
@@ -59,7 +71,7 @@ pub(super) struct Links {
     poll: Poll,
     events: Events,
     /// The other nodes, by [`Peer`].
-    peers: Vec<(NodeId, SocketAddr)>,
+    peers: Vec<PeerNode>,
     connections: BTreeMap<Peer, Connection>,
     serial: u64,
     warned_at: Option<Mono>,
@@ -74,10 +86,11 @@ impl Links {
     }
 
     pub(super) fn peer(&mut self, id: NodeId, address: SocketAddr) -> Peer {
-        let index = self.peers.iter().position(|peer| *peer == (id, address)).unwrap_or_else(|| {
-            self.peers.push((id, address));
-            self.peers.len() - 1
-        });
+        let node = PeerNode { id, address };
+        let index = self.peers.iter().position(|known| *known == node).unwrap_or(self.peers.len());
+        if index == self.peers.len() {
+            self.peers.push(node);
+        }
         Peer(index as u32)
     }
 
@@ -86,33 +99,47 @@ impl Links {
         if !self.connections.contains_key(&to) {
             match self.connect(data, to) {
                 Ok(connection) => _ = self.connections.insert(to, connection),
-                Err(_) => return self.received.extend(purpose.map(|purpose| (purpose, Received::NotSent))),
+                Err(_) => {
+                    if let Some(purpose) = purpose {
+                        self.received.push((purpose, Received::NotSent));
+                    }
+                    return;
+                }
             }
         }
         let Connection { link, login, pending, heard_at, .. } =
             self.connections.get_mut(&to).expect("it was just added");
         self.serial += 1;
-        let number = purpose.map_or(0, |_| self.serial);
+        let number = if purpose.is_some() { self.serial } else { 0 };
         if pending.is_empty() && login.is_none() {
             *heard_at = data.mono();
         }
-        pending.extend(purpose.map(|purpose| (number, purpose)));
-        let output = login.as_mut().map_or(&mut link.output, |(_, queued)| queued);
+        if let Some(purpose) = purpose {
+            pending.insert(number, purpose);
+        }
+        let output = match login {
+            Some(login) => &mut login.queued,
+            None => &mut link.output,
+        };
         let number = number.to_string();
         let bytes = message.encode();
-        encode_request(output, &Vec::from_iter([b"TXN", number.as_bytes()].into_iter().chain(bytes.chunks(CHUNK))));
+        let mut words: Vec<&[u8]> = Vec::with_capacity(2 + bytes.len().div_ceil(CHUNK));
+        words.push(b"TXN");
+        words.push(number.as_bytes());
+        words.extend(bytes.chunks(CHUNK));
+        encode_request(output, &words);
     }
 
     fn connect(&self, data: &Data, to: Peer) -> io::Result<Connection> {
         let config = data.config.load();
-        let stream = dial::begin_to_connect(self.peers[to.0 as usize].1, config.network.source_address.as_ref())?;
+        let stream = dial::begin_to_connect(self.peers[to.0 as usize].address, config.network.source_address.as_ref())?;
         let mut link =
             Link::new(data.outgoing(stream, config.tls.cluster)?, false, self.poll.registry(), Token(to.0 as usize))?;
         let login = Login::new(&config, login::Purpose::Commands);
         link.output = login.first().to_vec();
         Ok(Connection {
             link,
-            login: Some((login, Vec::new())),
+            login: Some(PendingLogin { login, queued: Vec::new() }),
             input: Vec::new(),
             pending: BTreeMap::new(),
             heard_at: data.mono(),
@@ -122,12 +149,12 @@ impl Links {
     /// Waits for responses, or for the waker of the poll.
     pub(super) fn wait(&mut self, data: &Data, timeout: Option<Duration>) {
         if let Err(error) = self.poll.poll(&mut self.events, timeout) {
-            return assert!(error.kind() == ErrorKind::Interrupted, "epoll fails for no other reason: {error}");
+            assert!(error.kind() == ErrorKind::Interrupted, "epoll fails for no other reason: {error}");
+            return;
         }
         for peer in Vec::from_iter(self.events.iter().map(|event| Peer(event.token().0 as u32))) {
-            if let Some(Err(error)) =
-                self.connections.get_mut(&peer).map(|it| it.receive(data.mono(), &mut self.received))
-            {
+            let Some(connection) = self.connections.get_mut(&peer) else { continue };
+            if let Err(error) = connection.receive(data.mono(), &mut self.received) {
                 self.close(data, peer, &error);
             }
         }
@@ -136,12 +163,17 @@ impl Links {
     /// Writes the queued messages, and closes silent connections.
     pub(super) fn flush(&mut self, data: &Data) {
         let now = data.mono();
-        let failed = self.connections.iter_mut().filter_map(|(peer, connection)| {
+        let mut failed = Vec::new();
+        for (&peer, connection) in &mut self.connections {
             let limit = if connection.login.is_some() { LOGIN_TIMEOUT } else { SILENCE };
             let is_silent = !connection.pending.is_empty() && now.since(connection.heard_at) >= limit;
-            Some((*peer, if is_silent { ErrorKind::TimedOut.into() } else { connection.link.flush().err()? }))
-        });
-        for (peer, error) in Vec::from_iter(failed) {
+            if is_silent {
+                failed.push((peer, ErrorKind::TimedOut.into()));
+            } else if let Err(error) = connection.link.flush() {
+                failed.push((peer, error));
+            }
+        }
+        for (peer, error) in failed {
             self.close(data, peer, &error);
         }
     }
@@ -153,7 +185,7 @@ impl Links {
         let now = data.mono();
         if error.kind() == ErrorKind::InvalidData && self.warned_at.is_none_or(|at| now.since(at) >= WARNING_INTERVAL) {
             self.warned_at = Some(now);
-            let address = self.peers[peer.0 as usize].1;
+            let address = self.peers[peer.0 as usize].address;
             log::warning(&format!(
                 "Node {address} refuses transactions over shards: {error}. Give all nodes the same version and cluster-secret"
             ));
@@ -187,7 +219,7 @@ impl Connection {
         let mut at = 0;
         while let Some((reply, len)) = parse_reply(&self.input[at..]).map_err(|error| invalid(error.to_string()))? {
             at += len;
-            if let Some((login, queued)) = &mut self.login {
+            if let Some(PendingLogin { login, queued }) = &mut self.login {
                 match login.on_reply(&reply).map_err(invalid)? {
                     Next::Send(bytes) => self.link.output.extend(bytes),
                     Next::Wait => {}
@@ -206,8 +238,11 @@ impl Connection {
             let Some([Reply::Bulk(number), Reply::Bulk(bytes)]) = response else {
                 return Err(invalid("no response".to_owned()));
             };
-            let purpose = quorate_values::parse_u64(&number).and_then(|number| self.pending.remove(&number));
-            received.extend(purpose.map(|purpose| (purpose, Received::Response(bytes))));
+            if let Some(number) = quorate_values::parse_u64(&number)
+                && let Some(purpose) = self.pending.remove(&number)
+            {
+                received.push((purpose, Received::Response(bytes)));
+            }
         }
         self.input.drain(..at);
         Ok(())

@@ -27,9 +27,16 @@ pub(super) enum Message {
     },
 }
 
+/// Identifies a blocked client in the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct WaiterId {
+    /// The random number of its coordinator's process.
+    pub(super) process: u64,
+    pub(super) client: u64,
+}
+
 pub(super) struct Wait {
-    /// Identifies the blocked client in the cluster.
-    pub(super) waiter: (u64, u64),
+    pub(super) waiter: WaiterId,
     /// The type of the values that serve it.
     pub(super) kind: Vec<u8>,
     pub(super) keys: Vec<(Key, Version)>,
@@ -41,8 +48,24 @@ pub(super) struct Key {
     pub(super) name: Vec<u8>,
 }
 
-/// The last id of a stream, and a hash of the positions of its groups; `None` for any other value.
-pub(super) type Version = Option<((u64, u64), u64)>;
+/// `None` for any value but a stream.
+pub(super) type Version = Option<StreamVersion>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct StreamVersion {
+    /// The two parts of the stream's last id.
+    pub(super) ms: u64,
+    pub(super) seq: u64,
+    /// A hash of the positions of its groups.
+    pub(super) groups: u64,
+}
+
+/// The copy of a key's value.
+pub(super) struct Dumped {
+    pub(super) payload: Vec<u8>,
+    /// Unix time in milliseconds.
+    pub(super) expiry: Option<i64>,
+}
 
 /// The content of a [`Query`].
 pub(super) struct Step {
@@ -112,9 +135,9 @@ pub(super) enum Answer {
     Refused {
         error: Vec<u8>,
     },
-    /// The payload and the expiry of a key that exists at the owner's time `now`.
+    /// `value` is set if the key exists at the owner's time `now`.
     Copy {
-        value: Option<(Vec<u8>, Option<i64>)>,
+        value: Option<Dumped>,
         now: i64,
         is_untracked: bool,
     },
@@ -141,6 +164,9 @@ pub(super) enum Write {
 
 wire!(enum Message { 1 => Request { request }, 2 => Await { wait } });
 wire!(struct Wait { waiter, kind, keys });
+wire!(struct WaiterId { process, client });
+wire!(struct StreamVersion { ms, seq, groups });
+wire!(struct Dumped { payload, expiry });
 wire!(struct Key { db, name });
 wire!(struct Step { action, gate, counts_as });
 wire!(enum Action {

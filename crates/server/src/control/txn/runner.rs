@@ -57,14 +57,17 @@ impl Results {
 
 pub(super) struct Runners {
     results: Results,
-    tasks: (Sender<Task>, Receiver<Task>),
+    task_sender: Sender<Task>,
+    /// Each thread gets a clone.
+    task_receiver: Receiver<Task>,
     threads: usize,
     idle: Arc<AtomicUsize>,
 }
 
 impl Runners {
     pub(super) fn new(results: Results) -> Runners {
-        Runners { results, tasks: crossbeam_channel::unbounded(), threads: 0, idle: Arc::default() }
+        let (task_sender, task_receiver) = crossbeam_channel::unbounded();
+        Runners { results, task_sender, task_receiver, threads: 0, idle: Arc::default() }
     }
 
     /// Begins an attempt, and returns the way for its answers.
@@ -76,13 +79,13 @@ impl Runners {
         map: Arc<Map>,
     ) -> Sender<Vec<Vec<u8>>> {
         let (sender, answers) = crossbeam_channel::bounded(1);
-        let _ =
-            self.tasks.0.send(Task { request, job: Arc::clone(&work.job), may_batch: work.may_batch, map, answers });
+        let task = Task { request, job: Arc::clone(&work.job), may_batch: work.may_batch, map, answers };
+        let _ = self.task_sender.send(task);
         let has_thread =
             self.idle.fetch_update(Ordering::AcqRel, Ordering::Acquire, |idle| idle.checked_sub(1)).is_ok();
         if !has_thread && self.threads < RUNNERS {
             let data = Arc::clone(data);
-            let tasks = self.tasks.1.clone();
+            let tasks = self.task_receiver.clone();
             let results = self.results.clone();
             let number = self.threads + 1;
             let idle = Arc::clone(&self.idle);
@@ -171,9 +174,9 @@ impl Runner {
 
         let ran = exchange.lock().end(reply.len() > job.limit);
         match ran {
-            Ok(notes) => Some((request, Ran::Complete, Some(Product { reply, db, notes }))),
-            Err(Over::Failed(reply)) => Some((request, Ran::Failed(reply), None)),
-            Err(Over::Again) => Some((request, Ran::Again, None)),
+            Ok(notes) => Some(Done { request, ran: Ran::Complete, product: Some(Product { reply, db, notes }) }),
+            Err(Over::Failed(reply)) => Some(Done { request, ran: Ran::Failed(reply), product: None }),
+            Err(Over::Again) => Some(Done { request, ran: Ran::Again, product: None }),
             Err(Over::Abandoned) => None,
         }
     }

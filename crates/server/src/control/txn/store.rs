@@ -29,6 +29,13 @@ use crate::data::txn::{DRIVER, slot_of};
 use crate::os::log;
 use crate::persist::Storage;
 
+/// A published message for the other nodes.
+struct HeldMessage {
+    /// The log must be committed up to here first.
+    log_end: Offset,
+    packet: packet::Published,
+}
+
 pub(super) struct Store {
     pub(super) data: Arc<Data>,
     storage: Arc<Storage>,
@@ -47,8 +54,7 @@ pub(super) struct Store {
     drafts: BTreeMap<TxnId, Draft>,
     /// For steps with commands of the server.
     client: Option<Private>,
-    /// Messages for the other nodes, each with the end of the log that must be committed first.
-    messages: VecDeque<(Offset, packet::Published)>,
+    messages: VecDeque<HeldMessage>,
     has_changed: bool,
 }
 
@@ -108,14 +114,17 @@ impl Store {
 
     /// A message may tell of a write, so with durable writes it waits until that is committed.
     fn pass_messages_on(&mut self) {
-        self.messages.truncate(if self.leads() { usize::MAX } else { 0 });
+        if !self.leads() {
+            self.messages.clear();
+        }
         let data = &self.data;
         let point = &self.data.commit_point;
         if point.is_on() && !self.messages.is_empty() {
             point.wait(DRIVER);
         }
-        while let Some((_, sent)) = self.messages.pop_front_if(|(end, _)| !point.is_on() || point.lets(data, *end)) {
-            data.drivers().publish_to_cluster(sent.sharded, &sent.channel, &sent.message);
+        while let Some(held) = self.messages.pop_front_if(|held| !point.is_on() || point.lets(data, held.log_end)) {
+            let packet::Published { sharded, channel, message } = held.packet;
+            data.drivers().publish_to_cluster(sharded, &channel, &message);
         }
     }
 
@@ -210,7 +219,8 @@ impl Store {
             }
             Write::Message { channel, payload: message, is_sharded: sharded } => {
                 data.pubsub.publish_as(data, sharded, &channel, &message);
-                self.messages.push_back((data.replog.end(), packet::Published { sharded, channel, message }));
+                let packet = packet::Published { sharded, channel, message };
+                self.messages.push_back(HeldMessage { log_end: data.replog.end(), packet });
             }
             Write::Event { .. } | Write::Effect { .. } | Write::Databases { .. } => {}
         }
@@ -229,8 +239,11 @@ impl Store {
     /// Serves the clients that are blocked on keys which transactions have changed or locked.
     pub(super) fn serve_blocked(&mut self) {
         if !self.may_write() {
-            // A primary that steps down unblocks all clients.
-            return self.ready.truncate(if self.leads() { usize::MAX } else { 0 });
+            if !self.leads() {
+                // A primary that steps down unblocks all clients.
+                self.ready.clear();
+            }
+            return;
         }
         let data = &self.data;
         let local = &mut self.local;

@@ -32,6 +32,13 @@ const STRETCH: usize = 256 << 10;
 /// If copies in pieces are spoiled more often than this, writes have to wait for them.
 const MOST_SPOILED: u32 = 2;
 
+/// The copies in pieces that were spoiled since no key was last behind.
+#[derive(Clone, Copy)]
+struct Spoiled {
+    count: u32,
+    last_slot: Slot,
+}
+
 /// The export's reader of the log.
 pub(super) struct Tail {
     pub(super) position: Arc<Position>,
@@ -89,8 +96,7 @@ pub(super) struct Progress {
     pub(super) behind: BTreeSet<(Db, Box<[u8]>)>,
     /// The large value that is being copied in pieces.
     pub(super) partial: Option<Partial>,
-    /// How often a copy in pieces was spoiled since no key was last behind, and in which slot that happened last.
-    spoiled: Option<(u32, Slot)>,
+    spoiled: Option<Spoiled>,
     /// The requests to forward from a transaction that is not complete yet.
     group: Option<Vec<u8>>,
     grouped: usize,
@@ -145,15 +151,19 @@ impl Progress {
     /// Discards a copy in pieces. The key will be copied again from the beginning.
     pub(super) fn spoil(&mut self) {
         if let Some(partial) = self.partial.take() {
-            self.spoiled = Some((self.spoiled.map_or(1, |(count, _)| count + 1), Slot::of(&partial.key)));
+            let earlier = self.spoiled.map_or(0, |spoiled| spoiled.count);
+            self.spoiled = Some(Spoiled { count: earlier + 1, last_slot: Slot::of(&partial.key) });
             self.behind.insert((partial.db, partial.key));
         }
     }
 
     /// The slot whose writes have to wait, or a value in it is never copied.
     pub(super) fn contended(&mut self) -> Option<Slot> {
-        self.spoiled.take_if(|_| self.behind.is_empty() && self.partial.is_none());
-        self.spoiled.filter(|(count, _)| *count > MOST_SPOILED).map(|(_, slot)| slot)
+        if self.behind.is_empty() && self.partial.is_none() {
+            self.spoiled = None;
+        }
+        let spoiled = self.spoiled?;
+        (spoiled.count > MOST_SPOILED).then_some(spoiled.last_slot)
     }
 
     /// Reads one request of the log, and appends it to `out` if the target has to run it.

@@ -16,7 +16,7 @@ use quorate_txn::{Piece, Query};
 
 use super::exchange::{Exchange, Over};
 use crate::control::txn::query::{
-    Action, Answer, BYTES_MAX, Gate, Key, MALFORMED, Step, TOO_LARGE, Write, error_reply,
+    Action, Answer, BYTES_MAX, Dumped, Gate, Key, MALFORMED, Step, TOO_LARGE, Write, error_reply,
 };
 use crate::control::txn::sequence::Setting;
 use crate::control::txn::store;
@@ -28,8 +28,8 @@ use quorate_stdx::codec::Wire as _;
 /// The keyspace for copies. It is empty between two commands, and no thread waits for an owner while it has it.
 static COPIES: Mutex<Option<Member>> = Mutex::new(None);
 
-/// The keys that exist, with their payloads and expiries.
-type Copies = Vec<(Key, Vec<u8>, Option<i64>)>;
+/// The keys that exist, with their values.
+type Copies = Vec<(Key, Dumped)>;
 
 impl Exchange {
     pub(super) fn combine(
@@ -86,12 +86,15 @@ impl Exchange {
             let Answer::Copy { value, now, is_untracked } = answer else { return Err(error_reply(MALFORMED).into()) };
             self.notes.note_untracked(is_untracked);
             earliest = Some(earliest.map_or(now, |earliest: i64| earliest.min(now)));
-            copies.extend(value.map(|(payload, expiry)| (key.clone(), payload, expiry)));
+            if let Some(value) = value {
+                copies.push((key.clone(), value));
+            }
         }
-        match copies.iter().map(|(_, payload, _)| payload.len()).sum::<usize>() > BYTES_MAX {
-            true => Err(error_reply(TOO_LARGE).into()),
-            false => Ok((copies, earliest.map(UnixMs))),
+        let bytes: usize = copies.iter().map(|(_, value)| value.payload.len()).sum();
+        if bytes > BYTES_MAX {
+            return Err(error_reply(TOO_LARGE).into());
         }
+        Ok((copies, earliest.map(UnixMs)))
     }
 }
 
@@ -134,8 +137,10 @@ fn run_on_copies(
     member.exclusively(|exclusive| {
         let mut view = exclusive.view(&scope);
         let place = (cx.session.db, cx.session.protocol, origin);
-        let writes = install(&mut view, cx, copies)
-            .and_then(|()| store::run_for_writes(&mut view, cx.local, (command, args), place, (cx.out, cx.limit)).1);
+        let mut writes = None;
+        if install(&mut view, cx, copies).is_some() {
+            (_, writes) = store::run_for_writes(&mut view, cx.local, (command, args), place, (cx.out, cx.limit));
+        }
         drop(view);
         for db in Vec::from_iter(exclusive.space().databases_in_use(false)) {
             drop(exclusive.flush(db));
@@ -151,7 +156,7 @@ fn install(view: &mut KeyView<'_>, cx: &Cx<'_, '_>, copies: Copies) -> Option<()
         sanitize: Sanitize::No,
         checksums: Checksums::Ignore,
     };
-    for (key, payload, expiry) in copies {
+    for (key, Dumped { payload, expiry }) in copies {
         let mut entry = match payload.is_empty() {
             true => Entry::string(&key.name, b"", None),
             false => Entry::new(&key.name, dump::decode(&payload, &options).ok()?),

@@ -12,6 +12,7 @@ use rand::seq::IteratorRandom;
 
 use super::batch::Batch;
 use super::{Results, Task};
+use crate::control::txn::Done;
 use crate::control::txn::query::{Action, Answer, Gate, REPLY_TOO_LONG, SaveStep, Step, borrowed, error_reply};
 use crate::control::txn::sequence::{self, Notes, Sequence, Setting, Source};
 use crate::control::txn::work::source_of;
@@ -81,7 +82,7 @@ impl Exchange {
 
     /// Takes one round. There is at least one query.
     pub(super) fn ask(&mut self, queries: Vec<Query>) -> Result<Vec<Answer>, Over> {
-        self.results.send((self.task.request, Ran::Needs(queries), None));
+        self.results.send(Done { request: self.task.request, ran: Ran::Needs(queries), product: None });
         let answers = Answer::decode_all(self.task.answers.recv().map_err(|_| Over::Abandoned)?)?;
         for answer in &answers {
             match answer {
@@ -214,11 +215,14 @@ impl Exchange {
         while !steps.is_empty() {
             let queries =
                 steps.iter().map(|(slots, step)| Step::of(Action::Save { step: *step }).on(slots.clone())).collect();
-            let next = |((slots, _), answer): ((Vec<Slot>, _), _)| match answer {
-                Answer::Save { next } => Some((vec![slots[0]], next?)),
-                _ => None,
-            };
-            steps = steps.into_iter().zip(self.demand(setting, queries)?).filter_map(next).collect();
+            let answers = self.demand(setting, queries)?;
+            let mut next_steps = Vec::new();
+            for ((slots, _), answer) in steps.iter().zip(answers) {
+                if let Answer::Save { next: Some(next) } = answer {
+                    next_steps.push((vec![slots[0]], next));
+                }
+            }
+            steps = next_steps;
         }
         cx.reply().simple("Background saving started");
         Ok(())

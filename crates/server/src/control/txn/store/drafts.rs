@@ -22,8 +22,8 @@ use quorate_values::ValueRef;
 use super::{Store, apply, databases, run_for_writes, take_writes};
 use crate::control::txn::backup;
 use crate::control::txn::query::{
-    Action, Answer, BYTES_MAX, Gate, Key, MALFORMED, REPLY_TOO_LONG, Step, TOO_LARGE, Version, Write, borrowed,
-    error_reply, number_of,
+    Action, Answer, BYTES_MAX, Dumped, Gate, Key, MALFORMED, REPLY_TOO_LONG, Step, StreamVersion, TOO_LARGE, Version,
+    Write, borrowed, error_reply, number_of,
 };
 use crate::control::txn::runner::exec;
 use crate::data::memory::evict::Room;
@@ -40,6 +40,22 @@ use crate::data::txn::{Asker, slot_of};
 /// Most bytes of the answers of one round, whatever the client's limits are. The lengths on the wire have 32 bits.
 const ANSWERS_MAX: u64 = 1 << 30;
 
+/// The keys that an attempt has read without locks.
+#[derive(Default)]
+struct ReadWatch {
+    /// A change of one of them raises it.
+    flag: WatchFlag,
+    keys: Vec<Key>,
+}
+
+/// A FLUSHDB or FLUSHALL in a draft.
+struct Flush {
+    /// Its index in the draft's writes.
+    index: usize,
+    /// `None` for FLUSHALL.
+    db: Option<Db>,
+}
+
 /// An attempt at this shard.
 pub(super) struct Draft {
     asker: Asker,
@@ -47,15 +63,14 @@ pub(super) struct Draft {
     guest: Option<Holder>,
     /// The time stands still for all its steps.
     now: UnixMs,
-    /// The keys that it has read without locks, and the flag that their change raises. `None` if it takes locks.
-    watch: Option<(WatchFlag, Vec<Key>)>,
+    /// `None` if it takes locks.
+    watch: Option<ReadWatch>,
     /// Whether the memory was full at the first step that asked.
     is_full: Option<bool>,
     pub(super) writes: Vec<Piece>,
     /// The indices of the effects among `writes`.
     effects: HashMap<Slot, Vec<usize>>,
-    /// The indices of FLUSHDB, with its database, and of FLUSHALL.
-    flushes: Vec<(usize, Option<Db>)>,
+    flushes: Vec<Flush>,
     /// The slots that may have a draft in the keyspace.
     pub(super) slots: BTreeSet<Slot>,
     pub(super) held_back: HeldBack,
@@ -87,7 +102,7 @@ pub(in crate::control::txn) fn version_of(value: Option<ValueRef<'_>>) -> Versio
     for (name, group) in stream.groups() {
         (name, group.last_id.ms, group.last_id.seq).hash(&mut hasher);
     }
-    Some(((stream.last_id.ms, stream.last_id.seq), hasher.finish()))
+    Some(StreamVersion { ms: stream.last_id.ms, seq: stream.last_id.seq, groups: hasher.finish() })
 }
 
 impl Draft {
@@ -127,9 +142,9 @@ impl Draft {
     fn redo(&self, view: &mut KeyView<'_>, local: &mut Local, slot: Slot) {
         let mut flushes = self.flushes.iter().peekable();
         for &index in self.effects.get(&slot).into_iter().flatten().chain([&usize::MAX]) {
-            while let Some((_, flushed)) = flushes.next_if(|(at, _)| *at < index) {
+            while let Some(flush) = flushes.next_if(|flush| flush.index < index) {
                 let databases = (0..view.space().databases() as u16).map(Db);
-                for db in databases.filter(|db| flushed.is_none_or(|flushed| flushed == *db)) {
+                for db in databases.filter(|db| flush.db.is_none_or(|flushed| flushed == *db)) {
                     let mut keys = Vec::new();
                     view.scan_slot(db, slot, 0, usize::MAX, |entry| keys.push(entry.key().to_vec()));
                     for key in &keys {
@@ -147,7 +162,9 @@ impl Draft {
 
     /// Records that the attempt has read a key that the view covers. Returns whether the client caches it in vain.
     fn note_read(&mut self, view: &mut KeyView<'_>, db: Db, key: &[u8], is_cached: bool) -> bool {
-        if let Some((flag, keys)) = self.watch.as_mut().filter(|(flag, _)| !view.is_watched_by(db, key, flag)) {
+        if let Some(ReadWatch { flag, keys }) = &mut self.watch
+            && !view.is_watched_by(db, key, flag)
+        {
             view.watch(db, key, flag);
             keys.push(Key::new(db, key));
         }
@@ -357,7 +374,9 @@ impl Store {
         let mut payload = Vec::new();
         let entry = if is_whole { view.read(db, &key.name) } else { view.find(db, &key.name) };
         let value = entry.map(|entry| {
-            is_whole.then(|| dump::encode(&mut payload, entry.value(), &WriteOptions::default()));
+            if is_whole {
+                dump::encode(&mut payload, entry.value(), &WriteOptions::default());
+            }
             entry.expiry().map(|at| at.0)
         });
         let is_untracked = draft.note_read(&mut view, db, &key.name, gate == Gate::Open);
@@ -368,7 +387,7 @@ impl Store {
         if sent as usize + payload.len() > BYTES_MAX {
             return Err(TOO_LARGE);
         }
-        Ok(Answer::Copy { value: value.map(|expiry| (payload, expiry)), now: scopes.step.now.0, is_untracked })
+        Ok(Answer::Copy { value: value.map(|expiry| Dumped { payload, expiry }), now: scopes.step.now.0, is_untracked })
     }
 
     fn write(&mut self, draft: &mut Draft, scopes: &Scopes, write: Write, slots: &SlotSet) -> Stepped {
@@ -391,7 +410,8 @@ impl Store {
                 match kind.ok_or(MALFORMED)? {
                     Shards::Swap if self.data.replicas.has_valkey() => return Err(gates::VALKEY_IGNORES_SWAP),
                     Shards::Swap => {}
-                    kind => draft.flushes.push((draft.writes.len(), (kind == Shards::Flush).then_some(Db(*db)))),
+                    Shards::Flush => draft.flushes.push(Flush { index: draft.writes.len(), db: Some(Db(*db)) }),
+                    _ => draft.flushes.push(Flush { index: draft.writes.len(), db: None }),
                 }
                 // The next step in each slot finds it flushed. A vote keeps only the slots locked that have a piece.
                 self.drop_drafts(std::mem::take(&mut draft.slots));
@@ -406,7 +426,7 @@ impl Store {
 
     pub(in crate::control::txn) fn is_unchanged(&self, id: TxnId) -> bool {
         let watch = self.drafts.get(&id).and_then(|draft| draft.watch.as_ref());
-        watch.is_some_and(|(flag, _)| !flag.load(Ordering::Acquire))
+        watch.is_some_and(|watch| !watch.flag.load(Ordering::Acquire))
     }
 
     /// See [`quorate_txn::Host::seal`].
@@ -427,7 +447,7 @@ impl Store {
     pub(in crate::control::txn) fn forget(&mut self, id: TxnId, is_confirmed: bool) {
         let Some(mut draft) = self.drafts.remove(&id) else { return };
         self.drop_drafts(draft.slots);
-        if let Some((flag, keys)) = draft.watch {
+        if let Some(ReadWatch { flag, keys }) = draft.watch {
             for key in &keys {
                 self.view(key.slot()).unwatch(Db(key.db), &key.name, &flag);
             }
