@@ -25,15 +25,22 @@ pub fn file_only_request<'w>(words: &[&'w [u8]]) -> Option<&'w [u8]> {
     text.strip_prefix(FILE_ONLY)
 }
 
+/// The database of a recorded request, and the offset at which the request ends.
+#[derive(Debug, Clone, Copy)]
+struct Bound {
+    db: Db,
+    end: usize,
+}
+
 /// The effects of one command, transaction or script. The next one uses the same value.
 #[derive(Debug, Default)]
 pub struct Effects {
     /// Number of changes, as in `rdb_changes_since_last_save`.
     dirty: u64,
     form: Form,
-    /// Recorded requests in wire form, one after the other. `bounds` has the database and the end of each.
+    /// Recorded requests in wire form, one after the other.
     wire: Vec<u8>,
-    bounds: Vec<(Db, usize)>,
+    bounds: Vec<Bound>,
     /// Whether nothing reads the replication log, so that requests need not be written down.
     unheard: bool,
 }
@@ -68,7 +75,7 @@ impl Effects {
         for word in words {
             push_bulk(&mut self.wire, word);
         }
-        self.bounds.push((db, self.wire.len()));
+        self.bounds.push(Bound { db, end: self.wire.len() });
     }
 
     /// Sets whether the replication log has a reader for the requests of the next commands. The default is true.
@@ -87,7 +94,7 @@ impl Effects {
     pub fn record_wire(&mut self, db: Db, request: &[u8]) {
         self.form = Form::Recorded;
         self.wire.extend_from_slice(request);
-        self.bounds.push((db, self.wire.len()));
+        self.bounds.push(Bound { db, end: self.wire.len() });
     }
 
     /// Keeps the effects of the command `words` from all but these readers.
@@ -158,8 +165,8 @@ impl Effects {
 
     /// The recorded requests with their databases, in order.
     pub fn recorded(&self) -> impl ExactSizeIterator<Item = (Db, &[u8])> {
-        self.bounds.iter().enumerate().map(|(index, &(db, end))| {
-            let start = index.checked_sub(1).map_or(0, |previous| self.bounds[previous].1);
+        self.bounds.iter().enumerate().map(|(index, &Bound { db, end })| {
+            let start = index.checked_sub(1).map_or(0, |previous| self.bounds[previous].end);
             (db, &self.wire[start..end])
         })
     }

@@ -90,8 +90,9 @@ impl Events {
         }
         for notice in notices.filter(|notice| self.mask.intersects(notice.class)) {
             let name = (notice.db, notice.key);
+            let (db, key) = &name;
             while left.get(&name).is_some_and(|&left| left > 0)
-                && let Some(event) = own.next_if(|event| (event.db, &event.key) != (name.0, &name.1))
+                && let Some(event) = own.next_if(|event| event.db != *db || event.key != *key)
             {
                 let passed = left.get_mut(&(event.db, event.key.clone())).expect("each was counted");
                 *passed -= 1;

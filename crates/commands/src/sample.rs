@@ -136,9 +136,8 @@ mod tests {
                 bench.run(&command);
             }
         }
-        for (command, times) in
-            [("SRANDMEMBER s 30", 600), ("HRANDFIELD h 30", 600), ("ZRANDMEMBER z 30", 600), ("SPOP s 30", 20)]
-        {
+        let cases = [("SRANDMEMBER s 30", 600), ("HRANDFIELD h 30", 600), ("ZRANDMEMBER z 30", 600), ("SPOP s 30", 20)];
+        for (command, times) in cases {
             let mut seen = HashSet::new();
             for _ in 0..times {
                 let reply = bench.run(command);

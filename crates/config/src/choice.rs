@@ -10,13 +10,15 @@ pub(crate) trait Choice: Copy + PartialEq + 'static {
 
     fn as_word(self) -> &'static str {
         let own = Self::WORDS.iter().find(|(_, value)| *value == self);
-        own.expect("every value has a word").0
+        let (word, _) = own.expect("every value has a word");
+        word
     }
 
     /// The value of a word that [`find`] has returned.
     fn named(word: &str) -> Self {
         let named = Self::WORDS.iter().find(|(own, _)| *own == word);
-        named.expect("only words of the list are looked up").1
+        let (_, value) = named.expect("only words of the list are looked up");
+        *value
     }
 
     fn words() -> Vec<&'static str> {

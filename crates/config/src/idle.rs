@@ -69,9 +69,9 @@ mod tests {
     fn a_directive_is_named_while_the_one_that_it_needs_is_missing() {
         assert_eq!(idle("min-sync-replicas 1"), ["min-sync-replicas has no effect without sync-replication yes"]);
         assert_eq!(idle("profile store; appendonly no"), ["profile has no effect without cluster-join"]);
-        for fine in
-            ["", "min-sync-replicas 0", "min-sync-replicas 1; sync-replication yes", "profile cache; cluster-join a"]
-        {
+        let harmless =
+            ["", "min-sync-replicas 0", "min-sync-replicas 1; sync-replication yes", "profile cache; cluster-join a"];
+        for fine in harmless {
             assert_eq!(idle(fine), [""; 0], "{fine}");
         }
     }

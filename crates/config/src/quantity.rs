@@ -198,9 +198,9 @@ mod tests {
     #[test]
     fn sizes_are_written_with_the_largest_unit_that_divides_them() {
         let size = memory(0, LONG);
-        for (bytes, text) in
-            [(0, "0"), (1000, "1000"), (1024, "1kb"), (100 << 20, "100mb"), (3 << 30, "3gb"), (1 << 40, "1024gb")]
-        {
+        let cases =
+            [(0, "0"), (1000, "1000"), (1024, "1kb"), (100 << 20, "100mb"), (3 << 30, "3gb"), (1 << 40, "1024gb")];
+        for (bytes, text) in cases {
             assert_eq!(size.write(bytes), text);
             assert_eq!(decimal(0, LONG).write(bytes), bytes.to_string());
         }

@@ -193,8 +193,8 @@ impl SharedSettings {
     }
 
     pub fn set_effect(&mut self, subject: &Subject, effect: Effect) {
-        if let Some(entry) = self.entries.get_mut(subject) {
-            entry.1 = effect;
+        if let Some((_, stored)) = self.entries.get_mut(subject) {
+            *stored = effect;
         }
     }
 
@@ -282,14 +282,14 @@ mod tests {
                     assert!(before.merge(&change(&mut nodes[from], from as u64, &mut rng)), "seed {seed}");
                 }
                 for setting in &settings(&before) {
-                    let _ = nodes[to].merge(setting);
+                    nodes[to].merge(setting);
                 }
                 let are_equal = settings(&nodes[from]) == settings(&nodes[to]);
                 assert_eq!(nodes[from].digest() == nodes[to].digest(), are_equal, "seed {seed}");
             }
             for (from, to) in [(0, 1), (1, 2), (2, 0), (2, 1)] {
                 for setting in &settings(&nodes[from]) {
-                    let _ = nodes[to].merge(setting);
+                    nodes[to].merge(setting);
                 }
             }
             assert!(nodes.iter().all(|node| settings(node) == settings(&nodes[0])), "seed {seed}");

@@ -45,7 +45,8 @@ impl<T> ByKey<T> {
             values.push((db, T::default()));
             values.len() - 1
         });
-        change(&mut values[index].1);
+        let (_, value) = &mut values[index];
+        change(value);
         known.is_none()
     }
 
@@ -53,7 +54,8 @@ impl<T> ByKey<T> {
     pub(crate) fn remove_if(&mut self, db: Db, key: &[u8], change: impl FnOnce(&mut T) -> bool) -> bool {
         let Some(values) = self.0.get_mut(key) else { return false };
         let Some(index) = values.iter().position(|(at, _)| *at == db) else { return false };
-        if !change(&mut values[index].1) {
+        let (_, value) = &mut values[index];
+        if !change(value) {
             return false;
         }
         values.swap_remove(index);

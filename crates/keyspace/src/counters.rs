@@ -110,9 +110,9 @@ impl Registry {
     /// Resets the counts of events, but not those of existing keys. Only while every thread is quiet.
     pub(crate) fn reset(&self) {
         for counters in &*self.all.lock() {
-            for tally in
-                [&counters.hits, &counters.misses, &counters.expired, &counters.expired_fields, &counters.evicted]
-            {
+            let tallies =
+                [&counters.hits, &counters.misses, &counters.expired, &counters.expired_fields, &counters.evicted];
+            for tally in tallies {
                 tally.add(-tally.get());
             }
         }

@@ -385,7 +385,7 @@ mod tests {
         };
         std::thread::scope(|threads| {
             for n in 0..4 {
-                let _ = threads.spawn(move || work(n, shared));
+                threads.spawn(move || work(n, shared));
             }
         });
         // SAFETY: all threads have ended.

@@ -348,7 +348,8 @@ impl SlotData {
             self.others.insert(place, (db, Table::default()));
             place
         });
-        &mut self.others[place].1
+        let (_, table) = &mut self.others[place];
+        table
     }
 
     /// Frees the empty tables of the databases other than 0.
@@ -737,7 +738,7 @@ impl Held {
                 // A thread that holds one slot and waits for another out of order may deadlock.
                 assert!(*slots == SlotSet::None, "a view that holds slots can't visit others");
                 space.lock_unless(slot, &gives_up).then(|| {
-                    let _hold = Hold(space, slot);
+                    let _hold = Hold { space, slot };
                     work()
                 })
             }
@@ -746,20 +747,23 @@ impl Held {
 }
 
 /// A slot that this thread has locked; dropping it unlocks the slot.
-struct Hold<'a>(&'a Keyspace, Slot);
+struct Hold<'a> {
+    space: &'a Keyspace,
+    slot: Slot,
+}
 
 impl<'a> Hold<'a> {
     /// Locks a slot if it is free; never waits.
     #[inline]
     fn try_on(space: &'a Keyspace, slot: Slot) -> Option<Hold<'a>> {
-        space.cells[slot.index()].lock.try_lock().then(|| Hold(space, slot))
+        space.cells[slot.index()].lock.try_lock().then(|| Hold { space, slot })
     }
 }
 
 impl Drop for Hold<'_> {
     fn drop(&mut self) {
         // SAFETY: made right after the slot was locked by this thread.
-        unsafe { self.0.unlock(self.1) }
+        unsafe { self.space.unlock(self.slot) }
     }
 }
 

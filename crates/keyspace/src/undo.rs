@@ -25,6 +25,14 @@ pub type Inverse = Box<dyn FnOnce(&mut Entry) + Send>;
 /// The old entries of one key name, per database; `None` if the key did not exist.
 type Before = SmallVec<[(Db, Option<Entry>); 1]>;
 
+/// A change of the number of keys in a slot.
+pub(crate) struct Resize {
+    pub(crate) db: Db,
+    pub(crate) slot: Slot,
+    /// Positive for created keys, negative for removed ones.
+    pub(crate) keys: i64,
+}
+
 /// The old values of the keys that a view has changed. All inverses of a key are older than its copy.
 #[derive(Default)]
 pub struct Undo {
@@ -35,7 +43,7 @@ pub struct Undo {
     /// Changed keys that clients watch.
     pub(crate) watched: RefCell<Vec<(Db, Box<[u8]>)>>,
     /// Each key that was created (1) or removed (-1). A slot that has lost its last key counts as occupied until the undo ends.
-    pub(crate) resized: SmallVec<[(Db, Slot, i64); 2]>,
+    pub(crate) resized: SmallVec<[Resize; 2]>,
     /// The changes are being undone, so nothing is saved.
     pub(crate) is_reverting: bool,
     weight: usize,

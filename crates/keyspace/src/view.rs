@@ -705,8 +705,8 @@ mod tests {
             let key = key.as_bytes();
             member.view(SlotSet::One(Slot::of(key)), &early).set_str(Db(0), key, b"v", at);
         }
-        for (expiry, expected) in [(Expiry::Remove, &["goes", "went"][..]), (Expiry::Hide, &[]), (Expiry::Ignore, &[])]
-        {
+        let cases = [(Expiry::Remove, &["goes", "went"][..]), (Expiry::Hide, &[]), (Expiry::Ignore, &[])];
+        for (expiry, expected) in cases {
             let late = Scope::for_test(5, expiry);
             let mut names = |walk: &mut dyn FnMut(&mut KeyView<'_>)| {
                 let mut view = member.view(SlotSet::None, &late);

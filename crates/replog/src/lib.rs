@@ -358,7 +358,7 @@ impl ReplicationLog {
     pub fn open_behind(&self, at: Offset, db: Db, past: Past<impl Iterator<Item = Vec<u8>>>, bytes: u64) {
         self.open(Offset(at.0.saturating_sub(past.bytes)), bytes.max(past.bytes));
         for piece in past.pieces {
-            let _ = self.append_raw(&piece);
+            self.append_raw(&piece);
         }
         let mut state = self.lock();
         state.served_from = at.0.saturating_sub(past.exact);

@@ -13,7 +13,7 @@ fn spawn_writer(replog: &Arc<ReplicationLog>, requests: &'static [&[u8]]) -> thr
     let replog = Arc::clone(replog);
     thread::spawn(move || {
         for request in requests.iter() {
-            let _ = replog.append_raw(request);
+            replog.append_raw(request);
         }
     })
 }

@@ -311,7 +311,9 @@ unsafe extern "C" fn allocate(memory: *mut c_void, block: *mut c_void, old: usiz
     let layout = |size| Layout::from_size_align(size, ALIGNMENT).ok();
     let kept = if block.is_null() { 0 } else { old };
     if new == 0 {
-        if let (false, Some(layout)) = (block.is_null(), layout(old)) {
+        if !block.is_null()
+            && let Some(layout) = layout(old)
+        {
             memory.count(old, 0);
             // SAFETY: the block was allocated here with this layout.
             unsafe { dealloc(block.cast(), layout) };

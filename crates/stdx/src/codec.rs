@@ -108,8 +108,9 @@ impl<T: Wire> Wire for Option<T> {
 
 impl<A: Wire, B: Wire> Wire for (A, B) {
     fn put(&self, out: &mut Vec<u8>) {
-        self.0.put(out);
-        self.1.put(out);
+        let (first, second) = self;
+        first.put(out);
+        second.put(out);
     }
 
     fn take(input: &mut &[u8]) -> Option<(A, B)> {
@@ -159,7 +160,7 @@ impl Wire for Slots {
     fn take(input: &mut &[u8]) -> Option<Slots> {
         let ranges = Vec::<(u16, u16)>::take(input)?;
         let is_valid = ranges.iter().all(|(first, last)| first <= last && *last < SLOTS)
-            && ranges.is_sorted_by(|left, right| left.1 + 1 < right.0);
+            && ranges.is_sorted_by(|(_, last), (next_first, _)| last + 1 < *next_first);
         let add = |slots: Slots, (first, last)| slots.and(&Slots::of_range(first, last));
         is_valid.then(|| ranges.into_iter().fold(Slots::none(), add))
     }

@@ -84,9 +84,9 @@ impl<K: Ord + Clone, V: Clone> PersistentMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let old = remove(&mut self.root, &|node| side_of(key, node.key.borrow()))?;
+        let (_, value) = remove(&mut self.root, &|node| side_of(key, node.key.borrow()))?;
         self.len -= 1;
-        Some(old.1)
+        Some(value)
     }
 }
 

@@ -17,9 +17,16 @@ pub(crate) struct Sessions {
     kept: Mutex<Kept>,
 }
 
+struct Session {
+    /// Its key in [`Kept::by_age`].
+    number: u64,
+    added: Instant,
+    value: Vec<u8>,
+}
+
 #[derive(Default)]
 struct Kept {
-    by_key: HashMap<Vec<u8>, (u64, Instant, Vec<u8>)>,
+    by_key: HashMap<Vec<u8>, Session>,
     /// The keys in the order in which they were added, by an increasing number.
     by_age: BTreeMap<u64, Vec<u8>>,
     next: u64,
@@ -34,9 +41,9 @@ impl Sessions {
         let mut kept = self.kept.lock();
         kept.forget_before(Instant::now().checked_sub(self.lifetime));
         if !takes {
-            return kept.by_key.get(key).map(|(_, _, value)| value.clone());
+            return kept.by_key.get(key).map(|session| session.value.clone());
         }
-        let (number, _, value) = kept.by_key.remove(key)?;
+        let Session { number, value, .. } = kept.by_key.remove(key)?;
         kept.by_age.remove(&number);
         Some(value)
     }
@@ -45,7 +52,7 @@ impl Sessions {
 impl Kept {
     fn forget_before(&mut self, limit: Option<Instant>) {
         while let Some(oldest) = self.by_age.first_entry()
-            && self.by_key.get(oldest.get()).is_none_or(|(_, at, _)| limit.is_some_and(|limit| *at < limit))
+            && self.by_key.get(oldest.get()).is_none_or(|session| limit.is_some_and(|limit| session.added < limit))
         {
             let key = oldest.remove();
             self.by_key.remove(&key);
@@ -66,8 +73,8 @@ impl StoresServerSessions for Sessions {
         }
         let number = kept.next;
         kept.next += 1;
-        if let Some((earlier, ..)) = kept.by_key.insert(key.clone(), (number, now, value)) {
-            kept.by_age.remove(&earlier);
+        if let Some(earlier) = kept.by_key.insert(key.clone(), Session { number, added: now, value }) {
+            kept.by_age.remove(&earlier.number);
         }
         kept.by_age.insert(number, key);
         true

@@ -41,7 +41,7 @@ impl Locks {
             Some(slots) => {
                 slots.retain(|slot| self.owners.get(slot) != Some(&owner));
                 for slot in slots.iter() {
-                    let _ = self.queues.entry(*slot).or_default().insert((age, owner));
+                    self.queues.entry(*slot).or_default().insert((age, owner));
                 }
                 self.candidates.insert(owner);
             }

@@ -39,6 +39,13 @@ impl Locking {
     }
 }
 
+/// A response that waits until the replicas have reached `mark`.
+struct HeldResponse {
+    mark: Mark,
+    caller: Caller,
+    response: Response,
+}
+
 /// See the module's text. The host calls [`Participant::advance`] after each batch of inputs, and when more of the log is
 /// replicated. It calls [`Participant::tick`] every few milliseconds unless the participant is idle.
 #[derive(Default)]
@@ -49,8 +56,7 @@ pub struct Participant {
     locking: BTreeMap<TxnId, Locking>,
     prepared: BTreeMap<TxnId, Prepared>,
     decisions: BTreeMap<TxnId, Decision>,
-    /// Responses that wait for the replicas.
-    held: Vec<(Mark, Caller, Response)>,
+    held: Vec<HeldResponse>,
     /// Ordinary requests for stalled slots. They are in no queue, where they would hold up requests for other slots.
     set_aside: BTreeSet<Ticket>,
     retry_at: Mono,
@@ -83,7 +89,7 @@ impl Participant {
         for id in old.prepared.into_keys() {
             host.forget(id, false);
         }
-        for (_, caller, _) in old.held {
+        for HeldResponse { caller, .. } in old.held {
             host.respond(caller, Response::Unknown);
         }
         for decision in old.decisions.into_values() {
@@ -164,9 +170,10 @@ impl Participant {
             }
         }
         for held in std::mem::take(&mut self.held) {
-            match held {
-                (mark, caller, response) if host.is_replicated(mark) => host.respond(caller, response),
-                held => self.held.push(held),
+            if host.is_replicated(held.mark) {
+                host.respond(held.caller, held.response);
+            } else {
+                self.held.push(held);
             }
         }
         self.advance_decisions(host);
@@ -366,12 +373,12 @@ impl Participant {
         if hasty.is_planted() {
             return host.respond(caller, response);
         }
-        self.held.push((mark(host, true), caller, response));
+        self.held.push(HeldResponse { mark: mark(host, true), caller, response });
     }
 
     /// Confirms a request that leaves no record.
     fn confirm(&mut self, host: &mut impl Host, caller: Caller) {
-        self.held.push((mark(host, false), caller, Response::Yes));
+        self.held.push(HeldResponse { mark: mark(host, false), caller, response: Response::Yes });
     }
 }
 

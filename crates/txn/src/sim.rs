@@ -50,6 +50,13 @@ struct Process {
     hangs_until: u64,
 }
 
+/// A request without a response.
+struct OpenCall {
+    from: Peer,
+    call: Call,
+    to: Peer,
+}
+
 struct Shard {
     primary: Peer,
     /// The log of the former primary, and the length that it shares with the present one.
@@ -64,8 +71,7 @@ struct World {
     processes: BTreeMap<Peer, Process>,
     shards: Vec<Shard>,
     owners: [usize; SLOTS],
-    /// The requests without a response: sender, purpose and receiver.
-    calls: BTreeMap<Caller, (Peer, Call, Peer)>,
+    calls: BTreeMap<Caller, OpenCall>,
     serial: u32,
     history: History,
     /// One of this many events is followed by a fault.
@@ -156,7 +162,7 @@ impl World {
             Action::Call(to, call, request) => {
                 self.serial += 1;
                 let caller = Caller(self.serial.into());
-                self.calls.insert(caller, (peer, call, to));
+                self.calls.insert(caller, OpenCall { from: peer, call, to });
                 // A broken link tells the sender nothing about the request, which may still arrive.
                 let is_broken = self.is_lost();
                 if is_broken {
@@ -215,7 +221,7 @@ impl World {
     fn handle(&mut self, event: Event) {
         let receiver = match &event {
             Event::Request(peer, ..) | Event::Run(peer, ..) | Event::Tick(peer) => Some(*peer),
-            Event::Response(caller, _) => self.calls.get(caller).map(|(peer, ..)| *peer),
+            Event::Response(caller, _) => self.calls.get(caller).map(|open| open.from),
             _ => None,
         };
         let process = receiver.and_then(|peer| self.processes.get(&peer));
@@ -231,7 +237,7 @@ impl World {
                 self.with(to, |it| it.participant.on_request(&mut it.node, caller, request))
             }
             Event::Response(caller, response) => {
-                let Some((peer, call, _)) = self.calls.remove(&caller) else { return };
+                let Some(OpenCall { from: peer, call, .. }) = self.calls.remove(&caller) else { return };
                 self.with(peer, |process| match call {
                     Call::Step { .. } | Call::Renew { .. } => {
                         process.coordinator.on_response(&mut process.node, call, response)
@@ -270,7 +276,7 @@ impl World {
     fn kill(&mut self, peer: Peer) {
         self.processes.remove(&peer);
         self.history.abandon(peer);
-        let lost = Vec::from_iter(self.calls.iter().filter(|(_, (_, _, to))| *to == peer).map(|(caller, _)| *caller));
+        let lost = Vec::from_iter(self.calls.iter().filter(|(_, open)| open.to == peer).map(|(caller, _)| *caller));
         for caller in lost {
             self.later(5 * MS, Event::Response(caller, None));
         }

@@ -163,7 +163,8 @@ impl List {
     /// The index of the first element that equals `needle`.
     pub fn position(&self, needle: &Needle<'_>) -> Option<usize> {
         let mut before = 0;
-        for chunk in self.chunks_from(0).0 {
+        let (chunks, _) = self.chunks_from(0);
+        for chunk in chunks {
             if let Some(index) = chunk.position(needle) {
                 return Some(before + index);
             }
@@ -302,7 +303,8 @@ impl List {
     /// Removes up to `count` elements at the front.
     pub fn remove_front(&mut self, mut count: usize) {
         while count > 0 && !self.is_empty() {
-            let held = self.chunk(0).0.count();
+            let (end_chunk, _) = self.chunk(0);
+            let held = end_chunk.count();
             self.edit(0, |chunk, _| chunk.remove(0, count));
             count = count.saturating_sub(held);
         }
@@ -312,7 +314,8 @@ impl List {
     pub fn remove_back(&mut self, mut count: usize) {
         while count > 0 && !self.is_empty() {
             let last = self.len() - 1;
-            let held = self.chunk(last).0.count();
+            let (end_chunk, _) = self.chunk(last);
+            let held = end_chunk.count();
             self.edit(last, |chunk, _| chunk.remove(held.saturating_sub(count), count));
             count = count.saturating_sub(held);
         }

@@ -633,9 +633,9 @@ mod tests {
 
     #[test]
     fn lengths_change_their_form_where_the_format_says_so() {
-        for len in
-            [0, 1, 63, 64, 125, 126, 127, 128, 4095, 4096, 16_377, 16_378, 16_379, 2_097_144, 2_097_146, 2_097_147]
-        {
+        let lengths =
+            [0, 1, 63, 64, 125, 126, 127, 128, 4095, 4096, 16_377, 16_378, 16_379, 2_097_144, 2_097_146, 2_097_147];
+        for len in lengths {
             let text = vec![b'x'; len];
             let listpack = listpack(&[b"before", &text, b"behind"]);
             check(&listpack);

@@ -346,9 +346,8 @@ mod tests {
     fn forms_change_as_in_redis_7_2() {
         let limits = Limits { set_max_intset_entries: 3, set_max_listpack_entries: 4, ..Limits::default() };
         let mut set = Set::for_member(b"1", &limits);
-        for (member, encoding) in
-            [("1", "intset"), ("2", "intset"), ("3", "intset"), ("x", "listpack"), ("y", "hashtable")]
-        {
+        let cases = [("1", "intset"), ("2", "intset"), ("3", "intset"), ("x", "listpack"), ("y", "hashtable")];
+        for (member, encoding) in cases {
             set.insert(member.as_bytes(), &limits);
             assert_eq!(set.encoding(), encoding);
         }

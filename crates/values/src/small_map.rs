@@ -51,7 +51,11 @@ impl<K: Ord, V> SmallMap<K, V> {
         K: Borrow<Q>,
     {
         match self {
-            SmallMap::Few(few) => search(few, key).ok().map(|index| &few[index].1),
+            SmallMap::Few(few) => {
+                let index = search(few, key).ok()?;
+                let (_, value) = &few[index];
+                Some(value)
+            }
             SmallMap::Many(many) => many.get(key),
         }
     }
@@ -61,7 +65,11 @@ impl<K: Ord, V> SmallMap<K, V> {
         K: Borrow<Q>,
     {
         match self {
-            SmallMap::Few(few) => search(few, key).ok().map(|index| &mut few[index].1),
+            SmallMap::Few(few) => {
+                let index = search(few, key).ok()?;
+                let (_, value) = &mut few[index];
+                Some(value)
+            }
             SmallMap::Many(many) => many.get_mut(key),
         }
     }
@@ -73,7 +81,10 @@ impl<K: Ord, V> SmallMap<K, V> {
             SmallMap::Many(many) => return many.insert(key, value),
         };
         match search(few, &key) {
-            Ok(index) => Some(std::mem::replace(&mut few[index].1, value)),
+            Ok(index) => {
+                let (_, stored) = &mut few[index];
+                Some(std::mem::replace(stored, value))
+            }
             Err(index) if few.len() < FEW => {
                 make_room(few);
                 few.insert(index, (key, value));
@@ -93,7 +104,11 @@ impl<K: Ord, V> SmallMap<K, V> {
         K: Borrow<Q>,
     {
         match self {
-            SmallMap::Few(few) => search(few, key).ok().map(|index| few.remove(index).1),
+            SmallMap::Few(few) => {
+                let index = search(few, key).ok()?;
+                let (_, value) = few.remove(index);
+                Some(value)
+            }
             SmallMap::Many(many) => {
                 let value = many.remove(key);
                 if many.is_empty() {

@@ -173,8 +173,8 @@ mod tests {
     #[test]
     fn bytes_are_combined_as_far_as_both_strings_reach() {
         for (own, other) in drawn(256).zip(drawn(256).skip(40).chain(drawn(256))) {
-            for (index, operation) in [Bitwise::And, Bitwise::Or, Bitwise::Xor, Bitwise::AndNot].into_iter().enumerate()
-            {
+            let operations = [Bitwise::And, Bitwise::Or, Bitwise::Xor, Bitwise::AndNot];
+            for (index, operation) in operations.into_iter().enumerate() {
                 let of = |at: usize| {
                     other.get(at).map_or(own[at], |b| [own[at] & b, own[at] | b, own[at] ^ b, own[at] & !b][index])
                 };

@@ -101,7 +101,8 @@ fn count_while(pack: &Listpack, mut from: Option<Pos>, test: impl Fn(Item<'_>, f
 
 /// The position in a listpack at which a member belongs. It must not belong before `from`.
 fn place(pack: &Listpack, from: Option<Pos>, member: &[u8], score: f64) -> Pos {
-    count_while(pack, from, |other, other_score| is_before((other, other_score), (member.into(), score))).1
+    let (_, at) = count_while(pack, from, |other, other_score| is_before((other, other_score), (member.into(), score)));
+    at
 }
 
 impl ZSet {
@@ -347,7 +348,8 @@ impl ZSet {
             Form::Listpack(pack) => {
                 let (start, at) = count_while(pack, pack.first(), |_, score| range.is_below(score));
                 let from = Some(at).filter(|&at| at != pack.end());
-                start..start + count_while(pack, from, |_, score| !range.is_above(score)).0
+                let (count, _) = count_while(pack, from, |_, score| !range.is_above(score));
+                start..start + count
             }
             Form::Table(ranking) => {
                 let start = ranking.count_while(|ranked| range.is_below(ranked.score()));

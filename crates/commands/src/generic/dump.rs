@@ -380,8 +380,11 @@ mod tests {
             which in 0usize..7, cuts in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         ) {
             let mut bench = Bench::new();
-            for line in ["SET text aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaab", "HSET hash a 1 b two c 70000", "SADD set a b 17",
-                "ZADD zset 1 a -inf low 2.5 b 3 17", "SADD ints 1 2 70000", "RPUSH list a 2 cccccccccc"] {
+            let setup = [
+                "SET text aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaab", "HSET hash a 1 b two c 70000", "SADD set a b 17",
+                "ZADD zset 1 a -inf low 2.5 b 3 17", "SADD ints 1 2 70000", "RPUSH list a 2 cccccccccc",
+            ];
+            for line in setup {
                 bench.run(line);
             }
             bench.settings.limits.zset_max_listpack_entries = 0;
@@ -395,10 +398,13 @@ mod tests {
             }
             if restore(&mut bench, "copy", "0", &sealed(&body, 10), &[]) == "OK" {
                 // Commands must work on any value that RESTORE accepts.
-                for line in ["DUMP copy", "TYPE copy", "OBJECT ENCODING copy", "HGETALL copy", "HSET copy x y",
+                let uses = [
+                    "DUMP copy", "TYPE copy", "OBJECT ENCODING copy", "HGETALL copy", "HSET copy x y",
                     "ZADD copy 1 x", "ZRANGE copy 0 -1 WITHSCORES", "ZRANGEBYSCORE copy -inf +inf", "ZPOPMIN copy 2",
                     "ZREMRANGEBYRANK copy 0 -1", "SADD copy 5", "SADD copy x", "SMEMBERS copy", "SPOP copy", "LPUSH copy x",
-                    "LRANGE copy 0 -1", "LREM copy 0 a", "RPOP copy 9", "GET copy", "APPEND copy x", "DEL copy"] {
+                    "LRANGE copy 0 -1", "LREM copy 0 a", "RPOP copy 9", "GET copy", "APPEND copy x", "DEL copy",
+                ];
+                for line in uses {
                     bench.run(line);
                 }
             }

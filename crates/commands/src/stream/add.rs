@@ -26,6 +26,15 @@ pub(crate) static XTRIM: Spec = Spec::of(STREAM, "xtrim", AtLeast(4), xtrim)
     .complexity("O(N) for N entries that are removed")
     .summary("Removes the oldest entries of a stream.");
 
+/// The place of IDMP or IDMPAUTO among the arguments.
+#[derive(Debug, Clone, Copy)]
+struct MarkAt {
+    /// Index of its first word.
+    at: usize,
+    /// Number of its words.
+    words: usize,
+}
+
 /// The options of XADD and XTRIM.
 #[derive(Debug, Clone, Copy, Default)]
 struct Options {
@@ -41,8 +50,7 @@ struct Options {
     references_at: Option<usize>,
     /// Whether XADD leaves a missing stream missing (NOMKSTREAM).
     never_made: bool,
-    /// Index and number of the arguments of IDMP or IDMPAUTO, if one is given.
-    mark_at: Option<(usize, usize)>,
+    mark_at: Option<MarkAt>,
     /// Index of the first argument after the options.
     end: usize,
 }
@@ -70,7 +78,7 @@ impl Options {
                 at += 1;
             } else if adds {
                 let Some((mark, words)) = Mark::parse(args, at) else { break };
-                if options.mark_at.replace((at, words)).is_some() {
+                if options.mark_at.replace(MarkAt { at, words }).is_some() {
                     return Err(CommandError::text("ERR syntax error, IDMP/IDMPAUTO specified multiple times"));
                 }
                 mark.check()?;
@@ -166,7 +174,7 @@ impl Options {
         }
         if let Some(removal) = &trimmed.removal {
             if let Some((at, _)) = id {
-                let mark = self.mark_at.map_or(0..0, |(at, words)| at..at + words);
+                let mark = self.mark_at.map_or(0..0, |MarkAt { at, words }| at..at + words);
                 words.drain(2..at);
                 words.insert_from_slice(2, &args.words()[mark]);
                 cx.propagate(&words);
@@ -249,7 +257,7 @@ fn xadd(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let origin = cx.origin;
     let now = cx.now.0;
-    let marked = options.mark_at.and_then(|(at, _)| Mark::parse(args, at)).map(|(mark, _)| mark.resolve(pairs));
+    let marked = options.mark_at.and_then(|place| Mark::parse(args, place.at)).map(|(mark, _)| mark.resolve(pairs));
     // Our primary has decided with its own clock whether the entry is new. Redis also sends its duplicates, without an ID.
     if marked.is_some() && origin == Origin::Replication && wanted == Wanted::Any {
         cx.reply.null();

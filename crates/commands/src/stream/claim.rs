@@ -84,13 +84,21 @@ impl Claim {
     }
 }
 
+/// A pending entry that was deleted from the stream.
+struct Lost {
+    id: StreamId,
+    /// Its last pending state.
+    pending: Pending,
+    /// The name of its consumer.
+    name: Vec<u8>,
+}
+
 /// The result of a claim.
 #[derive(Default)]
 struct Outcomes {
     /// The entries that are pending for the consumer now.
     claimed: Vec<(StreamId, Pending)>,
-    /// The deleted entries, with their last pending state and the name of their consumer.
-    lost: Vec<(StreamId, Pending, Vec<u8>)>,
+    lost: Vec<Lost>,
     /// Whether the consumer was created.
     is_new: bool,
     /// Whether the last id of the group changed.
@@ -146,7 +154,7 @@ impl Outcomes {
             }
         }
         // A replica that gets an XCLAIM for a deleted entry removes it from the pending entries too.
-        for (id, pending, name) in &self.lost {
+        for Lost { id, pending, name } in &self.lost {
             if let Owner::Released(_) = pending.owner {
                 cx.changed(1);
                 cx.propagate(&[b"XACK", reader.key, reader.group, &id.text()]);
@@ -159,7 +167,7 @@ impl Outcomes {
         }
         if self.moved
             && self.claimed.is_empty()
-            && self.lost.iter().all(|(_, lost, _)| matches!(lost.owner, Owner::Released(_)))
+            && self.lost.iter().all(|lost| matches!(lost.pending.owner, Owner::Released(_)))
         {
             reader.propagate_position(cx, self.last_id, self.entries_read);
         }
@@ -186,7 +194,7 @@ fn apply(
             match step {
                 Step::Skip => {}
                 Step::Lose(pending) => {
-                    outcomes.lost.push((*id, *pending, group.owner_name(*pending).to_vec()));
+                    outcomes.lost.push(Lost { id: *id, pending: *pending, name: group.owner_name(*pending).to_vec() });
                     group.acknowledge(*id);
                 }
                 Step::Claim(pending) => {
@@ -244,6 +252,13 @@ struct Search {
     just_id: bool,
 }
 
+/// The decisions of one XAUTOCLAIM.
+struct Plan {
+    steps: Vec<(StreamId, Step)>,
+    /// The id at which the next search starts, or 0-0 at the end.
+    next: StreamId,
+}
+
 impl Search {
     fn parse(args: Args<'_>) -> Outcome<Search> {
         const COUNT: CommandError = CommandError::text("ERR COUNT must be > 0");
@@ -265,25 +280,25 @@ impl Search {
         Ok(search)
     }
 
-    /// Decides about the pending entries. Also returns the id at which the next search starts, or 0-0 at the end.
-    fn plan(&self, stream: &Stream, group: &Group, now: i64) -> (Vec<(StreamId, Step)>, StreamId) {
+    /// Decides about the pending entries.
+    fn plan(&self, stream: &Stream, group: &Group, now: i64) -> Plan {
         /// Maximum number of entries to look at for each entry to claim.
         const ATTEMPTS: usize = 10;
-        let mut plan = Vec::new();
+        let mut steps = Vec::new();
         let mut left = self.count;
         let mut attempts = self.count.saturating_mul(ATTEMPTS);
         for (id, pending) in group.pending_range(self.start, StreamId::MAX) {
             if left == 0 || attempts == 0 {
-                return (plan, id);
+                return Plan { steps, next: id };
             }
             attempts -= 1;
             let step = judge(stream, Some(pending), id, self.min_idle, now);
             if !matches!(step, Step::Skip) {
                 left -= 1;
-                plan.push((id, step));
+                steps.push((id, step));
             }
         }
-        (plan, StreamId::MIN)
+        Plan { steps, next: StreamId::MIN }
     }
 }
 
@@ -293,8 +308,8 @@ fn xautoclaim(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let now = cx.now.0;
     as_stream(cx.keys.find(cx.db, reader.key))?;
     let (stream, group) = group_of(cx, reader)?;
-    let (plan, next) = search.plan(stream, group, now);
-    let outcomes = apply(cx, reader, &plan, StreamId::MIN, |pending, owner| Pending {
+    let Plan { steps, next } = search.plan(stream, group, now);
+    let outcomes = apply(cx, reader, &steps, StreamId::MIN, |pending, owner| Pending {
         delivered: now,
         deliveries: deliveries(pending, search.just_id),
         owner,
@@ -303,8 +318,8 @@ fn xautoclaim(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     reply::id(&mut cx.reply, next);
     answer(cx, reader, &outcomes.claimed, search.just_id)?;
     cx.reply.array(outcomes.lost.len());
-    for (id, ..) in &outcomes.lost {
-        reply::id(&mut cx.reply, *id);
+    for lost in &outcomes.lost {
+        reply::id(&mut cx.reply, lost.id);
     }
     Ok(())
 }

@@ -124,10 +124,9 @@ fn stream(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 /// Writes three pairs: the number of groups, the first entry and the last entry.
 fn ends(reply: &mut ReplyWriter<'_>, stream: &Stream) {
     number(reply, "groups", stream.group_count() as i64);
-    let all = (StreamId::MIN, StreamId::MAX);
-    let ends =
-        [("first-entry", stream.range(all.0, all.1).next()), ("last-entry", stream.range_rev(all.0, all.1).next())];
-    for (name, entry) in ends {
+    let first = stream.range(StreamId::MIN, StreamId::MAX).next();
+    let last = stream.range_rev(StreamId::MIN, StreamId::MAX).next();
+    for (name, entry) in [("first-entry", first), ("last-entry", last)] {
         reply.bulk(name.as_bytes());
         match entry {
             Some(entry) => reply::entry(reply, &entry),
@@ -175,9 +174,8 @@ fn whole_consumer(reply: &mut ReplyWriter<'_>, group: &Group, consumer: &Consume
     number(reply, "pel-count", consumer.pending_len() as i64);
     reply.bulk(b"pending");
     reply.array(consumer.pending_len().min(shown));
-    for (id, pending) in
-        consumer.pending_from(StreamId::MIN).take(shown).filter_map(|id| Some((id, group.pending(id)?)))
-    {
+    for id in consumer.pending_from(StreamId::MIN).take(shown) {
+        let Some(pending) = group.pending(id) else { continue };
         reply.array(3);
         reply::id(reply, id);
         reply.int(pending.delivered);

@@ -114,9 +114,8 @@ fn list(reply: &mut quorate_resp::ReplyWriter<'_>, group: &Group, part: &Part<'_
     let found = own.take_while(|id| *id <= part.end).filter_map(|id| Some((id, group.pending(id)?)));
     let at = reply.deferred();
     let mut len = 0;
-    for (id, pending) in
-        found.filter(|(_, pending)| pending.idle(now).is_none_or(|idle| idle >= part.min_idle)).take(part.count)
-    {
+    let long_idle = found.filter(|(_, pending)| pending.idle(now).is_none_or(|idle| idle >= part.min_idle));
+    for (id, pending) in long_idle.take(part.count) {
         reply.array(4);
         reply::id(reply, id);
         reply.bulk(group.owner_name(pending));

@@ -405,7 +405,8 @@ fn set_slot_stats(config: &mut Config, arguments: &[&[u8]], _: How) -> Result<()
     let mut stats = SlotStats::default();
     for word in arguments.iter().flat_map(|argument| argument.split(|&byte| byte == b' ')) {
         let known = SlotStats::WORDS.iter().find(|(own, _)| own.as_bytes().eq_ignore_ascii_case(word));
-        stats.0 |= known.ok_or_else(refusal)?.1;
+        let (_, bits) = known.ok_or_else(refusal)?;
+        stats.0 |= bits;
     }
     config.cluster.slot_stats = stats;
     Ok(())

@@ -202,7 +202,7 @@ impl Dice {
             0 if users.len() > 1 => drop(users.pop_last()),
             1 => drop(users.insert(b"new".to_vec(), vec![b"on".to_vec()])),
             2 => {
-                for rules in users.values_mut().take(1) {
+                if let Some(rules) = users.values_mut().next() {
                     rules.push(b"+ping".to_vec());
                 }
             }

@@ -85,7 +85,10 @@ impl Manifest {
                 _ => {}
             }
         }
-        let (Some(name), Some(kind), 1..) = (name, kind, seq) else { return Err(INVALID) };
+        let (Some(name), Some(kind)) = (name, kind) else { return Err(INVALID) };
+        if seq < 1 {
+            return Err(INVALID);
+        }
         let part = Part { name, seq };
         match kind {
             b'b' if self.base.is_some() => return Err("Found duplicate base file information"),

@@ -151,9 +151,15 @@ fn read_nodes<R: BufRead>(source: &mut Source<R>, stream: &mut Stream) -> Result
     Ok(())
 }
 
-/// The pending entries of a group that no consumer has claimed yet: time of the last delivery, and number of
-/// deliveries.
-type Unclaimed = BTreeMap<StreamId, (i64, u64)>;
+/// The pending entries of a group that no consumer has claimed yet.
+type Unclaimed = BTreeMap<StreamId, Delivery>;
+
+struct Delivery {
+    /// Time of the last delivery, in milliseconds since 1970.
+    delivered: i64,
+    /// Number of deliveries.
+    deliveries: u64,
+}
 
 fn read_group<R: BufRead>(
     source: &mut Source<R>,
@@ -166,7 +172,8 @@ fn read_group<R: BufRead>(
     for _ in 0..source.length()? {
         let id = StreamId::from_bytes(source.array()?);
         let delivered = i64::from_le_bytes(source.array()?);
-        if unclaimed.insert(id, (delivered, source.length()?)).is_some() {
+        let deliveries = source.length()?;
+        if unclaimed.insert(id, Delivery { delivered, deliveries }).is_some() {
             return Err(source.malformed(Malformed("a group's pending entries to have different ids")));
         }
     }
@@ -178,7 +185,7 @@ fn read_group<R: BufRead>(
         source.expected = "a stream's released entries";
         for _ in 0..source.length()? {
             let id = StreamId::from_bytes(source.array()?);
-            let Some((_, deliveries)) = unclaimed.remove(&id) else {
+            let Some(Delivery { deliveries, .. }) = unclaimed.remove(&id) else {
                 return Err(source.malformed(Malformed("a released entry to be pending without a consumer")));
             };
             group.release(id, deliveries);
@@ -207,7 +214,7 @@ fn read_consumer<R: BufRead>(
     for _ in 0..source.length()? {
         let id = StreamId::from_bytes(source.array()?);
         // If an entry were pending for two consumers, acknowledging it for one would leave it with the other.
-        let Some((delivered, deliveries)) = unclaimed.remove(&id) else {
+        let Some(Delivery { delivered, deliveries }) = unclaimed.remove(&id) else {
             source.require(group.pending(id).is_none(), "a pending entry to have one consumer")?;
             return Err(source.malformed(Malformed("a consumer's pending entry to be one of its group's")));
         };
@@ -260,12 +267,14 @@ fn push_producers(out: &mut Vec<u8>, producers: Option<&Producers>) {
     push_length(out, window.seconds.into());
     push_length(out, window.ids.into());
     push_length(out, producers.map_or(0, |producers| producers.iter().len() as u64));
-    for (name, ids) in producers.into_iter().flat_map(Producers::iter) {
-        push_string(out, name, false);
-        push_length(out, ids.len() as u64);
-        for (id, entry) in ids {
-            push_string(out, id, false);
-            push_id(out, entry);
+    if let Some(producers) = producers {
+        for (name, ids) in producers.iter() {
+            push_string(out, name, false);
+            push_length(out, ids.len() as u64);
+            for (id, entry) in ids {
+                push_string(out, id, false);
+                push_id(out, entry);
+            }
         }
     }
     push_length(out, producers.map_or(0, |producers| producers.added));

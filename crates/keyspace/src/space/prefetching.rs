@@ -61,12 +61,14 @@ impl Held {
             // SAFETY: it is called only for slots that stay held until this closure ends.
             let table_of = |slot| unsafe { space.data(slot) }.table(db);
             let mut holds = [const { None }; PREFETCHED];
-            let mut tables = [(first, table_of(first)); PREFETCHED];
+            let first_table = table_of(first);
+            let mut tables = [(first, first_table); PREFETCHED];
+            let mut last = first;
             let mut count = 1;
-            let mut keys = tables[0].1.map_or(0, Table::len);
+            let mut keys = first_table.map_or(0, Table::len);
             while count < PREFETCHED
                 && keys < wanted.min(SCANNED)
-                && let Some(slot) = space.next_occupied(db, tables[count - 1].0.index() + 1)
+                && let Some(slot) = space.next_occupied(db, last.index() + 1)
             {
                 if !matches!(self, Held::All) {
                     let Some(hold) = Hold::try_on(space, slot) else { break };
@@ -77,15 +79,22 @@ impl Held {
                 if keys > wanted.min(SCANNED) {
                     break;
                 }
-                table.inspect(|table| table.prefetch_first_cells());
+                if let Some(table) = table {
+                    table.prefetch_first_cells();
+                }
                 tables[count] = (slot, table);
+                last = slot;
                 count += 1;
             }
             let tables = &tables[..count];
             for table in tables[1..].iter().filter_map(|(_, table)| *table) {
                 table.prefetch_first_items();
             }
-            tables.iter().all(|&(slot, table)| each(slot, table));
+            for &(slot, table) in tables {
+                if !each(slot, table) {
+                    break;
+                }
+            }
         });
     }
 }

@@ -11,12 +11,19 @@ use crate::slot::Slot;
 use crate::space::{Db, Keyspace};
 use crate::table::{Expiring, Lent};
 
+#[derive(Clone, Copy, PartialEq)]
+struct Expiries {
+    key: Option<UnixMs>,
+    /// The soonest expiry of a field.
+    field: Option<UnixMs>,
+}
+
 /// An entry that may be changed. Dropping it updates the counts of keys with an expiry.
 pub struct EntryMut<'v> {
     entry: Handle<'v, Entry>,
     expiring: &'v mut Expiring,
-    /// Expiry of the entry, and soonest expiry of its fields, before the change.
-    before: (Option<UnixMs>, Option<UnixMs>),
+    /// The expiries before the change.
+    before: Expiries,
     space: &'v Keyspace,
     counters: &'v Counters,
     slot: Slot,
@@ -26,7 +33,7 @@ pub struct EntryMut<'v> {
 impl<'v> EntryMut<'v> {
     pub(super) fn new(lent: Lent<'v>, space: &'v Keyspace, counters: &'v Counters, slot: Slot, db: Db) -> EntryMut<'v> {
         let (entry, expiring) = lent;
-        let before = (entry.expiry(), entry.field_expiry());
+        let before = Expiries { key: entry.expiry(), field: entry.field_expiry() };
         EntryMut { entry, expiring, before, space, counters, slot, db }
     }
 }
@@ -46,14 +53,14 @@ impl std::ops::DerefMut for EntryMut<'_> {
 
 impl Drop for EntryMut<'_> {
     fn drop(&mut self) {
-        let after = (self.entry.expiry(), self.entry.field_expiry());
+        let after = Expiries { key: self.entry.expiry(), field: self.entry.field_expiry() };
         if after == self.before {
             return;
         }
         let change =
             |after: Option<UnixMs>, before: Option<UnixMs>| i64::from(after.is_some()) - i64::from(before.is_some());
-        let volatile = change(after.0, self.before.0);
-        let fielded = change(after.1, self.before.1);
+        let volatile = change(after.key, self.before.key);
+        let fielded = change(after.field, self.before.field);
         if volatile != 0 {
             self.expiring.volatile.add(volatile);
             self.counters.expires[self.db.index()].add(volatile);
@@ -62,7 +69,7 @@ impl Drop for EntryMut<'_> {
             self.expiring.fielded.add(fielded);
             self.counters.fielded[self.db.index()].add(fielded);
         }
-        for at in [after.0, after.1].into_iter().flatten() {
+        for at in [after.key, after.field].into_iter().flatten() {
             note_expiry(self.space, self.slot, at);
         }
     }

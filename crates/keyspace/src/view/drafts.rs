@@ -17,7 +17,7 @@ use crate::entry::Record;
 use crate::slot::Slot;
 use crate::space::{Db, Exclusive, Keyspace, SlotData};
 use crate::table::Table;
-use crate::undo::Undo;
+use crate::undo::{Resize, Undo};
 
 /// The totals of all drafts.
 pub struct Drafts {
@@ -160,7 +160,7 @@ impl KeyView<'_> {
         for (db, key) in undo.watched.into_inner() {
             self.draft_mut(self.slot_of(&key)).undo.watched.get_mut().push((db, key));
         }
-        for (db, slot, keys) in undo.resized {
+        for Resize { db, slot, keys } in undo.resized {
             drafts.added[db.index()].fetch_add(keys, Ordering::Relaxed);
             let added = &mut self.draft_mut(slot).added;
             match added.iter_mut().find(|(at, _)| *at == db) {
@@ -191,7 +191,7 @@ impl KeyView<'_> {
         let is_awaited = |(db, key): &(Db, &[u8])| data.extras.as_ref().is_some_and(|extras| extras.awaits(*db, key));
         let awaited: Vec<(Db, Box<[u8]>)> = undo.keys().filter(is_awaited).map(|(db, key)| (db, key.into())).collect();
         data.trim_extras();
-        undo.resized.extend(added.iter().map(|(db, keys)| (*db, slot, *keys)));
+        undo.resized.extend(added.iter().map(|&(db, keys)| Resize { db, slot, keys }));
         self.resume_undo(undo);
         end(self);
         for (db, key) in &awaited {
@@ -200,7 +200,7 @@ impl KeyView<'_> {
 
         let drafts = self.space.drafts();
         for (db, keys) in &added {
-            let _ = drafts.added[db.index()].fetch_sub(*keys, Ordering::Relaxed);
+            drafts.added[db.index()].fetch_sub(*keys, Ordering::Relaxed);
         }
         drafts.bytes.fetch_sub(bytes, Ordering::Relaxed);
         drafts.slots.set(slot, false);

@@ -47,7 +47,7 @@ impl KeyView<'_> {
         if !hidden.is_empty() {
             self.remove_fields(db, key, |hash| {
                 for field in &hidden {
-                    let _ = hash.remove(field);
+                    hash.remove(field);
                 }
                 hidden
             });

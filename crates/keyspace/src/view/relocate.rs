@@ -16,14 +16,21 @@ const SMALL: usize = 4 << 10;
 /// Largest entry, in bytes, that is moved at once; larger collections are moved in parts.
 const WHOLE: usize = 64 << 10;
 
+/// An entry that is not small, and the progress within it.
+#[derive(Debug)]
+struct Postponed {
+    db: Db,
+    key: Box<[u8]>,
+    cursor: u64,
+}
+
 /// The progress of a relocation through all entries of a slot.
 #[derive(Debug)]
 pub struct Relocation {
     slot: Slot,
     db: usize,
     cursor: u64,
-    /// The entries that are not small, with the progress within each.
-    later: Vec<(Db, Box<[u8]>, u64)>,
+    later: Vec<Postponed>,
 }
 
 /// The result of one step of a relocation.
@@ -61,7 +68,7 @@ impl KeyView<'_> {
         self.require(relocation.slot);
         // SAFETY: the slot is held, and no other reference into it is alive.
         let data = unsafe { self.space.data_mut(relocation.slot) };
-        if let Some((db, key, cursor)) = relocation.later.pop() {
+        if let Some(Postponed { db, key, cursor }) = relocation.later.pop() {
             // It may have been removed or replaced since.
             if data.table(db).is_some()
                 && let Some((mut entry, _)) = data.table_mut(db).get_mut(hash_bytes(&key), &key)
@@ -69,7 +76,7 @@ impl KeyView<'_> {
                 beside(&entry);
                 match relocate_part(&mut entry, cursor, budget) {
                     Some(0) => moved.entries = 1,
-                    Some(next) => relocation.later.push((db, key, next)),
+                    Some(next) => relocation.later.push(Postponed { db, key, cursor: next }),
                     None => moved.left = 1,
                 }
             }
@@ -79,7 +86,7 @@ impl KeyView<'_> {
                 if data.table(db).is_some() {
                     relocation.cursor = data.table_mut(db).renew(relocation.cursor, budget, |entry| {
                         if entry.weight() > SMALL {
-                            relocation.later.push((db, entry.key().into(), 0));
+                            relocation.later.push(Postponed { db, key: entry.key().into(), cursor: 0 });
                             return None;
                         }
                         beside(entry);
@@ -139,7 +146,7 @@ mod tests {
             _ => {
                 let mut hash = Hash::new();
                 for name in names {
-                    let _ = hash.insert(name.as_bytes(), name.as_bytes(), &limits);
+                    hash.insert(name.as_bytes(), name.as_bytes(), &limits);
                 }
                 Value::Hash(Box::new(hash))
             }

@@ -4,7 +4,7 @@ use super::{EntryMut, KeyView};
 use crate::entry::Record;
 use crate::slot::Slot;
 use crate::space::Db;
-use crate::undo::{Inverse, Undo};
+use crate::undo::{Inverse, Resize, Undo};
 
 impl KeyView<'_> {
     /// Saves old values from here on. The caller ends with [`KeyView::take_back`] or [`KeyView::keep_changes`].
@@ -56,13 +56,13 @@ impl KeyView<'_> {
     #[cold]
     pub(super) fn note_resized(&mut self, db: Db, slot: Slot, keys: i64) {
         if let Some(undo) = self.undo_mut() {
-            undo.resized.push((db, slot, keys));
+            undo.resized.push(Resize { db, slot, keys });
         }
     }
 
     /// Marks the slots as empty that have lost their last key under this undo.
     fn vacate(&self, undo: &Undo) {
-        for (db, slot, _) in &undo.resized {
+        for Resize { db, slot, .. } in &undo.resized {
             if self.table(*slot, *db).is_none_or(|table| table.is_empty()) {
                 self.space.set_occupied(*db, *slot, false);
             }

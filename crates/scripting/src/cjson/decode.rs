@@ -77,18 +77,23 @@ impl Token {
     }
 }
 
-/// A token with the position of its beginning or, for an invalid token, of the error.
-type Placed = (Token, usize);
+/// A token with its position.
+#[derive(Clone, Copy)]
+struct Placed {
+    kind: Token,
+    /// The offset of its beginning or, for an invalid token, of the error.
+    at: usize,
+}
 
 impl Decoder<'_, '_> {
     /// Decodes the whole text and pushes its value.
     fn run(&mut self) -> Result<(), Complaint> {
         let mut token = self.token();
         loop {
-            match token.0 {
+            match token.kind {
                 Token::ObjectBegin => {
-                    let first = self.begin(token.1)?;
-                    if first.0 != Token::ObjectEnd {
+                    let first = self.begin(token.at)?;
+                    if first.kind != Token::ObjectEnd {
                         self.open.push(Container::Object);
                         self.key(first)?;
                         token = self.token();
@@ -96,8 +101,8 @@ impl Decoder<'_, '_> {
                     }
                 }
                 Token::ArrayBegin => {
-                    token = self.begin(token.1)?;
-                    if token.0 != Token::ArrayEnd {
+                    token = self.begin(token.at)?;
+                    if token.kind != Token::ArrayEnd {
                         self.open.push(Container::Array(0));
                         continue;
                     }
@@ -132,7 +137,7 @@ impl Decoder<'_, '_> {
             match self.open.last_mut() {
                 None => {
                     return match self.token() {
-                        (Token::End, _) => Ok(true),
+                        Placed { kind: Token::End, .. } => Ok(true),
                         other => Err(expected("the end", other)),
                     };
                 }
@@ -142,8 +147,8 @@ impl Decoder<'_, '_> {
                     let table = self.frame.top() - 1;
                     self.frame.raw_set_index(table, position);
                     match self.token() {
-                        (Token::ArrayEnd, _) => {}
-                        (Token::Comma, _) => return Ok(false),
+                        Placed { kind: Token::ArrayEnd, .. } => {}
+                        Placed { kind: Token::Comma, .. } => return Ok(false),
                         other => return Err(expected("comma or array end", other)),
                     }
                 }
@@ -151,8 +156,8 @@ impl Decoder<'_, '_> {
                     let table = self.frame.top() - 2;
                     self.frame.raw_set(table);
                     match self.token() {
-                        (Token::ObjectEnd, _) => {}
-                        (Token::Comma, _) => {
+                        Placed { kind: Token::ObjectEnd, .. } => {}
+                        Placed { kind: Token::Comma, .. } => {
                             let key = self.token();
                             self.key(key)?;
                             return Ok(false);
@@ -167,12 +172,12 @@ impl Decoder<'_, '_> {
 
     /// Pushes the key in `token`, and reads the colon after it.
     fn key(&mut self, token: Placed) -> Result<(), Complaint> {
-        if token.0 != Token::String {
+        if token.kind != Token::String {
             return Err(expected("object key string", token));
         }
         self.frame.push_bytes(&self.string);
         match self.token() {
-            (Token::Colon, _) => Ok(()),
+            Placed { kind: Token::Colon, .. } => Ok(()),
             other => Err(expected("colon", other)),
         }
     }
@@ -183,9 +188,9 @@ impl Decoder<'_, '_> {
             self.at += 1;
         }
         let begin = self.at;
-        let Some(&byte) = self.text.get(begin) else { return (Token::End, begin) };
+        let Some(&byte) = self.text.get(begin) else { return Placed { kind: Token::End, at: begin } };
         let rest = &self.text[begin..];
-        let (token, length) = match byte {
+        let (kind, length) = match byte {
             0 => (Token::End, 0),
             b'{' => (Token::ObjectBegin, 1),
             b'}' => (Token::ObjectEnd, 1),
@@ -205,7 +210,7 @@ impl Decoder<'_, '_> {
             _ => (INVALID_TOKEN, 0),
         };
         self.at += length;
-        (token, begin)
+        Placed { kind, at: begin }
     }
 
     /// Parses the number at the start of `rest`. It accepts the same numbers as C's `strtod`. If
@@ -233,13 +238,13 @@ impl Decoder<'_, '_> {
             match self.text.get(at) {
                 Some(b'"') => {
                     self.at = at + 1;
-                    return (Token::String, begin);
+                    return Placed { kind: Token::String, at: begin };
                 }
                 Some(b'\\') => match self.escape(at) {
                     Ok(length) => at += length,
-                    Err(why) => return (Token::Wrong(why), at),
+                    Err(why) => return Placed { kind: Token::Wrong(why), at },
                 },
-                _ => return (Token::Wrong("unexpected end of string"), at),
+                _ => return Placed { kind: Token::Wrong("unexpected end of string"), at },
             }
         }
     }
@@ -268,8 +273,8 @@ impl Decoder<'_, '_> {
 
 const INVALID_TOKEN: Token = Token::Wrong("invalid token");
 
-fn expected(what: &str, (token, at): Placed) -> Complaint {
-    format!("Expected {what} but found {} at character {}", token.name(), at + 1)
+fn expected(what: &str, token: Placed) -> Complaint {
+    format!("Expected {what} but found {} at character {}", token.kind.name(), token.at + 1)
 }
 
 /// The character of `\uXXXX` or of a surrogate pair, and the length of the sequence in bytes.

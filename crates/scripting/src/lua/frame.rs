@@ -437,9 +437,9 @@ impl<'f> Frame<'f> {
     /// Adds those of Luau's libraries to the globals that the sandbox uses.
     pub(crate) fn open_libraries(&mut self) {
         self.room();
-        for open in
-            [ffi::luaopen_base, ffi::luaopen_coroutine, ffi::luaopen_table, ffi::luaopen_string, ffi::luaopen_math]
-        {
+        let openers =
+            [ffi::luaopen_base, ffi::luaopen_coroutine, ffi::luaopen_table, ffi::luaopen_string, ffi::luaopen_math];
+        for open in openers {
             // SAFETY: there is room. These functions are meant to be called like this, and take no argument.
             unsafe {
                 ffi::lua_pushcclosurek(self.state, open, std::ptr::null(), 0, None);

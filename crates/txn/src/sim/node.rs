@@ -129,7 +129,7 @@ impl Node {
     pub(super) fn drop_drafts(&mut self) {
         for draft in self.drafts.values_mut() {
             for slot in &std::mem::take(&mut draft.applied) {
-                let _ = self.values[usize::from(slot.0)].pop();
+                self.values[usize::from(slot.0)].pop();
             }
         }
     }
@@ -204,7 +204,7 @@ impl Host for Node {
     fn forget(&mut self, id: TxnId, _: bool) {
         let applied = self.drafts.remove(&id).into_iter().flat_map(|draft| draft.applied);
         for slot in applied {
-            let _ = self.values[usize::from(slot.0)].pop();
+            self.values[usize::from(slot.0)].pop();
         }
     }
 

@@ -7,7 +7,8 @@ use crate::listpack::{Item, Listpack};
 impl List {
     /// The nodes, for code that serialises the list.
     pub fn nodes(&self) -> impl Iterator<Item = NodeRef<'_>> {
-        self.chunks_from(0).0.filter(|chunk| !chunk.is_empty()).map(|chunk| match chunk {
+        let (chunks, _) = self.chunks_from(0);
+        chunks.filter(|chunk| !chunk.is_empty()).map(|chunk| match chunk {
             Chunk::Packed { pack, .. } => NodeRef::Packed(pack),
             Chunk::Plain(element) => NodeRef::Plain(element),
         })

@@ -190,7 +190,7 @@ pub(super) fn append(pack: &mut Listpack, head: &Head, base: StreamId, id: Strea
     let mut names = head.names;
     let same = head.fields == pairs.len() / 2 && pairs.chunks_exact(2).all(|pair| take(pack, &mut names).is(pair[0]));
     let id = [id.ms.wrapping_sub(base.ms) as i64, id.seq.wrapping_sub(base.seq) as i64];
-    if let (true, &[_, value]) = (same, pairs) {
+    if same && let &[_, value] = pairs {
         // Most entries have one field. Code for a known length writes the same elements as below in a quarter fewer
         // steps.
         let [ms, seq] = id.map(Item::Int);

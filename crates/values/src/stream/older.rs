@@ -75,13 +75,16 @@ impl Older {
 
     /// Adds a node, or replaces the one with its id.
     pub(super) fn insert(&mut self, node: Node) {
-        let id = node.0;
+        let (id, _) = node;
         let behind = self.blocks.partition_point(|block| block.from <= id);
         let is_passed = |block: &&mut Block| block.nodes.len() >= BLOCK && block.nodes[block.nodes.len() - 1].0 < id;
         match behind.checked_sub(1).map(|index| &mut self.blocks[index]).filter(|block| !is_passed(block)) {
             None => self.blocks.insert(behind, Block { from: id, nodes: VecDeque::from([node]) }),
             Some(Block { nodes, .. }) => match nodes.binary_search_by_key(&id, |(base, _)| *base) {
-                Ok(index) => return nodes[index] = node,
+                Ok(index) => {
+                    nodes[index] = node;
+                    return;
+                }
                 Err(index) => nodes.insert(index, node),
             },
         }
@@ -91,7 +94,8 @@ impl Older {
     pub(super) fn remove(&mut self, base: StreamId) -> Option<Node> {
         let (block, index) = self.find(base)?;
         let nodes = &mut self.blocks[block].nodes;
-        if nodes[index].0 != base {
+        let (found, _) = nodes[index];
+        if found != base {
             return None;
         }
         let node = nodes.remove(index);

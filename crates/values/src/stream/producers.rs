@@ -32,6 +32,9 @@ impl Default for Window {
     }
 }
 
+/// An id that a producer has given, and the entry that was added for it.
+type KnownId<'a> = (&'a [u8], StreamId);
+
 #[derive(Debug, Clone, Default)]
 struct Producer {
     entries: HashMap<Arc<[u8]>, StreamId>,
@@ -129,7 +132,7 @@ impl Producers {
     }
 
     /// The producers by name, each with its ids and their entries, the oldest first. Some may have expired.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], impl ExactSizeIterator<Item = (&[u8], StreamId)>)> {
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], impl ExactSizeIterator<Item = KnownId<'_>>)> {
         self.by_name.iter().map(|(name, known)| (&**name, known.order.iter().map(|id| (&**id, known.entries[id]))))
     }
 
