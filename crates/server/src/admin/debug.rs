@@ -35,6 +35,7 @@ pub(super) static COMMANDS: &[Declaration] =
         .reaches(|args| !args.is(1, "SLEEP-THREAD"))
         .special(Special::Debug)];
 
+/// A name, an arity and a handler.
 type Sub = (&'static str, Arity, fn(&mut Cx<'_, '_>, Args<'_>) -> Outcome);
 
 /// The subcommands. The arity includes DEBUG and the subcommand.

@@ -76,25 +76,30 @@ impl<'a> Subject<'a> {
     }
 }
 
-/// A section: its name in lower case, whether it is shown by default, and the function that writes it.
-type Section = (&'static str, bool, fn(&mut Lines, &Subject<'_>));
+struct Section {
+    /// In lower case.
+    name: &'static str,
+    /// Whether INFO without arguments shows it.
+    by_default: bool,
+    write: fn(&mut Lines, &Subject<'_>),
+}
 
 static SECTIONS: [Section; 15] = [
-    ("server", true, server::server),
-    ("clients", true, server::clients),
-    ("memory", true, memory::memory),
-    ("persistence", true, persistence::persistence),
-    ("stats", true, stats::stats),
-    ("replication", true, replication::section),
-    ("cpu", true, |lines, _| cpu(lines, *CHILDREN)),
-    ("modules", true, |lines, _| lines.section("Modules")),
-    ("commandstats", false, commands::commandstats),
-    ("errorstats", true, commands::errorstats),
-    ("latencystats", false, commands::latencystats),
-    ("cluster", true, cluster),
-    ("gateway", true, gateway::gateway),
-    ("spanning", false, transactions::hot_keys),
-    ("keyspace", true, keyspace),
+    Section { name: "server", by_default: true, write: server::server },
+    Section { name: "clients", by_default: true, write: server::clients },
+    Section { name: "memory", by_default: true, write: memory::memory },
+    Section { name: "persistence", by_default: true, write: persistence::persistence },
+    Section { name: "stats", by_default: true, write: stats::stats },
+    Section { name: "replication", by_default: true, write: replication::section },
+    Section { name: "cpu", by_default: true, write: |lines, _| cpu(lines, *CHILDREN) },
+    Section { name: "modules", by_default: true, write: |lines, _| lines.section("Modules") },
+    Section { name: "commandstats", by_default: false, write: commands::commandstats },
+    Section { name: "errorstats", by_default: true, write: commands::errorstats },
+    Section { name: "latencystats", by_default: false, write: commands::latencystats },
+    Section { name: "cluster", by_default: true, write: cluster },
+    Section { name: "gateway", by_default: true, write: gateway::gateway },
+    Section { name: "spanning", by_default: false, write: transactions::hot_keys },
+    Section { name: "keyspace", by_default: true, write: keyspace },
 ];
 
 /// All sections, for a thread that serves no clients.
@@ -111,7 +116,9 @@ fn info(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         let subject = Subject::of(cx.server());
         cx.local.stats.note_recent_cpu_time(subject.now);
         write(lines, &subject, args.from(1));
-        if let (Some(_), Peer::Inet { local, .. }) = (&cx.session.plain, &cx.session.peer) {
+        if cx.session.plain.is_some()
+            && let Peer::Inet { local, .. } = &cx.session.peer
+        {
             let text = quorate_route::info::as_standalone(&lines.to_text(), local.port());
             cx.reply().verbatim(b"txt", text.as_bytes());
         } else {
@@ -129,7 +136,7 @@ pub fn text(server: &Arc<Server>, asked: &[&[u8]]) -> Lines {
 }
 
 fn write(lines: &mut Lines, subject: &Subject<'_>, asked: &[&[u8]]) {
-    for &(name, by_default, write) in &SECTIONS {
+    for &Section { name, by_default, write } in &SECTIONS {
         if is_asked_for(name, by_default, asked) {
             write(lines, subject);
         }

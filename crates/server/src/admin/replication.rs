@@ -246,7 +246,9 @@ fn synchronise(cx: &mut Cx<'_, '_>, asks: Asks) -> Outcome {
     // Earlier replies that are not sent yet must precede the output of the link.
     let pending = cx.out.split_off(std::mem::take(&mut cx.session.sent));
     cx.out.clear();
-    if let (Some(stream), true) = (cx.session.socket.tcp(), cx.data.config.load().replication.disable_tcp_nodelay) {
+    if let Some(stream) = cx.session.socket.tcp()
+        && cx.data.config.load().replication.disable_tcp_nodelay
+    {
         // An error doesn't matter: this only affects the number of packets.
         let _ = stream.set_nodelay(false);
     }

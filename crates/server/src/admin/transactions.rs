@@ -7,11 +7,11 @@ use quorate_acl::Context;
 use quorate_commands::Arity::{AtLeast, Exactly};
 use quorate_commands::Group::Transactions;
 use quorate_commands::{Access as KeyAccess, Args, CommandError, Flags, Keys, Origin, Outcome, Special};
-use quorate_keyspace::SlotSet;
+use quorate_keyspace::{KeyView, SlotSet};
 use smallvec::SmallVec;
 
 use crate::admin::declaration::{ANY_STATE, Declaration, command};
-use crate::data::clients::client::{Client, Session, WatchedKey};
+use crate::data::clients::client::{Client, Session, Watch, WatchedKey};
 use crate::data::clients::transaction::{Queued, Transaction};
 use crate::data::push::monitors;
 use crate::data::push::tracking;
@@ -181,23 +181,19 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
     let gives_up = || matches!(cx.origin, Origin::Client | Origin::Replication) && data.scripts.is_busy();
     let Some(mut view) = cx.access.view_unless(slots, cx.scope, gives_up) else {
         session.watch = watch;
-        return give_way(data, local, cx.origin, cx.out);
+        give_way(data, local, cx.origin, cx.out);
+        return;
     };
     if intents::postpones(data, &local.published, cx.client, session, || view.held_slots()) {
         session.watch = watch;
         local.after = After::Again;
         return;
     }
-    if let Some(watch) = &watch {
-        let changed = has_changed(watch, &view);
-        for WatchedKey { db, key, .. } in &watch.keys {
-            view.unwatch(*db, key, &watch.flag);
-        }
-        if changed {
-            drop(view);
-            cx.reply().null_array();
-            return;
-        }
+    let is_aborted = end_watch(watch.as_ref(), &mut view);
+    if is_aborted {
+        drop(view);
+        cx.reply().null_array();
+        return;
     }
     local.total.clear();
     local.mute_without_log(data);
@@ -247,6 +243,16 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
     }
 }
 
+/// Stops watching the keys. Returns whether one of them has changed.
+fn end_watch(watch: Option<&Watch>, view: &mut KeyView<'_>) -> bool {
+    let Some(watch) = watch else { return false };
+    let changed = has_changed(watch, view);
+    for WatchedKey { db, key, .. } in &watch.keys {
+        view.unwatch(*db, key, &watch.flag);
+    }
+    changed
+}
+
 /// Ends an EXEC whose slots a busy script holds.
 fn give_way(data: &Data, local: &mut Local, origin: Origin, out: &mut Vec<u8>) {
     if origin == Origin::Replication {
@@ -269,7 +275,7 @@ fn denied(data: &Data, client: &Client, session: &Session, command: &Command, ar
 }
 
 /// Whether a watched key has changed, or expired since it was watched.
-fn has_changed(watch: &crate::data::clients::client::Watch, view: &quorate_keyspace::KeyView<'_>) -> bool {
+fn has_changed(watch: &Watch, view: &KeyView<'_>) -> bool {
     watch.flag.load(std::sync::atomic::Ordering::Acquire)
         || watch.keys.iter().any(|WatchedKey { db, key, was_expired }| {
             !was_expired && view.peek_raw(*db, key).is_some() && view.peek(*db, key).is_none()

@@ -155,8 +155,15 @@ struct Loader<'a, 'b> {
     /// The replication ID, until its offset is read.
     history: Option<ReplId>,
     db: Db,
-    batch: Vec<(Db, Slot, Entry)>,
+    batch: Vec<Batched>,
     yielder: Yielder,
+}
+
+/// An entry that was read and is not inserted yet.
+struct Batched {
+    db: Db,
+    slot: Slot,
+    entry: Entry,
 }
 
 impl<'a, 'b> Loader<'a, 'b> {
@@ -211,7 +218,8 @@ impl<'a, 'b> Loader<'a, 'b> {
                     }
                 }
                 Item::Entry(entry) => {
-                    self.batch.push((self.db, Slot::of(entry.key), make(entry, self.scope.now)));
+                    let slot = Slot::of(entry.key);
+                    self.batch.push(Batched { db: self.db, slot, entry: make(entry, self.scope.now) });
                     if self.batch.len() == BATCH || !self.pause.is_zero() {
                         self.put(at)?;
                     }
@@ -263,10 +271,14 @@ impl<'a, 'b> Loader<'a, 'b> {
                 }
             }
             _ if key == super::replication::LINEAGE.as_bytes() => loaded.lineage = Lineage::parse(value),
-            b"quorate-txn" => loaded.records.extend(quorate_txn::Record::parse(value)),
+            b"quorate-txn" => {
+                if let Some(record) = quorate_txn::Record::parse(value) {
+                    loaded.records.push(record);
+                }
+            }
             _ if key == quorate_journal::Record::FIELD.as_bytes() => {
-                if let Some(record) = &quorate_journal::Record::parse(value) {
-                    let _ = loaded.journal.follow(record);
+                if let Some(record) = quorate_journal::Record::parse(value) {
+                    loaded.journal.follow(&record);
                 }
             }
             b"repl-stream-db" => loaded.stream_db = number().and_then(|n| u16::try_from(n).ok()).unwrap_or(0),
@@ -297,13 +309,14 @@ impl<'a, 'b> Loader<'a, 'b> {
             Place::Member(member) => {
                 member.enter();
                 let mut batch = self.batch.drain(..);
-                while let Some(&(db, slot, _)) = batch.as_slice().first() {
+                while let Some(&Batched { db, slot, .. }) = batch.as_slice().first() {
                     member.pause();
                     let mut view = member.view(SlotSet::One(slot), &self.scope);
                     // In snapshots that Quorate has written, the entries of a slot are together.
-                    let together = batch.as_slice().iter().take_while(|next| (next.0, next.1) == (db, slot)).count();
+                    let together =
+                        batch.as_slice().iter().take_while(|next| next.db == db && next.slot == slot).count();
                     view.expect(db, slot, together);
-                    for (db, _, entry) in batch.by_ref().take(together) {
+                    for Batched { db, entry, .. } in batch.by_ref().take(together) {
                         insert(&mut view, db, entry, self.conflict, &mut twice);
                     }
                 }
@@ -313,7 +326,7 @@ impl<'a, 'b> Loader<'a, 'b> {
             }
             Place::Exclusive(exclusive) => {
                 let mut view = exclusive.view(&self.scope);
-                for (db, _, entry) in self.batch.drain(..) {
+                for Batched { db, entry, .. } in self.batch.drain(..) {
                     insert(&mut view, db, entry, self.conflict, &mut twice);
                 }
             }

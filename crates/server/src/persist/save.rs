@@ -116,8 +116,10 @@ struct Collected {
     taken_bytes: usize,
     /// Our share of [`Pipe::gauge`], bytes.
     reported: usize,
-    /// The piece to which writers add small values, and the database of its last entry.
-    open: (Vec<u8>, Option<Db>),
+    /// The piece to which writers add small values.
+    open: Vec<u8>,
+    /// The database of the last entry in `open`.
+    selected: Option<Db>,
     /// Buffers for the next open pieces. Every page of them has been used before.
     ready: Vec<Vec<u8>>,
     /// Whether the walk has ended, so that nothing more comes.
@@ -169,7 +171,7 @@ impl Pipe {
 
     /// Updates the gauge after the buffer has grown or shrunk.
     fn report(&self, collected: &mut Collected) {
-        let buffers = collected.open.0.capacity() + collected.ready.len() * ROOM;
+        let buffers = collected.open.capacity() + collected.ready.len() * ROOM;
         let bytes = collected.full_bytes + collected.taken_bytes + buffers;
         // The sum wraps around if the buffer has shrunk.
         self.gauge.fetch_add(bytes.wrapping_sub(collected.reported), Ordering::Relaxed);
@@ -243,7 +245,7 @@ impl Pipe {
         if collected.closed {
             return Err(collected.why_closed());
         }
-        if collected.full.is_empty() && !collected.open.0.is_empty() {
+        if collected.full.is_empty() && !collected.open.is_empty() {
             collected.push_open();
         }
         collected.awaited = false;
@@ -286,7 +288,7 @@ impl Pipe {
 impl Collected {
     /// Bytes that count for the bounds. A compressed value may fill little of its piece.
     fn len(&self) -> usize {
-        self.full_bytes + self.open.0.len()
+        self.full_bytes + self.open.len()
     }
 
     fn push(&mut self, piece: Vec<u8>) {
@@ -297,7 +299,8 @@ impl Collected {
     /// Completes the piece to which writers add.
     fn push_open(&mut self) {
         let next = self.ready.pop().unwrap_or_default();
-        let (piece, _) = std::mem::replace(&mut self.open, (next, None));
+        let piece = std::mem::replace(&mut self.open, next);
+        self.selected = None;
         self.push(piece);
     }
 
@@ -428,7 +431,7 @@ impl Sink for Collector {
         let mut added = large.len();
         let was_empty = collected.full.is_empty();
         if large.is_empty() {
-            let Collected { open: (bytes, selected), ready, .. } = &mut *collected;
+            let Collected { open: bytes, selected, ready, .. } = &mut *collected;
             let before = bytes.len();
             self.form.append(bytes, selected, db, entry);
             added = bytes.len() - before;

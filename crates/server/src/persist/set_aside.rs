@@ -43,21 +43,28 @@ pub struct Counts {
     pub bytes: u64,
 }
 
+#[derive(Clone, Copy, Default)]
+struct LastCount {
+    counts: Counts,
+    /// `None` before the first count.
+    at: Option<Instant>,
+}
+
 #[derive(Default)]
 pub struct SetAside {
-    counts: Mutex<(Counts, Option<Instant>)>,
+    last_count: Mutex<LastCount>,
     /// The thread of a broken link finishes its file, and the next one waits for that.
     saving: Mutex<()>,
 }
 
 impl SetAside {
     pub fn counts(&self) -> Counts {
-        self.counts.lock().0
+        self.last_count.lock().counts
     }
 
     /// Counts the files, if there were any and the last count is old.
     pub fn refresh(&self) {
-        let (counts, at) = *self.counts.lock();
+        let LastCount { counts, at } = *self.last_count.lock();
         if at.is_none_or(|at| counts != Counts::default() && at.elapsed() >= RECOUNT)
             && let Some(_saving) = self.saving.try_lock()
         {
@@ -69,7 +76,7 @@ impl SetAside {
         let files = list(Path::new(FOLDER)).unwrap_or_default();
         let tails = files.iter().filter(|file| file.kind == Kind::Tail).count();
         let counts = Counts { tails, snapshots: files.len() - tails, bytes: files.iter().map(|file| file.bytes).sum() };
-        *self.counts.lock() = (counts, Some(Instant::now()));
+        *self.last_count.lock() = LastCount { counts, at: Some(Instant::now()) };
     }
 
     /// Saves the log after `tail`, or else all keys. The file is on disk when this returns. `on_progress` is called often.
@@ -130,7 +137,7 @@ fn write_tail(stretch: &Stretch, db: Db, output: &mut impl Write) -> io::Result<
     let mut select = Vec::new();
     quorate_resp::encode_request(&mut select, &["SELECT", &db.0.to_string()]);
     output.write_all(&select)?;
-    let mut input = BufReader::new(Pieces(&[], stretch.slices()));
+    let mut input = BufReader::new(Pieces { unread: &[], later: stretch.slices() });
     let mut count = 0;
     // A stream may have blank lines between its requests.
     while let Some(&first) = input.fill_buf()?.first() {
@@ -146,15 +153,19 @@ fn write_tail(stretch: &Stretch, db: Db, output: &mut impl Write) -> io::Result<
     Ok(count)
 }
 
-/// Reads slices one after the other: the rest of the present one, and the later ones.
-struct Pieces<'a, I>(&'a [u8], I);
+/// Reads slices one after the other.
+struct Pieces<'a, I> {
+    /// The rest of the present slice.
+    unread: &'a [u8],
+    later: I,
+}
 
 impl<'a, I: Iterator<Item = &'a [u8]>> Read for Pieces<'a, I> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.0.is_empty() {
-            self.0 = self.1.find(|slice| !slice.is_empty()).unwrap_or_default();
+        if self.unread.is_empty() {
+            self.unread = self.later.find(|slice| !slice.is_empty()).unwrap_or_default();
         }
-        self.0.read(buffer)
+        self.unread.read(buffer)
     }
 }
 

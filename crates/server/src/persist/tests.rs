@@ -200,9 +200,8 @@ fn a_large_value_is_written_in_small_pieces() {
 #[test]
 fn replicas_get_the_format_that_they_can_read() {
     let (server, mut member) = filled(50);
-    for (version, magic) in
-        [(Version::Eleven, "REDIS0011"), (Version::Twelve, "REDIS0012"), (Version::Eighty, "VALKEY080")]
-    {
+    let magics = [(Version::Eleven, "REDIS0011"), (Version::Twelve, "REDIS0012"), (Version::Eighty, "VALKEY080")];
+    for (version, magic) in magics {
         let snapshot = member.exclusively(|exclusive| Snapshot::begin_for_replicas(&server, exclusive, version));
         let bytes = taken(snapshot, &server, &mut member);
         assert!(bytes.starts_with(magic.as_bytes()), "{}", bytes[..9].escape_ascii());

@@ -139,8 +139,8 @@ impl<'a> Property<'a> {
             b"NAME" => Property::Name(value),
             b"LIB-NAME" => Property::LibraryName(value),
             b"LIB-VER" => Property::LibraryVersion(value),
-            b"FLAGS" => Property::Flags(letters(value, FLAGS, ("flags", "NOT-FLAGS"), is_negated)?),
-            b"CAPA" => Property::Capabilities(letters(value, CAPABILITIES, ("capa", "NOT-CAPA"), is_negated)?),
+            b"FLAGS" => Property::Flags(letters(value, FLAGS, "flags", "NOT-FLAGS", is_negated)?),
+            b"CAPA" => Property::Capabilities(letters(value, CAPABILITIES, "capa", "NOT-CAPA", is_negated)?),
             b"DB" => Property::Database(database(data, value, if is_negated { "NOT-DB" } else { "DB" })?),
             b"MAXAGE" if !is_negated => Property::Age(seconds(value, "maxage")?),
             b"IDLE" if !is_negated => Property::Idle(seconds(value, "idle")?),
@@ -219,12 +219,18 @@ fn database(data: &Data, value: &[u8], name: &str) -> Result<Db, CommandError> {
     number.map(Db).ok_or_else(|| error(format_args!("{name} number should be between 0 and {}", count - 1)))
 }
 
-/// Checks that `value` consists of `known` letters. `names` are those of the filter in the error, without and with NOT.
-fn letters<'a>(value: &'a [u8], known: &[u8], names: (&str, &str), is_negated: bool) -> Result<&'a [u8], CommandError> {
+/// Checks that `value` consists of `known` letters. The error calls them `noun`, and names the filter only if it is negated.
+fn letters<'a>(
+    value: &'a [u8],
+    known: &[u8],
+    noun: &str,
+    negated_name: &str,
+    is_negated: bool,
+) -> Result<&'a [u8], CommandError> {
     if value.iter().all(|letter| known.contains(letter)) {
         return Ok(value);
     }
-    let filter = if is_negated { names.1 } else { "provided" };
-    let start = format!("ERR Unknown {} found in the {filter} filter: ", names.0);
+    let filter = if is_negated { negated_name } else { "provided" };
+    let start = format!("ERR Unknown {noun} found in the {filter} filter: ");
     Err(CommandError::Bytes([start.as_bytes(), value].concat()))
 }

@@ -52,7 +52,7 @@ fn ranges(args: Args<'_>, mut at: usize) -> Result<(Slots, usize), CommandError>
         }
         known.push((first, last));
         for slot in first..=last {
-            let _ = slots.insert(slot);
+            slots.insert(slot);
         }
         at += 2;
     }

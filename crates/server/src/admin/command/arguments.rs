@@ -153,10 +153,10 @@ impl Argument {
         let shown = self.parts.is_empty().then(|| self.shown.unwrap_or(self.name));
         let others = [shown.is_some(), self.key.is_some(), !self.flags.is_empty(), !self.parts.is_empty()];
         reply.map(2 + known().count() + others.into_iter().filter(|other| *other).count());
-        for (name, word) in
-            [("name", self.name), ("type", self.kind)].into_iter().chain(shown.map(|text| ("display_text", text)))
-        {
-            reply.field(name).bulk(word.as_bytes());
+        reply.field("name").bulk(self.name.as_bytes());
+        reply.field("type").bulk(self.kind.as_bytes());
+        if let Some(text) = shown {
+            reply.field("display_text").bulk(text.as_bytes());
         }
         if let Some(key) = self.key {
             reply.field("key_spec_index").int(key);

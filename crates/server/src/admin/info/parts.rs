@@ -79,8 +79,9 @@ impl Part for Own {
 impl<A: Part, B: Part> Part for (A, B) {
     #[inline]
     fn append_to(&self, text: &mut Vec<u8>) {
-        self.0.append_to(text);
-        self.1.append_to(text);
+        let (first, second) = self;
+        first.append_to(text);
+        second.append_to(text);
     }
 }
 
@@ -114,19 +115,21 @@ pub(crate) struct Decimal(pub f64, pub &'static str);
 
 impl Part for Decimal {
     fn append_to(&self, text: &mut Vec<u8>) {
-        let hundredths = (self.0.abs() * 100.0).round_ties_even() as u64;
-        if self.0 < 0.0 {
+        let Decimal(number, unit) = *self;
+        let hundredths = (number.abs() * 100.0).round_ties_even() as u64;
+        if number < 0.0 {
             text.push(b'-');
         }
         (hundredths / 100).append_to(text);
         text.extend_from_slice(&[b'.', b'0' + (hundredths / 10 % 10) as u8, b'0' + (hundredths % 10) as u8]);
-        text.extend(self.1.bytes());
+        text.extend(unit.bytes());
     }
 
     /// A field never changes its unit.
     #[inline]
     fn key(&self) -> Key<'_> {
-        Key::Number(self.0.to_bits())
+        let Decimal(number, _) = self;
+        Key::Number(number.to_bits())
     }
 }
 

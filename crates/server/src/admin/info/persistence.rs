@@ -67,18 +67,21 @@ pub(super) fn persistence(lines: &mut Lines, Subject { server, .. }: &Subject<'_
         lines.field("aof_delayed_fsync", aof.delayed);
     }
     if loading != Loading::No {
-        let LoadProgress { since, total, loaded } = &server.persistence.loading;
-        let since = since.load(Relaxed);
-        let total = total.load(Relaxed);
-        let loaded = loaded.load(Relaxed);
-        let elapsed = (unix_now().seconds() - since).max(0) as u64;
-        let left = (elapsed * total.saturating_sub(loaded)).checked_div(loaded).unwrap_or(1);
-        lines.field("loading_start_time", since);
-        lines.field("loading_total_bytes", total);
-        lines.field("loading_rdb_used_mem", 0);
-        lines.field("loading_loaded_bytes", loaded);
-        let percent = if total == 0 { 0.0 } else { loaded as f64 * 100.0 / total as f64 };
-        lines.field("loading_loaded_perc", Decimal(percent, ""));
-        lines.field("loading_eta_seconds", left);
+        load_progress(lines, &server.persistence.loading);
     }
+}
+
+fn load_progress(lines: &mut Lines, LoadProgress { since, total, loaded }: &LoadProgress) {
+    let since = since.load(Relaxed);
+    let total = total.load(Relaxed);
+    let loaded = loaded.load(Relaxed);
+    let elapsed = (unix_now().seconds() - since).max(0) as u64;
+    let left = (elapsed * total.saturating_sub(loaded)).checked_div(loaded).unwrap_or(1);
+    lines.field("loading_start_time", since);
+    lines.field("loading_total_bytes", total);
+    lines.field("loading_rdb_used_mem", 0);
+    lines.field("loading_loaded_bytes", loaded);
+    let percent = if total == 0 { 0.0 } else { loaded as f64 * 100.0 / total as f64 };
+    lines.field("loading_loaded_perc", Decimal(percent, ""));
+    lines.field("loading_eta_seconds", left);
 }

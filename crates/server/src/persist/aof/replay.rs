@@ -199,25 +199,38 @@ impl<'a, 'b> Player<'a, 'b> {
         // Earlier requests would leave the backlog again.
         let kept_from = (at + input.limit()).saturating_sub(self.backlog as u64);
         let mut reader = Reader::new(BufReader::with_capacity(1 << 16, input), at);
+        self.keep(self.loaded.replication, &[], 0);
+        self.enter();
+        let result = self.play_items(&mut reader, kept_from, is_base);
+        self.leave();
+        result
+    }
+
+    /// Plays the rest of a file. Requests that end after byte `kept_from` also fill the backlog.
+    fn play_items(
+        &mut self,
+        reader: &mut Reader<BufReader<impl Read>>,
+        kept_from: u64,
+        is_base: bool,
+    ) -> Result<(), Trouble> {
+        let at = reader.position();
         // End of the last complete request or transaction.
         let mut valid = at;
         let mut position = self.loaded.replication;
         let mut written = self.written;
-        self.keep(position, &[], 0);
         let mut count = 0u64;
         // The requests since then.
         let mut fresh: Vec<u8> = Vec::new();
         let mut next_settling = at;
-        self.enter();
-        let result = loop {
+        loop {
             if count.is_multiple_of(TOGETHER as u64) {
                 self.prefetch(reader.input().buffer());
             }
             let item = match reader.next() {
                 Ok(Some(item)) => item,
-                Ok(None) if self.is_in_transaction() => break Err(Trouble::Truncated { valid, in_transaction: true }),
-                Ok(None) => break Ok(()),
-                Err(error) => break Err(Trouble::of(error, valid, self.is_in_transaction())),
+                Ok(None) if self.is_in_transaction() => return Err(Trouble::Truncated { valid, in_transaction: true }),
+                Ok(None) => return Ok(()),
+                Err(error) => return Err(Trouble::of(error, valid, self.is_in_transaction())),
             };
             match item {
                 Item::Annotation(Annotation::Position(id, offset)) => {
@@ -239,9 +252,7 @@ impl<'a, 'b> Player<'a, 'b> {
                         self.count(request, &mut position, &mut written);
                         fresh.extend_from_slice(request.bytes());
                     }
-                    if let Err(trouble) = self.run(request) {
-                        break Err(trouble);
-                    }
+                    self.run(request)?;
                 }
             }
             if !self.is_in_transaction() {
@@ -257,14 +268,10 @@ impl<'a, 'b> Player<'a, 'b> {
                 next_settling = reader.position().saturating_add(self.settle_memory());
             }
             count += 1;
-            if (count.is_multiple_of(BITE) || !self.pause.is_zero())
-                && let Err(trouble) = self.look_around(reader.position())
-            {
-                break Err(trouble);
+            if count.is_multiple_of(BITE) || !self.pause.is_zero() {
+                self.look_around(reader.position())?;
             }
-        };
-        self.leave();
-        result
+        }
     }
 
     /// An earlier release states no lineage with a position. Then the last one no longer fits, and is discarded after the replay.

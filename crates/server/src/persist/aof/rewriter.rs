@@ -39,14 +39,20 @@ const DELAYS: (u32, u32) = (1, 60);
 pub struct Current {
     pub(super) since: Instant,
     cancelled: AtomicBool,
-    under_way: Mutex<Option<(Arc<Walk>, Arc<Progress>)>>,
+    under_way: Mutex<Option<UnderWay>>,
+}
+
+/// The snapshot that a rewrite is taking.
+struct UnderWay {
+    walk: Arc<Walk>,
+    progress: Arc<Progress>,
 }
 
 impl Current {
     /// Cancels the rewrite.
     pub fn cancel(&self) {
         self.cancelled.store(true, Ordering::Release);
-        if let Some((walk, _)) = &*self.under_way.lock() {
+        if let Some(UnderWay { walk, .. }) = &*self.under_way.lock() {
             walk.cancel();
         }
     }
@@ -99,7 +105,7 @@ impl Aof {
     pub fn progress(&self) -> Option<Arc<Progress>> {
         let state = self.state.lock();
         let under_way = state.current.as_ref()?.under_way.lock();
-        under_way.as_ref().map(|(_, progress)| Arc::clone(progress))
+        under_way.as_ref().map(|under_way| Arc::clone(&under_way.progress))
     }
 
     /// Whether a rewrite is under way.
@@ -213,7 +219,7 @@ impl Rewriter {
         let result = self.attempt(current);
         let mut state = aof.state.lock();
         state.current = None;
-        if let Some((_, progress)) = &*current.under_way.lock() {
+        if let Some(UnderWay { progress, .. }) = &*current.under_way.lock() {
             state.runs.last_old_bytes = progress.old_bytes();
         }
         match result {
@@ -388,7 +394,8 @@ fn moment(
     }
     drop(writer);
     let snapshot = Snapshot::begin_base(storage, exclusive, base);
-    *current.under_way.lock() = Some((Arc::clone(snapshot.walk()), Arc::clone(snapshot.progress())));
+    *current.under_way.lock() =
+        Some(UnderWay { walk: Arc::clone(snapshot.walk()), progress: Arc::clone(snapshot.progress()) });
     Ok(snapshot)
 }
 
@@ -444,7 +451,9 @@ impl Aof {
             if self.phase() != phase {
                 return Err(ErrorKind::Interrupted.into());
             }
-            if let (Phase::Begun, Some(part)) = (phase, manifest.increments.last()) {
+            if matches!(phase, Phase::Begun)
+                && let Some(part) = manifest.increments.last()
+            {
                 fs::rename(folder.first_increment(), folder.part(part))?;
                 folder.sync()?;
             }

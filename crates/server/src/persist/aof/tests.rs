@@ -78,19 +78,25 @@ fn dataset(server: &Server) -> Vec<String> {
     found
 }
 
-/// Writes a few requests through the log, in several databases and a transaction. Returns the folder, the length
-/// of the increment after each step, and the dataset at that moment.
-fn sample() -> (tempfile::TempDir, Vec<(u64, Vec<String>)>) {
+/// The state after a step of [`sample`].
+struct Checkpoint {
+    /// The length of the increment, bytes.
+    end: u64,
+    keys: Vec<String>,
+}
+
+/// Writes a few requests through the log, in several databases and a transaction. Returns the folder, and the state after each step.
+fn sample() -> (tempfile::TempDir, Vec<Checkpoint>) {
     let folder = tempfile::tempdir().unwrap();
     let first = started(folder.path());
     let path = folder.path().join("appendonly.aof.1.incr.aof");
-    let mut states = vec![(0, Vec::new())];
+    let mut states = vec![Checkpoint { end: 0, keys: Vec::new() }];
     let mut note = |keys: &[&str]| {
         assert!(first.aof.write(&first));
-        let mut all: Vec<String> = states.last().map(|(_, keys)| keys.clone()).unwrap_or_default();
+        let mut all: Vec<String> = states.last().map(|state| state.keys.clone()).unwrap_or_default();
         all.extend(keys.iter().map(|key| (*key).to_owned()));
         all.sort();
-        states.push((fs::metadata(&path).unwrap().len(), all));
+        states.push(Checkpoint { end: fs::metadata(&path).unwrap().len(), keys: all });
     };
     log(&first, 0, &["SET", "a", "1"]);
     note(&["0/a=1"]);
@@ -116,7 +122,7 @@ fn copy(from: &Path) -> tempfile::TempDir {
 fn what_the_log_holds_comes_back_and_goes_on_behind_it() {
     let (folder, states) = sample();
     let second = started(folder.path());
-    assert_eq!(dataset(&second), states.last().unwrap().1);
+    assert_eq!(dataset(&second), states.last().unwrap().keys);
     log(&second, 0, &["SET", "e", "5"]);
     assert!(second.aof.write(&second) && second.aof.sync(&second));
     assert_eq!(second.aof.durable_offset(), Some(second.replog.end()));
@@ -170,17 +176,17 @@ fn an_increment_that_is_cut_anywhere_is_taken_up_to_its_last_whole_request_or_re
             assert_eq!(fs::read(&path).unwrap(), whole[..len], "a file that is refused is left as it is");
         }
         let lenient = started(cut.path());
-        let expected = states.iter().rev().find(|(end, _)| *end <= len as u64).unwrap();
-        assert_eq!(dataset(&lenient), expected.1, "{len}");
+        let expected = states.iter().rev().find(|state| state.end <= len as u64).unwrap();
+        assert_eq!(dataset(&lenient), expected.keys, "{len}");
         match refused {
             Some(why) => assert!(why.starts_with("Unexpected end of file reading the append only file"), "{why}"),
-            None => assert_eq!(dataset(&strict), expected.1, "{len}"),
+            None => assert_eq!(dataset(&strict), expected.keys, "{len}"),
         }
         log(&lenient, 0, &["SET", "z", "26"]);
         assert!(lenient.aof.write(&lenient));
         let again = server(cut.path(), |config| config.append_only.load_truncated = false);
         start(&again).unwrap();
-        assert_eq!(dataset(&again).len(), expected.1.len() + 1, "{len}: what was cut off is gone from the file");
+        assert_eq!(dataset(&again).len(), expected.keys.len() + 1, "{len}: what was cut off is gone from the file");
     }
 }
 
@@ -226,7 +232,7 @@ fn a_byte_that_is_altered_anywhere_is_loaded_or_refused_and_nothing_else() {
 #[test]
 fn a_start_between_any_two_steps_of_a_rewrite_finds_the_dataset() {
     let (folder, states) = sample();
-    let expected = &states.last().unwrap().1;
+    let expected = &states.last().unwrap().keys;
     let finds = |what: &str| {
         let copied = copy(folder.path());
         let server = started(copied.path());

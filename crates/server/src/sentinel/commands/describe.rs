@@ -44,8 +44,14 @@ const UNLISTED: [&str; 14] = [
     "syncset|retire",
 ];
 
-/// A command or a subcommand, with its full name and those of its subcommands that COMMAND lists.
-type Listed = (String, &'static Spec, Vec<&'static Spec>);
+/// A command or a subcommand.
+struct Listed {
+    /// The full name, such as `sentinel|masters`.
+    name: String,
+    spec: &'static Spec,
+    /// The subcommands that COMMAND lists.
+    subcommands: Vec<&'static Spec>,
+}
 
 fn commands() -> impl Iterator<Item = Listed> {
     COMMANDS.iter().filter(|command| !UNLISTED.contains(&command.name)).filter_map(|command| {
@@ -54,22 +60,24 @@ fn commands() -> impl Iterator<Item = Listed> {
             name => table().find(name.as_bytes()).map(|command| (command.spec, command.spec.subcommands.to_vec()))?,
         };
         subcommands.retain(|sub| !UNLISTED.contains(&full_name(spec, sub).as_str()));
-        Some((spec.name.to_owned(), spec, subcommands))
+        Some(Listed { name: spec.name.to_owned(), spec, subcommands })
     })
 }
 
 /// Each command, followed by its subcommands.
 fn every() -> impl Iterator<Item = Listed> {
-    commands().flat_map(|(name, spec, subcommands)| {
-        let below = subcommands.clone().into_iter().map(|sub| (full_name(spec, sub), sub, Vec::new()));
-        std::iter::once((name, spec, subcommands)).chain(below)
+    commands().flat_map(|command| {
+        let parent = command.spec;
+        let listed = move |spec| Listed { name: full_name(parent, spec), spec, subcommands: Vec::new() };
+        let below = command.subcommands.clone().into_iter().map(listed);
+        std::iter::once(command).chain(below)
     })
 }
 
 /// Finds a command, or a subcommand in the form `command|subcommand`.
 fn find(name: &[u8]) -> Option<Listed> {
     let name = String::from_utf8_lossy(name).to_lowercase();
-    every().find(|(known, ..)| *known == name)
+    every().find(|command| command.name == name)
 }
 
 pub(super) fn command(cx: &mut Cx<'_>) -> Outcome {
@@ -84,7 +92,7 @@ pub(super) fn command(cx: &mut Cx<'_>) -> Outcome {
             reply.array(asked.len());
             for command in asked {
                 match command {
-                    Some((name, spec, subcommands)) => entry(&mut reply, &name, spec, &subcommands),
+                    Some(Listed { name, spec, subcommands }) => entry(&mut reply, &name, spec, &subcommands),
                     None => reply.null_array(),
                 }
             }
@@ -93,12 +101,12 @@ pub(super) fn command(cx: &mut Cx<'_>) -> Outcome {
             let asked = asked();
             let mut reply = cx.reply();
             reply.map(asked.iter().flatten().count());
-            for (name, spec, subcommands) in asked.into_iter().flatten() {
+            for Listed { name, spec, subcommands } in asked.into_iter().flatten() {
                 documentation(reply.field(&name), &name, spec, &subcommands);
             }
         }
         ("count", _) => return cx.count(commands().count()),
-        ("list", _) => return cx.lines(&Vec::from_iter(every().map(|(name, ..)| name))),
+        ("list", _) => return cx.lines(&Vec::from_iter(every().map(|command| command.name))),
         ("help", _) => return cx.lines(&HELP),
         ("getkeys" | "getkeysandflags", _) => return Err("ERR The command has no key arguments".to_owned()),
         _ => return Err(unknown_subcommand(cx)),
@@ -113,7 +121,7 @@ mod tests {
     #[test]
     fn commands_are_found_by_their_full_names_in_any_case() {
         let found =
-            |name: &str| find(name.as_bytes()).map(|(name, spec, subcommands)| (name, spec.name, subcommands.len()));
+            |name: &str| find(name.as_bytes()).map(|found| (found.name, found.spec.name, found.subcommands.len()));
         assert_eq!(found("PING"), Some(("ping".to_owned(), "ping", 0)));
         assert_eq!(found("Sentinel|Masters"), Some(("sentinel|masters".to_owned(), "masters", 0)));
         assert_eq!(found("sentinel").map(|(.., count)| count), Some(SUBCOMMANDS.len() - 3));

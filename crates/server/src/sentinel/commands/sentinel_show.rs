@@ -82,8 +82,8 @@ pub(super) fn help(cx: &mut Cx<'_>) -> Outcome {
 
 fn all(cx: &mut Cx<'_>, list: &[Fields]) -> Outcome {
     cx.reply().array(list.len());
-    for one in list {
-        cx.reply().pairs(one);
+    for fields in list {
+        cx.reply().pairs(fields);
     }
     Ok(())
 }
