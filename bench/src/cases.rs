@@ -289,12 +289,18 @@ impl Case {
     }
 }
 
+/// Digits that differ from request to request.
+struct Placeholder {
+    /// Offset from the start of a request, bytes.
+    at: usize,
+    variable: Variable,
+}
+
 /// A batch of encoded requests. Its digits are overwritten before each send.
 pub(super) struct Batch {
     bytes: Vec<u8>,
     request_len: usize,
-    /// The offsets of the digits that differ, from the start of a request.
-    variables: Vec<(usize, Variable)>,
+    variables: Vec<Placeholder>,
     keys: Walk,
     /// Number of new elements so far.
     fresh: u64,
@@ -322,7 +328,7 @@ impl Batch {
     pub(super) fn next(&mut self, requests: usize) -> &[u8] {
         let bytes = &mut self.bytes[..requests * self.request_len];
         for request in bytes.chunks_exact_mut(self.request_len) {
-            for &(at, variable) in &self.variables {
+            for &Placeholder { at, variable } in &self.variables {
                 let number = match variable {
                     Variable::Key => self.keys.step(),
                     Variable::Element(number) => self.keys.lap() * ELEMENTS + number,
@@ -341,7 +347,7 @@ impl Batch {
 }
 
 /// The bytes of a request, and the offsets of its variables.
-fn encode(request: &str) -> (Vec<u8>, Vec<(usize, Variable)>) {
+fn encode(request: &str) -> (Vec<u8>, Vec<Placeholder>) {
     let words = split_words(request.as_bytes()).expect("the quotes of a request are balanced");
     let mut bytes = Vec::new();
     let mut variables = Vec::new();
@@ -350,7 +356,9 @@ fn encode(request: &str) -> (Vec<u8>, Vec<(usize, Variable)>) {
         for word in command {
             let (text, variable) = argument(&String::from_utf8_lossy(word));
             push_bulk(&mut bytes, text.as_bytes());
-            variables.extend(variable.map(|variable| (bytes.len() - 2 - DIGITS, variable)));
+            if let Some(variable) = variable {
+                variables.push(Placeholder { at: bytes.len() - 2 - DIGITS, variable });
+            }
         }
     }
     (bytes, variables)
@@ -516,9 +524,9 @@ mod tests {
 
     #[test]
     fn kevy_is_left_out_where_it_lacks_the_feature() {
-        for (name, suits) in
-            [("get", true), ("get-10k-clients", true), ("get-tls", false), ("set-always", false), ("scan-p16", false)]
-        {
+        let cases =
+            [("get", true), ("get-10k-clients", true), ("get-tls", false), ("set-always", false), ("scan-p16", false)];
+        for (name, suits) in cases {
             assert_eq!(find(name).unwrap().suits(Kind::Kevy), suits, "{name}");
             assert!(find(name).unwrap().suits(Kind::Redis), "{name}");
         }

@@ -96,7 +96,7 @@ fn compare(options: &Options) -> Result<()> {
         return Ok(());
     }
     for name in &options.cases {
-        ensure!(choices().iter().any(|choice| choice.0 == name), "there is no case {name:?}; --list shows all");
+        ensure!(choices().iter().any(|(known, _)| *known == name), "there is no case {name:?}; --list shows all");
     }
     let wanted = |name: &str| options.cases.is_empty() || options.cases.iter().any(|case| case == name);
     let cases = Vec::from_iter(cases::all().filter(|case| wanted(case.name)));
@@ -110,7 +110,7 @@ fn compare(options: &Options) -> Result<()> {
         }
     }
     ensure!(!programs.is_empty(), "no server can be measured");
-    let all = Vec::from_iter(programs.iter().map(|program| program.0));
+    let all = Vec::from_iter(programs.iter().map(|(kind, _)| *kind));
     let like_redis = Vec::from_iter(all.iter().copied().filter(|&kind| kind != Kind::Kevy));
     let launcher = Launcher::new(programs, options.binaries.threads)?;
     let effort = &options.effort;
@@ -122,7 +122,7 @@ fn compare(options: &Options) -> Result<()> {
         times.push(figure);
     }
     report::print_summary(&times);
-    for &(name, _, scenario) in SCENARIOS.iter().filter(|scenario| wanted(scenario.0)) {
+    for &(name, _, scenario) in SCENARIOS.iter().filter(|(name, ..)| wanted(name)) {
         let figures = scenario(&launcher, if name == "memory" { &all } else { &like_redis }, effort)?;
         for figure in &figures {
             println!("{figure}");

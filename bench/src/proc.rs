@@ -75,7 +75,8 @@ fn parentage(path: &Path) -> Option<(u32, u32)> {
     let pid = path.file_name()?.to_str()?.parse().ok()?;
     let stat = fs::read_to_string(path.join("stat")).ok()?;
     // The name is in parentheses and may contain anything, including parentheses.
-    let parent = stat.rsplit_once(')')?.1.split_ascii_whitespace().nth(1)?.parse().ok()?;
+    let (_, after_name) = stat.rsplit_once(')')?;
+    let parent = after_name.split_ascii_whitespace().nth(1)?.parse().ok()?;
     Some((pid, parent))
 }
 

@@ -42,7 +42,7 @@ fn count(launcher: &Launcher, case: &Case, options: &ProfileOptions) -> Result<(
         options.on.name()
     );
     let mut functions = Vec::from_iter(if options.atomics { recording.atomics } else { recording.functions });
-    functions.sort_by(|a, b| b.1.total_cmp(&a.1));
+    functions.sort_by(|(_, left), (_, right)| right.total_cmp(left));
     for (function, count) in functions.iter().take(options.top) {
         println!("{count:9.2} {function}");
     }

@@ -85,18 +85,22 @@ impl Recorder {
 
     /// The number of instructions of the busiest thread, and callgrind's output for it. Removes the output of all threads.
     fn take_output(&self) -> Result<(u64, String)> {
-        let mut busiest = (0, String::new());
+        let mut highest_total = 0;
+        let mut busiest = String::new();
         for entry in fs::read_dir(self.scratch.path())? {
             let path = entry?.path();
             let text = String::from_utf8_lossy(&fs::read(&path)?).into_owned();
             fs::remove_file(&path)?;
             let total = text.lines().rev().find_map(|line| line.strip_prefix("totals: ")?.trim().parse::<u64>().ok());
-            if let Some(total) = total.filter(|total| *total > busiest.0) {
-                busiest = (total, text);
+            if let Some(total) = total
+                && total > highest_total
+            {
+                highest_total = total;
+                busiest = text;
             }
         }
-        ensure!(busiest.0 > 0, "callgrind counted no instructions");
-        Ok(busiest)
+        ensure!(highest_total > 0, "callgrind counted no instructions");
+        Ok((highest_total, busiest))
     }
 }
 

@@ -111,7 +111,8 @@ pub(super) fn print_summary(times: &[Figure]) {
 
 fn summary(times: &[Figure]) -> Option<String> {
     let ratios = Vec::from_iter(times.iter().filter_map(|time| Some((time.against_better_peer()?, &time.name))));
-    let (worst, case) = ratios.iter().max_by(|one, other| one.0.total_cmp(&other.0)).filter(|_| ratios.len() > 1)?;
+    let (worst, case) =
+        ratios.iter().max_by(|(left, _), (right, _)| left.total_cmp(right)).filter(|_| ratios.len() > 1)?;
     let mean = (ratios.iter().map(|(ratio, _)| ratio.ln()).sum::<f64>() / ratios.len() as f64).exp();
     let slower = ratios.iter().filter(|(ratio, _)| *ratio > 1.0).count();
     Some(format!(

@@ -165,8 +165,8 @@ impl Launcher {
     }
 
     pub(super) fn program(&self, kind: Kind) -> Result<&Path> {
-        let found = self.programs.iter().find(|program| program.0 == kind);
-        found.map(|program| program.1.as_path()).with_context(|| format!("there is no program of {}", kind.name()))
+        let found = self.programs.iter().find(|(known, _)| *known == kind);
+        found.map(|(_, path)| path.as_path()).with_context(|| format!("there is no program of {}", kind.name()))
     }
 
     /// Starts a server and waits until it answers.

@@ -70,9 +70,11 @@ fn start_ours(launcher: &Launcher, directives: &[&str]) -> Result<Vec<(Server, u
     }
     until("the shard has three members", Duration::from_millis(50), || {
         nodes.rotate_left(1);
-        Ok(nodes[0].0.client()?.info("replication", "sync_repl_members")? == "3")
+        let (first, _) = &nodes[0];
+        Ok(first.client()?.info("replication", "sync_repl_members")? == "3")
     })?;
-    let mut client = Client::connect(nodes[0].1)?;
+    let (_, plain_port) = nodes[0];
+    let mut client = Client::connect(plain_port)?;
     until("the shard takes writes", Duration::from_millis(50), || Ok(client.call(&["SET", "ready", "1"]).is_ok()))?;
     Ok(nodes)
 }
@@ -87,7 +89,7 @@ impl Deployment {
             let launch = Launch { extra: &directives, ..Launch::of(kind, Affinity::Anywhere) };
             let servers = (0..3).map(|_| launcher.start(&launch)).collect::<Result<Vec<_>>>()?;
             for replica in &servers[1..] {
-                follow(replica, &servers[0]).map(drop)?;
+                follow(replica, &servers[0])?;
             }
             let port = servers[0].port;
             (servers, port)

@@ -16,12 +16,17 @@ const NAME: std::ops::Range<usize> = 0..40;
 /// Place of the number of extensions, of which only the lower byte is set.
 const EXTENSIONS: usize = 2215;
 
-/// Changes to a valid packet: its type, its number of entries, its extensions (type and value), bytes at any offset, and more bytes at
+/// A type and a value.
+type Extension<'a> = (u8, &'a [u8]);
+/// An offset in the packet, and the byte to write there.
+type Overwrite = (u16, u8);
+
+/// Changes to a valid packet: its type, its number of entries, its extensions, bytes at any offset, and more bytes at
 /// its end.
-type Changes<'a> = (u8, u8, Vec<(u8, &'a [u8])>, Vec<(u16, u8)>, &'a [u8]);
+type Changes<'a> = (u8, u8, Vec<Extension<'a>>, Vec<Overwrite>, &'a [u8]);
 
 /// Appends an extension with a valid length.
-fn extend(bytes: &mut Vec<u8>, (kind, value): (u8, &[u8])) {
+fn extend(bytes: &mut Vec<u8>, (kind, value): Extension<'_>) {
     let value = &value[..value.len().min(64)];
     let length = 8 + value.len().next_multiple_of(8);
     let end = bytes.len() + length;

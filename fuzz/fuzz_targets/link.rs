@@ -27,13 +27,16 @@ fuzz_target!(|input: &[u8]| {
     let messages = |size: usize| {
         let mut inbox = Inbox::default();
         let mut found = Vec::new();
-        let _ = input.chunks(size).try_for_each(|piece| {
+        for piece in input.chunks(size) {
             inbox.bytes.extend_from_slice(piece);
-            inbox.drain(|stream, message| {
+            let drained = inbox.drain(|stream, message| {
                 found.push((stream, message.to_vec()));
                 Ok(())
-            })
-        });
+            });
+            if drained.is_err() {
+                break;
+            }
+        }
         found
     };
     assert_eq!(messages(1), messages(usize::MAX), "the messages don't depend on the pieces");

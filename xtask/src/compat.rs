@@ -173,8 +173,9 @@ fn run_files(
                     .run(file, Duration::from_secs(options.timeout))
                     .with_context(|| format!("can't run {file}"))?;
                 let mut judged = judged.lock().expect("no judge panics");
-                if let Some(row) = (judged.0)(file, &run, is_first) {
-                    judged.1.push((index, row));
+                let (judge, rows) = &mut *judged;
+                if let Some(row) = judge(file, &run, is_first) {
+                    rows.push((index, row));
                     break;
                 }
             }
@@ -187,7 +188,7 @@ fn run_files(
         }
         Ok(())
     })?;
-    let mut rows = judged.into_inner().expect("no judge panics").1;
+    let (_, mut rows) = judged.into_inner().expect("no judge panics");
     rows.sort_by_key(|(index, _)| *index);
     Ok(rows.into_iter().map(|(_, row)| row).collect())
 }

@@ -117,9 +117,8 @@ mod tests {
     #[test]
     fn only_a_job_that_has_passed_is_not_run_again() {
         let place = tempfile::tempdir().unwrap();
-        for (name, end, runs, passed) in
-            [("good", "true", 1, 1), ("bad", "false", 2, 0), ("skip", "echo SKIPPED root", 2, 0)]
-        {
+        let cases = [("good", "true", 1, 1), ("bad", "false", 2, 0), ("skip", "echo SKIPPED root", 2, 0)];
+        for (name, end, runs, passed) in cases {
             let count = place.path().join(name);
             let job = Job { name: name.to_owned(), run: format!("printf . >> '{}'; {end}", count.display()) };
             for _ in 0..2 {

@@ -84,25 +84,27 @@ pub(crate) fn package(folder: &str) -> String {
 
 pub(crate) fn run(options: &Options) -> Result<ExitCode> {
     let mut chosen = all()?;
-    let exists = chosen.iter().any(|one| one.name() == options.name);
-    chosen.retain(|one| if exists { one.name() == options.name } else { one.name().contains(&options.name) });
+    let exists = chosen.iter().any(|simulation| simulation.name() == options.name);
+    if exists {
+        chosen.retain(|simulation| simulation.name() == options.name);
+    } else {
+        chosen.retain(|simulation| simulation.name().contains(&options.name));
+    }
     ensure!(!chosen.is_empty(), "{TABLE} has no simulation with {:?} in its name", options.name);
     let mut tally = Tally::default();
     let first = first_of_commit()?;
-    for one in &chosen {
-        let built = build::unit_tests(Some(&package(&one.folder)))?;
+    for simulation in &chosen {
+        let built = build::unit_tests(Some(&package(&simulation.folder)))?;
         if let Some(seed) = options.trace {
-            tally.add(Tally::of(
-                &one.name(),
-                one.command(&built)?.env("SIM_TRACE", seed.to_string()).status()?.success(),
-            ));
+            let status = simulation.command(&built)?.env("SIM_TRACE", seed.to_string()).status()?;
+            tally.add(Tally::of(&simulation.name(), status.success()));
             continue;
         }
         let rounds = match options.seeds {
             Some(count) => vec![Round::Range(options.first..options.first.saturating_add(count))],
-            None => vec![Round::Default, one.more(), one.fresh(first)],
+            None => vec![Round::Default, simulation.more(), simulation.fresh(first)],
         };
-        tally.add(one.play(&built, &rounds)?);
+        tally.add(simulation.play(&built, &rounds)?);
     }
     Ok(tally.conclude())
 }
@@ -111,7 +113,7 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
 pub(crate) fn play_for_commit() -> Result<Tally> {
     let built = build::unit_tests(None)?;
     let first = first_of_commit()?;
-    all()?.iter().map(|one| one.play(&built, &[one.more(), one.fresh(first)])).sum()
+    all()?.iter().map(|simulation| simulation.play(&built, &[simulation.more(), simulation.fresh(first)])).sum()
 }
 
 fn first_of_commit() -> Result<u64> {

@@ -94,9 +94,9 @@ impl Authority {
         if let Some(port) = port {
             options.extend(["--tls-port".to_owned(), port.to_string()]);
         }
-        for (directive, file) in
-            [("cert", format!("{name}.crt")), ("key", format!("{name}.key")), ("ca-cert", "ca.crt".into())]
-        {
+        let certificate_files =
+            [("cert", format!("{name}.crt")), ("key", format!("{name}.key")), ("ca-cert", "ca.crt".into())];
+        for (directive, file) in certificate_files {
             options.extend([format!("--tls-{directive}-file"), self.path(&file)]);
         }
         options

@@ -59,7 +59,7 @@ pub fn linearize<S: Clone + Default + Eq + Hash, O>(
         }
         order.push((index, std::mem::replace(&mut state, after)));
         for event in &events_of(index) {
-            let _ = events.remove(event);
+            events.remove(event);
         }
         if order.len() > longest.len() {
             longest = order.iter().map(|(index, _)| *index).collect();

@@ -66,7 +66,8 @@ pub fn shares(primaries: usize) -> Vec<String> {
 /// # Panics
 /// If the cluster does not form.
 pub fn join(started: Vec<(Server, u16)>, slots: &[impl AsRef<str>]) -> Vec<Server> {
-    let first = (started[0].0.address(), started[0].1);
+    let (first_node, first_bus_port) = &started[0];
+    let first = (first_node.address(), *first_bus_port);
     let nodes: Vec<Server> = started.into_iter().map(|(node, _)| node).collect();
     let wait = |what: &str, holds: &dyn Fn() -> bool| {
         await_that(what, holds);

@@ -23,7 +23,8 @@ impl Contents {
         let mut functions = BTreeSet::new();
         for primary in 0..primaries {
             let mut replies = ask(primary, &["FUNCTION LIST WITHCODE".into(), "INFO keyspace".into()])?;
-            let (keyspace, Some(Reply::Array(libraries))) = (replies.pop().and_then(text), replies.pop()) else {
+            let keyspace = replies.pop().and_then(text);
+            let Some(Reply::Array(libraries)) = replies.pop() else {
                 return Err("FUNCTION LIST answers with no list".to_owned());
             };
             functions.insert(BTreeSet::from_iter(libraries.into_iter().map(texts)));

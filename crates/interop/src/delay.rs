@@ -54,11 +54,16 @@ impl Network {
         });
         std::thread::spawn(move || {
             let mut has_lost = false;
-            let _ = pieces.iter().try_for_each(|(due, piece)| {
+            for (due, piece) in &pieces {
                 std::thread::sleep(due.saturating_duration_since(Instant::now()));
                 has_lost |= is_cut.load(Relaxed);
-                if has_lost { Ok(()) } else { to.write_all(&piece) }
-            });
+                if has_lost {
+                    continue;
+                }
+                if to.write_all(&piece).is_err() {
+                    break;
+                }
+            }
             let _ = to.shutdown(Shutdown::Both);
         });
     }

@@ -63,7 +63,9 @@ impl Options {
             let report = run(source, replies, self.seed).ok_or("a reference is not installed")?;
             Ok(Verdict { is_good: report.is_good(), text: report.to_string(), result: () })
         };
-        play_all(1, sources.iter().map(|source| (format!("{source:?}"), *source)), compare).1
+        let runs = sources.iter().map(|source| (format!("{source:?}"), *source));
+        let (_, score) = play_all(1, runs, compare);
+        score
     }
 }
 

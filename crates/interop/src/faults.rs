@@ -16,7 +16,7 @@ use clap::builder::PossibleValuesParser;
 
 pub use self::cases::{CLUSTER_CASES, Case, SENTINEL_CASES};
 pub use self::pauses::{Failure, Pause, Trial};
-pub use self::suite::Row;
+pub use self::suite::{Row, WriteCounts};
 use self::table::{growth_table, table};
 use crate::harness::runs::{Score, Verdict, play_all, seconds};
 pub use crate::harness::{Disk, Lan, SlowDisk, are_possible};
@@ -99,7 +99,7 @@ impl Suite {
         }
         let (rows, score) = play_all(self.jobs, runs, |(case, is_durable)| {
             let row = case.play(self.length, is_durable)?;
-            let is_good = !is_durable || row.lost == (0, 0) && row.overlap.is_zero();
+            let is_good = !is_durable || row.lost.total() == 0 && row.overlap.is_zero();
             Ok(Verdict { is_good, text: format!("{row:?}"), result: row })
         });
         let (rows, baseline): (Vec<Row>, Vec<Row>) = rows.into_iter().partition(|row| row.is_durable == self.durable);

@@ -23,7 +23,8 @@ pub fn get(port: u16, path: &str) -> Option<(u16, String)> {
 
 /// The answer to a GET request as JSON; `None` if there is none.
 pub fn json(port: u16, path: &str) -> Option<serde_json::Value> {
-    serde_json::from_str(&get(port, path)?.1).ok()
+    let (_, text) = get(port, path)?;
+    serde_json::from_str(&text).ok()
 }
 
 /// Like [`get`], with another time limit.

@@ -26,6 +26,14 @@ pub struct Options {
     length: Duration,
 }
 
+/// The totals of all nodes since their start.
+struct Usage {
+    cpu: Duration,
+    packets: u64,
+    /// `None` if the traffic can't be attributed to the nodes.
+    bytes: Option<u64>,
+}
+
 impl Options {
     /// Runs a cluster of each make at the same time, at default settings, and prints a Markdown table. Without Redis, prints a line
     /// and measures only ours.
@@ -52,7 +60,7 @@ impl Options {
         let counted = || {
             let cpu: Duration = nodes.iter().map(|node| cpu(node.pid())).sum();
             let packets: u64 = nodes.iter().map(packets).sum();
-            (cpu, packets, if is_alone { traffic() } else { None })
+            Usage { cpu, packets, bytes: if is_alone { traffic() } else { None } }
         };
         let begun = Instant::now();
         let before = counted();
@@ -60,10 +68,12 @@ impl Options {
         let after = counted();
         let spent = begun.elapsed();
         let each = |sum: f64| sum / spent.as_secs_f64() / self.nodes as f64;
-        let cpu = each((after.0 - before.0).as_secs_f64() * 1e6);
-        let packets = each((after.1 - before.1) as f64);
-        let bytes = after.2.zip(before.2).map(|(after, before)| each((after - before) as f64));
-        let bytes = bytes.map_or("-".to_owned(), |bytes| format!("{bytes:.0}"));
+        let cpu = each((after.cpu - before.cpu).as_secs_f64() * 1e6);
+        let packets = each((after.packets - before.packets) as f64);
+        let bytes = match (before.bytes, after.bytes) {
+            (Some(before), Some(after)) => format!("{:.0}", each((after - before) as f64)),
+            _ => "-".to_owned(),
+        };
         let memory = nodes.iter().map(resident_kib).sum::<u64>() / self.nodes as u64;
         let name = if make == Make::Ours { "Quorate" } else { "Redis" };
         Some(format!("| {name} | {cpu:.0} | {packets:.2} | {bytes} | {memory} |\n"))

@@ -149,7 +149,8 @@ impl Options {
         let seeds = self.seed..self.seed.saturating_add(self.runs);
         let runs = seeds.map(|seed| (format!("{}, seed {seed}", name(self.topology)), seed));
         let judge = |run: Run| Verdict { is_good: run.is_good(), text: run.to_string(), result: () };
-        Ok(play_all(self.jobs, runs, |seed| self.play(seed).map(judge)).1)
+        let (_, score) = play_all(self.jobs, runs, |seed| self.play(seed).map(judge));
+        Ok(score)
     }
 
     /// The kinds of faults to play.

@@ -153,7 +153,8 @@ impl Joined {
         for number in numbers {
             assert_eq!(ask_owner(&mut router, &format!("SET key:{number} v")), "OK");
         }
-        for replica in self.roles().1 {
+        let (_, replicas) = self.roles();
+        for replica in replicas {
             let is_its = |host: &usize| self.running[host].port().to_string() == self.field(replica, "master_port");
             let Some(primary) = self.hosts().into_iter().find(is_its) else { continue };
             let offset = |host: usize| self.field(host, "master_repl_offset").parse::<u64>().unwrap_or(0);

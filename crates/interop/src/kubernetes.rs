@@ -75,7 +75,7 @@ pub fn run(plan: Plan, work: impl FnOnce(&Kubernetes) + Send) {
         let kubernetes = Kubernetes { plan, place, helm, kubectl, network, api, containers, warnings, traffic };
         std::thread::scope(|scope| {
             // The threads end when this is dropped, also by a panic.
-            let _end = End(&kubernetes, control_plane);
+            let _end = End { kubernetes: &kubernetes, control_plane };
             let kubernetes = &kubernetes;
             for resource in api::WATCHED {
                 scope.spawn(move || kubernetes.api.watch(resource, || kubernetes.is_over()));
@@ -89,12 +89,15 @@ pub fn run(plan: Plan, work: impl FnOnce(&Kubernetes) + Send) {
     std::thread::scope(|scope| scope.spawn(on_node).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic));
 }
 
-struct End<'a>(&'a Kubernetes, ControlPlane);
+struct End<'a> {
+    kubernetes: &'a Kubernetes,
+    control_plane: ControlPlane,
+}
 
 impl Drop for End<'_> {
     fn drop(&mut self) {
-        self.0.traffic.end();
-        self.1.stop();
+        self.kubernetes.traffic.end();
+        self.control_plane.stop();
     }
 }
 

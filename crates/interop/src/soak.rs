@@ -82,7 +82,8 @@ impl Options {
             let is_good = are_equal(&outcome.digests) && outcome.flatness.is_flat;
             Verdict { is_good, text: outcome.to_string(), result: () }
         };
-        play_all(1, [(format!("seed {}", self.seed), ())], |()| Ok(judge(self.play()))).1
+        let (_, score) = play_all(1, [(format!("seed {}", self.seed), ())], |()| Ok(judge(self.play())));
+        score
     }
 
     /// Plays one run, and prints each sample at once.

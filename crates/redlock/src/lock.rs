@@ -551,7 +551,7 @@ impl Asking {
     /// Counts an answer. Returns whether it belongs to this attempt.
     fn count(&mut self, node: NodeId, request: RequestId, answer: &Answer) -> bool {
         let is_ours = self.round.count(node, request, answer);
-        if let (true, Answer::Done { fence }) = (is_ours, answer) {
+        if is_ours && let Answer::Done { fence } = answer {
             self.fences[node.0] = *fence;
         }
         is_ours

@@ -4,8 +4,15 @@ use std::collections::BTreeMap;
 
 /// Events with the same time happen in the order in which they were planned.
 pub struct Queue<E> {
-    events: BTreeMap<(u64, u64), E>,
+    events: BTreeMap<Turn, E>,
     planned: u64,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Turn {
+    at: u64,
+    /// Counts the events in the order in which they were planned.
+    serial: u64,
 }
 
 impl<E> Default for Queue<E> {
@@ -17,13 +24,13 @@ impl<E> Default for Queue<E> {
 impl<E> Queue<E> {
     pub fn put(&mut self, at: u64, event: E) {
         self.planned += 1;
-        self.events.insert((at, self.planned), event);
+        self.events.insert(Turn { at, serial: self.planned }, event);
     }
 
     /// Takes the next event and its time, unless that is after `until`.
     pub fn pop(&mut self, until: u64) -> Option<(u64, E)> {
-        let ((at, _), event) = self.events.first_entry().filter(|next| next.key().0 <= until)?.remove_entry();
-        Some((at, event))
+        let (turn, event) = self.events.first_entry().filter(|next| next.key().at <= until)?.remove_entry();
+        Some((turn.at, event))
     }
 
     pub fn is_empty(&self) -> bool {

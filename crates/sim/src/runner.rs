@@ -37,8 +37,14 @@ pub fn play_all<T: Send>(seeds: Range<u64>, play: impl Fn(u64) -> Result<T, Stri
 
 /// Like [`play_all`], for a simulator that takes a seed and whether to trace it. Prints the trace that `SIM_TRACE` asks for.
 pub fn assert_all_pass(seeds: Range<u64>, play: impl Fn(u64, bool) -> Outcome + Sync) {
-    quorate_stdx::print_trace(|seed| play(seed, true).1);
-    play_all(seeds, |seed| play(seed, false).0);
+    quorate_stdx::print_trace(|seed| {
+        let (_, trace) = play(seed, true);
+        trace
+    });
+    play_all(seeds, |seed| {
+        let (verdict, _) = play(seed, false);
+        verdict
+    });
 }
 
 /// Proves that a check works: one of the first `tries` seeds must fail with `bug` and pass without it. The first violation must

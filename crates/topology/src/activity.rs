@@ -47,9 +47,10 @@ impl Durations {
             if is_in(OVERHEAD) || is_replica && is_in(REPLICATED) {
                 continue;
             }
+            let Some(histogram) = fields.field("histogram_usec") else { continue };
             // Each count includes the commands with shorter durations.
             let mut shorter = 0;
-            for (limit, count) in fields.field("histogram_usec").into_iter().flat_map(Reply::pairs) {
+            for (limit, count) in histogram.pairs() {
                 let (Reply::Int(limit), Reply::Int(count)) = (limit, count) else { continue };
                 let [limit, count] = [limit, count].map(|number| u64::try_from(*number).unwrap_or(0));
                 let bucket = &mut durations.0[bucket(limit)];

@@ -45,9 +45,9 @@ mod tests {
 
     #[test]
     fn addresses_are_read_as_people_and_servers_write_them() {
-        for (text, shown) in
-            [("a:1", "a:1"), (" 10.0.0.1:6379 ", "10.0.0.1:6379"), ("[::1]:7", "[::1]:7"), ("::1:7", "[::1]:7")]
-        {
+        let cases =
+            [("a:1", "a:1"), (" 10.0.0.1:6379 ", "10.0.0.1:6379"), ("[::1]:7", "[::1]:7"), ("::1:7", "[::1]:7")];
+        for (text, shown) in cases {
             assert_eq!(Address::parse(text).map(|address| address.to_string()).as_deref(), Some(shown));
         }
         for bad in ["", "a", "a:", ":1", "a:0", "a:65536", "a:x", "?:1"] {

@@ -139,9 +139,8 @@ mod tests {
             assert_eq!(seen(Change::Joined { id: id() }, &nodes), joined, "{flags}");
             assert_eq!(seen(Change::Promoted { id: id() }, &nodes), promoted, "{flags}");
         }
-        for (port, flags, is_over) in
-            [("1", "master", false), ("2", "master,failover_in_progress", false), ("2", "master", true)]
-        {
+        let cases = [("1", "master", false), ("2", "master,failover_in_progress", false), ("2", "master", true)];
+        for (port, flags, is_over) in cases {
             let answer = list(&[&format!("name m ip h port {port} flags {flags}")]);
             assert_eq!(seen(Change::Replaced { name: "m".to_owned(), old: at("h:1") }, &answer), is_over, "{flags}");
         }

@@ -156,7 +156,7 @@ fn of_role(node: &Address, before: &Facts, facts: &Facts, was_down: bool, events
             if old != of {
                 events.push(draft(node, EventKind::Follows, Tone::Plain, format!("follows {of} now")).concerning(of));
             }
-            let event = match (was, is_linked) {
+            let (tone, text) = match (was, is_linked) {
                 (true, false) if *is_syncing => (Tone::Warning, format!("copies the dataset of {of}")),
                 (true, false) => (Tone::Bad, format!("has lost its link to {of}")),
                 (false, true) => (Tone::Good, format!("is linked to {of} again")),
@@ -164,7 +164,7 @@ fn of_role(node: &Address, before: &Facts, facts: &Facts, was_down: bool, events
             };
             // A node that has just come back is not linked yet, which is no news.
             if !was_down || *is_linked {
-                events.push(draft(node, EventKind::Link, event.0, event.1).concerning(of));
+                events.push(draft(node, EventKind::Link, tone, text).concerning(of));
             }
         }
         _ => {}

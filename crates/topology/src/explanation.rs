@@ -70,7 +70,10 @@ impl Failover {
     fn agreement_of_sentinels(&self, topology: &Topology) -> Option<Stage> {
         let first = self.announced("+odown").next()?;
         // The text ends with the number of Sentinels that agree, and the quorum: `#quorum 2/2`.
-        let agreeing = |event: &Event| event.text.rsplit_once("#quorum ")?.1.split('/').next()?.parse::<usize>().ok();
+        let agreeing = |event: &Event| {
+            let (_, votes) = event.text.rsplit_once("#quorum ")?;
+            votes.split('/').next()?.parse::<usize>().ok()
+        };
         let agreeing = self.announced("+odown").filter_map(agreeing).max()?;
         let sentinels = some_of(agreeing, self.sentinels(topology), "Sentinel");
         Some((first.at, format!("{sentinels} agreed that it was down")))

@@ -262,7 +262,9 @@ impl Explorer {
             facts.load.ops = ops.round() as u64;
         }
         track.turn = next;
-        if let (Some(channels), false) = (listen, track.is_listened_to) {
+        if let Some(channels) = listen
+            && !track.is_listened_to
+        {
             track.is_listened_to = true;
             self.outputs.push_back(Output::Listen(address.clone(), channels));
         }

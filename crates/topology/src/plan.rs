@@ -193,7 +193,8 @@ impl Topology {
         if self.views().any(|(node, _)| node.address == *added) {
             return Err("this node is already in the cluster".to_owned());
         }
-        let via = &self.views().next().ok_or("there is no cluster, or none of its nodes answers")?.0.address;
+        let (first, _) = self.views().next().ok_or("there is no cluster, or none of its nodes answers")?;
+        let via = &first.address;
         let words = ["CLUSTER", "MEET", &ip.to_string(), &added.port.to_string()];
         // The node tells its ID later.
         let effect = self.seen_by_cluster(Change::Joined { id: String::new() });

@@ -19,10 +19,13 @@ pub(crate) fn list(lines: &[&str]) -> Reply {
     Reply::Array(lines.iter().map(|line| Reply::Array(line.split(' ').map(bulk).collect())).collect())
 }
 
+/// A limit in microseconds, and the number of calls that took at most that long.
+type Bucket = (i64, i64);
+
 /// A reply to LATENCY HISTOGRAM, in RESP2.
-pub(crate) fn histogram(commands: &[(&str, &[(i64, i64)])]) -> Reply {
-    let command = |(name, steps): &(&str, &[(i64, i64)])| {
-        let calls = steps.last().map_or(0, |step| step.1);
+pub(crate) fn histogram(commands: &[(&str, &[Bucket])]) -> Reply {
+    let command = |(name, steps): &(&str, &[Bucket])| {
+        let calls = steps.last().map_or(0, |(_, count)| *count);
         let steps = steps.iter().flat_map(|(limit, count)| [Reply::Int(*limit), Reply::Int(*count)]).collect();
         let fields = vec![bulk("calls"), Reply::Int(calls), bulk("histogram_usec"), Reply::Array(steps)];
         [bulk(name), Reply::Array(fields)]

@@ -53,7 +53,7 @@ impl Server {
         let lineage = Lineage::of_file(image.lineage, image.position, !image.keys.is_empty());
         let follow = folder.settings.replica_of.map(primary_at);
         let cluster = ClusterNode::open(env, &folder);
-        let mut data = Data::new(env, folder, sync_set.as_ref().map(|thread| thread.identity));
+        let mut data = Data::new(env, folder, sync_set.as_ref().map(|thread| (thread.id, thread.shard)));
         let start = Start { saved, lineage, held: 0, follow };
         let machine = Replication::new(data.replication_config(env), start, env.dice.next_u64(), env.clock());
         data.history = machine.view(env.clock()).history;

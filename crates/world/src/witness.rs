@@ -12,8 +12,14 @@ use crate::folder::Folder;
 pub(crate) struct Witness {
     /// It reads its file with the first request.
     voter: Option<(ReplId, Voter)>,
-    /// Each reply with its connection, and the write that it waits for.
-    held: VecDeque<(usize, u64, Reply)>,
+    held: VecDeque<HeldReply>,
+}
+
+struct HeldReply {
+    /// The write that it waits for.
+    write: usize,
+    conn: u64,
+    reply: Reply,
 }
 
 impl Witness {
@@ -26,13 +32,13 @@ impl Witness {
         if must_store {
             folder.write_votes(env, *id, voter.saved().clone());
         }
-        self.held.push_back((folder.last_write(), conn, reply));
+        self.held.push_back(HeldReply { write: folder.last_write(), conn, reply });
         self.release(env, folder);
     }
 
     /// Sends the replies whose votes are on disk.
     pub(crate) fn release(&mut self, env: &mut Env, folder: &Folder) {
-        while let Some((_, conn, reply)) = self.held.pop_front_if(|(write, ..)| *write <= folder.written) {
+        while let Some(HeldReply { conn, reply, .. }) = self.held.pop_front_if(|held| held.write <= folder.written) {
             env.send_verdict(conn, reply);
         }
     }

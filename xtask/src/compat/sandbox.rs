@@ -362,9 +362,9 @@ impl<'a> Sandbox<'a> {
     /// Sets the first ports of the frameworks of Sentinel and Cluster, which have no option for them.
     fn set_ports(&self) -> Result<()> {
         let first = self.ports.local_addr()?.port();
-        for (name, before, port) in
-            [("sentinel_base_port", 20000, first + SENTINELS), ("redis_base_port", 30000, first + SERVERS)]
-        {
+        let base_ports =
+            [("sentinel_base_port", 20000, first + SENTINELS), ("redis_base_port", 30000, first + SERVERS)];
+        for (name, before, port) in base_ports {
             self.change("tests/instances.tcl", &format!("set ::{name} {before}\n"), &format!("set ::{name} {port}\n"))?;
         }
         // The Sentinels also watch a primary that must not answer. Its address could be that of a real server in this network.

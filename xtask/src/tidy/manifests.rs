@@ -31,7 +31,8 @@ pub(super) fn check(tree: &Tree, sources: &Sources<'_>, found: &mut Findings) {
     let Some(text) = tree.get("Cargo.toml") else { return };
     let Some(root) = parse("Cargo.toml", text, found) else { return };
     let named = root.get("workspace").and_then(|workspace| workspace.get("dependencies")).and_then(Value::as_table);
-    for name in named.into_iter().flat_map(Table::keys).filter(|name| !used.contains(name)) {
+    let Some(named) = named else { return };
+    for name in named.keys().filter(|name| !used.contains(name)) {
         found.push("Cargo.toml", line_of(text, name), format!("no member uses {name}"));
     }
 }

@@ -22,10 +22,11 @@ pub(super) fn check(tree: &Tree, sources: &Sources<'_>, found: &mut Findings) {
         };
         let mut callers = Callers::default();
         callers.visit_file(&source.syntax);
-        // A function `seeds` may give several tests the same default.
-        for (test, line) in
-            callers.found.into_iter().filter(|(name, line)| name != "seeds" && source.is_test_line(*line))
-        {
+        for (test, line) in callers.found {
+            // A function `seeds` may give several tests the same default.
+            if test == "seeds" || !source.is_test_line(line) {
+                continue;
+            }
             if !rows.iter().any(|row| row.folder == folder && row.test == test) {
                 let what =
                     format!("{test} calls seeds(), so it must be a test with a line below [{folder}] in {TABLE}");

@@ -47,7 +47,10 @@ impl Site {
         let fault = match step.action {
             Action::CpuLimit => Fault::Throttle(host),
             Action::FullDisk => Fault::FullDisk(host),
-            _ => partition(host, self.deployment.client_host(), &mut Rng::new(step.pick.into())).1,
+            _ => {
+                let (_, fault) = partition(host, self.deployment.client_host(), &mut Rng::new(step.pick.into()));
+                fault
+            }
         };
         self.deployment.cause(&fault)?;
         self.wait_out(if step.is_quick() { 2 * MOMENT } else { 2 * NODE_TIMEOUT })?;
@@ -281,8 +284,8 @@ impl Site {
             self.deployment.renumber(*host)?;
             let new = self.deployment.address(*host).ip();
             let is_editable = |other: &&usize| hosts.contains(other) || self.deployment.role(**other) != Role::Sentinel;
-            for file in self.deployment.nodes.keys().filter(is_editable).map(|other| self.deployment.hosts.file(*other))
-            {
+            for other in self.deployment.nodes.keys().filter(is_editable) {
+                let file = self.deployment.hosts.file(*other);
                 let script = format!("s/{}\\b/{new}/g", old.to_string().replace('.', "\\."));
                 self.shell(&["sed", "-i", &script, &file.to_string_lossy()])?;
             }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use quorate_client::Reply;
 
 use super::clients::{LIMITS, transaction};
-use super::dataset::{self, CACHE_TAGS, FIRST_VALUES, LIBRARY, TAGS, cached, key};
+use super::dataset::{self, CACHE_TAGS, FIRST_VALUE_LEN, FIRST_VALUES, LIBRARY, TAGS, cached, key};
 use super::day::Setting;
 use super::model::{Loss, Promise};
 use super::oracles::{self, Copy, Oracle, Truth, Usage, Violation};
@@ -230,10 +230,9 @@ impl Site {
     /// Writes in portions that fit into the backlog. memory.md: the log for replicas that lag further needs room of its own.
     fn fill_cache(&mut self) -> Done {
         const PORTION: u64 = 100;
-        let (size, count) = FIRST_VALUES;
         self.note("# Left out: the values that fill the cache.");
-        for first in (0..count).step_by(PORTION as usize) {
-            let set = |tag, n| (key(tag, ""), vec![words(cached(tag, &format!("first{n}"), size))]);
+        for first in (0..FIRST_VALUES).step_by(PORTION as usize) {
+            let set = |tag, n| (key(tag, ""), vec![words(cached(tag, &format!("first{n}"), FIRST_VALUE_LEN))]);
             let groups: Vec<_> =
                 (first..first + PORTION).flat_map(|n| (0..CACHE_TAGS).map(move |tag| set(tag, n))).collect();
             self.wait("the cache takes its values", |site| site.query(&groups))?;

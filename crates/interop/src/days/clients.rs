@@ -61,8 +61,17 @@ const CLIENTS: [(Setting, Turn); 18] = [
 pub(super) struct Board {
     /// The keys that were made permanent. Each holds its number.
     pub(super) permanent: Vec<String>,
-    /// The writer's last acknowledged number with its tag, and the same for the request that is under way.
-    latest: [Option<(usize, u64)>; 2],
+    /// The writer's last acknowledged number.
+    acknowledged: Option<Tagged>,
+    /// The number in the writer's request that is under way.
+    under_way: Option<Tagged>,
+}
+
+/// A number that was written, and the index of its tag.
+#[derive(Clone, Copy)]
+struct Tagged {
+    tag: usize,
+    number: u64,
 }
 
 #[derive(Default)]
@@ -76,7 +85,7 @@ pub(super) struct Clients {
 impl Clients {
     /// Starts a writer, and the clients that the settings name.
     pub(super) fn start(&mut self, deployment: &Deployment, model: &Model) -> Result<(), String> {
-        let others = CLIENTS.iter().filter(|client| model.has(client.0)).map(|client| client.1);
+        let others = CLIENTS.iter().filter(|(setting, _)| model.has(*setting)).map(|(_, turn)| *turn);
         for (index, turn) in [Player::write as Turn].into_iter().chain(others).enumerate() {
             let directory = deployment.directory.clone();
             let has_script = model.has(Setting::Scripts);
@@ -147,17 +156,18 @@ impl Player {
 
     fn write(&mut self, tag: usize) -> Option<()> {
         let (number, _) = self.writer.store(&TAGS[tag], |number| {
-            self.board.lock().latest[1] = Some((tag, number));
+            self.board.lock().under_way = Some(Tagged { tag, number });
             vec![format!("SADD {} {number}", key(tag, "written"))]
         })?;
-        self.board.lock().latest[0] = Some((tag, number));
+        self.board.lock().acknowledged = Some(Tagged { tag, number });
         Some(())
     }
 
     /// Reads the writer's last acknowledged number and its next one, in turn.
     fn read(&mut self, turn: usize) -> Option<()> {
         let is_acknowledged = turn.is_multiple_of(2);
-        let (tag, number) = self.board.lock().latest[usize::from(!is_acknowledged)]?;
+        let latest = if is_acknowledged { self.board.lock().acknowledged } else { self.board.lock().under_way };
+        let Tagged { tag, number } = latest?;
         match self.ask(tag, &[format!("SISMEMBER {} {number}", key(tag, "written"))])? {
             Reply::Int(0) if is_acknowledged => self.writer.notice(Notice::StaleRead),
             Reply::Int(1) if !is_acknowledged => self.writer.note(number, false),

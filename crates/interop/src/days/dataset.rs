@@ -21,8 +21,10 @@ pub(super) const SCANNED: usize = 300;
 pub(super) const CACHE_BYTES: u64 = 64 << 20;
 /// The cache has only the first tags, so that one shard of a cluster is full.
 pub(super) const CACHE_TAGS: usize = 3;
-/// The size in bytes of the values that fill the cache, and their number for each tag.
-pub(super) const FIRST_VALUES: (usize, u64) = (20_000, 1000);
+/// The size of the values that fill the cache, bytes.
+pub(super) const FIRST_VALUE_LEN: usize = 20_000;
+/// Their number for each tag.
+pub(super) const FIRST_VALUES: u64 = 1000;
 pub(super) const LIBRARY: &str =
     "#!lua name=numbers\nredis.register_function('twice', function(keys, args) return args[1] * 2 end)";
 

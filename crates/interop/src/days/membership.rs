@@ -195,8 +195,11 @@ impl Site {
 
     pub(super) fn move_replica(&mut self, step: Step) -> Done {
         let shards = step.rotate(Vec::from_iter(self.heal()?));
-        let ids = [self.id(shards[0].0)?, self.id(shards[1].0)?];
-        self.order(shards[0].1[0], &format!("CLUSTER REPLICATE {}", ids[1]))?;
-        self.order(shards[1].1[0], &format!("CLUSTER REPLICATE {}", ids[0]))
+        let (first, first_replicas) = &shards[0];
+        let (second, second_replicas) = &shards[1];
+        let first_id = self.id(*first)?;
+        let second_id = self.id(*second)?;
+        self.order(first_replicas[0], &format!("CLUSTER REPLICATE {second_id}"))?;
+        self.order(second_replicas[0], &format!("CLUSTER REPLICATE {first_id}"))
     }
 }

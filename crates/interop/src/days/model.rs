@@ -173,7 +173,7 @@ impl Model {
                 "only our Sentinels give a lease",
             ),
         ];
-        rules.into_iter().find(|rule| rule.0).map(|rule| rule.1)
+        rules.into_iter().find(|(applies, _)| *applies).map(|(_, reason)| reason)
     }
 
     /// Whether the manual has a way to do the step now, or to recover from it.

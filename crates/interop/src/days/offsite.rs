@@ -126,7 +126,11 @@ impl Site {
     /// standby.md: if a shard returns without most of its keys, the standby keeps them until its operator decides.
     pub(super) fn obey_link(&mut self) -> Done {
         let status = self.link_line("status --json", STANDBY_LINK);
-        if self.standby.is_none() || !self.run_tool(&status)?.1.contains("quorate link rejoin follows the source") {
+        if self.standby.is_none() {
+            return Ok(());
+        }
+        let (_, output) = self.run_tool(&status)?;
+        if !output.contains("quorate link rejoin follows the source") {
             return Ok(());
         }
         if !self.may_have_shrunk {

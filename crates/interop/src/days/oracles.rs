@@ -13,8 +13,10 @@ use crate::harness::writer::{Notice, Write};
 /// Limits for one process, far above the needs of a day's data and clients.
 const MEMORY_MAX: u64 = 400 << 20;
 const DESCRIPTORS_MAX: usize = 250;
-/// In bytes: the first, and those for each further second.
-const LOG_MAX: (u64, u64) = (100_000, 2000);
+/// Bytes that a process may log at its start.
+const LOG_MAX_AT_START: u64 = 100_000;
+/// Bytes that it may log in each further second.
+const LOG_MAX_PER_SECOND: u64 = 2000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Oracle {
@@ -190,7 +192,7 @@ pub(super) fn process(name: &str, usage: &Usage, age: Duration) -> Option<Violat
         Some(line) => format!("has a panic in its log: {line}"),
         None if usage.memory > MEMORY_MAX => format!("uses {} MiB", usage.memory >> 20),
         None if usage.descriptors > DESCRIPTORS_MAX => format!("has {} descriptors", usage.descriptors),
-        None if usage.log.len() as u64 > LOG_MAX.0 + LOG_MAX.1 * age.as_secs() => {
+        None if usage.log.len() as u64 > LOG_MAX_AT_START + LOG_MAX_PER_SECOND * age.as_secs() => {
             format!("has logged {} bytes in {} s", usage.log.len(), age.as_secs())
         }
         None => return None,

@@ -84,9 +84,11 @@ impl Site {
         for host in self.deployment.servers() {
             let entries =
                 std::fs::read_dir(self.deployment.data(host).join("set-aside")).into_iter().flatten().flatten();
-            for path in
-                entries.filter(|it| !it.file_name().as_encoded_bytes().starts_with(b"temp-")).map(|it| it.path())
-            {
+            for entry in entries {
+                if entry.file_name().as_encoded_bytes().starts_with(b"temp-") {
+                    continue;
+                }
+                let path = entry.path();
                 let is_snapshot = path.extension().is_some_and(|extension| extension == "rdb");
                 if is_snapshot && step.action == Action::Kill && self.model.has_only_this_build() {
                     let text = format!("host {host} has set a snapshot aside after kill -9");
@@ -106,15 +108,20 @@ impl Site {
     }
 }
 
+/// The text after the first `marker`.
+fn after<'a>(text: &'a str, marker: &str) -> Option<&'a str> {
+    text.split_once(marker).map(|(_, rest)| rest)
+}
+
 /// The numbered commands in a report of `quorate status`, each with the address at which it runs.
 fn commands(report: &str) -> Vec<(&str, &str)> {
-    let plans = report.lines().filter_map(|line| Some(line.split_once("which lose no write: (")?.1));
-    plans.flat_map(|plan| plan.split(" (")).filter_map(|step| step.split_once(") at ")?.1.split_once(": ")).collect()
+    let plans = report.lines().filter_map(|line| after(line, "which lose no write: ("));
+    plans.flat_map(|plan| plan.split(" (")).filter_map(|step| after(step, ") at ")?.split_once(": ")).collect()
 }
 
 /// The command of `quorate cluster` that a report names for nodes that are lost for good.
 fn tool_for_lost_nodes(report: &str, entry: &str) -> Option<String> {
-    let awaited = report.lines().find_map(|line| Some(line.split_once("run quorate cluster del-node with its ID ")?.1));
+    let awaited = report.lines().find_map(|line| after(line, "run quorate cluster del-node with its ID "));
     let recovery = report.contains("run quorate cluster recover\n").then(|| format!("cluster recover --yes {entry}"));
     recovery.or(awaited.map(|id| format!("cluster del-node --yes {entry} {id}")))
 }

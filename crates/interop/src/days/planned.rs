@@ -152,7 +152,9 @@ impl Site {
         let hosts = sentinels.into_iter().chain(others).filter(|host| !keeps(self.deployment.role(*host))).collect();
         self.roll(hosts, &|site, host| {
             let was_foreign = !site.is_quorate(host);
-            site.deployment.nodes.entry(host).and_modify(|node| node.1 = new.clone());
+            if let Some((_, program)) = site.deployment.nodes.get_mut(&host) {
+                *program = new.clone();
+            }
             if was_foreign {
                 site.adopt(host)?;
             } else if site.deployment.role(host) == Role::Server {
@@ -273,7 +275,8 @@ impl Site {
         let certificate = self.file("node.crt");
         let key = self.file("node.key");
         let line = format!("CONFIG SET tls-cert-file {} tls-key-file {}", certificate.display(), key.display());
-        for host in self.sentinels_and_others().1 {
+        let (_, others) = self.sentinels_and_others();
+        for host in others {
             self.order(host, &line)?;
         }
         Ok(())

@@ -84,7 +84,7 @@ impl Run {
     fn step(&mut self) {
         let number = 1 + self.rng.below(2);
         let field = one_of(&mut self.rng, &FIELDS);
-        let letter = one_of(&mut self.rng, LETTERS).1;
+        let (_, letter) = one_of(&mut self.rng, LETTERS);
         let time = (1 + self.rng.below(20)) * 100_000;
         match self.rng.below(40) {
             0..=3 => self.say(&format!("PEXPIRE {letter}{number} {time}")),

@@ -93,9 +93,10 @@ fn compare_key(clients: &mut [Client; 3], key: &str, past: &[Request]) {
     let sets_count = |request: &Request| request.words.iter().any(|word| word.starts_with(b"ENTRIES"));
     let is_related = |request: &&Request| request.words.iter().any(|word| word == key.as_bytes());
     let is_counted = !past.iter().filter(is_related).any(sets_count);
-    for (index, (read, rule)) in
-        READS.iter().enumerate().filter(|(_, (read, _))| is_counted || *read != "XINFO GROUPS @")
-    {
+    for (index, (read, rule)) in READS.iter().enumerate() {
+        if !is_counted && *read == "XINFO GROUPS @" {
+            continue;
+        }
         let [primary, theirs, ours] = &replies.each_ref().map(|replies| without_lag(read, &replies[index]));
         if matches!(primary, Reply::Error(_)) || !rule.are_alike(primary, theirs) || rule.are_alike(primary, ours) {
             continue;

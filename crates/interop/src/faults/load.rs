@@ -25,7 +25,12 @@ fn write(path: &Path, value: impl ToString) -> Result<(), String> {
 /// The cgroup of this process that controls processor time, and whether it is of version 1.
 fn own_cgroup() -> Result<(PathBuf, bool), String> {
     let text = fs::read_to_string("/proc/self/cgroup").map_err(|error| error.to_string())?;
-    let lines = || text.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
+    let lines = || {
+        text.lines().filter_map(|line| {
+            let (_hierarchy, rest) = line.split_once(':')?;
+            rest.split_once(':')
+        })
+    };
     let first_version = lines().find(|(names, _)| names.split(',').any(|name| name == "cpu"));
     match (first_version, lines().find(|(names, _)| names.is_empty())) {
         (Some((_, path)), _) => Ok((format!("/sys/fs/cgroup/cpu{path}").into(), true)),

@@ -30,16 +30,30 @@ pub struct Row {
     pub apart: Duration,
     /// Time from the fault until the replica led, or all Sentinels named it; `None` if the fault does not require that.
     pub replaced: Option<Duration>,
-    /// Lost writes that had been acknowledged, of clients that look for the primary and of pinned clients.
-    pub lost: (usize, usize),
+    /// Lost writes that had been acknowledged.
+    pub lost: WriteCounts,
     /// Time from the fault to the acknowledgement of the last lost write of a pinned client; 0 if none was lost.
     pub lost_for: Duration,
     /// For how long the first primary accepted writes although another server did.
     pub overlap: Duration,
-    /// Acknowledged writes of both groups.
-    pub acknowledged: (usize, usize),
+    pub acknowledged: WriteCounts,
     /// Time from the end of the fault until every shard had one primary, and all other servers followed.
     pub healed: Duration,
+}
+
+/// A number of writes for each group of clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WriteCounts {
+    /// Of the clients that look for the primary.
+    pub roaming: usize,
+    /// Of the clients that stay with one server.
+    pub pinned: usize,
+}
+
+impl WriteCounts {
+    pub fn total(self) -> usize {
+        self.roaming + self.pinned
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -169,10 +183,13 @@ impl Case {
             elsewhere: elsewhere.longest_wait(struck),
             apart: apart.longest_wait(struck),
             replaced: (self.replaces == Some(true)).then_some(replaced),
-            lost: (lost_roaming, lost_pinned.len()),
+            lost: WriteCounts { roaming: lost_roaming, pinned: lost_pinned.len() },
             lost_for: lost_pinned.iter().map(|write| write.at.saturating_duration_since(hit)).max().unwrap_or_default(),
             overlap: overlap(&[roaming.writes(), pinned.writes()].concat(), deployment.address(0)),
-            acknowledged: (roaming.writes().len() + elsewhere.writes().len(), pinned.writes().len()),
+            acknowledged: WriteCounts {
+                roaming: roaming.writes().len() + elsewhere.writes().len(),
+                pinned: pinned.writes().len(),
+            },
             healed,
         })
     }

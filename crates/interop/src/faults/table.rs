@@ -11,8 +11,8 @@ type Column<R> = (&'static str, fn(&[R]) -> String);
 /// Formats a Markdown table with a line for the runs of each fault.
 fn markdown<'a, R: 'a>(columns: &[Column<R>], faults: impl Iterator<Item = &'a [R]>) -> String {
     let line = |cell: &dyn Fn(&Column<R>) -> String| format!("|{}\n", String::from_iter(columns.iter().map(cell)));
-    let head = line(&|column| format!(" {} |", column.0)) + &line(&|_| "---|".to_owned());
-    head + &String::from_iter(faults.map(|runs| line(&|column| format!(" {} |", column.1(runs)))))
+    let head = line(&|(heading, _)| format!(" {heading} |")) + &line(&|_| "---|".to_owned());
+    head + &String::from_iter(faults.map(|runs| line(&|(_, cell)| format!(" {} |", cell(runs)))))
 }
 
 /// The table of a suite: the medians of each fault's runs, and the worst run for lost writes.
@@ -29,8 +29,8 @@ pub(super) fn table(rows: &[Row], is_cluster: bool) -> String {
         in_cluster(("worst outage of other slots, ms", |runs| worst(runs, |row| row.elsewhere))),
         in_cluster(("worst outage of a separate server, ms", |runs| worst(runs, |row| row.apart))),
         Some((replacement, |runs| typical(runs, |row| row.replaced))),
-        Some(("lost writes of roaming clients", |runs| lost(runs, |row| (row.lost.0, row.acknowledged.0)))),
-        Some(("lost writes of pinned clients", |runs| lost(runs, |row| (row.lost.1, row.acknowledged.1)))),
+        Some(("lost writes of roaming clients", |runs| lost(runs, |row| (row.lost.roaming, row.acknowledged.roaming)))),
+        Some(("lost writes of pinned clients", |runs| lost(runs, |row| (row.lost.pinned, row.acknowledged.pinned)))),
         Some(("last lost write after, ms", |runs| worst(runs, |row| row.lost_for))),
         Some(("two primaries, ms", |runs| worst(runs, |row| row.overlap))),
         Some(("recovery, ms", |runs| typical(runs, |row| Some(row.healed)))),
@@ -55,11 +55,13 @@ pub(super) fn pause_table(pauses: &[Pause]) -> String {
 /// The table of each fault's median outage without and with durable writes. It is empty without runs of both kinds.
 pub(super) fn growth_table(asynchronous: &[(&str, Duration)], durable: &[(&str, Duration)]) -> String {
     let line = |runs: &[(&str, Duration)]| {
-        let name = runs[0].0;
-        let [before, after] = [asynchronous, runs].map(|runs| median(runs, |run| (run.0 == name).then_some(run.1)));
-        Some(format!("| {name} | {} | {} | {} |\n", before?, after?, after? - before?))
+        let (name, _) = runs[0];
+        let outage = |&(fault, outage): &(&str, Duration)| (fault == name).then_some(outage);
+        let before = median(asynchronous, outage)?;
+        let after = median(runs, outage)?;
+        Some(format!("| {name} | {before} | {after} | {} |\n", after - before))
     };
-    let lines: String = durable.chunk_by(|one, next| one.0 == next.0).filter_map(line).collect();
+    let lines: String = durable.chunk_by(|(fault, _), (next_fault, _)| fault == next_fault).filter_map(line).collect();
     if lines.is_empty() {
         return lines;
     }

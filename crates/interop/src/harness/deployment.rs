@@ -251,7 +251,7 @@ impl Deployment {
     }
 
     pub(crate) fn role(&self, host: usize) -> Role {
-        self.nodes.get(&host).map_or(Role::Separate, |node| node.0)
+        self.nodes.get(&host).map_or(Role::Separate, |(role, _)| *role)
     }
 
     /// The hosts that have a process.

@@ -126,7 +126,8 @@ impl Deployment {
         }
         for (host, leader) in replicas {
             let shard = shards.iter_mut().find(|(primary, _)| Some(self.address(**primary)) == leader);
-            shard.ok_or_else(|| format!("the replica on host {host} follows no primary"))?.1.push(host);
+            let (_, followers) = shard.ok_or_else(|| format!("the replica on host {host} follows no primary"))?;
+            followers.push(host);
         }
         if let Some((host, _)) = shards.iter().find(|(_, replicas)| replicas.is_empty()) {
             return Err(format!("the primary on host {host} has no replica"));

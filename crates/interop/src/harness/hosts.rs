@@ -148,8 +148,10 @@ impl Hosts {
     pub(crate) fn signal(&self, host: usize, signal: Signal) -> Result<Instant, String> {
         let child = self.processes.get(&host).ok_or("the process does not run")?;
         let names = [(Signal::STOP, "STOP"), (Signal::CONT, "CONT"), (Signal::TERM, "TERM")];
-        let name =
-            names.iter().find(|name| name.0 == signal).map_or(signal.as_raw().to_string(), |name| name.1.to_owned());
+        let name = match names.iter().find(|(known, _)| *known == signal) {
+            Some((_, name)) => (*name).to_owned(),
+            None => signal.as_raw().to_string(),
+        };
         self.note(format!("signal {name} {host}"));
         let sent = kill_process(Pid::from_child(child), signal);
         sent.map(|()| Instant::now()).map_err(|error| error.to_string())

@@ -30,9 +30,8 @@ pub(super) fn create() -> io::Result<File> {
     request[16..18].copy_from_slice(&FLAGS.to_ne_bytes());
     // SAFETY: for this opcode, the kernel reads and writes a `struct ifreq`, which has 40 bytes.
     unsafe { ioctl(&device, Updater::<ATTACH, [u8; 40]>::new(&mut request)) }?;
-    for (name, value) in
-        [("ipv4/ip_forward", "1"), ("ipv4/conf/all/accept_local", "1"), ("ipv6/conf/all/forwarding", "1")]
-    {
+    let settings = [("ipv4/ip_forward", "1"), ("ipv4/conf/all/accept_local", "1"), ("ipv6/conf/all/forwarding", "1")];
+    for (name, value) in settings {
         std::fs::write(format!("/proc/sys/net/{name}"), value)?;
     }
     Ok(device)

@@ -21,7 +21,9 @@ pub(super) fn serve(kubernetes: &Kubernetes) {
         let Ok((length, from)) = socket.recv_from(&mut query) else { continue };
         let cached = |name: &str| {
             cache.retain(|_, (since, _)| since.elapsed() < kubernetes.plan.dns_cache);
-            cache.entry(name.to_owned()).or_insert_with(|| (Instant::now(), addresses(kubernetes, name))).1.clone()
+            let (_, found) =
+                cache.entry(name.to_owned()).or_insert_with(|| (Instant::now(), addresses(kubernetes, name)));
+            found.clone()
         };
         if let Some(answer) = answer(&query[..length], cached) {
             // The client asks again if it gets no answer.
@@ -38,7 +40,9 @@ fn addresses(kubernetes: &Kubernetes, name: &str) -> Vec<IpAddr> {
         _ => return Vec::new(),
     };
     let Some(found) = kubernetes.api.get(SERVICES, namespace, service) else { return Vec::new() };
-    if let (Ok(ip), None) = (text(&found["spec"]["clusterIP"]).parse(), pod) {
+    if pod.is_none()
+        && let Ok(ip) = text(&found["spec"]["clusterIP"]).parse()
+    {
         return vec![ip];
     }
     let slices = kubernetes.api.slices(namespace, service);

@@ -18,6 +18,13 @@ use super::{Kubernetes, TICK, key, list, text};
 /// The delay before a container restarts, and between two updates of its files. A real kubelet takes 10 s and more.
 const KUBELET_DELAY: Duration = Duration::from_secs(2);
 
+#[derive(Clone, Copy, PartialEq)]
+struct PodState {
+    phase: &'static str,
+    is_ready: bool,
+    starts: u32,
+}
+
 struct Worker<'a> {
     kubernetes: &'a Kubernetes,
     pod: Arc<Value>,
@@ -27,8 +34,8 @@ struct Worker<'a> {
     starts: u32,
     /// The time of the next start, or of the next update of the files.
     due: Instant,
-    /// The phase, the readiness and the starts that the API server knows.
-    reported: Option<(&'static str, bool, u32)>,
+    /// The state that the API server knows.
+    reported: Option<PodState>,
 }
 
 struct Container {
@@ -173,7 +180,7 @@ impl Worker<'_> {
 
     fn report(&mut self) {
         let is_ready = self.container.as_ref().is_some_and(Container::is_ready);
-        let state = (self.phase, is_ready, self.starts);
+        let state = PodState { phase: self.phase, is_ready, starts: self.starts };
         if self.reported == Some(state) {
             return;
         }
@@ -183,7 +190,7 @@ impl Worker<'_> {
         let ip = self.sandbox.ip.to_string();
         let mut status =
             json!({ "phase": self.phase, "podIP": ip, "podIPs": [{ "ip": ip }], "containerStatuses": [container] });
-        if self.reported.is_none_or(|(_, was_ready, _)| was_ready != is_ready) {
+        if self.reported.is_none_or(|reported| reported.is_ready != is_ready) {
             let ready = if is_ready { "True" } else { "False" };
             status["conditions"] = json!([{ "type": "Ready", "status": ready, "lastTransitionTime": now }]);
         }

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::api::{PODS, SECRETS, SERVICES};
 use super::load::Load;
-use super::{Kubernetes, control_plane, key, list, text};
+use super::{Kubernetes, control_plane, list, text};
 use crate::certificates::Authority;
 use crate::router::{Directory, Discovery};
 use crate::{Ran, assert_in_time, await_that, crash};
@@ -82,7 +82,7 @@ impl<'a> Release<'a> {
     }
 
     pub fn names(&self, component: &str) -> Vec<String> {
-        self.pods(component).iter().map(|pod| key(pod).1).collect()
+        self.pods(component).iter().map(|pod| name_of(pod).to_owned()).collect()
     }
 
     /// The password in the Secret.
@@ -157,7 +157,7 @@ impl<'a> Release<'a> {
         };
         let pods = self.pods("");
         if let Some(pod) = pods.iter().find(|pod| !is_steady(pod) && pod["spec"]["restartPolicy"] != "Never") {
-            return Err(format!("{} ends, or is not ready: {}", key(pod).1, pod["status"]));
+            return Err(format!("{} ends, or is not ready: {}", name_of(pod), pod["status"]));
         }
         for kind in ["statefulsets", "deployments"] {
             for set in list(&self.send("GET", "apis/apps/v1", kind, None)?["items"]) {
@@ -166,7 +166,7 @@ impl<'a> Release<'a> {
                 let counts =
                     ["replicas", "readyReplicas", "updatedReplicas"].map(|name| status[name].as_u64().unwrap_or(0));
                 if status["observedGeneration"] != set["metadata"]["generation"] || counts != [wanted; 3] {
-                    return Err(format!("{} wants {wanted} pods: {status}", key(set).1));
+                    return Err(format!("{} wants {wanted} pods: {status}", name_of(set)));
                 }
             }
         }
@@ -188,7 +188,7 @@ impl<'a> Release<'a> {
 
     /// Prints why pods may not run. A pod that has never started has no log.
     fn show_state(&self) {
-        let pod = |pod: &Arc<Value>| format!("{} on {}: {}\n", key(pod).1, pod["spec"]["nodeName"], pod["status"]);
+        let pod = |pod: &Arc<Value>| format!("{} on {}: {}\n", name_of(pod), pod["spec"]["nodeName"], pod["status"]);
         crash::show_log(&format!("{}/pods", self.namespace), &self.pods("").iter().map(pod).collect::<String>());
         let events = self.send("GET", "api/v1", "events", None).unwrap_or_default();
         let event = |event: &Value| format!("{}: {}\n", event["involvedObject"]["name"], event["message"]);
@@ -210,4 +210,8 @@ impl Drop for Release<'_> {
         }
         let _ = self.send("DELETE", "api/v1", "pods", Some(json!({ "gracePeriodSeconds": 0 })));
     }
+}
+
+fn name_of(object: &Value) -> &str {
+    text(&object["metadata"]["name"])
 }

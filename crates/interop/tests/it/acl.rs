@@ -313,8 +313,8 @@ fn keys_are_handed_over_as_a_user() {
         // run it.
         there.order("ACL SETUSER mover on >p ~moved* +restore +select +ping; ACL SETUSER default -restore");
         here.order("MSET moved v other v");
-        for (key, password, reply) in [("moved", "wrong", "WRONGPASS"), ("other", "p", "NOPERM"), ("moved", "p", "OK")]
-        {
+        let cases = [("moved", "wrong", "WRONGPASS"), ("other", "p", "NOPERM"), ("moved", "p", "OK")];
+        for (key, password, reply) in cases {
             let said = here.ask(&format!("MIGRATE 127.0.0.1 {} {key} 0 30000 AUTH2 mover {password}", there.port()));
             assert!(if reply == "OK" { said == reply } else { said.contains(reply) }, "{said}");
         }

@@ -18,7 +18,7 @@ fn play(name: &str, is_durable: bool) -> Option<Row> {
     let row = are_possible().then(|| case.play(Duration::from_secs(4), is_durable))?;
     let row = row.unwrap_or_else(|why| panic!("{why}\nin the case {name}"));
     println!("{row:?}");
-    assert_eq!(row.lost.0, 0, "clients that follow redirections must lose no write");
+    assert_eq!(row.lost.roaming, 0, "clients that follow redirections must lose no write");
     Some(row)
 }
 
@@ -32,14 +32,14 @@ fn a_primary_that_is_cut_off_with_clients_stops_and_is_replaced() {
 #[test]
 fn a_primary_that_is_back_at_once_with_nothing_makes_nobody_empty() {
     if let Some(row) = play("restart-empty", false) {
-        assert_eq!(row.lost, (0, 0), "{row:?}");
+        assert_eq!(row.lost.total(), 0, "{row:?}");
     }
 }
 
 #[test]
 fn a_replica_that_is_cut_off_changes_nothing() {
     if let Some(row) = play("partition-replica", false) {
-        assert_eq!((row.lost, row.replaced), ((0, 0), None));
+        assert_eq!((row.lost.total(), row.replaced), (0, None));
         assert!(row.outage < row.apart + PAUSE_MAX, "{row:?}");
     }
 }
@@ -47,7 +47,7 @@ fn a_replica_that_is_cut_off_changes_nothing() {
 #[test]
 fn a_durable_primary_that_is_cut_off_loses_nothing_although_its_clock_jumps_back() {
     if let Some(row) = play("clock-jump", true) {
-        assert_eq!((row.lost, row.overlap), ((0, 0), Duration::ZERO), "{row:?}");
+        assert_eq!((row.lost.total(), row.overlap), (0, Duration::ZERO), "{row:?}");
     }
 }
 
@@ -64,6 +64,6 @@ fn with_a_profile_a_silent_primary_is_replaced_before_the_node_timeout() {
 #[test]
 fn replicas_that_vote_replace_two_of_three_primaries() {
     if let Some(row) = play("partition-two", true) {
-        assert_eq!((row.lost, row.overlap), ((0, 0), Duration::ZERO), "{row:?}");
+        assert_eq!((row.lost.total(), row.overlap), (0, Duration::ZERO), "{row:?}");
     }
 }

@@ -52,7 +52,7 @@ fn move_under_load(fill: &[String], draw: impl Fn(&mut Rng, u64) -> String + Syn
     };
     let longest = Traffic::during(1, client, |_| migrate(&source, &target, "success"));
     for line in reads {
-        let _ = compare(line);
+        compare(line);
     }
     let deletions = target.info("cmdstat_del");
     let calls = deletions.split(['=', ',']).nth(1).map_or(0, |calls| calls.parse().unwrap());

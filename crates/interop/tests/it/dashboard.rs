@@ -108,9 +108,8 @@ fn strangers_can_neither_read_nor_act() {
     let dashboard = Dashboard::watch(&[server.address()], &["--actions", "--name", "board.example"]);
     let own = format!("127.0.0.1:{}", dashboard.port());
     // An attacker can point another domain name at this address.
-    for (host, status) in
-        [(own.as_str(), 200), ("board.example", 200), ("evil.example", 403), ("127.0.0.1.evil.example", 403)]
-    {
+    let cases = [(own.as_str(), 200), ("board.example", 200), ("evil.example", 403), ("127.0.0.1.evil.example", 403)];
+    for (host, status) in cases {
         for path in ["/", "/api/state", "/api/history", "/api/stream"] {
             // A stream has no end, so it can't be read as a whole.
             if status != 200 || path != "/api/stream" {
@@ -119,9 +118,9 @@ fn strangers_can_neither_read_nor_act() {
         }
     }
     let (_, head, page) = dashboard.get("/", &own);
-    for said in
-        ["script-src 'self'", "default-src 'none'", "frame-ancestors 'none'", "nosniff", "no-store", "same-origin"]
-    {
+    let protections =
+        ["script-src 'self'", "default-src 'none'", "frame-ancestors 'none'", "nosniff", "no-store", "same-origin"];
+    for said in protections {
         assert!(head.contains(said), "{said}: {head}");
     }
     assert!(!page.contains("http:") && !page.contains("https:"), "the page must load nothing from other hosts");
@@ -193,7 +192,8 @@ fn play_node(own: usize, ports: &[u16], words: &[String]) -> String {
 #[test]
 fn two_hundred_nodes_are_drawn_fast_enough() {
     let Some(browser) = Browser::start_animated(1440, 1100) else { return };
-    let (listeners, ports): (Vec<_>, Vec<_>) = (0..200).map(|_| fake::listen()).map(|(it, at)| (it, at.port())).unzip();
+    let (listeners, ports): (Vec<_>, Vec<_>) =
+        (0..200).map(|_| fake::listen()).map(|(listener, at)| (listener, at.port())).unzip();
     for (own, listener) in listeners.into_iter().enumerate() {
         let ports = ports.clone();
         fake::serve(listener, move |words, caller| caller.send_bulk(&play_node(own, &ports, words)));

@@ -106,9 +106,8 @@ fn a_jump_of_one_clock_ends_no_key_and_status_names_the_server() {
 
 #[test]
 fn a_primary_that_starts_with_a_wrong_clock_ends_no_key() {
-    for (clock, appends, offset, has_booted) in
-        [("wall", "no", DAY, true), ("steady", "yes", -DAY, true), ("wall", "no", DAY, false)]
-    {
+    let cases = [("wall", "no", DAY, true), ("steady", "yes", -DAY, true), ("wall", "no", DAY, false)];
+    for (clock, appends, offset, has_booted) in cases {
         let options = ["--ttl-clock", clock, "--appendonly", appends];
         let [mut primary, _one, _other] = group(&options);
         primary.order("SAVE");

@@ -161,9 +161,9 @@ fn a_sentinel_with_included_files_starts_again_as_it_was() {
 
 #[test]
 fn a_second_start_on_the_same_port_leaves_the_pid_file_of_the_first() {
-    for (kind, first) in
-        [("server", Server::configured(Ours, "pidfile pid")), ("sentinel", Server::sentinel(Ours, "pidfile pid"))]
-    {
+    let cases =
+        [("server", Server::configured(Ours, "pidfile pid")), ("sentinel", Server::sentinel(Ours, "pidfile pid"))];
+    for (kind, first) in cases {
         let pid = format!("{}\n", first.pid());
         assert_eq!(first.read("pid"), pid);
         Process::start(quorate(kind).arg(first.file()).stdout(Stdio::null())).await_end();

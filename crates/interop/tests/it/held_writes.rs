@@ -31,9 +31,9 @@ fn the_stream_stands_still_and_nothing_is_evicted_while_writes_are_held() {
     writer.order("CONFIG SET maxmemory-policy allkeys-lru maxmemory 1");
     writer.fill(1, (0..100).map(|key| format!("EXISTS key:{key}")));
     writer.order("CONFIG SET maxmemory 0");
-    for request in
-        ["PUBLISH channel text", "SPUBLISH channel text", "SCRIPT LOAD return(1)", "EVAL return(1) 0", "DEL short"]
-    {
+    let requests =
+        ["PUBLISH channel text", "SPUBLISH channel text", "SCRIPT LOAD return(1)", "EVAL return(1) 0", "DEL short"];
+    for request in requests {
         // The request may have to wait, but only the stream matters here.
         let words: Vec<&str> = request.split(' ').collect();
         let _ = Client::connect(primary.address(), Duration::from_millis(50)).unwrap().call(&words);

@@ -118,7 +118,7 @@ impl State {
             ["MGET", one, other] => pair(self.get(one), self.get(other)),
             ["SET" | "MSET", ref pairs @ ..] => {
                 for pair in pairs.chunks(2) {
-                    let _ = self.set(pair[0], pair[1]);
+                    self.set(pair[0], pair[1]);
                 }
                 Reply::Simple(b"OK".to_vec())
             }
@@ -207,7 +207,7 @@ fn record(server: &Server, seed: u64) -> Vec<Vec<Record<Operation>>> {
     };
     std::thread::scope(|scope| {
         for number in 0..CONNECTIONS {
-            let _ = scope.spawn(move || connection(number));
+            scope.spawn(move || connection(number));
         }
     });
     histories.into_iter().map(|history| history.into_inner().unwrap()).collect()

@@ -56,13 +56,13 @@ fn each_reason_to_run_nothing_has_its_status() {
     holder.signal("-TERM");
     assert_eq!(holder.await_end(), Some(128 + 15));
 
-    for (line, code) in
-        [("r -- true", 0), ("r -- /nowhere/at-all", 127), ("r --ttl 0s -- true", 122), ("r --ttl x -- true", 2)]
-    {
+    let cases =
+        [("r -- true", 0), ("r -- /nowhere/at-all", 127), ("r --ttl 0s -- true", 122), ("r --ttl x -- true", 2)];
+    for (line, code) in cases {
         run(line).require(code, "");
     }
-    for (list, said) in [("", "is no address"), ("127.0.0.1:1,127.0.0.1:2", "list 1 or 3"), ("127.0.0.1:1", "refused")]
-    {
+    let cases = [("", "is no address"), ("127.0.0.1:1,127.0.0.1:2", "list 1 or 3"), ("127.0.0.1:1", "refused")];
+    for (list, said) in cases {
         require_own_error(&Ran::of(quorate("lock r -- true").env("QUORATE_LOCK_NODES", list)), said);
     }
 }

@@ -32,9 +32,8 @@ fn every_cursor_fits_a_double() {
     let fill = "for n = 1, 5000 do local m = 'm' .. n redis.call('SET', m, 1) redis.call('SET', '{t}' .. m, 1) \
                 redis.call('SADD', 's', m) redis.call('HSET', 'h', m, 1) redis.call('ZADD', 'z', n, m) end";
     eval(&mut client, fill, &["0"]);
-    for (command, step, count) in
-        [("SCAN", 1, 10_003), ("SSCAN s", 1, 5000), ("HSCAN h", 2, 5000), ("ZSCAN z", 2, 5000)]
-    {
+    let cases = [("SCAN", 1, 10_003), ("SSCAN s", 1, 5000), ("HSCAN h", 2, 5000), ("ZSCAN z", 2, 5000)];
+    for (command, step, count) in cases {
         let seen = scan(step, |cursor| {
             // Lua prints a double with 14 digits.
             assert!(cursor.len() <= 14, "{command} returns the cursor {cursor}");

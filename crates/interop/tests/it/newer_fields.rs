@@ -142,8 +142,9 @@ fn interests(make: Make) -> Option<Vec<[u64; 3]>> {
         first.reply(request);
         found.push(look());
     }
-    for request in ["SUBSCRIBE c", "UNSUBSCRIBE d", "PSUBSCRIBE p*", "UNSUBSCRIBE c", "PUNSUBSCRIBE p*", "SSUBSCRIBE s"]
-    {
+    let requests =
+        ["SUBSCRIBE c", "UNSUBSCRIBE d", "PSUBSCRIBE p*", "UNSUBSCRIBE c", "PUNSUBSCRIBE p*", "SSUBSCRIBE s"];
+    for request in requests {
         second.reply(request);
         found.push(look());
     }

@@ -23,8 +23,9 @@ fn the_debian_package_is_built_installed_and_started() {
     let packages: Vec<PathBuf> = std::fs::read_dir(place.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
     let [package] = &packages[..] else { panic!("{packages:?}") };
     let said = must(Command::new("dpkg-deb").arg("--info").arg(package));
-    for line in ["Package: quorate", "Version: ", "Depends: libc6", "Recommends: redis-tools", "conffiles", "postinst"]
-    {
+    let expected_lines =
+        ["Package: quorate", "Version: ", "Depends: libc6", "Recommends: redis-tools", "conffiles", "postinst"];
+    for line in expected_lines {
         assert!(said.contains(line), "{line}: {said}");
     }
     let root = place.path().join("root");

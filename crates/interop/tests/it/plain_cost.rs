@@ -90,7 +90,7 @@ fn after_the_balance_job_queues_reach_half_of_their_rate_on_one_server() {
         await_that("hardly any request spans shards", || {
             let earlier = spanning();
             for _ in 0..2 {
-                let _ = rounds.next_round().unwrap();
+                rounds.next_round().unwrap();
             }
             spanning() - earlier < jobs as u64 / 20
         });

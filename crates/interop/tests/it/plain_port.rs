@@ -12,9 +12,9 @@ use quorate_interop::{Make, Nodes, Ran, Talk, Wire, await_data, await_that, free
 /// Each check runs through each of these gateways.
 fn is_one_server(nodes: &Nodes, gateways: [usize; 2]) {
     let checks = [keys, transactions, blocking, walks, scripts, messages, tracking, users, clients, role];
-    for (check, [first, second]) in
-        checks.iter().flat_map(|check| [(check, gateways), (check, [gateways[1], gateways[0]])])
-    {
+    let reversed = [gateways[1], gateways[0]];
+    let runs = checks.iter().flat_map(|check| [(check, gateways), (check, reversed)]);
+    for (check, [first, second]) in runs {
         let mut one = nodes.connect(first);
         let mut other = nodes.connect(second);
         one.order("FLUSHALL");

@@ -228,7 +228,8 @@ fn ours_follows_a_real_primary_and_takes_its_place() {
 fn real_replicas_follow_ours_and_one_takes_its_place() {
     let ours = Server::start(OPTIONS);
     dataset::fill(&mut ours.connect(), keys(), 3).expect("our server accepts the dataset");
-    let (Some(first), second) = (Server::of(Make::Redis, OPTIONS), Server::start(OPTIONS)) else { return };
+    let Some(first) = Server::of(Make::Redis, OPTIONS) else { return };
+    let second = Server::start(OPTIONS);
     // They ask at the same time.
     first.order(&ours.replicaof());
     follow(&second, &ours);

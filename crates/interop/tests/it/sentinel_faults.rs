@@ -14,7 +14,7 @@ fn play(name: &str, is_durable: bool) -> Option<Row> {
     let row = are_possible().then(|| case.play(Duration::from_secs(3), is_durable))?;
     let row = row.unwrap_or_else(|why| panic!("{why}\nin the case {name}"));
     println!("{row:?}");
-    assert_eq!(row.lost.0, 0, "clients that ask the Sentinels must lose no write");
+    assert_eq!(row.lost.roaming, 0, "clients that ask the Sentinels must lose no write");
     Some(row)
 }
 
@@ -42,20 +42,20 @@ fn a_frozen_primary_takes_nothing_when_it_wakes_up() {
 #[test]
 fn a_primary_that_is_back_at_once_with_nothing_takes_nothing() {
     if let Some(row) = play("restart-empty", false) {
-        assert_eq!(row.lost, (0, 0), "{row:?}");
+        assert_eq!(row.lost.total(), 0, "{row:?}");
     }
 }
 
 #[test]
 fn one_sentinel_that_is_cut_off_changes_nothing() {
     if let Some(row) = play("partition-sentinel", false) {
-        assert_eq!((row.lost, row.replaced), ((0, 0), None));
+        assert_eq!((row.lost.total(), row.replaced), (0, None));
     }
 }
 
 #[test]
 fn a_durable_primary_that_is_cut_off_loses_nothing_although_its_clock_jumps_back() {
     if let Some(row) = play("clock-jump", true) {
-        assert_eq!((row.lost, row.overlap), ((0, 0), Duration::ZERO), "{row:?}");
+        assert_eq!((row.lost.total(), row.overlap), (0, Duration::ZERO), "{row:?}");
     }
 }

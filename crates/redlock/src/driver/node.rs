@@ -41,8 +41,14 @@ pub(crate) struct Node {
     release_listener: Arc<ReleaseListener>,
     /// The run IDs of all nodes in the list, as far as they are known.
     identities: Arc<Mutex<Vec<Option<String>>>>,
-    /// The subscribed channels, with the number of the connection that has them.
-    subscribed: tokio::sync::Mutex<(u64, Vec<String>)>,
+    subscribed: tokio::sync::Mutex<Subscriptions>,
+}
+
+#[derive(Default)]
+struct Subscriptions {
+    /// The number of the connection that has the subscriptions.
+    link: u64,
+    channels: Vec<String>,
 }
 
 #[derive(Clone)]
@@ -85,10 +91,12 @@ impl Node {
     /// Sends a request, and returns its result. If the connection breaks, or the server was replaced, a request that may run
     /// twice is sent once more. So a lock on a shard can be released right after a failover.
     pub(crate) async fn ask(self: &Arc<Node>, request: &Request, may_repeat: bool) -> Answer {
-        match self.ask_once(request).await {
-            (_, true) if may_repeat => self.ask_once(request).await.0,
-            (answer, _) => answer,
+        let (answer, is_link_replaced) = self.ask_once(request).await;
+        if is_link_replaced && may_repeat {
+            let (second_answer, _) = self.ask_once(request).await;
+            return second_answer;
         }
+        answer
     }
 
     /// Also returns whether the next request gets another connection.
@@ -264,12 +272,12 @@ impl Node {
     pub(crate) async fn listen(self: &Arc<Node>) -> bool {
         let Some(mut link) = self.link().await.ok().filter(|link| link.gets_pushes) else { return false };
         let mut subscribed = self.subscribed.lock().await;
-        if subscribed.0 != link.number {
-            *subscribed = (link.number, Vec::new());
+        if subscribed.link != link.number {
+            *subscribed = Subscriptions { link: link.number, channels: Vec::new() };
         }
         let wanted = self.release_listener.channels();
-        let new: Vec<&String> = wanted.iter().filter(|channel| !subscribed.1.contains(channel)).collect();
-        let old: Vec<&String> = subscribed.1.iter().filter(|channel| !wanted.contains(channel)).collect();
+        let new: Vec<&String> = wanted.iter().filter(|channel| !subscribed.channels.contains(channel)).collect();
+        let old: Vec<&String> = subscribed.channels.iter().filter(|channel| !wanted.contains(channel)).collect();
         if !new.is_empty() && link.connection.subscribe(new).await.is_err() {
             return false;
         }
@@ -277,7 +285,7 @@ impl Node {
             // Messages from unwanted channels are ignored.
             let _ = link.connection.unsubscribe(old).await;
         }
-        subscribed.1 = wanted;
+        subscribed.channels = wanted;
         true
     }
 }

@@ -57,7 +57,8 @@ impl ReleaseListener {
         let Some(turn) = wire::released(channel, payload) else { return };
         let Ok(channel) = std::str::from_utf8(channel) else { return };
         let listeners = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        for listener in listeners.by_channel.get(channel).into_iter().flat_map(BTreeMap::values) {
+        let Some(of_channel) = listeners.by_channel.get(channel) else { return };
+        for listener in of_channel.values() {
             let next = turn.as_deref().and_then(Token::parse);
             // The lock may have stopped waiting.
             let _ = listener.send(Input::Freed { node, next });

@@ -48,7 +48,8 @@ impl Servers {
 
     /// Kills a server.
     pub fn kill(&mut self, index: usize) {
-        if let Some(mut child) = self.0[index].0.take() {
+        let (child, _) = &mut self.0[index];
+        if let Some(mut child) = child.take() {
             // It may have ended by itself.
             let _ = child.kill();
             let _ = child.wait();
@@ -61,19 +62,21 @@ impl Servers {
     /// If it doesn't answer.
     pub fn restart(&mut self, index: usize, options: &[&str]) {
         self.kill(index);
-        let port = self.0[index].1;
-        self.0[index].0 = launch(port, options);
-        await_ready(port);
+        let (child, port) = &mut self.0[index];
+        *child = launch(*port, options);
+        await_ready(*port);
     }
 
     /// The PID of a server. None if it was killed.
     pub fn pid(&self, index: usize) -> Option<u32> {
-        self.0[index].0.as_ref().map(Child::id)
+        let (child, _) = &self.0[index];
+        child.as_ref().map(Child::id)
     }
 
     /// Suspends a server, or resumes it.
     pub fn hang(&self, index: usize, hangs: bool) {
-        let Some(pid) = self.0[index].0.as_ref().map(Pid::from_child) else { return };
+        let (child, _) = &self.0[index];
+        let Some(pid) = child.as_ref().map(Pid::from_child) else { return };
         // It may have ended already.
         let _ = kill_process(pid, if hangs { Signal::STOP } else { Signal::CONT });
         if hangs {

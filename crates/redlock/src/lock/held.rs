@@ -46,8 +46,14 @@ impl Held {
     pub(super) fn timeout(&self) -> (Mono, Timer) {
         let deadline = self.extension.as_ref().map(|extension| (extension.round.deadline, Timer::Deadline));
         let next = self.next.map(|at| (at, Timer::Extension));
-        let timers = [deadline, next].into_iter().flatten();
-        timers.fold((self.valid_until, Timer::Validity), |first, other| if other.0 < first.0 { other } else { first })
+        let mut first = (self.valid_until, Timer::Validity);
+        for (at, timer) in [deadline, next].into_iter().flatten() {
+            let (earliest, _) = first;
+            if at < earliest {
+                first = (at, timer);
+            }
+        }
+        first
     }
 }
 

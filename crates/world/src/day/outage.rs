@@ -91,7 +91,7 @@ impl Day {
             self.check_lineages()?;
         }
         self.recover()?;
-        let leader = self.leader().and_then(|host| self.world.server(host)?.copy()).expect("the shard is whole").1;
+        let (_, leader) = self.leader().and_then(|host| self.world.server(host)?.copy()).expect("the shard is whole");
         if !copies.iter().all(|copy| leader.covers(copy)) {
             return Err("a worse copy leads, although the best one has returned in time".to_owned());
         }
@@ -220,11 +220,11 @@ impl Day {
 
     fn check_lineages(&self) -> Result<(), String> {
         let copies: Vec<_> = self.running().filter_map(|(host, server)| Some((host, server.copy()?))).collect();
-        for ((host, ours), (other, theirs)) in
-            copies.iter().flat_map(|one| copies.iter().map(move |other| (one, other)))
-        {
-            if ours.0.compare(&theirs.0) == Relation::Covered && !theirs.1.covers(ours.1) {
-                return Err(format!("host {host} is covered by host {other}, which lacks one of its writes"));
+        for (host, (lineage, writes)) in &copies {
+            for (other, (other_lineage, other_writes)) in &copies {
+                if lineage.compare(other_lineage) == Relation::Covered && !other_writes.covers(writes) {
+                    return Err(format!("host {host} is covered by host {other}, which lacks one of its writes"));
+                }
             }
         }
         Ok(())

@@ -162,7 +162,8 @@ impl Audit {
     fn check_state(&mut self, host: usize, server: &Server) -> Result<(), String> {
         let position = server.replication().position();
         if let Some((id, offset)) = position
-            && let Some((_, reached)) = self.processes[host].reached.replace((id, offset)).filter(|it| it.0 == id)
+            && let Some((earlier_id, reached)) = self.processes[host].reached.replace((id, offset))
+            && earlier_id == id
             && offset < reached
         {
             return Err(format!("it goes back from offset {reached} to {offset}"));

@@ -104,7 +104,8 @@ impl Server {
 
     pub(super) fn report_to_cluster(&mut self, env: &Env) {
         let has_all_writes = self.has_all_writes();
-        let (Some(node), data) = (&mut self.cluster, &self.data) else { return };
+        let Some(node) = &mut self.cluster else { return };
+        let data = &self.data;
         let reports = self.links.online().filter_map(|peer| Some((peer.acked, peer.heard?)));
         let facts = Facts {
             state: data.state,

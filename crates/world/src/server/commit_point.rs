@@ -37,8 +37,15 @@ pub(super) struct CommitPoint {
     pub(super) lease: Mono,
     /// Something has needed the lease since the last report.
     pub(super) is_used: Cell<bool>,
-    /// Each with the time of its request, and the end of the log that it shows.
-    held: VecDeque<(Mono, Offset, Reply)>,
+    held: VecDeque<HeldReply>,
+}
+
+struct HeldReply {
+    /// The time of its request.
+    since: Mono,
+    /// The end of the log that it shows.
+    end: Offset,
+    reply: Reply,
 }
 
 impl CommitPoint {
@@ -75,7 +82,7 @@ impl CommitPoint {
     }
 
     pub(super) fn hold(&mut self, now: Mono, end: Offset, reply: Reply) {
-        self.held.push_back((now, end, reply));
+        self.held.push_back(HeldReply { since: now, end, reply });
     }
 
     pub(super) fn is_drained(&self) -> bool {
@@ -147,12 +154,12 @@ impl Server {
         let commit_point = &mut self.data.commit_point;
         let now = env.mono();
         let before = commit_point.held.len();
-        while let Some((since, end, _)) = commit_point.held.front() {
+        while let Some(HeldReply { since, end, .. }) = commit_point.held.front() {
             let may_leave = commit_point.lets(now, *end);
             if !may_leave && now.since(*since) < UNKNOWN_AFTER {
                 break;
             }
-            match commit_point.held.pop_front().filter(|_| may_leave).map(|(.., reply)| reply) {
+            match commit_point.held.pop_front().filter(|_| may_leave).map(|held| held.reply) {
                 Some(Reply::Write { unseen: Some(key), .. }) if commit_point.is_on => {
                     env.fail(format!("a reply lacks the acknowledged key {key}"));
                 }

@@ -282,44 +282,47 @@ impl Data {
 }
 
 /// The server as the replication part sees it.
-pub(super) struct Moment<'a>(pub(super) &'a mut Data, pub(super) Now);
+pub(super) struct Moment<'a> {
+    pub(super) data: &'a mut Data,
+    pub(super) now: Now,
+}
 
 impl Host for Moment<'_> {
     fn now(&self) -> Now {
-        self.1
+        self.now
     }
 
     fn state(&self) -> State {
-        self.0.state
+        self.data.state
     }
 
     fn backlog(&self) -> Option<Range<Offset>> {
-        self.0.backlog()
+        self.data.backlog()
     }
 
     fn writes(&self) -> Writes {
-        self.0.last_writes()
+        self.data.last_writes()
     }
 
     fn is_closed(&self) -> bool {
-        self.0.is_closed()
+        self.data.is_closed()
     }
 
     fn acknowledgeable(&self, applied: Offset) -> Offset {
-        self.0.acknowledgeable(applied)
+        self.data.acknowledgeable(applied)
     }
 
     fn tell_lease(&mut self, input: lease::Input) {
-        self.0.submit_to_lease(self.1, input);
+        self.data.submit_to_lease(self.now, input);
     }
 
     fn tell_sync_set(&mut self, input: syncset::Input) {
-        self.0.tell_sync_set(input);
+        self.data.tell_sync_set(input);
     }
 
     fn tell_commit_point(&mut self, leads: bool) {
-        let has_changed = self.0.state.leads() != leads;
-        let end = self.0.end();
-        self.0.commit_point.on_role(leads, has_changed, end, self.1.mono);
+        let has_changed = self.data.state.leads() != leads;
+        let end = self.data.end();
+        self.data.commit_point.on_role(leads, has_changed, end, self.now.mono);
     }
 }

@@ -222,8 +222,9 @@ impl Server {
         let commit_point = &self.data.commit_point;
         let end = self.data.end();
         let reason = commit_point.leadership.closed().map_or("none", Closed::word);
-        let is_complete =
-            self.sync_set().is_some_and(|(own, view)| view.is_complete && view.sync.iter().any(|it| it.0 == own));
+        let is_complete = self
+            .sync_set()
+            .is_some_and(|(own, view)| view.is_complete && view.sync.iter().any(|member| member.0 == own));
         let mut lines = vec![
             format!("sync_repl_wait_reason:{reason}\r\nsync_repl_complete:{}", u8::from(is_complete)),
             format!("sync_repl_committed_offset:{}", commit_point.committed.unwrap_or(end)),

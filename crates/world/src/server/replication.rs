@@ -71,6 +71,23 @@ struct Upstream {
     acked: Offset,
 }
 
+impl Upstream {
+    fn new(link: LinkId, conn: u64, now: Mono) -> Upstream {
+        Upstream {
+            link,
+            conn,
+            snapshot: None,
+            receives: false,
+            must_save: false,
+            streams: false,
+            applies: false,
+            unapplied: Vec::new(),
+            noted_at: now,
+            acked: Offset(0),
+        }
+    }
+}
+
 impl Links {
     pub(super) fn online(&self) -> impl Iterator<Item = &Peer> + Clone {
         self.peers.values().filter(|peer| peer.sent.is_some())
@@ -127,7 +144,9 @@ impl Server {
     pub(super) fn run_replication(&mut self, env: &mut Env) {
         while self.has_begun {
             if let Some(output) = self.replication.next_output() {
-                if let Some(output) = self.replication.relay(&mut Moment(&mut self.data, env.clock()), output) {
+                if let Some(output) =
+                    self.replication.relay(&mut Moment { data: &mut self.data, now: env.clock() }, output)
+                {
                     self.audit_output(env, &output);
                     self.perform(env, output);
                 }
@@ -145,7 +164,7 @@ impl Server {
                 self.links.is_draining = false;
                 self.on_writes_paused(env);
             }
-            if !self.replication.step(&Moment(&mut self.data, env.clock())) {
+            if !self.replication.step(&Moment { data: &mut self.data, now: env.clock() }) {
                 return;
             }
         }
@@ -258,7 +277,8 @@ impl Server {
     }
 
     pub(super) fn flush_stream(&mut self, env: &mut Env) {
-        let (Some(log), end) = (&self.data.log, self.data.end()) else { return };
+        let Some(log) = &self.data.log else { return };
+        let end = self.data.end();
         for (conn, peer) in &mut self.links.peers {
             if let Some(sent) = peer.sent.filter(|sent| *sent < end) {
                 env.send(*conn, End::Server, Message::Stream(log.entries[(sent.0 - log.start.0) as usize..].to_vec()));
@@ -387,21 +407,7 @@ impl Server {
         match (output, self.links.upstream.as_mut().filter(|upstream| upstream.link == link)) {
             (R::Connect { to, .. }, _) => {
                 let conn = env.dial(host_at(&to.host), Purpose::Replication(link));
-                let noted_at = env.mono();
-                let acked = Offset(0);
-                let unapplied = Vec::new();
-                self.links.upstream = Some(Upstream {
-                    link,
-                    conn,
-                    snapshot: None,
-                    receives: false,
-                    must_save: false,
-                    streams: false,
-                    applies: false,
-                    unapplied,
-                    noted_at,
-                    acked,
-                });
+                self.links.upstream = Some(Upstream::new(link, conn, env.mono()));
             }
             (_, None) => {}
             (R::Disconnect { .. }, Some(upstream)) => {
@@ -469,7 +475,8 @@ impl Server {
 
     pub(super) fn on_snapshot_loaded(&mut self, env: &mut Env, link: LinkId) {
         let Some(upstream) = self.links.upstream(link) else { return };
-        let (Some(image), must_save) = (upstream.snapshot.take(), upstream.must_save) else { return };
+        let Some(image) = upstream.snapshot.take() else { return };
+        let must_save = upstream.must_save;
         self.data.writes = image.writes;
         self.data.digest = image.digest;
         self.data.loaded_keys = image.keys.len();

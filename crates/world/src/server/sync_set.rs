@@ -25,8 +25,9 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) struct Thread {
     pub(super) part: SyncSetPart,
-    /// Our id and our shard at the start.
-    pub(super) identity: (ReplId, Option<ReplId>),
+    pub(super) id: ReplId,
+    /// Our shard at the start.
+    pub(super) shard: Option<ReplId>,
     /// The state at the last beat.
     pub(super) view: Option<View>,
     inputs: VecDeque<Input>,
@@ -68,13 +69,14 @@ impl Thread {
             min_replicas: folder.settings.min_replicas,
             planted: planted!(env, SyncSet),
         };
-        let identity = (id, saved.shard);
+        let shard = saved.shard;
         let mut part = SyncSetPart::new(SyncSet::new(config, saved, env.dice.next_u64(), env.clock()));
         part.planted = planted!(env, Node);
         let runs_from = Mono(env.dice.below(env.pace.start.min(60 * MS)));
         Some(Box::new(Thread {
             part,
-            identity,
+            id,
+            shard,
             view: None,
             inputs: VecDeque::new(),
             runs_from,
@@ -91,7 +93,7 @@ impl Thread {
 impl Server {
     /// SYNCSET INFO: our id and the state of the machine.
     pub(crate) fn sync_set(&self) -> Option<(ReplId, &View)> {
-        self.sync_set.as_ref().and_then(|thread| Some((thread.identity.0, thread.view.as_ref()?)))
+        self.sync_set.as_ref().and_then(|thread| Some((thread.id, thread.view.as_ref()?)))
     }
 
     pub(crate) fn has_all_writes(&self) -> bool {
@@ -146,7 +148,7 @@ impl Server {
         let Some(mut thread) = self.sync_set.take() else { return self.witness.release(env, &self.data.folder) };
         let written = self.data.folder.written;
         thread.ports.awaited.take_if(|write| *write <= written);
-        let mut host = Turn { server: self, env, id: thread.identity.0, ports: &mut thread.ports };
+        let mut host = Turn { server: self, env, id: thread.id, ports: &mut thread.ports };
         while let Some((_, action)) = host.ports.held.pop_front_if(|(write, _)| *write <= written) {
             host.act(action);
         }
@@ -168,7 +170,7 @@ impl Server {
             may_run && (orders > 0 || !thread.inputs.is_empty() || thread.part.wakes_at(now) <= now)
         };
         let Some(mut thread) = self.sync_set.take_if(wakes) else { return false };
-        let Thread { part, identity: (id, _), view, inputs, ports, .. } = &mut *thread;
+        let Thread { part, id, view, inputs, ports, .. } = &mut *thread;
         let has_acted = orders > 0 || !inputs.is_empty();
         let host = &mut Turn { server: self, env, id: *id, ports };
         for _ in 0..orders {

@@ -193,8 +193,10 @@ impl Swarm {
         let damage = self.world.draw(3);
         for host in 0..self.servers {
             if let Some(mut image) = self.world.resting_folder(host).map(|folder| folder.data.read().clone()) {
-                if let Some(image) = &mut image {
-                    let _ = image.position.take_if(|_| damage == 1);
+                if damage == 1
+                    && let Some(image) = &mut image
+                {
+                    image.position = None;
                 }
                 self.world.folder(host).save(image.filter(|_| damage != 2));
                 self.world.start(host);

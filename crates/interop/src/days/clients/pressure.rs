@@ -46,7 +46,7 @@ impl Player {
     pub(super) fn use_cache(&mut self, _: usize) -> Option<()> {
         let tag = self.turns % CACHE_TAGS;
         let size = SIZES[self.turns / PHASE % SIZES.len()];
-        let used: Vec<String> = (0..FIRST_VALUES.1).step_by(20).map(|n| key(tag, &format!("first{n}"))).collect();
+        let used: Vec<String> = (0..FIRST_VALUES).step_by(20).map(|n| key(tag, &format!("first{n}"))).collect();
         let writes = (0..PORTION / size).map(|n| cached(tag, &format!("later{}-{n}", self.turns), size));
         let lines = transaction(writes.chain([format!("TOUCH {}", used.join(" "))]));
         self.ask(tag, &lines).map(drop)
@@ -97,7 +97,13 @@ impl Player {
         for line in &lines {
             client.push(&words(line));
         }
-        let _ = client.flush().and_then(|()| lines.iter().try_for_each(|_| client.receive().map(drop)));
+        if client.flush().is_ok() {
+            for _ in &lines {
+                if client.receive().is_err() {
+                    break;
+                }
+            }
+        }
         Some(())
     }
 

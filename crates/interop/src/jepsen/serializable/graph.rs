@@ -182,18 +182,19 @@ impl Graph {
 }
 
 fn explain(cycle: &[(usize, Why)]) -> String {
-    let line = |(number, (_, why)): (usize, &(usize, Why))| {
-        let one = number + 1;
-        let other = (number + 1) % cycle.len() + 1;
+    let mut lines = Vec::new();
+    for (number, (_, why)) in cycle.iter().enumerate() {
+        let earlier = number + 1;
+        let later = (number + 1) % cycle.len() + 1;
         let why = match why {
-            Why::Appended(key) => format!("T{other} appended to list {key} after it"),
-            Why::Seen(key) => format!("T{other} has read its append to list {key}"),
-            Why::Missed(key) => format!("it has read list {key} without the append of T{other}"),
-            Why::Ended => format!("it had ended when T{other} began"),
+            Why::Appended(key) => format!("T{later} appended to list {key} after it"),
+            Why::Seen(key) => format!("T{later} has read its append to list {key}"),
+            Why::Missed(key) => format!("it has read list {key} without the append of T{later}"),
+            Why::Ended => format!("it had ended when T{later} began"),
         };
-        format!("T{one} comes before T{other}: {why}")
-    };
-    cycle.iter().enumerate().map(line).collect::<Vec<_>>().join("; ")
+        lines.push(format!("T{earlier} comes before T{later}: {why}"));
+    }
+    lines.join("; ")
 }
 
 #[cfg(test)]

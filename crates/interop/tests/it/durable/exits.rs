@@ -164,9 +164,9 @@ fn a_subscriber_whose_messages_wait_keeps_its_output_limit() {
 #[test]
 fn a_primary_that_may_not_lead_refuses_scripts_and_messages_like_writes() {
     let primary = durable("");
-    for request in
-        ["SET order paid", "EVAL return(1) 0", "PUBLISH orders paid", "SPUBLISH orders paid", "PFCOUNT order"]
-    {
+    let requests =
+        ["SET order paid", "EVAL return(1) 0", "PUBLISH orders paid", "SPUBLISH orders paid", "PFCOUNT order"];
+    for request in requests {
         assert!(primary.try_ask(request).starts_with("NOREPLICAS"), "{request}");
     }
 }

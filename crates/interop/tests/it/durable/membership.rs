@@ -96,7 +96,7 @@ fn all_servers_return_with_the_roles_that_they_had_before_a_handover() {
     servers[0].order(&format!("FAILOVER TO 127.0.0.1 {}", servers[1].port()));
     await_members(&servers[1], 3);
     for index in [1, 0, 2] {
-        let _ = servers[index].shut_down();
+        servers[index].shut_down();
     }
     for index in [1, 2, 0] {
         servers[index].restart();

@@ -60,7 +60,7 @@ fn a_request_that_one_shard_refuses_changes_none_and_publishes_nothing() {
         "local key = 'r' .. math.random(1000000) redis.call('mset', key, 5, KEYS[1], 6) return redis.call('get', key)";
     assert_eq!(eval(&mut client, random, "2 k{a} k{b}"), "5");
     for node in shards.running() {
-        let _ = say(&mut node.connect(), "acl setuser few on nopass ~k* +@all");
+        say(&mut node.connect(), "acl setuser few on nopass ~k* +@all");
     }
     let denied = (say(&mut client, "auth few any"), eval(&mut client, random, "2 k{a} k{b}"));
     assert!(denied.0 == "OK" && denied.1.to_lowercase().contains("no permissions"), "{denied:?}");

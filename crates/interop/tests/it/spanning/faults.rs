@@ -72,7 +72,11 @@ fn transfers_keep_their_total_while_primaries_are_killed_and_slots_move() {
         let mut rng = Rng::new(number as u64 + 1);
         while traffic.goes_on() {
             let Ok(mut client) = Client::connect(localhost(ports[rng.below(6) as usize]), TIMEOUT) else { continue };
-            let _ = (0..10).try_for_each(|_| transfer(&mut client, &mut rng, &tally));
+            for _ in 0..10 {
+                if transfer(&mut client, &mut rng, &tally).is_err() {
+                    break;
+                }
+            }
         }
     };
     let go_on = || {

@@ -138,11 +138,13 @@ impl Shard {
     }
 
     pub(super) fn id(&self, host: usize) -> ReplId {
-        self.votes(host).0
+        let (id, _) = self.votes(host);
+        *id
     }
 
     pub(super) fn saved(&self, host: usize) -> &Saved {
-        &self.votes(host).1
+        let (_, saved) = self.votes(host);
+        saved
     }
 
     /// The newest membership that a server has stored.
