@@ -189,7 +189,7 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
         local.after = After::Again;
         return;
     }
-    let is_aborted = end_watch(watch.as_ref(), &mut view);
+    let is_aborted = end_watch(watch.as_deref(), &mut view);
     if is_aborted {
         drop(view);
         cx.reply().null_array();
