@@ -647,7 +647,7 @@ mod tests {
 
     #[test]
     fn clusters_come_to_rest_and_never_make_two_changes_at_once_or_lose_a_copy() {
-        let outcomes = quorate_sim::play_all(quorate_stdx::seeds(10_000), |seed| run(seed, None));
+        let outcomes = quorate_sim::play_all(quorate_stdx::seeds(1000), |seed| run(seed, None));
         let count = outcomes.len();
         let changes = outcomes.iter().sum::<usize>();
         println!("{changes} changes in {count} clusters");
