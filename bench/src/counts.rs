@@ -206,7 +206,7 @@ fn write(server: PathBuf) -> Result<()> {
 /// The text of the file, with a line for each case.
 fn text(stored: &Stored) -> String {
     let mut text =
-        format!("# The user code of one request, in the build that CI tests. To write it anew:\n# {COMMAND}\n");
+        format!("# The user code of one request, in the build of the outside tests. To write it anew:\n# {COMMAND}\n");
     text.push_str("\n[surroundings]\n");
     for (name, value) in &stored.surroundings {
         let _ = writeln!(text, "{name:?} = {value:?}");
