@@ -16,7 +16,7 @@
 //! | `folder.rs` | the settings and the files of a process |
 //! | `keys.rs` | datasets, and the writes that must survive |
 //! | `history.rs` | checks that the replies to reads and writes are strictly serializable |
-//! | `elections.rs` | checks the votes of Sentinels, and the choices of their leaders |
+//! | `elections.rs` | checks the votes of Sentinels, and records the steps of their failovers |
 #![cfg(test)]
 
 mod day;

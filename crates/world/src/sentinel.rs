@@ -92,7 +92,13 @@ impl Watcher {
             (_, _, Some(Message::Command(tag, words))) => return self.on_command(env, socket.conn, tag, &words),
             (End::Client, Purpose::Watch(conn, _), message) => match message {
                 Some(Message::Opened) => Input::Opened { conn, local: ip_of(env.host).parse().ok() },
-                Some(Message::Answer(tag, reply)) => Input::Answered { conn, tag, answer: wire::read(tag, reply) },
+                Some(Message::Answer(tag, reply)) => {
+                    let is_pong = tag == Tag::Ping && matches!(reply, Wire::Simple(_));
+                    if is_pong && let Some(elections) = &mut env.elections {
+                        elections.pongs.insert(socket.conn, env.now);
+                    }
+                    Input::Answered { conn, tag, answer: wire::read(tag, reply) }
+                }
                 Some(Message::Hello(text)) => {
                     Input::Heard { conn: Some(conn), hello: hello::parse(&text).expect("a hello") }
                 }
@@ -136,7 +142,8 @@ impl Watcher {
     pub(crate) fn handle(&mut self, env: &mut Env, input: Input) {
         self.machine.handle(env.clock(), input);
         while let Some(output) = self.machine.poll_output() {
-            if let Some(Err(why)) = env.elections.as_mut().map(|elections| elections.on_output(&self.machine, &output))
+            if let Some(elections) = &mut env.elections
+                && let Err(why) = elections.on_output(env.host, &self.machine, &output)
             {
                 env.fail(why);
             }

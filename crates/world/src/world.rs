@@ -225,6 +225,10 @@ impl World {
         self.hosts[host].frozen_until = self.env.now + time;
     }
 
+    pub(crate) fn is_frozen(&self, host: usize) -> bool {
+        self.hosts[host].frozen_until > self.env.now
+    }
+
     fn set_dark(&mut self, host: usize, is_dark: bool) {
         if std::mem::replace(&mut self.hosts[host].is_dark, is_dark) != is_dark {
             self.partition(|_| {});

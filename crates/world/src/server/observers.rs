@@ -140,9 +140,11 @@ impl Server {
         let Some(order) = self.observers.queued.remove(&conn).filter(|_| !self.data.state.is_loading) else {
             return reply_of("-EXECABORT");
         };
-        if let Some(elections) = env.elections.as_mut().filter(|_| order == Order::Lead && self.data.primary.is_some())
+        if order == Order::Lead
+            && let Some(elections) = &mut env.elections
         {
-            elections.on_promoted(env.host, self.data.history.id());
+            let was_replica = self.data.primary.is_some();
+            elections.on_told_to_lead(env.host, was_replica);
         }
         let line = self.command(env, order);
         self.rewrite_config();

@@ -1,9 +1,10 @@
 //! Sentinels whose disks are slow, fail or get lost, over servers that mostly look like Redis.
 //!
-//! `elections.rs` checks each vote and each choice of a replica. In the end, all must agree on one primary.
+//! `elections.rs` checks each vote, and `successors.rs` each failover. In the end, all must agree on one primary.
 
 mod deployment;
 mod scenarios;
+mod successors;
 
 use std::time::Duration;
 
@@ -234,12 +235,10 @@ impl Deployment {
         self.folder(host).save(Some(image));
         self.folder(host).settings.replica_of = None;
         self.boot(host)?;
-        let position = self.at_server(host, |server, env| {
+        self.at_server(host, |server, env| {
             server.command(env, Order::Follow { to: primary_at(primary), by: Authority::Operator });
             server.rewrite_config();
-            server.replication().position()
         });
-        self.elections().foreign.push(position.flatten().expect("its file has a position").0);
         Ok(())
     }
 }
@@ -321,7 +320,7 @@ fn each_planted_bug_is_caught() {
         (Planted::VotesBeforePersist, Scenario::RandomFaults, 238, "it votes for"),
         (Planted::VotesTwice, Scenario::RandomFaults, 0, "it votes for"),
         (Planted::MajorityOfLive, Scenario::RandomFaults, 16, "second leader"),
-        (Planted::IgnoresLineage, Scenario::RandomFaults, 39, "foreign data"),
+        (Planted::IgnoresLineage, Scenario::RandomFaults, 39, "the only data"),
         (Planted::VotesUnheard, Scenario::LostDisk, 56, "second leader"),
         (Planted::AwaitsNoVerdict, Scenario::LostData, 0, "without the data"),
     ] {

@@ -9,6 +9,7 @@ use quorate_sentinel::settings::{Periods, Watch};
 use quorate_sim::{Delay, MS, SECOND};
 use quorate_stdx::ReplId;
 
+use super::successors::Successors;
 use crate::elections::Elections;
 use crate::env::Pace;
 use crate::folder::{Persistence, Settings};
@@ -32,6 +33,7 @@ pub(super) struct Deployment {
     /// Whether the Sentinels could still elect a leader safely if one of them lost its disk.
     pub(super) may_lose_disk: bool,
     promotions: VecDeque<Promotion>,
+    successors: Successors,
 }
 
 struct Promotion {
@@ -66,7 +68,15 @@ impl Deployment {
         let sentinels = world.pick(&[3, 3, 5]);
         let watch =
             Watch { down_after: Duration::from_secs(1), ..Watch::new(sentinels as u32 / 2 + 1, &Periods::default()) };
-        Deployment { world, servers: 3, sentinels, watch, may_lose_disk: false, promotions: VecDeque::new() }
+        Deployment {
+            world,
+            servers: 3,
+            sentinels,
+            watch,
+            may_lose_disk: false,
+            promotions: VecDeque::new(),
+            successors: Successors::default(),
+        }
     }
 
     /// Starts the servers, and lets them sync. Renewals of leases are most of the work, so only one seed in `lease_odds` has them.
@@ -136,6 +146,8 @@ impl Deployment {
     /// Like [`World::step`], with the check of each promotion.
     pub(super) fn step(&mut self, until: u64) -> Result<bool, String> {
         let has_happened = self.world.step(self.promotions.front().map_or(until, |it| it.check_at.min(until)))?;
+        let down_after = self.watch.down_after.as_micros() as u64;
+        self.successors.observe(&mut self.world, self.servers, down_after)?;
         let now = self.env.now;
         if let Some(host) = self.elections().promoted.take() {
             let is_replaced = |other: &usize| *other != host && self.files(*other).settings.replica_of.is_none();

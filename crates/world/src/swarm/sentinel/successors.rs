@@ -1,0 +1,203 @@
+//! Judges each failover by what a user expects of it. The checks read the servers' true data and settings, and nothing that a
+//! Sentinel believes.
+//!
+//! The writes *at stake* are the acknowledged ones that the replaced primary has had since its promotion, even if it has lost
+//! them in a restart. A server is *reachable* if it has served the leader without a break, from the candidacy to the choice.
+//!
+//! 1. No reachable server had all the winner's writes at stake and more, unless the operator has given it a worse priority.
+//! 2. Whatever the priorities are, a winner without any of these writes replaces no reachable server that has some.
+//! 3. No reachable replica with a better priority had all the winner's writes, and the winner's priority is not 0.
+
+use std::collections::BTreeMap;
+
+use quorate_replication::Config;
+use quorate_sim::End;
+
+use crate::elections::{Elections, Step};
+use crate::env::Purpose;
+use crate::keys::{Key, Keys};
+use crate::world::World;
+
+#[derive(Default)]
+pub(super) struct Successors {
+    /// For each host, the writes that it has had as a primary since its last promotion.
+    reigns: BTreeMap<usize, Keys>,
+    /// The number of writes that clients had tried when `reigns` was updated.
+    attempts: Key,
+    /// The unfinished failover of each Sentinel, by its host.
+    failovers: BTreeMap<usize, Failover>,
+}
+
+struct Failover {
+    primary: usize,
+    /// The reachable servers. The primary may be one of them.
+    rivals: Vec<Rival>,
+    /// `None` until the leader has chosen.
+    winner: Option<Winner>,
+}
+
+struct Rival {
+    host: usize,
+    /// The leader's connection to it.
+    conn: u64,
+    priority: u32,
+    /// The writes that it had at the candidacy, and has kept until the choice.
+    writes: Keys,
+}
+
+struct Winner {
+    host: usize,
+    priority: u32,
+}
+
+impl Successors {
+    /// Must follow each event of the world. The first `servers` hosts have the servers, and one that has not answered PING for
+    /// `down_after` microseconds is unreachable.
+    pub(super) fn observe(&mut self, world: &mut World, servers: usize, down_after: u64) -> Result<(), String> {
+        if self.attempts != world.env.ledger.attempts {
+            self.attempts = world.env.ledger.attempts;
+            self.record_reigns(world, servers);
+        }
+        for (sentinel, failover) in &mut self.failovers {
+            if failover.winner.is_none() {
+                failover.rivals.retain(|rival| serves(world, *sentinel, rival));
+            }
+        }
+        let elections = world.env.elections.as_mut().expect("this world checks elections");
+        for step in std::mem::take(&mut elections.steps) {
+            self.on_step(world, step, down_after)?;
+        }
+        Ok(())
+    }
+
+    fn record_reigns(&mut self, world: &World, servers: usize) {
+        for host in 0..servers {
+            let is_primary = world.server(host).is_some_and(|server| server.primary().is_none());
+            if is_primary {
+                let reign = self.reigns.entry(host).or_default();
+                for write in writes_of(world, host).iter() {
+                    reign.set(write, true);
+                }
+            }
+        }
+    }
+
+    fn on_step(&mut self, world: &World, step: Step, down_after: u64) -> Result<(), String> {
+        match step {
+            Step::Began { sentinel, primary } => {
+                let rivals = reachable_servers(world, sentinel, down_after);
+                self.failovers.insert(sentinel, Failover { primary, rivals, winner: None });
+            }
+            Step::Chose { sentinel, winner } => {
+                let failover = self.failovers.get_mut(&sentinel).expect("it has stood for election");
+                for rival in &mut failover.rivals {
+                    rival.writes = common(&rival.writes, &writes_of(world, rival.host));
+                }
+                failover.winner = Some(Winner { host: winner, priority: priority_of(world, winner) });
+            }
+            Step::Obeyed { server } => {
+                self.reigns.insert(server, writes_of(world, server));
+            }
+            Step::Succeeded { sentinel } => {
+                let failover = self.failovers.remove(&sentinel).expect("it has stood for election");
+                self.judge(world, &failover).map_err(|why| format!("host {sentinel}: {why}"))?;
+            }
+            Step::Aborted { sentinel } => {
+                self.failovers.remove(&sentinel);
+            }
+        }
+        Ok(())
+    }
+
+    fn reign(&self, host: usize) -> Keys {
+        self.reigns.get(&host).cloned().unwrap_or_default()
+    }
+
+    fn judge(&self, world: &World, failover: &Failover) -> Result<(), String> {
+        let winner = failover.winner.as_ref().expect("it has chosen a replica");
+        if winner.priority == 0 {
+            return Err(format!("it promotes host {}, whose priority is 0", winner.host));
+        }
+        let at_stake = common(&self.reign(failover.primary), &world.env.ledger.acknowledged);
+        let kept = common(&self.reign(winner.host), &at_stake);
+        for rival in failover.rivals.iter().filter(|rival| rival.host != winner.host) {
+            let offered = common(&rival.writes, &at_stake);
+            if offered.is_empty() || !offered.covers(&kept) {
+                continue;
+            }
+            let has_more = offered.len() > kept.len();
+            let is_primary = rival.host == failover.primary;
+            let is_eligible = rival.priority > 0;
+            let fault = if kept.is_empty() {
+                "the only data"
+            } else if has_more && (is_primary || (is_eligible && rival.priority <= winner.priority)) {
+                "more writes"
+            } else if !is_primary && is_eligible && rival.priority < winner.priority {
+                "a better priority"
+            } else {
+                continue;
+            };
+            return Err(format!(
+                "it replaces host {} by host {} ({kept:?}), although host {} ({offered:?}) has {fault}",
+                failover.primary, winner.host, rival.host
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// The servers that have answered the Sentinel's PING within `down_after`, and still serve it.
+fn reachable_servers(world: &World, sentinel: usize, down_after: u64) -> Vec<Rival> {
+    let Some(Elections { pongs, .. }) = &world.env.elections else { return Vec::new() };
+    let mut rivals = Vec::new();
+    for (conn, connection) in &world.env.net.conns {
+        let is_own = connection.client == sentinel && matches!(connection.state, Purpose::Watch(..));
+        let has_answered = pongs.get(conn).is_some_and(|at| world.env.now - at < down_after);
+        if is_own && has_answered {
+            let host = connection.server;
+            rivals.push(Rival {
+                host,
+                conn: *conn,
+                priority: priority_of(world, host),
+                writes: writes_of(world, host),
+            });
+        }
+    }
+    rivals.retain(|rival| serves(world, sentinel, rival));
+    rivals
+}
+
+/// Whether the Sentinel could read the rival's data now.
+fn serves(world: &World, sentinel: usize, rival: &Rival) -> bool {
+    let net = &world.env.net;
+    let is_open = net.conns.get(&rival.conn).is_some_and(|conn| conn.is_open(End::Client) && conn.is_open(End::Server));
+    let is_cut = net.paths.is_blocked(sentinel, rival.host) || net.paths.is_blocked(rival.host, sentinel);
+    let is_frozen = world.is_frozen(sentinel) || world.is_frozen(rival.host);
+    let has_data = world.server(rival.host).is_some_and(|server| !server.state().is_loading);
+    is_open && !is_cut && !is_frozen && has_data
+}
+
+/// The writes in the memory of a host.
+fn writes_of(world: &World, host: usize) -> Keys {
+    match world.server(host).and_then(|server| server.copy()) {
+        Some((_, writes)) => writes.clone(),
+        None => Keys::default(),
+    }
+}
+
+/// The `replica-priority` that is in force at a host. It is a setting of replicas, so a server that leads has the default.
+fn priority_of(world: &World, host: usize) -> u32 {
+    let settings = &world.files(host).settings;
+    match &settings.replication {
+        Some(config) if settings.replica_of.is_some() => config.priority,
+        _ => Config::default().priority,
+    }
+}
+
+fn common(left: &Keys, right: &Keys) -> Keys {
+    let mut both = left.clone();
+    for key in left.without(right) {
+        both.set(key, false);
+    }
+    both
+}
